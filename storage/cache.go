@@ -56,7 +56,7 @@ func (c *cache) get(key []byte, at dc.Index) (row cachedRow, ok bool) {
 
 // fill keeps what Badger said of a row as of version at, unless something was written since. value must not change any more.
 func (c *cache) fill(key, value []byte, there bool, at dc.Index) {
-	if key[0] == shardKeys || len(key)+len(value) > c.limit/16 {
+	if key[0] == shardKeys && !bytes.HasPrefix(key, []byte(segmentPrefix)) || len(key)+len(value) > c.limit/16 {
 		return
 	}
 	c.mu.Lock()

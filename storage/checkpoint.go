@@ -16,6 +16,7 @@ import (
 //	CURRENT            the name of the generation in use
 //	INCOMING           rows of a snapshot that is received; see incoming.go
 //	db-<n>/            a generation: a Badger directory with
+//	db-<n>/*.seg       its segments; see segments.go
 //	db-<n>/CHECKPOINT  how far the state is on stable storage, and in which boot of the machine it is written
 const (
 	currentFile      = "CURRENT"
@@ -86,7 +87,10 @@ func (s *Shard) persist(p *Pinned) error {
 	if err := s.cfg.hooks.at("sync logs"); err != nil {
 		return err
 	}
-	if err := s.cfg.hooks.syncLogs(p.gen.path); err != nil {
+	if err := p.gen.segments.Sync(s.cfg.hooks.syncSegment); err != nil {
+		return err
+	}
+	if err := s.cfg.hooks.syncLogs(p.gen.path); err != nil { // and the directory
 		return err
 	}
 	if s.Durable().Index == 0 { // the first: Badger has not synced all that it made when it began

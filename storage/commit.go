@@ -95,7 +95,7 @@ func (s *Shard) group(entries []Entry, limit int, results *[][]Result) (n, bytes
 		r, ev := s.ledger.entry(over, e)
 		*results = append(*results, r)
 		events = append(events, ev)
-		if over.bytes >= limit || e.Index%groupStep == 0 || len(e.Commands) == 0 { // see Held, and Digest
+		if over.bytes+over.frameBytes >= limit || e.Index%groupStep == 0 || len(e.Commands) == 0 { // see Held, and Digest
 			break
 		}
 	}
@@ -116,6 +116,9 @@ func (s *Shard) group(entries []Entry, limit int, results *[][]Result) (n, bytes
 		s.applied, s.clock = m, l.clock
 		s.wakeLocked()
 		s.mu.Unlock()
+		if len(over.droppedSegments) > 0 {
+			s.reapSoon(g)
+		}
 	}
 	for i, ev := range events {
 		if entries[i].Index <= before {

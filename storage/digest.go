@@ -89,5 +89,5 @@ func (h *Held) digest(sum interface{ Write([]byte) (int, error) }, d *Digest, la
 	if errors.Is(err, errPieceFull) {
 		return false, nil
 	}
-	return true, err
+	return true, h.shard.noticed(h.gen, err)
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/dgraph-io/badger/v4/options"
 
 	"missingos/srv/dc"
+	"missingos/storage/segment"
 )
 
 // A generation is one Badger directory of a shard. A snapshot that is restored becomes the next generation; the old one is
@@ -30,6 +31,8 @@ type generation struct {
 	cache   *cache
 	durable Mark
 	clocked bool // CHECKPOINT has the clock
+
+	segments *segment.Store
 
 	large map[string]int // keys whose value is in chunks, and how many; used on the apply path only
 
@@ -79,7 +82,7 @@ func badgerOptions(path string, cfg *Config, awake bool) badger.Options {
 // newGeneration makes the generation at path, with its files closed.
 func newGeneration(path string, cfg *Config, open *sync.WaitGroup) *generation {
 	open.Add(1)
-	return &generation{path: path, refs: 1, pins: map[dc.Index]int{}, open: open, cache: newCache(cfg.CacheBytes, 0)}
+	return &generation{path: path, segments: segment.NewStore(path), refs: 1, pins: map[dc.Index]int{}, open: open, cache: newCache(cfg.CacheBytes, 0)}
 }
 
 // openGeneration opens the Badger directory at path.
@@ -186,7 +189,7 @@ func (g *generation) load(m Machine) (l *ledger, err error) {
 	}
 	g.cache.through = l.applied
 	g.findLarge(l.applied)
-	return l, nil
+	return l, g.findSegments(l.applied, rec.Index)
 }
 
 // findLarge finds the keys that have chunks, also in versions that a crash left beyond the applied index: entries that are applied again may come in
@@ -259,7 +262,7 @@ func (g *generation) unrefLocked() {
 	}
 	go func() {
 		if g.db != nil {
-			g.closeErr = g.db.Close()
+			g.closeErr = errors.Join(g.db.Close(), g.segments.Close())
 		}
 		switch {
 		case g.keep != "":
@@ -274,6 +277,9 @@ func (g *generation) unrefLocked() {
 // write commits the rows of over at one version, in as many Badger transactions as it takes; the applied mark comes with
 // the last one. Until the shard moves its applied index nothing of it is seen.
 func (g *generation) write(over *overlay, m Mark, clock int64, boot string) error {
+	if err := g.writeSegments(over, m.Index); err != nil {
+		return err
+	}
 	w := writer{db: g.db, version: uint64(m.Index)}
 	over.rows.each(Span{}, func(r row) bool {
 		g.writeRow(&w, r)

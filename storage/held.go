@@ -58,6 +58,7 @@ func (s *Shard) Hold(at, atLeast dc.Index) (*Held, error) {
 		return nil, dc.Wrap(err, "storage.hold", s.dir)
 	}
 	h.gen.pins[h.Index]++
+	h.size = uint64(h.gen.segmentBytes())
 	for _, t := range s.gen.db.Tables() {
 		h.size += uint64(t.UncompressedSize)
 	}
@@ -227,16 +228,20 @@ func (h *Held) read(p *piece) (done bool, err error) {
 	if p.rows == 0 {
 		p.last = after
 	}
-	return done, err
+	return done, h.shard.noticed(h.gen, err)
 }
 
 var errPieceFull = errors.New("the piece is full")
 
-// physical yields the rows of a version as they are stored, those after a key, in key order, but for the applied mark.
+// physical yields the rows of a version as they are stored, those after a key, in key order, but for the applied mark; and the pieces of segments.
 func (g *generation) physical(at dc.Index, after []byte, fn func(key []byte, meta byte, value []byte) error) error {
 	r := g.reader(at)
 	defer r.close()
-	var err error
+	after = bytes.Clone(after) // fn may reuse it
+	err := g.pieces(r, after, fn)
+	if err != nil {
+		return err
+	}
 	r.items(Span{Start: after}, func(item *badger.Item) bool {
 		if string(item.Key()) == appliedKey || after != nil && bytes.Equal(item.Key(), after) {
 			return true
@@ -245,6 +250,9 @@ func (g *generation) physical(at dc.Index, after []byte, fn func(key []byte, met
 		err = item.Value(func(value []byte) error { inner = fn(item.Key(), item.UserMeta(), value); return nil })
 		if err == nil {
 			err = inner
+		}
+		if err == nil {
+			err = g.pieces(r, item.Key(), fn)
 		}
 		return err == nil
 	})

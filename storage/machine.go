@@ -4,6 +4,7 @@ import (
 	"iter"
 
 	"missingos/srv/dc"
+	"missingos/storage/segment"
 )
 
 // A Reader reads one consistent state of a shard. A disk fault inside a Reader panics with *Fault; the shard turns that
@@ -28,6 +29,11 @@ type Tx interface {
 	Reader
 	Set(key, value []byte)
 	Delete(key []byte)
+	// Append adds a frame to a segment, made by its first, and gives the segment's new length. The payload is the parts, joined: 1 to
+	// segment.MaxPayloadBytes. Views read it by [ReadSegment]; a machine cannot.
+	Append(id segment.ID, parts ...[]byte) (lengthBytes uint64)
+	// DropSegment removes a segment, if there is one. Its id is not used again.
+	DropSegment(id segment.ID)
 	// Clock is the leader's hybrid logical clock carried by the entry: Unix milliseconds, never going back.
 	// It is the only time a machine may know.
 	Clock() int64

@@ -6,6 +6,7 @@ import (
 	"iter"
 
 	"missingos/srv/dc"
+	"missingos/storage/segment"
 )
 
 // Limits of one row, for machines: a row over them is a broken invariant and panics.
@@ -23,6 +24,10 @@ type overlay struct {
 	base  Reader
 	rows  rowMap
 	bytes int // of keys and values, overwritten ones included
+
+	appended        map[segment.ID]*appended
+	frameBytes      int // of appended
+	droppedSegments []segment.ID
 }
 
 func (o *overlay) get(key []byte) ([]byte, bool) {

@@ -15,6 +15,7 @@ import (
 	"github.com/dgraph-io/ristretto/v2/z"
 
 	"missingos/srv/dc"
+	"missingos/storage/segment"
 )
 
 // A Fetch opens a stream of what is asked for, from any sender. dc.Stale means that no sender has the state asked for any more.
@@ -229,7 +230,8 @@ func (s *Shard) fill(ctx context.Context, path string, sr *snapshotReader) (err 
 			err = s.cfg.hooks.writeCheckpoint(path, sr.mark, &sr.clock, s.cfg.BootID)
 		}
 	}()
-	if err := s.load(ctx, db, sr); err != nil {
+	files := segment.NewStore(path)
+	if err := errors.Join(s.load(ctx, db, files, sr), files.Close()); err != nil {
 		return err
 	}
 	if err := s.cfg.hooks.at("rows loaded"); err != nil {
@@ -242,7 +244,7 @@ func (s *Shard) fill(ctx context.Context, path string, sr *snapshotReader) (err 
 }
 
 // load writes the rows of the stream at the version of the snapshot.
-func (s *Shard) load(ctx context.Context, db *badger.DB, sr *snapshotReader) error {
+func (s *Shard) load(ctx context.Context, db *badger.DB, files *segment.Store, sr *snapshotReader) error {
 	w := db.NewStreamWriter()
 	defer w.Cancel()
 	if err := w.PrepareIncremental(); err != nil { // Prepare would first drop everything, which takes 0.1 s even when there is nothing
@@ -261,10 +263,13 @@ func (s *Shard) load(ctx context.Context, db *badger.DB, sr *snapshotReader) err
 		}
 		buf := z.NewBuffer(frameBytes+dc.KiB, "storage.restore")
 		for _, r := range rows {
+			if r.meta == segmentPiece {
+				err = errors.Join(err, restorePiece(files, r))
+				continue
+			}
 			badger.KVToBuffer(&pb.KV{Key: r.key, Value: r.value, UserMeta: []byte{r.meta}, Version: uint64(sr.mark.Index), StreamId: 1}, buf)
 		}
-		err = w.Write(buf)
-		if err = errors.Join(err, buf.Release(), s.cfg.hooks.at("rows written")); err != nil {
+		if err = errors.Join(err, w.Write(buf), buf.Release(), s.cfg.hooks.at("rows written")); err != nil {
 			return err
 		}
 	}

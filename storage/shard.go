@@ -31,15 +31,18 @@ type Config struct {
 	Fatal func(error)
 	// Damaged, if set, is called before Fatal when the files of a shard that was put away cannot be opened.
 	Damaged func(error)
+	// Rotten, if set, is called by a read that meets a damaged segment, before it fails. The shard goes on.
+	Rotten func(error)
 
 	hooks hooks
 }
 
 // hooks let tests stop at the steps of checkpoint and restore, and leave one out to see that a test notices.
 type hooks struct {
-	step     func(name string) error      // called before each step
-	syncLogs func(directory string) error // in place of the real one
-	pause    time.Duration                // in place of fetchPause
+	step        func(name string) error      // called before each step
+	syncLogs    func(directory string) error // in place of the real one
+	syncSegment func(path string) error      // in place of syncPath
+	pause       time.Duration                // in place of fetchPause
 }
 
 func (h hooks) at(name string) error {
@@ -79,6 +82,12 @@ func (c *Config) setDefaults() error {
 	}
 	if c.Damaged == nil {
 		c.Damaged = func(error) {}
+	}
+	if c.Rotten == nil {
+		c.Rotten = func(error) {}
+	}
+	if c.hooks.syncSegment == nil {
+		c.hooks.syncSegment = syncPath
 	}
 	if c.hooks.syncLogs == nil {
 		c.hooks.syncLogs = syncLogs
@@ -126,6 +135,8 @@ type Shard struct {
 	sleeper   sleeper
 	shelf     alarm
 	queued    atomic.Bool // waits for a shelf slot
+	reaper    alarm
+	reaping   atomic.Bool // reaper is set
 
 	receiving sync.Mutex // one Restore at a time; taken before apply
 	incoming  dc.Index   // of what a Restore that gave up has left; 0 if there is nothing. Guarded by receiving
@@ -218,6 +229,7 @@ func (s *Shard) adoptLocked(g *generation, l *ledger) {
 		s.sleeper.schedule()
 	}
 	s.shelf.set(s.cfg.ShelveAfter, s.shelve)
+	s.reapSoon(g)
 }
 
 // Observe adds a function that is called after entries are committed, in order, an entry at a time, with the events that the machine
@@ -344,7 +356,7 @@ func (s *Shard) pinLocked() (*Pinned, error) {
 
 // View runs fn on the pinned state.
 func (p *Pinned) View(fn func(Reader) error) error {
-	return p.read(func(r Reader) error { return fn(machineView{r}) })
+	return p.read(func(r Reader) error { return fn(machineView{r, p.gen.segments}) })
 }
 
 // read is View with the shard's own rows.
@@ -355,7 +367,7 @@ func (p *Pinned) read(fn func(Reader) error) (err error) {
 		switch f := recover().(type) {
 		case nil:
 		case *Fault:
-			err = f
+			err = p.shard.noticed(p.gen, f)
 		default:
 			panic(f)
 		}
@@ -389,6 +401,7 @@ func (s *Shard) fail(err error) {
 func (s *Shard) Close() error {
 	s.sleeper.stop()
 	s.shelf.stop()
+	s.reaper.stop()
 	s.apply.Lock()
 	defer s.apply.Unlock()
 	s.mu.Lock()
@@ -437,9 +450,9 @@ func (s *Shard) Stats() Stats {
 		s.free.Wait()
 	}
 	if s.failed == nil && s.gen.db == nil {
-		path, st := s.gen.path, Stats{Applied: s.applied, Durable: s.durable, Clock: s.clock, Shelved: true}
+		g, st := s.gen, Stats{Applied: s.applied, Durable: s.durable, Clock: s.clock, Shelved: true}
 		s.mu.Unlock()
-		st.DiskBytes = tableBytes(path)
+		st.DiskBytes = tableBytes(g.path) + g.segmentBytes()
 		return st
 	}
 	used := s.used
@@ -450,7 +463,7 @@ func (s *Shard) Stats() Stats {
 		return Stats{}
 	}
 	defer p.Release()
-	st := Stats{Applied: p.Mark, Durable: s.Durable(), Clock: p.Clock}
+	st := Stats{Applied: p.Mark, Durable: s.Durable(), Clock: p.Clock, DiskBytes: p.gen.segmentBytes()}
 	for _, t := range p.gen.db.Tables() {
 		st.Rows += uint64(t.KeyCount)
 		st.DiskBytes += int64(t.OnDiskSize)

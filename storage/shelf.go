@@ -120,6 +120,7 @@ func (s *Shard) takeDownLocked(urgent bool) {
 			s.sleeper.schedule()
 		}
 		s.shelf.set(s.cfg.ShelveAfter, s.shelve)
+		s.reapSoon(g)
 	}
 	s.paused = false
 	s.free.Broadcast()
@@ -223,7 +224,7 @@ func (s *Shard) putAway() (done bool, err error) {
 		return false, nil
 	}
 	if err = s.cfg.hooks.at("put away"); err == nil {
-		err = g.db.Close()
+		err = errors.Join(g.db.Close(), g.segments.Close())
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

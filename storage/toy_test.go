@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -14,6 +15,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/storage/command"
+	"missingos/storage/segment"
 )
 
 func TestMain(m *testing.M) {
@@ -23,7 +25,7 @@ func TestMain(m *testing.M) {
 		goleak.IgnoreTopFunction("go.opencensus.io/stats/view.(*worker).start"))
 }
 
-// toy is a machine whose commands are lines: "set k v", "del k", "add k n", "big k bytes", "clear prefix", "fail".
+// toy is a machine whose commands are lines: "set k v", "del k", "add k n", "big k bytes", "clear prefix", "append segment bytes", "drop segment", "fail".
 type toy struct{}
 
 func (toy) Apply(tx Tx, body []byte) ([]byte, error) {
@@ -52,6 +54,15 @@ func (toy) Apply(tx Tx, body []byte) ([]byte, error) {
 			n++
 		}
 		return fmt.Appendf(nil, "%d", n), nil
+	case "append":
+		number, _ := strconv.ParseUint(f[1], 10, 64)
+		n, _ := strconv.Atoi(f[2])
+		payload := make([]byte, n)
+		_, _ = rand.NewChaCha8([32]byte{byte(tx.Index())}).Read(payload)
+		tx.Append(segment.ID{Number: number}, payload)
+	case "drop":
+		number, _ := strconv.ParseUint(f[1], 10, 64)
+		tx.DropSegment(segment.ID{Number: number})
 	case "fail":
 		return nil, dc.Errorf(dc.Conflict, "toy", "x", "refused at %d", tx.Clock())
 	case "write-and-fail":

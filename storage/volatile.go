@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"missingos/srv/dc"
+	"missingos/storage/segment"
 )
 
 // Volatile is a shard without a disk: the same machine, the same exactly-once rules, the state in memory. Tests of
@@ -14,15 +15,16 @@ type Volatile struct {
 	observe  func(dc.Index, []any)
 	foretell func([]any)
 
-	mu     sync.RWMutex
-	ledger *ledger
-	state  rowMap
+	mu       sync.RWMutex
+	ledger   *ledger
+	state    rowMap
+	segments segment.Memory
 }
 
 // NewVolatile makes an empty shard of m. observe, if not nil, is called for each entry after it is applied, in order, with
 // the events that the machine emitted; no lock is held.
 func NewVolatile(m Machine, observe func(index dc.Index, events []any)) *Volatile {
-	return &Volatile{ledger: newLedger(m), observe: observe}
+	return &Volatile{ledger: newLedger(m), observe: observe, segments: segment.Memory{}}
 }
 
 // Foretell sets a function that is called with an entry's events before views show it; it must not use the shard. Call it before the first Apply.
@@ -58,6 +60,12 @@ func (v *Volatile) apply(e Entry) ([]Result, []any) {
 		}
 		return true
 	})
+	for id, a := range over.appended {
+		v.segments[id] = append(v.segments[id], a.frames...)
+	}
+	for _, id := range over.droppedSegments {
+		delete(v.segments, id)
+	}
 	return results, events
 }
 
@@ -65,7 +73,7 @@ func (v *Volatile) apply(e Entry) ([]Result, []any) {
 func (v *Volatile) View(fn func(Reader) error) error {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	return fn(machineView{(*stateReader)(&v.state)})
+	return fn(machineView{(*stateReader)(&v.state), v.segments})
 }
 
 // Applied is the index of the last entry applied.
@@ -102,7 +110,10 @@ func (s *stateReader) Scan(span Span) iter.Seq2[[]byte, []byte] {
 }
 
 // A machineView hides the shard's own rows from a Reader's user.
-type machineView struct{ base Reader }
+type machineView struct {
+	base     Reader
+	segments segment.Source
+}
 
 func (v machineView) Get(key []byte) ([]byte, bool) {
 	checkKey(key)

@@ -72,6 +72,12 @@ func (r *replicas) tryShard(m *member, dir string, alone bool) (err error) {
 				r.fatal(err)
 			}
 		},
+		Rotten: func(cause error) {
+			<-m.ready
+			if err := m.group.Rebuild(cause.Error(), nil); err != nil {
+				r.log.Error("a segment is damaged and cannot be fetched anew", "group", m.id.String(), "why", cause, "err", err)
+			}
+		},
 		Damaged: func(err error) {
 			if alone || !used.Load() || !damage(err) {
 				return

@@ -1,7 +1,9 @@
 package node
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"io"
 	"math/rand/v2"
 	"sync/atomic"
@@ -109,7 +111,7 @@ func (m *member) View(ctx context.Context, fn func(storage.Reader) error) error 
 	if err := m.group.ReadBarrier(ctx); err != nil {
 		return err
 	}
-	return m.shard.View(fn)
+	return m.Local(fn)
 }
 
 // Local implements replica.Replica.
@@ -117,7 +119,11 @@ func (m *member) Local(fn func(storage.Reader) error) error {
 	if err := m.right(); err != nil {
 		return err
 	}
-	return m.shard.View(fn)
+	err := m.shard.View(fn)
+	if errors.Is(err, dc.Corrupt) {
+		return cmp.Or(m.right(), err) // if that has begun a rebuild, the caller is to ask another replica
+	}
+	return err
 }
 
 // Clock implements replica.Replica.
