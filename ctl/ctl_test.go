@@ -103,22 +103,21 @@ func TestErrorsOfTheTreeAreExplained(t *testing.T) {
 	}
 }
 
-func TestPublishAppendsLines(t *testing.T) {
+func TestPublishSendsAMessageALine(t *testing.T) {
 	m := t.TempDir()
-	log := filepath.Join(m, "topics/orders/log")
+	log := filepath.Join(m, "topics/orders/.dc/produce")
 	if err := os.MkdirAll(filepath.Dir(log), 0o755); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.WriteFile(log, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	run(t, m, "", "topic", "publish", "orders", "order 1")
-	run(t, m, "order 2\norder 3\n", "topic", "publish", "orders")
+	run(t, m, "a\n\n", "topic", "publish", "orders", "--key", "k")
 	got, err := os.ReadFile(log)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff(string(got), "order 1\norder 2\norder 3\n"); diff != "" {
+	if diff := cmp.Diff(string(got), `{"base64":"YQ==","key":"k"}`+"\n"+`{"base64":"","key":"k"}`+"\n"); diff != "" {
 		t.Error(diff)
 	}
 }

@@ -10,7 +10,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"text/tabwriter"
 
 	"golang.org/x/sys/unix"
 )
@@ -91,83 +90,6 @@ func callInTable(name, tree, file string) func(context.Context, *Env, any, []str
 	}
 }
 
-func topicCommands() []*Command {
-	return []*Command{
-		listCommand("topic", "topics", "list the topics", "", "ls /dc/topics"),
-		{
-			Noun: "topic", Verb: "publish", Args: "TOPIC [MESSAGE]", Short: "publish one message, or each line of standard input",
-			Long:    "Returns when they are on disk on a majority. With plain tools: echo MESSAGE >> /dc/topics/TOPIC/log",
-			Example: "dcctl topic publish orders 'order 1'\ndcctl topic publish orders < orders.txt",
-			Run:     runPublish,
-		},
-		{
-			Noun: "topic", Verb: "tail", Args: "TOPIC", Short: "print new messages as they arrive",
-			Long: "With plain tools: cat /dc/topics/TOPIC/tail", Example: "dcctl topic tail orders",
-			Run: copyFile("topic tail", "topics", "tail"),
-		},
-		{
-			Noun: "topic", Verb: "take", Args: "TOPIC GROUP", Short: "take messages as a member of a consumer group, one a line, until interrupted",
-			Long:    "Asking for the following line acknowledges the one before. With plain tools: while read -r m; do ...; done < /dc/topics/TOPIC/groups/GROUP/next",
-			Example: "dcctl topic take orders billing",
-			Run: func(_ context.Context, env *Env, _ any, args []string) error {
-				if len(args) != 2 {
-					return usagef("topic take needs a topic and a group")
-				}
-				return env.copyOut(filepath.Join("topics", args[0], "groups", args[1], "next"))
-			},
-		},
-		{
-			Noun: "topic", Verb: "groups", Args: "TOPIC", Short: "list a topic's consumer groups and how far behind they are",
-			Long: "With plain tools: cd /dc/topics/TOPIC/groups; head */lag", Example: "dcctl topic groups orders",
-			Run: runTopicGroups,
-		},
-	}
-}
-
-func runPublish(_ context.Context, env *Env, _ any, args []string) error {
-	if len(args) != 1 && len(args) != 2 {
-		return usagef("topic publish needs a topic and perhaps a message")
-	}
-	path, err := env.inTree(filepath.Join("topics", args[0], "log"))
-	if err != nil {
-		return err
-	}
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND, 0)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	in := env.Stdin
-	if len(args) == 2 {
-		in = strings.NewReader(args[1] + "\n")
-	}
-	_, err = io.Copy(onlyWriter{f}, in)
-	return err
-}
-
-func runTopicGroups(_ context.Context, env *Env, _ any, args []string) error {
-	if len(args) != 1 {
-		return usagef("topic groups needs one topic")
-	}
-	dir, err := env.inTree(filepath.Join("topics", args[0], "groups"))
-	if err != nil {
-		return err
-	}
-	groups, err := os.ReadDir(dir)
-	if err != nil {
-		return err
-	}
-	t := tabwriter.NewWriter(env.Stdout, 0, 8, 2, ' ', 0)
-	for _, g := range groups {
-		lag, err := os.ReadFile(filepath.Join(dir, g.Name(), "lag"))
-		if err != nil {
-			return err
-		}
-		fmt.Fprintf(t, "%s\t%s\n", g.Name(), strings.TrimSpace(string(lag)))
-	}
-	return t.Flush()
-}
-
 func lockCommands() []*Command {
 	type runOpts struct{ shared, try bool }
 	return []*Command{
@@ -243,25 +165,15 @@ func runLocked(ctx context.Context, env *Env, args []string, shared, try bool) e
 	return err
 }
 
-// flock waits for the lock or for ctx; the waiting thread is given up with the process then.
+// flock waits for the lock or for ctx.
 func flock(ctx context.Context, f *os.File, how int) error {
-	got := make(chan error, 1)
-	go func() {
+	return until(ctx, func() error {
 		for {
-			err := unix.Flock(int(f.Fd()), how)
-			if errors.Is(err, unix.EINTR) && ctx.Err() == nil {
-				continue // the runtime's own signals
+			if err := unix.Flock(int(f.Fd()), how); !errors.Is(err, unix.EINTR) || ctx.Err() != nil { // else the runtime's own signals
+				return err
 			}
-			got <- err
-			return
 		}
-	}()
-	select {
-	case err := <-got:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	})
 }
 
 func jobCommands() []*Command {
@@ -420,15 +332,6 @@ func listCommand(noun, tree, short, args, plain string) *Command {
 				}
 			}
 		},
-	}
-}
-
-func copyFile(name, tree, file string) func(context.Context, *Env, any, []string) error {
-	return func(_ context.Context, env *Env, _ any, args []string) error {
-		if len(args) != 1 {
-			return usagef("%s needs one name", name)
-		}
-		return env.copyOut(filepath.Join(tree, args[0], file))
 	}
 }
 

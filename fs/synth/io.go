@@ -88,6 +88,9 @@ func (s *Server) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (u
 	}
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
+	if o.nonBlocking {
+		ctx = withNonBlocking(ctx)
+	}
 	n, err := w.Write(o.fenced(ctx), data, int64(in.Offset))
 	if err != nil {
 		return 0, s.door.Status(ctx, err)

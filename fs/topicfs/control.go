@@ -1,20 +1,15 @@
 package topicfs
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
-	"strconv"
 	"strings"
-	"time"
 	"unicode/utf8"
 
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/message"
 )
 
 // control is the hidden directory of a topic.
@@ -24,6 +19,7 @@ func (t topic) control() synth.Dir {
 		{Name: "ctl", Node: t.ctl(k + "/ctl")},
 		{Name: "produce", Node: t.produce(k + "/produce")},
 		{Name: "fetch", Node: t.fetch(k + "/fetch")},
+		{Name: "partitions", Node: synth.Value(k+"/partitions", synth.ValueSpec{Attr: t.fileAttr(0o444), Read: t.partitionLines})},
 	}
 	children = append(children, synth.StatusFiles("stat", k+"/stat", t.stat)...)
 	return synth.Static(k, children...)
@@ -31,295 +27,131 @@ func (t topic) control() synth.Dir {
 
 func (t topic) stat(ctx context.Context) ([]synth.Pair, error) {
 	st, err := t.store.Stat(ctx, t.d)
-	if err != nil {
-		return nil, err
-	}
+	total := st.Total()
 	return []synth.Pair{
 		{Key: "topic", Value: t.d.Name},
 		{Key: "id", Value: t.d.ID},
-		{Key: "partitions", Value: 1},
-		{Key: "messages", Value: st.Next - st.First},
-		{Key: "bytes", Value: st.NextByte - st.FirstByte},
-		{Key: "first", Value: st.First},
-		{Key: "next", Value: st.Next},
-		{Key: "groups", Value: st.Groups},
+		{Key: "partitions", Value: len(st.Partitions)},
+		{Key: "messages", Value: total.Messages},
+		{Key: "bytes", Value: total.NextByte - total.FirstByte},
+		{Key: "first", Value: total.First},
+		{Key: "next", Value: total.Next},
+		{Key: "groups", Value: st.ConsumerGroups},
+		{Key: "delayed", Value: total.Delayed},
+		{Key: "stored-bytes", Value: total.StoredBytes},
 		{Key: "created", Value: t.d.Created},
-		{Key: "last-publish", Value: st.Last},
-	}, nil
+		{Key: "last-publish", Value: total.Last},
+	}, err
+}
+
+// partitionLines has the columns, by tabs: partition, Raft group, first, next, messages, bytes.
+func (t topic) partitionLines(ctx context.Context) (text []byte, err error) {
+	st, err := t.store.Stat(ctx, t.d)
+	for n, p := range st.Partitions {
+		text = fmt.Appendf(text, "%d\t%s\t%d\t%d\t%d\t%d\n", n, p.Group, p.First, p.Next, p.Messages, p.NextByte-p.FirstByte)
+	}
+	return text, err
 }
 
 func (t topic) ctl(k string) synth.File {
-	// only accepts the one value that a setting has so far.
-	only := func(name, value string) synth.Command {
-		return synth.Command{Name: name, Usage: value, Do: func(_ context.Context, args []string) error {
-			if strings.Join(args, " ") == value {
-				return nil
-			}
-			return dc.Errorf(dc.Unsupported, "", "", "%s can only be %s in this version", name, value)
-		}}
-	}
-	later := func(name, usage string) synth.Command {
-		return synth.Command{Name: name, Usage: usage, Do: func(context.Context, []string) error {
-			return dc.Errorf(dc.Unsupported, "", "", "%s is not there in this version", name)
-		}}
+	commands := []synth.Command{{Name: "drop", Do: func(ctx context.Context, args []string) error {
+		if len(args) > 0 {
+			return invalid("drop takes no arguments: it removes this topic")
+		}
+		return t.store.Drop(ctx, t.d, false)
+	}}}
+	for _, s := range settings {
+		commands = append(commands, synth.Command{Name: s.name, Usage: s.usage, Do: func(ctx context.Context, args []string) error {
+			return t.store.Set(ctx, t.d, func(set *client.TopicSettings) error { return s.parse(set, strings.Join(args, " ")) })
+		}})
 	}
 	return synth.Ctl(k, synth.CtlSpec{
-		Attr: t.fileAttr(0o666),
-		Commands: []synth.Command{
-			{Name: "drop", Do: func(ctx context.Context, args []string) error {
-				if len(args) > 0 {
-					return dc.Errorf(dc.Invalid, "", "", "drop takes no arguments: it removes this topic")
-				}
-				return t.store.Drop(ctx, t.d, false)
-			}},
-			only("partitions", "1"), only("framing", "line"),
-			{Name: "retention", Usage: "DURATION|unlimited", Do: func(ctx context.Context, args []string) error {
-				age, err := synth.Duration(strings.Join(args, " "), dc.MaxTopicRetention)
-				if err != nil {
-					return err
-				}
-				return t.store.SetRetention(ctx, t.d, client.TopicRetention{Age: &age})
-			}},
-			{Name: "retention-bytes", Usage: "SIZE|unlimited", Do: func(ctx context.Context, args []string) error {
-				n, err := parseBytes(args)
-				if err != nil {
-					return err
-				}
-				return t.store.SetRetention(ctx, t.d, client.TopicRetention{Bytes: &n})
-			}},
-			later("compact", "key"), later("key", "json:.FIELD"),
-		},
-		Settings: func(ctx context.Context) ([]byte, error) {
-			st, err := t.store.Stat(ctx, t.d)
-			age, n := "unlimited", "unlimited"
-			if st.Retention > 0 {
-				age = st.Retention.String()
+		Attr: t.fileAttr(0o666), Commands: commands,
+		Settings: func(ctx context.Context) (text []byte, err error) {
+			set, err := t.store.Settings(ctx, t.d)
+			for _, s := range settings {
+				text = fmt.Appendln(text, s.name, s.show(&set))
 			}
-			if st.RetentionBytes > 0 {
-				n = strconv.FormatUint(st.RetentionBytes, 10)
-			}
-			return fmt.Appendf(nil, "partitions 1\nframing line\nretention %s\nretention-bytes %s\n", age, n), err
+			return text, err
 		},
 	})
 }
 
-const produceUsage = `# Write messages as JSON, one a line, then read their offsets on the same descriptor:
-#   {"value":"text of the message"}
-# All of a request is published at once. With "fence":"TOKEN@LOCK" in a message all are refused (ESTALE) if that lock was taken by another since.
-`
-
-// produced is a line written to produce.
-type produced struct {
-	Value *string `json:"value"`
-	Fence *string `json:"fence"`
-}
-
-func (t topic) produce(k string) synth.File {
-	return synth.Clone(k, synth.CloneSpec{
-		Attr: t.fileAttr(0o666), Usage: produceUsage, Max: dc.MaxValueBytes,
-		Validate: func(_ context.Context, request []byte) error { _, _, err := t.parseProduce(request); return err },
-		Commit: func(ctx context.Context, request []byte) (synth.Source, error) {
-			lines, fence, err := t.parseProduce(request)
-			if err != nil || len(lines) == 0 {
-				return nil, err
-			}
-			if !fence.IsZero() {
-				ctx = dc.WithFence(ctx, fence)
-			}
-			first, count, err := t.store.Publish(ctx, t.d, lines)
-			if err != nil {
-				return nil, err
-			}
-			var b bytes.Buffer
-			for i := range count {
-				fmt.Fprintf(&b, "{\"offset\":%d}\n", first+i)
-			}
-			return synth.Bytes(b.Bytes()), nil
-		},
-	})
-}
-
-// parseProduce turns JSON lines into a log's lines, and gives the fence they are under; the zero one for none.
-func (t topic) parseProduce(request []byte) (out []byte, fence dc.Fence, err error) {
-	dec := json.NewDecoder(bytes.NewReader(request))
-	dec.DisallowUnknownFields()
-	refuse := func(format string, args ...any) ([]byte, dc.Fence, error) {
-		return nil, dc.Fence{}, dc.Errorf(dc.Invalid, "topic.produce", t.d.Name, format, args...)
-	}
-	for n := 1; ; n++ {
-		var p produced
-		err := dec.Decode(&p)
-		switch {
-		case errors.Is(err, io.EOF):
-			return out, fence, nil
-		case err != nil:
-			return refuse("message %d: %w (only \"value\" and \"fence\" are known in this version)", n, err)
-		case p.Value == nil:
-			return refuse("message %d has no \"value\"", n)
-		case strings.Contains(*p.Value, "\n"):
-			return refuse("message %d has a newline in it: a message is one line", n)
-		}
-		if p.Fence != nil {
-			f, err := dc.ParseFence(*p.Fence)
-			if err != nil {
-				return nil, f, err
-			}
-			if !fence.IsZero() && f != fence {
-				return refuse("message %d has another fence than one before it: a request is published as one", n)
-			}
-			fence = f
-		}
-		out = append(append(out, *p.Value...), '\n')
-	}
-}
-
-const fetchUsage = `# Write a request, then read messages on the same descriptor.
-#   from=OFFSET or from=TIME (2006-01-02T15:04:05Z)   where to begin (default: the oldest)
-#   limit=N       end after so many messages
-#   follow        do not end with the log: wait for more
-#   partition=0   the only one
-#   format=json   {"offset":17,"time":"...","value":"..."} a line (the default), or format=raw
-`
-
-// A fetchRequest is what is written to fetch.
-type fetchRequest struct {
-	offset uint64
-	time   time.Time
-	limit  uint64 // 0: none
-	follow bool
-	raw    bool
-}
-
-func (t topic) fetch(k string) synth.File {
-	return synth.Clone(k, synth.CloneSpec{
-		Attr: t.fileAttr(0o666), Usage: fetchUsage, Max: dc.MaxCtlBytes,
-		Validate: func(_ context.Context, request []byte) error { _, err := t.parseFetch(string(request)); return err },
-		Commit: func(ctx context.Context, request []byte) (synth.Source, error) {
-			r, err := t.parseFetch(string(request))
-			if err != nil {
-				return nil, err
-			}
-			if !r.time.IsZero() {
-				if r.offset, err = t.store.Find(ctx, t.d, r.time); err != nil {
-					return nil, err
-				}
-			}
-			return synth.Pipe(ctx, func(ctx context.Context, emit func([]byte) error) error { return t.send(ctx, r, emit) }), nil
-		},
-	})
-}
-
-func (t topic) parseFetch(request string) (r fetchRequest, err error) {
-	bad := func(format string, args ...any) (fetchRequest, error) {
-		return r, dc.Errorf(dc.Invalid, "topic.fetch", t.d.Name, format, args...)
-	}
-	for line := range strings.Lines(request) {
-		if strings.HasPrefix(line, "#") {
-			continue
-		}
-		for _, word := range strings.Fields(line) {
-			name, value, _ := strings.Cut(word, "=")
-			switch name {
-			case "from":
-				if r.offset, err = strconv.ParseUint(value, 10, 64); err != nil {
-					if r.time, err = parseTime(value); err != nil {
-						return bad("from=%s: want an offset or a time as 2006-01-02T15:04:05Z", value)
-					}
-				}
-			case "limit":
-				if r.limit, err = strconv.ParseUint(value, 10, 64); err != nil || r.limit == 0 {
-					return bad("limit=%s: want a number of messages", value)
-				}
-			case "partition":
-				if value != "0" {
-					return bad("partition=%s: there is only partition 0", value)
-				}
-			case "follow":
-				r.follow = true
-			case "format":
-				if value != "json" && value != "raw" {
-					return bad("format=%s: want json or raw", value)
-				}
-				r.raw = value == "raw"
-			default:
-				return bad("there is no option %q; read this file to see those there are", word)
-			}
-		}
-	}
-	return r, nil
-}
-
-// fetchPage is how many messages are asked for at a time.
-const fetchPage = 256
-
-// send emits the messages of a request.
-func (t topic) send(ctx context.Context, r fetchRequest, emit func([]byte) error) error {
-	for sent := uint64(0); ; {
-		n := uint64(fetchPage)
-		if r.limit > 0 {
-			n = min(n, r.limit-sent)
-		}
-		if n == 0 {
-			return nil
-		}
-		messages, err := t.store.Fetch(ctx, t.d, r.offset, int(n))
-		if err != nil {
-			return err
-		}
-		for _, m := range messages {
-			if sent > 0 && m.Offset != r.offset {
-				return dc.Errorf(dc.Stale, "topic.fetch", t.d.Name, "messages %d to %d were removed by the topic's retention before they were read", r.offset, m.Offset-1)
-			}
-			if err := emit(r.format(m)); err != nil {
-				return err
-			}
-			r.offset = m.Offset + 1
-			sent++
-		}
-		if len(messages) > 0 {
-			continue
-		}
-		if !r.follow {
-			return nil
-		}
-		if err := t.await(ctx, r.offset); err != nil {
-			return err
-		}
-	}
-}
-
-// await blocks until the log has a message at offset.
-func (t topic) await(ctx context.Context, offset uint64) error {
-	st, err := t.store.Stat(ctx, t.d)
-	if err != nil || st.Next > offset {
+// settings are the lines of a topic's ctl.
+var settings = []struct {
+	name, usage string
+	show        func(*client.TopicSettings) any
+	parse       func(s *client.TopicSettings, words string) error
+}{
+	{"partitions", "N", func(s *client.TopicSettings) any { return s.Partitions }, func(s *client.TopicSettings, word string) error {
+		n, err := parseNumber(word)
+		s.Partitions = int(n)
 		return err
+	}},
+	{"framing", "line|length|json", func(s *client.TopicSettings) any { return s.Framing }, func(s *client.TopicSettings, word string) (err error) {
+		s.Framing, err = message.ParseFraming(word)
+		return err
+	}},
+	{"key", "json:.FIELD|-", func(s *client.TopicSettings) any { return shown("json:", s.Key, none) }, parseKey},
+	{"compact", "key [AGE]|-", func(s *client.TopicSettings) any { return shown("key ", s.Compact, none) }, parseCompact},
+	{"dedupe", "DURATION", func(s *client.TopicSettings) any { return s.Dedupe }, func(s *client.TopicSettings, word string) (err error) {
+		s.Dedupe, err = parseDuration(word)
+		return err
+	}},
+	{"segment-bytes", "SIZE", func(s *client.TopicSettings) any { return s.SegmentBytes }, func(s *client.TopicSettings, word string) (err error) {
+		if s.SegmentBytes, err = parseBytes(word); s.SegmentBytes == 0 {
+			return invalid("%q is not a size; say 64M", word)
+		}
+		return err
+	}},
+	{"temporary", "DURATION|-", func(s *client.TopicSettings) any { return shown("", s.Temporary, none) }, func(s *client.TopicSettings, word string) (err error) {
+		if s.Temporary = 0; word != none {
+			s.Temporary, err = parseDuration(word)
+		}
+		return err
+	}},
+	{"retention", "DURATION|unlimited", func(s *client.TopicSettings) any { return shown("", s.Retention, unlimited) }, func(s *client.TopicSettings, word string) (err error) {
+		s.Retention, err = synth.Duration(word, dc.MaxTopicRetention)
+		return err
+	}},
+	{"retention-bytes", "SIZE|unlimited", func(s *client.TopicSettings) any { return shown("", s.RetentionBytes, unlimited) }, func(s *client.TopicSettings, word string) (err error) {
+		s.RetentionBytes, err = parseBytes(word)
+		return err
+	}},
+}
+
+// shown is a value after a prefix, or the word for its being zero.
+func shown[T comparable](prefix string, value T, ifZero string) string {
+	var zero T
+	if value == zero {
+		return ifZero
 	}
-	grown := errors.New("grown")
-	err = t.store.Follow(ctx, t.d, st.NextByte, func([]byte) error { return grown })
-	if errors.Is(err, grown) {
-		return nil
+	return prefix + fmt.Sprint(value)
+}
+
+func parseKey(s *client.TopicSettings, word string) error {
+	path, ok := strings.CutPrefix(word, "json:.")
+	switch {
+	case word == none:
+		s.Key = ""
+	case !ok || path == "" || !utf8.ValidString(path):
+		return invalid("%q does not name a field; say json:.id or json:.user.id", word)
+	default:
+		s.Key = "." + path
+	}
+	return nil
+}
+
+func parseCompact(s *client.TopicSettings, words string) (err error) {
+	switch by, age, _ := strings.Cut(words, " "); {
+	case words == none:
+		s.Compact = 0
+	case by != "key":
+		err = invalid("a topic is compacted by key, not by %q", by)
+	case age == "":
+		s.Compact = dc.TopicCompactAge
+	default:
+		s.Compact, err = parseDuration(age)
 	}
 	return err
-}
-
-func (r fetchRequest) format(m client.TopicMessage) []byte {
-	if r.raw {
-		return append(m.Value[:len(m.Value):len(m.Value)], '\n')
-	}
-	line := struct {
-		Offset uint64 `json:"offset"`
-		Time   string `json:"time"`
-		Value  string `json:"value,omitempty"`
-		Base64 []byte `json:"base64,omitempty"` // a value that is not UTF-8
-	}{Offset: m.Offset, Time: m.Time.UTC().Format("2006-01-02T15:04:05.000Z07:00")}
-	if utf8.Valid(m.Value) {
-		line.Value = string(m.Value)
-	} else {
-		line.Base64 = m.Value
-	}
-	b, err := json.Marshal(line)
-	if err != nil {
-		b = []byte("{}") // no such struct fails to marshal
-	}
-	return append(b, '\n')
 }

@@ -3,21 +3,43 @@ package topicfs
 import (
 	"bytes"
 	"context"
-	"sync/atomic"
+	"slices"
+	"sort"
+	"sync"
 
 	"missingos/fs/synth"
+	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/message"
 )
 
-// A logFile is a topic's log: reading is by byte, every write appends. It begins with the message that was the oldest when it was looked up: for whoever
-// has it open it never gets shorter. Each look-up gives another, and the kernel keeps them apart since it is [synth.Parallel].
+// maxExtents bounds what a log of several partitions remembers of how it was put together; beyond it the older half is forgotten.
+const maxExtents = 65_536
+
+// A logFile is the log of a topic or of one partition: reading is by byte, every write appends. It is what the partitions held when it was looked
+// up, one after the other, and then what they have gained each time that it was asked for its size or read at its end: for whoever has it open a byte
+// never changes. Each look-up gives another, and the kernel keeps them apart since it is [synth.Parallel].
 type logFile struct {
 	topic
 	key  string
-	base atomic.Int64 // the byte of the topic's log that is this file's first, plus one; 0: nobody has looked yet
+	only *uint32 // the partition; nil: all
+
+	mu      sync.Mutex
+	framing message.Framing
+	ends    []client.TopicByte // by partition: up to where it is in the file
+	extents []extent
+	size    int64
 }
 
-func (t topic) log(key string) *logFile { return &logFile{topic: t, key: key} }
+// An extent is consecutive bytes of one partition.
+type extent struct {
+	from        client.TopicByte
+	off, length int64 // in the file
+}
+
+func (t topic) log(dirKey string, only *uint32) *logFile {
+	return &logFile{topic: t, key: dirKey + "/log", only: only}
+}
 
 var (
 	_ synth.File     = (*logFile)(nil)
@@ -35,31 +57,79 @@ func (f *logFile) Attr(ctx context.Context) (synth.Attr, error) {
 		return synth.Attr{}, err
 	}
 	a := f.fileAttr(0o666)
-	f.base.CompareAndSwap(0, st.FirstByte+1)
-	a.Size = max(0, st.NextByte-f.begin())
-	if !st.Last.IsZero() {
-		a.ModTime = st.Last
+	a.Size = f.grow(st)
+	if last := st.Total().Last; !last.IsZero() {
+		a.ModTime = last
 	}
 	return a, nil
 }
 
-// begin is the byte of the topic's log that is this file's first.
-func (f *logFile) begin() int64 { return max(0, f.base.Load()-1) }
+// grow adds what the partitions have gained, and gives the size.
+func (f *logFile) grow(st client.TopicStat) int64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.framing = st.Settings.Framing
+	first := f.ends == nil
+	for n, p := range st.Partitions {
+		if n == len(f.ends) {
+			f.ends = append(f.ends, client.TopicByte{Partition: uint32(n)})
+		}
+		end := &f.ends[n]
+		if first {
+			end.At, end.Compactions = p.FirstByte, p.Compactions
+		}
+		gained := p.NextByte - end.At
+		if gained <= 0 || f.only != nil && *f.only != end.Partition {
+			continue
+		}
+		if last := len(f.extents) - 1; last >= 0 && f.extents[last].from.Partition == end.Partition {
+			f.extents[last].length += gained
+		} else {
+			f.extents = append(f.extents, extent{*end, f.size, gained})
+		}
+		end.At, f.size = p.NextByte, f.size+gained
+	}
+	if len(f.extents) > maxExtents {
+		f.extents = slices.Clone(f.extents[maxExtents/2:])
+	}
+	return f.size
+}
+
+// locate gives the rest of the extent that a byte of the file lies in; an empty one beyond the size that is known.
+func (f *logFile) locate(off int64) (extent, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if off >= f.size {
+		return extent{}, nil
+	}
+	i := sort.Search(len(f.extents), func(i int) bool { return f.extents[i].off > off })
+	if i == 0 {
+		return extent{}, dc.Errorf(dc.Stale, "topic.read", f.d.Name, "the log has been open for so long that its beginning is forgotten; open it again")
+	}
+	e := f.extents[i-1]
+	e.from.At += off - e.off
+	return extent{e.from, off, e.length - (off - e.off)}, nil
+}
 
 func (f *logFile) Open(context.Context, uint32) (synth.Handle, error) {
-	h := &logHandle{f: f, turn: make(chan struct{}, 1)}
-	h.turn <- struct{}{}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	h, most := &logHandle{f: f, reading: make(turn, 1)}, dc.MaxTopicPublish
+	if f.framing == message.JSON {
+		most = dc.MaxTopicParts
+	}
+	h.frameWriter = newFrameWriter(f.framing, most, h.publishFrames)
 	return h, nil
 }
 
-// pageBytes is what a write that is a part of a longer one is a multiple of.
-const pageBytes = 4096
-
 // A logHandle is an open log.
 type logHandle struct {
-	f    *logFile
-	turn chan struct{} // holds a token while nobody writes
-	tail []byte        // guarded by turn: the beginning of a line whose rest is still to come
+	*frameWriter
+	f *logFile
+
+	reading turn
+	ahead   []byte // what was last fetched
+	aheadAt int64
 }
 
 var (
@@ -68,100 +138,60 @@ var (
 	_ synth.Flusher = (*logHandle)(nil)
 )
 
-func (h *logHandle) Read(ctx context.Context, dst []byte, off int64) (int, error) {
-	n := 0
-	for n < len(dst) {
-		data, err := h.f.store.Read(ctx, h.f.d, h.f.begin()+off+int64(n), len(dst)-n)
-		if err != nil {
-			return n, err
-		}
-		if len(data) == 0 {
-			break
-		}
-		n += copy(dst[n:], data)
-	}
-	return n, nil
-}
-
-// Write publishes the lines of data; see the package's comment for a last one without its end.
-func (h *logHandle) Write(ctx context.Context, data []byte, _ int64) (int, error) {
-	if len(data) == 0 {
-		return 0, nil
-	}
-	if err := h.lock(ctx); err != nil {
+func (h *logHandle) Read(ctx context.Context, dst []byte, off int64) (n int, err error) {
+	if err := h.reading.take(ctx); err != nil {
 		return 0, err
 	}
-	defer h.unlock()
-	whole, rest := split(data)
-	if len(whole) > 0 {
-		if err := h.publish(ctx, whole); err != nil {
-			if dc.KindOf(err) == dc.TooLarge {
-				h.tail = nil // refused, all of it: its beginning must not come out as a message at the close
+	defer h.reading.give()
+	for n < len(dst) {
+		at := off + int64(n)
+		if at < h.aheadAt || at >= h.aheadAt+int64(len(h.ahead)) {
+			if err = h.fetch(ctx, at, len(dst)-n); err != nil || len(h.ahead) == 0 {
+				break
 			}
-			return 0, err
 		}
-		h.tail = nil
+		n += copy(dst[n:], h.ahead[at-h.aheadAt:])
 	}
-	if n := len(h.tail) + len(rest); n > dc.MaxValueBytes {
-		h.tail = nil
-		return 0, dc.Errorf(dc.TooLarge, "topic.publish", h.f.d.Name, "message of at least %d bytes exceeds the limit of %d (MaxValueBytes)", n, dc.MaxValueBytes)
+	if n > 0 {
+		err = nil // the next read meets it
 	}
-	h.tail = append(h.tail, rest...)
-	return len(data), nil
+	return n, err
 }
 
-// split parts data after its last complete line; a last line that has no end is complete, too, unless data looks like a part of a
-// longer write.
-func split(data []byte) (whole, rest []byte) {
-	end := bytes.LastIndexByte(data, '\n') + 1
-	if end == len(data) || len(data)%pageBytes == 0 {
-		return data[:end], data[end:]
+// fetch replaces what is read ahead, by more each time while the reader goes straight on. It leaves nothing at the end of the file.
+func (h *logHandle) fetch(ctx context.Context, off int64, want int) error {
+	if off == h.aheadAt+int64(len(h.ahead)) {
+		want = max(want, 4*len(h.ahead))
 	}
-	return append(bytes.Clone(data), '\n'), nil
-}
-
-// publish appends lines, after what waits for them. Lines that began in an earlier write are published by themselves if all would be too
-// much for one command.
-func (h *logHandle) publish(ctx context.Context, lines []byte) error {
-	if len(h.tail) > 0 {
-		first := lines
-		if len(h.tail)+len(lines) > dc.MaxValueBytes {
-			first = lines[:bytes.IndexByte(lines, '\n')+1]
-		}
-		joined := append(h.tail[:len(h.tail):len(h.tail)], first...)
-		if _, _, err := h.f.store.Publish(ctx, h.f.d, joined); err != nil {
-			return err
-		}
-		h.tail = nil
-		if lines = lines[len(first):]; len(lines) == 0 {
-			return nil
+	buf := h.ahead
+	h.ahead, h.aheadAt = nil, off
+	e, err := h.f.locate(off)
+	if err == nil && e.length == 0 {
+		if _, err = h.f.Attr(ctx); err == nil {
+			e, err = h.f.locate(off)
 		}
 	}
-	_, _, err := h.f.store.Publish(ctx, h.f.d, lines)
+	if err != nil || e.length == 0 {
+		return err
+	}
+	if buf, err = h.f.store.Read(ctx, h.f.d, e.from, int(min(int64(want), e.length)), buf); err == nil {
+		h.ahead = buf[:min(int64(len(buf)), e.length)]
+	}
 	return err
 }
 
-// Flush commits what waits for the end of its line.
-func (h *logHandle) Flush(ctx context.Context) error {
-	if err := h.lock(ctx); err != nil {
-		return err
+func (h *logHandle) publishFrames(ctx context.Context, contents [][]byte) (err error) {
+	var p publication
+	if h.framing == message.JSON {
+		if p, err = h.f.parseMessages(ctx, bytes.Join(contents, []byte{'\n'}), h.f.only); err != nil {
+			return err
+		}
+		return h.f.publish(ctx, p)
 	}
-	defer h.unlock()
-	if len(h.tail) == 0 {
-		return nil
+	p.messages = make([]client.Outgoing, len(contents))
+	handling := &client.Handling{ToPartition: h.f.only}
+	for i, value := range contents {
+		p.messages[i].Value, p.messages[i].Handling = value, handling
 	}
-	return h.publish(ctx, []byte{'\n'})
+	return h.f.publish(ctx, p)
 }
-
-func (h *logHandle) Release() {}
-
-func (h *logHandle) lock(ctx context.Context) error {
-	select {
-	case <-h.turn:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-func (h *logHandle) unlock() { h.turn <- struct{}{} }

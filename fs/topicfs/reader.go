@@ -2,129 +2,139 @@ package topicfs
 
 import (
 	"context"
-	"errors"
-	"math/rand/v2"
+	"strconv"
 	"time"
 
+	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
 )
 
-// A reader is an open `next` or `take`: a synth.Source of one message a chunk.
+// A form is how a file shows deliveries.
+type form int
+
+const (
+	plain  form = iota // next: the message alone; reading on acknowledges it
+	withID             // take
+	asJSON             // take.json
+)
+
+func (c group) stream(name string, f form) synth.File {
+	return synth.Stream(c.key+"/"+name, synth.StreamSpec{
+		Attr: c.fileAttr(0o444),
+		Open: func(ctx context.Context, _ uint32) (_ synth.Source, err error) {
+			r := &reader{group: c, form: f, consumer: c.store.Consumer(c.d, c.name)}
+			if r.topic, err = c.store.Settings(ctx, c.d); err != nil {
+				return nil, err
+			}
+			if r.settings, err = c.store.GroupSettings(ctx, c.d, c.name); err != nil {
+				return nil, err
+			}
+			r.ctx, r.cancel = context.WithCancel(context.WithoutCancel(ctx))
+			return r, nil
+		},
+	})
+}
+
+// A reader is an open `next` or `take`: a synth.Source. It keeps the settings that it was opened under.
 //
-// A message is taken by a goroutine that outlives the read(2) that asked for it: an interrupted read must not lose what the
+// Messages are taken by a goroutine that outlives the read(2) that asked for them: an interrupted read must not lose what the
 // leader has leased to it, and finds it with the next one.
 type reader struct {
-	group group
-	id    uint64
-	ids   bool // take: lines begin with ids, and are acknowledged by them
+	group    group
+	form     form
+	topic    client.TopicSettings
+	settings client.GroupSettings
+	consumer *client.Consumer // that goroutine's while there is one
 
 	ctx    context.Context // of the open file
 	cancel context.CancelFunc
 
-	given   *client.TopicLease // what the last Next gave, for next to acknowledge
-	pending chan taken         // not nil while a message is being taken; holds one
+	held    taken               // and not given yet
+	given   []client.TopicLease // by the last Next, for the following to acknowledge
+	pending chan taken          // not nil while messages are being taken; holds one
+	buf     []byte
 }
 
 type taken struct {
-	message client.TopicDelivery
-	err     error
+	messages []client.TopicDelivery
+	at       time.Time
+	err      error
 }
 
-func newReader(ctx context.Context, g group, ids bool) *reader {
-	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	return &reader{group: g, id: rand.Uint64(), ids: ids, ctx: ctx, cancel: cancel}
-}
-
-// Next acknowledges the message given before, and gives the next.
+// Next gives one message of `next`, and acknowledges the one before; of `take` all that were taken together.
 func (r *reader) Next(ctx context.Context) ([]byte, error) {
+	if len(r.given) > 0 {
+		r.consumer.Done(r.given...)
+		r.given = r.given[:0]
+	}
+	// What has been lying here for half of its lease is taken anew: the reader would not have the time for it.
+	for len(r.held.messages) == 0 || time.Since(r.held.at) > max(*r.settings.Visibility/2, time.Millisecond) {
+		if err := r.refill(ctx); err != nil {
+			return nil, err
+		}
+	}
+	n := len(r.held.messages)
+	if r.form == plain {
+		n, r.given = 1, append(r.given, r.held.messages[0].ID)
+	}
+	r.buf = r.buf[:0]
+	for i := range n {
+		r.buf = r.appendDelivery(r.buf, &r.held.messages[i])
+	}
+	r.held.messages = r.held.messages[n:]
+	return r.buf, nil
+}
+
+func (r *reader) refill(ctx context.Context) error {
 	if r.pending == nil {
-		var ack []client.TopicLease
-		if r.given != nil && !r.ids {
-			ack = append(ack, *r.given)
-		}
-		r.given = nil
-		pending := make(chan taken, 1)
-		r.pending = pending
-		go func() { pending <- r.take(ack) }()
+		pending, unread := make(chan taken, 1), r.held.messages
+		r.pending, r.held = pending, taken{}
+		go func() {
+			r.giveBack(r.ctx, unread)
+			messages, err := r.consumer.Next(r.ctx, int(*r.settings.Prefetch))
+			pending <- taken{messages, time.Now(), err}
+		}()
 	}
 	select {
-	case t := <-r.pending:
+	case r.held = <-r.pending:
 		r.pending = nil
-		if t.err != nil {
-			return nil, t.err
-		}
-		r.given = &t.message.ID
-		return r.line(t.message), nil
+		return r.held.err
 	case <-ctx.Done():
-		return nil, ctx.Err()
+		return ctx.Err()
 	}
 }
 
-func (r *reader) line(m client.TopicDelivery) []byte {
-	var b []byte
-	if r.ids {
-		b = append(append(b, idText(m.ID)...), '\t')
+func (r *reader) appendDelivery(dst []byte, d *client.TopicDelivery) []byte {
+	switch r.form {
+	case asJSON:
+		dst = append(appendID(append(dst, `{"id":"`...), d.ID), `","deliveries":`...)
+		dst = append(strconv.AppendUint(dst, uint64(d.Deliveries), 10), ',')
+		return appendStored(dst, &d.Message, r.topic.Partitions > 1)
+	case withID:
+		dst = append(appendID(dst, d.ID), '\t')
 	}
-	return append(append(b, m.Message.Value...), '\n')
+	return r.topic.Framing.Append(dst, &d.Message)
 }
 
-// Pauses between attempts to reach a leader; each attempt takes up to dc.OpTimeout itself.
-const retryPause = 200 * time.Millisecond
-
-// take gets one message, however long it takes.
-func (r *reader) take(ack []client.TopicLease) taken {
-	s, d, name := r.group.store, r.group.d, r.group.name
-	for {
-		ctx, cancel := context.WithTimeout(r.ctx, dc.OpTimeout)
-		got, err := s.Take(ctx, d, name, r.id, 1, ack...)
-		cancel()
-		if err == nil {
-			ack = nil
-		}
-		if len(got) > 0 {
-			return taken{message: got[0]}
-		}
-		if err == nil {
-			err = s.Wait(r.ctx, d, name, r.id)
-		}
-		switch {
-		case r.ctx.Err() != nil:
-			return taken{err: r.ctx.Err()}
-		case err != nil && !errors.Is(err, dc.Unavailable):
-			return taken{err: err}
-		case err != nil:
-			if !pause(r.ctx, retryPause) {
-				return taken{err: r.ctx.Err()}
-			}
-		}
+// giveBack lets others have messages that nobody has seen. Without success their visibility timeout does it.
+func (r *reader) giveBack(ctx context.Context, unread []client.TopicDelivery) {
+	ids := make([]client.TopicLease, len(unread))
+	for i, d := range unread {
+		ids[i] = d.ID
 	}
+	_ = r.group.store.Settle(ctx, r.group.d, r.group.name, client.TopicUnread, 0, ids...)
 }
 
-func pause(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
-// Close ends the reader. A message that was taken and not given to anybody goes back; one that was given stays leased until its
+// Close ends the reader. Messages that were taken and not given to anybody go back; one that was given stays leased until its
 // visibility timeout, for its reader may be at work on it.
 func (r *reader) Close() {
 	r.cancel()
-	if r.pending == nil {
-		return
-	}
-	t := <-r.pending
-	if t.err != nil {
-		return
+	if r.pending != nil {
+		r.held = <-r.pending
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.ctx), dc.OpTimeout)
 	defer cancel()
-	// Without success the visibility timeout does it.
-	_ = r.group.store.Settle(ctx, r.group.d, r.group.name, client.TopicUnread, t.message.ID)
+	_, _ = r.consumer.Take(ctx, 0) // what is not acknowledged after all is delivered again
+	r.giveBack(ctx, r.held.messages)
 }

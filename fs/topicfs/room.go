@@ -3,6 +3,8 @@ package topicfs
 import (
 	"context"
 	"fmt"
+	"slices"
+	"strconv"
 	"time"
 
 	"missingos/fs/synth"
@@ -20,13 +22,16 @@ type Names interface {
 
 // Logs is what it needs of logs.
 type Logs interface {
-	Publish(ctx context.Context, d client.Descriptor, lines []byte) (first, count uint64, err error)
+	Settings(ctx context.Context, d client.Descriptor) (client.TopicSettings, error)
+	Set(ctx context.Context, d client.Descriptor, edit func(*client.TopicSettings) error) error
 	Stat(ctx context.Context, d client.Descriptor) (client.TopicStat, error)
-	SetRetention(ctx context.Context, d client.Descriptor, keep client.TopicRetention) error
-	Read(ctx context.Context, d client.Descriptor, at int64, maxBytes int) ([]byte, error)
-	Fetch(ctx context.Context, d client.Descriptor, offset uint64, limit int) ([]client.TopicMessage, error)
-	Find(ctx context.Context, d client.Descriptor, at time.Time) (uint64, error)
-	Follow(ctx context.Context, d client.Descriptor, at int64, fn func(data []byte) error) error
+	Check(ctx context.Context, d client.Descriptor, messages []client.Outgoing) error
+	Publish(ctx context.Context, d client.Descriptor, messages []client.Outgoing) error
+	TryPublish(ctx context.Context, d client.Descriptor, messages []client.Outgoing) error
+	Read(ctx context.Context, d client.Descriptor, from client.TopicByte, aboutBytes int, buf []byte) ([]byte, error)
+	Find(ctx context.Context, d client.Descriptor, partition uint32, at time.Time) (uint64, error)
+	Fetch(ctx context.Context, d client.Descriptor, c *client.TopicCursor, sink client.TopicSink) (more bool, err error)
+	Follow(ctx context.Context, d client.Descriptor, cursors []client.TopicCursor, all bool, sink client.TopicSink) error
 }
 
 // Groups is what it needs of consumer groups.
@@ -35,11 +40,11 @@ type Groups interface {
 	DropGroup(ctx context.Context, d client.Descriptor, group string) error
 	Groups(ctx context.Context, d client.Descriptor, after string, limit int) ([]string, error)
 	Group(ctx context.Context, d client.Descriptor, group string) (client.TopicGroup, error)
-	SetGroup(ctx context.Context, d client.Descriptor, group string, s client.TopicSettings) error
-	Seek(ctx context.Context, d client.Descriptor, group string, to client.TopicPosition) error
-	Take(ctx context.Context, d client.Descriptor, group string, reader uint64, count int, ack ...client.TopicLease) ([]client.TopicDelivery, error)
-	Wait(ctx context.Context, d client.Descriptor, group string, reader uint64) error
-	Settle(ctx context.Context, d client.Descriptor, group string, outcome client.TopicOutcome, ids ...client.TopicLease) error
+	GroupSettings(ctx context.Context, d client.Descriptor, group string) (client.GroupSettings, error)
+	SetGroup(ctx context.Context, d client.Descriptor, group string, s client.GroupSettings) error
+	Seek(ctx context.Context, d client.Descriptor, group string, to []client.TopicCursor) error
+	Consumer(d client.Descriptor, group string) *client.Consumer
+	Settle(ctx context.Context, d client.Descriptor, group string, outcome client.TopicOutcome, duration time.Duration, ids ...client.TopicLease) error
 	Members(ctx context.Context, d client.Descriptor, group string) ([]client.TopicMember, error)
 }
 
@@ -144,22 +149,35 @@ func (t topic) fileAttr(mode uint32) synth.Attr {
 	return synth.Attr{Mode: mode & (t.d.Mode | 0o600), UID: t.d.UID, GID: t.d.GID, ModTime: t.d.Created}
 }
 
+// writable finds another topic that the caller is about to have messages published to. The kernel has not seen its mode.
+func (t topic) writable(ctx context.Context, name string) (client.Descriptor, error) {
+	d, err := t.store.Topic(ctx, name)
+	p, _ := dc.PrincipalOf(ctx)
+	need := uint32(0o003)
+	if p.GID == d.GID || slices.Contains(p.Groups, d.GID) {
+		need <<= 3
+	}
+	if err == nil && p.UID != 0 && p.UID != d.UID && d.Mode&need != need {
+		err = dc.Errorf(dc.Denied, "topic.publish", name, "the topic is of uid %d and has mode %#o", d.UID, d.Mode&0o777)
+	}
+	return d, err
+}
+
 func (t topic) children() synth.Dir {
 	k := t.Key()
 	return synth.Static(
 		k,
-		synth.Named{Name: "log", Node: t.log(k + "/log")},
+		synth.Named{Name: "log", Node: t.log(k, nil)},
 		synth.Named{Name: "tail", Node: t.tail()},
 		synth.Named{Name: "groups", Node: groups{t}},
-		synth.Named{Name: "p", Node: synth.Static(
-			k+"/p",
-			synth.Named{Name: "0", Node: partition{t}},
-		)},
-		synth.Named{Name: controlName, Node: t.control(), Hidden: true},
+		synth.Named{Name: "p", Node: partitions{t}},
 	)
 }
 
 func (t topic) Lookup(ctx context.Context, name string) (synth.Node, error) {
+	if name == controlName {
+		return t.control(), nil
+	}
 	return t.children().Lookup(ctx, name)
 }
 
@@ -167,35 +185,36 @@ func (t topic) List(ctx context.Context, after string, limit int) ([]synth.DirEn
 	return t.children().List(ctx, after, limit)
 }
 
-// A partition is a directory with a log of its own.
-type partition struct{ topic }
+// partitions is the directory `p`: one for each, with its log.
+type partitions struct{ topic }
 
-func (p partition) Key() string { return p.topic.Key() + "/p/0" }
+func (p partitions) Key() string { return p.topic.Key() + "/p" }
 
-func (p partition) children() synth.Dir {
-	return synth.Static(p.Key(), synth.Named{Name: "log", Node: p.log(p.Key() + "/log")})
+func (p partitions) dirs(ctx context.Context) (synth.Dir, error) {
+	set, err := p.store.Settings(ctx, p.d)
+	var all []synth.Named
+	for n := range uint32(set.Partitions) {
+		name := strconv.Itoa(int(n))
+		k := p.Key() + "/" + name
+		all = append(all, synth.Named{Name: name, Node: synth.Static(k, synth.Named{Name: "log", Node: p.log(k, &n)})})
+	}
+	return synth.Static(p.Key(), all...), err
 }
 
-func (p partition) Lookup(ctx context.Context, name string) (synth.Node, error) {
-	return p.children().Lookup(ctx, name)
+func (p partitions) Lookup(ctx context.Context, name string) (synth.Node, error) {
+	dirs, err := p.dirs(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return dirs.Lookup(ctx, name)
 }
 
-func (p partition) List(ctx context.Context, after string, limit int) ([]synth.DirEntry, error) {
-	return p.children().List(ctx, after, limit)
+func (p partitions) List(ctx context.Context, after string, limit int) ([]synth.DirEntry, error) {
+	dirs, err := p.dirs(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return dirs.List(ctx, after, limit)
 }
 
-// tail is the stream of what is published from the opening on.
-func (t topic) tail() synth.File {
-	return synth.Stream(t.Key()+"/tail", synth.StreamSpec{
-		Attr: t.fileAttr(0o444),
-		Open: func(ctx context.Context, _ uint32) (synth.Source, error) {
-			st, err := t.store.Stat(ctx, t.d)
-			if err != nil {
-				return nil, err
-			}
-			return synth.Pipe(ctx, func(ctx context.Context, emit func([]byte) error) error {
-				return t.store.Follow(ctx, t.d, st.NextByte, emit)
-			}), nil
-		},
-	})
-}
+func invalid(format string, args ...any) error { return dc.Errorf(dc.Invalid, "", "", format, args...) }

@@ -8,111 +8,33 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"go.uber.org/goleak"
-	"google.golang.org/grpc"
 
 	"missingos/fs"
 	"missingos/fs/synth"
 	"missingos/fs/topicfs"
-	"missingos/srv/client"
 	"missingos/srv/dc"
-	"missingos/srv/replica"
-	"missingos/srv/rpc"
-	"missingos/srv/topic"
+	"missingos/srv/topic/topictest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-const group dc.GroupID = 6
-
-// names is the meta group's part: descriptors, in memory.
-type names struct {
-	mu   sync.Mutex
-	all  map[string]client.Descriptor
-	last uint64
-}
-
-func (n *names) CreateDescriptor(_ context.Context, kind, name string, mode uint32) (client.Descriptor, error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if _, ok := n.all[name]; ok {
-		return client.Descriptor{}, dc.Errorf(dc.Exists, "meta", name, "")
-	}
-	n.last++
-	d := client.Descriptor{Kind: kind, Name: name, ID: n.last, Group: group, State: "ready", Mode: mode, Created: time.Now()}
-	n.all[name] = d
-	return d, nil
-}
-
-func (n *names) Descriptor(_ context.Context, _, name string) (client.Descriptor, error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if d, ok := n.all[name]; ok {
-		return d, nil
-	}
-	return client.Descriptor{}, dc.Errorf(dc.NotFound, "meta", name, "there is no such topic")
-}
-
-func (n *names) Forget(string, string) {}
-
-func (n *names) ListDescriptors(_ context.Context, _, after string, limit int) (out []client.Descriptor, err error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for name, d := range n.all {
-		if name > after {
-			out = append(out, d)
-		}
-	}
-	slices.SortFunc(out, func(a, b client.Descriptor) int { return strings.Compare(a.Name, b.Name) })
-	return out[:min(limit, len(out))], nil
-}
-
-func (n *names) MarkDropping(_ context.Context, _ string, id uint64) error {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for name, d := range n.all {
-		if d.ID == id {
-			delete(n.all, name)
-		}
-	}
-	return nil
-}
-
-func (n *names) RemoveDescriptor(ctx context.Context, kind string, id uint64) error {
-	return n.MarkDropping(ctx, kind, id)
-}
-
-// wire is how a node reaches the one replica.
-type wire struct{ *rpc.Local }
-
-func (w wire) Conn(dc.NodeID) (grpc.ClientConnInterface, error) { return w.Local, nil }
-func (wire) Group(string) (dc.GroupID, error)                   { return group, nil }
-func (wire) Replicas(dc.GroupID) []dc.NodeID                    { return []dc.NodeID{1} }
-
 // A member is one node's mount.
 type member struct{ dir string }
 
-// members mounts the room on n nodes over one topic group.
+// members mounts the room on n nodes over topic groups in memory.
 func members(t *testing.T, n int) []*member {
 	t.Helper()
-	meta := &names{all: map[string]client.Descriptor{}}
-	kind := topic.New(topic.Config{Descriptors: meta}).Kind()
-	local := rpc.NewLocal()
-	kind.Register(local)
-	rep := replica.NewMemory(group, kind)
-	t.Cleanup(rep.Close)
+	w := topictest.New(t)
 	var out []*member
 	for i := range n {
-		c := client.New(client.Config{Node: dc.NodeID(i + 1), Nodes: wire{local}, Directory: wire{local}})
 		mounted, err := fs.Mount(fs.Config{
 			Mountpoint: filepath.Join(t.TempDir(), "dc"), Node: dc.NodeID(i + 1),
-			Rooms: map[string]synth.Dir{"topics": topicfs.New(client.NewTopics(c, meta))},
+			Rooms: map[string]synth.Dir{"topics": topicfs.New(w.Client(dc.NodeID(i + 1)))},
 			Log:   slog.New(slog.NewTextHandler(t.Output(), nil)),
 		})
 		if err != nil {
@@ -168,15 +90,15 @@ func TestALogIsAFileThatEveryNodeAppendsTo(t *testing.T) {
 	a.expect(t, `mkdir orders; ls`, `orders`)
 	a.refuse(t, `mkdir orders`, `File exists`)
 	b.expect(t, `ls orders; ls -a orders | grep -c .dc; ls orders/.dc orders/p orders/p/0`,
-		"groups\nlog\np\ntail\n0\norders/.dc:\nctl\nfetch\nproduce\nstat\nstat.json\n\norders/p:\n0\n\norders/p/0:\nlog")
+		"groups\nlog\np\ntail\n0\norders/.dc:\nctl\nfetch\npartitions\nproduce\nstat\nstat.json\n\norders/p:\n0\n\norders/p/0:\nlog")
 	a.expect(t, `echo "order 1" >> orders/log; printf 'order 2\norder 3' >> orders/log; cat orders/log`, "order 1\norder 2\norder 3")
 	b.expect(t, `wc -lc < orders/log; tail -n 2 orders/log; grep -n 2 orders/log; head -c 7 orders/p/0/log; stat -c %s orders/log`,
 		"3 24\norder 2\norder 3\n2:order 2\norder 124")
 	b.expect(t, `seq 4 100 | sed 's/^/order /' > orders/log; tail -n 1 orders/log; wc -l < orders/log`, "order 100\n100")
 	a.expect(t, `sed -n 50p orders/log; python3 -c 'f=open("orders/log"); f.seek(8); print(f.readline(), end="")'`, "order 50\norder 2")
 	a.refuse(t, `rmdir orders`, `not empty`)
-	a.expect(t, `grep -v created orders/.dc/stat | grep -v last; python3 -c 'import json; print(json.load(open("orders/.dc/stat.json"))["messages"])'`,
-		"topic orders\nid 1\npartitions 1\nmessages 100\nbytes 892\nfirst 0\nnext 100\ngroups 0\n100")
+	a.expect(t, `grep -v created orders/.dc/stat | grep -v -e last -e stored; python3 -c 'import json; print(json.load(open("orders/.dc/stat.json"))["messages"])'`,
+		"topic orders\nid 1\npartitions 1\nmessages 100\nbytes 892\nfirst 0\nnext 100\ngroups 0\ndelayed 0\n100")
 	a.expect(t, `echo drop > orders/.dc/ctl; ls`, ``)
 	b.expect(t, `mkdir orders; cat orders/log; rmdir orders; ls`, ``)
 }
@@ -242,7 +164,7 @@ func TestConsumerGroups(t *testing.T) {
 	b.refuse(t, `echo 3-4 > t/groups/g/ack`, `not leased`)
 	b.refuse(t, `echo nonsense > t/groups/g/ack`, `not an id`)
 	b.expect(t, `read -r x < t/groups/g/take; echo "$x"`, "4-6\t5")
-	b.expect(t, `cat t/groups/g/ctl; echo visibility 1s > t/groups/g/ctl; head -1 t/groups/g/ctl`, "visibility 30s\nmax-deliveries 0\ndead-letter -\nvisibility 1s")
+	b.expect(t, `cat t/groups/g/ctl; echo visibility 1s > t/groups/g/ctl; head -1 t/groups/g/ctl`, "visibility 30s\nmax-deliveries 0\ndead-letter -\nprefetch 1\nvisibility 1s")
 	a.refuse(t, `echo visibility never > t/groups/g/ctl`, `not a duration`)
 	// A seek forgets what was leased; now the timeout is a second.
 	a.expect(t, `echo earliest > t/groups/g/offset; read -r x < t/groups/g/next; echo $x; sed -n 5p t/log; read -r x < t/groups/g/next; echo $x`, "1\n5\n2")
@@ -289,20 +211,18 @@ for i in 1 2 3; do read -r x < t/groups/g/take; echo "$x"; echo "$x" > t/groups/
 func TestProduceAndFetch(t *testing.T) {
 	m := members(t, 1)[0]
 	m.expect(t, `mkdir t; exec 3<> t/.dc/produce; printf '{"value":"a b"}\n{"value":"\\u00e9"}\n' >&3; cat <&3; cat t/log`, "{\"offset\":0}\n{\"offset\":1}\na b\né")
-	m.refuse(t, `echo '{"value":"x","delay":"1s"}' | tee t/.dc/produce`, `only "value" and "fence" are known`)
+	m.refuse(t, `echo '{"value":"x","dealy":"1s"}' | tee t/.dc/produce`, `unknown field "dealy"`)
 	m.expect(t, `echo three >> t/log; exec 3<> t/.dc/fetch; echo from=1 limit=2 format=raw >&3; cat <&3`, "é\nthree")
 	m.expect(t, `exec 3<> t/.dc/fetch; echo from=2 >&3; cut -d, -f 1,3 <&3`, `{"offset":2,"value":"three"}`)
 	m.expect(t, `exec 3<> t/.dc/fetch; echo from=2020-01-01T00:00:00Z format=raw limit=1 >&3; cat <&3`, `a b`)
 	m.expect(t, `exec 3<> t/.dc/fetch; echo from=2 follow format=raw limit=2 >&3; (sleep 0.3; echo four >> t/log) & cat <&3`, "three\nfour")
-	m.refuse(t, `echo compact key > t/.dc/ctl`, `not there in this version`)
-	m.refuse(t, `echo partitions 8 > t/.dc/ctl`, `can only be 1`)
 	m.expect(t, `cat t/.dc/ctl > /tmp/ctl.$$; cat /tmp/ctl.$$ > t/.dc/ctl; rm /tmp/ctl.$$`, ``)
 }
 
 func TestAReaderKilledWhileItWaitsTakesNothing(t *testing.T) {
 	m := members(t, 1)[0]
 	// A reader that is killed while it waits has taken nothing.
-	m.expect(t, `mkdir t t/groups/g; timeout 0.3 cat t/groups/g/next; echo one >> t/log
+	m.expect(t, `mkdir t t/groups/g; timeout 0.3 cat t/groups/g/next; while [ -s t/groups/g/members ]; do sleep 0.02; done; echo one >> t/log
 read -r x < t/groups/g/next; echo $x; cut -f 5 t/groups/g/members`, "one\n1")
 }
 
@@ -335,7 +255,7 @@ func TestALogThatIsOpenStaysAsItIsWhileOldMessagesGo(t *testing.T) {
 	m.expect(t, `head -n 1 t/log; wc -l < t/log; tail -n 1 t/log; cat t/p/0/log | wc -l; cat t/groups/g/offset t/groups/g/lag`, "4 00001\n2001\nnew\n2001\n3000\n2001")
 	m.expect(t, `exec 3< t/groups/g/take; read -r a <&3; echo "$a" | cut -f 2; grep expired t/groups/g/stat`, "4 00001\nexpired 3000")
 	m.expect(t, `exec 3<> t/.dc/fetch; echo from=5 limit=1 format=raw >&3; cat <&3; grep -E '^(messages|bytes|first|next)' t/.dc/stat`, "4 00001\nmessages 2001\nbytes 16004\nfirst 3000\nnext 5001")
-	m.expect(t, `tail -n 1 -f t/log > /tmp/got.$$ & sleep 0.3; echo 'retention-bytes 1' > t/.dc/ctl; until [ $(stat -c %s t/log) = 4 ]; do sleep 0.05; done; echo more >> t/log; sleep 1.5; kill $!; cat /tmp/got.$$; rm /tmp/got.$$`, "new\nmore")
+	m.expect(t, `tail -n 1 -f t/log > /tmp/got.$$ & until grep -qs new /tmp/got.$$; do sleep 0.05; done; echo 'retention-bytes 1' > t/.dc/ctl; until [ $(stat -c %s t/log) = 4 ]; do sleep 0.05; done; echo more >> t/log; until grep -q more /tmp/got.$$; do sleep 0.05; done; kill $!; cat /tmp/got.$$; rm /tmp/got.$$`, "new\nmore")
 	m.expect(t, `grep retention t/.dc/ctl; echo 'retention 7d' > t/.dc/ctl; echo 'retention-bytes unlimited' > t/.dc/ctl; grep retention t/.dc/ctl`, "retention unlimited\nretention-bytes 1\nretention 168h0m0s\nretention-bytes unlimited")
 	for _, bad := range []string{"retention 7", "retention 0s", "retention -1d", "retention 99999999d", "retention", "retention-bytes 1X", "retention-bytes 0", "retention-bytes"} {
 		m.refuse(t, "echo '"+bad+"' > t/.dc/ctl", "unlimited")

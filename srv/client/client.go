@@ -186,6 +186,14 @@ func (c *Client) Nearest(ctx context.Context, g dc.GroupID, call Call) error {
 	return err
 }
 
+// here makes one attempt at this node's own replica of g; dc.NotLeader if it has none.
+func (c *Client) here(ctx context.Context, g dc.GroupID, call Call) error {
+	if !slices.Contains(c.cfg.Directory.Replicas(g), c.cfg.Node) {
+		return dc.NotLeader
+	}
+	return c.attempt(ctx, c.cfg.Node, c.header(ctx, g), call)
+}
+
 // OnNode makes one attempt on a given node, for requests that name a node (block stores, task output).
 func (c *Client) OnNode(ctx context.Context, n dc.NodeID, call Call) error {
 	return c.attempt(ctx, n, c.header(ctx, 0), call)

@@ -1,51 +1,75 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"io"
-	"time"
+	"slices"
+	"sync"
+	"sync/atomic"
 
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
-	"missingos/srv/rpc"
+	"missingos/storage/command"
 )
 
-// TopicDescriptors is where topics' names and ids are kept; *Meta is one.
+// TopicDescriptors is where topics' names and ids are kept, and which groups there are for them; *Meta is one.
 type TopicDescriptors interface {
 	CreateDescriptor(ctx context.Context, kind, name string, mode uint32) (Descriptor, error)
 	Descriptor(ctx context.Context, kind, name string) (Descriptor, error)
 	Forget(kind, name string)
 	ListDescriptors(ctx context.Context, kind, after string, limit int) ([]Descriptor, error)
 	MarkDropping(ctx context.Context, kind string, id uint64) error
-	RemoveDescriptor(ctx context.Context, kind string, id uint64) error
+	TopicGroups(ctx context.Context, want int) (groups []dc.GroupID, coming bool, err error)
 }
 
 var _ TopicDescriptors = (*Meta)(nil)
 
-// topicKind is the kind of topics' descriptors.
-const topicKind = "topic"
-
 // Topics is the front of /dc/topics: logs of messages and their consumer groups. It is safe for concurrent use.
 type Topics struct {
-	c    *Client
-	meta TopicDescriptors
+	c       *Client
+	meta    TopicDescriptors
+	pending *semaphore.Weighted // bytes being published
+
+	mu      sync.Mutex
+	layouts map[uint64]*layout
+}
+
+// A layout is a topic's settings as last seen. Requests name its version, so a wrong one is found out (dc.Conflict).
+type layout struct {
+	d      Descriptor
+	set    *command.TopicSettings
+	ref    *dcpb.TopicRef
+	groups []dc.GroupID  // each once, the home first
+	turn   atomic.Uint32 // among the partitions, for messages without a key
+}
+
+func (l *layout) partitions() uint32 { return uint32(max(1, len(l.set.Groups))) }
+
+func (l *layout) groupOf(partition uint32) dc.GroupID {
+	if partition == 0 {
+		return l.d.Group
+	}
+	return dc.GroupID(l.set.Groups[partition])
 }
 
 // NewTopics makes the front.
-func NewTopics(c *Client, meta TopicDescriptors) *Topics { return &Topics{c: c, meta: meta} }
+func NewTopics(c *Client, meta TopicDescriptors) *Topics {
+	return &Topics{c: c, meta: meta, pending: semaphore.NewWeighted(dc.MaxTopicPendingBytes), layouts: map[uint64]*layout{}}
+}
 
 // Create makes a topic; dc.Exists if the name is taken.
 func (t *Topics) Create(ctx context.Context, name string, mode uint32) (Descriptor, error) {
-	d, err := t.meta.CreateDescriptor(ctx, topicKind, name, mode)
+	d, err := t.meta.CreateDescriptor(ctx, dc.KindTopic, name, mode)
 	return d, wrap(err, "topic.mkdir", name)
 }
 
 // Topic finds a topic; dc.NotFound if there is none.
 func (t *Topics) Topic(ctx context.Context, name string) (Descriptor, error) {
-	d, err := t.meta.Descriptor(ctx, topicKind, name)
+	d, err := t.meta.Descriptor(ctx, dc.KindTopic, name)
 	if err == nil && d.State != "ready" {
 		err = dc.Errorf(dc.NotFound, "", "", "the topic is being dropped")
 	}
@@ -54,24 +78,24 @@ func (t *Topics) Topic(ctx context.Context, name string) (Descriptor, error) {
 
 // List gives up to limit topics in name order, strictly after a name.
 func (t *Topics) List(ctx context.Context, after string, limit int) ([]Descriptor, error) {
-	all, err := t.meta.ListDescriptors(ctx, topicKind, after, limit)
+	all, err := t.meta.ListDescriptors(ctx, dc.KindTopic, after, limit)
 	return all, wrap(err, "topic.list", "")
 }
 
 // Drop removes a topic with its messages and consumer groups; with onlyIfEmpty it is dc.NotEmpty if it has any. It may be repeated.
 func (t *Topics) Drop(ctx context.Context, d Descriptor, onlyIfEmpty bool) error {
-	_, err := topicCall(ctx, t, d, true, func(ctx context.Context, c dcpb.TopicClient, h *dcpb.Header) (*dcpb.TopicChangeReply, error) {
-		return c.Drop(ctx, &dcpb.TopicDropRequest{Header: h, Topic: d.ID, OnlyIfEmpty: onlyIfEmpty})
-	})
-	if err != nil && !errors.Is(err, dc.NotFound) { // not found: dropped before, but the descriptor is there
-		return wrap(err, "topic.drop", d.Name)
-	}
-	t.meta.Forget(topicKind, d.Name)
-	err = t.meta.MarkDropping(ctx, topicKind, d.ID)
-	if errors.Is(err, dc.NotFound) {
-		err = nil // swept already
+	_, err := t.change(ctx, d.Group, &command.TopicCommand{Topic: d.ID, Op: &command.TopicCommand_Drop{Drop: &command.TopicDrop{OnlyIfEmpty: onlyIfEmpty}}})
+	if err == nil || errors.Is(err, dc.NotFound) { // dropped before, but the descriptor is there
+		err = t.meta.MarkDropping(ctx, dc.KindTopic, d.ID) // the home's sweep would, a moment later
 	}
 	return wrap(err, "topic.drop", d.Name)
+}
+
+// Deliver hands parcels to the leader of a group, for the leader of another. It may be repeated.
+func (t *Topics) Deliver(ctx context.Context, to dc.GroupID, parcels *command.TopicDeliver) (*dcpb.TopicDeliverReply, error) {
+	return topicCall(ctx, t.c.Query, to, func(ctx context.Context, c dcpb.TopicsClient, h *dcpb.Header) (*dcpb.TopicDeliverReply, error) {
+		return c.Deliver(ctx, &dcpb.TopicDeliverRequest{Header: h, Parcels: parcels})
+	})
 }
 
 // wrap gives an error an operation and a path unless it has one.
@@ -82,189 +106,150 @@ func wrap(err error, op, path string) error {
 	return dc.Wrap(err, op, path)
 }
 
-// topicCall calls the leader of a topic. If the topic turns out to be dropped, its descriptor is on its way out, or whoever dropped it
-// died before it said so; then this says it.
-func topicCall[R any](ctx context.Context, t *Topics, d Descriptor, change bool, call func(context.Context, dcpb.TopicClient, *dcpb.Header) (R, error)) (R, error) {
-	var out R
-	do := t.c.Query
-	if change {
-		do = t.c.Mutate
-	}
-	err := do(ctx, d.Group, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-		out, err = call(ctx, dcpb.NewTopicClient(cc), h)
+// topicCall makes one call to a group by route, which is Client.Query or one of its kin.
+func topicCall[R any](ctx context.Context, route func(context.Context, dc.GroupID, Call) error, g dc.GroupID, call func(context.Context, dcpb.TopicsClient, *dcpb.Header) (R, error)) (out R, err error) {
+	err = route(ctx, g, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
+		out, err = call(ctx, dcpb.NewTopicsClient(cc), h)
 		return err
 	})
-	if errors.Is(err, dc.NotFound) {
-		t.heal(ctx, d)
-	}
 	return out, err
 }
 
-// heal removes the descriptor of a topic that its group has dropped.
-func (t *Topics) heal(ctx context.Context, d Descriptor) {
-	err := t.c.Query(ctx, d.Group, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-		_, err := dcpb.NewTopicClient(cc).Stat(ctx, &dcpb.TopicStatRequest{Header: h, Topic: d.ID})
-		return err
+// change has group g decide a command, and waits until the others that it concerns have applied their parts. It gives the results by group.
+func (t *Topics) change(ctx context.Context, g dc.GroupID, c *command.TopicCommand) (map[dc.GroupID]*command.TopicResult, error) {
+	result, err := topicCall(ctx, t.c.Mutate, g, func(ctx context.Context, cc dcpb.TopicsClient, h *dcpb.Header) (*command.TopicResult, error) {
+		return cc.Change(ctx, &dcpb.TopicChangeRequest{Header: h, Command: c})
 	})
-	if !errors.Is(err, dc.NotFound) {
-		return
+	if errors.Is(err, dc.Interrupted) { // never EINTR, after which programs write again
+		return nil, dc.Errorf(dc.Unavailable, "", "", "%v", err)
 	}
-	t.meta.Forget(topicKind, d.Name)
-	if t.meta.MarkDropping(ctx, topicKind, d.ID) == nil {
-		_ = t.meta.RemoveDescriptor(ctx, topicKind, d.ID) // the sweep of the group does it too
+	if err != nil {
+		return nil, err
 	}
+	results := map[dc.GroupID]*command.TopicResult{g: result}
+	for _, ticket := range result.Tickets {
+		to := dc.GroupID(ticket.Group)
+		results[to], err = topicCall(ctx, t.c.Query, to, func(ctx context.Context, cc dcpb.TopicsClient, h *dcpb.Header) (*command.TopicResult, error) {
+			return cc.Receipt(ctx, &dcpb.TopicReceiptRequest{Header: h, From: &command.TopicTicket{Group: uint64(g), Number: ticket.Number}})
+		})
+		if err != nil {
+			return nil, dc.Errorf(dc.Unavailable, "", "", "it is accepted and will take effect, do not repeat it; but group %s does not have its part yet: %v", to, err)
+		}
+	}
+	return results, nil
 }
 
-// Publish appends messages, each a line with its newline, all at once. It gives the offset of the first and their number.
-func (t *Topics) Publish(ctx context.Context, d Descriptor, lines []byte) (first, count uint64, err error) {
-	r, err := topicCall(ctx, t, d, true, func(ctx context.Context, c dcpb.TopicClient, h *dcpb.Header) (*dcpb.TopicPublishReply, error) {
-		return c.Publish(ctx, &dcpb.TopicPublishRequest{Header: h, Topic: d.ID, Lines: lines})
-	})
-	return r.GetFirst(), r.GetCount(), wrap(err, "topic.publish", d.Name)
+// layout gives the one that is known of a topic, or asks for it.
+func (t *Topics) layout(ctx context.Context, d Descriptor) (*layout, error) {
+	t.mu.Lock()
+	l := t.layouts[d.ID]
+	t.mu.Unlock()
+	if l != nil {
+		return l, nil
+	}
+	l, _, err := t.askHome(ctx, d)
+	return l, err
 }
 
-// TopicStat is how a topic stands.
-type TopicStat struct {
-	First, Next         uint64 // offsets: of the oldest message that is kept, and of the one that will come next
-	FirstByte, NextByte int64  // of the log: where the oldest message begins, and where the next one will
-	Groups              uint64
-	Last                time.Time     // of the last publish; zero: none yet
-	Retention           time.Duration // 0: messages are kept for ever
-	RetentionBytes      uint64        // 0: any number
+// layoutWith gives one that has a partition; dc.Invalid if the topic has none such.
+func (t *Topics) layoutWith(ctx context.Context, d Descriptor, partition uint32) (*layout, error) {
+	l, err := t.layout(ctx, d)
+	if err == nil && partition >= l.partitions() {
+		l, _, err = t.askHome(ctx, d)
+	}
+	if err == nil && partition >= l.partitions() {
+		err = noPartition(l, partition)
+	}
+	return l, err
 }
 
-// Stat asks for it.
-func (t *Topics) Stat(ctx context.Context, d Descriptor) (TopicStat, error) {
-	r, err := topicCall(ctx, t, d, false, func(ctx context.Context, c dcpb.TopicClient, h *dcpb.Header) (*dcpb.TopicStatReply, error) {
+func noPartition(l *layout, partition uint32) error {
+	return dc.Errorf(dc.Invalid, "", "", "there is no partition %d: the topic has %d, counted from 0", partition, l.partitions())
+}
+
+// askHome gives a topic's current layout, and the rest of what its home says.
+func (t *Topics) askHome(ctx context.Context, d Descriptor) (*layout, *dcpb.TopicStatReply, error) {
+	reply, err := t.stat(ctx, d, d.Group)
+	if err != nil {
+		return nil, nil, err
+	}
+	set := reply.State.Settings
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if l := t.layouts[d.ID]; l != nil && l.set.Version == set.Version {
+		return l, reply, nil
+	}
+	l := &layout{d: d, set: set, ref: &dcpb.TopicRef{Id: d.ID, Version: set.Version}}
+	for p := range l.partitions() {
+		if g := l.groupOf(p); !slices.Contains(l.groups, g) {
+			l.groups = append(l.groups, g)
+		}
+	}
+	if len(t.layouts) >= maxDescriptors {
+		clear(t.layouts)
+	}
+	t.layouts[d.ID] = l
+	return l, reply, nil
+}
+
+func (t *Topics) stat(ctx context.Context, d Descriptor, g dc.GroupID) (*dcpb.TopicStatReply, error) {
+	reply, err := topicCall(ctx, t.c.Query, g, func(ctx context.Context, c dcpb.TopicsClient, h *dcpb.Header) (*dcpb.TopicStatReply, error) {
 		return c.Stat(ctx, &dcpb.TopicStatRequest{Header: h, Topic: d.ID})
 	})
-	st := TopicStat{
-		First: r.GetFirstOffset(), Next: r.GetNextOffset(), FirstByte: int64(r.GetFirstByte()), NextByte: int64(r.GetBytes()), Groups: r.GetGroups(),
-		Retention: time.Duration(r.GetRetentionMs()) * time.Millisecond, RetentionBytes: r.GetRetentionBytes(),
+	if errors.Is(err, dc.NotFound) {
+		t.meta.Forget(dc.KindTopic, d.Name)
 	}
-	if r.GetLastMs() > 0 {
-		st.Last = time.UnixMilli(r.LastMs)
-	}
-	return st, wrap(err, "topic.stat", d.Name)
+	return reply, err
 }
 
-// TopicRetention changes how much of a topic is kept; nil leaves it as it is.
-type TopicRetention struct {
-	Age   *time.Duration // 0: for ever
-	Bytes *uint64        // 0: any number
-}
-
-// SetRetention says how much of a topic is kept: messages that are older, and the oldest of more bytes, are removed within seconds.
-func (t *Topics) SetRetention(ctx context.Context, d Descriptor, keep TopicRetention) error {
-	req := &dcpb.TopicSetRequest{Topic: d.ID, RetentionBytes: keep.Bytes}
-	if keep.Age != nil {
-		ms := keep.Age.Milliseconds()
-		req.RetentionMs = &ms
-	}
-	_, err := topicCall(ctx, t, d, true, func(ctx context.Context, c dcpb.TopicClient, h *dcpb.Header) (*dcpb.TopicChangeReply, error) {
-		req.Header = h
-		return c.Set(ctx, req)
-	})
-	return wrap(err, "topic.ctl", d.Name)
-}
-
-// Read reads up to maxBytes of the log from a byte on; less only at its end or for more than a MiB.
-func (t *Topics) Read(ctx context.Context, d Descriptor, at int64, maxBytes int) ([]byte, error) {
-	r, err := topicCall(ctx, t, d, false, func(ctx context.Context, c dcpb.TopicClient, h *dcpb.Header) (*dcpb.TopicReadReply, error) {
-		return c.Read(ctx, &dcpb.TopicReadRequest{Header: h, Topic: d.ID, At: uint64(at), Max: uint32(maxBytes)})
-	})
-	return r.GetData(), wrap(err, "topic.read", d.Name)
-}
-
-// TopicMessage is one message.
-type TopicMessage struct {
-	Offset uint64
-	Time   time.Time
-	Value  []byte
-}
-
-func topicMessage(m *dcpb.TopicMessage) TopicMessage {
-	return TopicMessage{Offset: m.GetOffset(), Time: time.UnixMilli(m.GetTimeMs()), Value: m.GetValue()}
-}
-
-// Fetch gives up to limit messages from an offset on, fewer if they are large; none only at the end of the log.
-func (t *Topics) Fetch(ctx context.Context, d Descriptor, offset uint64, limit int) ([]TopicMessage, error) {
-	r, err := topicCall(ctx, t, d, false, func(ctx context.Context, c dcpb.TopicClient, h *dcpb.Header) (*dcpb.TopicFetchReply, error) {
-		return c.Fetch(ctx, &dcpb.TopicFetchRequest{Header: h, Topic: d.ID, Offset: offset, Max: uint32(limit)})
-	})
-	out := make([]TopicMessage, 0, len(r.GetMessages()))
-	for _, m := range r.GetMessages() {
-		out = append(out, topicMessage(m))
-	}
-	return out, wrap(err, "topic.fetch", d.Name)
-}
-
-// Find gives the offset of the first message published at a time or later.
-func (t *Topics) Find(ctx context.Context, d Descriptor, at time.Time) (uint64, error) {
-	r, err := topicCall(ctx, t, d, false, func(ctx context.Context, c dcpb.TopicClient, h *dcpb.Header) (*dcpb.TopicFindReply, error) {
-		return c.Find(ctx, &dcpb.TopicFindRequest{Header: h, Topic: d.ID, TimeMs: at.UnixMilli()})
-	})
-	return r.GetOffset(), wrap(err, "topic.find", d.Name)
-}
-
-// topicSilence is how long a follower's stream may be silent before it is given up: leaders send a sign of life every 10 s.
-const topicSilence = 25 * time.Second
-
-// Follow calls fn with what the log holds from a byte on and with what is appended, in order, each byte once, over changes of leader. It
-// ends when ctx does, when fn returns an error (which it returns), or when the topic is dropped.
-func (t *Topics) Follow(ctx context.Context, d Descriptor, at int64, fn func(data []byte) error) error {
-	return resume(ctx, "topic.follow", d.Name, func() (told bool, stopped, err error) {
-		err = t.c.Stream(ctx, d.Group, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-			ctx, cancel := context.WithCancel(ctx)
-			defer cancel()
-			silence := time.AfterFunc(topicSilence, cancel)
-			defer silence.Stop()
-			st, err := dcpb.NewTopicClient(cc).Follow(ctx, &dcpb.TopicFollowRequest{Header: h, Topic: d.ID, At: uint64(at)})
-			if err != nil {
-				return err
-			}
-			for {
-				msg, err := st.Recv()
-				if errors.Is(err, io.EOF) {
-					return nil
-				}
-				if err != nil {
-					return rpc.FromStatus(err)
-				}
-				silence.Reset(topicSilence)
-				told = true
-				if len(msg.Data) == 0 {
-					continue
-				}
-				at += int64(len(msg.Data))
-				if stopped = fn(msg.Data); stopped != nil {
-					return dc.Errorf(dc.Interrupted, "topic.follow", d.Name, "%w", stopped)
-				}
-			}
-		})
-		return told, stopped, err
-	})
-}
-
-// resume runs a stream again and again, with a pause between attempts that fail, until it ends for good.
-func resume(ctx context.Context, op, path string, once func() (told bool, stopped, err error)) error {
-	backoff := firstBackoff
-	for {
-		told, stopped, err := once()
-		switch {
-		case stopped != nil:
-			return stopped
-		case ctx.Err() != nil:
-			return dc.Errorf(dc.KindOf(ctx.Err()), op, path, "%w", ctx.Err())
-		case err != nil && !retriable(err) && dc.KindOf(err) != dc.Interrupted:
-			return wrap(err, op, path)
+// withLayout calls fn with a topic's layout, and again while that is refused as not the current one or while what fn refuses (dc.Invalid) may be
+// for that reason.
+func (t *Topics) withLayout(ctx context.Context, d Descriptor, fn func(*layout) error) error {
+	l, err := t.layout(ctx, d)
+	for backoff := firstBackoff; err == nil; {
+		refused := fn(l)
+		if !errors.Is(refused, dc.Conflict) && !errors.Is(refused, dc.Invalid) {
+			return refused
 		}
-		if told {
-			backoff = firstBackoff
+		was := l.set.Version
+		if l, _, err = t.askHome(ctx, d); err != nil || l.set.Version != was {
+			continue
 		}
-		if err := sleep(ctx, backoff); err != nil {
-			return dc.Errorf(dc.KindOf(err), op, path, "%w", err)
+		if errors.Is(refused, dc.Invalid) {
+			return refused
+		}
+		if err := sleep(ctx, backoff); err != nil { // a parcel is on its way to the group that refused
+			return dc.Errorf(dc.KindOf(err), "", "", "%v", refused)
 		}
 		backoff = min(2*backoff, maxBackoff)
 	}
+	return err
+}
+
+// together runs fn for 0 to n-1 at the same time and gives the first error by number.
+func together(n int, fn func(i int) error) error {
+	if n == 1 {
+		return fn(0)
+	}
+	var wg sync.WaitGroup
+	errs := make([]error, n)
+	for i := range n {
+		wg.Go(func() { errs[i] = fn(i) })
+	}
+	wg.Wait()
+	return cmp.Or(errs...)
+}
+
+// firstOf runs fn for 0 to n-1 at the same time until one returns, and gives what that returned.
+func firstOf(ctx context.Context, n int, fn func(ctx context.Context, i int) error) (first error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var once sync.Once
+	_ = together(n, func(i int) error {
+		err := fn(ctx, i)
+		once.Do(func() { first = err })
+		cancel()
+		return nil
+	})
+	return first
 }

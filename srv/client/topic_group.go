@@ -1,231 +1,149 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"io"
+	"slices"
 	"time"
-
-	"google.golang.org/grpc"
+	"unicode/utf8"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/message"
 	"missingos/srv/dcpb"
-	"missingos/srv/rpc"
+	"missingos/storage/command"
 )
+
+func groupPath(d Descriptor, group string) string { return d.Name + "/groups/" + group }
+
+func (t *Topics) changeGroup(ctx context.Context, d Descriptor, group, op string, c *command.TopicCommand) error {
+	if !utf8.ValidString(group) {
+		return dc.Errorf(dc.Invalid, op, d.Name, "the name of a consumer group is UTF-8")
+	}
+	c.Topic = d.ID
+	_, err := t.change(ctx, d.Group, c)
+	return wrap(err, op, groupPath(d, group))
+}
 
 // CreateGroup makes a consumer group, which begins with the oldest message; dc.Exists if there is one.
 func (t *Topics) CreateGroup(ctx context.Context, d Descriptor, group string) error {
-	return t.group(ctx, d, group, "topic.mkgroup", func(ctx context.Context, c dcpb.TopicClient, r *dcpb.TopicGroupRequest) (*dcpb.TopicChangeReply, error) {
-		return c.CreateGroup(ctx, r)
-	})
+	return t.changeGroup(ctx, d, group, "topic.mkgroup", &command.TopicCommand{Op: &command.TopicCommand_PutGroup{PutGroup: &command.TopicPutGroup{Name: group, Create: true}}})
 }
 
 // DropGroup removes a consumer group with its position.
 func (t *Topics) DropGroup(ctx context.Context, d Descriptor, group string) error {
-	return t.group(ctx, d, group, "topic.rmgroup", func(ctx context.Context, c dcpb.TopicClient, r *dcpb.TopicGroupRequest) (*dcpb.TopicChangeReply, error) {
-		return c.DropGroup(ctx, r)
-	})
+	return t.changeGroup(ctx, d, group, "topic.rmgroup", &command.TopicCommand{Op: &command.TopicCommand_DropGroup{DropGroup: group}})
 }
 
-func (t *Topics) group(ctx context.Context, d Descriptor, group, op string, call func(context.Context, dcpb.TopicClient, *dcpb.TopicGroupRequest) (*dcpb.TopicChangeReply, error)) error {
-	_, err := topicCall(ctx, t, d, true, func(ctx context.Context, c dcpb.TopicClient, h *dcpb.Header) (*dcpb.TopicChangeReply, error) {
-		return call(ctx, c, &dcpb.TopicGroupRequest{Header: h, Topic: d.ID, Group: group})
-	})
-	return wrap(err, op, d.Name+"/groups/"+group)
+// Seek moves a consumer group in the partitions named, as near to the offsets as they reach. What its readers hold there is theirs no longer.
+func (t *Topics) Seek(ctx context.Context, d Descriptor, group string, to []TopicCursor) error {
+	seek := &command.TopicSeek{Name: group}
+	for _, c := range to {
+		seek.Cursors = append(seek.Cursors, &command.TopicCursor{Partition: c.Partition, Next: c.Offset})
+	}
+	return t.changeGroup(ctx, d, group, "topic.seek", &command.TopicCommand{Op: &command.TopicCommand_Seek{Seek: seek}})
 }
 
 // Groups gives up to limit names of consumer groups in order, strictly after a name.
 func (t *Topics) Groups(ctx context.Context, d Descriptor, after string, limit int) ([]string, error) {
-	r, err := topicCall(ctx, t, d, false, func(ctx context.Context, c dcpb.TopicClient, h *dcpb.Header) (*dcpb.TopicGroupsReply, error) {
+	r, err := topicCall(ctx, t.c.Query, d.Group, func(ctx context.Context, c dcpb.TopicsClient, h *dcpb.Header) (*dcpb.TopicGroupsReply, error) {
 		return c.Groups(ctx, &dcpb.TopicGroupsRequest{Header: h, Topic: d.ID, After: after, Limit: uint32(max(limit, 0))})
 	})
 	return r.GetNames(), wrap(err, "topic.groups", d.Name)
 }
 
-// TopicGroup is how a consumer group stands.
-type TopicGroup struct {
-	Name          string
-	Offset        uint64 // the first message not acknowledged
-	Next          uint64 // the first never delivered
-	Lag           uint64 // messages not acknowledged
-	InFlight      uint64 // of those, delivered
-	Returned      uint64 // of those, waiting to be delivered again
-	Acked, Dead   uint64
-	Expired       uint64 // removed by the topic's retention before they were acknowledged
-	Visibility    time.Duration
-	MaxDeliveries uint32 // 0: no limit
-	DeadLetter    string // a topic
-	Created       time.Time
-}
-
-// Group asks for it; dc.NotFound if there is none.
-func (t *Topics) Group(ctx context.Context, d Descriptor, group string) (TopicGroup, error) {
-	r, err := topicCall(ctx, t, d, false, func(ctx context.Context, c dcpb.TopicClient, h *dcpb.Header) (*dcpb.TopicGroupReply, error) {
-		return c.GroupStat(ctx, &dcpb.TopicGroupRequest{Header: h, Topic: d.ID, Group: group})
-	})
-	if err != nil {
-		return TopicGroup{}, wrap(err, "topic.group", d.Name+"/groups/"+group)
-	}
-	return TopicGroup{
-		Name: r.Name, Offset: r.Offset, Next: r.Next, Lag: r.Lag, InFlight: r.InFlight, Returned: r.Returned, Acked: r.Acked, Dead: r.Dead, Expired: r.Expired,
-		Visibility: time.Duration(r.VisibilityMs) * time.Millisecond, MaxDeliveries: r.MaxDeliveries, DeadLetter: r.DeadLetter,
-		Created: time.UnixMilli(r.CreatedMs),
-	}, nil
-}
-
-// TopicSettings are changes of a consumer group's settings; nil leaves one alone.
-type TopicSettings struct {
+// GroupSettings are a consumer group's. In a change nil leaves one alone; in an answer none is nil.
+type GroupSettings struct {
 	Visibility    *time.Duration
-	MaxDeliveries *uint32
-	DeadLetter    *string // the name of a topic; "": none
+	MaxDeliveries *uint32 // 0: no limit
+	Prefetch      *uint32 // how many messages a reader of the mount takes at a time
+	DeadLetter    *string // the name of a topic; empty: none
+}
+
+// GroupSettings asks for them; dc.NotFound if there is no such group.
+func (t *Topics) GroupSettings(ctx context.Context, d Descriptor, group string) (GroupSettings, error) {
+	if !utf8.ValidString(group) {
+		return GroupSettings{}, dc.NotFound
+	}
+	s, err := topicCall(ctx, t.c.Query, d.Group, func(ctx context.Context, c dcpb.TopicsClient, h *dcpb.Header) (*command.TopicGroupSettings, error) {
+		return c.GroupSettings(ctx, &dcpb.TopicGroupRequest{Header: h, Topic: &dcpb.TopicRef{Id: d.ID}, Group: group})
+	})
+	if errors.Is(err, dc.NotFound) {
+		t.meta.Forget(dc.KindTopic, d.Name) // it may be the topic that is gone
+	}
+	return GroupSettings{
+		Visibility: new(millis(s.GetVisibilityMs())), MaxDeliveries: new(s.GetMaxDeliveries()), Prefetch: new(s.GetPrefetch()), DeadLetter: new(s.GetDeadLetter()),
+	}, wrap(err, "topic.group", groupPath(d, group))
 }
 
 // SetGroup changes settings.
-func (t *Topics) SetGroup(ctx context.Context, d Descriptor, group string, s TopicSettings) error {
-	req := &dcpb.TopicSetGroupRequest{Topic: d.ID, Group: group, MaxDeliveries: s.MaxDeliveries}
+func (t *Topics) SetGroup(ctx context.Context, d Descriptor, group string, s GroupSettings) error {
+	set := &command.TopicGroupSettings{MaxDeliveries: s.MaxDeliveries, Prefetch: s.Prefetch, DeadLetter: s.DeadLetter, TopicName: &d.Name}
 	if s.Visibility != nil {
-		ms := s.Visibility.Milliseconds()
-		req.VisibilityMs = &ms
+		set.VisibilityMs = new(inMillis(*s.Visibility))
 	}
 	if s.DeadLetter != nil {
-		var id uint64
-		if *s.DeadLetter != "" {
-			letter, err := t.Topic(ctx, *s.DeadLetter)
-			if err != nil {
-				return err
-			}
-			if letter.Group != d.Group {
-				return dc.Errorf(dc.Unsupported, "topic.ctl", d.Name, "the dead-letter topic %s is kept by another raft group", letter.Name)
-			}
-			id = letter.ID
+		letters, framing, err := t.deadLetterTopic(ctx, d, *s.DeadLetter)
+		if err != nil {
+			return wrap(err, "topic.ctl", groupPath(d, group))
 		}
-		req.DeadLetter, req.DeadLetterName = &id, *s.DeadLetter
+		set.DeadLetterTopic, set.DeadLetterGroup, set.DeadLetterFraming = &letters.ID, new(uint64(letters.Group)), new(uint32(framing))
 	}
-	_, err := topicCall(ctx, t, d, true, func(ctx context.Context, c dcpb.TopicClient, h *dcpb.Header) (*dcpb.TopicChangeReply, error) {
-		return c.SetGroup(ctx, &dcpb.TopicSetGroupRequest{
-			Header: h, Topic: req.Topic, Group: req.Group, VisibilityMs: req.VisibilityMs, MaxDeliveries: req.MaxDeliveries,
-			DeadLetter: req.DeadLetter, DeadLetterName: req.DeadLetterName,
-		})
-	})
-	return wrap(err, "topic.ctl", d.Name+"/groups/"+group)
+	return t.changeGroup(ctx, d, group, "topic.ctl", &command.TopicCommand{Op: &command.TopicCommand_PutGroup{PutGroup: &command.TopicPutGroup{Name: group, Settings: set}}})
 }
 
-// TopicPosition is a place in a log: one of the fields.
-type TopicPosition struct {
-	Earliest, Latest bool
-	Time             time.Time // the first message published then or later
-	Offset           uint64
+// deadLetterTopic finds the topic of a name, if it can hold every message of d; the zero Descriptor for no name.
+func (t *Topics) deadLetterTopic(ctx context.Context, d Descriptor, name string) (letters Descriptor, f message.Framing, err error) {
+	if name == "" {
+		return letters, f, nil
+	}
+	if letters, err = t.Topic(ctx, name); err != nil {
+		return letters, f, err
+	}
+	from, errFrom := t.Settings(ctx, d)
+	to, errTo := t.Settings(ctx, letters)
+	if err = cmp.Or(errFrom, errTo); err == nil && to.Framing == message.Line && from.Framing != message.Line {
+		err = dc.Errorf(dc.Invalid, "", "", "messages here may hold newlines, and those of %s are lines: set its framing to json first", name)
+	}
+	return letters, to.Framing, err
 }
 
-// Seek moves a consumer group. What its readers hold is theirs no longer.
-func (t *Topics) Seek(ctx context.Context, d Descriptor, group string, to TopicPosition) error {
-	_, err := topicCall(ctx, t, d, true, func(ctx context.Context, c dcpb.TopicClient, h *dcpb.Header) (*dcpb.TopicChangeReply, error) {
-		req := &dcpb.TopicSeekGroupRequest{Header: h, Topic: d.ID, Group: group}
-		switch {
-		case to.Earliest:
-			req.To = &dcpb.TopicSeekGroupRequest_Earliest{Earliest: true}
-		case to.Latest:
-			req.To = &dcpb.TopicSeekGroupRequest_Latest{Latest: true}
-		case !to.Time.IsZero():
-			req.To = &dcpb.TopicSeekGroupRequest_TimeMs{TimeMs: to.Time.UnixMilli()}
-		default:
-			req.To = &dcpb.TopicSeekGroupRequest_Offset{Offset: to.Offset}
+// TopicGroup is how a consumer group stands.
+type TopicGroup struct {
+	Total       TopicStanding
+	Partitions  []TopicStanding
+	InFlight    uint64 // of the lag, delivered
+	Returned    uint64 // of those, waiting to be delivered again
+	Acked, Dead uint64
+	Expired     uint64 // removed from the log before they were acknowledged
+	Created     time.Time
+}
+
+// TopicStanding is where it is in a partition.
+type TopicStanding struct {
+	Offset uint64 // the first message not acknowledged
+	Next   uint64 // the first never delivered
+	Lag    uint64 // messages not acknowledged; an upper bound where they are compacted
+}
+
+// Group asks for it; dc.NotFound if there is none.
+func (t *Topics) Group(ctx context.Context, d Descriptor, group string) (g TopicGroup, err error) {
+	l, replies, err := t.groupStats(ctx, d, group, false)
+	if err != nil {
+		return g, err
+	}
+	g.Partitions, g.Created = make([]TopicStanding, l.partitions()), time.UnixMilli(int64(replies[0].CreatedMs))
+	for _, r := range replies {
+		g.InFlight, g.Returned, g.Acked, g.Dead, g.Expired = g.InFlight+r.InFlight, g.Returned+r.Returned, g.Acked+r.Acked, g.Dead+r.Dead, g.Expired+r.Expired
+		for _, p := range r.Partitions {
+			g.Partitions[p.Partition] = TopicStanding{p.Offset, p.Next, p.Lag}
+			g.Total = TopicStanding{g.Total.Offset + p.Offset, g.Total.Next + p.Next, g.Total.Lag + p.Lag}
 		}
-		return c.SeekGroup(ctx, req)
-	})
-	return wrap(err, "topic.seek", d.Name+"/groups/"+group)
-}
-
-// TopicLease names one delivery of a message.
-type TopicLease struct{ Offset, Lease uint64 }
-
-func topicLeases(ids []TopicLease) []*dcpb.TopicLease {
-	out := make([]*dcpb.TopicLease, len(ids))
-	for i, id := range ids {
-		out[i] = &dcpb.TopicLease{Offset: id.Offset, Lease: id.Lease}
 	}
-	return out
+	return g, nil
 }
 
-// TopicDelivery is a message given to a reader until it is settled or its visibility timeout passes.
-type TopicDelivery struct {
-	ID         TopicLease
-	Deliveries uint32 // this one counted
-	Message    TopicMessage
-}
-
-// Take acknowledges messages (those that were lost meanwhile are passed over) and takes up to count others for a reader, without
-// waiting. A reader is a number that is random and its own.
-func (t *Topics) Take(ctx context.Context, d Descriptor, group string, reader uint64, count int, ack ...TopicLease) ([]TopicDelivery, error) {
-	r, err := topicCall(ctx, t, d, true, func(ctx context.Context, c dcpb.TopicClient, h *dcpb.Header) (*dcpb.TopicTakeReply, error) {
-		return c.Take(ctx, &dcpb.TopicTakeRequest{Header: h, Topic: d.ID, Group: group, Reader: reader, Count: uint32(count), Ack: topicLeases(ack)})
-	})
-	out := make([]TopicDelivery, 0, len(r.GetMessages()))
-	for _, m := range r.GetMessages() {
-		out = append(out, TopicDelivery{
-			ID: TopicLease{Offset: m.Id.GetOffset(), Lease: m.Id.GetLease()}, Deliveries: m.Deliveries, Message: topicMessage(m.Message),
-		})
-	}
-	return out, wrap(err, "topic.take", d.Name+"/groups/"+group)
-}
-
-// Wait blocks until there may be a message to take, ctx ends, or the group is gone (dc.NotFound).
-func (t *Topics) Wait(ctx context.Context, d Descriptor, group string, reader uint64) error {
-	ready := errors.New("ready")
-	err := resume(ctx, "topic.wait", d.Name+"/groups/"+group, func() (told bool, stopped, err error) {
-		err = t.c.Stream(ctx, d.Group, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-			ctx, cancel := context.WithTimeout(ctx, topicSilence)
-			defer cancel()
-			st, err := dcpb.NewTopicClient(cc).Wait(ctx, &dcpb.TopicWaitRequest{Header: h, Topic: d.ID, Group: group, Reader: reader})
-			if err != nil {
-				return err
-			}
-			msg, err := st.Recv()
-			if errors.Is(err, io.EOF) {
-				return nil
-			}
-			if err != nil {
-				return rpc.FromStatus(err)
-			}
-			told = true
-			if msg.Ready {
-				stopped = ready
-			}
-			return nil
-		})
-		return told, stopped, err
-	})
-	if errors.Is(err, ready) {
-		return nil
-	}
-	if errors.Is(err, dc.NotFound) {
-		t.heal(ctx, d)
-	}
-	return err
-}
-
-// TopicOutcome is how a delivery ended.
-type TopicOutcome int
-
-// The outcomes.
-const (
-	TopicAck    TopicOutcome = iota // done with; dc.Stale if it was lost
-	TopicNack                       // to be given to another; dc.Stale if it was lost
-	TopicUnread                     // never seen by the reader: to be given to another, and not counted as a delivery
-)
-
-// Settle ends deliveries, all or none.
-func (t *Topics) Settle(ctx context.Context, d Descriptor, group string, outcome TopicOutcome, ids ...TopicLease) error {
-	wire := map[TopicOutcome]dcpb.TopicSettleRequest_Outcome{
-		TopicAck: dcpb.TopicSettleRequest_OUTCOME_ACK, TopicNack: dcpb.TopicSettleRequest_OUTCOME_NACK, TopicUnread: dcpb.TopicSettleRequest_OUTCOME_UNREAD,
-	}[outcome]
-	_, err := topicCall(ctx, t, d, true, func(ctx context.Context, c dcpb.TopicClient, h *dcpb.Header) (*dcpb.TopicChangeReply, error) {
-		return c.Settle(ctx, &dcpb.TopicSettleRequest{Header: h, Topic: d.ID, Group: group, Ids: topicLeases(ids), Outcome: wire})
-	})
-	return wrap(err, "topic.settle", d.Name+"/groups/"+group)
-}
-
-// TopicMember is a reader of a consumer group.
+// TopicMember is a reader of a consumer group. Reader 0 stands for all whose messages were taken from an earlier leader.
 type TopicMember struct {
 	Reader  uint64
 	Node    dc.NodeID
@@ -236,16 +154,51 @@ type TopicMember struct {
 	Since   time.Time
 }
 
-// Members lists the readers that hold messages or wait for some.
-func (t *Topics) Members(ctx context.Context, d Descriptor, group string) ([]TopicMember, error) {
-	r, err := topicCall(ctx, t, d, false, func(ctx context.Context, c dcpb.TopicClient, h *dcpb.Header) (*dcpb.TopicMembersReply, error) {
-		return c.Members(ctx, &dcpb.TopicGroupRequest{Header: h, Topic: d.ID, Group: group})
-	})
-	var out []TopicMember
-	for _, m := range r.GetMembers() {
-		out = append(out, TopicMember{
-			Reader: m.Reader, Node: dc.NodeID(m.Node), PID: m.Pid, Command: m.Command, Leased: int(m.Leased), Waiting: m.Waiting, Since: time.UnixMilli(m.SinceMs),
-		})
+// Members lists the readers that hold messages or wait for some, oldest first.
+func (t *Topics) Members(ctx context.Context, d Descriptor, group string) (members []TopicMember, err error) {
+	_, replies, err := t.groupStats(ctx, d, group, true)
+	if err != nil {
+		return nil, err
 	}
-	return out, wrap(err, "topic.members", d.Name+"/groups/"+group)
+	var all []*dcpb.TopicMember
+	for _, r := range replies {
+		all = append(all, r.Members...)
+	}
+	slices.SortFunc(all, func(a, b *dcpb.TopicMember) int { return cmp.Compare(a.SinceMs, b.SinceMs) })
+	places := map[uint64]int{}
+	for _, m := range all {
+		i, ok := places[m.Reader]
+		if !ok {
+			i, places[m.Reader] = len(members), len(members)
+			members = append(members, TopicMember{Reader: m.Reader, Node: dc.NodeID(m.Node), PID: m.Pid, Command: m.Command, Since: time.UnixMilli(m.SinceMs)})
+		}
+		members[i].Leased, members[i].Waiting = members[i].Leased+int(m.Leased), members[i].Waiting || m.Waiting
+	}
+	return members, nil
+}
+
+func (t *Topics) groupStats(ctx context.Context, d Descriptor, group string, members bool) (used *layout, replies []*dcpb.TopicGroupReply, err error) {
+	ctx, cancel := withDefaultDeadline(ctx)
+	defer cancel()
+	err = t.withLayout(ctx, d, func(l *layout) error {
+		used, replies = l, make([]*dcpb.TopicGroupReply, len(l.groups))
+		return together(len(l.groups), func(i int) (err error) {
+			replies[i], err = topicCall(ctx, t.c.Query, l.groups[i], func(ctx context.Context, c dcpb.TopicsClient, h *dcpb.Header) (*dcpb.TopicGroupReply, error) {
+				return c.GroupStat(ctx, &dcpb.TopicGroupRequest{Header: h, Topic: l.ref, Group: group, Members: members})
+			})
+			return t.notYet(ctx, d, group, l.groups[i], err)
+		})
+	})
+	return used, replies, wrap(err, "topic.group", groupPath(d, group))
+}
+
+// notYet turns the word of Raft group g that there is no such consumer group into dc.Conflict if the home has it: the parcel is on its way.
+func (t *Topics) notYet(ctx context.Context, d Descriptor, group string, g dc.GroupID, err error) error {
+	if g == d.Group || !errors.Is(err, dc.NotFound) {
+		return err
+	}
+	if _, err := t.GroupSettings(ctx, d, group); err != nil {
+		return err
+	}
+	return dc.Errorf(dc.Conflict, "", "", "group %s has not heard of the consumer group yet", g)
 }

@@ -48,10 +48,29 @@ const (
 
 	MaxKVTTL = 100 * 365 * 24 * time.Hour // longer is for ever
 
+	MaxTopicPartitions   = 256
+	MaxTopicRaftGroups   = 16                       // over which partitions are spread; no more than there are nodes
+	MaxTopicPublish      = 65_536                   // messages published at once
+	MaxTopicParts        = 4096                     // batches of one publish; a message with an id or a producer is one by itself
+	MaxTopicPublishBytes = MaxCommandBytes - 64*KiB // one publish, compressed
+	MaxTopicPendingBytes = 32 * MiB                 // being published by one node; further writers wait
+	MaxTopicOutboxBytes  = 64 * MiB                 // accepted by one group for another that has not got them yet
+	MaxTopicHeaderBytes  = 16 * KiB
+	MaxTopicPriority     = 9
+	MaxTopicDelay        = 366 * 24 * time.Hour
+	TopicDedupe          = time.Hour          // the default: how long the id of a message is remembered
+	TopicProducerAge     = 7 * 24 * time.Hour // how long a silent producer is
+	TopicCompactAge      = time.Minute        // the default: younger messages are not compacted
+	TopicTombstoneAge    = 24 * time.Hour     // how long a compaction keeps a key's last message if that is empty
+	TopicSegmentBytes    = 64 * MiB           // the default
+	MinTopicSegmentBytes = 64 * KiB
+	MaxTopicSegmentBytes = GiB
+
 	MaxTopicGroups     = 1000             // consumer groups of one topic
-	MaxTopicInFlight   = 20_000           // messages of one consumer group delivered and not acknowledged; more are held back
-	MaxTopicTake       = 256              // messages taken or settled by one request
-	MaxTopicWaiters    = 4096             // readers of consumer groups and followers of logs that one leader lets wait
+	MaxTopicInFlight   = 20_000           // flights of one consumer group in one Raft group, and as many more with a priority
+	MaxTopicTake       = 1024             // messages taken or settled by one request
+	MaxTopicWaiters    = 32_768           // readers of consumer groups and followers of partitions that one leader lets wait
+	TopicLifeSign      = 5 * time.Second  // they hear from it so often, and look for another after twice that
 	TopicVisibility    = 30 * time.Second // the default: how long a reader may take before a message goes to another
 	MaxTopicVisibility = 12 * time.Hour
 	MaxTopicRetention  = 100 * 365 * 24 * time.Hour // longer is for ever

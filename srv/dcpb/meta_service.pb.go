@@ -2370,6 +2370,110 @@ func (*MetaDropReply) Descriptor() ([]byte, []int) {
 	return file_meta_service_proto_rawDescGZIP(), []int{35}
 }
 
+type MetaTopicGroupsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Want          uint32                 `protobuf:"varint,2,opt,name=want,proto3" json:"want,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaTopicGroupsRequest) Reset() {
+	*x = MetaTopicGroupsRequest{}
+	mi := &file_meta_service_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaTopicGroupsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaTopicGroupsRequest) ProtoMessage() {}
+
+func (x *MetaTopicGroupsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_service_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaTopicGroupsRequest.ProtoReflect.Descriptor instead.
+func (*MetaTopicGroupsRequest) Descriptor() ([]byte, []int) {
+	return file_meta_service_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *MetaTopicGroupsRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *MetaTopicGroupsRequest) GetWant() uint32 {
+	if x != nil {
+		return x.Want
+	}
+	return 0
+}
+
+type MetaTopicGroupsReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Groups        []uint64               `protobuf:"varint,1,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	Coming        bool                   `protobuf:"varint,2,opt,name=coming,proto3" json:"coming,omitempty"` // more will be there soon
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaTopicGroupsReply) Reset() {
+	*x = MetaTopicGroupsReply{}
+	mi := &file_meta_service_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaTopicGroupsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaTopicGroupsReply) ProtoMessage() {}
+
+func (x *MetaTopicGroupsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_service_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaTopicGroupsReply.ProtoReflect.Descriptor instead.
+func (*MetaTopicGroupsReply) Descriptor() ([]byte, []int) {
+	return file_meta_service_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *MetaTopicGroupsReply) GetGroups() []uint64 {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *MetaTopicGroupsReply) GetComing() bool {
+	if x != nil {
+		return x.Coming
+	}
+	return false
+}
+
 var File_meta_service_proto protoreflect.FileDescriptor
 
 const file_meta_service_proto_rawDesc = "" +
@@ -2569,7 +2673,13 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x0e\n" +
 	"\x02id\x18\x03 \x01(\x04R\x02id\"\x0f\n" +
-	"\rMetaDropReply2\x8f\b\n" +
+	"\rMetaDropReply\"S\n" +
+	"\x16MetaTopicGroupsRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
+	"\x04want\x18\x02 \x01(\rR\x04want\"F\n" +
+	"\x14MetaTopicGroupsReply\x12\x16\n" +
+	"\x06groups\x18\x01 \x03(\x04R\x06groups\x12\x16\n" +
+	"\x06coming\x18\x02 \x01(\bR\x06coming2\xda\b\n" +
 	"\x04Meta\x12@\n" +
 	"\bRegister\x12\x1a.dc.v1.MetaRegisterRequest\x1a\x18.dc.v1.MetaRegisterReply\x12C\n" +
 	"\tHeartbeat\x12\x1b.dc.v1.MetaHeartbeatRequest\x1a\x19.dc.v1.MetaHeartbeatReply\x129\n" +
@@ -2581,7 +2691,8 @@ const file_meta_service_proto_rawDesc = "" +
 	"\n" +
 	"RemoveNode\x12\x1c.dc.v1.MetaRemoveNodeRequest\x1a\x1a.dc.v1.MetaRemoveNodeReply\x12C\n" +
 	"\tMoveGroup\x12\x1b.dc.v1.MetaMoveGroupRequest\x1a\x19.dc.v1.MetaMoveGroupReply\x12L\n" +
-	"\fGroupStarted\x12\x1e.dc.v1.MetaGroupStartedRequest\x1a\x1c.dc.v1.MetaGroupStartedReply\x12R\n" +
+	"\fGroupStarted\x12\x1e.dc.v1.MetaGroupStartedRequest\x1a\x1c.dc.v1.MetaGroupStartedReply\x12I\n" +
+	"\vTopicGroups\x12\x1d.dc.v1.MetaTopicGroupsRequest\x1a\x1b.dc.v1.MetaTopicGroupsReply\x12R\n" +
 	"\x10CreateDescriptor\x12\".dc.v1.MetaCreateDescriptorRequest\x1a\x1a.dc.v1.MetaDescriptorReply\x12F\n" +
 	"\n" +
 	"Descriptor\x12\x1c.dc.v1.MetaDescriptorRequest\x1a\x1a.dc.v1.MetaDescriptorReply\x12U\n" +
@@ -2603,7 +2714,7 @@ func file_meta_service_proto_rawDescGZIP() []byte {
 	return file_meta_service_proto_rawDescData
 }
 
-var file_meta_service_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
+var file_meta_service_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_meta_service_proto_goTypes = []any{
 	(*JoinRequest)(nil),                 // 0: dc.v1.JoinRequest
 	(*JoinReply)(nil),                   // 1: dc.v1.JoinReply
@@ -2641,84 +2752,89 @@ var file_meta_service_proto_goTypes = []any{
 	(*MetaListDescriptorsReply)(nil),    // 33: dc.v1.MetaListDescriptorsReply
 	(*MetaDropRequest)(nil),             // 34: dc.v1.MetaDropRequest
 	(*MetaDropReply)(nil),               // 35: dc.v1.MetaDropReply
-	nil,                                 // 36: dc.v1.MetaMapNode.LabelsEntry
-	nil,                                 // 37: dc.v1.MetaRegisterRequest.SetLabelsEntry
-	nil,                                 // 38: dc.v1.MetaSetNodeRequest.SetLabelsEntry
-	(*Header)(nil),                      // 39: dc.v1.Header
-	(*Receiving)(nil),                   // 40: dc.v1.Receiving
-	(*AdminNode)(nil),                   // 41: dc.v1.AdminNode
-	(*AdminGroup)(nil),                  // 42: dc.v1.AdminGroup
+	(*MetaTopicGroupsRequest)(nil),      // 36: dc.v1.MetaTopicGroupsRequest
+	(*MetaTopicGroupsReply)(nil),        // 37: dc.v1.MetaTopicGroupsReply
+	nil,                                 // 38: dc.v1.MetaMapNode.LabelsEntry
+	nil,                                 // 39: dc.v1.MetaRegisterRequest.SetLabelsEntry
+	nil,                                 // 40: dc.v1.MetaSetNodeRequest.SetLabelsEntry
+	(*Header)(nil),                      // 41: dc.v1.Header
+	(*Receiving)(nil),                   // 42: dc.v1.Receiving
+	(*AdminNode)(nil),                   // 43: dc.v1.AdminNode
+	(*AdminGroup)(nil),                  // 44: dc.v1.AdminGroup
 }
 var file_meta_service_proto_depIdxs = []int32{
 	2,  // 0: dc.v1.JoinReply.map:type_name -> dc.v1.MetaMap
 	3,  // 1: dc.v1.MetaMap.nodes:type_name -> dc.v1.MetaMapNode
 	4,  // 2: dc.v1.MetaMap.groups:type_name -> dc.v1.MetaMapGroup
-	36, // 3: dc.v1.MetaMapNode.labels:type_name -> dc.v1.MetaMapNode.LabelsEntry
-	39, // 4: dc.v1.MetaRegisterRequest.header:type_name -> dc.v1.Header
-	37, // 5: dc.v1.MetaRegisterRequest.set_labels:type_name -> dc.v1.MetaRegisterRequest.SetLabelsEntry
-	39, // 6: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
+	38, // 3: dc.v1.MetaMapNode.labels:type_name -> dc.v1.MetaMapNode.LabelsEntry
+	41, // 4: dc.v1.MetaRegisterRequest.header:type_name -> dc.v1.Header
+	39, // 5: dc.v1.MetaRegisterRequest.set_labels:type_name -> dc.v1.MetaRegisterRequest.SetLabelsEntry
+	41, // 6: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
 	8,  // 7: dc.v1.MetaHeartbeatRequest.replicas:type_name -> dc.v1.MetaReplicaState
 	9,  // 8: dc.v1.MetaReplicaState.members:type_name -> dc.v1.MetaMember
-	40, // 9: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
+	42, // 9: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
 	11, // 10: dc.v1.MetaHeartbeatReply.moves:type_name -> dc.v1.MetaMove
-	39, // 11: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
+	41, // 11: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
 	2,  // 12: dc.v1.MetaWatchReply.map:type_name -> dc.v1.MetaMap
-	39, // 13: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
-	41, // 14: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
-	42, // 15: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
-	39, // 16: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
-	39, // 17: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
+	41, // 13: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
+	43, // 14: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
+	44, // 15: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
+	41, // 16: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
+	41, // 17: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
 	2,  // 18: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
-	39, // 19: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
-	38, // 20: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
+	41, // 19: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
+	40, // 20: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
 	3,  // 21: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
-	39, // 22: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
+	41, // 22: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
 	3,  // 23: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
-	39, // 24: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
-	39, // 25: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
-	39, // 26: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
-	39, // 27: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
+	41, // 24: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
+	41, // 25: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
+	41, // 26: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
+	41, // 27: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
 	28, // 28: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
-	39, // 29: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
+	41, // 29: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
 	28, // 30: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
-	39, // 31: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
-	5,  // 32: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
-	7,  // 33: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
-	12, // 34: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
-	14, // 35: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
-	16, // 36: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
-	18, // 37: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
-	20, // 38: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
-	22, // 39: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
-	24, // 40: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
-	26, // 41: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
-	29, // 42: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
-	30, // 43: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
-	32, // 44: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
-	34, // 45: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
-	34, // 46: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
-	0,  // 47: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
-	6,  // 48: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
-	10, // 49: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
-	13, // 50: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
-	15, // 51: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
-	17, // 52: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
-	19, // 53: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
-	21, // 54: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
-	23, // 55: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
-	25, // 56: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
-	27, // 57: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
-	31, // 58: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
-	31, // 59: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
-	33, // 60: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
-	35, // 61: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
-	35, // 62: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
-	1,  // 63: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
-	48, // [48:64] is the sub-list for method output_type
-	32, // [32:48] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	41, // 31: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
+	41, // 32: dc.v1.MetaTopicGroupsRequest.header:type_name -> dc.v1.Header
+	5,  // 33: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
+	7,  // 34: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
+	12, // 35: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
+	14, // 36: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
+	16, // 37: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
+	18, // 38: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
+	20, // 39: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
+	22, // 40: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
+	24, // 41: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
+	26, // 42: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
+	36, // 43: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaTopicGroupsRequest
+	29, // 44: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
+	30, // 45: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
+	32, // 46: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
+	34, // 47: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
+	34, // 48: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
+	0,  // 49: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
+	6,  // 50: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
+	10, // 51: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
+	13, // 52: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
+	15, // 53: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
+	17, // 54: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
+	19, // 55: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
+	21, // 56: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
+	23, // 57: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
+	25, // 58: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
+	27, // 59: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
+	37, // 60: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaTopicGroupsReply
+	31, // 61: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
+	31, // 62: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
+	33, // 63: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
+	35, // 64: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
+	35, // 65: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
+	1,  // 66: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
+	50, // [50:67] is the sub-list for method output_type
+	33, // [33:50] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_meta_service_proto_init() }
@@ -2735,7 +2851,7 @@ func file_meta_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meta_service_proto_rawDesc), len(file_meta_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   39,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

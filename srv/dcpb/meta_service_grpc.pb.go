@@ -31,6 +31,7 @@ const (
 	Meta_RemoveNode_FullMethodName       = "/dc.v1.Meta/RemoveNode"
 	Meta_MoveGroup_FullMethodName        = "/dc.v1.Meta/MoveGroup"
 	Meta_GroupStarted_FullMethodName     = "/dc.v1.Meta/GroupStarted"
+	Meta_TopicGroups_FullMethodName      = "/dc.v1.Meta/TopicGroups"
 	Meta_CreateDescriptor_FullMethodName = "/dc.v1.Meta/CreateDescriptor"
 	Meta_Descriptor_FullMethodName       = "/dc.v1.Meta/Descriptor"
 	Meta_ListDescriptors_FullMethodName  = "/dc.v1.Meta/ListDescriptors"
@@ -60,6 +61,8 @@ type MetaClient interface {
 	MoveGroup(ctx context.Context, in *MetaMoveGroupRequest, opts ...grpc.CallOption) (*MetaMoveGroupReply, error)
 	// GroupStarted is told by a group's first leader.
 	GroupStarted(ctx context.Context, in *MetaGroupStartedRequest, opts ...grpc.CallOption) (*MetaGroupStartedReply, error)
+	// TopicGroups gives the groups that partitions can be put into, and has more made if they are fewer than wanted.
+	TopicGroups(ctx context.Context, in *MetaTopicGroupsRequest, opts ...grpc.CallOption) (*MetaTopicGroupsReply, error)
 	CreateDescriptor(ctx context.Context, in *MetaCreateDescriptorRequest, opts ...grpc.CallOption) (*MetaDescriptorReply, error)
 	Descriptor(ctx context.Context, in *MetaDescriptorRequest, opts ...grpc.CallOption) (*MetaDescriptorReply, error)
 	ListDescriptors(ctx context.Context, in *MetaListDescriptorsRequest, opts ...grpc.CallOption) (*MetaListDescriptorsReply, error)
@@ -184,6 +187,16 @@ func (c *metaClient) GroupStarted(ctx context.Context, in *MetaGroupStartedReque
 	return out, nil
 }
 
+func (c *metaClient) TopicGroups(ctx context.Context, in *MetaTopicGroupsRequest, opts ...grpc.CallOption) (*MetaTopicGroupsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MetaTopicGroupsReply)
+	err := c.cc.Invoke(ctx, Meta_TopicGroups_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *metaClient) CreateDescriptor(ctx context.Context, in *MetaCreateDescriptorRequest, opts ...grpc.CallOption) (*MetaDescriptorReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(MetaDescriptorReply)
@@ -256,6 +269,8 @@ type MetaServer interface {
 	MoveGroup(context.Context, *MetaMoveGroupRequest) (*MetaMoveGroupReply, error)
 	// GroupStarted is told by a group's first leader.
 	GroupStarted(context.Context, *MetaGroupStartedRequest) (*MetaGroupStartedReply, error)
+	// TopicGroups gives the groups that partitions can be put into, and has more made if they are fewer than wanted.
+	TopicGroups(context.Context, *MetaTopicGroupsRequest) (*MetaTopicGroupsReply, error)
 	CreateDescriptor(context.Context, *MetaCreateDescriptorRequest) (*MetaDescriptorReply, error)
 	Descriptor(context.Context, *MetaDescriptorRequest) (*MetaDescriptorReply, error)
 	ListDescriptors(context.Context, *MetaListDescriptorsRequest) (*MetaListDescriptorsReply, error)
@@ -300,6 +315,9 @@ func (UnimplementedMetaServer) MoveGroup(context.Context, *MetaMoveGroupRequest)
 }
 func (UnimplementedMetaServer) GroupStarted(context.Context, *MetaGroupStartedRequest) (*MetaGroupStartedReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method GroupStarted not implemented")
+}
+func (UnimplementedMetaServer) TopicGroups(context.Context, *MetaTopicGroupsRequest) (*MetaTopicGroupsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method TopicGroups not implemented")
 }
 func (UnimplementedMetaServer) CreateDescriptor(context.Context, *MetaCreateDescriptorRequest) (*MetaDescriptorReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateDescriptor not implemented")
@@ -510,6 +528,24 @@ func _Meta_GroupStarted_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Meta_TopicGroups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MetaTopicGroupsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).TopicGroups(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_TopicGroups_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).TopicGroups(ctx, req.(*MetaTopicGroupsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Meta_CreateDescriptor_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(MetaCreateDescriptorRequest)
 	if err := dec(in); err != nil {
@@ -642,6 +678,10 @@ var Meta_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GroupStarted",
 			Handler:    _Meta_GroupStarted_Handler,
+		},
+		{
+			MethodName: "TopicGroups",
+			Handler:    _Meta_TopicGroups_Handler,
 		},
 		{
 			MethodName: "CreateDescriptor",

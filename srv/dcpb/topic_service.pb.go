@@ -4,13 +4,14 @@
 // 	protoc        (unknown)
 // source: topic_service.proto
 
-// The topic service: logs of messages and consumer groups of /dc/topics. Topics are named by the ids of their descriptors.
+// The topic service: logs of messages and consumer groups of /dc/topics. A request is about the partitions that the group of its header has.
 
 package dcpb
 
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	command "missingos/storage/command"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -30,6 +31,7 @@ const (
 	TopicSettleRequest_OUTCOME_ACK         TopicSettleRequest_Outcome = 1
 	TopicSettleRequest_OUTCOME_NACK        TopicSettleRequest_Outcome = 2
 	TopicSettleRequest_OUTCOME_UNREAD      TopicSettleRequest_Outcome = 3
+	TopicSettleRequest_OUTCOME_EXTEND      TopicSettleRequest_Outcome = 4
 )
 
 // Enum value maps for TopicSettleRequest_Outcome.
@@ -39,12 +41,14 @@ var (
 		1: "OUTCOME_ACK",
 		2: "OUTCOME_NACK",
 		3: "OUTCOME_UNREAD",
+		4: "OUTCOME_EXTEND",
 	}
 	TopicSettleRequest_Outcome_value = map[string]int32{
 		"OUTCOME_UNSPECIFIED": 0,
 		"OUTCOME_ACK":         1,
 		"OUTCOME_NACK":        2,
 		"OUTCOME_UNREAD":      3,
+		"OUTCOME_EXTEND":      4,
 	}
 )
 
@@ -72,32 +76,32 @@ func (x TopicSettleRequest_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TopicSettleRequest_Outcome.Descriptor instead.
 func (TopicSettleRequest_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{26, 0}
+	return file_topic_service_proto_rawDescGZIP(), []int{20, 0}
 }
 
-type TopicPublishRequest struct {
+// TopicRef names a topic and the version of its settings that the caller knows; with another the answer is dc.Conflict.
+type TopicRef struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Topic         uint64                 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	Lines         []byte                 `protobuf:"bytes,3,opt,name=lines,proto3" json:"lines,omitempty"` // messages without newlines in them, each followed by one
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Version       uint64                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *TopicPublishRequest) Reset() {
-	*x = TopicPublishRequest{}
+func (x *TopicRef) Reset() {
+	*x = TopicRef{}
 	mi := &file_topic_service_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *TopicPublishRequest) String() string {
+func (x *TopicRef) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*TopicPublishRequest) ProtoMessage() {}
+func (*TopicRef) ProtoMessage() {}
 
-func (x *TopicPublishRequest) ProtoReflect() protoreflect.Message {
+func (x *TopicRef) ProtoReflect() protoreflect.Message {
 	mi := &file_topic_service_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -109,56 +113,100 @@ func (x *TopicPublishRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use TopicPublishRequest.ProtoReflect.Descriptor instead.
-func (*TopicPublishRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use TopicRef.ProtoReflect.Descriptor instead.
+func (*TopicRef) Descriptor() ([]byte, []int) {
 	return file_topic_service_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *TopicPublishRequest) GetHeader() *Header {
+func (x *TopicRef) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *TopicRef) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+type TopicChangeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Command       *command.TopicCommand  `protobuf:"bytes,2,opt,name=command,proto3" json:"command,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicChangeRequest) Reset() {
+	*x = TopicChangeRequest{}
+	mi := &file_topic_service_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicChangeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicChangeRequest) ProtoMessage() {}
+
+func (x *TopicChangeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicChangeRequest.ProtoReflect.Descriptor instead.
+func (*TopicChangeRequest) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *TopicChangeRequest) GetHeader() *Header {
 	if x != nil {
 		return x.Header
 	}
 	return nil
 }
 
-func (x *TopicPublishRequest) GetTopic() uint64 {
+func (x *TopicChangeRequest) GetCommand() *command.TopicCommand {
 	if x != nil {
-		return x.Topic
-	}
-	return 0
-}
-
-func (x *TopicPublishRequest) GetLines() []byte {
-	if x != nil {
-		return x.Lines
+		return x.Command
 	}
 	return nil
 }
 
-type TopicPublishReply struct {
+type TopicReceiptRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	First         uint64                 `protobuf:"varint,1,opt,name=first,proto3" json:"first,omitempty"`
-	Count         uint64                 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
-	End           uint64                 `protobuf:"varint,3,opt,name=end,proto3" json:"end,omitempty"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	From          *command.TopicTicket   `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *TopicPublishReply) Reset() {
-	*x = TopicPublishReply{}
-	mi := &file_topic_service_proto_msgTypes[1]
+func (x *TopicReceiptRequest) Reset() {
+	*x = TopicReceiptRequest{}
+	mi := &file_topic_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *TopicPublishReply) String() string {
+func (x *TopicReceiptRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*TopicPublishReply) ProtoMessage() {}
+func (*TopicReceiptRequest) ProtoMessage() {}
 
-func (x *TopicPublishReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[1]
+func (x *TopicReceiptRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -169,30 +217,119 @@ func (x *TopicPublishReply) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use TopicPublishReply.ProtoReflect.Descriptor instead.
-func (*TopicPublishReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{1}
+// Deprecated: Use TopicReceiptRequest.ProtoReflect.Descriptor instead.
+func (*TopicReceiptRequest) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *TopicPublishReply) GetFirst() uint64 {
+func (x *TopicReceiptRequest) GetHeader() *Header {
 	if x != nil {
-		return x.First
+		return x.Header
 	}
-	return 0
+	return nil
 }
 
-func (x *TopicPublishReply) GetCount() uint64 {
+func (x *TopicReceiptRequest) GetFrom() *command.TopicTicket {
 	if x != nil {
-		return x.Count
+		return x.From
 	}
-	return 0
+	return nil
 }
 
-func (x *TopicPublishReply) GetEnd() uint64 {
+type TopicDeliverRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Parcels       *command.TopicDeliver  `protobuf:"bytes,2,opt,name=parcels,proto3" json:"parcels,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicDeliverRequest) Reset() {
+	*x = TopicDeliverRequest{}
+	mi := &file_topic_service_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicDeliverRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicDeliverRequest) ProtoMessage() {}
+
+func (x *TopicDeliverRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[3]
 	if x != nil {
-		return x.End
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
 	}
-	return 0
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicDeliverRequest.ProtoReflect.Descriptor instead.
+func (*TopicDeliverRequest) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *TopicDeliverRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *TopicDeliverRequest) GetParcels() *command.TopicDeliver {
+	if x != nil {
+		return x.Parcels
+	}
+	return nil
+}
+
+type TopicDeliverReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NoSpace       string                 `protobuf:"bytes,1,opt,name=no_space,json=noSpace,proto3" json:"no_space,omitempty"` // if not empty: why no more is to be accepted for this group
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicDeliverReply) Reset() {
+	*x = TopicDeliverReply{}
+	mi := &file_topic_service_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicDeliverReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicDeliverReply) ProtoMessage() {}
+
+func (x *TopicDeliverReply) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicDeliverReply.ProtoReflect.Descriptor instead.
+func (*TopicDeliverReply) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *TopicDeliverReply) GetNoSpace() string {
+	if x != nil {
+		return x.NoSpace
+	}
+	return ""
 }
 
 type TopicStatRequest struct {
@@ -205,7 +342,7 @@ type TopicStatRequest struct {
 
 func (x *TopicStatRequest) Reset() {
 	*x = TopicStatRequest{}
-	mi := &file_topic_service_proto_msgTypes[2]
+	mi := &file_topic_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -217,7 +354,7 @@ func (x *TopicStatRequest) String() string {
 func (*TopicStatRequest) ProtoMessage() {}
 
 func (x *TopicStatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[2]
+	mi := &file_topic_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -230,7 +367,7 @@ func (x *TopicStatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicStatRequest.ProtoReflect.Descriptor instead.
 func (*TopicStatRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{2}
+	return file_topic_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *TopicStatRequest) GetHeader() *Header {
@@ -248,22 +385,16 @@ func (x *TopicStatRequest) GetTopic() uint64 {
 }
 
 type TopicStatReply struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	NextOffset     uint64                 `protobuf:"varint,1,opt,name=next_offset,json=nextOffset,proto3" json:"next_offset,omitempty"`
-	Bytes          uint64                 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	Groups         uint64                 `protobuf:"varint,3,opt,name=groups,proto3" json:"groups,omitempty"`
-	LastMs         int64                  `protobuf:"varint,4,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
-	FirstOffset    uint64                 `protobuf:"varint,5,opt,name=first_offset,json=firstOffset,proto3" json:"first_offset,omitempty"` // of the oldest message that is kept
-	FirstByte      uint64                 `protobuf:"varint,6,opt,name=first_byte,json=firstByte,proto3" json:"first_byte,omitempty"`
-	RetentionMs    int64                  `protobuf:"varint,7,opt,name=retention_ms,json=retentionMs,proto3" json:"retention_ms,omitempty"`          // 0: for ever
-	RetentionBytes uint64                 `protobuf:"varint,8,opt,name=retention_bytes,json=retentionBytes,proto3" json:"retention_bytes,omitempty"` // 0: any number
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	State         *command.TopicState    `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
+	Partitions    []*TopicPartition      `protobuf:"bytes,2,rep,name=partitions,proto3" json:"partitions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TopicStatReply) Reset() {
 	*x = TopicStatReply{}
-	mi := &file_topic_service_proto_msgTypes[3]
+	mi := &file_topic_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -275,7 +406,7 @@ func (x *TopicStatReply) String() string {
 func (*TopicStatReply) ProtoMessage() {}
 
 func (x *TopicStatReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[3]
+	mi := &file_topic_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -288,259 +419,161 @@ func (x *TopicStatReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicStatReply.ProtoReflect.Descriptor instead.
 func (*TopicStatReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{3}
+	return file_topic_service_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *TopicStatReply) GetNextOffset() uint64 {
+func (x *TopicStatReply) GetState() *command.TopicState {
 	if x != nil {
-		return x.NextOffset
+		return x.State
+	}
+	return nil
+}
+
+func (x *TopicStatReply) GetPartitions() []*TopicPartition {
+	if x != nil {
+		return x.Partitions
+	}
+	return nil
+}
+
+type TopicPartition struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Partition     uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	FirstOffset   uint64                 `protobuf:"varint,2,opt,name=first_offset,json=firstOffset,proto3" json:"first_offset,omitempty"`
+	NextOffset    uint64                 `protobuf:"varint,3,opt,name=next_offset,json=nextOffset,proto3" json:"next_offset,omitempty"`
+	FirstByte     uint64                 `protobuf:"varint,4,opt,name=first_byte,json=firstByte,proto3" json:"first_byte,omitempty"`
+	NextByte      uint64                 `protobuf:"varint,5,opt,name=next_byte,json=nextByte,proto3" json:"next_byte,omitempty"`
+	Messages      uint64                 `protobuf:"varint,6,opt,name=messages,proto3" json:"messages,omitempty"`
+	Delayed       uint64                 `protobuf:"varint,7,opt,name=delayed,proto3" json:"delayed,omitempty"`
+	StoredBytes   uint64                 `protobuf:"varint,8,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
+	LastMs        uint64                 `protobuf:"varint,9,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
+	Compactions   uint64                 `protobuf:"varint,10,opt,name=compactions,proto3" json:"compactions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicPartition) Reset() {
+	*x = TopicPartition{}
+	mi := &file_topic_service_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicPartition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicPartition) ProtoMessage() {}
+
+func (x *TopicPartition) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicPartition.ProtoReflect.Descriptor instead.
+func (*TopicPartition) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *TopicPartition) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
 	}
 	return 0
 }
 
-func (x *TopicStatReply) GetBytes() uint64 {
-	if x != nil {
-		return x.Bytes
-	}
-	return 0
-}
-
-func (x *TopicStatReply) GetGroups() uint64 {
-	if x != nil {
-		return x.Groups
-	}
-	return 0
-}
-
-func (x *TopicStatReply) GetLastMs() int64 {
-	if x != nil {
-		return x.LastMs
-	}
-	return 0
-}
-
-func (x *TopicStatReply) GetFirstOffset() uint64 {
+func (x *TopicPartition) GetFirstOffset() uint64 {
 	if x != nil {
 		return x.FirstOffset
 	}
 	return 0
 }
 
-func (x *TopicStatReply) GetFirstByte() uint64 {
+func (x *TopicPartition) GetNextOffset() uint64 {
+	if x != nil {
+		return x.NextOffset
+	}
+	return 0
+}
+
+func (x *TopicPartition) GetFirstByte() uint64 {
 	if x != nil {
 		return x.FirstByte
 	}
 	return 0
 }
 
-func (x *TopicStatReply) GetRetentionMs() int64 {
+func (x *TopicPartition) GetNextByte() uint64 {
 	if x != nil {
-		return x.RetentionMs
+		return x.NextByte
 	}
 	return 0
 }
 
-func (x *TopicStatReply) GetRetentionBytes() uint64 {
+func (x *TopicPartition) GetMessages() uint64 {
 	if x != nil {
-		return x.RetentionBytes
+		return x.Messages
 	}
 	return 0
 }
 
-// TopicSetRequest changes the settings that are present.
-type TopicSetRequest struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Header         *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Topic          uint64                 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	RetentionMs    *int64                 `protobuf:"varint,3,opt,name=retention_ms,json=retentionMs,proto3,oneof" json:"retention_ms,omitempty"`
-	RetentionBytes *uint64                `protobuf:"varint,4,opt,name=retention_bytes,json=retentionBytes,proto3,oneof" json:"retention_bytes,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
-}
-
-func (x *TopicSetRequest) Reset() {
-	*x = TopicSetRequest{}
-	mi := &file_topic_service_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicSetRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicSetRequest) ProtoMessage() {}
-
-func (x *TopicSetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[4]
+func (x *TopicPartition) GetDelayed() uint64 {
 	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicSetRequest.ProtoReflect.Descriptor instead.
-func (*TopicSetRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *TopicSetRequest) GetHeader() *Header {
-	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
-func (x *TopicSetRequest) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
+		return x.Delayed
 	}
 	return 0
 }
 
-func (x *TopicSetRequest) GetRetentionMs() int64 {
-	if x != nil && x.RetentionMs != nil {
-		return *x.RetentionMs
+func (x *TopicPartition) GetStoredBytes() uint64 {
+	if x != nil {
+		return x.StoredBytes
 	}
 	return 0
 }
 
-func (x *TopicSetRequest) GetRetentionBytes() uint64 {
-	if x != nil && x.RetentionBytes != nil {
-		return *x.RetentionBytes
+func (x *TopicPartition) GetLastMs() uint64 {
+	if x != nil {
+		return x.LastMs
 	}
 	return 0
 }
 
-type TopicReadRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Topic         uint64                 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	At            uint64                 `protobuf:"varint,3,opt,name=at,proto3" json:"at,omitempty"` // byte of the log
-	Max           uint32                 `protobuf:"varint,4,opt,name=max,proto3" json:"max,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicReadRequest) Reset() {
-	*x = TopicReadRequest{}
-	mi := &file_topic_service_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicReadRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicReadRequest) ProtoMessage() {}
-
-func (x *TopicReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[5]
+func (x *TopicPartition) GetCompactions() uint64 {
 	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicReadRequest.ProtoReflect.Descriptor instead.
-func (*TopicReadRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *TopicReadRequest) GetHeader() *Header {
-	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
-func (x *TopicReadRequest) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
+		return x.Compactions
 	}
 	return 0
-}
-
-func (x *TopicReadRequest) GetAt() uint64 {
-	if x != nil {
-		return x.At
-	}
-	return 0
-}
-
-func (x *TopicReadRequest) GetMax() uint32 {
-	if x != nil {
-		return x.Max
-	}
-	return 0
-}
-
-type TopicReadReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicReadReply) Reset() {
-	*x = TopicReadReply{}
-	mi := &file_topic_service_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicReadReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicReadReply) ProtoMessage() {}
-
-func (x *TopicReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicReadReply.ProtoReflect.Descriptor instead.
-func (*TopicReadReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *TopicReadReply) GetData() []byte {
-	if x != nil {
-		return x.Data
-	}
-	return nil
 }
 
 type TopicFetchRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Topic         uint64                 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	Offset        uint64                 `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"`
-	Max           uint32                 `protobuf:"varint,4,opt,name=max,proto3" json:"max,omitempty"` // messages
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Header    *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Topic     *TopicRef              `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"` // its version counts for Follow only
+	Partition uint32                 `protobuf:"varint,3,opt,name=partition,proto3" json:"partition,omitempty"`
+	// Types that are valid to be assigned to From:
+	//
+	//	*TopicFetchRequest_Offset
+	//	*TopicFetchRequest_Byte
+	//	*TopicFetchRequest_TimeMs
+	From          isTopicFetchRequest_From `protobuf_oneof:"from"`
+	Compactions   uint64                   `protobuf:"varint,7,opt,name=compactions,proto3" json:"compactions,omitempty"` // with byte: as Stat gave it
+	Exact         bool                     `protobuf:"varint,8,opt,name=exact,proto3" json:"exact,omitempty"`             // with offset: dc.Stale if the retention has removed it
+	AboutBytes    uint32                   `protobuf:"varint,9,opt,name=about_bytes,json=aboutBytes,proto3" json:"about_bytes,omitempty"`
+	AnyReplica    bool                     `protobuf:"varint,10,opt,name=any_replica,json=anyReplica,proto3" json:"any_replica,omitempty"` // what this replica has, leader or not
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TopicFetchRequest) Reset() {
 	*x = TopicFetchRequest{}
-	mi := &file_topic_service_proto_msgTypes[7]
+	mi := &file_topic_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -552,7 +585,7 @@ func (x *TopicFetchRequest) String() string {
 func (*TopicFetchRequest) ProtoMessage() {}
 
 func (x *TopicFetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[7]
+	mi := &file_topic_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -565,7 +598,7 @@ func (x *TopicFetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicFetchRequest.ProtoReflect.Descriptor instead.
 func (*TopicFetchRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{7}
+	return file_topic_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *TopicFetchRequest) GetHeader() *Header {
@@ -575,90 +608,109 @@ func (x *TopicFetchRequest) GetHeader() *Header {
 	return nil
 }
 
-func (x *TopicFetchRequest) GetTopic() uint64 {
+func (x *TopicFetchRequest) GetTopic() *TopicRef {
 	if x != nil {
 		return x.Topic
-	}
-	return 0
-}
-
-func (x *TopicFetchRequest) GetOffset() uint64 {
-	if x != nil {
-		return x.Offset
-	}
-	return 0
-}
-
-func (x *TopicFetchRequest) GetMax() uint32 {
-	if x != nil {
-		return x.Max
-	}
-	return 0
-}
-
-type TopicMessage struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Offset        uint64                 `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
-	TimeMs        int64                  `protobuf:"varint,2,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
-	Value         []byte                 `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicMessage) Reset() {
-	*x = TopicMessage{}
-	mi := &file_topic_service_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicMessage) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicMessage) ProtoMessage() {}
-
-func (x *TopicMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicMessage.ProtoReflect.Descriptor instead.
-func (*TopicMessage) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *TopicMessage) GetOffset() uint64 {
-	if x != nil {
-		return x.Offset
-	}
-	return 0
-}
-
-func (x *TopicMessage) GetTimeMs() int64 {
-	if x != nil {
-		return x.TimeMs
-	}
-	return 0
-}
-
-func (x *TopicMessage) GetValue() []byte {
-	if x != nil {
-		return x.Value
 	}
 	return nil
 }
 
+func (x *TopicFetchRequest) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *TopicFetchRequest) GetFrom() isTopicFetchRequest_From {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *TopicFetchRequest) GetOffset() uint64 {
+	if x != nil {
+		if x, ok := x.From.(*TopicFetchRequest_Offset); ok {
+			return x.Offset
+		}
+	}
+	return 0
+}
+
+func (x *TopicFetchRequest) GetByte() uint64 {
+	if x != nil {
+		if x, ok := x.From.(*TopicFetchRequest_Byte); ok {
+			return x.Byte
+		}
+	}
+	return 0
+}
+
+func (x *TopicFetchRequest) GetTimeMs() uint64 {
+	if x != nil {
+		if x, ok := x.From.(*TopicFetchRequest_TimeMs); ok {
+			return x.TimeMs
+		}
+	}
+	return 0
+}
+
+func (x *TopicFetchRequest) GetCompactions() uint64 {
+	if x != nil {
+		return x.Compactions
+	}
+	return 0
+}
+
+func (x *TopicFetchRequest) GetExact() bool {
+	if x != nil {
+		return x.Exact
+	}
+	return false
+}
+
+func (x *TopicFetchRequest) GetAboutBytes() uint32 {
+	if x != nil {
+		return x.AboutBytes
+	}
+	return 0
+}
+
+func (x *TopicFetchRequest) GetAnyReplica() bool {
+	if x != nil {
+		return x.AnyReplica
+	}
+	return false
+}
+
+type isTopicFetchRequest_From interface {
+	isTopicFetchRequest_From()
+}
+
+type TopicFetchRequest_Offset struct {
+	Offset uint64 `protobuf:"varint,4,opt,name=offset,proto3,oneof"`
+}
+
+type TopicFetchRequest_Byte struct {
+	Byte uint64 `protobuf:"varint,5,opt,name=byte,proto3,oneof"`
+}
+
+type TopicFetchRequest_TimeMs struct {
+	TimeMs uint64 `protobuf:"varint,6,opt,name=time_ms,json=timeMs,proto3,oneof"`
+}
+
+func (*TopicFetchRequest_Offset) isTopicFetchRequest_From() {}
+
+func (*TopicFetchRequest_Byte) isTopicFetchRequest_From() {}
+
+func (*TopicFetchRequest_TimeMs) isTopicFetchRequest_From() {}
+
 type TopicFetchReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Messages      []*TopicMessage        `protobuf:"bytes,1,rep,name=messages,proto3" json:"messages,omitempty"`
+	Records       []*command.TopicRecord `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`                          // the first holds what was asked for, and may begin before it
+	Byte          uint64                 `protobuf:"varint,2,opt,name=byte,proto3" json:"byte,omitempty"`                               // where the first begins
+	NextOffset    uint64                 `protobuf:"varint,3,opt,name=next_offset,json=nextOffset,proto3" json:"next_offset,omitempty"` // to go on with
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -693,744 +745,23 @@ func (*TopicFetchReply) Descriptor() ([]byte, []int) {
 	return file_topic_service_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *TopicFetchReply) GetMessages() []*TopicMessage {
+func (x *TopicFetchReply) GetRecords() []*command.TopicRecord {
 	if x != nil {
-		return x.Messages
+		return x.Records
 	}
 	return nil
 }
 
-type TopicFindRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Topic         uint64                 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	TimeMs        int64                  `protobuf:"varint,3,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicFindRequest) Reset() {
-	*x = TopicFindRequest{}
-	mi := &file_topic_service_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicFindRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicFindRequest) ProtoMessage() {}
-
-func (x *TopicFindRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[10]
+func (x *TopicFetchReply) GetByte() uint64 {
 	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicFindRequest.ProtoReflect.Descriptor instead.
-func (*TopicFindRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *TopicFindRequest) GetHeader() *Header {
-	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
-func (x *TopicFindRequest) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
+		return x.Byte
 	}
 	return 0
 }
 
-func (x *TopicFindRequest) GetTimeMs() int64 {
+func (x *TopicFetchReply) GetNextOffset() uint64 {
 	if x != nil {
-		return x.TimeMs
-	}
-	return 0
-}
-
-type TopicFindReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Offset        uint64                 `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicFindReply) Reset() {
-	*x = TopicFindReply{}
-	mi := &file_topic_service_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicFindReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicFindReply) ProtoMessage() {}
-
-func (x *TopicFindReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicFindReply.ProtoReflect.Descriptor instead.
-func (*TopicFindReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *TopicFindReply) GetOffset() uint64 {
-	if x != nil {
-		return x.Offset
-	}
-	return 0
-}
-
-type TopicFollowRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Topic         uint64                 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	At            uint64                 `protobuf:"varint,3,opt,name=at,proto3" json:"at,omitempty"` // byte of the log
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicFollowRequest) Reset() {
-	*x = TopicFollowRequest{}
-	mi := &file_topic_service_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicFollowRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicFollowRequest) ProtoMessage() {}
-
-func (x *TopicFollowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicFollowRequest.ProtoReflect.Descriptor instead.
-func (*TopicFollowRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{12}
-}
-
-func (x *TopicFollowRequest) GetHeader() *Header {
-	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
-func (x *TopicFollowRequest) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
-	}
-	return 0
-}
-
-func (x *TopicFollowRequest) GetAt() uint64 {
-	if x != nil {
-		return x.At
-	}
-	return 0
-}
-
-// TopicFollowReply without data is a sign of life.
-type TopicFollowReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicFollowReply) Reset() {
-	*x = TopicFollowReply{}
-	mi := &file_topic_service_proto_msgTypes[13]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicFollowReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicFollowReply) ProtoMessage() {}
-
-func (x *TopicFollowReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[13]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicFollowReply.ProtoReflect.Descriptor instead.
-func (*TopicFollowReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{13}
-}
-
-func (x *TopicFollowReply) GetData() []byte {
-	if x != nil {
-		return x.Data
-	}
-	return nil
-}
-
-type TopicDropRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Topic         uint64                 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	OnlyIfEmpty   bool                   `protobuf:"varint,3,opt,name=only_if_empty,json=onlyIfEmpty,proto3" json:"only_if_empty,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicDropRequest) Reset() {
-	*x = TopicDropRequest{}
-	mi := &file_topic_service_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicDropRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicDropRequest) ProtoMessage() {}
-
-func (x *TopicDropRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicDropRequest.ProtoReflect.Descriptor instead.
-func (*TopicDropRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *TopicDropRequest) GetHeader() *Header {
-	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
-func (x *TopicDropRequest) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
-	}
-	return 0
-}
-
-func (x *TopicDropRequest) GetOnlyIfEmpty() bool {
-	if x != nil {
-		return x.OnlyIfEmpty
-	}
-	return false
-}
-
-type TopicChangeReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicChangeReply) Reset() {
-	*x = TopicChangeReply{}
-	mi := &file_topic_service_proto_msgTypes[15]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicChangeReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicChangeReply) ProtoMessage() {}
-
-func (x *TopicChangeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[15]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicChangeReply.ProtoReflect.Descriptor instead.
-func (*TopicChangeReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{15}
-}
-
-type TopicGroupRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Topic         uint64                 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	Group         string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicGroupRequest) Reset() {
-	*x = TopicGroupRequest{}
-	mi := &file_topic_service_proto_msgTypes[16]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicGroupRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicGroupRequest) ProtoMessage() {}
-
-func (x *TopicGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[16]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicGroupRequest.ProtoReflect.Descriptor instead.
-func (*TopicGroupRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{16}
-}
-
-func (x *TopicGroupRequest) GetHeader() *Header {
-	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
-func (x *TopicGroupRequest) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
-	}
-	return 0
-}
-
-func (x *TopicGroupRequest) GetGroup() string {
-	if x != nil {
-		return x.Group
-	}
-	return ""
-}
-
-type TopicSetGroupRequest struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Header         *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Topic          uint64                 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	Group          string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
-	VisibilityMs   *int64                 `protobuf:"varint,4,opt,name=visibility_ms,json=visibilityMs,proto3,oneof" json:"visibility_ms,omitempty"`
-	MaxDeliveries  *uint32                `protobuf:"varint,5,opt,name=max_deliveries,json=maxDeliveries,proto3,oneof" json:"max_deliveries,omitempty"`
-	DeadLetter     *uint64                `protobuf:"varint,6,opt,name=dead_letter,json=deadLetter,proto3,oneof" json:"dead_letter,omitempty"`
-	DeadLetterName string                 `protobuf:"bytes,7,opt,name=dead_letter_name,json=deadLetterName,proto3" json:"dead_letter_name,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
-}
-
-func (x *TopicSetGroupRequest) Reset() {
-	*x = TopicSetGroupRequest{}
-	mi := &file_topic_service_proto_msgTypes[17]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicSetGroupRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicSetGroupRequest) ProtoMessage() {}
-
-func (x *TopicSetGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[17]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicSetGroupRequest.ProtoReflect.Descriptor instead.
-func (*TopicSetGroupRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{17}
-}
-
-func (x *TopicSetGroupRequest) GetHeader() *Header {
-	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
-func (x *TopicSetGroupRequest) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
-	}
-	return 0
-}
-
-func (x *TopicSetGroupRequest) GetGroup() string {
-	if x != nil {
-		return x.Group
-	}
-	return ""
-}
-
-func (x *TopicSetGroupRequest) GetVisibilityMs() int64 {
-	if x != nil && x.VisibilityMs != nil {
-		return *x.VisibilityMs
-	}
-	return 0
-}
-
-func (x *TopicSetGroupRequest) GetMaxDeliveries() uint32 {
-	if x != nil && x.MaxDeliveries != nil {
-		return *x.MaxDeliveries
-	}
-	return 0
-}
-
-func (x *TopicSetGroupRequest) GetDeadLetter() uint64 {
-	if x != nil && x.DeadLetter != nil {
-		return *x.DeadLetter
-	}
-	return 0
-}
-
-func (x *TopicSetGroupRequest) GetDeadLetterName() string {
-	if x != nil {
-		return x.DeadLetterName
-	}
-	return ""
-}
-
-type TopicSeekGroupRequest struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Topic  uint64                 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	Group  string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
-	// Types that are valid to be assigned to To:
-	//
-	//	*TopicSeekGroupRequest_Offset
-	//	*TopicSeekGroupRequest_TimeMs
-	//	*TopicSeekGroupRequest_Earliest
-	//	*TopicSeekGroupRequest_Latest
-	To            isTopicSeekGroupRequest_To `protobuf_oneof:"to"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicSeekGroupRequest) Reset() {
-	*x = TopicSeekGroupRequest{}
-	mi := &file_topic_service_proto_msgTypes[18]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicSeekGroupRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicSeekGroupRequest) ProtoMessage() {}
-
-func (x *TopicSeekGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[18]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicSeekGroupRequest.ProtoReflect.Descriptor instead.
-func (*TopicSeekGroupRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{18}
-}
-
-func (x *TopicSeekGroupRequest) GetHeader() *Header {
-	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
-func (x *TopicSeekGroupRequest) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
-	}
-	return 0
-}
-
-func (x *TopicSeekGroupRequest) GetGroup() string {
-	if x != nil {
-		return x.Group
-	}
-	return ""
-}
-
-func (x *TopicSeekGroupRequest) GetTo() isTopicSeekGroupRequest_To {
-	if x != nil {
-		return x.To
-	}
-	return nil
-}
-
-func (x *TopicSeekGroupRequest) GetOffset() uint64 {
-	if x != nil {
-		if x, ok := x.To.(*TopicSeekGroupRequest_Offset); ok {
-			return x.Offset
-		}
-	}
-	return 0
-}
-
-func (x *TopicSeekGroupRequest) GetTimeMs() int64 {
-	if x != nil {
-		if x, ok := x.To.(*TopicSeekGroupRequest_TimeMs); ok {
-			return x.TimeMs
-		}
-	}
-	return 0
-}
-
-func (x *TopicSeekGroupRequest) GetEarliest() bool {
-	if x != nil {
-		if x, ok := x.To.(*TopicSeekGroupRequest_Earliest); ok {
-			return x.Earliest
-		}
-	}
-	return false
-}
-
-func (x *TopicSeekGroupRequest) GetLatest() bool {
-	if x != nil {
-		if x, ok := x.To.(*TopicSeekGroupRequest_Latest); ok {
-			return x.Latest
-		}
-	}
-	return false
-}
-
-type isTopicSeekGroupRequest_To interface {
-	isTopicSeekGroupRequest_To()
-}
-
-type TopicSeekGroupRequest_Offset struct {
-	Offset uint64 `protobuf:"varint,4,opt,name=offset,proto3,oneof"`
-}
-
-type TopicSeekGroupRequest_TimeMs struct {
-	TimeMs int64 `protobuf:"varint,5,opt,name=time_ms,json=timeMs,proto3,oneof"`
-}
-
-type TopicSeekGroupRequest_Earliest struct {
-	Earliest bool `protobuf:"varint,6,opt,name=earliest,proto3,oneof"`
-}
-
-type TopicSeekGroupRequest_Latest struct {
-	Latest bool `protobuf:"varint,7,opt,name=latest,proto3,oneof"`
-}
-
-func (*TopicSeekGroupRequest_Offset) isTopicSeekGroupRequest_To() {}
-
-func (*TopicSeekGroupRequest_TimeMs) isTopicSeekGroupRequest_To() {}
-
-func (*TopicSeekGroupRequest_Earliest) isTopicSeekGroupRequest_To() {}
-
-func (*TopicSeekGroupRequest_Latest) isTopicSeekGroupRequest_To() {}
-
-type TopicGroupReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"` // the first message not acknowledged
-	Next          uint64                 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`     // the first never delivered
-	Lag           uint64                 `protobuf:"varint,4,opt,name=lag,proto3" json:"lag,omitempty"`       // messages not acknowledged
-	InFlight      uint64                 `protobuf:"varint,5,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"`
-	Returned      uint64                 `protobuf:"varint,6,opt,name=returned,proto3" json:"returned,omitempty"`
-	Acked         uint64                 `protobuf:"varint,7,opt,name=acked,proto3" json:"acked,omitempty"`
-	Dead          uint64                 `protobuf:"varint,8,opt,name=dead,proto3" json:"dead,omitempty"`
-	VisibilityMs  int64                  `protobuf:"varint,9,opt,name=visibility_ms,json=visibilityMs,proto3" json:"visibility_ms,omitempty"`
-	MaxDeliveries uint32                 `protobuf:"varint,10,opt,name=max_deliveries,json=maxDeliveries,proto3" json:"max_deliveries,omitempty"`
-	DeadLetter    string                 `protobuf:"bytes,11,opt,name=dead_letter,json=deadLetter,proto3" json:"dead_letter,omitempty"`
-	CreatedMs     int64                  `protobuf:"varint,12,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	Expired       uint64                 `protobuf:"varint,13,opt,name=expired,proto3" json:"expired,omitempty"` // removed before they were acknowledged
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicGroupReply) Reset() {
-	*x = TopicGroupReply{}
-	mi := &file_topic_service_proto_msgTypes[19]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicGroupReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicGroupReply) ProtoMessage() {}
-
-func (x *TopicGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[19]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicGroupReply.ProtoReflect.Descriptor instead.
-func (*TopicGroupReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{19}
-}
-
-func (x *TopicGroupReply) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *TopicGroupReply) GetOffset() uint64 {
-	if x != nil {
-		return x.Offset
-	}
-	return 0
-}
-
-func (x *TopicGroupReply) GetNext() uint64 {
-	if x != nil {
-		return x.Next
-	}
-	return 0
-}
-
-func (x *TopicGroupReply) GetLag() uint64 {
-	if x != nil {
-		return x.Lag
-	}
-	return 0
-}
-
-func (x *TopicGroupReply) GetInFlight() uint64 {
-	if x != nil {
-		return x.InFlight
-	}
-	return 0
-}
-
-func (x *TopicGroupReply) GetReturned() uint64 {
-	if x != nil {
-		return x.Returned
-	}
-	return 0
-}
-
-func (x *TopicGroupReply) GetAcked() uint64 {
-	if x != nil {
-		return x.Acked
-	}
-	return 0
-}
-
-func (x *TopicGroupReply) GetDead() uint64 {
-	if x != nil {
-		return x.Dead
-	}
-	return 0
-}
-
-func (x *TopicGroupReply) GetVisibilityMs() int64 {
-	if x != nil {
-		return x.VisibilityMs
-	}
-	return 0
-}
-
-func (x *TopicGroupReply) GetMaxDeliveries() uint32 {
-	if x != nil {
-		return x.MaxDeliveries
-	}
-	return 0
-}
-
-func (x *TopicGroupReply) GetDeadLetter() string {
-	if x != nil {
-		return x.DeadLetter
-	}
-	return ""
-}
-
-func (x *TopicGroupReply) GetCreatedMs() int64 {
-	if x != nil {
-		return x.CreatedMs
-	}
-	return 0
-}
-
-func (x *TopicGroupReply) GetExpired() uint64 {
-	if x != nil {
-		return x.Expired
+		return x.NextOffset
 	}
 	return 0
 }
@@ -1447,7 +778,7 @@ type TopicGroupsRequest struct {
 
 func (x *TopicGroupsRequest) Reset() {
 	*x = TopicGroupsRequest{}
-	mi := &file_topic_service_proto_msgTypes[20]
+	mi := &file_topic_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1459,7 +790,7 @@ func (x *TopicGroupsRequest) String() string {
 func (*TopicGroupsRequest) ProtoMessage() {}
 
 func (x *TopicGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[20]
+	mi := &file_topic_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1472,7 +803,7 @@ func (x *TopicGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroupsRequest.ProtoReflect.Descriptor instead.
 func (*TopicGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{20}
+	return file_topic_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TopicGroupsRequest) GetHeader() *Header {
@@ -1512,7 +843,7 @@ type TopicGroupsReply struct {
 
 func (x *TopicGroupsReply) Reset() {
 	*x = TopicGroupsReply{}
-	mi := &file_topic_service_proto_msgTypes[21]
+	mi := &file_topic_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1524,7 +855,7 @@ func (x *TopicGroupsReply) String() string {
 func (*TopicGroupsReply) ProtoMessage() {}
 
 func (x *TopicGroupsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[21]
+	mi := &file_topic_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1537,7 +868,7 @@ func (x *TopicGroupsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroupsReply.ProtoReflect.Descriptor instead.
 func (*TopicGroupsReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{21}
+	return file_topic_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TopicGroupsReply) GetNames() []string {
@@ -1547,29 +878,32 @@ func (x *TopicGroupsReply) GetNames() []string {
 	return nil
 }
 
-type TopicLease struct {
+type TopicGroupRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Offset        uint64                 `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
-	Lease         uint64                 `protobuf:"varint,2,opt,name=lease,proto3" json:"lease,omitempty"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Topic         *TopicRef              `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	Group         string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
+	Reader        uint64                 `protobuf:"varint,4,opt,name=reader,proto3" json:"reader,omitempty"`   // of Wait
+	Members       bool                   `protobuf:"varint,5,opt,name=members,proto3" json:"members,omitempty"` // of GroupStat: list them
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *TopicLease) Reset() {
-	*x = TopicLease{}
-	mi := &file_topic_service_proto_msgTypes[22]
+func (x *TopicGroupRequest) Reset() {
+	*x = TopicGroupRequest{}
+	mi := &file_topic_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *TopicLease) String() string {
+func (x *TopicGroupRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*TopicLease) ProtoMessage() {}
+func (*TopicGroupRequest) ProtoMessage() {}
 
-func (x *TopicLease) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[22]
+func (x *TopicGroupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1580,443 +914,213 @@ func (x *TopicLease) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use TopicLease.ProtoReflect.Descriptor instead.
-func (*TopicLease) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{22}
+// Deprecated: Use TopicGroupRequest.ProtoReflect.Descriptor instead.
+func (*TopicGroupRequest) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *TopicLease) GetOffset() uint64 {
+func (x *TopicGroupRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *TopicGroupRequest) GetTopic() *TopicRef {
+	if x != nil {
+		return x.Topic
+	}
+	return nil
+}
+
+func (x *TopicGroupRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *TopicGroupRequest) GetReader() uint64 {
+	if x != nil {
+		return x.Reader
+	}
+	return 0
+}
+
+func (x *TopicGroupRequest) GetMembers() bool {
+	if x != nil {
+		return x.Members
+	}
+	return false
+}
+
+type TopicGroupReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Partitions    []*TopicStanding       `protobuf:"bytes,1,rep,name=partitions,proto3" json:"partitions,omitempty"`
+	Members       []*TopicMember         `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
+	InFlight      uint64                 `protobuf:"varint,3,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"`
+	Returned      uint64                 `protobuf:"varint,4,opt,name=returned,proto3" json:"returned,omitempty"`
+	Acked         uint64                 `protobuf:"varint,5,opt,name=acked,proto3" json:"acked,omitempty"`
+	Dead          uint64                 `protobuf:"varint,6,opt,name=dead,proto3" json:"dead,omitempty"`
+	Expired       uint64                 `protobuf:"varint,7,opt,name=expired,proto3" json:"expired,omitempty"`
+	CreatedMs     uint64                 `protobuf:"varint,8,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicGroupReply) Reset() {
+	*x = TopicGroupReply{}
+	mi := &file_topic_service_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicGroupReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicGroupReply) ProtoMessage() {}
+
+func (x *TopicGroupReply) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicGroupReply.ProtoReflect.Descriptor instead.
+func (*TopicGroupReply) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *TopicGroupReply) GetPartitions() []*TopicStanding {
+	if x != nil {
+		return x.Partitions
+	}
+	return nil
+}
+
+func (x *TopicGroupReply) GetMembers() []*TopicMember {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+func (x *TopicGroupReply) GetInFlight() uint64 {
+	if x != nil {
+		return x.InFlight
+	}
+	return 0
+}
+
+func (x *TopicGroupReply) GetReturned() uint64 {
+	if x != nil {
+		return x.Returned
+	}
+	return 0
+}
+
+func (x *TopicGroupReply) GetAcked() uint64 {
+	if x != nil {
+		return x.Acked
+	}
+	return 0
+}
+
+func (x *TopicGroupReply) GetDead() uint64 {
+	if x != nil {
+		return x.Dead
+	}
+	return 0
+}
+
+func (x *TopicGroupReply) GetExpired() uint64 {
+	if x != nil {
+		return x.Expired
+	}
+	return 0
+}
+
+func (x *TopicGroupReply) GetCreatedMs() uint64 {
+	if x != nil {
+		return x.CreatedMs
+	}
+	return 0
+}
+
+// TopicStanding is where a consumer group is in a partition.
+type TopicStanding struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Partition     uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"` // the first message not acknowledged
+	Next          uint64                 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`     // the first never delivered
+	Lag           uint64                 `protobuf:"varint,4,opt,name=lag,proto3" json:"lag,omitempty"`       // messages not acknowledged
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicStanding) Reset() {
+	*x = TopicStanding{}
+	mi := &file_topic_service_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicStanding) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicStanding) ProtoMessage() {}
+
+func (x *TopicStanding) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicStanding.ProtoReflect.Descriptor instead.
+func (*TopicStanding) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *TopicStanding) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *TopicStanding) GetOffset() uint64 {
 	if x != nil {
 		return x.Offset
 	}
 	return 0
 }
 
-func (x *TopicLease) GetLease() uint64 {
+func (x *TopicStanding) GetNext() uint64 {
 	if x != nil {
-		return x.Lease
+		return x.Next
 	}
 	return 0
 }
 
-type TopicTakeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Topic         uint64                 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	Group         string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
-	Ack           []*TopicLease          `protobuf:"bytes,4,rep,name=ack,proto3" json:"ack,omitempty"`
-	Count         uint32                 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"` // 0: only acknowledge
-	Reader        uint64                 `protobuf:"varint,6,opt,name=reader,proto3" json:"reader,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicTakeRequest) Reset() {
-	*x = TopicTakeRequest{}
-	mi := &file_topic_service_proto_msgTypes[23]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicTakeRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicTakeRequest) ProtoMessage() {}
-
-func (x *TopicTakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[23]
+func (x *TopicStanding) GetLag() uint64 {
 	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicTakeRequest.ProtoReflect.Descriptor instead.
-func (*TopicTakeRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{23}
-}
-
-func (x *TopicTakeRequest) GetHeader() *Header {
-	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
-func (x *TopicTakeRequest) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
+		return x.Lag
 	}
 	return 0
-}
-
-func (x *TopicTakeRequest) GetGroup() string {
-	if x != nil {
-		return x.Group
-	}
-	return ""
-}
-
-func (x *TopicTakeRequest) GetAck() []*TopicLease {
-	if x != nil {
-		return x.Ack
-	}
-	return nil
-}
-
-func (x *TopicTakeRequest) GetCount() uint32 {
-	if x != nil {
-		return x.Count
-	}
-	return 0
-}
-
-func (x *TopicTakeRequest) GetReader() uint64 {
-	if x != nil {
-		return x.Reader
-	}
-	return 0
-}
-
-type TopicTakeReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Messages      []*TopicDelivered      `protobuf:"bytes,1,rep,name=messages,proto3" json:"messages,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicTakeReply) Reset() {
-	*x = TopicTakeReply{}
-	mi := &file_topic_service_proto_msgTypes[24]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicTakeReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicTakeReply) ProtoMessage() {}
-
-func (x *TopicTakeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[24]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicTakeReply.ProtoReflect.Descriptor instead.
-func (*TopicTakeReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{24}
-}
-
-func (x *TopicTakeReply) GetMessages() []*TopicDelivered {
-	if x != nil {
-		return x.Messages
-	}
-	return nil
-}
-
-type TopicDelivered struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            *TopicLease            `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Deliveries    uint32                 `protobuf:"varint,2,opt,name=deliveries,proto3" json:"deliveries,omitempty"`
-	Message       *TopicMessage          `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicDelivered) Reset() {
-	*x = TopicDelivered{}
-	mi := &file_topic_service_proto_msgTypes[25]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicDelivered) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicDelivered) ProtoMessage() {}
-
-func (x *TopicDelivered) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[25]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicDelivered.ProtoReflect.Descriptor instead.
-func (*TopicDelivered) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{25}
-}
-
-func (x *TopicDelivered) GetId() *TopicLease {
-	if x != nil {
-		return x.Id
-	}
-	return nil
-}
-
-func (x *TopicDelivered) GetDeliveries() uint32 {
-	if x != nil {
-		return x.Deliveries
-	}
-	return 0
-}
-
-func (x *TopicDelivered) GetMessage() *TopicMessage {
-	if x != nil {
-		return x.Message
-	}
-	return nil
-}
-
-type TopicSettleRequest struct {
-	state         protoimpl.MessageState     `protogen:"open.v1"`
-	Header        *Header                    `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Topic         uint64                     `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	Group         string                     `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
-	Ids           []*TopicLease              `protobuf:"bytes,4,rep,name=ids,proto3" json:"ids,omitempty"`
-	Outcome       TopicSettleRequest_Outcome `protobuf:"varint,5,opt,name=outcome,proto3,enum=dc.v1.TopicSettleRequest_Outcome" json:"outcome,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicSettleRequest) Reset() {
-	*x = TopicSettleRequest{}
-	mi := &file_topic_service_proto_msgTypes[26]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicSettleRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicSettleRequest) ProtoMessage() {}
-
-func (x *TopicSettleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[26]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicSettleRequest.ProtoReflect.Descriptor instead.
-func (*TopicSettleRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{26}
-}
-
-func (x *TopicSettleRequest) GetHeader() *Header {
-	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
-func (x *TopicSettleRequest) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
-	}
-	return 0
-}
-
-func (x *TopicSettleRequest) GetGroup() string {
-	if x != nil {
-		return x.Group
-	}
-	return ""
-}
-
-func (x *TopicSettleRequest) GetIds() []*TopicLease {
-	if x != nil {
-		return x.Ids
-	}
-	return nil
-}
-
-func (x *TopicSettleRequest) GetOutcome() TopicSettleRequest_Outcome {
-	if x != nil {
-		return x.Outcome
-	}
-	return TopicSettleRequest_OUTCOME_UNSPECIFIED
-}
-
-type TopicWaitRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Topic         uint64                 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	Group         string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
-	Reader        uint64                 `protobuf:"varint,4,opt,name=reader,proto3" json:"reader,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicWaitRequest) Reset() {
-	*x = TopicWaitRequest{}
-	mi := &file_topic_service_proto_msgTypes[27]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicWaitRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicWaitRequest) ProtoMessage() {}
-
-func (x *TopicWaitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[27]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicWaitRequest.ProtoReflect.Descriptor instead.
-func (*TopicWaitRequest) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{27}
-}
-
-func (x *TopicWaitRequest) GetHeader() *Header {
-	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
-func (x *TopicWaitRequest) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
-	}
-	return 0
-}
-
-func (x *TopicWaitRequest) GetGroup() string {
-	if x != nil {
-		return x.Group
-	}
-	return ""
-}
-
-func (x *TopicWaitRequest) GetReader() uint64 {
-	if x != nil {
-		return x.Reader
-	}
-	return 0
-}
-
-type TopicWaitReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Ready         bool                   `protobuf:"varint,1,opt,name=ready,proto3" json:"ready,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicWaitReply) Reset() {
-	*x = TopicWaitReply{}
-	mi := &file_topic_service_proto_msgTypes[28]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicWaitReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicWaitReply) ProtoMessage() {}
-
-func (x *TopicWaitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[28]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicWaitReply.ProtoReflect.Descriptor instead.
-func (*TopicWaitReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{28}
-}
-
-func (x *TopicWaitReply) GetReady() bool {
-	if x != nil {
-		return x.Ready
-	}
-	return false
-}
-
-type TopicMembersReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Members       []*TopicMember         `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicMembersReply) Reset() {
-	*x = TopicMembersReply{}
-	mi := &file_topic_service_proto_msgTypes[29]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicMembersReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicMembersReply) ProtoMessage() {}
-
-func (x *TopicMembersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[29]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicMembersReply.ProtoReflect.Descriptor instead.
-func (*TopicMembersReply) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{29}
-}
-
-func (x *TopicMembersReply) GetMembers() []*TopicMember {
-	if x != nil {
-		return x.Members
-	}
-	return nil
 }
 
 type TopicMember struct {
@@ -2034,7 +1138,7 @@ type TopicMember struct {
 
 func (x *TopicMember) Reset() {
 	*x = TopicMember{}
-	mi := &file_topic_service_proto_msgTypes[30]
+	mi := &file_topic_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2046,7 +1150,7 @@ func (x *TopicMember) String() string {
 func (*TopicMember) ProtoMessage() {}
 
 func (x *TopicMember) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_service_proto_msgTypes[30]
+	mi := &file_topic_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2059,7 +1163,7 @@ func (x *TopicMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicMember.ProtoReflect.Descriptor instead.
 func (*TopicMember) Descriptor() ([]byte, []int) {
-	return file_topic_service_proto_rawDescGZIP(), []int{30}
+	return file_topic_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TopicMember) GetReader() uint64 {
@@ -2111,163 +1215,542 @@ func (x *TopicMember) GetSinceMs() int64 {
 	return 0
 }
 
+// TopicLease names one delivery of one message.
+type TopicLease struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Partition     uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
+	Lease         uint64                 `protobuf:"varint,3,opt,name=lease,proto3" json:"lease,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicLease) Reset() {
+	*x = TopicLease{}
+	mi := &file_topic_service_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicLease) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicLease) ProtoMessage() {}
+
+func (x *TopicLease) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicLease.ProtoReflect.Descriptor instead.
+func (*TopicLease) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *TopicLease) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *TopicLease) GetOffset() uint64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *TopicLease) GetLease() uint64 {
+	if x != nil {
+		return x.Lease
+	}
+	return 0
+}
+
+type TopicTakeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Topic         *TopicRef              `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	Group         string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
+	Ack           []*TopicLease          `protobuf:"bytes,4,rep,name=ack,proto3" json:"ack,omitempty"`      // those that are not leased any more are passed over
+	Count         uint32                 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"` // 0: only acknowledge
+	Reader        uint64                 `protobuf:"varint,6,opt,name=reader,proto3" json:"reader,omitempty"`
+	Token         uint64                 `protobuf:"varint,7,opt,name=token,proto3" json:"token,omitempty"`       // random, the same in all attempts
+	Repeated      bool                   `protobuf:"varint,8,opt,name=repeated,proto3" json:"repeated,omitempty"` // an earlier attempt may have leased messages: give those
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicTakeRequest) Reset() {
+	*x = TopicTakeRequest{}
+	mi := &file_topic_service_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicTakeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicTakeRequest) ProtoMessage() {}
+
+func (x *TopicTakeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicTakeRequest.ProtoReflect.Descriptor instead.
+func (*TopicTakeRequest) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *TopicTakeRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *TopicTakeRequest) GetTopic() *TopicRef {
+	if x != nil {
+		return x.Topic
+	}
+	return nil
+}
+
+func (x *TopicTakeRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *TopicTakeRequest) GetAck() []*TopicLease {
+	if x != nil {
+		return x.Ack
+	}
+	return nil
+}
+
+func (x *TopicTakeRequest) GetCount() uint32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *TopicTakeRequest) GetReader() uint64 {
+	if x != nil {
+		return x.Reader
+	}
+	return 0
+}
+
+func (x *TopicTakeRequest) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *TopicTakeRequest) GetRepeated() bool {
+	if x != nil {
+		return x.Repeated
+	}
+	return false
+}
+
+type TopicTakeReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Messages      []*TopicDelivered      `protobuf:"bytes,1,rep,name=messages,proto3" json:"messages,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicTakeReply) Reset() {
+	*x = TopicTakeReply{}
+	mi := &file_topic_service_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicTakeReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicTakeReply) ProtoMessage() {}
+
+func (x *TopicTakeReply) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicTakeReply.ProtoReflect.Descriptor instead.
+func (*TopicTakeReply) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *TopicTakeReply) GetMessages() []*TopicDelivered {
+	if x != nil {
+		return x.Messages
+	}
+	return nil
+}
+
+type TopicDelivered struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            *TopicLease            `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Deliveries    uint32                 `protobuf:"varint,2,opt,name=deliveries,proto3" json:"deliveries,omitempty"`
+	TimeMs        uint64                 `protobuf:"varint,3,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	Message       []byte                 `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"` // batch.AppendMessage
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicDelivered) Reset() {
+	*x = TopicDelivered{}
+	mi := &file_topic_service_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicDelivered) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicDelivered) ProtoMessage() {}
+
+func (x *TopicDelivered) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicDelivered.ProtoReflect.Descriptor instead.
+func (*TopicDelivered) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *TopicDelivered) GetId() *TopicLease {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
+func (x *TopicDelivered) GetDeliveries() uint32 {
+	if x != nil {
+		return x.Deliveries
+	}
+	return 0
+}
+
+func (x *TopicDelivered) GetTimeMs() uint64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
+func (x *TopicDelivered) GetMessage() []byte {
+	if x != nil {
+		return x.Message
+	}
+	return nil
+}
+
+type TopicSettleRequest struct {
+	state         protoimpl.MessageState     `protogen:"open.v1"`
+	Header        *Header                    `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Topic         uint64                     `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	Group         string                     `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
+	Ids           []*TopicLease              `protobuf:"bytes,4,rep,name=ids,proto3" json:"ids,omitempty"`
+	Outcome       TopicSettleRequest_Outcome `protobuf:"varint,5,opt,name=outcome,proto3,enum=dc.v1.TopicSettleRequest_Outcome" json:"outcome,omitempty"`
+	ForMs         uint64                     `protobuf:"varint,6,opt,name=for_ms,json=forMs,proto3" json:"for_ms,omitempty"` // of a nack: the pause before the next delivery; of an extension: its length, 0 for the visibility timeout
+	Repeated      bool                       `protobuf:"varint,7,opt,name=repeated,proto3" json:"repeated,omitempty"`        // an earlier attempt may have done it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicSettleRequest) Reset() {
+	*x = TopicSettleRequest{}
+	mi := &file_topic_service_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicSettleRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicSettleRequest) ProtoMessage() {}
+
+func (x *TopicSettleRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicSettleRequest.ProtoReflect.Descriptor instead.
+func (*TopicSettleRequest) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *TopicSettleRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *TopicSettleRequest) GetTopic() uint64 {
+	if x != nil {
+		return x.Topic
+	}
+	return 0
+}
+
+func (x *TopicSettleRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *TopicSettleRequest) GetIds() []*TopicLease {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
+func (x *TopicSettleRequest) GetOutcome() TopicSettleRequest_Outcome {
+	if x != nil {
+		return x.Outcome
+	}
+	return TopicSettleRequest_OUTCOME_UNSPECIFIED
+}
+
+func (x *TopicSettleRequest) GetForMs() uint64 {
+	if x != nil {
+		return x.ForMs
+	}
+	return 0
+}
+
+func (x *TopicSettleRequest) GetRepeated() bool {
+	if x != nil {
+		return x.Repeated
+	}
+	return false
+}
+
+type TopicSettleReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicSettleReply) Reset() {
+	*x = TopicSettleReply{}
+	mi := &file_topic_service_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicSettleReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicSettleReply) ProtoMessage() {}
+
+func (x *TopicSettleReply) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicSettleReply.ProtoReflect.Descriptor instead.
+func (*TopicSettleReply) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{21}
+}
+
+type TopicWaitReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ready         bool                   `protobuf:"varint,1,opt,name=ready,proto3" json:"ready,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicWaitReply) Reset() {
+	*x = TopicWaitReply{}
+	mi := &file_topic_service_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicWaitReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicWaitReply) ProtoMessage() {}
+
+func (x *TopicWaitReply) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_service_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicWaitReply.ProtoReflect.Descriptor instead.
+func (*TopicWaitReply) Descriptor() ([]byte, []int) {
+	return file_topic_service_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *TopicWaitReply) GetReady() bool {
+	if x != nil {
+		return x.Ready
+	}
+	return false
+}
+
 var File_topic_service_proto protoreflect.FileDescriptor
 
 const file_topic_service_proto_rawDesc = "" +
 	"\n" +
-	"\x13topic_service.proto\x12\x05dc.v1\x1a\trpc.proto\"h\n" +
-	"\x13TopicPublishRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x14\n" +
-	"\x05lines\x18\x03 \x01(\fR\x05lines\"Q\n" +
-	"\x11TopicPublishReply\x12\x14\n" +
-	"\x05first\x18\x01 \x01(\x04R\x05first\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x10\n" +
-	"\x03end\x18\x03 \x01(\x04R\x03end\"O\n" +
+	"\x13topic_service.proto\x12\x05dc.v1\x1a\trpc.proto\x1a\vtopic.proto\"4\n" +
+	"\bTopicRef\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"r\n" +
+	"\x12TopicChangeRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x125\n" +
+	"\acommand\x18\x02 \x01(\v2\x1b.dc.command.v1.TopicCommandR\acommand\"l\n" +
+	"\x13TopicReceiptRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12.\n" +
+	"\x04from\x18\x02 \x01(\v2\x1a.dc.command.v1.TopicTicketR\x04from\"s\n" +
+	"\x13TopicDeliverRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x125\n" +
+	"\aparcels\x18\x02 \x01(\v2\x1b.dc.command.v1.TopicDeliverR\aparcels\".\n" +
+	"\x11TopicDeliverReply\x12\x19\n" +
+	"\bno_space\x18\x01 \x01(\tR\anoSpace\"O\n" +
 	"\x10TopicStatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05topic\x18\x02 \x01(\x04R\x05topic\"\x86\x02\n" +
-	"\x0eTopicStatReply\x12\x1f\n" +
-	"\vnext_offset\x18\x01 \x01(\x04R\n" +
-	"nextOffset\x12\x14\n" +
-	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x16\n" +
-	"\x06groups\x18\x03 \x01(\x04R\x06groups\x12\x17\n" +
-	"\alast_ms\x18\x04 \x01(\x03R\x06lastMs\x12!\n" +
-	"\ffirst_offset\x18\x05 \x01(\x04R\vfirstOffset\x12\x1d\n" +
+	"\x05topic\x18\x02 \x01(\x04R\x05topic\"x\n" +
+	"\x0eTopicStatReply\x12/\n" +
+	"\x05state\x18\x01 \x01(\v2\x19.dc.command.v1.TopicStateR\x05state\x125\n" +
 	"\n" +
-	"first_byte\x18\x06 \x01(\x04R\tfirstByte\x12!\n" +
-	"\fretention_ms\x18\a \x01(\x03R\vretentionMs\x12'\n" +
-	"\x0fretention_bytes\x18\b \x01(\x04R\x0eretentionBytes\"\xc9\x01\n" +
-	"\x0fTopicSetRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12&\n" +
-	"\fretention_ms\x18\x03 \x01(\x03H\x00R\vretentionMs\x88\x01\x01\x12,\n" +
-	"\x0fretention_bytes\x18\x04 \x01(\x04H\x01R\x0eretentionBytes\x88\x01\x01B\x0f\n" +
-	"\r_retention_msB\x12\n" +
-	"\x10_retention_bytes\"q\n" +
-	"\x10TopicReadRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x0e\n" +
-	"\x02at\x18\x03 \x01(\x04R\x02at\x12\x10\n" +
-	"\x03max\x18\x04 \x01(\rR\x03max\"$\n" +
-	"\x0eTopicReadReply\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"z\n" +
+	"partitions\x18\x02 \x03(\v2\x15.dc.v1.TopicPartitionR\n" +
+	"partitions\"\xc2\x02\n" +
+	"\x0eTopicPartition\x12\x1c\n" +
+	"\tpartition\x18\x01 \x01(\rR\tpartition\x12!\n" +
+	"\ffirst_offset\x18\x02 \x01(\x04R\vfirstOffset\x12\x1f\n" +
+	"\vnext_offset\x18\x03 \x01(\x04R\n" +
+	"nextOffset\x12\x1d\n" +
+	"\n" +
+	"first_byte\x18\x04 \x01(\x04R\tfirstByte\x12\x1b\n" +
+	"\tnext_byte\x18\x05 \x01(\x04R\bnextByte\x12\x1a\n" +
+	"\bmessages\x18\x06 \x01(\x04R\bmessages\x12\x18\n" +
+	"\adelayed\x18\a \x01(\x04R\adelayed\x12!\n" +
+	"\fstored_bytes\x18\b \x01(\x04R\vstoredBytes\x12\x17\n" +
+	"\alast_ms\x18\t \x01(\x04R\x06lastMs\x12 \n" +
+	"\vcompactions\x18\n" +
+	" \x01(\x04R\vcompactions\"\xcc\x02\n" +
 	"\x11TopicFetchRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x16\n" +
-	"\x06offset\x18\x03 \x01(\x04R\x06offset\x12\x10\n" +
-	"\x03max\x18\x04 \x01(\rR\x03max\"U\n" +
-	"\fTopicMessage\x12\x16\n" +
-	"\x06offset\x18\x01 \x01(\x04R\x06offset\x12\x17\n" +
-	"\atime_ms\x18\x02 \x01(\x03R\x06timeMs\x12\x14\n" +
-	"\x05value\x18\x03 \x01(\fR\x05value\"B\n" +
-	"\x0fTopicFetchReply\x12/\n" +
-	"\bmessages\x18\x01 \x03(\v2\x13.dc.v1.TopicMessageR\bmessages\"h\n" +
-	"\x10TopicFindRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x17\n" +
-	"\atime_ms\x18\x03 \x01(\x03R\x06timeMs\"(\n" +
-	"\x0eTopicFindReply\x12\x16\n" +
-	"\x06offset\x18\x01 \x01(\x04R\x06offset\"a\n" +
-	"\x12TopicFollowRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x0e\n" +
-	"\x02at\x18\x03 \x01(\x04R\x02at\"&\n" +
-	"\x10TopicFollowReply\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"s\n" +
-	"\x10TopicDropRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\"\n" +
-	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty\"\x12\n" +
-	"\x10TopicChangeReply\"f\n" +
-	"\x11TopicGroupRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x14\n" +
-	"\x05group\x18\x03 \x01(\tR\x05group\"\xc4\x02\n" +
-	"\x14TopicSetGroupRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x14\n" +
-	"\x05group\x18\x03 \x01(\tR\x05group\x12(\n" +
-	"\rvisibility_ms\x18\x04 \x01(\x03H\x00R\fvisibilityMs\x88\x01\x01\x12*\n" +
-	"\x0emax_deliveries\x18\x05 \x01(\rH\x01R\rmaxDeliveries\x88\x01\x01\x12$\n" +
-	"\vdead_letter\x18\x06 \x01(\x04H\x02R\n" +
-	"deadLetter\x88\x01\x01\x12(\n" +
-	"\x10dead_letter_name\x18\a \x01(\tR\x0edeadLetterNameB\x10\n" +
-	"\x0e_visibility_msB\x11\n" +
-	"\x0f_max_deliveriesB\x0e\n" +
-	"\f_dead_letter\"\xdd\x01\n" +
-	"\x15TopicSeekGroupRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x14\n" +
-	"\x05group\x18\x03 \x01(\tR\x05group\x12\x18\n" +
-	"\x06offset\x18\x04 \x01(\x04H\x00R\x06offset\x12\x19\n" +
-	"\atime_ms\x18\x05 \x01(\x03H\x00R\x06timeMs\x12\x1c\n" +
-	"\bearliest\x18\x06 \x01(\bH\x00R\bearliest\x12\x18\n" +
-	"\x06latest\x18\a \x01(\bH\x00R\x06latestB\x04\n" +
-	"\x02to\"\xec\x02\n" +
-	"\x0fTopicGroupReply\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
-	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\x04R\x04next\x12\x10\n" +
-	"\x03lag\x18\x04 \x01(\x04R\x03lag\x12\x1b\n" +
-	"\tin_flight\x18\x05 \x01(\x04R\binFlight\x12\x1a\n" +
-	"\breturned\x18\x06 \x01(\x04R\breturned\x12\x14\n" +
-	"\x05acked\x18\a \x01(\x04R\x05acked\x12\x12\n" +
-	"\x04dead\x18\b \x01(\x04R\x04dead\x12#\n" +
-	"\rvisibility_ms\x18\t \x01(\x03R\fvisibilityMs\x12%\n" +
-	"\x0emax_deliveries\x18\n" +
-	" \x01(\rR\rmaxDeliveries\x12\x1f\n" +
-	"\vdead_letter\x18\v \x01(\tR\n" +
-	"deadLetter\x12\x1d\n" +
-	"\n" +
-	"created_ms\x18\f \x01(\x03R\tcreatedMs\x12\x18\n" +
-	"\aexpired\x18\r \x01(\x04R\aexpired\"}\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12%\n" +
+	"\x05topic\x18\x02 \x01(\v2\x0f.dc.v1.TopicRefR\x05topic\x12\x1c\n" +
+	"\tpartition\x18\x03 \x01(\rR\tpartition\x12\x18\n" +
+	"\x06offset\x18\x04 \x01(\x04H\x00R\x06offset\x12\x14\n" +
+	"\x04byte\x18\x05 \x01(\x04H\x00R\x04byte\x12\x19\n" +
+	"\atime_ms\x18\x06 \x01(\x04H\x00R\x06timeMs\x12 \n" +
+	"\vcompactions\x18\a \x01(\x04R\vcompactions\x12\x14\n" +
+	"\x05exact\x18\b \x01(\bR\x05exact\x12\x1f\n" +
+	"\vabout_bytes\x18\t \x01(\rR\n" +
+	"aboutBytes\x12\x1f\n" +
+	"\vany_replica\x18\n" +
+	" \x01(\bR\n" +
+	"anyReplicaB\x06\n" +
+	"\x04from\"|\n" +
+	"\x0fTopicFetchReply\x124\n" +
+	"\arecords\x18\x01 \x03(\v2\x1a.dc.command.v1.TopicRecordR\arecords\x12\x12\n" +
+	"\x04byte\x18\x02 \x01(\x04R\x04byte\x12\x1f\n" +
+	"\vnext_offset\x18\x03 \x01(\x04R\n" +
+	"nextOffset\"}\n" +
 	"\x12TopicGroupsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\tR\x05after\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\"(\n" +
 	"\x10TopicGroupsReply\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\":\n" +
-	"\n" +
-	"TopicLease\x12\x16\n" +
-	"\x06offset\x18\x01 \x01(\x04R\x06offset\x12\x14\n" +
-	"\x05lease\x18\x02 \x01(\x04R\x05lease\"\xb8\x01\n" +
-	"\x10TopicTakeRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x14\n" +
-	"\x05group\x18\x03 \x01(\tR\x05group\x12#\n" +
-	"\x03ack\x18\x04 \x03(\v2\x11.dc.v1.TopicLeaseR\x03ack\x12\x14\n" +
-	"\x05count\x18\x05 \x01(\rR\x05count\x12\x16\n" +
-	"\x06reader\x18\x06 \x01(\x04R\x06reader\"C\n" +
-	"\x0eTopicTakeReply\x121\n" +
-	"\bmessages\x18\x01 \x03(\v2\x15.dc.v1.TopicDeliveredR\bmessages\"\x82\x01\n" +
-	"\x0eTopicDelivered\x12!\n" +
-	"\x02id\x18\x01 \x01(\v2\x11.dc.v1.TopicLeaseR\x02id\x12\x1e\n" +
-	"\n" +
-	"deliveries\x18\x02 \x01(\rR\n" +
-	"deliveries\x12-\n" +
-	"\amessage\x18\x03 \x01(\v2\x13.dc.v1.TopicMessageR\amessage\"\xa4\x02\n" +
-	"\x12TopicSettleRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x14\n" +
-	"\x05group\x18\x03 \x01(\tR\x05group\x12#\n" +
-	"\x03ids\x18\x04 \x03(\v2\x11.dc.v1.TopicLeaseR\x03ids\x12;\n" +
-	"\aoutcome\x18\x05 \x01(\x0e2!.dc.v1.TopicSettleRequest.OutcomeR\aoutcome\"Y\n" +
-	"\aOutcome\x12\x17\n" +
-	"\x13OUTCOME_UNSPECIFIED\x10\x00\x12\x0f\n" +
-	"\vOUTCOME_ACK\x10\x01\x12\x10\n" +
-	"\fOUTCOME_NACK\x10\x02\x12\x12\n" +
-	"\x0eOUTCOME_UNREAD\x10\x03\"}\n" +
-	"\x10TopicWaitRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x14\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"\xa9\x01\n" +
+	"\x11TopicGroupRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12%\n" +
+	"\x05topic\x18\x02 \x01(\v2\x0f.dc.v1.TopicRefR\x05topic\x12\x14\n" +
 	"\x05group\x18\x03 \x01(\tR\x05group\x12\x16\n" +
-	"\x06reader\x18\x04 \x01(\x04R\x06reader\"&\n" +
-	"\x0eTopicWaitReply\x12\x14\n" +
-	"\x05ready\x18\x01 \x01(\bR\x05ready\"A\n" +
-	"\x11TopicMembersReply\x12,\n" +
-	"\amembers\x18\x01 \x03(\v2\x12.dc.v1.TopicMemberR\amembers\"\xb2\x01\n" +
+	"\x06reader\x18\x04 \x01(\x04R\x06reader\x12\x18\n" +
+	"\amembers\x18\x05 \x01(\bR\amembers\"\x91\x02\n" +
+	"\x0fTopicGroupReply\x124\n" +
+	"\n" +
+	"partitions\x18\x01 \x03(\v2\x14.dc.v1.TopicStandingR\n" +
+	"partitions\x12,\n" +
+	"\amembers\x18\x02 \x03(\v2\x12.dc.v1.TopicMemberR\amembers\x12\x1b\n" +
+	"\tin_flight\x18\x03 \x01(\x04R\binFlight\x12\x1a\n" +
+	"\breturned\x18\x04 \x01(\x04R\breturned\x12\x14\n" +
+	"\x05acked\x18\x05 \x01(\x04R\x05acked\x12\x12\n" +
+	"\x04dead\x18\x06 \x01(\x04R\x04dead\x12\x18\n" +
+	"\aexpired\x18\a \x01(\x04R\aexpired\x12\x1d\n" +
+	"\n" +
+	"created_ms\x18\b \x01(\x04R\tcreatedMs\"k\n" +
+	"\rTopicStanding\x12\x1c\n" +
+	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x16\n" +
+	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x12\n" +
+	"\x04next\x18\x03 \x01(\x04R\x04next\x12\x10\n" +
+	"\x03lag\x18\x04 \x01(\x04R\x03lag\"\xb2\x01\n" +
 	"\vTopicMember\x12\x16\n" +
 	"\x06reader\x18\x01 \x01(\x04R\x06reader\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x10\n" +
@@ -2275,26 +1758,60 @@ const file_topic_service_proto_rawDesc = "" +
 	"\acommand\x18\x04 \x01(\tR\acommand\x12\x16\n" +
 	"\x06leased\x18\x05 \x01(\rR\x06leased\x12\x18\n" +
 	"\awaiting\x18\x06 \x01(\bR\awaiting\x12\x19\n" +
-	"\bsince_ms\x18\a \x01(\x03R\asinceMs2\xd1\b\n" +
-	"\x05Topic\x12?\n" +
-	"\aPublish\x12\x1a.dc.v1.TopicPublishRequest\x1a\x18.dc.v1.TopicPublishReply\x126\n" +
-	"\x04Stat\x12\x17.dc.v1.TopicStatRequest\x1a\x15.dc.v1.TopicStatReply\x126\n" +
-	"\x04Read\x12\x17.dc.v1.TopicReadRequest\x1a\x15.dc.v1.TopicReadReply\x129\n" +
-	"\x05Fetch\x12\x18.dc.v1.TopicFetchRequest\x1a\x16.dc.v1.TopicFetchReply\x126\n" +
-	"\x04Find\x12\x17.dc.v1.TopicFindRequest\x1a\x15.dc.v1.TopicFindReply\x12>\n" +
-	"\x06Follow\x12\x19.dc.v1.TopicFollowRequest\x1a\x17.dc.v1.TopicFollowReply0\x01\x128\n" +
-	"\x04Drop\x12\x17.dc.v1.TopicDropRequest\x1a\x17.dc.v1.TopicChangeReply\x126\n" +
-	"\x03Set\x12\x16.dc.v1.TopicSetRequest\x1a\x17.dc.v1.TopicChangeReply\x12@\n" +
-	"\vCreateGroup\x12\x18.dc.v1.TopicGroupRequest\x1a\x17.dc.v1.TopicChangeReply\x12>\n" +
-	"\tDropGroup\x12\x18.dc.v1.TopicGroupRequest\x1a\x17.dc.v1.TopicChangeReply\x12@\n" +
-	"\bSetGroup\x12\x1b.dc.v1.TopicSetGroupRequest\x1a\x17.dc.v1.TopicChangeReply\x12B\n" +
-	"\tSeekGroup\x12\x1c.dc.v1.TopicSeekGroupRequest\x1a\x17.dc.v1.TopicChangeReply\x12=\n" +
-	"\tGroupStat\x12\x18.dc.v1.TopicGroupRequest\x1a\x16.dc.v1.TopicGroupReply\x12<\n" +
-	"\x06Groups\x12\x19.dc.v1.TopicGroupsRequest\x1a\x17.dc.v1.TopicGroupsReply\x126\n" +
+	"\bsince_ms\x18\a \x01(\x03R\asinceMs\"X\n" +
+	"\n" +
+	"TopicLease\x12\x1c\n" +
+	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x16\n" +
+	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x14\n" +
+	"\x05lease\x18\x03 \x01(\x04R\x05lease\"\xfb\x01\n" +
+	"\x10TopicTakeRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12%\n" +
+	"\x05topic\x18\x02 \x01(\v2\x0f.dc.v1.TopicRefR\x05topic\x12\x14\n" +
+	"\x05group\x18\x03 \x01(\tR\x05group\x12#\n" +
+	"\x03ack\x18\x04 \x03(\v2\x11.dc.v1.TopicLeaseR\x03ack\x12\x14\n" +
+	"\x05count\x18\x05 \x01(\rR\x05count\x12\x16\n" +
+	"\x06reader\x18\x06 \x01(\x04R\x06reader\x12\x14\n" +
+	"\x05token\x18\a \x01(\x04R\x05token\x12\x1a\n" +
+	"\brepeated\x18\b \x01(\bR\brepeated\"C\n" +
+	"\x0eTopicTakeReply\x121\n" +
+	"\bmessages\x18\x01 \x03(\v2\x15.dc.v1.TopicDeliveredR\bmessages\"\x86\x01\n" +
+	"\x0eTopicDelivered\x12!\n" +
+	"\x02id\x18\x01 \x01(\v2\x11.dc.v1.TopicLeaseR\x02id\x12\x1e\n" +
+	"\n" +
+	"deliveries\x18\x02 \x01(\rR\n" +
+	"deliveries\x12\x17\n" +
+	"\atime_ms\x18\x03 \x01(\x04R\x06timeMs\x12\x18\n" +
+	"\amessage\x18\x04 \x01(\fR\amessage\"\xeb\x02\n" +
+	"\x12TopicSettleRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
+	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x14\n" +
+	"\x05group\x18\x03 \x01(\tR\x05group\x12#\n" +
+	"\x03ids\x18\x04 \x03(\v2\x11.dc.v1.TopicLeaseR\x03ids\x12;\n" +
+	"\aoutcome\x18\x05 \x01(\x0e2!.dc.v1.TopicSettleRequest.OutcomeR\aoutcome\x12\x15\n" +
+	"\x06for_ms\x18\x06 \x01(\x04R\x05forMs\x12\x1a\n" +
+	"\brepeated\x18\a \x01(\bR\brepeated\"m\n" +
+	"\aOutcome\x12\x17\n" +
+	"\x13OUTCOME_UNSPECIFIED\x10\x00\x12\x0f\n" +
+	"\vOUTCOME_ACK\x10\x01\x12\x10\n" +
+	"\fOUTCOME_NACK\x10\x02\x12\x12\n" +
+	"\x0eOUTCOME_UNREAD\x10\x03\x12\x12\n" +
+	"\x0eOUTCOME_EXTEND\x10\x04\"\x12\n" +
+	"\x10TopicSettleReply\"&\n" +
+	"\x0eTopicWaitReply\x12\x14\n" +
+	"\x05ready\x18\x01 \x01(\bR\x05ready2\xfa\x05\n" +
+	"\x06Topics\x12?\n" +
+	"\x06Change\x12\x19.dc.v1.TopicChangeRequest\x1a\x1a.dc.command.v1.TopicResult\x12A\n" +
+	"\aReceipt\x12\x1a.dc.v1.TopicReceiptRequest\x1a\x1a.dc.command.v1.TopicResult\x12?\n" +
+	"\aDeliver\x12\x1a.dc.v1.TopicDeliverRequest\x1a\x18.dc.v1.TopicDeliverReply\x126\n" +
+	"\x04Stat\x12\x17.dc.v1.TopicStatRequest\x1a\x15.dc.v1.TopicStatReply\x129\n" +
+	"\x05Fetch\x12\x18.dc.v1.TopicFetchRequest\x1a\x16.dc.v1.TopicFetchReply\x12<\n" +
+	"\x06Follow\x12\x18.dc.v1.TopicFetchRequest\x1a\x16.dc.v1.TopicFetchReply0\x01\x12<\n" +
+	"\x06Groups\x12\x19.dc.v1.TopicGroupsRequest\x1a\x17.dc.v1.TopicGroupsReply\x12L\n" +
+	"\rGroupSettings\x12\x18.dc.v1.TopicGroupRequest\x1a!.dc.command.v1.TopicGroupSettings\x12=\n" +
+	"\tGroupStat\x12\x18.dc.v1.TopicGroupRequest\x1a\x16.dc.v1.TopicGroupReply\x126\n" +
 	"\x04Take\x12\x17.dc.v1.TopicTakeRequest\x1a\x15.dc.v1.TopicTakeReply\x12<\n" +
-	"\x06Settle\x12\x19.dc.v1.TopicSettleRequest\x1a\x17.dc.v1.TopicChangeReply\x128\n" +
-	"\x04Wait\x12\x17.dc.v1.TopicWaitRequest\x1a\x15.dc.v1.TopicWaitReply0\x01\x12=\n" +
-	"\aMembers\x12\x18.dc.v1.TopicGroupRequest\x1a\x18.dc.v1.TopicMembersReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
+	"\x06Settle\x12\x19.dc.v1.TopicSettleRequest\x1a\x17.dc.v1.TopicSettleReply\x129\n" +
+	"\x04Wait\x12\x18.dc.v1.TopicGroupRequest\x1a\x15.dc.v1.TopicWaitReply0\x01B\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
 var (
 	file_topic_service_proto_rawDescOnce sync.Once
@@ -2309,107 +1826,96 @@ func file_topic_service_proto_rawDescGZIP() []byte {
 }
 
 var file_topic_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_topic_service_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_topic_service_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_topic_service_proto_goTypes = []any{
-	(TopicSettleRequest_Outcome)(0), // 0: dc.v1.TopicSettleRequest.Outcome
-	(*TopicPublishRequest)(nil),     // 1: dc.v1.TopicPublishRequest
-	(*TopicPublishReply)(nil),       // 2: dc.v1.TopicPublishReply
-	(*TopicStatRequest)(nil),        // 3: dc.v1.TopicStatRequest
-	(*TopicStatReply)(nil),          // 4: dc.v1.TopicStatReply
-	(*TopicSetRequest)(nil),         // 5: dc.v1.TopicSetRequest
-	(*TopicReadRequest)(nil),        // 6: dc.v1.TopicReadRequest
-	(*TopicReadReply)(nil),          // 7: dc.v1.TopicReadReply
-	(*TopicFetchRequest)(nil),       // 8: dc.v1.TopicFetchRequest
-	(*TopicMessage)(nil),            // 9: dc.v1.TopicMessage
-	(*TopicFetchReply)(nil),         // 10: dc.v1.TopicFetchReply
-	(*TopicFindRequest)(nil),        // 11: dc.v1.TopicFindRequest
-	(*TopicFindReply)(nil),          // 12: dc.v1.TopicFindReply
-	(*TopicFollowRequest)(nil),      // 13: dc.v1.TopicFollowRequest
-	(*TopicFollowReply)(nil),        // 14: dc.v1.TopicFollowReply
-	(*TopicDropRequest)(nil),        // 15: dc.v1.TopicDropRequest
-	(*TopicChangeReply)(nil),        // 16: dc.v1.TopicChangeReply
-	(*TopicGroupRequest)(nil),       // 17: dc.v1.TopicGroupRequest
-	(*TopicSetGroupRequest)(nil),    // 18: dc.v1.TopicSetGroupRequest
-	(*TopicSeekGroupRequest)(nil),   // 19: dc.v1.TopicSeekGroupRequest
-	(*TopicGroupReply)(nil),         // 20: dc.v1.TopicGroupReply
-	(*TopicGroupsRequest)(nil),      // 21: dc.v1.TopicGroupsRequest
-	(*TopicGroupsReply)(nil),        // 22: dc.v1.TopicGroupsReply
-	(*TopicLease)(nil),              // 23: dc.v1.TopicLease
-	(*TopicTakeRequest)(nil),        // 24: dc.v1.TopicTakeRequest
-	(*TopicTakeReply)(nil),          // 25: dc.v1.TopicTakeReply
-	(*TopicDelivered)(nil),          // 26: dc.v1.TopicDelivered
-	(*TopicSettleRequest)(nil),      // 27: dc.v1.TopicSettleRequest
-	(*TopicWaitRequest)(nil),        // 28: dc.v1.TopicWaitRequest
-	(*TopicWaitReply)(nil),          // 29: dc.v1.TopicWaitReply
-	(*TopicMembersReply)(nil),       // 30: dc.v1.TopicMembersReply
-	(*TopicMember)(nil),             // 31: dc.v1.TopicMember
-	(*Header)(nil),                  // 32: dc.v1.Header
+	(TopicSettleRequest_Outcome)(0),    // 0: dc.v1.TopicSettleRequest.Outcome
+	(*TopicRef)(nil),                   // 1: dc.v1.TopicRef
+	(*TopicChangeRequest)(nil),         // 2: dc.v1.TopicChangeRequest
+	(*TopicReceiptRequest)(nil),        // 3: dc.v1.TopicReceiptRequest
+	(*TopicDeliverRequest)(nil),        // 4: dc.v1.TopicDeliverRequest
+	(*TopicDeliverReply)(nil),          // 5: dc.v1.TopicDeliverReply
+	(*TopicStatRequest)(nil),           // 6: dc.v1.TopicStatRequest
+	(*TopicStatReply)(nil),             // 7: dc.v1.TopicStatReply
+	(*TopicPartition)(nil),             // 8: dc.v1.TopicPartition
+	(*TopicFetchRequest)(nil),          // 9: dc.v1.TopicFetchRequest
+	(*TopicFetchReply)(nil),            // 10: dc.v1.TopicFetchReply
+	(*TopicGroupsRequest)(nil),         // 11: dc.v1.TopicGroupsRequest
+	(*TopicGroupsReply)(nil),           // 12: dc.v1.TopicGroupsReply
+	(*TopicGroupRequest)(nil),          // 13: dc.v1.TopicGroupRequest
+	(*TopicGroupReply)(nil),            // 14: dc.v1.TopicGroupReply
+	(*TopicStanding)(nil),              // 15: dc.v1.TopicStanding
+	(*TopicMember)(nil),                // 16: dc.v1.TopicMember
+	(*TopicLease)(nil),                 // 17: dc.v1.TopicLease
+	(*TopicTakeRequest)(nil),           // 18: dc.v1.TopicTakeRequest
+	(*TopicTakeReply)(nil),             // 19: dc.v1.TopicTakeReply
+	(*TopicDelivered)(nil),             // 20: dc.v1.TopicDelivered
+	(*TopicSettleRequest)(nil),         // 21: dc.v1.TopicSettleRequest
+	(*TopicSettleReply)(nil),           // 22: dc.v1.TopicSettleReply
+	(*TopicWaitReply)(nil),             // 23: dc.v1.TopicWaitReply
+	(*Header)(nil),                     // 24: dc.v1.Header
+	(*command.TopicCommand)(nil),       // 25: dc.command.v1.TopicCommand
+	(*command.TopicTicket)(nil),        // 26: dc.command.v1.TopicTicket
+	(*command.TopicDeliver)(nil),       // 27: dc.command.v1.TopicDeliver
+	(*command.TopicState)(nil),         // 28: dc.command.v1.TopicState
+	(*command.TopicRecord)(nil),        // 29: dc.command.v1.TopicRecord
+	(*command.TopicResult)(nil),        // 30: dc.command.v1.TopicResult
+	(*command.TopicGroupSettings)(nil), // 31: dc.command.v1.TopicGroupSettings
 }
 var file_topic_service_proto_depIdxs = []int32{
-	32, // 0: dc.v1.TopicPublishRequest.header:type_name -> dc.v1.Header
-	32, // 1: dc.v1.TopicStatRequest.header:type_name -> dc.v1.Header
-	32, // 2: dc.v1.TopicSetRequest.header:type_name -> dc.v1.Header
-	32, // 3: dc.v1.TopicReadRequest.header:type_name -> dc.v1.Header
-	32, // 4: dc.v1.TopicFetchRequest.header:type_name -> dc.v1.Header
-	9,  // 5: dc.v1.TopicFetchReply.messages:type_name -> dc.v1.TopicMessage
-	32, // 6: dc.v1.TopicFindRequest.header:type_name -> dc.v1.Header
-	32, // 7: dc.v1.TopicFollowRequest.header:type_name -> dc.v1.Header
-	32, // 8: dc.v1.TopicDropRequest.header:type_name -> dc.v1.Header
-	32, // 9: dc.v1.TopicGroupRequest.header:type_name -> dc.v1.Header
-	32, // 10: dc.v1.TopicSetGroupRequest.header:type_name -> dc.v1.Header
-	32, // 11: dc.v1.TopicSeekGroupRequest.header:type_name -> dc.v1.Header
-	32, // 12: dc.v1.TopicGroupsRequest.header:type_name -> dc.v1.Header
-	32, // 13: dc.v1.TopicTakeRequest.header:type_name -> dc.v1.Header
-	23, // 14: dc.v1.TopicTakeRequest.ack:type_name -> dc.v1.TopicLease
-	26, // 15: dc.v1.TopicTakeReply.messages:type_name -> dc.v1.TopicDelivered
-	23, // 16: dc.v1.TopicDelivered.id:type_name -> dc.v1.TopicLease
-	9,  // 17: dc.v1.TopicDelivered.message:type_name -> dc.v1.TopicMessage
-	32, // 18: dc.v1.TopicSettleRequest.header:type_name -> dc.v1.Header
-	23, // 19: dc.v1.TopicSettleRequest.ids:type_name -> dc.v1.TopicLease
-	0,  // 20: dc.v1.TopicSettleRequest.outcome:type_name -> dc.v1.TopicSettleRequest.Outcome
-	32, // 21: dc.v1.TopicWaitRequest.header:type_name -> dc.v1.Header
-	31, // 22: dc.v1.TopicMembersReply.members:type_name -> dc.v1.TopicMember
-	1,  // 23: dc.v1.Topic.Publish:input_type -> dc.v1.TopicPublishRequest
-	3,  // 24: dc.v1.Topic.Stat:input_type -> dc.v1.TopicStatRequest
-	6,  // 25: dc.v1.Topic.Read:input_type -> dc.v1.TopicReadRequest
-	8,  // 26: dc.v1.Topic.Fetch:input_type -> dc.v1.TopicFetchRequest
-	11, // 27: dc.v1.Topic.Find:input_type -> dc.v1.TopicFindRequest
-	13, // 28: dc.v1.Topic.Follow:input_type -> dc.v1.TopicFollowRequest
-	15, // 29: dc.v1.Topic.Drop:input_type -> dc.v1.TopicDropRequest
-	5,  // 30: dc.v1.Topic.Set:input_type -> dc.v1.TopicSetRequest
-	17, // 31: dc.v1.Topic.CreateGroup:input_type -> dc.v1.TopicGroupRequest
-	17, // 32: dc.v1.Topic.DropGroup:input_type -> dc.v1.TopicGroupRequest
-	18, // 33: dc.v1.Topic.SetGroup:input_type -> dc.v1.TopicSetGroupRequest
-	19, // 34: dc.v1.Topic.SeekGroup:input_type -> dc.v1.TopicSeekGroupRequest
-	17, // 35: dc.v1.Topic.GroupStat:input_type -> dc.v1.TopicGroupRequest
-	21, // 36: dc.v1.Topic.Groups:input_type -> dc.v1.TopicGroupsRequest
-	24, // 37: dc.v1.Topic.Take:input_type -> dc.v1.TopicTakeRequest
-	27, // 38: dc.v1.Topic.Settle:input_type -> dc.v1.TopicSettleRequest
-	28, // 39: dc.v1.Topic.Wait:input_type -> dc.v1.TopicWaitRequest
-	17, // 40: dc.v1.Topic.Members:input_type -> dc.v1.TopicGroupRequest
-	2,  // 41: dc.v1.Topic.Publish:output_type -> dc.v1.TopicPublishReply
-	4,  // 42: dc.v1.Topic.Stat:output_type -> dc.v1.TopicStatReply
-	7,  // 43: dc.v1.Topic.Read:output_type -> dc.v1.TopicReadReply
-	10, // 44: dc.v1.Topic.Fetch:output_type -> dc.v1.TopicFetchReply
-	12, // 45: dc.v1.Topic.Find:output_type -> dc.v1.TopicFindReply
-	14, // 46: dc.v1.Topic.Follow:output_type -> dc.v1.TopicFollowReply
-	16, // 47: dc.v1.Topic.Drop:output_type -> dc.v1.TopicChangeReply
-	16, // 48: dc.v1.Topic.Set:output_type -> dc.v1.TopicChangeReply
-	16, // 49: dc.v1.Topic.CreateGroup:output_type -> dc.v1.TopicChangeReply
-	16, // 50: dc.v1.Topic.DropGroup:output_type -> dc.v1.TopicChangeReply
-	16, // 51: dc.v1.Topic.SetGroup:output_type -> dc.v1.TopicChangeReply
-	16, // 52: dc.v1.Topic.SeekGroup:output_type -> dc.v1.TopicChangeReply
-	20, // 53: dc.v1.Topic.GroupStat:output_type -> dc.v1.TopicGroupReply
-	22, // 54: dc.v1.Topic.Groups:output_type -> dc.v1.TopicGroupsReply
-	25, // 55: dc.v1.Topic.Take:output_type -> dc.v1.TopicTakeReply
-	16, // 56: dc.v1.Topic.Settle:output_type -> dc.v1.TopicChangeReply
-	29, // 57: dc.v1.Topic.Wait:output_type -> dc.v1.TopicWaitReply
-	30, // 58: dc.v1.Topic.Members:output_type -> dc.v1.TopicMembersReply
-	41, // [41:59] is the sub-list for method output_type
-	23, // [23:41] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	24, // 0: dc.v1.TopicChangeRequest.header:type_name -> dc.v1.Header
+	25, // 1: dc.v1.TopicChangeRequest.command:type_name -> dc.command.v1.TopicCommand
+	24, // 2: dc.v1.TopicReceiptRequest.header:type_name -> dc.v1.Header
+	26, // 3: dc.v1.TopicReceiptRequest.from:type_name -> dc.command.v1.TopicTicket
+	24, // 4: dc.v1.TopicDeliverRequest.header:type_name -> dc.v1.Header
+	27, // 5: dc.v1.TopicDeliverRequest.parcels:type_name -> dc.command.v1.TopicDeliver
+	24, // 6: dc.v1.TopicStatRequest.header:type_name -> dc.v1.Header
+	28, // 7: dc.v1.TopicStatReply.state:type_name -> dc.command.v1.TopicState
+	8,  // 8: dc.v1.TopicStatReply.partitions:type_name -> dc.v1.TopicPartition
+	24, // 9: dc.v1.TopicFetchRequest.header:type_name -> dc.v1.Header
+	1,  // 10: dc.v1.TopicFetchRequest.topic:type_name -> dc.v1.TopicRef
+	29, // 11: dc.v1.TopicFetchReply.records:type_name -> dc.command.v1.TopicRecord
+	24, // 12: dc.v1.TopicGroupsRequest.header:type_name -> dc.v1.Header
+	24, // 13: dc.v1.TopicGroupRequest.header:type_name -> dc.v1.Header
+	1,  // 14: dc.v1.TopicGroupRequest.topic:type_name -> dc.v1.TopicRef
+	15, // 15: dc.v1.TopicGroupReply.partitions:type_name -> dc.v1.TopicStanding
+	16, // 16: dc.v1.TopicGroupReply.members:type_name -> dc.v1.TopicMember
+	24, // 17: dc.v1.TopicTakeRequest.header:type_name -> dc.v1.Header
+	1,  // 18: dc.v1.TopicTakeRequest.topic:type_name -> dc.v1.TopicRef
+	17, // 19: dc.v1.TopicTakeRequest.ack:type_name -> dc.v1.TopicLease
+	20, // 20: dc.v1.TopicTakeReply.messages:type_name -> dc.v1.TopicDelivered
+	17, // 21: dc.v1.TopicDelivered.id:type_name -> dc.v1.TopicLease
+	24, // 22: dc.v1.TopicSettleRequest.header:type_name -> dc.v1.Header
+	17, // 23: dc.v1.TopicSettleRequest.ids:type_name -> dc.v1.TopicLease
+	0,  // 24: dc.v1.TopicSettleRequest.outcome:type_name -> dc.v1.TopicSettleRequest.Outcome
+	2,  // 25: dc.v1.Topics.Change:input_type -> dc.v1.TopicChangeRequest
+	3,  // 26: dc.v1.Topics.Receipt:input_type -> dc.v1.TopicReceiptRequest
+	4,  // 27: dc.v1.Topics.Deliver:input_type -> dc.v1.TopicDeliverRequest
+	6,  // 28: dc.v1.Topics.Stat:input_type -> dc.v1.TopicStatRequest
+	9,  // 29: dc.v1.Topics.Fetch:input_type -> dc.v1.TopicFetchRequest
+	9,  // 30: dc.v1.Topics.Follow:input_type -> dc.v1.TopicFetchRequest
+	11, // 31: dc.v1.Topics.Groups:input_type -> dc.v1.TopicGroupsRequest
+	13, // 32: dc.v1.Topics.GroupSettings:input_type -> dc.v1.TopicGroupRequest
+	13, // 33: dc.v1.Topics.GroupStat:input_type -> dc.v1.TopicGroupRequest
+	18, // 34: dc.v1.Topics.Take:input_type -> dc.v1.TopicTakeRequest
+	21, // 35: dc.v1.Topics.Settle:input_type -> dc.v1.TopicSettleRequest
+	13, // 36: dc.v1.Topics.Wait:input_type -> dc.v1.TopicGroupRequest
+	30, // 37: dc.v1.Topics.Change:output_type -> dc.command.v1.TopicResult
+	30, // 38: dc.v1.Topics.Receipt:output_type -> dc.command.v1.TopicResult
+	5,  // 39: dc.v1.Topics.Deliver:output_type -> dc.v1.TopicDeliverReply
+	7,  // 40: dc.v1.Topics.Stat:output_type -> dc.v1.TopicStatReply
+	10, // 41: dc.v1.Topics.Fetch:output_type -> dc.v1.TopicFetchReply
+	10, // 42: dc.v1.Topics.Follow:output_type -> dc.v1.TopicFetchReply
+	12, // 43: dc.v1.Topics.Groups:output_type -> dc.v1.TopicGroupsReply
+	31, // 44: dc.v1.Topics.GroupSettings:output_type -> dc.command.v1.TopicGroupSettings
+	14, // 45: dc.v1.Topics.GroupStat:output_type -> dc.v1.TopicGroupReply
+	19, // 46: dc.v1.Topics.Take:output_type -> dc.v1.TopicTakeReply
+	22, // 47: dc.v1.Topics.Settle:output_type -> dc.v1.TopicSettleReply
+	23, // 48: dc.v1.Topics.Wait:output_type -> dc.v1.TopicWaitReply
+	37, // [37:49] is the sub-list for method output_type
+	25, // [25:37] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_topic_service_proto_init() }
@@ -2418,13 +1924,10 @@ func file_topic_service_proto_init() {
 		return
 	}
 	file_rpc_proto_init()
-	file_topic_service_proto_msgTypes[4].OneofWrappers = []any{}
-	file_topic_service_proto_msgTypes[17].OneofWrappers = []any{}
-	file_topic_service_proto_msgTypes[18].OneofWrappers = []any{
-		(*TopicSeekGroupRequest_Offset)(nil),
-		(*TopicSeekGroupRequest_TimeMs)(nil),
-		(*TopicSeekGroupRequest_Earliest)(nil),
-		(*TopicSeekGroupRequest_Latest)(nil),
+	file_topic_service_proto_msgTypes[8].OneofWrappers = []any{
+		(*TopicFetchRequest_Offset)(nil),
+		(*TopicFetchRequest_Byte)(nil),
+		(*TopicFetchRequest_TimeMs)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -2432,7 +1935,7 @@ func file_topic_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_topic_service_proto_rawDesc), len(file_topic_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   31,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

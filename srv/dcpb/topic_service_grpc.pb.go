@@ -4,7 +4,7 @@
 // - protoc             (unknown)
 // source: topic_service.proto
 
-// The topic service: logs of messages and consumer groups of /dc/topics. Topics are named by the ids of their descriptors.
+// The topic service: logs of messages and consumer groups of /dc/topics. A request is about the partitions that the group of its header has.
 
 package dcpb
 
@@ -13,6 +13,7 @@ import (
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
+	command "missingos/storage/command"
 )
 
 // This is a compile-time assertion to ensure that this generated file
@@ -21,117 +22,109 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Topic_Publish_FullMethodName     = "/dc.v1.Topic/Publish"
-	Topic_Stat_FullMethodName        = "/dc.v1.Topic/Stat"
-	Topic_Read_FullMethodName        = "/dc.v1.Topic/Read"
-	Topic_Fetch_FullMethodName       = "/dc.v1.Topic/Fetch"
-	Topic_Find_FullMethodName        = "/dc.v1.Topic/Find"
-	Topic_Follow_FullMethodName      = "/dc.v1.Topic/Follow"
-	Topic_Drop_FullMethodName        = "/dc.v1.Topic/Drop"
-	Topic_Set_FullMethodName         = "/dc.v1.Topic/Set"
-	Topic_CreateGroup_FullMethodName = "/dc.v1.Topic/CreateGroup"
-	Topic_DropGroup_FullMethodName   = "/dc.v1.Topic/DropGroup"
-	Topic_SetGroup_FullMethodName    = "/dc.v1.Topic/SetGroup"
-	Topic_SeekGroup_FullMethodName   = "/dc.v1.Topic/SeekGroup"
-	Topic_GroupStat_FullMethodName   = "/dc.v1.Topic/GroupStat"
-	Topic_Groups_FullMethodName      = "/dc.v1.Topic/Groups"
-	Topic_Take_FullMethodName        = "/dc.v1.Topic/Take"
-	Topic_Settle_FullMethodName      = "/dc.v1.Topic/Settle"
-	Topic_Wait_FullMethodName        = "/dc.v1.Topic/Wait"
-	Topic_Members_FullMethodName     = "/dc.v1.Topic/Members"
+	Topics_Change_FullMethodName        = "/dc.v1.Topics/Change"
+	Topics_Receipt_FullMethodName       = "/dc.v1.Topics/Receipt"
+	Topics_Deliver_FullMethodName       = "/dc.v1.Topics/Deliver"
+	Topics_Stat_FullMethodName          = "/dc.v1.Topics/Stat"
+	Topics_Fetch_FullMethodName         = "/dc.v1.Topics/Fetch"
+	Topics_Follow_FullMethodName        = "/dc.v1.Topics/Follow"
+	Topics_Groups_FullMethodName        = "/dc.v1.Topics/Groups"
+	Topics_GroupSettings_FullMethodName = "/dc.v1.Topics/GroupSettings"
+	Topics_GroupStat_FullMethodName     = "/dc.v1.Topics/GroupStat"
+	Topics_Take_FullMethodName          = "/dc.v1.Topics/Take"
+	Topics_Settle_FullMethodName        = "/dc.v1.Topics/Settle"
+	Topics_Wait_FullMethodName          = "/dc.v1.Topics/Wait"
 )
 
-// TopicClient is the client API for Topic service.
+// TopicsClient is the client API for Topics service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
-type TopicClient interface {
-	Publish(ctx context.Context, in *TopicPublishRequest, opts ...grpc.CallOption) (*TopicPublishReply, error)
+type TopicsClient interface {
+	// Change publishes, or changes a topic or a consumer group.
+	Change(ctx context.Context, in *TopicChangeRequest, opts ...grpc.CallOption) (*command.TopicResult, error)
+	// Receipt waits until a parcel of another group is applied, and gives its result if that is still kept.
+	Receipt(ctx context.Context, in *TopicReceiptRequest, opts ...grpc.CallOption) (*command.TopicResult, error)
+	// Deliver is for the leaders of other topic groups.
+	Deliver(ctx context.Context, in *TopicDeliverRequest, opts ...grpc.CallOption) (*TopicDeliverReply, error)
 	Stat(ctx context.Context, in *TopicStatRequest, opts ...grpc.CallOption) (*TopicStatReply, error)
-	Read(ctx context.Context, in *TopicReadRequest, opts ...grpc.CallOption) (*TopicReadReply, error)
 	Fetch(ctx context.Context, in *TopicFetchRequest, opts ...grpc.CallOption) (*TopicFetchReply, error)
-	Find(ctx context.Context, in *TopicFindRequest, opts ...grpc.CallOption) (*TopicFindReply, error)
-	Follow(ctx context.Context, in *TopicFollowRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TopicFollowReply], error)
-	Drop(ctx context.Context, in *TopicDropRequest, opts ...grpc.CallOption) (*TopicChangeReply, error)
-	Set(ctx context.Context, in *TopicSetRequest, opts ...grpc.CallOption) (*TopicChangeReply, error)
+	// Follow sends what Fetch from an offset would, and goes on. A reply without records is a sign of life.
+	Follow(ctx context.Context, in *TopicFetchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TopicFetchReply], error)
 	// Consumer groups.
-	CreateGroup(ctx context.Context, in *TopicGroupRequest, opts ...grpc.CallOption) (*TopicChangeReply, error)
-	DropGroup(ctx context.Context, in *TopicGroupRequest, opts ...grpc.CallOption) (*TopicChangeReply, error)
-	SetGroup(ctx context.Context, in *TopicSetGroupRequest, opts ...grpc.CallOption) (*TopicChangeReply, error)
-	SeekGroup(ctx context.Context, in *TopicSeekGroupRequest, opts ...grpc.CallOption) (*TopicChangeReply, error)
-	GroupStat(ctx context.Context, in *TopicGroupRequest, opts ...grpc.CallOption) (*TopicGroupReply, error)
 	Groups(ctx context.Context, in *TopicGroupsRequest, opts ...grpc.CallOption) (*TopicGroupsReply, error)
+	GroupSettings(ctx context.Context, in *TopicGroupRequest, opts ...grpc.CallOption) (*command.TopicGroupSettings, error)
+	GroupStat(ctx context.Context, in *TopicGroupRequest, opts ...grpc.CallOption) (*TopicGroupReply, error)
 	Take(ctx context.Context, in *TopicTakeRequest, opts ...grpc.CallOption) (*TopicTakeReply, error)
-	Settle(ctx context.Context, in *TopicSettleRequest, opts ...grpc.CallOption) (*TopicChangeReply, error)
-	// Wait blocks until a message may be there to take, or for some seconds; the stream sends at most one reply.
-	Wait(ctx context.Context, in *TopicWaitRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TopicWaitReply], error)
-	Members(ctx context.Context, in *TopicGroupRequest, opts ...grpc.CallOption) (*TopicMembersReply, error)
+	Settle(ctx context.Context, in *TopicSettleRequest, opts ...grpc.CallOption) (*TopicSettleReply, error)
+	// Wait sends signs of life until it is this reader's turn for a message.
+	Wait(ctx context.Context, in *TopicGroupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TopicWaitReply], error)
 }
 
-type topicClient struct {
+type topicsClient struct {
 	cc grpc.ClientConnInterface
 }
 
-func NewTopicClient(cc grpc.ClientConnInterface) TopicClient {
-	return &topicClient{cc}
+func NewTopicsClient(cc grpc.ClientConnInterface) TopicsClient {
+	return &topicsClient{cc}
 }
 
-func (c *topicClient) Publish(ctx context.Context, in *TopicPublishRequest, opts ...grpc.CallOption) (*TopicPublishReply, error) {
+func (c *topicsClient) Change(ctx context.Context, in *TopicChangeRequest, opts ...grpc.CallOption) (*command.TopicResult, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(TopicPublishReply)
-	err := c.cc.Invoke(ctx, Topic_Publish_FullMethodName, in, out, cOpts...)
+	out := new(command.TopicResult)
+	err := c.cc.Invoke(ctx, Topics_Change_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *topicClient) Stat(ctx context.Context, in *TopicStatRequest, opts ...grpc.CallOption) (*TopicStatReply, error) {
+func (c *topicsClient) Receipt(ctx context.Context, in *TopicReceiptRequest, opts ...grpc.CallOption) (*command.TopicResult, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(command.TopicResult)
+	err := c.cc.Invoke(ctx, Topics_Receipt_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *topicsClient) Deliver(ctx context.Context, in *TopicDeliverRequest, opts ...grpc.CallOption) (*TopicDeliverReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TopicDeliverReply)
+	err := c.cc.Invoke(ctx, Topics_Deliver_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *topicsClient) Stat(ctx context.Context, in *TopicStatRequest, opts ...grpc.CallOption) (*TopicStatReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TopicStatReply)
-	err := c.cc.Invoke(ctx, Topic_Stat_FullMethodName, in, out, cOpts...)
+	err := c.cc.Invoke(ctx, Topics_Stat_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *topicClient) Read(ctx context.Context, in *TopicReadRequest, opts ...grpc.CallOption) (*TopicReadReply, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(TopicReadReply)
-	err := c.cc.Invoke(ctx, Topic_Read_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *topicClient) Fetch(ctx context.Context, in *TopicFetchRequest, opts ...grpc.CallOption) (*TopicFetchReply, error) {
+func (c *topicsClient) Fetch(ctx context.Context, in *TopicFetchRequest, opts ...grpc.CallOption) (*TopicFetchReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TopicFetchReply)
-	err := c.cc.Invoke(ctx, Topic_Fetch_FullMethodName, in, out, cOpts...)
+	err := c.cc.Invoke(ctx, Topics_Fetch_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *topicClient) Find(ctx context.Context, in *TopicFindRequest, opts ...grpc.CallOption) (*TopicFindReply, error) {
+func (c *topicsClient) Follow(ctx context.Context, in *TopicFetchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TopicFetchReply], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(TopicFindReply)
-	err := c.cc.Invoke(ctx, Topic_Find_FullMethodName, in, out, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Topics_ServiceDesc.Streams[0], Topics_Follow_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
-	return out, nil
-}
-
-func (c *topicClient) Follow(ctx context.Context, in *TopicFollowRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TopicFollowReply], error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Topic_ServiceDesc.Streams[0], Topic_Follow_FullMethodName, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	x := &grpc.GenericClientStream[TopicFollowRequest, TopicFollowReply]{ClientStream: stream}
+	x := &grpc.GenericClientStream[TopicFetchRequest, TopicFetchReply]{ClientStream: stream}
 	if err := x.ClientStream.SendMsg(in); err != nil {
 		return nil, err
 	}
@@ -142,115 +135,65 @@ func (c *topicClient) Follow(ctx context.Context, in *TopicFollowRequest, opts .
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Topic_FollowClient = grpc.ServerStreamingClient[TopicFollowReply]
+type Topics_FollowClient = grpc.ServerStreamingClient[TopicFetchReply]
 
-func (c *topicClient) Drop(ctx context.Context, in *TopicDropRequest, opts ...grpc.CallOption) (*TopicChangeReply, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(TopicChangeReply)
-	err := c.cc.Invoke(ctx, Topic_Drop_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *topicClient) Set(ctx context.Context, in *TopicSetRequest, opts ...grpc.CallOption) (*TopicChangeReply, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(TopicChangeReply)
-	err := c.cc.Invoke(ctx, Topic_Set_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *topicClient) CreateGroup(ctx context.Context, in *TopicGroupRequest, opts ...grpc.CallOption) (*TopicChangeReply, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(TopicChangeReply)
-	err := c.cc.Invoke(ctx, Topic_CreateGroup_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *topicClient) DropGroup(ctx context.Context, in *TopicGroupRequest, opts ...grpc.CallOption) (*TopicChangeReply, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(TopicChangeReply)
-	err := c.cc.Invoke(ctx, Topic_DropGroup_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *topicClient) SetGroup(ctx context.Context, in *TopicSetGroupRequest, opts ...grpc.CallOption) (*TopicChangeReply, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(TopicChangeReply)
-	err := c.cc.Invoke(ctx, Topic_SetGroup_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *topicClient) SeekGroup(ctx context.Context, in *TopicSeekGroupRequest, opts ...grpc.CallOption) (*TopicChangeReply, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(TopicChangeReply)
-	err := c.cc.Invoke(ctx, Topic_SeekGroup_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *topicClient) GroupStat(ctx context.Context, in *TopicGroupRequest, opts ...grpc.CallOption) (*TopicGroupReply, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(TopicGroupReply)
-	err := c.cc.Invoke(ctx, Topic_GroupStat_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *topicClient) Groups(ctx context.Context, in *TopicGroupsRequest, opts ...grpc.CallOption) (*TopicGroupsReply, error) {
+func (c *topicsClient) Groups(ctx context.Context, in *TopicGroupsRequest, opts ...grpc.CallOption) (*TopicGroupsReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TopicGroupsReply)
-	err := c.cc.Invoke(ctx, Topic_Groups_FullMethodName, in, out, cOpts...)
+	err := c.cc.Invoke(ctx, Topics_Groups_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *topicClient) Take(ctx context.Context, in *TopicTakeRequest, opts ...grpc.CallOption) (*TopicTakeReply, error) {
+func (c *topicsClient) GroupSettings(ctx context.Context, in *TopicGroupRequest, opts ...grpc.CallOption) (*command.TopicGroupSettings, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(command.TopicGroupSettings)
+	err := c.cc.Invoke(ctx, Topics_GroupSettings_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *topicsClient) GroupStat(ctx context.Context, in *TopicGroupRequest, opts ...grpc.CallOption) (*TopicGroupReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TopicGroupReply)
+	err := c.cc.Invoke(ctx, Topics_GroupStat_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *topicsClient) Take(ctx context.Context, in *TopicTakeRequest, opts ...grpc.CallOption) (*TopicTakeReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TopicTakeReply)
-	err := c.cc.Invoke(ctx, Topic_Take_FullMethodName, in, out, cOpts...)
+	err := c.cc.Invoke(ctx, Topics_Take_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *topicClient) Settle(ctx context.Context, in *TopicSettleRequest, opts ...grpc.CallOption) (*TopicChangeReply, error) {
+func (c *topicsClient) Settle(ctx context.Context, in *TopicSettleRequest, opts ...grpc.CallOption) (*TopicSettleReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(TopicChangeReply)
-	err := c.cc.Invoke(ctx, Topic_Settle_FullMethodName, in, out, cOpts...)
+	out := new(TopicSettleReply)
+	err := c.cc.Invoke(ctx, Topics_Settle_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *topicClient) Wait(ctx context.Context, in *TopicWaitRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TopicWaitReply], error) {
+func (c *topicsClient) Wait(ctx context.Context, in *TopicGroupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TopicWaitReply], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Topic_ServiceDesc.Streams[1], Topic_Wait_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Topics_ServiceDesc.Streams[1], Topics_Wait_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
-	x := &grpc.GenericClientStream[TopicWaitRequest, TopicWaitReply]{ClientStream: stream}
+	x := &grpc.GenericClientStream[TopicGroupRequest, TopicWaitReply]{ClientStream: stream}
 	if err := x.ClientStream.SendMsg(in); err != nil {
 		return nil, err
 	}
@@ -261,518 +204,356 @@ func (c *topicClient) Wait(ctx context.Context, in *TopicWaitRequest, opts ...gr
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Topic_WaitClient = grpc.ServerStreamingClient[TopicWaitReply]
+type Topics_WaitClient = grpc.ServerStreamingClient[TopicWaitReply]
 
-func (c *topicClient) Members(ctx context.Context, in *TopicGroupRequest, opts ...grpc.CallOption) (*TopicMembersReply, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(TopicMembersReply)
-	err := c.cc.Invoke(ctx, Topic_Members_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-// TopicServer is the server API for Topic service.
-// All implementations must embed UnimplementedTopicServer
+// TopicsServer is the server API for Topics service.
+// All implementations must embed UnimplementedTopicsServer
 // for forward compatibility.
-type TopicServer interface {
-	Publish(context.Context, *TopicPublishRequest) (*TopicPublishReply, error)
+type TopicsServer interface {
+	// Change publishes, or changes a topic or a consumer group.
+	Change(context.Context, *TopicChangeRequest) (*command.TopicResult, error)
+	// Receipt waits until a parcel of another group is applied, and gives its result if that is still kept.
+	Receipt(context.Context, *TopicReceiptRequest) (*command.TopicResult, error)
+	// Deliver is for the leaders of other topic groups.
+	Deliver(context.Context, *TopicDeliverRequest) (*TopicDeliverReply, error)
 	Stat(context.Context, *TopicStatRequest) (*TopicStatReply, error)
-	Read(context.Context, *TopicReadRequest) (*TopicReadReply, error)
 	Fetch(context.Context, *TopicFetchRequest) (*TopicFetchReply, error)
-	Find(context.Context, *TopicFindRequest) (*TopicFindReply, error)
-	Follow(*TopicFollowRequest, grpc.ServerStreamingServer[TopicFollowReply]) error
-	Drop(context.Context, *TopicDropRequest) (*TopicChangeReply, error)
-	Set(context.Context, *TopicSetRequest) (*TopicChangeReply, error)
+	// Follow sends what Fetch from an offset would, and goes on. A reply without records is a sign of life.
+	Follow(*TopicFetchRequest, grpc.ServerStreamingServer[TopicFetchReply]) error
 	// Consumer groups.
-	CreateGroup(context.Context, *TopicGroupRequest) (*TopicChangeReply, error)
-	DropGroup(context.Context, *TopicGroupRequest) (*TopicChangeReply, error)
-	SetGroup(context.Context, *TopicSetGroupRequest) (*TopicChangeReply, error)
-	SeekGroup(context.Context, *TopicSeekGroupRequest) (*TopicChangeReply, error)
-	GroupStat(context.Context, *TopicGroupRequest) (*TopicGroupReply, error)
 	Groups(context.Context, *TopicGroupsRequest) (*TopicGroupsReply, error)
+	GroupSettings(context.Context, *TopicGroupRequest) (*command.TopicGroupSettings, error)
+	GroupStat(context.Context, *TopicGroupRequest) (*TopicGroupReply, error)
 	Take(context.Context, *TopicTakeRequest) (*TopicTakeReply, error)
-	Settle(context.Context, *TopicSettleRequest) (*TopicChangeReply, error)
-	// Wait blocks until a message may be there to take, or for some seconds; the stream sends at most one reply.
-	Wait(*TopicWaitRequest, grpc.ServerStreamingServer[TopicWaitReply]) error
-	Members(context.Context, *TopicGroupRequest) (*TopicMembersReply, error)
-	mustEmbedUnimplementedTopicServer()
+	Settle(context.Context, *TopicSettleRequest) (*TopicSettleReply, error)
+	// Wait sends signs of life until it is this reader's turn for a message.
+	Wait(*TopicGroupRequest, grpc.ServerStreamingServer[TopicWaitReply]) error
+	mustEmbedUnimplementedTopicsServer()
 }
 
-// UnimplementedTopicServer must be embedded to have
+// UnimplementedTopicsServer must be embedded to have
 // forward compatible implementations.
 //
 // NOTE: this should be embedded by value instead of pointer to avoid a nil
 // pointer dereference when methods are called.
-type UnimplementedTopicServer struct{}
+type UnimplementedTopicsServer struct{}
 
-func (UnimplementedTopicServer) Publish(context.Context, *TopicPublishRequest) (*TopicPublishReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method Publish not implemented")
+func (UnimplementedTopicsServer) Change(context.Context, *TopicChangeRequest) (*command.TopicResult, error) {
+	return nil, status.Error(codes.Unimplemented, "method Change not implemented")
 }
-func (UnimplementedTopicServer) Stat(context.Context, *TopicStatRequest) (*TopicStatReply, error) {
+func (UnimplementedTopicsServer) Receipt(context.Context, *TopicReceiptRequest) (*command.TopicResult, error) {
+	return nil, status.Error(codes.Unimplemented, "method Receipt not implemented")
+}
+func (UnimplementedTopicsServer) Deliver(context.Context, *TopicDeliverRequest) (*TopicDeliverReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Deliver not implemented")
+}
+func (UnimplementedTopicsServer) Stat(context.Context, *TopicStatRequest) (*TopicStatReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Stat not implemented")
 }
-func (UnimplementedTopicServer) Read(context.Context, *TopicReadRequest) (*TopicReadReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method Read not implemented")
-}
-func (UnimplementedTopicServer) Fetch(context.Context, *TopicFetchRequest) (*TopicFetchReply, error) {
+func (UnimplementedTopicsServer) Fetch(context.Context, *TopicFetchRequest) (*TopicFetchReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Fetch not implemented")
 }
-func (UnimplementedTopicServer) Find(context.Context, *TopicFindRequest) (*TopicFindReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method Find not implemented")
-}
-func (UnimplementedTopicServer) Follow(*TopicFollowRequest, grpc.ServerStreamingServer[TopicFollowReply]) error {
+func (UnimplementedTopicsServer) Follow(*TopicFetchRequest, grpc.ServerStreamingServer[TopicFetchReply]) error {
 	return status.Error(codes.Unimplemented, "method Follow not implemented")
 }
-func (UnimplementedTopicServer) Drop(context.Context, *TopicDropRequest) (*TopicChangeReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method Drop not implemented")
-}
-func (UnimplementedTopicServer) Set(context.Context, *TopicSetRequest) (*TopicChangeReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method Set not implemented")
-}
-func (UnimplementedTopicServer) CreateGroup(context.Context, *TopicGroupRequest) (*TopicChangeReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method CreateGroup not implemented")
-}
-func (UnimplementedTopicServer) DropGroup(context.Context, *TopicGroupRequest) (*TopicChangeReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method DropGroup not implemented")
-}
-func (UnimplementedTopicServer) SetGroup(context.Context, *TopicSetGroupRequest) (*TopicChangeReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method SetGroup not implemented")
-}
-func (UnimplementedTopicServer) SeekGroup(context.Context, *TopicSeekGroupRequest) (*TopicChangeReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method SeekGroup not implemented")
-}
-func (UnimplementedTopicServer) GroupStat(context.Context, *TopicGroupRequest) (*TopicGroupReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method GroupStat not implemented")
-}
-func (UnimplementedTopicServer) Groups(context.Context, *TopicGroupsRequest) (*TopicGroupsReply, error) {
+func (UnimplementedTopicsServer) Groups(context.Context, *TopicGroupsRequest) (*TopicGroupsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Groups not implemented")
 }
-func (UnimplementedTopicServer) Take(context.Context, *TopicTakeRequest) (*TopicTakeReply, error) {
+func (UnimplementedTopicsServer) GroupSettings(context.Context, *TopicGroupRequest) (*command.TopicGroupSettings, error) {
+	return nil, status.Error(codes.Unimplemented, "method GroupSettings not implemented")
+}
+func (UnimplementedTopicsServer) GroupStat(context.Context, *TopicGroupRequest) (*TopicGroupReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method GroupStat not implemented")
+}
+func (UnimplementedTopicsServer) Take(context.Context, *TopicTakeRequest) (*TopicTakeReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Take not implemented")
 }
-func (UnimplementedTopicServer) Settle(context.Context, *TopicSettleRequest) (*TopicChangeReply, error) {
+func (UnimplementedTopicsServer) Settle(context.Context, *TopicSettleRequest) (*TopicSettleReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Settle not implemented")
 }
-func (UnimplementedTopicServer) Wait(*TopicWaitRequest, grpc.ServerStreamingServer[TopicWaitReply]) error {
+func (UnimplementedTopicsServer) Wait(*TopicGroupRequest, grpc.ServerStreamingServer[TopicWaitReply]) error {
 	return status.Error(codes.Unimplemented, "method Wait not implemented")
 }
-func (UnimplementedTopicServer) Members(context.Context, *TopicGroupRequest) (*TopicMembersReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method Members not implemented")
-}
-func (UnimplementedTopicServer) mustEmbedUnimplementedTopicServer() {}
-func (UnimplementedTopicServer) testEmbeddedByValue()               {}
+func (UnimplementedTopicsServer) mustEmbedUnimplementedTopicsServer() {}
+func (UnimplementedTopicsServer) testEmbeddedByValue()                {}
 
-// UnsafeTopicServer may be embedded to opt out of forward compatibility for this service.
-// Use of this interface is not recommended, as added methods to TopicServer will
+// UnsafeTopicsServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to TopicsServer will
 // result in compilation errors.
-type UnsafeTopicServer interface {
-	mustEmbedUnimplementedTopicServer()
+type UnsafeTopicsServer interface {
+	mustEmbedUnimplementedTopicsServer()
 }
 
-func RegisterTopicServer(s grpc.ServiceRegistrar, srv TopicServer) {
-	// If the following call panics, it indicates UnimplementedTopicServer was
+func RegisterTopicsServer(s grpc.ServiceRegistrar, srv TopicsServer) {
+	// If the following call panics, it indicates UnimplementedTopicsServer was
 	// embedded by pointer and is nil.  This will cause panics if an
 	// unimplemented method is ever invoked, so we test this at initialization
 	// time to prevent it from happening at runtime later due to I/O.
 	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
 		t.testEmbeddedByValue()
 	}
-	s.RegisterService(&Topic_ServiceDesc, srv)
+	s.RegisterService(&Topics_ServiceDesc, srv)
 }
 
-func _Topic_Publish_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(TopicPublishRequest)
+func _Topics_Change_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TopicChangeRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(TopicServer).Publish(ctx, in)
+		return srv.(TopicsServer).Change(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Topic_Publish_FullMethodName,
+		FullMethod: Topics_Change_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TopicServer).Publish(ctx, req.(*TopicPublishRequest))
+		return srv.(TopicsServer).Change(ctx, req.(*TopicChangeRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Topic_Stat_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+func _Topics_Receipt_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TopicReceiptRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TopicsServer).Receipt(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Topics_Receipt_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TopicsServer).Receipt(ctx, req.(*TopicReceiptRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Topics_Deliver_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TopicDeliverRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TopicsServer).Deliver(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Topics_Deliver_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TopicsServer).Deliver(ctx, req.(*TopicDeliverRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Topics_Stat_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(TopicStatRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(TopicServer).Stat(ctx, in)
+		return srv.(TopicsServer).Stat(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Topic_Stat_FullMethodName,
+		FullMethod: Topics_Stat_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TopicServer).Stat(ctx, req.(*TopicStatRequest))
+		return srv.(TopicsServer).Stat(ctx, req.(*TopicStatRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Topic_Read_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(TopicReadRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(TopicServer).Read(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Topic_Read_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TopicServer).Read(ctx, req.(*TopicReadRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Topic_Fetch_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+func _Topics_Fetch_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(TopicFetchRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(TopicServer).Fetch(ctx, in)
+		return srv.(TopicsServer).Fetch(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Topic_Fetch_FullMethodName,
+		FullMethod: Topics_Fetch_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TopicServer).Fetch(ctx, req.(*TopicFetchRequest))
+		return srv.(TopicsServer).Fetch(ctx, req.(*TopicFetchRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Topic_Find_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(TopicFindRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(TopicServer).Find(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Topic_Find_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TopicServer).Find(ctx, req.(*TopicFindRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Topic_Follow_Handler(srv interface{}, stream grpc.ServerStream) error {
-	m := new(TopicFollowRequest)
+func _Topics_Follow_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(TopicFetchRequest)
 	if err := stream.RecvMsg(m); err != nil {
 		return err
 	}
-	return srv.(TopicServer).Follow(m, &grpc.GenericServerStream[TopicFollowRequest, TopicFollowReply]{ServerStream: stream})
+	return srv.(TopicsServer).Follow(m, &grpc.GenericServerStream[TopicFetchRequest, TopicFetchReply]{ServerStream: stream})
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Topic_FollowServer = grpc.ServerStreamingServer[TopicFollowReply]
+type Topics_FollowServer = grpc.ServerStreamingServer[TopicFetchReply]
 
-func _Topic_Drop_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(TopicDropRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(TopicServer).Drop(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Topic_Drop_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TopicServer).Drop(ctx, req.(*TopicDropRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Topic_Set_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(TopicSetRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(TopicServer).Set(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Topic_Set_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TopicServer).Set(ctx, req.(*TopicSetRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Topic_CreateGroup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(TopicGroupRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(TopicServer).CreateGroup(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Topic_CreateGroup_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TopicServer).CreateGroup(ctx, req.(*TopicGroupRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Topic_DropGroup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(TopicGroupRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(TopicServer).DropGroup(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Topic_DropGroup_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TopicServer).DropGroup(ctx, req.(*TopicGroupRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Topic_SetGroup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(TopicSetGroupRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(TopicServer).SetGroup(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Topic_SetGroup_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TopicServer).SetGroup(ctx, req.(*TopicSetGroupRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Topic_SeekGroup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(TopicSeekGroupRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(TopicServer).SeekGroup(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Topic_SeekGroup_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TopicServer).SeekGroup(ctx, req.(*TopicSeekGroupRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Topic_GroupStat_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(TopicGroupRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(TopicServer).GroupStat(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Topic_GroupStat_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TopicServer).GroupStat(ctx, req.(*TopicGroupRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Topic_Groups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+func _Topics_Groups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(TopicGroupsRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(TopicServer).Groups(ctx, in)
+		return srv.(TopicsServer).Groups(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Topic_Groups_FullMethodName,
+		FullMethod: Topics_Groups_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TopicServer).Groups(ctx, req.(*TopicGroupsRequest))
+		return srv.(TopicsServer).Groups(ctx, req.(*TopicGroupsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Topic_Take_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(TopicTakeRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(TopicServer).Take(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Topic_Take_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TopicServer).Take(ctx, req.(*TopicTakeRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Topic_Settle_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(TopicSettleRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(TopicServer).Settle(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Topic_Settle_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TopicServer).Settle(ctx, req.(*TopicSettleRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Topic_Wait_Handler(srv interface{}, stream grpc.ServerStream) error {
-	m := new(TopicWaitRequest)
-	if err := stream.RecvMsg(m); err != nil {
-		return err
-	}
-	return srv.(TopicServer).Wait(m, &grpc.GenericServerStream[TopicWaitRequest, TopicWaitReply]{ServerStream: stream})
-}
-
-// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Topic_WaitServer = grpc.ServerStreamingServer[TopicWaitReply]
-
-func _Topic_Members_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+func _Topics_GroupSettings_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(TopicGroupRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(TopicServer).Members(ctx, in)
+		return srv.(TopicsServer).GroupSettings(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Topic_Members_FullMethodName,
+		FullMethod: Topics_GroupSettings_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TopicServer).Members(ctx, req.(*TopicGroupRequest))
+		return srv.(TopicsServer).GroupSettings(ctx, req.(*TopicGroupRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-// Topic_ServiceDesc is the grpc.ServiceDesc for Topic service.
+func _Topics_GroupStat_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TopicGroupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TopicsServer).GroupStat(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Topics_GroupStat_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TopicsServer).GroupStat(ctx, req.(*TopicGroupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Topics_Take_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TopicTakeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TopicsServer).Take(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Topics_Take_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TopicsServer).Take(ctx, req.(*TopicTakeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Topics_Settle_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TopicSettleRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TopicsServer).Settle(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Topics_Settle_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TopicsServer).Settle(ctx, req.(*TopicSettleRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Topics_Wait_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(TopicGroupRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(TopicsServer).Wait(m, &grpc.GenericServerStream[TopicGroupRequest, TopicWaitReply]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Topics_WaitServer = grpc.ServerStreamingServer[TopicWaitReply]
+
+// Topics_ServiceDesc is the grpc.ServiceDesc for Topics service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
-var Topic_ServiceDesc = grpc.ServiceDesc{
-	ServiceName: "dc.v1.Topic",
-	HandlerType: (*TopicServer)(nil),
+var Topics_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "dc.v1.Topics",
+	HandlerType: (*TopicsServer)(nil),
 	Methods: []grpc.MethodDesc{
 		{
-			MethodName: "Publish",
-			Handler:    _Topic_Publish_Handler,
+			MethodName: "Change",
+			Handler:    _Topics_Change_Handler,
+		},
+		{
+			MethodName: "Receipt",
+			Handler:    _Topics_Receipt_Handler,
+		},
+		{
+			MethodName: "Deliver",
+			Handler:    _Topics_Deliver_Handler,
 		},
 		{
 			MethodName: "Stat",
-			Handler:    _Topic_Stat_Handler,
-		},
-		{
-			MethodName: "Read",
-			Handler:    _Topic_Read_Handler,
+			Handler:    _Topics_Stat_Handler,
 		},
 		{
 			MethodName: "Fetch",
-			Handler:    _Topic_Fetch_Handler,
-		},
-		{
-			MethodName: "Find",
-			Handler:    _Topic_Find_Handler,
-		},
-		{
-			MethodName: "Drop",
-			Handler:    _Topic_Drop_Handler,
-		},
-		{
-			MethodName: "Set",
-			Handler:    _Topic_Set_Handler,
-		},
-		{
-			MethodName: "CreateGroup",
-			Handler:    _Topic_CreateGroup_Handler,
-		},
-		{
-			MethodName: "DropGroup",
-			Handler:    _Topic_DropGroup_Handler,
-		},
-		{
-			MethodName: "SetGroup",
-			Handler:    _Topic_SetGroup_Handler,
-		},
-		{
-			MethodName: "SeekGroup",
-			Handler:    _Topic_SeekGroup_Handler,
-		},
-		{
-			MethodName: "GroupStat",
-			Handler:    _Topic_GroupStat_Handler,
+			Handler:    _Topics_Fetch_Handler,
 		},
 		{
 			MethodName: "Groups",
-			Handler:    _Topic_Groups_Handler,
+			Handler:    _Topics_Groups_Handler,
+		},
+		{
+			MethodName: "GroupSettings",
+			Handler:    _Topics_GroupSettings_Handler,
+		},
+		{
+			MethodName: "GroupStat",
+			Handler:    _Topics_GroupStat_Handler,
 		},
 		{
 			MethodName: "Take",
-			Handler:    _Topic_Take_Handler,
+			Handler:    _Topics_Take_Handler,
 		},
 		{
 			MethodName: "Settle",
-			Handler:    _Topic_Settle_Handler,
-		},
-		{
-			MethodName: "Members",
-			Handler:    _Topic_Members_Handler,
+			Handler:    _Topics_Settle_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{
 		{
 			StreamName:    "Follow",
-			Handler:       _Topic_Follow_Handler,
+			Handler:       _Topics_Follow_Handler,
 			ServerStreams: true,
 		},
 		{
 			StreamName:    "Wait",
-			Handler:       _Topic_Wait_Handler,
+			Handler:       _Topics_Wait_Handler,
 			ServerStreams: true,
 		},
 	},

@@ -26,7 +26,9 @@ type Config struct {
 	Known func() *dcpb.MetaMap
 	// DeadAfter is how long a node may be silent before its replicas are placed elsewhere. Default 5 minutes.
 	DeadAfter time.Duration
-	Log       *slog.Logger // default: discard
+	// TopicGroups says why no further topic groups can be made yet. Default: they can.
+	TopicGroups func() error
+	Log         *slog.Logger // default: discard
 }
 
 const (
@@ -57,6 +59,9 @@ func New(cfg Config) *Service {
 	}
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
+	}
+	if cfg.TopicGroups == nil {
+		cfg.TopicGroups = func() error { return nil }
 	}
 	return &Service{cfg: cfg, hub: newHub()}
 }

@@ -38,13 +38,14 @@ type term struct {
 	started time.Time
 	woken   chan struct{} // holds one token when the controller should look at once
 
-	mu         sync.Mutex
-	beats      map[dc.NodeID]*beat
-	moves      map[dc.NodeID][]*dcpb.MetaMove // to answer the next heartbeat with
-	moved      map[dc.GroupID]handOver        // when a leadership was last handed over, and to whom; forgotten after settleAfterMove
-	mapVersion uint64
-	removed    map[dc.NodeID]bool
-	groups     map[dc.GroupID]viewGroup
+	mu          sync.Mutex
+	beats       map[dc.NodeID]*beat
+	moves       map[dc.NodeID][]*dcpb.MetaMove // to answer the next heartbeat with
+	moved       map[dc.GroupID]handOver        // when a leadership was last handed over, and to whom; forgotten after settleAfterMove
+	mapVersion  uint64
+	removed     map[dc.NodeID]bool
+	groups      map[dc.GroupID]viewGroup
+	topicGroups []uint64 // that were whole at the last look
 }
 
 // A beat is the last heartbeat of a node.
@@ -209,7 +210,7 @@ func (s *Service) look(t *term) (*view, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	v := s.viewLocked(t, rec)
-	t.mapVersion = rec.version
+	t.mapVersion, t.topicGroups = rec.version, v.wholeTopicGroups()
 	for _, n := range v.nodes {
 		t.removed[n.id] = n.removed
 	}

@@ -12,14 +12,14 @@ type feature struct {
 }
 
 var (
-	fencedWrites   = feature{"writes under a fencing token", dc.Version{0, 2, 0}}
-	movedBlocks    = feature{"moves of blocks", dc.Version{0, 3, 0}}
-	fullFiles      = feature{"access control lists, clones and files without names in /dc/data", dc.Version{0, 3, 0}}
-	rowsExpire     = feature{"rows with a time to live", dc.Version{0, 3, 0}}
-	kvRanges       = feature{"tables of more than one range", dc.Version{0, 3, 0}}
-	fileLocks      = feature{"locks of files in /dc/data across nodes", dc.Version{0, 4, 0}}
-	topicRetention = feature{"retention of topics", dc.Version{0, 3, 0}}
-	fileLeases     = feature{"leases on files", dc.Version{0, 4, 0}}
+	fencedWrites  = feature{"writes under a fencing token", dc.Version{0, 2, 0}}
+	movedBlocks   = feature{"moves of blocks", dc.Version{0, 3, 0}}
+	fullFiles     = feature{"access control lists, clones and files without names in /dc/data", dc.Version{0, 3, 0}}
+	rowsExpire    = feature{"rows with a time to live", dc.Version{0, 3, 0}}
+	kvRanges      = feature{"tables of more than one range", dc.Version{0, 3, 0}}
+	fileLocks     = feature{"locks of files in /dc/data across nodes", dc.Version{0, 4, 0}}
+	fileLeases    = feature{"leases on files", dc.Version{0, 4, 0}}
+	topicSegments = feature{"topics in segment files", dc.Version{0, 5, 0}}
 )
 
 // allows says dc.Unsupported while some node of the cluster runs a version that does not know f.

@@ -64,6 +64,7 @@ func (n *Node) openMeta(r *rooms) {
 	service := meta.New(meta.Config{
 		Local: func() (replica.Replica, bool) { return n.replicas.local(dc.MetaGroup) },
 		Known: n.directory.snapshot, DeadAfter: n.cfg.DeadAfter, Log: n.log,
+		TopicGroups: func() error { return n.directory.allows(topicSegments) },
 	})
 	r.kinds[dc.KindMeta] = service.Kind()
 	r.mount.Rooms["nodes"] = nodefs.New(n.meta)
@@ -86,10 +87,11 @@ func (n *Node) openKV(r *rooms) {
 }
 
 func (n *Node) openTopic(r *rooms) {
+	topics := client.NewTopics(n.client, n.meta)
 	r.kinds[dc.KindTopic] = topic.New(topic.Config{
-		Descriptors: n.meta, Log: n.log, Retention: func() error { return n.directory.allows(topicRetention) },
+		Descriptors: n.meta, Post: topics, Local: n.replicas.local, Log: n.log, Allowed: func() error { return n.directory.allows(topicSegments) },
 	}).Kind()
-	r.mount.Rooms["topics"] = topicfs.New(client.NewTopics(n.client, n.meta))
+	r.mount.Rooms["topics"] = topicfs.New(topics)
 }
 
 // tasksDir holds what the tasks of this node write.

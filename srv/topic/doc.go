@@ -2,15 +2,13 @@
 // to one reader.
 //
 // Concepts:
-//   - [Service] answers requests of the topic groups that this node leads. Publishing and consuming are commands of
-//     storage/machine/topic; a publish is idempotent by its request id.
-//   - A *hub* (one a group, on every replica) lets followers and readers wait for what Applied tells. A reader that waits is woken
-//     for a message of its own, first come first served; it looks again every two seconds whatever it was told, so that a reader
-//     which was woken and died costs the others no more than that.
-//   - A *term* is this node's time as leader: deadlines of leases in memory, and the sweeping of what was dropped. A new leader gives
-//     every lease its full visibility timeout again, so a message never goes to another reader too early, only later.
+//   - [Service] answers requests of the topic groups that this node leads. Changes are commands of storage/machine/topic.
+//   - A *term* is this node's time as leader of one. Its *chores* sleep until an event or their time wakes them: timers and garbage (chores.go), retention and
+//     compaction (retention.go, compact.go), and a *courier* for each group that parcels go to (courier.go).
+//   - A *dealer* is the goroutine of a consumer group in use: it plays the requests that have gathered as one round of package queue, commits
+//     that, and wakes the readers that have waited longest (dealer.go).
 //
-// Lock order: Service.mu, term.mu, hub.mu are never held together. Applied takes each in turn and does not block.
+// Lock order: Service.mu and term.mu are never held together, nor over anything that blocks: the apply path takes both.
 //
-// What it does not do: partitions, retention, compaction, delayed delivery (they answer Unsupported in the room).
+// What it does not do: choose partitions, or put those of several groups together; that is srv/client's.
 package topic

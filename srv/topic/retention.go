@@ -2,126 +2,132 @@ package topic
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"missingos/srv/dc"
-	"missingos/srv/dcpb"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/topic"
 )
 
-// retainEvery is how often a leader looks for messages that are to be removed. Between, it counts from what it has heard, and reads nothing.
-const retainEvery = 5 * time.Second
+// tendAfter is how long after it has grown a topic is looked at, and the least time between two looks.
+const tendAfter = time.Second
 
-// Set changes how much of a log is kept.
-func (s *Service) Set(ctx context.Context, r *dcpb.TopicSetRequest) (*dcpb.TopicChangeReply, error) {
-	if err := s.cfg.Retention(); err != nil {
-		return nil, err
-	}
-	_, err := s.change(ctx, "topic.ctl", r.Header, &command.TopicCommand{
-		Op: &command.TopicCommand_SetTopic{SetTopic: &command.TopicSetTopic{Topic: r.Topic, RetentionMs: r.RetentionMs, RetentionBytes: r.RetentionBytes}},
-	}, nil)
-	return &dcpb.TopicChangeReply{}, err
-}
-
-// checkKept refuses to read what the log does not keep any more: whoever reads on would miss something without knowing.
-func checkKept(op string, st *command.TopicState, at uint64) error {
-	if at < st.FirstByte {
-		return dc.Errorf(dc.Stale, op, "", "the log begins at byte %d now: what was before was removed by the topic's retention; open it again", st.FirstByte)
-	}
-	return nil
-}
-
-// A keep is a topic that does not keep all.
-type keep struct {
-	topic.Kept
-	whole uint64 // the length of the log when it was last seen that the oldest batch must stay
-}
-
-// kept takes note of what a topic keeps.
-func (t *term) kept(k topic.Kept) {
-	if k.RetentionMs == 0 && k.RetentionBytes == 0 {
-		delete(t.keeps, k.Topic)
-		return
-	}
-	t.keeps[k.Topic] = &keep{Kept: k}
-	select {
-	case t.reset <- struct{}{}:
-	default:
+func (t *term) tendByLocked(id uint64, at time.Time) {
+	if was, ok := t.untended[id]; !ok || at.Before(was) {
+		t.untended[id] = at
+		t.tending.ring()
 	}
 }
 
-// grown takes note that a log has.
-func (t *term) grown(ev topic.Published) {
-	k := t.keeps[ev.Topic]
-	if k == nil {
-		return
-	}
-	if k.NextByte = max(k.NextByte, ev.End); k.FirstMs == 0 {
-		k.FirstMs = ev.Ms
-	}
-}
-
-// retain removes messages that are too old, or too many, until the term is over.
-func (t *term) retain(ctx context.Context) {
-	tick := time.NewTicker(retainEvery)
-	defer tick.Stop()
-	for {
-		for _, id := range t.overdue(t.replica.Clock()) {
-			if err := t.trim(ctx, id); err != nil && ctx.Err() == nil {
-				t.log.Warn("messages that are to be removed stay", "topic", id, "err", err)
-			}
+// tend applies retention and compaction to the topics whose time it is. Nothing is read while none is due.
+func (t *term) tend(ctx context.Context) (time.Duration, error) {
+	due, wait := t.dueTopics()
+	for _, id := range due {
+		again, err := t.tendTopic(ctx, id)
+		if errors.Is(err, dc.NotFound) || err == nil && again == never {
+			continue
 		}
-		select {
-		case <-tick.C:
-		case <-t.reset:
-		case <-ctx.Done():
-			return
+		if err != nil && ctx.Err() == nil {
+			t.log.Warn("messages that are to be removed stay", "topic", id, "err", err)
+			again = reportEvery
 		}
+		t.mu.Lock()
+		t.tendByLocked(id, time.Now().Add(max(again, tendAfter)))
+		t.mu.Unlock()
 	}
+	if len(due) > 0 {
+		wait = 0
+	}
+	return wait, nil
 }
 
-// overdue lists the topics that hold more than they are to keep.
-func (t *term) overdue(nowMs int64) (ids []uint64) {
+func (t *term) dueTopics() (due []uint64, wait time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for id, k := range t.keeps {
-		if k.RetentionBytes > 0 && k.NextByte-k.FirstByte > k.RetentionBytes && k.NextByte != k.whole || k.RetentionMs > 0 && k.FirstMs > 0 && k.FirstMs+k.RetentionMs <= nowMs {
-			ids = append(ids, id)
+	now, wait := time.Now(), never
+	for id, at := range t.untended {
+		if at.After(now) {
+			wait = min(wait, at.Sub(now))
+			continue
 		}
+		due = append(due, id)
+		delete(t.untended, id)
 	}
-	return ids
+	return due, wait
 }
 
-// trim removes what a topic has too much of.
-func (t *term) trim(ctx context.Context, id uint64) error {
-	var cut uint64
-	err := t.replica.Local(func(rd storage.Reader) (err error) {
-		cut, err = topic.Cut(rd, id, t.replica.Clock())
-		return err
-	})
-	if dc.KindOf(err) == dc.NotFound { // dropped
-		t.mu.Lock()
-		delete(t.keeps, id)
-		t.mu.Unlock()
+// A plot is a partition that is being tended.
+type plot struct {
+	*term
+	topic     uint64
+	partition uint32
+	set       *command.TopicSettings
+}
+
+func (p plot) read(fn func(storage.Reader, *topic.Partition) error) error {
+	return p.replica.Local(inTopic(p.topic, func(rd storage.Reader, _ *command.TopicState) error {
+		return fn(rd, topic.ReadPartition(rd, p.topic, p.partition))
+	}))
+}
+
+// ago is the time of the log's clock so many milliseconds before now, and 0 at the earliest.
+func (t *term) ago(ms uint64) uint64 {
+	now := uint64(t.replica.Clock())
+	return now - min(now, ms)
+}
+
+// tendTopic tells when there will be more to do even if nothing is published.
+func (t *term) tendTopic(ctx context.Context, id uint64) (time.Duration, error) {
+	p := plot{term: t, topic: id}
+	err := t.replica.Local(inTopic(id, func(_ storage.Reader, st *command.TopicState) error {
+		p.set = st.Settings
 		return nil
+	}))
+	again := never
+	if err != nil || !topic.Tended(p.set) {
+		return again, err
 	}
-	if cut == 0 {
-		t.mu.Lock()
-		if k := t.keeps[id]; k != nil {
-			k.whole = k.NextByte
+	for _, p.partition = range topic.Local(p.set, t.replica.Group()) {
+		for _, step := range []func(context.Context) (time.Duration, error){p.trim, p.compact} {
+			wait, err := step(ctx)
+			if err != nil {
+				return 0, err
+			}
+			again = min(again, wait)
 		}
-		t.mu.Unlock()
 	}
-	for err == nil && cut > 0 {
-		ctx, cancel := context.WithTimeout(ctx, proposeTimeout)
-		var out command.TopicTrimmed
-		err = t.do(ctx, t.replica.NewID(), &command.TopicCommand{Op: &command.TopicCommand_Trim{Trim: &command.TopicTrim{Topic: id, Byte: cut}}}, &out)
-		cancel()
-		if !out.More {
+	return again, nil
+}
+
+// trim removes the batches that are too old, and those without which there are still enough bytes.
+func (p plot) trim(ctx context.Context) (again time.Duration, err error) {
+	var c *command.TopicTrim
+	again = never
+	err = p.read(func(rd storage.Reader, part *topic.Partition) error {
+		l, surplus := part.Oldest(), uint64(0)
+		if p.set.RetentionBytes > 0 {
+			have, share := part.Clean.Bytes()+part.Head.Bytes(), max(1, p.set.RetentionBytes/uint64(max(1, len(p.set.Groups))))
+			surplus = have - min(have, share)
+		}
+		oldest, to := p.ago(p.set.RetentionMs), l.Next
+		for r := range l.Records(rd, func(m topic.Mark) bool {
+			return m.Byte <= l.First.Byte+surplus || p.set.RetentionMs > 0 && m.TimeMs < oldest
+		}) {
+			if to = r.At; p.set.RetentionMs > 0 {
+				again = p.until(r.TimeMs + p.set.RetentionMs)
+			}
 			break
 		}
+		if to.Messages > l.First.Messages {
+			c = &command.TopicTrim{Partition: p.partition, Log: l.ID, Mark: to.Encode(), SettingsVersion: p.set.Version}
+		}
+		return nil
+	})
+	if err != nil || c == nil {
+		return again, err
 	}
-	return err
+	_, err = p.decide(ctx, &command.TopicCommand{Topic: p.topic, Op: &command.TopicCommand_Trim{Trim: c}})
+	return 0, err
 }

@@ -89,6 +89,7 @@ type MetaCommand struct {
 	//	*MetaCommand_CreateDescriptor
 	//	*MetaCommand_MarkDropping
 	//	*MetaCommand_RemoveDescriptor
+	//	*MetaCommand_AddGroup
 	Op            isMetaCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -237,6 +238,15 @@ func (x *MetaCommand) GetRemoveDescriptor() *MetaRemoveDescriptor {
 	return nil
 }
 
+func (x *MetaCommand) GetAddGroup() *MetaGroup {
+	if x != nil {
+		if x, ok := x.Op.(*MetaCommand_AddGroup); ok {
+			return x.AddGroup
+		}
+	}
+	return nil
+}
+
 type isMetaCommand_Op interface {
 	isMetaCommand_Op()
 }
@@ -285,6 +295,10 @@ type MetaCommand_RemoveDescriptor struct {
 	RemoveDescriptor *MetaRemoveDescriptor `protobuf:"bytes,12,opt,name=remove_descriptor,json=removeDescriptor,proto3,oneof"`
 }
 
+type MetaCommand_AddGroup struct {
+	AddGroup *MetaGroup `protobuf:"bytes,13,opt,name=add_group,json=addGroup,proto3,oneof"` // gets the next id, unless there is one of its name; since 0.5.0
+}
+
 func (*MetaCommand_Init) isMetaCommand_Op() {}
 
 func (*MetaCommand_MintToken) isMetaCommand_Op() {}
@@ -306,6 +320,8 @@ func (*MetaCommand_CreateDescriptor) isMetaCommand_Op() {}
 func (*MetaCommand_MarkDropping) isMetaCommand_Op() {}
 
 func (*MetaCommand_RemoveDescriptor) isMetaCommand_Op() {}
+
+func (*MetaCommand_AddGroup) isMetaCommand_Op() {}
 
 // MetaInit makes the cluster: its first node and its groups, each to be bootstrapped by that node. Again with the same cluster it does nothing.
 type MetaInit struct {
@@ -826,6 +842,7 @@ type MetaCreateDescriptor struct {
 	Uid           uint32                 `protobuf:"varint,3,opt,name=uid,proto3" json:"uid,omitempty"`
 	Gid           uint32                 `protobuf:"varint,4,opt,name=gid,proto3" json:"gid,omitempty"`
 	Mode          uint32                 `protobuf:"varint,5,opt,name=mode,proto3" json:"mode,omitempty"`
+	Group         uint64                 `protobuf:"varint,6,opt,name=group,proto3" json:"group,omitempty"` // 0: the first of its kind; since 0.5.0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -891,6 +908,13 @@ func (x *MetaCreateDescriptor) GetGid() uint32 {
 func (x *MetaCreateDescriptor) GetMode() uint32 {
 	if x != nil {
 		return x.Mode
+	}
+	return 0
+}
+
+func (x *MetaCreateDescriptor) GetGroup() uint64 {
+	if x != nil {
+		return x.Group
 	}
 	return 0
 }
@@ -1571,7 +1595,7 @@ var File_meta_proto protoreflect.FileDescriptor
 const file_meta_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"meta.proto\x12\rdc.command.v1\"\xed\x05\n" +
+	"meta.proto\x12\rdc.command.v1\"\xa6\x06\n" +
 	"\vMetaCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12-\n" +
 	"\x04init\x18\x02 \x01(\v2\x17.dc.command.v1.MetaInitH\x00R\x04init\x12=\n" +
@@ -1587,7 +1611,8 @@ const file_meta_proto_rawDesc = "" +
 	"\x11create_descriptor\x18\n" +
 	" \x01(\v2#.dc.command.v1.MetaCreateDescriptorH\x00R\x10createDescriptor\x12F\n" +
 	"\rmark_dropping\x18\v \x01(\v2\x1f.dc.command.v1.MetaMarkDroppingH\x00R\fmarkDropping\x12R\n" +
-	"\x11remove_descriptor\x18\f \x01(\v2#.dc.command.v1.MetaRemoveDescriptorH\x00R\x10removeDescriptorB\x04\n" +
+	"\x11remove_descriptor\x18\f \x01(\v2#.dc.command.v1.MetaRemoveDescriptorH\x00R\x10removeDescriptor\x127\n" +
+	"\tadd_group\x18\r \x01(\v2\x18.dc.command.v1.MetaGroupH\x00R\baddGroupB\x04\n" +
 	"\x02op\"\xb3\x01\n" +
 	"\bMetaInit\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x17\n" +
@@ -1637,13 +1662,14 @@ const file_meta_proto_rawDesc = "" +
 	"\a_pinnedB\t\n" +
 	"\a_prefer\"(\n" +
 	"\x10MetaGroupStarted\x12\x14\n" +
-	"\x05group\x18\x01 \x01(\x04R\x05group\"v\n" +
+	"\x05group\x18\x01 \x01(\x04R\x05group\"\x8c\x01\n" +
 	"\x14MetaCreateDescriptor\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x04 \x01(\rR\x03gid\x12\x12\n" +
-	"\x04mode\x18\x05 \x01(\rR\x04mode\"6\n" +
+	"\x04mode\x18\x05 \x01(\rR\x04mode\x12\x14\n" +
+	"\x05group\x18\x06 \x01(\x04R\x05group\"6\n" +
 	"\x10MetaMarkDropping\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\":\n" +
@@ -1765,20 +1791,21 @@ var file_meta_proto_depIdxs = []int32{
 	10, // 8: dc.command.v1.MetaCommand.create_descriptor:type_name -> dc.command.v1.MetaCreateDescriptor
 	11, // 9: dc.command.v1.MetaCommand.mark_dropping:type_name -> dc.command.v1.MetaMarkDropping
 	12, // 10: dc.command.v1.MetaCommand.remove_descriptor:type_name -> dc.command.v1.MetaRemoveDescriptor
-	15, // 11: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
-	17, // 12: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
-	19, // 13: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
-	20, // 14: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
-	15, // 15: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
-	17, // 16: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
-	18, // 17: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
-	0,  // 18: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
-	21, // 19: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
-	20, // [20:20] is the sub-list for method output_type
-	20, // [20:20] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	17, // 11: dc.command.v1.MetaCommand.add_group:type_name -> dc.command.v1.MetaGroup
+	15, // 12: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
+	17, // 13: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
+	19, // 14: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
+	20, // 15: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
+	15, // 16: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
+	17, // 17: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
+	18, // 18: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
+	0,  // 19: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
+	21, // 20: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
+	21, // [21:21] is the sub-list for method output_type
+	21, // [21:21] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_meta_proto_init() }
@@ -1798,6 +1825,7 @@ func file_meta_proto_init() {
 		(*MetaCommand_CreateDescriptor)(nil),
 		(*MetaCommand_MarkDropping)(nil),
 		(*MetaCommand_RemoveDescriptor)(nil),
+		(*MetaCommand_AddGroup)(nil),
 	}
 	file_meta_proto_msgTypes[5].OneofWrappers = []any{}
 	file_meta_proto_msgTypes[7].OneofWrappers = []any{}

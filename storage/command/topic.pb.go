@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: topic.proto
 
-// Commands of a topic group (/dc/topics), their results and its stored records.
+// Commands of a topic group (/dc/topics), their result, and those of its records that the wire carries too.
 
 package command
 
@@ -23,79 +23,29 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-type TopicOutcome int32
-
-const (
-	TopicOutcome_TOPIC_OUTCOME_UNSPECIFIED TopicOutcome = 0
-	TopicOutcome_TOPIC_OUTCOME_ACK         TopicOutcome = 1 // done; one that is not leased any more is an error
-	TopicOutcome_TOPIC_OUTCOME_NACK        TopicOutcome = 2 // give it to somebody else; one that is not leased any more is an error
-	TopicOutcome_TOPIC_OUTCOME_UNREAD      TopicOutcome = 3 // the reader went away before it saw the message: the delivery does not count
-	TopicOutcome_TOPIC_OUTCOME_EXPIRED     TopicOutcome = 4 // the visibility timeout has passed
-)
-
-// Enum value maps for TopicOutcome.
-var (
-	TopicOutcome_name = map[int32]string{
-		0: "TOPIC_OUTCOME_UNSPECIFIED",
-		1: "TOPIC_OUTCOME_ACK",
-		2: "TOPIC_OUTCOME_NACK",
-		3: "TOPIC_OUTCOME_UNREAD",
-		4: "TOPIC_OUTCOME_EXPIRED",
-	}
-	TopicOutcome_value = map[string]int32{
-		"TOPIC_OUTCOME_UNSPECIFIED": 0,
-		"TOPIC_OUTCOME_ACK":         1,
-		"TOPIC_OUTCOME_NACK":        2,
-		"TOPIC_OUTCOME_UNREAD":      3,
-		"TOPIC_OUTCOME_EXPIRED":     4,
-	}
-)
-
-func (x TopicOutcome) Enum() *TopicOutcome {
-	p := new(TopicOutcome)
-	*p = x
-	return p
-}
-
-func (x TopicOutcome) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (TopicOutcome) Descriptor() protoreflect.EnumDescriptor {
-	return file_topic_proto_enumTypes[0].Descriptor()
-}
-
-func (TopicOutcome) Type() protoreflect.EnumType {
-	return &file_topic_proto_enumTypes[0]
-}
-
-func (x TopicOutcome) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use TopicOutcome.Descriptor instead.
-func (TopicOutcome) EnumDescriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{0}
-}
-
-// TopicCommand is one replicated command. Topics are named by the ids of their descriptors; a topic exists from its first command on
-// until it is dropped.
+// TopicCommand is one replicated command. Topics are named by the ids of their descriptors; a topic exists from its first command on until it is
+// dropped. The answer is a TopicResult.
 type TopicCommand struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Version uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	Group   uint64                 `protobuf:"varint,13,opt,name=group,proto3" json:"group,omitempty"` // the Raft group that applies it
+	Topic   uint64                 `protobuf:"varint,14,opt,name=topic,proto3" json:"topic,omitempty"`
 	// Types that are valid to be assigned to Op:
 	//
 	//	*TopicCommand_Publish
+	//	*TopicCommand_Set
 	//	*TopicCommand_Drop
-	//	*TopicCommand_Sweep
-	//	*TopicCommand_CreateGroup
+	//	*TopicCommand_PutGroup
 	//	*TopicCommand_DropGroup
-	//	*TopicCommand_SetGroup
-	//	*TopicCommand_SeekGroup
-	//	*TopicCommand_Take
-	//	*TopicCommand_Settle
-	//	*TopicCommand_SetTopic
+	//	*TopicCommand_Seek
+	//	*TopicCommand_Deal
 	//	*TopicCommand_Trim
+	//	*TopicCommand_Compact
+	//	*TopicCommand_Deliver
+	//	*TopicCommand_Delivered
+	//	*TopicCommand_Tick
+	//	*TopicCommand_Sweep
+	//	*TopicCommand_Upgrade
 	Op            isTopicCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -138,6 +88,20 @@ func (x *TopicCommand) GetVersion() uint32 {
 	return 0
 }
 
+func (x *TopicCommand) GetGroup() uint64 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *TopicCommand) GetTopic() uint64 {
+	if x != nil {
+		return x.Topic
+	}
+	return 0
+}
+
 func (x *TopicCommand) GetOp() isTopicCommand_Op {
 	if x != nil {
 		return x.Op
@@ -154,6 +118,15 @@ func (x *TopicCommand) GetPublish() *TopicPublish {
 	return nil
 }
 
+func (x *TopicCommand) GetSet() *TopicSet {
+	if x != nil {
+		if x, ok := x.Op.(*TopicCommand_Set); ok {
+			return x.Set
+		}
+	}
+	return nil
+}
+
 func (x *TopicCommand) GetDrop() *TopicDrop {
 	if x != nil {
 		if x, ok := x.Op.(*TopicCommand_Drop); ok {
@@ -163,73 +136,37 @@ func (x *TopicCommand) GetDrop() *TopicDrop {
 	return nil
 }
 
-func (x *TopicCommand) GetSweep() *TopicSweep {
+func (x *TopicCommand) GetPutGroup() *TopicPutGroup {
 	if x != nil {
-		if x, ok := x.Op.(*TopicCommand_Sweep); ok {
-			return x.Sweep
+		if x, ok := x.Op.(*TopicCommand_PutGroup); ok {
+			return x.PutGroup
 		}
 	}
 	return nil
 }
 
-func (x *TopicCommand) GetCreateGroup() *TopicCreateGroup {
-	if x != nil {
-		if x, ok := x.Op.(*TopicCommand_CreateGroup); ok {
-			return x.CreateGroup
-		}
-	}
-	return nil
-}
-
-func (x *TopicCommand) GetDropGroup() *TopicDropGroup {
+func (x *TopicCommand) GetDropGroup() string {
 	if x != nil {
 		if x, ok := x.Op.(*TopicCommand_DropGroup); ok {
 			return x.DropGroup
 		}
 	}
-	return nil
+	return ""
 }
 
-func (x *TopicCommand) GetSetGroup() *TopicSetGroup {
+func (x *TopicCommand) GetSeek() *TopicSeek {
 	if x != nil {
-		if x, ok := x.Op.(*TopicCommand_SetGroup); ok {
-			return x.SetGroup
+		if x, ok := x.Op.(*TopicCommand_Seek); ok {
+			return x.Seek
 		}
 	}
 	return nil
 }
 
-func (x *TopicCommand) GetSeekGroup() *TopicSeekGroup {
+func (x *TopicCommand) GetDeal() *TopicDeal {
 	if x != nil {
-		if x, ok := x.Op.(*TopicCommand_SeekGroup); ok {
-			return x.SeekGroup
-		}
-	}
-	return nil
-}
-
-func (x *TopicCommand) GetTake() *TopicTake {
-	if x != nil {
-		if x, ok := x.Op.(*TopicCommand_Take); ok {
-			return x.Take
-		}
-	}
-	return nil
-}
-
-func (x *TopicCommand) GetSettle() *TopicSettle {
-	if x != nil {
-		if x, ok := x.Op.(*TopicCommand_Settle); ok {
-			return x.Settle
-		}
-	}
-	return nil
-}
-
-func (x *TopicCommand) GetSetTopic() *TopicSetTopic {
-	if x != nil {
-		if x, ok := x.Op.(*TopicCommand_SetTopic); ok {
-			return x.SetTopic
+		if x, ok := x.Op.(*TopicCommand_Deal); ok {
+			return x.Deal
 		}
 	}
 	return nil
@@ -244,88 +181,274 @@ func (x *TopicCommand) GetTrim() *TopicTrim {
 	return nil
 }
 
+func (x *TopicCommand) GetCompact() *TopicCompact {
+	if x != nil {
+		if x, ok := x.Op.(*TopicCommand_Compact); ok {
+			return x.Compact
+		}
+	}
+	return nil
+}
+
+func (x *TopicCommand) GetDeliver() *TopicDeliver {
+	if x != nil {
+		if x, ok := x.Op.(*TopicCommand_Deliver); ok {
+			return x.Deliver
+		}
+	}
+	return nil
+}
+
+func (x *TopicCommand) GetDelivered() *TopicTicket {
+	if x != nil {
+		if x, ok := x.Op.(*TopicCommand_Delivered); ok {
+			return x.Delivered
+		}
+	}
+	return nil
+}
+
+func (x *TopicCommand) GetTick() bool {
+	if x != nil {
+		if x, ok := x.Op.(*TopicCommand_Tick); ok {
+			return x.Tick
+		}
+	}
+	return false
+}
+
+func (x *TopicCommand) GetSweep() uint64 {
+	if x != nil {
+		if x, ok := x.Op.(*TopicCommand_Sweep); ok {
+			return x.Sweep
+		}
+	}
+	return 0
+}
+
+func (x *TopicCommand) GetUpgrade() bool {
+	if x != nil {
+		if x, ok := x.Op.(*TopicCommand_Upgrade); ok {
+			return x.Upgrade
+		}
+	}
+	return false
+}
+
 type isTopicCommand_Op interface {
 	isTopicCommand_Op()
 }
 
 type TopicCommand_Publish struct {
-	Publish *TopicPublish `protobuf:"bytes,2,opt,name=publish,proto3,oneof"`
+	Publish *TopicPublish `protobuf:"bytes,15,opt,name=publish,proto3,oneof"`
+}
+
+type TopicCommand_Set struct {
+	Set *TopicSet `protobuf:"bytes,16,opt,name=set,proto3,oneof"`
 }
 
 type TopicCommand_Drop struct {
-	Drop *TopicDrop `protobuf:"bytes,3,opt,name=drop,proto3,oneof"`
+	Drop *TopicDrop `protobuf:"bytes,17,opt,name=drop,proto3,oneof"`
 }
 
-type TopicCommand_Sweep struct {
-	Sweep *TopicSweep `protobuf:"bytes,4,opt,name=sweep,proto3,oneof"`
-}
-
-type TopicCommand_CreateGroup struct {
-	CreateGroup *TopicCreateGroup `protobuf:"bytes,5,opt,name=create_group,json=createGroup,proto3,oneof"`
+type TopicCommand_PutGroup struct {
+	PutGroup *TopicPutGroup `protobuf:"bytes,18,opt,name=put_group,json=putGroup,proto3,oneof"`
 }
 
 type TopicCommand_DropGroup struct {
-	DropGroup *TopicDropGroup `protobuf:"bytes,6,opt,name=drop_group,json=dropGroup,proto3,oneof"`
+	DropGroup string `protobuf:"bytes,19,opt,name=drop_group,json=dropGroup,proto3,oneof"`
 }
 
-type TopicCommand_SetGroup struct {
-	SetGroup *TopicSetGroup `protobuf:"bytes,7,opt,name=set_group,json=setGroup,proto3,oneof"`
+type TopicCommand_Seek struct {
+	Seek *TopicSeek `protobuf:"bytes,20,opt,name=seek,proto3,oneof"`
 }
 
-type TopicCommand_SeekGroup struct {
-	SeekGroup *TopicSeekGroup `protobuf:"bytes,8,opt,name=seek_group,json=seekGroup,proto3,oneof"`
-}
-
-type TopicCommand_Take struct {
-	Take *TopicTake `protobuf:"bytes,9,opt,name=take,proto3,oneof"`
-}
-
-type TopicCommand_Settle struct {
-	Settle *TopicSettle `protobuf:"bytes,10,opt,name=settle,proto3,oneof"`
-}
-
-type TopicCommand_SetTopic struct {
-	SetTopic *TopicSetTopic `protobuf:"bytes,11,opt,name=set_topic,json=setTopic,proto3,oneof"` // since 0.3.0
+type TopicCommand_Deal struct {
+	Deal *TopicDeal `protobuf:"bytes,21,opt,name=deal,proto3,oneof"`
 }
 
 type TopicCommand_Trim struct {
-	Trim *TopicTrim `protobuf:"bytes,12,opt,name=trim,proto3,oneof"` // since 0.3.0
+	Trim *TopicTrim `protobuf:"bytes,22,opt,name=trim,proto3,oneof"`
+}
+
+type TopicCommand_Compact struct {
+	Compact *TopicCompact `protobuf:"bytes,23,opt,name=compact,proto3,oneof"`
+}
+
+type TopicCommand_Deliver struct {
+	Deliver *TopicDeliver `protobuf:"bytes,24,opt,name=deliver,proto3,oneof"`
+}
+
+type TopicCommand_Delivered struct {
+	Delivered *TopicTicket `protobuf:"bytes,25,opt,name=delivered,proto3,oneof"` // parcels up to this one have arrived
+}
+
+type TopicCommand_Tick struct {
+	Tick bool `protobuf:"varint,26,opt,name=tick,proto3,oneof"` // does some of what is due by the log's clock
+}
+
+type TopicCommand_Sweep struct {
+	Sweep uint64 `protobuf:"varint,27,opt,name=sweep,proto3,oneof"` // removes some of the oldest garbage, if that has this number
+}
+
+type TopicCommand_Upgrade struct {
+	Upgrade bool `protobuf:"varint,28,opt,name=upgrade,proto3,oneof"` // converts some of the rows of version 1
 }
 
 func (*TopicCommand_Publish) isTopicCommand_Op() {}
 
+func (*TopicCommand_Set) isTopicCommand_Op() {}
+
 func (*TopicCommand_Drop) isTopicCommand_Op() {}
 
-func (*TopicCommand_Sweep) isTopicCommand_Op() {}
-
-func (*TopicCommand_CreateGroup) isTopicCommand_Op() {}
+func (*TopicCommand_PutGroup) isTopicCommand_Op() {}
 
 func (*TopicCommand_DropGroup) isTopicCommand_Op() {}
 
-func (*TopicCommand_SetGroup) isTopicCommand_Op() {}
+func (*TopicCommand_Seek) isTopicCommand_Op() {}
 
-func (*TopicCommand_SeekGroup) isTopicCommand_Op() {}
-
-func (*TopicCommand_Take) isTopicCommand_Op() {}
-
-func (*TopicCommand_Settle) isTopicCommand_Op() {}
-
-func (*TopicCommand_SetTopic) isTopicCommand_Op() {}
+func (*TopicCommand_Deal) isTopicCommand_Op() {}
 
 func (*TopicCommand_Trim) isTopicCommand_Op() {}
 
-// TopicPublish appends messages. The answer is TopicPublished.
-type TopicPublish struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Topic         uint64                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	Lines         []byte                 `protobuf:"bytes,2,opt,name=lines,proto3" json:"lines,omitempty"` // messages without newlines in them, each followed by one
+func (*TopicCommand_Compact) isTopicCommand_Op() {}
+
+func (*TopicCommand_Deliver) isTopicCommand_Op() {}
+
+func (*TopicCommand_Delivered) isTopicCommand_Op() {}
+
+func (*TopicCommand_Tick) isTopicCommand_Op() {}
+
+func (*TopicCommand_Sweep) isTopicCommand_Op() {}
+
+func (*TopicCommand_Upgrade) isTopicCommand_Op() {}
+
+type TopicResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For each part of a publish: the offset of its first message, or a negative number (topic.Forwarded, Delayed, Duplicate).
+	Offsets       []int64        `protobuf:"zigzag64,1,rep,packed,name=offsets,proto3" json:"offsets,omitempty"`
+	Tickets       []*TopicTicket `protobuf:"bytes,2,rep,name=tickets,proto3" json:"tickets,omitempty"` // what other groups have still to do of it
+	Draft         uint64         `protobuf:"varint,3,opt,name=draft,proto3" json:"draft,omitempty"`    // of a compaction
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
+func (x *TopicResult) Reset() {
+	*x = TopicResult{}
+	mi := &file_topic_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicResult) ProtoMessage() {}
+
+func (x *TopicResult) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicResult.ProtoReflect.Descriptor instead.
+func (*TopicResult) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *TopicResult) GetOffsets() []int64 {
+	if x != nil {
+		return x.Offsets
+	}
+	return nil
+}
+
+func (x *TopicResult) GetTickets() []*TopicTicket {
+	if x != nil {
+		return x.Tickets
+	}
+	return nil
+}
+
+func (x *TopicResult) GetDraft() uint64 {
+	if x != nil {
+		return x.Draft
+	}
+	return 0
+}
+
+// TopicTicket names a parcel: the group at the other end, and its number.
+type TopicTicket struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	Number        uint64                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicTicket) Reset() {
+	*x = TopicTicket{}
+	mi := &file_topic_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicTicket) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicTicket) ProtoMessage() {}
+
+func (x *TopicTicket) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicTicket.ProtoReflect.Descriptor instead.
+func (*TopicTicket) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *TopicTicket) GetGroup() uint64 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *TopicTicket) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+// TopicPublish appends batches, all or none.
+type TopicPublish struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	SettingsVersion uint64                 `protobuf:"varint,1,opt,name=settings_version,json=settingsVersion,proto3" json:"settings_version,omitempty"` // of the command's topic, by which the parts were made
+	Parts           []*TopicPart           `protobuf:"bytes,2,rep,name=parts,proto3" json:"parts,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
 func (x *TopicPublish) Reset() {
 	*x = TopicPublish{}
-	mi := &file_topic_proto_msgTypes[1]
+	mi := &file_topic_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -337,7 +460,7 @@ func (x *TopicPublish) String() string {
 func (*TopicPublish) ProtoMessage() {}
 
 func (x *TopicPublish) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[1]
+	mi := &file_topic_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -350,159 +473,54 @@ func (x *TopicPublish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicPublish.ProtoReflect.Descriptor instead.
 func (*TopicPublish) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *TopicPublish) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
-	}
-	return 0
-}
-
-func (x *TopicPublish) GetLines() []byte {
-	if x != nil {
-		return x.Lines
-	}
-	return nil
-}
-
-type TopicPublished struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	First         uint64                 `protobuf:"varint,1,opt,name=first,proto3" json:"first,omitempty"` // offset of the first message
-	Count         uint64                 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
-	End           uint64                 `protobuf:"varint,3,opt,name=end,proto3" json:"end,omitempty"` // the log's length in bytes after them
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicPublished) Reset() {
-	*x = TopicPublished{}
-	mi := &file_topic_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicPublished) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicPublished) ProtoMessage() {}
-
-func (x *TopicPublished) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicPublished.ProtoReflect.Descriptor instead.
-func (*TopicPublished) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *TopicPublished) GetFirst() uint64 {
-	if x != nil {
-		return x.First
-	}
-	return 0
-}
-
-func (x *TopicPublished) GetCount() uint64 {
-	if x != nil {
-		return x.Count
-	}
-	return 0
-}
-
-func (x *TopicPublished) GetEnd() uint64 {
-	if x != nil {
-		return x.End
-	}
-	return 0
-}
-
-// TopicDrop ends a topic; its rows go by TopicSweep.
-type TopicDrop struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Topic         uint64                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	OnlyIfEmpty   bool                   `protobuf:"varint,2,opt,name=only_if_empty,json=onlyIfEmpty,proto3" json:"only_if_empty,omitempty"` // no messages and no groups
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicDrop) Reset() {
-	*x = TopicDrop{}
-	mi := &file_topic_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicDrop) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicDrop) ProtoMessage() {}
-
-func (x *TopicDrop) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicDrop.ProtoReflect.Descriptor instead.
-func (*TopicDrop) Descriptor() ([]byte, []int) {
 	return file_topic_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *TopicDrop) GetTopic() uint64 {
+func (x *TopicPublish) GetSettingsVersion() uint64 {
 	if x != nil {
-		return x.Topic
+		return x.SettingsVersion
 	}
 	return 0
 }
 
-func (x *TopicDrop) GetOnlyIfEmpty() bool {
+func (x *TopicPublish) GetParts() []*TopicPart {
 	if x != nil {
-		return x.OnlyIfEmpty
+		return x.Parts
 	}
-	return false
+	return nil
 }
 
-// TopicSweep removes some rows of what has been dropped. The answer is TopicSwept.
-type TopicSweep struct {
+// TopicPart is one batch for one partition. One with an id or a producer has one message.
+type TopicPart struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Topic         uint64                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"` // of a consumer group; 0: the whole topic
+	Partition     uint32                 `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
+	Group         uint64                 `protobuf:"varint,3,opt,name=group,proto3" json:"group,omitempty"` // that has the partition
+	Batch         []byte                 `protobuf:"bytes,4,opt,name=batch,proto3" json:"batch,omitempty"`  // see package batch
+	DelayMs       uint64                 `protobuf:"varint,5,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
+	DueMs         uint64                 `protobuf:"varint,6,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
+	Id            []byte                 `protobuf:"bytes,7,opt,name=id,proto3" json:"id,omitempty"`
+	Producer      []byte                 `protobuf:"bytes,8,opt,name=producer,proto3" json:"producer,omitempty"`
+	Epoch         uint64                 `protobuf:"varint,9,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Sequence      uint64                 `protobuf:"varint,10,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *TopicSweep) Reset() {
-	*x = TopicSweep{}
+func (x *TopicPart) Reset() {
+	*x = TopicPart{}
 	mi := &file_topic_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *TopicSweep) String() string {
+func (x *TopicPart) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*TopicSweep) ProtoMessage() {}
+func (*TopicPart) ProtoMessage() {}
 
-func (x *TopicSweep) ProtoReflect() protoreflect.Message {
+func (x *TopicPart) ProtoReflect() protoreflect.Message {
 	mi := &file_topic_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -514,912 +532,113 @@ func (x *TopicSweep) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use TopicSweep.ProtoReflect.Descriptor instead.
-func (*TopicSweep) Descriptor() ([]byte, []int) {
+// Deprecated: Use TopicPart.ProtoReflect.Descriptor instead.
+func (*TopicPart) Descriptor() ([]byte, []int) {
 	return file_topic_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *TopicSweep) GetTopic() uint64 {
+func (x *TopicPart) GetTopic() uint64 {
 	if x != nil {
 		return x.Topic
 	}
 	return 0
 }
 
-func (x *TopicSweep) GetEpoch() uint64 {
+func (x *TopicPart) GetPartition() uint32 {
 	if x != nil {
-		return x.Epoch
+		return x.Partition
 	}
 	return 0
 }
 
-type TopicSwept struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	More          bool                   `protobuf:"varint,1,opt,name=more,proto3" json:"more,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicSwept) Reset() {
-	*x = TopicSwept{}
-	mi := &file_topic_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicSwept) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicSwept) ProtoMessage() {}
-
-func (x *TopicSwept) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicSwept.ProtoReflect.Descriptor instead.
-func (*TopicSwept) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *TopicSwept) GetMore() bool {
-	if x != nil {
-		return x.More
-	}
-	return false
-}
-
-type TopicCreateGroup struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Topic         uint64                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	Group         string                 `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicCreateGroup) Reset() {
-	*x = TopicCreateGroup{}
-	mi := &file_topic_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicCreateGroup) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicCreateGroup) ProtoMessage() {}
-
-func (x *TopicCreateGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicCreateGroup.ProtoReflect.Descriptor instead.
-func (*TopicCreateGroup) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *TopicCreateGroup) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
-	}
-	return 0
-}
-
-func (x *TopicCreateGroup) GetGroup() string {
+func (x *TopicPart) GetGroup() uint64 {
 	if x != nil {
 		return x.Group
 	}
-	return ""
-}
-
-type TopicDropGroup struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Topic         uint64                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	Group         string                 `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicDropGroup) Reset() {
-	*x = TopicDropGroup{}
-	mi := &file_topic_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicDropGroup) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicDropGroup) ProtoMessage() {}
-
-func (x *TopicDropGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicDropGroup.ProtoReflect.Descriptor instead.
-func (*TopicDropGroup) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *TopicDropGroup) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
-	}
 	return 0
 }
 
-func (x *TopicDropGroup) GetGroup() string {
+func (x *TopicPart) GetBatch() []byte {
 	if x != nil {
-		return x.Group
-	}
-	return ""
-}
-
-// TopicSetGroup changes the settings that are present.
-type TopicSetGroup struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Topic          uint64                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	Group          string                 `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
-	VisibilityMs   *int64                 `protobuf:"varint,3,opt,name=visibility_ms,json=visibilityMs,proto3,oneof" json:"visibility_ms,omitempty"`
-	MaxDeliveries  *uint32                `protobuf:"varint,4,opt,name=max_deliveries,json=maxDeliveries,proto3,oneof" json:"max_deliveries,omitempty"`
-	DeadLetter     *uint64                `protobuf:"varint,5,opt,name=dead_letter,json=deadLetter,proto3,oneof" json:"dead_letter,omitempty"` // a topic of the same raft group; 0: none
-	DeadLetterName string                 `protobuf:"bytes,6,opt,name=dead_letter_name,json=deadLetterName,proto3" json:"dead_letter_name,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
-}
-
-func (x *TopicSetGroup) Reset() {
-	*x = TopicSetGroup{}
-	mi := &file_topic_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicSetGroup) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicSetGroup) ProtoMessage() {}
-
-func (x *TopicSetGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicSetGroup.ProtoReflect.Descriptor instead.
-func (*TopicSetGroup) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *TopicSetGroup) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
-	}
-	return 0
-}
-
-func (x *TopicSetGroup) GetGroup() string {
-	if x != nil {
-		return x.Group
-	}
-	return ""
-}
-
-func (x *TopicSetGroup) GetVisibilityMs() int64 {
-	if x != nil && x.VisibilityMs != nil {
-		return *x.VisibilityMs
-	}
-	return 0
-}
-
-func (x *TopicSetGroup) GetMaxDeliveries() uint32 {
-	if x != nil && x.MaxDeliveries != nil {
-		return *x.MaxDeliveries
-	}
-	return 0
-}
-
-func (x *TopicSetGroup) GetDeadLetter() uint64 {
-	if x != nil && x.DeadLetter != nil {
-		return *x.DeadLetter
-	}
-	return 0
-}
-
-func (x *TopicSetGroup) GetDeadLetterName() string {
-	if x != nil {
-		return x.DeadLetterName
-	}
-	return ""
-}
-
-// TopicSeekGroup moves a consumer group; what was leased is forgotten.
-type TopicSeekGroup struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Topic         uint64                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	Group         string                 `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
-	To            *TopicPosition         `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicSeekGroup) Reset() {
-	*x = TopicSeekGroup{}
-	mi := &file_topic_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicSeekGroup) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicSeekGroup) ProtoMessage() {}
-
-func (x *TopicSeekGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicSeekGroup.ProtoReflect.Descriptor instead.
-func (*TopicSeekGroup) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *TopicSeekGroup) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
-	}
-	return 0
-}
-
-func (x *TopicSeekGroup) GetGroup() string {
-	if x != nil {
-		return x.Group
-	}
-	return ""
-}
-
-func (x *TopicSeekGroup) GetTo() *TopicPosition {
-	if x != nil {
-		return x.To
+		return x.Batch
 	}
 	return nil
 }
 
-type TopicPosition struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to At:
-	//
-	//	*TopicPosition_Offset
-	//	*TopicPosition_TimeMs
-	//	*TopicPosition_Earliest
-	//	*TopicPosition_Latest
-	At            isTopicPosition_At `protobuf_oneof:"at"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicPosition) Reset() {
-	*x = TopicPosition{}
-	mi := &file_topic_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicPosition) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicPosition) ProtoMessage() {}
-
-func (x *TopicPosition) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[10]
+func (x *TopicPart) GetDelayMs() uint64 {
 	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicPosition.ProtoReflect.Descriptor instead.
-func (*TopicPosition) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *TopicPosition) GetAt() isTopicPosition_At {
-	if x != nil {
-		return x.At
-	}
-	return nil
-}
-
-func (x *TopicPosition) GetOffset() uint64 {
-	if x != nil {
-		if x, ok := x.At.(*TopicPosition_Offset); ok {
-			return x.Offset
-		}
+		return x.DelayMs
 	}
 	return 0
 }
 
-func (x *TopicPosition) GetTimeMs() int64 {
+func (x *TopicPart) GetDueMs() uint64 {
 	if x != nil {
-		if x, ok := x.At.(*TopicPosition_TimeMs); ok {
-			return x.TimeMs
-		}
+		return x.DueMs
 	}
 	return 0
 }
 
-func (x *TopicPosition) GetEarliest() bool {
-	if x != nil {
-		if x, ok := x.At.(*TopicPosition_Earliest); ok {
-			return x.Earliest
-		}
-	}
-	return false
-}
-
-func (x *TopicPosition) GetLatest() bool {
-	if x != nil {
-		if x, ok := x.At.(*TopicPosition_Latest); ok {
-			return x.Latest
-		}
-	}
-	return false
-}
-
-type isTopicPosition_At interface {
-	isTopicPosition_At()
-}
-
-type TopicPosition_Offset struct {
-	Offset uint64 `protobuf:"varint,1,opt,name=offset,proto3,oneof"`
-}
-
-type TopicPosition_TimeMs struct {
-	TimeMs int64 `protobuf:"varint,2,opt,name=time_ms,json=timeMs,proto3,oneof"` // the first message published then or later
-}
-
-type TopicPosition_Earliest struct {
-	Earliest bool `protobuf:"varint,3,opt,name=earliest,proto3,oneof"`
-}
-
-type TopicPosition_Latest struct {
-	Latest bool `protobuf:"varint,4,opt,name=latest,proto3,oneof"`
-}
-
-func (*TopicPosition_Offset) isTopicPosition_At() {}
-
-func (*TopicPosition_TimeMs) isTopicPosition_At() {}
-
-func (*TopicPosition_Earliest) isTopicPosition_At() {}
-
-func (*TopicPosition_Latest) isTopicPosition_At() {}
-
-// TopicSetTopic changes the settings that are present.
-type TopicSetTopic struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Topic          uint64                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	RetentionMs    *int64                 `protobuf:"varint,2,opt,name=retention_ms,json=retentionMs,proto3,oneof" json:"retention_ms,omitempty"`          // 0: for ever
-	RetentionBytes *uint64                `protobuf:"varint,3,opt,name=retention_bytes,json=retentionBytes,proto3,oneof" json:"retention_bytes,omitempty"` // 0: any number
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
-}
-
-func (x *TopicSetTopic) Reset() {
-	*x = TopicSetTopic{}
-	mi := &file_topic_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicSetTopic) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicSetTopic) ProtoMessage() {}
-
-func (x *TopicSetTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicSetTopic.ProtoReflect.Descriptor instead.
-func (*TopicSetTopic) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *TopicSetTopic) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
-	}
-	return 0
-}
-
-func (x *TopicSetTopic) GetRetentionMs() int64 {
-	if x != nil && x.RetentionMs != nil {
-		return *x.RetentionMs
-	}
-	return 0
-}
-
-func (x *TopicSetTopic) GetRetentionBytes() uint64 {
-	if x != nil && x.RetentionBytes != nil {
-		return *x.RetentionBytes
-	}
-	return 0
-}
-
-// TopicTrim removes messages from the beginning of a log, whole batches that end at a byte or before it, some at a time. The answer is TopicTrimmed.
-type TopicTrim struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Topic         uint64                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	Byte          uint64                 `protobuf:"varint,2,opt,name=byte,proto3" json:"byte,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicTrim) Reset() {
-	*x = TopicTrim{}
-	mi := &file_topic_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicTrim) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicTrim) ProtoMessage() {}
-
-func (x *TopicTrim) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicTrim.ProtoReflect.Descriptor instead.
-func (*TopicTrim) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{12}
-}
-
-func (x *TopicTrim) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
-	}
-	return 0
-}
-
-func (x *TopicTrim) GetByte() uint64 {
-	if x != nil {
-		return x.Byte
-	}
-	return 0
-}
-
-type TopicTrimmed struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	More          bool                   `protobuf:"varint,1,opt,name=more,proto3" json:"more,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicTrimmed) Reset() {
-	*x = TopicTrimmed{}
-	mi := &file_topic_proto_msgTypes[13]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicTrimmed) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicTrimmed) ProtoMessage() {}
-
-func (x *TopicTrimmed) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[13]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicTrimmed.ProtoReflect.Descriptor instead.
-func (*TopicTrimmed) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{13}
-}
-
-func (x *TopicTrimmed) GetMore() bool {
-	if x != nil {
-		return x.More
-	}
-	return false
-}
-
-// TopicLeaseID names one delivery of one message.
-type TopicLeaseID struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Offset        uint64                 `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
-	Lease         uint64                 `protobuf:"varint,2,opt,name=lease,proto3" json:"lease,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicLeaseID) Reset() {
-	*x = TopicLeaseID{}
-	mi := &file_topic_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicLeaseID) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicLeaseID) ProtoMessage() {}
-
-func (x *TopicLeaseID) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicLeaseID.ProtoReflect.Descriptor instead.
-func (*TopicLeaseID) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *TopicLeaseID) GetOffset() uint64 {
-	if x != nil {
-		return x.Offset
-	}
-	return 0
-}
-
-func (x *TopicLeaseID) GetLease() uint64 {
-	if x != nil {
-		return x.Lease
-	}
-	return 0
-}
-
-type TopicReader struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Reader        uint64                 `protobuf:"varint,1,opt,name=reader,proto3" json:"reader,omitempty"` // an open file, random
-	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
-	Pid           uint32                 `protobuf:"varint,3,opt,name=pid,proto3" json:"pid,omitempty"`
-	Command       string                 `protobuf:"bytes,4,opt,name=command,proto3" json:"command,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicReader) Reset() {
-	*x = TopicReader{}
-	mi := &file_topic_proto_msgTypes[15]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicReader) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicReader) ProtoMessage() {}
-
-func (x *TopicReader) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[15]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicReader.ProtoReflect.Descriptor instead.
-func (*TopicReader) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{15}
-}
-
-func (x *TopicReader) GetReader() uint64 {
-	if x != nil {
-		return x.Reader
-	}
-	return 0
-}
-
-func (x *TopicReader) GetNode() uint64 {
-	if x != nil {
-		return x.Node
-	}
-	return 0
-}
-
-func (x *TopicReader) GetPid() uint32 {
-	if x != nil {
-		return x.Pid
-	}
-	return 0
-}
-
-func (x *TopicReader) GetCommand() string {
-	if x != nil {
-		return x.Command
-	}
-	return ""
-}
-
-// TopicTake acknowledges deliveries (those that are not leased any more are passed over) and leases up to count messages. The answer is TopicTaken.
-type TopicTake struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Topic         uint64                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	Group         string                 `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
-	Ack           []*TopicLeaseID        `protobuf:"bytes,3,rep,name=ack,proto3" json:"ack,omitempty"`
-	Count         uint32                 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
-	Reader        *TopicReader           `protobuf:"bytes,5,opt,name=reader,proto3" json:"reader,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicTake) Reset() {
-	*x = TopicTake{}
-	mi := &file_topic_proto_msgTypes[16]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicTake) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicTake) ProtoMessage() {}
-
-func (x *TopicTake) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[16]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicTake.ProtoReflect.Descriptor instead.
-func (*TopicTake) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{16}
-}
-
-func (x *TopicTake) GetTopic() uint64 {
-	if x != nil {
-		return x.Topic
-	}
-	return 0
-}
-
-func (x *TopicTake) GetGroup() string {
-	if x != nil {
-		return x.Group
-	}
-	return ""
-}
-
-func (x *TopicTake) GetAck() []*TopicLeaseID {
-	if x != nil {
-		return x.Ack
-	}
-	return nil
-}
-
-func (x *TopicTake) GetCount() uint32 {
-	if x != nil {
-		return x.Count
-	}
-	return 0
-}
-
-func (x *TopicTake) GetReader() *TopicReader {
-	if x != nil {
-		return x.Reader
-	}
-	return nil
-}
-
-type TopicTaken struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Deliveries    []*TopicDelivery       `protobuf:"bytes,1,rep,name=deliveries,proto3" json:"deliveries,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicTaken) Reset() {
-	*x = TopicTaken{}
-	mi := &file_topic_proto_msgTypes[17]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicTaken) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicTaken) ProtoMessage() {}
-
-func (x *TopicTaken) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[17]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicTaken.ProtoReflect.Descriptor instead.
-func (*TopicTaken) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{17}
-}
-
-func (x *TopicTaken) GetDeliveries() []*TopicDelivery {
-	if x != nil {
-		return x.Deliveries
-	}
-	return nil
-}
-
-type TopicDelivery struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            *TopicLeaseID          `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Deliveries    uint32                 `protobuf:"varint,2,opt,name=deliveries,proto3" json:"deliveries,omitempty"` // this one counted
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicDelivery) Reset() {
-	*x = TopicDelivery{}
-	mi := &file_topic_proto_msgTypes[18]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicDelivery) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicDelivery) ProtoMessage() {}
-
-func (x *TopicDelivery) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[18]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicDelivery.ProtoReflect.Descriptor instead.
-func (*TopicDelivery) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{18}
-}
-
-func (x *TopicDelivery) GetId() *TopicLeaseID {
+func (x *TopicPart) GetId() []byte {
 	if x != nil {
 		return x.Id
 	}
 	return nil
 }
 
-func (x *TopicDelivery) GetDeliveries() uint32 {
+func (x *TopicPart) GetProducer() []byte {
 	if x != nil {
-		return x.Deliveries
+		return x.Producer
+	}
+	return nil
+}
+
+func (x *TopicPart) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
 	}
 	return 0
 }
 
-// TopicSettle ends deliveries. The answer is empty.
-type TopicSettle struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Topic         uint64                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	Group         string                 `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"` // of an expiry: the group's, so that it does not hit leases after a seek; 0: any
-	Ids           []*TopicLeaseID        `protobuf:"bytes,4,rep,name=ids,proto3" json:"ids,omitempty"`
-	Outcome       TopicOutcome           `protobuf:"varint,5,opt,name=outcome,proto3,enum=dc.command.v1.TopicOutcome" json:"outcome,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+func (x *TopicPart) GetSequence() uint64 {
+	if x != nil {
+		return x.Sequence
+	}
+	return 0
 }
 
-func (x *TopicSettle) Reset() {
-	*x = TopicSettle{}
-	mi := &file_topic_proto_msgTypes[19]
+// TopicSettings is what a topic is set to; each group with a partition of it has a copy.
+type TopicSettings struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Version        uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	Groups         []uint64               `protobuf:"varint,2,rep,packed,name=groups,proto3" json:"groups,omitempty"`                                // by partition; empty: one partition, at home
+	RetentionMs    uint64                 `protobuf:"varint,3,opt,name=retention_ms,json=retentionMs,proto3" json:"retention_ms,omitempty"`          // 0: for ever
+	RetentionBytes uint64                 `protobuf:"varint,4,opt,name=retention_bytes,json=retentionBytes,proto3" json:"retention_bytes,omitempty"` // of all partitions together; 0: any number
+	Framing        uint32                 `protobuf:"varint,5,opt,name=framing,proto3" json:"framing,omitempty"`
+	Key            string                 `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"`                                        // path to the field of a JSON value that is the key
+	CompactMs      uint64                 `protobuf:"varint,7,opt,name=compact_ms,json=compactMs,proto3" json:"compact_ms,omitempty"`          // the age from which messages are compacted; 0: never
+	DedupeMs       uint64                 `protobuf:"varint,8,opt,name=dedupe_ms,json=dedupeMs,proto3" json:"dedupe_ms,omitempty"`             // 0: dc.TopicDedupe
+	SegmentBytes   uint64                 `protobuf:"varint,9,opt,name=segment_bytes,json=segmentBytes,proto3" json:"segment_bytes,omitempty"` // 0: dc.TopicSegmentBytes
+	TemporaryMs    uint64                 `protobuf:"varint,10,opt,name=temporary_ms,json=temporaryMs,proto3" json:"temporary_ms,omitempty"`   // dropped so long after the settings last changed; 0: never
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *TopicSettings) Reset() {
+	*x = TopicSettings{}
+	mi := &file_topic_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *TopicSettle) String() string {
+func (x *TopicSettings) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*TopicSettle) ProtoMessage() {}
+func (*TopicSettings) ProtoMessage() {}
 
-func (x *TopicSettle) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[19]
+func (x *TopicSettings) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1430,67 +649,95 @@ func (x *TopicSettle) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use TopicSettle.ProtoReflect.Descriptor instead.
-func (*TopicSettle) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{19}
+// Deprecated: Use TopicSettings.ProtoReflect.Descriptor instead.
+func (*TopicSettings) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *TopicSettle) GetTopic() uint64 {
+func (x *TopicSettings) GetVersion() uint64 {
 	if x != nil {
-		return x.Topic
+		return x.Version
 	}
 	return 0
 }
 
-func (x *TopicSettle) GetGroup() string {
+func (x *TopicSettings) GetGroups() []uint64 {
 	if x != nil {
-		return x.Group
-	}
-	return ""
-}
-
-func (x *TopicSettle) GetEpoch() uint64 {
-	if x != nil {
-		return x.Epoch
-	}
-	return 0
-}
-
-func (x *TopicSettle) GetIds() []*TopicLeaseID {
-	if x != nil {
-		return x.Ids
+		return x.Groups
 	}
 	return nil
 }
 
-func (x *TopicSettle) GetOutcome() TopicOutcome {
+func (x *TopicSettings) GetRetentionMs() uint64 {
 	if x != nil {
-		return x.Outcome
+		return x.RetentionMs
 	}
-	return TopicOutcome_TOPIC_OUTCOME_UNSPECIFIED
+	return 0
 }
 
-// TopicState is a topic.
+func (x *TopicSettings) GetRetentionBytes() uint64 {
+	if x != nil {
+		return x.RetentionBytes
+	}
+	return 0
+}
+
+func (x *TopicSettings) GetFraming() uint32 {
+	if x != nil {
+		return x.Framing
+	}
+	return 0
+}
+
+func (x *TopicSettings) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *TopicSettings) GetCompactMs() uint64 {
+	if x != nil {
+		return x.CompactMs
+	}
+	return 0
+}
+
+func (x *TopicSettings) GetDedupeMs() uint64 {
+	if x != nil {
+		return x.DedupeMs
+	}
+	return 0
+}
+
+func (x *TopicSettings) GetSegmentBytes() uint64 {
+	if x != nil {
+		return x.SegmentBytes
+	}
+	return 0
+}
+
+func (x *TopicSettings) GetTemporaryMs() uint64 {
+	if x != nil {
+		return x.TemporaryMs
+	}
+	return 0
+}
+
+// TopicState is the record of a topic.
 type TopicState struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Dropped        bool                   `protobuf:"varint,1,opt,name=dropped,proto3" json:"dropped,omitempty"` // the id is never accepted again
-	NextOffset     uint64                 `protobuf:"varint,2,opt,name=next_offset,json=nextOffset,proto3" json:"next_offset,omitempty"`
-	NextByte       uint64                 `protobuf:"varint,3,opt,name=next_byte,json=nextByte,proto3" json:"next_byte,omitempty"`          // the log's length
-	IndexedByte    uint64                 `protobuf:"varint,4,opt,name=indexed_byte,json=indexedByte,proto3" json:"indexed_byte,omitempty"` // where the last row of the offset index points
-	LastEpoch      uint64                 `protobuf:"varint,5,opt,name=last_epoch,json=lastEpoch,proto3" json:"last_epoch,omitempty"`       // of consumer groups
-	Groups         uint64                 `protobuf:"varint,6,opt,name=groups,proto3" json:"groups,omitempty"`
-	LastMs         int64                  `protobuf:"varint,7,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`                          // of the last publish, log clock
-	FirstOffset    uint64                 `protobuf:"varint,8,opt,name=first_offset,json=firstOffset,proto3" json:"first_offset,omitempty"`           // of the oldest message that is kept
-	FirstByte      uint64                 `protobuf:"varint,9,opt,name=first_byte,json=firstByte,proto3" json:"first_byte,omitempty"`                 // where it begins
-	RetentionMs    int64                  `protobuf:"varint,10,opt,name=retention_ms,json=retentionMs,proto3" json:"retention_ms,omitempty"`          // 0: for ever
-	RetentionBytes uint64                 `protobuf:"varint,11,opt,name=retention_bytes,json=retentionBytes,proto3" json:"retention_bytes,omitempty"` // 0: any number
+	Settings       *TopicSettings         `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
+	ChangedMs      uint64                 `protobuf:"varint,3,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"`
+	ConsumerGroups uint64                 `protobuf:"varint,4,opt,name=consumer_groups,json=consumerGroups,proto3" json:"consumer_groups,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
 func (x *TopicState) Reset() {
 	*x = TopicState{}
-	mi := &file_topic_proto_msgTypes[20]
+	mi := &file_topic_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1502,7 +749,7 @@ func (x *TopicState) String() string {
 func (*TopicState) ProtoMessage() {}
 
 func (x *TopicState) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[20]
+	mi := &file_topic_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1515,7 +762,7 @@ func (x *TopicState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicState.ProtoReflect.Descriptor instead.
 func (*TopicState) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{20}
+	return file_topic_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *TopicState) GetDropped() bool {
@@ -1525,99 +772,352 @@ func (x *TopicState) GetDropped() bool {
 	return false
 }
 
-func (x *TopicState) GetNextOffset() uint64 {
+func (x *TopicState) GetSettings() *TopicSettings {
 	if x != nil {
-		return x.NextOffset
+		return x.Settings
+	}
+	return nil
+}
+
+func (x *TopicState) GetChangedMs() uint64 {
+	if x != nil {
+		return x.ChangedMs
 	}
 	return 0
 }
 
-func (x *TopicState) GetNextByte() uint64 {
+func (x *TopicState) GetConsumerGroups() uint64 {
 	if x != nil {
-		return x.NextByte
+		return x.ConsumerGroups
 	}
 	return 0
 }
 
-func (x *TopicState) GetIndexedByte() uint64 {
-	if x != nil {
-		return x.IndexedByte
-	}
-	return 0
-}
-
-func (x *TopicState) GetLastEpoch() uint64 {
-	if x != nil {
-		return x.LastEpoch
-	}
-	return 0
-}
-
-func (x *TopicState) GetGroups() uint64 {
-	if x != nil {
-		return x.Groups
-	}
-	return 0
-}
-
-func (x *TopicState) GetLastMs() int64 {
-	if x != nil {
-		return x.LastMs
-	}
-	return 0
-}
-
-func (x *TopicState) GetFirstOffset() uint64 {
-	if x != nil {
-		return x.FirstOffset
-	}
-	return 0
-}
-
-func (x *TopicState) GetFirstByte() uint64 {
-	if x != nil {
-		return x.FirstByte
-	}
-	return 0
-}
-
-func (x *TopicState) GetRetentionMs() int64 {
-	if x != nil {
-		return x.RetentionMs
-	}
-	return 0
-}
-
-func (x *TopicState) GetRetentionBytes() uint64 {
-	if x != nil {
-		return x.RetentionBytes
-	}
-	return 0
-}
-
-// TopicGroup is a consumer group.
-type TopicGroup struct {
+// TopicSet replaces the settings of the version before.
+type TopicSet struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	Epoch          uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`   // names its rows; changed by a seek
-	Cursor         uint64                 `protobuf:"varint,2,opt,name=cursor,proto3" json:"cursor,omitempty"` // the first offset never delivered
-	LastLease      uint64                 `protobuf:"varint,3,opt,name=last_lease,json=lastLease,proto3" json:"last_lease,omitempty"`
-	InFlight       uint64                 `protobuf:"varint,4,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"` // messages delivered and neither acknowledged nor dead
-	Returned       uint64                 `protobuf:"varint,5,opt,name=returned,proto3" json:"returned,omitempty"`                 // of those: waiting to be delivered again
-	VisibilityMs   int64                  `protobuf:"varint,6,opt,name=visibility_ms,json=visibilityMs,proto3" json:"visibility_ms,omitempty"`
-	MaxDeliveries  uint32                 `protobuf:"varint,7,opt,name=max_deliveries,json=maxDeliveries,proto3" json:"max_deliveries,omitempty"` // 0: no limit
-	DeadLetter     uint64                 `protobuf:"varint,8,opt,name=dead_letter,json=deadLetter,proto3" json:"dead_letter,omitempty"`
-	DeadLetterName string                 `protobuf:"bytes,9,opt,name=dead_letter_name,json=deadLetterName,proto3" json:"dead_letter_name,omitempty"`
-	Acked          uint64                 `protobuf:"varint,10,opt,name=acked,proto3" json:"acked,omitempty"`
-	Dead           uint64                 `protobuf:"varint,11,opt,name=dead,proto3" json:"dead,omitempty"`
-	CreatedMs      int64                  `protobuf:"varint,12,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	Expired        uint64                 `protobuf:"varint,13,opt,name=expired,proto3" json:"expired,omitempty"` // removed by the topic's retention before they were acknowledged
+	Settings       *TopicSettings         `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
+	ConsumerGroups []*TopicPutGroup       `protobuf:"bytes,2,rep,name=consumer_groups,json=consumerGroups,proto3" json:"consumer_groups,omitempty"` // in a parcel for a group that is new to the topic
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
+func (x *TopicSet) Reset() {
+	*x = TopicSet{}
+	mi := &file_topic_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicSet) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicSet) ProtoMessage() {}
+
+func (x *TopicSet) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicSet.ProtoReflect.Descriptor instead.
+func (*TopicSet) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *TopicSet) GetSettings() *TopicSettings {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+func (x *TopicSet) GetConsumerGroups() []*TopicPutGroup {
+	if x != nil {
+		return x.ConsumerGroups
+	}
+	return nil
+}
+
+type TopicDrop struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	OnlyIfEmpty   bool                   `protobuf:"varint,1,opt,name=only_if_empty,json=onlyIfEmpty,proto3" json:"only_if_empty,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicDrop) Reset() {
+	*x = TopicDrop{}
+	mi := &file_topic_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicDrop) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicDrop) ProtoMessage() {}
+
+func (x *TopicDrop) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicDrop.ProtoReflect.Descriptor instead.
+func (*TopicDrop) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *TopicDrop) GetOnlyIfEmpty() bool {
+	if x != nil {
+		return x.OnlyIfEmpty
+	}
+	return false
+}
+
+// TopicPutGroup makes a consumer group, or changes those of its settings that are present.
+type TopicPutGroup struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Create        bool                   `protobuf:"varint,2,opt,name=create,proto3" json:"create,omitempty"`
+	Settings      *TopicGroupSettings    `protobuf:"bytes,3,opt,name=settings,proto3" json:"settings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicPutGroup) Reset() {
+	*x = TopicPutGroup{}
+	mi := &file_topic_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicPutGroup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicPutGroup) ProtoMessage() {}
+
+func (x *TopicPutGroup) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicPutGroup.ProtoReflect.Descriptor instead.
+func (*TopicPutGroup) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *TopicPutGroup) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *TopicPutGroup) GetCreate() bool {
+	if x != nil {
+		return x.Create
+	}
+	return false
+}
+
+func (x *TopicPutGroup) GetSettings() *TopicGroupSettings {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+type TopicGroupSettings struct {
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	VisibilityMs      *uint64                `protobuf:"varint,1,opt,name=visibility_ms,json=visibilityMs,proto3,oneof" json:"visibility_ms,omitempty"`
+	MaxDeliveries     *uint32                `protobuf:"varint,2,opt,name=max_deliveries,json=maxDeliveries,proto3,oneof" json:"max_deliveries,omitempty"` // 0: no limit
+	Prefetch          *uint32                `protobuf:"varint,3,opt,name=prefetch,proto3,oneof" json:"prefetch,omitempty"`
+	DeadLetter        *string                `protobuf:"bytes,4,opt,name=dead_letter,json=deadLetter,proto3,oneof" json:"dead_letter,omitempty"` // the name of a topic; empty: none
+	DeadLetterTopic   *uint64                `protobuf:"varint,5,opt,name=dead_letter_topic,json=deadLetterTopic,proto3,oneof" json:"dead_letter_topic,omitempty"`
+	DeadLetterGroup   *uint64                `protobuf:"varint,6,opt,name=dead_letter_group,json=deadLetterGroup,proto3,oneof" json:"dead_letter_group,omitempty"`
+	DeadLetterFraming *uint32                `protobuf:"varint,7,opt,name=dead_letter_framing,json=deadLetterFraming,proto3,oneof" json:"dead_letter_framing,omitempty"`
+	TopicName         *string                `protobuf:"bytes,8,opt,name=topic_name,json=topicName,proto3,oneof" json:"topic_name,omitempty"` // of its own topic, for dead letters to tell
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *TopicGroupSettings) Reset() {
+	*x = TopicGroupSettings{}
+	mi := &file_topic_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicGroupSettings) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicGroupSettings) ProtoMessage() {}
+
+func (x *TopicGroupSettings) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicGroupSettings.ProtoReflect.Descriptor instead.
+func (*TopicGroupSettings) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *TopicGroupSettings) GetVisibilityMs() uint64 {
+	if x != nil && x.VisibilityMs != nil {
+		return *x.VisibilityMs
+	}
+	return 0
+}
+
+func (x *TopicGroupSettings) GetMaxDeliveries() uint32 {
+	if x != nil && x.MaxDeliveries != nil {
+		return *x.MaxDeliveries
+	}
+	return 0
+}
+
+func (x *TopicGroupSettings) GetPrefetch() uint32 {
+	if x != nil && x.Prefetch != nil {
+		return *x.Prefetch
+	}
+	return 0
+}
+
+func (x *TopicGroupSettings) GetDeadLetter() string {
+	if x != nil && x.DeadLetter != nil {
+		return *x.DeadLetter
+	}
+	return ""
+}
+
+func (x *TopicGroupSettings) GetDeadLetterTopic() uint64 {
+	if x != nil && x.DeadLetterTopic != nil {
+		return *x.DeadLetterTopic
+	}
+	return 0
+}
+
+func (x *TopicGroupSettings) GetDeadLetterGroup() uint64 {
+	if x != nil && x.DeadLetterGroup != nil {
+		return *x.DeadLetterGroup
+	}
+	return 0
+}
+
+func (x *TopicGroupSettings) GetDeadLetterFraming() uint32 {
+	if x != nil && x.DeadLetterFraming != nil {
+		return *x.DeadLetterFraming
+	}
+	return 0
+}
+
+func (x *TopicGroupSettings) GetTopicName() string {
+	if x != nil && x.TopicName != nil {
+		return *x.TopicName
+	}
+	return ""
+}
+
+// TopicSeek moves cursors of a consumer group to their `next`; what was in flight there is forgotten.
+type TopicSeek struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Cursors       []*TopicCursor         `protobuf:"bytes,2,rep,name=cursors,proto3" json:"cursors,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicSeek) Reset() {
+	*x = TopicSeek{}
+	mi := &file_topic_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicSeek) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicSeek) ProtoMessage() {}
+
+func (x *TopicSeek) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicSeek.ProtoReflect.Descriptor instead.
+func (*TopicSeek) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *TopicSeek) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *TopicSeek) GetCursors() []*TopicCursor {
+	if x != nil {
+		return x.Cursors
+	}
+	return nil
+}
+
+// TopicGroup is the record of a consumer group, for the partitions in one Raft group.
+type TopicGroup struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"` // names its rows
+	Settings      *TopicGroupSettings    `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
+	Progress      *TopicProgress         `protobuf:"bytes,3,opt,name=progress,proto3" json:"progress,omitempty"`
+	CreatedMs     uint64                 `protobuf:"varint,4,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
 func (x *TopicGroup) Reset() {
 	*x = TopicGroup{}
-	mi := &file_topic_proto_msgTypes[21]
+	mi := &file_topic_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1629,7 +1129,7 @@ func (x *TopicGroup) String() string {
 func (*TopicGroup) ProtoMessage() {}
 
 func (x *TopicGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[21]
+	mi := &file_topic_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1642,126 +1142,65 @@ func (x *TopicGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicGroup.ProtoReflect.Descriptor instead.
 func (*TopicGroup) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{21}
+	return file_topic_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *TopicGroup) GetEpoch() uint64 {
+func (x *TopicGroup) GetId() uint64 {
 	if x != nil {
-		return x.Epoch
+		return x.Id
 	}
 	return 0
 }
 
-func (x *TopicGroup) GetCursor() uint64 {
+func (x *TopicGroup) GetSettings() *TopicGroupSettings {
 	if x != nil {
-		return x.Cursor
+		return x.Settings
 	}
-	return 0
+	return nil
 }
 
-func (x *TopicGroup) GetLastLease() uint64 {
+func (x *TopicGroup) GetProgress() *TopicProgress {
 	if x != nil {
-		return x.LastLease
+		return x.Progress
 	}
-	return 0
+	return nil
 }
 
-func (x *TopicGroup) GetInFlight() uint64 {
-	if x != nil {
-		return x.InFlight
-	}
-	return 0
-}
-
-func (x *TopicGroup) GetReturned() uint64 {
-	if x != nil {
-		return x.Returned
-	}
-	return 0
-}
-
-func (x *TopicGroup) GetVisibilityMs() int64 {
-	if x != nil {
-		return x.VisibilityMs
-	}
-	return 0
-}
-
-func (x *TopicGroup) GetMaxDeliveries() uint32 {
-	if x != nil {
-		return x.MaxDeliveries
-	}
-	return 0
-}
-
-func (x *TopicGroup) GetDeadLetter() uint64 {
-	if x != nil {
-		return x.DeadLetter
-	}
-	return 0
-}
-
-func (x *TopicGroup) GetDeadLetterName() string {
-	if x != nil {
-		return x.DeadLetterName
-	}
-	return ""
-}
-
-func (x *TopicGroup) GetAcked() uint64 {
-	if x != nil {
-		return x.Acked
-	}
-	return 0
-}
-
-func (x *TopicGroup) GetDead() uint64 {
-	if x != nil {
-		return x.Dead
-	}
-	return 0
-}
-
-func (x *TopicGroup) GetCreatedMs() int64 {
+func (x *TopicGroup) GetCreatedMs() uint64 {
 	if x != nil {
 		return x.CreatedMs
 	}
 	return 0
 }
 
-func (x *TopicGroup) GetExpired() uint64 {
-	if x != nil {
-		return x.Expired
-	}
-	return 0
-}
-
-// TopicFlight is a message in flight.
-type TopicFlight struct {
+type TopicProgress struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Lease         uint64                 `protobuf:"varint,1,opt,name=lease,proto3" json:"lease,omitempty"` // 0: returned
-	Deliveries    uint32                 `protobuf:"varint,2,opt,name=deliveries,proto3" json:"deliveries,omitempty"`
-	SinceMs       int64                  `protobuf:"varint,3,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
-	Reader        *TopicReader           `protobuf:"bytes,4,opt,name=reader,proto3" json:"reader,omitempty"`
+	Round         uint64                 `protobuf:"varint,1,opt,name=round,proto3" json:"round,omitempty"`    // counts deals and seeks
+	Cursors       []*TopicCursor         `protobuf:"bytes,2,rep,name=cursors,proto3" json:"cursors,omitempty"` // a partition without one is at its beginning
+	LastLease     uint64                 `protobuf:"varint,3,opt,name=last_lease,json=lastLease,proto3" json:"last_lease,omitempty"`
+	Acked         uint64                 `protobuf:"varint,4,opt,name=acked,proto3" json:"acked,omitempty"`
+	Dead          uint64                 `protobuf:"varint,5,opt,name=dead,proto3" json:"dead,omitempty"`
+	Expired       uint64                 `protobuf:"varint,6,opt,name=expired,proto3" json:"expired,omitempty"` // removed from the log before they were acknowledged
+	Timed         bool                   `protobuf:"varint,7,opt,name=timed,proto3" json:"timed,omitempty"`     // some flights need a leader's attention without any reader asking
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *TopicFlight) Reset() {
-	*x = TopicFlight{}
-	mi := &file_topic_proto_msgTypes[22]
+func (x *TopicProgress) Reset() {
+	*x = TopicProgress{}
+	mi := &file_topic_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *TopicFlight) String() string {
+func (x *TopicProgress) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*TopicFlight) ProtoMessage() {}
+func (*TopicProgress) ProtoMessage() {}
 
-func (x *TopicFlight) ProtoReflect() protoreflect.Message {
-	mi := &file_topic_proto_msgTypes[22]
+func (x *TopicProgress) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1772,195 +1211,720 @@ func (x *TopicFlight) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use TopicFlight.ProtoReflect.Descriptor instead.
-func (*TopicFlight) Descriptor() ([]byte, []int) {
-	return file_topic_proto_rawDescGZIP(), []int{22}
+// Deprecated: Use TopicProgress.ProtoReflect.Descriptor instead.
+func (*TopicProgress) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{13}
 }
 
-func (x *TopicFlight) GetLease() uint64 {
+func (x *TopicProgress) GetRound() uint64 {
 	if x != nil {
-		return x.Lease
+		return x.Round
 	}
 	return 0
 }
 
-func (x *TopicFlight) GetDeliveries() uint32 {
+func (x *TopicProgress) GetCursors() []*TopicCursor {
 	if x != nil {
-		return x.Deliveries
-	}
-	return 0
-}
-
-func (x *TopicFlight) GetSinceMs() int64 {
-	if x != nil {
-		return x.SinceMs
-	}
-	return 0
-}
-
-func (x *TopicFlight) GetReader() *TopicReader {
-	if x != nil {
-		return x.Reader
+		return x.Cursors
 	}
 	return nil
+}
+
+func (x *TopicProgress) GetLastLease() uint64 {
+	if x != nil {
+		return x.LastLease
+	}
+	return 0
+}
+
+func (x *TopicProgress) GetAcked() uint64 {
+	if x != nil {
+		return x.Acked
+	}
+	return 0
+}
+
+func (x *TopicProgress) GetDead() uint64 {
+	if x != nil {
+		return x.Dead
+	}
+	return 0
+}
+
+func (x *TopicProgress) GetExpired() uint64 {
+	if x != nil {
+		return x.Expired
+	}
+	return 0
+}
+
+func (x *TopicProgress) GetTimed() bool {
+	if x != nil {
+		return x.Timed
+	}
+	return false
+}
+
+type TopicCursor struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Partition     uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"` // names the rows of its flights; changed by a seek
+	Next          uint64                 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`   // messages before it are flights, or done with
+	Scout         uint64                 `protobuf:"varint,4,opt,name=scout,proto3" json:"scout,omitempty"` // the same for messages with a priority
+	Ahead         uint64                 `protobuf:"varint,5,opt,name=ahead,proto3" json:"ahead,omitempty"` // how many of those lie between next and scout
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicCursor) Reset() {
+	*x = TopicCursor{}
+	mi := &file_topic_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicCursor) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicCursor) ProtoMessage() {}
+
+func (x *TopicCursor) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicCursor.ProtoReflect.Descriptor instead.
+func (*TopicCursor) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *TopicCursor) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *TopicCursor) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *TopicCursor) GetNext() uint64 {
+	if x != nil {
+		return x.Next
+	}
+	return 0
+}
+
+func (x *TopicCursor) GetScout() uint64 {
+	if x != nil {
+		return x.Scout
+	}
+	return 0
+}
+
+func (x *TopicCursor) GetAhead() uint64 {
+	if x != nil {
+		return x.Ahead
+	}
+	return 0
+}
+
+// TopicDeal stores what the leader has decided in one round. It is refused unless it follows the round that is stored.
+type TopicDeal struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Id            uint64                 `protobuf:"varint,2,opt,name=id,proto3" json:"id,omitempty"`
+	Progress      *TopicProgress         `protobuf:"bytes,3,opt,name=progress,proto3" json:"progress,omitempty"`
+	Flights       [][]byte               `protobuf:"bytes,4,rep,name=flights,proto3" json:"flights,omitempty"` // for each cursor those that have changed, by offset; see topic.Flight
+	DeadLetters   []*TopicPart           `protobuf:"bytes,5,rep,name=dead_letters,json=deadLetters,proto3" json:"dead_letters,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicDeal) Reset() {
+	*x = TopicDeal{}
+	mi := &file_topic_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicDeal) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicDeal) ProtoMessage() {}
+
+func (x *TopicDeal) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicDeal.ProtoReflect.Descriptor instead.
+func (*TopicDeal) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *TopicDeal) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *TopicDeal) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *TopicDeal) GetProgress() *TopicProgress {
+	if x != nil {
+		return x.Progress
+	}
+	return nil
+}
+
+func (x *TopicDeal) GetFlights() [][]byte {
+	if x != nil {
+		return x.Flights
+	}
+	return nil
+}
+
+func (x *TopicDeal) GetDeadLetters() []*TopicPart {
+	if x != nil {
+		return x.DeadLetters
+	}
+	return nil
+}
+
+// TopicTrim has a partition's oldest log begin at a later mark.
+type TopicTrim struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Partition       uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	Log             uint64                 `protobuf:"varint,2,opt,name=log,proto3" json:"log,omitempty"`
+	Mark            []byte                 `protobuf:"bytes,3,opt,name=mark,proto3" json:"mark,omitempty"`
+	SettingsVersion uint64                 `protobuf:"varint,4,opt,name=settings_version,json=settingsVersion,proto3" json:"settings_version,omitempty"` // that asked for it
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *TopicTrim) Reset() {
+	*x = TopicTrim{}
+	mi := &file_topic_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicTrim) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicTrim) ProtoMessage() {}
+
+func (x *TopicTrim) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicTrim.ProtoReflect.Descriptor instead.
+func (*TopicTrim) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *TopicTrim) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *TopicTrim) GetLog() uint64 {
+	if x != nil {
+		return x.Log
+	}
+	return 0
+}
+
+func (x *TopicTrim) GetMark() []byte {
+	if x != nil {
+		return x.Mark
+	}
+	return nil
+}
+
+func (x *TopicTrim) GetSettingsVersion() uint64 {
+	if x != nil {
+		return x.SettingsVersion
+	}
+	return 0
+}
+
+// TopicCompact begins a draft (draft 0), adds to it, or puts it in the place of all that is before a mark.
+type TopicCompact struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Partition       uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	Draft           uint64                 `protobuf:"varint,2,opt,name=draft,proto3" json:"draft,omitempty"`
+	Records         []*TopicRecord         `protobuf:"bytes,3,rep,name=records,proto3" json:"records,omitempty"`
+	Mark            []byte                 `protobuf:"bytes,4,opt,name=mark,proto3" json:"mark,omitempty"`
+	SettingsVersion uint64                 `protobuf:"varint,5,opt,name=settings_version,json=settingsVersion,proto3" json:"settings_version,omitempty"` // that asked for it
+	HeadOffset      uint64                 `protobuf:"varint,6,opt,name=head_offset,json=headOffset,proto3" json:"head_offset,omitempty"`                // where what was never compacted began when it was planned
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *TopicCompact) Reset() {
+	*x = TopicCompact{}
+	mi := &file_topic_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicCompact) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicCompact) ProtoMessage() {}
+
+func (x *TopicCompact) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicCompact.ProtoReflect.Descriptor instead.
+func (*TopicCompact) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *TopicCompact) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *TopicCompact) GetDraft() uint64 {
+	if x != nil {
+		return x.Draft
+	}
+	return 0
+}
+
+func (x *TopicCompact) GetRecords() []*TopicRecord {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
+func (x *TopicCompact) GetMark() []byte {
+	if x != nil {
+		return x.Mark
+	}
+	return nil
+}
+
+func (x *TopicCompact) GetSettingsVersion() uint64 {
+	if x != nil {
+		return x.SettingsVersion
+	}
+	return 0
+}
+
+func (x *TopicCompact) GetHeadOffset() uint64 {
+	if x != nil {
+		return x.HeadOffset
+	}
+	return 0
+}
+
+// TopicRecord is a batch in a log.
+type TopicRecord struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Offset        uint64                 `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
+	TimeMs        uint64                 `protobuf:"varint,2,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	Batch         []byte                 `protobuf:"bytes,3,opt,name=batch,proto3" json:"batch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicRecord) Reset() {
+	*x = TopicRecord{}
+	mi := &file_topic_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicRecord) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicRecord) ProtoMessage() {}
+
+func (x *TopicRecord) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicRecord.ProtoReflect.Descriptor instead.
+func (*TopicRecord) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *TopicRecord) GetOffset() uint64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *TopicRecord) GetTimeMs() uint64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
+func (x *TopicRecord) GetBatch() []byte {
+	if x != nil {
+		return x.Batch
+	}
+	return nil
+}
+
+// TopicDeliver applies consecutive parcels, those that were not applied before.
+type TopicDeliver struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	First         *TopicTicket           `protobuf:"bytes,1,opt,name=first,proto3" json:"first,omitempty"`
+	Parcels       [][]byte               `protobuf:"bytes,2,rep,name=parcels,proto3" json:"parcels,omitempty"` // a TopicCommand each
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicDeliver) Reset() {
+	*x = TopicDeliver{}
+	mi := &file_topic_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicDeliver) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicDeliver) ProtoMessage() {}
+
+func (x *TopicDeliver) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicDeliver.ProtoReflect.Descriptor instead.
+func (*TopicDeliver) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *TopicDeliver) GetFirst() *TopicTicket {
+	if x != nil {
+		return x.First
+	}
+	return nil
+}
+
+func (x *TopicDeliver) GetParcels() [][]byte {
+	if x != nil {
+		return x.Parcels
+	}
+	return nil
+}
+
+// TopicGarbage is rows and segments that nothing refers to any more.
+type TopicGarbage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Start         []byte                 `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`
+	End           []byte                 `protobuf:"bytes,2,opt,name=end,proto3" json:"end,omitempty"`
+	Log           uint64                 `protobuf:"varint,3,opt,name=log,proto3" json:"log,omitempty"`
+	FirstSegment  uint64                 `protobuf:"varint,4,opt,name=first_segment,json=firstSegment,proto3" json:"first_segment,omitempty"`
+	EndSegment    uint64                 `protobuf:"varint,5,opt,name=end_segment,json=endSegment,proto3" json:"end_segment,omitempty"`
+	DescriptorId  uint64                 `protobuf:"varint,6,opt,name=descriptor_id,json=descriptorId,proto3" json:"descriptor_id,omitempty"` // of a topic that meta is to forget
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicGarbage) Reset() {
+	*x = TopicGarbage{}
+	mi := &file_topic_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicGarbage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicGarbage) ProtoMessage() {}
+
+func (x *TopicGarbage) ProtoReflect() protoreflect.Message {
+	mi := &file_topic_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicGarbage.ProtoReflect.Descriptor instead.
+func (*TopicGarbage) Descriptor() ([]byte, []int) {
+	return file_topic_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *TopicGarbage) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *TopicGarbage) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *TopicGarbage) GetLog() uint64 {
+	if x != nil {
+		return x.Log
+	}
+	return 0
+}
+
+func (x *TopicGarbage) GetFirstSegment() uint64 {
+	if x != nil {
+		return x.FirstSegment
+	}
+	return 0
+}
+
+func (x *TopicGarbage) GetEndSegment() uint64 {
+	if x != nil {
+		return x.EndSegment
+	}
+	return 0
+}
+
+func (x *TopicGarbage) GetDescriptorId() uint64 {
+	if x != nil {
+		return x.DescriptorId
+	}
+	return 0
 }
 
 var File_topic_proto protoreflect.FileDescriptor
 
 const file_topic_proto_rawDesc = "" +
 	"\n" +
-	"\vtopic.proto\x12\rdc.command.v1\"\xa0\x05\n" +
+	"\vtopic.proto\x12\rdc.command.v1\"\xdc\x05\n" +
 	"\fTopicCommand\x12\x18\n" +
-	"\aversion\x18\x01 \x01(\rR\aversion\x127\n" +
-	"\apublish\x18\x02 \x01(\v2\x1b.dc.command.v1.TopicPublishH\x00R\apublish\x12.\n" +
-	"\x04drop\x18\x03 \x01(\v2\x18.dc.command.v1.TopicDropH\x00R\x04drop\x121\n" +
-	"\x05sweep\x18\x04 \x01(\v2\x19.dc.command.v1.TopicSweepH\x00R\x05sweep\x12D\n" +
-	"\fcreate_group\x18\x05 \x01(\v2\x1f.dc.command.v1.TopicCreateGroupH\x00R\vcreateGroup\x12>\n" +
+	"\aversion\x18\x01 \x01(\rR\aversion\x12\x14\n" +
+	"\x05group\x18\r \x01(\x04R\x05group\x12\x14\n" +
+	"\x05topic\x18\x0e \x01(\x04R\x05topic\x127\n" +
+	"\apublish\x18\x0f \x01(\v2\x1b.dc.command.v1.TopicPublishH\x00R\apublish\x12+\n" +
+	"\x03set\x18\x10 \x01(\v2\x17.dc.command.v1.TopicSetH\x00R\x03set\x12.\n" +
+	"\x04drop\x18\x11 \x01(\v2\x18.dc.command.v1.TopicDropH\x00R\x04drop\x12;\n" +
+	"\tput_group\x18\x12 \x01(\v2\x1c.dc.command.v1.TopicPutGroupH\x00R\bputGroup\x12\x1f\n" +
 	"\n" +
-	"drop_group\x18\x06 \x01(\v2\x1d.dc.command.v1.TopicDropGroupH\x00R\tdropGroup\x12;\n" +
-	"\tset_group\x18\a \x01(\v2\x1c.dc.command.v1.TopicSetGroupH\x00R\bsetGroup\x12>\n" +
+	"drop_group\x18\x13 \x01(\tH\x00R\tdropGroup\x12.\n" +
+	"\x04seek\x18\x14 \x01(\v2\x18.dc.command.v1.TopicSeekH\x00R\x04seek\x12.\n" +
+	"\x04deal\x18\x15 \x01(\v2\x18.dc.command.v1.TopicDealH\x00R\x04deal\x12.\n" +
+	"\x04trim\x18\x16 \x01(\v2\x18.dc.command.v1.TopicTrimH\x00R\x04trim\x127\n" +
+	"\acompact\x18\x17 \x01(\v2\x1b.dc.command.v1.TopicCompactH\x00R\acompact\x127\n" +
+	"\adeliver\x18\x18 \x01(\v2\x1b.dc.command.v1.TopicDeliverH\x00R\adeliver\x12:\n" +
+	"\tdelivered\x18\x19 \x01(\v2\x1a.dc.command.v1.TopicTicketH\x00R\tdelivered\x12\x14\n" +
+	"\x04tick\x18\x1a \x01(\bH\x00R\x04tick\x12\x16\n" +
+	"\x05sweep\x18\x1b \x01(\x04H\x00R\x05sweep\x12\x1a\n" +
+	"\aupgrade\x18\x1c \x01(\bH\x00R\aupgradeB\x04\n" +
+	"\x02opJ\x04\b\x02\x10\r\"s\n" +
+	"\vTopicResult\x12\x18\n" +
+	"\aoffsets\x18\x01 \x03(\x12R\aoffsets\x124\n" +
+	"\atickets\x18\x02 \x03(\v2\x1a.dc.command.v1.TopicTicketR\atickets\x12\x14\n" +
+	"\x05draft\x18\x03 \x01(\x04R\x05draft\";\n" +
+	"\vTopicTicket\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x16\n" +
+	"\x06number\x18\x02 \x01(\x04R\x06number\"i\n" +
+	"\fTopicPublish\x12)\n" +
+	"\x10settings_version\x18\x01 \x01(\x04R\x0fsettingsVersion\x12.\n" +
+	"\x05parts\x18\x02 \x03(\v2\x18.dc.command.v1.TopicPartR\x05parts\"\xfb\x01\n" +
+	"\tTopicPart\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12\x1c\n" +
+	"\tpartition\x18\x02 \x01(\rR\tpartition\x12\x14\n" +
+	"\x05group\x18\x03 \x01(\x04R\x05group\x12\x14\n" +
+	"\x05batch\x18\x04 \x01(\fR\x05batch\x12\x19\n" +
+	"\bdelay_ms\x18\x05 \x01(\x04R\adelayMs\x12\x15\n" +
+	"\x06due_ms\x18\x06 \x01(\x04R\x05dueMs\x12\x0e\n" +
+	"\x02id\x18\a \x01(\fR\x02id\x12\x1a\n" +
+	"\bproducer\x18\b \x01(\fR\bproducer\x12\x14\n" +
+	"\x05epoch\x18\t \x01(\x04R\x05epoch\x12\x1a\n" +
+	"\bsequence\x18\n" +
+	" \x01(\x04R\bsequence\"\xbd\x02\n" +
+	"\rTopicSettings\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x16\n" +
+	"\x06groups\x18\x02 \x03(\x04R\x06groups\x12!\n" +
+	"\fretention_ms\x18\x03 \x01(\x04R\vretentionMs\x12'\n" +
+	"\x0fretention_bytes\x18\x04 \x01(\x04R\x0eretentionBytes\x12\x18\n" +
+	"\aframing\x18\x05 \x01(\rR\aframing\x12\x10\n" +
+	"\x03key\x18\x06 \x01(\tR\x03key\x12\x1d\n" +
 	"\n" +
-	"seek_group\x18\b \x01(\v2\x1d.dc.command.v1.TopicSeekGroupH\x00R\tseekGroup\x12.\n" +
-	"\x04take\x18\t \x01(\v2\x18.dc.command.v1.TopicTakeH\x00R\x04take\x124\n" +
-	"\x06settle\x18\n" +
-	" \x01(\v2\x1a.dc.command.v1.TopicSettleH\x00R\x06settle\x12;\n" +
-	"\tset_topic\x18\v \x01(\v2\x1c.dc.command.v1.TopicSetTopicH\x00R\bsetTopic\x12.\n" +
-	"\x04trim\x18\f \x01(\v2\x18.dc.command.v1.TopicTrimH\x00R\x04trimB\x04\n" +
-	"\x02op\":\n" +
-	"\fTopicPublish\x12\x14\n" +
-	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12\x14\n" +
-	"\x05lines\x18\x02 \x01(\fR\x05lines\"N\n" +
-	"\x0eTopicPublished\x12\x14\n" +
-	"\x05first\x18\x01 \x01(\x04R\x05first\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x10\n" +
-	"\x03end\x18\x03 \x01(\x04R\x03end\"E\n" +
-	"\tTopicDrop\x12\x14\n" +
-	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12\"\n" +
-	"\ronly_if_empty\x18\x02 \x01(\bR\vonlyIfEmpty\"8\n" +
-	"\n" +
-	"TopicSweep\x12\x14\n" +
-	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\" \n" +
-	"\n" +
-	"TopicSwept\x12\x12\n" +
-	"\x04more\x18\x01 \x01(\bR\x04more\">\n" +
-	"\x10TopicCreateGroup\x12\x14\n" +
-	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12\x14\n" +
-	"\x05group\x18\x02 \x01(\tR\x05group\"<\n" +
-	"\x0eTopicDropGroup\x12\x14\n" +
-	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12\x14\n" +
-	"\x05group\x18\x02 \x01(\tR\x05group\"\x96\x02\n" +
-	"\rTopicSetGroup\x12\x14\n" +
-	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12\x14\n" +
-	"\x05group\x18\x02 \x01(\tR\x05group\x12(\n" +
-	"\rvisibility_ms\x18\x03 \x01(\x03H\x00R\fvisibilityMs\x88\x01\x01\x12*\n" +
-	"\x0emax_deliveries\x18\x04 \x01(\rH\x01R\rmaxDeliveries\x88\x01\x01\x12$\n" +
-	"\vdead_letter\x18\x05 \x01(\x04H\x02R\n" +
-	"deadLetter\x88\x01\x01\x12(\n" +
-	"\x10dead_letter_name\x18\x06 \x01(\tR\x0edeadLetterNameB\x10\n" +
-	"\x0e_visibility_msB\x11\n" +
-	"\x0f_max_deliveriesB\x0e\n" +
-	"\f_dead_letter\"j\n" +
-	"\x0eTopicSeekGroup\x12\x14\n" +
-	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12\x14\n" +
-	"\x05group\x18\x02 \x01(\tR\x05group\x12,\n" +
-	"\x02to\x18\x03 \x01(\v2\x1c.dc.command.v1.TopicPositionR\x02to\"\x82\x01\n" +
-	"\rTopicPosition\x12\x18\n" +
-	"\x06offset\x18\x01 \x01(\x04H\x00R\x06offset\x12\x19\n" +
-	"\atime_ms\x18\x02 \x01(\x03H\x00R\x06timeMs\x12\x1c\n" +
-	"\bearliest\x18\x03 \x01(\bH\x00R\bearliest\x12\x18\n" +
-	"\x06latest\x18\x04 \x01(\bH\x00R\x06latestB\x04\n" +
-	"\x02at\"\xa0\x01\n" +
-	"\rTopicSetTopic\x12\x14\n" +
-	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12&\n" +
-	"\fretention_ms\x18\x02 \x01(\x03H\x00R\vretentionMs\x88\x01\x01\x12,\n" +
-	"\x0fretention_bytes\x18\x03 \x01(\x04H\x01R\x0eretentionBytes\x88\x01\x01B\x0f\n" +
-	"\r_retention_msB\x12\n" +
-	"\x10_retention_bytes\"5\n" +
-	"\tTopicTrim\x12\x14\n" +
-	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12\x12\n" +
-	"\x04byte\x18\x02 \x01(\x04R\x04byte\"\"\n" +
-	"\fTopicTrimmed\x12\x12\n" +
-	"\x04more\x18\x01 \x01(\bR\x04more\"<\n" +
-	"\fTopicLeaseID\x12\x16\n" +
-	"\x06offset\x18\x01 \x01(\x04R\x06offset\x12\x14\n" +
-	"\x05lease\x18\x02 \x01(\x04R\x05lease\"e\n" +
-	"\vTopicReader\x12\x16\n" +
-	"\x06reader\x18\x01 \x01(\x04R\x06reader\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x10\n" +
-	"\x03pid\x18\x03 \x01(\rR\x03pid\x12\x18\n" +
-	"\acommand\x18\x04 \x01(\tR\acommand\"\xb0\x01\n" +
-	"\tTopicTake\x12\x14\n" +
-	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12\x14\n" +
-	"\x05group\x18\x02 \x01(\tR\x05group\x12-\n" +
-	"\x03ack\x18\x03 \x03(\v2\x1b.dc.command.v1.TopicLeaseIDR\x03ack\x12\x14\n" +
-	"\x05count\x18\x04 \x01(\rR\x05count\x122\n" +
-	"\x06reader\x18\x05 \x01(\v2\x1a.dc.command.v1.TopicReaderR\x06reader\"J\n" +
-	"\n" +
-	"TopicTaken\x12<\n" +
-	"\n" +
-	"deliveries\x18\x01 \x03(\v2\x1c.dc.command.v1.TopicDeliveryR\n" +
-	"deliveries\"\\\n" +
-	"\rTopicDelivery\x12+\n" +
-	"\x02id\x18\x01 \x01(\v2\x1b.dc.command.v1.TopicLeaseIDR\x02id\x12\x1e\n" +
-	"\n" +
-	"deliveries\x18\x02 \x01(\rR\n" +
-	"deliveries\"\xb5\x01\n" +
-	"\vTopicSettle\x12\x14\n" +
-	"\x05topic\x18\x01 \x01(\x04R\x05topic\x12\x14\n" +
-	"\x05group\x18\x02 \x01(\tR\x05group\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12-\n" +
-	"\x03ids\x18\x04 \x03(\v2\x1b.dc.command.v1.TopicLeaseIDR\x03ids\x125\n" +
-	"\aoutcome\x18\x05 \x01(\x0e2\x1b.dc.command.v1.TopicOutcomeR\aoutcome\"\xe5\x02\n" +
+	"compact_ms\x18\a \x01(\x04R\tcompactMs\x12\x1b\n" +
+	"\tdedupe_ms\x18\b \x01(\x04R\bdedupeMs\x12#\n" +
+	"\rsegment_bytes\x18\t \x01(\x04R\fsegmentBytes\x12!\n" +
+	"\ftemporary_ms\x18\n" +
+	" \x01(\x04R\vtemporaryMs\"\xa8\x01\n" +
 	"\n" +
 	"TopicState\x12\x18\n" +
-	"\adropped\x18\x01 \x01(\bR\adropped\x12\x1f\n" +
-	"\vnext_offset\x18\x02 \x01(\x04R\n" +
-	"nextOffset\x12\x1b\n" +
-	"\tnext_byte\x18\x03 \x01(\x04R\bnextByte\x12!\n" +
-	"\findexed_byte\x18\x04 \x01(\x04R\vindexedByte\x12\x1d\n" +
+	"\adropped\x18\x01 \x01(\bR\adropped\x128\n" +
+	"\bsettings\x18\x02 \x01(\v2\x1c.dc.command.v1.TopicSettingsR\bsettings\x12\x1d\n" +
 	"\n" +
-	"last_epoch\x18\x05 \x01(\x04R\tlastEpoch\x12\x16\n" +
-	"\x06groups\x18\x06 \x01(\x04R\x06groups\x12\x17\n" +
-	"\alast_ms\x18\a \x01(\x03R\x06lastMs\x12!\n" +
-	"\ffirst_offset\x18\b \x01(\x04R\vfirstOffset\x12\x1d\n" +
+	"changed_ms\x18\x03 \x01(\x04R\tchangedMs\x12'\n" +
+	"\x0fconsumer_groups\x18\x04 \x01(\x04R\x0econsumerGroups\"\x8b\x01\n" +
+	"\bTopicSet\x128\n" +
+	"\bsettings\x18\x01 \x01(\v2\x1c.dc.command.v1.TopicSettingsR\bsettings\x12E\n" +
+	"\x0fconsumer_groups\x18\x02 \x03(\v2\x1c.dc.command.v1.TopicPutGroupR\x0econsumerGroups\"/\n" +
+	"\tTopicDrop\x12\"\n" +
+	"\ronly_if_empty\x18\x01 \x01(\bR\vonlyIfEmpty\"z\n" +
+	"\rTopicPutGroup\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06create\x18\x02 \x01(\bR\x06create\x12=\n" +
+	"\bsettings\x18\x03 \x01(\v2!.dc.command.v1.TopicGroupSettingsR\bsettings\"\x81\x04\n" +
+	"\x12TopicGroupSettings\x12(\n" +
+	"\rvisibility_ms\x18\x01 \x01(\x04H\x00R\fvisibilityMs\x88\x01\x01\x12*\n" +
+	"\x0emax_deliveries\x18\x02 \x01(\rH\x01R\rmaxDeliveries\x88\x01\x01\x12\x1f\n" +
+	"\bprefetch\x18\x03 \x01(\rH\x02R\bprefetch\x88\x01\x01\x12$\n" +
+	"\vdead_letter\x18\x04 \x01(\tH\x03R\n" +
+	"deadLetter\x88\x01\x01\x12/\n" +
+	"\x11dead_letter_topic\x18\x05 \x01(\x04H\x04R\x0fdeadLetterTopic\x88\x01\x01\x12/\n" +
+	"\x11dead_letter_group\x18\x06 \x01(\x04H\x05R\x0fdeadLetterGroup\x88\x01\x01\x123\n" +
+	"\x13dead_letter_framing\x18\a \x01(\rH\x06R\x11deadLetterFraming\x88\x01\x01\x12\"\n" +
 	"\n" +
-	"first_byte\x18\t \x01(\x04R\tfirstByte\x12!\n" +
-	"\fretention_ms\x18\n" +
-	" \x01(\x03R\vretentionMs\x12'\n" +
-	"\x0fretention_bytes\x18\v \x01(\x04R\x0eretentionBytes\"\x8c\x03\n" +
+	"topic_name\x18\b \x01(\tH\aR\ttopicName\x88\x01\x01B\x10\n" +
+	"\x0e_visibility_msB\x11\n" +
+	"\x0f_max_deliveriesB\v\n" +
+	"\t_prefetchB\x0e\n" +
+	"\f_dead_letterB\x14\n" +
+	"\x12_dead_letter_topicB\x14\n" +
+	"\x12_dead_letter_groupB\x16\n" +
+	"\x14_dead_letter_framingB\r\n" +
+	"\v_topic_name\"U\n" +
+	"\tTopicSeek\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
+	"\acursors\x18\x02 \x03(\v2\x1a.dc.command.v1.TopicCursorR\acursors\"\xb4\x01\n" +
 	"\n" +
-	"TopicGroup\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
-	"\x06cursor\x18\x02 \x01(\x04R\x06cursor\x12\x1d\n" +
+	"TopicGroup\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12=\n" +
+	"\bsettings\x18\x02 \x01(\v2!.dc.command.v1.TopicGroupSettingsR\bsettings\x128\n" +
+	"\bprogress\x18\x03 \x01(\v2\x1c.dc.command.v1.TopicProgressR\bprogress\x12\x1d\n" +
 	"\n" +
-	"last_lease\x18\x03 \x01(\x04R\tlastLease\x12\x1b\n" +
-	"\tin_flight\x18\x04 \x01(\x04R\binFlight\x12\x1a\n" +
-	"\breturned\x18\x05 \x01(\x04R\breturned\x12#\n" +
-	"\rvisibility_ms\x18\x06 \x01(\x03R\fvisibilityMs\x12%\n" +
-	"\x0emax_deliveries\x18\a \x01(\rR\rmaxDeliveries\x12\x1f\n" +
-	"\vdead_letter\x18\b \x01(\x04R\n" +
-	"deadLetter\x12(\n" +
-	"\x10dead_letter_name\x18\t \x01(\tR\x0edeadLetterName\x12\x14\n" +
-	"\x05acked\x18\n" +
-	" \x01(\x04R\x05acked\x12\x12\n" +
-	"\x04dead\x18\v \x01(\x04R\x04dead\x12\x1d\n" +
+	"created_ms\x18\x04 \x01(\x04R\tcreatedMs\"\xd4\x01\n" +
+	"\rTopicProgress\x12\x14\n" +
+	"\x05round\x18\x01 \x01(\x04R\x05round\x124\n" +
+	"\acursors\x18\x02 \x03(\v2\x1a.dc.command.v1.TopicCursorR\acursors\x12\x1d\n" +
 	"\n" +
-	"created_ms\x18\f \x01(\x03R\tcreatedMs\x12\x18\n" +
-	"\aexpired\x18\r \x01(\x04R\aexpired\"\x92\x01\n" +
-	"\vTopicFlight\x12\x14\n" +
-	"\x05lease\x18\x01 \x01(\x04R\x05lease\x12\x1e\n" +
-	"\n" +
-	"deliveries\x18\x02 \x01(\rR\n" +
-	"deliveries\x12\x19\n" +
-	"\bsince_ms\x18\x03 \x01(\x03R\asinceMs\x122\n" +
-	"\x06reader\x18\x04 \x01(\v2\x1a.dc.command.v1.TopicReaderR\x06reader*\x91\x01\n" +
-	"\fTopicOutcome\x12\x1d\n" +
-	"\x19TOPIC_OUTCOME_UNSPECIFIED\x10\x00\x12\x15\n" +
-	"\x11TOPIC_OUTCOME_ACK\x10\x01\x12\x16\n" +
-	"\x12TOPIC_OUTCOME_NACK\x10\x02\x12\x18\n" +
-	"\x14TOPIC_OUTCOME_UNREAD\x10\x03\x12\x19\n" +
-	"\x15TOPIC_OUTCOME_EXPIRED\x10\x04B\x1bZ\x19missingos/storage/commandb\x06proto3"
+	"last_lease\x18\x03 \x01(\x04R\tlastLease\x12\x14\n" +
+	"\x05acked\x18\x04 \x01(\x04R\x05acked\x12\x12\n" +
+	"\x04dead\x18\x05 \x01(\x04R\x04dead\x12\x18\n" +
+	"\aexpired\x18\x06 \x01(\x04R\aexpired\x12\x14\n" +
+	"\x05timed\x18\a \x01(\bR\x05timed\"\x81\x01\n" +
+	"\vTopicCursor\x12\x1c\n" +
+	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
+	"\x04next\x18\x03 \x01(\x04R\x04next\x12\x14\n" +
+	"\x05scout\x18\x04 \x01(\x04R\x05scout\x12\x14\n" +
+	"\x05ahead\x18\x05 \x01(\x04R\x05ahead\"\xc0\x01\n" +
+	"\tTopicDeal\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\x04R\x02id\x128\n" +
+	"\bprogress\x18\x03 \x01(\v2\x1c.dc.command.v1.TopicProgressR\bprogress\x12\x18\n" +
+	"\aflights\x18\x04 \x03(\fR\aflights\x12;\n" +
+	"\fdead_letters\x18\x05 \x03(\v2\x18.dc.command.v1.TopicPartR\vdeadLetters\"z\n" +
+	"\tTopicTrim\x12\x1c\n" +
+	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x10\n" +
+	"\x03log\x18\x02 \x01(\x04R\x03log\x12\x12\n" +
+	"\x04mark\x18\x03 \x01(\fR\x04mark\x12)\n" +
+	"\x10settings_version\x18\x04 \x01(\x04R\x0fsettingsVersion\"\xd8\x01\n" +
+	"\fTopicCompact\x12\x1c\n" +
+	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x14\n" +
+	"\x05draft\x18\x02 \x01(\x04R\x05draft\x124\n" +
+	"\arecords\x18\x03 \x03(\v2\x1a.dc.command.v1.TopicRecordR\arecords\x12\x12\n" +
+	"\x04mark\x18\x04 \x01(\fR\x04mark\x12)\n" +
+	"\x10settings_version\x18\x05 \x01(\x04R\x0fsettingsVersion\x12\x1f\n" +
+	"\vhead_offset\x18\x06 \x01(\x04R\n" +
+	"headOffset\"T\n" +
+	"\vTopicRecord\x12\x16\n" +
+	"\x06offset\x18\x01 \x01(\x04R\x06offset\x12\x17\n" +
+	"\atime_ms\x18\x02 \x01(\x04R\x06timeMs\x12\x14\n" +
+	"\x05batch\x18\x03 \x01(\fR\x05batch\"Z\n" +
+	"\fTopicDeliver\x120\n" +
+	"\x05first\x18\x01 \x01(\v2\x1a.dc.command.v1.TopicTicketR\x05first\x12\x18\n" +
+	"\aparcels\x18\x02 \x03(\fR\aparcels\"\xb3\x01\n" +
+	"\fTopicGarbage\x12\x14\n" +
+	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\x02 \x01(\fR\x03end\x12\x10\n" +
+	"\x03log\x18\x03 \x01(\x04R\x03log\x12#\n" +
+	"\rfirst_segment\x18\x04 \x01(\x04R\ffirstSegment\x12\x1f\n" +
+	"\vend_segment\x18\x05 \x01(\x04R\n" +
+	"endSegment\x12#\n" +
+	"\rdescriptor_id\x18\x06 \x01(\x04R\fdescriptorIdB\x1bZ\x19missingos/storage/commandb\x06proto3"
 
 var (
 	file_topic_proto_rawDescOnce sync.Once
@@ -1974,59 +1938,60 @@ func file_topic_proto_rawDescGZIP() []byte {
 	return file_topic_proto_rawDescData
 }
 
-var file_topic_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_topic_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_topic_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_topic_proto_goTypes = []any{
-	(TopicOutcome)(0),        // 0: dc.command.v1.TopicOutcome
-	(*TopicCommand)(nil),     // 1: dc.command.v1.TopicCommand
-	(*TopicPublish)(nil),     // 2: dc.command.v1.TopicPublish
-	(*TopicPublished)(nil),   // 3: dc.command.v1.TopicPublished
-	(*TopicDrop)(nil),        // 4: dc.command.v1.TopicDrop
-	(*TopicSweep)(nil),       // 5: dc.command.v1.TopicSweep
-	(*TopicSwept)(nil),       // 6: dc.command.v1.TopicSwept
-	(*TopicCreateGroup)(nil), // 7: dc.command.v1.TopicCreateGroup
-	(*TopicDropGroup)(nil),   // 8: dc.command.v1.TopicDropGroup
-	(*TopicSetGroup)(nil),    // 9: dc.command.v1.TopicSetGroup
-	(*TopicSeekGroup)(nil),   // 10: dc.command.v1.TopicSeekGroup
-	(*TopicPosition)(nil),    // 11: dc.command.v1.TopicPosition
-	(*TopicSetTopic)(nil),    // 12: dc.command.v1.TopicSetTopic
-	(*TopicTrim)(nil),        // 13: dc.command.v1.TopicTrim
-	(*TopicTrimmed)(nil),     // 14: dc.command.v1.TopicTrimmed
-	(*TopicLeaseID)(nil),     // 15: dc.command.v1.TopicLeaseID
-	(*TopicReader)(nil),      // 16: dc.command.v1.TopicReader
-	(*TopicTake)(nil),        // 17: dc.command.v1.TopicTake
-	(*TopicTaken)(nil),       // 18: dc.command.v1.TopicTaken
-	(*TopicDelivery)(nil),    // 19: dc.command.v1.TopicDelivery
-	(*TopicSettle)(nil),      // 20: dc.command.v1.TopicSettle
-	(*TopicState)(nil),       // 21: dc.command.v1.TopicState
-	(*TopicGroup)(nil),       // 22: dc.command.v1.TopicGroup
-	(*TopicFlight)(nil),      // 23: dc.command.v1.TopicFlight
+	(*TopicCommand)(nil),       // 0: dc.command.v1.TopicCommand
+	(*TopicResult)(nil),        // 1: dc.command.v1.TopicResult
+	(*TopicTicket)(nil),        // 2: dc.command.v1.TopicTicket
+	(*TopicPublish)(nil),       // 3: dc.command.v1.TopicPublish
+	(*TopicPart)(nil),          // 4: dc.command.v1.TopicPart
+	(*TopicSettings)(nil),      // 5: dc.command.v1.TopicSettings
+	(*TopicState)(nil),         // 6: dc.command.v1.TopicState
+	(*TopicSet)(nil),           // 7: dc.command.v1.TopicSet
+	(*TopicDrop)(nil),          // 8: dc.command.v1.TopicDrop
+	(*TopicPutGroup)(nil),      // 9: dc.command.v1.TopicPutGroup
+	(*TopicGroupSettings)(nil), // 10: dc.command.v1.TopicGroupSettings
+	(*TopicSeek)(nil),          // 11: dc.command.v1.TopicSeek
+	(*TopicGroup)(nil),         // 12: dc.command.v1.TopicGroup
+	(*TopicProgress)(nil),      // 13: dc.command.v1.TopicProgress
+	(*TopicCursor)(nil),        // 14: dc.command.v1.TopicCursor
+	(*TopicDeal)(nil),          // 15: dc.command.v1.TopicDeal
+	(*TopicTrim)(nil),          // 16: dc.command.v1.TopicTrim
+	(*TopicCompact)(nil),       // 17: dc.command.v1.TopicCompact
+	(*TopicRecord)(nil),        // 18: dc.command.v1.TopicRecord
+	(*TopicDeliver)(nil),       // 19: dc.command.v1.TopicDeliver
+	(*TopicGarbage)(nil),       // 20: dc.command.v1.TopicGarbage
 }
 var file_topic_proto_depIdxs = []int32{
-	2,  // 0: dc.command.v1.TopicCommand.publish:type_name -> dc.command.v1.TopicPublish
-	4,  // 1: dc.command.v1.TopicCommand.drop:type_name -> dc.command.v1.TopicDrop
-	5,  // 2: dc.command.v1.TopicCommand.sweep:type_name -> dc.command.v1.TopicSweep
-	7,  // 3: dc.command.v1.TopicCommand.create_group:type_name -> dc.command.v1.TopicCreateGroup
-	8,  // 4: dc.command.v1.TopicCommand.drop_group:type_name -> dc.command.v1.TopicDropGroup
-	9,  // 5: dc.command.v1.TopicCommand.set_group:type_name -> dc.command.v1.TopicSetGroup
-	10, // 6: dc.command.v1.TopicCommand.seek_group:type_name -> dc.command.v1.TopicSeekGroup
-	17, // 7: dc.command.v1.TopicCommand.take:type_name -> dc.command.v1.TopicTake
-	20, // 8: dc.command.v1.TopicCommand.settle:type_name -> dc.command.v1.TopicSettle
-	12, // 9: dc.command.v1.TopicCommand.set_topic:type_name -> dc.command.v1.TopicSetTopic
-	13, // 10: dc.command.v1.TopicCommand.trim:type_name -> dc.command.v1.TopicTrim
-	11, // 11: dc.command.v1.TopicSeekGroup.to:type_name -> dc.command.v1.TopicPosition
-	15, // 12: dc.command.v1.TopicTake.ack:type_name -> dc.command.v1.TopicLeaseID
-	16, // 13: dc.command.v1.TopicTake.reader:type_name -> dc.command.v1.TopicReader
-	19, // 14: dc.command.v1.TopicTaken.deliveries:type_name -> dc.command.v1.TopicDelivery
-	15, // 15: dc.command.v1.TopicDelivery.id:type_name -> dc.command.v1.TopicLeaseID
-	15, // 16: dc.command.v1.TopicSettle.ids:type_name -> dc.command.v1.TopicLeaseID
-	0,  // 17: dc.command.v1.TopicSettle.outcome:type_name -> dc.command.v1.TopicOutcome
-	16, // 18: dc.command.v1.TopicFlight.reader:type_name -> dc.command.v1.TopicReader
-	19, // [19:19] is the sub-list for method output_type
-	19, // [19:19] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	3,  // 0: dc.command.v1.TopicCommand.publish:type_name -> dc.command.v1.TopicPublish
+	7,  // 1: dc.command.v1.TopicCommand.set:type_name -> dc.command.v1.TopicSet
+	8,  // 2: dc.command.v1.TopicCommand.drop:type_name -> dc.command.v1.TopicDrop
+	9,  // 3: dc.command.v1.TopicCommand.put_group:type_name -> dc.command.v1.TopicPutGroup
+	11, // 4: dc.command.v1.TopicCommand.seek:type_name -> dc.command.v1.TopicSeek
+	15, // 5: dc.command.v1.TopicCommand.deal:type_name -> dc.command.v1.TopicDeal
+	16, // 6: dc.command.v1.TopicCommand.trim:type_name -> dc.command.v1.TopicTrim
+	17, // 7: dc.command.v1.TopicCommand.compact:type_name -> dc.command.v1.TopicCompact
+	19, // 8: dc.command.v1.TopicCommand.deliver:type_name -> dc.command.v1.TopicDeliver
+	2,  // 9: dc.command.v1.TopicCommand.delivered:type_name -> dc.command.v1.TopicTicket
+	2,  // 10: dc.command.v1.TopicResult.tickets:type_name -> dc.command.v1.TopicTicket
+	4,  // 11: dc.command.v1.TopicPublish.parts:type_name -> dc.command.v1.TopicPart
+	5,  // 12: dc.command.v1.TopicState.settings:type_name -> dc.command.v1.TopicSettings
+	5,  // 13: dc.command.v1.TopicSet.settings:type_name -> dc.command.v1.TopicSettings
+	9,  // 14: dc.command.v1.TopicSet.consumer_groups:type_name -> dc.command.v1.TopicPutGroup
+	10, // 15: dc.command.v1.TopicPutGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
+	14, // 16: dc.command.v1.TopicSeek.cursors:type_name -> dc.command.v1.TopicCursor
+	10, // 17: dc.command.v1.TopicGroup.settings:type_name -> dc.command.v1.TopicGroupSettings
+	13, // 18: dc.command.v1.TopicGroup.progress:type_name -> dc.command.v1.TopicProgress
+	14, // 19: dc.command.v1.TopicProgress.cursors:type_name -> dc.command.v1.TopicCursor
+	13, // 20: dc.command.v1.TopicDeal.progress:type_name -> dc.command.v1.TopicProgress
+	4,  // 21: dc.command.v1.TopicDeal.dead_letters:type_name -> dc.command.v1.TopicPart
+	18, // 22: dc.command.v1.TopicCompact.records:type_name -> dc.command.v1.TopicRecord
+	2,  // 23: dc.command.v1.TopicDeliver.first:type_name -> dc.command.v1.TopicTicket
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_topic_proto_init() }
@@ -2036,38 +2001,33 @@ func file_topic_proto_init() {
 	}
 	file_topic_proto_msgTypes[0].OneofWrappers = []any{
 		(*TopicCommand_Publish)(nil),
+		(*TopicCommand_Set)(nil),
 		(*TopicCommand_Drop)(nil),
-		(*TopicCommand_Sweep)(nil),
-		(*TopicCommand_CreateGroup)(nil),
+		(*TopicCommand_PutGroup)(nil),
 		(*TopicCommand_DropGroup)(nil),
-		(*TopicCommand_SetGroup)(nil),
-		(*TopicCommand_SeekGroup)(nil),
-		(*TopicCommand_Take)(nil),
-		(*TopicCommand_Settle)(nil),
-		(*TopicCommand_SetTopic)(nil),
+		(*TopicCommand_Seek)(nil),
+		(*TopicCommand_Deal)(nil),
 		(*TopicCommand_Trim)(nil),
+		(*TopicCommand_Compact)(nil),
+		(*TopicCommand_Deliver)(nil),
+		(*TopicCommand_Delivered)(nil),
+		(*TopicCommand_Tick)(nil),
+		(*TopicCommand_Sweep)(nil),
+		(*TopicCommand_Upgrade)(nil),
 	}
-	file_topic_proto_msgTypes[8].OneofWrappers = []any{}
-	file_topic_proto_msgTypes[10].OneofWrappers = []any{
-		(*TopicPosition_Offset)(nil),
-		(*TopicPosition_TimeMs)(nil),
-		(*TopicPosition_Earliest)(nil),
-		(*TopicPosition_Latest)(nil),
-	}
-	file_topic_proto_msgTypes[11].OneofWrappers = []any{}
+	file_topic_proto_msgTypes[10].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_topic_proto_rawDesc), len(file_topic_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   23,
+			NumEnums:      0,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_topic_proto_goTypes,
 		DependencyIndexes: file_topic_proto_depIdxs,
-		EnumInfos:         file_topic_proto_enumTypes,
 		MessageInfos:      file_topic_proto_msgTypes,
 	}.Build()
 	File_topic_proto = out.File

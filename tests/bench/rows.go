@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/message"
 )
 
 var callerCounts = []int{1, 16, 128}
@@ -177,16 +179,14 @@ func topics(ctx context.Context, b *bench) error {
 	}
 	defer func() { _ = t.Drop(context.WithoutCancel(ctx), d, false) }()
 	line := []byte(strings.Repeat("m", 99) + "\n")
+	one := []client.Outgoing{{Message: message.Message{Value: line[:99]}}}
 	for _, n := range callerCounts {
 		b.table.rate("topic", "publish 100 B, client", n, measure(ctx, n, b.time, func(ctx context.Context, _, _ int) error {
-			_, _, err := t.Publish(ctx, d, line)
-			return err
+			return t.Publish(ctx, d, slices.Clone(one))
 		}))
 	}
-	many := []byte(strings.Repeat(string(line), 100))
 	res := measure(ctx, 16, b.time, func(ctx context.Context, _, _ int) error {
-		_, _, err := t.Publish(ctx, d, many)
-		return err
+		return t.Publish(ctx, d, slices.Repeat(one, 100))
 	})
 	b.table.figure("topic", "publish 100 B, 100 a call, client", fmt.Sprintf("%.0f/s", 100*res.perSecond()), "16 callers")
 	log := filepath.Join(b.cluster.Mount(1), "topics", d.Name, "log")

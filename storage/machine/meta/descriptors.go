@@ -25,7 +25,7 @@ func createDescriptor(tx storage.Tx, op *command.MetaCreateDescriptor) (*command
 	}
 	var home *command.MetaGroup
 	for g := range Groups(tx) {
-		if g.Kind == homes[op.Kind] {
+		if g.Kind == homes[op.Kind] && (op.Group == 0 || op.Group == g.Id) {
 			home = g
 			break
 		}

@@ -61,6 +61,8 @@ func apply(tx storage.Tx, c *command.MetaCommand) (*command.MetaResult, error) {
 		return markDropping(tx, op.MarkDropping)
 	case *command.MetaCommand_RemoveDescriptor:
 		return removeDescriptor(tx, op.RemoveDescriptor)
+	case *command.MetaCommand_AddGroup:
+		return addGroup(tx, op.AddGroup)
 	}
 	panic(fmt.Sprintf("meta: unknown command %T", c.Op))
 }
@@ -84,6 +86,24 @@ func initCluster(tx storage.Tx, op *command.MetaInit) (*command.MetaResult, erro
 	}
 	tx.Set(clusterKey, encode(c))
 	return &command.MetaResult{Node: n}, nil
+}
+
+// addGroup makes a group, to be bootstrapped by the node that its record names. It may be repeated.
+func addGroup(tx storage.Tx, g *command.MetaGroup) (*command.MetaResult, error) {
+	c, err := mustCluster(tx, "add group")
+	if err != nil {
+		return nil, err
+	}
+	for old := range Groups(tx) {
+		if old.Name == g.Name {
+			return &command.MetaResult{Group: old}, nil
+		}
+	}
+	c.LastGroup++
+	g.Id = c.LastGroup
+	putGroup(tx, g)
+	tx.Set(clusterKey, encode(c))
+	return &command.MetaResult{Group: g}, nil
 }
 
 func putNode(tx storage.Tx, n *command.MetaNode) {

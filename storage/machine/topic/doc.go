@@ -1,18 +1,12 @@
-// Package topic is the state machine of a topic group: the logs of topics and their consumer groups.
+// Package topic is the state machine of a topic group: partitions of topics, and how far consumer groups have got in them.
 //
 // Concepts:
-//   - A *message* is a line: bytes without a newline. A topic's *log* is its messages, each followed by a newline; a message
-//     has an *offset* (its number, from 0) and lies at a *byte* of the log.
-//   - A *batch* is a row: some consecutive messages of one publish, at most about 32 KiB unless one message is larger. Its key is the byte
-//     where it begins, so that the log is read like a file; a sparse index leads from offsets to bytes.
-//   - A *consumer group* hands every message to one of its readers. Messages below its *cursor* have been delivered; those delivered and not
-//     acknowledged are *in flight*, under a *lease* or *returned* (waiting to be delivered again). An *epoch* names the rows of a
-//     group, so that a seek or a drop is one small command and the rows go later, by sweeps.
+//   - A [Partition] is [Record]s, a batch of messages each, in segments of the shard. A message has an *offset*, its number, and lies at a *byte* of the
+//     file `log`. A [Mark] is a place between two records; a sparse index of marks leads to an offset, a byte or a time (log.go).
+//   - A *parcel* is a command for another topic group, kept in an outbox until that has it (parcels.go; design 33).
+//   - A consumer group has a *cursor* in each partition; what that has passed and is not done with is a [Flight]. Who gets which is the leader's decision,
+//     stored here (groups.go; design 34).
+//   - *Timers* release delayed messages and forget ids, producers and temporary topics (timers.go). *Garbage* is swept in bounded steps (garbage.go).
 //
-// Deadlines of leases are not here: the leader keeps them (srv/topic) and says when one has passed (TopicSettle with EXPIRED).
-//
-// The functions that read (State, Bytes, Messages, Find, Group, ...) are for srv/topic, on any storage.Reader. The log is reached
-// through append, locate and scan in log.go alone, so that segment files can take the place of rows.
-//
-// What it does not do: partitions (a topic is one), retention, compaction, keys.
+// No command reads a segment. What needs to (retention, compaction, dealing) is worked out by srv/topic with the exported functions, on a view.
 package topic

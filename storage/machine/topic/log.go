@@ -1,179 +1,191 @@
 package topic
 
 import (
-	"bytes"
-	"encoding/binary"
+	"cmp"
+	"iter"
+	"sort"
 
 	"missingos/srv/dc"
 	"missingos/storage"
+	"missingos/storage/batch"
 	"missingos/storage/command"
-	"missingos/storage/tuple"
+	"missingos/storage/segment"
 )
 
 const (
-	batchBytes = 32 * dc.KiB // a batch is closed when it has as much; a longer message is a batch of its own
-	indexBytes = 16 * dc.KiB // an index row at least so many bytes apart
+	indexBytes = 16 * dc.KiB // of segments lie between two marks of the index, at least
+	readBytes  = dc.MiB      // a walk reads more and more at a time, up to this
+	// rollBytes is how much that was removed a segment may hold and still be appended to: only whole segments give their room back.
+	rollBytes = dc.MiB
 )
 
-// A batch is some consecutive messages.
-type batch struct {
-	at     uint64 // byte of the log
-	first  uint64 // offset of the first message
-	count  uint64
-	timeMs int64
-	lines  []byte
+// A Mark is a place between two records of a log. All its numbers but the place in the segment only grow along the log.
+type Mark struct {
+	Offset      uint64 // after the messages before it
+	Byte        uint64 // of the file `log`
+	TimeMs      uint64 // of the record before it
+	Messages    uint64 // before it
+	StoredBytes uint64 // before it, in segments
+
+	urgent      uint64 // records with a priority before it
+	segment, at uint64
+	index       uint64 // no row of the index before this one is of use from here on
 }
 
-func (b batch) end() uint64 { return b.at + uint64(len(b.lines)) }
-
-func (b batch) encode() []byte {
-	v := make([]byte, 0, 3*binary.MaxVarintLen64+len(b.lines))
-	v = binary.AppendUvarint(v, b.first)
-	v = binary.AppendUvarint(v, b.count)
-	v = binary.AppendVarint(v, b.timeMs)
-	return append(v, b.lines...)
+func (m *Mark) fields() fields {
+	return fields{&m.Offset, &m.Byte, &m.TimeMs, &m.Messages, &m.StoredBytes, &m.urgent, &m.segment, &m.at, &m.index}
 }
 
-// decodeBatch opens a batch's row; lines are a part of value.
-func decodeBatch(k, value []byte) batch {
-	b := batch{at: last(k)}
-	n := 0
-	b.first, n = binary.Uvarint(value)
-	value = value[max(n, 0):]
-	b.count, n = binary.Uvarint(value)
-	value = value[max(n, 0):]
-	b.timeMs, n = binary.Varint(value)
-	b.lines = value[max(n, 0):]
-	return b
+// Encode gives the form that a mark has in commands.
+func (m Mark) Encode() []byte { return m.fields().append(nil) }
+
+func decodeMark(b []byte) (m Mark) {
+	m.fields().take(b)
+	return m
 }
 
-// append writes lines to the end of a topic's log. The caller writes st.
-func appendLines(tx storage.Tx, topic uint64, st *command.TopicState, lines []byte) {
-	// Times in a log never go back, even if the first one came from a clock that was ahead.
-	st.LastMs = max(st.LastMs, tx.Clock())
-	for len(lines) > 0 {
-		b := batch{at: st.NextByte, first: st.NextOffset, timeMs: st.LastMs}
-		n := 0
-		for n < len(lines) {
-			length := bytes.IndexByte(lines[n:], '\n') + 1
-			if n > 0 && n+length > batchBytes {
-				break
-			}
-			n += length
-			b.count++
-		}
-		b.lines, lines = lines[:n], lines[n:]
-		tx.Set(key(rowBatch, topic, b.at), b.encode())
-		if b.at == st.FirstByte || b.at >= st.IndexedByte+indexBytes {
-			tx.Set(key(rowOffset, topic, b.first), tuple.AppendUint(nil, b.at))
-			st.IndexedByte = b.at
-		}
-		st.NextByte = b.end()
-		st.NextOffset += b.count
+// A Record is a batch in a log. In a segment it is a frame: offset and time as uvarints, and the batch.
+type Record struct {
+	batch.Head
+	Offset, TimeMs uint64
+	Batch          []byte // stays valid after the view
+	At             Mark   // before it
+}
+
+// pass moves the mark over a record that takes so many bytes of its segment.
+func (m *Mark) pass(r *Record, size uint64) {
+	m.Offset, m.TimeMs = r.Offset+r.Span, r.TimeMs
+	m.Byte += r.LogBytes
+	m.Messages += r.Count
+	m.StoredBytes += size
+	m.at += size
+	if r.Urgent {
+		m.urgent++
 	}
 }
 
-// scan yields batches from the one that holds byte at on. Their lines are valid for one step.
-func scan(rd storage.Reader, topic, at uint64, yield func(batch) bool) {
-	from := key(rowBatch, topic, at)
-	for k := range rd.Scan(storage.Span{Start: key(rowBatch, topic), End: key(rowBatch, topic, at+1), Reverse: true, KeysOnly: true}) {
-		from = bytes.Clone(k)
-		break
+func (m *Mark) roll() { m.segment, m.at = m.segment+1, 0 }
+
+// A Log is the records between two marks, in segments and an index of its own.
+type Log struct {
+	ID          uint64 // 0: it has never had a record
+	First, Next Mark
+	indexed     uint64 // StoredBytes of the last mark of the index
+}
+
+func (l *Log) appendFields(f fields) fields {
+	return append(append(append(f, &l.ID, &l.indexed), l.First.fields()...), l.Next.fields()...)
+}
+
+// Messages is how many the log has.
+func (l *Log) Messages() uint64 { return l.Next.Messages - l.First.Messages }
+
+// Bytes is what they take in the file `log`.
+func (l *Log) Bytes() uint64 { return l.Next.Byte - l.First.Byte }
+
+// appendRecord adds a batch whose head was checked. The caller stores l.
+func (s *step) appendRecord(l *Log, set *command.TopicSettings, offset, timeMs uint64, b []byte) {
+	if l.ID == 0 {
+		l.ID = newID(s)
 	}
-	for k, v := range rd.Scan(storage.Span{Start: from, End: tuple.PrefixEnd(key(rowBatch, topic))}) {
-		if !yield(decodeBatch(k, v)) {
+	next := &l.Next
+	if next.at >= cmp.Or(set.GetSegmentBytes(), dc.TopicSegmentBytes) {
+		next.roll()
+	}
+	if next.StoredBytes >= l.indexed+indexBytes {
+		l.indexed = next.StoredBytes
+		next.index++
+		next.fields().store(s, key(rowIndex, l.ID, next.index-1))
+	}
+	r := Record{Offset: offset, TimeMs: timeMs}
+	r.Head, _ = batch.ReadHead(b)
+	end := s.Append(segment.ID{Log: l.ID, Number: next.segment}, fields{&offset, &timeMs}.append(nil), b)
+	next.pass(&r, end-next.at)
+}
+
+// cut has a log begin at a later mark.
+func (s *step) cut(l *Log, to Mark) {
+	empty := to.Messages == l.Next.Messages
+	if empty || to.segment == l.Next.segment && to.at >= rollBytes {
+		l.Next.roll()
+	}
+	if empty {
+		to = l.Next
+	}
+	if to.index > l.First.index || to.segment > l.First.segment {
+		s.discard(&command.TopicGarbage{
+			Start: key(rowIndex, l.ID, l.First.index), End: key(rowIndex, l.ID, to.index), Log: l.ID, FirstSegment: l.First.segment, EndSegment: to.segment,
+		})
+	}
+	l.First = to
+}
+
+func (s *step) discardLog(l *Log) {
+	if l.ID != 0 {
+		s.cut(l, l.Next)
+	}
+	*l = Log{}
+}
+
+// A Start says where to begin reading: it holds for the marks up to the record that is wanted, and for none after it.
+type Start func(Mark) bool
+
+// AtOffset starts with the record that has an offset, or the next.
+func AtOffset(offset uint64) Start { return func(m Mark) bool { return m.Offset <= offset } }
+
+// AtByte starts with the record that has a byte of the file `log`.
+func AtByte(at uint64) Start { return func(m Mark) bool { return m.Byte <= at } }
+
+// AtTime starts with the first record of a time or later.
+func AtTime(ms uint64) Start { return func(m Mark) bool { return m.TimeMs < ms } }
+
+// Records yields the records from start on; the Record is used again for the next. rd is a view's.
+func (l *Log) Records(rd storage.Reader, start Start) iter.Seq[*Record] {
+	return func(yield func(*Record) bool) {
+		if l.Messages() == 0 || start(l.Next) {
 			return
 		}
-	}
-}
-
-// locate finds a byte at or before the batch of a message, near it, or the first that is kept.
-func locate(rd storage.Reader, topic, offset uint64) uint64 {
-	for _, v := range rd.Scan(storage.Span{Start: key(rowOffset, topic), End: key(rowOffset, topic, offset+1), Reverse: true}) {
-		at, _, _ := tuple.TakeUint(v)
-		return at
-	}
-	st := &command.TopicState{}
-	load(rd, key(rowState, topic), st)
-	return st.FirstByte
-}
-
-// Bytes reads up to maxBytes of a topic's log from byte at on, which must be kept still; fewer only at its end.
-func Bytes(rd storage.Reader, topic, at uint64, maxBytes int) []byte {
-	var out []byte
-	scan(rd, topic, at, func(b batch) bool {
-		if at >= b.end() {
-			return true
-		}
-		if out == nil {
-			out = make([]byte, 0, maxBytes)
-		}
-		part := b.lines[at-b.at:]
-		part = part[:min(len(part), maxBytes-len(out))]
-		out = append(out, part...)
-		at += uint64(len(part))
-		return len(out) < maxBytes
-	})
-	return out
-}
-
-// A Message is one message of a log.
-type Message struct {
-	Offset uint64
-	TimeMs int64
-	Value  []byte // without the newline
-}
-
-// Messages yields messages from an offset on, until yield returns false. Values are valid for one step.
-func Messages(rd storage.Reader, topic, offset uint64, yield func(Message) bool) {
-	scan(rd, topic, locate(rd, topic, offset), func(b batch) bool {
-		if b.first+b.count <= offset {
-			return true
-		}
-		lines := b.lines
-		for i := b.first; len(lines) > 0; i++ {
-			n := bytes.IndexByte(lines, '\n')
-			if n < 0 {
-				return false // a row that does not end in a newline is never written
+		var r Record
+		for m, size := l.search(rd, start), uint64(2*indexBytes); m.Messages < l.Next.Messages && m.segment <= l.Next.segment; size = min(8*size, readBytes) {
+			frames := storage.ReadSegment(rd, segment.ID{Log: l.ID, Number: m.segment}, m.at, size)
+			if len(frames) == 0 {
+				m.roll()
 			}
-			if i >= offset && !yield(Message{Offset: i, TimeMs: b.timeMs, Value: lines[:n]}) {
-				return false
+			for len(frames) > 0 {
+				var payload []byte
+				payload, frames = frames.Next()
+				r.At, r.Batch = m, fields{&r.Offset, &r.TimeMs}.take(payload)
+				r.Head, _ = batch.ReadHead(r.Batch) // checked when it was appended
+				m.pass(&r, uint64(segment.HeaderBytes+len(payload)))
+				if !start(m) && !yield(&r) {
+					return
+				}
 			}
-			lines = lines[n+1:]
-		}
-		return true
-	})
-}
-
-// message reads one message.
-func message(rd storage.Reader, topic, offset uint64) (value []byte, ok bool) {
-	Messages(rd, topic, offset, func(m Message) bool {
-		if m.Offset == offset {
-			value, ok = bytes.Clone(m.Value), true
-		}
-		return false
-	})
-	return value, ok
-}
-
-// Find gives the offset of the first message published at a time or later; the end of the log if there is none.
-func Find(rd storage.Reader, topic uint64, st *command.TopicState, timeMs int64) uint64 {
-	_, offset := find(rd, topic, st, timeMs)
-	return offset
-}
-
-// find gives the byte and the offset at which the first batch of a time or later begins; the end of the log if there is none.
-func find(rd storage.Reader, topic uint64, st *command.TopicState, timeMs int64) (at, offset uint64) {
-	low, high := st.FirstByte, st.NextByte // batches before low are too old, those from high on are not
-	at, offset = high, st.NextOffset
-	for low < high {
-		var b batch
-		scan(rd, topic, low+(high-low)/2, func(x batch) bool { b = x; b.lines = bytes.Clone(x.lines); return false })
-		if b.timeMs < timeMs {
-			low = b.end()
-		} else {
-			high, at, offset = b.at, b.at, b.first
 		}
 	}
-	return at, offset
+}
+
+// Find gives the mark before the record that start wants; the log's end if there is none.
+func (l *Log) Find(rd storage.Reader, start Start) Mark {
+	for r := range l.Records(rd, start) {
+		return r.At
+	}
+	return l.Next
+}
+
+// search gives the last mark of the index for which start holds, or the log's first.
+func (l *Log) search(rd storage.Reader, start Start) Mark {
+	best := l.First
+	beyond := func(i int) bool {
+		row, _ := rd.Get(key(rowIndex, l.ID, l.First.index+uint64(i)))
+		m := decodeMark(row)
+		if start(m) && m.Messages >= best.Messages {
+			best = m
+		}
+		return !start(m)
+	}
+	if n := int(l.Next.index - l.First.index); n > 0 && beyond(n-1) { // most readers are at the end
+		sort.Search(n-1, beyond)
+	}
+	return best
 }

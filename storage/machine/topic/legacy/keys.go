@@ -1,4 +1,4 @@
-package topic
+package legacy
 
 import (
 	"missingos/storage/tuple"

@@ -1,0 +1,142 @@
+package topicfs
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/fs/synth"
+	"missingos/srv/client"
+	"missingos/srv/dc"
+	"missingos/srv/dc/message"
+)
+
+// A position is a place in a partition as people say it. The zero one is the beginning.
+type position struct {
+	offset   uint64
+	time     time.Time
+	by       int64
+	relative bool
+}
+
+const latest = math.MaxUint64
+
+func parsePosition(word string) (position, error) {
+	if offset, ok := map[string]uint64{"earliest": 0, "latest": latest}[word]; ok {
+		return position{offset: offset}, nil
+	}
+	if offset, err := strconv.ParseUint(word, 10, 63); err == nil {
+		return position{offset: offset}, nil
+	}
+	if by, err := strconv.ParseInt(word, 10, 62); err == nil {
+		return position{by: by, relative: true}, nil
+	}
+	if at, err := time.Parse(time.RFC3339, word); err == nil {
+		return position{time: at}, nil
+	}
+	if ago, err := parseDuration(strings.TrimPrefix(word, "-")); err == nil && word[0] == '-' {
+		return position{time: time.Now().Add(-ago)}, nil
+	}
+	return position{}, invalid("want earliest, latest, an offset, +N, -N, a time as 2006-01-02T15:04:05Z or one as -10m, not %q", word)
+}
+
+// resolve gives a position's offset in a partition where a relative one counts from base.
+func (t topic) resolve(ctx context.Context, p position, partition uint32, base uint64) (c client.TopicCursor, err error) {
+	c = client.TopicCursor{Partition: partition, Offset: p.offset}
+	switch {
+	case p.relative:
+		c.Offset = uint64(max(0, int64(base)+p.by))
+	case !p.time.IsZero():
+		c.Offset, err = t.store.Find(ctx, t.d, partition, p.time)
+	}
+	return c, err
+}
+
+func checkPartition(n *uint32, partitions int) error {
+	if n != nil && int(*n) >= partitions {
+		return invalid("there is no partition %d: the topic has %d, counted from 0", *n, partitions)
+	}
+	return nil
+}
+
+// An offsetFile reads as a value; each line written to it is a seek, once (a value would commit its earlier lines again with each write).
+type offsetFile struct {
+	synth.File
+	group group
+}
+
+func (f offsetFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
+	value, err := f.File.Open(ctx, unix.O_RDONLY)
+	if err != nil {
+		return nil, err
+	}
+	return struct {
+		synth.Reader
+		*frameWriter
+	}{value.(synth.Reader), newFrameWriter(message.Line, dc.MaxTopicPartitions, f.group.seek)}, nil
+}
+
+// offset is a number, or with several partitions a line `PARTITION OFFSET` for each.
+func (c group) offset(ctx context.Context) (text []byte, err error) {
+	g, err := c.store.Group(ctx, c.d, c.name)
+	if len(g.Partitions) == 1 {
+		return fmt.Appendln(nil, g.Total.Offset), err
+	}
+	for n, p := range g.Partitions {
+		text = fmt.Appendln(text, n, p.Offset)
+	}
+	return text, err
+}
+
+// seek moves the group by lines of `POSITION`, for all partitions, or `PARTITION POSITION`.
+func (c group) seek(ctx context.Context, lines [][]byte) error {
+	g, err := c.store.Group(ctx, c.d, c.name)
+	if err != nil {
+		return err
+	}
+	wanted := map[uint32]position{}
+	for _, line := range lines {
+		if err := parseSeek(strings.Fields(string(line)), len(g.Partitions), wanted); err != nil {
+			return dc.Wrap(err, "topic.seek", c.d.Name+"/groups/"+c.name)
+		}
+	}
+	var cursors []client.TopicCursor
+	for n, p := range wanted {
+		cursor, err := c.resolve(ctx, p, n, g.Partitions[n].Offset)
+		if err != nil {
+			return err
+		}
+		cursors = append(cursors, cursor)
+	}
+	if len(cursors) == 0 {
+		return nil
+	}
+	return c.store.Seek(ctx, c.d, c.name, cursors)
+}
+
+func parseSeek(words []string, partitions int, wanted map[uint32]position) error {
+	if len(words) == 0 {
+		return nil
+	}
+	p, err := parsePosition(words[len(words)-1])
+	if err != nil {
+		return err
+	}
+	if len(words) == 1 {
+		for n := range uint32(partitions) {
+			wanted[n] = p
+		}
+		return nil
+	}
+	n, err := parseNumber(strings.Join(words[:len(words)-1], " "))
+	if err != nil {
+		return err
+	}
+	wanted[n] = p
+	return checkPartition(&n, partitions)
+}

@@ -1,0 +1,83 @@
+package topicfs
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"strconv"
+	"strings"
+	"time"
+
+	"missingos/fs/synth"
+	"missingos/srv/client"
+	"missingos/srv/dc"
+	"missingos/srv/dc/message"
+)
+
+// A settleFile takes the ids of deliveries, one at the beginning of each line: `ack`, `nack` and `extend`.
+type settleFile struct {
+	group
+	name    string
+	outcome client.TopicOutcome
+}
+
+var _ synth.Parallel = settleFile{}
+
+func (f settleFile) Key() string { return f.group.key + "/" + f.name }
+
+// Parallel lets the workers of one machine share a round.
+func (f settleFile) Parallel() bool { return true }
+
+func (f settleFile) Attr(context.Context) (synth.Attr, error) { return f.fileAttr(0o222), nil }
+
+func (f settleFile) Open(context.Context, uint32) (synth.Handle, error) {
+	return newFrameWriter(message.JSON, dc.MaxTopicTake, f.settle), nil // lines, as long as `take` has any
+}
+
+// settle takes lines of `ID` or `ID DURATION`. A line may be one that was read from `take`: what follows a tab means nothing.
+func (f settleFile) settle(ctx context.Context, lines [][]byte) (err error) {
+	byDuration := map[time.Duration][]client.TopicLease{}
+	for _, line := range lines {
+		line, _, _ = bytes.Cut(bytes.TrimSpace(line), []byte{'\t'})
+		if len(line) == 0 {
+			continue
+		}
+		word, rest, more := strings.Cut(string(line), " ")
+		id, err := parseID(word)
+		var d time.Duration
+		if err == nil && more && f.outcome != client.TopicAck {
+			d, err = parseDuration(strings.TrimSpace(rest))
+		}
+		if err != nil {
+			return dc.Wrap(err, "topic."+f.name, f.d.Name+"/groups/"+f.group.name)
+		}
+		byDuration[d] = append(byDuration[d], id)
+	}
+	for d, ids := range byDuration {
+		err = cmp.Or(err, f.store.Settle(ctx, f.d, f.group.name, f.outcome, d, ids...))
+	}
+	return err
+}
+
+// appendID appends a delivery's id as `take` shows it: OFFSET-LEASE, after `PARTITION:` unless that is 0.
+func appendID(dst []byte, id client.TopicLease) []byte {
+	if id.Partition > 0 {
+		dst = append(strconv.AppendUint(dst, uint64(id.Partition), 10), ':')
+	}
+	return strconv.AppendUint(append(strconv.AppendUint(dst, id.Offset, 10), '-'), id.Lease, 10)
+}
+
+func parseID(word string) (client.TopicLease, error) {
+	partition, rest, ok := strings.Cut(word, ":")
+	if !ok {
+		partition, rest = "0", word
+	}
+	offset, lease, _ := strings.Cut(rest, "-")
+	p, errP := parseNumber(partition)
+	o, errO := strconv.ParseUint(offset, 10, 64)
+	l, errL := strconv.ParseUint(lease, 10, 64)
+	if cmp.Or(errP, errO, errL) != nil {
+		return client.TopicLease{}, invalid("%.64q is not an id; they are the first column of take, as 17-42 or 3:17-42", word)
+	}
+	return client.TopicLease{Partition: p, Offset: o, Lease: l}, nil
+}

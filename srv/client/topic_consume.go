@@ -1,0 +1,205 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/message"
+	"missingos/srv/dcpb"
+	"missingos/srv/rpc"
+	"missingos/storage/batch"
+)
+
+// TopicLease names one delivery of a message.
+type TopicLease struct {
+	Partition     uint32
+	Offset, Lease uint64
+}
+
+// TopicDelivery is a message given to a reader until it is settled or its visibility timeout passes.
+type TopicDelivery struct {
+	ID         TopicLease
+	Deliveries uint32 // this one counted
+	Message    message.Message
+}
+
+// A Consumer is one reader of a consumer group. It holds nothing that must be closed. Its calls must not overlap.
+type Consumer struct {
+	t     *Topics
+	d     Descriptor
+	group string
+	id    uint64
+	turn  atomic.Uint64 // which of the topic's Raft groups is asked first
+	done  []TopicLease
+
+	token    uint64 // of the takes since messages last came
+	repeated bool   // one of them may have leased some whose answer was lost
+}
+
+// Consumer makes one.
+func (t *Topics) Consumer(d Descriptor, group string) *Consumer {
+	c := &Consumer{t: t, d: d, group: group, id: randomID(), token: randomID()}
+	c.turn.Store(c.id >> 32)
+	return c
+}
+
+// Done has deliveries acknowledged by the next Take or Next, up to dc.MaxTopicTake; those that are lost by then are passed over.
+func (c *Consumer) Done(ids ...TopicLease) { c.done = append(c.done, ids...) }
+
+// Take leases up to count messages, which may be 0, without waiting for any. It gives messages or an error, never both.
+func (c *Consumer) Take(ctx context.Context, count int) (got []TopicDelivery, err error) {
+	ctx, cancel := withDefaultDeadline(ctx)
+	defer cancel()
+	err = c.t.withLayout(ctx, c.d, func(l *layout) error {
+		first := c.turn.Add(1) - 1
+		ask := func(i, count int) (err error) {
+			g := l.groups[(first+uint64(i))%uint64(len(l.groups))]
+			got, err = c.takeFrom(ctx, l, g, uint32(count))
+			return c.t.notYet(ctx, c.d, c.group, g, err)
+		}
+		for i := 1; i < len(l.groups); i++ { // acknowledgements first: a lease must not run while another group is waited for
+			if err := ask(i, 0); err != nil {
+				return err
+			}
+		}
+		for i := 0; i < len(l.groups) && len(got) == 0; i++ {
+			if err := ask(i, count); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return got, wrap(err, "topic.take", groupPath(c.d, c.group))
+}
+
+// takeFrom asks one Raft group, and acknowledges what is done there.
+func (c *Consumer) takeFrom(ctx context.Context, l *layout, g dc.GroupID, count uint32) ([]TopicDelivery, error) {
+	ack := l.leasesIn(g, c.done)
+	if count == 0 && len(ack) == 0 {
+		return nil, nil
+	}
+	reply, err := topicCall(ctx, c.t.c.Query, g, func(ctx context.Context, cc dcpb.TopicsClient, h *dcpb.Header) (*dcpb.TopicTakeReply, error) {
+		reply, err := cc.Take(ctx, &dcpb.TopicTakeRequest{
+			Header: h, Topic: l.ref, Group: c.group, Reader: c.id, Ack: ack, Count: count, Token: c.token, Repeated: c.repeated && count > 0,
+		})
+		c.repeated = c.repeated || answerLost(err)
+		return reply, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	c.done = slices.DeleteFunc(c.done, func(id TopicLease) bool { return l.holds(g, id) })
+	if len(reply.Messages) > 0 {
+		c.token, c.repeated = randomID(), false
+	}
+	got := make([]TopicDelivery, len(reply.Messages))
+	for i, d := range reply.Messages {
+		m, err := batch.ReadMessage(d.Message)
+		if err != nil {
+			return nil, err
+		}
+		m.Partition, m.Offset, m.TimeMs = d.Id.Partition, d.Id.Offset, int64(d.TimeMs)
+		got[i] = TopicDelivery{ID: TopicLease{m.Partition, m.Offset, d.Id.Lease}, Deliveries: d.Deliveries, Message: m}
+	}
+	return got, nil
+}
+
+func answerLost(err error) bool {
+	return err != nil && dc.KindOf(rpc.FromStatus(err)) == dc.Unavailable
+}
+
+func (l *layout) holds(g dc.GroupID, id TopicLease) bool {
+	return id.Partition < l.partitions() && l.groupOf(id.Partition) == g
+}
+
+func (l *layout) leasesIn(g dc.GroupID, ids []TopicLease) (out []*dcpb.TopicLease) {
+	for _, id := range ids {
+		if l.holds(g, id) {
+			out = append(out, &dcpb.TopicLease{Partition: id.Partition, Offset: id.Offset, Lease: id.Lease})
+		}
+	}
+	return out
+}
+
+// Wait stands in line until there may be a message to take, ctx ends, or the consumer group is gone (dc.NotFound).
+func (c *Consumer) Wait(ctx context.Context) error {
+	err := c.t.withLayout(ctx, c.d, func(l *layout) error {
+		open := func(ctx context.Context, cc dcpb.TopicsClient, h *dcpb.Header) (grpc.ServerStreamingClient[dcpb.TopicWaitReply], error) {
+			return cc.Wait(ctx, &dcpb.TopicGroupRequest{Header: h, Topic: l.ref, Group: c.group, Reader: c.id})
+		}
+		return firstOf(ctx, len(l.groups), func(ctx context.Context, i int) error {
+			err := listen(ctx, c.t.c, l.groups[i], open, func(r *dcpb.TopicWaitReply) bool { return !r.Ready })
+			if err == nil {
+				c.turn.Store(uint64(i))
+			}
+			return c.t.notYet(ctx, c.d, c.group, l.groups[i], err)
+		})
+	})
+	return wrap(err, "topic.wait", groupPath(c.d, c.group))
+}
+
+// lastAnswerWait is how long a Take of Next goes on after its caller has given up: what it has leased would be nobody's until its timeout.
+const lastAnswerWait = 2 * time.Second
+
+// Next is Take, but blocks until there is a message, also while there is no leader. It may give messages a moment after ctx has ended.
+func (c *Consumer) Next(ctx context.Context, count int) ([]TopicDelivery, error) {
+	taking, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(lastAnswerWait, cancel) })()
+	for ctx.Err() == nil {
+		got, err := c.Take(taking, count)
+		if len(got) > 0 {
+			return got, nil
+		}
+		if err == nil {
+			err = c.Wait(ctx)
+		}
+		if err != nil && !errors.Is(err, dc.Unavailable) {
+			return nil, err
+		}
+	}
+	return nil, wrap(ctx.Err(), "topic.take", groupPath(c.d, c.group))
+}
+
+// TopicOutcome is what a reader says of a delivery.
+type TopicOutcome = dcpb.TopicSettleRequest_Outcome
+
+// The outcomes.
+const (
+	TopicAck    = dcpb.TopicSettleRequest_OUTCOME_ACK    // done with
+	TopicNack   = dcpb.TopicSettleRequest_OUTCOME_NACK   // to be delivered again, after the duration
+	TopicExtend = dcpb.TopicSettleRequest_OUTCOME_EXTEND // still worked on: leased for the duration from now, or for the visibility timeout
+	TopicUnread = dcpb.TopicSettleRequest_OUTCOME_UNREAD // never seen: to be delivered again, and this delivery not counted
+)
+
+// Settle says so of up to dc.MaxTopicTake deliveries. dc.Stale if one has ended already; then none in the same Raft group is settled.
+func (t *Topics) Settle(ctx context.Context, d Descriptor, group string, outcome TopicOutcome, duration time.Duration, ids ...TopicLease) error {
+	if len(ids) == 0 {
+		return nil
+	}
+	l, err := t.layoutWith(ctx, d, slices.MaxFunc(ids, func(a, b TopicLease) int { return cmp.Compare(a.Partition, b.Partition) }).Partition)
+	if err != nil {
+		return wrap(err, "topic.settle", groupPath(d, group))
+	}
+	err = together(len(l.groups), func(i int) error {
+		there, repeated := l.leasesIn(l.groups[i], ids), false
+		if len(there) == 0 {
+			return nil
+		}
+		return t.c.Query(ctx, l.groups[i], func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+			_, err := dcpb.NewTopicsClient(cc).Settle(ctx, &dcpb.TopicSettleRequest{
+				Header: h, Topic: d.ID, Group: group, Ids: there, Outcome: outcome, ForMs: inMillis(duration), Repeated: repeated,
+			})
+			repeated = repeated || answerLost(err)
+			return err
+		})
+	})
+	return wrap(err, "topic.settle", groupPath(d, group))
+}

@@ -1,0 +1,140 @@
+package message
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+	"unicode/utf8"
+
+	"missingos/srv/dc"
+)
+
+// A Framing says how messages stand in a file. The numbers are stored, and so is how many bytes each batch takes in its framing: what Append writes
+// must never change, which is why it does not use encoding/json.
+type Framing uint8
+
+// The framings.
+const (
+	Line   Framing = iota // the value and a newline
+	Length                // the value's length in four bytes, big endian, and the value
+	JSON                  // an object with value, key, headers and so on, and a newline
+)
+
+const (
+	lengthBytes = 4
+	// MaxJSONBytes bounds a message in JSON, where a byte may take six.
+	MaxJSONBytes = 7 * dc.MaxValueBytes
+)
+
+var framingNames = []string{"line", "length", "json"}
+
+// ParseFraming is the inverse of String; dc.Invalid for another word.
+func ParseFraming(word string) (Framing, error) {
+	if i := slices.Index(framingNames, word); i >= 0 {
+		return Framing(i), nil
+	}
+	return 0, dc.Errorf(dc.Invalid, "", "", "%q is not a framing; say line, length or json", word)
+}
+
+func (f Framing) String() string { return framingNames[f] }
+
+// Append appends a message's frame to dst.
+func (f Framing) Append(dst []byte, m *Message) []byte {
+	switch f {
+	case Length:
+		return append(binary.BigEndian.AppendUint32(dst, uint32(len(m.Value))), m.Value...)
+	case JSON:
+		return AppendFields(append(dst, '{'), m)
+	}
+	return append(append(dst, m.Value...), '\n')
+}
+
+// Size is how many bytes Append appends.
+func (f Framing) Size(m *Message) int {
+	switch f {
+	case Length:
+		return lengthBytes + len(m.Value)
+	case JSON:
+		return len(f.Append(nil, m))
+	}
+	return len(m.Value) + 1
+}
+
+// Cut gives the content of the frame that data begins with, and the bytes that the frame takes: 0 if it is not complete. dc.TooLarge as soon as it is
+// known to be.
+func (f Framing) Cut(data []byte) (content []byte, size int, err error) {
+	if f == Length {
+		if len(data) < lengthBytes {
+			return nil, 0, nil
+		}
+		n := binary.BigEndian.Uint32(data)
+		if n > dc.MaxValueBytes {
+			return nil, 0, dc.Errorf(dc.TooLarge, "", "", "%w; the topic's framing is length: four bytes, big endian, come before each message", tooLarge(int(n)))
+		}
+		if size = lengthBytes + int(n); size > len(data) {
+			return nil, 0, nil
+		}
+		return data[lengthBytes:size], size, nil
+	}
+	content, _, complete := bytes.Cut(data, []byte{'\n'})
+	switch {
+	case len(content) > MaxJSONBytes || f == Line && len(content) > dc.MaxValueBytes:
+		return nil, 0, tooLarge(len(content))
+	case !complete:
+		return nil, 0, nil
+	}
+	return content, len(content) + 1, nil
+}
+
+// AppendFields ends a JSON object, and its line, with what was published of m. A value that is not UTF-8 is "base64".
+func AppendFields(dst []byte, m *Message) []byte {
+	if len(m.Key) > 0 {
+		dst = append(appendString(append(dst, `"key":`...), m.Key), ',')
+	}
+	if len(m.Headers) > 0 {
+		dst = append(dst, `"headers":{`...)
+		for _, h := range m.Headers {
+			dst = append(appendString(append(appendString(dst, h.Name), ':'), h.Value), ',')
+		}
+		dst = append(dst[:len(dst)-1], "},"...)
+	}
+	if m.Priority > 0 {
+		dst = append(strconv.AppendUint(append(dst, `"priority":`...), uint64(m.Priority), 10), ',')
+	}
+	if m.TimestampMs != 0 {
+		dst = append(AppendTime(append(dst, `"timestamp":`...), m.TimestampMs), ',')
+	}
+	if utf8.Valid(m.Value) {
+		dst = appendString(append(dst, `"value":`...), m.Value)
+	} else {
+		dst = append(base64.StdEncoding.AppendEncode(append(dst, `"base64":"`...), m.Value), '"')
+	}
+	return append(dst, "}\n"...)
+}
+
+// AppendTime appends Unix milliseconds as a JSON string of RFC 3339.
+func AppendTime(dst []byte, ms int64) []byte {
+	return time.UnixMilli(ms).UTC().AppendFormat(dst, `"2006-01-02T15:04:05.000Z"`)
+}
+
+// appendString escapes what RFC 8259, section 7, requires.
+func appendString[S string | []byte](dst []byte, s S) []byte {
+	dst = append(dst, '"')
+	for i := range len(s) {
+		switch c := s[i]; {
+		case c == '"' || c == '\\':
+			dst = append(dst, '\\', c)
+		case c == '\n':
+			dst = append(dst, `\n`...)
+		case c < ' ':
+			dst = fmt.Appendf(dst, `\u%04x`, c)
+		default:
+			dst = append(dst, c)
+		}
+	}
+	return append(dst, '"')
+}

@@ -1,0 +1,127 @@
+package queue
+
+import (
+	"cmp"
+	"hash/fnv"
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/message"
+	"missingos/storage/batch"
+	"missingos/storage/machine/topic"
+)
+
+// admit makes flights of all messages with a priority, and of others, from the partitions in turn, until so many are ready.
+func (r *Round) admit(want int) {
+	if want == 0 {
+		return
+	}
+	q := r.q
+	for i := 0; i < len(r.local) && !r.scouted; i++ {
+		r.scout(r.partition(r.local[(q.turn+i)%len(r.local)]))
+	}
+	r.scouted = true
+	more := func() bool { return q.Ready() < want && len(q.flights) < dc.MaxTopicInFlight && !r.Full() }
+	for i := 0; i < len(r.local) && more(); i++ {
+		q.turn = (q.turn + 1) % len(r.local)
+		r.pass(r.partition(r.local[q.turn]), more)
+	}
+}
+
+// pass moves a partition's cursor on while more says so.
+func (r *Round) pass(p *partition, more func() bool) {
+	c := p.cursor
+	for rec := range p.Records(r.rd, topic.AtOffset(c.Next)) {
+		r.open(rec, c.Next, func(m *message.Message) bool {
+			if m.Priority > 0 && m.Offset < c.Scout {
+				c.Ahead--
+			} else {
+				r.board(p, m)
+			}
+			p.advance(m.Offset + 1)
+			return more()
+		})
+		if !more() {
+			return
+		}
+	}
+	p.advance(p.Next()) // a compaction may have left nothing of the last offsets
+}
+
+func (p *partition) advance(next uint64) {
+	if p.cursor.Next = next; next >= p.cursor.Scout {
+		p.cursor.Scout, p.cursor.Ahead = 0, 0
+	}
+}
+
+// scout goes ahead of the cursor for messages with a priority.
+func (r *Round) scout(p *partition) {
+	more := func() bool { return len(r.q.flights) < 2*dc.MaxTopicInFlight && !r.Full() && r.err == nil }
+	for c := p.cursor; more(); {
+		from := max(c.Scout, c.Next)
+		rec := p.NextUrgent(r.rd, from)
+		if rec == nil {
+			return
+		}
+		r.open(rec, from, func(m *message.Message) bool {
+			if c.Scout = m.Offset + 1; m.Priority > 0 {
+				c.Ahead++
+				r.board(p, m)
+			}
+			return more()
+		})
+	}
+}
+
+// open calls fn for a record's messages from an offset on, until it returns false.
+func (r *Round) open(rec *topic.Record, from uint64, fn func(*message.Message) bool) {
+	r.err = cmp.Or(r.err, batch.Each(rec.Batch, rec.Offset, func(m *message.Message) bool {
+		m.TimeMs = int64(rec.TimeMs)
+		return m.Offset < from || fn(m)
+	}))
+	r.bytes += max(len(rec.Batch), int(rec.LogBytes))
+}
+
+func (r *Round) board(p *partition, m *message.Message) {
+	n := p.cursor.Partition
+	f := &flight{Flight: topic.Flight{Offset: m.Offset, Phase: topic.Waiting, Priority: uint64(m.Priority)}, partition: n, message: new(*m)}
+	if len(m.Key) > 0 {
+		// Two keys with one hash wait for each other, no worse. Order is known only among messages of one partition and priority.
+		h := fnv.New64a()
+		_, _ = h.Write(m.Key)
+		f.Key = h.Sum64()<<13 | uint64(n)<<5 | f.Priority<<1 | 1
+	}
+	r.q.add(f, r.now)
+	r.note(f)
+}
+
+// content reads a flight's message. If the log has it no longer, it ends the flight and gives nil.
+func (r *Round) content(f *flight) *message.Message {
+	if f.message != nil {
+		return f.message
+	}
+	p := r.partition(f.partition)
+	if p.find(f.Offset) == nil && f.Offset >= p.First {
+		p.opened = p.opened[:0]
+		for rec := range p.Records(r.rd, topic.AtOffset(f.Offset)) {
+			r.open(rec, f.Offset, func(m *message.Message) bool {
+				p.opened = append(p.opened, *m)
+				return true
+			})
+			break
+		}
+	}
+	m := p.find(f.Offset)
+	if m == nil {
+		r.q.progress.Expired++
+		r.move(f, topic.Done, 0)
+	}
+	return m
+}
+
+func (p *partition) find(offset uint64) *message.Message {
+	if i, ok := slices.BinarySearchFunc(p.opened, offset, func(m message.Message, o uint64) int { return cmp.Compare(m.Offset, o) }); ok {
+		return &p.opened[i]
+	}
+	return nil
+}

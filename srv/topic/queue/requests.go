@@ -1,0 +1,181 @@
+package queue
+
+import (
+	"cmp"
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+	"missingos/storage/batch"
+	"missingos/storage/machine/topic"
+)
+
+// takeBytes bounds the messages of one answer, but for the last.
+const takeBytes = dc.MiB
+
+var errTooMany = dc.Errorf(dc.TooLarge, "", "", "at most %d messages at a time (MaxTopicTake)", dc.MaxTopicTake)
+
+// Take acknowledges what a reader is done with and leases what it asks for, or less.
+func (r *Round) Take(req *dcpb.TopicTakeRequest, who *Reader) (out []*dcpb.TopicDelivered, err error) {
+	if req.Count > dc.MaxTopicTake || len(req.Ack) > dc.MaxTopicTake {
+		return nil, errTooMany
+	}
+	if err := topic.CheckVersion(r.topic, req.Topic.GetVersion()); err != nil {
+		return nil, err
+	}
+	for _, id := range req.Ack {
+		if f := r.leased(id); f != nil {
+			r.ack(f)
+		}
+	}
+	if req.Repeated {
+		if out = r.takeAgain(req.Token, who); len(out) > 0 {
+			return out, nil
+		}
+	}
+	for size := 0; len(out) < int(req.Count) && size < takeBytes && r.bytes < 2*roundBytes && len(r.q.changed) < 2*roundFlights; {
+		if len(out) == 0 {
+			r.admit(int(req.Count))
+		}
+		f := r.q.ready.top()
+		if f == nil {
+			break
+		}
+		r.q.progress.LastLease++
+		f.Deliveries, f.Lease, f.Token = f.Deliveries+1, r.q.progress.LastLease, req.Token
+		if d := r.deliver(f, who); d != nil {
+			out, size = append(out, d), size+len(d.Message)
+		}
+	}
+	return out, nil
+}
+
+// takeAgain gives what an attempt has leased whose answer was lost.
+func (r *Round) takeAgain(token uint64, who *Reader) (out []*dcpb.TopicDelivered) {
+	taken := slices.DeleteFunc(slices.Clone(r.q.timed.all), func(f *flight) bool { return f.Phase != topic.Leased || f.Token != token })
+	slices.SortFunc(taken, func(a, b *flight) int { return cmp.Compare(a.Lease, b.Lease) })
+	for _, f := range taken {
+		if d := r.deliver(f, who); d != nil {
+			out = append(out, d)
+		}
+	}
+	return out
+}
+
+func (r *Round) deliver(f *flight, who *Reader) *dcpb.TopicDelivered {
+	m := r.content(f)
+	if m == nil {
+		return nil
+	}
+	f.reader = who
+	r.move(f, topic.Leased, r.group.Settings.GetVisibilityMs())
+	return &dcpb.TopicDelivered{
+		Id: &dcpb.TopicLease{Partition: f.partition, Offset: f.Offset, Lease: f.Lease}, Deliveries: uint32(f.Deliveries),
+		TimeMs: uint64(m.TimeMs), Message: batch.AppendMessage(make([]byte, 0, len(m.Key)+len(m.Value)+8), m),
+	}
+}
+
+// leased finds the flight of a delivery that has not ended.
+func (r *Round) leased(id *dcpb.TopicLease) *flight {
+	if f := r.q.flights[place{id.Partition, id.Offset}]; f != nil && f.Phase == topic.Leased && f.Lease == id.Lease {
+		return f
+	}
+	return nil
+}
+
+func (r *Round) ack(f *flight) {
+	r.q.progress.Acked++
+	r.move(f, topic.Done, 0)
+}
+
+// Settle ends or extends deliveries, all or none: dc.Stale if one has ended already.
+func (r *Round) Settle(req *dcpb.TopicSettleRequest) error {
+	if err := r.checkSettle(req); err != nil {
+		return err
+	}
+	for _, id := range req.Ids {
+		switch f := r.leased(id); {
+		case f == nil:
+		case req.Outcome == dcpb.TopicSettleRequest_OUTCOME_ACK:
+			r.ack(f)
+		case req.Outcome == dcpb.TopicSettleRequest_OUTCOME_EXTEND:
+			r.move(f, topic.Leased, cmp.Or(req.ForMs, r.group.Settings.GetVisibilityMs()))
+		case req.Outcome == dcpb.TopicSettleRequest_OUTCOME_UNREAD:
+			f.Deliveries--
+			r.move(f, topic.Waiting, 0)
+		case r.spent(f):
+			r.move(f, topic.Rejected, 0)
+		case req.ForMs > 0:
+			r.move(f, topic.Resting, req.ForMs)
+		default:
+			r.move(f, topic.Waiting, 0)
+		}
+	}
+	return nil
+}
+
+func (r *Round) checkSettle(req *dcpb.TopicSettleRequest) error {
+	if len(req.Ids) > dc.MaxTopicTake {
+		return errTooMany
+	}
+	if req.ForMs > uint64(dc.MaxTopicVisibility.Milliseconds()) {
+		return dc.Errorf(dc.Invalid, "", "", "a message is held for up to %s at a time (MaxTopicVisibility)", dc.MaxTopicVisibility)
+	}
+	for _, id := range req.Ids {
+		var excused bool
+		switch req.Outcome {
+		case dcpb.TopicSettleRequest_OUTCOME_ACK:
+			excused = req.Repeated && r.q.flights[place{id.Partition, id.Offset}] == nil
+		case dcpb.TopicSettleRequest_OUTCOME_NACK:
+			excused = req.Repeated
+		case dcpb.TopicSettleRequest_OUTCOME_UNREAD:
+			excused = true
+		case dcpb.TopicSettleRequest_OUTCOME_EXTEND:
+		default:
+			return dc.Errorf(dc.Invalid, "", "", "unknown outcome %v", req.Outcome)
+		}
+		if !excused && r.leased(id) == nil {
+			return dc.Errorf(dc.Stale, "", "", "message %d is not leased under %d any more: its visibility timeout has passed, or it was settled before", id.Offset, id.Lease)
+		}
+	}
+	return nil
+}
+
+// Stat tells how the consumer group stands; its members are those that hold messages, once for each time they took some.
+func (r *Round) Stat(req *dcpb.TopicGroupRequest) (*dcpb.TopicGroupReply, error) {
+	if err := topic.CheckVersion(r.topic, req.Topic.GetVersion()); err != nil {
+		return nil, err
+	}
+	out, standing := &dcpb.TopicGroupReply{CreatedMs: r.group.CreatedMs}, map[uint32]*dcpb.TopicStanding{}
+	for _, n := range r.local {
+		p := r.partition(n)
+		behind := min(p.Next()-p.cursor.Next, p.Messages())
+		standing[n] = &dcpb.TopicStanding{Partition: n, Offset: p.cursor.Next, Next: p.cursor.Next, Lag: behind - min(behind, p.cursor.Ahead)}
+		out.Partitions = append(out.Partitions, standing[n])
+	}
+	out.Acked, out.Dead, out.Expired = r.q.progress.Acked, r.q.progress.Dead, r.q.progress.Expired
+	held, unknown := map[*Reader]uint32{}, &Reader{}
+	for _, f := range r.q.flights {
+		s := standing[f.partition]
+		switch {
+		case f.Phase == topic.Leased:
+			out.InFlight++
+			held[cmp.Or(f.reader, unknown)]++
+		case f.Offset < r.partition(f.partition).First:
+			out.Expired++ // as it will be found to be
+			continue
+		case f.Deliveries > 0:
+			out.InFlight++
+			out.Returned++
+		default:
+			s.Next = min(s.Next, f.Offset)
+		}
+		s.Offset, s.Lag = min(s.Offset, f.Offset), s.Lag+1
+	}
+	if req.Members {
+		for reader, n := range held {
+			out.Members = append(out.Members, reader.Member(n))
+		}
+	}
+	return out, nil
+}

@@ -1,0 +1,128 @@
+package batch
+
+import (
+	"encoding/binary"
+
+	"github.com/klauspost/compress/s2"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/message"
+)
+
+const (
+	// MaxBytes bounds a batch, compressed or not: one that is not full yet, and the largest message.
+	MaxBytes  = dc.MaxValueBytes + 2*fullBytes
+	fullBytes = 64 * dc.KiB
+	packBytes = 256 // less is not worth an attempt to compress
+
+	framingBits = 3
+	packedBit   = 4
+	urgentBit   = 8
+)
+
+var errDamaged = dc.Errorf(dc.Invalid, "", "", "a batch of messages does not decode")
+
+// A Head is what is known of a batch without opening it.
+type Head struct {
+	Framing  message.Framing
+	Urgent   bool   // a message has a priority
+	Count    uint64 // messages
+	Span     uint64 // offsets that they take: more than Count after a compaction
+	LogBytes uint64 // what they take in their framing
+}
+
+// A Builder makes batches. Set Framing before the first Add.
+type Builder struct {
+	Head
+	body []byte
+	gap  uint64
+}
+
+// Skip leaves n offsets out before the next message.
+func (b *Builder) Skip(n uint64) { b.gap += n }
+
+// Add appends a message.
+func (b *Builder) Add(m *message.Message) {
+	b.body = appendMessage(b.body, m, b.gap)
+	b.Count++
+	b.Span += b.gap + 1
+	b.LogBytes += uint64(b.Framing.Size(m))
+	b.Urgent = b.Urgent || m.Priority > 0
+	b.gap = 0
+}
+
+// Full tells that further messages belong into another batch: a reader of one message opens all of it.
+func (b *Builder) Full() bool { return len(b.body) >= fullBytes }
+
+// Finish gives the batch and begins the next. A state machine must not compress: the result may differ by processor.
+func (b *Builder) Finish(compress bool) []byte {
+	flags, body := byte(b.Framing), b.body
+	if b.Urgent {
+		flags |= urgentBit
+	}
+	if compress && len(body) >= packBytes {
+		if packed := s2.Encode(nil, body); len(packed) < len(body)-len(body)/8 {
+			flags, body = flags|packedBit, packed
+		}
+	}
+	out := append(make([]byte, 0, len(body)+16), flags)
+	for _, n := range []uint64{b.Count, b.Span, b.LogBytes} {
+		out = binary.AppendUvarint(out, n)
+	}
+	*b = Builder{Head: Head{Framing: b.Framing}, body: b.body[:0]}
+	return append(out, body...)
+}
+
+// ReadHead gives the head of a batch; dc.Invalid if it has none, or is beyond MaxBytes.
+func ReadHead(batch []byte) (Head, error) {
+	d := decoder{b: batch}
+	return d.head()
+}
+
+func (d *decoder) head() (Head, error) {
+	flags := d.number()
+	h := Head{Framing: message.Framing(flags & framingBits), Urgent: flags&urgentBit != 0, Count: d.number(), Span: d.number(), LogBytes: d.number()}
+	if d.bad || h.Framing > message.JSON || h.Count == 0 || h.Span < h.Count || h.Span > MaxBytes || len(d.b) > MaxBytes {
+		return h, errDamaged
+	}
+	return h, nil
+}
+
+// Each calls fn for the messages of a batch that begins at an offset, until it returns false. The Message is used again for the next; its
+// slices stay valid. dc.Invalid if the batch does not decode.
+func Each(batch []byte, offset uint64, fn func(*message.Message) bool) error {
+	d := decoder{b: batch}
+	h, err := d.head()
+	if err != nil {
+		return err
+	}
+	if batch[0]&packedBit != 0 {
+		if n, err := s2.DecodedLen(d.b); err != nil || n > MaxBytes {
+			return errDamaged
+		}
+		if d.b, err = s2.Decode(nil, d.b); err != nil {
+			return errDamaged
+		}
+	}
+	var m message.Message
+	for range h.Count {
+		if offset += d.message(&m); d.bad {
+			return errDamaged
+		}
+		m.Offset = offset
+		offset++
+		if !fn(&m) {
+			break
+		}
+	}
+	return nil
+}
+
+// Render appends the messages of a batch as they stand in the file `log`: Head.LogBytes bytes.
+func Render(dst, batch []byte) ([]byte, error) {
+	err := Each(batch, 0, func(m *message.Message) bool {
+		dst = message.Framing(batch[0]&framingBits).Append(dst, m)
+		return true
+	})
+	return dst, err
+}
