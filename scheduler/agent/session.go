@@ -130,11 +130,10 @@ func (s *session) obey(allocations []Allocation) {
 	for _, al := range allocations {
 		named[al.ID] = true
 		s.mu.Lock()
-		t := s.known[al.ID]
-		if t == nil {
+		t, known := s.known[al.ID]
+		if !known {
 			t = &task{s: s, a: al, woken: make(chan struct{}, 1)}
 			s.known[al.ID] = t
-			s.tasks.Go(t.run)
 		}
 		s.mu.Unlock()
 		switch {
@@ -146,6 +145,9 @@ func (s *session) obey(allocations []Allocation) {
 			t.mustEnd(Restarted, false)
 		case draining:
 			t.mustEnd(Moved, false)
+		}
+		if !known {
+			s.tasks.Go(t.run) // only now: one that must end already is not to begin
 		}
 	}
 	s.mu.Lock()
