@@ -202,6 +202,7 @@ func TestKillEndsTheWholeTask(t *testing.T) {
 	d := newDriver(t, t.TempDir())
 	p := run(t, d, task("1", "setsid sleep 1000 & echo $!; wait"))
 	child := pidIn(t, d, "1")
+	<-p.Started() // its output may be there first; before this it is the shim that is killed
 	p.Kill()
 	if got := wait(t, p); got.Signal != 9 {
 		t.Errorf("got %+v", got)

@@ -72,6 +72,8 @@ func (w *world) facts(g *viewGroup) {
 }
 
 func (w *world) place(t *rapid.T) int {
+	// Moves that waited for a node do not count, and all go on when it is back; the controller must then begin no further one.
+	most := max(maxChanging, w.changing())
 	changes := w.view.place()
 	seen := map[dc.GroupID]bool{}
 	for _, p := range changes {
@@ -88,14 +90,17 @@ func (w *world) place(t *rapid.T) int {
 			w.facts(g)
 		}
 	}
-	changing := 0
-	for _, g := range w.groups {
-		changing += btoi(g.changing)
-	}
-	if changing > maxChanging {
+	if changing := w.changing(); changing > most {
 		t.Fatalf("%d groups change at a time", changing)
 	}
 	return len(changes)
+}
+
+func (w *world) changing() (n int) {
+	for _, g := range w.groups {
+		n += btoi(g.changing)
+	}
+	return n
 }
 
 // Whatever nodes come, go, drain and are relabelled, and whenever in the midst of moves: a change never costs a group its majority, the controller comes
