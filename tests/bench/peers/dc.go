@@ -90,16 +90,21 @@ func (m *missing) ask(ctx context.Context, n int) (*dcpb.AdminStatusReply, error
 }
 
 func (m *missing) dial(ctx context.Context, _ bool) (caller, error) {
+	c, r, err := m.client(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &missingCaller{l: client.NewLock(c), r: r}, nil
+}
+
+func (m *missing) client(ctx context.Context) (*client.Client, *remote, error) {
 	id, err := pki.LoadIdentity(m.cluster.NodeDir(1))
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	st, err := m.status(ctx)
-	if err != nil {
-		return nil, err
-	}
 	r := &remote{id: id, status: st, conns: map[dc.NodeID]connection{}}
-	return &missingCaller{l: client.NewLock(client.New(client.Config{Node: id.Node, Nodes: r, Directory: r})), r: r}, nil
+	return client.New(client.Config{Node: id.Node, Nodes: r, Directory: r}), r, err
 }
 
 // remote is how the client finds and reaches the nodes, speaking as node 1.
@@ -214,9 +219,13 @@ func (m *missingCaller) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
 	_ = m.l.Close(ctx)
-	m.r.mu.Lock()
-	defer m.r.mu.Unlock()
-	for _, c := range m.r.conns {
+	m.r.close()
+}
+
+func (r *remote) close() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, c := range r.conns {
 		_ = c.under.Close()
 		c.Close()
 	}

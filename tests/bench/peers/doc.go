@@ -1,7 +1,7 @@
-// Peers runs one load on three real dcd and on three etcd servers, in turns in one run on one disk, and prints the ratios. It is a module of its own,
-// because etcd's client is nothing the project needs.
+// Peers runs one load on three real dcd and on three etcd or NATS servers, in turns in one run on one disk, and prints the ratios. It is a module of its own,
+// because their clients are nothing the project needs.
 //
-//	make bench-peers                             # about five minutes; etcd must be installed (apt-get install etcd-server)
+//	make bench-peers                             # about a quarter of an hour; etcd must be installed (apt-get install etcd-server)
 //	make bench-peers BENCHFLAGS='-only put,get -time 2s -rounds 5'
 //
 // What is compared, and how:
@@ -15,4 +15,7 @@
 //   - watch: from just before a put is sent until a watcher of the directory (prefix) has its event, one put at a time.
 //   - cpu: user and system time of the three servers per put. gap: the longest time between two acknowledged puts of one writer around kill -9 of the
 //     leader. memory: growth of the servers' anonymous memory while keys are made, by keys.
+//   - topics: one partition beside a JetStream stream with three replicas, with `sync_interval: always` and with its lazy default; each by its Go client
+//     at the leader, ours also through a mount. Messages do not compress. Several at once are one call of ours, and as many asynchronous publishes of theirs. Our
+//     deliveries and acknowledgements are each on two disks before they count. The ratios are of our client.
 package main

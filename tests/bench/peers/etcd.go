@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -33,18 +32,11 @@ func (e *etcd) up(ctx context.Context, dir string) error {
 		return errors.New("no etcd in PATH: apt-get install etcd-server")
 	}
 	e.dir = dir
-	for i := range 3 {
-		for _, a := range []*string{&e.clients[i], &e.peers[i]} {
-			l, err := net.Listen("tcp", "127.0.0.1:0")
-			if err != nil {
-				return err
-			}
-			*a = l.Addr().String()
-			if err := l.Close(); err != nil {
-				return err
-			}
-		}
+	addresses, err := freeAddresses(6)
+	if err != nil {
+		return err
 	}
+	e.clients, e.peers = [3]string(addresses), [3]string(addresses[3:])
 	for i := range 3 {
 		if err := e.run(i); err != nil {
 			return err

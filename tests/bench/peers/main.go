@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 )
@@ -24,6 +25,8 @@ type bench struct {
 	kills  int
 	counts []int // of callers
 	keys   int
+	match  string // of the lines of topics to measure
+	tmp    string
 	stores [2]store // dcd, etcd
 }
 
@@ -35,6 +38,9 @@ func main() {
 }
 
 func run() (err error) {
+	if config := os.Getenv(natsConfigVariable); config != "" {
+		return serveNATS(config)
+	}
 	b := &bench{}
 	var bin, only, args, counts, profile string
 	flag.DurationVar(&b.time, "time", 1500*time.Millisecond, "how long one round of a measurement takes")
@@ -46,6 +52,7 @@ func run() (err error) {
 	flag.StringVar(&profile, "profile", "", "write a processor profile of this process, the clients, to this file")
 	flag.StringVar(&args, "args", "", "more arguments of dcd run")
 	flag.StringVar(&only, "only", "", "sections, with commas between: "+strings.Join(names(), ","))
+	flag.StringVar(&b.match, "match", "", "of the section topics, only the lines with this in them")
 	flag.Parse()
 	var want []string
 	if only != "" {
@@ -76,6 +83,7 @@ func run() (err error) {
 	if err := os.Setenv("PATH", bin+":"+os.Getenv("PATH")); err != nil {
 		return err
 	}
+	b.tmp = tmp
 	b.stores = [2]store{&missing{args: strings.Fields(args)}, &etcd{}}
 	for _, s := range b.stores {
 		dir := filepath.Join(tmp, s.name())
@@ -100,7 +108,6 @@ func run() (err error) {
 	}
 	load, _ := os.ReadFile("/proc/loadavg")
 	fmt.Printf("three nodes each on one machine of %d processors, %d rounds of %s in turns; load before: %s", runtime.NumCPU(), b.rounds, b.time, load)
-	fmt.Printf(format, "", "dcd", "etcd", "ratio", "")
 	for _, s := range sections {
 		if len(want) > 0 && !slices.Contains(want, s.name) {
 			continue
@@ -122,6 +129,8 @@ type section struct {
 
 // The last ones hurt: keys stay, leaders are killed.
 var sections = []section{
+	{"topics", topics},
+	{"shell", topicsByShell},
 	{"put", puts},
 	{"get", gets},
 	{"lock", locks},
@@ -137,13 +146,17 @@ func names() (out []string) {
 	return out
 }
 
+var heading = sync.OnceFunc(func() { fmt.Printf(format, "", "dcd", "etcd", "ratio", "") })
+
 // rate prints one line of figures of which more is better.
 func rate(what string, dcd, etcd float64, note string) {
+	heading()
 	fmt.Printf(format, what, fmt.Sprintf("%.0f/s", dcd), fmt.Sprintf("%.0f/s", etcd), fmt.Sprintf("%.2fx", dcd/etcd), note)
 }
 
 // cost prints one line of figures of which less is better; the ratio is still that of dcd to etcd.
 func cost[T time.Duration | float64](what string, dcd, etcd T, unit, note string) {
+	heading()
 	show := func(v T) string {
 		if d, ok := any(v).(time.Duration); ok {
 			return d.Round(time.Microsecond).String()

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"strconv"
 	"strings"
@@ -34,6 +35,19 @@ type caller interface {
 	// watch calls fn with the value of every put below dir, until ctx ends; ready is closed when it has begun.
 	watch(ctx context.Context, dir string, ready chan<- struct{}, fn func(value []byte)) error
 	close()
+}
+
+// freeAddresses gives n on loopback that nobody listens at.
+func freeAddresses(n int) (all []string, err error) {
+	for range n {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			return nil, err
+		}
+		defer l.Close()
+		all = append(all, l.Addr().String())
+	}
+	return all, nil
 }
 
 // usage is the processor time and the memory of processes.
