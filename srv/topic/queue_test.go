@@ -94,6 +94,16 @@ func TestALostAnswerCostsNoDelivery(t *testing.T) {
 	})
 }
 
+func TestARepeatedAckIsNotCreditedWithAnothers(t *testing.T) {
+	inWorld(t, 1, func(w *world) {
+		w.publish("m")
+		late := w.next()
+		w.settle(client.TopicAck, 0, w.next())
+		w.loseAnswers("Settle")
+		w.refused(w.Settle(w.t.Context(), w.d, "g", client.TopicAck, 0, late.ID), dc.Stale)
+	})
+}
+
 func TestPrioritiesPassABacklog(t *testing.T) {
 	inWorld(t, 1, func(w *world) {
 		const backlog = 50_000

@@ -1180,8 +1180,9 @@ type TopicProgress struct {
 	LastLease     uint64                 `protobuf:"varint,3,opt,name=last_lease,json=lastLease,proto3" json:"last_lease,omitempty"`
 	Acked         uint64                 `protobuf:"varint,4,opt,name=acked,proto3" json:"acked,omitempty"`
 	Dead          uint64                 `protobuf:"varint,5,opt,name=dead,proto3" json:"dead,omitempty"`
-	Expired       uint64                 `protobuf:"varint,6,opt,name=expired,proto3" json:"expired,omitempty"` // removed from the log before they were acknowledged
-	Timed         bool                   `protobuf:"varint,7,opt,name=timed,proto3" json:"timed,omitempty"`     // some flights need a leader's attention without any reader asking
+	Expired       uint64                 `protobuf:"varint,6,opt,name=expired,proto3" json:"expired,omitempty"`                         // removed from the log before they were acknowledged
+	Timed         bool                   `protobuf:"varint,7,opt,name=timed,proto3" json:"timed,omitempty"`                             // some flights need a leader's attention without any reader asking
+	LastLapsed    uint64                 `protobuf:"varint,8,opt,name=last_lapsed,json=lastLapsed,proto3" json:"last_lapsed,omitempty"` // no later lease has ended but by its holder's word
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1263,6 +1264,13 @@ func (x *TopicProgress) GetTimed() bool {
 		return x.Timed
 	}
 	return false
+}
+
+func (x *TopicProgress) GetLastLapsed() uint64 {
+	if x != nil {
+		return x.LastLapsed
+	}
+	return 0
 }
 
 type TopicCursor struct {
@@ -1875,7 +1883,7 @@ const file_topic_proto_rawDesc = "" +
 	"\bsettings\x18\x02 \x01(\v2!.dc.command.v1.TopicGroupSettingsR\bsettings\x128\n" +
 	"\bprogress\x18\x03 \x01(\v2\x1c.dc.command.v1.TopicProgressR\bprogress\x12\x1d\n" +
 	"\n" +
-	"created_ms\x18\x04 \x01(\x04R\tcreatedMs\"\xd4\x01\n" +
+	"created_ms\x18\x04 \x01(\x04R\tcreatedMs\"\xf5\x01\n" +
 	"\rTopicProgress\x12\x14\n" +
 	"\x05round\x18\x01 \x01(\x04R\x05round\x124\n" +
 	"\acursors\x18\x02 \x03(\v2\x1a.dc.command.v1.TopicCursorR\acursors\x12\x1d\n" +
@@ -1884,7 +1892,9 @@ const file_topic_proto_rawDesc = "" +
 	"\x05acked\x18\x04 \x01(\x04R\x05acked\x12\x12\n" +
 	"\x04dead\x18\x05 \x01(\x04R\x04dead\x12\x18\n" +
 	"\aexpired\x18\x06 \x01(\x04R\aexpired\x12\x14\n" +
-	"\x05timed\x18\a \x01(\bR\x05timed\"\x81\x01\n" +
+	"\x05timed\x18\a \x01(\bR\x05timed\x12\x1f\n" +
+	"\vlast_lapsed\x18\b \x01(\x04R\n" +
+	"lastLapsed\"\x81\x01\n" +
 	"\vTopicCursor\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +

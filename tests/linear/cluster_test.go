@@ -50,16 +50,21 @@ func (s *seats) leader(group string) int {
 		if s.of[i-1].Load() == nil {
 			continue
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		st, err := s.c.Meta(i).ClusterStatus(ctx)
-		cancel()
-		if err != nil {
-			continue
+		if leader := leaderAt(s.c, i, group); leader != 0 {
+			return leader
 		}
-		for _, g := range st.Groups {
-			if g.Name == group {
-				return int(g.Leader)
-			}
+	}
+	return 0
+}
+
+// leaderAt asks node i.
+func leaderAt(c *cluster.Cluster, i int, group string) int {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	st, _ := c.Meta(i).ClusterStatus(ctx)
+	for _, g := range st.GetGroups() {
+		if g.Name == group {
+			return int(g.Leader)
 		}
 	}
 	return 0

@@ -125,7 +125,8 @@ func (r *Round) checkSettle(req *dcpb.TopicSettleRequest) error {
 		var excused bool
 		switch req.Outcome {
 		case dcpb.TopicSettleRequest_OUTCOME_ACK:
-			excused = req.Repeated && r.q.flights[place{id.Partition, id.Offset}] == nil
+			// That it is gone is not enough: it may have been delivered again, and acknowledged by another.
+			excused = req.Repeated && id.Lease > r.q.progress.LastLapsed && r.q.flights[place{id.Partition, id.Offset}] == nil
 		case dcpb.TopicSettleRequest_OUTCOME_NACK:
 			excused = req.Repeated
 		case dcpb.TopicSettleRequest_OUTCOME_UNREAD:

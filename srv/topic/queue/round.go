@@ -57,6 +57,7 @@ func (q *Queue) Begin(rd storage.Reader, now time.Time) (*Round, error) {
 	q.again = time.Time{}
 	r := &Round{q: q, rd: rd, now: now, topic: st.Settings, group: g, local: topic.Local(st.Settings, q.group), partitions: map[uint32]*partition{}}
 	for f := q.timed.top(); f != nil && !f.until.After(now) && len(q.changed) < roundFlights/2; f = q.timed.top() {
+		q.progress.LastLapsed = max(q.progress.LastLapsed, f.Lease)
 		if f.Phase == topic.Leased && r.spent(f) {
 			r.move(f, topic.TimedOut, 0)
 		} else {

@@ -29,7 +29,7 @@ type World struct {
 	// Full is a group whose disk has reached its reserve, OldNode a node that is not upgraded yet.
 	Full    atomic.Uint64
 	OldNode atomic.Bool
-	// LoseAnswer, if it is set and says so, has a call that succeeded fail as if its answer was lost.
+	// LoseAnswer, if it is set and says so, has a call fail as if its answer was lost.
 	LoseAnswer atomic.Pointer[func(method string) bool]
 
 	local *rpc.Local
@@ -99,7 +99,7 @@ func (wire) Replicas(dc.GroupID) []dc.NodeID                    { return []dc.No
 
 func (c wire) Invoke(ctx context.Context, method string, args, reply any, _ ...grpc.CallOption) error {
 	err := c.Local.Invoke(ctx, method, args, reply)
-	if lose := c.w.LoseAnswer.Load(); err == nil && lose != nil && (*lose)(method) {
+	if lose := c.w.LoseAnswer.Load(); lose != nil && (*lose)(method) {
 		return dc.Errorf(dc.Unavailable, "", "", "the answer was lost")
 	}
 	return err

@@ -130,7 +130,7 @@ func (s *step) seek(st *command.TopicState, c *command.TopicSeek) error {
 		cursor.Epoch++
 		cursor.Next, cursor.Scout, cursor.Ahead = max(p.First, min(to.Next, p.Next())), 0, 0
 	}
-	g.Progress.Round++
+	g.Progress.Round, g.Progress.LastLapsed = g.Progress.Round+1, g.Progress.LastLease
 	s.Set(groupKey(s.topic, c.Name), encode(g))
 	return nil
 }
