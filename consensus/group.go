@@ -52,7 +52,7 @@ type Group struct {
 
 	silent, fatalStall atomic.Bool  // what the watchdog has done
 	patient            atomic.Bool  // Raft has the long timeout
-	heard              atomic.Int64 // when a heartbeat last came that Raft was not told of, after the host began; a time.Duration, so that no step of the wall clock counts
+	heard              atomic.Int64 // when a heartbeat last came that was answered in Raft's place, after the host began; a time.Duration, so that no step of the wall clock counts
 	tuned              tuning       // what Raft is set to; the host's watch only
 	holds              holds
 	pulling            atomic.Uint64 // the node that sends a snapshot, zero if none does
@@ -378,17 +378,17 @@ func (r replica) CurrentTerm() uint64 {
 }
 
 // Heard takes note of a heartbeat in Raft's place. Raft stands for election when it has heard nothing for Timing.Heartbeat, so it is told
-// whenever a third of that has passed.
-func (r replica) Heard(from dc.NodeID, term uint64) (last uint64, ok bool) {
+// whenever a third of that has passed, and each time while it has the short timeout.
+func (r replica) Heard(from dc.NodeID, term uint64) (last uint64, remind, ok bool) {
 	g := r.g
-	if !g.running() || !g.patient.Load() || g.raft.State() != raft.Follower || time.Since(g.raft.LastContact()) > g.host.cfg.Timing.Heartbeat/3 {
-		return 0, false
+	if !g.running() || g.raft.State() != raft.Follower {
+		return 0, false, false
 	}
 	if leader, now := g.Leader(); leader != from || uint64(now) != term {
-		return 0, false
+		return 0, false, false
 	}
 	g.heard.Store(int64(time.Since(g.host.began)))
-	return g.raft.LastIndex(), true
+	return g.raft.LastIndex(), !g.patient.Load() || time.Since(g.raft.LastContact()) > g.host.cfg.Timing.Heartbeat/3, true
 }
 
 func (r replica) Progress() (applied, last uint64) {

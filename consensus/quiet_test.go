@@ -20,13 +20,13 @@ func TestHeartbeatsThatAreNoNews(t *testing.T) {
 	}
 	eventually(t, func() bool { return follower.heard.Load() > 0 })
 	other := id%3 + 1
-	if _, ok := (replica{follower}).Heard(other, term); ok {
+	if _, _, ok := (replica{follower}).Heard(other, term); ok {
 		t.Error("a heartbeat of another leader was no news")
 	}
-	if _, ok := (replica{follower}).Heard(id, term+1); ok {
+	if _, _, ok := (replica{follower}).Heard(id, term+1); ok {
 		t.Error("a heartbeat of another term was no news")
 	}
-	if _, ok := (replica{lead.group}).Heard(id, term); ok {
+	if _, _, ok := (replica{lead.group}).Heard(id, term); ok {
 		t.Error("a leader took a heartbeat")
 	}
 	began := time.Now()

@@ -138,8 +138,8 @@ func (t *Transport) untilBeat() time.Duration {
 	return wait
 }
 
-// Beat serves the heartbeats of several groups. Raft answers a heartbeat without its main goroutine, but may write a new term; a group whose disk
-// takes its time is left out of the answer, and gets no second heartbeat before the first is through.
+// Beat serves the heartbeats of several groups. One that tells of a new leader or term goes through Raft's main loop; a group whose loop takes its time
+// is left out of the answer.
 func (s service) Beat(ctx context.Context, r *BeatRequest) (*BeatReply, error) {
 	if len(r.Groups) != len(r.Terms) {
 		return nil, dc.Errorf(dc.Invalid, "raft", "", "a heartbeat names %d groups and %d terms", len(r.Groups), len(r.Terms))
@@ -152,16 +152,10 @@ func (s service) Beat(ctx context.Context, r *BeatRequest) (*BeatReply, error) {
 		reply *AppendReply
 	}
 	reply := &BeatReply{Life: s.t.life, Slots: make([]*BeatSlot, len(r.Groups))}
-	lanes := s.t.heard(r, reply)
-	answers := make(chan answer, len(lanes))
-	open := 0
-	for i, l := range lanes {
-		if l == nil || !l.beating.CompareAndSwap(false, true) {
-			continue
-		}
-		open++
+	news := s.t.heard(r, reply)
+	answers := make(chan answer, len(news))
+	for _, i := range news {
 		go func() {
-			defer l.beating.Store(false)
 			a, err := s.Append(ctx, &AppendRequest{From: r.From, Group: r.Groups[i], Term: r.Terms[i]})
 			if err != nil {
 				a = nil
@@ -171,7 +165,7 @@ func (s service) Beat(ctx context.Context, r *BeatRequest) (*BeatReply, error) {
 	}
 	patience := time.NewTimer(beatPatience)
 	defer patience.Stop()
-	for ; open > 0; open-- {
+	for range news {
 		select {
 		case a := <-answers:
 			reply.Slots[a.slot].Answered, reply.Slots[a.slot].Reply = a.reply != nil, a.reply
@@ -184,26 +178,28 @@ func (s service) Beat(ctx context.Context, r *BeatRequest) (*BeatReply, error) {
 	return reply, nil
 }
 
-// heard answers the heartbeats that are no news, and gives the lanes of the others: most of those of idle groups cost no goroutine and no look
-// into Raft.
-func (t *Transport) heard(r *BeatRequest, reply *BeatReply) map[int]*Lane {
+// heard answers the heartbeats that are no news, and gives the slots of the others. So a follower answers its leader however busy its main loop is,
+// and an idle group's heartbeat costs no goroutine.
+func (t *Transport) heard(r *BeatRequest, reply *BeatReply) (news []int) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	slots, answers := make([]BeatSlot, len(r.Groups)), make([]AppendReply, len(r.Groups))
-	news := map[int]*Lane{}
 	for i, g := range r.Groups {
 		reply.Slots[i] = &slots[i]
 		l := t.lanes[dc.GroupID(g)]
 		if l == nil {
 			continue
 		}
-		last, ok := uint64(0), false
+		last, remind, ok := uint64(0), false, false
 		if l.replica != nil {
-			last, ok = l.replica.Heard(dc.NodeID(r.From), r.Terms[i])
+			last, remind, ok = l.replica.Heard(dc.NodeID(r.From), r.Terms[i])
 		}
 		if !ok {
-			news[i] = l
+			news = append(news, i)
 			continue
+		}
+		if remind {
+			l.remind(r.From, r.Terms[i])
 		}
 		answers[i].Term, answers[i].LastIndex, answers[i].Success = r.Terms[i], last, true
 		slots[i].Answered, slots[i].Reply = true, &answers[i]

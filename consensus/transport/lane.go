@@ -16,17 +16,15 @@ import (
 
 // A Lane is one group's raft.Transport over the node's connections.
 type Lane struct {
-	t         *Transport
-	group     dc.GroupID
-	replica   Replica
-	consumer  chan raft.RPC
-	heartbeat atomic.Pointer[func(raft.RPC)]
-	beating   atomic.Bool   // a heartbeat is with Raft
-	turn      chan struct{} // full while a message that may change the log is with Raft
-	silent    atomic.Bool   // the watchdog found this replica's disk stalled: it must not keep leading
-	ctx       context.Context
-	cancel    context.CancelFunc
-	closing   sync.Once
+	t        *Transport
+	group    dc.GroupID
+	replica  Replica
+	consumer chan raft.RPC
+	turn     chan struct{} // full while a message that may change the log is with Raft
+	silent   atomic.Bool   // the watchdog found this replica's disk stalled: it must not keep leading
+	ctx      context.Context
+	cancel   context.CancelFunc
+	closing  sync.Once
 
 	mu      sync.Mutex     // of waiting against Close, and of peers
 	waiting sync.WaitGroup // turns whose callers gave up
@@ -71,8 +69,8 @@ func (l *Lane) Close() error {
 func (l *Lane) Silence(on bool) { l.silent.Store(on) }
 
 // deliver hands a request to Raft and waits for its response.
-func (l *Lane) deliver(ctx context.Context, cmd any, body []byte, heartbeat bool) (any, error) {
-	ch, err := l.hand(ctx, cmd, body, heartbeat)
+func (l *Lane) deliver(ctx context.Context, cmd any, body []byte) (any, error) {
+	ch, err := l.hand(ctx, cmd, body)
 	if err != nil {
 		return nil, err
 	}
@@ -87,15 +85,11 @@ func (l *Lane) deliver(ctx context.Context, cmd any, body []byte, heartbeat bool
 }
 
 // hand gives a request to Raft, which answers by the channel.
-func (l *Lane) hand(ctx context.Context, cmd any, body []byte, heartbeat bool) (<-chan raft.RPCResponse, error) {
+func (l *Lane) hand(ctx context.Context, cmd any, body []byte) (<-chan raft.RPCResponse, error) {
 	ch := make(chan raft.RPCResponse, 1)
 	rpc := raft.RPC{Command: cmd, RespChan: ch}
 	if body != nil {
 		rpc.Reader = bytes.NewReader(body)
-	}
-	if fast := l.heartbeat.Load(); heartbeat && fast != nil {
-		(*fast)(rpc)
-		return ch, nil
 	}
 	select {
 	case l.consumer <- rpc:
@@ -104,6 +98,14 @@ func (l *Lane) hand(ctx context.Context, cmd any, body []byte, heartbeat bool) (
 		return nil, ctx.Err()
 	case <-l.ctx.Done():
 		return nil, raft.ErrTransportShutdown
+	}
+}
+
+// remind lets Raft hear a heartbeat that has been answered in its place. It does not wait: if Raft's queue is full, the next heartbeat tries again.
+func (l *Lane) remind(from, term uint64) {
+	select {
+	case l.consumer <- raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: header(from), Term: term}, RespChan: make(chan raft.RPCResponse, 1)}:
+	default:
 	}
 }
 
@@ -121,7 +123,7 @@ func (l *Lane) inTurn(ctx context.Context, cmd any, body []byte, first func() (a
 		<-l.turn
 		return resp, err
 	}
-	ch, err := l.hand(ctx, cmd, body, false)
+	ch, err := l.hand(ctx, cmd, body)
 	if err != nil {
 		<-l.turn
 		return nil, err
@@ -156,7 +158,7 @@ func (l *Lane) later(ch <-chan raft.RPCResponse) {
 
 // Stand has this node's own replica stand for election at once. It returns when Raft has taken note, or ctx ends.
 func (l *Lane) Stand(ctx context.Context) {
-	_, _ = l.deliver(ctx, &raft.TimeoutNowRequest{RPCHeader: header(l.from())}, nil, false) // it then stands by its timeout
+	_, _ = l.deliver(ctx, &raft.TimeoutNowRequest{RPCHeader: header(l.from())}, nil) // it then stands by its timeout
 }
 
 // call runs f against the target with a deadline.
@@ -322,14 +324,9 @@ func (l *Lane) EncodePeer(_ raft.ServerID, addr raft.ServerAddress) []byte { ret
 // DecodePeer is EncodePeer's inverse.
 func (l *Lane) DecodePeer(b []byte) raft.ServerAddress { return raft.ServerAddress(b) }
 
-// SetHeartbeatHandler sets Raft's fast path.
-func (l *Lane) SetHeartbeatHandler(cb func(raft.RPC)) {
-	if cb == nil {
-		l.heartbeat.Store(nil)
-		return
-	}
-	l.heartbeat.Store(&cb)
-}
+// SetHeartbeatHandler declines Raft's fast path. It changes state and term beside the main loop, which may then write an entry as the leader
+// that it was, in the term of its successor (hashicorp/raft #695, docs/design/0031).
+func (l *Lane) SetHeartbeatHandler(func(raft.RPC)) {}
 
 func headerOf(target raft.ServerAddress) raft.RPCHeader {
 	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(target), Addr: []byte(target)}

@@ -41,7 +41,7 @@ func (t *Transport) checkPeer(ctx context.Context, from uint64) error {
 	return nil
 }
 
-// Append serves AppendEntries; heartbeats go straight to Raft's fast path.
+// Append serves AppendEntries. A heartbeat leaves the log alone, and so waits for no turn.
 func (s service) Append(ctx context.Context, r *AppendRequest) (*AppendReply, error) {
 	l, err := s.t.lane(ctx, r.From, r.Group)
 	if err != nil {
@@ -51,11 +51,10 @@ func (s service) Append(ctx context.Context, r *AppendRequest) (*AppendReply, er
 		RPCHeader: header(r.From), Term: r.Term,
 		PrevLogEntry: r.PrevIndex, PrevLogTerm: r.PrevTerm, LeaderCommitIndex: r.Commit, Entries: decodeEntries(r.Entries),
 	}
-	beat := isHeartbeat(r)
 	var resp any
 	switch {
-	case beat || l.replica == nil:
-		resp, err = l.deliver(ctx, cmd, nil, beat)
+	case isHeartbeat(r) || l.replica == nil:
+		resp, err = l.deliver(ctx, cmd, nil)
 	default:
 		resp, err = l.inTurn(ctx, cmd, nil, func() (any, error) { return nil, l.replica.Arriving(ctx, cmd) })
 		if err == nil {
@@ -91,7 +90,7 @@ func (s service) Vote(ctx context.Context, r *VoteRequest) (*VoteReply, error) {
 			LastLogIndex: r.LastIndex, LastLogTerm: r.LastTerm, LeadershipTransfer: r.Transfer,
 		}
 	}
-	resp, err := l.deliver(ctx, cmd, nil, false)
+	resp, err := l.deliver(ctx, cmd, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -138,7 +137,7 @@ func (s service) TimeoutNow(ctx context.Context, r *TimeoutNowRequest) (*Timeout
 	if err != nil {
 		return nil, err
 	}
-	if _, err := l.deliver(ctx, &raft.TimeoutNowRequest{RPCHeader: header(r.From)}, nil, false); err != nil {
+	if _, err := l.deliver(ctx, &raft.TimeoutNowRequest{RPCHeader: header(r.From)}, nil); err != nil {
 		return nil, err
 	}
 	return &TimeoutNowReply{}, nil
