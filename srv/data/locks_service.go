@@ -2,6 +2,7 @@ package data
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"missingos/srv/dc"
@@ -9,6 +10,7 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
 	"missingos/storage"
+	"missingos/storage/command"
 	"missingos/storage/machine/data"
 )
 
@@ -106,7 +108,7 @@ func (l *locks) keep(se *lockSession, epoch uint64, q *dcpb.DataKeepLocksRequest
 			held = append(held, lockFrom(h, se.id))
 		}
 		if !l.table.Claim(se.id, held) {
-			return nil, dc.Errorf(dc.Internal, "lock", "", "node %s claims locks that others hold", se.node)
+			return nil, dc.Errorf(dc.Conflict, "lock", "", "node %s claims locks that others hold", se.node)
 		}
 		was := se.claimed
 		se.claimed, se.claim = true, q.Number
@@ -211,7 +213,7 @@ func (l *locks) change(se *lockSession, q *dcpb.DataLockRequest) (*dcpb.DataLock
 			held = append(held, lockFrom(h, se.id))
 		}
 		if !l.table.Replace(x.Ino, se.id, held, q.Waiting) {
-			return nil, dc.Errorf(dc.Internal, "lock", x.Ino.String(), "node %s claims locks that others hold", se.node)
+			return nil, dc.Errorf(dc.Conflict, "lock", x.Ino.String(), "node %s claims locks that others hold", se.node)
 		}
 		return &dcpb.DataLockReply{}, nil
 	}
@@ -265,7 +267,10 @@ func (s *Service) AwaitLock(ctx context.Context, q *dcpb.DataLockRequest) (*dcpb
 	return &dcpb.DataLockReply{Epoch: epoch, Queued: true}, nil
 }
 
-// Locks lists who holds and waits for what.
+// listedPathBytes keeps a list of locks within one message: beyond it paths are left out.
+const listedPathBytes = 1 * dc.MiB
+
+// Locks lists who holds and waits for what, with the paths that the caller may see.
 func (s *Service) Locks(ctx context.Context, q *dcpb.DataLocksRequest) (*dcpb.DataLocksReply, error) {
 	l, _, err := s.locksOf(q.Header)
 	if err != nil {
@@ -286,5 +291,16 @@ func (s *Service) Locks(ctx context.Context, q *dcpb.DataLocksRequest) (*dcpb.Da
 	l.mu.Lock()
 	out.Missing = uint64(l.missing)
 	l.mu.Unlock()
-	return out, l.confirm(ctx)
+	p := rpc.Principal(q.Header)
+	who := &command.DataCaller{Uid: p.UID, Gid: p.GID, Groups: p.Groups}
+	return out, l.replica.View(ctx, func(rd storage.Reader) error {
+		room := listedPathBytes
+		for _, m := range slices.Concat(out.Held, out.Waiting) {
+			if room > 0 {
+				m.Path = []byte(data.Path(rd, who, file.Ino(m.Ino)))
+				room -= len(m.Path)
+			}
+		}
+		return nil
+	})
 }

@@ -3580,6 +3580,7 @@ type DataFileLock struct {
 	Pid           uint32                 `protobuf:"varint,7,opt,name=pid,proto3" json:"pid,omitempty"`
 	Node          uint64                 `protobuf:"varint,8,opt,name=node,proto3" json:"node,omitempty"`       // in answers
 	Session       uint64                 `protobuf:"varint,9,opt,name=session,proto3" json:"session,omitempty"` // in answers
+	Path          []byte                 `protobuf:"bytes,10,opt,name=path,proto3" json:"path,omitempty"`       // in lists, if the caller may see it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3675,6 +3676,13 @@ func (x *DataFileLock) GetSession() uint64 {
 		return x.Session
 	}
 	return 0
+}
+
+func (x *DataFileLock) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
 }
 
 type DataLockRequest struct {
@@ -5562,7 +5570,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04what\x18\x01 \x01(\tR\x04what\x12\x14\n" +
 	"\x05where\x18\x02 \x01(\tR\x05where\x12\x12\n" +
 	"\x04text\x18\x03 \x01(\tR\x04text\x12\x16\n" +
-	"\x06mended\x18\x04 \x01(\bR\x06mended\"\xd2\x01\n" +
+	"\x06mended\x18\x04 \x01(\bR\x06mended\"\xe6\x01\n" +
 	"\fDataFileLock\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\x04R\x05owner\x12\x14\n" +
@@ -5572,7 +5580,9 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05flock\x18\x06 \x01(\bR\x05flock\x12\x10\n" +
 	"\x03pid\x18\a \x01(\rR\x03pid\x12\x12\n" +
 	"\x04node\x18\b \x01(\x04R\x04node\x12\x18\n" +
-	"\asession\x18\t \x01(\x04R\asession\"\xbf\x02\n" +
+	"\asession\x18\t \x01(\x04R\asession\x12\x12\n" +
+	"\x04path\x18\n" +
+	" \x01(\fR\x04path\"\xbf\x02\n" +
 	"\x0fDataLockRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x14\n" +
