@@ -44,6 +44,7 @@ type Data struct {
 	bad     badCopies
 	cache   *fileCache
 	leases  leaseKeeper
+	locks   fileLocks
 
 	mu     sync.Mutex
 	number uint64          // of the last open
@@ -61,13 +62,15 @@ func NewData(c *Client, cfg DataConfig) *Data {
 	}
 	d := &Data{c: c, cfg: cfg, session: randomID(), open: map[file.Ino]int{}, making: map[uint64]bool{}}
 	d.leases.init(d)
+	d.locks.d, d.locks.lost = d, map[file.Ino]bool{}
 	d.cache = newFileCache(cfg.Clock, d.leases.want)
 	d.reported.Store(true)
 	return d
 }
 
-// Close gives up what this node holds leases of and waits until writes that nobody waits for any more have ended; each is bounded by a few seconds.
+// Close gives up this node's locks and leases and waits until writes that nobody waits for any more have ended; each is bounded by a few seconds.
 func (d *Data) Close() {
+	d.locks.close()
 	d.leases.close()
 	d.writes.Wait()
 }
@@ -97,7 +100,12 @@ func (d *Data) change(ctx context.Context, own *ownChange, call func(context.Con
 	}
 	var out *dcpb.DataAttrReply
 	hold := own.hold()
-	err = d.c.Mutate(ctx, g, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
+	err = d.c.Mutate(ctx, g, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+		ctx, cancel, err := whileLocked(ctx)
+		if err != nil {
+			return err
+		}
+		defer cancel()
 		h.Hold = hold
 		out, err = call(ctx, dcpb.NewDataClient(cc), h)
 		return err

@@ -4,6 +4,6 @@
 //
 // Concepts defined here: [Call] (one attempt), [Nodes] and [Directory] (what the client must be told).
 //
-// It decides nothing: who may do what, limits and meaning are the services' part. Lock order: window.mu and Client.mu are
+// It decides nothing: who may do what, limits and meaning are the services' part. Lock order: window.mu, Client.mu and fileLocks.mu are
 // leaves, never held across a call.
 package client

@@ -90,7 +90,7 @@ func (m *mounted) take(l *dcpb.DataFileLock) {
 }
 
 func TestALockIsHandedFromNodeToNode(t *testing.T) {
-	c := datatest.New(t, 2)
+	c := datatest.New(t, 2, datatest.ShortLocks())
 	a, b := mount(t, c, 1), mount(t, c, 2)
 	l := bytesOf(7, 0, 9)
 	a.take(l)
@@ -120,7 +120,7 @@ func TestALockIsHandedFromNodeToNode(t *testing.T) {
 }
 
 func TestASilentMountsLocksGoToOthers(t *testing.T) {
-	c := datatest.New(t, 2)
+	c := datatest.New(t, 2, datatest.ShortLocks())
 	a, b := mount(t, c, 1), mount(t, c, 2)
 	l := bytesOf(7, 0, 9)
 	a.take(l)
@@ -143,7 +143,7 @@ func TestASilentMountsLocksGoToOthers(t *testing.T) {
 
 // A new leader knows no locks. It gives none before all mounts have said what they hold.
 func TestANewLeaderGivesNothingThatIsHeld(t *testing.T) {
-	c := datatest.New(t, 2)
+	c := datatest.New(t, 2, datatest.ShortLocks())
 	a, b := mount(t, c, 1), mount(t, c, 2)
 	l := bytesOf(7, 0, 9)
 	a.take(l)
@@ -172,7 +172,7 @@ func TestANewLeaderGivesNothingThatIsHeld(t *testing.T) {
 }
 
 func TestANewLeaderDoesNotWaitForTheDead(t *testing.T) {
-	c := datatest.New(t, 2)
+	c := datatest.New(t, 2, datatest.ShortLocks())
 	a, b := mount(t, c, 1), mount(t, c, 2)
 	l := bytesOf(7, 0, 9)
 	a.take(l)
@@ -189,7 +189,7 @@ func TestANewLeaderDoesNotWaitForTheDead(t *testing.T) {
 }
 
 func TestWhatIsLateOnItsWayDoesNothing(t *testing.T) {
-	c := datatest.New(t, 1)
+	c := datatest.New(t, 1, datatest.ShortLocks())
 	a := mount(t, c, 1)
 	l := bytesOf(7, 0, 9)
 	late := a.number + 1
@@ -205,7 +205,7 @@ func TestWhatIsLateOnItsWayDoesNothing(t *testing.T) {
 }
 
 func TestAnEndedSessionFreesItsLocks(t *testing.T) {
-	c := datatest.New(t, 2)
+	c := datatest.New(t, 2, datatest.ShortLocks())
 	a, b := mount(t, c, 1), mount(t, c, 2)
 	l := bytesOf(7, 0, 9)
 	a.take(l)
@@ -216,7 +216,7 @@ func TestAnEndedSessionFreesItsLocks(t *testing.T) {
 }
 
 func TestNobodySpeaksForAnothersSession(t *testing.T) {
-	c := datatest.New(t, 2)
+	c := datatest.New(t, 2, datatest.ShortLocks())
 	a := mount(t, c, 1)
 	a.node = 2
 	if _, err := a.do(try, bytesOf(7, 0, 9), 0); !errors.Is(err, dc.Denied) {

@@ -28,7 +28,7 @@ import (
 	"missingos/storage/block"
 )
 
-// LockExpiry is how long a session with locks may be silent.
+// LockExpiry is how long a session with locks may be silent under [ShortLocks].
 const LockExpiry = 2 * time.Second
 
 // lease is how long leases on files last.
@@ -46,6 +46,7 @@ type Cluster struct {
 	Meta    *replica.Memory
 	Service *data.Service
 	dir     string
+	between Between
 	nodes   []*node
 	ready   atomic.Bool // Meta is set
 
@@ -62,20 +63,32 @@ type node struct {
 	store  *block.Store
 	blocks *data.Blocks
 	client *client.Data
+	slept  atomic.Int64 // a time.Duration
 }
 
 // An Option changes how the services are started.
 type Option func(*options)
 
 type options struct {
-	grace time.Duration
-	bytes int64
-	only  map[dc.NodeID]int64
-	rate  int64 // of the care for blocks; 0: none
+	grace   time.Duration
+	locks   time.Duration
+	between Between
+	bytes   int64
+	only    map[dc.NodeID]int64
+	rate    int64 // of the care for blocks; 0: none
 }
 
 // Grace sets data.Config.Grace, by default a second more than a mount takes between reports.
 func Grace(d time.Duration) Option { return func(o *options) { o.grace = d } }
+
+// ShortLocks has the leader drop sessions after LockExpiry, for tests that speak to it without a client: that counts on file.LockExpiry.
+func ShortLocks() Option { return func(o *options) { o.locks = LockExpiry } }
+
+// A Between stands between a node and those it calls. It may deliver a request late or never, and lose the answer.
+type Between func(ctx context.Context, request any, deliver func(context.Context) error) error
+
+// Through has all calls but streams go through b.
+func Through(b Between) Option { return func(o *options) { o.between = b } }
 
 // StoreBytes bounds each block store.
 func StoreBytes(n int64) Option { return func(o *options) { o.bytes = n } }
@@ -100,8 +113,9 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 	for _, opt := range opts {
 		opt(&o)
 	}
-	c := &Cluster{t: t, cut: map[dc.NodeID]bool{}, stall: map[dc.NodeID]bool{}, as: map[dc.NodeID]data.Member{}, deaf: map[dc.NodeID]bool{}, Service: data.New(data.Config{Grace: o.grace, Lease: lease, LockExpiry: LockExpiry})}
-	c.dir = t.TempDir()
+	c := &Cluster{t: t, cut: map[dc.NodeID]bool{}, stall: map[dc.NodeID]bool{}, as: map[dc.NodeID]data.Member{}, deaf: map[dc.NodeID]bool{}, Service: data.New(data.Config{Grace: o.grace, Lease: lease, LockExpiry: o.locks})}
+	c.dir, c.between = t.TempDir(), o.between
+	began := time.Now()
 	for i := range n {
 		id := dc.NodeID(i + 1)
 		most := o.bytes
@@ -119,7 +133,8 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 		c.nodes = append(c.nodes, x)
 	}
 	for _, x := range c.nodes {
-		x.client = client.NewData(client.New(client.Config{Node: x.id, Nodes: caller{c, x.id}, Directory: c}), client.DataConfig{Store: x.store, Nodes: c.Nodes})
+		clock := func() time.Duration { return time.Hour + time.Since(began) + time.Duration(x.slept.Load()) }
+		x.client = client.NewData(client.New(client.Config{Node: x.id, Nodes: caller{c, x.id}, Directory: c}), client.DataConfig{Store: x.store, Nodes: c.Nodes, Clock: clock})
 		x.blocks.SetPeers(x.client)
 	}
 	c.Service.SetDeleter(c.nodes[0].client)
@@ -136,10 +151,10 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 }
 
 func (c *Cluster) close() {
-	c.Meta.Close()
 	for _, x := range c.nodes {
-		x.client.Close()
+		x.client.Close() // first, as a node does: it takes leave of the leader
 	}
+	c.Meta.Close()
 	for _, x := range c.nodes {
 		if err := x.store.Close(); err != nil {
 			c.t.Errorf("close the store of %s: %v", x.id, err)
@@ -212,6 +227,9 @@ func (c *Cluster) Deafen(n dc.NodeID, deaf bool) {
 	c.deaf[n] = deaf
 }
 
+// Oversleep moves the clock of node n's client on by d, as a pause of its machine does.
+func (c *Cluster) Oversleep(n dc.NodeID, d time.Duration) { c.nodes[n-1].slept.Add(int64(d)) }
+
 // isDeaf tells whether node n is deaf now.
 func (c *Cluster) isDeaf(n dc.NodeID) bool {
 	c.mu.Lock()
@@ -274,7 +292,11 @@ func (x *conn) Invoke(ctx context.Context, method string, args, reply any, opts 
 	if err := x.check(ctx); err != nil {
 		return err
 	}
-	return x.local.Invoke(ctx, method, args, reply, opts...)
+	deliver := func(ctx context.Context) error { return x.local.Invoke(ctx, method, args, reply, opts...) }
+	if x.c.between != nil {
+		return x.c.between(ctx, args, deliver)
+	}
+	return deliver(ctx)
 }
 
 func (x *conn) NewStream(ctx context.Context, d *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {

@@ -4,6 +4,8 @@ import (
 	"math"
 	"slices"
 	"time"
+
+	"missingos/srv/dc"
 )
 
 // LockEnd is the last byte of a lock on a whole file, as the kernel gives it.
@@ -15,6 +17,8 @@ const (
 	LockTTL = 10 * time.Second
 	// LockExpiry is how long a leader waits for a silent mount before it gives its locks to others.
 	LockExpiry = LockTTL + 2*time.Second
+	// LockPatience is how long a request for a lock may go unanswered: a new leader grants nothing while it waits for a node that died with the old one.
+	LockPatience = LockExpiry + dc.OpTimeout
 	// LockRenew is how often a mount that takes part in locking speaks up.
 	LockRenew = 2 * time.Second
 	// LockIdle is how long a mount goes on doing so when it holds nothing.
@@ -105,4 +109,12 @@ func (ls Locks) Remove(l Lock) Locks {
 		}
 	}
 	return append(kept, right...)
+}
+
+// A ListedLock is a lock as it is shown to people.
+type ListedLock struct {
+	Lock
+	Node    dc.NodeID
+	Waiting bool
+	Path    string // one name of the file, below the root; empty if it has none, or none that the asker may see
 }

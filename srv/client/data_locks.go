@@ -1,0 +1,193 @@
+package client
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
+)
+
+// lockFarewell bounds what is said on the way out, of a queue or of a session. The leader finds out without it, only later.
+const lockFarewell = time.Second
+
+// fileLocks is a mount's half of flock and fcntl locks (docs/design/0028). All of it serves one rule: the leader holds for this mount at least what
+// the mount believes it holds. So a lock is believed only after the leader granted it, and no longer believed before the leader is told. Where
+// an answer stays out the file is in doubt, until the leader has been told what is believed.
+type fileLocks struct {
+	d       *Data
+	running sync.WaitGroup // goroutines of sessions
+
+	mu      sync.Mutex        // also of the sessions and their files
+	session *fileSession      // the latest; nil before the first lock
+	lost    map[file.Ino]bool // files whose locks went with a session, until UnderLocks has told
+	closed  bool
+}
+
+// Lock takes l in place of what its owner held of those bytes. If another holder is in the way it says dc.Again, or with wait blocks as long as ctx lasts, unless
+// that would never end: dc.Deadlock. dc.NoSpace is file.MaxLocks or file.MaxLockWaits. ctx needs no deadline: without a leader the call ends by itself, dc.Unavailable.
+func (d *Data) Lock(ctx context.Context, l file.Lock, wait bool) error {
+	for {
+		f, err := d.locks.enter(l.Ino)
+		if err != nil {
+			return err
+		}
+		err = f.lock(ctx, l, wait)
+		if held := f.leave(); held || dc.KindOf(err) != dc.Stale {
+			return err
+		}
+		// The session ended, and nothing of this file with it: the next one will do.
+	}
+}
+
+// Unlock gives up what l's owner holds of the bytes of l. A leader that does not answer while ctx lasts is told later. The only error is dc.NoSpace, for
+// a hole in a range of a mount that is at file.MaxLocks.
+func (d *Data) Unlock(ctx context.Context, l file.Lock) error {
+	k := &d.locks
+	k.mu.Lock()
+	f := k.fileLocked(l.Ino)
+	if f == nil {
+		k.mu.Unlock()
+		return nil
+	}
+	f.users++
+	var err error
+	if slices.ContainsFunc(f.held, func(h file.Lock) bool { return h.SameHolder(l) && h.Start < l.Start && l.End < h.End }) {
+		err = f.roomLocked()
+	}
+	k.mu.Unlock()
+	defer f.leave()
+	if err == nil {
+		f.yield(ctx, l)
+	}
+	return err
+}
+
+// Holds tells whether l's owner holds any of the bytes of l. It does not block.
+func (d *Data) Holds(l file.Lock) bool {
+	d.locks.mu.Lock()
+	defer d.locks.mu.Unlock()
+	f := d.locks.fileLocked(l.Ino)
+	return f != nil && slices.ContainsFunc(f.held, func(h file.Lock) bool { return h.SameHolder(l) && h.Overlaps(l) })
+}
+
+// Conflict finds a lock that is in the way of l. The PID of one on another node is 0: here its number would be some other process's.
+func (d *Data) Conflict(ctx context.Context, l file.Lock) (_ file.Lock, found bool, err error) {
+	var session uint64
+	d.locks.mu.Lock()
+	if s := d.locks.session; s != nil {
+		session = s.id
+	}
+	d.locks.mu.Unlock()
+	var out *dcpb.DataLockReply
+	err = d.query(ctx, l.Ino, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) (err error) {
+		out, err = c.Lock(ctx, &dcpb.DataLockRequest{Header: h, Session: session, Op: dcpb.DataLockOp_DATA_LOCK_OP_ASK, Lock: lockMessage(l)})
+		return err
+	})
+	if err != nil || out.Conflict == nil {
+		return file.Lock{}, false, err
+	}
+	in := lockOf(out.Conflict)
+	if out.Conflict.Session != session {
+		in.PID = 0
+	}
+	return in, true, nil
+}
+
+// Locks lists who holds and then who waits for locks on any node, up to dc.MaxScanPage of each.
+func (d *Data) Locks(ctx context.Context) ([]file.ListedLock, error) {
+	var out *dcpb.DataLocksReply
+	err := d.query(ctx, file.Root, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) (err error) {
+		out, err = c.Locks(ctx, &dcpb.DataLocksRequest{Header: h})
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	var all []file.ListedLock
+	for i, m := range slices.Concat(out.Held, out.Waiting) {
+		all = append(all, file.ListedLock{Lock: lockOf(m), Node: dc.NodeID(m.Node), Waiting: i >= len(out.Held), Path: string(m.Path)})
+	}
+	return all, nil
+}
+
+// UnderLocks tells, once, that this mount's locks of a file have been lost. It also gives a ctx under which changes are sent only as long as the
+// locks last that are held of the file now, and are dc.Stale after: a change that waits for a network to heal must not arrive when the
+// next holder is at work. It does not block.
+func (d *Data) UnderLocks(ctx context.Context, ino file.Ino) (_ context.Context, lost bool) {
+	k := &d.locks
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if f := k.fileLocked(ino); f != nil && len(f.held) > 0 {
+		ctx = context.WithValue(ctx, fileSessionKey{}, f.s)
+	}
+	lost = k.lost[ino]
+	delete(k.lost, ino)
+	return ctx, lost
+}
+
+type fileSessionKey struct{}
+
+// whileLocked bounds one attempt of a change; see UnderLocks.
+func whileLocked(ctx context.Context) (context.Context, context.CancelFunc, error) {
+	s, ok := ctx.Value(fileSessionKey{}).(*fileSession)
+	if !ok {
+		return ctx, func() {}, nil
+	}
+	s.k.mu.Lock()
+	defer s.k.mu.Unlock()
+	if err := s.checkLocked(); err != nil {
+		return nil, nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.until-s.k.d.cfg.Clock())
+	return ctx, cancel, nil
+}
+
+// fileLocked finds a file of the session that lives, nil if there is none.
+func (k *fileLocks) fileLocked(ino file.Ino) *lockedFile {
+	if k.session == nil || k.session.checkLocked() != nil {
+		return nil
+	}
+	return k.session.files[ino]
+}
+
+// enter gives a file of the session, and begins one if none lives. The caller leaves the file.
+func (k *fileLocks) enter(ino file.Ino) (*lockedFile, error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.closed {
+		return nil, dc.Errorf(dc.Unavailable, "lock", ino.String(), "this node is shutting down")
+	}
+	if k.session == nil || k.session.checkLocked() != nil {
+		k.session = newFileSession(k)
+	}
+	f := k.session.files[ino]
+	if f == nil {
+		f = &lockedFile{s: k.session, ino: ino, turn: make(chan struct{}, 1), places: map[uint64]bool{}}
+		k.session.files[ino] = f
+	}
+	f.users++
+	return f, nil
+}
+
+func lockGivenUp(ctx context.Context) error {
+	return dc.Errorf(dc.KindOf(ctx.Err()), "lock", "", "waited for the leader of the files' group (is a majority of its nodes up? see dcctl status): %w", ctx.Err())
+}
+
+func lockMessage(l file.Lock) *dcpb.DataFileLock {
+	return &dcpb.DataFileLock{Ino: uint64(l.Ino), Owner: l.Owner, Start: l.Start, End: l.End, Exclusive: l.Exclusive, Flock: l.Flock, Pid: l.PID}
+}
+
+func lockMessages(ls file.Locks) (all []*dcpb.DataFileLock) {
+	for _, l := range ls {
+		all = append(all, lockMessage(l))
+	}
+	return all
+}
+
+func lockOf(m *dcpb.DataFileLock) file.Lock {
+	return file.Lock{Ino: file.Ino(m.Ino), Owner: m.Owner, Start: m.Start, End: m.End, Exclusive: m.Exclusive, Flock: m.Flock, PID: m.Pid}
+}
