@@ -15,6 +15,8 @@ const (
 	// DataRoot is the inode number, and node id, of the root directory of the cluster filesystem.
 	DataRoot = 2
 	dataName = "data"
+	// dataControlName is what /dc/data/.dc is called in the synthetic root, where no caller can ask for a name with a slash.
+	dataControlName = dataName + "/.dc"
 )
 
 // dispatch hands each request to the server whose file it is about. An ENOSYS would make the kernel never send that
@@ -77,6 +79,11 @@ func (d *dispatch) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string,
 }
 
 func (d *dispatch) lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
+	if d.data != nil && h.NodeId == DataRoot && name == ".dc" {
+		root := *h
+		root.NodeId = synth.RootID
+		return d.synth.Lookup(cancel, &root, dataControlName, out)
+	}
 	if h.NodeId != synth.RootID || name != dataName || d.data == nil {
 		return instead(d.of(h.NodeId).Lookup(cancel, h, name, out), fuse.EIO)
 	}

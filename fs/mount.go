@@ -29,6 +29,8 @@ type Config struct {
 	Rooms map[string]synth.Dir
 	// Data serves /dc/data: its node ids are inode numbers below 1<<63, its root directory is [DataRoot]. Optional.
 	Data fuse.RawFileSystem
+	// DataControl is the hidden /dc/data/.dc. Optional.
+	DataControl synth.Dir
 	// KillPriv says that Data itself clears set-id bits on write, truncate and chown, so that the kernel need not ask for
 	// security.capability before each write (FUSE_HANDLE_KILLPRIV_V2).
 	KillPriv bool

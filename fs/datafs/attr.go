@@ -18,6 +18,11 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 		ctx, stop := f.context(cancel, &in.InHeader, f.patience())
 		defer stop()
 		var err error
+		if h := f.handle(in.Fh()); h != nil { // all that is heard of a read from the kernel's cache
+			if _, err = h.guard(ctx); err != nil {
+				return f.status(ctx, err)
+			}
+		}
 		if a, err = f.cfg.Service.Stat(ctx, ino, 0); err == nil && n != nil {
 			a, err = n.settled(ctx, a)
 		}
@@ -43,13 +48,15 @@ func (f *FS) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrO
 	set := setAttrOf(in)
 	ino := file.Ino(in.NodeId)
 	n := f.open(ino)
-	if fh, ok := in.GetFh(); ok {
-		if h := f.handle(fh); h != nil {
-			ctx = dc.WithFence(ctx, h.condition())
-		}
-	}
 	var a file.Attr
 	var err error
+	if fh, ok := in.GetFh(); ok {
+		if h := f.handle(fh); h != nil {
+			if ctx, err = h.guard(dc.WithFence(ctx, h.condition())); err != nil {
+				return f.status(ctx, err)
+			}
+		}
+	}
 	if n != nil && (set.Size != nil || set.Mtime != nil || set.UID != nil || set.GID != nil || set.Mode != nil) {
 		a, err = n.setAttr(ctx, set)
 	} else {

@@ -17,6 +17,9 @@ func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (ui
 	}
 	ctx, stop := f.begin(cancel, &in.InHeader)
 	defer stop()
+	if _, err := from.guard(ctx); err != nil {
+		return 0, f.status(ctx, err)
+	}
 	c := file.Clone{
 		From: from.inode.ino, To: to.inode.ino, FromOff: int64(in.OffIn), ToOff: int64(in.OffOut), Len: int64(min(in.Len, 1<<30)), Mtime: nowNano(),
 	}
@@ -26,12 +29,16 @@ func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (ui
 	if err := from.inode.flush(ctx); err != nil && dc.KindOf(err) != dc.Stale {
 		return 0, f.status(ctx, err)
 	}
+	ctx, err := to.guard(ctx)
+	if err != nil {
+		return 0, f.status(ctx, err)
+	}
 	n, err := to.inode.clone(dc.WithFence(ctx, to.condition()), c)
 	if err == nil && n == 0 || dc.KindOf(err) == dc.Unsupported {
-		n, err = to.inode.copyFrom(ctx, from.inode, to.condition(), c)
+		n, err = to.inode.copyFrom(ctx, from.inode, to, c)
 	}
 	if err == nil && to.sync {
-		err = to.inode.told(to.condition(), to.inode.sync(ctx))
+		err = to.told(ctx, to.inode.sync(ctx))
 	}
 	return uint32(n), f.status(ctx, err)
 }
@@ -77,7 +84,7 @@ func (n *inode) replaced(a file.Attr) {
 }
 
 // copyFrom copies bytes that lie in no block.
-func (n *inode) copyFrom(ctx context.Context, from *inode, fence dc.Fence, c file.Clone) (int64, error) {
+func (n *inode) copyFrom(ctx context.Context, from *inode, to *handle, c file.Clone) (int64, error) {
 	if err := from.refresh(ctx); err != nil {
 		return 0, err
 	}
@@ -87,5 +94,5 @@ func (n *inode) copyFrom(ctx context.Context, from *inode, fence dc.Fence, c fil
 		return 0, err
 	}
 	who, _ := dc.PrincipalOf(ctx)
-	return int64(m), n.write(ctx, who, fence, false, c.ToOff, buf[:m])
+	return int64(m), n.write(ctx, who, to, false, c.ToOff, buf[:m])
 }

@@ -44,12 +44,12 @@ func mountOf(t *testing.T, service datafs.Service, n dc.NodeID) string {
 		t.Skip("no FUSE here")
 	}
 	door := synth.NewDoor(n, nil)
-	data := datafs.New(datafs.Config{Service: service, Door: door, Node: n})
 	dir := t.TempDir()
+	data := datafs.New(datafs.Config{Service: service, Path: filepath.Join(dir, "dc", "data"), Door: door, Node: n})
 	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil { // so that tests can be other users
 		t.Fatal(err)
 	}
-	m, err := fs.Mount(fs.Config{Mountpoint: filepath.Join(dir, "dc"), Node: n, Door: door, Data: data, KillPriv: true})
+	m, err := fs.Mount(fs.Config{Mountpoint: filepath.Join(dir, "dc"), Node: n, Door: door, Data: data, DataControl: data.Control(), KillPriv: true})
 	if err != nil {
 		t.Fatal(err)
 	}

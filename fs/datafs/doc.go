@@ -20,7 +20,10 @@
 // released for the last time; data lost beyond that (its inode is gone; an append whose outcome is unknown) is reported
 // once to the next call on the file.
 //
-// flock and fcntl locks are kept among the processes of this mount. mmap works, except MAP_SHARED on an O_APPEND descriptor.
+// flock and fcntl locks are the service's, across nodes (docs/design/0028). Here they are tied to data: what was written is published before a lock
+// goes, the kernel's pages are dropped when one comes after another node's change, and when a file's locks are lost its handles are stale.
 //
-// Lock order: an inode's flush turn, then FS.mu or inode.mu, which are never held together and never across an RPC.
+// mmap works, except MAP_SHARED on an O_APPEND descriptor.
+//
+// Lock order: an inode's locking turn, its flush turn, then FS.mu or inode.mu, which are never held together and never across an RPC.
 package datafs

@@ -18,6 +18,10 @@ func (f *FS) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status
 	}
 	ctx, stop := f.begin(cancel, &in.InHeader)
 	defer stop()
+	ctx, err := h.guard(ctx)
+	if err != nil {
+		return f.status(ctx, err)
+	}
 	ctx = dc.WithFence(ctx, h.condition())
 	off, end := int64(in.Offset), int64(in.Offset+in.Length)
 	if off < 0 || end < off || end > file.MaxFileBytes {

@@ -1,6 +1,7 @@
 package datafs
 
 import (
+	"cmp"
 	"context"
 	"sync/atomic"
 
@@ -12,10 +13,7 @@ import (
 	"missingos/srv/dc/file"
 )
 
-const (
-	fmodeExec    = 0x20   // in open flags: the kernel opens the file to execute it
-	releaseFlock = 1 << 1 // FUSE_RELEASE_FLOCK_UNLOCK
-)
+const fmodeExec = 0x20 // in open flags: the kernel opens the file to execute it
 
 // A handle is an open file description.
 type handle struct {
@@ -25,6 +23,7 @@ type handle struct {
 	sync     bool
 	direct   bool                     // the kernel does not ask for fresh attributes before it reads
 	opener   uint32                   // the thread that opened it
+	losses   int                      // of the inode when it was opened: with the next it is stale
 	fence    atomic.Pointer[dc.Fence] // what its writes are conditioned on
 }
 
@@ -34,6 +33,14 @@ func (h *handle) condition() dc.Fence {
 		return *f
 	}
 	return dc.Fence{}
+}
+
+// told is what a caller is to hear who had the file published with the outcome err.
+func (h *handle) told(ctx context.Context, err error) error {
+	if _, stale := h.guard(ctx); stale != nil {
+		return stale
+	}
+	return h.inode.told(h.condition(), err)
 }
 
 // setFence conditions the writes of the caller's descriptors of a file; see synth.OpenedBy.
@@ -77,6 +84,10 @@ func access(flags uint32) uint32 {
 // Open implements fuse.RawFileSystem. The kernel drops what it has cached of the file, and goes on to cache what it reads, checking
 // attributes before each use. Appending handles bypass its cache: it cannot know where appended data ends up.
 func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+	if in.Pid == f.pages.thread {
+		*out = fuse.OpenOut{OpenFlags: fuse.FOPEN_NOFLUSH} // it needs no handle
+		return fuse.OK
+	}
 	ctx, stop := f.begin(cancel, &in.InHeader)
 	defer stop()
 	c, err := f.cfg.Service.Open(ctx, file.Ino(in.NodeId), access(in.Flags))
@@ -91,6 +102,7 @@ func (f *FS) openHandle(in *fuse.InHeader, flags uint32, c *file.Content, out *f
 	h := &handle{
 		inode: f.acquire(c), opener: in.Pid, writable: flags&unix.O_ACCMODE != unix.O_RDONLY, sync: flags&unix.O_DSYNC != 0,
 	}
+	h.losses = h.inode.lossesSoFar()
 	h.appends = h.writable && flags&unix.O_APPEND != 0
 	h.direct = h.appends || flags&unix.O_DIRECT != 0
 	if h.appends {
@@ -175,6 +187,9 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 	}
 	ctx, stop := f.begin(cancel, &in.InHeader)
 	defer stop()
+	if _, err := h.guard(ctx); err != nil {
+		return nil, f.status(ctx, err)
+	}
 	if h.direct || in.Flags&unix.O_DIRECT != 0 {
 		if err := h.inode.refresh(ctx); err != nil {
 			return nil, f.status(ctx, err)
@@ -200,11 +215,11 @@ func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 	}
 	who, _ := dc.PrincipalOf(ctx)
 	appends := h.appends && in.WriteFlags&fuse.WRITE_CACHE == 0
-	if err := h.inode.write(ctx, who, h.condition(), appends, int64(in.Offset), data); err != nil {
+	if err := h.inode.write(ctx, who, h, appends, int64(in.Offset), data); err != nil {
 		return 0, f.status(ctx, err)
 	}
 	if h.sync {
-		if err := h.inode.told(h.condition(), h.inode.sync(ctx)); err != nil {
+		if err := h.told(ctx, h.inode.sync(ctx)); err != nil {
 			return 0, f.status(ctx, err)
 		}
 	}
@@ -217,15 +232,17 @@ func (f *FS) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	if h == nil {
 		return fuse.EBADF
 	}
-	f.locks.Release(h.inode.ino, in.LockOwner, false)
-	if !h.writable {
-		f.recent.drop(in.Pid)
+	f.recent.drop(in.Pid)
+	if !h.writable && !h.inode.locked.Load() {
 		return fuse.OK
 	}
-	f.recent.drop(in.Pid)
 	ctx, stop := f.context(nil, &in.InHeader, dc.OpTimeout) // not interruptible: the caller could not try again
 	defer stop()
-	return f.status(ctx, h.inode.told(h.condition(), h.inode.flush(ctx)))
+	var err error
+	if h.writable {
+		err = h.told(ctx, h.inode.flush(ctx))
+	}
+	return f.status(ctx, cmp.Or(err, h.inode.unlockProcess(ctx, in.LockOwner)))
 }
 
 // Fsync implements fuse.RawFileSystem.
@@ -237,7 +254,7 @@ func (f *FS) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	f.recent.drop(in.Pid)
 	ctx, stop := f.context(nil, &in.InHeader, dc.OpTimeout)
 	defer stop()
-	return f.status(ctx, h.inode.told(h.condition(), h.inode.sync(ctx)))
+	return f.status(ctx, h.told(ctx, h.inode.sync(ctx)))
 }
 
 // Release implements fuse.RawFileSystem.
@@ -250,17 +267,17 @@ func (f *FS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 		return
 	}
 	n := h.inode
-	if in.ReleaseFlags&releaseFlock != 0 {
-		f.locks.Release(n.ino, in.LockOwner, true)
-	}
 	ctx, stop := f.context(nil, &in.InHeader, dc.OpTimeout)
 	defer stop()
-	if h.writable && n.dirtySince(0) {
-		if err := n.told(h.condition(), n.flush(ctx)); err != nil {
-			synth.Report(ctx, err)
-			f.cfg.Log.Error("written data was lost: it could not be published by the time its file was closed", "inode", uint64(n.ino), "err", err)
-		}
+	err := n.unlockHandle(ctx, h)
+	if err == nil && h.writable && n.dirtySince(0) {
+		err = n.told(h.condition(), n.flush(ctx))
 	}
+	if err != nil {
+		synth.Report(ctx, err)
+		f.cfg.Log.Error("written data was lost: it could not be published by the time its file was closed", "inode", uint64(n.ino), "err", err)
+	}
+	_, _ = h.guard(ctx) // a loss that nobody has heard of is not left for who opens the file next
 	last := f.release(n)
 	f.cfg.Service.Closed(n.ino)
 	n.mu.Lock()

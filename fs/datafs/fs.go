@@ -10,7 +10,6 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"missingos/fs/locktable"
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -34,6 +33,7 @@ const (
 type Config struct {
 	Service Service
 	Door    *synth.Door // the mount's
+	Path    string      // where it will be mounted: /dc/data
 	Node    dc.NodeID
 	Log     *slog.Logger // default: discard
 }
@@ -42,7 +42,7 @@ type Config struct {
 type FS struct {
 	fuse.RawFileSystem // ENOSYS for what is not here
 	cfg                Config
-	locks              locktable.Table[file.Ino]
+	pages              pageDropper
 	recent             recentLookups
 	blocks             *blockCache
 	dirtyBytes         atomic.Int64
@@ -75,6 +75,10 @@ func New(cfg Config) *FS {
 	}
 	f.blocks = newBlockCache(cfg.Service, cfg.Node)
 	f.done.Go(func() { f.background(ctx) })
+	ready := make(chan struct{})
+	f.pages.drops = make(chan pageDrop)
+	f.done.Go(func() { f.dropPages(ctx, ready) })
+	<-ready
 	return f
 }
 

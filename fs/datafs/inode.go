@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -26,6 +27,10 @@ type inode struct {
 	refs int           // handles; under fs.mu
 	turn chan struct{} // holds a token while somebody publishes or truncates
 
+	locked  atomic.Bool           // a lock has been asked for
+	locking chan struct{}         // holds a token while somebody uses owners
+	owners  map[file.Lock]*handle // through which each owner (see allOf) locked last
+
 	mu       sync.Mutex
 	last     file.Attr     // of the highest version heard of
 	content  *file.Content // nil: unknown. Never changed, only replaced
@@ -42,6 +47,9 @@ type inode struct {
 	unsynced           map[string][]dc.NodeID
 	fresh              bool // opened soon after a change, by when its blocks may not be on disk
 	nameless           bool
+	paged              uint64 // the version of which the kernel's pages are sure to have every change
+	losses             int    // how often its locks were lost
+	forfeit            bool   // what is not published was written before the last of those
 }
 
 // acquire gives the state of ino with one more reference. c is what its open answered.
@@ -50,6 +58,7 @@ func (f *FS) acquire(c *file.Content) *inode {
 	n := f.inodes[c.Attr.Ino]
 	if n == nil {
 		n = &inode{fs: f, ino: c.Attr.Ino, turn: make(chan struct{}, 1), unsynced: map[string][]dc.NodeID{}}
+		n.locking, n.owners, n.paged = make(chan struct{}, 1), map[file.Lock]*handle{}, c.Attr.Version
 		n.fresh = time.Since(time.Unix(0, c.Attr.Ctime)) < time.Minute
 		f.inodes[n.ino] = n
 	}
@@ -80,6 +89,7 @@ func (f *FS) release(n *inode) (last bool) {
 // dropLocked gives up what is not published. The caller has the turn.
 func (n *inode) dropLocked() {
 	n.dirty, n.flushing, n.tail, n.flushingTail = buffer{}, buffer{}, nil, nil
+	n.forfeit = false
 	n.accountLocked()
 }
 
@@ -211,12 +221,16 @@ func (n *inode) told(f dc.Fence, err error) error {
 }
 
 // write takes p, which is copied. An append goes to the end of the file, wherever that is when it is published.
-func (n *inode) write(ctx context.Context, who dc.Principal, fence dc.Fence, appending bool, off int64, p []byte) error {
+func (n *inode) write(ctx context.Context, who dc.Principal, h *handle, appending bool, off int64, p []byte) error {
+	fence := h.condition()
 	for {
+		if _, err := h.guard(ctx); err != nil {
+			return err
+		}
 		if err := n.takeLost(fence); err != nil {
 			return err
 		}
-		if n.take(who, fence, appending, off, p) {
+		if n.take(who, h, fence, appending, off, p) {
 			break
 		}
 		if err := n.flush(ctx); err != nil && dc.KindOf(err) != dc.Stale { // whose data is gone is told by takeLost
@@ -229,11 +243,11 @@ func (n *inode) write(ctx context.Context, who dc.Principal, fence dc.Fence, app
 	return nil
 }
 
-// take buffers p, or says no: something must be published first.
-func (n *inode) take(who dc.Principal, fence dc.Fence, appending bool, off int64, p []byte) bool {
+// take buffers p, or says no: something must be published first, or h has become stale.
+func (n *inode) take(who dc.Principal, h *handle, fence dc.Fence, appending bool, off int64, p []byte) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.counted > 0 && (n.counted+int64(len(p)) > maxInodeDirty || n.fence != fence) {
+	if h.losses != n.losses || n.counted > 0 && (n.counted+int64(len(p)) > maxInodeDirty || n.fence != fence) {
 		return false
 	}
 	if appending {

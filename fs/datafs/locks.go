@@ -1,56 +1,235 @@
 package datafs
 
 import (
+	"cmp"
+	"context"
+
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"missingos/fs/locktable"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
-func lockOf(in *fuse.LkIn) locktable.Lock {
-	return locktable.Lock{
-		Start: in.Lk.Start, End: in.Lk.End, Exclusive: in.Lk.Typ == unix.F_WRLCK, Flock: in.LkFlags&fuse.LK_FLOCK != 0,
-		Owner: in.Owner, PID: in.Lk.Pid,
+// lockOf is the lock that a request is about. A flock is owned by its handle. The kernel's number for the open file would not do: it is made of an address,
+// which another open file may have before this one's release has been heard of.
+func lockOf(in *fuse.LkIn) file.Lock {
+	l := file.Lock{Ino: file.Ino(in.NodeId), Owner: in.Owner, Start: in.Lk.Start, End: in.Lk.End, Exclusive: in.Lk.Typ == unix.F_WRLCK, PID: in.Lk.Pid}
+	if in.LkFlags&fuse.LK_FLOCK != 0 {
+		l.Flock, l.Owner = true, in.Fh
 	}
+	return l
 }
 
 // GetLk implements fuse.RawFileSystem.
-func (f *FS) GetLk(_ <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fuse.Status {
+func (f *FS) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fuse.Status {
+	f.recent.drop(in.Pid)
+	ctx, stop := f.context(cancel, &in.InHeader, file.LockPatience)
+	defer stop()
+	l, found, err := f.cfg.Service.Conflict(ctx, lockOf(in))
 	out.Lk = fuse.FileLock{Typ: unix.F_UNLCK}
-	if l, ok := f.locks.Conflict(file.Ino(in.NodeId), lockOf(in)); ok {
+	if found {
 		out.Lk = fuse.FileLock{Start: l.Start, End: l.End, Typ: unix.F_RDLCK, Pid: l.PID}
 		if l.Exclusive {
 			out.Lk.Typ = unix.F_WRLCK
 		}
 	}
-	return fuse.OK
+	return f.status(ctx, err)
 }
 
 // SetLk implements fuse.RawFileSystem.
 func (f *FS) SetLk(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
-	return f.lock(cancel, in, false)
+	return f.setLock(cancel, in, false)
 }
 
 // SetLkw implements fuse.RawFileSystem. It blocks until the lock is free or the caller is interrupted.
 func (f *FS) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
-	return f.lock(cancel, in, true)
+	return f.setLock(cancel, in, true)
 }
 
-func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, wait bool) fuse.Status {
-	f.recent.drop(in.Pid)
-	ino := file.Ino(in.NodeId)
-	l := lockOf(in)
-	if in.Lk.Typ == unix.F_UNLCK {
-		f.locks.Unlock(ino, l)
-		return fuse.OK
+func (f *FS) setLock(cancel <-chan struct{}, in *fuse.LkIn, wait bool) fuse.Status {
+	h := f.handle(in.Fh)
+	if h == nil {
+		return fuse.EBADF
 	}
-	timeout := dc.OpTimeout
+	f.recent.drop(in.Pid)
+	l, unlock := lockOf(in), in.Lk.Typ == unix.F_UNLCK
+	ctx, stop := f.context(nil, &in.InHeader, dc.OpTimeout) // not interruptible: it may publish
+	defer stop()
+	var err error
+	// All but an exclusive range may let others in where the owner has written: a flock is given up on the way to another.
+	holds := f.cfg.Service.Holds(l)
+	if holds && (l.Flock || !l.Exclusive) {
+		err = h.inode.handOver(ctx)
+	}
+	if err == nil {
+		_, err = h.guard(ctx)
+	}
+	switch {
+	case err == nil && !unlock:
+		return f.lock(cancel, in, h, wait)
+	case err == nil && holds:
+		err = f.cfg.Service.Unlock(ctx, l)
+	}
+	return f.status(ctx, err)
+}
+
+// lock takes a lock, and sees to it that its holder reads what the last one wrote.
+func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) fuse.Status {
+	timeout := file.LockPatience
 	if wait {
 		timeout = 0
 	}
 	ctx, stop := f.context(cancel, &in.InHeader, timeout)
 	defer stop()
-	return f.status(ctx, f.locks.Lock(ctx, ino, l, wait))
+	l, n := lockOf(in), h.inode
+	n.locked.Store(true)
+	n.locking <- struct{}{}
+	n.owners[n.allOf(l.Owner, l.Flock)] = h
+	<-n.locking
+	had := f.cfg.Service.Holds(l)
+	if err := f.cfg.Service.Lock(ctx, l, wait); err != nil {
+		return f.status(ctx, err)
+	}
+	ctx, stop = f.context(nil, &in.InHeader, dc.OpTimeout) // it is held now, whatever signal comes
+	defer stop()
+	err := n.catchUp(ctx)
+	if err == nil {
+		_, err = h.guard(ctx)
+	}
+	if err != nil && !had {
+		_ = f.cfg.Service.Unlock(ctx, l) // failing that, it goes when the file is closed
+	}
+	return f.status(ctx, err)
+}
+
+// allOf stands for all that an owner may hold of the file.
+func (n *inode) allOf(owner uint64, flock bool) file.Lock {
+	return file.Lock{Ino: n.ino, Owner: owner, Flock: flock, End: file.LockEnd}
+}
+
+// catchUp has the kernel drop its pages of a file that another node has changed. Its own check of mtime and size is not enough for those who lock
+// ranges: a write to another range on this node hides the change from it.
+func (n *inode) catchUp(ctx context.Context) error {
+	if err := n.refresh(ctx); err != nil {
+		return err
+	}
+	n.mu.Lock()
+	paged, version := n.paged, n.last.Version
+	n.mu.Unlock()
+	if paged >= version {
+		return nil
+	}
+	if err := n.fs.pages.drop(ctx, n.ino); err != nil {
+		return err
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.paged = max(n.paged, version)
+	return nil
+}
+
+// handOver publishes what the next holder of a lock is to read. What was refused for good is told to its writers, and keeps no lock.
+func (n *inode) handOver(ctx context.Context) error {
+	if !n.dirtySince(0) {
+		return nil
+	}
+	if err := n.flush(ctx); err != nil && dc.KindOf(err) != dc.Stale {
+		return err
+	}
+	return nil
+}
+
+// unlockProcess gives up the ranges of a process that closes a descriptor of the file.
+func (n *inode) unlockProcess(ctx context.Context, owner uint64) error {
+	if !n.locked.Load() {
+		return nil
+	}
+	n.locking <- struct{}{}
+	defer func() { <-n.locking }()
+	return n.unlockOwner(ctx, n.allOf(owner, false))
+}
+
+// unlockHandle gives up what belongs to an open file description: its flock, and ranges taken by F_OFD_SETLK. The kernel neither marks those nor
+// unlocks them: they are of the owners that locked through h and have not closed it, as every process has by now.
+func (n *inode) unlockHandle(ctx context.Context, h *handle) (err error) {
+	if !n.locked.Load() {
+		return nil
+	}
+	n.locking <- struct{}{}
+	defer func() { <-n.locking }()
+	for all, through := range n.owners {
+		if through == h {
+			err = cmp.Or(err, n.unlockOwner(ctx, all))
+		}
+	}
+	return err
+}
+
+// unlockOwner gives up locks that cannot be kept for another try. What cannot be published now must never be: it would overwrite the next holder's
+// work. The caller has n.locking.
+func (n *inode) unlockOwner(ctx context.Context, all file.Lock) error {
+	delete(n.owners, all)
+	if !n.fs.cfg.Service.Holds(all) {
+		return nil
+	}
+	err := n.handOver(ctx)
+	if err != nil {
+		n.mu.Lock()
+		n.forfeitLocked()
+		n.mu.Unlock()
+		n.turn <- struct{}{} // nor by somebody who is at it, and done within dc.OpTimeout
+		n.end()
+	}
+	return cmp.Or(err, n.fs.cfg.Service.Unlock(ctx, all))
+}
+
+// guard says dc.Stale if locks of the file were lost while h was open. Otherwise it gives the ctx for changes through h.
+func (h *handle) guard(ctx context.Context) (context.Context, error) {
+	n := h.inode
+	if !n.locked.Load() {
+		return ctx, nil
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if ctx = n.guardLocked(ctx); h.losses != n.losses {
+		return ctx, dc.Errorf(dc.Stale, "lock", n.ino.String(), "this node lost its locks of the file, and what was written and not published; open it again")
+	}
+	return ctx, nil
+}
+
+// guardLocked takes in a loss of the file's locks, and gives a ctx whose changes end with the next.
+func (n *inode) guardLocked(ctx context.Context) context.Context {
+	if !n.locked.Load() {
+		return ctx
+	}
+	ctx, lost := n.fs.cfg.Service.UnderLocks(ctx, n.ino)
+	if lost {
+		n.forfeitLocked()
+	}
+	return ctx
+}
+
+// forfeitLocked makes the file's handles stale. What they wrote is dropped by whoever has the turn next.
+func (n *inode) forfeitLocked() {
+	n.losses++
+	n.forfeit = true
+}
+
+// lossesSoFar is what a new handle begins with. It is not to read what stale ones wrote, so that is dropped first.
+func (n *inode) lossesSoFar() int {
+	n.mu.Lock()
+	n.guardLocked(context.Background())
+	losses, forfeit := n.losses, n.forfeit
+	n.mu.Unlock()
+	if forfeit {
+		n.turn <- struct{}{} // whoever has it is done within dc.OpTimeout
+		defer n.end()
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		if n.forfeit {
+			n.dropLocked()
+		}
+	}
+	return losses
 }

@@ -80,6 +80,18 @@ var changes = []change{
 		return errors.Join(err, f.Sync())
 	})},
 	{"synchronous write", false, edit(os.O_SYNC, func(f *os.File) error { _, err := f.WriteAt([]byte("Y"), 3); return err })},
+	{"flock hand-over", false, edit(0, func(f *os.File) error {
+		fd := int(f.Fd())
+		return errors.Join(unix.Flock(fd, unix.LOCK_EX), pwrite(fd, "L", 1), unix.Flock(fd, unix.LOCK_UN))
+	})},
+	{"fcntl hand-over", false, edit(0, func(f *os.File) error {
+		fd := int(f.Fd())
+		return errors.Join(lockRange(fd, unix.F_SETLK, unix.F_WRLCK, 1, 1), pwrite(fd, "L", 1), lockRange(fd, unix.F_SETLK, unix.F_UNLCK, 1, 1))
+	})},
+	{"downgrade of a lock", false, edit(0, func(f *os.File) error {
+		fd := int(f.Fd())
+		return errors.Join(lockRange(fd, unix.F_SETLK, unix.F_WRLCK, 1, 1), pwrite(fd, "L", 1), lockRange(fd, unix.F_SETLK, unix.F_RDLCK, 1, 1))
+	})},
 	{"append", false, edit(os.O_APPEND, func(f *os.File) error { _, err := f.WriteString(" after"); return errors.Join(err, f.Close()) })},
 	{"truncate", false, func(t *testing.T, d string) { check(t, os.Truncate(d+"/f", 3)) }},
 	{"ftruncate", false, edit(0, func(f *os.File) error { return f.Truncate(2) })},
@@ -251,6 +263,10 @@ var observers = []observer{
 	{"an open descriptor", onFile(unix.O_RDONLY, content)},
 	{"a descriptor for writing", onFile(unix.O_RDWR, content)},
 	{"a descriptor for appending", onFile(unix.O_RDWR|unix.O_APPEND, content)},
+	{"the next holder", onFile(unix.O_RDWR, func(fd int) string {
+		return fmt.Sprintln(unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB), lockRange(fd, unix.F_OFD_SETLK, unix.F_WRLCK, 0, 0), content(fd),
+			unix.Flock(fd, unix.LOCK_UN), lockRange(fd, unix.F_OFD_SETLK, unix.F_UNLCK, 0, 0))
+	})},
 	{"a search for the end", onFile(unix.O_RDONLY, func(fd int) string {
 		end, err := unix.Seek(fd, 0, io.SeekEnd)
 		return fmt.Sprint(end, err)

@@ -10,7 +10,13 @@ import (
 func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
 	ctx, stop := f.begin(cancel, h)
 	defer stop()
-	a, err := f.cfg.Service.Lookup(ctx, file.Ino(h.NodeId), name)
+	var a file.Attr
+	var err error
+	if ino, ok := f.pages.wanted(h.Pid, name); ok {
+		a, err = f.cfg.Service.Stat(ctx, ino, 0)
+	} else {
+		a, err = f.cfg.Service.Lookup(ctx, file.Ino(h.NodeId), name)
+	}
 	if err != nil {
 		return f.status(ctx, err)
 	}

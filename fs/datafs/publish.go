@@ -21,6 +21,9 @@ const (
 // next publish, except what can never be.
 func (n *inode) publish(ctx context.Context) error {
 	n.mu.Lock()
+	if ctx = n.guardLocked(ctx); n.forfeit {
+		n.dropLocked()
+	}
 	n.flushing.absorb(&n.dirty)
 	if len(n.flushingTail) == 0 && len(n.tail) > 0 {
 		n.flushingTail, n.tail = n.tail, nil
@@ -30,25 +33,27 @@ func (n *inode) publish(ctx context.Context) error {
 	n.mu.Unlock()
 	for !n.flushing.empty() {
 		if err := n.publishRuns(ctx); err != nil {
-			return n.failed(err)
+			return n.failed(ctx, err)
 		}
 	}
 	if len(n.flushingTail) > 0 {
 		if err := n.publishTail(ctx); err != nil {
-			return n.failed(err)
+			return n.failed(ctx, err)
 		}
 	}
 	return nil
 }
 
-// failed looks at why publishing failed: if the file is gone for good, or the lock of its fence, its data is too.
-func (n *inode) failed(err error) error {
+// failed looks at why publishing failed: if the file is gone for good, or the lock that it was written under, its data is too.
+func (n *inode) failed(ctx context.Context, err error) error {
 	if dc.KindOf(err) != dc.Stale {
 		return err
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.loseLocked(err)
+	if n.guardLocked(ctx); !n.forfeit { // stale handles tell of that, and later ones have lost nothing
+		n.loseLocked(err)
+	}
 	n.dropLocked()
 	return err
 }
@@ -164,6 +169,9 @@ func (n *inode) committed(commit *file.Commit, attr file.Attr, runs int) {
 // newsLocked takes in the outcome of a commit of our own.
 func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 	n.content = n.content.After(commit, attr)
+	if attr.Version == n.paged+1 {
+		n.paged++
+	}
 	if attr.Version >= n.last.Version {
 		n.last = attr
 	}

@@ -39,8 +39,19 @@ type Content interface {
 	SyncBlocks(ctx context.Context, placed [][]dc.NodeID) error
 }
 
-// Service is both.
+// Locker is flock and fcntl locks across nodes. client.Data is one.
+type Locker interface {
+	Lock(ctx context.Context, l file.Lock, wait bool) error
+	Unlock(ctx context.Context, l file.Lock) error
+	Holds(l file.Lock) bool
+	Conflict(ctx context.Context, l file.Lock) (_ file.Lock, found bool, err error)
+	UnderLocks(ctx context.Context, ino file.Ino) (_ context.Context, lost bool)
+	Locks(ctx context.Context) ([]file.ListedLock, error)
+}
+
+// Service is all three.
 type Service interface {
 	Names
 	Content
+	Locker
 }

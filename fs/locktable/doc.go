@@ -1,5 +1,5 @@
 // Package locktable keeps the advisory locks of one mount among its own processes: flock(2) locks and fcntl(2) record
-// locks, the two of which ignore each other as they do in the kernel. Files whose locks are the cluster's (those in /dc/lock) do not
+// locks, the two of which ignore each other as they do in the kernel. Files whose locks are the cluster's (those in /dc/lock and /dc/data) do not
 // come here.
 //
 // Concepts: a [Lock] is a byte range of a file held by an owner, the number by which the kernel names an open file

@@ -22,7 +22,7 @@ func LockOf(in *fuse.LkIn) (l locktable.Lock, typ uint32) {
 	return l, in.Lk.Typ
 }
 
-// SetLock does what a SETLK (or, with wait, a SETLKW) request asks, in a lock table of one mount. datafs uses it too.
+// SetLock does what a SETLK (or, with wait, a SETLKW) request asks, in a lock table of one mount.
 func SetLock[K comparable](ctx context.Context, t *locktable.Table[K], name K, in *fuse.LkIn, wait bool) error {
 	l, typ := LockOf(in)
 	if typ == unix.F_UNLCK {
