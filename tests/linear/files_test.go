@@ -91,12 +91,12 @@ func (d *daemons) trouble(ctx context.Context) {
 	}
 }
 
-// leader reads a group's leader from the table of `dcctl status`: NAME ID LEADER ...
+// leader reads a group's leader from the table of `dcctl status`: NAME ID KIND LEADER ...
 func (d *daemons) leader(group string) int {
 	for line := range strings.Lines(d.dcctl("status")) {
 		f := strings.Fields(line)
-		if len(f) > 2 && f[0] == group {
-			n, _ := strconv.Atoi(strings.TrimPrefix(f[2], "n"))
+		if len(f) > 3 && f[0] == group {
+			n, _ := strconv.Atoi(strings.TrimPrefix(f[3], "n"))
 			return n
 		}
 	}
