@@ -2,6 +2,7 @@ package synth
 
 import (
 	"context"
+	"errors"
 	"sync"
 
 	"missingos/srv/dc"
@@ -17,6 +18,8 @@ type CloneSpec struct {
 	// Source that works on in the background starts from context.WithoutCancel, as [Pipe] does. An error of a commit
 	// that no read is waiting for goes to /dc/.dc/errors.
 	Commit func(ctx context.Context, request []byte) (Source, error)
+	// Resumes says that a Commit which answers dc.Again or dc.Interrupted has done nothing: the next read tries the request again.
+	Resumes bool
 	// Empty says that reading without having written is a request too (a watch without conditions). Otherwise that reads Usage.
 	Empty bool
 	// Usage is the text that tells how to use the file, with a final newline.
@@ -60,6 +63,8 @@ type cloneHandle struct {
 
 	mu      sync.Mutex
 	request []byte
+	fence   dc.Fence      // that it was written under
+	resumed bool          // request is one that a read has tried: only another read commits it
 	dirty   bool          // request has bytes that were neither committed nor refused
 	refused bool          // the last validation failed: closing the file must not commit it
 	settled chan struct{} // not nil from a successful validation until the commit
@@ -80,6 +85,9 @@ func (h *cloneHandle) Write(ctx context.Context, data []byte, _ int64) (int, err
 			return 0, dc.Errorf(dc.Busy, "write", h.f.key, "the answer to the last request is being read")
 		}
 		h.answer, h.request = nil, nil
+	}
+	if h.fence = dc.FenceOf(ctx); h.resumed {
+		h.request, h.resumed = nil, false
 	}
 	if len(h.request)+len(data) > h.f.s.Max {
 		h.request, h.dirty, h.refused = nil, false, true
@@ -140,7 +148,7 @@ func (h *cloneHandle) Read(ctx context.Context, dst []byte, _ int64) (int, error
 // answerOf commits the request if that has not been done, and gives the answer. The caller holds the turn.
 func (h *cloneHandle) answerOf(ctx context.Context) (*cursor, error) {
 	h.mu.Lock()
-	answer, dirty := h.answer, h.dirty
+	answer, dirty := h.answer, h.dirty || h.resumed
 	h.mu.Unlock()
 	switch {
 	case answer != nil:
@@ -162,9 +170,15 @@ func (h *cloneHandle) commit(ctx context.Context) (Source, error) {
 	h.mu.Lock()
 	request := h.request
 	h.request, h.dirty = nil, false
+	if !h.fence.IsZero() {
+		ctx = dc.WithFence(ctx, h.fence)
+	}
 	h.mu.Unlock()
 	src, err := h.f.s.Commit(ctx, request)
 	h.mu.Lock()
+	if h.resumed = h.f.s.Resumes && (errors.Is(err, dc.Again) || errors.Is(err, dc.Interrupted)); h.resumed {
+		h.request = request
+	}
 	if h.settled != nil {
 		close(h.settled)
 		h.settled = nil

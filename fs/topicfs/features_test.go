@@ -66,6 +66,8 @@ func TestAnotherTopicIsNoWayAroundItsMode(t *testing.T) {
 	m.expect(t, `mkdir private`, "")
 	const nobody = `setpriv --reuid 65534 --regid 65534 --clear-groups sh -c `
 	m.expect(t, nobody+`'mkdir own own/groups/g'`, "")
+	m.expect(t, `umask 0; mkdir -m 733 box; mkdir box/groups/g; `+nobody+`'cat box/.dc/produce' > /dev/null`, "")
+	m.refuse(t, nobody+`'echo dead-letter own | tee box/groups/g/ctl'`, "Permission denied")
 	m.refuse(t, nobody+`'echo dead-letter private | tee own/groups/g/ctl'`, "Permission denied")
 	m.refuse(t, `echo '{"value":"x","topic":"private"}' | `+nobody+`'tee own/.dc/produce'`, "Permission denied")
 }
@@ -73,7 +75,7 @@ func TestAnotherTopicIsNoWayAroundItsMode(t *testing.T) {
 func TestPrefetchAndSettlingInBulk(t *testing.T) {
 	m := members(t, 1)[0]
 	m.expect(t, `mkdir t t/groups/g; seq 3000 >> t/log; cd t/groups/g; printf 'prefetch 1000\nvisibility 1h\n' > ctl
-		sed 3q next | xargs; until grep -qx 'in-flight 1' stat; do sleep 0.05; done; cat lag`, "1 2 3\n2998")
+		sed 3q next | xargs; cat lag`, "1 2 3\n2998")
 	m.expect(t, `cd t/groups/g; sed 2997q take | cut -f 1 > ack; cat lag`, "1")
 	m.expect(t, `cd t/groups/g; echo 2-3 1ms > extend; sed 1q take.json | jq -c '[.offset,.deliveries,.value]'`, `[2,2,"3"]`)
 	m.refuse(t, `echo 2-3 > t/groups/g/extend`, "not leased")

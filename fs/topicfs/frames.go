@@ -37,6 +37,7 @@ type frameWriter struct {
 
 	turn    turn
 	tail    []byte // the beginning of a frame whose rest is still to come
+	short   int    // bytes that were taken of a write whose rest the writer is to send again
 	refused bool   // the last write was: tail is not a whole line
 }
 
@@ -54,7 +55,7 @@ func (w *frameWriter) Write(ctx context.Context, data []byte, _ int64) (int, err
 	if len(w.tail) > 0 {
 		all = append(w.tail, data...)
 	}
-	rest, err := w.commitFrames(ctx, all, w.framing != message.Length && len(data)%pageBytes != 0)
+	rest, err := w.commitFrames(ctx, all, w.framing != message.Length && (w.short+len(data))%pageBytes != 0)
 	written := len(data) - len(rest)
 	switch w.refused = err != nil; {
 	case err == nil && written < 0:
@@ -62,14 +63,15 @@ func (w *frameWriter) Write(ctx context.Context, data []byte, _ int64) (int, err
 	case err == nil:
 		w.tail = bytes.Clone(rest)
 	case written > 0 && !errors.Is(err, dc.Unavailable): // after which the writer must not send the rest again unawares
-		w.tail = nil
+		w.tail, w.short = nil, w.short+written
 		return written, nil
 	case written > 0 || errors.Is(err, dc.Invalid) || errors.Is(err, dc.TooLarge):
-		w.tail = nil
+		w.tail, w.short = nil, 0
 	}
 	if err != nil {
 		return 0, err
 	}
+	w.short = 0
 	return len(data), nil
 }
 

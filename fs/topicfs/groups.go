@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -162,7 +164,7 @@ func (c group) ctl() synth.File {
 					s.DeadLetter = &word
 					_, err = c.writable(ctx, word)
 				}
-				return err
+				return cmp.Or(err, may(ctx, c.d, unix.R_OK)) // who says where messages go can read them
 			}),
 		},
 		Settings: func(ctx context.Context) ([]byte, error) {

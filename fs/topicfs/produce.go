@@ -52,8 +52,10 @@ type publication struct {
 }
 
 func (t topic) produce(k string) synth.File {
+	attr := t.fileAttr(0o222)
+	attr.Mode |= attr.Mode << 1 // who may publish may read the answer
 	return synth.Clone(k, synth.CloneSpec{
-		Attr: t.fileAttr(0o666), Usage: produceUsage, Max: message.MaxJSONBytes,
+		Attr: attr, Resumes: true, Usage: produceUsage, Max: message.MaxJSONBytes,
 		Validate: func(ctx context.Context, request []byte) error {
 			p, err := t.parseMessages(ctx, request, nil)
 			if err != nil {

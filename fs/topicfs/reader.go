@@ -30,6 +30,9 @@ func (c group) stream(name string, f form) synth.File {
 			if r.settings, err = c.store.GroupSettings(ctx, c.d, c.name); err != nil {
 				return nil, err
 			}
+			if f == plain {
+				r.settings.Prefetch = new(uint32(1)) // each read is to acknowledge the message before, and not some time later
+			}
 			r.ctx, r.cancel = context.WithCancel(context.WithoutCancel(ctx))
 			return r, nil
 		},
@@ -50,9 +53,9 @@ type reader struct {
 	ctx    context.Context // of the open file
 	cancel context.CancelFunc
 
-	held    taken               // and not given yet
-	given   []client.TopicLease // by the last Next, for the following to acknowledge
-	pending chan taken          // not nil while messages are being taken; holds one
+	held    taken              // and not given yet
+	given   *client.TopicLease // by the last Next, for the following to acknowledge
+	pending chan taken         // not nil while messages are being taken; holds one
 	buf     []byte
 }
 
@@ -64,25 +67,24 @@ type taken struct {
 
 // Next gives one message of `next`, and acknowledges the one before; of `take` all that were taken together.
 func (r *reader) Next(ctx context.Context) ([]byte, error) {
-	if len(r.given) > 0 {
-		r.consumer.Done(r.given...)
-		r.given = r.given[:0]
+	if r.given != nil {
+		r.consumer.Done(*r.given)
+		r.given = nil
 	}
-	// What has been lying here for half of its lease is taken anew: the reader would not have the time for it.
+	// What came after an interrupted read and has been lying here for half of its lease is taken anew: the reader would not have the time for it.
 	for len(r.held.messages) == 0 || time.Since(r.held.at) > max(*r.settings.Visibility/2, time.Millisecond) {
 		if err := r.refill(ctx); err != nil {
 			return nil, err
 		}
 	}
-	n := len(r.held.messages)
 	if r.form == plain {
-		n, r.given = 1, append(r.given, r.held.messages[0].ID)
+		r.given = &r.held.messages[0].ID
 	}
 	r.buf = r.buf[:0]
-	for i := range n {
+	for i := range r.held.messages {
 		r.buf = r.appendDelivery(r.buf, &r.held.messages[i])
 	}
-	r.held.messages = r.held.messages[n:]
+	r.held = taken{}
 	return r.buf, nil
 }
 

@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -152,15 +154,22 @@ func (t topic) fileAttr(mode uint32) synth.Attr {
 // writable finds another topic that the caller is about to have messages published to. The kernel has not seen its mode.
 func (t topic) writable(ctx context.Context, name string) (client.Descriptor, error) {
 	d, err := t.store.Topic(ctx, name)
+	if err != nil {
+		return d, err
+	}
+	return d, may(ctx, d, unix.W_OK)
+}
+
+// may says dc.Denied unless the mode of a topic lets the caller at its log in a way, as by access(2).
+func may(ctx context.Context, d client.Descriptor, how uint32) error {
 	p, _ := dc.PrincipalOf(ctx)
-	need := uint32(0o003)
-	if p.GID == d.GID || slices.Contains(p.Groups, d.GID) {
-		need <<= 3
+	if how |= unix.X_OK; p.GID == d.GID || slices.Contains(p.Groups, d.GID) {
+		how <<= 3
 	}
-	if err == nil && p.UID != 0 && p.UID != d.UID && d.Mode&need != need {
-		err = dc.Errorf(dc.Denied, "topic.publish", name, "the topic is of uid %d and has mode %#o", d.UID, d.Mode&0o777)
+	if p.UID != 0 && p.UID != d.UID && d.Mode&how != how {
+		return dc.Errorf(dc.Denied, "", d.Name, "the topic is of uid %d and has mode %#o", d.UID, d.Mode&0o777)
 	}
-	return d, err
+	return nil
 }
 
 func (t topic) children() synth.Dir {

@@ -32,24 +32,29 @@ func members(t *testing.T, n int) []*member {
 	w := topictest.New(t)
 	var out []*member
 	for i := range n {
-		mounted, err := fs.Mount(fs.Config{
-			Mountpoint: filepath.Join(t.TempDir(), "dc"), Node: dc.NodeID(i + 1),
-			Rooms: map[string]synth.Dir{"topics": topicfs.New(w.Client(dc.NodeID(i + 1)))},
-			Log:   slog.New(slog.NewTextHandler(t.Output(), nil)),
-		})
-		if err != nil {
-			t.Skipf("cannot mount here: %v", err)
-		}
-		t.Cleanup(func() {
-			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-			defer cancel()
-			if err := mounted.Unmount(ctx); err != nil {
-				t.Errorf("unmount: %v", err)
-			}
-		})
-		out = append(out, &member{dir: filepath.Join(mounted.Path(), "topics")})
+		out = append(out, mount(t, dc.NodeID(i+1), w.Client(dc.NodeID(i+1))))
 	}
 	return out
+}
+
+func mount(t *testing.T, node dc.NodeID, store topicfs.Store) *member {
+	t.Helper()
+	mounted, err := fs.Mount(fs.Config{
+		Mountpoint: filepath.Join(t.TempDir(), "dc"), Node: node,
+		Rooms: map[string]synth.Dir{"topics": topicfs.New(store)},
+		Log:   slog.New(slog.NewTextHandler(t.Output(), nil)),
+	})
+	if err != nil {
+		t.Skipf("cannot mount here: %v", err)
+	}
+	t.Cleanup(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		defer cancel()
+		if err := mounted.Unmount(ctx); err != nil {
+			t.Errorf("unmount: %v", err)
+		}
+	})
+	return &member{dir: filepath.Join(mounted.Path(), "topics")}
 }
 
 // shell runs a script in the room and gives what it printed.
@@ -241,6 +246,7 @@ func TestAnOlderHoldersMessagesAreRefused(t *testing.T) {
 	a.refuse(t, fmt.Sprintf(produce, `{"value":"x"}\n{"fence":"5@l","value":"late"}`), "Stale file handle")
 	a.refuse(t, fmt.Sprintf(produce, `{"fence":"5@l","value":"x"}\n{"fence":"7@l","value":"y"}`), "Invalid argument")
 	a.refuse(t, fmt.Sprintf(produce, `{"fence":"l","value":"x"}`), "Invalid argument")
+	a.refuse(t, `exec 3<> t/.dc/produce; setfattr -n user.dc.fence -v 5@l /dev/fd/3; echo '{"value":"x"}' >&3; cat <&3`, "Stale file handle")
 	b.expect(t, fmt.Sprintf(produce, `{"fence":"7@l","value":"more"}`)+"; cat t/log", "{\"offset\":2}\nold\nnew\nmore")
 	a.expect(t, `echo free >> t/log; tail -n 1 t/log`, "free")
 }

@@ -117,11 +117,15 @@ func topicCall[R any](ctx context.Context, route func(context.Context, dc.GroupI
 
 // change has group g decide a command, and waits until the others that it concerns have applied their parts. It gives the results by group.
 func (t *Topics) change(ctx context.Context, g dc.GroupID, c *command.TopicCommand) (map[dc.GroupID]*command.TopicResult, error) {
+	lost := false
 	result, err := topicCall(ctx, t.c.Mutate, g, func(ctx context.Context, cc dcpb.TopicsClient, h *dcpb.Header) (*command.TopicResult, error) {
-		return cc.Change(ctx, &dcpb.TopicChangeRequest{Header: h, Command: c})
+		result, err := cc.Change(ctx, &dcpb.TopicChangeRequest{Header: h, Command: c})
+		lost = lost || answerLost(err)
+		return result, err
 	})
-	if errors.Is(err, dc.Interrupted) { // never EINTR, after which programs write again
-		return nil, dc.Errorf(dc.Unavailable, "", "", "%v", err)
+	// After EINTR and ENOSPC programs write again; and a full disk refuses an attempt before it is known for a repetition.
+	if errors.Is(err, dc.Interrupted) || lost && errors.Is(err, dc.NoSpace) {
+		return nil, dc.Errorf(dc.Unavailable, "", "", "it may have taken effect: %v", err)
 	}
 	if err != nil {
 		return nil, err

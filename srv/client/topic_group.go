@@ -56,7 +56,7 @@ func (t *Topics) Groups(ctx context.Context, d Descriptor, after string, limit i
 type GroupSettings struct {
 	Visibility    *time.Duration
 	MaxDeliveries *uint32 // 0: no limit
-	Prefetch      *uint32 // how many messages a reader of the mount takes at a time
+	Prefetch      *uint32 // how many messages a reader of the file `take` gets at a time
 	DeadLetter    *string // the name of a topic; empty: none
 }
 

@@ -3,10 +3,12 @@ package topic
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/message"
+	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/batch"
 	"missingos/storage/command"
@@ -20,6 +22,8 @@ const (
 	// message is rewritten twice on average, or for compactAtLeastEvery.
 	cheapBytes          = 4 * dc.MiB
 	compactAtLeastEvery = 24 * time.Hour
+	// noRoomPause follows a draft that the disk had no room for: each attempt has writers refused for a moment.
+	noRoomPause = 10 * time.Minute
 )
 
 // A compaction rewrites a partition up to a mark with the last message of each key.
@@ -42,6 +46,9 @@ func (p plot) compact(ctx context.Context) (again time.Duration, err error) {
 	if p.set.CompactMs == 0 {
 		return never, nil
 	}
+	if wait := time.Until(p.noDraftUntil); wait > 0 {
+		return wait, nil
+	}
 	c := &compaction{plot: p, latest: map[keySum]uint64{}}
 	err = p.read(func(rd storage.Reader, part *topic.Partition) error {
 		c.from, again = part.Head.First.Offset, c.plan(rd, part)
@@ -53,7 +60,12 @@ func (p plot) compact(ctx context.Context) (again time.Duration, err error) {
 	if err := c.findLatest(ctx); err != nil {
 		return 0, err
 	}
-	return 0, c.rewrite(ctx)
+	if err = c.rewrite(ctx); errors.Is(err, dc.NoSpace) {
+		p.noDraftUntil = time.Now().Add(noRoomPause)
+		_, emptied := c.step(replica.Freeing(ctx), &command.TopicCompact{})
+		err = errors.Join(err, emptied)
+	}
+	return 0, err
 }
 
 // plan sets the end and tells how long it is until the compaction is due. Its oldest message waits twice the age that is set, so that each

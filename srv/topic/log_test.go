@@ -78,6 +78,19 @@ func TestCompactionKeepsTheLastOfEachKeyAndTombstonesForADay(t *testing.T) {
 	})
 }
 
+func TestACompactionWithoutRoomIsDoneLater(t *testing.T) {
+	inWorld(t, 1, func(w *world) {
+		w.publish("a=1 a=2")
+		w.Full.Store(uint64(w.d.Group))
+		w.set(func(s *client.TopicSettings) { s.Compact = time.Second })
+		time.Sleep(time.Minute)
+		w.equal(w.logs(), "a=1 a=2")
+		w.Full.Store(0)
+		time.Sleep(time.Hour)
+		w.equal(w.logs(), "a=2")
+	})
+}
+
 // An opening is the file `log` as somebody found it.
 type opening struct {
 	from client.TopicByte

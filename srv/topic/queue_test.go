@@ -129,6 +129,18 @@ func TestWhatIsInFlightIsBounded(t *testing.T) {
 	})
 }
 
+func TestAStuckKeyStopsNoOtherPartition(t *testing.T) {
+	inWorld(t, 4, func(w *world) { // 0 and 3 share a group
+		w.send(messages(strings.Repeat("k= ", dc.MaxTopicInFlight+10), &client.Handling{ToPartition: new(uint32(0))}))
+		w.next()
+		for range 4 {
+			w.equal(len(w.take(1)), 0)
+		}
+		w.send(messages("free", &client.Handling{ToPartition: new(uint32(3))}))
+		w.equal(words(w.drain()), "free")
+	})
+}
+
 func TestDeadLettersReachAnotherGroupOnceWithTheirStory(t *testing.T) {
 	inWorld(t, 1, func(w *world) {
 		dead := w.another("dead")

@@ -89,9 +89,9 @@ func (t *term) tendTopic(ctx context.Context, id uint64) (time.Duration, error) 
 	if err != nil || !topic.Tended(p.set) {
 		return again, err
 	}
-	for _, p.partition = range topic.Local(p.set, t.replica.Group()) {
-		for _, step := range []func(context.Context) (time.Duration, error){p.trim, p.compact} {
-			wait, err := step(ctx)
+	for _, step := range []func(plot, context.Context) (time.Duration, error){plot.trim, plot.compact} { // first all that makes room
+		for _, p.partition = range topic.Local(p.set, t.replica.Group()) {
+			wait, err := step(p, ctx)
 			if err != nil {
 				return 0, err
 			}

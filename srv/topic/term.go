@@ -33,6 +33,7 @@ type term struct {
 	streams atomic.Int64
 
 	timers, garbage, tending bell
+	noDraftUntil             time.Time // of the goroutine that tends
 
 	mu        sync.Mutex
 	ended     bool

@@ -727,10 +727,9 @@ func (x *TopicSettings) GetTemporaryMs() uint64 {
 // TopicState is the record of a topic.
 type TopicState struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	Dropped        bool                   `protobuf:"varint,1,opt,name=dropped,proto3" json:"dropped,omitempty"` // the id is never accepted again
-	Settings       *TopicSettings         `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
-	ChangedMs      uint64                 `protobuf:"varint,3,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"`
-	ConsumerGroups uint64                 `protobuf:"varint,4,opt,name=consumer_groups,json=consumerGroups,proto3" json:"consumer_groups,omitempty"`
+	Settings       *TopicSettings         `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
+	ChangedMs      uint64                 `protobuf:"varint,2,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"`
+	ConsumerGroups uint64                 `protobuf:"varint,3,opt,name=consumer_groups,json=consumerGroups,proto3" json:"consumer_groups,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -763,13 +762,6 @@ func (x *TopicState) ProtoReflect() protoreflect.Message {
 // Deprecated: Use TopicState.ProtoReflect.Descriptor instead.
 func (*TopicState) Descriptor() ([]byte, []int) {
 	return file_topic_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *TopicState) GetDropped() bool {
-	if x != nil {
-		return x.Dropped
-	}
-	return false
 }
 
 func (x *TopicState) GetSettings() *TopicSettings {
@@ -1495,7 +1487,7 @@ func (x *TopicTrim) GetSettingsVersion() uint64 {
 	return 0
 }
 
-// TopicCompact begins a draft (draft 0), adds to it, or puts it in the place of all that is before a mark.
+// TopicCompact begins a draft in the place of any other (draft 0), adds to it, or puts it in the place of all that is before a mark.
 type TopicCompact struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	Partition       uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
@@ -1838,14 +1830,13 @@ const file_topic_proto_rawDesc = "" +
 	"\tdedupe_ms\x18\b \x01(\x04R\bdedupeMs\x12#\n" +
 	"\rsegment_bytes\x18\t \x01(\x04R\fsegmentBytes\x12!\n" +
 	"\ftemporary_ms\x18\n" +
-	" \x01(\x04R\vtemporaryMs\"\xa8\x01\n" +
+	" \x01(\x04R\vtemporaryMs\"\x8e\x01\n" +
 	"\n" +
-	"TopicState\x12\x18\n" +
-	"\adropped\x18\x01 \x01(\bR\adropped\x128\n" +
-	"\bsettings\x18\x02 \x01(\v2\x1c.dc.command.v1.TopicSettingsR\bsettings\x12\x1d\n" +
+	"TopicState\x128\n" +
+	"\bsettings\x18\x01 \x01(\v2\x1c.dc.command.v1.TopicSettingsR\bsettings\x12\x1d\n" +
 	"\n" +
-	"changed_ms\x18\x03 \x01(\x04R\tchangedMs\x12'\n" +
-	"\x0fconsumer_groups\x18\x04 \x01(\x04R\x0econsumerGroups\"\x8b\x01\n" +
+	"changed_ms\x18\x02 \x01(\x04R\tchangedMs\x12'\n" +
+	"\x0fconsumer_groups\x18\x03 \x01(\x04R\x0econsumerGroups\"\x8b\x01\n" +
 	"\bTopicSet\x128\n" +
 	"\bsettings\x18\x01 \x01(\v2\x1c.dc.command.v1.TopicSettingsR\bsettings\x12E\n" +
 	"\x0fconsumer_groups\x18\x02 \x03(\v2\x1c.dc.command.v1.TopicPutGroupR\x0econsumerGroups\"/\n" +

@@ -52,7 +52,7 @@ func TestManyTopicsAndConsumers(t *testing.T) {
 	each("topics made", topics, func(i int) (err error) {
 		f := fronts[i%2]
 		all[i], err = f.Create(ctx, fmt.Sprint("t", i), 0o755)
-		return errors.Join(err, f.CreateGroup(ctx, all[i], "g"), f.SetGroup(ctx, all[i], "g", client.GroupSettings{Visibility: new(time.Hour)}))
+		return errors.Join(err, f.CreateGroup(ctx, all[i], "g"), f.SetGroup(ctx, all[i], "g", client.GroupSettings{Visibility: new(time.Minute)}))
 	})
 	topicOf := func(i int) client.Descriptor { return all[max(0, i-consumers/2)%topics] }
 	seen, done := make([]atomic.Int32, consumers), make(chan error, consumers)

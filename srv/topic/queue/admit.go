@@ -11,6 +11,9 @@ import (
 	"missingos/storage/machine/topic"
 )
 
+// ownFlights a partition may have though the queue is full, so that the backlog of a key that is stuck stops no other partition.
+const ownFlights = 64
+
 // admit makes flights of all messages with a priority, and of others, from the partitions in turn, until so many are ready.
 func (r *Round) admit(want int) {
 	if want == 0 {
@@ -21,10 +24,14 @@ func (r *Round) admit(want int) {
 		r.scout(r.partition(r.local[(q.turn+i)%len(r.local)]))
 	}
 	r.scouted = true
-	more := func() bool { return q.Ready() < want && len(q.flights) < dc.MaxTopicInFlight && !r.Full() }
+	more := func() bool { return q.Ready() < want && !r.Full() }
 	for i := 0; i < len(r.local) && more(); i++ {
 		q.turn = (q.turn + 1) % len(r.local)
-		r.pass(r.partition(r.local[q.turn]), more)
+		n := r.local[q.turn]
+		room := func() bool { return more() && (len(q.flights) < dc.MaxTopicInFlight || q.count[n] < ownFlights) }
+		if room() {
+			r.pass(r.partition(n), room)
+		}
 	}
 }
 

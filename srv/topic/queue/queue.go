@@ -21,6 +21,7 @@ type Queue struct {
 	id       uint64 // of the consumer group; 0: not read
 	progress *command.TopicProgress
 	flights  map[place]*flight
+	count    map[uint32]int     // of them, by partition
 	youngest map[uint64]*flight // of each key
 	ready    flightHeap
 	timed    flightHeap
@@ -68,7 +69,7 @@ func New(g dc.GroupID, topic uint64, name string) *Queue {
 		return a.Priority > b.Priority || a.Priority == b.Priority && a.order < b.order
 	}
 	return &Queue{
-		group: g, topic: topic, name: name, flights: map[place]*flight{}, youngest: map[uint64]*flight{},
+		group: g, topic: topic, name: name, flights: map[place]*flight{}, count: map[uint32]int{}, youngest: map[uint64]*flight{},
 		ready: flightHeap{less: byOrder}, dead: flightHeap{less: byOrder}, timed: flightHeap{less: func(a, b *flight) bool { return a.until.Before(b.until) }},
 	}
 }
@@ -101,6 +102,7 @@ func (q *Queue) load(rd storage.Reader, g *command.TopicGroup, now time.Time) {
 
 func (q *Queue) add(f *flight, now time.Time) {
 	q.admitted++
+	q.count[f.partition]++
 	f.order = q.admitted
 	q.flights[place{f.partition, f.Offset}] = f
 	if f.Key != 0 {
@@ -134,6 +136,7 @@ func (q *Queue) file(f *flight, now time.Time) {
 
 func (q *Queue) remove(f *flight, now time.Time) {
 	delete(q.flights, place{f.partition, f.Offset})
+	q.count[f.partition]--
 	if f.older != nil {
 		f.older.younger = f.younger
 	}

@@ -14,6 +14,7 @@ import (
 const (
 	rowTotals    = 'S' // totals
 	rowTopic     = 'T' // topic: command.TopicState
+	rowDropped   = 'Z' // topic: nothing; its id is never accepted again
 	rowPartition = 'P' // topic, partition: Partition
 	rowIndex     = 'I' // log, number: Mark
 	rowDelayed   = 'D' // topic, number: command.TopicPart

@@ -12,11 +12,11 @@ import (
 
 // State reads a topic; one that nobody has used has the default settings. dc.NotFound if it was dropped.
 func State(rd storage.Reader, topic uint64) (*command.TopicState, error) {
-	st := &command.TopicState{}
-	if load(rd, key(rowTopic, topic), st); st.Dropped {
+	if _, dropped := rd.Get(key(rowDropped, topic)); dropped {
 		return nil, dc.Errorf(dc.NotFound, "", "", "the topic was dropped")
 	}
-	if st.Settings == nil {
+	st := &command.TopicState{}
+	if load(rd, key(rowTopic, topic), st); st.Settings == nil {
 		st.Settings = &command.TopicSettings{}
 	}
 	return st, nil
@@ -120,6 +120,12 @@ func (s *step) set(c *command.TopicSet) error {
 		}
 		s.post(g, &command.TopicCommand{Topic: s.topic, Op: &command.TopicCommand_Set{Set: news}})
 	}
+	for _, n := range Local(st.Settings, dc.GroupID(s.group)) {
+		if p := ReadPartition(s, s.topic, n); p.draft.ID != 0 { // its compaction cannot go on under another version
+			s.discardLog(&p.draft)
+			s.storePartition(s.topic, n, p)
+		}
+	}
 	st.Settings, st.ChangedMs = c.Settings, s.now()
 	for _, g := range c.ConsumerGroups {
 		_ = s.putGroup(st, g) // the home has accepted it
@@ -187,6 +193,8 @@ func (s *step) drop(topic uint64, onlyIfEmpty bool) error {
 	if !s.parcel {
 		s.discard(&command.TopicGarbage{DescriptorId: topic})
 	}
-	s.storeTopic(topic, &command.TopicState{Dropped: true})
+	s.Delete(key(rowTopic, topic))
+	s.Set(key(rowDropped, topic), nil)
+	s.Emit(Changed{topic})
 	return nil
 }
