@@ -306,3 +306,17 @@ func TestAFullDiskRefusesBeforeTheLog(t *testing.T) {
 		t.Errorf("got %v, want too large", err)
 	}
 }
+
+func TestALogOfFewLargeEntriesIsCut(t *testing.T) {
+	timing := fast
+	timing.SnapshotEvery, timing.TrailingBytes = 20*time.Millisecond, 100*dc.KiB
+	c := newClusterOn(t, 1, timing, openOwnLog)
+	for range 20 {
+		c.propose(string(make([]byte, 30*dc.KiB)))
+	}
+	_, m := c.leader()
+	eventually(t, func() bool {
+		entries, all := m.group.store.Newest(2*timing.TrailingBytes + 31*dc.KiB) // the last may have come while it was weighed
+		return all && entries >= 3
+	})
+}

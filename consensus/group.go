@@ -54,6 +54,7 @@ type Group struct {
 	patient            atomic.Bool  // Raft has the long timeout
 	heard              atomic.Int64 // when a heartbeat last came that was answered in Raft's place, after the host began; a time.Duration, so that no step of the wall clock counts
 	tuned              tuning       // what Raft is set to; the host's watch only
+	light              uint64       // the last index at which the log was found to be within its bytes; the same
 	holds              holds
 	pulling            atomic.Uint64 // the node that sends a snapshot, zero if none does
 

@@ -55,6 +55,8 @@ type Timing struct {
 	SnapshotEvery   time.Duration
 	SnapshotEntries uint64
 	TrailingEntries uint64
+	// A log of more than twice TrailingBytes (default 256 MiB) is cut to that at the next look, however few its entries.
+	TrailingBytes int64
 	// A state that a replica pulls is held at most for HoldLife (default 30 min), and HoldLinger (default 1 min) after the pull.
 	HoldLife, HoldLinger time.Duration
 	StallSilent          time.Duration // a write that takes so long costs leadership; default 2 s
@@ -78,6 +80,9 @@ func (t Timing) withDefaults() Timing {
 	set(&t.StallFatal, 20*time.Second)
 	if t.SnapshotEntries == 0 {
 		t.SnapshotEntries = 8192
+	}
+	if t.TrailingBytes == 0 {
+		t.TrailingBytes = 256 * dc.MiB
 	}
 	if t.TrailingEntries == 0 {
 		t.TrailingEntries = 8192

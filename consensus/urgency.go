@@ -13,8 +13,9 @@ import (
 
 // A tuning is what Raft's settings depend on.
 type tuning struct {
-	urgent bool // there is no leader that speaks
-	held   bool // a state is held for a replica that pulls it: the log should reach back to it
+	urgent bool   // there is no leader that speaks
+	held   bool   // a state is held for a replica that pulls it: the log should reach back to it
+	cutTo  uint64 // the entries that are to stay of a log that has too many bytes; 0 if it has not
 }
 
 // tune chooses Raft's settings, and lets held states go whose time is over. It is called by the host's watch only.
@@ -27,6 +28,9 @@ func (g *Group) tune() {
 	if leader, _ := g.Leader(); leader != 0 && time.Since(g.lastHeard()) <= t.Election {
 		now.urgent = false
 	}
+	if !now.held {
+		now.cutTo = g.weigh()
+	}
 	if now == g.tuned {
 		return
 	}
@@ -35,7 +39,10 @@ func (g *Group) tune() {
 	if now.urgent {
 		c.HeartbeatTimeout, c.ElectionTimeout = t.Election, t.Election
 	}
-	c.SnapshotThreshold = t.SnapshotEntries
+	c.SnapshotThreshold, c.TrailingLogs = t.SnapshotEntries, t.TrailingEntries
+	if now.cutTo > 0 {
+		c.SnapshotThreshold, c.TrailingLogs = 1, min(now.cutTo, t.TrailingEntries)
+	}
 	if now.held {
 		c.SnapshotThreshold *= heldSnapshotFactor
 	}
@@ -45,6 +52,20 @@ func (g *Group) tune() {
 	}
 	g.tuned = now
 	g.patient.Store(!now.urgent)
+}
+
+// weigh gives a tuning's cutTo. Raft counts entries only, and would keep 16 GiB of those of a MiB, whatever was deleted from the state.
+func (g *Group) weigh() uint64 {
+	last, bytes := g.raft.LastIndex(), g.host.cfg.Timing.TrailingBytes
+	if last == g.light {
+		return 0
+	}
+	if _, all := g.store.Newest(2 * bytes); all {
+		g.light = last
+		return 0
+	}
+	entries, _ := g.store.Newest(bytes)
+	return max(entries, 1)
 }
 
 // steady tells cheaply that tune would leave everything as it is, but for held states.

@@ -41,6 +41,19 @@ func (*group) Close() error { return nil }
 // Stalled is how long the log's write under way has taken.
 func (g *group) Stalled() time.Duration { return g.shared.Stalled() }
 
+// Newest implements Store.
+func (g *group) Newest(bytes int64) (entries uint64, all bool) {
+	g.shared.mu.Lock()
+	defer g.shared.mu.Unlock()
+	for i := len(g.entries) - 1; i >= 0; i-- {
+		if bytes -= int64(g.entries[i].size); bytes < 0 {
+			return entries, false
+		}
+		entries++
+	}
+	return entries, true
+}
+
 // usableLocked tells why the group cannot be written. After Drop it cannot: what a replica that ends late still writes would be found by the next
 // replica of the group as its own log.
 func (g *group) usableLocked() error {

@@ -29,6 +29,8 @@ type Store interface {
 	raft.StableStore
 	// Stalled is how long the append under way has taken; zero if none is.
 	Stalled() time.Duration
+	// Newest tells how many of the last entries fit into so many bytes, and whether those are all.
+	Newest(bytes int64) (entries uint64, all bool)
 	Close() error
 }
 
@@ -119,3 +121,6 @@ func (s *walStore) Stalled() time.Duration {
 	}
 	return time.Since(time.Unix(0, start))
 }
+
+// Newest does not know sizes, and takes all for fitting.
+func (*walStore) Newest(int64) (uint64, bool) { return 0, true }
