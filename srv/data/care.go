@@ -267,6 +267,12 @@ func (c *care) lookSpaces(ctx context.Context) {
 	wg.Wait()
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	for id, now := range found {
+		// A node that did not answer was no place for copies, though it may never have counted as down.
+		if was := c.spaces[id]; was != nil && !was.known && now.known {
+			c.dueAt = time.Time{}
+		}
+	}
 	c.spaces = found
 }
 

@@ -214,7 +214,6 @@ func TestBlocksWrittenToTwoNodesGetTheThirdCopy(t *testing.T) {
 		t.Fatalf("on %v", l.Nodes)
 	}
 	c.Stall(3, false)
-	c.Say(3, srvdata.Member{Up: true, Rack: "elsewhere"}) // begins a round even if the care, waiting for the node all the while, never saw it down
 	wait(t, "three copies", func() bool { return isOn(t, c, l.Block, 3) })
 }
 
