@@ -85,6 +85,8 @@ func (j *jetStream) open(ctx context.Context, name string) (_ channel, err error
 }
 
 func connectStream(ctx context.Context, address, name string) (*natsStream, error) {
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second) // servers that have no leader yet do not answer
+	defer cancel()
 	conn, err := nats.Connect(address)
 	if err != nil {
 		return nil, err

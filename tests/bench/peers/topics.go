@@ -99,7 +99,7 @@ func (b *bench) try(ctx context.Context, t trial, brokers []broker) error {
 			return err
 		})
 		if err != nil {
-			return err
+			return fmt.Errorf("%T: %w", brokers[s], err)
 		}
 	}
 	for i, line := range t.lines {
@@ -139,6 +139,8 @@ func values(size, n int) [][]byte {
 func (b *bench) publishing(size, atOnce, producers int) trial {
 	line := fmt.Sprintf("publish %d B, %d at once, %d producers, /s", size, atOnce, producers)
 	return trial{[]string{line}, func(ctx context.Context, c channel) ([]float64, error) {
+		ctx, cancel := context.WithTimeout(ctx, b.time+dc.OpTimeout)
+		defer cancel()
 		var g errgroup.Group
 		var done atomic.Int64
 		start := time.Now()

@@ -1,0 +1,60 @@
+package batch_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+	"pgregory.net/rapid"
+
+	"missingos/srv/dc/message"
+	"missingos/storage/batch"
+)
+
+func draw(t *rapid.T) (f message.Framing, messages []message.Message, encoded []byte) {
+	b := batch.Builder{Head: batch.Head{Framing: message.Framing(rapid.IntRange(0, 2).Draw(t, "framing"))}}
+	for range rapid.IntRange(1, 8).Draw(t, "messages") {
+		gap := rapid.Uint64Range(0, 3).Draw(t, "gap")
+		m := message.Message{
+			Offset: b.Span + gap, Key: []byte(rapid.String().Draw(t, "key")), Priority: rapid.Uint8Range(0, 9).Draw(t, "priority"),
+			Value:   bytes.Repeat(rapid.SliceOf(rapid.Byte()).Draw(t, "value"), rapid.IntRange(1, 50).Draw(t, "times")),
+			Headers: rapid.SliceOfN(rapid.Make[message.Header](), 0, 2).Draw(t, "headers"), TimestampMs: rapid.Int64Range(-1e12, 1e13).Draw(t, "timestamp"),
+		}
+		b.Skip(gap)
+		b.Add(&m)
+		messages = append(messages, m)
+	}
+	return b.Framing, messages, b.Finish(true)
+}
+
+func TestABatchGivesBackWhatWentInAndKnowsItsSize(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		f, want, encoded := draw(t)
+		var got []message.Message
+		err := batch.Each(encoded, 0, func(m *message.Message) bool { got = append(got, *m); return true })
+		if diff := cmp.Diff(got, want, cmpopts.EquateEmpty()); err != nil || diff != "" {
+			t.Fatal(err, diff)
+		}
+		head, _ := batch.ReadHead(encoded)
+		text, _ := batch.Render(nil, encoded)
+		if head.LogBytes != uint64(len(text)) {
+			t.Fatalf("%+v takes %d bytes", head, len(text))
+		}
+		for line := range bytes.Lines(text) {
+			if f == message.JSON && !json.Valid(line) {
+				t.Fatalf("not JSON: %q", line)
+			}
+		}
+	})
+}
+
+func TestABatchThatIsCutShortIsRefused(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		_, _, encoded := draw(t)
+		if _, err := batch.Render(nil, encoded[:rapid.IntRange(0, len(encoded)-1).Draw(t, "length")]); err == nil {
+			t.Fatal("it was read")
+		}
+	})
+}
