@@ -15,6 +15,8 @@ import (
 
 // memory is a shard in memory: rows in a map, a clock that the test moves, events gathered.
 type memory struct {
+	storage.Tx // nil: this machine has no segments
+
 	rows   map[string][]byte
 	clock  int64
 	events []any
