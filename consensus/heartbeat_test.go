@@ -85,7 +85,11 @@ func TestABusyFollowerAnswersItsLeadersHeartbeats(t *testing.T) {
 		_, err := r.Append(t.Context(), &transport.AppendRequest{From: 2, Group: uint64(testGroup), Term: 5, PrevIndex: 1, PrevTerm: 1, Entries: []*transport.Entry{noop(2, 5)}})
 		appended <- err
 	}()
-	<-log.reached
+	select {
+	case <-log.reached:
+	case err := <-appended:
+		t.Fatal("the entry has not reached the log:", err)
+	}
 	for i := range 50 { // more than Raft's queue holds
 		if !c.beat(m, 5) {
 			t.Errorf("heartbeat %d is not answered", i)

@@ -60,12 +60,15 @@ func (g *Group) weigh() uint64 {
 	if last == g.light {
 		return 0
 	}
-	if _, all := g.store.Newest(2 * bytes); all {
+	within, all := g.store.Newest(2 * bytes)
+	if all {
 		g.light = last
 		return 0
 	}
-	entries, _ := g.store.Newest(bytes)
-	return max(entries, 1)
+	if entries, _ := g.store.Newest(bytes); within > 0 && entries > 0 {
+		return entries
+	}
+	return g.tuned.cutTo
 }
 
 // steady tells cheaply that tune would leave everything as it is, but for held states.

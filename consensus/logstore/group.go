@@ -43,7 +43,9 @@ func (g *group) Stalled() time.Duration { return g.shared.Stalled() }
 
 // Newest implements Store.
 func (g *group) Newest(bytes int64) (entries uint64, all bool) {
-	g.shared.mu.Lock()
+	if !g.shared.mu.TryLock() { // it is held while files are removed
+		return 0, false
+	}
 	defer g.shared.mu.Unlock()
 	for i := len(g.entries) - 1; i >= 0; i-- {
 		if bytes -= int64(g.entries[i].size); bytes < 0 {

@@ -29,7 +29,8 @@ type Store interface {
 	raft.StableStore
 	// Stalled is how long the append under way has taken; zero if none is.
 	Stalled() time.Duration
-	// Newest tells how many of the last entries fit into so many bytes, and whether those are all.
+	// Newest tells how many of the last entries fit into so many bytes, and whether those are all. It never waits for the disk: 0 and false
+	// mean that it cannot tell now.
 	Newest(bytes int64) (entries uint64, all bool)
 	Close() error
 }
