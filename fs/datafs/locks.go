@@ -62,14 +62,14 @@ func (f *FS) setLock(cancel <-chan struct{}, in *fuse.LkIn, wait bool) fuse.Stat
 	if holds && (l.Flock || !l.Exclusive) {
 		err = h.inode.handOver(ctx)
 	}
-	if err == nil {
-		_, err = h.guard(ctx)
+	if err != nil {
+		return f.status(ctx, err)
 	}
-	switch {
+	switch _, err = h.guard(ctx); {
 	case err == nil && !unlock:
 		return f.lock(cancel, in, h, wait)
-	case err == nil && holds:
-		err = f.cfg.Service.Unlock(ctx, l)
+	case unlock && holds: // also through a stale handle, or all nodes would wait for its close
+		err = cmp.Or(err, f.cfg.Service.Unlock(ctx, l))
 	}
 	return f.status(ctx, err)
 }

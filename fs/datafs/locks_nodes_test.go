@@ -199,3 +199,25 @@ func TestTheThreadThatDropsPagesHasNoDescriptorOfFUSE(t *testing.T) {
 		}
 	}
 }
+
+func (r *refusing) Append(ctx context.Context, a file.Append) (file.Attr, int64, error) {
+	if r.on.Load() {
+		return file.Attr{}, 0, dc.Errorf(dc.NoSpace, "append", "", "the test says so")
+	}
+	return r.Service.Append(ctx, a)
+}
+
+func TestAppendsBehindOnesThatFailedAreHandedOverToo(t *testing.T) {
+	c := datatest.New(t, 2)
+	s := &refusing{Service: c.Client(2)}
+	a, b := mount(t, c, 1), mountOf(t, s, 2)
+	fd := open(t, b+"/f", unix.O_WRONLY|unix.O_CREAT|unix.O_APPEND, 0o644)
+	check(t, unix.Flock(fd, unix.LOCK_EX))
+	s.on.Store(true)
+	check(t, pwrite(fd, "one ", 0))
+	wantErr(t, unix.Fsync(fd), unix.ENOSPC)
+	s.on.Store(false)
+	check(t, pwrite(fd, "two", 0))
+	check(t, unix.Flock(fd, unix.LOCK_UN))
+	wantContent(t, a+"/f", "one two")
+}

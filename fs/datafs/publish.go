@@ -25,6 +25,7 @@ func (n *inode) publish(ctx context.Context) error {
 		n.dropLocked()
 	}
 	n.flushing.absorb(&n.dirty)
+	behind := len(n.flushingTail) > 0 && len(n.tail) > 0 // appends wait behind some that failed
 	if len(n.flushingTail) == 0 && len(n.tail) > 0 {
 		n.flushingTail, n.tail = n.tail, nil
 	}
@@ -40,6 +41,9 @@ func (n *inode) publish(ctx context.Context) error {
 		if err := n.publishTail(ctx); err != nil {
 			return n.failed(ctx, err)
 		}
+	}
+	if behind {
+		return n.publish(ctx)
 	}
 	return nil
 }

@@ -35,7 +35,9 @@ func (d *Data) Lock(ctx context.Context, l file.Lock, wait bool) error {
 		if err != nil {
 			return err
 		}
-		err = f.lock(ctx, l, wait)
+		if err = f.lock(ctx, l, wait); err != nil && f.believes(l) {
+			err = nil // a downgrade, of which the leader hears later; after an error its caller would go on as the only holder
+		}
 		if held := f.leave(); held || dc.KindOf(err) != dc.Stale {
 			return err
 		}

@@ -59,6 +59,13 @@ func (f *lockedFile) lock(ctx context.Context, l file.Lock, wait bool) error {
 	return err
 }
 
+// believes tells whether l is held as it is, by a session that lives.
+func (f *lockedFile) believes(l file.Lock) bool {
+	f.s.k.mu.Lock()
+	defer f.s.k.mu.Unlock()
+	return f.s.checkLocked() == nil && f.held.Holds(l)
+}
+
 func (f *lockedFile) roomLocked() error {
 	if f.s.ranges >= file.MaxLocks {
 		return dc.Errorf(dc.NoSpace, "lock", f.ino.String(), "the processes of this node hold %d locks, which is the limit", file.MaxLocks)

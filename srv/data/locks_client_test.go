@@ -171,3 +171,17 @@ func TestLocksExcludeWhateverHappensToMessages(t *testing.T) {
 		}
 	})
 }
+
+func TestADowngradeThatIsNotAnsweredHasHappened(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, l := datatest.New(t, 2), wholeFile(7)
+		is(t, c.Client(2).Lock(t.Context(), l, false), nil)
+		c.Deafen(2, true)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		l.Exclusive = false
+		is(t, c.Client(2).Lock(ctx, l, false), nil)
+		c.Deafen(2, false)
+		is(t, c.Client(1).Lock(t.Context(), l, true), nil)
+	})
+}

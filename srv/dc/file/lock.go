@@ -17,8 +17,9 @@ const (
 	LockTTL = 10 * time.Second
 	// LockExpiry is how long a leader waits for a silent mount before it gives its locks to others.
 	LockExpiry = LockTTL + 2*time.Second
-	// LockPatience is how long a request for a lock may go unanswered: a new leader grants nothing while it waits for a node that died with the old one.
-	LockPatience = LockExpiry + dc.OpTimeout
+	// LockPatience is how long a request for a lock may go unanswered: a new leader grants nothing while it waits for a node that died with the old one,
+	// and begins that wait anew if leaderships are spread meanwhile.
+	LockPatience = 2*LockExpiry + dc.OpTimeout
 	// LockRenew is how often a mount that takes part in locking speaks up.
 	LockRenew = 2 * time.Second
 	// LockIdle is how long a mount goes on doing so when it holds nothing.
