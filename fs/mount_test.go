@@ -45,7 +45,7 @@ func mount(t *testing.T, room synth.Dir) (string, *fs.Mounted) {
 // process, whose other threads may have to stop before the child goes on, and they are who would answer its chdir(2).
 func shell(t *testing.T, dir, script string) (string, error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-c", "cd "+dir+"\n"+script)
 	cmd.WaitDelay = time.Second

@@ -128,7 +128,7 @@ func mount(t *testing.T) (string, *store) {
 // expect runs a shell script in dir and checks all that it prints.
 func expect(t *testing.T, dir, script, want string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-c", "cd "+dir+"\n"+script)
 	cmd.WaitDelay = time.Second

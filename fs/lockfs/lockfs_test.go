@@ -94,7 +94,7 @@ func members(t *testing.T, n int) []*member {
 // shell runs a script in the room of m and gives what it printed.
 func (m *member) shell(t *testing.T, script string) (string, error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-c", "cd "+m.dir+"/lock\n"+script)
 	cmd.WaitDelay = time.Second

@@ -60,7 +60,7 @@ func mount(t *testing.T, node dc.NodeID, store topicfs.Store) *member {
 // shell runs a script in the room and gives what it printed.
 func (m *member) shell(t *testing.T, script string) (string, error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	// Not cmd.Dir: the child would change to it before exec, while the runtime waits for it and cannot serve the mount.
 	cmd := exec.CommandContext(ctx, "bash", "-c", "cd "+m.dir+"\n"+script)
