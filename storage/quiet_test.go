@@ -94,7 +94,9 @@ func TestAHeldVersionOutlivesWritesAndCompaction(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer h.Release()
-	before := streamOf(t, s, SnapshotFormat)
+	var first bytes.Buffer // of the same hold: another may guess another size, if a table was written in between
+	must(t, h.WriteSnapshot(t.Context(), Pull{Format: SnapshotFormat}, &first))
+	before := first.Bytes()
 	for i, e := range entries[100:] {
 		s.Apply([]Entry{e})
 		if i%60 > 0 {
