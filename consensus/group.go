@@ -319,7 +319,7 @@ func (g *Group) close(ctx context.Context, handOver bool) error {
 	}
 	g.closed = true
 	g.mu.Unlock()
-	if handOver && g.raft.State() == raft.Leader {
+	if handOver && ctx.Err() == nil && g.raft.State() == raft.Leader {
 		if err := g.Transfer(ctx); err != nil {
 			g.log.Info("leadership not handed over", "err", err)
 		}

@@ -94,9 +94,7 @@ func TestAHeldVersionOutlivesWritesAndCompaction(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer h.Release()
-	var first bytes.Buffer // of the same hold: another may guess another size, if a table was written in between
-	must(t, h.WriteSnapshot(t.Context(), Pull{Format: SnapshotFormat}, &first))
-	before := first.Bytes()
+	before := heldStream(t, h, SnapshotFormat)
 	for i, e := range entries[100:] {
 		s.Apply([]Entry{e})
 		if i%60 > 0 {

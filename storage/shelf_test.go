@@ -88,7 +88,7 @@ func TestShelvingChangesNothing(t *testing.T) {
 			if held, err = s.Hold(0, 0); err != nil {
 				t.Fatal(err)
 			}
-			before = streamOf(t, s, SnapshotFormat)
+			before = heldStream(t, held, SnapshotFormat)
 		}
 		switch dice.IntN(8) {
 		case 0:

@@ -22,6 +22,12 @@ func streamOf(t testing.TB, s *Shard, format int) []byte {
 		t.Fatal(err)
 	}
 	defer h.Release()
+	return heldStream(t, h, format)
+}
+
+// heldStream is the same each time for one hold; another of the same state may guess another size, if a table was written in between.
+func heldStream(t testing.TB, h *Held, format int) []byte {
+	t.Helper()
 	var b bytes.Buffer
 	if err := h.WriteSnapshot(t.Context(), Pull{Format: format}, &b); err != nil {
 		t.Fatal(err)
