@@ -127,7 +127,7 @@ func mountOptions(cfg Config, log *slog.Logger) *fuse.MountOptions {
 		MaxBackground: maxBackground,
 		EnableLocks:   true,
 		// A handle learns from its Open that it replaces its file, instead of from a later call that names no handle.
-		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC | fuse.CAP_DONT_MASK,
+		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC | fuse.CAP_DONT_MASK | fuse.CAP_DIRECT_IO_ALLOW_MMAP,
 		EnableAcl:         true, // with modes to which the umask has not been applied, see dispatch
 		Logger:            slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		PanicHandler: func(v any) fuse.Status {

@@ -23,7 +23,7 @@
 // flock and fcntl locks are the service's, across nodes (docs/design/0028). Here they are tied to data: what was written is published before a lock
 // goes, the kernel's pages are dropped when one comes after another node's change, and when a file's locks are lost its handles are stale.
 //
-// mmap works, except MAP_SHARED on an O_APPEND descriptor.
+// mmap works, except, before Linux 6.6, MAP_SHARED on an O_APPEND descriptor.
 //
 // Lock order: an inode's locking turn, its flush turn, then FS.mu or inode.mu, which are never held together and never across an RPC.
 package datafs

@@ -82,7 +82,8 @@ func access(flags uint32) uint32 {
 }
 
 // Open implements fuse.RawFileSystem. The kernel drops what it has cached of the file, and goes on to cache what it reads, checking
-// attributes before each use. Appending handles bypass its cache: it cannot know where appended data ends up.
+// attributes before each use. Appending handles bypass its cache: it cannot know where appended data ends up. So do handles that only read: the kernel
+// raises the size of a file that has grown before it drops the last page, and who reads that page just then finds zeros. A read is one request either way.
 func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	if in.Pid == f.pages.thread {
 		*out = fuse.OpenOut{OpenFlags: fuse.FOPEN_NOFLUSH} // it needs no handle
@@ -104,8 +105,9 @@ func (f *FS) openHandle(in *fuse.InHeader, flags uint32, c *file.Content, out *f
 	}
 	h.losses = h.inode.lossesSoFar()
 	h.appends = h.writable && flags&unix.O_APPEND != 0
-	h.direct = h.appends || flags&unix.O_DIRECT != 0
-	if h.appends {
+	bypass := h.appends || !h.writable && flags&fmodeExec == 0 && f.mapsDirect.Load()
+	h.direct = bypass || flags&unix.O_DIRECT != 0
+	if bypass {
 		out.OpenFlags |= fuse.FOPEN_DIRECT_IO
 	}
 	f.mu.Lock()

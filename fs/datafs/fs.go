@@ -45,6 +45,7 @@ type FS struct {
 	pages              pageDropper
 	recent             recentLookups
 	blocks             *blockCache
+	mapsDirect         atomic.Bool // the kernel lets a descriptor that bypasses its cache be mapped
 	dirtyBytes         atomic.Int64
 	failed             atomic.Int64 // when an operation last got no answer, Unix nanoseconds; 0 once one did
 	stop               context.CancelFunc
@@ -88,6 +89,11 @@ func (f *FS) Close(ctx context.Context) error {
 	f.done.Wait()
 	defer f.blocks.close()
 	return f.flushAll(dc.WithPrincipal(ctx, dc.System(f.cfg.Node)), 0)
+}
+
+// Init implements fuse.RawFileSystem.
+func (f *FS) Init(s *fuse.Server) {
+	f.mapsDirect.Store(s.KernelSettings().Flags64()&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0)
 }
 
 func (f *FS) String() string { return "datafs" }
