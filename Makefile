@@ -1,7 +1,7 @@
 # Missing OS: build, run, test. `make` alone explains.
 SHELL := /bin/bash
 GO ?= go
-VERSION ?= 0.6.0
+VERSION ?= 0.5.0
 COMMIT ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
 LDFLAGS := -s -w -X missingos/srv/node.Version=$(VERSION) -X missingos/srv/node.Commit=$(COMMIT)
 # The local three-node cluster: its state, and where its first node mounts (root: /dc; others: a directory of their own).
@@ -26,8 +26,8 @@ deps: ## install what a fresh machine lacks (fuse3 and the tools that the tests 
 	@tests/tools/deps
 	$(GO) mod download
 
-build: ## bin/dcd, bin/dcctl and bin/dc-shim, static, with version and commit
-	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/ ./cmd/...
+build: ## bin/dcd and bin/dcctl, static, with version and commit
+	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/ ./cmd/dcd ./cmd/dcctl
 
 up: build ## start a three-node cluster on this machine, mounted at /dc
 	bin/dcctl local up --nodes $(NODES) --dir $(DIR) --mount $(MOUNT)

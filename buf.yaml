@@ -1,7 +1,6 @@
 version: v2
 modules:
   - path: srv/dcpb
-  - path: srv/dc/work
   - path: storage/command
   - path: consensus/transport
 lint:

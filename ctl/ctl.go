@@ -187,9 +187,6 @@ func report(env *Env, cmd *Command, err error) int {
 	if e, ok := errors.AsType[exitError](err); ok {
 		return int(e)
 	}
-	if errors.Is(err, context.Canceled) { // Ctrl-C is no news
-		return ExitFailed
-	}
 	if e, ok := errors.AsType[usageError](err); ok {
 		fmt.Fprintln(env.Stderr, "dcctl:", e.msg)
 		if cmd != nil {
@@ -204,7 +201,7 @@ func report(env *Env, cmd *Command, err error) int {
 // explain adds, to an errno that came from the tree, the full text that the tree keeps for it.
 func explain(env *Env, err error) string {
 	pe, ok := errors.AsType[*os.PathError](err)
-	if !ok || pe.Op == "open" && errors.Is(err, os.ErrNotExist) { // of which the tree keeps none
+	if !ok {
 		return err.Error()
 	}
 	mount, mountErr := env.mount()

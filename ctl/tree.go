@@ -176,6 +176,132 @@ func flock(ctx context.Context, f *os.File, how int) error {
 	})
 }
 
+func jobCommands() []*Command {
+	type runOpts struct{ wait bool }
+	return []*Command{
+		{
+			Noun: "job", Verb: "run", Args: "FILE", Short: "submit a job (a script with #dc lines, or YAML) and print its name",
+			Long:    "FILE may be - for standard input. With plain tools: cp FILE /dc/jobs/new",
+			Example: "dcctl job run count.sh\ndcctl job run --wait count.sh && dcctl job logs count",
+			Exits:   ", 3 the job failed (with --wait)",
+			Flags: func(fs *flag.FlagSet) any {
+				o := &runOpts{}
+				fs.BoolVar(&o.wait, "wait", false, "wait until it ends")
+				return o
+			},
+			Run: func(_ context.Context, env *Env, opts any, args []string) error {
+				if len(args) != 1 {
+					return usagef("job run needs one file")
+				}
+				return runJob(env, args[0], opts.(*runOpts).wait)
+			},
+		},
+		{
+			Noun: "job", Verb: "plan", Args: "FILE", Short: "say where a job would be placed, and why not elsewhere, without running it",
+			Example: "dcctl job plan count.sh",
+			Run: func(_ context.Context, env *Env, _ any, args []string) error {
+				if len(args) != 1 {
+					return usagef("job plan needs one file")
+				}
+				return env.callFile("jobs/plan", args[0])
+			},
+		},
+		listCommand("job", "jobs", "list the jobs", "", "ls /dc/jobs"),
+		{
+			Noun: "job", Verb: "ps", Args: "JOB", Short: "show a job's status and its tasks'",
+			Long: "With plain tools: cat /dc/jobs/JOB/status /dc/jobs/JOB/tasks/*/status", Example: "dcctl job ps count",
+			Run: runJobPs,
+		},
+		{
+			Noun: "job", Verb: "logs", Args: "JOB [TASK]", Short: "print what a job's tasks wrote",
+			Long: "With plain tools: cat /dc/jobs/JOB/log, or tasks/TASK/stdout and stderr", Example: "dcctl job logs count 0",
+			Run: func(_ context.Context, env *Env, _ any, args []string) error {
+				switch len(args) {
+				case 1:
+					return env.copyOut(filepath.Join("jobs", args[0], "log"))
+				case 2:
+					return errors.Join(
+						env.copyOut(filepath.Join("jobs", args[0], "tasks", args[1], "stdout")),
+						env.copyOut(filepath.Join("jobs", args[0], "tasks", args[1], "stderr")))
+				}
+				return usagef("job logs needs a job and perhaps a task")
+			},
+		},
+		jobVerb("stop", "stop a job: TERM, then KILL"), jobVerb("kill", "kill a job's tasks at once"), jobVerb("restart", "run a job's tasks anew"),
+	}
+}
+
+func jobVerb(verb, short string) *Command {
+	return &Command{
+		Noun: "job", Verb: verb, Args: "JOB", Short: short,
+		Long: "With plain tools: echo " + verb + " > /dc/jobs/JOB/ctl", Example: "dcctl job " + verb + " count",
+		Run: func(_ context.Context, env *Env, _ any, args []string) error {
+			if len(args) != 1 {
+				return usagef("job %s needs one job", verb)
+			}
+			path, err := env.inTree(filepath.Join("jobs", args[0], "ctl"))
+			if err != nil {
+				return err
+			}
+			f, err := os.OpenFile(path, os.O_WRONLY, 0)
+			if err != nil {
+				return err
+			}
+			defer f.Close()
+			_, err = f.WriteString(verb + "\n")
+			return err
+		},
+	}
+}
+
+func runJob(env *Env, file string, wait bool) error {
+	var name strings.Builder
+	inner := *env
+	inner.Stdout = &name
+	if err := inner.callFile("jobs/new", file); err != nil {
+		return err
+	}
+	fmt.Fprint(env.Stdout, name.String())
+	if !wait {
+		return nil
+	}
+	var end strings.Builder
+	inner.Stdout = &end
+	if err := inner.copyOut(filepath.Join("jobs", strings.TrimSpace(name.String()), "wait")); err != nil {
+		return err
+	}
+	fmt.Fprint(env.Stderr, end.String())
+	if !strings.HasPrefix(end.String(), "succeeded") {
+		return exitError(3)
+	}
+	return nil
+}
+
+func runJobPs(_ context.Context, env *Env, _ any, args []string) error {
+	if len(args) != 1 {
+		return usagef("job ps needs one job")
+	}
+	dir, err := env.inTree(filepath.Join("jobs", args[0]))
+	if err != nil {
+		return err
+	}
+	if err := env.copyOut(filepath.Join(dir, "status")); err != nil {
+		return err
+	}
+	tasks, err := os.ReadDir(filepath.Join(dir, "tasks"))
+	if err != nil {
+		return err
+	}
+	for _, t := range tasks {
+		b, err := os.ReadFile(filepath.Join(dir, "tasks", t.Name(), "status"))
+		if err != nil {
+			return err
+		}
+		fmt.Fprintf(env.Stdout, "task %s  %s\n", t.Name(), strings.Join(strings.Split(strings.TrimSpace(string(b)), "\n"), "  "))
+	}
+	return nil
+}
+
 // listCommand lists a directory of the tree, or one of its children.
 func listCommand(noun, tree, short, args, plain string) *Command {
 	return &Command{

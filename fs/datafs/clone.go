@@ -1,7 +1,6 @@
 package datafs
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -12,10 +11,9 @@ import (
 
 // CopyFileRange implements fuse.RawFileSystem. Bytes that lie in blocks are not copied: the other file gets references to the same blocks.
 func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (uint32, fuse.Status) {
-	from, fromStatus := f.opened(&in.InHeader, in.NodeId, in.FhIn)
-	to, toStatus := f.opened(&in.InHeader, in.NodeIdOut, in.FhOut)
+	from, to := f.handle(in.FhIn), f.handle(in.FhOut)
 	if from == nil || to == nil {
-		return 0, cmp.Or(fromStatus, toStatus)
+		return 0, fuse.EBADF
 	}
 	ctx, stop := f.begin(cancel, &in.InHeader)
 	defer stop()

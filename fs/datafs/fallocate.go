@@ -12,9 +12,9 @@ import (
 
 // Fallocate implements fuse.RawFileSystem. Room is not reserved: allocating only extends the file. Holes can be made.
 func (f *FS) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
-	h, st := f.opened(&in.InHeader, in.NodeId, in.Fh)
+	h := f.handle(in.Fh)
 	if h == nil {
-		return st
+		return fuse.EBADF
 	}
 	ctx, stop := f.begin(cancel, &in.InHeader)
 	defer stop()

@@ -1,251 +1,241 @@
 package driver
 
 import (
+	"bufio"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
-	"sync/atomic"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
-	"missingos/scheduler/driver/shim"
-	"missingos/srv/dc/work"
+	"missingos/srv/dc"
 )
 
-// What the daemon keeps in a task's directory, beside the shim's files.
-const (
-	socketFile   = "socket"
-	identityFile = "shim"
-	treeFile     = "tree"
-	progressFile = "progress"
-	sealedFile   = "sealed"
-)
-
-// A Process is a task that was started, by this daemon or an earlier one.
-type Process struct {
-	record
-	driver    *Driver
-	name, dir string
-	shim      identity
-	pidfd     *os.File   // of the shim; nil if it had ended before this daemon knew it
-	conn      *shim.Conn // likewise
-	closeTree func() []byte
-
-	started, done, wrote chan struct{}
-	pid                  atomic.Int64
-	tied                 atomic.Bool
-	exit                 *shim.Exit // set before done is closed
+// A Task is what is to be run.
+type Task struct {
+	ID          string // names its directory and cgroup; never used before
+	Command     []string
+	Script      string            // or a program text that begins with #!
+	Env         map[string]string // beside the basic ones (PATH, HOME, ...) and DC_ROOT
+	UID, GID    uint32
+	Groups      []uint32
+	MilliCPU    int64
+	MemoryBytes int64
+	Time        time.Duration // after which it is stopped and has failed; 0: no limit
+	Grace       time.Duration // from TERM to KILL
 }
 
-func (d *Driver) newProcess(name string) *Process {
-	return &Process{
-		driver: d, name: name, dir: d.dir(name), started: make(chan struct{}), done: make(chan struct{}), wrote: make(chan struct{}, 1),
+// An Exit tells how a task ended.
+type Exit struct {
+	Code     int    `json:"code"`   // of its first process; 128 + Signal if a signal ended it, 127 and 126 if it could not be started
+	Signal   int    `json:"signal"` // that ended its first process
+	Reason   string `json:"reason"` // in words, unless it was Code 0
+	OOM      bool   `json:"oom"`
+	TimedOut bool   `json:"timed_out"`
+	Fenced   bool   `json:"fenced"` // killed because its lease ended or its daemon did
+}
+
+// order is a line that the daemon sends to the shim.
+type order struct {
+	Deadline time.Duration `json:"deadline,omitempty"` // of the lease
+	Stop     bool          `json:"stop,omitempty"`
+	Kill     bool          `json:"kill,omitempty"`
+	Signal   int           `json:"signal,omitempty"`
+}
+
+// news is a line that the shim sends to the daemon.
+type news struct {
+	PID  int    `json:"pid,omitempty"`
+	Note string `json:"note,omitempty"`
+	Exit *Exit  `json:"exit,omitempty"`
+}
+
+// brief is the first line that the shim gets.
+type brief struct {
+	Task
+	Node       string
+	Dir        string
+	MountPoint string
+	Deadline   time.Duration
+	Segment    int64
+}
+
+// Process is a task that was started.
+type Process struct {
+	id      string
+	cmd     *exec.Cmd
+	orders  *os.File
+	started chan struct{}
+	done    chan struct{}
+
+	mu   sync.Mutex
+	pid  int
+	note string
+	exit Exit
+}
+
+// Start runs a task until it ends, its lease (a time of [Now]) does, or this process does. It returns when the shim has its orders; the task may not run yet.
+func (d *Driver) Start(t Task, lease time.Duration) (*Process, error) {
+	dir := d.taskDir(t.ID)
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		return nil, dc.Errorf(dc.KindOf(err), "task.start", dir, "%w", err)
+	}
+	line, err := json.Marshal(brief{Task: t, Node: d.node, Dir: dir, MountPoint: d.cfg.MountPoint, Deadline: lease, Segment: segmentBytes})
+	if err != nil {
+		return nil, dc.Errorf(dc.Invalid, "task.start", dir, "%w", err)
+	}
+	p := &Process{id: t.ID, started: make(chan struct{}), done: make(chan struct{})}
+	status, err := d.spawn(p)
+	if err != nil {
+		return nil, dc.Errorf(dc.Internal, "task.start", dir, "the task's shim does not start: %w", err)
+	}
+	go p.follow(d, status)
+	_ = p.orders.SetWriteDeadline(time.Now().Add(orderTimeout))
+	if _, err := p.orders.Write(append(line, '\n')); err != nil {
+		p.orders.Close() // it has died or will: follow reports it
+	}
+	return p, nil
+}
+
+// spawn starts the shim with its pipes.
+func (d *Driver) spawn(p *Process) (status *os.File, err error) {
+	ordersR, ordersW, err := os.Pipe()
+	if err != nil {
+		return nil, err
+	}
+	defer ordersR.Close()
+	statusR, statusW, err := os.Pipe()
+	if err != nil {
+		ordersW.Close()
+		return nil, err
+	}
+	defer statusW.Close()
+	alive, err := os.OpenFile(filepath.Join(d.cfg.Dir, lockName), os.O_RDWR, 0)
+	if err == nil {
+		defer alive.Close()
+		p.cmd = exec.Command(d.cfg.Shim[0], d.cfg.Shim[1:]...)
+		p.cmd.Stdin = ordersR
+		p.cmd.ExtraFiles = []*os.File{statusW, alive}
+		p.cmd.Env = append(os.Environ(), "GOMAXPROCS=2")
+		p.cmd.Dir = "/"
+		p.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+		err = p.cmd.Start()
+	}
+	if err != nil {
+		ordersW.Close()
+		statusR.Close()
+		return nil, err
+	}
+	p.orders = ordersW
+	return statusR, nil
+}
+
+// follow hears the shim until it has gone.
+func (p *Process) follow(d *Driver, status *os.File) {
+	defer close(p.done)
+	var end *Exit
+	in := bufio.NewScanner(status)
+	in.Buffer(nil, dc.MaxCtlBytes)
+	for in.Scan() {
+		var n news
+		if json.Unmarshal(in.Bytes(), &n) != nil {
+			continue
+		}
+		p.hear(n)
+		if n.Exit != nil {
+			end = n.Exit
+		}
+	}
+	status.Close()
+	err := p.cmd.Wait()
+	p.orders.Close()
+	g := detect().group(d.node, p.id)
+	for !g.kill(clearWait) { // nothing is left if the shim did its work; never report an end that is none
+		d.log.Error("processes of a task do not die", "task", p.id)
+	}
+	g.remove()
+	if err := os.RemoveAll(filepath.Join(d.taskDir(p.id), workDir)); err != nil {
+		d.log.Warn("a task's working directory is not removed", "task", p.id, "err", err)
+	}
+	if end == nil {
+		end = &Exit{Code: 137, Reason: fmt.Sprintf("its shim was killed (%v), and the task with it", err), Fenced: true}
+	}
+	p.mu.Lock()
+	p.exit = *end
+	p.mu.Unlock()
+}
+
+func (p *Process) hear(n news) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if n.Note != "" {
+		p.note = n.Note
+	}
+	if n.PID != 0 {
+		p.pid = n.PID
+		close(p.started)
 	}
 }
-
-// Task is what was started; nil if a crash has left no record of it.
-func (p *Process) Task() *Task { return p.record.Task }
-
-// Note says which of the task's limits are not enforced here.
-func (p *Process) Note() string { return p.record.Note }
 
 // Started is closed once the task's first process runs; never, if it cannot.
 func (p *Process) Started() <-chan struct{} { return p.started }
 
-// Done is closed once nothing of the task runs any more.
+// Done is closed once the task has ended: nothing of it runs any more.
 func (p *Process) Done() <-chan struct{} { return p.done }
 
-// Wrote holds a token when there may be new output.
-func (p *Process) Wrote() <-chan struct{} { return p.wrote }
+// PID is the task's first process, 0 before it has started.
+func (p *Process) PID() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.pid
+}
 
-// PID is the task's first process, once it has started.
-func (p *Process) PID() int { return int(p.pid.Load()) }
+// Note says what of the task's limits is not enforced here; valid once it has started.
+func (p *Process) Note() string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.note
+}
 
 // Exit tells how the task ended, once it is Done.
-func (p *Process) Exit() shim.Exit { return *p.exit }
-
-// Order passes an order to the shim. One that does not listen is killed, and its task with it.
-func (p *Process) Order(o shim.Order) { _ = p.order(o) }
-
-func (p *Process) order(o shim.Order) error {
-	if p.conn == nil {
-		return os.ErrClosed
-	}
-	err := p.conn.Send(o)
-	if errors.Is(err, os.ErrDeadlineExceeded) {
-		p.killShim()
-	}
-	return err
+func (p *Process) Exit() Exit {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.exit
 }
 
-func (p *Process) tie(tied bool) error {
-	p.tied.Store(tied)
-	return p.order(shim.Order{Tied: &tied})
-}
+// Extend moves the end of the lease.
+func (p *Process) Extend(lease time.Duration) { p.order(order{Deadline: lease}) }
 
-// Abort kills the task without asking its shim, which may have been stopped.
-func (p *Process) Abort() {
-	p.killShim()
-	_ = set(p.Group.V2, "cgroup.kill", 1)
-}
+// Stop sends TERM to the task's process group, and kills the task after its grace.
+func (p *Process) Stop() { p.order(order{Stop: true}) }
 
-// Freeze stops all processes of the task, or lets them go on.
-func (p *Process) Freeze(frozen bool) {
-	state, signal := 0, unix.SIGCONT
-	if frozen {
-		state, signal = 1, unix.SIGSTOP
-	}
-	if set(p.Group.V2, "cgroup.freeze", state) == nil {
+// Kill kills the task. One that has not begun yet loses its shim, which may hang in preparing it.
+func (p *Process) Kill() {
+	if p.PID() == 0 {
+		p.orders.Close()
 		return
 	}
-	for range 2 { // one may have forked meanwhile
-		for _, pid := range p.pids() {
-			_ = unix.Kill(pid, signal)
-		}
-	}
+	p.order(order{Kill: true})
 }
 
-func (p *Process) pids() []int {
-	switch {
-	case p.Group.V2 != "":
-		return members(p.Group.V2)
-	case startTime(p.shim.PID) == p.shim.Start:
-		return shim.Descendants(p.shim.PID)
-	}
-	return nil
-}
+// Signal sends a signal to the task's process group.
+func (p *Process) Signal(sig int) { p.order(order{Signal: sig}) }
 
-func (p *Process) hold(pidfd int) {
-	_ = unix.SetNonblock(pidfd, true)
-	p.pidfd = os.NewFile(uintptr(pidfd), "shim")
-}
+// orderTimeout bounds the writing of an order to a shim that does not read.
+const orderTimeout = time.Second
 
-func (p *Process) killShim() {
-	if raw, err := p.pidfd.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) { _ = unix.PidfdSendSignal(int(fd), unix.SIGKILL, nil, 0) })
-	}
-}
-
-// detach hangs up, so that the shim kills a task that holds locks, and ends follow.
-func (p *Process) detach() {
-	if p.conn == nil {
+func (p *Process) order(o order) {
+	line, err := json.Marshal(o)
+	if err != nil {
 		return
 	}
-	p.conn.Close()
-	wait := time.Duration(0)
-	if p.tied.Load() {
-		wait = 3 * time.Second // its locks are given up only after that
-	}
-	_ = p.pidfd.SetReadDeadline(time.Now().Add(wait))
-}
-
-// follow sees the task to its end, or until the driver is closed.
-func (p *Process) follow() {
-	d := p.driver
-	d.mu.Lock()
-	d.live[p.name] = p
-	d.mu.Unlock()
-	d.follows.Go(func() {
-		ended := p.hear()
-		if p.closeTree != nil {
-			if left := p.closeTree(); !ended {
-				_ = os.WriteFile(p.path(treeFile), left, 0o600) // without it the task's open files are stale, as after a crash
-			}
-		}
-		if ended && p.bury() {
-			d.mu.Lock()
-			delete(d.live, p.name)
-			d.mu.Unlock()
-			close(p.done)
-		}
-	})
-}
-
-// hear takes in news until the shim has gone (true) or is left alone.
-func (p *Process) hear() (ended bool) {
-	if p.pidfd == nil {
-		return true
-	}
-	defer p.pidfd.Close()
-	for started := false; p.conn != nil; {
-		var n shim.News
-		if _, err := p.conn.Receive(&n); err != nil {
-			p.conn.Close()
-			break
-		}
-		if n.Started && !started {
-			p.pid.Store(int64(n.PID))
-			close(p.started)
-			started = true
-		}
-		if n.Exit != nil {
-			p.exit = n.Exit
-			continue
-		}
-		select {
-		case p.wrote <- struct{}{}:
-		default:
-		}
-	}
-	raw, err := p.pidfd.SyscallConn()
-	return err == nil && raw.Read(func(fd uintptr) bool {
-		n, err := 0, error(unix.EINTR)
-		for err == unix.EINTR {
-			n, err = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
-		}
-		if n > 0 {
-			_ = unix.Waitid(unix.P_PIDFD, int(fd), nil, unix.WEXITED, nil) // if it is this daemon's child
-		}
-		return n > 0
-	}) == nil
-}
-
-// bury finds out how the task ended and makes sure that it has: an end that is none is never reported.
-func (p *Process) bury() bool {
-	if p.exit == nil && readJSON(p.path(shim.ExitFile), &p.exit) != nil {
-		p.exit = &shim.Exit{Code: 128 + int(unix.SIGKILL), Cause: shim.Lost, Reason: "its shim was killed, and the task with it"}
-	}
-	if t := p.Task(); t != nil && p.exit.Code != 0 && p.exit.Cause != shim.Ordered && p.Group.oom() {
-		p.exit.Cause, p.exit.Reason = shim.Failed, fmt.Sprintf("it ran out of memory: its limit is %s", work.Memory.Format(t.Spec.Need[work.Memory]))
-		_ = writeJSON(p.path(shim.ExitFile), p.exit)
-	}
-	if pid := p.PID(); pid > 1 && !p.Sandbox && p.exit.Cause == shim.Lost && len(p.Group.dirs()) == 0 {
-		_ = unix.Kill(-pid, unix.SIGKILL) // all that can be found without a shim; the id of a process group is not reused while it has members
-	}
-	for wait := time.Millisecond; !p.Group.destroy(); wait = min(2*wait, time.Minute) {
-		if wait > 10*time.Second {
-			p.driver.cfg.Log.Error("processes of a task do not die", "task", p.name)
-		}
-		select {
-		case <-time.After(wait):
-		case <-p.driver.closing:
-			return false
-		}
-	}
-	return true
-}
-
-// Progress is what an agent must not do twice, even if its daemon is restarted.
-type Progress struct {
-	Signal uint64                   // serial of the last that was sent
-	Logged [len(shim.Streams)]int64 // offsets up to which output is in the job's log
-}
-
-// Progress reads what SaveProgress has left.
-func (p *Process) Progress() (saved Progress) {
-	_ = readJSON(p.path(progressFile), &saved)
-	return saved
-}
-
-// SaveProgress does what it can. The numbers only grow, so the file is never cut.
-func (p *Process) SaveProgress(now Progress) {
-	if f, err := os.OpenFile(p.path(progressFile), os.O_WRONLY|os.O_CREATE, 0o600); err == nil {
-		_ = json.NewEncoder(f).Encode(now)
-		f.Close()
+	_ = p.orders.SetWriteDeadline(time.Now().Add(orderTimeout))
+	if _, err := p.orders.Write(append(line, '\n')); errors.Is(err, os.ErrDeadlineExceeded) {
+		p.orders.Close() // half a line may be on its way: the end of the pipe ends the task
 	}
 }
-
-// Sealed notes that the task's output is safe elsewhere.
-func (p *Process) Sealed() { _ = os.WriteFile(p.path(sealedFile), nil, 0o600) }
