@@ -2,6 +2,7 @@ package datafs_test
 
 import (
 	"bytes"
+	"fmt"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -12,6 +13,11 @@ import (
 
 // The kernel raises a file's size before it drops the cached last page: a reader of that page would find zeros up to the new size.
 func TestReadersOfAGrowingFileSeeNoZeros(t *testing.T) {
+	var major, minor int
+	release, _ := os.ReadFile("/proc/sys/kernel/osrelease")
+	if _, _ = fmt.Sscanf(string(release), "%d.%d", &major, &minor); major*1000+minor < 6006 {
+		t.Skip("before Linux 6.6 readers go through the kernel's cache")
+	}
 	a, b := two(t)
 	w, err := os.OpenFile(a+"/log", os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	check(t, err)
@@ -26,9 +32,9 @@ func TestReadersOfAGrowingFileSeeNoZeros(t *testing.T) {
 		readers.Go(func() {
 			defer r.Close()
 			for buf := make([]byte, 4096); !done.Load(); {
-				n, _ := unix.Read(int(r.Fd()), buf)
-				if n > 0 && bytes.IndexByte(buf[:n], 0) >= 0 {
-					t.Errorf("read %q", buf[:n])
+				n, err := unix.Read(int(r.Fd()), buf)
+				if err != nil && err != unix.EINTR || n > 0 && bytes.IndexByte(buf[:n], 0) >= 0 {
+					t.Errorf("read %q: %v", buf[:max(n, 0)], err)
 					return
 				}
 			}
