@@ -1,7 +1,7 @@
 # Missing OS: build, run, test. `make` alone explains.
 SHELL := /bin/bash
 GO ?= go
-VERSION ?= 0.5.0
+VERSION ?= 0.6.0
 COMMIT ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
 LDFLAGS := -s -w -X missingos/srv/node.Version=$(VERSION) -X missingos/srv/node.Commit=$(COMMIT)
 # The local three-node cluster: its state, and where its first node mounts (root: /dc; others: a directory of their own).
@@ -13,7 +13,7 @@ TOOL := $(GO) tool -modfile=tests/tools/go.mod
 RACE := ./srv/... ./consensus/... ./storage/... ./scheduler/... ./fs/...
 
 .DEFAULT_GOAL := help
-.PHONY: help deps build up down demo test race test-long lint gen bench bench-groups bench-peers clean
+.PHONY: help deps build up down demo test race test-long lint gen bench bench-cell bench-groups bench-peers clean
 
 help: ## this text
 	@echo "Missing OS $(VERSION): N Linux machines, one computer."
@@ -26,8 +26,8 @@ deps: ## install what a fresh machine lacks (fuse3 and the tools that the tests 
 	@tests/tools/deps
 	$(GO) mod download
 
-build: ## bin/dcd and bin/dcctl, static, with version and commit
-	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/ ./cmd/dcd ./cmd/dcctl
+build: ## bin/dcd, bin/dcctl and bin/dc-shim, static, with version and commit
+	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/ ./cmd/...
 
 up: build ## start a three-node cluster on this machine, mounted at /dc
 	bin/dcctl local up --nodes $(NODES) --dir $(DIR) --mount $(MOUNT)
@@ -55,21 +55,26 @@ lint: ## gofumpt, vet, staticcheck, and the rules of the house
 	$(TOOL) staticcheck ./...
 	$(GO) test -count=1 ./tests/arch
 
-gen: build ## regenerate protobuf code and man pages
+gen: build ## regenerate protobuf code, man pages and the schema of jobs
 	@mkdir -p bin/tools && GOBIN=$(CURDIR)/bin/tools $(GO) install -modfile=tests/tools/go.mod \
 		google.golang.org/protobuf/cmd/protoc-gen-go google.golang.org/grpc/cmd/protoc-gen-go-grpc github.com/bufbuild/buf/cmd/buf
 	PATH="$(CURDIR)/bin/tools:$$PATH" buf generate
 	bin/dcctl help --man docs/man
+	$(GO) test ./scheduler/jobspec -run Schema -update
 
 bench: build ## operations a second through client and mount, beside the floor, in one run
 	$(GO) run ./tests/bench $(BENCHFLAGS)
+	$(if $(BENCHFLAGS),,$(MAKE) bench-cell)
+
+bench-cell: ## a million tasks on 20,000 simulated nodes: the scheduler alone, then through three voters (part of bench)
+	$(GO) test ./tests/sim/cell -run '^$$' -bench . -benchtime 1x
 
 bench-groups: ## what a thousand idle groups cost: time to all leaders, processor, memory
 	$(GO) build -o bin/bench-groups ./tests/bench/groups
 	bin/bench-groups $(BENCHFLAGS)
 
 # Both clients register a file "rpc.proto"; nothing here looks files up by name.
-bench-peers: build ## the same load on three dcd and on three etcd or NATS servers in one run, and the ratios
+bench-peers: build ## the same load on three dcd and on etcd, NATS, Slurm and Nomad in one run, and the ratios
 	@tests/tools/deps peers
 	cd tests/bench/peers && $(GO) build -ldflags '-X google.golang.org/protobuf/reflect/protoregistry.conflictPolicy=ignore' -o $(CURDIR)/bin/bench-peers .
 	bin/bench-peers -bin bin $(BENCHFLAGS)

@@ -1,6 +1,7 @@
 version: v2
 modules:
   - path: srv/dcpb
+  - path: srv/dc/work
   - path: storage/command
   - path: consensus/transport
 lint:

@@ -187,6 +187,9 @@ func report(env *Env, cmd *Command, err error) int {
 	if e, ok := errors.AsType[exitError](err); ok {
 		return int(e)
 	}
+	if errors.Is(err, context.Canceled) { // Ctrl-C is no news
+		return ExitFailed
+	}
 	if e, ok := errors.AsType[usageError](err); ok {
 		fmt.Fprintln(env.Stderr, "dcctl:", e.msg)
 		if cmd != nil {

@@ -29,6 +29,8 @@ type Config struct {
 	Rooms map[string]synth.Dir
 	// Data serves /dc/data: its node ids are inode numbers below 1<<63, its root directory is [DataRoot]. Optional.
 	Data fuse.RawFileSystem
+	// DataGuest gives Data for the connection of a task, as datafs.FS.Guest does. Optional.
+	DataGuest func(door *synth.Door, left map[uint64]uint32) (_ fuse.RawFileSystem, leave func() map[uint64]uint32)
 	// DataControl is the hidden /dc/data/.dc. Optional.
 	DataControl synth.Dir
 	// KillPriv says that Data itself clears set-id bits on write, truncate and chown, so that the kernel need not ask for
@@ -49,6 +51,7 @@ const (
 
 // Mounted is an attached tree.
 type Mounted struct {
+	cfg    Config
 	path   string
 	server *fuse.Server
 	synth  *synth.Server
@@ -79,7 +82,7 @@ func Mount(cfg Config) (*Mounted, error) {
 	if err := keepFromChildren(); err != nil {
 		log.Warn("child processes inherit the mount's descriptor", "err", err)
 	}
-	m := &Mounted{path: path, server: server, synth: files, log: log, done: make(chan struct{})}
+	m := &Mounted{cfg: cfg, path: path, server: server, synth: files, log: log, done: make(chan struct{})}
 	go func() {
 		defer close(m.done)
 		server.Serve()

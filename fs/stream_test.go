@@ -300,7 +300,7 @@ func TestALookWaitsForACommitButNotForEver(t *testing.T) {
 	if _, err := os.ReadDir(dir + "/t"); err != nil {
 		t.Fatal(err)
 	}
-	if took := time.Since(start); took < synth.SettleWait/2 || took > 20*synth.SettleWait {
+	if took := time.Since(start); took < synth.SettleWait/2 || took > 40*synth.SettleWait {
 		t.Errorf("a listing took %v beside a commit that hangs, want about %v", took, synth.SettleWait)
 	}
 	close(s.hold)

@@ -1,8 +1,10 @@
-// Package scheduler decides which tasks go to which nodes. [Process] is a pure function of what is asked and a snapshot of the nodes: the same
-// input gives the same plan, so it is tested by properties and can be run by anybody at any time. The plan is optimistic: whoever commits it
-// checks it again against the state of that moment.
+// Package scheduler decides what runs where (docs/design/0035). [Process] is a pure function of an [Evaluation] and a [Cell], the snapshot: the same input gives the
+// same plan. The plan is optimistic: whoever commits it checks it again.
 //
-// Concepts defined here: [Node] and [Ask] (the snapshot), [Plan], [Placement], [Reason] (why a task is not placed).
+// A round of Process takes lost tasks off their nodes, then serves jobs by priority, users by dominant share (process.go). For each job it finds out what is to
+// start and to end (reconcile.go, rollout.go, drain.go), chooses nodes (place.go, pack.go), and failing that victims (preempt.go). What it could not do it returns as a
+// [Wait], and why.go puts that in words. Which nodes satisfy a constraint is cached (labels.go).
 //
-// The package does no I/O and knows no clock. scheduler/jobspec reads specs, scheduler/agent makes tasks run, scheduler/driver runs processes.
+// The package does no I/O and knows no clock, and a Cell is for one goroutine at a time. scheduler/broker says when to evaluate what, scheduler/jobspec reads
+// specs, scheduler/agent makes tasks run, scheduler/driver runs processes.
 package scheduler

@@ -1,169 +1,258 @@
 package scheduler
 
 import (
-	"cmp"
-	"fmt"
+	"math"
 	"slices"
-	"strings"
 
-	"missingos/scheduler/jobspec"
-	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 )
 
-// A Node is a machine as the scheduler sees it. Free is what is not given to tasks yet.
-type Node struct {
-	ID        dc.NodeID
-	Name      string
-	Labels    map[string]string // with "node" and "arch"
-	Ready     bool              // has a live lease and is not draining
-	CPUMilli  int               // in all
-	Memory    int64             // bytes, in all
-	FreeMilli int
-	FreeBytes int64
+// An ask is tasks of one version that want nodes.
+type ask struct {
+	*Version
+	tasks []uint32
+
+	// Set by prepare. Nodes are named by position.
+	eligible  bitmap
+	preferred []bitmap
+	avoided   map[int]bool // where one has just failed, or was moved from
+	own       map[int]int  // tasks of the job by node; nil if they may lie together
+	domains   *column      // nil without a spread
+	perDomain []int
+	prey      *prey
+	claims    map[uint32]*Node
 }
 
-// An Ask is the tasks of one job that want a place.
-type Ask struct {
-	Job         string
-	Tasks       []int // in order
-	CPUMilli    int   // each
-	MemoryBytes int64 // each
-	Constraints []jobspec.Constraint
-	Priority    int
-	// Avoid are nodes where a task of this job has failed lately; they are taken only if there is no other.
-	Avoid map[dc.NodeID]bool
-}
-
-// A Placement puts one task on one node.
-type Placement struct {
-	Job  string
-	Task int
-	Node dc.NodeID
-}
-
-// A Reason tells why Tasks tasks of a job are not placed.
-type Reason struct {
-	Job   string
-	Tasks int
-	Text  string
-}
-
-// A Plan is what Process proposes.
-type Plan struct {
-	Placements []Placement
-	Unplaced   []Reason
-}
-
-// Process places the tasks of asks, highest priority first, on nodes: those that are ready, satisfy the constraints and have room. Among them it
-// fills up the fullest (best fit by the scarcer of CPU and memory), so that large tasks find room later; a job's tasks spread over equally
-// full nodes. It changes the Free fields of its own copy of nodes only.
-func Process(asks []Ask, nodes []Node) Plan {
-	free := slices.Clone(nodes)
-	slices.SortFunc(free, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) })
-	order := slices.Clone(asks)
-	slices.SortStableFunc(order, func(a, b Ask) int {
-		return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(a.Job, b.Job))
-	})
-	var plan Plan
-	for _, ask := range order {
-		placeJob(&plan, ask, free)
+func (r *round) prepare(a *ask) {
+	if a.eligible != nil {
+		return
 	}
-	return plan
+	j := a.Job
+	a.eligible, a.avoided = r.eligible(a.Version), map[int]bool{}
+	a.eligible.and(r.awake)
+	a.claims = make(map[uint32]*Node, len(r.claims[j.Id]))
+	for _, x := range r.claims[j.Id] {
+		a.claims[x.Task] = r.byID[x.Node]
+	}
+	for _, x := range a.Prefer {
+		a.preferred = append(a.preferred, r.matching(x))
+	}
+	for _, index := range a.tasks {
+		if t := j.task(index); t.GetCause() == work.Task_MOVED || t.GetCause() == work.Task_CRASHED && !a.sticks(t) {
+			a.avoided[r.byID[t.Node].at] = true
+		}
+	}
+	if !a.Distinct && a.Spread == "" && j.Kind != work.Job_SERVICE {
+		return
+	}
+	if a.own = map[int]int{}; a.Spread != "" && a.Spread != "node" {
+		a.domains = r.column(a.Spread)
+		a.perDomain = make([]int, len(a.domains.values))
+	}
+	for _, t := range j.Tasks {
+		if t.Active() {
+			a.count(r.byID[t.Node].at)
+		}
+	}
+	for _, t := range r.taken {
+		if t.version.Job == j {
+			a.count(t.node.at)
+		}
+	}
 }
 
-func placeJob(plan *Plan, ask Ask, free []Node) {
-	feasible := make([]bool, len(free)) // constraints do not change from task to task
-	for i := range free {
-		feasible[i] = free[i].Ready && matches(ask.Constraints, free[i].Labels)
+func (a *ask) count(at int) {
+	if a.own != nil {
+		a.own[at]++
 	}
-	mine := make([]int, len(free))
-	for i, task := range ask.Tasks {
-		best := -1
-		for j := range free {
-			if !feasible[j] || free[j].FreeMilli < ask.CPUMilli || free[j].FreeBytes < ask.MemoryBytes {
-				continue
-			}
-			if best < 0 || better(ask, &free[j], mine[j], &free[best], mine[best]) {
-				best = j
+	if a.domains != nil {
+		a.perDomain[a.domains.domain[at]]++
+	}
+}
+
+// sticks tells whether a task is restarted where it was.
+func (a *ask) sticks(t *work.Task) bool {
+	return a.Job.Kind == work.Job_SERVICE && t.GetCause() == work.Task_CRASHED && int(t.Failures)%(a.Restart.Attempts+1) != 0
+}
+
+// serve places up to most tasks of a demand's first ask, and drops the ask if nothing more can be done for it.
+func (r *round) serve(d *demand, most int) {
+	if len(d.asks) == 0 {
+		return
+	}
+	a := d.asks[0]
+	allowed, _ := a.allowance()
+	if allowed < len(a.tasks) {
+		d.wait.Quota = true
+	}
+	if a.Together {
+		if most = len(a.tasks); allowed < most {
+			most = 0
+		}
+	}
+	n := max(0, min(most, len(a.tasks), allowed, d.slots))
+	served := 0
+	if n > 0 && !r.full[a.Class] {
+		served = r.place(d, a, a.tasks[:n])
+	}
+	a.tasks, d.slots = a.tasks[n:], d.slots-served
+	if served < n && !slices.Contains(d.wait.Room, a.Version) {
+		d.wait.Room = append(d.wait.Room, a.Version)
+	}
+	noRoom := served < n && !a.Job.Kind.PerNode()
+	if noRoom && !a.Distinct && !a.Together {
+		r.full[a.Class] = true
+	}
+	if n == 0 || len(a.tasks) == 0 || noRoom {
+		d.asks = d.asks[1:]
+	}
+}
+
+// allowance is how many more tasks the owner's quota admits, and by which resource.
+func (v *Version) allowance() (tasks int, by work.Resource) {
+	u := v.Job.user
+	tasks = math.MaxInt32
+	for r := range work.Resources {
+		if u.quota[r] > 0 && v.Need[r] > 0 {
+			if n := int(max(0, u.quota[r]-u.used[r]) / v.Need[r]); n < tasks {
+				tasks, by = n, r
 			}
 		}
-		if best < 0 {
-			plan.Unplaced = append(plan.Unplaced, Reason{Job: ask.Job, Tasks: len(ask.Tasks) - i, Text: why(ask, free, feasible)})
-			return
-		}
-		free[best].FreeMilli -= ask.CPUMilli
-		free[best].FreeBytes -= ask.MemoryBytes
-		mine[best]++
-		plan.Placements = append(plan.Placements, Placement{Job: ask.Job, Task: task, Node: free[best].ID})
 	}
+	return tasks, by
 }
 
-func matches(constraints []jobspec.Constraint, labels map[string]string) bool {
-	return !slices.ContainsFunc(constraints, func(c jobspec.Constraint) bool { return !c.Matches(labels) })
-}
-
-// spreadSteps is how coarsely fullness is compared: within a step nodes count as equally full, and the job spreads.
-const spreadSteps = 4
-
-// better tells whether node a, where the job has nA tasks, is a better place than b.
-func better(ask Ask, a *Node, nA int, b *Node, nB int) bool {
-	return cmp.Or(
-		compareBool(ask.Avoid[b.ID], ask.Avoid[a.ID]), // avoided ones last
-		cmp.Compare(fullness(a), fullness(b)),         // the fuller first, by steps
-		cmp.Compare(nB, nA),                           // fewer of this job first
-		cmp.Compare(b.ID, a.ID),
-	) > 0
-}
-
-func compareBool(a, b bool) int {
-	switch {
-	case a == b:
+// place gives tasks nodes, or victims. It tells how many have got either.
+func (r *round) place(d *demand, a *ask, tasks []uint32) int {
+	r.prepare(a)
+	r.outOfTurn = r.outOfTurn || a.Class != a.Job.latest().Class
+	r.packer.begin(r, a, len(tasks))
+	taken, evictions := len(r.taken), len(r.Plan.Evictions)
+	p := &work.Placement{Job: a.Job.Id, Seen: a.Job.Version, Version: a.Record.Number}
+	var claims []Claim
+	for _, index := range tasks {
+		n := r.find(a, index)
+		if n == nil && a.Job.Kind.PerNode() {
+			continue
+		} else if n == nil {
+			break
+		}
+		now := r.fits(a, n.at)
+		if now {
+			p.Tasks, p.Nodes = append(p.Tasks, index), append(p.Nodes, n.Id)
+		}
+		if r.reserve(a, n); !now || a.Together {
+			claims = append(claims, Claim{index, n.Id})
+		}
+	}
+	served := len(r.taken) - taken
+	if a.Together && served < len(tasks) {
+		r.giveBack(taken)
+		r.pardon(evictions)
 		return 0
-	case a:
-		return 1
 	}
-	return -1
-}
-
-// fullness is the used share of the scarcer resource, in steps.
-func fullness(n *Node) int {
-	used := 0
-	if n.CPUMilli > 0 {
-		used = (n.CPUMilli - n.FreeMilli) * spreadSteps / n.CPUMilli
-	}
-	if n.Memory > 0 {
-		used = max(used, int((n.Memory-n.FreeBytes)*spreadSteps/n.Memory))
-	}
-	return used
-}
-
-// why says what an ask lacks, on how many nodes.
-func why(ask Ask, free []Node, feasible []bool) string {
-	if len(free) == 0 {
-		return "there are no nodes"
-	}
-	down, unlike, cpu, memory := 0, 0, 0, 0
-	for i, n := range free {
-		switch {
-		case !n.Ready:
-			down++
-		case !feasible[i]:
-			unlike++
-		case n.FreeMilli < ask.CPUMilli:
-			cpu++
-		default:
-			memory++
+	if len(p.Tasks) < served {
+		d.wait.Claims = append(d.wait.Claims, claims...)
+		for _, x := range claims {
+			note(&r.Held, x.Node)
 		}
 	}
-	var parts []string
-	add := func(n int, text string) {
-		if n > 0 {
-			parts = append(parts, fmt.Sprintf("%d of %d nodes %s", n, len(free), text))
+	if len(p.Tasks) > 0 && (!a.Together || len(p.Tasks) == served) {
+		r.Plan.Placements = append(r.Plan.Placements, p)
+		r.steps += len(p.Tasks)
+	}
+	return served
+}
+
+func (r *round) reserve(a *ask, n *Node) {
+	r.take(n, a.Version, 1)
+	r.taken = append(r.taken, taking{node: n, version: a.Version})
+	a.count(n.at)
+}
+
+// find gives a node that has room for a task, or will have when tasks there have ended; nil if there is none.
+func (r *round) find(a *ask, index uint32) *Node {
+	claim := a.claims[index]
+	if claim != nil && (a.Preemptible || !r.obtains(a, claim, 0)) {
+		claim = nil
+	}
+	if claim != nil && r.fits(a, claim.at) {
+		return claim
+	}
+	switch n := r.choose(a, index); {
+	case claim != nil && (n == nil || r.claimed.has(n.at)):
+		return claim
+	case n != nil:
+		return n
+	}
+	return r.preempt(a, index)
+}
+
+// choose gives a task the first of the nodes it wishes for that has room, or else the packer's best; nil if there is none.
+func (r *round) choose(a *ask, index uint32) *Node {
+	pinned := a.Job.Kind.PerNode()
+	var wishes []uint64
+	switch t, near := a.Job.task(index), a.Record.Near; {
+	case pinned:
+		wishes = []uint64{uint64(index)}
+	case a.sticks(t):
+		wishes = []uint64{t.Node}
+	case len(near) == 1:
+		wishes = near[0].Nodes
+	case int(index) < len(near):
+		wishes = near[index].Nodes
+	}
+	for _, id := range wishes {
+		n := r.byID[id]
+		if n != nil && a.eligible.has(n.at) && r.fits(a, n.at) && (pinned || a.sticks(a.Job.task(index)) || a.indifferent(n.at)) {
+			return n
 		}
 	}
-	add(down, "are down or draining")
-	add(unlike, "do not satisfy the constraints")
-	add(cpu, fmt.Sprintf("lack cpu (%g wanted)", float64(ask.CPUMilli)/1000))
-	add(memory, fmt.Sprintf("lack memory (%d MiB wanted)", ask.MemoryBytes/dc.MiB))
-	return strings.Join(parts, ", ")
+	if pinned {
+		return nil
+	}
+	return r.packer.next()
+}
+
+// indifferent tells whether nothing that counts for more than being near an input speaks against a node.
+func (a *ask) indifferent(at int) bool {
+	return a.dislike(at) == 0 && (a.domains == nil || a.perDomain[a.domains.domain[at]] == slices.Min(a.perDomain))
+}
+
+// fits tells whether an eligible node can take one more task.
+func (c *Cell) fits(a *ask, at int) bool {
+	if a.Preemptible {
+		spare := c.spare(c.nodes[at])
+		return spare.Covers(&a.Need) && c.admits(a, at)
+	}
+	return c.rooms[at].free.Covers(&a.Need) && c.admits(a, at)
+}
+
+// admits is fits but for amounts.
+func (c *Cell) admits(a *ask, at int) bool {
+	return (!a.Distinct || a.own[at] == 0) && (len(a.static) == 0 || c.nodes[at].portTaken(a.Version) == 0)
+}
+
+// portTaken gives a port of v that is in use; 0 if none is.
+func (n *Node) portTaken(v *Version) uint32 {
+	for _, p := range v.static {
+		if slices.Contains(n.ports, p) {
+			return p
+		}
+	}
+	return 0
+}
+
+// Helps tells whether a node may have room for a task of v, if need be by preemption. It is the same for all of a Class.
+func (c *Cell) Helps(n *Node, v *Version) bool {
+	most := c.obtainable(n, v)
+	if !c.open.has(n.at) || !most.Covers(&v.Need) || n.portTaken(v) != 0 {
+		return false
+	}
+	for _, x := range v.requires {
+		if !c.matching(x).has(n.at) {
+			return false
+		}
+	}
+	return true
 }

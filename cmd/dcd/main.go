@@ -9,13 +9,11 @@ import (
 	"io"
 	"log/slog"
 	"os"
-	"os/signal"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
-	"missingos/scheduler/driver"
+	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
 	"missingos/srv/node"
 )
@@ -30,7 +28,8 @@ usage:
   dcd version
 
 Each flag may also be given in the environment: --listen as DCD_LISTEN, and so on. "dcd run" can be started again at any time, by a service
-manager for example; SIGTERM hands over what the node leads, unmounts and ends; SIGQUIT prints all goroutines and ends.
+manager for example; SIGTERM hands over what the node leads, unmounts and ends, and leaves tasks to a daemon that starts within seconds;
+SIGINT ends the tasks too; SIGQUIT prints all goroutines and ends.
 
 example:
   first#   dcd init --dir /var/lib/dc --listen 10.0.0.1:7770 && dcd run --dir /var/lib/dc
@@ -46,7 +45,7 @@ const joinTimeout = 60 * time.Second
 
 func main() {
 	if len(os.Args) > 1 && os.Args[1] == "shim" { // a task's own process, started by the daemon: nothing else may run in it before
-		os.Exit(driver.ShimMain(os.Args[2:]))
+		os.Exit(shim.Main())
 	}
 	os.Exit(run(os.Args[1:], os.Stdout, os.Stderr))
 }
@@ -56,7 +55,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 		fmt.Fprint(stderr, usage)
 		return 2
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	ctx, stop := untilSignal()
 	defer stop()
 	var err error
 	switch verb, rest := args[0], args[1:]; verb {
@@ -205,7 +204,7 @@ func serve(ctx context.Context, args []string, stderr io.Writer) error {
 	return node.Run(ctx, node.Config{
 		Dir: f.dir, Listen: f.listen, Mount: f.mount, NoMount: *noMount, Metrics: *metrics, ReserveBytes: reserveBytes, DeadAfter: *deadAfter, CompareEvery: *compareEvery, Labels: labels,
 		SnapshotRate: int64(snapshotRate), RepairRate: int64(repairRate), ScrubEvery: *scrubEvery, StoreBytes: int64(storeBytes), SessionTTL: *sessionTTL,
-		Shim: []string{"/proc/self/exe", "shim"},
+		Shim: shimCommand(),
 		Log:  slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level})),
 	})
 }

@@ -172,8 +172,9 @@ func (c *Cluster) stopNode(ctx context.Context, n int) error {
 	if !ok {
 		return nil
 	}
-	_ = syscall.Kill(pid, syscall.SIGCONT) // a paused daemon cannot hear TERM
-	if err := c.Stop(ctx, n); err == nil {
+	_ = syscall.Kill(pid, syscall.SIGCONT) // a paused daemon cannot hear
+	_ = syscall.Kill(pid, syscall.SIGINT)  // with its tasks
+	if err := c.waitGone(ctx, n); err == nil {
 		c.say("node %d stopped", n)
 		return nil
 	}

@@ -47,16 +47,19 @@ func (f *FS) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrO
 	defer stop()
 	set := setAttrOf(in)
 	ino := file.Ino(in.NodeId)
-	n := f.open(ino)
 	var a file.Attr
 	var err error
 	if fh, ok := in.GetFh(); ok {
-		if h := f.handle(fh); h != nil {
+		switch h, st := f.opened(&in.InHeader, in.NodeId, fh); {
+		case h != nil:
 			if ctx, err = h.guard(dc.WithFence(ctx, h.condition())); err != nil {
 				return f.status(ctx, err)
 			}
+		case f.guest && set.Size != nil: // its fence may have gone with an earlier daemon
+			return st
 		}
 	}
+	n := f.open(ino)
 	if n != nil && (set.Size != nil || set.Mtime != nil || set.UID != nil || set.GID != nil || set.Mode != nil) {
 		a, err = n.setAttr(ctx, set)
 	} else {

@@ -1,6 +1,7 @@
 package datafs
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -11,9 +12,10 @@ import (
 
 // CopyFileRange implements fuse.RawFileSystem. Bytes that lie in blocks are not copied: the other file gets references to the same blocks.
 func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (uint32, fuse.Status) {
-	from, to := f.handle(in.FhIn), f.handle(in.FhOut)
+	from, fromStatus := f.opened(&in.InHeader, in.NodeId, in.FhIn)
+	to, toStatus := f.opened(&in.InHeader, in.NodeIdOut, in.FhOut)
 	if from == nil || to == nil {
-		return 0, fuse.EBADF
+		return 0, cmp.Or(fromStatus, toStatus)
 	}
 	ctx, stop := f.begin(cancel, &in.InHeader)
 	defer stop()

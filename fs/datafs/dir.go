@@ -103,6 +103,9 @@ func (f *FS) readDir(cancel <-chan struct{}, in *fuse.ReadIn, add func(fuse.DirE
 		if err != nil {
 			return f.status(ctx, err)
 		}
+		if e != nil && d.ino == file.Root && e.Name == file.JobsDir {
+			continue
+		}
 		if e == nil || !add(fuse.DirEntry{Name: e.Name, Ino: uint64(e.Attr.Ino), Mode: e.Attr.Mode, Off: off + 1}, &e.Attr) {
 			return fuse.OK
 		}

@@ -12,9 +12,9 @@ import (
 
 // Fallocate implements fuse.RawFileSystem. Room is not reserved: allocating only extends the file. Holes can be made.
 func (f *FS) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
-	h := f.handle(in.Fh)
+	h, st := f.opened(&in.InHeader, in.NodeId, in.Fh)
 	if h == nil {
-		return fuse.EBADF
+		return st
 	}
 	ctx, stop := f.begin(cancel, &in.InHeader)
 	defer stop()

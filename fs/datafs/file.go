@@ -18,6 +18,7 @@ const fmodeExec = 0x20 // in open flags: the kernel opens the file to execute it
 // A handle is an open file description.
 type handle struct {
 	inode    *inode
+	flags    uint32
 	writable bool
 	appends  bool
 	sync     bool
@@ -100,21 +101,30 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 }
 
 func (f *FS) openHandle(in *fuse.InHeader, flags uint32, c *file.Content, out *fuse.OpenOut) {
-	h := &handle{
-		inode: f.acquire(c), opener: in.Pid, writable: flags&unix.O_ACCMODE != unix.O_RDONLY, sync: flags&unix.O_DSYNC != 0,
-	}
-	h.losses = h.inode.lossesSoFar()
-	h.appends = h.writable && flags&unix.O_APPEND != 0
-	bypass := h.appends || !h.writable && flags&fmodeExec == 0 && f.mapsDirect.Load()
-	h.direct = bypass || flags&unix.O_DIRECT != 0
-	if bypass {
+	h := f.newHandle(in, flags, c)
+	if h.appends || flags&fmodeExec == 0 && (f.guest || !h.writable && f.mapsDirect.Load()) {
+		h.direct = true
 		out.OpenFlags |= fuse.FOPEN_DIRECT_IO
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.last++
-	f.handles[f.last] = h
-	out.Fh = f.last
+	if out.Fh = f.last << 1; h.writable {
+		out.Fh |= writeBit
+	}
+	f.handles[out.Fh] = h
+}
+
+func (f *FS) newHandle(in *fuse.InHeader, flags uint32, c *file.Content) *handle {
+	h := &handle{
+		inode: f.acquire(c), flags: flags, opener: in.Pid, writable: flags&unix.O_ACCMODE != unix.O_RDONLY, sync: flags&unix.O_DSYNC != 0, direct: flags&unix.O_DIRECT != 0,
+	}
+	h.losses = h.inode.lossesSoFar()
+	h.appends = h.writable && flags&unix.O_APPEND != 0
+	if f.guest && h.writable {
+		h.inode.bypassed.Store(true)
+	}
+	return h
 }
 
 // Create implements fuse.RawFileSystem. The file may have been made by another node since the kernel looked.
@@ -183,9 +193,9 @@ func (f *FS) handle(fh uint64) *handle {
 
 // Read implements fuse.RawFileSystem.
 func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
-	h := f.handle(in.Fh)
+	h, st := f.opened(&in.InHeader, in.NodeId, in.Fh)
 	if h == nil {
-		return nil, fuse.EBADF
+		return nil, st
 	}
 	ctx, stop := f.begin(cancel, &in.InHeader)
 	defer stop()
@@ -206,9 +216,9 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 
 // Write implements fuse.RawFileSystem.
 func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
-	h := f.handle(in.Fh)
+	h, st := f.opened(&in.InHeader, in.NodeId, in.Fh)
 	if h == nil {
-		return 0, fuse.EBADF
+		return 0, st
 	}
 	ctx, stop := f.begin(cancel, &in.InHeader)
 	defer stop()
@@ -230,9 +240,9 @@ func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 
 // Flush implements fuse.RawFileSystem: a descriptor is closed, and what was written becomes visible on every node.
 func (f *FS) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
-	h := f.handle(in.Fh)
+	h, st := f.opened(&in.InHeader, in.NodeId, in.Fh)
 	if h == nil {
-		return fuse.EBADF
+		return st
 	}
 	f.recent.drop(in.Pid)
 	if !h.writable && !h.inode.locked.Load() {
@@ -249,9 +259,9 @@ func (f *FS) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 
 // Fsync implements fuse.RawFileSystem.
 func (f *FS) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
-	h := f.handle(in.Fh)
+	h, st := f.opened(&in.InHeader, in.NodeId, in.Fh)
 	if h == nil {
-		return fuse.EBADF
+		return st
 	}
 	f.recent.drop(in.Pid)
 	ctx, stop := f.context(nil, &in.InHeader, dc.OpTimeout)

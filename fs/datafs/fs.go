@@ -41,21 +41,32 @@ type Config struct {
 // FS serves /dc/data. It is a fuse.RawFileSystem for node ids below 1<<63, of which [file.Root] is its root.
 type FS struct {
 	fuse.RawFileSystem // ENOSYS for what is not here
-	cfg                Config
-	pages              pageDropper
-	recent             recentLookups
-	blocks             *blockCache
-	mapsDirect         atomic.Bool // the kernel lets a descriptor that bypasses its cache be mapped
-	dirtyBytes         atomic.Int64
-	failed             atomic.Int64 // when an operation last got no answer, Unix nanoseconds; 0 once one did
-	stop               context.CancelFunc
-	done               sync.WaitGroup
+	*shared
+	door  *synth.Door
+	guest bool
 
-	mu      sync.Mutex
-	inodes  map[file.Ino]*inode
-	handles map[uint64]*handle
+	handles map[uint64]*handle // under mu, as dirs
 	dirs    map[uint64]*dirHandle
-	last    uint64 // handle number
+
+	reviving  sync.Mutex
+	inherited map[uint64]uint32 // see Guest
+}
+
+// shared is what all connections of a node have in common.
+type shared struct {
+	cfg        Config
+	pages      pageDropper
+	recent     recentLookups
+	blocks     *blockCache
+	mapsDirect atomic.Bool // the kernel lets a descriptor that bypasses its cache be mapped
+	dirtyBytes atomic.Int64
+	failed     atomic.Int64 // when an operation last got no answer, Unix nanoseconds; 0 once one did
+	stop       context.CancelFunc
+	done       sync.WaitGroup
+
+	mu     sync.Mutex
+	inodes map[file.Ino]*inode
+	last   uint64 // counts handles
 }
 
 var _ fuse.RawFileSystem = (*FS)(nil)
@@ -70,10 +81,7 @@ func New(cfg Config) *FS {
 		cfg.Door = synth.NewDoor(cfg.Node, cfg.Log)
 	}
 	ctx, stop := context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(cfg.Node)))
-	f := &FS{
-		RawFileSystem: fuse.NewDefaultRawFileSystem(), cfg: cfg, stop: stop,
-		inodes: map[file.Ino]*inode{}, handles: map[uint64]*handle{}, dirs: map[uint64]*dirHandle{},
-	}
+	f := (&shared{cfg: cfg, stop: stop, inodes: map[file.Ino]*inode{}, last: synth.FirstNumber()}).view(cfg.Door)
 	f.blocks = newBlockCache(cfg.Service, cfg.Node)
 	f.done.Go(func() { f.background(ctx) })
 	ready := make(chan struct{})
@@ -177,9 +185,9 @@ func (f *FS) patience() time.Duration {
 }
 
 func (f *FS) context(cancel <-chan struct{}, h *fuse.InHeader, timeout time.Duration) (context.Context, context.CancelFunc) {
-	ctx, stop := f.cfg.Door.Context(cancel, h, timeout)
-	if h.Uid != 0 {
-		p := f.cfg.Door.Principal(h)
+	ctx, stop := f.door.Context(cancel, h, timeout)
+	if h.Uid != 0 && !f.guest {
+		p := f.door.Principal(h)
 		p.Groups = f.recent.groups(h.Pid, h.Uid, h.Gid)
 		ctx = dc.WithPrincipal(ctx, p)
 	}
@@ -199,7 +207,7 @@ func (f *FS) status(ctx context.Context, err error) fuse.Status {
 	case dc.Unavailable:
 		f.failed.Store(time.Now().UnixNano())
 	}
-	return f.cfg.Door.Status(ctx, err)
+	return f.door.Status(ctx, err)
 }
 
 // open gives the state of an inode that is open here, or nil.

@@ -27,9 +27,10 @@ type inode struct {
 	refs int           // handles; under fs.mu
 	turn chan struct{} // holds a token while somebody publishes or truncates
 
-	locked  atomic.Bool           // a lock has been asked for
-	locking chan struct{}         // holds a token while somebody uses owners
-	owners  map[file.Lock]*handle // through which each owner (see allOf) locked last
+	bypassed atomic.Bool           // a task has opened it for writing, of which the pages of the node's own mount know nothing
+	locked   atomic.Bool           // a lock has been asked for
+	locking  chan struct{}         // holds a token while somebody uses owners
+	owners   map[file.Lock]*handle // through which each owner (see allOf) locked last
 
 	mu       sync.Mutex
 	last     file.Attr     // of the highest version heard of

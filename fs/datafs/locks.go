@@ -48,9 +48,9 @@ func (f *FS) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
 }
 
 func (f *FS) setLock(cancel <-chan struct{}, in *fuse.LkIn, wait bool) fuse.Status {
-	h := f.handle(in.Fh)
+	h, st := f.opened(&in.InHeader, in.NodeId, in.Fh)
 	if h == nil {
-		return fuse.EBADF
+		return st
 	}
 	f.recent.drop(in.Pid)
 	l, unlock := lockOf(in), in.Lk.Typ == unix.F_UNLCK
@@ -93,7 +93,10 @@ func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) f
 	}
 	ctx, stop = f.context(nil, &in.InHeader, dc.OpTimeout) // it is held now, whatever signal comes
 	defer stop()
-	err := n.catchUp(ctx)
+	err := n.refresh(ctx)
+	if err == nil && !f.guest {
+		err = n.catchUp(ctx)
+	}
 	if err == nil {
 		_, err = h.guard(ctx)
 	}
@@ -111,9 +114,6 @@ func (n *inode) allOf(owner uint64, flock bool) file.Lock {
 // catchUp has the kernel drop its pages of a file that another node has changed. Its own check of mtime and size is not enough for those who lock
 // ranges: a write to another range on this node hides the change from it.
 func (n *inode) catchUp(ctx context.Context) error {
-	if err := n.refresh(ctx); err != nil {
-		return err
-	}
 	n.mu.Lock()
 	paged, version := n.paged, n.last.Version
 	n.mu.Unlock()

@@ -173,7 +173,7 @@ func (n *inode) committed(commit *file.Commit, attr file.Attr, runs int) {
 // newsLocked takes in the outcome of a commit of our own.
 func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 	n.content = n.content.After(commit, attr)
-	if attr.Version == n.paged+1 {
+	if attr.Version == n.paged+1 && !n.bypassed.Load() {
 		n.paged++
 	}
 	if attr.Version >= n.last.Version {

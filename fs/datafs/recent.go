@@ -1,13 +1,10 @@
 package datafs
 
 import (
-	"bytes"
-	"os"
-	"strconv"
-	"strings"
 	"sync"
 	"time"
 
+	"missingos/fs/synth"
 	"missingos/srv/dc/file"
 )
 
@@ -94,7 +91,7 @@ func (r *recentLookups) drop(thread uint32) {
 	}
 }
 
-// groups reads the supplementary groups of a process from /proc, which takes none of the locks that it may hold.
+// groups is synth.Groups, remembered.
 func (r *recentLookups) groups(pid, uid, gid uint32) []uint32 {
 	s := r.slot(pid)
 	s.mu.Lock()
@@ -102,17 +99,6 @@ func (r *recentLookups) groups(pid, uid, gid uint32) []uint32 {
 	if s.process == pid && s.uid == uid && s.gid == gid && time.Since(s.listAt) < groupsFor {
 		return s.list
 	}
-	s.process, s.uid, s.gid, s.listAt, s.list = pid, uid, gid, time.Now(), nil
-	status, err := os.ReadFile("/proc/" + strconv.FormatUint(uint64(pid), 10) + "/status")
-	if err != nil || pid == 0 {
-		return nil
-	}
-	_, rest, _ := bytes.Cut(status, []byte("\nGroups:"))
-	line, _, _ := bytes.Cut(rest, []byte("\n"))
-	for _, word := range strings.Fields(string(line)) {
-		if g, err := strconv.ParseUint(word, 10, 32); err == nil {
-			s.list = append(s.list, uint32(g))
-		}
-	}
+	s.process, s.uid, s.gid, s.listAt, s.list = pid, uid, gid, time.Now(), synth.Groups(pid)
 	return s.list
 }

@@ -14,9 +14,9 @@ func nowNano() int64 { return time.Now().UnixNano() }
 
 // Lseek implements fuse.RawFileSystem for SEEK_DATA and SEEK_HOLE.
 func (f *FS) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekOut) fuse.Status {
-	h := f.handle(in.Fh)
+	h, st := f.opened(&in.InHeader, in.NodeId, in.Fh)
 	if h == nil {
-		return fuse.EBADF
+		return st
 	}
 	ctx, stop := f.begin(cancel, &in.InHeader)
 	defer stop()

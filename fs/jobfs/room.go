@@ -1,60 +1,42 @@
 package jobfs
 
 import (
-	"bytes"
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 )
 
-// Jobs is what the room needs of jobs.
-type Jobs interface {
-	Submit(ctx context.Context, spec []byte) (name string, err error)
-	Plan(ctx context.Context, spec []byte) (client.JobPlan, error)
-	Control(ctx context.Context, name, verb string, count int) error
-	Forget(ctx context.Context, name string) error
-	Job(ctx context.Context, name string) (client.JobInfo, error)
-	List(ctx context.Context, after string, limit int) ([]client.JobInfo, error)
+// Archive is where output is kept; *archive.Archive is one.
+type Archive interface {
+	LogSpan(ctx context.Context, job uint64) (*work.Span, error)
+	ReadLog(ctx context.Context, job uint64, p []byte, off int64) (int, error)
+	Read(ctx context.Context, a *work.Attempt, stream work.Look_At, p []byte, off int64) (int, error)
 }
-
-// Progress is what it needs to follow a job.
-type Progress interface {
-	Task(ctx context.Context, name string, index int) (client.JobTask, error)
-	Await(ctx context.Context, name string, seen uint64) (client.JobInfo, error)
-	Events(ctx context.Context, name string, after uint64) ([]client.JobEvent, error)
-	Output(ctx context.Context, t client.JobTask, index int, stream string, offset int64, limit int) (data []byte, size int64, err error)
-}
-
-// Store is all of /dc/jobs; *client.Jobs is one.
-type Store interface {
-	Jobs
-	Progress
-}
-
-var _ Store = (*client.Jobs)(nil)
 
 const base = "jobs"
 
 // New gives the room's root directory.
-func New(s Store) synth.Dir {
-	r := &room{store: s, refused: newRefusals()}
+func New(jobs *client.Jobs, archive Archive) synth.Dir {
+	r := &room{jobs: jobs, archive: archive, refused: newRefusals()}
 	r.files = []synth.Named{
-		{Name: "new", Node: synth.Clone(base+"/new", r.submission())},
+		{Name: ".dc", Node: r.control(), Hidden: true},
+		{Name: "new", Node: r.submission(base+"/new", "")},
 		{Name: "plan", Node: synth.Clone(base+"/plan", r.planning())},
-		{Name: "rejected", Node: synth.Value(base+"/rejected", synth.ValueSpec{Read: r.refused.read})},
+		{Name: "rejected", Node: value(base+"/rejected", r.refused.read)},
 	}
 	return r
 }
 
 type room struct {
-	store   Store
+	jobs    *client.Jobs
+	archive Archive
 	refused *refusals
-	files   []synth.Named // by name
+	files   []synth.Named
 }
 
 func (r *room) Key() string { return base }
@@ -64,83 +46,83 @@ func (r *room) Attr(context.Context) (synth.Attr, error) {
 }
 
 func (r *room) Lookup(ctx context.Context, name string) (synth.Node, error) {
-	for _, f := range r.files {
-		if f.Name == name {
-			return f.Node, nil
-		}
+	if i := slices.IndexFunc(r.files, func(f synth.Named) bool { return f.Name == name }); i >= 0 {
+		return r.files[i].Node, nil
 	}
-	if strings.HasPrefix(name, ".") { // no job is called that: do not ask the leader
-		return nil, dc.Errorf(dc.NotFound, "lookup", base+"/"+name, "")
-	}
-	j, err := r.store.Job(ctx, name)
+	j, err := r.jobs.Named(ctx, strings.ToValidUTF8(name, "?"))
 	if err != nil {
 		return nil, err
 	}
-	return r.job(j), nil
+	return r.job(j, false), nil
 }
 
 func (r *room) List(ctx context.Context, after string, limit int) ([]synth.DirEntry, error) {
-	jobs, err := r.store.List(ctx, after, min(limit, dc.MaxScanPage))
-	if err != nil {
-		return nil, err
-	}
+	jobs, err := r.jobs.List(ctx, after, limit)
 	var list []synth.DirEntry
 	for _, j := range jobs {
-		list = append(list, synth.DirEntry{Name: j.Name, IsDir: true, Key: base + "/" + j.Name})
+		list = append(list, synth.DirEntry{Name: j.Name, IsDir: true, Key: jobKey(j, false)})
 	}
-	whole := len(jobs) < min(limit, dc.MaxScanPage)
 	for _, f := range r.files {
-		// A file that sorts after a full page of jobs comes with a later page.
-		if f.Name > after && (whole || f.Name < list[len(list)-1].Name) {
+		if f.Name > after && !f.Hidden {
 			list = append(list, synth.DirEntry{Name: f.Name, Key: f.Node.Key()})
 		}
 	}
 	slices.SortFunc(list, func(a, b synth.DirEntry) int { return strings.Compare(a.Name, b.Name) })
-	return list[:min(len(list), limit)], nil
+	return list[:min(len(list), limit)], err
 }
 
 // Rmdir forgets an ended job.
-func (r *room) Rmdir(ctx context.Context, name string) error { return r.store.Forget(ctx, name) }
+func (r *room) Rmdir(ctx context.Context, name string) error {
+	j, err := r.jobs.Named(ctx, name)
+	if err != nil {
+		return err
+	}
+	return r.jobs.Control(ctx, &work.Control{Job: j.Id, Verb: work.Control_FORGET})
+}
 
 const newUsage = `# Write a job and read back its name: exec 3<>new; cat job.sh >&3; cat <&3     or: cp job.sh new
 # A job is a script with directives (#dc name=words array=0-9 cpu=0.5 memory=64M time=10m retries=2) or YAML.
 `
 
-func (r *room) submission() synth.CloneSpec {
-	return synth.CloneSpec{
+// A submission is a clone file that takes a spec, for a name or for any.
+type submission struct {
+	synth.Node
+	room *room
+	name string
+}
+
+func (r *room) submission(key, name string) synth.File {
+	return submission{synth.Clone(key, synth.CloneSpec{}), r, name}
+}
+
+// Open notes who submits: by the time the file is released, that process may be gone.
+func (s submission) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
+	if err := synth.Granted(ctx, ""); err != nil { // the job could have more than the task
+		return nil, err
+	}
+	who, _ := dc.PrincipalOf(ctx)
+	if who.Job == "" {
+		who.Groups = synth.Groups(who.PID)
+	}
+	r := s.room
+	return synth.Clone(s.Key(), synth.CloneSpec{
 		Usage: newUsage,
-		Max:   dc.MaxSpecBytes,
 		Validate: func(ctx context.Context, spec []byte) error {
-			_, err := r.store.Plan(ctx, spec)
-			return r.refused.note(ctx, spec, err)
+			return r.refused.note(ctx, spec, r.jobs.Check(dc.WithPrincipal(ctx, who), s.name, spec))
 		},
 		Commit: func(ctx context.Context, spec []byte) (synth.Source, error) {
-			name, err := r.store.Submit(ctx, spec)
-			if err != nil {
-				return nil, r.refused.note(ctx, spec, err)
-			}
-			return synth.Bytes([]byte(name + "\n")), nil
+			name, err := r.jobs.Submit(dc.WithPrincipal(ctx, who), s.name, spec)
+			return synth.Bytes([]byte(name + "\n")), r.refused.note(ctx, spec, err)
 		},
-	}
+	}).Open(ctx, flags)
 }
 
 func (r *room) planning() synth.CloneSpec {
 	return synth.CloneSpec{
 		Usage: "# Write a job and read back where it would run now, without running it.\n",
-		Max:   dc.MaxSpecBytes,
 		Commit: func(ctx context.Context, spec []byte) (synth.Source, error) {
-			plan, err := r.store.Plan(ctx, spec)
-			if err != nil {
-				return nil, err
-			}
-			var b bytes.Buffer
-			for task, node := range plan.Places {
-				fmt.Fprintf(&b, "task %d on %s\n", task, node)
-			}
-			if plan.Unplaced > 0 {
-				fmt.Fprintf(&b, "%d tasks unplaced: %s\n", plan.Unplaced, plan.Why)
-			}
-			return synth.Bytes(b.Bytes()), nil
+			plan, err := r.jobs.Plan(ctx, spec)
+			return synth.Bytes([]byte(plan)), err
 		},
 	}
 }

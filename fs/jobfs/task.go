@@ -1,195 +1,168 @@
 package jobfs
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
-	"slices"
-	"strconv"
+	"io"
+	"strings"
 
 	"missingos/fs/synth"
-	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 )
 
-// tasks is the directory of a job's tasks, by number.
-type tasks struct {
-	room *room
-	job  string
+// A task is one index of a job.
+type task struct {
+	job   *job
+	index uint32
 }
 
-func (d *tasks) Key() string { return base + "/" + d.job + "/tasks" }
-
-func (d *tasks) Attr(context.Context) (synth.Attr, error) {
-	return synth.Attr{IsDir: true, Mode: 0o755}, nil
-}
-
-func (d *tasks) Lookup(ctx context.Context, name string) (synth.Node, error) {
-	i, err := strconv.Atoi(name)
-	if err != nil || strconv.Itoa(i) != name {
-		return nil, dc.Errorf(dc.NotFound, "job.task", d.job+"/"+name, "tasks are numbered from 0")
+func (j *job) listTasks(ctx context.Context, from uint32, limit int) (indexes []uint32, err error) {
+	tasks, _, err := j.room.jobs.Tasks(ctx, j.id, from, limit)
+	for _, t := range tasks {
+		indexes = append(indexes, t.Index)
 	}
-	if _, err := d.room.store.Task(ctx, d.job, i); err != nil {
+	return indexes, err
+}
+
+func (j *job) findTask(ctx context.Context, k string, index uint32) (synth.Node, error) {
+	t := task{j, index}
+	if _, _, err := t.read(ctx); err != nil {
 		return nil, err
 	}
-	return d.room.task(d.job, i), nil
+	children := append(synth.StatusFiles("status", k+"/status", t.status), synth.StatusFiles("usage", k+"/usage", t.usage)...)
+	return synth.Static(k, append(children, []synth.Named{
+		{Name: "ctl", Node: synth.Ctl(k+"/ctl", synth.CtlSpec{Attr: j.owned(0o644), Commands: j.taskVerbs(&index)})},
+		{Name: "env", Node: t.sight(k+"/env", work.Look_ENV)},
+		{Name: "exec", Node: synth.Clone(k+"/exec", synth.CloneSpec{Attr: j.owned(0o600), Usage: execUsage, Max: maxExecBytes, Commit: t.exec})},
+		{Name: "exit", Node: t.line(k+"/exit", func(t *work.Task, _ string) any { return exitOf(t) })},
+		{Name: "files", Node: workDir{workFile{t, k + "/files", ""}}},
+		{Name: "node", Node: t.line(k+"/node", func(_ *work.Task, node string) any { return node })},
+		{Name: "pid", Node: t.line(k+"/pid", func(t *work.Task, _ string) any { return pidOf(t) })},
+		{Name: "stack", Node: t.sight(k+"/stack", work.Look_STACK)},
+		{Name: "stderr", Node: t.output(k+"/stderr", work.Look_STDERR)},
+		{Name: "stdout", Node: t.output(k+"/stdout", work.Look_STDOUT)},
+		{Name: "wait", Node: stream(k+"/wait", t.wait)},
+	}...)...), nil
 }
 
-func (d *tasks) List(ctx context.Context, after string, limit int) ([]synth.DirEntry, error) {
-	j, err := d.room.store.Job(ctx, d.job)
+// read gives the task as it is now, and the name of its node.
+func (t task) read(ctx context.Context) (*work.Task, string, error) {
+	tasks, nodes, err := t.job.room.jobs.Tasks(ctx, t.job.id, t.index, 1)
+	if len(tasks) == 0 || tasks[0].Index != t.index {
+		return nil, "", cmp.Or(err, error(dc.Errorf(dc.NotFound, "job.read", t.job.record.Name, "the job has no task %d", t.index)))
+	}
+	return tasks[0], nodes[tasks[0].Node], nil
+}
+
+func (t task) attempt(now *work.Task) *work.Attempt {
+	return &work.Attempt{Job: t.job.id, Task: t.index, Number: now.Attempt}
+}
+
+// look asks the node of the latest attempt. It gives nil, and no error, if there is nothing to see.
+func (t task) look(ctx context.Context, l *work.Look) (*work.Sight, error) {
+	now, _, err := t.read(ctx)
 	if err != nil {
 		return nil, err
 	}
-	var names []string
-	for i := range int(j.Desired) {
-		if n := strconv.Itoa(i); n > after {
-			names = append(names, n)
-		}
-	}
-	slices.Sort(names)
-	var list []synth.DirEntry
-	for _, n := range names[:min(len(names), limit)] {
-		list = append(list, synth.DirEntry{Name: n, IsDir: true, Key: d.Key() + "/" + n})
-	}
-	return list, nil
+	return t.lookAt(ctx, now, l)
 }
 
-// task is the directory of one task.
-func (r *room) task(job string, index int) synth.Dir {
-	k := fmt.Sprintf("%s/%s/tasks/%d", base, job, index)
-	line := func(name string, text func(client.JobTask) string) synth.Named {
-		return synth.Named{Name: name, Node: synth.Value(k+"/"+name, synth.ValueSpec{Read: func(ctx context.Context) ([]byte, error) {
-			t, err := r.store.Task(ctx, job, index)
-			if err != nil {
-				return nil, err
-			}
-			if s := text(t); s != "" {
-				return []byte(s + "\n"), nil
-			}
-			return nil, nil
-		}})}
+func (t task) lookAt(ctx context.Context, now *work.Task, l *work.Look) (*work.Sight, error) {
+	if now.Attempt == 0 {
+		return nil, nil
 	}
-	children := []synth.Named{
-		line("exit", func(t client.JobTask) string {
-			if t.Finished.IsZero() {
-				return ""
-			}
-			return strconv.Itoa(int(t.Exit))
-		}),
-		line("node", func(t client.JobTask) string { return t.NodeName }),
-		line("pid", func(t client.JobTask) string {
-			if t.PID == 0 {
-				return ""
-			}
-			return strconv.Itoa(int(t.PID))
-		}),
-		{Name: "stderr", Node: &output{room: r, job: job, index: index, stream: "stderr"}},
-		{Name: "stdout", Node: &output{room: r, job: job, index: index, stream: "stdout"}},
-		{Name: "wait", Node: synth.Stream(k+"/wait", synth.StreamSpec{Open: func(context.Context, uint32) (synth.Source, error) {
-			return synth.Once(func(ctx context.Context) ([]byte, error) { return r.waitTask(ctx, job, index) }), nil
-		}})},
+	l.Attempt = t.attempt(now)
+	sight, err := t.job.room.jobs.Look(ctx, dc.NodeID(now.Node), l)
+	if errors.Is(err, dc.NotFound) {
+		return nil, nil
 	}
-	return synth.Static(k, append(children, synth.StatusFiles("status", k+"/status", func(ctx context.Context) ([]synth.Pair, error) {
-		t, err := r.store.Task(ctx, job, index)
-		if err != nil {
+	return sight, err
+}
+
+func exitOf(t *work.Task) any {
+	if t.EndedMs == 0 || t.Exit < 0 {
+		return nil
+	}
+	return t.Exit
+}
+
+func pidOf(t *work.Task) any {
+	if t.Pid == 0 {
+		return nil
+	}
+	return t.Pid
+}
+
+// line is a file of one word, or empty.
+func (t task) line(key string, word func(*work.Task, string) any) synth.File {
+	return value(key, func(ctx context.Context) ([]byte, error) {
+		now, node, err := t.read(ctx)
+		if err != nil || word(now, node) == nil || node == "" {
 			return nil, err
 		}
-		return taskStatus(t), nil
-	})...)...)
+		return fmt.Appendln(nil, word(now, node)), nil
+	})
 }
 
-func taskStatus(t client.JobTask) []synth.Pair {
-	var exit any // unknown until it has ended
-	if !t.Finished.IsZero() {
-		exit = t.Exit
+// sight is asked of the node when it is read, not when it is listed.
+func (t task) sight(key string, at work.Look_At) synth.File {
+	return synth.Stream(key, synth.StreamSpec{Attr: t.job.owned(0o400), Open: func(ctx context.Context, _ uint32) (synth.Source, error) {
+		sight, err := t.look(ctx, &work.Look{At: at})
+		return synth.Bytes(sight.GetData()), err
+	}})
+}
+
+func (t task) status(ctx context.Context) ([]synth.Pair, error) {
+	now, node, err := t.read(ctx)
+	if err != nil {
+		return nil, err
 	}
 	return []synth.Pair{
-		{Key: "state", Value: t.State},
-		{Key: "node", Value: t.NodeName},
-		{Key: "pid", Value: t.PID},
-		{Key: "attempt", Value: t.Attempt},
-		{Key: "fence", Value: t.Fence},
-		{Key: "failures", Value: t.Failures},
-		{Key: "exit", Value: exit},
-		{Key: "reason", Value: t.Reason},
-		{Key: "placed", Value: t.Placed},
-		{Key: "started", Value: t.Started},
-		{Key: "ended", Value: t.Finished},
-	}
+		{Key: "state", Value: work.Word(now.State)},
+		{Key: "ready", Value: now.ReadyMs != 0},
+		{Key: "node", Value: node},
+		{Key: "pid", Value: now.Pid},
+		{Key: "ports", Value: strings.Trim(fmt.Sprint(now.Ports), "[]")},
+		{Key: "attempt", Value: now.Attempt},
+		{Key: "version", Value: now.Version},
+		{Key: "fence", Value: now.Fence},
+		{Key: "failures", Value: now.Failures},
+		{Key: "exit", Value: exitOf(now)},
+		{Key: "reason", Value: now.Reason},
+		{Key: "placed", Value: when(now.PlacedMs)},
+		{Key: "started", Value: when(now.StartedMs)},
+		{Key: "ended", Value: when(now.EndedMs)},
+	}, nil
 }
 
-// waitTask blocks until a task has succeeded, failed or been stopped.
-func (r *room) waitTask(ctx context.Context, job string, index int) ([]byte, error) {
-	for seen := ^uint64(0); ; {
-		j, err := patiently(ctx, func() (client.JobInfo, error) { return r.store.Await(ctx, job, seen) })
-		if err != nil {
-			return nil, err
-		}
-		t, err := patiently(ctx, func() (client.JobTask, error) { return r.store.Task(ctx, job, index) })
-		if err != nil {
-			return nil, err
-		}
-		switch t.State {
-		case "succeeded", "failed", "stopped":
-			return fmt.Appendf(nil, "%s exit %d\n", t.State, t.Exit), nil
-		}
-		if ctx.Err() != nil {
-			return nil, ctx.Err()
-		}
-		seen = j.Events
-	}
-}
-
-// output is a task's stdout or stderr, read from the node that runs its latest attempt.
-type output struct {
-	room   *room
-	job    string
-	index  int
-	stream string
-}
-
-func (o *output) Key() string {
-	return fmt.Sprintf("%s/%s/tasks/%d/%s", base, o.job, o.index, o.stream)
-}
-
-func (o *output) Attr(ctx context.Context) (synth.Attr, error) {
-	t, err := o.room.store.Task(ctx, o.job, o.index)
-	if err != nil {
-		return synth.Attr{}, err
-	}
-	_, size, err := o.room.output(ctx, t, o.index, o.stream, 0, 0)
-	return synth.Attr{Mode: 0o444, Size: size, ModTime: t.Finished}, err
-}
-
-func (o *output) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
-	t, err := o.room.store.Task(ctx, o.job, o.index)
-	if err != nil {
+func (t task) usage(ctx context.Context) ([]synth.Pair, error) {
+	now, _, err := t.read(ctx)
+	if !now.Active() {
 		return nil, err
 	}
-	return &outputHandle{output: o, task: t}, nil
+	sight, err := t.lookAt(ctx, now, &work.Look{At: work.Look_USAGE})
+	u := sight.GetUsage()
+	return []synth.Pair{{Key: "cpu-ms", Value: u.GetCpuMicros() / 1000}, {Key: "memory", Value: u.GetMemoryBytes()}, {Key: "processes", Value: u.GetProcesses()}}, err
 }
 
-// An outputHandle reads one attempt's output, as it was at open(2).
-type outputHandle struct {
-	*output
-	task client.JobTask
-}
-
-var _ synth.Reader = (*outputHandle)(nil)
-
-func (h *outputHandle) Read(ctx context.Context, dst []byte, off int64) (int, error) {
-	n := 0
-	for n < len(dst) {
-		data, _, err := h.room.output(ctx, h.task, h.index, h.stream, off+int64(n), min(len(dst)-n, chunk))
+// wait blocks until the task will not run again.
+func (t task) wait() func(context.Context) ([]byte, error) {
+	next := uint64(0)
+	return func(ctx context.Context) ([]byte, error) {
+		j, err := t.job.room.jobs.Await(ctx, t.job.id, next)
 		if err != nil {
-			return n, err
+			return nil, err
 		}
-		if len(data) == 0 {
-			break
+		now, _, err := t.read(ctx)
+		if err != nil {
+			return nil, err
 		}
-		n += copy(dst[n:], data)
+		if next = j.Events + 1; now.Active() || now.State == work.Task_PENDING {
+			return nil, nil
+		}
+		return fmt.Appendln(nil, work.Word(now.State), "exit", cmp.Or(exitOf(now), "-")), io.EOF
 	}
-	return n, nil
 }
-
-// Release has nothing to do.
-func (h *outputHandle) Release() {}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 
 	"missingos/srv/dc"
 )
@@ -61,6 +62,9 @@ type cloneHandle struct {
 	opener context.Context // the opener's principal, for a commit by release
 	turn   chan struct{}   // holds a token while nobody commits or replaces the answer
 
+	// writing is true from a write until a close. A release without a close is the daemon's end, and the request may be half of one.
+	writing atomic.Bool
+
 	mu      sync.Mutex
 	request []byte
 	fence   dc.Fence      // that it was written under
@@ -95,11 +99,13 @@ func (h *cloneHandle) Write(ctx context.Context, data []byte, _ int64) (int, err
 	}
 	h.request = append(h.request, data...)
 	h.dirty, h.refused = true, false
+	h.writing.Store(true)
 	return len(data), nil
 }
 
 // Flush validates what has been written; with nothing written it means nothing.
 func (h *cloneHandle) Flush(ctx context.Context) error {
+	h.writing.Store(false)
 	if err := h.lock(ctx); err != nil {
 		return err
 	}
@@ -201,7 +207,7 @@ func (h *cloneHandle) setAnswer(src Source) *cursor {
 // Release commits what was written and not read back, and ends the answer.
 func (h *cloneHandle) Release() {
 	h.mu.Lock()
-	answer, pending := h.answer, h.dirty && !h.refused
+	answer, pending := h.answer, h.dirty && !h.refused && !h.writing.Load()
 	h.mu.Unlock()
 	if answer != nil {
 		answer.close()

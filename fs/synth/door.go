@@ -26,6 +26,7 @@ const InterruptGrace = time.Second
 type Door struct {
 	node    dc.NodeID
 	log     *slog.Logger
+	guest   *Guest // nil: the node's own mount
 	errors  errorLog
 	names   commandNames
 	blocked atomic.Int64
@@ -80,6 +81,9 @@ func watchInterrupt(ctx context.Context, stop context.CancelFunc, cancel <-chan 
 
 // Principal is who a request speaks for.
 func (d *Door) Principal(h *fuse.InHeader) dc.Principal {
+	if g := d.guest; g != nil {
+		return dc.Principal{UID: g.UID, GID: g.GID, Groups: g.Groups, Job: g.Job, Node: d.node, PID: h.Pid, Command: d.names.of(h.Pid)}
+	}
 	return dc.Principal{UID: h.Uid, GID: h.Gid, Node: d.node, PID: h.Pid, Command: d.names.of(h.Pid)}
 }
 

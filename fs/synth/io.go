@@ -134,6 +134,7 @@ func (s *Server) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	s.mu.Lock()
 	delete(s.handles, in.Fh)
 	s.mu.Unlock()
+	o.released.Store(true)
 	o.h.Release()
 }
 

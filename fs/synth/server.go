@@ -23,6 +23,8 @@ const (
 
 	// SettleWait bounds how long a look-up waits for a [Settler].
 	SettleWait = 100 * time.Millisecond
+	// commitWait is how much longer, once its file has been released: then the change is sure to come.
+	commitWait = time.Second
 
 	// preferredIOBytes is st_blksize: stdio and shells gather that much before they write, so that a value, a command or a
 	// message of up to this size arrives in one write(2), and is one commit.
@@ -67,6 +69,7 @@ type open struct {
 	node        uint64
 	opener      uint32 // the thread that opened it
 	writes      bool
+	released    atomic.Bool
 	fence       atomic.Pointer[dc.Fence] // what its writes are conditioned on
 
 	mu     sync.Mutex
@@ -75,6 +78,7 @@ type open struct {
 
 // settling is a change that comes into effect at a release.
 type settling struct {
+	open  *open
 	room  string
 	done  <-chan struct{}
 	until time.Time
@@ -87,6 +91,8 @@ func NewServer(door *Door, root Dir) *Server {
 		door:          door,
 		root:          root,
 		started:       time.Now(),
+		lastNode:      FirstNumber(),
+		lastHandle:    FirstNumber(),
 		nodes:         make(map[uint64]*entry),
 		byKey:         make(map[string]uint64),
 		handles:       make(map[uint64]*open),
@@ -152,6 +158,14 @@ func (s *Server) node(id uint64) (Node, bool) {
 		return nil, false
 	}
 	return e.node, true
+}
+
+// Key is that of a node which the kernel knows; "" for another id.
+func (s *Server) Key(id uint64) string {
+	if n, ok := s.node(id); ok {
+		return n.Key()
+	}
+	return ""
 }
 
 func (s *Server) dir(id uint64) (Dir, fuse.Status) {
@@ -238,7 +252,7 @@ func (s *Server) noteSettling(o *open) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.settling = append(s.settling, settling{room(o.key), done, time.Now().Add(SettleWait)})
+	s.settling = append(s.settling, settling{o, room(o.key), done, time.Now().Add(SettleWait)})
 	s.unsettled.Store(int64(len(s.settling)))
 }
 
@@ -257,7 +271,7 @@ func (s *Server) settle(ctx context.Context, key string) {
 			continue
 		default:
 		}
-		if now.After(w.until) {
+		if now.After(w.until.Add(commitWait)) {
 			continue
 		}
 		kept = append(kept, w)
@@ -270,12 +284,16 @@ func (s *Server) settle(ctx context.Context, key string) {
 	s.unsettled.Store(int64(len(kept)))
 	s.mu.Unlock()
 	for _, w := range waits {
-		timer := time.NewTimer(time.Until(w.until))
-		select {
-		case <-w.done:
-		case <-timer.C:
-		case <-ctx.Done():
+		if w.await(ctx, w.until); w.open.released.Load() {
+			w.await(ctx, w.until.Add(commitWait))
 		}
-		timer.Stop()
+	}
+}
+
+func (w settling) await(ctx context.Context, until time.Time) {
+	select {
+	case <-w.done:
+	case <-time.After(time.Until(until)):
+	case <-ctx.Done():
 	}
 }

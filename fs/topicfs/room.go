@@ -153,6 +153,9 @@ func (t topic) fileAttr(mode uint32) synth.Attr {
 
 // writable finds another topic that the caller is about to have messages published to. The kernel has not seen its mode.
 func (t topic) writable(ctx context.Context, name string) (client.Descriptor, error) {
+	if err := synth.Granted(ctx, "topics/"+name); err != nil {
+		return client.Descriptor{}, err
+	}
 	d, err := t.store.Topic(ctx, name)
 	if err != nil {
 		return d, err

@@ -4,159 +4,339 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"missingos/scheduler/driver"
+	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 )
 
-// A Process is a task that was started; *driver.Process is one.
-type Process interface {
-	Started() <-chan struct{}
-	Done() <-chan struct{}
-	PID() int
-	Note() string
-	Exit() driver.Exit
-	Extend(lease time.Duration)
-	Stop()
-	Kill()
-}
-
-// Config is what an agent needs. All but Draining, Now and Log are required.
+// Config is what an agent needs. All but Now and Log are required.
 type Config struct {
-	Offer  func() Offer
-	Leader Leader
-	// Start runs a task under a lease, which is a time of Now.
-	Start func(t driver.Task, lease time.Duration) (Process, error)
-	// Draining tells whether the node is to give up its tasks.
-	Draining func() bool
-	// Now is a clock that counts suspended time. Default: driver.Now.
+	// Offer is what the node has for tasks, its labels, and whether it drains. It is asked before every heartbeat.
+	Offer   func() *work.Node
+	Leader  Leader
+	Runner  Runner
+	Archive Archive
+	// Now is a clock that counts suspended time. Default: shim.Now.
 	Now func() time.Duration
 	Log *slog.Logger
 }
 
-// Bounds of the conversation with the leader.
 const (
-	syncWait     = 2 * time.Second // how long the leader may hold a Sync for news
-	callTimeout  = 5 * time.Second
+	idleBeat     = 2 * time.Second        // how long the leader may hold a heartbeat for news
+	urgentBeat   = 500 * time.Millisecond // of a node with endpoints, which vanish when it is silent, or with tasks that live on its slack
 	firstBackoff = 50 * time.Millisecond
-	maxBackoff   = time.Second
-	maxStarting  = 8 // tasks that are being started at the same time
-	maxOutcomes  = 256
-	// handBack bounds how long a closing agent lets tasks end by themselves.
-	handBack = 3 * time.Second
+	maxBackoff   = 500 * time.Millisecond
+	maxStarting  = 2                     // tasks that are being started at the same time
+	refill       = 10 * time.Millisecond // after ends are reported, for the tasks that take their room: else one end brings one task, for ever
+	gatherFor    = 100 * time.Millisecond
+	maxOutcomes  = 1024
+	pruneEvery   = time.Minute
+	farewell     = 2 * time.Second // for the last words to the leader
 )
 
 // Agent runs the tasks of one node.
 type Agent struct {
 	cfg      Config
 	starting chan struct{} // a token for each task being started
-	closing  chan struct{}
-	close    sync.Once
-	ended    chan struct{}
-	drained  atomic.Bool // closing: as good as draining
+	news     chan struct{} // holds a token when there are outcomes
+	stop     context.CancelFunc
+	workers  sync.WaitGroup
+	node     atomic.Pointer[work.Node] // as registered
+	parsed   atomic.Pointer[driver.Task]
+	queued   atomic.Int32 // tasks that are being started, or wait for it
+	informed atomic.Bool  // orders have come
 
-	mu    sync.Mutex
-	lease time.Duration // when the present lease ends, by Now
+	// Of the goroutine that follows the orders.
+	epoch, seen uint64
+	adopted     []Process // that may have the long lease of a restart
+
+	mu       sync.Mutex
+	tasks    map[string]*task // what the orders name, and what still runs
+	held     map[numbered]bool
+	outcomes []*work.Outcome // to be reported, in order
 }
 
-// New makes an agent; Run runs it.
-func New(cfg Config) *Agent {
+// Start takes over what an earlier daemon has left running, and keeps the node at work until Close.
+func Start(cfg Config) *Agent {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
 	if cfg.Now == nil {
-		cfg.Now = driver.Now
+		cfg.Now = shim.Now
 	}
-	if cfg.Draining == nil {
-		cfg.Draining = func() bool { return false }
+	ctx, stop := context.WithCancel(context.Background())
+	a := &Agent{cfg: cfg, starting: make(chan struct{}, maxStarting), news: make(chan struct{}, 1), stop: stop, tasks: map[string]*task{}, held: map[numbered]bool{}}
+	for _, p := range cfg.Runner.Recover() {
+		t := a.add(p.Task().Attempt, p.Task().Fence)
+		t.process = p
+		a.adopted = append(a.adopted, p)
+		a.hold(p.Task(), true)
+		a.workers.Go(func() { t.run(ctx) })
 	}
-	return &Agent{cfg: cfg, starting: make(chan struct{}, maxStarting), closing: make(chan struct{}), ended: make(chan struct{})}
+	for _, loop := range []func(context.Context){a.follow, a.report, a.prune} {
+		a.workers.Go(func() { loop(ctx) })
+	}
+	return a
 }
 
-// WithDriver makes the agent start tasks with d.
-func WithDriver(d *driver.Driver) func(driver.Task, time.Duration) (Process, error) {
-	return func(t driver.Task, lease time.Duration) (Process, error) {
-		p, err := d.Start(t, lease)
-		if err != nil {
-			return nil, err // not a nil *Process in an interface
+// Close ends the agent while the cluster can still be reached. With keep, tasks go on under a long lease, for the next daemon; else they are killed, and may run
+// elsewhere at once.
+func (a *Agent) Close(ctx context.Context, keep bool) {
+	a.stop()
+	a.workers.Wait()
+	left := slices.DeleteFunc(a.all(), func(t *task) bool { return t.process == nil || t.ended.Load() })
+	restarting, patience := keep && len(left) > 0, farewell
+	if restarting {
+		patience = dc.SessionTTL / 2 // an election may be under way
+	}
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	if !keep {
+		for _, t := range left {
+			t.process.Abort()
 		}
-		return p, nil
+		left = slices.DeleteFunc(left, func(t *task) bool {
+			done := await(ctx, t.process.Done())
+			if done && t.process.Exit().Cause != shim.Lost { // it had ended by itself, and must not run again
+				t.tell(outcome(t.process.Exit(), nil))
+			}
+			return done
+		})
+	}
+	if a.epoch == 0 || a.flush(ctx) != nil {
+		return
+	}
+	if restarting {
+		_, _ = a.register(ctx, a.node.Load(), true) // else the lease is the usual one
+	}
+	orders, deadline, err := a.sync(ctx, &work.Heartbeat{Epoch: a.epoch, Leaving: len(left) == 0, Restarting: restarting, SaidNs: a.cfg.Now().Nanoseconds()})
+	if err != nil {
+		return
+	}
+	for _, as := range orders.Assignments {
+		for _, al := range as.Allocations {
+			if t := a.tasks[attempt(as, al).Name()]; t != nil && t.process != nil {
+				t.process.Order(shim.Order{Deadline: deadline})
+			}
+		}
 	}
 }
 
-// Run keeps the node at work until ctx ends or Close is called; then nothing that it has started runs any more. It is called once.
-func (a *Agent) Run(ctx context.Context) {
-	defer close(a.ended)
-	backoff := firstBackoff
-	for ctx.Err() == nil && !a.isClosing() {
-		sent := a.cfg.Now()
-		epoch, length, err := a.register(ctx)
+// follow renews the lease and carries out orders.
+func (a *Agent) follow(ctx context.Context) {
+	for backoff := time.Duration(0); await(ctx, time.After(backoff)); {
+		err := a.beat(ctx, backoff == 0)
+		switch {
+		case err == nil && a.seen != 0:
+			backoff = 0
+			continue
+		case errors.Is(err, dc.Stale):
+			a.cfg.Log.Warn("the node's lease has ended, and its tasks", "epoch", a.epoch)
+			a.epoch = 0
+			a.obey(ctx, &work.Orders{}, 0)
+		case err != nil:
+			a.cfg.Log.Debug("heartbeat for tasks", "err", err)
+		}
+		backoff = min(max(2*backoff, firstBackoff), maxBackoff)
+	}
+}
+
+// curtail cuts long leases back, as registering does at the leader; but not before there is a leader to renew them.
+func (a *Agent) curtail(ctx context.Context) error {
+	if len(a.adopted) == 0 {
+		return nil
+	}
+	if _, _, err := a.sync(ctx, &work.Heartbeat{}); err != nil && !errors.Is(err, dc.Stale) {
+		return err
+	}
+	for _, p := range a.adopted {
+		p.Order(shim.Order{Curtail: a.cfg.Now() + dc.SessionTTL - dc.JobLeaseMargin})
+	}
+	a.adopted = nil
+	return nil
+}
+
+func (a *Agent) beat(ctx context.Context, patient bool) error {
+	if err := a.curtail(ctx); err != nil {
+		return err
+	}
+	if offer := a.cfg.Offer(); a.epoch == 0 || !proto.Equal(offer, a.node.Load()) {
+		epoch, err := a.register(ctx, offer, false)
 		if err != nil {
-			a.cfg.Log.Debug("register for tasks", "err", err)
-			a.pause(ctx, backoff)
-			backoff = min(2*backoff, maxBackoff)
+			return err
+		}
+		a.epoch, a.seen = epoch, 0
+		a.node.Store(offer)
+		a.cfg.Log.Info("ready for tasks", "epoch", epoch, "draining", offer.Draining)
+	}
+	var slack work.Amount
+	wait := idleBeat
+	for _, t := range a.all() {
+		t.mu.Lock()
+		if slack.Add(1, t.slack); t.urgent {
+			wait = urgentBeat
+		}
+		t.mu.Unlock()
+	}
+	if !patient {
+		wait = 0
+	}
+	orders, deadline, err := a.sync(ctx, &work.Heartbeat{Epoch: a.epoch, Seen: a.seen, WaitMs: wait.Milliseconds(), Slack: slack.Slice()})
+	if err == nil {
+		a.obey(ctx, orders, deadline)
+		a.informed.Store(true)
+	}
+	return err
+}
+
+func (a *Agent) register(ctx context.Context, offer *work.Node, restarting bool) (epoch uint64, err error) {
+	n := proto.CloneOf(offer)
+	n.Restarting, n.SaidNs = restarting, a.cfg.Now().Nanoseconds()
+	return a.cfg.Leader.Register(ctx, n)
+}
+
+// sync sends a heartbeat, and gives the orders with the deadline until which they hold.
+func (a *Agent) sync(ctx context.Context, beat *work.Heartbeat) (*work.Orders, time.Duration, error) {
+	var sent time.Duration
+	orders, err := a.cfg.Leader.Sync(ctx, func() *work.Heartbeat {
+		this := proto.CloneOf(beat)
+		sent, beat.WaitMs = a.cfg.Now(), 0 // after an attempt that failed there is no time to lose
+		return this
+	})
+	return orders, sent + time.Duration(orders.GetLeaseMs())*time.Millisecond - dc.JobLeaseMargin, err
+}
+
+func attempt(as *work.Assignment, al *work.Allocation) *work.Attempt {
+	return &work.Attempt{Job: as.Job, Task: al.Task, Number: al.Attempt}
+}
+
+// obey passes orders on: what is new starts, what is not named any more is killed.
+func (a *Agent) obey(ctx context.Context, orders *work.Orders, deadline time.Duration) {
+	a.seen = orders.Revision
+	named := map[*task]bool{}
+	for _, as := range orders.Assignments {
+		for _, al := range as.Allocations {
+			t := a.find(attempt(as, al).Name())
+			fresh := t == nil
+			if fresh && !al.Started && as.Spec == nil {
+				continue // it comes with the next orders
+			} else if fresh {
+				t = a.add(attempt(as, al), al.Fence)
+			}
+			named[t] = true
+			if t.instruct(func(o *order) { o.as, o.al, o.deadline = as, al, deadline }); fresh {
+				a.workers.Go(func() { t.run(ctx) })
+			}
+		}
+	}
+	for _, t := range a.all() {
+		switch {
+		case named[t]:
+		case orders.Same:
+			t.instruct(func(o *order) { o.deadline = deadline })
+		case t.ended.Load():
+			a.mu.Lock()
+			delete(a.tasks, t.attempt.Name())
+			a.mu.Unlock()
+		default:
+			t.instruct(func(o *order) { o.disowned = true })
+		}
+	}
+}
+
+func (a *Agent) add(id *work.Attempt, fence uint64) *task {
+	t := &task{agent: a, attempt: id, fence: fence, urgent: true, woken: make(chan struct{}, 1), cancelled: make(chan struct{})}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.tasks[id.Name()] = t
+	return t
+}
+
+func (a *Agent) find(name string) *task {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.tasks[name]
+}
+
+func (a *Agent) all() []*task {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return slices.Collect(maps.Values(a.tasks))
+}
+
+func (a *Agent) report(ctx context.Context) {
+	for await(ctx, a.news) {
+		a.gather(ctx)
+		a.mu.Lock()
+		ends := slices.ContainsFunc(a.outcomes, func(o *work.Outcome) bool { return o.What != work.Outcome_RUNNING })
+		a.mu.Unlock()
+		if err := a.flush(ctx); err != nil {
+			a.cfg.Log.Debug("report of tasks", "err", err)
+			await(ctx, time.After(maxBackoff))
+			nudge(a.news)
+		} else if ends {
+			await(ctx, time.After(refill))
+		}
+	}
+}
+
+// gather lets outcomes pile up while the node has more to start: a report costs all voters more than a short task costs this one.
+func (a *Agent) gather(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, gatherFor)
+	defer cancel()
+	for a.queued.Load() > 0 && await(ctx, a.news) {
+	}
+}
+
+// flush reports all outcomes.
+func (a *Agent) flush(ctx context.Context) error {
+	for sent := 0; ; {
+		a.mu.Lock()
+		a.outcomes = a.outcomes[sent:]
+		sent = min(len(a.outcomes), maxOutcomes)
+		batch := a.outcomes[:sent:sent]
+		a.mu.Unlock()
+		if sent == 0 {
+			return nil
+		}
+		if err := a.cfg.Leader.Report(ctx, batch); err != nil {
+			return err
+		}
+	}
+}
+
+func (a *Agent) prune(ctx context.Context) {
+	for await(ctx, time.After(pruneEvery)) {
+		if !a.informed.Load() {
 			continue
 		}
-		backoff = firstBackoff
-		a.setLease(sent + length - dc.JobLeaseMargin)
-		a.cfg.Log.Info("ready for tasks", "epoch", epoch)
-		s := newSession(a, epoch, length)
-		s.run(ctx)
+		if err := a.cfg.Runner.Prune(time.Now(), func(name string) bool { return a.find(name) != nil }); err != nil {
+			a.cfg.Log.Warn("old files of tasks are not removed", "err", err)
+		}
 	}
 }
 
-// Close gives the node's tasks back, so that they run elsewhere at once, and waits for Run to return. It must come while the cluster can still be
-// reached from here. If ctx ends first, Run's own ctx must be ended to kill what is left.
-func (a *Agent) Close(ctx context.Context) error {
-	a.close.Do(func() {
-		a.drained.Store(true)
-		close(a.closing)
-	})
+// await gives false if ctx has ended.
+func await[T any](ctx context.Context, c <-chan T) bool {
 	select {
-	case <-a.ended:
-		return nil
+	case <-c:
 	case <-ctx.Done():
-		return dc.Errorf(dc.Unavailable, "close", "agent", "tasks are still ending: %w", ctx.Err())
 	}
+	return ctx.Err() == nil
 }
 
-func (a *Agent) isClosing() bool { return a.drained.Load() }
-
-func (a *Agent) draining() bool { return a.isClosing() || a.cfg.Draining() }
-
-func (a *Agent) register(ctx context.Context) (uint64, time.Duration, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	return a.cfg.Leader.Register(ctx, a.cfg.Offer())
-}
-
-// pause waits, or until the agent is to end.
-func (a *Agent) pause(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
+func nudge(c chan struct{}) {
 	select {
-	case <-t.C:
-	case <-ctx.Done():
-	case <-a.closing:
+	case c <- struct{}{}:
+	default:
 	}
 }
-
-func (a *Agent) setLease(until time.Duration) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.lease = until
-}
-
-func (a *Agent) leaseEnd() time.Duration {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.lease
-}
-
-func (a *Agent) leaseEnded() bool { return a.cfg.Now() >= a.leaseEnd() }
-
-// stale tells whether an error says that the lease has ended.
-func stale(err error) bool { return errors.Is(err, dc.Stale) }

@@ -1,15 +1,10 @@
-// Package agent makes what runs on this node match what the jobs leader has allocated to it.
+// Package agent makes what runs on this node match the jobs leader's orders, and tells what came of it.
 //
-// Concepts defined here: an [Allocation] is one attempt of one task, placed on this node under the node's lease; [Orders] are all of them; an [Outcome] is what
-// became of one.
+// The lease. Every heartbeat that is answered renews it. The agent counts from the moment it sent that heartbeat, on a clock that counts suspended time, and
+// takes dc.JobLeaseMargin off. Each task that the answer names gets the new deadline, and its shim kills it there, also when this process is stopped or dead.
 //
-// The lease. Registering opens it under a new epoch, every Sync that is answered renews it. The agent counts it from the moment it sent the request that was
-// answered, on a clock that counts suspended time, and takes dc.JobLeaseMargin off. Each task's shim holds that deadline and kills its task at it, so
-// the lease is kept also when this process is stopped, stuck or dead. When a lease has ended, the agent registers anew only after everything that ran under it is gone.
+// An attempt is started at most once: its directory stays while the orders name it. Beside that the agent checks health (health.go), measures what services
+// leave idle (slack.go), chooses ports (surround.go), and copies output to the job's log and archive (output.go).
 //
-// An allocation is started at most once: the orders are linearizable, and what has ended here is remembered while they still name it.
-//
-// Lock order: session.mu, then task.mu; Agent.mu, then nothing. Orders to a shim are written without any.
-//
-// What it does not do: it decides nothing about placement, retries or restarts; it only tells what happened.
+// It decides nothing about placement, retries or restarts. Agent.mu and task.mu are never held together, nor across I/O.
 package agent

@@ -1,182 +1,299 @@
 package agent
 
 import (
-	"maps"
-	"strconv"
+	"context"
+	"errors"
+	"io/fs"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"missingos/scheduler/driver"
-	"missingos/scheduler/jobspec"
+	"missingos/scheduler/driver/shim"
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 )
 
-// grace is how long a task has from TERM to KILL.
-const grace = 10 * time.Second
+const (
+	// extendStep is by how much a deadline must have moved for the shim to be woken.
+	extendStep = 900 * time.Millisecond
+	// startPatience is how long a task that is slow to begin keeps others from beginning.
+	startPatience = 200 * time.Millisecond
+	// killPatience is how long a shim has to kill its task.
+	killPatience = 10 * time.Second
+)
 
 // A task is one allocation's life on this node.
 type task struct {
-	s     *session
-	a     Allocation
-	woken chan struct{} // holds a token when it must end
+	agent     *Agent
+	attempt   *work.Attempt
+	fence     uint64
+	process   Process       // set before run, or by it
+	woken     chan struct{} // holds a token when there is a new order
+	cancelled chan struct{} // closed when it is to end
+	ended     atomic.Bool
 
-	mu    sync.Mutex
-	proc  Process
-	told  time.Duration // the lease that its shim knows of
-	end   End           // why it must end, None while it need not
-	kill  bool
-	ended bool
+	mu     sync.Mutex
+	order  order
+	slack  work.Amount
+	urgent bool // it calls for urgentBeat, or has not begun and may
+
+	gap bool // of copyOutput: its last append has failed
+
+	saving   sync.Mutex
+	progress driver.Progress
 }
 
-func (t *task) process() Process {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.proc
+// An order is what the leader wants of a task. One that was taken over has none at first.
+type order struct {
+	as       *work.Assignment
+	al       *work.Allocation
+	deadline time.Duration
+	disowned bool
 }
 
-func (t *task) hasEnded() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.ended
-}
+func (o *order) ends() bool { return o.disowned || o.al.GetStop() }
 
-// mustEnd makes the task end; the first reason holds, and killing is stronger than stopping.
-func (t *task) mustEnd(why End, kill bool) {
+func (t *task) instruct(change func(*order)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.end != None && (t.kill || !kill) {
+	if t.order.disowned {
 		return
 	}
-	if t.end == None {
-		t.end = why
+	if change(&t.order); t.order.ends() && !closed(t.cancelled) {
+		close(t.cancelled)
 	}
-	t.kill = kill
-	select {
-	case t.woken <- struct{}{}:
-	default:
-	}
+	nudge(t.woken)
 }
 
-func (t *task) fate() (end End, kill bool) {
+func (t *task) orders() order {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.end, t.kill
+	return t.order
 }
 
-// extend tells the shim of a lease that is later than the one it knows by at least step.
-func (t *task) extend(lease, step time.Duration) {
-	t.mu.Lock()
-	p, tell := t.proc, lease-t.told >= step
-	if tell {
-		t.told = lease
-	}
-	t.mu.Unlock()
-	if tell {
-		p.Extend(lease)
-	}
-}
-
-// run starts the task, unless it must end before, and sees it to its end.
-func (t *task) run() {
-	out := Outcome{ID: t.a.ID}
-	p, failure := t.start()
-	switch {
-	case p != nil:
-		out = t.watch(p)
-	case failure != nil:
-		out.End, out.Exit, out.Reason = Exited, 126, failure.Error()
-	default:
-		out.End, _ = t.fate()
-		out.Reason = "it had not begun"
-	}
-	t.mu.Lock()
-	t.ended = true
-	t.mu.Unlock()
-	t.s.tell(out)
-}
-
-// start waits for its turn and starts the process; neither process nor error means that it must not begin any more.
-func (t *task) start() (Process, error) {
-	starting := t.s.a.starting
-	for turn := false; !turn; {
-		if end, _ := t.fate(); end != None {
-			return nil, nil
-		}
-		select {
-		case starting <- struct{}{}:
-			turn = true
-		case <-t.woken:
-		}
-	}
-	defer func() { <-starting }()
-	if end, _ := t.fate(); end != None {
-		return nil, nil
-	}
-	spec, err := jobspec.Parse(t.a.Spec)
-	if err != nil {
-		return nil, err
-	}
-	lease := t.s.a.leaseEnd()
-	p, err := t.s.a.cfg.Start(t.work(spec), lease)
-	if err != nil {
-		return nil, err
-	}
-	t.mu.Lock()
-	t.proc, t.told = p, lease
-	t.mu.Unlock()
-	t.extend(t.s.a.leaseEnd(), 1) // it may have been renewed meanwhile
+func closed(c <-chan struct{}) bool {
 	select {
-	case <-p.Started():
-	case <-p.Done():
-	case <-t.woken:
+	case <-c:
+		return true
+	default:
+		return false
 	}
-	return p, nil
 }
 
-// work is what the driver is to run.
-func (t *task) work(spec *jobspec.Spec) driver.Task {
-	env := maps.Clone(spec.Env)
-	if env == nil {
-		env = map[string]string{}
+func (t *task) tell(o *work.Outcome) {
+	a := t.agent
+	o.Job, o.Task, o.Fence, o.Reason = t.attempt.Job, t.attempt.Task, t.fence, strings.ToValidUTF8(o.Reason, "?")
+	a.mu.Lock()
+	a.outcomes = append(a.outcomes, o)
+	a.mu.Unlock()
+	nudge(a.news)
+}
+
+func (t *task) tellRunning(ready bool, reason string) {
+	t.tell(&work.Outcome{What: work.Outcome_RUNNING, Ready: ready, Pid: uint32(t.process.PID()), Ports: t.process.Task().Ports, Reason: reason})
+}
+
+// run sees the task to its end. If ctx ends before, it leaves it as it is.
+func (t *task) run(ctx context.Context) {
+	var end *work.Outcome
+	holds := t.process != nil
+	if !holds {
+		t.process = t.agent.cfg.Runner.Find(t.attempt)
 	}
-	index := strconv.FormatUint(uint64(t.a.Task), 10)
-	maps.Copy(env, map[string]string{
-		"DC_JOB": t.a.Job, "DC_TASK": index, "DC_INDEX": index, "DC_COUNT": strconv.Itoa(spec.Count), "DC_NODE": t.s.node,
-		"DC_ATTEMPT": strconv.FormatUint(uint64(t.a.Attempt), 10), "DC_FENCE": strconv.FormatUint(t.a.Fence, 10),
+	s := &steering{task: t, adopted: t.process != nil}
+	if s.adopted {
+		t.progress = t.process.Progress()
+	} else {
+		end = t.start(ctx, s)
+		holds = end == nil
+	}
+	if end == nil {
+		end = t.watch(ctx, s)
+	}
+	if ctx.Err() != nil {
+		return
+	}
+	if holds {
+		t.agent.hold(t.process.Task(), false)
+	}
+	t.ended.Store(true)
+	t.tell(end)
+}
+
+// start gives an outcome if the task has not got a process.
+func (t *task) start(ctx context.Context, s *steering) *work.Outcome {
+	a, o := t.agent, t.orders()
+	if o.al.Started {
+		return &work.Outcome{What: work.Outcome_LOST, Exit: -1, Reason: "its node knows nothing of it"}
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	a.workers.Go(func() {
+		await(ctx, t.cancelled)
+		cancel()
 	})
-	return driver.Task{
-		ID: t.a.ID.String(), Command: spec.Command, Script: spec.Script, Env: env, UID: t.a.UID, GID: t.a.GID, Groups: t.a.Groups,
-		MilliCPU: int64(spec.CPUMilli), MemoryBytes: spec.MemoryBytes, Time: spec.Time, Grace: grace,
+	unbegun := &work.Outcome{What: work.Outcome_STOPPED, Exit: -1, Reason: "it had not begun"}
+	a.queued.Add(1)
+	defer nudge(a.news)
+	defer a.queued.Add(-1)
+	select {
+	case a.starting <- struct{}{}:
+	case <-ctx.Done():
+		return unbegun
 	}
+	turn, yield := context.WithTimeout(ctx, startPatience)
+	defer yield()
+	context.AfterFunc(turn, func() { <-a.starting })
+	if closed(t.cancelled) {
+		return unbegun
+	}
+	job, err := t.surround(o.as)
+	if err == nil {
+		if t.process, err = a.cfg.Runner.Start(ctx, job); err != nil {
+			a.hold(job, false)
+		}
+	}
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return unbegun
+	case err != nil:
+		return failure(err)
+	}
+	s.steer()
+	select {
+	case <-t.process.Started():
+	case <-t.process.Done():
+	case <-turn.Done():
+	}
+	return nil
 }
 
-// watch reports the start, passes on that it must end, and gives the outcome.
-func (t *task) watch(p Process) Outcome {
-	started := p.Started()
-	for {
-		if end, kill := t.fate(); kill {
-			p.Kill()
-		} else if end != None {
-			p.Stop()
-		}
+func failure(err error) *work.Outcome {
+	o := &work.Outcome{What: work.Outcome_FAILED, Exit: shim.CannotStart, Reason: "it cannot be started: " + err.Error()}
+	switch {
+	case errors.Is(err, fs.ErrNotExist) || errors.Is(err, dc.NotFound):
+		o.Exit = shim.NotFound
+	case errors.Is(err, dc.Unavailable):
+		o.What = work.Outcome_LOST
+	}
+	return o
+}
+
+// watch passes orders on until the task has ended, and says how it has.
+func (t *task) watch(ctx context.Context, s *steering) *work.Outcome {
+	p := t.process
+	var copier, checks sync.WaitGroup
+	copier.Go(func() { t.copyOutput(ctx) })
+	alive, stop := context.WithCancel(ctx)
+	for started := p.Started(); ctx.Err() == nil && !closed(p.Done()); {
 		select {
 		case <-started:
 			started = nil
-			t.s.tell(Outcome{ID: t.a.ID, PID: p.PID(), Reason: p.Note()})
+			t.begun(alive, &checks, s.adopted)
+			s.begun = true
 		case <-t.woken:
+		case <-s.overdue:
+			p.Abort()
 		case <-p.Done():
-			if started != nil && p.PID() != 0 {
-				t.s.tell(Outcome{ID: t.a.ID, PID: p.PID(), Reason: p.Note()})
-			}
-			return t.outcome(p.Exit())
+		case <-ctx.Done():
+		}
+		s.steer()
+	}
+	stop()
+	checks.Wait()
+	if ctx.Err() == nil && closed(p.Started()) && (!s.begun || p.Task().Spec.Kind.Endless()) {
+		t.tellRunning(false, "") // its endpoint does not wait for its output to be copied
+	}
+	if copier.Wait(); ctx.Err() != nil {
+		return nil
+	}
+	t.mu.Lock()
+	t.slack, t.urgent = work.Amount{}, false
+	t.mu.Unlock()
+	return outcome(p.Exit(), t.seal(ctx))
+}
+
+func outcome(exit shim.Exit, sealed *work.Sealed) *work.Outcome {
+	o := &work.Outcome{What: work.Outcome_FAILED, Exit: int32(exit.Code), Reason: exit.Reason, Sealed: sealed}
+	switch {
+	case exit.Cause == shim.Ordered:
+		o.What = work.Outcome_STOPPED
+	case exit.Cause == shim.Lost:
+		o.What = work.Outcome_LOST
+	case exit.Cause == shim.Itself && exit.Code == 0:
+		o.What = work.Outcome_SUCCEEDED
+	}
+	return o
+}
+
+// begun reports the start, and begins what goes on while the task runs.
+func (t *task) begun(ctx context.Context, checks *sync.WaitGroup, adopted bool) {
+	spec := t.process.Task().Spec
+	if !adopted || !spec.Health.Wanted() { // else it stays as ready as it was, until checks say otherwise
+		t.tellRunning(spec.Kind.Endless() && !spec.Health.Wanted(), t.process.Note())
+	}
+	t.mu.Lock()
+	t.urgent = spec.Kind.Endless() && len(spec.Ports) > 0 || spec.Preemptible
+	t.mu.Unlock()
+	if spec.Health.Wanted() {
+		checks.Go(func() { t.checkReady(ctx, &spec.Health) })
+	}
+	if spec.Live.Wanted() {
+		checks.Go(func() { t.checkAlive(ctx, &spec.Live) })
+	}
+	if spec.Kind.Endless() && !spec.Preemptible {
+		checks.Go(func() { t.measure(ctx, spec.Need) })
+	}
+}
+
+// steering is what a process has been told.
+type steering struct {
+	*task
+	adopted, begun, stopped, killed bool
+	deadline                        time.Duration
+	frozen, known                   bool             // one that was taken over may be either
+	overdue                         <-chan time.Time // when the shim should have killed it
+}
+
+func (s *steering) steer() {
+	o, p := s.orders(), s.process
+	if o.disowned {
+		p.Abort() // as lost, which is what the leader takes it for
+		return
+	}
+	if o.al == nil || s.killed {
+		return
+	}
+	if frozen := o.as.Paused && !o.ends(); s.begun && (frozen != s.frozen || s.adopted && !s.known) {
+		s.frozen, s.known = frozen, true
+		p.Freeze(frozen)
+	}
+	switch {
+	case o.al.Kill:
+		s.killed, s.overdue = true, time.After(min(killPatience, o.deadline-s.agent.cfg.Now()))
+		p.Order(shim.Order{Kill: true})
+		return
+	case o.al.Stop && !s.stopped:
+		s.stopped = true
+		p.Order(shim.Order{Stop: true})
+	}
+	if o.deadline >= s.deadline+extendStep {
+		s.deadline, s.overdue = o.deadline, time.After(o.deadline-s.agent.cfg.Now()+dc.JobLeaseMargin/2)
+		p.Order(shim.Order{Deadline: o.deadline})
+	}
+	for _, sig := range o.as.Signals {
+		if s.begun && sig.Serial > max(s.fence, s.progress.Signal) && (sig.Task == nil || *sig.Task == s.attempt.Task) {
+			s.advance(func(p *driver.Progress) { p.Signal = sig.Serial })
+			p.Order(shim.Order{Signal: int(sig.Number)})
 		}
 	}
 }
 
-// outcome says how it ended. What had been told to end and did well all the same has done its work.
-func (t *task) outcome(exit driver.Exit) Outcome {
-	end, _ := t.fate()
-	if end == None || end == Moved && exit.Code == 0 {
-		end = Exited
-	}
-	return Outcome{ID: t.a.ID, End: end, Exit: exit.Code, Reason: exit.Reason}
+func (t *task) advance(change func(*driver.Progress)) {
+	t.saving.Lock()
+	defer t.saving.Unlock()
+	change(&t.progress)
+	t.process.SaveProgress(t.progress)
 }

@@ -1,34 +1,44 @@
 package driver
 
 import (
-	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
+	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/driver/shim"
+	"missingos/scheduler/jobspec"
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 )
 
 // cgroupRoot is the directory of all tasks in each hierarchy.
 const cgroupRoot = "dc"
 
+// shimsGroup, below that, keeps shims out of the daemon's group, which a service manager empties when it restarts that.
+const shimsGroup = "shims"
+
+// controllers are those that limit tasks.
+var controllers = []string{"memory", "cpu", "pids"}
+
 // hierarchies are the cgroup hierarchies that this machine has mounted.
 type hierarchies struct {
-	v2     string // mount point of the v2 hierarchy, perhaps without controllers; "" if there is none
-	v2Own  bool   // the controllers are v2's
-	cpu    string // directory under which v1 groups are made: mount point and own group
-	memory string
+	v2 string            // mount point of the v2 hierarchy, perhaps without controllers; "" if there is none
+	v1 map[string]string // by controller, the directory under which groups are made: mount point and own group
 }
 
 // detect reads the mounts. Nothing is changed.
 func detect() hierarchies {
-	var h hierarchies
+	h := hierarchies{v1: map[string]string{}}
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
 		return h
@@ -49,18 +59,12 @@ func detect() hierarchies {
 			if !shows(left[4], unix.CGROUP_SUPER_MAGIC) {
 				continue
 			}
-			options := strings.Split(right[2], ",")
-			if h.cpu == "" && slices.Contains(options, "cpu") {
-				h.cpu = filepath.Join(left[4], own["cpu"])
-			}
-			if h.memory == "" && slices.Contains(options, "memory") {
-				h.memory = filepath.Join(left[4], own["memory"])
+			for c := range strings.SplitSeq(right[2], ",") {
+				if slices.Contains(controllers, c) && h.v1[c] == "" {
+					h.v1[c] = filepath.Join(left[4], own[c])
+				}
 			}
 		}
-	}
-	if h.v2 != "" {
-		controllers, _ := os.ReadFile(filepath.Join(h.v2, "cgroup.controllers"))
-		h.v2Own = bytes.Contains(controllers, []byte("memory"))
 	}
 	return h
 }
@@ -71,7 +75,7 @@ func shows(path string, magic int64) bool {
 	return unix.Statfs(path, &st) == nil && int64(st.Type) == magic
 }
 
-// ownGroups gives this process' group in each v1 hierarchy.
+// ownGroups gives this process' group by v1 controller, and under "" that in v2.
 func ownGroups() map[string]string {
 	own := map[string]string{}
 	text, _ := os.ReadFile("/proc/self/cgroup")
@@ -87,202 +91,194 @@ func ownGroups() map[string]string {
 	return own
 }
 
-// group is the cgroups of one task, or of a node's tasks (task "").
+// A group is the cgroups of one task, or of a node's tasks.
 type group struct {
-	h       hierarchies
-	v2      string // directories; "" if there is none
-	cpu     string // v1
-	memory  string // v1
-	missing []string
+	V2 string            // "" if there is none
+	V1 map[string]string // by controller
 }
 
-func (h hierarchies) group(node, task string) *group {
-	g := &group{h: h}
-	under := func(base string) string {
-		if base == "" {
-			return ""
+// nodeGroup makes the groups of a node's tasks, as far as that is allowed.
+func nodeGroup(name string) group {
+	h, g := detect(), group{V1: map[string]string{}}
+	for c, base := range h.v1 {
+		if dir := filepath.Join(base, cgroupRoot, name); os.MkdirAll(dir, 0o755) == nil {
+			g.V1[c] = dir
 		}
-		return filepath.Join(base, cgroupRoot, node, task)
 	}
-	g.v2 = under(h.v2)
-	if !h.v2Own {
-		g.cpu, g.memory = under(h.cpu), under(h.memory)
+	if h.v2 == "" {
+		return g
+	}
+	for _, base := range []string{h.v2, filepath.Join(h.v2, ownGroups()[""])} { // an ordinary user may have been given the second
+		dir, shims := filepath.Join(base, cgroupRoot, name), filepath.Join(base, cgroupRoot, shimsGroup)
+		if os.MkdirAll(shims, 0o755) == nil && canEnter(shims) && os.MkdirAll(dir, 0o755) == nil {
+			g.V2 = dir
+			enable(base, filepath.Dir(dir), dir)
+			break
+		}
 	}
 	return g
 }
 
-func (g *group) dirs() []string {
-	return slices.DeleteFunc([]string{g.v2, g.cpu, g.memory}, func(dir string) bool { return dir == "" })
+// canEnter tries to fork into a group, which takes Linux 5.7 and a clone3 that no filter refuses.
+func canEnter(dir string) bool {
+	f, err := os.Open(dir)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	_, err = syscall.ForkExec("/", nil, &syscall.ProcAttr{Dir: os.DevNull, Sys: &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(f.Fd())}})
+	return err == unix.ENOTDIR
 }
 
-// create makes the groups and sets limits. What it cannot do it says in note; directories that cannot be made are forgotten.
-func (g *group) create(milliCPU, memoryBytes int64) (note string) {
-	if g.h.v2Own {
-		g.delegate()
-	}
-	for _, x := range []struct {
-		dir  *string
-		what string
-	}{{&g.v2, "kill as a whole"}, {&g.cpu, "cpu"}, {&g.memory, "memory"}} {
-		if *x.dir != "" && os.MkdirAll(*x.dir, 0o755) != nil {
-			g.lacks(x.what)
-			*x.dir = ""
-		}
-	}
-	if g.v2 == "" {
-		g.lacks("kill as a whole")
-	}
-	shares, bytes := max(2, min(milliCPU*1024/1000, 262144)), strconv.FormatInt(memoryBytes, 10)
-	if g.h.v2Own {
-		g.limit(g.v2, "cpu.weight", strconv.FormatInt(1+(shares-2)*9999/262142, 10), "cpu")
-		g.limit(g.v2, "memory.max", bytes, "memory")
-		g.limit(g.v2, "memory.swap.max", "0", "")
-	} else {
-		g.limit(g.cpu, "cpu.shares", strconv.FormatInt(shares, 10), "cpu")
-		g.limit(g.memory, "memory.limit_in_bytes", bytes, "memory")
-		g.limit(g.memory, "memory.memsw.limit_in_bytes", bytes, "")
-	}
-	if len(g.missing) == 0 {
-		return ""
-	}
-	return "not enforced for want of cgroups: " + strings.Join(g.missing, ", ")
-}
-
-// limit writes a setting; what names it in the note if that fails, "" if it may (swap is not always accounted).
-func (g *group) limit(dir, file, value, what string) {
-	if dir == "" || os.WriteFile(filepath.Join(dir, file), []byte(value), 0o644) != nil {
-		g.lacks(what)
-	}
-}
-
-func (g *group) lacks(what string) {
-	if what != "" && !slices.Contains(g.missing, what) {
-		g.missing = append(g.missing, what)
-	}
-}
-
-// delegate turns the v2 controllers on, from the root down to the node's directory, where that is allowed.
-func (g *group) delegate() {
-	dir := g.h.v2
-	for _, name := range []string{"", cgroupRoot, filepath.Base(filepath.Dir(g.v2))} {
-		dir = filepath.Join(dir, name)
-		_ = os.Mkdir(dir, 0o755)
-		for _, c := range []string{"+cpu", "+memory"} {
-			_ = os.WriteFile(filepath.Join(dir, "cgroup.subtree_control"), []byte(c), 0o644)
+// enable hands controllers down. A group that has processes, as the root of a container does, refuses memory; it would take the others, and then no process
+// could enter a group below it. A limit that cannot be set tells of it.
+func enable(dirs ...string) {
+	for _, dir := range dirs {
+		for _, c := range controllers {
+			if set(dir, "cgroup.subtree_control", "+"+c) != nil && c == "memory" {
+				return
+			}
 		}
 	}
 }
 
-// enter moves the calling thread into the v1 groups, so that a process forked by it begins there. leave moves it back.
-func (g *group) enter() (leave func(), err error) {
-	tid := []byte(strconv.Itoa(unix.Gettid()))
-	var back []string
-	leave = func() {
-		for _, dir := range back {
-			_ = os.WriteFile(filepath.Join(dir, "tasks"), tid, 0o644)
+func (g group) child(name string) group {
+	child := group{V1: map[string]string{}}
+	if g.V2 != "" {
+		child.V2 = filepath.Join(g.V2, name)
+	}
+	for c, dir := range g.V1 {
+		child.V1[c] = filepath.Join(dir, name)
+	}
+	return child
+}
+
+func (g group) name() string { return filepath.Base(cmp.Or(g.dirs()...)) }
+
+func (g group) old() []string { return slices.Compact(slices.Sorted(maps.Values(g.V1))) }
+
+func (g group) dirs() []string {
+	if g.V2 == "" {
+		return g.old()
+	}
+	return append(g.old(), g.V2)
+}
+
+func set(dir, file string, value any) error {
+	if dir == "" {
+		return fs.ErrNotExist
+	}
+	fd, err := unix.Open(dir+"/"+file, unix.O_WRONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	_, err = unix.Write(fd, fmt.Append(nil, value))
+	return err
+}
+
+// get reads the number after a key in a file; 0 if there is none.
+func get(dir, file, key string) int64 {
+	if dir == "" {
+		return 0
+	}
+	var buf [4096]byte
+	for line := range strings.Lines(string(shim.ReadSmall(dir+"/"+file, buf[:]))) {
+		if digits, ok := strings.CutPrefix(line, key); ok {
+			n, _ := strconv.ParseInt(strings.TrimSpace(digits), 10, 64)
+			return n
 		}
 	}
-	for _, x := range []struct{ dir, base string }{{g.cpu, g.h.cpu}, {g.memory, g.h.memory}} {
-		if x.dir == "" {
-			continue
+	return 0
+}
+
+// create makes a task's groups and sets its limits. Those that cannot be set it names in note.
+func (g group) create(s *jobspec.Spec) (note string, err error) {
+	for _, dir := range g.dirs() {
+		if err := os.Mkdir(dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
+			return "", err
 		}
-		if err := os.WriteFile(filepath.Join(x.dir, "tasks"), tid, 0o644); err != nil {
-			leave()
-			return nil, fmt.Errorf("join %s: %w", x.dir, err)
-		}
-		back = append(back, x.base)
 	}
-	return leave, nil
+	milli, bytes := s.Need[work.CPU], s.Need[work.Memory]*dc.MiB
+	if s.Preemptible {
+		milli = 0
+	}
+	var missing []string
+	for _, l := range []struct {
+		controller, v1, v2 string
+		inV1, inV2         int64
+		optional           bool // swap is not always accounted
+	}{
+		{"cpu", "cpu.shares", "cpu.weight", max(2, min(milli*1024/1000, 262144)), max(1, min(milli/10, 10000)), false},
+		{"memory", "memory.limit_in_bytes", "memory.max", bytes, bytes, false},
+		{"memory", "memory.memsw.limit_in_bytes", "memory.swap.max", bytes, 0, true},
+		{"pids", "pids.max", "pids.max", int64(s.Pids), int64(s.Pids), false},
+	} {
+		if set(g.V1[l.controller], l.v1, l.inV1) != nil && set(g.V2, l.v2, l.inV2) != nil && !l.optional {
+			missing = append(missing, l.controller)
+		}
+	}
+	if len(missing) > 0 {
+		note = "not enforced for want of cgroups: " + strings.Join(missing, ", ")
+	}
+	return note, nil
 }
 
 // oom tells whether the kernel has killed a process of the group for want of memory.
-func (g *group) oom() bool {
-	for _, x := range []struct{ dir, file string }{{g.v2, "memory.events"}, {g.memory, "memory.oom_control"}} {
-		if x.dir == "" {
-			continue
-		}
-		text, _ := os.ReadFile(filepath.Join(x.dir, x.file))
-		for line := range strings.Lines(string(text)) {
-			if n, ok := strings.CutPrefix(strings.TrimSpace(line), "oom_kill "); ok && n != "0" {
-				return true
-			}
-		}
+func (g group) oom() bool {
+	if dir := g.V1["memory"]; dir != "" {
+		return get(dir, "memory.oom_control", "oom_kill ") > 0
 	}
-	return false
+	return get(g.V2, "memory.events", "oom_kill ") > 0
 }
 
-// pids lists the processes of the group.
-func (g *group) pids() (pids []int) {
-	for _, dir := range g.dirs() {
-		text, _ := os.ReadFile(filepath.Join(dir, "cgroup.procs"))
-		for f := range strings.FieldsSeq(string(text)) {
-			if pid, err := strconv.Atoi(f); err == nil && pid > 0 {
-				pids = append(pids, pid)
-			}
+// cpu is in microseconds.
+func (g group) cpu() int64 { return get(g.V2, "cpu.stat", "usage_usec ") }
+
+// memory is the working set in bytes: all but the cache that can be dropped at once.
+func (g group) memory() int64 {
+	if dir := g.V1["memory"]; dir != "" {
+		return get(dir, "memory.usage_in_bytes", "") - get(dir, "memory.stat", "inactive_file ")
+	}
+	return get(g.V2, "memory.current", "") - get(g.V2, "memory.stat", "inactive_file ")
+}
+
+func members(dir string) (pids []int) {
+	text, _ := os.ReadFile(filepath.Join(dir, "cgroup.procs"))
+	for f := range strings.FieldsSeq(string(text)) {
+		if pid, err := strconv.Atoi(f); err == nil && pid > 0 {
+			pids = append(pids, pid)
 		}
 	}
 	return pids
 }
 
-// killPause is between two looks at whether all processes have gone.
-const killPause = 2 * time.Millisecond
-
-// kill ends every process of the group and waits until they are gone, at most for the time given. It reports whether they are.
-func (g *group) kill(wait time.Duration) bool {
-	for begin := Now(); ; time.Sleep(killPause) {
-		pids := g.pids()
-		if len(pids) == 0 {
-			return true
+// destroy kills what is in the groups and removes them. It tells whether nothing is left; if not, it is to be called again.
+func (g group) destroy() (gone bool) {
+	gone = true
+	for _, dir := range g.dirs() {
+		if err := unix.Rmdir(dir); err != unix.EBUSY {
+			continue
 		}
-		if g.v2 != "" { // before Linux 5.14 there is no cgroup.kill; one by one then, until no new one appears
-			_ = os.WriteFile(filepath.Join(g.v2, "cgroup.kill"), []byte("1"), 0o644)
-		}
-		for _, pid := range pids {
-			if pid != os.Getpid() { // a shim's first thread is in its task's v1 groups for a moment
+		gone = false
+		if set(dir, "cgroup.kill", 1) != nil { // v1, or before Linux 5.14
+			for _, pid := range members(dir) {
 				_ = unix.Kill(pid, unix.SIGKILL)
 			}
 		}
-		if Now()-begin > wait {
-			return false
+		for _, below := range subgroups(dir) { // which a task without a sandbox may have made
+			group{V2: filepath.Join(dir, below)}.destroy()
 		}
 	}
+	return gone
 }
 
-// remove removes the groups, which must hold no processes; a group that holds groups stays.
-func (g *group) remove() {
-	for _, dir := range g.dirs() {
-		for range 50 { // a group is busy for a moment after its last process has gone
-			err := os.Remove(dir)
-			if err == nil || errors.Is(err, fs.ErrNotExist) || holdsGroups(dir) {
-				break
-			}
-			time.Sleep(killPause)
-		}
-	}
-}
-
-func holdsGroups(dir string) bool {
+func subgroups(dir string) (names []string) {
 	entries, _ := os.ReadDir(dir)
-	return slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.IsDir() })
-}
-
-// clear ends and removes what tasks an earlier daemon has left in the groups of a node.
-func (h hierarchies) clear(node string, wait time.Duration) error {
-	tasks := map[string]bool{}
-	for _, dir := range h.group(node, "").dirs() {
-		entries, _ := os.ReadDir(dir)
-		for _, e := range entries {
-			if e.IsDir() {
-				tasks[e.Name()] = true
-			}
+	for _, e := range entries {
+		if e.IsDir() {
+			names = append(names, e.Name())
 		}
 	}
-	for task := range tasks {
-		g := h.group(node, task)
-		if !g.kill(wait) {
-			return fmt.Errorf("processes of task %s, left by an earlier daemon, do not die", task)
-		}
-		g.remove()
-	}
-	return nil
+	return names
 }

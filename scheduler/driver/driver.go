@@ -1,173 +1,164 @@
 package driver
 
 import (
+	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"errors"
+	"io/fs"
 	"log/slog"
+	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
-	"time"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 
+	"missingos/scheduler/driver/image"
+	"missingos/scheduler/driver/shim"
+	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 )
 
-// Config says where tasks run.
+// Config says where tasks run. Dir and Shim are required.
 type Config struct {
-	// Dir holds a directory a task: its script, its working directory and its output. Two drivers must not share one.
+	// Dir is the node's own directory, which sandboxes do not show. Tasks and images are kept below it.
 	Dir string
-	// Shim is the command that runs [ShimMain] in a process of its own: {"/proc/self/exe", "shim"} by default.
+	// Shim is the command that runs shim.Main.
 	Shim []string
-	// MountPoint is where this node's tree is mounted, "" for nowhere.
+	// MountPoint is where a task without a sandbox finds the tree.
 	MountPoint string
-	Log        *slog.Logger
+	// Tree serves a task's /dc on a FUSE device, which stays the caller's, going on from what an earlier daemon's has left. It calls tie when the task
+	// begins and ceases to hold locks. Without Tree, sandboxes have no /dc.
+	Tree func(t *Task, device int, left []byte, tie func(bool) error) (Tree, error)
+	// Data is /dc/data as an owner sees it, for images.
+	Data func(ctx context.Context, owner *work.Owner) fs.FS
+	// NoSandbox runs tasks as an ordinary user's daemon does.
+	NoSandbox bool
+	Log       *slog.Logger
 }
 
-// Driver starts tasks and reads their output.
+// A Tree is a task's /dc while it is served.
+type Tree interface {
+	Idle() bool // no file is open
+	Close() (left []byte)
+}
+
+// Driver starts tasks and keeps what they leave. It is safe for concurrent use.
 type Driver struct {
-	cfg   Config
-	node  string // name of this driver's cgroups
-	alive *os.File
-	log   *slog.Logger
+	cfg     Config
+	boot    string
+	group   group
+	shims   *os.File // their cgroup; nil if there is none
+	sandbox bool
+	runtime []string // nil: no images
+	images  *image.Store
+	closing chan struct{}
+	follows sync.WaitGroup
+
+	mu     sync.Mutex
+	live   map[string]*Process
+	vacant []*vacancy
 }
 
 const (
-	lockName = "alive"
-	// clearWait bounds the wait for what an earlier daemon has left. Its shims end when it does; the kernel may need time to kill.
-	clearWait = 15 * time.Second
-	workDir   = "files"
+	tasksDir  = "tasks"
+	imagesDir = "images"
+
+	namespaces = unix.CLONE_NEWNS | unix.CLONE_NEWPID | unix.CLONE_NEWIPC | unix.CLONE_NEWUTS
 )
 
-// New prepares a driver. When it returns nothing that an earlier driver of the same directory has started runs any more.
-func New(cfg Config) (*Driver, error) {
+// New finds out what this machine can do. It touches no task: see Recover.
+func New(cfg Config) (_ *Driver, err error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	if len(cfg.Shim) == 0 {
-		cfg.Shim = []string{"/proc/self/exe", "shim"}
+	if cfg.Dir, err = filepath.Abs(cfg.Dir); err == nil {
+		cfg.Dir, err = filepath.EvalSymlinks(cfg.Dir)
 	}
-	dir, err := filepath.Abs(cfg.Dir)
 	if err == nil {
-		err = os.MkdirAll(dir, 0o700)
+		err = os.MkdirAll(filepath.Join(cfg.Dir, tasksDir), 0o700)
 	}
 	if err != nil {
-		return nil, dc.Errorf(dc.KindOf(err), "tasks", cfg.Dir, "%w", err)
+		return nil, dc.Wrap(err, "tasks", cfg.Dir)
 	}
-	cfg.Dir = dir
-	sum := sha256.Sum256([]byte(dir))
-	d := &Driver{cfg: cfg, node: hex.EncodeToString(sum[:6]), log: cfg.Log}
-	if err := d.clear(); err != nil {
-		return nil, dc.Errorf(dc.Busy, "tasks", dir, "%w", err)
+	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	if err != nil {
+		return nil, dc.Wrap(err, "tasks", "")
 	}
+	sum := sha256.Sum256([]byte(filepath.Join(cfg.Dir, tasksDir)))
+	d := &Driver{
+		cfg: cfg, boot: strings.TrimSpace(string(boot)), group: nodeGroup(hex.EncodeToString(sum[:6])),
+		images: image.NewStore(filepath.Join(cfg.Dir, imagesDir)), closing: make(chan struct{}), live: map[string]*Process{},
+	}
+	if d.group.V2 != "" {
+		if d.shims, err = os.Open(filepath.Join(d.group.V2, "..", shimsGroup)); err != nil {
+			return nil, dc.Wrap(err, "tasks", "")
+		}
+	}
+	if d.sandbox = !cfg.NoSandbox && canIsolate(); d.sandbox && cfg.Data != nil {
+		d.runtime = d.findRuntime()
+	}
+	cfg.Log.Info("tasks can run", "sandbox", d.sandbox, "images", d.runtime != nil, "cgroups", len(d.group.dirs()) > 0)
 	return d, nil
 }
 
-// clear waits until all shims of an earlier daemon have gone (each holds the lock file shared) and ends what they may have left.
-func (d *Driver) clear() error {
-	path := filepath.Join(d.cfg.Dir, lockName)
-	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
-	if err != nil {
-		return err
+// canIsolate tries what a sandbox needs, with arguments that fail in another way where it is there and allowed.
+func canIsolate() bool {
+	if os.Geteuid() != 0 || shim.AuditArch() == 0 || unix.MountSetattr(-1, "", 0, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}) != unix.ENOENT {
+		return false
 	}
-	hier := detect()
-	for begin := Now(); ; time.Sleep(5 * time.Millisecond) {
-		if err := hier.clear(d.node, clearWait); err != nil {
-			f.Close()
-			return err
-		}
-		err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
-		if err == nil {
-			break
-		}
-		if Now()-begin > clearWait {
-			f.Close()
-			return errors.New("tasks of an earlier daemon still run")
-		}
+	_, err := syscall.ForkExec("", nil, &syscall.ProcAttr{Sys: &syscall.SysProcAttr{Cloneflags: namespaces}})
+	return err == unix.ENOENT
+}
+
+// findRuntime gives an OCI runtime, told to leave cgroups to us. crun is the faster, and refuses hosts with v1 and v2 side by side.
+func (d *Driver) findRuntime() []string {
+	if path, err := exec.LookPath("crun"); err == nil && len(d.group.V1) == 0 {
+		return []string{path, "--cgroup-manager=disabled"}
 	}
-	if err := unix.Flock(int(f.Fd()), unix.LOCK_UN); err != nil {
-		f.Close()
-		return err
+	if path, err := exec.LookPath("runc"); err == nil {
+		return []string{path, "--rootless=true"}
 	}
-	d.alive = f
 	return nil
 }
 
-// Close releases the driver. Tasks that still run are killed as their pipes end.
-func (d *Driver) Close() error {
-	detect().group(d.node, "").remove()
-	return d.alive.Close()
+// Boot names this boot of the machine.
+func (d *Driver) Boot() string { return d.boot }
+
+// Labels say what it can run.
+func (d *Driver) Labels() map[string]string {
+	return map[string]string{jobspec.SandboxLabel: strconv.FormatBool(d.sandbox), jobspec.ImagesLabel: strconv.FormatBool(d.runtime != nil)}
 }
 
-func (d *Driver) taskDir(id string) string { return filepath.Join(d.cfg.Dir, id) }
-
-// A Kept is what is kept of a task.
-type Kept struct {
-	ID    string
-	Bytes int64     // of output
-	Last  time.Time // of its last change
-	// Running tells that it has not ended, or that its end is not all done.
-	Running bool
+// Close leaves tasks running for the next daemon, but for those that hold locks. Nothing is to be started beside or after it.
+func (d *Driver) Close() {
+	close(d.closing)
+	for _, p := range d.processes() {
+		p.detach()
+	}
+	d.follows.Wait()
+	d.shims.Close()
+	for _, dir := range d.group.dirs() {
+		_ = unix.Rmdir(dir) // unless tasks are in it
+	}
 }
 
-// Kept lists the tasks that this machine has output of.
-func (d *Driver) Kept() []Kept {
-	entries, err := os.ReadDir(d.cfg.Dir)
-	if err != nil {
-		return nil
-	}
-	var out []Kept
-	for _, e := range entries {
-		if !e.IsDir() {
-			continue
-		}
-		k := Kept{ID: e.Name(), Running: exists(filepath.Join(d.taskDir(e.Name()), workDir))}
-		files, _ := os.ReadDir(d.taskDir(k.ID))
-		for _, f := range files {
-			if st, err := f.Info(); err == nil {
-				if st.Mode().IsRegular() {
-					k.Bytes += st.Size()
-				}
-				if st.ModTime().After(k.Last) {
-					k.Last = st.ModTime()
-				}
-			}
-		}
-		out = append(out, k)
-	}
-	return out
+func (d *Driver) processes() []*Process {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return slices.Collect(maps.Values(d.live))
 }
 
-// Remove forgets the output and the working directory of a task that has ended.
-func (d *Driver) Remove(id string) error { return os.RemoveAll(d.taskDir(id)) }
-
-// Size gives the present size of a task's Stdout or Stderr; dc.NotFound if nothing of it is here.
-func (d *Driver) Size(id string, stream string) (int64, error) {
-	v, err := d.view(id, stream)
-	if err != nil {
-		return 0, err
-	}
-	defer v.close()
-	return v.size(), nil
+func (d *Driver) process(name string) *Process {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.live[name]
 }
 
-// ReadAt reads a task's Stdout or Stderr; short only at its present end.
-func (d *Driver) ReadAt(id string, stream string, p []byte, off int64) (int, error) {
-	if off < 0 {
-		return 0, dc.Errorf(dc.Invalid, "task.output", stream, "offset %d", off)
-	}
-	v, err := d.view(id, stream)
-	if err != nil {
-		return 0, err
-	}
-	defer v.close()
-	return v.readAt(p, off)
-}
-
-func (d *Driver) view(id string, stream string) (*view, error) {
-	if stream != Stdout && stream != Stderr {
-		return nil, dc.Errorf(dc.Invalid, "task.output", stream, "a task's outputs are stdout and stderr")
-	}
-	return openView(d.taskDir(id), stream)
-}
+func (d *Driver) dir(name string) string { return filepath.Join(d.cfg.Dir, tasksDir, name) }

@@ -1,391 +1,272 @@
-package driver_test
+package driver
 
 import (
-	"bytes"
 	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
-	"strconv"
+	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
+	"golang.org/x/sys/unix"
 
-	"missingos/scheduler/driver"
+	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 )
 
-// The test binary is also the shim, and a daemon that can be stopped and killed.
-func TestMain(m *testing.M) {
-	switch os.Getenv("DRIVER_TEST_ROLE") {
-	case "shim":
-		os.Unsetenv("DRIVER_TEST_ROLE")
-		os.Exit(driver.ShimMain(nil))
-	case "daemon":
-		daemon()
-		return
-	}
-	goleak.VerifyTestMain(m)
-}
+// A family has a child in a process group of its own, and another whose parent is gone.
+const family = "set -m; sleep 1000 & (sleep 1000 &); echo up; exec sleep 1000"
 
-func shim() []string { return []string{"/usr/bin/env", "DRIVER_TEST_ROLE=shim", exe()} }
-
-func exe() string {
-	path, err := os.Executable()
-	if err != nil {
-		panic(err)
-	}
-	return path
-}
-
-func newDriver(t *testing.T, dir string) *driver.Driver {
-	t.Helper()
-	d, err := driver.New(driver.Config{Dir: dir, Shim: shim()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { d.Close() })
-	return d
-}
-
-func task(id string, script string) driver.Task {
-	return driver.Task{
-		ID: id, Script: "#!/bin/bash\n" + script, Env: map[string]string{"DC_INDEX": "0"}, UID: uint32(os.Geteuid()), GID: uint32(os.Getegid()),
-		MilliCPU: 100, MemoryBytes: 64 * dc.MiB, Grace: 5 * time.Second,
-	}
-}
-
-func run(t *testing.T, d *driver.Driver, task driver.Task) *driver.Process {
-	t.Helper()
-	p, err := d.Start(task, driver.Now()+time.Minute)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { p.Kill(); <-p.Done() })
-	return p
-}
-
-func wait(t *testing.T, p *driver.Process) driver.Exit {
-	t.Helper()
-	select {
-	case <-p.Done():
-		return p.Exit()
-	case <-time.After(20 * time.Second):
-		t.Fatal("the task does not end")
-		panic("unreachable")
-	}
-}
-
-func started(t *testing.T, p *driver.Process) {
-	t.Helper()
-	select {
-	case <-p.Started():
-	case <-p.Done():
-		t.Fatalf("ended at once: %+v", p.Exit())
-	case <-time.After(20 * time.Second):
-		t.Fatal("the task does not start")
-	}
-}
-
-func output(t *testing.T, d *driver.Driver, id string, stream string) string {
-	t.Helper()
-	size, err := d.Size(id, stream)
-	if err != nil {
-		t.Fatal(err)
-	}
-	b := make([]byte, size)
-	n, err := d.ReadAt(id, stream, b, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(b[:n])
-}
-
-// until polls for a condition.
-func until(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); !ok(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("%s: not in time", what)
+func TestEndsAreToldTruthfully(t *testing.T) {
+	ways(t, everyWay, func(r *rig) {
+		p := r.run("env=A=b", "echo $A $N; echo err >/dev/stderr; exit 3")
+		r.ends(p, 3, shim.Itself, "exit status 3")
+		r.prints(p, "b 1\nerr\n")
+		if _, err := r.Start(r.Context(), p.Task()); err == nil {
+			r.Error("an attempt is started twice")
 		}
-	}
-}
+		r.ends(r.run("", "kill -USR1 $$"), 138, shim.Itself, "SIGUSR1")
+		r.ends(r.run("time=1s", "exec sleep 1000"), 143, shim.Failed, "limit of 1s")
+		absent := r.script("", "")
+		absent.Spec.Script, absent.Spec.Command = "", []string{"no-such"}
+		r.ends(r.begin(absent, patience), shim.NotFound, shim.Failed, "no-such")
 
-func alive(pid int) bool {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	return err == nil && !bytes.Contains(stat, []byte(") Z "))
-}
-
-// pidIn reads the number that a task has written to its output.
-func pidIn(t *testing.T, d *driver.Driver, id string) int {
-	t.Helper()
-	var pid int
-	until(t, "pid of a child", func() bool {
-		if _, err := d.Size(id, driver.Stdout); err != nil {
-			return false
-		}
-		pid, _ = strconv.Atoi(strings.TrimSpace(output(t, d, id, driver.Stdout)))
-		return pid > 0
+		p = r.up("", "trap 'exit 7' TERM; echo up; while :; do sleep 0.05; done")
+		p.Order(shim.Order{Stop: true})
+		r.ends(p, 7, shim.Ordered, "")
+		p = r.up("grace=100ms", "trap '' TERM; echo up; sleep 1000")
+		p.Order(shim.Order{Stop: true})
+		r.ends(p, 137, shim.Ordered, "")
 	})
-	return pid
 }
 
-func TestEnds(t *testing.T) {
-	d := newDriver(t, t.TempDir())
-	for i, c := range []struct {
-		name   string
-		task   func(*driver.Task)
-		want   driver.Exit
-		out    string
-		reason string
-	}{
-		{"success", func(k *driver.Task) { k.Script += "echo out $DC_INDEX; echo err >&2; pwd >/dev/null" }, driver.Exit{}, "out 0\n", ""},
-		{"status", func(k *driver.Task) { k.Script += "exit 3" }, driver.Exit{Code: 3}, "", "exit status 3"},
-		{"signal", func(k *driver.Task) { k.Script += "kill -SEGV $$" }, driver.Exit{Code: 139, Signal: 11}, "", "SIGSEGV"},
-		{"command", func(k *driver.Task) { k.Script, k.Command = "", []string{"echo", "task", "$DC_INDEX"} }, driver.Exit{}, "task 0\n", ""},
-		{"no such command", func(k *driver.Task) { k.Script, k.Command = "", []string{"no-such-thing"} }, driver.Exit{Code: 127}, "", "no-such-thing"},
-		{"not a program", func(k *driver.Task) { k.Script, k.Command = "", []string{"/etc/passwd"} }, driver.Exit{Code: 126}, "", "permission denied"},
-		{"no interpreter", func(k *driver.Task) { k.Script = "#!/no/such\n" }, driver.Exit{Code: 127}, "", "no such file"},
-		{"time limit", func(k *driver.Task) { k.Script += "sleep 100"; k.Time = 50 * time.Millisecond }, driver.Exit{Code: 143, Signal: 15, TimedOut: true}, "", "50ms"},
-		{"deaf to TERM", func(k *driver.Task) {
-			k.Script += "trap '' TERM; while :; do sleep 100; done"
-			k.Time, k.Grace = 300*time.Millisecond, 50*time.Millisecond
-		}, driver.Exit{Code: 137, Signal: 9, TimedOut: true}, "", "300ms"},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			k := task(strconv.Itoa(i+1), "")
-			c.task(&k)
-			got := wait(t, run(t, d, k))
-			reason := got.Reason
-			got.Reason = ""
-			if got != c.want || !strings.Contains(reason, c.reason) || (reason == "") != (c.reason == "") {
-				t.Errorf("got %+v (%s), want %+v (%s)", got, reason, c.want, c.reason)
-			}
-			if c.want.Code < 126 {
-				if out := output(t, d, k.ID, driver.Stdout); out != c.out {
-					t.Errorf("stdout %q, want %q", out, c.out)
-				}
-			}
-		})
-	}
-	if out := output(t, d, "1", driver.Stderr); out != "err\n" {
-		t.Errorf("stderr %q", out)
-	}
-	if err := d.Remove("1"); err != nil {
-		t.Error(err)
-	}
-	if _, err := d.Size("1", driver.Stdout); dc.KindOf(err) != dc.NotFound {
-		t.Errorf("removed output: %v", err)
-	}
-}
-
-func TestStopGivesTimeToEnd(t *testing.T) {
-	d := newDriver(t, t.TempDir())
-	p := run(t, d, task("1", "trap 'echo bye; exit 7' TERM; echo ready; while :; do sleep 0.01; done"))
-	until(t, "ready", func() bool {
-		n, err := d.Size("1", driver.Stdout)
-		return err == nil && n > 0
+func TestLimits(t *testing.T) {
+	ways(t, "plain sandbox image", func(r *rig) {
+		p := r.run("memory=32M", "x=x; for i in {1..28}; do x=$x$x; done")
+		if p.Note() != "" {
+			r.Skip(p.Note())
+		}
+		r.ends(p, 137, shim.Failed, "out of memory: its limit is 32M")
+		p = r.run("pids=32 cpu=2", "for i in {1..40}; do sleep 1000 & done")
+		r.until("refused", func() bool { return strings.Contains(output(p), "fork") })
+		if get(p.Group.V1["cpu"], "cpu.shares", "") != 2048 && get(p.Group.V2, "cpu.weight", "") != 200 {
+			r.Error("it has no weight")
+		}
 	})
-	p.Stop()
-	if got := wait(t, p); got.Code != 7 {
-		t.Errorf("got %+v", got)
-	}
-	if out := output(t, d, "1", driver.Stdout); out != "ready\nbye\n" {
-		t.Errorf("stdout %q", out)
-	}
 }
 
-func TestKillEndsTheWholeTask(t *testing.T) {
-	d := newDriver(t, t.TempDir())
-	p := run(t, d, task("1", "setsid sleep 1000 & echo $!; wait"))
-	child := pidIn(t, d, "1")
-	<-p.Started() // its output may be there first; before this it is the shim that is killed
-	p.Kill()
-	if got := wait(t, p); got.Signal != 9 {
-		t.Errorf("got %+v", got)
-	}
-	if alive(child) {
-		t.Error("a process of the task outlives it")
-	}
-}
-
-func TestWhatTheFirstProcessLeavesIsKilled(t *testing.T) {
-	d := newDriver(t, t.TempDir())
-	p := run(t, d, task("1", "setsid sleep 1000 & echo $!"))
-	if got := wait(t, p); got.Code != 0 {
-		t.Errorf("got %+v", got)
-	}
-	if alive(pidIn(t, d, "1")) {
-		t.Error("a process of the task outlives it")
-	}
-}
-
-func TestLeaseEndsTheTaskUnlessExtended(t *testing.T) {
-	d := newDriver(t, t.TempDir())
-	k := task("1", "sleep 1000")
-	p, err := d.Start(k, driver.Now()+200*time.Millisecond)
-	if err != nil {
-		t.Fatal(err)
-	}
-	started(t, p)
-	end := driver.Now() + 600*time.Millisecond
-	p.Extend(end)
-	got := wait(t, p)
-	if now := driver.Now(); now < end || !got.Fenced || !strings.Contains(got.Reason, "lease") {
-		t.Errorf("ended %s after its lease: %+v", now-end, got)
-	}
-	p, err = d.Start(task("2", "echo ran"), driver.Now()-time.Second)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got := wait(t, p); !got.Fenced {
-		t.Errorf("ran after its lease: %+v", got)
-	}
-}
-
-func TestAShimThatIsKilledTakesItsTaskAlong(t *testing.T) {
-	d := newDriver(t, t.TempDir())
-	p := run(t, d, task("1", "setsid sleep 1000 & echo $!; wait"))
-	started(t, p)
-	if strings.Contains(p.Note(), "kill as a whole") {
-		t.Skip("here: ", p.Note())
-	}
-	child := pidIn(t, d, "1")
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.PID()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	shim, err := strconv.Atoi(strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))[1])
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := syscall.Kill(shim, syscall.SIGKILL); err != nil {
-		t.Fatal(err)
-	}
-	if got := wait(t, p); !got.Fenced {
-		t.Errorf("got %+v", got)
-	}
-	if alive(child) || alive(p.PID()) {
-		t.Error("the task outlives its shim")
-	}
-}
-
-func TestMemoryLimit(t *testing.T) {
-	d := newDriver(t, t.TempDir())
-	k := task("1", "head -c 200M /dev/zero | tail | wc -c; exit ${PIPESTATUS[1]}")
-	k.MemoryBytes = 32 * dc.MiB
-	p := run(t, d, k)
-	got := wait(t, p)
-	if strings.Contains(p.Note(), "memory") {
-		t.Skip("here: ", p.Note())
-	}
-	if !got.OOM || got.Code == 0 || !strings.Contains(got.Reason, "32 MiB") {
-		t.Errorf("got %+v", got)
-	}
-}
-
-func TestOutputIsBounded(t *testing.T) {
-	d := newDriver(t, t.TempDir())
-	p := run(t, d, task("1", "head -c 30M /dev/zero | tr '\\0' x; echo; echo last"))
-	if got := wait(t, p); got.Code != 0 {
-		t.Fatalf("got %+v", got)
-	}
-	out := output(t, d, "1", driver.Stdout)
-	if len(out) > dc.MaxTaskOutput+100 || !strings.HasPrefix(out, "[") || !strings.HasSuffix(out, "x\nlast\n") {
-		t.Fatalf("%d bytes, %.80q ... %q", len(out), out, out[len(out)-10:])
-	}
-	var dropped int
-	if _, err := fmt.Sscanf(out, "[%d bytes", &dropped); err != nil || dropped+len(out)-strings.IndexByte(out, '\n')-1 != 30*dc.MiB+6 {
-		t.Errorf("%d dropped of %d kept: %v", dropped, len(out), err)
-	}
-}
-
-func TestTheTreeIsAtDC(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
-	tree := t.TempDir()
-	if err := os.WriteFile(filepath.Join(tree, "mark"), []byte("node 2\n"), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := os.Stat("/dc"); err != nil {
-		if err := os.Mkdir("/dc", 0o755); err != nil {
-			t.Skip(err)
+func TestNothingOutlivesATask(t *testing.T) {
+	ways(t, everyWay, func(r *rig) {
+		for name, end := range map[string]func(*Process){
+			"first process": func(p *Process) { p.Order(shim.Order{Signal: int(unix.SIGTERM)}) },
+			"frozen":        func(p *Process) { p.Freeze(true); p.Order(shim.Order{Kill: true}) },
+			"shim stopped":  func(p *Process) { r.check(unix.Kill(p.shim.PID, unix.SIGSTOP)); p.Abort() },
+			"shim killed":   func(p *Process) { p.killShim() },
+		} {
+			if r.way == bare && name == "shim killed" { // nothing else knows its descendants
+				continue
+			}
+			p := r.up("", family)
+			pids := p.pids()
+			end(p)
+			if exit := r.wait(p); len(pids) < 3 || strings.HasPrefix(name, "shim") != (exit.Cause == shim.Lost) {
+				r.Errorf("%s: %v, %+v", name, pids, exit)
+			}
+			r.gone(pids...)
 		}
-	}
-	d, err := driver.New(driver.Config{Dir: t.TempDir(), Shim: shim(), MountPoint: tree})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer d.Close()
-	k := task("1", "cat /dc/mark; echo $DC_ROOT; pwd; id -u; id -G; touch mine; ls")
-	k.UID, k.GID, k.Groups = 65534, 65534, []uint32{65534, 100}
-	if got := wait(t, run(t, d, k)); got.Code != 0 {
-		t.Errorf("got %+v: %s", got, output(t, d, "1", driver.Stderr))
-	}
-	if out, want := output(t, d, "1", driver.Stdout), "node 2\n/dc\n/run/dc/task\n65534\n65534 100\nmine\n"; out != want {
-		t.Errorf("got %q, want %q", out, want)
-	}
-	if _, err := os.Stat("/dc/mark"); err == nil {
-		t.Error("the mount is visible outside")
-	}
+	})
 }
 
-// daemon runs one task and prints the pid of a child of it; then it waits to be killed or stopped. It never renews the lease.
-func daemon() {
-	d, err := driver.New(driver.Config{Dir: os.Args[1], Shim: shim()})
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
-	id := strconv.Itoa(len(d.Kept()) + 1)
-	p, err := d.Start(task(id, "setsid sleep 1000 & echo $! ; wait"), driver.Now()+3*time.Second)
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
-	<-p.Started()
-	for {
-		if b := make([]byte, 20); true {
-			if n, _ := d.ReadAt(id, driver.Stdout, b, 0); n > 0 && b[n-1] == '\n' {
-				fmt.Print(string(b[:n]))
-				break
+// The kill comes ever later: while the sandbox is built, while the runtime works, when the task runs.
+func TestShimOrRuntimeKilledWhileATaskBegins(t *testing.T) {
+	ways(t, "plain sandbox image", func(r *rig) {
+		for i := range 24 {
+			p := r.run("", family)
+			if time.Sleep(time.Duration(i*i) * 150 * time.Microsecond); i%2 == 0 {
+				p.killShim()
+			} else {
+				r.until("ended", func() bool {
+					if children := shim.Descendants(p.shim.PID); len(children) > 0 {
+						_ = unix.Kill(children[0], unix.SIGKILL)
+					}
+					return r.process(p.name) == nil
+				})
+			}
+			if exit := r.wait(p); exit.Code == 0 || exit.Reason == "" || len(subgroups(r.group.V2)) > 0 {
+				r.Errorf("round %d: %+v; groups %v", i, exit, subgroups(r.group.V2))
 			}
 		}
-		time.Sleep(5 * time.Millisecond)
-	}
-	select {}
+	})
 }
 
-func TestADaemonThatIsKilledOrStoppedLeavesNoTask(t *testing.T) {
-	for _, sig := range []syscall.Signal{syscall.SIGKILL, syscall.SIGSTOP} {
-		t.Run(sig.String(), func(t *testing.T) {
-			dir := t.TempDir()
-			cmd := exec.Command(exe(), dir)
-			cmd.Env = append(os.Environ(), "DRIVER_TEST_ROLE=daemon")
-			out, err := cmd.StdoutPipe()
-			if err != nil {
-				t.Fatal(err)
-			}
-			cmd.Stderr = os.Stderr
-			if err := cmd.Start(); err != nil {
-				t.Fatal(err)
-			}
-			defer func() { _ = cmd.Process.Kill(); _ = cmd.Wait() }()
-			var child int
-			if _, err := fmt.Fscan(out, &child); err != nil || !alive(child) {
-				t.Fatalf("child %d: %v", child, err)
-			}
-			if err := cmd.Process.Signal(sig); err != nil {
-				t.Fatal(err)
-			}
-			until(t, "the task is gone", func() bool { return !alive(child) })
-			if sig == syscall.SIGKILL {
-				newDriver(t, dir)
-			}
+func TestTheLeaseHoldsWithoutADaemon(t *testing.T) {
+	ways(t, everyWay, func(r *rig) {
+		p := r.up("", family)
+		pids := append(p.pids(), p.shim.PID)
+		p.Order(shim.Order{Curtail: shim.Now() + 500*time.Millisecond})
+		r.restart(func() { r.gone(pids...) })
+		if exit := r.wait(r.Find(p.Task().Attempt)); exit.Cause != shim.Lost || !strings.Contains(exit.Reason, "lease") {
+			r.Error(exit)
+		}
+	})
+}
+
+func TestTheNextDaemonAdopts(t *testing.T) {
+	ways(t, everyWay, func(r *rig) {
+		const script = "trap 'echo bye; exit 5' USR1; echo up; while :; do sleep 0.05; done"
+		stays, ends, locks := r.up("", script), r.up("", script), r.up("", script)
+		r.check(locks.tie(true))
+		r.restart(func() {
+			r.check(unix.Kill(ends.PID(), unix.SIGUSR1))
+			r.gone(ends.shim.PID, locks.shim.PID)
 		})
-	}
+		r.ends(r.Find(ends.Task().Attempt), 5, shim.Itself, "")
+		r.ends(r.Find(locks.Task().Attempt), 137, shim.Lost, "held a lock")
+		p := r.Find(stays.Task().Attempt)
+		r.until("the same process", func() bool { return p.PID() == stays.PID() })
+		p.Order(shim.Order{Signal: int(unix.SIGUSR1)})
+		r.prints(p, "up\nbye\n")
+	})
+}
+
+func TestAPidAloneIsNotAdopted(t *testing.T) {
+	ways(t, "plain sandbox", func(r *rig) {
+		self := os.Getpid() // which would be killed
+		for _, forged := range []identity{{r.boot, self, startTime(self) + 1}, {"another boot", self, startTime(self)}} {
+			p := r.up("", family)
+			pids := p.pids()
+			if adopted := r.restart(func() { r.check(writeJSON(p.path(identityFile), forged)) }); len(adopted) > 0 {
+				r.Error("adopted", forged)
+			}
+			r.wait(r.Find(p.Task().Attempt))
+			r.gone(append(pids, p.shim.PID)...)
+		}
+	})
+}
+
+func TestConfinement(t *testing.T) {
+	ways(t, "sandbox image", func(r *rig) {
+		for uid, capabilities := range map[uint32]string{0: "400", 1234: "000"} {
+			task := r.script("", `exec 2>/dev/null; kill 1; kill -SEGV 1; echo $UID; grep -E '^(CapEff|NoNewPrivs|Seccomp):' /proc/self/status
+				for f in /tmp/x ./x /dev/shm/x /etc/hosts /proc/sys/kernel/core_pattern /proc/1/mem; do : >> $f && echo $f; done
+				cat /proc/1/root/etc/passwd; unshare -U echo unshared; echo /tmp/* `+r.cfg.Dir+`/*/ | grep -c tasks; kill -0 `+fmt.Sprint(os.Getpid())+` && echo seen`)
+			task.Owner.Uid = uid
+			r.prints(r.begin(task, patience), fmt.Sprintf("%d\nCapEff:\t0000000000000%s\nNoNewPrivs:\t1\nSeccomp:\t2\n/tmp/x\n./x\n/dev/shm/x\n0\n", uid, capabilities))
+		}
+	})
+}
+
+func TestExec(t *testing.T) {
+	ways(t, everyWay, func(r *rig) {
+		got := ""
+		r.check(r.up("", "echo mine >f; echo $$ >pid; echo up; sleep 1000").Exec(r.Context(), &work.Exec{Command: []string{"bash", "-c", "cat f -; m() { grep -E '^(CapEff|NoNew|Seccomp:)' /proc/$1/status; }; [ \"$(m self)\" = \"$(m $(<pid))\" ] && exit $N; exit 9"}, Stdin: []byte("in")}, func(out *work.ExecOutput) error {
+			if got += string(out.Stdout) + string(out.Stderr); out.Exit != nil {
+				got += fmt.Sprint(*out.Exit)
+			}
+			return nil
+		}))
+		if got != "mine\nin1" {
+			r.Errorf("got %q", got)
+		}
+	})
+}
+
+func TestOutputIsBoundedAndKeepsItsOffsets(t *testing.T) {
+	ways(t, bare, func(r *rig) {
+		p := r.run("", "yes 123456789 | head -c 50000000")
+		r.wait(p)
+		if data, start, end, err := p.Output(0, 45_000_003, 4); string(data) != "4567" || end != 50_000_000 || end-start > dc.MaxTaskOutput {
+			r.Errorf("%q, %d to %d, %v", data, start, end, err)
+		}
+	})
+}
+
+func TestAFullDiskDoesNotStopATask(t *testing.T) {
+	ways(t, boxed, func(r *rig) {
+		r.check(unix.Mount("small", r.dir(""), "tmpfs", 0, "size=1m"))
+		defer unix.Unmount(r.dir(""), unix.MNT_DETACH)
+		r.ends(r.run("", "head -c 10000000 /dev/zero"), 0, shim.Itself, "")
+	})
+}
+
+// pair runs tasks until one gets the berth of the one before, which on a busy machine may have closed. The second is the one with LAST set.
+func (r *rig) pair(script string) (first, second *Process) {
+	r.until("a berth used twice", func() bool {
+		if second != nil {
+			second.Abort()
+			r.wait(second)
+		}
+		first = r.run("count=9", script)
+		r.wait(first)
+		next := r.script("count=9", script)
+		next.Env["LAST"] = "1"
+		second = r.begin(next, 5*patience)
+		return first.berth == second.berth
+	})
+	return first, second
+}
+
+func TestTheNextTaskTakesTheBerthAndNothingElse(t *testing.T) {
+	ways(t, "bare plain sandbox", func(r *rig) {
+		first, second := r.pair(`echo "up$LAST"; [ $LAST ] || exit 4; until [ -e go ]; do sleep 0.05; done`)
+		r.until("up", func() bool { return output(second) != "" })
+		first.Order(shim.Order{Kill: true})
+		first.Freeze(true)
+		first.Abort()
+		r.restart(func() {})
+		r.ends(r.Find(first.Task().Attempt), 4, shim.Itself, "")
+		r.prints(first, "up\n")
+		r.check(os.WriteFile(second.path("files/go"), nil, 0o644))
+		second = r.Find(second.Task().Attempt)
+		r.ends(second, 0, shim.Itself, "")
+		r.prints(second, "up1\n")
+	})
+}
+
+func TestAnOOMWithoutADaemonIsBlamedOnTheRightTask(t *testing.T) {
+	ways(t, boxed, func(r *rig) {
+		first, second := r.pair(`[ $LAST ] || exit 4; echo up; until [ -e go ]; do sleep 0.05; done; x=x; for i in {1..28}; do x=$x$x; done`)
+		if r.until("up", func() bool { return output(second) != "" }); second.Note() != "" {
+			r.Skip(second.Note())
+		}
+		r.restart(func() {
+			r.check(os.WriteFile(second.path("files/go"), nil, 0o644))
+			r.gone(second.shim.PID)
+		})
+		r.ends(r.Find(first.Task().Attempt), 4, shim.Itself, "")
+		r.ends(r.Find(second.Task().Attempt), 137, shim.Failed, "memory")
+	})
+}
+
+func TestABerthWithTracesIsNotUsedAgain(t *testing.T) {
+	ways(t, boxed, func(r *rig) {
+		for _, trace := range []string{": >f", ": >/tmp/f", ": >/dev/shm/f", "ipcmk -Q", "sleep 1000 &", "chmod 700 .", "echo >>$0"} {
+			p := r.run("count=9", trace)
+			if r.ends(p, 0, shim.Itself, ""); p.vacated {
+				r.Error("offered after", trace)
+			}
+		}
+		p, other := r.run("count=9", ""), r.script("count=9", "")
+		r.wait(p)
+		if other.Attempt.Job++; r.begin(other, patience).berth == p.berth {
+			r.Error("another job has it")
+		}
+		r.gone(p.shim.PID)
+	})
+}
+
+func TestPruneSparesWhatIsNeededAndTheOnlyCopy(t *testing.T) {
+	ways(t, bare, func(r *rig) {
+		for range 3 {
+			p := r.run("", "echo x")
+			if r.wait(p); r.tasks > 1 {
+				p.Sealed()
+			}
+		}
+		r.check(r.Prune(time.Now().Add(2*dc.TaskFilesAge), func(name string) bool { return name == "1.2.1" }))
+		if left := subgroups(r.dir("")); !slices.Equal(left, []string{"1.1.1", "1.2.1"}) {
+			r.Error(left)
+		}
+	})
 }

@@ -1,241 +1,197 @@
 package driver
 
 import (
-	"bufio"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"sync"
-	"syscall"
+	"sync/atomic"
 	"time"
 
-	"missingos/srv/dc"
+	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/driver/shim"
+	"missingos/srv/dc/work"
 )
 
-// A Task is what is to be run.
-type Task struct {
-	ID          string // names its directory and cgroup; never used before
-	Command     []string
-	Script      string            // or a program text that begins with #!
-	Env         map[string]string // beside the basic ones (PATH, HOME, ...) and DC_ROOT
-	UID, GID    uint32
-	Groups      []uint32
-	MilliCPU    int64
-	MemoryBytes int64
-	Time        time.Duration // after which it is stopped and has failed; 0: no limit
-	Grace       time.Duration // from TERM to KILL
-}
+// What the daemon keeps in a task's directory, beside the shim's files.
+const (
+	socketFile   = "socket"
+	identityFile = "shim"
+	treeFile     = "tree"
+	progressFile = "progress"
+	sealedFile   = "sealed"
+)
 
-// An Exit tells how a task ended.
-type Exit struct {
-	Code     int    `json:"code"`   // of its first process; 128 + Signal if a signal ended it, 127 and 126 if it could not be started
-	Signal   int    `json:"signal"` // that ended its first process
-	Reason   string `json:"reason"` // in words, unless it was Code 0
-	OOM      bool   `json:"oom"`
-	TimedOut bool   `json:"timed_out"`
-	Fenced   bool   `json:"fenced"` // killed because its lease ended or its daemon did
-}
-
-// order is a line that the daemon sends to the shim.
-type order struct {
-	Deadline time.Duration `json:"deadline,omitempty"` // of the lease
-	Stop     bool          `json:"stop,omitempty"`
-	Kill     bool          `json:"kill,omitempty"`
-	Signal   int           `json:"signal,omitempty"`
-}
-
-// news is a line that the shim sends to the daemon.
-type news struct {
-	PID  int    `json:"pid,omitempty"`
-	Note string `json:"note,omitempty"`
-	Exit *Exit  `json:"exit,omitempty"`
-}
-
-// brief is the first line that the shim gets.
-type brief struct {
-	Task
-	Node       string
-	Dir        string
-	MountPoint string
-	Deadline   time.Duration
-	Segment    int64
-}
-
-// Process is a task that was started.
+// A Process is a task that was started, by this daemon or an earlier one.
 type Process struct {
-	id      string
-	cmd     *exec.Cmd
-	orders  *os.File
-	started chan struct{}
-	done    chan struct{}
+	record
+	*berth
+	driver    *Driver
+	name, dir string
 
-	mu   sync.Mutex
-	pid  int
-	note string
-	exit Exit
+	started, done, wrote chan struct{}
+	pid                  atomic.Int64
+	aborted, silent      atomic.Bool
+	exit                 *shim.Exit // set before done is closed
+
+	mu               sync.Mutex // held across an order, which must not reach the next task
+	touched, vacated bool
 }
 
-// Start runs a task until it ends, its lease (a time of [Now]) does, or this process does. It returns when the shim has its orders; the task may not run yet.
-func (d *Driver) Start(t Task, lease time.Duration) (*Process, error) {
-	dir := d.taskDir(t.ID)
-	if err := os.Mkdir(dir, 0o700); err != nil {
-		return nil, dc.Errorf(dc.KindOf(err), "task.start", dir, "%w", err)
+func (d *Driver) newProcess(name string) *Process {
+	return &Process{
+		berth: &berth{}, driver: d, name: name, dir: d.dir(name), started: make(chan struct{}), done: make(chan struct{}), wrote: make(chan struct{}, 1),
 	}
-	line, err := json.Marshal(brief{Task: t, Node: d.node, Dir: dir, MountPoint: d.cfg.MountPoint, Deadline: lease, Segment: segmentBytes})
-	if err != nil {
-		return nil, dc.Errorf(dc.Invalid, "task.start", dir, "%w", err)
-	}
-	p := &Process{id: t.ID, started: make(chan struct{}), done: make(chan struct{})}
-	status, err := d.spawn(p)
-	if err != nil {
-		return nil, dc.Errorf(dc.Internal, "task.start", dir, "the task's shim does not start: %w", err)
-	}
-	go p.follow(d, status)
-	_ = p.orders.SetWriteDeadline(time.Now().Add(orderTimeout))
-	if _, err := p.orders.Write(append(line, '\n')); err != nil {
-		p.orders.Close() // it has died or will: follow reports it
-	}
-	return p, nil
 }
 
-// spawn starts the shim with its pipes.
-func (d *Driver) spawn(p *Process) (status *os.File, err error) {
-	ordersR, ordersW, err := os.Pipe()
-	if err != nil {
-		return nil, err
-	}
-	defer ordersR.Close()
-	statusR, statusW, err := os.Pipe()
-	if err != nil {
-		ordersW.Close()
-		return nil, err
-	}
-	defer statusW.Close()
-	alive, err := os.OpenFile(filepath.Join(d.cfg.Dir, lockName), os.O_RDWR, 0)
-	if err == nil {
-		defer alive.Close()
-		p.cmd = exec.Command(d.cfg.Shim[0], d.cfg.Shim[1:]...)
-		p.cmd.Stdin = ordersR
-		p.cmd.ExtraFiles = []*os.File{statusW, alive}
-		p.cmd.Env = append(os.Environ(), "GOMAXPROCS=2")
-		p.cmd.Dir = "/"
-		p.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-		err = p.cmd.Start()
-	}
-	if err != nil {
-		ordersW.Close()
-		statusR.Close()
-		return nil, err
-	}
-	p.orders = ordersW
-	return statusR, nil
-}
+// Task is what was started; nil if a crash has left no record of it.
+func (p *Process) Task() *Task { return p.record.Task }
 
-// follow hears the shim until it has gone.
-func (p *Process) follow(d *Driver, status *os.File) {
-	defer close(p.done)
-	var end *Exit
-	in := bufio.NewScanner(status)
-	in.Buffer(nil, dc.MaxCtlBytes)
-	for in.Scan() {
-		var n news
-		if json.Unmarshal(in.Bytes(), &n) != nil {
-			continue
-		}
-		p.hear(n)
-		if n.Exit != nil {
-			end = n.Exit
-		}
-	}
-	status.Close()
-	err := p.cmd.Wait()
-	p.orders.Close()
-	g := detect().group(d.node, p.id)
-	for !g.kill(clearWait) { // nothing is left if the shim did its work; never report an end that is none
-		d.log.Error("processes of a task do not die", "task", p.id)
-	}
-	g.remove()
-	if err := os.RemoveAll(filepath.Join(d.taskDir(p.id), workDir)); err != nil {
-		d.log.Warn("a task's working directory is not removed", "task", p.id, "err", err)
-	}
-	if end == nil {
-		end = &Exit{Code: 137, Reason: fmt.Sprintf("its shim was killed (%v), and the task with it", err), Fenced: true}
-	}
-	p.mu.Lock()
-	p.exit = *end
-	p.mu.Unlock()
-}
-
-func (p *Process) hear(n news) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if n.Note != "" {
-		p.note = n.Note
-	}
-	if n.PID != 0 {
-		p.pid = n.PID
-		close(p.started)
-	}
-}
+// Note says which of the task's limits are not enforced here.
+func (p *Process) Note() string { return p.record.Note }
 
 // Started is closed once the task's first process runs; never, if it cannot.
 func (p *Process) Started() <-chan struct{} { return p.started }
 
-// Done is closed once the task has ended: nothing of it runs any more.
+// Done is closed once nothing of the task runs any more.
 func (p *Process) Done() <-chan struct{} { return p.done }
 
-// PID is the task's first process, 0 before it has started.
-func (p *Process) PID() int {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.pid
-}
+// Wrote holds a token when there may be new output.
+func (p *Process) Wrote() <-chan struct{} { return p.wrote }
 
-// Note says what of the task's limits is not enforced here; valid once it has started.
-func (p *Process) Note() string {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.note
-}
+// PID is the task's first process, once it has started.
+func (p *Process) PID() int { return int(p.pid.Load()) }
 
 // Exit tells how the task ended, once it is Done.
-func (p *Process) Exit() Exit {
+func (p *Process) Exit() shim.Exit { return *p.exit }
+
+// Order passes an order to the shim. One that does not listen is killed, and its task with it.
+func (p *Process) Order(o shim.Order) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.exit
+	if !p.vacated {
+		_ = p.send(o)
+	}
 }
 
-// Extend moves the end of the lease.
-func (p *Process) Extend(lease time.Duration) { p.order(order{Deadline: lease}) }
-
-// Stop sends TERM to the task's process group, and kills the task after its grace.
-func (p *Process) Stop() { p.order(order{Stop: true}) }
-
-// Kill kills the task. One that has not begun yet loses its shim, which may hang in preparing it.
-func (p *Process) Kill() {
-	if p.PID() == 0 {
-		p.orders.Close()
+// Abort kills the task without asking its shim, which may have been stopped.
+func (p *Process) Abort() {
+	if !p.touch() {
 		return
 	}
-	p.order(order{Kill: true})
+	if !p.Sandbox && p.Group.V2 == "" && len(p.pids()) > 0 { // only the shim's life keeps its descendants together
+		p.aborted.Store(true)
+		shim.KillAll(p.pids)
+	}
+	p.killShim()
+	_ = set(p.Group.V2, "cgroup.kill", 1)
 }
 
-// Signal sends a signal to the task's process group.
-func (p *Process) Signal(sig int) { p.order(order{Signal: sig}) }
-
-// orderTimeout bounds the writing of an order to a shim that does not read.
-const orderTimeout = time.Second
-
-func (p *Process) order(o order) {
-	line, err := json.Marshal(o)
-	if err != nil {
+// Freeze stops all processes of the task, or lets them go on.
+func (p *Process) Freeze(frozen bool) {
+	if !p.touch() {
 		return
 	}
-	_ = p.orders.SetWriteDeadline(time.Now().Add(orderTimeout))
-	if _, err := p.orders.Write(append(line, '\n')); errors.Is(err, os.ErrDeadlineExceeded) {
-		p.orders.Close() // half a line may be on its way: the end of the pipe ends the task
+	state, signal := 0, unix.SIGCONT
+	if frozen {
+		state, signal = 1, unix.SIGSTOP
+	}
+	if set(p.Group.V2, "cgroup.freeze", state) == nil {
+		return
+	}
+	for range 2 { // one may have forked meanwhile
+		for _, pid := range p.pids() {
+			_ = unix.Kill(pid, signal)
+		}
 	}
 }
+
+func (p *Process) pids() []int {
+	switch {
+	case p.Group.V2 != "":
+		return members(p.Group.V2)
+	case startTime(p.shim.PID) == p.shim.Start:
+		return shim.Descendants(p.shim.PID)
+	}
+	return nil
+}
+
+// hear takes in news until the task has ended or the connection has. It tells whether the shim waits for another task.
+func (p *Process) hear() (vacant bool) {
+	for started := false; p.conn != nil; {
+		var n shim.News
+		if _, err := p.conn.Receive(&n); err != nil {
+			break
+		}
+		if n.Started && !started {
+			p.pid.Store(int64(n.PID))
+			close(p.started)
+			started = true
+		}
+		if p.exit = n.Exit; n.Exit != nil {
+			p.silent.Store(n.Silent)
+			return n.Vacant
+		}
+		select {
+		case p.wrote <- struct{}{}:
+		default:
+		}
+	}
+	return false
+}
+
+// inquire finds out how the task ended, when its shim has gone.
+func (p *Process) inquire() {
+	if p.exit == nil && readJSON(p.path(shim.ExitFile), &p.exit) != nil {
+		p.exit = &shim.Exit{Code: 128 + int(unix.SIGKILL), Cause: shim.Lost, Reason: "its shim was killed, and the task with it"}
+	}
+	if p.aborted.Load() && p.exit.Cause == shim.Itself && p.exit.Code != 0 { // the shim saw it die first
+		p.exit.Cause = shim.Lost
+	}
+	if t := p.Task(); t != nil && p.exit.Code != 0 && (p.exit.Cause == shim.Itself || p.exit.Code == shim.CannotStart) && p.Group.oom() {
+		p.exit.Cause, p.exit.Reason = shim.Failed, fmt.Sprintf("it ran out of memory: its limit is %s", work.Memory.Format(t.Spec.Need[work.Memory]))
+		_ = writeJSON(p.path(shim.ExitFile), p.exit)
+	}
+}
+
+// bury makes sure that nothing runs any more: an end that is none is never reported.
+func (p *Process) bury() bool {
+	if pid := p.PID(); pid > 1 && !p.Sandbox && p.exit.Cause == shim.Lost && len(p.Group.dirs()) == 0 {
+		_ = unix.Kill(-pid, unix.SIGKILL) // all that can be found without a shim; the id of a process group is not reused while it has members
+	}
+	for wait := time.Millisecond; !p.Group.destroy(); wait = min(2*wait, time.Minute) {
+		if wait > 10*time.Second {
+			p.driver.cfg.Log.Error("processes of a task do not die", "task", p.name)
+		}
+		select {
+		case <-time.After(wait):
+		case <-p.driver.closing:
+			return false
+		}
+	}
+	return true
+}
+
+// Progress is what an agent must not do twice, even if its daemon is restarted.
+type Progress struct {
+	Signal uint64                   // serial of the last that was sent
+	Logged [len(shim.Streams)]int64 // offsets up to which output is in the job's log
+}
+
+// Progress reads what SaveProgress has left.
+func (p *Process) Progress() (saved Progress) {
+	_ = readJSON(p.path(progressFile), &saved)
+	return saved
+}
+
+// SaveProgress does what it can. The numbers only grow, so the file is never cut.
+func (p *Process) SaveProgress(now Progress) {
+	if f, err := os.OpenFile(p.path(progressFile), os.O_WRONLY|os.O_CREATE, 0o600); err == nil {
+		_ = json.NewEncoder(f).Encode(now)
+		f.Close()
+	}
+}
+
+// Sealed notes that the task's output is safe elsewhere.
+func (p *Process) Sealed() { _ = os.WriteFile(p.path(sealedFile), nil, 0o600) }

@@ -1,213 +1,269 @@
 package driver
 
 import (
+	"cmp"
+	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
-	"os/exec"
 	"os/user"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/driver/shim"
+	"missingos/scheduler/jobspec"
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 )
 
-const (
-	// treePath is where programs expect the tree.
-	treePath = "/dc"
-	// privateWork is where a task of a root daemon finds its working directory.
-	privateWork = "/run/dc/task"
-	scriptName  = ".script"
-	basicPath   = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-)
+// A Task is what is to be run. It is kept in its directory, for the next daemon.
+type Task struct {
+	Attempt *work.Attempt
+	Job     string
+	Fence   uint64
+	Owner   *work.Owner
+	Text    []byte
+	Spec    *jobspec.Spec     `json:"-"` // parsed from Text
+	Env     map[string]string // beside the spec's
+	Ports   []uint32
+	GPUs    []uint32
+}
 
-var errNoCommand = errors.New("command not found")
+// A record is the file shim.BriefFile: the shim reads its part of it.
+type record struct {
+	shim.Brief
+	Task        *Task
+	Group       group
+	Note        string
+	Account     map[string]string // the variables that describe the owner
+	SpentMicros int64             // of the group's processor time, by earlier tasks
+}
 
-// start makes the task's surroundings on this thread and forks its first process.
-func (s *shim) start() error {
-	b := &s.brief
-	root := os.Geteuid() == 0
-	if !root && (b.UID != uint32(os.Geteuid())) {
-		return fmt.Errorf("this node's daemon runs as uid %d and cannot run tasks of uid %d", os.Geteuid(), b.UID)
+const basicPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
+// Start prepares a task, which begins with the first deadline that it is ordered. It blocks while an image is unpacked, until ctx ends. An attempt is started once:
+// later calls fail.
+func (d *Driver) Start(ctx context.Context, t *Task) (*Process, error) {
+	if uid := uint32(os.Geteuid()); uid != 0 && uid != t.Owner.Uid {
+		return nil, fmt.Errorf("this node's daemon runs as uid %d and cannot run tasks of uid %d", uid, t.Owner.Uid)
 	}
-	work := filepath.Join(b.Dir, workDir)
-	if err := s.makeWork(work, root); err != nil {
-		return err
+	if !d.sandbox && len(t.Spec.Mounts) > 0 || d.runtime == nil && t.Spec.Image != "" {
+		return nil, errors.New("this node cannot give it a sandbox, or run its image")
 	}
-	tree := b.MountPoint
-	if root {
-		var err error
-		if work, tree, err = s.isolate(work, tree); err != nil {
-			return err
-		}
+	p := d.newProcess(t.Attempt.Name())
+	if err := os.Mkdir(p.dir, 0o700); err != nil {
+		return nil, err
 	}
-	if err := os.Chdir(work); err != nil {
-		return err
+	if p.succeed(t) {
+		return p, nil
 	}
-	env := s.environment(work, tree)
-	argv, err := s.program(work, env)
+	err := p.prepare(ctx, t)
+	if err == nil {
+		err = p.spawn()
+	}
+	if err != nil {
+		p.Group.destroy()
+		return nil, err
+	}
+	return p, nil
+}
+
+func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
+	d, s := p.driver, t.Spec
+	p.record = record{Task: t, Group: d.group.child(p.name), Brief: shim.Brief{
+		UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Time: s.Time, Grace: s.Grace, SegmentBytes: dc.MaxTaskOutput / shim.KeptSegments,
+		Expendable: s.Preemptible, Sandbox: d.sandbox && !s.Host, GPUs: len(t.GPUs) > 0, Hide: d.cfg.Dir,
+		Reusable: s.Count > 1 && !s.Kind.Endless() && s.Image == "",
+	}}
+	if u, err := user.LookupId(strconv.FormatUint(uint64(p.UID), 10)); err == nil {
+		p.Account = map[string]string{"HOME": u.HomeDir, "USER": u.Username, "LOGNAME": u.Username}
+	}
+	p.Tree, p.Cgroup, p.OldCgroups = p.Sandbox && d.cfg.Tree != nil, p.Group.V2, p.Group.old()
+	if s.Image != "" {
+		err = p.bundle(ctx)
+	} else {
+		p.describe(nil)
+	}
+	if err == nil {
+		p.record.Note, err = p.Group.create(s)
+	}
 	if err != nil {
 		return err
 	}
-	s.group = detect().group(b.Node, b.ID)
-	if note := s.group.create(b.MilliCPU, b.MemoryBytes); note != "" {
-		s.tell(news{Note: note})
-	}
-	return s.fork(argv, env, root)
+	return writeJSON(p.path(shim.BriefFile), &p.record)
 }
 
-func (s *shim) makeWork(work string, root bool) error {
-	if err := os.Mkdir(work, 0o755); err != nil {
-		return err
+// describe sets environment and command. Variables of an image lie between the basic ones and the spec's.
+func (p *Process) describe(imageEnv []string) {
+	t := p.record.Task
+	dir := p.path(shim.WorkDir)
+	env := map[string]string{"PATH": basicPath, "HOME": "/", "SHELL": "/bin/sh", "LANG": "C.UTF-8", "TMPDIR": "/tmp", "DC_ROOT": p.driver.cfg.MountPoint}
+	maps.Copy(env, p.Account)
+	if p.Sandbox {
+		dir, env["HOME"], env["DC_ROOT"] = shim.WorkPath, shim.WorkPath, shim.TreePath
+	} else if int(p.UID) != os.Geteuid() {
+		dir = "." // the way there is not the owner's
 	}
-	if s.brief.Script != "" {
-		if err := os.WriteFile(filepath.Join(work, scriptName), []byte(s.brief.Script), 0o755); err != nil {
-			return err
-		}
-	}
-	if !root {
-		return nil
-	}
-	return os.Chown(work, int(s.brief.UID), int(s.brief.GID))
-}
-
-// isolate gives the task its own view of mounts: this node's tree at /dc, the working directory at a path that its owner can reach. It gives the paths
-// of both in that view. Unmounting still comes in from outside, so that a task does not keep the node's mount busy.
-func (s *shim) isolate(work, tree string) (newWork, newTree string, err error) {
-	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
-		s.tell(news{Note: "no mount namespace: " + err.Error()})
-		return work, tree, nil
-	}
-	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
-		return "", "", fmt.Errorf("make mounts private: %w", err)
-	}
-	if err := os.MkdirAll(privateWork, 0o755); err == nil {
-		if err := unix.Mount(work, privateWork, "", unix.MS_BIND, ""); err == nil {
-			work = privateWork
-		}
-	}
-	if tree == "" || tree == treePath {
-		return work, tree, nil
-	}
-	if _, err := os.Lstat(treePath); err != nil {
-		_ = os.Mkdir(treePath, 0o755)
-	}
-	if err := unix.Mount(tree, treePath, "", unix.MS_BIND, ""); err != nil {
-		s.tell(news{Note: fmt.Sprintf("this node's tree is at %s, not at %s: %v", tree, treePath, err)})
-		return work, tree, nil
-	}
-	return work, treePath, nil
-}
-
-// environment is the basic one, then the task's.
-func (s *shim) environment(work, tree string) []string {
-	env := map[string]string{"PATH": basicPath, "HOME": "/", "SHELL": "/bin/sh", "LANG": "C.UTF-8", "TMPDIR": "/tmp", "PWD": work}
-	if u, err := user.LookupId(strconv.FormatUint(uint64(s.brief.UID), 10)); err == nil {
-		env["HOME"], env["USER"], env["LOGNAME"] = u.HomeDir, u.Username, u.Username
-	}
-	if tree != "" {
-		env["DC_ROOT"] = tree
-	}
-	for name, value := range s.brief.Env {
+	for _, e := range imageEnv {
+		name, value, _ := strings.Cut(e, "=")
 		env[name] = value
 	}
-	out := make([]string, 0, len(env))
-	for name, value := range env {
-		out = append(out, name+"="+value)
+	maps.Copy(env, t.Spec.Env)
+	maps.Copy(env, t.Env)
+	for _, name := range slices.Sorted(maps.Keys(env)) {
+		p.Env = append(p.Env, name+"="+env[name])
 	}
-	slices.Sort(out)
-	return out
+	if p.Command = p.expand(t.Spec.Command); t.Spec.Script != "" {
+		p.Script, p.Command = []byte(t.Spec.Script), []string{dir + "/" + shim.ScriptFile}
+	}
 }
 
-// program gives the arguments to run; $NAME in those of a command stands for a variable of the task.
-func (s *shim) program(work string, env []string) ([]string, error) {
-	if s.brief.Script != "" {
-		return []string{filepath.Join(work, scriptName)}, nil
+var variable = regexp.MustCompile(`\$(\w+|\{\w+\})`)
+
+// expand replaces $NAME in a command, where the task has such a variable and no shell is going to.
+func (p *Process) expand(command []string) (words []string) {
+	if len(command) > 2 && command[1] == "-c" && strings.HasSuffix(command[0], "sh") {
+		return command
 	}
-	lookup := func(name string) string {
-		for _, e := range env {
-			if value, ok := strings.CutPrefix(e, name+"="); ok {
-				return value
+	for _, word := range command {
+		words = append(words, variable.ReplaceAllStringFunc(word, func(name string) string {
+			for _, e := range p.Env {
+				if value, ok := strings.CutPrefix(e, strings.Trim(name, "${}")+"="); ok {
+					return value
+				}
+			}
+			return name
+		}))
+	}
+	return words
+}
+
+// spawn starts the shim. Without a deadline that ends by itself when its connection does.
+func (p *Process) spawn() (err error) {
+	fds, err := p.descriptors()
+	defer func() {
+		for _, fd := range fds {
+			_ = unix.Close(fd)
+		}
+	}()
+	if err != nil {
+		return err
+	}
+	if p.conn, err = p.dial(); err != nil {
+		return err
+	}
+	var pidfd int
+	attr := &syscall.ProcAttr{Dir: p.dir, Env: []string{"GOMAXPROCS=2"}, Sys: &syscall.SysProcAttr{Setsid: true, PidFD: &pidfd}}
+	for _, fd := range append([]int{fds[0], fds[0]}, fds...) {
+		attr.Files = append(attr.Files, uintptr(fd))
+	}
+	if p.Sandbox {
+		attr.Sys.Cloneflags = namespaces
+	}
+	if shims := p.driver.shims; shims != nil {
+		attr.Sys.UseCgroupFD, attr.Sys.CgroupFD = true, int(shims.Fd())
+	}
+	command := p.driver.cfg.Shim
+	if p.shim.PID, err = syscall.ForkExec(command[0], append([]string{"dc-shim"}, command[1:]...), attr); err != nil {
+		p.conn.Close()
+		return fmt.Errorf("%s: %v", command[0], err)
+	}
+	p.hold(pidfd)
+	p.shim.Boot, p.shim.Start = p.driver.boot, startTime(p.shim.PID)
+	if err = writeJSON(p.path(identityFile), p.shim); err == nil && p.Tree {
+		p.tree, err = p.driver.cfg.Tree(p.record.Task, fds[2], nil, p.berth.tie)
+	}
+	if p.follow(); err != nil {
+		p.killShim()
+	}
+	return err
+}
+
+// descriptors opens what a shim begins with: /dev/null, its listener, and the connection and mount of its tree.
+func (p *Process) descriptors() (fds []int, err error) {
+	open := func(step func() (int, error)) {
+		if fd := 0; err == nil {
+			if fd, err = step(); err == nil {
+				fds = append(fds, fd)
 			}
 		}
-		return ""
 	}
-	argv := slices.Clone(s.brief.Command)
-	if len(argv) == 0 {
-		return nil, fmt.Errorf("there is nothing to run: %w", os.ErrInvalid)
+	open(func() (int, error) { return unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0) })
+	open(func() (int, error) {
+		return p.socket(func(fd int, at unix.Sockaddr) error { return cmp.Or(unix.Bind(fd, at), unix.Listen(fd, 64)) })
+	})
+	if p.Tree {
+		open(func() (int, error) { return unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0) })
+		open(func() (int, error) { return mountTree(fds[2]) })
 	}
-	shell := len(argv) > 2 && argv[1] == "-c" // its text is the shell's to expand
-	for i := range argv {
-		if !shell {
-			argv[i] = os.Expand(argv[i], lookup)
-		}
-	}
-	if err := os.Setenv("PATH", lookup("PATH")); err != nil {
-		return nil, err
-	}
-	path, err := exec.LookPath(argv[0])
-	if errors.Is(err, exec.ErrNotFound) {
-		return nil, fmt.Errorf("%s: %w", argv[0], errNoCommand)
-	}
-	if err != nil {
-		return nil, err
-	}
-	argv[0] = path
-	return argv, nil
+	return fds, err
 }
 
-// fork starts the first process, in its cgroups and in a session of its own, to die with this thread.
-func (s *shim) fork(argv, env []string, root bool) error {
-	null, err := os.Open(os.DevNull)
+// mountTree makes a mount that is attached nowhere. It is made here so that its requests name processes as this daemon sees them.
+func mountTree(device int) (int, error) {
+	config, err := unix.Fsopen("fuse", unix.FSOPEN_CLOEXEC)
+	if err != nil {
+		return 0, err
+	}
+	defer unix.Close(config)
+	for key, value := range map[string]string{"source": "dc", "subtype": "dc", "fd": strconv.Itoa(device), "rootmode": "40000", "user_id": "0", "group_id": "0"} {
+		err = cmp.Or(err, unix.FsconfigSetString(config, key, value))
+	}
+	err = cmp.Or(err, unix.FsconfigSetFlag(config, "allow_other"), unix.FsconfigSetFlag(config, "default_permissions"), unix.FsconfigCreate(config))
+	if err != nil {
+		return 0, fmt.Errorf("mount its tree: %v", err)
+	}
+	return unix.Fsmount(config, unix.FSMOUNT_CLOEXEC, unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NODEV)
+}
+
+// socket makes one and uses it with the shim's address, by way of a descriptor: the path may be too long for one.
+func (p *Process) socket(use func(fd int, at unix.Sockaddr) error) (int, error) {
+	dir, err := unix.Open(p.dir, unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return 0, err
+	}
+	defer unix.Close(dir)
+	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return 0, err
+	}
+	if err = use(fd, &unix.SockaddrUnix{Name: fmt.Sprintf("/proc/self/fd/%d/%s", dir, socketFile)}); err != nil {
+		_ = unix.Close(fd)
+	}
+	return fd, err
+}
+
+func (p *Process) dial() (*shim.Conn, error) {
+	fd, err := p.socket(unix.Connect)
+	if err != nil {
+		return nil, err
+	}
+	return shim.NewConn(fd), nil
+}
+
+func (p *Process) path(name string) string { return filepath.Join(p.dir, name) }
+
+// writeJSON does not sync: after a power cut no task is left.
+func writeJSON(path string, v any) error {
+	text, err := json.Marshal(v)
 	if err != nil {
 		return err
 	}
-	defer null.Close()
-	files := []uintptr{null.Fd()}
-	for _, stream := range []string{Stdout, Stderr} {
-		k, err := newKeeper(s.brief.Dir, stream, s.brief.Segment)
-		if err != nil {
-			return err
-		}
-		r, w, err := os.Pipe()
-		if err != nil {
-			return err
-		}
-		defer w.Close()
-		files = append(files, w.Fd())
-		s.pumps.Go(func() {
-			k.pump(r)
-			k.close()
-		})
-	}
-	attr := &syscall.ProcAttr{Env: env, Files: files, Sys: &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}}
-	if root {
-		attr.Sys.Credential = &syscall.Credential{Uid: s.brief.UID, Gid: s.brief.GID, Groups: s.brief.Groups}
-	}
-	if s.group.v2 != "" {
-		dir, err := os.Open(s.group.v2)
-		if err != nil {
-			return err
-		}
-		defer dir.Close()
-		attr.Sys.UseCgroupFD, attr.Sys.CgroupFD = true, int(dir.Fd())
-	}
-	leave, err := s.group.enter()
+	return os.WriteFile(path, text, 0o600)
+}
+
+func readJSON(path string, v any) error {
+	text, err := os.ReadFile(path)
 	if err != nil {
 		return err
 	}
-	defer leave()
-	if Now() >= s.deadline {
-		s.exit.Fenced = true
-		return errors.New("its node's lease ended before it began")
-	}
-	pid, err := syscall.ForkExec(argv[0], argv, attr)
-	if err != nil {
-		return &os.PathError{Op: "run", Path: argv[0], Err: err}
-	}
-	s.pid = pid
-	return nil
+	return json.Unmarshal(text, v)
 }

@@ -1,7 +1,10 @@
 package jobspec
 
 import (
+	"bytes"
 	"errors"
+	"flag"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -9,52 +12,91 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 )
 
-func TestScript(t *testing.T) {
-	text := "#!/bin/bash\n#dc name=words array=0-99 cpu=0.5\n# a comment\n#dc memory=64M time=10m retries=2 env='GREETING=hello world'\n#dc constraint='rack != r1' # why\ngrep x\n#dc name=not-a-directive\n"
-	got, err := Parse([]byte(text))
-	if err != nil {
-		t.Fatal(err)
-	}
-	want := &Spec{
-		Name: "words", Type: Batch, Count: 100, Script: text, CPUMilli: 500, MemoryBytes: 64 << 20, Time: 10 * time.Minute, Retries: 2,
-		Env: map[string]string{"GREETING": "hello world"}, Constraints: []Constraint{{"rack", NotEqual, "r1"}}, Priority: 50,
-	}
-	if diff := cmp.Diff(got, want); diff != "" {
-		t.Error(diff)
-	}
-}
+var update = flag.Bool("update", false, "write docs/job.schema.json")
 
-func TestYAML(t *testing.T) {
-	text := `
+const fullYAML = `
 name: web
 type: service
 count: 3
-command: ["/dc/data/bin/web", "-port", "80"]
+command: ["/dc/data/bin/web", "-port", "$PORT_HTTP"]
+image: /dc/data/images/web
 cpu: 0.5
 memory: 256M
-env: {MODE: prod, LEVEL: 3}
+disk: 1G
+gpu: 0
+ports: {http: 0}
+env: {MODE: a b}
 constraints: [arch == amd64, rack != r1]
+spread: rack
 priority: 70
+preemptible: true
+health: {http: /healthz, interval: 1s}
+update: {parallel: 1, canary: 1, healthy: 3s, rollback: true}
+restart: {attempts: 2, within: 10m, delay: 5s}
+after: [build]
+mounts: {/dc/data/web: ro, /dc/kv/sessions: rw}
 `
-	got, err := Parse([]byte(text))
+
+const fullScript = `#!/bin/sh
+#dc name=web type=service count=3 image=/dc/data/images/web cpu=0.5 memory=256M disk=1G ports=http=0 env='MODE=a b'
+# a comment
+#dc constraint='arch == amd64' constraint=rack!=r1 spread=rack priority=70 preemptible # why
+#dc health.http=/healthz health.interval=1s update.canary=1 update.healthy=3s restart.attempts=2 restart.delay=5s
+#dc after=build mounts=/dc/data/web=ro,/dc/kv/sessions=rw
+true
+#dc name=not-a-directive
+`
+
+func parse(t *testing.T, text string) *Spec {
+	t.Helper()
+	s, err := Parse([]byte(text))
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := &Spec{
-		Name: "web", Type: Service, Count: 3, Command: []string{"/dc/data/bin/web", "-port", "80"}, CPUMilli: 500, MemoryBytes: 256 << 20,
-		Env: map[string]string{"MODE": "prod", "LEVEL": "3"}, Constraints: []Constraint{{"arch", Equal, "amd64"}, {"rack", NotEqual, "r1"}}, Priority: 70,
+	return s
+}
+
+func TestBothFormsSayTheSame(t *testing.T) {
+	want := defaults()
+	want.Name, want.Kind, want.Count, want.Image = "web", work.Job_SERVICE, 3, "/dc/data/images/web"
+	want.Need, want.Ports, want.Env = work.Amount{500, 256, 1024, 0, 1}, []Port{{"http", 0}}, map[string]string{"MODE": "a b"}
+	want.Constraints, want.Spread, want.Priority, want.Preemptible = []Constraint{{"arch", "==", "amd64"}, {"rack", "!=", "r1"}}, "rack", 70, true
+	want.Health.HTTP, want.Health.Interval, want.Update.Canary, want.Update.Healthy = "/healthz", time.Second, 1, 3*time.Second
+	want.Restart.Attempts, want.Restart.Delay = 2, 5*time.Second
+	want.After, want.Mounts = []Dependency{{Name: "build"}}, map[string]bool{"data/web": false, "kv/sessions": true}
+	for _, text := range []string{fullYAML, fullScript} {
+		got := parse(t, text)
+		got.Script, got.Command = "", nil
+		if diff := cmp.Diff(got, want); diff != "" {
+			t.Error(diff)
+		}
 	}
-	if diff := cmp.Diff(got, want); diff != "" {
-		t.Error(diff)
+}
+
+func TestSlurmsHabits(t *testing.T) {
+	s := parse(t, "#!/bin/sh\n#dc --job-name=x --array=10-20:5%2 --mem=1G --cpus-per-task=2 --time=01:30:00 --dependency=afterok:a\n")
+	if s.Name != "x" || s.Count != 3 || s.Index(2) != 20 || s.Parallel != 2 || s.Need[work.Memory] != 1024 || s.Time != 90*time.Minute || s.After[0].Name != "a" {
+		t.Errorf("%+v", s)
 	}
-	again, err := Parse(got.Canonical())
-	if err != nil {
-		t.Fatalf("the canonical form does not parse: %v\n%s", err, got.Canonical())
+}
+
+func TestThePublishedSchemaAndManualHaveEveryKey(t *testing.T) {
+	const path = "../../docs/job.schema.json"
+	want, err := Schema()
+	if *update {
+		err = os.WriteFile(path, want, 0o644)
 	}
-	if diff := cmp.Diff(again, want); diff != "" {
-		t.Error(diff)
+	if got, _ := os.ReadFile(path); err != nil || !bytes.Equal(got, want) {
+		t.Errorf("%s is not what `make gen` makes: %v", path, err)
+	}
+	manual, _ := os.ReadFile("../../docs/man/dc-jobs.md")
+	for _, k := range defaultKeys {
+		if !bytes.Contains(manual, []byte("`"+k.name+"`")) && !strings.HasPrefix(k.name, "live.") {
+			t.Errorf("the manual lacks %s", k.name)
+		}
 	}
 }
 
@@ -62,21 +104,26 @@ func TestRefusalsNameTheLineAndHelp(t *testing.T) {
 	tests := []struct{ name, text, want string }{
 		{"empty", " \n", "empty"},
 		{"binary", "\x7fELF\x00", "NUL"},
-		{"misspelt directive", "#!/bin/sh\n#dc nmae=x\n", `line 2: unknown key "nmae"; did you mean "name"?`},
+		{"misspelt directive", "#!/bin/sh\n#dc nmae=x\n", `line 2, column 5: unknown key "nmae"; did you mean "name"?`},
 		{"misspelt key", "command: [a]\nmemroy: 1G\n", `line 2, column 1: unknown key "memroy"; did you mean "memory"?`},
 		{"far off", "command: [a]\nxyzzyplugh: 1\n", "known are"},
-		{"later", "command: [a]\nports: {http: 0}\n", "ports is not supported yet"},
-		{"no value", "#!/bin/sh\n\n#dc name\n", "line 3: \"name\" is not KEY=VALUE"},
-		{"bad number", "command: [a]\ncount: many\n", "line 2, column 1: count: \"many\" is not a whole number"},
-		{"too many tasks", "#!/bin/sh\n#dc count=10001\n", "MaxTasks"},
-		{"bad array", "#!/bin/sh\n#dc array=1-5\n", "numbered from 0"},
+		{"in a section", "command: [a]\nupdate: {canery: 1}\n", `did you mean "update.canary"?`},
+		{"check without port", "command: [a]\nhealth: {http: /}\n", "add ports: {http: 0}"},
+		{"image elsewhere", "image: /dc/data/../../etc\n", "is not in /dc/data/"},
+		{"after itself", "name: a\ncommand: [a]\nafter: [a]\n", "cycle"},
+		{"never", "command: [a]\nschedule: 0 0 30 2 *\n", "never comes"},
+		{"long grace", "command: [a]\ngrace: 1h\n", "MaxGrace"},
+		{"no value", "#!/bin/sh\n\n#dc name\n", "line 3, column 5: \"name\" is not KEY=VALUE"},
+		{"bad number", "command: [a]\ncount: many\n", "line 2, column 8: count: \"many\" is not a whole number"},
+		{"too many tasks", "#!/bin/sh\n#dc count=100001\n", "100000"},
+		{"bad array", "#!/bin/sh\n#dc array=5-1\n", "array"},
 		{"bad cpu", "#!/bin/sh\n#dc cpu=lots\n", "cores"},
-		{"bad memory", "#!/bin/sh\n#dc memory=64Q\n", "line 2: memory"},
+		{"bad memory", "#!/bin/sh\n#dc memory=64Q\n", "column 5: memory"},
 		{"bad time", "#!/bin/sh\n#dc time=soon\n", "duration"},
 		{"bad constraint", "command: [a]\nconstraints: [rack]\n", "LABEL == VALUE"},
 		{"bad name", "#!/bin/sh\n#dc name=Hello/World\n", "small letters"},
 		{"taken name", "#!/bin/sh\n#dc name=new\n", "taken"},
-		{"bad type", "#!/bin/sh\n#dc type=cron\n", "not supported yet"},
+		{"bad type", "#!/bin/sh\n#dc type=cron\n", "needs a schedule"},
 		{"nothing to run", "name: x\n", "neither a command nor a script"},
 		{"twice", "command: [a]\ncount: 1\ncount: 2\n", "line 3, column 1: count is there twice"},
 		{"not a mapping", "- a\n- b\n", "KEY: VALUE"},
@@ -103,14 +150,16 @@ func TestRefusalsNameTheLineAndHelp(t *testing.T) {
 func FuzzParseNeverPanicsAndCanonicalParses(f *testing.F) {
 	f.Add("#!/bin/sh\n#dc name=a count=2\n")
 	f.Add("command: [a]\nenv: {A: b}\n")
+	f.Add(fullYAML)
+	f.Add(fullScript)
 	f.Fuzz(func(t *testing.T, text string) {
 		s, err := Parse([]byte(text))
 		if err != nil {
 			return
 		}
-		again, err := Parse(s.Canonical())
+		again, err := Parse(s.YAML())
 		if err != nil {
-			t.Fatalf("canonical form of %q: %v\n%s", text, err, s.Canonical())
+			t.Fatalf("canonical form of %q: %v\n%s", text, err, s.YAML())
 		}
 		if diff := cmp.Diff(again, s); diff != "" {
 			t.Fatal(diff)

@@ -1,74 +1,221 @@
 package jobspec
 
 import (
+	"crypto/sha256"
+	"fmt"
+	"iter"
 	"regexp"
+	"slices"
+	"strconv"
+	"strings"
 	"time"
+	_ "time/tzdata" // every leader knows every zone
 
-	"missingos/srv/dc"
-)
+	"github.com/robfig/cron/v3"
 
-// Job types.
-const (
-	Batch   = "batch"   // runs to its end
-	Service = "service" // is started again whenever it ends
+	"missingos/srv/dc/work"
 )
 
 // Limits of a spec.
 const (
-	MaxTasks      = 10_000
-	MaxRetries    = 1000
-	MaxNameLength = 63
-	MaxEnv        = 256
-	MaxTime       = 365 * 24 * time.Hour
-	MaxCPUMilli   = 1024 * 1000
-	MaxMemory     = 1 << 50
+	MaxRetries         = 1000
+	MaxNameLength      = 63
+	MaxItems           = 256  // of a list or a mapping, but for the command
+	MaxConstraintBytes = 4096 // of constraints, prefer and spread together
+	MaxPorts           = 16
+	MaxTime            = 365 * 24 * time.Hour
+	MaxGrace           = 5 * time.Minute // preemptors and drains wait for it
+	MaxPriority        = 100
 )
 
-// Defaults of what a spec leaves out.
-const (
-	DefaultCPUMilli = 100
-	DefaultMemory   = 64 * dc.MiB
-)
-
-// A Spec is what a job asks for. Parse fills in defaults; Script and Command exclude each other.
+// A Spec is what a job asks for, with defaults filled in. What each field means is said in keys.go.
 type Spec struct {
-	Name        string            // "" lets the service make one up
-	Type        string            // Batch or Service
-	Count       int               // tasks, numbered from 0
-	Command     []string          // program and arguments
-	Script      string            // or the whole text of a script that begins with #!
-	CPUMilli    int               // thousandths of a core, a task
-	MemoryBytes int64             // a task
-	Time        time.Duration     // a task that runs longer fails; 0 is no limit
-	Retries     int               // attempts after the first that fail by themselves (a lost node does not count)
-	Env         map[string]string // added to the task's environment
-	Constraints []Constraint      // all must hold for a node
-	Priority    int               // 0 to 100; higher is placed first
+	Name        string
+	Kind        work.Job_Kind
+	Count       int
+	First, Step int // of an array: task i has DC_INDEX First + i*Step
+	Parallel    int
+	After       []Dependency
+	Schedule    string
+
+	Command []string
+	Script  string
+	Image   string
+	Host    bool
+	Env     map[string]string
+	Mounts  map[string]bool // by path below /dc: whether it may be changed
+	Ports   []Port
+
+	Need        work.Amount
+	Pids        int
+	Time, Grace time.Duration
+	Retries     int
+
+	Constraints, Prefer             []Constraint
+	Spread                          string
+	Input                           []string
+	Priority                        int
+	Distinct, Together, Preemptible bool
+
+	Health, Live Check
+	Update       Update
+	Restart      Restart
 }
 
-// Operators of a constraint.
+// A Dependency is a job that must have ended before.
+type Dependency struct {
+	Name string
+	On   work.Dependency_On
+}
+
+// A Port has the Number 0 if the node is to choose it.
+type Port struct {
+	Name   string
+	Number int
+}
+
+// A Check asks whether a task is well, in at most one of three ways.
+type Check struct {
+	HTTP, TCP                string
+	Command                  []string
+	Port                     string
+	Interval, Timeout, Grace time.Duration
+	Failures                 int
+}
+
+// Wanted tells whether the spec has the check.
+func (c *Check) Wanted() bool { return c.HTTP != "" || c.TCP != "" || len(c.Command) > 0 }
+
+// Update says how a service's tasks are replaced.
+type Update struct {
+	Parallel, Canary  int
+	Healthy, Deadline time.Duration
+	Rollback, Promote bool
+}
+
+// Restart says when and where a task that has failed runs again.
+type Restart struct {
+	Attempts      int
+	Within, Delay time.Duration
+}
+
+func defaults() *Spec {
+	check := Check{Interval: 5 * time.Second, Timeout: 2 * time.Second, Grace: 30 * time.Second, Failures: 3}
+	return &Spec{
+		Count: 1, Step: 1, Env: map[string]string{}, Mounts: map[string]bool{}, Need: work.Amount{work.CPU: 100, work.Memory: 64, work.Slots: 1},
+		Pids: 4096, Grace: 10 * time.Second, Priority: 50, Health: check, Live: check,
+		Update:  Update{Parallel: 1, Healthy: 10 * time.Second, Deadline: 5 * time.Minute, Rollback: true},
+		Restart: Restart{Attempts: 3, Within: 10 * time.Minute, Delay: time.Second},
+	}
+}
+
+// Index is a task's DC_INDEX.
+func (s *Spec) Index(task uint32) int { return s.First + int(task)*s.Step }
+
+// Port gives the position of a port, of the first for ""; -1 if there is none.
+func (s *Spec) Port(name string) int {
+	return slices.IndexFunc(s.Ports, func(p Port) bool { return name == "" || p.Name == name })
+}
+
+// StaticPorts are those that the spec gives a number.
+func (s *Spec) StaticPorts() (ports []uint32) {
+	for _, p := range s.Ports {
+		if p.Number != 0 {
+			ports = append(ports, uint32(p.Number))
+		}
+	}
+	return ports
+}
+
+// Labels by which nodes say what they can run.
 const (
-	Equal    = "=="
-	NotEqual = "!="
+	SandboxLabel = "sandbox"
+	ImagesLabel  = "images"
 )
 
-// A Constraint compares a label of a node ("node" and "arch" are labels that every node has) with a value.
+// Requires gives the constraints, with those that other keys imply.
+func (s *Spec) Requires() []Constraint {
+	all := slices.Clone(s.Constraints)
+	if s.Image != "" {
+		all = append(all, Constraint{ImagesLabel, "==", "true"})
+	}
+	if len(s.Mounts) > 0 {
+		all = append(all, Constraint{SandboxLabel, "==", "true"})
+	}
+	return all
+}
+
+// Shape is what the state machine needs of s.
+func (s *Spec) Shape() *work.Shape {
+	alike := *s
+	alike.Name, alike.Count, alike.Parallel, alike.After, alike.Update = "", 1, 0, nil, Update{}
+	digest := sha256.Sum256(alike.YAML())
+	shape := &work.Shape{
+		Kind: s.Kind, Count: uint32(s.Count), Need: s.Need.Slice(), Ports: s.StaticPorts(), Preemptible: s.Preemptible, Retries: uint32(s.Retries),
+		WithinMs: s.Restart.Within.Milliseconds(), DelayMs: s.Restart.Delay.Milliseconds(), Canary: s.Update.Canary > 0, Together: s.Together, Digest: digest[:16],
+		HealthyMs: s.Update.Healthy.Milliseconds(),
+	}
+	for _, d := range s.After {
+		shape.After = append(shape.After, &work.Dependency{Name: d.Name, On: d.On})
+	}
+	return shape
+}
+
+// Next is the first time of the schedule after t; zero if there is none.
+func (s *Spec) Next(t time.Time) time.Time {
+	schedule, err := cron.ParseStandard(s.Schedule)
+	if err != nil {
+		return time.Time{}
+	}
+	return schedule.Next(t.UTC())
+}
+
+// A Constraint compares a label of a node with a value: by == and != as text, where | separates alternatives, by < <= > >= as numbers.
 type Constraint struct {
 	Label, Op, Value string
 }
 
-// Matches tells whether labels satisfy c; a missing label is the empty string.
-func (c Constraint) Matches(labels map[string]string) bool {
-	return (labels[c.Label] == c.Value) == (c.Op == Equal)
+var constraintForm = regexp.MustCompile(`(?s)^\s*([A-Za-z_][A-Za-z0-9_./-]*)\s*(==|!=|<=|>=|<|>)(.*)$`)
+
+func parseConstraint(text string) (Constraint, error) {
+	m := constraintForm.FindStringSubmatch(text)
+	if m == nil {
+		return Constraint{}, fmt.Errorf("%q is not LABEL == VALUE (or != < <= > >=)", text)
+	}
+	c := Constraint{m[1], m[2], strings.TrimSpace(m[3])}
+	if _, err := strconv.ParseFloat(c.Value, 64); err != nil && c.Numeric() {
+		return c, fmt.Errorf("%s compares numbers, and %q is none", c.Op, c.Value)
+	}
+	return c, nil
+}
+
+// Numeric tells whether c compares numbers.
+func (c Constraint) Numeric() bool { return c.Op != "==" && c.Op != "!=" }
+
+// Alternatives are the values that one which does not is about.
+func (c Constraint) Alternatives() iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for one := range strings.SplitSeq(c.Value, "|") {
+			if !yield(strings.TrimSpace(one)) {
+				return
+			}
+		}
+	}
+}
+
+// Matches tells whether a node whose label has that value satisfies c; a missing label is "".
+func (c Constraint) Matches(value string) bool {
+	if !c.Numeric() {
+		for one := range c.Alternatives() {
+			if one == value {
+				return c.Op == "=="
+			}
+		}
+		return c.Op == "!="
+	}
+	have, err := strconv.ParseFloat(value, 64)
+	want, _ := strconv.ParseFloat(c.Value, 64)
+	return err == nil && (have < want && c.Op[0] == '<' || have > want && c.Op[0] == '>' || have == want && len(c.Op) == 2)
 }
 
 func (c Constraint) String() string { return c.Label + " " + c.Op + " " + c.Value }
-
-var (
-	nameForm  = regexp.MustCompile(`^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$`)
-	labelForm = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_./-]*$`)
-	envForm   = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
-)
-
-// reserved are the names that stand beside jobs in /dc/jobs.
-var reserved = map[string]bool{"new": true, "plan": true, "rejected": true, "events": true}

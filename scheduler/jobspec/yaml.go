@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -15,133 +15,126 @@ import (
 	"missingos/srv/dc"
 )
 
-// parseYAML reads a mapping of keys.
-func (s *Spec) parseYAML(text []byte) error {
-	var doc yaml.Node
+func place(n *yaml.Node) at { return at{max(n.Line, 1), max(n.Column, 1)} }
+
+func (p *parser) yaml(text []byte) error {
+	var doc, more yaml.Node
 	dec := yaml.NewDecoder(bytes.NewReader(text))
-	if err := dec.Decode(&doc); err != nil {
-		// yaml's own words begin with "yaml: line N:"
-		return dc.Errorf(dc.Invalid, "job.parse", "", "%s", strings.TrimPrefix(err.Error(), "yaml: "))
+	if err := dec.Decode(&doc); err != nil && !errors.Is(err, io.EOF) {
+		return dc.Errorf(dc.Invalid, "job.parse", "", "%s (it is read as YAML; a script begins with #!)", strings.TrimPrefix(err.Error(), "yaml: "))
 	}
-	var more yaml.Node
 	if err := dec.Decode(&more); !errors.Is(err, io.EOF) {
-		return refuse(at{line: max(more.Line, 1)}, "a second document; submit one spec at a time")
+		return refuse(place(&more), "a second document; submit one spec at a time")
 	}
-	m := doc.Content[0]
-	if m.Kind != yaml.MappingNode {
-		return refuse(at{m.Line, m.Column}, "a spec is KEY: VALUE lines, or a script that begins with #!")
+	if len(doc.Content) == 0 || doc.Content[0].Kind != yaml.MappingNode {
+		return refuse(place(&doc), "a spec is KEY: VALUE lines, or a script that begins with #!")
 	}
-	seen := map[string]bool{}
-	for i := 0; i+1 < len(m.Content); i += 2 {
-		k, v := m.Content[i], m.Content[i+1]
-		where := at{k.Line, k.Column}
-		if seen[k.Value] {
-			return refuse(where, "%s is there twice", k.Value)
-		}
-		seen[k.Value] = true
-		if err := s.setYAML(where, k.Value, v); err != nil {
+	return p.mapping("", doc.Content[0])
+}
+
+func (p *parser) mapping(prefix string, m *yaml.Node) error {
+	for pair := range slices.Chunk(m.Content, 2) {
+		if err := p.entry(place(pair[0]), prefix+pair[0].Value, pair[1]); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (s *Spec) setYAML(where at, key string, v *yaml.Node) error {
-	set, ok := structured[key]
-	if ok && (v.Kind != yaml.ScalarNode || key == "command") {
-		if err := set(s, v); err != nil {
-			return refuse(where, "%s: %v", key, err)
-		}
-		return nil
+func (p *parser) entry(where at, name string, v *yaml.Node) error {
+	if _, twice := p.seen[name]; twice {
+		return refuse(where, "%s is there twice", name)
 	}
-	if v.Kind != yaml.ScalarNode {
-		if _, known := setters[key]; !known {
-			return unknownKey(where, key)
-		}
-		return refuse(at{v.Line, v.Column}, "%s: want a single value", key)
+	if v.Kind == yaml.MappingNode && p.section(name) != nil {
+		return p.mapping(name+".", v)
 	}
-	return s.set(where, key, v.Value)
+	k, err := p.find(where, name)
+	switch {
+	case err != nil:
+		return err
+	case v.Kind == yaml.ScalarNode:
+		return p.setLine(place(v), k, v.Value)
+	case k.form < listForm:
+		return refuse(place(v), "%s: want a single value", name)
+	case v.Kind == yaml.SequenceNode:
+		return p.setItems(k, v, 1)
+	case v.Kind == yaml.MappingNode && k.form == mapForm:
+		return p.setItems(k, v, 2)
+	}
+	return refuse(place(v), "%s: want a list, [a, b]", name)
 }
 
-func setCommandYAML(s *Spec, n *yaml.Node) error {
-	if n.Kind == yaml.ScalarNode {
-		s.Command = []string{"/bin/sh", "-c", n.Value}
-		return nil
+// setItems takes the items of a list, or with a width of 2 those of a mapping.
+func (p *parser) setItems(k *key, v *yaml.Node, width int) error {
+	if len(v.Content) == 0 && k.name == "mounts" {
+		return refuse(place(v), "mounts: name at least one; without the key a task sees all that its owner does")
 	}
-	if n.Kind != yaml.SequenceNode || len(n.Content) == 0 {
-		return errors.New(`want a list of words, ["program", "argument"], or one line for the shell`)
-	}
-	for _, w := range n.Content {
-		if w.Kind != yaml.ScalarNode {
-			return errors.New("want a list of words")
+	for item := range slices.Chunk(v.Content, width) {
+		var parts []string
+		for _, n := range item {
+			if n.Kind != yaml.ScalarNode {
+				return refuse(place(n), "%s: want a single value here; does it need quotes?", k.name)
+			}
+			parts = append(parts, n.Value)
 		}
-		s.Command = append(s.Command, w.Value)
-	}
-	return nil
-}
-
-func setEnvYAML(s *Spec, n *yaml.Node) error {
-	if n.Kind != yaml.MappingNode {
-		return errors.New("want NAME: VALUE lines")
-	}
-	for i := 0; i+1 < len(n.Content); i += 2 {
-		if n.Content[i+1].Kind != yaml.ScalarNode {
-			return fmt.Errorf("%s: want a single value", n.Content[i].Value)
-		}
-		if err := setEnvWord(s, n.Content[i].Value+"="+n.Content[i+1].Value); err != nil {
+		if err := p.set(place(item[0]), k, strings.Join(parts, "=")); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func setConstraintsYAML(s *Spec, n *yaml.Node) error {
-	if n.Kind != yaml.SequenceNode {
-		return errors.New(`want a list, [arch == amd64, rack != r1]`)
-	}
-	for _, c := range n.Content {
-		if err := addConstraint(s, c.Value); err != nil {
-			return err
+// always are the keys that the canonical form shows even with their defaults.
+var always = []string{"type", "count", "cpu", "memory", "retries", "priority"}
+
+var defaultKeys = defaults().keys()
+
+// YAML is the canonical form: keys in a fixed order, of which Parse gives s back.
+func (s *Spec) YAML() (b []byte) {
+	open := ""
+	for i, k := range s.keys() {
+		items := k.get()
+		if slices.Equal(items, defaultKeys[i].get()) && !slices.Contains(always, k.name) {
+			continue
 		}
+		section, name, nested := strings.Cut(k.name, ".")
+		if !nested {
+			b = fmt.Appendf(b, "%s: %s\n", k.name, flow(k.form, items))
+			continue
+		}
+		if section != open {
+			b, open = fmt.Appendf(b, "%s:\n", section), section
+		}
+		b = fmt.Appendf(b, "  %s: %s\n", name, flow(k.form, items))
 	}
-	return nil
+	return b
 }
 
-// Canonical writes s so that Parse gives it back: a script as it is with its directives, anything else as YAML with all keys in a fixed order.
-func (s *Spec) Canonical() []byte {
-	if s.Script != "" {
-		return []byte(s.Script)
-	}
-	var b bytes.Buffer
-	line := func(key, value string) { fmt.Fprintf(&b, "%s: %s\n", key, value) }
-	if s.Name != "" {
-		line("name", s.Name)
-	}
-	line("type", s.Type)
-	line("count", strconv.Itoa(s.Count))
-	words := make([]string, len(s.Command))
-	for i, w := range s.Command {
-		words[i] = strconv.Quote(w)
-	}
-	line("command", "["+strings.Join(words, ", ")+"]")
-	line("cpu", strconv.FormatFloat(float64(s.CPUMilli)/1000, 'f', -1, 64))
-	line("memory", strconv.FormatInt(s.MemoryBytes, 10))
-	if s.Time > 0 {
-		line("time", s.Time.String())
-	}
-	line("retries", strconv.Itoa(s.Retries))
-	line("priority", strconv.Itoa(s.Priority))
-	if len(s.Env) > 0 {
-		b.WriteString("env:\n")
-		for _, k := range slices.Sorted(maps.Keys(s.Env)) {
-			fmt.Fprintf(&b, "  %s: %s\n", k, strconv.Quote(s.Env[k]))
+func flow(f form, items []string) string {
+	for i, item := range items {
+		switch name, v, _ := strings.Cut(item, "="); f {
+		case mapForm:
+			items[i] = quote(name) + ": " + quote(v)
+		case commandForm:
+			items[i] = strconv.Quote(item)
+		default:
+			items[i] = quote(item)
 		}
 	}
-	if len(s.Constraints) > 0 {
-		b.WriteString("constraints:\n")
-		for _, c := range s.Constraints {
-			fmt.Fprintf(&b, "  - %s\n", strconv.Quote(c.String()))
-		}
+	switch f {
+	case mapForm:
+		return "{" + strings.Join(items, ", ") + "}"
+	case listForm, commandForm:
+		return "[" + strings.Join(items, ", ") + "]"
 	}
-	return b.Bytes()
+	return items[0]
+}
+
+var plain = regexp.MustCompile(`^[\w/][\w/.-]*$`)
+
+func quote(v string) string {
+	if plain.MatchString(v) {
+		return v
+	}
+	return strconv.Quote(v)
 }

@@ -2,217 +2,186 @@ package client
 
 import (
 	"context"
-	"time"
+	"errors"
+	"io"
+	"math"
 
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 )
 
-// JobInfo describes a job.
-type JobInfo struct {
-	Name, Type, Phase, Why                               string
-	ID                                                   uint64
-	Spec                                                 []byte // empty in a listing
-	Desired, Pending, Placed, Succeeded, Failed, Stopped uint32
-	Version, Events                                      uint64
-	Submitted, Ended                                     time.Time
-	UID, GID                                             uint32
-}
-
-// Over tells whether the job has ended.
-func (j JobInfo) Over() bool {
-	return j.Phase == "succeeded" || j.Phase == "failed" || j.Phase == "stopped"
-}
-
-// JobTask describes a task of a job.
-type JobTask struct {
-	State, NodeName, Reason   string
-	Job                       uint64
-	Attempt, Failures, PID    uint32
-	Fence                     uint64
-	Node                      dc.NodeID // of the latest attempt; zero before the first
-	Exit                      int32
-	Placed, Started, Finished time.Time
-}
-
-// JobEvent is something that happened to a job. Task is -1 for the job itself.
-type JobEvent struct {
-	Number             uint64
-	At                 time.Time
-	What, Node, Detail string
-	Task               int32
-}
-
-// JobPlan says where a spec's tasks would go.
-type JobPlan struct {
-	Places   []string // the node's name, by task
-	Unplaced uint32
-	Why      string
-}
-
-// Jobs is the client of the jobs group. It is safe for concurrent use.
+// Jobs is the client of the jobs group. It is safe for concurrent use. A job that is not there is dc.NotFound.
 type Jobs struct{ c *Client }
 
 // NewJobs makes it.
 func NewJobs(c *Client) *Jobs { return &Jobs{c: c} }
 
-type jobCall func(ctx context.Context, cc dcpb.JobClient, h *dcpb.Header) error
+type jobMethod[Q, A any] = func(dcpb.JobsClient, context.Context, Q, ...grpc.CallOption) (A, error)
 
-func (j *Jobs) query(ctx context.Context, call jobCall) error {
+// callJobs sends a request to the leader by way of Client.Query or Client.Mutate.
+func callJobs[Q, A any](ctx context.Context, j *Jobs, route func(context.Context, dc.GroupID, Call) error, method jobMethod[Q, A], request func(*dcpb.Header) Q) (answer A, err error) {
 	g, err := j.c.Group(dc.KindJobs)
-	if err != nil {
+	if err == nil {
+		err = route(ctx, g, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
+			answer, err = method(dcpb.NewJobsClient(cc), ctx, request(h))
+			return err
+		})
+	}
+	return answer, err
+}
+
+func queryJobs[A any](ctx context.Context, j *Jobs, method jobMethod[*dcpb.JobsQuery, A], q *dcpb.JobsQuery) (A, error) {
+	return callJobs(ctx, j, j.c.Query, method, func(h *dcpb.Header) *dcpb.JobsQuery {
+		return &dcpb.JobsQuery{Header: h, Job: q.Job, Name: q.Name, From: q.From, Limit: q.Limit}
+	})
+}
+
+func submission(name string, spec []byte) func(*dcpb.Header) *dcpb.JobsSubmitRequest {
+	return func(h *dcpb.Header) *dcpb.JobsSubmitRequest {
+		return &dcpb.JobsSubmitRequest{Header: h, Name: name, Spec: spec}
+	}
+}
+
+// Submit submits a spec, under a name or else its own, and gives the job's name.
+func (j *Jobs) Submit(ctx context.Context, name string, spec []byte) (string, error) {
+	r, err := callJobs(ctx, j, j.c.Mutate, dcpb.JobsClient.Submit, submission(name, spec))
+	return r.GetText(), err
+}
+
+// Check refuses what Submit would.
+func (j *Jobs) Check(ctx context.Context, name string, spec []byte) error {
+	_, err := callJobs(ctx, j, j.c.Query, dcpb.JobsClient.Check, submission(name, spec))
+	return err
+}
+
+// Plan says in lines where a spec would be placed.
+func (j *Jobs) Plan(ctx context.Context, spec []byte) (string, error) {
+	r, err := callJobs(ctx, j, j.c.Query, dcpb.JobsClient.Plan, submission("", spec))
+	return r.GetText(), err
+}
+
+// Control does a verb.
+func (j *Jobs) Control(ctx context.Context, c *work.Control) error {
+	_, err := callJobs(ctx, j, j.c.Mutate, dcpb.JobsClient.Control, func(h *dcpb.Header) *dcpb.JobsControlRequest {
+		return &dcpb.JobsControlRequest{Header: h, Control: c}
+	})
+	return err
+}
+
+// Configure changes the settings that change names, none if it is nil, and gives all.
+func (j *Jobs) Configure(ctx context.Context, change *work.Settings) (*work.Settings, error) {
+	return callJobs(ctx, j, j.c.Mutate, dcpb.JobsClient.Configure, func(h *dcpb.Header) *dcpb.JobsConfigureRequest {
+		return &dcpb.JobsConfigureRequest{Header: h, Change: change}
+	})
+}
+
+// Named gives the job that has a name now.
+func (j *Jobs) Named(ctx context.Context, name string) (*work.Job, error) {
+	return queryJobs(ctx, j, dcpb.JobsClient.Get, &dcpb.JobsQuery{Name: name})
+}
+
+// Job gives a job by its id.
+func (j *Jobs) Job(ctx context.Context, id uint64) (*work.Job, error) {
+	return queryJobs(ctx, j, dcpb.JobsClient.Get, &dcpb.JobsQuery{Job: id})
+}
+
+// List gives up to limit (at most dc.MaxPlanSteps) jobs in name order after a name.
+func (j *Jobs) List(ctx context.Context, after string, limit int) ([]*work.Job, error) {
+	r, err := queryJobs(ctx, j, dcpb.JobsClient.List, &dcpb.JobsQuery{Name: after, Limit: uint32(limit)})
+	return r.GetJobs(), err
+}
+
+// Runs gives the runs of a name, oldest first.
+func (j *Jobs) Runs(ctx context.Context, name string) ([]*work.Job, error) {
+	r, err := queryJobs(ctx, j, dcpb.JobsClient.Runs, &dcpb.JobsQuery{Name: name})
+	return r.GetJobs(), err
+}
+
+// Versions gives the version of that number if it is kept; for 0 all, without their specs.
+func (j *Jobs) Versions(ctx context.Context, id uint64, number uint32) ([]*work.Version, error) {
+	r, err := queryJobs(ctx, j, dcpb.JobsClient.Versions, &dcpb.JobsQuery{Job: id, From: uint64(number)})
+	return r.GetVersions(), err
+}
+
+// Tasks gives up to limit (at most dc.MaxPlanSteps) tasks from an index on, and the names of their nodes.
+func (j *Jobs) Tasks(ctx context.Context, id uint64, from uint32, limit int) ([]*work.Task, map[uint64]string, error) {
+	r, err := queryJobs(ctx, j, dcpb.JobsClient.Tasks, &dcpb.JobsQuery{Job: id, From: uint64(from), Limit: uint32(limit)})
+	return r.GetTasks(), r.GetNodes(), err
+}
+
+// Events gives some events from a number on, and the names of their nodes.
+func (j *Jobs) Events(ctx context.Context, id, from uint64) ([]*work.Events, map[uint64]string, error) {
+	r, err := queryJobs(ctx, j, dcpb.JobsClient.Events, &dcpb.JobsQuery{Job: id, From: from})
+	return r.GetEvents(), r.GetNodes(), err
+}
+
+// JobEnd is a number that no event has.
+const JobEnd = math.MaxUint64
+
+// Await answers when the job has events from a number on, when it has ended, or after about two seconds.
+func (j *Jobs) Await(ctx context.Context, id, from uint64) (*work.Job, error) {
+	return queryJobs(ctx, j, dcpb.JobsClient.Await, &dcpb.JobsQuery{Job: id, From: from})
+}
+
+// Why says in lines what keeps a job from being as desired.
+func (j *Jobs) Why(ctx context.Context, id uint64) (string, error) {
+	r, err := queryJobs(ctx, j, dcpb.JobsClient.Why, &dcpb.JobsQuery{Job: id})
+	return r.GetText(), err
+}
+
+// Endpoints gives where the ready tasks of JOB or JOB:PORT listen.
+func (j *Jobs) Endpoints(ctx context.Context, name string) ([]*work.Endpoint, error) {
+	r, err := queryJobs(ctx, j, dcpb.JobsClient.Endpoints, &dcpb.JobsQuery{Name: name})
+	return r.GetEndpoints(), err
+}
+
+// Loads gives some nodes after the first skip; none after the last.
+func (j *Jobs) Loads(ctx context.Context, skip int) ([]*work.Load, error) {
+	r, err := queryJobs(ctx, j, dcpb.JobsClient.Loads, &dcpb.JobsQuery{From: uint64(skip)})
+	return r.GetLoads(), err
+}
+
+// RunsUnder tells whether the attempt with a fencing token is on a node: nil, or dc.Stale.
+func (j *Jobs) RunsUnder(ctx context.Context, id uint64, task uint32, token uint64) error {
+	tasks, _, err := j.Tasks(ctx, id, task, 1)
+	if err != nil && !errors.Is(err, dc.NotFound) {
 		return err
 	}
-	return j.c.Query(ctx, g, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-		return call(ctx, dcpb.NewJobClient(cc), h)
-	})
-}
-
-func (j *Jobs) mutate(ctx context.Context, call jobCall) error {
-	g, err := j.c.Group(dc.KindJobs)
-	if err != nil {
-		return err
+	if len(tasks) == 0 || tasks[0].Index != task || !tasks[0].Active() || tasks[0].Fence != token {
+		return dc.Errorf(dc.Stale, "fence", work.LockName(id, task), "no attempt of the task runs under fencing token %d", token)
 	}
-	return j.c.Mutate(ctx, g, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-		return call(ctx, dcpb.NewJobClient(cc), h)
-	})
+	return nil
 }
 
-// Submit submits a spec and gives the job's name.
-func (j *Jobs) Submit(ctx context.Context, spec []byte) (name string, err error) {
-	err = j.mutate(ctx, func(ctx context.Context, cc dcpb.JobClient, h *dcpb.Header) error {
-		r, err := cc.Submit(ctx, &dcpb.JobSubmitRequest{Header: h, Spec: spec})
-		name = r.GetName()
+// Look asks a node about an attempt; dc.NotFound if it keeps nothing of it.
+func (j *Jobs) Look(ctx context.Context, node dc.NodeID, l *work.Look) (sight *work.Sight, err error) {
+	ctx, cancel := context.WithTimeout(ctx, j.c.cfg.AttemptTimeout)
+	defer cancel()
+	err = j.c.OnNode(ctx, node, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
+		sight, err = dcpb.NewAttemptsClient(cc).Look(ctx, &dcpb.AttemptsLookRequest{Header: h, Look: l})
 		return err
 	})
-	return name, err
+	return sight, err
 }
 
-// Plan says where a spec would be placed.
-func (j *Jobs) Plan(ctx context.Context, spec []byte) (plan JobPlan, err error) {
-	err = j.query(ctx, func(ctx context.Context, cc dcpb.JobClient, h *dcpb.Header) error {
-		r, err := cc.Plan(ctx, &dcpb.JobPlanRequest{Header: h, Spec: spec})
-		plan = JobPlan{Unplaced: r.GetUnplaced(), Why: r.GetWhy()}
-		for _, p := range r.GetPlaces() {
-			plan.Places = append(plan.Places, p.Node)
-		}
-		return err
-	})
-	return plan, err
-}
-
-// Control does a verb: stop, kill, restart, start, or scale (to count).
-func (j *Jobs) Control(ctx context.Context, name, verb string, count int) error {
-	return j.mutate(ctx, func(ctx context.Context, cc dcpb.JobClient, h *dcpb.Header) error {
-		_, err := cc.Control(ctx, &dcpb.JobControlRequest{Header: h, Name: name, Verb: verb, Count: uint32(count)})
-		return err
-	})
-}
-
-// Forget removes an ended job; dc.Busy if it lives.
-func (j *Jobs) Forget(ctx context.Context, name string) error {
-	return j.mutate(ctx, func(ctx context.Context, cc dcpb.JobClient, h *dcpb.Header) error {
-		_, err := cc.Forget(ctx, &dcpb.JobForgetRequest{Header: h, Name: name})
-		return err
-	})
-}
-
-// Job describes a job; dc.NotFound if there is none.
-func (j *Jobs) Job(ctx context.Context, name string) (info JobInfo, err error) {
-	err = j.query(ctx, func(ctx context.Context, cc dcpb.JobClient, h *dcpb.Header) error {
-		r, err := cc.Get(ctx, &dcpb.JobGetRequest{Header: h, Name: name})
-		if err == nil {
-			info = jobInfo(r.Job)
-		}
-		return err
-	})
-	return info, err
-}
-
-// List gives up to limit (at most dc.MaxScanPage) jobs in name order after a name.
-func (j *Jobs) List(ctx context.Context, after string, limit int) (jobs []JobInfo, err error) {
-	err = j.query(ctx, func(ctx context.Context, cc dcpb.JobClient, h *dcpb.Header) error {
-		r, err := cc.List(ctx, &dcpb.JobListRequest{Header: h, After: after, Limit: uint32(limit)})
-		jobs = nil
-		for _, i := range r.GetJobs() {
-			jobs = append(jobs, jobInfo(i))
-		}
-		return err
-	})
-	return jobs, err
-}
-
-// Task describes a task.
-func (j *Jobs) Task(ctx context.Context, name string, index int) (task JobTask, err error) {
-	err = j.query(ctx, func(ctx context.Context, cc dcpb.JobClient, h *dcpb.Header) error {
-		r, err := cc.Task(ctx, &dcpb.JobTaskRequest{Header: h, Name: name, Task: uint32(index)})
-		if err == nil {
-			t := r.Task
-			task = JobTask{
-				State: t.State, NodeName: t.NodeName, Reason: t.Reason, Job: t.Job, Attempt: t.Attempt, Failures: t.Failures, PID: t.Pid, Fence: t.Fence, Node: dc.NodeID(t.Node),
-				Exit: t.Exit, Placed: unixMs(t.PlacedMs), Started: unixMs(t.StartedMs), Finished: unixMs(t.EndedMs),
+// Exec runs a command beside a task, and blocks until it has ended. The end of ctx kills it.
+func (j *Jobs) Exec(ctx context.Context, node dc.NodeID, e *work.Exec, emit func(*work.ExecOutput) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	return j.c.OnNode(ctx, node, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+		stream, err := dcpb.NewAttemptsClient(cc).Exec(ctx, &dcpb.AttemptsExecRequest{Header: h, Exec: e})
+		for err == nil {
+			var out *work.ExecOutput
+			if out, err = stream.Recv(); err == nil {
+				err = emit(out)
 			}
 		}
-		return err
-	})
-	return task, err
-}
-
-// Await answers when the job has other events than seen (JobInfo.Events), when it has ended, or after about two seconds.
-func (j *Jobs) Await(ctx context.Context, name string, seen uint64) (info JobInfo, err error) {
-	err = j.query(ctx, func(ctx context.Context, cc dcpb.JobClient, h *dcpb.Header) error {
-		r, err := cc.Await(ctx, &dcpb.JobAwaitRequest{Header: h, Name: name, Seen: seen})
-		if err == nil {
-			info = jobInfo(r.Job)
+		if errors.Is(err, io.EOF) {
+			return nil
 		}
 		return err
 	})
-	return info, err
-}
-
-// Events gives some events of a job after a number; none if there are no later ones.
-func (j *Jobs) Events(ctx context.Context, name string, after uint64) (events []JobEvent, err error) {
-	err = j.query(ctx, func(ctx context.Context, cc dcpb.JobClient, h *dcpb.Header) error {
-		r, err := cc.Events(ctx, &dcpb.JobEventsRequest{Header: h, Name: name, After: after})
-		events = nil
-		for _, e := range r.GetEvents() {
-			events = append(events, JobEvent{Number: e.Number, At: unixMs(e.AtMs), What: e.What, Node: e.Node, Detail: e.Detail, Task: e.Task})
-		}
-		return err
-	})
-	return events, err
-}
-
-// Output reads a task's output from the node that ran the attempt: data from an offset, and how large the output is so far.
-func (j *Jobs) Output(ctx context.Context, t JobTask, index int, stream string, offset int64, limit int) (data []byte, size int64, err error) {
-	if t.Node == 0 {
-		return nil, 0, nil
-	}
-	ctx, cancel := withDefaultDeadline(ctx)
-	defer cancel()
-	err = j.c.OnNode(ctx, t.Node, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-		r, err := dcpb.NewTaskOutputClient(cc).Read(ctx, &dcpb.TaskReadRequest{
-			Header: h, Job: t.Job, Task: uint32(index), Attempt: t.Attempt, Stream: stream, Offset: offset, Limit: int32(limit),
-		})
-		data, size = r.GetData(), r.GetSize()
-		return err
-	})
-	return data, size, err
-}
-
-func jobInfo(i *dcpb.JobInfo) JobInfo {
-	return JobInfo{
-		Name: i.Name, Type: i.Type, Phase: i.Phase, Why: i.Why, ID: i.Id, Spec: i.Spec, Desired: i.Desired, Pending: i.Pending, Placed: i.Placed, Succeeded: i.Succeeded,
-		Failed: i.Failed, Stopped: i.Stopped, Version: i.Version, Events: i.Events, Submitted: unixMs(i.SubmittedMs), Ended: unixMs(i.EndedMs), UID: i.Uid, GID: i.Gid,
-	}
-}
-
-// unixMs keeps zero as the zero time.
-func unixMs(ms int64) time.Time {
-	if ms == 0 {
-		return time.Time{}
-	}
-	return time.UnixMilli(ms)
 }

@@ -75,10 +75,27 @@ const (
 	MaxTopicVisibility = 12 * time.Hour
 	MaxTopicRetention  = 100 * 365 * 24 * time.Hour // longer is for ever
 
-	MaxTaskOutput  = 16 * MiB // kept of each of a task's two outputs: the latest
-	MaxTaskOutputs = 4 * GiB  // kept of all ended tasks on a node; the oldest go first
-	TaskOutputAge  = 7 * 24 * time.Hour
-	JobLeaseMargin = time.Second // a node's tasks are dead this long before its lease ends by its own clock
+	MaxJobTasks      = 100_000
+	MaxUserJobs      = 10_000    // alive
+	MaxUserTasks     = 5_000_000 // that those desire
+	MaxNodeTasks     = 1000
+	MaxPlanSteps     = 4096 // after which a plan is closed; also the tasks of a gang, and the outcomes of a report
+	MaxJobVersions   = 20   // kept, beside those in use
+	MaxJobRuns       = 100  // kept of a name
+	MaxJobEvents     = 1000 // commands whose events are kept, of a job
+	MaxJobSignals    = 16   // on their way to the tasks of a job
+	MaxJobQuotas     = 10_000
+	MaxJobLog        = 64 * MiB           // kept of a job's log: the latest
+	MaxTaskOutput    = 16 * MiB           // kept of each of a task's two outputs: the latest
+	MaxEndedTasks    = 1000               // whose directories a node keeps
+	MaxImageBytes    = 64 * GiB           // unpacked
+	MaxImageNames    = 2_000_000          // in one layer
+	ImageReserve     = 2 * GiB            // of a node's disk, which images leave free
+	JobAge           = 7 * 24 * time.Hour // the default: how long an ended job is kept
+	TaskFilesAge     = time.Hour          // how long the working directory of an ended task is
+	JobRestartLease  = 30 * time.Second   // of a node whose daemon has ended and left its tasks to the next
+	JobLeaseMargin   = time.Second        // a node's tasks are dead this long before its lease ends by its own clock
+	FirstDynamicPort = 61000              // up to 65535: above those that Linux gives to outgoing connections
 
 	MaxInFlightPerClient = 4096 // mutations a client may have unanswered
 	MaxScanPage          = 1024 // entries a paged answer may hold

@@ -4,13 +4,14 @@
 // 	protoc        (unknown)
 // source: job_service.proto
 
-// The job service: jobs for people (Job), allocations for nodes (Job.Sync, Job.Report), and output of tasks, which each node serves itself (TaskOutput).
+// The jobs leader's service, for people and for agents, and each node's for what runs on it.
 
 package dcpb
 
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	work "missingos/srv/dc/work"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -23,28 +24,27 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-type JobSubmitRequest struct {
+type JobsText struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Spec          []byte                 `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	Text          string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *JobSubmitRequest) Reset() {
-	*x = JobSubmitRequest{}
+func (x *JobsText) Reset() {
+	*x = JobsText{}
 	mi := &file_job_service_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *JobSubmitRequest) String() string {
+func (x *JobsText) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*JobSubmitRequest) ProtoMessage() {}
+func (*JobsText) ProtoMessage() {}
 
-func (x *JobSubmitRequest) ProtoReflect() protoreflect.Message {
+func (x *JobsText) ProtoReflect() protoreflect.Message {
 	mi := &file_job_service_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -56,91 +56,100 @@ func (x *JobSubmitRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use JobSubmitRequest.ProtoReflect.Descriptor instead.
-func (*JobSubmitRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use JobsText.ProtoReflect.Descriptor instead.
+func (*JobsText) Descriptor() ([]byte, []int) {
 	return file_job_service_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *JobSubmitRequest) GetHeader() *Header {
+func (x *JobsText) GetText() string {
 	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
-func (x *JobSubmitRequest) GetSpec() []byte {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-type JobSubmitReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobSubmitReply) Reset() {
-	*x = JobSubmitReply{}
-	mi := &file_job_service_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobSubmitReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobSubmitReply) ProtoMessage() {}
-
-func (x *JobSubmitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobSubmitReply.ProtoReflect.Descriptor instead.
-func (*JobSubmitReply) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *JobSubmitReply) GetName() string {
-	if x != nil {
-		return x.Name
+		return x.Text
 	}
 	return ""
 }
 
-type JobPlanRequest struct {
+type JobsSubmitRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Spec          []byte                 `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
+	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"` // if set, the spec must name no other
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *JobPlanRequest) Reset() {
-	*x = JobPlanRequest{}
+func (x *JobsSubmitRequest) Reset() {
+	*x = JobsSubmitRequest{}
+	mi := &file_job_service_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsSubmitRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsSubmitRequest) ProtoMessage() {}
+
+func (x *JobsSubmitRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsSubmitRequest.ProtoReflect.Descriptor instead.
+func (*JobsSubmitRequest) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *JobsSubmitRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *JobsSubmitRequest) GetSpec() []byte {
+	if x != nil {
+		return x.Spec
+	}
+	return nil
+}
+
+func (x *JobsSubmitRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type JobsControlRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Control       *work.Control          `protobuf:"bytes,2,opt,name=control,proto3" json:"control,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsControlRequest) Reset() {
+	*x = JobsControlRequest{}
 	mi := &file_job_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *JobPlanRequest) String() string {
+func (x *JobsControlRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*JobPlanRequest) ProtoMessage() {}
+func (*JobsControlRequest) ProtoMessage() {}
 
-func (x *JobPlanRequest) ProtoReflect() protoreflect.Message {
+func (x *JobsControlRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_job_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -152,48 +161,47 @@ func (x *JobPlanRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use JobPlanRequest.ProtoReflect.Descriptor instead.
-func (*JobPlanRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use JobsControlRequest.ProtoReflect.Descriptor instead.
+func (*JobsControlRequest) Descriptor() ([]byte, []int) {
 	return file_job_service_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *JobPlanRequest) GetHeader() *Header {
+func (x *JobsControlRequest) GetHeader() *Header {
 	if x != nil {
 		return x.Header
 	}
 	return nil
 }
 
-func (x *JobPlanRequest) GetSpec() []byte {
+func (x *JobsControlRequest) GetControl() *work.Control {
 	if x != nil {
-		return x.Spec
+		return x.Control
 	}
 	return nil
 }
 
-type JobPlanReply struct {
+type JobsConfigureRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Places        []*JobPlace            `protobuf:"bytes,1,rep,name=places,proto3" json:"places,omitempty"`
-	Unplaced      uint32                 `protobuf:"varint,2,opt,name=unplaced,proto3" json:"unplaced,omitempty"`
-	Why           string                 `protobuf:"bytes,3,opt,name=why,proto3" json:"why,omitempty"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Change        *work.Settings         `protobuf:"bytes,2,opt,name=change,proto3" json:"change,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *JobPlanReply) Reset() {
-	*x = JobPlanReply{}
+func (x *JobsConfigureRequest) Reset() {
+	*x = JobsConfigureRequest{}
 	mi := &file_job_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *JobPlanReply) String() string {
+func (x *JobsConfigureRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*JobPlanReply) ProtoMessage() {}
+func (*JobsConfigureRequest) ProtoMessage() {}
 
-func (x *JobPlanReply) ProtoReflect() protoreflect.Message {
+func (x *JobsConfigureRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_job_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -205,54 +213,51 @@ func (x *JobPlanReply) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use JobPlanReply.ProtoReflect.Descriptor instead.
-func (*JobPlanReply) Descriptor() ([]byte, []int) {
+// Deprecated: Use JobsConfigureRequest.ProtoReflect.Descriptor instead.
+func (*JobsConfigureRequest) Descriptor() ([]byte, []int) {
 	return file_job_service_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *JobPlanReply) GetPlaces() []*JobPlace {
+func (x *JobsConfigureRequest) GetHeader() *Header {
 	if x != nil {
-		return x.Places
+		return x.Header
 	}
 	return nil
 }
 
-func (x *JobPlanReply) GetUnplaced() uint32 {
+func (x *JobsConfigureRequest) GetChange() *work.Settings {
 	if x != nil {
-		return x.Unplaced
+		return x.Change
 	}
-	return 0
+	return nil
 }
 
-func (x *JobPlanReply) GetWhy() string {
-	if x != nil {
-		return x.Why
-	}
-	return ""
-}
-
-type JobPlace struct {
+// A JobsQuery names a job, by id or else by name, and a page of what is asked for.
+type JobsQuery struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Task          uint32                 `protobuf:"varint,1,opt,name=task,proto3" json:"task,omitempty"`
-	Node          string                 `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Job           uint64                 `protobuf:"varint,2,opt,name=job,proto3" json:"job,omitempty"`
+	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	From          uint64                 `protobuf:"varint,4,opt,name=from,proto3" json:"from,omitempty"`
+	Limit         uint32                 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *JobPlace) Reset() {
-	*x = JobPlace{}
+func (x *JobsQuery) Reset() {
+	*x = JobsQuery{}
 	mi := &file_job_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *JobPlace) String() string {
+func (x *JobsQuery) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*JobPlace) ProtoMessage() {}
+func (*JobsQuery) ProtoMessage() {}
 
-func (x *JobPlace) ProtoReflect() protoreflect.Message {
+func (x *JobsQuery) ProtoReflect() protoreflect.Message {
 	mi := &file_job_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -264,575 +269,68 @@ func (x *JobPlace) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use JobPlace.ProtoReflect.Descriptor instead.
-func (*JobPlace) Descriptor() ([]byte, []int) {
+// Deprecated: Use JobsQuery.ProtoReflect.Descriptor instead.
+func (*JobsQuery) Descriptor() ([]byte, []int) {
 	return file_job_service_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *JobPlace) GetTask() uint32 {
-	if x != nil {
-		return x.Task
-	}
-	return 0
-}
-
-func (x *JobPlace) GetNode() string {
-	if x != nil {
-		return x.Node
-	}
-	return ""
-}
-
-type JobControlRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Verb          string                 `protobuf:"bytes,3,opt,name=verb,proto3" json:"verb,omitempty"` // stop kill restart start scale
-	Count         uint32                 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobControlRequest) Reset() {
-	*x = JobControlRequest{}
-	mi := &file_job_service_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobControlRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobControlRequest) ProtoMessage() {}
-
-func (x *JobControlRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobControlRequest.ProtoReflect.Descriptor instead.
-func (*JobControlRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *JobControlRequest) GetHeader() *Header {
+func (x *JobsQuery) GetHeader() *Header {
 	if x != nil {
 		return x.Header
 	}
 	return nil
 }
 
-func (x *JobControlRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *JobControlRequest) GetVerb() string {
-	if x != nil {
-		return x.Verb
-	}
-	return ""
-}
-
-func (x *JobControlRequest) GetCount() uint32 {
-	if x != nil {
-		return x.Count
-	}
-	return 0
-}
-
-type JobControlReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobControlReply) Reset() {
-	*x = JobControlReply{}
-	mi := &file_job_service_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobControlReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobControlReply) ProtoMessage() {}
-
-func (x *JobControlReply) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobControlReply.ProtoReflect.Descriptor instead.
-func (*JobControlReply) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{6}
-}
-
-type JobForgetRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobForgetRequest) Reset() {
-	*x = JobForgetRequest{}
-	mi := &file_job_service_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobForgetRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobForgetRequest) ProtoMessage() {}
-
-func (x *JobForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobForgetRequest.ProtoReflect.Descriptor instead.
-func (*JobForgetRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *JobForgetRequest) GetHeader() *Header {
-	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
-func (x *JobForgetRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type JobForgetReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobForgetReply) Reset() {
-	*x = JobForgetReply{}
-	mi := &file_job_service_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobForgetReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobForgetReply) ProtoMessage() {}
-
-func (x *JobForgetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobForgetReply.ProtoReflect.Descriptor instead.
-func (*JobForgetReply) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{8}
-}
-
-type JobGetRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobGetRequest) Reset() {
-	*x = JobGetRequest{}
-	mi := &file_job_service_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobGetRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobGetRequest) ProtoMessage() {}
-
-func (x *JobGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobGetRequest.ProtoReflect.Descriptor instead.
-func (*JobGetRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *JobGetRequest) GetHeader() *Header {
-	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
-func (x *JobGetRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type JobGetReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Job           *JobInfo               `protobuf:"bytes,1,opt,name=job,proto3" json:"job,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobGetReply) Reset() {
-	*x = JobGetReply{}
-	mi := &file_job_service_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobGetReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobGetReply) ProtoMessage() {}
-
-func (x *JobGetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobGetReply.ProtoReflect.Descriptor instead.
-func (*JobGetReply) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *JobGetReply) GetJob() *JobInfo {
+func (x *JobsQuery) GetJob() uint64 {
 	if x != nil {
 		return x.Job
 	}
-	return nil
+	return 0
 }
 
-type JobInfo struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Id            uint64                 `protobuf:"varint,2,opt,name=id,proto3" json:"id,omitempty"`
-	Spec          []byte                 `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`
-	Type          string                 `protobuf:"bytes,4,opt,name=type,proto3" json:"type,omitempty"`
-	Phase         string                 `protobuf:"bytes,5,opt,name=phase,proto3" json:"phase,omitempty"` // running stopping succeeded failed stopped
-	Desired       uint32                 `protobuf:"varint,6,opt,name=desired,proto3" json:"desired,omitempty"`
-	Pending       uint32                 `protobuf:"varint,7,opt,name=pending,proto3" json:"pending,omitempty"`
-	Placed        uint32                 `protobuf:"varint,8,opt,name=placed,proto3" json:"placed,omitempty"`
-	Succeeded     uint32                 `protobuf:"varint,9,opt,name=succeeded,proto3" json:"succeeded,omitempty"`
-	Failed        uint32                 `protobuf:"varint,10,opt,name=failed,proto3" json:"failed,omitempty"`
-	Stopped       uint32                 `protobuf:"varint,11,opt,name=stopped,proto3" json:"stopped,omitempty"`
-	Version       uint64                 `protobuf:"varint,12,opt,name=version,proto3" json:"version,omitempty"`
-	SubmittedMs   int64                  `protobuf:"varint,13,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
-	EndedMs       int64                  `protobuf:"varint,14,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
-	Why           string                 `protobuf:"bytes,15,opt,name=why,proto3" json:"why,omitempty"`
-	Events        uint64                 `protobuf:"varint,16,opt,name=events,proto3" json:"events,omitempty"`
-	Uid           uint32                 `protobuf:"varint,17,opt,name=uid,proto3" json:"uid,omitempty"`
-	Gid           uint32                 `protobuf:"varint,18,opt,name=gid,proto3" json:"gid,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobInfo) Reset() {
-	*x = JobInfo{}
-	mi := &file_job_service_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobInfo) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobInfo) ProtoMessage() {}
-
-func (x *JobInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobInfo.ProtoReflect.Descriptor instead.
-func (*JobInfo) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *JobInfo) GetName() string {
+func (x *JobsQuery) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *JobInfo) GetId() uint64 {
+func (x *JobsQuery) GetFrom() uint64 {
 	if x != nil {
-		return x.Id
+		return x.From
 	}
 	return 0
 }
 
-func (x *JobInfo) GetSpec() []byte {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *JobInfo) GetType() string {
-	if x != nil {
-		return x.Type
-	}
-	return ""
-}
-
-func (x *JobInfo) GetPhase() string {
-	if x != nil {
-		return x.Phase
-	}
-	return ""
-}
-
-func (x *JobInfo) GetDesired() uint32 {
-	if x != nil {
-		return x.Desired
-	}
-	return 0
-}
-
-func (x *JobInfo) GetPending() uint32 {
-	if x != nil {
-		return x.Pending
-	}
-	return 0
-}
-
-func (x *JobInfo) GetPlaced() uint32 {
-	if x != nil {
-		return x.Placed
-	}
-	return 0
-}
-
-func (x *JobInfo) GetSucceeded() uint32 {
-	if x != nil {
-		return x.Succeeded
-	}
-	return 0
-}
-
-func (x *JobInfo) GetFailed() uint32 {
-	if x != nil {
-		return x.Failed
-	}
-	return 0
-}
-
-func (x *JobInfo) GetStopped() uint32 {
-	if x != nil {
-		return x.Stopped
-	}
-	return 0
-}
-
-func (x *JobInfo) GetVersion() uint64 {
-	if x != nil {
-		return x.Version
-	}
-	return 0
-}
-
-func (x *JobInfo) GetSubmittedMs() int64 {
-	if x != nil {
-		return x.SubmittedMs
-	}
-	return 0
-}
-
-func (x *JobInfo) GetEndedMs() int64 {
-	if x != nil {
-		return x.EndedMs
-	}
-	return 0
-}
-
-func (x *JobInfo) GetWhy() string {
-	if x != nil {
-		return x.Why
-	}
-	return ""
-}
-
-func (x *JobInfo) GetEvents() uint64 {
-	if x != nil {
-		return x.Events
-	}
-	return 0
-}
-
-func (x *JobInfo) GetUid() uint32 {
-	if x != nil {
-		return x.Uid
-	}
-	return 0
-}
-
-func (x *JobInfo) GetGid() uint32 {
-	if x != nil {
-		return x.Gid
-	}
-	return 0
-}
-
-type JobListRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	After         string                 `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
-	Limit         uint32                 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobListRequest) Reset() {
-	*x = JobListRequest{}
-	mi := &file_job_service_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobListRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobListRequest) ProtoMessage() {}
-
-func (x *JobListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobListRequest.ProtoReflect.Descriptor instead.
-func (*JobListRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{12}
-}
-
-func (x *JobListRequest) GetHeader() *Header {
-	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
-func (x *JobListRequest) GetAfter() string {
-	if x != nil {
-		return x.After
-	}
-	return ""
-}
-
-func (x *JobListRequest) GetLimit() uint32 {
+func (x *JobsQuery) GetLimit() uint32 {
 	if x != nil {
 		return x.Limit
 	}
 	return 0
 }
 
-type JobListReply struct {
+type JobsList struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Jobs          []*JobInfo             `protobuf:"bytes,1,rep,name=jobs,proto3" json:"jobs,omitempty"`
+	Jobs          []*work.Job            `protobuf:"bytes,1,rep,name=jobs,proto3" json:"jobs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *JobListReply) Reset() {
-	*x = JobListReply{}
-	mi := &file_job_service_proto_msgTypes[13]
+func (x *JobsList) Reset() {
+	*x = JobsList{}
+	mi := &file_job_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *JobListReply) String() string {
+func (x *JobsList) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*JobListReply) ProtoMessage() {}
+func (*JobsList) ProtoMessage() {}
 
-func (x *JobListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[13]
+func (x *JobsList) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -843,42 +341,40 @@ func (x *JobListReply) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use JobListReply.ProtoReflect.Descriptor instead.
-func (*JobListReply) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{13}
+// Deprecated: Use JobsList.ProtoReflect.Descriptor instead.
+func (*JobsList) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *JobListReply) GetJobs() []*JobInfo {
+func (x *JobsList) GetJobs() []*work.Job {
 	if x != nil {
 		return x.Jobs
 	}
 	return nil
 }
 
-type JobTaskRequest struct {
+type JobsVersions struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Task          uint32                 `protobuf:"varint,3,opt,name=task,proto3" json:"task,omitempty"`
+	Versions      []*work.Version        `protobuf:"bytes,1,rep,name=versions,proto3" json:"versions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *JobTaskRequest) Reset() {
-	*x = JobTaskRequest{}
-	mi := &file_job_service_proto_msgTypes[14]
+func (x *JobsVersions) Reset() {
+	*x = JobsVersions{}
+	mi := &file_job_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *JobTaskRequest) String() string {
+func (x *JobsVersions) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*JobTaskRequest) ProtoMessage() {}
+func (*JobsVersions) ProtoMessage() {}
 
-func (x *JobTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[14]
+func (x *JobsVersions) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -889,54 +385,41 @@ func (x *JobTaskRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use JobTaskRequest.ProtoReflect.Descriptor instead.
-func (*JobTaskRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{14}
+// Deprecated: Use JobsVersions.ProtoReflect.Descriptor instead.
+func (*JobsVersions) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *JobTaskRequest) GetHeader() *Header {
+func (x *JobsVersions) GetVersions() []*work.Version {
 	if x != nil {
-		return x.Header
+		return x.Versions
 	}
 	return nil
 }
 
-func (x *JobTaskRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *JobTaskRequest) GetTask() uint32 {
-	if x != nil {
-		return x.Task
-	}
-	return 0
-}
-
-type JobTaskReply struct {
+type JobsTasks struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Task          *JobTaskInfo           `protobuf:"bytes,1,opt,name=task,proto3" json:"task,omitempty"`
+	Tasks         []*work.Task           `protobuf:"bytes,1,rep,name=tasks,proto3" json:"tasks,omitempty"`
+	Nodes         map[uint64]string      `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *JobTaskReply) Reset() {
-	*x = JobTaskReply{}
-	mi := &file_job_service_proto_msgTypes[15]
+func (x *JobsTasks) Reset() {
+	*x = JobsTasks{}
+	mi := &file_job_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *JobTaskReply) String() string {
+func (x *JobsTasks) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*JobTaskReply) ProtoMessage() {}
+func (*JobsTasks) ProtoMessage() {}
 
-func (x *JobTaskReply) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[15]
+func (x *JobsTasks) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -947,240 +430,48 @@ func (x *JobTaskReply) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use JobTaskReply.ProtoReflect.Descriptor instead.
-func (*JobTaskReply) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{15}
+// Deprecated: Use JobsTasks.ProtoReflect.Descriptor instead.
+func (*JobsTasks) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *JobTaskReply) GetTask() *JobTaskInfo {
+func (x *JobsTasks) GetTasks() []*work.Task {
 	if x != nil {
-		return x.Task
+		return x.Tasks
 	}
 	return nil
 }
 
-type JobTaskInfo struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	State         string                 `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
-	Attempt       uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	Fence         uint64                 `protobuf:"varint,3,opt,name=fence,proto3" json:"fence,omitempty"`
-	Node          uint64                 `protobuf:"varint,4,opt,name=node,proto3" json:"node,omitempty"`
-	NodeName      string                 `protobuf:"bytes,5,opt,name=node_name,json=nodeName,proto3" json:"node_name,omitempty"`
-	Failures      uint32                 `protobuf:"varint,6,opt,name=failures,proto3" json:"failures,omitempty"`
-	Exit          int32                  `protobuf:"varint,7,opt,name=exit,proto3" json:"exit,omitempty"`
-	Reason        string                 `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
-	Pid           uint32                 `protobuf:"varint,9,opt,name=pid,proto3" json:"pid,omitempty"`
-	PlacedMs      int64                  `protobuf:"varint,10,opt,name=placed_ms,json=placedMs,proto3" json:"placed_ms,omitempty"`
-	StartedMs     int64                  `protobuf:"varint,11,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"`
-	EndedMs       int64                  `protobuf:"varint,12,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
-	Job           uint64                 `protobuf:"varint,13,opt,name=job,proto3" json:"job,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobTaskInfo) Reset() {
-	*x = JobTaskInfo{}
-	mi := &file_job_service_proto_msgTypes[16]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobTaskInfo) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobTaskInfo) ProtoMessage() {}
-
-func (x *JobTaskInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[16]
+func (x *JobsTasks) GetNodes() map[uint64]string {
 	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobTaskInfo.ProtoReflect.Descriptor instead.
-func (*JobTaskInfo) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{16}
-}
-
-func (x *JobTaskInfo) GetState() string {
-	if x != nil {
-		return x.State
-	}
-	return ""
-}
-
-func (x *JobTaskInfo) GetAttempt() uint32 {
-	if x != nil {
-		return x.Attempt
-	}
-	return 0
-}
-
-func (x *JobTaskInfo) GetFence() uint64 {
-	if x != nil {
-		return x.Fence
-	}
-	return 0
-}
-
-func (x *JobTaskInfo) GetNode() uint64 {
-	if x != nil {
-		return x.Node
-	}
-	return 0
-}
-
-func (x *JobTaskInfo) GetNodeName() string {
-	if x != nil {
-		return x.NodeName
-	}
-	return ""
-}
-
-func (x *JobTaskInfo) GetFailures() uint32 {
-	if x != nil {
-		return x.Failures
-	}
-	return 0
-}
-
-func (x *JobTaskInfo) GetExit() int32 {
-	if x != nil {
-		return x.Exit
-	}
-	return 0
-}
-
-func (x *JobTaskInfo) GetReason() string {
-	if x != nil {
-		return x.Reason
-	}
-	return ""
-}
-
-func (x *JobTaskInfo) GetPid() uint32 {
-	if x != nil {
-		return x.Pid
-	}
-	return 0
-}
-
-func (x *JobTaskInfo) GetPlacedMs() int64 {
-	if x != nil {
-		return x.PlacedMs
-	}
-	return 0
-}
-
-func (x *JobTaskInfo) GetStartedMs() int64 {
-	if x != nil {
-		return x.StartedMs
-	}
-	return 0
-}
-
-func (x *JobTaskInfo) GetEndedMs() int64 {
-	if x != nil {
-		return x.EndedMs
-	}
-	return 0
-}
-
-func (x *JobTaskInfo) GetJob() uint64 {
-	if x != nil {
-		return x.Job
-	}
-	return 0
-}
-
-type JobAwaitRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Seen          uint64                 `protobuf:"varint,3,opt,name=seen,proto3" json:"seen,omitempty"` // JobInfo.events of the last answer
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobAwaitRequest) Reset() {
-	*x = JobAwaitRequest{}
-	mi := &file_job_service_proto_msgTypes[17]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobAwaitRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobAwaitRequest) ProtoMessage() {}
-
-func (x *JobAwaitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[17]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobAwaitRequest.ProtoReflect.Descriptor instead.
-func (*JobAwaitRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{17}
-}
-
-func (x *JobAwaitRequest) GetHeader() *Header {
-	if x != nil {
-		return x.Header
+		return x.Nodes
 	}
 	return nil
 }
 
-func (x *JobAwaitRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *JobAwaitRequest) GetSeen() uint64 {
-	if x != nil {
-		return x.Seen
-	}
-	return 0
-}
-
-type JobAwaitReply struct {
+type JobsEvents struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Job           *JobInfo               `protobuf:"bytes,1,opt,name=job,proto3" json:"job,omitempty"`
+	Events        []*work.Events         `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
+	Nodes         map[uint64]string      `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *JobAwaitReply) Reset() {
-	*x = JobAwaitReply{}
-	mi := &file_job_service_proto_msgTypes[18]
+func (x *JobsEvents) Reset() {
+	*x = JobsEvents{}
+	mi := &file_job_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *JobAwaitReply) String() string {
+func (x *JobsEvents) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*JobAwaitReply) ProtoMessage() {}
+func (*JobsEvents) ProtoMessage() {}
 
-func (x *JobAwaitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[18]
+func (x *JobsEvents) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1191,149 +482,47 @@ func (x *JobAwaitReply) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use JobAwaitReply.ProtoReflect.Descriptor instead.
-func (*JobAwaitReply) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{18}
+// Deprecated: Use JobsEvents.ProtoReflect.Descriptor instead.
+func (*JobsEvents) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{8}
 }
 
-func (x *JobAwaitReply) GetJob() *JobInfo {
-	if x != nil {
-		return x.Job
-	}
-	return nil
-}
-
-type JobEventsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	After         uint64                 `protobuf:"varint,3,opt,name=after,proto3" json:"after,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobEventsRequest) Reset() {
-	*x = JobEventsRequest{}
-	mi := &file_job_service_proto_msgTypes[19]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobEventsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobEventsRequest) ProtoMessage() {}
-
-func (x *JobEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[19]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobEventsRequest.ProtoReflect.Descriptor instead.
-func (*JobEventsRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{19}
-}
-
-func (x *JobEventsRequest) GetHeader() *Header {
-	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
-func (x *JobEventsRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *JobEventsRequest) GetAfter() uint64 {
-	if x != nil {
-		return x.After
-	}
-	return 0
-}
-
-type JobEventsReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Events        []*JobEventInfo        `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobEventsReply) Reset() {
-	*x = JobEventsReply{}
-	mi := &file_job_service_proto_msgTypes[20]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobEventsReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobEventsReply) ProtoMessage() {}
-
-func (x *JobEventsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[20]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobEventsReply.ProtoReflect.Descriptor instead.
-func (*JobEventsReply) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{20}
-}
-
-func (x *JobEventsReply) GetEvents() []*JobEventInfo {
+func (x *JobsEvents) GetEvents() []*work.Events {
 	if x != nil {
 		return x.Events
 	}
 	return nil
 }
 
-type JobEventInfo struct {
+func (x *JobsEvents) GetNodes() map[uint64]string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+type JobsEndpoints struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Number        uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	AtMs          int64                  `protobuf:"varint,2,opt,name=at_ms,json=atMs,proto3" json:"at_ms,omitempty"`
-	What          string                 `protobuf:"bytes,3,opt,name=what,proto3" json:"what,omitempty"`
-	Task          int32                  `protobuf:"varint,4,opt,name=task,proto3" json:"task,omitempty"`
-	Node          string                 `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
-	Detail        string                 `protobuf:"bytes,6,opt,name=detail,proto3" json:"detail,omitempty"`
+	Endpoints     []*work.Endpoint       `protobuf:"bytes,1,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *JobEventInfo) Reset() {
-	*x = JobEventInfo{}
-	mi := &file_job_service_proto_msgTypes[21]
+func (x *JobsEndpoints) Reset() {
+	*x = JobsEndpoints{}
+	mi := &file_job_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *JobEventInfo) String() string {
+func (x *JobsEndpoints) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*JobEventInfo) ProtoMessage() {}
+func (*JobsEndpoints) ProtoMessage() {}
 
-func (x *JobEventInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[21]
+func (x *JobsEndpoints) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1344,152 +533,136 @@ func (x *JobEventInfo) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use JobEventInfo.ProtoReflect.Descriptor instead.
-func (*JobEventInfo) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{21}
+// Deprecated: Use JobsEndpoints.ProtoReflect.Descriptor instead.
+func (*JobsEndpoints) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *JobEventInfo) GetNumber() uint64 {
+func (x *JobsEndpoints) GetEndpoints() []*work.Endpoint {
 	if x != nil {
-		return x.Number
+		return x.Endpoints
 	}
-	return 0
+	return nil
 }
 
-func (x *JobEventInfo) GetAtMs() int64 {
+type JobsLoads struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Loads         []*work.Load           `protobuf:"bytes,1,rep,name=loads,proto3" json:"loads,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsLoads) Reset() {
+	*x = JobsLoads{}
+	mi := &file_job_service_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsLoads) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsLoads) ProtoMessage() {}
+
+func (x *JobsLoads) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[10]
 	if x != nil {
-		return x.AtMs
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
 	}
-	return 0
+	return mi.MessageOf(x)
 }
 
-func (x *JobEventInfo) GetWhat() string {
+// Deprecated: Use JobsLoads.ProtoReflect.Descriptor instead.
+func (*JobsLoads) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *JobsLoads) GetLoads() []*work.Load {
 	if x != nil {
-		return x.What
+		return x.Loads
 	}
-	return ""
+	return nil
 }
 
-func (x *JobEventInfo) GetTask() int32 {
+type JobsRegisterRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Node          *work.Node             `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsRegisterRequest) Reset() {
+	*x = JobsRegisterRequest{}
+	mi := &file_job_service_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsRegisterRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsRegisterRequest) ProtoMessage() {}
+
+func (x *JobsRegisterRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[11]
 	if x != nil {
-		return x.Task
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
 	}
-	return 0
+	return mi.MessageOf(x)
 }
 
-func (x *JobEventInfo) GetNode() string {
+// Deprecated: Use JobsRegisterRequest.ProtoReflect.Descriptor instead.
+func (*JobsRegisterRequest) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *JobsRegisterRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *JobsRegisterRequest) GetNode() *work.Node {
 	if x != nil {
 		return x.Node
 	}
-	return ""
-}
-
-func (x *JobEventInfo) GetDetail() string {
-	if x != nil {
-		return x.Detail
-	}
-	return ""
-}
-
-type JobRegisterRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	CpuMilli      uint32                 `protobuf:"varint,3,opt,name=cpu_milli,json=cpuMilli,proto3" json:"cpu_milli,omitempty"`
-	MemoryBytes   int64                  `protobuf:"varint,4,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
-	Labels        map[string]string      `protobuf:"bytes,5,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobRegisterRequest) Reset() {
-	*x = JobRegisterRequest{}
-	mi := &file_job_service_proto_msgTypes[22]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobRegisterRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobRegisterRequest) ProtoMessage() {}
-
-func (x *JobRegisterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[22]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobRegisterRequest.ProtoReflect.Descriptor instead.
-func (*JobRegisterRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{22}
-}
-
-func (x *JobRegisterRequest) GetHeader() *Header {
-	if x != nil {
-		return x.Header
-	}
 	return nil
 }
 
-func (x *JobRegisterRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *JobRegisterRequest) GetCpuMilli() uint32 {
-	if x != nil {
-		return x.CpuMilli
-	}
-	return 0
-}
-
-func (x *JobRegisterRequest) GetMemoryBytes() int64 {
-	if x != nil {
-		return x.MemoryBytes
-	}
-	return 0
-}
-
-func (x *JobRegisterRequest) GetLabels() map[string]string {
-	if x != nil {
-		return x.Labels
-	}
-	return nil
-}
-
-type JobRegisterReply struct {
+type JobsRegisterReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Epoch         uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	LeaseMs       int64                  `protobuf:"varint,2,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *JobRegisterReply) Reset() {
-	*x = JobRegisterReply{}
-	mi := &file_job_service_proto_msgTypes[23]
+func (x *JobsRegisterReply) Reset() {
+	*x = JobsRegisterReply{}
+	mi := &file_job_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *JobRegisterReply) String() string {
+func (x *JobsRegisterReply) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*JobRegisterReply) ProtoMessage() {}
+func (*JobsRegisterReply) ProtoMessage() {}
 
-func (x *JobRegisterReply) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[23]
+func (x *JobsRegisterReply) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1500,51 +673,41 @@ func (x *JobRegisterReply) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use JobRegisterReply.ProtoReflect.Descriptor instead.
-func (*JobRegisterReply) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{23}
+// Deprecated: Use JobsRegisterReply.ProtoReflect.Descriptor instead.
+func (*JobsRegisterReply) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *JobRegisterReply) GetEpoch() uint64 {
+func (x *JobsRegisterReply) GetEpoch() uint64 {
 	if x != nil {
 		return x.Epoch
 	}
 	return 0
 }
 
-func (x *JobRegisterReply) GetLeaseMs() int64 {
-	if x != nil {
-		return x.LeaseMs
-	}
-	return 0
-}
-
-type JobSyncRequest struct {
+type JobsSyncRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	Seen          []byte                 `protobuf:"bytes,3,opt,name=seen,proto3" json:"seen,omitempty"` // version of the last answer
-	Draining      bool                   `protobuf:"varint,4,opt,name=draining,proto3" json:"draining,omitempty"`
-	WaitMs        int64                  `protobuf:"varint,5,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
+	Heartbeat     *work.Heartbeat        `protobuf:"bytes,2,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *JobSyncRequest) Reset() {
-	*x = JobSyncRequest{}
-	mi := &file_job_service_proto_msgTypes[24]
+func (x *JobsSyncRequest) Reset() {
+	*x = JobsSyncRequest{}
+	mi := &file_job_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *JobSyncRequest) String() string {
+func (x *JobsSyncRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*JobSyncRequest) ProtoMessage() {}
+func (*JobsSyncRequest) ProtoMessage() {}
 
-func (x *JobSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[24]
+func (x *JobsSyncRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1555,314 +718,48 @@ func (x *JobSyncRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use JobSyncRequest.ProtoReflect.Descriptor instead.
-func (*JobSyncRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{24}
+// Deprecated: Use JobsSyncRequest.ProtoReflect.Descriptor instead.
+func (*JobsSyncRequest) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{13}
 }
 
-func (x *JobSyncRequest) GetHeader() *Header {
+func (x *JobsSyncRequest) GetHeader() *Header {
 	if x != nil {
 		return x.Header
 	}
 	return nil
 }
 
-func (x *JobSyncRequest) GetEpoch() uint64 {
+func (x *JobsSyncRequest) GetHeartbeat() *work.Heartbeat {
 	if x != nil {
-		return x.Epoch
-	}
-	return 0
-}
-
-func (x *JobSyncRequest) GetSeen() []byte {
-	if x != nil {
-		return x.Seen
+		return x.Heartbeat
 	}
 	return nil
 }
 
-func (x *JobSyncRequest) GetDraining() bool {
-	if x != nil {
-		return x.Draining
-	}
-	return false
-}
-
-func (x *JobSyncRequest) GetWaitMs() int64 {
-	if x != nil {
-		return x.WaitMs
-	}
-	return 0
-}
-
-type JobSyncReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Version       []byte                 `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
-	Same          bool                   `protobuf:"varint,2,opt,name=same,proto3" json:"same,omitempty"` // nothing has changed since seen; the rest is left out
-	Allocations   []*JobAllocation       `protobuf:"bytes,3,rep,name=allocations,proto3" json:"allocations,omitempty"`
-	Jobs          []*JobBody             `protobuf:"bytes,4,rep,name=jobs,proto3" json:"jobs,omitempty"` // those that the allocations name
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobSyncReply) Reset() {
-	*x = JobSyncReply{}
-	mi := &file_job_service_proto_msgTypes[25]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobSyncReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobSyncReply) ProtoMessage() {}
-
-func (x *JobSyncReply) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[25]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobSyncReply.ProtoReflect.Descriptor instead.
-func (*JobSyncReply) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{25}
-}
-
-func (x *JobSyncReply) GetVersion() []byte {
-	if x != nil {
-		return x.Version
-	}
-	return nil
-}
-
-func (x *JobSyncReply) GetSame() bool {
-	if x != nil {
-		return x.Same
-	}
-	return false
-}
-
-func (x *JobSyncReply) GetAllocations() []*JobAllocation {
-	if x != nil {
-		return x.Allocations
-	}
-	return nil
-}
-
-func (x *JobSyncReply) GetJobs() []*JobBody {
-	if x != nil {
-		return x.Jobs
-	}
-	return nil
-}
-
-type JobAllocation struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Job           uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"`
-	Task          uint32                 `protobuf:"varint,2,opt,name=task,proto3" json:"task,omitempty"`
-	Attempt       uint32                 `protobuf:"varint,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	Fence         uint64                 `protobuf:"varint,4,opt,name=fence,proto3" json:"fence,omitempty"`
-	Generation    uint64                 `protobuf:"varint,5,opt,name=generation,proto3" json:"generation,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobAllocation) Reset() {
-	*x = JobAllocation{}
-	mi := &file_job_service_proto_msgTypes[26]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobAllocation) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobAllocation) ProtoMessage() {}
-
-func (x *JobAllocation) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[26]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobAllocation.ProtoReflect.Descriptor instead.
-func (*JobAllocation) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{26}
-}
-
-func (x *JobAllocation) GetJob() uint64 {
-	if x != nil {
-		return x.Job
-	}
-	return 0
-}
-
-func (x *JobAllocation) GetTask() uint32 {
-	if x != nil {
-		return x.Task
-	}
-	return 0
-}
-
-func (x *JobAllocation) GetAttempt() uint32 {
-	if x != nil {
-		return x.Attempt
-	}
-	return 0
-}
-
-func (x *JobAllocation) GetFence() uint64 {
-	if x != nil {
-		return x.Fence
-	}
-	return 0
-}
-
-func (x *JobAllocation) GetGeneration() uint64 {
-	if x != nil {
-		return x.Generation
-	}
-	return 0
-}
-
-type JobBody struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Spec          []byte                 `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`
-	Generation    uint64                 `protobuf:"varint,4,opt,name=generation,proto3" json:"generation,omitempty"` // allocations of an older one must end
-	Want          string                 `protobuf:"bytes,5,opt,name=want,proto3" json:"want,omitempty"`              // "", stop or kill
-	Uid           uint32                 `protobuf:"varint,6,opt,name=uid,proto3" json:"uid,omitempty"`
-	Gid           uint32                 `protobuf:"varint,7,opt,name=gid,proto3" json:"gid,omitempty"`
-	Groups        []uint32               `protobuf:"varint,8,rep,packed,name=groups,proto3" json:"groups,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobBody) Reset() {
-	*x = JobBody{}
-	mi := &file_job_service_proto_msgTypes[27]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobBody) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobBody) ProtoMessage() {}
-
-func (x *JobBody) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[27]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobBody.ProtoReflect.Descriptor instead.
-func (*JobBody) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{27}
-}
-
-func (x *JobBody) GetId() uint64 {
-	if x != nil {
-		return x.Id
-	}
-	return 0
-}
-
-func (x *JobBody) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *JobBody) GetSpec() []byte {
-	if x != nil {
-		return x.Spec
-	}
-	return nil
-}
-
-func (x *JobBody) GetGeneration() uint64 {
-	if x != nil {
-		return x.Generation
-	}
-	return 0
-}
-
-func (x *JobBody) GetWant() string {
-	if x != nil {
-		return x.Want
-	}
-	return ""
-}
-
-func (x *JobBody) GetUid() uint32 {
-	if x != nil {
-		return x.Uid
-	}
-	return 0
-}
-
-func (x *JobBody) GetGid() uint32 {
-	if x != nil {
-		return x.Gid
-	}
-	return 0
-}
-
-func (x *JobBody) GetGroups() []uint32 {
-	if x != nil {
-		return x.Groups
-	}
-	return nil
-}
-
-type JobReportRequest struct {
+type JobsReportRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	Outcomes      []*JobOutcome          `protobuf:"bytes,3,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
+	Outcomes      []*work.Outcome        `protobuf:"bytes,2,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *JobReportRequest) Reset() {
-	*x = JobReportRequest{}
-	mi := &file_job_service_proto_msgTypes[28]
+func (x *JobsReportRequest) Reset() {
+	*x = JobsReportRequest{}
+	mi := &file_job_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *JobReportRequest) String() string {
+func (x *JobsReportRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*JobReportRequest) ProtoMessage() {}
+func (*JobsReportRequest) ProtoMessage() {}
 
-func (x *JobReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[28]
+func (x *JobsReportRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1873,188 +770,48 @@ func (x *JobReportRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use JobReportRequest.ProtoReflect.Descriptor instead.
-func (*JobReportRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{28}
+// Deprecated: Use JobsReportRequest.ProtoReflect.Descriptor instead.
+func (*JobsReportRequest) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{14}
 }
 
-func (x *JobReportRequest) GetHeader() *Header {
+func (x *JobsReportRequest) GetHeader() *Header {
 	if x != nil {
 		return x.Header
 	}
 	return nil
 }
 
-func (x *JobReportRequest) GetEpoch() uint64 {
-	if x != nil {
-		return x.Epoch
-	}
-	return 0
-}
-
-func (x *JobReportRequest) GetOutcomes() []*JobOutcome {
+func (x *JobsReportRequest) GetOutcomes() []*work.Outcome {
 	if x != nil {
 		return x.Outcomes
 	}
 	return nil
 }
 
-type JobOutcome struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Job           uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"`
-	Task          uint32                 `protobuf:"varint,2,opt,name=task,proto3" json:"task,omitempty"`
-	Attempt       uint32                 `protobuf:"varint,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	End           uint32                 `protobuf:"varint,4,opt,name=end,proto3" json:"end,omitempty"` // command.JobEnd
-	Exit          int32                  `protobuf:"varint,5,opt,name=exit,proto3" json:"exit,omitempty"`
-	Reason        string                 `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
-	Pid           uint32                 `protobuf:"varint,7,opt,name=pid,proto3" json:"pid,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobOutcome) Reset() {
-	*x = JobOutcome{}
-	mi := &file_job_service_proto_msgTypes[29]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobOutcome) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobOutcome) ProtoMessage() {}
-
-func (x *JobOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[29]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobOutcome.ProtoReflect.Descriptor instead.
-func (*JobOutcome) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{29}
-}
-
-func (x *JobOutcome) GetJob() uint64 {
-	if x != nil {
-		return x.Job
-	}
-	return 0
-}
-
-func (x *JobOutcome) GetTask() uint32 {
-	if x != nil {
-		return x.Task
-	}
-	return 0
-}
-
-func (x *JobOutcome) GetAttempt() uint32 {
-	if x != nil {
-		return x.Attempt
-	}
-	return 0
-}
-
-func (x *JobOutcome) GetEnd() uint32 {
-	if x != nil {
-		return x.End
-	}
-	return 0
-}
-
-func (x *JobOutcome) GetExit() int32 {
-	if x != nil {
-		return x.Exit
-	}
-	return 0
-}
-
-func (x *JobOutcome) GetReason() string {
-	if x != nil {
-		return x.Reason
-	}
-	return ""
-}
-
-func (x *JobOutcome) GetPid() uint32 {
-	if x != nil {
-		return x.Pid
-	}
-	return 0
-}
-
-type JobReportReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *JobReportReply) Reset() {
-	*x = JobReportReply{}
-	mi := &file_job_service_proto_msgTypes[30]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *JobReportReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*JobReportReply) ProtoMessage() {}
-
-func (x *JobReportReply) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[30]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use JobReportReply.ProtoReflect.Descriptor instead.
-func (*JobReportReply) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{30}
-}
-
-type TaskReadRequest struct {
+type AttemptsLookRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Job           uint64                 `protobuf:"varint,2,opt,name=job,proto3" json:"job,omitempty"`
-	Task          uint32                 `protobuf:"varint,3,opt,name=task,proto3" json:"task,omitempty"`
-	Attempt       uint32                 `protobuf:"varint,4,opt,name=attempt,proto3" json:"attempt,omitempty"` // 0: the latest on that node
-	Stream        string                 `protobuf:"bytes,5,opt,name=stream,proto3" json:"stream,omitempty"`    // stdout or stderr
-	Offset        int64                  `protobuf:"varint,6,opt,name=offset,proto3" json:"offset,omitempty"`
-	Limit         int32                  `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`
+	Look          *work.Look             `protobuf:"bytes,2,opt,name=look,proto3" json:"look,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *TaskReadRequest) Reset() {
-	*x = TaskReadRequest{}
-	mi := &file_job_service_proto_msgTypes[31]
+func (x *AttemptsLookRequest) Reset() {
+	*x = AttemptsLookRequest{}
+	mi := &file_job_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *TaskReadRequest) String() string {
+func (x *AttemptsLookRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*TaskReadRequest) ProtoMessage() {}
+func (*AttemptsLookRequest) ProtoMessage() {}
 
-func (x *TaskReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[31]
+func (x *AttemptsLookRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2065,83 +822,48 @@ func (x *TaskReadRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use TaskReadRequest.ProtoReflect.Descriptor instead.
-func (*TaskReadRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{31}
+// Deprecated: Use AttemptsLookRequest.ProtoReflect.Descriptor instead.
+func (*AttemptsLookRequest) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{15}
 }
 
-func (x *TaskReadRequest) GetHeader() *Header {
+func (x *AttemptsLookRequest) GetHeader() *Header {
 	if x != nil {
 		return x.Header
 	}
 	return nil
 }
 
-func (x *TaskReadRequest) GetJob() uint64 {
+func (x *AttemptsLookRequest) GetLook() *work.Look {
 	if x != nil {
-		return x.Job
+		return x.Look
 	}
-	return 0
+	return nil
 }
 
-func (x *TaskReadRequest) GetTask() uint32 {
-	if x != nil {
-		return x.Task
-	}
-	return 0
-}
-
-func (x *TaskReadRequest) GetAttempt() uint32 {
-	if x != nil {
-		return x.Attempt
-	}
-	return 0
-}
-
-func (x *TaskReadRequest) GetStream() string {
-	if x != nil {
-		return x.Stream
-	}
-	return ""
-}
-
-func (x *TaskReadRequest) GetOffset() int64 {
-	if x != nil {
-		return x.Offset
-	}
-	return 0
-}
-
-func (x *TaskReadRequest) GetLimit() int32 {
-	if x != nil {
-		return x.Limit
-	}
-	return 0
-}
-
-type TaskReadReply struct {
+type AttemptsExecRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
-	Size          int64                  `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"` // of the whole output so far
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Exec          *work.Exec             `protobuf:"bytes,2,opt,name=exec,proto3" json:"exec,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *TaskReadReply) Reset() {
-	*x = TaskReadReply{}
-	mi := &file_job_service_proto_msgTypes[32]
+func (x *AttemptsExecRequest) Reset() {
+	*x = AttemptsExecRequest{}
+	mi := &file_job_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *TaskReadReply) String() string {
+func (x *AttemptsExecRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*TaskReadReply) ProtoMessage() {}
+func (*AttemptsExecRequest) ProtoMessage() {}
 
-func (x *TaskReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[32]
+func (x *AttemptsExecRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2152,210 +874,111 @@ func (x *TaskReadReply) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use TaskReadReply.ProtoReflect.Descriptor instead.
-func (*TaskReadReply) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{32}
+// Deprecated: Use AttemptsExecRequest.ProtoReflect.Descriptor instead.
+func (*AttemptsExecRequest) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{16}
 }
 
-func (x *TaskReadReply) GetData() []byte {
+func (x *AttemptsExecRequest) GetHeader() *Header {
 	if x != nil {
-		return x.Data
+		return x.Header
 	}
 	return nil
 }
 
-func (x *TaskReadReply) GetSize() int64 {
+func (x *AttemptsExecRequest) GetExec() *work.Exec {
 	if x != nil {
-		return x.Size
+		return x.Exec
 	}
-	return 0
+	return nil
 }
 
 var File_job_service_proto protoreflect.FileDescriptor
 
 const file_job_service_proto_rawDesc = "" +
 	"\n" +
-	"\x11job_service.proto\x12\x05dc.v1\x1a\trpc.proto\"M\n" +
-	"\x10JobSubmitRequest\x12%\n" +
+	"\x11job_service.proto\x12\x05dc.v1\x1a\trpc.proto\x1a\n" +
+	"work.proto\"\x1e\n" +
+	"\bJobsText\x12\x12\n" +
+	"\x04text\x18\x01 \x01(\tR\x04text\"b\n" +
+	"\x11JobsSubmitRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
-	"\x04spec\x18\x02 \x01(\fR\x04spec\"$\n" +
-	"\x0eJobSubmitReply\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"K\n" +
-	"\x0eJobPlanRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
-	"\x04spec\x18\x02 \x01(\fR\x04spec\"e\n" +
-	"\fJobPlanReply\x12'\n" +
-	"\x06places\x18\x01 \x03(\v2\x0f.dc.v1.JobPlaceR\x06places\x12\x1a\n" +
-	"\bunplaced\x18\x02 \x01(\rR\bunplaced\x12\x10\n" +
-	"\x03why\x18\x03 \x01(\tR\x03why\"2\n" +
-	"\bJobPlace\x12\x12\n" +
-	"\x04task\x18\x01 \x01(\rR\x04task\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\tR\x04node\"x\n" +
-	"\x11JobControlRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
-	"\x04verb\x18\x03 \x01(\tR\x04verb\x12\x14\n" +
-	"\x05count\x18\x04 \x01(\rR\x05count\"\x11\n" +
-	"\x0fJobControlReply\"M\n" +
-	"\x10JobForgetRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\x10\n" +
-	"\x0eJobForgetReply\"J\n" +
-	"\rJobGetRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"/\n" +
-	"\vJobGetReply\x12 \n" +
-	"\x03job\x18\x01 \x01(\v2\x0e.dc.v1.JobInfoR\x03job\"\xad\x03\n" +
-	"\aJobInfo\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
-	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x12\n" +
-	"\x04spec\x18\x03 \x01(\fR\x04spec\x12\x12\n" +
-	"\x04type\x18\x04 \x01(\tR\x04type\x12\x14\n" +
-	"\x05phase\x18\x05 \x01(\tR\x05phase\x12\x18\n" +
-	"\adesired\x18\x06 \x01(\rR\adesired\x12\x18\n" +
-	"\apending\x18\a \x01(\rR\apending\x12\x16\n" +
-	"\x06placed\x18\b \x01(\rR\x06placed\x12\x1c\n" +
-	"\tsucceeded\x18\t \x01(\rR\tsucceeded\x12\x16\n" +
-	"\x06failed\x18\n" +
-	" \x01(\rR\x06failed\x12\x18\n" +
-	"\astopped\x18\v \x01(\rR\astopped\x12\x18\n" +
-	"\aversion\x18\f \x01(\x04R\aversion\x12!\n" +
-	"\fsubmitted_ms\x18\r \x01(\x03R\vsubmittedMs\x12\x19\n" +
-	"\bended_ms\x18\x0e \x01(\x03R\aendedMs\x12\x10\n" +
-	"\x03why\x18\x0f \x01(\tR\x03why\x12\x16\n" +
-	"\x06events\x18\x10 \x01(\x04R\x06events\x12\x10\n" +
-	"\x03uid\x18\x11 \x01(\rR\x03uid\x12\x10\n" +
-	"\x03gid\x18\x12 \x01(\rR\x03gid\"c\n" +
-	"\x0eJobListRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05after\x18\x02 \x01(\tR\x05after\x12\x14\n" +
-	"\x05limit\x18\x03 \x01(\rR\x05limit\"2\n" +
-	"\fJobListReply\x12\"\n" +
-	"\x04jobs\x18\x01 \x03(\v2\x0e.dc.v1.JobInfoR\x04jobs\"_\n" +
-	"\x0eJobTaskRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
-	"\x04task\x18\x03 \x01(\rR\x04task\"6\n" +
-	"\fJobTaskReply\x12&\n" +
-	"\x04task\x18\x01 \x01(\v2\x12.dc.v1.JobTaskInfoR\x04task\"\xc7\x02\n" +
-	"\vJobTaskInfo\x12\x14\n" +
-	"\x05state\x18\x01 \x01(\tR\x05state\x12\x18\n" +
-	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x14\n" +
-	"\x05fence\x18\x03 \x01(\x04R\x05fence\x12\x12\n" +
-	"\x04node\x18\x04 \x01(\x04R\x04node\x12\x1b\n" +
-	"\tnode_name\x18\x05 \x01(\tR\bnodeName\x12\x1a\n" +
-	"\bfailures\x18\x06 \x01(\rR\bfailures\x12\x12\n" +
-	"\x04exit\x18\a \x01(\x05R\x04exit\x12\x16\n" +
-	"\x06reason\x18\b \x01(\tR\x06reason\x12\x10\n" +
-	"\x03pid\x18\t \x01(\rR\x03pid\x12\x1b\n" +
-	"\tplaced_ms\x18\n" +
-	" \x01(\x03R\bplacedMs\x12\x1d\n" +
-	"\n" +
-	"started_ms\x18\v \x01(\x03R\tstartedMs\x12\x19\n" +
-	"\bended_ms\x18\f \x01(\x03R\aendedMs\x12\x10\n" +
-	"\x03job\x18\r \x01(\x04R\x03job\"`\n" +
-	"\x0fJobAwaitRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
-	"\x04seen\x18\x03 \x01(\x04R\x04seen\"1\n" +
-	"\rJobAwaitReply\x12 \n" +
-	"\x03job\x18\x01 \x01(\v2\x0e.dc.v1.JobInfoR\x03job\"c\n" +
-	"\x10JobEventsRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
-	"\x05after\x18\x03 \x01(\x04R\x05after\"=\n" +
-	"\x0eJobEventsReply\x12+\n" +
-	"\x06events\x18\x01 \x03(\v2\x13.dc.v1.JobEventInfoR\x06events\"\x8f\x01\n" +
-	"\fJobEventInfo\x12\x16\n" +
-	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x13\n" +
-	"\x05at_ms\x18\x02 \x01(\x03R\x04atMs\x12\x12\n" +
-	"\x04what\x18\x03 \x01(\tR\x04what\x12\x12\n" +
-	"\x04task\x18\x04 \x01(\x05R\x04task\x12\x12\n" +
-	"\x04node\x18\x05 \x01(\tR\x04node\x12\x16\n" +
-	"\x06detail\x18\x06 \x01(\tR\x06detail\"\x89\x02\n" +
-	"\x12JobRegisterRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1b\n" +
-	"\tcpu_milli\x18\x03 \x01(\rR\bcpuMilli\x12!\n" +
-	"\fmemory_bytes\x18\x04 \x01(\x03R\vmemoryBytes\x12=\n" +
-	"\x06labels\x18\x05 \x03(\v2%.dc.v1.JobRegisterRequest.LabelsEntryR\x06labels\x1a9\n" +
-	"\vLabelsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"C\n" +
-	"\x10JobRegisterReply\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x19\n" +
-	"\blease_ms\x18\x02 \x01(\x03R\aleaseMs\"\x96\x01\n" +
-	"\x0eJobSyncRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
-	"\x04seen\x18\x03 \x01(\fR\x04seen\x12\x1a\n" +
-	"\bdraining\x18\x04 \x01(\bR\bdraining\x12\x17\n" +
-	"\await_ms\x18\x05 \x01(\x03R\x06waitMs\"\x98\x01\n" +
-	"\fJobSyncReply\x12\x18\n" +
-	"\aversion\x18\x01 \x01(\fR\aversion\x12\x12\n" +
-	"\x04same\x18\x02 \x01(\bR\x04same\x126\n" +
-	"\vallocations\x18\x03 \x03(\v2\x14.dc.v1.JobAllocationR\vallocations\x12\"\n" +
-	"\x04jobs\x18\x04 \x03(\v2\x0e.dc.v1.JobBodyR\x04jobs\"\x85\x01\n" +
-	"\rJobAllocation\x12\x10\n" +
-	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
-	"\x04task\x18\x02 \x01(\rR\x04task\x12\x18\n" +
-	"\aattempt\x18\x03 \x01(\rR\aattempt\x12\x14\n" +
-	"\x05fence\x18\x04 \x01(\x04R\x05fence\x12\x1e\n" +
-	"\n" +
-	"generation\x18\x05 \x01(\x04R\n" +
-	"generation\"\xb1\x01\n" +
-	"\aJobBody\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
-	"\x04spec\x18\x03 \x01(\fR\x04spec\x12\x1e\n" +
-	"\n" +
-	"generation\x18\x04 \x01(\x04R\n" +
-	"generation\x12\x12\n" +
-	"\x04want\x18\x05 \x01(\tR\x04want\x12\x10\n" +
-	"\x03uid\x18\x06 \x01(\rR\x03uid\x12\x10\n" +
-	"\x03gid\x18\a \x01(\rR\x03gid\x12\x16\n" +
-	"\x06groups\x18\b \x03(\rR\x06groups\"~\n" +
-	"\x10JobReportRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12-\n" +
-	"\boutcomes\x18\x03 \x03(\v2\x11.dc.v1.JobOutcomeR\boutcomes\"\x9c\x01\n" +
-	"\n" +
-	"JobOutcome\x12\x10\n" +
-	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
-	"\x04task\x18\x02 \x01(\rR\x04task\x12\x18\n" +
-	"\aattempt\x18\x03 \x01(\rR\aattempt\x12\x10\n" +
-	"\x03end\x18\x04 \x01(\rR\x03end\x12\x12\n" +
-	"\x04exit\x18\x05 \x01(\x05R\x04exit\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x10\n" +
-	"\x03pid\x18\a \x01(\rR\x03pid\"\x10\n" +
-	"\x0eJobReportReply\"\xbe\x01\n" +
-	"\x0fTaskReadRequest\x12%\n" +
+	"\x04spec\x18\x02 \x01(\fR\x04spec\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\"j\n" +
+	"\x12JobsControlRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12-\n" +
+	"\acontrol\x18\x02 \x01(\v2\x13.dc.work.v1.ControlR\acontrol\"k\n" +
+	"\x14JobsConfigureRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12,\n" +
+	"\x06change\x18\x02 \x01(\v2\x14.dc.work.v1.SettingsR\x06change\"\x82\x01\n" +
+	"\tJobsQuery\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x12\n" +
-	"\x04task\x18\x03 \x01(\rR\x04task\x12\x18\n" +
-	"\aattempt\x18\x04 \x01(\rR\aattempt\x12\x16\n" +
-	"\x06stream\x18\x05 \x01(\tR\x06stream\x12\x16\n" +
-	"\x06offset\x18\x06 \x01(\x03R\x06offset\x12\x14\n" +
-	"\x05limit\x18\a \x01(\x05R\x05limit\"7\n" +
-	"\rTaskReadReply\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\x12\x12\n" +
-	"\x04size\x18\x02 \x01(\x03R\x04size2\xa2\x05\n" +
-	"\x03Job\x128\n" +
-	"\x06Submit\x12\x17.dc.v1.JobSubmitRequest\x1a\x15.dc.v1.JobSubmitReply\x122\n" +
-	"\x04Plan\x12\x15.dc.v1.JobPlanRequest\x1a\x13.dc.v1.JobPlanReply\x12;\n" +
-	"\aControl\x12\x18.dc.v1.JobControlRequest\x1a\x16.dc.v1.JobControlReply\x128\n" +
-	"\x06Forget\x12\x17.dc.v1.JobForgetRequest\x1a\x15.dc.v1.JobForgetReply\x12/\n" +
-	"\x03Get\x12\x14.dc.v1.JobGetRequest\x1a\x12.dc.v1.JobGetReply\x122\n" +
-	"\x04List\x12\x15.dc.v1.JobListRequest\x1a\x13.dc.v1.JobListReply\x122\n" +
-	"\x04Task\x12\x15.dc.v1.JobTaskRequest\x1a\x13.dc.v1.JobTaskReply\x125\n" +
-	"\x05Await\x12\x16.dc.v1.JobAwaitRequest\x1a\x14.dc.v1.JobAwaitReply\x128\n" +
-	"\x06Events\x12\x17.dc.v1.JobEventsRequest\x1a\x15.dc.v1.JobEventsReply\x12>\n" +
-	"\bRegister\x12\x19.dc.v1.JobRegisterRequest\x1a\x17.dc.v1.JobRegisterReply\x122\n" +
-	"\x04Sync\x12\x15.dc.v1.JobSyncRequest\x1a\x13.dc.v1.JobSyncReply\x128\n" +
-	"\x06Report\x12\x17.dc.v1.JobReportRequest\x1a\x15.dc.v1.JobReportReply2B\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x12\n" +
+	"\x04from\x18\x04 \x01(\x04R\x04from\x12\x14\n" +
+	"\x05limit\x18\x05 \x01(\rR\x05limit\"/\n" +
+	"\bJobsList\x12#\n" +
+	"\x04jobs\x18\x01 \x03(\v2\x0f.dc.work.v1.JobR\x04jobs\"?\n" +
+	"\fJobsVersions\x12/\n" +
+	"\bversions\x18\x01 \x03(\v2\x13.dc.work.v1.VersionR\bversions\"\xa0\x01\n" +
+	"\tJobsTasks\x12&\n" +
+	"\x05tasks\x18\x01 \x03(\v2\x10.dc.work.v1.TaskR\x05tasks\x121\n" +
+	"\x05nodes\x18\x02 \x03(\v2\x1b.dc.v1.JobsTasks.NodesEntryR\x05nodes\x1a8\n" +
 	"\n" +
-	"TaskOutput\x124\n" +
-	"\x04Read\x12\x16.dc.v1.TaskReadRequest\x1a\x14.dc.v1.TaskReadReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
+	"NodesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa6\x01\n" +
+	"\n" +
+	"JobsEvents\x12*\n" +
+	"\x06events\x18\x01 \x03(\v2\x12.dc.work.v1.EventsR\x06events\x122\n" +
+	"\x05nodes\x18\x02 \x03(\v2\x1c.dc.v1.JobsEvents.NodesEntryR\x05nodes\x1a8\n" +
+	"\n" +
+	"NodesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"C\n" +
+	"\rJobsEndpoints\x122\n" +
+	"\tendpoints\x18\x01 \x03(\v2\x14.dc.work.v1.EndpointR\tendpoints\"3\n" +
+	"\tJobsLoads\x12&\n" +
+	"\x05loads\x18\x01 \x03(\v2\x10.dc.work.v1.LoadR\x05loads\"b\n" +
+	"\x13JobsRegisterRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12$\n" +
+	"\x04node\x18\x02 \x01(\v2\x10.dc.work.v1.NodeR\x04node\")\n" +
+	"\x11JobsRegisterReply\x12\x14\n" +
+	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\"m\n" +
+	"\x0fJobsSyncRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x123\n" +
+	"\theartbeat\x18\x02 \x01(\v2\x15.dc.work.v1.HeartbeatR\theartbeat\"k\n" +
+	"\x11JobsReportRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12/\n" +
+	"\boutcomes\x18\x02 \x03(\v2\x13.dc.work.v1.OutcomeR\boutcomes\"b\n" +
+	"\x13AttemptsLookRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12$\n" +
+	"\x04look\x18\x02 \x01(\v2\x10.dc.work.v1.LookR\x04look\"b\n" +
+	"\x13AttemptsExecRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12$\n" +
+	"\x04exec\x18\x02 \x01(\v2\x10.dc.work.v1.ExecR\x04exec2\x8b\a\n" +
+	"\x04Jobs\x123\n" +
+	"\x06Submit\x12\x18.dc.v1.JobsSubmitRequest\x1a\x0f.dc.v1.JobsText\x122\n" +
+	"\x05Check\x12\x18.dc.v1.JobsSubmitRequest\x1a\x0f.dc.v1.JobsText\x121\n" +
+	"\x04Plan\x12\x18.dc.v1.JobsSubmitRequest\x1a\x0f.dc.v1.JobsText\x125\n" +
+	"\aControl\x12\x19.dc.v1.JobsControlRequest\x1a\x0f.dc.v1.JobsText\x12>\n" +
+	"\tConfigure\x12\x1b.dc.v1.JobsConfigureRequest\x1a\x14.dc.work.v1.Settings\x12(\n" +
+	"\x03Get\x12\x10.dc.v1.JobsQuery\x1a\x0f.dc.work.v1.Job\x12)\n" +
+	"\x04List\x12\x10.dc.v1.JobsQuery\x1a\x0f.dc.v1.JobsList\x12)\n" +
+	"\x04Runs\x12\x10.dc.v1.JobsQuery\x1a\x0f.dc.v1.JobsList\x121\n" +
+	"\bVersions\x12\x10.dc.v1.JobsQuery\x1a\x13.dc.v1.JobsVersions\x12+\n" +
+	"\x05Tasks\x12\x10.dc.v1.JobsQuery\x1a\x10.dc.v1.JobsTasks\x12-\n" +
+	"\x06Events\x12\x10.dc.v1.JobsQuery\x1a\x11.dc.v1.JobsEvents\x12*\n" +
+	"\x05Await\x12\x10.dc.v1.JobsQuery\x1a\x0f.dc.work.v1.Job\x12(\n" +
+	"\x03Why\x12\x10.dc.v1.JobsQuery\x1a\x0f.dc.v1.JobsText\x123\n" +
+	"\tEndpoints\x12\x10.dc.v1.JobsQuery\x1a\x14.dc.v1.JobsEndpoints\x12+\n" +
+	"\x05Loads\x12\x10.dc.v1.JobsQuery\x1a\x10.dc.v1.JobsLoads\x12@\n" +
+	"\bRegister\x12\x1a.dc.v1.JobsRegisterRequest\x1a\x18.dc.v1.JobsRegisterReply\x122\n" +
+	"\x04Sync\x12\x16.dc.v1.JobsSyncRequest\x1a\x12.dc.work.v1.Orders\x123\n" +
+	"\x06Report\x12\x18.dc.v1.JobsReportRequest\x1a\x0f.dc.v1.JobsText2\x7f\n" +
+	"\bAttempts\x125\n" +
+	"\x04Look\x12\x1a.dc.v1.AttemptsLookRequest\x1a\x11.dc.work.v1.Sight\x12<\n" +
+	"\x04Exec\x12\x1a.dc.v1.AttemptsExecRequest\x1a\x16.dc.work.v1.ExecOutput0\x01B\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
 var (
 	file_job_service_proto_rawDescOnce sync.Once
@@ -2369,99 +992,115 @@ func file_job_service_proto_rawDescGZIP() []byte {
 	return file_job_service_proto_rawDescData
 }
 
-var file_job_service_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_job_service_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_job_service_proto_goTypes = []any{
-	(*JobSubmitRequest)(nil),   // 0: dc.v1.JobSubmitRequest
-	(*JobSubmitReply)(nil),     // 1: dc.v1.JobSubmitReply
-	(*JobPlanRequest)(nil),     // 2: dc.v1.JobPlanRequest
-	(*JobPlanReply)(nil),       // 3: dc.v1.JobPlanReply
-	(*JobPlace)(nil),           // 4: dc.v1.JobPlace
-	(*JobControlRequest)(nil),  // 5: dc.v1.JobControlRequest
-	(*JobControlReply)(nil),    // 6: dc.v1.JobControlReply
-	(*JobForgetRequest)(nil),   // 7: dc.v1.JobForgetRequest
-	(*JobForgetReply)(nil),     // 8: dc.v1.JobForgetReply
-	(*JobGetRequest)(nil),      // 9: dc.v1.JobGetRequest
-	(*JobGetReply)(nil),        // 10: dc.v1.JobGetReply
-	(*JobInfo)(nil),            // 11: dc.v1.JobInfo
-	(*JobListRequest)(nil),     // 12: dc.v1.JobListRequest
-	(*JobListReply)(nil),       // 13: dc.v1.JobListReply
-	(*JobTaskRequest)(nil),     // 14: dc.v1.JobTaskRequest
-	(*JobTaskReply)(nil),       // 15: dc.v1.JobTaskReply
-	(*JobTaskInfo)(nil),        // 16: dc.v1.JobTaskInfo
-	(*JobAwaitRequest)(nil),    // 17: dc.v1.JobAwaitRequest
-	(*JobAwaitReply)(nil),      // 18: dc.v1.JobAwaitReply
-	(*JobEventsRequest)(nil),   // 19: dc.v1.JobEventsRequest
-	(*JobEventsReply)(nil),     // 20: dc.v1.JobEventsReply
-	(*JobEventInfo)(nil),       // 21: dc.v1.JobEventInfo
-	(*JobRegisterRequest)(nil), // 22: dc.v1.JobRegisterRequest
-	(*JobRegisterReply)(nil),   // 23: dc.v1.JobRegisterReply
-	(*JobSyncRequest)(nil),     // 24: dc.v1.JobSyncRequest
-	(*JobSyncReply)(nil),       // 25: dc.v1.JobSyncReply
-	(*JobAllocation)(nil),      // 26: dc.v1.JobAllocation
-	(*JobBody)(nil),            // 27: dc.v1.JobBody
-	(*JobReportRequest)(nil),   // 28: dc.v1.JobReportRequest
-	(*JobOutcome)(nil),         // 29: dc.v1.JobOutcome
-	(*JobReportReply)(nil),     // 30: dc.v1.JobReportReply
-	(*TaskReadRequest)(nil),    // 31: dc.v1.TaskReadRequest
-	(*TaskReadReply)(nil),      // 32: dc.v1.TaskReadReply
-	nil,                        // 33: dc.v1.JobRegisterRequest.LabelsEntry
-	(*Header)(nil),             // 34: dc.v1.Header
+	(*JobsText)(nil),             // 0: dc.v1.JobsText
+	(*JobsSubmitRequest)(nil),    // 1: dc.v1.JobsSubmitRequest
+	(*JobsControlRequest)(nil),   // 2: dc.v1.JobsControlRequest
+	(*JobsConfigureRequest)(nil), // 3: dc.v1.JobsConfigureRequest
+	(*JobsQuery)(nil),            // 4: dc.v1.JobsQuery
+	(*JobsList)(nil),             // 5: dc.v1.JobsList
+	(*JobsVersions)(nil),         // 6: dc.v1.JobsVersions
+	(*JobsTasks)(nil),            // 7: dc.v1.JobsTasks
+	(*JobsEvents)(nil),           // 8: dc.v1.JobsEvents
+	(*JobsEndpoints)(nil),        // 9: dc.v1.JobsEndpoints
+	(*JobsLoads)(nil),            // 10: dc.v1.JobsLoads
+	(*JobsRegisterRequest)(nil),  // 11: dc.v1.JobsRegisterRequest
+	(*JobsRegisterReply)(nil),    // 12: dc.v1.JobsRegisterReply
+	(*JobsSyncRequest)(nil),      // 13: dc.v1.JobsSyncRequest
+	(*JobsReportRequest)(nil),    // 14: dc.v1.JobsReportRequest
+	(*AttemptsLookRequest)(nil),  // 15: dc.v1.AttemptsLookRequest
+	(*AttemptsExecRequest)(nil),  // 16: dc.v1.AttemptsExecRequest
+	nil,                          // 17: dc.v1.JobsTasks.NodesEntry
+	nil,                          // 18: dc.v1.JobsEvents.NodesEntry
+	(*Header)(nil),               // 19: dc.v1.Header
+	(*work.Control)(nil),         // 20: dc.work.v1.Control
+	(*work.Settings)(nil),        // 21: dc.work.v1.Settings
+	(*work.Job)(nil),             // 22: dc.work.v1.Job
+	(*work.Version)(nil),         // 23: dc.work.v1.Version
+	(*work.Task)(nil),            // 24: dc.work.v1.Task
+	(*work.Events)(nil),          // 25: dc.work.v1.Events
+	(*work.Endpoint)(nil),        // 26: dc.work.v1.Endpoint
+	(*work.Load)(nil),            // 27: dc.work.v1.Load
+	(*work.Node)(nil),            // 28: dc.work.v1.Node
+	(*work.Heartbeat)(nil),       // 29: dc.work.v1.Heartbeat
+	(*work.Outcome)(nil),         // 30: dc.work.v1.Outcome
+	(*work.Look)(nil),            // 31: dc.work.v1.Look
+	(*work.Exec)(nil),            // 32: dc.work.v1.Exec
+	(*work.Orders)(nil),          // 33: dc.work.v1.Orders
+	(*work.Sight)(nil),           // 34: dc.work.v1.Sight
+	(*work.ExecOutput)(nil),      // 35: dc.work.v1.ExecOutput
 }
 var file_job_service_proto_depIdxs = []int32{
-	34, // 0: dc.v1.JobSubmitRequest.header:type_name -> dc.v1.Header
-	34, // 1: dc.v1.JobPlanRequest.header:type_name -> dc.v1.Header
-	4,  // 2: dc.v1.JobPlanReply.places:type_name -> dc.v1.JobPlace
-	34, // 3: dc.v1.JobControlRequest.header:type_name -> dc.v1.Header
-	34, // 4: dc.v1.JobForgetRequest.header:type_name -> dc.v1.Header
-	34, // 5: dc.v1.JobGetRequest.header:type_name -> dc.v1.Header
-	11, // 6: dc.v1.JobGetReply.job:type_name -> dc.v1.JobInfo
-	34, // 7: dc.v1.JobListRequest.header:type_name -> dc.v1.Header
-	11, // 8: dc.v1.JobListReply.jobs:type_name -> dc.v1.JobInfo
-	34, // 9: dc.v1.JobTaskRequest.header:type_name -> dc.v1.Header
-	16, // 10: dc.v1.JobTaskReply.task:type_name -> dc.v1.JobTaskInfo
-	34, // 11: dc.v1.JobAwaitRequest.header:type_name -> dc.v1.Header
-	11, // 12: dc.v1.JobAwaitReply.job:type_name -> dc.v1.JobInfo
-	34, // 13: dc.v1.JobEventsRequest.header:type_name -> dc.v1.Header
-	21, // 14: dc.v1.JobEventsReply.events:type_name -> dc.v1.JobEventInfo
-	34, // 15: dc.v1.JobRegisterRequest.header:type_name -> dc.v1.Header
-	33, // 16: dc.v1.JobRegisterRequest.labels:type_name -> dc.v1.JobRegisterRequest.LabelsEntry
-	34, // 17: dc.v1.JobSyncRequest.header:type_name -> dc.v1.Header
-	26, // 18: dc.v1.JobSyncReply.allocations:type_name -> dc.v1.JobAllocation
-	27, // 19: dc.v1.JobSyncReply.jobs:type_name -> dc.v1.JobBody
-	34, // 20: dc.v1.JobReportRequest.header:type_name -> dc.v1.Header
-	29, // 21: dc.v1.JobReportRequest.outcomes:type_name -> dc.v1.JobOutcome
-	34, // 22: dc.v1.TaskReadRequest.header:type_name -> dc.v1.Header
-	0,  // 23: dc.v1.Job.Submit:input_type -> dc.v1.JobSubmitRequest
-	2,  // 24: dc.v1.Job.Plan:input_type -> dc.v1.JobPlanRequest
-	5,  // 25: dc.v1.Job.Control:input_type -> dc.v1.JobControlRequest
-	7,  // 26: dc.v1.Job.Forget:input_type -> dc.v1.JobForgetRequest
-	9,  // 27: dc.v1.Job.Get:input_type -> dc.v1.JobGetRequest
-	12, // 28: dc.v1.Job.List:input_type -> dc.v1.JobListRequest
-	14, // 29: dc.v1.Job.Task:input_type -> dc.v1.JobTaskRequest
-	17, // 30: dc.v1.Job.Await:input_type -> dc.v1.JobAwaitRequest
-	19, // 31: dc.v1.Job.Events:input_type -> dc.v1.JobEventsRequest
-	22, // 32: dc.v1.Job.Register:input_type -> dc.v1.JobRegisterRequest
-	24, // 33: dc.v1.Job.Sync:input_type -> dc.v1.JobSyncRequest
-	28, // 34: dc.v1.Job.Report:input_type -> dc.v1.JobReportRequest
-	31, // 35: dc.v1.TaskOutput.Read:input_type -> dc.v1.TaskReadRequest
-	1,  // 36: dc.v1.Job.Submit:output_type -> dc.v1.JobSubmitReply
-	3,  // 37: dc.v1.Job.Plan:output_type -> dc.v1.JobPlanReply
-	6,  // 38: dc.v1.Job.Control:output_type -> dc.v1.JobControlReply
-	8,  // 39: dc.v1.Job.Forget:output_type -> dc.v1.JobForgetReply
-	10, // 40: dc.v1.Job.Get:output_type -> dc.v1.JobGetReply
-	13, // 41: dc.v1.Job.List:output_type -> dc.v1.JobListReply
-	15, // 42: dc.v1.Job.Task:output_type -> dc.v1.JobTaskReply
-	18, // 43: dc.v1.Job.Await:output_type -> dc.v1.JobAwaitReply
-	20, // 44: dc.v1.Job.Events:output_type -> dc.v1.JobEventsReply
-	23, // 45: dc.v1.Job.Register:output_type -> dc.v1.JobRegisterReply
-	25, // 46: dc.v1.Job.Sync:output_type -> dc.v1.JobSyncReply
-	30, // 47: dc.v1.Job.Report:output_type -> dc.v1.JobReportReply
-	32, // 48: dc.v1.TaskOutput.Read:output_type -> dc.v1.TaskReadReply
-	36, // [36:49] is the sub-list for method output_type
-	23, // [23:36] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	19, // 0: dc.v1.JobsSubmitRequest.header:type_name -> dc.v1.Header
+	19, // 1: dc.v1.JobsControlRequest.header:type_name -> dc.v1.Header
+	20, // 2: dc.v1.JobsControlRequest.control:type_name -> dc.work.v1.Control
+	19, // 3: dc.v1.JobsConfigureRequest.header:type_name -> dc.v1.Header
+	21, // 4: dc.v1.JobsConfigureRequest.change:type_name -> dc.work.v1.Settings
+	19, // 5: dc.v1.JobsQuery.header:type_name -> dc.v1.Header
+	22, // 6: dc.v1.JobsList.jobs:type_name -> dc.work.v1.Job
+	23, // 7: dc.v1.JobsVersions.versions:type_name -> dc.work.v1.Version
+	24, // 8: dc.v1.JobsTasks.tasks:type_name -> dc.work.v1.Task
+	17, // 9: dc.v1.JobsTasks.nodes:type_name -> dc.v1.JobsTasks.NodesEntry
+	25, // 10: dc.v1.JobsEvents.events:type_name -> dc.work.v1.Events
+	18, // 11: dc.v1.JobsEvents.nodes:type_name -> dc.v1.JobsEvents.NodesEntry
+	26, // 12: dc.v1.JobsEndpoints.endpoints:type_name -> dc.work.v1.Endpoint
+	27, // 13: dc.v1.JobsLoads.loads:type_name -> dc.work.v1.Load
+	19, // 14: dc.v1.JobsRegisterRequest.header:type_name -> dc.v1.Header
+	28, // 15: dc.v1.JobsRegisterRequest.node:type_name -> dc.work.v1.Node
+	19, // 16: dc.v1.JobsSyncRequest.header:type_name -> dc.v1.Header
+	29, // 17: dc.v1.JobsSyncRequest.heartbeat:type_name -> dc.work.v1.Heartbeat
+	19, // 18: dc.v1.JobsReportRequest.header:type_name -> dc.v1.Header
+	30, // 19: dc.v1.JobsReportRequest.outcomes:type_name -> dc.work.v1.Outcome
+	19, // 20: dc.v1.AttemptsLookRequest.header:type_name -> dc.v1.Header
+	31, // 21: dc.v1.AttemptsLookRequest.look:type_name -> dc.work.v1.Look
+	19, // 22: dc.v1.AttemptsExecRequest.header:type_name -> dc.v1.Header
+	32, // 23: dc.v1.AttemptsExecRequest.exec:type_name -> dc.work.v1.Exec
+	1,  // 24: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
+	1,  // 25: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
+	1,  // 26: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
+	2,  // 27: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
+	3,  // 28: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
+	4,  // 29: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
+	4,  // 30: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
+	4,  // 31: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
+	4,  // 32: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
+	4,  // 33: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
+	4,  // 34: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
+	4,  // 35: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
+	4,  // 36: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
+	4,  // 37: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
+	4,  // 38: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
+	11, // 39: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
+	13, // 40: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
+	14, // 41: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
+	15, // 42: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
+	16, // 43: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
+	0,  // 44: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
+	0,  // 45: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
+	0,  // 46: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
+	0,  // 47: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
+	21, // 48: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
+	22, // 49: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
+	5,  // 50: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
+	5,  // 51: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
+	6,  // 52: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
+	7,  // 53: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
+	8,  // 54: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
+	22, // 55: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
+	0,  // 56: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
+	9,  // 57: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
+	10, // 58: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
+	12, // 59: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
+	33, // 60: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
+	0,  // 61: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
+	34, // 62: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
+	35, // 63: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
+	44, // [44:64] is the sub-list for method output_type
+	24, // [24:44] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_job_service_proto_init() }
@@ -2476,7 +1115,7 @@ func file_job_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_job_service_proto_rawDesc), len(file_job_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   34,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -4,7 +4,7 @@
 // - protoc             (unknown)
 // source: job_service.proto
 
-// The job service: jobs for people (Job), allocations for nodes (Job.Sync, Job.Report), and output of tasks, which each node serves itself (TaskOutput).
+// The jobs leader's service, for people and for agents, and each node's for what runs on it.
 
 package dcpb
 
@@ -13,6 +13,7 @@ import (
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
+	work "missingos/srv/dc/work"
 )
 
 // This is a compile-time assertion to ensure that this generated file
@@ -21,525 +22,753 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Job_Submit_FullMethodName   = "/dc.v1.Job/Submit"
-	Job_Plan_FullMethodName     = "/dc.v1.Job/Plan"
-	Job_Control_FullMethodName  = "/dc.v1.Job/Control"
-	Job_Forget_FullMethodName   = "/dc.v1.Job/Forget"
-	Job_Get_FullMethodName      = "/dc.v1.Job/Get"
-	Job_List_FullMethodName     = "/dc.v1.Job/List"
-	Job_Task_FullMethodName     = "/dc.v1.Job/Task"
-	Job_Await_FullMethodName    = "/dc.v1.Job/Await"
-	Job_Events_FullMethodName   = "/dc.v1.Job/Events"
-	Job_Register_FullMethodName = "/dc.v1.Job/Register"
-	Job_Sync_FullMethodName     = "/dc.v1.Job/Sync"
-	Job_Report_FullMethodName   = "/dc.v1.Job/Report"
+	Jobs_Submit_FullMethodName    = "/dc.v1.Jobs/Submit"
+	Jobs_Check_FullMethodName     = "/dc.v1.Jobs/Check"
+	Jobs_Plan_FullMethodName      = "/dc.v1.Jobs/Plan"
+	Jobs_Control_FullMethodName   = "/dc.v1.Jobs/Control"
+	Jobs_Configure_FullMethodName = "/dc.v1.Jobs/Configure"
+	Jobs_Get_FullMethodName       = "/dc.v1.Jobs/Get"
+	Jobs_List_FullMethodName      = "/dc.v1.Jobs/List"
+	Jobs_Runs_FullMethodName      = "/dc.v1.Jobs/Runs"
+	Jobs_Versions_FullMethodName  = "/dc.v1.Jobs/Versions"
+	Jobs_Tasks_FullMethodName     = "/dc.v1.Jobs/Tasks"
+	Jobs_Events_FullMethodName    = "/dc.v1.Jobs/Events"
+	Jobs_Await_FullMethodName     = "/dc.v1.Jobs/Await"
+	Jobs_Why_FullMethodName       = "/dc.v1.Jobs/Why"
+	Jobs_Endpoints_FullMethodName = "/dc.v1.Jobs/Endpoints"
+	Jobs_Loads_FullMethodName     = "/dc.v1.Jobs/Loads"
+	Jobs_Register_FullMethodName  = "/dc.v1.Jobs/Register"
+	Jobs_Sync_FullMethodName      = "/dc.v1.Jobs/Sync"
+	Jobs_Report_FullMethodName    = "/dc.v1.Jobs/Report"
 )
 
-// JobClient is the client API for Job service.
+// JobsClient is the client API for Jobs service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
-type JobClient interface {
-	Submit(ctx context.Context, in *JobSubmitRequest, opts ...grpc.CallOption) (*JobSubmitReply, error)
-	// Plan says where a spec would be placed, without running it.
-	Plan(ctx context.Context, in *JobPlanRequest, opts ...grpc.CallOption) (*JobPlanReply, error)
-	Control(ctx context.Context, in *JobControlRequest, opts ...grpc.CallOption) (*JobControlReply, error)
-	Forget(ctx context.Context, in *JobForgetRequest, opts ...grpc.CallOption) (*JobForgetReply, error)
-	Get(ctx context.Context, in *JobGetRequest, opts ...grpc.CallOption) (*JobGetReply, error)
-	List(ctx context.Context, in *JobListRequest, opts ...grpc.CallOption) (*JobListReply, error)
-	Task(ctx context.Context, in *JobTaskRequest, opts ...grpc.CallOption) (*JobTaskReply, error)
-	// Await answers when the job is not what it was at a number of events, or after a while.
-	Await(ctx context.Context, in *JobAwaitRequest, opts ...grpc.CallOption) (*JobAwaitReply, error)
-	Events(ctx context.Context, in *JobEventsRequest, opts ...grpc.CallOption) (*JobEventsReply, error)
-	// Register, Sync and Report are the agents'. Sync renews a node's lease and answers when its allocations change, or after a while.
-	Register(ctx context.Context, in *JobRegisterRequest, opts ...grpc.CallOption) (*JobRegisterReply, error)
-	Sync(ctx context.Context, in *JobSyncRequest, opts ...grpc.CallOption) (*JobSyncReply, error)
-	Report(ctx context.Context, in *JobReportRequest, opts ...grpc.CallOption) (*JobReportReply, error)
+type JobsClient interface {
+	Submit(ctx context.Context, in *JobsSubmitRequest, opts ...grpc.CallOption) (*JobsText, error)
+	// Check refuses what Submit would refuse; Plan says besides where it would be placed.
+	Check(ctx context.Context, in *JobsSubmitRequest, opts ...grpc.CallOption) (*JobsText, error)
+	Plan(ctx context.Context, in *JobsSubmitRequest, opts ...grpc.CallOption) (*JobsText, error)
+	Control(ctx context.Context, in *JobsControlRequest, opts ...grpc.CallOption) (*JobsText, error)
+	// Configure gives the settings, after changing those that are named.
+	Configure(ctx context.Context, in *JobsConfigureRequest, opts ...grpc.CallOption) (*work.Settings, error)
+	Get(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*work.Job, error)
+	List(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsList, error)
+	Runs(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsList, error)
+	Versions(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsVersions, error)
+	Tasks(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsTasks, error)
+	Events(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsEvents, error)
+	// Await answers when the job has Events from a number on, has ended, or after a while.
+	Await(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*work.Job, error)
+	Why(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsText, error)
+	Endpoints(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsEndpoints, error)
+	Loads(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsLoads, error)
+	Register(ctx context.Context, in *JobsRegisterRequest, opts ...grpc.CallOption) (*JobsRegisterReply, error)
+	Sync(ctx context.Context, in *JobsSyncRequest, opts ...grpc.CallOption) (*work.Orders, error)
+	Report(ctx context.Context, in *JobsReportRequest, opts ...grpc.CallOption) (*JobsText, error)
 }
 
-type jobClient struct {
+type jobsClient struct {
 	cc grpc.ClientConnInterface
 }
 
-func NewJobClient(cc grpc.ClientConnInterface) JobClient {
-	return &jobClient{cc}
+func NewJobsClient(cc grpc.ClientConnInterface) JobsClient {
+	return &jobsClient{cc}
 }
 
-func (c *jobClient) Submit(ctx context.Context, in *JobSubmitRequest, opts ...grpc.CallOption) (*JobSubmitReply, error) {
+func (c *jobsClient) Submit(ctx context.Context, in *JobsSubmitRequest, opts ...grpc.CallOption) (*JobsText, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(JobSubmitReply)
-	err := c.cc.Invoke(ctx, Job_Submit_FullMethodName, in, out, cOpts...)
+	out := new(JobsText)
+	err := c.cc.Invoke(ctx, Jobs_Submit_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *jobClient) Plan(ctx context.Context, in *JobPlanRequest, opts ...grpc.CallOption) (*JobPlanReply, error) {
+func (c *jobsClient) Check(ctx context.Context, in *JobsSubmitRequest, opts ...grpc.CallOption) (*JobsText, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(JobPlanReply)
-	err := c.cc.Invoke(ctx, Job_Plan_FullMethodName, in, out, cOpts...)
+	out := new(JobsText)
+	err := c.cc.Invoke(ctx, Jobs_Check_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *jobClient) Control(ctx context.Context, in *JobControlRequest, opts ...grpc.CallOption) (*JobControlReply, error) {
+func (c *jobsClient) Plan(ctx context.Context, in *JobsSubmitRequest, opts ...grpc.CallOption) (*JobsText, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(JobControlReply)
-	err := c.cc.Invoke(ctx, Job_Control_FullMethodName, in, out, cOpts...)
+	out := new(JobsText)
+	err := c.cc.Invoke(ctx, Jobs_Plan_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *jobClient) Forget(ctx context.Context, in *JobForgetRequest, opts ...grpc.CallOption) (*JobForgetReply, error) {
+func (c *jobsClient) Control(ctx context.Context, in *JobsControlRequest, opts ...grpc.CallOption) (*JobsText, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(JobForgetReply)
-	err := c.cc.Invoke(ctx, Job_Forget_FullMethodName, in, out, cOpts...)
+	out := new(JobsText)
+	err := c.cc.Invoke(ctx, Jobs_Control_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *jobClient) Get(ctx context.Context, in *JobGetRequest, opts ...grpc.CallOption) (*JobGetReply, error) {
+func (c *jobsClient) Configure(ctx context.Context, in *JobsConfigureRequest, opts ...grpc.CallOption) (*work.Settings, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(JobGetReply)
-	err := c.cc.Invoke(ctx, Job_Get_FullMethodName, in, out, cOpts...)
+	out := new(work.Settings)
+	err := c.cc.Invoke(ctx, Jobs_Configure_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *jobClient) List(ctx context.Context, in *JobListRequest, opts ...grpc.CallOption) (*JobListReply, error) {
+func (c *jobsClient) Get(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*work.Job, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(JobListReply)
-	err := c.cc.Invoke(ctx, Job_List_FullMethodName, in, out, cOpts...)
+	out := new(work.Job)
+	err := c.cc.Invoke(ctx, Jobs_Get_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *jobClient) Task(ctx context.Context, in *JobTaskRequest, opts ...grpc.CallOption) (*JobTaskReply, error) {
+func (c *jobsClient) List(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsList, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(JobTaskReply)
-	err := c.cc.Invoke(ctx, Job_Task_FullMethodName, in, out, cOpts...)
+	out := new(JobsList)
+	err := c.cc.Invoke(ctx, Jobs_List_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *jobClient) Await(ctx context.Context, in *JobAwaitRequest, opts ...grpc.CallOption) (*JobAwaitReply, error) {
+func (c *jobsClient) Runs(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsList, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(JobAwaitReply)
-	err := c.cc.Invoke(ctx, Job_Await_FullMethodName, in, out, cOpts...)
+	out := new(JobsList)
+	err := c.cc.Invoke(ctx, Jobs_Runs_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *jobClient) Events(ctx context.Context, in *JobEventsRequest, opts ...grpc.CallOption) (*JobEventsReply, error) {
+func (c *jobsClient) Versions(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsVersions, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(JobEventsReply)
-	err := c.cc.Invoke(ctx, Job_Events_FullMethodName, in, out, cOpts...)
+	out := new(JobsVersions)
+	err := c.cc.Invoke(ctx, Jobs_Versions_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *jobClient) Register(ctx context.Context, in *JobRegisterRequest, opts ...grpc.CallOption) (*JobRegisterReply, error) {
+func (c *jobsClient) Tasks(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsTasks, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(JobRegisterReply)
-	err := c.cc.Invoke(ctx, Job_Register_FullMethodName, in, out, cOpts...)
+	out := new(JobsTasks)
+	err := c.cc.Invoke(ctx, Jobs_Tasks_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *jobClient) Sync(ctx context.Context, in *JobSyncRequest, opts ...grpc.CallOption) (*JobSyncReply, error) {
+func (c *jobsClient) Events(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsEvents, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(JobSyncReply)
-	err := c.cc.Invoke(ctx, Job_Sync_FullMethodName, in, out, cOpts...)
+	out := new(JobsEvents)
+	err := c.cc.Invoke(ctx, Jobs_Events_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *jobClient) Report(ctx context.Context, in *JobReportRequest, opts ...grpc.CallOption) (*JobReportReply, error) {
+func (c *jobsClient) Await(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*work.Job, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(JobReportReply)
-	err := c.cc.Invoke(ctx, Job_Report_FullMethodName, in, out, cOpts...)
+	out := new(work.Job)
+	err := c.cc.Invoke(ctx, Jobs_Await_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-// JobServer is the server API for Job service.
-// All implementations must embed UnimplementedJobServer
+func (c *jobsClient) Why(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsText, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(JobsText)
+	err := c.cc.Invoke(ctx, Jobs_Why_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *jobsClient) Endpoints(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsEndpoints, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(JobsEndpoints)
+	err := c.cc.Invoke(ctx, Jobs_Endpoints_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *jobsClient) Loads(ctx context.Context, in *JobsQuery, opts ...grpc.CallOption) (*JobsLoads, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(JobsLoads)
+	err := c.cc.Invoke(ctx, Jobs_Loads_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *jobsClient) Register(ctx context.Context, in *JobsRegisterRequest, opts ...grpc.CallOption) (*JobsRegisterReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(JobsRegisterReply)
+	err := c.cc.Invoke(ctx, Jobs_Register_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *jobsClient) Sync(ctx context.Context, in *JobsSyncRequest, opts ...grpc.CallOption) (*work.Orders, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(work.Orders)
+	err := c.cc.Invoke(ctx, Jobs_Sync_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *jobsClient) Report(ctx context.Context, in *JobsReportRequest, opts ...grpc.CallOption) (*JobsText, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(JobsText)
+	err := c.cc.Invoke(ctx, Jobs_Report_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// JobsServer is the server API for Jobs service.
+// All implementations must embed UnimplementedJobsServer
 // for forward compatibility.
-type JobServer interface {
-	Submit(context.Context, *JobSubmitRequest) (*JobSubmitReply, error)
-	// Plan says where a spec would be placed, without running it.
-	Plan(context.Context, *JobPlanRequest) (*JobPlanReply, error)
-	Control(context.Context, *JobControlRequest) (*JobControlReply, error)
-	Forget(context.Context, *JobForgetRequest) (*JobForgetReply, error)
-	Get(context.Context, *JobGetRequest) (*JobGetReply, error)
-	List(context.Context, *JobListRequest) (*JobListReply, error)
-	Task(context.Context, *JobTaskRequest) (*JobTaskReply, error)
-	// Await answers when the job is not what it was at a number of events, or after a while.
-	Await(context.Context, *JobAwaitRequest) (*JobAwaitReply, error)
-	Events(context.Context, *JobEventsRequest) (*JobEventsReply, error)
-	// Register, Sync and Report are the agents'. Sync renews a node's lease and answers when its allocations change, or after a while.
-	Register(context.Context, *JobRegisterRequest) (*JobRegisterReply, error)
-	Sync(context.Context, *JobSyncRequest) (*JobSyncReply, error)
-	Report(context.Context, *JobReportRequest) (*JobReportReply, error)
-	mustEmbedUnimplementedJobServer()
+type JobsServer interface {
+	Submit(context.Context, *JobsSubmitRequest) (*JobsText, error)
+	// Check refuses what Submit would refuse; Plan says besides where it would be placed.
+	Check(context.Context, *JobsSubmitRequest) (*JobsText, error)
+	Plan(context.Context, *JobsSubmitRequest) (*JobsText, error)
+	Control(context.Context, *JobsControlRequest) (*JobsText, error)
+	// Configure gives the settings, after changing those that are named.
+	Configure(context.Context, *JobsConfigureRequest) (*work.Settings, error)
+	Get(context.Context, *JobsQuery) (*work.Job, error)
+	List(context.Context, *JobsQuery) (*JobsList, error)
+	Runs(context.Context, *JobsQuery) (*JobsList, error)
+	Versions(context.Context, *JobsQuery) (*JobsVersions, error)
+	Tasks(context.Context, *JobsQuery) (*JobsTasks, error)
+	Events(context.Context, *JobsQuery) (*JobsEvents, error)
+	// Await answers when the job has Events from a number on, has ended, or after a while.
+	Await(context.Context, *JobsQuery) (*work.Job, error)
+	Why(context.Context, *JobsQuery) (*JobsText, error)
+	Endpoints(context.Context, *JobsQuery) (*JobsEndpoints, error)
+	Loads(context.Context, *JobsQuery) (*JobsLoads, error)
+	Register(context.Context, *JobsRegisterRequest) (*JobsRegisterReply, error)
+	Sync(context.Context, *JobsSyncRequest) (*work.Orders, error)
+	Report(context.Context, *JobsReportRequest) (*JobsText, error)
+	mustEmbedUnimplementedJobsServer()
 }
 
-// UnimplementedJobServer must be embedded to have
+// UnimplementedJobsServer must be embedded to have
 // forward compatible implementations.
 //
 // NOTE: this should be embedded by value instead of pointer to avoid a nil
 // pointer dereference when methods are called.
-type UnimplementedJobServer struct{}
+type UnimplementedJobsServer struct{}
 
-func (UnimplementedJobServer) Submit(context.Context, *JobSubmitRequest) (*JobSubmitReply, error) {
+func (UnimplementedJobsServer) Submit(context.Context, *JobsSubmitRequest) (*JobsText, error) {
 	return nil, status.Error(codes.Unimplemented, "method Submit not implemented")
 }
-func (UnimplementedJobServer) Plan(context.Context, *JobPlanRequest) (*JobPlanReply, error) {
+func (UnimplementedJobsServer) Check(context.Context, *JobsSubmitRequest) (*JobsText, error) {
+	return nil, status.Error(codes.Unimplemented, "method Check not implemented")
+}
+func (UnimplementedJobsServer) Plan(context.Context, *JobsSubmitRequest) (*JobsText, error) {
 	return nil, status.Error(codes.Unimplemented, "method Plan not implemented")
 }
-func (UnimplementedJobServer) Control(context.Context, *JobControlRequest) (*JobControlReply, error) {
+func (UnimplementedJobsServer) Control(context.Context, *JobsControlRequest) (*JobsText, error) {
 	return nil, status.Error(codes.Unimplemented, "method Control not implemented")
 }
-func (UnimplementedJobServer) Forget(context.Context, *JobForgetRequest) (*JobForgetReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method Forget not implemented")
+func (UnimplementedJobsServer) Configure(context.Context, *JobsConfigureRequest) (*work.Settings, error) {
+	return nil, status.Error(codes.Unimplemented, "method Configure not implemented")
 }
-func (UnimplementedJobServer) Get(context.Context, *JobGetRequest) (*JobGetReply, error) {
+func (UnimplementedJobsServer) Get(context.Context, *JobsQuery) (*work.Job, error) {
 	return nil, status.Error(codes.Unimplemented, "method Get not implemented")
 }
-func (UnimplementedJobServer) List(context.Context, *JobListRequest) (*JobListReply, error) {
+func (UnimplementedJobsServer) List(context.Context, *JobsQuery) (*JobsList, error) {
 	return nil, status.Error(codes.Unimplemented, "method List not implemented")
 }
-func (UnimplementedJobServer) Task(context.Context, *JobTaskRequest) (*JobTaskReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method Task not implemented")
+func (UnimplementedJobsServer) Runs(context.Context, *JobsQuery) (*JobsList, error) {
+	return nil, status.Error(codes.Unimplemented, "method Runs not implemented")
 }
-func (UnimplementedJobServer) Await(context.Context, *JobAwaitRequest) (*JobAwaitReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method Await not implemented")
+func (UnimplementedJobsServer) Versions(context.Context, *JobsQuery) (*JobsVersions, error) {
+	return nil, status.Error(codes.Unimplemented, "method Versions not implemented")
 }
-func (UnimplementedJobServer) Events(context.Context, *JobEventsRequest) (*JobEventsReply, error) {
+func (UnimplementedJobsServer) Tasks(context.Context, *JobsQuery) (*JobsTasks, error) {
+	return nil, status.Error(codes.Unimplemented, "method Tasks not implemented")
+}
+func (UnimplementedJobsServer) Events(context.Context, *JobsQuery) (*JobsEvents, error) {
 	return nil, status.Error(codes.Unimplemented, "method Events not implemented")
 }
-func (UnimplementedJobServer) Register(context.Context, *JobRegisterRequest) (*JobRegisterReply, error) {
+func (UnimplementedJobsServer) Await(context.Context, *JobsQuery) (*work.Job, error) {
+	return nil, status.Error(codes.Unimplemented, "method Await not implemented")
+}
+func (UnimplementedJobsServer) Why(context.Context, *JobsQuery) (*JobsText, error) {
+	return nil, status.Error(codes.Unimplemented, "method Why not implemented")
+}
+func (UnimplementedJobsServer) Endpoints(context.Context, *JobsQuery) (*JobsEndpoints, error) {
+	return nil, status.Error(codes.Unimplemented, "method Endpoints not implemented")
+}
+func (UnimplementedJobsServer) Loads(context.Context, *JobsQuery) (*JobsLoads, error) {
+	return nil, status.Error(codes.Unimplemented, "method Loads not implemented")
+}
+func (UnimplementedJobsServer) Register(context.Context, *JobsRegisterRequest) (*JobsRegisterReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Register not implemented")
 }
-func (UnimplementedJobServer) Sync(context.Context, *JobSyncRequest) (*JobSyncReply, error) {
+func (UnimplementedJobsServer) Sync(context.Context, *JobsSyncRequest) (*work.Orders, error) {
 	return nil, status.Error(codes.Unimplemented, "method Sync not implemented")
 }
-func (UnimplementedJobServer) Report(context.Context, *JobReportRequest) (*JobReportReply, error) {
+func (UnimplementedJobsServer) Report(context.Context, *JobsReportRequest) (*JobsText, error) {
 	return nil, status.Error(codes.Unimplemented, "method Report not implemented")
 }
-func (UnimplementedJobServer) mustEmbedUnimplementedJobServer() {}
-func (UnimplementedJobServer) testEmbeddedByValue()             {}
+func (UnimplementedJobsServer) mustEmbedUnimplementedJobsServer() {}
+func (UnimplementedJobsServer) testEmbeddedByValue()              {}
 
-// UnsafeJobServer may be embedded to opt out of forward compatibility for this service.
-// Use of this interface is not recommended, as added methods to JobServer will
+// UnsafeJobsServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to JobsServer will
 // result in compilation errors.
-type UnsafeJobServer interface {
-	mustEmbedUnimplementedJobServer()
+type UnsafeJobsServer interface {
+	mustEmbedUnimplementedJobsServer()
 }
 
-func RegisterJobServer(s grpc.ServiceRegistrar, srv JobServer) {
-	// If the following call panics, it indicates UnimplementedJobServer was
+func RegisterJobsServer(s grpc.ServiceRegistrar, srv JobsServer) {
+	// If the following call panics, it indicates UnimplementedJobsServer was
 	// embedded by pointer and is nil.  This will cause panics if an
 	// unimplemented method is ever invoked, so we test this at initialization
 	// time to prevent it from happening at runtime later due to I/O.
 	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
 		t.testEmbeddedByValue()
 	}
-	s.RegisterService(&Job_ServiceDesc, srv)
+	s.RegisterService(&Jobs_ServiceDesc, srv)
 }
 
-func _Job_Submit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(JobSubmitRequest)
+func _Jobs_Submit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsSubmitRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(JobServer).Submit(ctx, in)
+		return srv.(JobsServer).Submit(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Job_Submit_FullMethodName,
+		FullMethod: Jobs_Submit_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(JobServer).Submit(ctx, req.(*JobSubmitRequest))
+		return srv.(JobsServer).Submit(ctx, req.(*JobsSubmitRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Job_Plan_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(JobPlanRequest)
+func _Jobs_Check_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsSubmitRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(JobServer).Plan(ctx, in)
+		return srv.(JobsServer).Check(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Job_Plan_FullMethodName,
+		FullMethod: Jobs_Check_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(JobServer).Plan(ctx, req.(*JobPlanRequest))
+		return srv.(JobsServer).Check(ctx, req.(*JobsSubmitRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Job_Control_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(JobControlRequest)
+func _Jobs_Plan_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsSubmitRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(JobServer).Control(ctx, in)
+		return srv.(JobsServer).Plan(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Job_Control_FullMethodName,
+		FullMethod: Jobs_Plan_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(JobServer).Control(ctx, req.(*JobControlRequest))
+		return srv.(JobsServer).Plan(ctx, req.(*JobsSubmitRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Job_Forget_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(JobForgetRequest)
+func _Jobs_Control_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsControlRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(JobServer).Forget(ctx, in)
+		return srv.(JobsServer).Control(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Job_Forget_FullMethodName,
+		FullMethod: Jobs_Control_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(JobServer).Forget(ctx, req.(*JobForgetRequest))
+		return srv.(JobsServer).Control(ctx, req.(*JobsControlRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Job_Get_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(JobGetRequest)
+func _Jobs_Configure_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsConfigureRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(JobServer).Get(ctx, in)
+		return srv.(JobsServer).Configure(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Job_Get_FullMethodName,
+		FullMethod: Jobs_Configure_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(JobServer).Get(ctx, req.(*JobGetRequest))
+		return srv.(JobsServer).Configure(ctx, req.(*JobsConfigureRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Job_List_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(JobListRequest)
+func _Jobs_Get_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsQuery)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(JobServer).List(ctx, in)
+		return srv.(JobsServer).Get(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Job_List_FullMethodName,
+		FullMethod: Jobs_Get_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(JobServer).List(ctx, req.(*JobListRequest))
+		return srv.(JobsServer).Get(ctx, req.(*JobsQuery))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Job_Task_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(JobTaskRequest)
+func _Jobs_List_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsQuery)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(JobServer).Task(ctx, in)
+		return srv.(JobsServer).List(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Job_Task_FullMethodName,
+		FullMethod: Jobs_List_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(JobServer).Task(ctx, req.(*JobTaskRequest))
+		return srv.(JobsServer).List(ctx, req.(*JobsQuery))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Job_Await_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(JobAwaitRequest)
+func _Jobs_Runs_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsQuery)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(JobServer).Await(ctx, in)
+		return srv.(JobsServer).Runs(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Job_Await_FullMethodName,
+		FullMethod: Jobs_Runs_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(JobServer).Await(ctx, req.(*JobAwaitRequest))
+		return srv.(JobsServer).Runs(ctx, req.(*JobsQuery))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Job_Events_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(JobEventsRequest)
+func _Jobs_Versions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsQuery)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(JobServer).Events(ctx, in)
+		return srv.(JobsServer).Versions(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Job_Events_FullMethodName,
+		FullMethod: Jobs_Versions_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(JobServer).Events(ctx, req.(*JobEventsRequest))
+		return srv.(JobsServer).Versions(ctx, req.(*JobsQuery))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Job_Register_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(JobRegisterRequest)
+func _Jobs_Tasks_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsQuery)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(JobServer).Register(ctx, in)
+		return srv.(JobsServer).Tasks(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Job_Register_FullMethodName,
+		FullMethod: Jobs_Tasks_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(JobServer).Register(ctx, req.(*JobRegisterRequest))
+		return srv.(JobsServer).Tasks(ctx, req.(*JobsQuery))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Job_Sync_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(JobSyncRequest)
+func _Jobs_Events_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsQuery)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(JobServer).Sync(ctx, in)
+		return srv.(JobsServer).Events(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Job_Sync_FullMethodName,
+		FullMethod: Jobs_Events_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(JobServer).Sync(ctx, req.(*JobSyncRequest))
+		return srv.(JobsServer).Events(ctx, req.(*JobsQuery))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Job_Report_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(JobReportRequest)
+func _Jobs_Await_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsQuery)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(JobServer).Report(ctx, in)
+		return srv.(JobsServer).Await(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Job_Report_FullMethodName,
+		FullMethod: Jobs_Await_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(JobServer).Report(ctx, req.(*JobReportRequest))
+		return srv.(JobsServer).Await(ctx, req.(*JobsQuery))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-// Job_ServiceDesc is the grpc.ServiceDesc for Job service.
+func _Jobs_Why_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsQuery)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).Why(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_Why_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).Why(ctx, req.(*JobsQuery))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Jobs_Endpoints_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsQuery)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).Endpoints(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_Endpoints_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).Endpoints(ctx, req.(*JobsQuery))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Jobs_Loads_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsQuery)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).Loads(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_Loads_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).Loads(ctx, req.(*JobsQuery))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Jobs_Register_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsRegisterRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).Register(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_Register_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).Register(ctx, req.(*JobsRegisterRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Jobs_Sync_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsSyncRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).Sync(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_Sync_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).Sync(ctx, req.(*JobsSyncRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Jobs_Report_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsReportRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).Report(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_Report_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).Report(ctx, req.(*JobsReportRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Jobs_ServiceDesc is the grpc.ServiceDesc for Jobs service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
-var Job_ServiceDesc = grpc.ServiceDesc{
-	ServiceName: "dc.v1.Job",
-	HandlerType: (*JobServer)(nil),
+var Jobs_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "dc.v1.Jobs",
+	HandlerType: (*JobsServer)(nil),
 	Methods: []grpc.MethodDesc{
 		{
 			MethodName: "Submit",
-			Handler:    _Job_Submit_Handler,
+			Handler:    _Jobs_Submit_Handler,
+		},
+		{
+			MethodName: "Check",
+			Handler:    _Jobs_Check_Handler,
 		},
 		{
 			MethodName: "Plan",
-			Handler:    _Job_Plan_Handler,
+			Handler:    _Jobs_Plan_Handler,
 		},
 		{
 			MethodName: "Control",
-			Handler:    _Job_Control_Handler,
+			Handler:    _Jobs_Control_Handler,
 		},
 		{
-			MethodName: "Forget",
-			Handler:    _Job_Forget_Handler,
+			MethodName: "Configure",
+			Handler:    _Jobs_Configure_Handler,
 		},
 		{
 			MethodName: "Get",
-			Handler:    _Job_Get_Handler,
+			Handler:    _Jobs_Get_Handler,
 		},
 		{
 			MethodName: "List",
-			Handler:    _Job_List_Handler,
+			Handler:    _Jobs_List_Handler,
 		},
 		{
-			MethodName: "Task",
-			Handler:    _Job_Task_Handler,
+			MethodName: "Runs",
+			Handler:    _Jobs_Runs_Handler,
 		},
 		{
-			MethodName: "Await",
-			Handler:    _Job_Await_Handler,
+			MethodName: "Versions",
+			Handler:    _Jobs_Versions_Handler,
+		},
+		{
+			MethodName: "Tasks",
+			Handler:    _Jobs_Tasks_Handler,
 		},
 		{
 			MethodName: "Events",
-			Handler:    _Job_Events_Handler,
+			Handler:    _Jobs_Events_Handler,
+		},
+		{
+			MethodName: "Await",
+			Handler:    _Jobs_Await_Handler,
+		},
+		{
+			MethodName: "Why",
+			Handler:    _Jobs_Why_Handler,
+		},
+		{
+			MethodName: "Endpoints",
+			Handler:    _Jobs_Endpoints_Handler,
+		},
+		{
+			MethodName: "Loads",
+			Handler:    _Jobs_Loads_Handler,
 		},
 		{
 			MethodName: "Register",
-			Handler:    _Job_Register_Handler,
+			Handler:    _Jobs_Register_Handler,
 		},
 		{
 			MethodName: "Sync",
-			Handler:    _Job_Sync_Handler,
+			Handler:    _Jobs_Sync_Handler,
 		},
 		{
 			MethodName: "Report",
-			Handler:    _Job_Report_Handler,
+			Handler:    _Jobs_Report_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
@@ -547,107 +776,145 @@ var Job_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	TaskOutput_Read_FullMethodName = "/dc.v1.TaskOutput/Read"
+	Attempts_Look_FullMethodName = "/dc.v1.Attempts/Look"
+	Attempts_Exec_FullMethodName = "/dc.v1.Attempts/Exec"
 )
 
-// TaskOutputClient is the client API for TaskOutput service.
+// AttemptsClient is the client API for Attempts service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
-//
-// TaskOutput is served by every node for the tasks that ran on it.
-type TaskOutputClient interface {
-	Read(ctx context.Context, in *TaskReadRequest, opts ...grpc.CallOption) (*TaskReadReply, error)
+type AttemptsClient interface {
+	Look(ctx context.Context, in *AttemptsLookRequest, opts ...grpc.CallOption) (*work.Sight, error)
+	Exec(ctx context.Context, in *AttemptsExecRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[work.ExecOutput], error)
 }
 
-type taskOutputClient struct {
+type attemptsClient struct {
 	cc grpc.ClientConnInterface
 }
 
-func NewTaskOutputClient(cc grpc.ClientConnInterface) TaskOutputClient {
-	return &taskOutputClient{cc}
+func NewAttemptsClient(cc grpc.ClientConnInterface) AttemptsClient {
+	return &attemptsClient{cc}
 }
 
-func (c *taskOutputClient) Read(ctx context.Context, in *TaskReadRequest, opts ...grpc.CallOption) (*TaskReadReply, error) {
+func (c *attemptsClient) Look(ctx context.Context, in *AttemptsLookRequest, opts ...grpc.CallOption) (*work.Sight, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(TaskReadReply)
-	err := c.cc.Invoke(ctx, TaskOutput_Read_FullMethodName, in, out, cOpts...)
+	out := new(work.Sight)
+	err := c.cc.Invoke(ctx, Attempts_Look_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-// TaskOutputServer is the server API for TaskOutput service.
-// All implementations must embed UnimplementedTaskOutputServer
-// for forward compatibility.
-//
-// TaskOutput is served by every node for the tasks that ran on it.
-type TaskOutputServer interface {
-	Read(context.Context, *TaskReadRequest) (*TaskReadReply, error)
-	mustEmbedUnimplementedTaskOutputServer()
+func (c *attemptsClient) Exec(ctx context.Context, in *AttemptsExecRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[work.ExecOutput], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Attempts_ServiceDesc.Streams[0], Attempts_Exec_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[AttemptsExecRequest, work.ExecOutput]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
 }
 
-// UnimplementedTaskOutputServer must be embedded to have
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Attempts_ExecClient = grpc.ServerStreamingClient[work.ExecOutput]
+
+// AttemptsServer is the server API for Attempts service.
+// All implementations must embed UnimplementedAttemptsServer
+// for forward compatibility.
+type AttemptsServer interface {
+	Look(context.Context, *AttemptsLookRequest) (*work.Sight, error)
+	Exec(*AttemptsExecRequest, grpc.ServerStreamingServer[work.ExecOutput]) error
+	mustEmbedUnimplementedAttemptsServer()
+}
+
+// UnimplementedAttemptsServer must be embedded to have
 // forward compatible implementations.
 //
 // NOTE: this should be embedded by value instead of pointer to avoid a nil
 // pointer dereference when methods are called.
-type UnimplementedTaskOutputServer struct{}
+type UnimplementedAttemptsServer struct{}
 
-func (UnimplementedTaskOutputServer) Read(context.Context, *TaskReadRequest) (*TaskReadReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method Read not implemented")
+func (UnimplementedAttemptsServer) Look(context.Context, *AttemptsLookRequest) (*work.Sight, error) {
+	return nil, status.Error(codes.Unimplemented, "method Look not implemented")
 }
-func (UnimplementedTaskOutputServer) mustEmbedUnimplementedTaskOutputServer() {}
-func (UnimplementedTaskOutputServer) testEmbeddedByValue()                    {}
+func (UnimplementedAttemptsServer) Exec(*AttemptsExecRequest, grpc.ServerStreamingServer[work.ExecOutput]) error {
+	return status.Error(codes.Unimplemented, "method Exec not implemented")
+}
+func (UnimplementedAttemptsServer) mustEmbedUnimplementedAttemptsServer() {}
+func (UnimplementedAttemptsServer) testEmbeddedByValue()                  {}
 
-// UnsafeTaskOutputServer may be embedded to opt out of forward compatibility for this service.
-// Use of this interface is not recommended, as added methods to TaskOutputServer will
+// UnsafeAttemptsServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to AttemptsServer will
 // result in compilation errors.
-type UnsafeTaskOutputServer interface {
-	mustEmbedUnimplementedTaskOutputServer()
+type UnsafeAttemptsServer interface {
+	mustEmbedUnimplementedAttemptsServer()
 }
 
-func RegisterTaskOutputServer(s grpc.ServiceRegistrar, srv TaskOutputServer) {
-	// If the following call panics, it indicates UnimplementedTaskOutputServer was
+func RegisterAttemptsServer(s grpc.ServiceRegistrar, srv AttemptsServer) {
+	// If the following call panics, it indicates UnimplementedAttemptsServer was
 	// embedded by pointer and is nil.  This will cause panics if an
 	// unimplemented method is ever invoked, so we test this at initialization
 	// time to prevent it from happening at runtime later due to I/O.
 	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
 		t.testEmbeddedByValue()
 	}
-	s.RegisterService(&TaskOutput_ServiceDesc, srv)
+	s.RegisterService(&Attempts_ServiceDesc, srv)
 }
 
-func _TaskOutput_Read_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(TaskReadRequest)
+func _Attempts_Look_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AttemptsLookRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(TaskOutputServer).Read(ctx, in)
+		return srv.(AttemptsServer).Look(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: TaskOutput_Read_FullMethodName,
+		FullMethod: Attempts_Look_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TaskOutputServer).Read(ctx, req.(*TaskReadRequest))
+		return srv.(AttemptsServer).Look(ctx, req.(*AttemptsLookRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-// TaskOutput_ServiceDesc is the grpc.ServiceDesc for TaskOutput service.
+func _Attempts_Exec_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(AttemptsExecRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(AttemptsServer).Exec(m, &grpc.GenericServerStream[AttemptsExecRequest, work.ExecOutput]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Attempts_ExecServer = grpc.ServerStreamingServer[work.ExecOutput]
+
+// Attempts_ServiceDesc is the grpc.ServiceDesc for Attempts service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
-var TaskOutput_ServiceDesc = grpc.ServiceDesc{
-	ServiceName: "dc.v1.TaskOutput",
-	HandlerType: (*TaskOutputServer)(nil),
+var Attempts_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "dc.v1.Attempts",
+	HandlerType: (*AttemptsServer)(nil),
 	Methods: []grpc.MethodDesc{
 		{
-			MethodName: "Read",
-			Handler:    _TaskOutput_Read_Handler,
+			MethodName: "Look",
+			Handler:    _Attempts_Look_Handler,
 		},
 	},
-	Streams:  []grpc.StreamDesc{},
+	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "Exec",
+			Handler:       _Attempts_Exec_Handler,
+			ServerStreams: true,
+		},
+	},
 	Metadata: "job_service.proto",
 }

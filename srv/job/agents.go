@@ -1,127 +1,189 @@
 package job
 
 import (
-	"bytes"
 	"context"
-	"crypto/sha256"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"missingos/scheduler"
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
+	"missingos/srv/replica"
 	"missingos/srv/rpc"
-	"missingos/storage"
 	"missingos/storage/command"
-	"missingos/storage/machine/job"
 )
 
-// Register opens a node's lease. What was placed there before is lost; the agent has made sure that none of it runs any more.
-func (s *Service) Register(ctx context.Context, r *dcpb.JobRegisterRequest) (*dcpb.JobRegisterReply, error) {
-	t, n, err := s.agent("job.register", r.Header)
+const (
+	// holdFor is how long an answer is held back when nothing changes: less than a client waits for one.
+	holdFor = 2 * time.Second
+	// perNode times the number of nodes is the least time between two new orders to one node, so that a large cell is told much at once.
+	perNode = 100 * time.Microsecond
+
+	maxSpecsBytes  = dc.MiB // in one answer
+	maxReasonBytes = 512
+	foldBytes      = 256 * dc.KiB // reports are folded into one command until it has this size
+)
+
+// Register records what a node offers, and gives the epoch of its lease.
+func (s *Service) Register(ctx context.Context, r *dcpb.JobsRegisterRequest) (*dcpb.JobsRegisterReply, error) {
+	t, id, err := s.agent("job.register", r.Header)
 	if err != nil {
 		return nil, err
 	}
-	res, err := t.do(ctx, rpc.RequestID(r.Header), &command.JobRegister{
-		Node: uint64(n), Name: r.Name, CpuMilli: r.CpuMilli, MemoryBytes: r.MemoryBytes, Labels: r.Labels,
-	})
-	if err != nil {
-		return nil, err
-	}
-	t.renew(n, res.Epoch)
-	return &dcpb.JobRegisterReply{Epoch: res.Epoch, LeaseMs: dc.SessionTTL.Milliseconds()}, nil
+	n := &work.Node{}
+	proto.Merge(n, r.Node)
+	n.Id = id
+	res, err := t.do(replica.Freeing(ctx), rpc.RequestID(r.Header), &command.JobsCommand{Op: &command.JobsCommand_Register{Register: n}})
+	return &dcpb.JobsRegisterReply{Epoch: res.GetNumber()}, err
 }
 
-// Sync renews a node's lease and answers when its allocations are not what the agent has seen. dc.Stale if the lease has ended.
-func (s *Service) Sync(ctx context.Context, r *dcpb.JobSyncRequest) (*dcpb.JobSyncReply, error) {
-	t, n, err := s.agent("job.sync", r.Header)
+// Sync renews a node's lease and answers when its orders are not what it has seen, or after a while. dc.Stale if the lease has ended.
+func (s *Service) Sync(ctx context.Context, r *dcpb.JobsSyncRequest) (*work.Orders, error) {
+	t, id, err := s.agent("job.sync", r.Header)
 	if err != nil {
 		return nil, err
 	}
-	timeout := time.NewTimer(min(awaitFor, max(time.Duration(r.WaitMs)*time.Millisecond, 0)))
-	defer timeout.Stop()
-	renewed := false
-	for {
-		news := t.nodeNews(n)
-		reply := &dcpb.JobSyncReply{}
-		drain := false
-		// The view is confirmed by a round that begins after the request came in: a deposed leader renews nothing.
-		err := t.replica.View(ctx, func(rd storage.Reader) error {
-			node := job.Node(rd, n)
-			if node == nil || !node.Live || node.Epoch != r.Epoch {
-				return dc.Errorf(dc.Stale, "job.sync", n.String(), "the lease under epoch %d has ended", r.Epoch)
-			}
-			drain = node.Draining != r.Draining
-			return allocations(rd, n, reply)
-		})
+	beat, came, orders := r.Heartbeat, time.Now(), &work.Orders{}
+	if beat.GetLeaving() {
+		_, err := t.do(replica.Freeing(ctx), t.replica.NewID(), expiry(&work.Node{Id: id, Epoch: beat.Epoch, SaidNs: beat.SaidNs}))
+		return orders, err
+	}
+	t.hold(ctx, id, beat)
+	// The round that confirms leadership begins now: no later leader has begun to count before.
+	held := time.Since(came)
+	return orders, t.confirmed(ctx, func() error {
+		l, err := t.leaseLocked(id, beat.GetEpoch())
 		if err != nil {
-			return nil, err
+			return err
 		}
-		if !renewed {
-			if !t.renew(n, r.Epoch) {
-				return nil, dc.Errorf(dc.Stale, "job.sync", n.String(), "the lease under epoch %d is being ended", r.Epoch)
-			}
-			renewed = true
+		n := t.broker.Cell.Node(id)
+		l.renewed = time.Now()
+		orders.Revision, orders.LeaseMs = n.Revision, (held + dc.SessionTTL).Milliseconds()
+		if beat.Restarting {
+			orders.LeaseMs = l.ttl.Milliseconds()
 		}
-		if drain {
-			if _, err := t.do(ctx, t.replica.NewID(), &command.JobDrain{Node: uint64(n), Drain: r.Draining}); err != nil {
-				return nil, err
-			}
-			continue
+		if orders.Same = n.Revision == beat.Seen; !orders.Same {
+			l.ordered = l.renewed
+			assign(n, orders)
 		}
-		if !bytes.Equal(reply.Version, r.Seen) {
-			return reply, nil
-		}
-		select {
-		case <-news:
-		case <-timeout.C:
-			return &dcpb.JobSyncReply{Version: r.Seen, Same: true}, nil
-		case <-ctx.Done():
-			return nil, dc.Wrap(ctx.Err(), "job.sync", n.String())
-		}
+		return nil
+	})
+}
+
+// hold takes in a heartbeat, and returns when it is to be answered.
+func (t *term) hold(ctx context.Context, id uint64, beat *work.Heartbeat) {
+	t.lock()
+	l, err := t.leaseLocked(id, beat.GetEpoch())
+	if err != nil {
+		t.mu.Unlock()
+		return
+	}
+	n := t.broker.Cell.Node(id)
+	if l.heard = time.Now(); t.broker.Measure(n, work.AmountOf(beat.Slack)) {
+		nudge(t.changed)
+	}
+	most := min(holdFor, time.Duration(beat.WaitMs)*time.Millisecond)
+	least := l.ordered.Add(min(most, (time.Duration(len(t.leases)) * perNode).Truncate(10*time.Millisecond)))
+	same, news := n.Revision == beat.Seen, t.nodeNews.of(id)
+	t.mu.Unlock()
+	if same {
+		t.await(ctx, news, most)
+	}
+	if left := time.Until(least); left > 0 {
+		t.await(ctx, nil, left)
 	}
 }
 
-// allocations fills in what a node should run. Its version is a hash of that, so nothing has to be counted.
-func allocations(rd storage.Reader, n dc.NodeID, reply *dcpb.JobSyncReply) error {
-	seen := map[uint64]bool{}
-	for _, a := range job.On(rd, n) {
-		reply.Allocations = append(reply.Allocations, &dcpb.JobAllocation{Job: a.Job, Task: a.Task, Attempt: a.Attempt, Fence: a.Fence, Generation: a.Generation})
-		if seen[a.Job] {
+// assign fills in what a node is to run.
+func assign(n *scheduler.Node, orders *work.Orders) {
+	byVersion, specs := map[*scheduler.Version]*work.Assignment{}, 0
+	for _, a := range n.Allocations {
+		j, t := a.Version.Job, a.Task()
+		if t.Fence <= n.LostThrough {
 			continue
 		}
-		seen[a.Job] = true
-		j := job.ByID(rd, a.Job)
-		want := map[command.JobVerb]string{command.JobVerb_JOB_VERB_STOP: "stop", command.JobVerb_JOB_VERB_KILL: "kill"}[j.Want]
-		reply.Jobs = append(reply.Jobs, &dcpb.JobBody{
-			Id: j.Id, Name: j.Name, Spec: j.Spec, Generation: j.Generation, Want: want, Uid: j.Uid, Gid: j.Gid, Groups: j.Groups,
+		as := byVersion[a.Version]
+		if as == nil {
+			as = &work.Assignment{Job: j.Id, Name: j.Name, Owner: j.Owner, Count: j.Count, Paused: j.Paused, Signals: j.Signals}
+			byVersion[a.Version], orders.Assignments = as, append(orders.Assignments, as)
+		}
+		started := t.State == work.Task_RUNNING
+		switch {
+		case started || as.Spec != nil:
+		case specs > maxSpecsBytes:
+			orders.Revision = 0
+		default:
+			as.Spec, specs = a.Version.Record.Spec, specs+len(a.Version.Record.Spec)
+		}
+		as.Allocations = append(as.Allocations, &work.Allocation{
+			Task: t.Index, Attempt: t.Attempt, Fence: t.Fence, Started: started, Stop: !t.Staying() || j.Phase == work.Job_STOPPING, Kill: t.Kill || j.Kill,
 		})
 	}
-	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(reply)
-	if err != nil {
-		return dc.Errorf(dc.Internal, "job.sync", n.String(), "encode allocations: %w", err)
-	}
-	sum := sha256.Sum256(b)
-	reply.Version = sum[:16]
-	return nil
 }
 
-// Report takes what became of a node's tasks.
-func (s *Service) Report(ctx context.Context, r *dcpb.JobReportRequest) (*dcpb.JobReportReply, error) {
-	t, n, err := s.agent("job.report", r.Header)
+type report struct {
+	outcomes []*work.Outcome
+	bytes    int
+	done     chan struct{}
+}
+
+// Report takes what became of a node's tasks, and returns when that is committed.
+func (s *Service) Report(ctx context.Context, r *dcpb.JobsReportRequest) (*dcpb.JobsText, error) {
+	t, id, err := s.agent("job.report", r.Header)
 	if err != nil {
 		return nil, err
 	}
-	if len(r.Outcomes) > job.MaxOutcomes {
-		return nil, dc.Errorf(dc.TooLarge, "job.report", n.String(), "%d outcomes exceed the limit of %d", len(r.Outcomes), job.MaxOutcomes)
-	}
-	c := &command.JobReport{Node: uint64(n), Epoch: r.Epoch}
+	one := report{done: make(chan struct{})}
 	for _, o := range r.Outcomes {
-		if _, ok := command.JobEnd_name[int32(o.End)]; !ok {
-			return nil, dc.Errorf(dc.Invalid, "job.report", n.String(), "this node does not know an end of kind %d", o.End)
+		if o.Node != id || len(o.Reason) > maxReasonBytes {
+			o = proto.CloneOf(o) // a caller in this process still has it
+			o.Node, o.Reason = id, strings.ToValidUTF8(o.Reason[:min(len(o.Reason), maxReasonBytes)], "")
 		}
-		c.Outcomes = append(c.Outcomes, &command.JobOutcome{Job: o.Job, Task: o.Task, Attempt: o.Attempt, End: command.JobEnd(o.End), Exit: o.Exit, Reason: o.Reason, Pid: o.Pid})
+		one.outcomes, one.bytes = append(one.outcomes, o), one.bytes+proto.Size(o)
 	}
-	_, err = t.do(ctx, rpc.RequestID(r.Header), c)
-	return &dcpb.JobReportReply{}, err
+	if len(one.outcomes) > dc.MaxPlanSteps || one.bytes > dc.MaxCommandBytes/2 {
+		return nil, dc.Errorf(dc.TooLarge, "job.report", "", "%d outcomes of %d bytes are too many for one command", len(one.outcomes), one.bytes)
+	}
+	for queue := t.reports; ; queue = nil {
+		select {
+		case queue <- one:
+		case <-one.done:
+			return &dcpb.JobsText{}, nil
+		case <-t.over:
+			return nil, dc.Errorf(dc.Unavailable, "job.report", "", "%w", errOver)
+		case <-ctx.Done():
+			return nil, dc.Wrap(ctx.Err(), "job.report", "")
+		}
+	}
+}
+
+// foldReports commits all reports that have come during the last commit as one command.
+func (t *term) foldReports(ctx context.Context) {
+	for {
+		var batch []report
+		select {
+		case r := <-t.reports:
+			batch = append(batch, r)
+		case <-ctx.Done():
+			return
+		}
+		all := &command.JobsReport{Outcomes: batch[0].outcomes}
+		for bytes := batch[0].bytes; bytes < foldBytes; {
+			select {
+			case r := <-t.reports:
+				batch, all.Outcomes, bytes = append(batch, r), append(all.Outcomes, r.outcomes...), bytes+r.bytes
+			default:
+				bytes = foldBytes
+			}
+		}
+		if _, err := t.insist(ctx, &command.JobsCommand{Op: &command.JobsCommand_Report{Report: all}}); err != nil {
+			return
+		}
+		for _, r := range batch {
+			close(r.done)
+		}
+	}
 }

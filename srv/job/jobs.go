@@ -1,241 +1,144 @@
 package job
 
 import (
+	"cmp"
 	"context"
-	"time"
+	"strings"
 
 	"missingos/scheduler"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
+	"missingos/srv/replica"
 	"missingos/srv/rpc"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/job"
 )
 
-// awaitFor is how long an Await or Sync holds its answer back when nothing changes.
-const awaitFor = 2 * time.Second
+// A submission is a spec that has been read.
+type submission struct {
+	*command.JobsSubmit
+	term *term
+	spec *jobspec.Spec
+}
 
-// Submit takes a spec.
-func (s *Service) Submit(ctx context.Context, r *dcpb.JobSubmitRequest) (*dcpb.JobSubmitReply, error) {
-	spec, err := jobspec.Parse(r.Spec)
+func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submission, error) {
+	const op = "job.submit"
+	t, p, err := s.admit(op, r.Header)
 	if err != nil {
 		return nil, err
 	}
-	t, p, err := s.admit("job.submit", r.Header)
+	spec, text, err := jobspec.Accept(r.Spec)
+	switch {
+	case err != nil:
+		return nil, err
+	case r.Name != "" && spec.Name != "" && spec.Name != r.Name:
+		return nil, dc.Errorf(dc.Invalid, op, r.Name, "the spec names another job, %s; write it to /dc/jobs/new", spec.Name)
+	case spec.Host && !privileged(p):
+		return nil, dc.Errorf(dc.NotOwner, op, spec.Name, "host: only root, outside of tasks, may run a job without a sandbox")
+	case spec.Image != "":
+		if _, err := s.cfg.Holders(dc.WithPrincipal(ctx, here(p)), strings.TrimPrefix(spec.Image, jobspec.DataPath)); err != nil {
+			return nil, dc.Errorf(dc.KindOf(err), op, spec.Name, "image %s: %w", spec.Image, err)
+		}
+	}
+	return &submission{term: t, spec: spec, JobsSubmit: &command.JobsSubmit{
+		Name: cmp.Or(r.Name, spec.Name), Version: &work.Version{Spec: text}, Shape: spec.Shape(), Owner: &work.Owner{Uid: p.UID, Gid: p.GID, Groups: p.Groups},
+	}}, t.admitMore(p.UID)
+}
+
+// here is p as this node speaks for it.
+func here(p dc.Principal) dc.Principal { return dc.Principal{UID: p.UID, GID: p.GID, Groups: p.Groups} }
+
+// admitMore refuses a user who has so much work queued that looking at it would hold up all others.
+func (t *term) admitMore(uid uint32) error {
+	t.lock()
+	defer t.mu.Unlock()
+	if jobs, tasks := t.broker.Cell.Backlog(uid); jobs >= dc.MaxUserJobs || tasks >= dc.MaxUserTasks {
+		return dc.Errorf(dc.NoSpace, "job", "", "user %d has %d live jobs of %d tasks; the limits are %d (MaxUserJobs) and %d (MaxUserTasks): wait, or stop some",
+			uid, jobs, tasks, dc.MaxUserJobs, dc.MaxUserTasks)
+	}
+	return nil
+}
+
+// Submit takes a spec and gives the job's name.
+func (s *Service) Submit(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.JobsText, error) {
+	sub, err := s.read(ctx, r)
 	if err != nil {
 		return nil, err
 	}
-	res, err := t.do(ctx, rpc.RequestID(r.Header), &command.JobSubmit{
-		Name: spec.Name, Spec: spec.Canonical(), Uid: p.UID, Gid: p.GID, Groups: p.Groups, Shape: &command.JobShape{
-			Service: spec.Type == jobspec.Service, Count: uint32(spec.Count), CpuMilli: uint32(spec.CPUMilli), MemoryBytes: spec.MemoryBytes,
-			Retries: uint32(spec.Retries), Priority: int32(spec.Priority),
-		},
-	})
+	sub.Version.Near = s.cfg.locate(ctx, sub.Owner, sub.spec)
+	res, err := sub.term.do(ctx, rpc.RequestID(r.Header), &command.JobsCommand{Op: &command.JobsCommand_Submit{Submit: sub.JobsSubmit}})
+	return &dcpb.JobsText{Text: res.GetName()}, err
+}
+
+// Check refuses what Submit would.
+func (s *Service) Check(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.JobsText, error) {
+	sub, err := s.read(ctx, r)
 	if err != nil {
 		return nil, err
 	}
-	return &dcpb.JobSubmitReply{Name: res.Name}, nil
+	return &dcpb.JobsText{}, sub.term.replica.View(ctx, func(rd storage.Reader) error { return job.Admit(rd, sub.JobsSubmit) })
 }
 
 // Plan says where a spec would be placed now.
-func (s *Service) Plan(ctx context.Context, r *dcpb.JobPlanRequest) (*dcpb.JobPlanReply, error) {
-	spec, err := jobspec.Parse(r.Spec)
+func (s *Service) Plan(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.JobsText, error) {
+	sub, err := s.read(ctx, r)
 	if err != nil {
 		return nil, err
 	}
-	var nodes []*command.JobNode
-	err = s.view(ctx, "job.plan", r.Header, func(rd storage.Reader) error {
-		nodes = job.Nodes(rd)
-		return nil
+	var lines []string
+	t := sub.term
+	err = t.replica.View(ctx, func(rd storage.Reader) error {
+		if j := job.ByName(rd, sub.Name); j != nil && !j.Ended() {
+			lines = append(lines, "this would update "+j.Name+"; below is where its tasks would go beside those that run")
+		}
+		return job.Admit(rd, sub.JobsSubmit)
 	})
 	if err != nil {
 		return nil, err
 	}
-	a := ask(spec.Name, spec)
-	for i := range spec.Count {
-		a.Tasks = append(a.Tasks, i)
-	}
-	names := map[dc.NodeID]string{}
-	for _, n := range nodes {
-		names[dc.NodeID(n.Id)] = n.Name
-	}
-	plan := scheduler.Process([]scheduler.Ask{a}, snapshot(nodes))
-	reply := &dcpb.JobPlanReply{}
-	for _, p := range plan.Placements {
-		reply.Places = append(reply.Places, &dcpb.JobPlace{Task: uint32(p.Task), Node: names[p.Node]})
-	}
-	for _, u := range plan.Unplaced {
-		reply.Unplaced, reply.Why = uint32(u.Tasks), u.Text
-	}
-	return reply, nil
+	sub.Version.Near = s.cfg.locate(ctx, sub.Owner, sub.spec)
+	t.lock()
+	defer t.mu.Unlock()
+	return text(append(lines, scheduler.Rehearse(t.broker.Cell, sub.Owner, sub.Version, t.replica.Clock())...)), nil
 }
 
-var verbs = map[string]command.JobVerb{
-	"stop": command.JobVerb_JOB_VERB_STOP, "kill": command.JobVerb_JOB_VERB_KILL, "restart": command.JobVerb_JOB_VERB_RESTART,
-	"start": command.JobVerb_JOB_VERB_START, "scale": command.JobVerb_JOB_VERB_SCALE,
+func text(lines []string) *dcpb.JobsText {
+	return &dcpb.JobsText{Text: strings.ToValidUTF8(strings.Join(append(lines, ""), "\n"), "?")}
 }
 
-// Control stops, kills, restarts, starts or scales a job.
-func (s *Service) Control(ctx context.Context, r *dcpb.JobControlRequest) (*dcpb.JobControlReply, error) {
-	verb, ok := verbs[r.Verb]
-	if !ok {
-		return nil, dc.Errorf(dc.Invalid, "job.control", r.Name, "unknown verb %q", r.Verb)
-	}
-	if verb == command.JobVerb_JOB_VERB_SCALE && (r.Count < 1 || r.Count > jobspec.MaxTasks) {
-		return nil, dc.Errorf(dc.Invalid, "job.control", r.Name, "scale %d: from 1 to %d (MaxTasks)", r.Count, jobspec.MaxTasks)
-	}
+// Control does a verb.
+func (s *Service) Control(ctx context.Context, r *dcpb.JobsControlRequest) (*dcpb.JobsText, error) {
 	t, p, err := s.admit("job.control", r.Header)
 	if err != nil {
 		return nil, err
 	}
-	_, err = t.do(ctx, rpc.RequestID(r.Header), &command.JobControl{Name: r.Name, Verb: verb, Count: r.Count, Uid: p.UID})
-	return &dcpb.JobControlReply{}, err
-}
-
-// Forget removes an ended job.
-func (s *Service) Forget(ctx context.Context, r *dcpb.JobForgetRequest) (*dcpb.JobForgetReply, error) {
-	t, p, err := s.admit("job.forget", r.Header)
-	if err != nil {
-		return nil, err
-	}
-	id := rpc.RequestID(r.Header)
-	for {
-		res, err := t.do(ctx, id, &command.JobForget{Name: r.Name, Uid: p.UID})
-		if err != nil {
+	switch r.Control.GetVerb() {
+	case work.Control_STOP, work.Control_KILL, work.Control_FORGET:
+		ctx = replica.Freeing(ctx)
+	case work.Control_START, work.Control_RESTART, work.Control_SCALE, work.Control_ROLLBACK:
+		if err := t.admitMore(p.UID); err != nil {
 			return nil, err
 		}
-		if !res.More {
-			return &dcpb.JobForgetReply{}, nil
-		}
-		id = t.replica.NewID()
 	}
+	_, err = t.do(ctx, rpc.RequestID(r.Header), &command.JobsCommand{Uid: p.UID, Op: &command.JobsCommand_Control{Control: r.Control}})
+	return &dcpb.JobsText{}, err
 }
 
-func info(j *command.JobRecord) *dcpb.JobInfo {
-	kind := jobspec.Batch
-	if j.Shape.Service {
-		kind = jobspec.Service
+// Configure changes the settings that are named, and gives all.
+func (s *Service) Configure(ctx context.Context, r *dcpb.JobsConfigureRequest) (settings *work.Settings, err error) {
+	t, p, err := s.admit("job.configure", r.Header)
+	switch {
+	case err != nil || r.Change == nil:
+	case !privileged(p):
+		err = dc.Errorf(dc.NotOwner, "job.configure", "", "only root may change the settings of jobs")
+	default:
+		_, err = t.do(ctx, rpc.RequestID(r.Header), &command.JobsCommand{Op: &command.JobsCommand_Configure{Configure: r.Change}})
 	}
-	return &dcpb.JobInfo{
-		Name: j.Name, Id: j.Id, Spec: j.Spec, Type: kind, Phase: job.PhaseName(j.Phase), Desired: j.Shape.Count,
-		Pending: j.Shape.Count - min(j.Shape.Count, j.Placed+j.Succeeded+j.Failed+j.Stopped), Placed: j.Placed, Succeeded: j.Succeeded, Failed: j.Failed,
-		Stopped: j.Stopped, Version: j.Version, SubmittedMs: j.SubmittedMs, EndedMs: j.EndedMs, Why: j.Why, Events: j.Events, Uid: j.Uid, Gid: j.Gid,
+	if err == nil {
+		err = t.replica.View(ctx, func(rd storage.Reader) error { settings = job.Settings(rd); return nil })
 	}
-}
-
-func find(rd storage.Reader, op, name string) (*command.JobRecord, error) {
-	if j := job.Job(rd, name); j != nil {
-		return j, nil
-	}
-	return nil, dc.Errorf(dc.NotFound, op, name, "there is no such job")
-}
-
-// Get describes a job.
-func (s *Service) Get(ctx context.Context, r *dcpb.JobGetRequest) (*dcpb.JobGetReply, error) {
-	reply := &dcpb.JobGetReply{}
-	return reply, s.view(ctx, "job.get", r.Header, func(rd storage.Reader) error {
-		j, err := find(rd, "job.get", r.Name)
-		if err == nil {
-			reply.Job = info(j)
-		}
-		return err
-	})
-}
-
-// List gives a page of jobs, without their specs.
-func (s *Service) List(ctx context.Context, r *dcpb.JobListRequest) (*dcpb.JobListReply, error) {
-	limit := int(r.Limit)
-	if limit <= 0 || limit > dc.MaxScanPage {
-		limit = dc.MaxScanPage
-	}
-	reply := &dcpb.JobListReply{}
-	return reply, s.view(ctx, "job.list", r.Header, func(rd storage.Reader) error {
-		for _, j := range job.List(rd, r.After, limit) {
-			i := info(j)
-			i.Spec = nil
-			reply.Jobs = append(reply.Jobs, i)
-		}
-		return nil
-	})
-}
-
-var stateNames = [...]string{"pending", "placed", "running", "succeeded", "failed", "stopped"}
-
-// Task describes a task.
-func (s *Service) Task(ctx context.Context, r *dcpb.JobTaskRequest) (*dcpb.JobTaskReply, error) {
-	reply := &dcpb.JobTaskReply{}
-	return reply, s.view(ctx, "job.task", r.Header, func(rd storage.Reader) error {
-		j, err := find(rd, "job.task", r.Name)
-		if err != nil {
-			return err
-		}
-		t := job.Task(rd, j, r.Task)
-		if t == nil {
-			return dc.Errorf(dc.NotFound, "job.task", r.Name, "the job has %d tasks", j.Shape.Count)
-		}
-		name := ""
-		if n := job.Node(rd, dc.NodeID(t.Node)); n != nil {
-			name = n.Name
-		}
-		reply.Task = &dcpb.JobTaskInfo{
-			State: stateNames[t.State], Attempt: t.Attempt, Fence: t.Fence, Node: t.Node, NodeName: name, Failures: t.Failures, Exit: t.Exit, Reason: t.Reason,
-			Pid: t.Pid, PlacedMs: t.PlacedMs, StartedMs: t.StartedMs, EndedMs: t.EndedMs, Job: j.Id,
-		}
-		return nil
-	})
-}
-
-// Await answers when a job has other events than the caller has seen.
-func (s *Service) Await(ctx context.Context, r *dcpb.JobAwaitRequest) (*dcpb.JobAwaitReply, error) {
-	t, _, err := s.admit("job.await", r.Header)
-	if err != nil {
-		return nil, err
-	}
-	timeout := time.NewTimer(awaitFor)
-	defer timeout.Stop()
-	for {
-		news := t.jobNews(r.Name)
-		var j *command.JobRecord
-		err := t.replica.View(ctx, func(rd storage.Reader) (err error) {
-			j, err = find(rd, "job.await", r.Name)
-			return err
-		})
-		if err != nil {
-			return nil, err
-		}
-		if j.Events != r.Seen || job.Ended(j.Phase) {
-			return &dcpb.JobAwaitReply{Job: info(j)}, nil
-		}
-		select {
-		case <-news:
-		case <-timeout.C:
-			return &dcpb.JobAwaitReply{Job: info(j)}, nil
-		case <-ctx.Done():
-			return nil, dc.Wrap(ctx.Err(), "job.await", r.Name)
-		}
-	}
-}
-
-// eventsPage is how many events an answer holds.
-const eventsPage = 256
-
-// Events gives a job's events after a number.
-func (s *Service) Events(ctx context.Context, r *dcpb.JobEventsRequest) (*dcpb.JobEventsReply, error) {
-	reply := &dcpb.JobEventsReply{}
-	return reply, s.view(ctx, "job.events", r.Header, func(rd storage.Reader) error {
-		j, err := find(rd, "job.events", r.Name)
-		if err != nil {
-			return err
-		}
-		for _, e := range job.Events(rd, j, r.After, eventsPage) {
-			name := ""
-			if n := job.Node(rd, dc.NodeID(e.Node)); n != nil {
-				name = n.Name
-			}
-			reply.Events = append(reply.Events, &dcpb.JobEventInfo{Number: e.Number, AtMs: e.AtMs, What: e.What, Task: e.Task, Node: name, Detail: e.Detail})
-		}
-		return nil
-	})
+	return settings, err
 }

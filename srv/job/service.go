@@ -3,131 +3,128 @@ package job
 import (
 	"context"
 	"log/slog"
-	"sync"
+	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
-	"missingos/storage"
-	"missingos/storage/command"
 	"missingos/storage/machine/job"
 )
 
 // Config is what the service needs. Replicas is required.
 type Config struct {
 	Replicas replica.Replicas
-	Log      *slog.Logger
+	// Allowed says dc.Unsupported while a node would not understand this version's commands.
+	Allowed func() error
+	// Holders gives the nodes that hold a path below /dc/data, those with most of it first, as ctx's principal may see it.
+	Holders func(ctx context.Context, path string) ([]dc.NodeID, error)
+	// Discard removes the output of a job.
+	Discard func(ctx context.Context, job uint64) error
+	Log     *slog.Logger
 }
 
 // Service serves the jobs group when this node leads it.
 type Service struct {
-	dcpb.UnimplementedJobServer
-	cfg Config
-
-	mu    sync.Mutex
-	terms map[dc.GroupID]*term
+	dcpb.UnimplementedJobsServer
+	cfg  Config
+	term atomic.Pointer[term]
 }
 
-var _ dcpb.JobServer = (*Service)(nil)
+var _ dcpb.JobsServer = (*Service)(nil)
+
+const (
+	retryPause = 200 * time.Millisecond
+	cacheBytes = 32 * dc.MiB
+)
 
 // New makes the service. It does nothing until its Kind is given to a node.
 func New(cfg Config) *Service {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	return &Service{cfg: cfg, terms: map[dc.GroupID]*term{}}
+	if cfg.Allowed == nil {
+		cfg.Allowed = func() error { return nil }
+	}
+	if cfg.Holders == nil {
+		cfg.Holders = func(context.Context, string) ([]dc.NodeID, error) { return nil, nil }
+	}
+	if cfg.Discard == nil {
+		cfg.Discard = func(context.Context, uint64) error { return nil }
+	}
+	return &Service{cfg: cfg}
 }
 
 // Kind says how a node runs the jobs group.
 func (s *Service) Kind() replica.Kind {
 	return replica.Kind{
-		Name:     dc.KindJobs,
-		Machine:  job.New,
-		Lead:     s.lead,
-		Applied:  s.applied,
-		Register: func(r grpc.ServiceRegistrar) { dcpb.RegisterJobServer(r, s) },
+		Name: dc.KindJobs, Machine: job.New, CacheBytes: cacheBytes, Lead: s.lead, Applying: s.applying,
+		Register: func(r grpc.ServiceRegistrar) { dcpb.RegisterJobsServer(r, s) },
 	}
 }
 
-func (s *Service) term(g dc.GroupID) *term {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.terms[g]
-}
-
-// applied wakes who waits for what has changed. It runs on the apply path.
-func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
-	t := s.term(g)
-	if t == nil {
-		return
-	}
-	for _, e := range events {
-		switch e := e.(type) {
-		case job.Changed:
-			t.wakeJob(e.Name)
-		case job.NodeChanged:
-			t.wakeNode(e.Node)
-		case job.Ordered:
-			t.wakeNodes()
-		case job.Pending:
-			t.wakePlacer()
+func (s *Service) lead(ctx context.Context, r replica.Replica) {
+	for wait := retryPause; ctx.Err() == nil; pause(ctx, wait) {
+		if s.cfg.Allowed() != nil {
+			continue
+		}
+		t := newTerm(&s.cfg, r)
+		s.term.Store(t)
+		err := t.run(ctx)
+		s.term.CompareAndSwap(t, nil)
+		if ctx.Err() == nil {
+			s.cfg.Log.Warn("the scheduler begins anew", "err", err)
+			wait = min(2*wait, time.Second)
 		}
 	}
 }
 
-// admit finds the term that a request is for and tells who asks. It is the one place where requests to the job service are authorised: a
-// caller must name the node it speaks from; whose job it is, the state machine checks.
+func pause(ctx context.Context, d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+}
+
+// applying hands changes to the term before any view shows them, so the cell is never behind a view.
+func (s *Service) applying(_ dc.GroupID, events []any) {
+	if t := s.term.Load(); t != nil {
+		for _, e := range events {
+			t.post(e.(*work.Change))
+		}
+	}
+}
+
+// admit finds the term that a request is for and tells who asks. A caller must name the node it speaks from; whose job it is, the state machine checks.
 func (s *Service) admit(op string, h *dcpb.Header) (*term, dc.Principal, error) {
 	p := rpc.Principal(h)
 	if p.Node == 0 {
 		return nil, p, dc.Errorf(dc.Denied, op, "", "the request names no node")
 	}
-	r, err := s.cfg.Replicas.Leading(dc.GroupID(h.GetGroup()))
-	if err != nil {
+	if _, err := s.cfg.Replicas.Leading(dc.GroupID(h.GetGroup())); err != nil {
 		return nil, p, err
 	}
-	t := s.term(r.Group())
-	if t == nil {
-		return nil, p, dc.Errorf(dc.NotLeader, op, "", "this node does not lead the jobs group yet")
+	if t := s.term.Load(); t != nil && t.serving.Load() {
+		return t, p, nil
 	}
-	return t, p, nil
+	if err := s.cfg.Allowed(); err != nil {
+		return nil, p, err
+	}
+	return nil, p, dc.Errorf(dc.NotLeader, op, "", "this node does not lead the jobs group yet")
 }
+
+// privileged tells whether p is root on a node, rather than in a task's sandbox.
+func privileged(p dc.Principal) bool { return p.UID == 0 && p.Job == "" }
 
 // agent admits a request of a node's agent, which speaks for nobody but its node.
-func (s *Service) agent(op string, h *dcpb.Header) (*term, dc.NodeID, error) {
+func (s *Service) agent(op string, h *dcpb.Header) (*term, uint64, error) {
 	t, p, err := s.admit(op, h)
-	if err == nil && p.UID != 0 {
+	if err == nil && !privileged(p) {
 		err = dc.Errorf(dc.Denied, op, "", "only a node's daemon may do that")
 	}
-	return t, p.Node, err
-}
-
-// do replicates one command and decodes its result.
-func (t *term) do(ctx context.Context, id dc.RequestID, op any) (*command.JobResult, error) {
-	body, err := job.Command(op)
-	if err != nil {
-		return nil, dc.Errorf(dc.Internal, "job", "", "encode %T: %w", op, err)
-	}
-	out, err := t.replica.Propose(ctx, id, body)
-	if err != nil {
-		return nil, err
-	}
-	res := &command.JobResult{}
-	if err := proto.Unmarshal(out, res); err != nil {
-		return nil, dc.Errorf(dc.Internal, "job", "", "decode result of %T: %w", op, err)
-	}
-	return res, nil
-}
-
-// view admits a request and runs fn on a linearizable view.
-func (s *Service) view(ctx context.Context, op string, h *dcpb.Header, fn func(storage.Reader) error) error {
-	t, _, err := s.admit(op, h)
-	if err != nil {
-		return err
-	}
-	return t.replica.View(ctx, fn)
+	return t, uint64(p.Node), err
 }

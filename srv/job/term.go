@@ -2,301 +2,287 @@ package job
 
 import (
 	"context"
-	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
-	"missingos/scheduler"
+	"google.golang.org/protobuf/proto"
+
+	"missingos/scheduler/broker"
 	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/job"
+	"missingos/storage/machine/job/legacy"
 )
 
-const (
-	leaseCheck = 500 * time.Millisecond // how often the leader looks for leases that have ended
-	retryPause = 500 * time.Millisecond // after a plan that could not be committed
-)
-
-// A term is what this node knows while it leads: it begins with every node holding a full lease.
+// A term is what this node knows while it leads.
 type term struct {
-	replica replica.Replica
-	log     *slog.Logger
-	place   chan struct{} // holds a token when there may be something to place
+	cfg             *Config
+	replica         replica.Replica
+	number          uint64
+	serving         atomic.Bool
+	over            <-chan struct{}
+	abandon         context.CancelCauseFunc
+	changed, litter chan struct{} // hold a token when there may be something to plan, to purge
+	reports         chan report
 
-	mu     sync.Mutex
-	leases map[dc.NodeID]lease
-	jobs   map[string]chan struct{} // closed when the job changes
-	nodes  map[dc.NodeID]chan struct{}
+	inbox struct {
+		mu      sync.Mutex
+		changes []*work.Change // that the cell has not taken in
+	}
+
+	mu       sync.Mutex // taken by lock
+	broker   *broker.Broker
+	leases   map[uint64]*lease
+	late     []*lateInput
+	jobNews  news
+	nodeNews news
 }
 
-type lease struct {
-	epoch  uint64
-	until  time.Time
-	ending bool // its end is proposed: it is not renewed any more
+func newTerm(cfg *Config, r replica.Replica) *term {
+	return &term{
+		cfg: cfg, replica: r, changed: make(chan struct{}, 1), litter: make(chan struct{}, 1), reports: make(chan report),
+		broker: broker.New(), leases: map[uint64]*lease{}, jobNews: news{}, nodeNews: news{},
+	}
 }
 
-// lead runs a term: leases and placement.
-func (s *Service) lead(ctx context.Context, r replica.Replica) {
-	t := &term{
-		replica: r, log: s.cfg.Log.With("group", r.Group().String()), place: make(chan struct{}, 1), leases: map[dc.NodeID]lease{},
-		jobs: map[string]chan struct{}{}, nodes: map[dc.NodeID]chan struct{}{},
+// run leads until ctx ends or the term cannot go on.
+func (t *term) run(ctx context.Context) error {
+	// A full disk refuses new jobs, but those that there are must go on and end.
+	ctx, t.abandon = context.WithCancelCause(replica.Freeing(ctx))
+	defer t.abandon(nil)
+	t.over = ctx.Done()
+	if err := t.begin(ctx); err != nil {
+		return err
 	}
-	if err := t.begin(); err != nil {
-		t.log.Warn("the term does not begin", "err", err)
-		return
-	}
-	s.mu.Lock()
-	s.terms[r.Group()] = t
-	s.mu.Unlock()
-	defer func() {
-		s.mu.Lock()
-		delete(s.terms, r.Group())
-		s.mu.Unlock()
-	}()
+	t.serving.Store(true)
 	var wg sync.WaitGroup
-	wg.Go(func() { t.keepLeases(ctx) })
-	wg.Go(func() { t.placeTasks(ctx) })
+	for _, loop := range []func(context.Context){t.plan, t.foldReports, t.endLeases, t.purge} {
+		wg.Go(func() { loop(ctx) })
+	}
 	wg.Wait()
+	return context.Cause(ctx)
 }
 
-// begin gives every live node a full lease.
-func (t *term) begin() error {
-	t.wakePlacer()
-	return t.replica.Local(func(rd storage.Reader) error {
-		for _, n := range job.Nodes(rd) {
-			if n.Live {
-				t.leases[dc.NodeID(n.Id)] = lease{epoch: n.Epoch, until: time.Now().Add(dc.SessionTTL)}
-			}
+func (t *term) begin(ctx context.Context) error {
+	res, err := t.insist(ctx, &command.JobsCommand{Op: &command.JobsCommand_Begin{Begin: true}})
+	if err != nil {
+		return err
+	}
+	t.number = res.Number
+	if err := t.upgrade(ctx); err != nil {
+		return err
+	}
+	err = t.replica.Local(func(rd storage.Reader) error {
+		for change := range job.Live(rd) {
+			t.broker.Update(change)
 		}
 		return nil
 	})
-}
-
-// renew extends a node's lease from now on. It does not if the end of that lease is on its way to the log: the node must not be told
-// that it still has what another node is about to get.
-func (t *term) renew(n dc.NodeID, epoch uint64) (renewed bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	l := t.leases[n]
-	if l.epoch > epoch || l.epoch == epoch && l.ending {
-		return false
+	for _, n := range t.broker.Cell.Nodes() {
+		t.noteLocked(n.Node)
 	}
-	t.leases[n] = lease{epoch: epoch, until: time.Now().Add(dc.SessionTTL)}
-	return true
+	return err
 }
 
-// keepLeases ends leases that were not renewed in time.
-func (t *term) keepLeases(ctx context.Context) {
-	tick := time.NewTicker(leaseCheck)
-	defer tick.Stop()
+// upgrade takes over the jobs of version 0.5.
+func (t *term) upgrade(ctx context.Context) error {
 	for {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return
+		var old *command.JobRecord
+		if err := t.replica.Local(func(rd storage.Reader) error { old = legacy.First(rd); return nil }); err != nil || old == nil {
+			return err
 		}
-		for n, l := range t.ended(time.Now()) {
-			t.log.Warn("node lost", "node", n.String(), "epoch", l.epoch)
-			once, cancel := context.WithTimeout(ctx, dc.OpTimeout)
-			_, err := t.do(once, t.replica.NewID(), &command.JobExpire{Node: uint64(n), Epoch: l.epoch})
-			cancel()
-			if err != nil {
-				t.log.Warn("the end of a lease is not recorded; it is tried again", "node", n.String(), "err", err)
-				continue
-			}
-			t.mu.Lock()
-			if t.leases[n] == l {
-				delete(t.leases, n)
-			}
-			t.mu.Unlock()
+		c := &command.JobsSubmit{Name: old.Name, Version: &work.Version{Spec: old.Spec}, Shape: &work.Shape{}}
+		if spec, err := jobspec.Parse(old.Spec); err == nil { // else its why says what is wrong
+			c.Shape = spec.Shape()
+		}
+		if _, err := t.insist(ctx, &command.JobsCommand{Op: &command.JobsCommand_Upgrade{Upgrade: c}}); err != nil {
+			return err
 		}
 	}
 }
 
-func (t *term) ended(now time.Time) map[dc.NodeID]lease {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	out := map[dc.NodeID]lease{}
-	for n, l := range t.leases {
-		if now.After(l.until) {
-			l.ending = true
-			t.leases[n] = l
-			out[n] = l
-		}
+// do replicates one command and decodes its result.
+func (t *term) do(ctx context.Context, id dc.RequestID, c *command.JobsCommand) (*command.JobsResult, error) {
+	c.Version = job.Version
+	body, err := proto.Marshal(c)
+	if err != nil {
+		return nil, dc.Errorf(dc.Invalid, "job", "", "%w", err)
 	}
-	return out
+	if body, err = t.replica.Propose(ctx, id, body); err != nil {
+		return nil, err
+	}
+	res := &command.JobsResult{}
+	return res, proto.Unmarshal(body, res)
 }
 
-func (t *term) wakePlacer() {
+// insist replicates a command of the term's own, until its outcome is known. An error is the end of the term.
+func (t *term) insist(ctx context.Context, c *command.JobsCommand) (*command.JobsResult, error) {
+	c.Term = t.number
+	for id := t.replica.NewID(); ; pause(ctx, retryPause) {
+		once, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+		res, err := t.do(once, id, c)
+		cancel()
+		if err == nil {
+			return res, nil
+		}
+		if kind := dc.KindOf(err); ctx.Err() != nil || kind != dc.Unavailable && kind != dc.NotLeader && kind != dc.NoSpace {
+			t.abandon(err)
+			return nil, err
+		}
+	}
+}
+
+// post runs on the apply path.
+func (t *term) post(c *work.Change) {
+	t.inbox.mu.Lock()
+	t.inbox.changes = append(t.inbox.changes, c)
+	t.inbox.mu.Unlock()
+	if nudge(t.changed); c.Litter {
+		nudge(t.litter)
+	}
+}
+
+func nudge(c chan struct{}) {
 	select {
-	case t.place <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
 }
 
-// placeTasks runs the scheduler whenever something may have become possible.
-func (t *term) placeTasks(ctx context.Context) {
-	timer := time.NewTimer(time.Hour)
+// errBehind: a replica that is rebuilt while it leads gets changes without applying them.
+var errBehind = dc.Errorf(dc.Unavailable, "job", "", "the scheduler has missed a change and reads the state anew")
+
+// lock takes mu and brings the cell up to date.
+func (t *term) lock() {
+	t.mu.Lock()
+	t.inbox.mu.Lock()
+	changes := t.inbox.changes
+	t.inbox.changes = nil
+	t.inbox.mu.Unlock()
+	for _, c := range changes {
+		switch next := t.broker.Cell.Revision + 1; {
+		case c.Revision > next:
+			t.abandon(errBehind)
+		case c.Revision == next:
+			t.takeLocked(c)
+		}
+	}
+}
+
+func (t *term) takeLocked(c *work.Change) {
+	for _, node := range t.broker.Update(c) {
+		t.nodeNews.tell(node)
+	}
+	for _, n := range c.Nodes {
+		t.noteLocked(n)
+	}
+	for _, j := range c.Jobs {
+		t.noteInputLocked(j)
+		if t.jobNews.tell(j.Id); j.Ended() {
+			t.jobNews.tell(j.Id | atEnd)
+		}
+	}
+}
+
+// confirmed runs fn under the lock, on a cell that has all that was acknowledged before the call.
+func (t *term) confirmed(ctx context.Context, fn func() error) error {
+	var revision uint64
+	if err := t.replica.View(ctx, func(rd storage.Reader) error { revision = job.Revision(rd); return nil }); err != nil {
+		return err
+	}
+	t.lock()
+	defer t.mu.Unlock()
+	if t.broker.Cell.Revision < revision {
+		t.abandon(errBehind)
+	}
+	select {
+	case <-t.over:
+		return dc.Errorf(dc.Unavailable, "job", "", "%w", errOver)
+	default:
+		return fn()
+	}
+}
+
+var errOver = dc.Errorf(dc.Unavailable, "", "", "the leader's term has ended")
+
+// plan runs the scheduler whenever something may have become possible.
+func (t *term) plan(ctx context.Context) {
+	var backoff time.Duration
+	for ctx.Err() == nil {
+		t.lockLocated(ctx)
+		now := t.replica.Clock()
+		plan, next := t.broker.Plan(now), t.broker.Next()
+		t.mu.Unlock()
+		if plan == nil {
+			wait := time.Minute // the log's clock may jump
+			if next != 0 {
+				wait = min(wait, time.Duration(next-now)*time.Millisecond)
+			}
+			t.await(ctx, t.changed, wait)
+			continue
+		}
+		res, _ := t.insist(ctx, &command.JobsCommand{Op: &command.JobsCommand_Plan{Plan: plan}})
+		if res.GetRefused() == 0 {
+			backoff = 0
+			continue
+		}
+		t.lock()
+		t.broker.Refused(plan)
+		t.mu.Unlock()
+		pause(ctx, backoff)
+		backoff = min(2*backoff+time.Millisecond, retryPause)
+	}
+}
+
+// await waits for news, at most for the time given.
+func (t *term) await(ctx context.Context, news <-chan struct{}, most time.Duration) {
+	timer := time.NewTimer(most)
 	defer timer.Stop()
-	for {
-		select {
-		case <-t.place:
-		case <-timer.C:
-		case <-ctx.Done():
-			return
-		}
-		for {
-			more, next, err := t.placeOnce(ctx)
-			if ctx.Err() != nil {
-				return
-			}
-			if err != nil {
-				t.log.Warn("plan not committed; it is tried again", "err", err)
-				timer.Reset(retryPause)
-				break
-			}
-			if !more {
-				timer.Reset(next)
-				break
+	select {
+	case <-news:
+	case <-timer.C:
+	case <-ctx.Done():
+	case <-t.over:
+	}
+}
+
+// purge removes jobs that were forgotten or ended long ago: first their output, which nothing else would find.
+func (t *term) purge(ctx context.Context) {
+	for ; ctx.Err() == nil; t.await(ctx, t.litter, time.Minute) {
+		var ids []uint64
+		err := t.replica.View(ctx, func(rd storage.Reader) error { ids = job.Expired(rd, t.replica.Clock(), dc.MaxScanPage); return nil })
+		for ; err == nil && len(ids) > 0; ids = ids[1:] {
+			if err = t.cfg.Discard(ctx, ids[0]); err == nil {
+				_, err = t.insist(ctx, &command.JobsCommand{Op: &command.JobsCommand_Purge{Purge: ids[0]}})
 			}
 		}
-	}
-}
-
-// placeOnce makes and commits one plan. more tells that there may be more to place at once; next is when the next delayed task may be placed.
-func (t *term) placeOnce(ctx context.Context) (more bool, next time.Duration, err error) {
-	var wanting []job.Waiting
-	var nodes []*command.JobNode
-	now := t.replica.Clock()
-	nextMs := int64(0)
-	err = t.replica.Local(func(rd storage.Reader) error {
-		wanting, nextMs = job.Wanting(rd, now, job.MaxPlan)
-		if len(wanting) > 0 {
-			nodes = job.Nodes(rd)
-		}
-		return nil
-	})
-	next = time.Hour
-	if nextMs > 0 {
-		next = max(time.Duration(nextMs-now)*time.Millisecond, 10*time.Millisecond)
-	}
-	if err != nil || len(wanting) == 0 {
-		return false, next, err
-	}
-	plan, tasks := makePlan(wanting, nodes)
-	if len(plan.Placements) == 0 && len(plan.Whys) == 0 {
-		return false, next, nil
-	}
-	once, cancel := context.WithTimeout(ctx, dc.OpTimeout)
-	defer cancel()
-	res, err := t.do(once, t.replica.NewID(), plan)
-	if err != nil {
-		return false, next, err
-	}
-	return tasks == job.MaxPlan && res.Placed > 0, next, nil
-}
-
-// makePlan asks the scheduler; tasks is how many wanted a place.
-func makePlan(wanting []job.Waiting, nodes []*command.JobNode) (plan *command.JobPlan, tasks int) {
-	ids := map[string]uint64{}
-	var asks []scheduler.Ask
-	for _, w := range wanting {
-		spec, err := jobspec.Parse(w.Job.Spec)
-		if err != nil {
-			continue // accepted by another version; it stays pending and says so
-		}
-		a := ask(w.Job.Name, spec)
-		for _, i := range w.Tasks {
-			a.Tasks = append(a.Tasks, int(i))
-		}
-		for n := range w.Failed {
-			a.Avoid[dc.NodeID(n)] = true
-		}
-		ids[w.Job.Name] = w.Job.Id
-		tasks += len(a.Tasks)
-		asks = append(asks, a)
-	}
-	placed := scheduler.Process(asks, snapshot(nodes))
-	plan = &command.JobPlan{}
-	for _, p := range placed.Placements {
-		plan.Placements = append(plan.Placements, &command.JobPlacement{Job: ids[p.Job], Task: uint32(p.Task), Node: uint64(p.Node)})
-	}
-	whys := map[string]string{}
-	for _, u := range placed.Unplaced {
-		whys[u.Job] = u.Text
-	}
-	for _, w := range wanting {
-		if text := whys[w.Job.Name]; text != w.Job.Why {
-			plan.Whys = append(plan.Whys, &command.JobWhy{Job: w.Job.Id, Text: text})
+		if err != nil && ctx.Err() == nil {
+			t.cfg.Log.Warn("old jobs are not removed yet", "err", err)
 		}
 	}
-	return plan, tasks
 }
 
-func ask(name string, s *jobspec.Spec) scheduler.Ask {
-	return scheduler.Ask{
-		Job: name, CPUMilli: s.CPUMilli, MemoryBytes: s.MemoryBytes, Constraints: s.Constraints, Priority: s.Priority, Avoid: map[dc.NodeID]bool{},
+// news has a channel for each id that somebody waits on.
+type news map[uint64]chan struct{}
+
+// atEnd, in the id of a job, is for those who wait for its end only.
+const atEnd = 1 << 63
+
+func (n news) of(id uint64) <-chan struct{} {
+	if n[id] == nil {
+		n[id] = make(chan struct{})
 	}
+	return n[id]
 }
 
-func snapshot(nodes []*command.JobNode) []scheduler.Node {
-	out := make([]scheduler.Node, len(nodes))
-	for i, n := range nodes {
-		out[i] = scheduler.Node{
-			ID: dc.NodeID(n.Id), Name: n.Name, Labels: n.Labels, Ready: n.Live && !n.Draining, CPUMilli: int(n.CpuMilli), Memory: n.MemoryBytes,
-			FreeMilli: int(n.CpuMilli) - int(n.UsedMilli), FreeBytes: n.MemoryBytes - n.UsedBytes,
-		}
+func (n news) tell(id uint64) {
+	if c := n[id]; c != nil {
+		close(c)
+		delete(n, id)
 	}
-	return out
-}
-
-// wakeJob and wakeNode let those go on that wait for news; jobNews and nodeNews are what they wait on. A channel is taken before the
-// state is read, so no change is missed.
-func (t *term) wakeJob(name string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if ch := t.jobs[name]; ch != nil {
-		close(ch)
-		delete(t.jobs, name)
-	}
-}
-
-func (t *term) wakeNode(n dc.NodeID) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if ch := t.nodes[n]; ch != nil {
-		close(ch)
-		delete(t.nodes, n)
-	}
-}
-
-// wakeNodes lets every node look.
-func (t *term) wakeNodes() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for n, ch := range t.nodes {
-		close(ch)
-		delete(t.nodes, n)
-	}
-}
-
-func (t *term) jobNews(name string) <-chan struct{} {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.jobs[name] == nil {
-		t.jobs[name] = make(chan struct{})
-	}
-	return t.jobs[name]
-}
-
-func (t *term) nodeNews(n dc.NodeID) <-chan struct{} {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.nodes[n] == nil {
-		t.nodes[n] = make(chan struct{})
-	}
-	return t.nodes[n]
 }

@@ -46,6 +46,7 @@ func (n *Node) openData(r *rooms) error {
 	n.files = files
 	tree := datafs.New(datafs.Config{Service: files, Path: filepath.Join(r.mount.Mountpoint, "data"), Door: r.mount.Door, Node: n.id.Node, Log: n.log})
 	r.mount.Data, r.mount.DataControl, r.mount.KillPriv = tree, tree.Control(), true
+	r.mount.DataGuest, r.files = tree.Guest, tree.Files()
 	r.closers = append(r.closers, closer{"files", func(context.Context) error { files.Close(); return nil }}, closer{"data", tree.Close})
 	r.kinds[dc.KindData] = data.New(data.Config{
 		Replicas: n.replicas, Deleter: files, Log: n.log,

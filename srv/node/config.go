@@ -56,7 +56,7 @@ type Config struct {
 	SessionTTL time.Duration
 	// Labels are set on the node's record when it starts; an empty value removes one. Others, set through the tree, stay.
 	Labels map[string]string
-	// Shim is the command of a program that runs driver.ShimMain, for the tasks of jobs. Without it this node runs no tasks.
+	// Shim is the command of a program that runs shim.Main, for the tasks of jobs. Without it this node runs no tasks.
 	Shim []string
 	// Listener, if set, is used in place of Listen (tests).
 	Listener net.Listener

@@ -20,6 +20,7 @@ var (
 	fileLocks     = feature{"locks of files in /dc/data across nodes", dc.Version{0, 4, 0}}
 	fileLeases    = feature{"leases on files", dc.Version{0, 4, 0}}
 	topicSegments = feature{"topics in segment files", dc.Version{0, 5, 0}}
+	jobCell       = feature{"jobs as they are since 0.6", dc.Version{0, 6, 0}}
 )
 
 // allows says dc.Unsupported while some node of the cluster runs a version that does not know f.

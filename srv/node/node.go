@@ -51,11 +51,12 @@ type Node struct {
 	rooms     *rooms
 	metrics   *metrics
 
-	stop    context.CancelFunc
-	loops   sync.WaitGroup
-	ended   chan error // why the node cannot go on; holds one
-	closing sync.Once
-	closers []closer // in the order of opening
+	stop      context.CancelFunc
+	loops     sync.WaitGroup
+	ended     chan error // why the node cannot go on; holds one
+	closing   sync.Once
+	keepTasks bool     // for the next daemon
+	closers   []closer // in the order of opening
 }
 
 type closer struct {
@@ -192,7 +193,7 @@ func (n *Node) serve(ctx context.Context, lis net.Listener) error {
 			return err
 		}
 	}
-	n.runTasks(ctx)
+	n.runTasks()
 	return nil
 }
 
@@ -377,6 +378,9 @@ func (n *Node) join(ctx context.Context) error {
 	}
 }
 
+// ErrRestart, as the cause of the end of Run's ctx, leaves tasks running: a daemon that starts within their lease takes them over.
+var ErrRestart = errors.New("the daemon may be started again")
+
 // Run runs the node of cfg.Dir until ctx ends or it cannot go on, and closes it.
 func Run(ctx context.Context, cfg Config) error {
 	n, err := Start(cfg)
@@ -385,7 +389,8 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	select {
 	case <-ctx.Done():
-		n.log.Info("stopping")
+		n.keepTasks = errors.Is(context.Cause(ctx), ErrRestart)
+		n.log.Info("stopping", "tasks_stay", n.keepTasks)
 	case err = <-n.ended:
 	}
 	closing, cancel := context.WithTimeout(context.Background(), n.cfg.StopTimeout)

@@ -181,7 +181,7 @@ func TestTheAuthoritysKeyLeavesTheFirstNodesDirectory(t *testing.T) {
 func TestTheOfferHasTheLabelsOfTheStart(t *testing.T) {
 	d := newDirectory(1, t.TempDir(), &dcpb.MetaMap{Nodes: []*dcpb.MetaMapNode{{Id: 1, Labels: map[string]string{"zone": "old", "gpu": "yes", "rack": "r1"}}}}, slog.New(slog.DiscardHandler))
 	n := &Node{id: &pki.Identity{Node: 1, Name: "one"}, directory: d, cfg: Config{Labels: map[string]string{"zone": "new", "gpu": ""}}}
-	got := n.offer().Labels
+	got := n.offer(n.capacity()).Labels
 	want := map[string]string{"zone": "new", "rack": "r1", "node": "one", "arch": runtime.GOARCH, "os": runtime.GOOS}
 	if diff := cmp.Diff(got, want); diff != "" {
 		t.Error(diff)

@@ -57,6 +57,10 @@ func run(t *testing.T, dir string, alone bool) {
 	testscript.Run(t, testscript.Params{
 		Dir:             dir,
 		ContinueOnError: true,
+		Condition: func(name string) (bool, error) { // sandbox, images: as the daemon has found
+			log, err := os.ReadFile(filepath.Join(c.dir, "n1", "dcd.log"))
+			return strings.Contains(string(log), " "+name+"=true"), err
+		},
 		Setup: func(e *testscript.Env) error {
 			if alone {
 				faults.Lock()
@@ -133,7 +137,7 @@ func start(t *testing.T) *cluster {
 	if c.err = os.MkdirAll(c.bin, 0o755); c.err != nil {
 		return c
 	}
-	build := exec.Command("go", "build", "-o", c.bin+"/", "./cmd/dcd", "./cmd/dcctl")
+	build := exec.Command("go", "build", "-o", c.bin+"/", "./cmd/...")
 	build.Dir = "../.."
 	if out, err := build.CombinedOutput(); err != nil {
 		c.err = fmt.Errorf("go build: %w\n%s", err, out)

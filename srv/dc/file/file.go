@@ -16,6 +16,9 @@ type Ino uint64
 // Root is the root directory of /dc/data: slot 0, sequence 2 (1 is the mount's own root).
 const Root Ino = 2
 
+// JobsDir, in Root, holds the output of jobs. Mounts do not list it.
+const JobsDir = ".dc-jobs"
+
 // SeqBits is how many bits of an inode number are its sequence.
 const SeqBits = 52
 

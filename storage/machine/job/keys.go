@@ -1,72 +1,87 @@
 package job
 
 import (
+	"bytes"
+
 	"google.golang.org/protobuf/proto"
 
 	"missingos/storage"
-	"missingos/storage/command"
 	"missingos/storage/tuple"
 )
 
-// Rows by first byte:
-//
-//	j<name>               JobRecord
-//	i<job>                the name
-//	t<job><task>          JobTask, from its first placement on
-//	f<job>                the job has tasks that were never placed
-//	w<job><task>          the task waits to be placed again; not before the time in the row
-//	a<node><job><task>    the task is on the node
-//	n<node>               JobNode
-//	v<job><number>        JobEvent
-//	s                     JobState
+// Rows by first byte. Small letters are package legacy's.
 const (
-	rowJob   = 'j'
-	rowID    = 'i'
-	rowTask  = 't'
-	rowFresh = 'f'
-	rowWait  = 'w'
-	rowOn    = 'a'
-	rowNode  = 'n'
-	rowEvent = 'v'
+	rowState    = 'S' // JobsState
+	rowSettings = 'C' // Settings
+	rowJob      = 'J' // <job>: Job
+	rowName     = 'A' // <name>: id of the job that has it now
+	rowRun      = 'R' // <name><run>: id
+	rowLive     = 'L' // <job>: it has not ended
+	rowEnded    = 'Z' // <time><job>: it has; at time 0 if it has been forgotten
+	rowAwaited  = 'D' // <job><other>: other may be waiting for it
+	rowShape    = 'H' // <job><version>: Shape
+	rowVersion  = 'V' // <job><version>: Version
+	rowPage     = 'T' // <job><index / pageTasks>: Tasks
+	rowEvents   = 'E' // <job><number>: Events
+	rowNode     = 'N' // <node>: Node
+	rowRoom     = 'U' // <node>: JobsRoom
 )
 
-var stateKey = []byte{'s'}
-
-func jobKey(name string) []byte { return tuple.AppendString([]byte{rowJob}, name) }
+const pageTasks = 16
 
 func key(row byte, numbers ...uint64) []byte {
-	b := []byte{row}
+	b := append(make([]byte, 0, 1+8*len(numbers)), row)
 	for _, n := range numbers {
 		b = tuple.AppendUint(b, n)
 	}
 	return b
 }
 
+func nameKey(row byte, name string) []byte { return tuple.AppendString([]byte{row}, name) }
+
+func runKey(name string, run uint32) []byte {
+	return tuple.AppendUint(nameKey(rowRun, name), uint64(run))
+}
+
 func under(prefix []byte) storage.Span {
 	return storage.Span{Start: prefix, End: tuple.PrefixEnd(prefix)}
 }
 
-// last reads the numbers at the end of a key that key made.
-func last(k []byte, n int) uint64 {
-	v, _, ok := tuple.TakeUint(k[len(k)-8*n:])
-	if !ok {
-		panic("job: a row's key does not decode")
+func keysUnder(r storage.Reader, prefix []byte) (all [][]byte) {
+	span := under(prefix)
+	span.KeysOnly = true
+	for k := range r.Scan(span) {
+		all = append(all, bytes.Clone(k))
 	}
-	return v
+	return all
 }
 
-func load[M proto.Message](r storage.Reader, k []byte, m M) (M, bool) {
+// last reads the number that b ends with.
+func last(b []byte) uint64 {
+	n, _, _ := tuple.TakeUint(b[len(b)-8:])
+	return n
+}
+
+type record[T any] interface {
+	*T
+	proto.Message
+}
+
+// load gives nil for a row that is not there.
+func load[T any, P record[T]](r storage.Reader, k []byte) P {
 	value, ok := r.Get(k)
-	if ok {
-		decode(value, m)
+	if !ok {
+		return nil
 	}
-	return m, ok
+	return decode[T, P](value)
 }
 
-func decode(value []byte, m proto.Message) {
+func decode[T any, P record[T]](value []byte) P {
+	m := P(new(T))
 	if err := proto.Unmarshal(value, m); err != nil {
 		panic("job: record does not decode: " + err.Error())
 	}
+	return m
 }
 
 func encode(m proto.Message) []byte {
@@ -75,9 +90,4 @@ func encode(m proto.Message) []byte {
 		panic("job: record does not encode: " + err.Error())
 	}
 	return b
-}
-
-// Ended tells whether a job of that phase has no task left to run.
-func Ended(p command.JobPhase) bool {
-	return p == command.JobPhase_JOB_PHASE_SUCCEEDED || p == command.JobPhase_JOB_PHASE_FAILED || p == command.JobPhase_JOB_PHASE_STOPPED
 }

@@ -1,269 +1,170 @@
 package job
 
 import (
+	"cmp"
 	"fmt"
 
-	"missingos/srv/dc"
-	"missingos/storage/command"
+	"missingos/srv/dc/work"
 )
 
-func (t *turn) node(id uint64) (*command.JobNode, bool) {
-	return load(t.tx, key(rowNode, id), &command.JobNode{})
-}
+const (
+	maxDelayMs  = 60_000 // up to which the delay after a failure doubles
+	lostDelayMs = 1000   // between two attempts of which the first was lost
+)
 
-func (t *turn) saveNode(n *command.JobNode) {
-	t.tx.Set(key(rowNode, n.Id), encode(n))
-	t.tx.Emit(NodeChanged{Node: dc.NodeID(n.Id)})
-}
-
-// register opens a lease under a new epoch.
-func (t *turn) register(c *command.JobRegister) (*command.JobResult, error) {
-	n, _ := t.node(c.Node)
-	t.lose(n, "its node started anew")
-	n.Id, n.Name, n.CpuMilli, n.MemoryBytes, n.Labels = c.Node, c.Name, c.CpuMilli, c.MemoryBytes, c.Labels
-	n.Epoch++
-	n.Live = true
-	t.saveNode(n)
-	t.tx.Emit(Pending{})
-	return &command.JobResult{Epoch: n.Epoch}, nil
-}
-
-// expire ends a lease: what is placed on the node is lost, and waits for another place.
-func (t *turn) expire(c *command.JobExpire) (*command.JobResult, error) {
-	n, ok := t.node(c.Node)
-	if !ok || !n.Live || n.Epoch != c.Epoch {
-		return &command.JobResult{}, nil // it has renewed, or is known to be gone
-	}
-	n.Live = false
-	t.lose(n, "its node was lost")
-	t.saveNode(n)
-	t.tx.Emit(Pending{})
-	return &command.JobResult{}, nil
-}
-
-func (t *turn) drain(c *command.JobDrain) (*command.JobResult, error) {
-	n, ok := t.node(c.Node)
-	if !ok || n.Draining == c.Drain {
-		return &command.JobResult{}, nil
-	}
-	n.Draining = c.Drain
-	t.saveNode(n)
-	t.tx.Emit(Pending{})
-	return &command.JobResult{}, nil
-}
-
-// lose takes every task off a node. A lost node is not the task's failure.
-func (t *turn) lose(n *command.JobNode, reason string) {
-	if n.Id == 0 {
+// register records what a node offers. Its epoch, and so its tasks, stay if its lease has not ended and it has not booted since.
+func (s *step) register(n *work.Node) {
+	before := cmp.Or(Node(s, n.Id), &work.Node{})
+	if before.Live && before.Boot == n.Boot && n.SaidNs < before.SaidNs {
+		s.result.Number = before.Epoch
 		return
 	}
-	type place struct{ job, task uint64 }
-	var places []place
-	for _, k := range t.keys(key(rowOn, n.Id)) {
-		places = append(places, place{last(k, 2), last(k, 1)})
+	n.Live, n.Epoch, n.LostThrough = true, before.Epoch, before.LostThrough
+	if !before.Live || before.Boot != n.Boot {
+		n.Epoch, n.LostThrough = n.Epoch+1, s.state.LastFence
 	}
-	for _, p := range places {
-		j, ok := t.jobByID(p.job)
-		if !ok {
-			panic(fmt.Sprintf("job: task %d of unknown job %d is on node %d", p.task, p.job, n.Id))
+	room := s.room(n.Id)
+	for _, pool := range []*[]int64{&room.Free, &room.Lendable} {
+		a := work.AmountOf(*pool)
+		a.Add(1, work.AmountOf(n.Capacity))
+		a.Add(-1, work.AmountOf(before.Capacity))
+		*pool = a.Slice()
+	}
+	s.putNode(n)
+	s.result.Number = n.Epoch
+}
+
+// expire ends leases. Plans take the tasks off afterwards.
+func (s *step) expire(nodes []*work.Node) {
+	for _, gone := range nodes {
+		if n := Node(s, gone.Id); n.GetLive() && n.Epoch == gone.Epoch && (gone.SaidNs == 0 || gone.SaidNs >= n.SaidNs) {
+			n.Live, n.LostThrough = false, s.state.LastFence
+			s.putNode(n)
 		}
-		task, _ := load(t.tx, key(rowTask, p.job, p.task), &command.JobTask{})
-		t.leave(j, task, p.task, n)
-		t.event(j, "lost", int32(p.task), n.Id, reason)
-		t.again(j, task, p.task, reason, 0)
-		t.saveJob(j)
 	}
 }
 
-// leave takes a task off its node.
-func (t *turn) leave(j *command.JobRecord, task *command.JobTask, index uint64, n *command.JobNode) {
-	t.tx.Delete(key(rowOn, task.Node, j.Id, index))
-	n.UsedMilli -= min(n.UsedMilli, task.CpuMilli)
-	n.UsedBytes -= min(n.UsedBytes, task.MemoryBytes)
-	j.Placed--
-	task.EndedMs, task.Pid = t.tx.Clock(), 0
+func (s *step) putNode(n *work.Node) {
+	room := s.room(n.Id)
+	room.Open, room.LostThrough = n.Live && !n.Draining, n.LostThrough
+	s.Set(key(rowNode, n.Id), encode(n))
+	s.change.Nodes = append(s.change.Nodes, n)
 }
 
-// again lets a task that has left its node wait for another place, or ends it if its job is being stopped or has been
-// renewed past it.
-func (t *turn) again(j *command.JobRecord, task *command.JobTask, index uint64, reason string, delay int64) {
-	task.Reason = reason
+// report takes what nodes say. What one says of an attempt that is not on it is passed over.
+func (s *step) report(outcomes []*work.Outcome) {
+	for _, o := range outcomes {
+		switch j, t := s.allocation(o.Job, o.Task, o.Fence); {
+		case t == nil || t.Node != o.Node:
+		case o.What == work.Outcome_RUNNING:
+			j.runs(t, o)
+		default:
+			j.leave(t, o)
+		}
+	}
+}
+
+func (j *openJob) runs(t *work.Task, o *work.Outcome) {
+	if t.State == work.Task_PLACED {
+		t.State, t.Pid, t.Ports, t.StartedMs = work.Task_RUNNING, o.Pid, o.Ports, j.s.Clock()
+		j.Running++
+		j.tellOf(t, "started", "")
+	}
+	if t.Cause == work.Task_NONE {
+		t.Reason = o.Reason
+	}
 	switch {
-	case j.Want != command.JobVerb_JOB_VERB_NONE:
-		task.State = command.JobTaskState_JOB_TASK_STATE_STOPPED
-		j.Stopped++
-	case task.Generation < j.Generation:
-		// The job was restarted or updated: its tasks are fresh again. This one may be past the new count.
-		task.State = command.JobTaskState_JOB_TASK_STATE_PENDING
-		if index < uint64(j.Next) { // it was passed over while it was still running
-			t.wait(j, task, index, 0)
+	case o.Ready && t.ReadyMs == 0:
+		t.ReadyMs = j.s.Clock()
+		j.Ready++
+		j.tellOf(t, "healthy", "")
+	case !o.Ready && t.ReadyMs != 0:
+		if now := j.s.Clock(); now-t.ReadyMs >= j.shape(j.Version).HealthyMs {
+			t.HealthyUntilMs = now
 		}
+		t.ReadyMs = 0
+		j.Ready--
+		j.tellOf(t, "unhealthy", o.Reason)
+	}
+	j.put(t)
+}
+
+// leave takes an attempt that is over off its node.
+func (j *openJob) leave(t *work.Task, o *work.Outcome) {
+	reserve(j.s.room(t.Node), j.shape(t.Version), -1)
+	if j.Placed[t.Version]--; j.Placed[t.Version] == 0 {
+		delete(j.Placed, t.Version)
+	}
+	if t.State == work.Task_RUNNING {
+		j.Running--
+	}
+	if t.ReadyMs != 0 {
+		j.Ready--
+	}
+	if o.What != work.Outcome_STOPPED || t.Cause == work.Task_NONE {
+		t.Reason = o.Reason
+	}
+	t.State, t.EndedMs, t.Exit, t.Sealed = work.Task_PENDING, j.s.Clock(), o.Exit, o.Sealed
+	t.Pid, t.ReadyMs, t.Ports = 0, 0, nil
+	switch {
+	case o.What == work.Outcome_LOST:
+		j.tellOf(t, "lost", t.Reason)
+	case t.Reason == "":
+		j.tellOf(t, "exited", fmt.Sprintf("exit %d", t.Exit))
 	default:
-		t.wait(j, task, index, delay)
+		j.tellOf(t, "exited", fmt.Sprintf("exit %d: %s", t.Exit, t.Reason))
 	}
-	t.tx.Set(key(rowTask, j.Id, index), encode(task))
+	j.put(t)
+	j.judge(t, o.What)
+	j.settle()
 }
 
-func (t *turn) wait(j *command.JobRecord, task *command.JobTask, index uint64, delay int64) {
-	task.State = command.JobTaskState_JOB_TASK_STATE_PENDING
-	task.NotBeforeMs = t.tx.Clock() + delay
-	t.tx.Set(key(rowWait, j.Id, index), encode(&command.JobTask{NotBeforeMs: task.NotBeforeMs, Node: task.Node, Failures: task.Failures}))
-	j.Waiting++
-}
-
-// plan places tasks. A placement that does not hold any more is passed over: its task still waits, and the next plan sees why.
-func (t *turn) plan(c *command.JobPlan) (*command.JobResult, error) {
-	res := &command.JobResult{}
-	nodes := map[uint64]*command.JobNode{}
-	var touched []uint64
-	s := t.state()
-	for _, p := range c.Placements {
-		n := nodes[p.Node]
-		if n == nil {
-			if n, _ = t.node(p.Node); n == nil {
-				continue
-			}
-			nodes[p.Node] = n
-			touched = append(touched, p.Node)
-		}
-		if j, ok := t.jobByID(p.Job); ok && t.place(j, uint64(p.Task), n, s) {
-			t.saveJob(j)
-			res.Placed++
-		}
-	}
-	if res.Placed > 0 {
-		t.tx.Set(stateKey, encode(s))
-	}
-	for _, id := range touched {
-		if nodes[id].Id != 0 {
-			t.saveNode(nodes[id])
-		}
-	}
-	for _, w := range c.Whys {
-		if j, ok := t.jobByID(w.Job); ok && j.Why != w.Text && !Ended(j.Phase) {
-			j.Why = w.Text
-			t.saveJob(j)
-		}
-	}
-	return res, nil
-}
-
-// place puts one waiting task on a node if that still holds.
-func (t *turn) place(j *command.JobRecord, index uint64, n *command.JobNode, s *command.JobState) bool {
-	if j.Phase != command.JobPhase_JOB_PHASE_RUNNING || !n.Live || n.Draining ||
-		n.UsedMilli+j.Shape.CpuMilli > n.CpuMilli || n.UsedBytes+j.Shape.MemoryBytes > n.MemoryBytes {
-		return false
-	}
-	task, known := load(t.tx, key(rowTask, j.Id, index), &command.JobTask{})
-	_, waits := t.tx.Get(key(rowWait, j.Id, index))
+// judge decides what becomes of a task whose attempt is over. Unless something is said here, it runs again at once.
+func (j *openJob) judge(t *work.Task, what work.Outcome_What) {
+	shape, endless := j.shape(t.Version), j.Kind.Endless()
 	switch {
-	case waits:
-		t.tx.Delete(key(rowWait, j.Id, index))
-		j.Waiting--
-	case index != uint64(j.Next) || index >= uint64(j.Shape.Count):
-		return false
-	case known && onNode(task):
-		// Still running for an older generation: it takes its turn when it has ended.
-		j.Next++
-		return true
-	default:
-		j.Next++
-	}
-	if !known || task.Generation < j.Generation {
-		task.Failures = 0
-	}
-	s.LastFence++
-	*task = command.JobTask{
-		State: command.JobTaskState_JOB_TASK_STATE_PLACED, Attempt: task.Attempt + 1, Fence: s.LastFence, Node: n.Id, Generation: j.Generation,
-		Failures: task.Failures, PlacedMs: t.tx.Clock(), CpuMilli: j.Shape.CpuMilli, MemoryBytes: j.Shape.MemoryBytes,
-	}
-	n.UsedMilli += task.CpuMilli
-	n.UsedBytes += task.MemoryBytes
-	j.Placed++
-	t.tx.Set(key(rowTask, j.Id, index), encode(task))
-	t.tx.Set(key(rowOn, n.Id, j.Id, index), nil)
-	t.event(j, "placed", int32(index), n.Id, fmt.Sprintf("attempt %d", task.Attempt))
-	return true
-}
-
-func onNode(t *command.JobTask) bool {
-	return t.State == command.JobTaskState_JOB_TASK_STATE_PLACED || t.State == command.JobTaskState_JOB_TASK_STATE_RUNNING
-}
-
-// report takes what a node says of its tasks. What it says of an attempt that is not its any more is passed over.
-func (t *turn) report(c *command.JobReport) (*command.JobResult, error) {
-	n, ok := t.node(c.Node)
-	if !ok || !n.Live || n.Epoch != c.Epoch {
-		return nil, dc.Errorf(dc.Stale, "job.report", "", "the lease of node n%d under epoch %d has ended", c.Node, c.Epoch)
-	}
-	freed := false
-	for _, o := range c.Outcomes {
-		freed = t.outcome(n, o) || freed
-	}
-	t.saveNode(n)
-	if freed {
-		t.tx.Emit(Pending{})
-	}
-	return &command.JobResult{Epoch: n.Epoch}, nil
-}
-
-// outcome applies one outcome and tells whether the task has left the node.
-func (t *turn) outcome(n *command.JobNode, o *command.JobOutcome) bool {
-	index := uint64(o.Task)
-	j, ok := t.jobByID(o.Job)
-	if !ok {
-		return false
-	}
-	task, _ := load(t.tx, key(rowTask, o.Job, index), &command.JobTask{})
-	if task.Node != n.Id || task.Attempt != o.Attempt || !onNode(task) {
-		return false
-	}
-	if o.End == command.JobEnd_JOB_END_NONE {
-		task.State, task.Pid, task.StartedMs = command.JobTaskState_JOB_TASK_STATE_RUNNING, o.Pid, t.tx.Clock()
-		task.Reason = o.Reason // what of its limits is not enforced there
-		t.tx.Set(key(rowTask, o.Job, index), encode(task))
-		t.event(j, "started", int32(index), n.Id, fmt.Sprintf("pid %d", o.Pid))
-		t.saveJob(j)
-		return false
-	}
-	t.leave(j, task, index, n)
-	task.Exit = o.Exit
-	t.ended(j, task, index, o)
-	t.saveJob(j)
-	return true
-}
-
-// ended decides what becomes of a task whose attempt is over.
-func (t *turn) ended(j *command.JobRecord, task *command.JobTask, index uint64, o *command.JobOutcome) {
-	detail := fmt.Sprintf("exit %d", o.Exit)
-	if o.Reason != "" {
-		detail += ": " + o.Reason
-	}
-	t.event(j, "exited", int32(index), task.Node, detail)
-	current := task.Generation == j.Generation && j.Want == command.JobVerb_JOB_VERB_NONE
-	switch {
-	case o.End == command.JobEnd_JOB_END_MOVED, !current:
-		t.again(j, task, index, o.Reason, 0)
-	case j.Shape.Service:
-		task.Failures++
-		t.again(j, task, index, o.Reason, delay(task.Failures))
-	case o.End == command.JobEnd_JOB_END_EXITED && o.Exit == 0:
-		task.State, task.Reason = command.JobTaskState_JOB_TASK_STATE_SUCCEEDED, o.Reason
+	case !endless && t.Version != j.Effective:
+	case !endless && what == work.Outcome_SUCCEEDED:
+		t.State = work.Task_SUCCEEDED
 		j.Succeeded++
-		t.tx.Set(key(rowTask, j.Id, index), encode(task))
-	case task.Failures < j.Shape.Retries:
-		task.Failures++
-		t.event(j, "retried", int32(index), 0, fmt.Sprintf("failure %d of %d", task.Failures, j.Shape.Retries+1))
-		t.again(j, task, index, o.Reason, delay(task.Failures))
+	case !endless && t.Cause == work.Task_CANCELLED:
+		t.State = work.Task_STOPPED
+		j.Stopped++
+	case what == work.Outcome_STOPPED || j.Phase == work.Job_STOPPING:
+	case what == work.Outcome_LOST && j.Kind != work.Job_EACH:
+		t.Cause, t.NotBeforeMs = work.Task_LOST, t.PlacedMs+lostDelayMs
+	case what == work.Outcome_FAILED && (t.Cause != work.Task_NONE || shape.Together && j.brokenUp()):
+	case endless || t.Failures < shape.Retries && what != work.Outcome_LOST:
+		j.backOff(t, shape)
 	default:
-		task.Failures++
-		task.State, task.Reason = command.JobTaskState_JOB_TASK_STATE_FAILED, o.Reason
-		j.Failed++
-		t.tx.Set(key(rowTask, j.Id, index), encode(task))
+		t.State = work.Task_FAILED
+		t.Failures++
+		if j.Failed++; shape.Together {
+			j.stop(false, fmt.Sprintf("task %d has failed, and the tasks run together", t.Index))
+		}
 	}
 }
 
-// delay is how long a task that has failed n times waits, milliseconds.
-func delay(n uint32) int64 {
-	return min(int64(firstDelay)<<min(n-1, 10), maxDelay)
+// brokenUp tells whether a gang had lost a task before the one that has just ended, which may have failed for want of it.
+func (j *openJob) brokenUp() bool {
+	if j.Pending() > 1 {
+		return true
+	}
+	for index := range j.Count {
+		if t := j.task(index); t.Active() && !t.Staying() {
+			return true
+		}
+	}
+	return false
+}
+
+func (j *openJob) backOff(t *work.Task, shape *work.Shape) {
+	now := j.s.Clock()
+	if j.Kind.Endless() && now-t.FailingMs > shape.WithinMs {
+		t.Failures, t.FailingMs = 0, now
+	}
+	delay := max(shape.DelayMs, min(shape.DelayMs<<min(t.Failures, 16), maxDelayMs))
+	t.Failures++
+	t.Cause, t.NotBeforeMs = work.Task_CRASHED, now+delay
+	j.tellOf(t, "retried", fmt.Sprintf("failure %d, again in %d ms", t.Failures, delay))
 }

@@ -1,165 +1,141 @@
 package job
 
 import (
+	"cmp"
+	"iter"
+
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 	"missingos/storage"
 	"missingos/storage/command"
 )
 
-// Job reads a job by name; nil if there is none.
-func Job(r storage.Reader, name string) *command.JobRecord {
-	if j, ok := load(r, jobKey(name), &command.JobRecord{}); ok {
-		return j
-	}
-	return nil
+// Revision is that of the last change.
+func Revision(r storage.Reader) uint64 {
+	return load[command.JobsState](r, key(rowState)).GetRevision()
 }
 
-// ByID reads a job by id; nil if there is none.
-func ByID(r storage.Reader, id uint64) *command.JobRecord {
-	name, ok := r.Get(key(rowID, id))
-	if !ok {
-		return nil
+// Settings reads quotas and how long ended jobs are kept.
+func Settings(r storage.Reader) *work.Settings {
+	return cmp.Or(load[work.Settings](r, key(rowSettings)), &work.Settings{KeepMs: dc.JobAge.Milliseconds()})
+}
+
+// ByID reads a job; nil if there is none.
+func ByID(r storage.Reader, id uint64) *work.Job { return load[work.Job](r, key(rowJob, id)) }
+
+// ByName reads the job that has a name now; nil if there is none.
+func ByName(r storage.Reader, name string) *work.Job {
+	if id, ok := r.Get(nameKey(rowName, name)); ok {
+		return ByID(r, last(id))
 	}
-	return Job(r, string(name))
+	return nil
 }
 
 // List gives up to limit jobs in name order after a name.
-func List(r storage.Reader, after string, limit int) []*command.JobRecord {
-	span := under([]byte{rowJob})
-	if after != "" {
-		span.Start = append(jobKey(after), 0)
-	}
-	var out []*command.JobRecord
-	for _, v := range r.Scan(span) {
-		j := &command.JobRecord{}
-		decode(v, j)
-		if out = append(out, j); len(out) == limit {
+func List(r storage.Reader, after string, limit int) []*work.Job {
+	span := under(key(rowName))
+	span.Start = append(nameKey(rowName, after), 0)
+	return named(r, span, limit)
+}
+
+// Runs gives the runs of a name that are kept, oldest first.
+func Runs(r storage.Reader, name string) []*work.Job {
+	return named(r, under(nameKey(rowRun, name)), -1)
+}
+
+func named(r storage.Reader, span storage.Span, limit int) (jobs []*work.Job) {
+	for _, id := range r.Scan(span) {
+		if jobs = append(jobs, ByID(r, last(id))); len(jobs) == limit {
 			break
 		}
 	}
-	return out
+	return jobs
 }
 
-// Task reads a task; one that was never placed is pending. Nil if the job has no such task.
-func Task(r storage.Reader, j *command.JobRecord, index uint32) *command.JobTask {
-	if index >= j.Shape.Count {
-		return nil
+// Spec reads a version; nil if it is not kept.
+func Spec(r storage.Reader, job uint64, version uint32) *work.Version {
+	return load[work.Version](r, key(rowVersion, job, uint64(version)))
+}
+
+// Versions lists the versions that are kept.
+func Versions(r storage.Reader, job uint64) (numbers []uint32) {
+	for _, k := range keysUnder(r, key(rowShape, job)) {
+		numbers = append(numbers, uint32(last(k)))
 	}
-	t, _ := load(r, key(rowTask, j.Id, uint64(index)), &command.JobTask{})
-	if !onNode(t) && (t.Attempt == 0 || t.Generation < j.Generation) {
-		t.State = command.JobTaskState_JOB_TASK_STATE_PENDING
-		if Ended(j.Phase) || j.Want != command.JobVerb_JOB_VERB_NONE {
-			t.State = command.JobTaskState_JOB_TASK_STATE_STOPPED
+	return numbers
+}
+
+// Tasks gives up to limit tasks from an index on, as people see them: those that the job desires, and others while they are on a node.
+func Tasks(r storage.Reader, j *work.Job, from uint32, limit int) (tasks []*work.Task) {
+	var stored []*work.Task
+	for i := from; i < max(j.Count, j.Top) && len(tasks) < limit; i++ {
+		if i < j.Top && (i == from || i%pageTasks == 0) {
+			stored = load[work.Tasks](r, key(rowPage, j.Id, uint64(i/pageTasks))).GetTasks()
+		}
+		for len(stored) > 0 && stored[0].Index < i {
+			stored = stored[1:]
+		}
+		switch known := len(stored) > 0 && stored[0].Index == i; {
+		case known && (i < j.Count || j.Kind.PerNode() || stored[0].Active()):
+			tasks = append(tasks, j.Shown(stored[0]))
+		case i < j.Count && !j.Kind.PerNode():
+			tasks = append(tasks, j.Shown(&work.Task{Index: i}))
 		}
 	}
-	return t
+	return tasks
 }
 
-// Events gives up to limit events of a job after a number.
-func Events(r storage.Reader, j *command.JobRecord, after uint64, limit int) []*command.JobEvent {
-	span := under(key(rowEvent, j.Id))
-	span.Start = key(rowEvent, j.Id, after+1)
-	var out []*command.JobEvent
+// Events gives about limit events from a number on.
+func Events(r storage.Reader, job, from uint64, limit int) (all []*work.Events) {
+	span := under(key(rowEvents, job))
+	span.Start = key(rowEvents, job, from)
 	for _, v := range r.Scan(span) {
-		e := &command.JobEvent{}
-		decode(v, e)
-		if out = append(out, e); len(out) == limit {
+		e := decode[work.Events](v)
+		if all, limit = append(all, e), limit-len(e.Events); limit <= 0 {
 			break
 		}
 	}
-	return out
+	return all
 }
 
 // Node reads a node; nil if it never registered.
-func Node(r storage.Reader, id dc.NodeID) *command.JobNode {
-	if n, ok := load(r, key(rowNode, uint64(id)), &command.JobNode{}); ok {
-		return n
-	}
-	return nil
-}
+func Node(r storage.Reader, id uint64) *work.Node { return load[work.Node](r, key(rowNode, id)) }
 
-// Nodes lists the nodes that ever registered.
-func Nodes(r storage.Reader) []*command.JobNode {
-	var out []*command.JobNode
-	for _, v := range r.Scan(under([]byte{rowNode})) {
-		n := &command.JobNode{}
-		decode(v, n)
-		out = append(out, n)
-	}
-	return out
-}
-
-// An Allocation is a task on a node.
-type Allocation struct {
-	Job  uint64
-	Task uint32
-	*command.JobTask
-}
-
-// On lists the allocations of a node.
-func On(r storage.Reader, id dc.NodeID) []Allocation {
-	var out []Allocation
-	for k := range r.Scan(keysOnly(key(rowOn, uint64(id)))) {
-		job, index := last(k, 2), last(k, 1)
-		t, _ := load(r, key(rowTask, job, index), &command.JobTask{})
-		out = append(out, Allocation{Job: job, Task: uint32(index), JobTask: t})
-	}
-	return out
-}
-
-// A Waiting job has tasks that want a place.
-type Waiting struct {
-	Job   *command.JobRecord
-	Tasks []uint32
-	// Failed are nodes where a waiting task of the job failed last.
-	Failed map[uint64]bool
-}
-
-// Wanting lists up to limit tasks that may be placed at the given time, by job, and the time at which the next one that must still wait may be.
-func Wanting(r storage.Reader, nowMs int64, limit int) (jobs []Waiting, nextMs int64) {
-	byJob := map[uint64]int{}
-	n := 0
-	find := func(id uint64) *Waiting {
-		if i, ok := byJob[id]; ok {
-			return &jobs[i]
-		}
-		j := ByID(r, id)
-		if j == nil || j.Phase != command.JobPhase_JOB_PHASE_RUNNING {
-			return nil
-		}
-		byJob[id] = len(jobs)
-		jobs = append(jobs, Waiting{Job: j, Failed: map[uint64]bool{}})
-		return &jobs[len(jobs)-1]
-	}
-	for k, v := range r.Scan(under([]byte{rowWait})) {
-		if n >= limit {
-			break
-		}
-		row := &command.JobTask{}
-		decode(v, row)
-		if row.NotBeforeMs > nowMs {
-			if nextMs == 0 || row.NotBeforeMs < nextMs {
-				nextMs = row.NotBeforeMs
-			}
-			continue
-		}
-		if w := find(last(k, 2)); w != nil {
-			w.Tasks = append(w.Tasks, uint32(last(k, 1)))
-			if row.Failures > 0 {
-				w.Failed[row.Node] = true
-			}
-			n++
-		}
-	}
-	for k := range r.Scan(keysOnly([]byte{rowFresh})) {
-		w := find(last(k, 1))
-		for i := uint32(0); w != nil && n < limit && w.Job.Next+i < w.Job.Shape.Count; i++ {
-			w.Tasks = append(w.Tasks, w.Job.Next+i)
-			n++
-		}
-		if n >= limit {
+// Expired lists up to limit jobs that are to be purged.
+func Expired(r storage.Reader, nowMs int64, limit int) (ids []uint64) {
+	before := uint64(max(1, nowMs-Settings(r).KeepMs))
+	for k := range r.Scan(storage.Span{Start: key(rowEnded), End: key(rowEnded, before), KeysOnly: true}) {
+		if ids = append(ids, last(k)); len(ids) == limit {
 			break
 		}
 	}
-	return jobs, nextMs
+	return ids
+}
+
+// Live gives what a scheduler must know, as changes from nothing: settings and nodes, then each job that has not ended.
+func Live(r storage.Reader) iter.Seq[*work.Change] {
+	return func(yield func(*work.Change) bool) {
+		first := &work.Change{Revision: Revision(r), Settings: Settings(r)}
+		for _, v := range r.Scan(under(key(rowNode))) {
+			first.Nodes = append(first.Nodes, decode[work.Node](v))
+		}
+		if !yield(first) {
+			return
+		}
+		for _, k := range keysUnder(r, key(rowLive)) {
+			j, tasks := ByID(r, last(k)), &work.Tasks{Job: last(k)}
+			c := &work.Change{Revision: first.Revision, Jobs: []*work.Job{j}, Tasks: []*work.Tasks{tasks}}
+			for _, number := range Versions(r, j.Id) {
+				if j.Uses(number) {
+					c.Versions = append(c.Versions, Spec(r, j.Id, number))
+				}
+			}
+			for _, v := range r.Scan(under(key(rowPage, j.Id))) {
+				tasks.Tasks = append(tasks.Tasks, decode[work.Tasks](v).Tasks...)
+			}
+			if !yield(c) {
+				return
+			}
+		}
+	}
 }

@@ -1,0 +1,137 @@
+package ctl
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+)
+
+// exitJobFailed is the status of commands that have waited for a job which did not succeed.
+const exitJobFailed = 3
+
+func jobCommands() []*Command {
+	return []*Command{
+		{
+			Noun: "job", Verb: "run", Args: "FILE", Short: "submit a job (a script with #dc lines, or YAML) and print its name",
+			Long:    "FILE may be - for standard input. With plain tools: cp FILE /dc/jobs/new",
+			Example: "dcctl job run count.sh\ndcctl job run --wait count.sh && dcctl job logs count",
+			Exits:   ", 3 the job or its update failed (with --wait)",
+			Flags: func(fs *flag.FlagSet) any {
+				return fs.Bool("wait", false, "show progress until it has ended; a service, until all its tasks are up to date and ready")
+			},
+			Run: runJob,
+		},
+		{
+			Noun: "job", Verb: "plan", Args: "FILE", Short: "say where a job would be placed, and why not elsewhere, without running it",
+			Long: "With plain tools: exec 3<>/dc/jobs/plan; cat FILE >&3; cat <&3", Example: "dcctl job plan count.sh",
+			Run: func(_ context.Context, env *Env, _ any, args []string) error {
+				if len(args) != 1 {
+					return usagef("job plan needs one file")
+				}
+				return env.callFile("jobs/plan", args[0])
+			},
+		},
+		{
+			Noun: "job", Verb: "ls", Short: "list the jobs", Long: "With plain tools: cat /dc/jobs/.dc/ps", Example: "dcctl job ls",
+			Run: func(_ context.Context, env *Env, _ any, args []string) error {
+				if len(args) > 0 {
+					return usagef("job ls takes no arguments")
+				}
+				return env.printTable("jobs/.dc/ps")
+			},
+		},
+		{
+			Noun: "job", Verb: "ps", Args: "JOB", Short: "list a job's tasks, and say why some wait",
+			Long: "With plain tools: cat /dc/jobs/JOB/ps /dc/jobs/JOB/why", Example: "dcctl job ps count", Run: runJobPs,
+		},
+		jobTop(), jobLogs(), jobExec(),
+		jobVerb("stop", "", "stop a job: TERM, then KILL"), jobVerb("kill", "", "kill a job's tasks at once"),
+		jobVerb("start", "", "run an ended job anew, or a cron job now"), jobVerb("restart", "", "run a job's tasks anew, a service's one by one"),
+		jobVerb("scale", "5", "change the number of tasks"), jobVerb("signal", "HUP", "send all tasks a signal"),
+		jobVerb("promote", "", "let an update go on after its canaries"), jobVerb("rollback", "3", "go back to a version; without one, to the one before"),
+		jobVerb("pause", "", "freeze all tasks"), jobVerb("thaw", "", "let them go on"),
+		each(),
+	}
+}
+
+func jobVerb(verb, example, short string) *Command {
+	args := map[string]string{"scale": " N", "signal": " SIGNAL", "rollback": " [VERSION]"}[verb]
+	return &Command{
+		Noun: "job", Verb: verb, Args: "JOB" + args, Short: short,
+		Long: "With plain tools: echo " + verb + args + " > /dc/jobs/JOB/ctl", Example: strings.TrimSpace("dcctl job " + verb + " web " + example),
+		Run: func(_ context.Context, env *Env, _ any, given []string) error {
+			if len(given) == 0 || len(given) > 1+len(strings.Fields(args)) {
+				return usagef("job %s needs one job", verb)
+			}
+			dir, err := env.jobDir(given[0])
+			if err != nil {
+				return err
+			}
+			return tellJob(dir, verb+" "+strings.Join(given[1:], " "))
+		},
+	}
+}
+
+func tellJob(dir, line string) error { return os.WriteFile(dir+"/ctl", []byte(line+"\n"), 0) }
+
+func (e *Env) jobDir(name string) (string, error) {
+	dir, err := e.inTree(filepath.Join("jobs", name))
+	if err != nil {
+		return "", err
+	}
+	if _, err = os.Stat(dir); os.IsNotExist(err) {
+		err = fmt.Errorf("there is no job %s; see dcctl job ls", name)
+	}
+	return dir, err
+}
+
+// submit gives the directory of the job in a file, or for - in standard input.
+func (e Env) submit(file string) (string, error) {
+	var name strings.Builder
+	e.Stdout = &name
+	if err := e.callFile("jobs/new", file); err != nil {
+		return "", err
+	}
+	return e.jobDir(strings.TrimSpace(name.String()))
+}
+
+func runJob(ctx context.Context, env *Env, wait any, args []string) error {
+	if len(args) != 1 {
+		return usagef("job run needs one file")
+	}
+	dir, err := env.submit(args[0])
+	if err != nil {
+		return err
+	}
+	if env.JSON {
+		fmt.Fprintf(env.Stdout, "{\"job\":%q}\n", filepath.Base(dir))
+	} else {
+		fmt.Fprintln(env.Stdout, filepath.Base(dir))
+	}
+	if !*wait.(*bool) {
+		return nil
+	}
+	return showProgress(ctx, env, dir)
+}
+
+func runJobPs(_ context.Context, env *Env, _ any, args []string) error {
+	if len(args) != 1 {
+		return usagef("job ps needs one job")
+	}
+	dir, err := env.jobDir(args[0])
+	if err == nil {
+		err = env.printTable(dir + "/ps")
+	}
+	if err == nil {
+		fmt.Fprint(env.Stderr, whyOf(dir))
+	}
+	return err
+}
+
+func whyOf(dir string) string {
+	text, _ := os.ReadFile(dir + "/why") // it is said beside something else
+	return string(text)
+}

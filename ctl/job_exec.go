@@ -1,0 +1,64 @@
+package ctl
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"flag"
+	"io"
+	"os"
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+)
+
+func jobExec() *Command {
+	return &Command{
+		Noun: "job", Verb: "exec", Args: "JOB TASK COMMAND [ARG ...]", Short: "run a command inside a running task",
+		Long:    "It has the task's files, variables, limits and user, and no terminal. With plain tools: exec 3<>/dc/jobs/JOB/tasks/TASK/exec; echo COMMAND >&3; cat <&3",
+		Example: "dcctl job exec web 0 ps ax\ndcctl job exec -i web 0 sh < look.sh",
+		Exits:   ", else the command's own",
+		Flags: func(fs *flag.FlagSet) any {
+			return fs.Bool("i", false, "read standard input to its end, up to 1 MiB, and pass it on")
+		},
+		Run: func(ctx context.Context, env *Env, input any, args []string) error {
+			if len(args) > 2 && args[2] == "--" {
+				args = slices.Delete(args, 2, 3)
+			}
+			if len(args) < 3 {
+				return usagef("job exec needs a job, a task and a command")
+			}
+			return until(ctx, func() error { return runJobExec(env, *input.(*bool), args) })
+		},
+	}
+}
+
+func runJobExec(env *Env, input bool, args []string) error {
+	request := &work.Exec{Command: args[2:]}
+	dir, err := env.jobDir(args[0])
+	if err == nil && input {
+		if request.Stdin, err = io.ReadAll(io.LimitReader(env.Stdin, dc.MiB+1)); len(request.Stdin) > dc.MiB {
+			err = usagef("standard input exceeds 1 MiB; pass it through /dc/data")
+		}
+	}
+	if err != nil {
+		return err
+	}
+	f, err := os.OpenFile(dir+"/tasks/"+args[1]+"/exec", os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	err = json.NewEncoder(f).Encode(request)
+	for answers := json.NewDecoder(f); err == nil; {
+		var out work.ExecOutput
+		err = answers.Decode(&out)
+		_, _ = env.Stderr.Write(out.Stderr)
+		_, failed := env.Stdout.Write(out.Stdout)
+		if err = cmp.Or(err, failed); out.Exit != nil {
+			return exitError(*out.Exit)
+		}
+	}
+	return err
+}

@@ -1,0 +1,99 @@
+package ctl
+
+import (
+	"context"
+	"flag"
+	"io"
+	"os"
+	"time"
+)
+
+func jobLogs() *Command {
+	return &Command{
+		Noun: "job", Verb: "logs", Args: "JOB [TASK]", Short: "print what a job's tasks wrote",
+		Long: "With plain tools: tail -f /dc/jobs/JOB/log, or tasks/TASK/stdout and stderr", Example: "dcctl job logs -f web\ndcctl job logs count 0",
+		Flags: func(fs *flag.FlagSet) any { return fs.Bool("f", false, "follow until it has ended") },
+		Run:   runJobLogs,
+	}
+}
+
+func runJobLogs(ctx context.Context, env *Env, follow any, args []string) error {
+	if len(args) != 1 && len(args) != 2 {
+		return usagef("job logs needs a job and perhaps a task")
+	}
+	dir, err := env.jobDir(args[0])
+	if err != nil {
+		return err
+	}
+	l := &logs{env: env, dir: dir, names: []string{"log"}}
+	if len(args) == 2 {
+		l.dir, l.names = dir+"/tasks/"+args[1], []string{"stdout", "stderr"}
+	}
+	defer l.close()
+	if !*follow.(*bool) {
+		return l.look()
+	}
+	return untilEnd(ctx, l.dir, l.look)
+}
+
+// logs follows the files of a job or a task. A descriptor stays with one attempt, so they are opened anew for the next.
+type logs struct {
+	env     *Env
+	dir     string
+	names   []string
+	files   []*os.File
+	attempt int
+}
+
+func (l *logs) look() error {
+	var now struct{ Attempt int }
+	if err := readStatus(l.dir+"/status", &now); err != nil {
+		return err
+	}
+	if attempt := max(1, now.Attempt); attempt != l.attempt {
+		_ = l.copy() // its node may be gone
+		l.close()
+		l.attempt = attempt
+	}
+	for _, name := range l.names[len(l.files):] {
+		f, err := os.Open(l.dir + "/" + name)
+		if err != nil {
+			return err
+		}
+		l.files = append(l.files, f)
+	}
+	return l.copy()
+}
+
+func (l *logs) copy() (err error) {
+	for i := 0; i < len(l.files) && err == nil; i++ {
+		_, err = io.Copy([]io.Writer{l.env.Stdout, l.env.Stderr}[i], onlyReader{l.files[i]})
+	}
+	return err
+}
+
+func (l *logs) close() {
+	for _, f := range l.files {
+		f.Close()
+	}
+	l.files = nil
+}
+
+// untilEnd calls look again and again, the last time after the job or task of a directory has ended.
+func untilEnd(ctx context.Context, dir string, look func() error) error {
+	for ended := awaitEnd(dir); ; {
+		if err := look(); err != nil {
+			return err
+		}
+		select {
+		case end := <-ended:
+			if end.err != nil {
+				return end.err
+			}
+			return look()
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(lookEvery):
+		}
+	}
+}

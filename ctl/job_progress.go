@@ -1,0 +1,95 @@
+package ctl
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+)
+
+const lookEvery = 200 * time.Millisecond
+
+type jobStatus struct {
+	Phase, Type, Update, Reason                                                     string
+	Desired, Running, Ready, Pending, Succeeded, Failed, Stopped, Version, Outdated int
+}
+
+func readStatus(path string, v any) error {
+	text, err := os.ReadFile(path + ".json")
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(text, v)
+}
+
+func (s *jobStatus) endless() bool { return s.Type == "service" || s.Type == "system" }
+
+func (s *jobStatus) String() string {
+	const width = 20
+	done, text := s.Succeeded+s.Failed+s.Stopped, fmt.Sprintf("done, %d running, %d failed", s.Running, s.Failed)
+	if s.endless() {
+		done, text = s.Ready, fmt.Sprintf("ready, %d outdated", s.Outdated)
+	}
+	return fmt.Sprintf("[%-*s] %d/%d %s", width, strings.Repeat("#", width*min(done, s.Desired)/max(1, s.Desired)), done, s.Desired, text)
+}
+
+type ending struct {
+	text []byte
+	err  error
+}
+
+// awaitEnd reads a file `wait` in the background. If nobody waits for that, the blocked thread goes with the process.
+func awaitEnd(dir string) <-chan ending {
+	c := make(chan ending, 1)
+	go func() {
+		text, err := os.ReadFile(dir + "/wait")
+		c <- ending{text, err}
+	}()
+	return c
+}
+
+// showProgress returns when a job has ended, or a service is as its spec says or cannot be.
+func showProgress(ctx context.Context, env *Env, dir string) error {
+	show := func(line string) {
+		if size := screen(env.Stderr); size != nil {
+			fmt.Fprint(env.Stderr, "\r", fit(line, size))
+		}
+	}
+	say := func(text string, good bool) error {
+		show("")
+		if fmt.Fprint(env.Stderr, text); !good {
+			return exitError(exitJobFailed)
+		}
+		return nil
+	}
+	defer show("")
+	for ended, version := awaitEnd(dir), 0; ; {
+		var s jobStatus
+		if err := readStatus(dir+"/status", &s); err != nil {
+			return err
+		}
+		version = cmp.Or(version, s.Version) // a later one is its rollback, or has replaced it
+		switch why := whyOf(dir); {
+		case s.endless() && (s.Update == "halted" || s.Update == "done" && (s.Version != version || s.Reason != "")):
+			return say(why, false)
+		case s.endless() && s.Phase == "running" && s.Update == "done" && s.Ready == s.Desired && s.Ready > 0:
+			return say("ready\n", true)
+		default:
+			first, _, _ := strings.Cut(why, "\n")
+			show(s.String() + "  " + first)
+		}
+		select {
+		case end := <-ended:
+			if end.err != nil {
+				return end.err
+			}
+			return say(string(end.text)+whyOf(dir), strings.HasPrefix(string(end.text), "succeeded"))
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(lookEvery):
+		}
+	}
+}

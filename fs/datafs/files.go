@@ -1,0 +1,196 @@
+package datafs
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sync/errgroup"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// Files is the filesystem for the daemon itself, which must not use its own mount. Paths are below the root; calls are made as ctx's principal.
+type Files struct{ fs *FS }
+
+// Files gives it.
+func (f *FS) Files() Files { return Files{f} }
+
+const (
+	maxLinks     = 40
+	holdersFiles = 8 // of a directory that are asked where they lie
+	removals     = 16
+	trimStep     = 4 * dc.MiB
+)
+
+// Stat follows symbolic links, as far as they stay in /dc/data.
+func (f Files) Stat(ctx context.Context, name string) (file.Attr, error) {
+	return f.walk(ctx, name, true)
+}
+
+func (f Files) walk(ctx context.Context, name string, follow bool) (a file.Attr, err error) {
+	at, rest := "", strings.Split(path.Clean("/" + name)[1:], "/")
+	if rest[0] == "" {
+		return f.fs.cfg.Service.Stat(ctx, file.Root, 0)
+	}
+	for dir, links := file.Root, 0; len(rest) > 0; {
+		if a, err = f.fs.cfg.Service.Lookup(ctx, dir, rest[0]); errors.Is(err, dc.NotFound) {
+			return a, dc.Errorf(dc.NotFound, "", "", "there is no %s", path.Join("/dc/data", at, rest[0]))
+		} else if err != nil {
+			return a, err
+		}
+		if a.Mode&file.TypeMask != file.Symlink || len(rest) == 1 && !follow {
+			dir, at, rest = a.Ino, path.Join(at, rest[0]), rest[1:]
+			continue
+		}
+		target, err := f.fs.cfg.Service.Readlink(ctx, a.Ino)
+		if err != nil {
+			return a, err
+		}
+		if !path.IsAbs(string(target)) {
+			target = []byte(path.Join("/dc/data", at, string(target)))
+		}
+		inside, ok := strings.CutPrefix(path.Clean(string(target)), "/dc/data/")
+		if links++; !ok || links > maxLinks {
+			return a, dc.Errorf(dc.Invalid, "lookup", name, "a link leads out of /dc/data, or in circles")
+		}
+		dir, at, rest = file.Root, "", append(strings.Split(inside, "/"), rest[1:]...)
+	}
+	return a, nil
+}
+
+// ensure makes a name, and the directories above it, for their owner alone, unless it is there.
+func (f Files) ensure(ctx context.Context, name string, mode uint32) (file.Attr, error) {
+	a, err := f.Stat(ctx, name)
+	if !errors.Is(err, dc.NotFound) {
+		return a, err
+	}
+	if a, err = f.ensure(ctx, path.Dir(name), file.Dir|0o700); err != nil {
+		return a, err
+	}
+	if a, _, err = f.fs.cfg.Service.Make(ctx, file.Make{Dir: a.Ino, Name: path.Base(name), Mode: mode, Exclusive: true}); errors.Is(err, dc.Exists) {
+		return f.Stat(ctx, name)
+	}
+	return a, err
+}
+
+// use runs fn on an open file.
+func (f Files) use(ctx context.Context, ino file.Ino, access uint32, fn func(*handle) error) error {
+	c, err := f.fs.cfg.Service.Open(ctx, ino, access)
+	if err != nil {
+		return err
+	}
+	defer f.fs.cfg.Service.Closed(ino)
+	n := f.fs.acquire(&c)
+	defer f.fs.release(n)
+	return fn(&handle{inode: n, losses: n.lossesSoFar()})
+}
+
+// ReadAt is short only at the end of the file.
+func (f Files) ReadAt(ctx context.Context, name string, p []byte, off int64) (int, error) {
+	a, err := f.Stat(ctx, name)
+	if err != nil {
+		return 0, err
+	}
+	return f.readAt(ctx, a.Ino, p, off)
+}
+
+// readAt reads what is published: appends that wait on this node may yet end up behind another node's.
+func (f Files) readAt(ctx context.Context, ino file.Ino, p []byte, off int64) (int, error) {
+	c, err := f.fs.cfg.Service.Open(ctx, ino, fuse.R_OK)
+	if err != nil {
+		return 0, err
+	}
+	defer f.fs.cfg.Service.Closed(ino)
+	return (&inode{fs: f.fs, ino: ino, last: c.Attr, content: &c}).read(ctx, off, p)
+}
+
+// WriteAt writes to a file, which is made if need be, and returns when that is durable.
+func (f Files) WriteAt(ctx context.Context, name string, p []byte, off int64) error {
+	return f.write(ctx, name, p, off, false, func(n *inode) error { return n.sync(ctx) })
+}
+
+// Append publishes p at the end of a file, which is made if need be. Now and then it makes a hole of all but the last keep bytes.
+func (f Files) Append(ctx context.Context, name string, p []byte, keep int64) error {
+	return f.write(ctx, name, p, 0, true, func(n *inode) error {
+		if err := n.flush(ctx); err != nil {
+			return err
+		}
+		n.mu.Lock()
+		a := n.last
+		n.mu.Unlock()
+		if a.Allocated < keep+trimStep {
+			return nil
+		}
+		return n.punchHole(ctx, 0, a.Size-keep, false)
+	})
+}
+
+func (f Files) write(ctx context.Context, name string, p []byte, off int64, appending bool, then func(*inode) error) error {
+	a, err := f.ensure(ctx, name, file.Regular|0o600)
+	if err != nil {
+		return err
+	}
+	who, _ := dc.PrincipalOf(ctx)
+	return f.use(ctx, a.Ino, fuse.W_OK, func(h *handle) error {
+		if err := h.inode.write(ctx, who, h, appending, off, p); err != nil {
+			return err
+		}
+		return h.told(ctx, then(h.inode))
+	})
+}
+
+// Remove removes a file, or a directory of files, if it is there.
+func (f Files) Remove(ctx context.Context, name string) error {
+	names := f.fs.cfg.Service
+	a, err := f.walk(ctx, name, false)
+	if errors.Is(err, dc.NotFound) {
+		return nil
+	}
+	for more := a.IsDir(); more && err == nil; {
+		var entries []file.Entry
+		var group errgroup.Group
+		group.SetLimit(removals)
+		entries, err = names.List(ctx, a.Ino, "", dirPage)
+		for _, e := range entries {
+			group.Go(func() error { _, err := names.Unlink(ctx, a.Ino, e.Name, false); return err })
+		}
+		more, err = len(entries) == dirPage, cmp.Or(err, group.Wait())
+	}
+	if err != nil {
+		return err
+	}
+	dir, err := f.Stat(ctx, path.Dir(name))
+	if err == nil {
+		_, err = names.Unlink(ctx, dir.Ino, path.Base(name), a.IsDir())
+	}
+	return err
+}
+
+// Holders gives the nodes that hold the beginning of a file, or of the first files of a directory, those with most of it first.
+func (f Files) Holders(ctx context.Context, name string) ([]dc.NodeID, error) {
+	a, err := f.Stat(ctx, name)
+	entries := []file.Entry{{Attr: a}}
+	if err == nil && a.IsDir() {
+		entries, err = f.fs.cfg.Service.List(ctx, a.Ino, "", holdersFiles)
+	}
+	held := map[dc.NodeID]int64{}
+	for _, e := range entries {
+		if err != nil || e.Attr.Mode&file.TypeMask != file.Regular {
+			continue
+		}
+		c, _ := f.fs.cfg.Service.Content(ctx, e.Attr.Ino, 0) // it is a hint
+		for _, extent := range c.Extents {
+			for _, n := range extent.Nodes {
+				held[n] += extent.Len
+			}
+		}
+	}
+	return slices.SortedFunc(maps.Keys(held), func(a, b dc.NodeID) int { return cmp.Or(cmp.Compare(held[b], held[a]), cmp.Compare(a, b)) }), err
+}

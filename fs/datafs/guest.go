@@ -1,0 +1,77 @@
+package datafs
+
+import (
+	"context"
+	"maps"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+
+	"missingos/fs/synth"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// writeBit is set in the number of a handle that can write, so that it can be told of an earlier daemon's too.
+const writeBit = 1
+
+// Guest serves the same files to another FUSE connection, a task's (docs/design/0036). That has a kernel cache of its own, which all its descriptors bypass. left
+// is what leave gave in an earlier daemon. leave closes what the connection has open, when it serves no more.
+func (f *FS) Guest(door *synth.Door, left map[uint64]uint32) (_ fuse.RawFileSystem, leave func() (left map[uint64]uint32)) {
+	g := f.view(door)
+	g.guest, g.inherited = true, left
+	return g, g.leave
+}
+
+func (s *shared) view(door *synth.Door) *FS {
+	return &FS{RawFileSystem: fuse.NewDefaultRawFileSystem(), shared: s, door: door, handles: map[uint64]*handle{}, dirs: map[uint64]*dirHandle{}}
+}
+
+// leave gives the flags of those handles for writing of which nothing is lost.
+func (f *FS) leave() map[uint64]uint32 {
+	ctx, cancel := context.WithTimeout(dc.WithPrincipal(context.Background(), dc.System(f.cfg.Node)), dc.OpTimeout)
+	defer cancel()
+	left := map[uint64]uint32{}
+	maps.Copy(left, f.inherited)
+	for fh, h := range f.handles {
+		if h.writable && h.told(ctx, h.inode.sync(ctx)) == nil && h.condition().IsZero() {
+			left[fh] = h.flags
+		}
+		f.Release(nil, &fuse.ReleaseIn{Fh: fh})
+	}
+	for fh := range f.dirs {
+		f.ReleaseDir(&fuse.ReleaseIn{Fh: fh})
+	}
+	return left
+}
+
+// opened finds the handle of a file. One that an earlier daemon gave out is opened again, unless what it wrote may be lost.
+func (f *FS) opened(in *fuse.InHeader, node, fh uint64) (*handle, fuse.Status) {
+	if h := f.handle(fh); h != nil {
+		return h, fuse.OK
+	}
+	if !f.guest {
+		return nil, fuse.EBADF
+	}
+	f.reviving.Lock()
+	defer f.reviving.Unlock()
+	if h := f.handle(fh); h != nil {
+		return h, fuse.OK
+	}
+	ctx, stop := f.context(nil, in, dc.OpTimeout)
+	defer stop()
+	flags, safe := f.inherited[fh]
+	if !safe && fh&writeBit != 0 {
+		return nil, f.status(ctx, dc.Errorf(dc.Stale, "write", file.Ino(node).String(), "the node's daemon ended while the file was open, and what was not published may be lost; open it again"))
+	}
+	c, err := f.cfg.Service.Open(ctx, file.Ino(node), 0)
+	if err != nil {
+		return nil, f.status(ctx, err)
+	}
+	delete(f.inherited, fh)
+	h := f.newHandle(in, flags|unix.O_DIRECT, &c)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.handles[fh] = h
+	return h, fuse.OK
+}

@@ -1,0 +1,196 @@
+package fs
+
+import (
+	"maps"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+
+	"missingos/fs/synth"
+)
+
+const (
+	// wholeName is what the whole tree is called in a task's root, where no caller can ask for a name with a slash.
+	wholeName = "/"
+	// wayKey begins the keys of the directories that lead to grants; their paths follow.
+	wayKey = "granted/"
+)
+
+// grantedRoot holds the ways to the grants, whose ends [grants.Lookup] replaces by the real thing.
+func grantedRoot(cfg Config, door *synth.Door, whole synth.Dir, granted map[string]bool) synth.Dir {
+	hidden := []synth.Named{{Name: wholeName, Node: whole, Hidden: true}, {Name: ".dc", Node: newControl(Config{}, door), Hidden: true}}
+	if cfg.DataControl != nil {
+		hidden = append(hidden, synth.Named{Name: dataControlName, Node: cfg.DataControl, Hidden: true})
+	}
+	return way("", granted, hidden)
+}
+
+func way(prefix string, granted map[string]bool, children []synth.Named) synth.Dir {
+	for grant := range granted {
+		rest, below := strings.CutPrefix(grant, prefix)
+		name, _, _ := strings.Cut(rest, "/")
+		if below && !slices.ContainsFunc(children, func(c synth.Named) bool { return c.Name == name }) {
+			children = append(children, synth.Named{Name: name, Node: way(prefix+name+"/", granted, nil)})
+		}
+	}
+	return synth.Static(wayKey+prefix, children...)
+}
+
+// grants is the tree of a task with mounts. The kernel can name only nodes that it was given, so what is not granted needs no check. What is granted read-only
+// is refused by every call that opens for writing or changes a node.
+type grants struct {
+	*dispatch
+	guest    *synth.Guest
+	readOnly bool // some grant is
+
+	mu       sync.Mutex
+	writable map[uint64]uint64 // look-ups that the kernel has not forgotten, of the nodes that were reached through a grant for writing
+}
+
+func newGrants(d *dispatch, g *synth.Guest, writable map[uint64]uint64) *grants {
+	return &grants{dispatch: d, guest: g, writable: writable, readOnly: slices.Contains(slices.Collect(maps.Values(g.Grants)), false)}
+}
+
+// questions are the clone files that are written to in order to read.
+var questions = []string{"scan", "fetch", "watch"}
+
+func (g *grants) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
+	parent := g.synth.Key(h.NodeId)
+	prefix, onWay := strings.CutPrefix(parent, wayKey)
+	writable, granted := g.guest.Grants[prefix+name]
+	switch {
+	case name == "." || name == "..":
+		return fuse.ENOENT
+	case !onWay:
+		return g.learn(g.may(h.NodeId) || isControl(parent) && slices.Contains(questions, name), out, g.dispatch.Lookup(cancel, h, name, out))
+	case granted:
+		return g.learn(writable, out, g.walk(cancel, *h, prefix+name, out))
+	}
+	return g.synth.Lookup(cancel, h, name, out)
+}
+
+// isControl tells the key of a hidden control directory. That of a row's directory, which may have any name, ends in a slash.
+func isControl(key string) bool { return strings.HasSuffix(key, "/.dc") }
+
+// walk looks up a path in the whole tree, as the kernel would for the task's owner.
+func (g *grants) walk(cancel <-chan struct{}, h fuse.InHeader, grant string, out *fuse.EntryOut) fuse.Status {
+	names := strings.Split(grant, "/")
+	if names[0] != dataName {
+		names = append([]string{wholeName}, names...)
+	}
+	h.NodeId = synth.RootID
+	for i, name := range names {
+		st := fuse.EACCES
+		if i == 0 || h.NodeId&synth.IDBit == 0 || g.searches(&out.Attr) { // the data service checks for itself
+			st = g.dispatch.Lookup(cancel, &h, name, out)
+		}
+		if g.dispatch.Forget(h.NodeId, 1); st != fuse.OK {
+			return st
+		}
+		h.NodeId = out.NodeId
+	}
+	return fuse.OK
+}
+
+func (g *grants) searches(dir *fuse.Attr) bool {
+	bit := uint32(unix.S_IXOTH)
+	if dir.Uid == g.guest.UID {
+		bit = unix.S_IXUSR
+	} else if dir.Gid == g.guest.GID || slices.Contains(g.guest.Groups, dir.Gid) {
+		bit = unix.S_IXGRP
+	}
+	return g.guest.UID == 0 || dir.Mode&bit != 0
+}
+
+func (g *grants) learn(writable bool, out *fuse.EntryOut, st fuse.Status) fuse.Status {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if st == fuse.OK && writable && g.readOnly {
+		g.writable[out.NodeId]++
+	}
+	return st
+}
+
+func (g *grants) Forget(id, n uint64) {
+	g.dispatch.Forget(id, n)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.writable[id] -= min(n, g.writable[id]); g.writable[id] == 0 {
+		delete(g.writable, id)
+	}
+}
+
+func (g *grants) may(nodes ...uint64) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return !g.readOnly || !slices.ContainsFunc(nodes, func(id uint64) bool { return g.writable[id] == 0 })
+}
+
+// change does a call if all nodes may be changed. out is the node that it makes, or nil.
+func (g *grants) change(out *fuse.EntryOut, call func() fuse.Status, nodes ...uint64) fuse.Status {
+	if !g.may(nodes...) {
+		return fuse.EROFS
+	}
+	return g.learn(out != nil, out, call())
+}
+
+func (g *grants) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+	key := g.synth.Key(in.NodeId)
+	consumes := strings.HasPrefix(key, "topics/") && (path.Base(key) == "next" || path.Base(key) == "take")
+	if (consumes || in.Flags&(unix.O_ACCMODE|unix.O_TRUNC) != unix.O_RDONLY) && !g.may(in.NodeId) {
+		return fuse.EROFS
+	}
+	return g.dispatch.Open(cancel, in, out)
+}
+
+func (g *grants) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
+	return g.change(nil, func() fuse.Status { return g.dispatch.SetAttr(cancel, in, out) }, in.NodeId)
+}
+
+func (g *grants) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, name string, value []byte) fuse.Status {
+	return g.change(nil, func() fuse.Status { return g.dispatch.SetXAttr(cancel, in, name, value) }, in.NodeId)
+}
+
+func (g *grants) RemoveXAttr(cancel <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
+	return g.change(nil, func() fuse.Status { return g.dispatch.RemoveXAttr(cancel, in, name) }, in.NodeId)
+}
+
+func (g *grants) Unlink(cancel <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
+	return g.change(nil, func() fuse.Status { return g.dispatch.Unlink(cancel, in, name) }, in.NodeId)
+}
+
+func (g *grants) Rmdir(cancel <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
+	return g.change(nil, func() fuse.Status { return g.dispatch.Rmdir(cancel, in, name) }, in.NodeId)
+}
+
+func (g *grants) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName string) fuse.Status {
+	return g.change(nil, func() fuse.Status { return g.dispatch.Rename(cancel, in, name, newName) }, in.NodeId, in.Newdir)
+}
+
+func (g *grants) Mknod(cancel <-chan struct{}, in *fuse.MknodIn, name string, out *fuse.EntryOut) fuse.Status {
+	return g.change(out, func() fuse.Status { return g.dispatch.Mknod(cancel, in, name, out) }, in.NodeId)
+}
+
+func (g *grants) Mkdir(cancel <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
+	return g.change(out, func() fuse.Status { return g.dispatch.Mkdir(cancel, in, name, out) }, in.NodeId)
+}
+
+func (g *grants) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) fuse.Status {
+	return g.change(out, func() fuse.Status { return g.dispatch.Link(cancel, in, name, out) }, in.NodeId, in.Oldnodeid)
+}
+
+func (g *grants) Symlink(cancel <-chan struct{}, in *fuse.InHeader, target, name string, out *fuse.EntryOut) fuse.Status {
+	return g.change(out, func() fuse.Status { return g.dispatch.Symlink(cancel, in, target, name, out) }, in.NodeId)
+}
+
+func (g *grants) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
+	return g.change(&out.EntryOut, func() fuse.Status { return g.dispatch.Create(cancel, in, name, out) }, in.NodeId)
+}
+
+func (g *grants) Tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateOut) fuse.Status {
+	return g.change(&out.EntryOut, func() fuse.Status { return g.dispatch.Tmpfile(cancel, in, out) }, in.NodeId)
+}

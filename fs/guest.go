@@ -1,0 +1,124 @@
+package fs
+
+import (
+	"encoding/json"
+	"strings"
+	"sync"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+
+	"missingos/fs/synth"
+	"missingos/srv/dc"
+)
+
+// A legacy is what a daemon leaves to the next of a task's connection.
+type legacy struct {
+	Handles  map[uint64]uint32
+	Writable map[uint64]uint64
+}
+
+// Serve shows the tree to a task, on a FUSE device that is mounted for it and stays the caller's (docs/design/0036). left is what Close gave in an earlier daemon,
+// if anything. tie is called with true before the task gets its first lock, and with false when it has closed all files that it has locked.
+func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) error) (*Served, error) {
+	var state legacy
+	if json.Unmarshal(left, &state) != nil {
+		state = legacy{Writable: map[uint64]uint64{}}
+	}
+	door := synth.NewGuestDoor(m.cfg.Node, m.log, g)
+	root := newRoot(m.cfg, door)
+	if len(g.Grants) > 0 {
+		root = grantedRoot(m.cfg, door, root, g.Grants)
+	}
+	d, leave := &dispatch{synth: synth.NewServer(door, root)}, func() map[uint64]uint32 { return nil }
+	if m.cfg.DataGuest != nil {
+		d.data, leave = m.cfg.DataGuest(door, state.Handles)
+	}
+	var tree fuse.RawFileSystem = d
+	if len(g.Grants) > 0 {
+		tree = newGrants(d, g, state.Writable)
+	}
+	options := mountOptions(m.cfg, m.log)
+	options.DisableReadDirPlus = true // every node is to come through Lookup
+	t := &ties{RawFileSystem: tree, synth: d.synth, tie: tie, held: map[tied]bool{}}
+	c, err := connect(device, fuse.NewProtocolServer(t, options), m.server.KernelSettings())
+	if err != nil {
+		return nil, dc.Errorf(dc.Internal, "mount", g.Job, "%v", err)
+	}
+	return &Served{c, d.synth, leave, state}, nil
+}
+
+// Served is the tree of a task.
+type Served struct {
+	connection *connection
+	synth      *synth.Server
+	leave      func() map[uint64]uint32
+	state      legacy
+}
+
+// Idle tells whether every file that was opened has been released, and so has had all its effects.
+func (s *Served) Idle() bool { return s.connection.files.Load() == 0 }
+
+// Close ends the service, and gives what the next daemon needs to go on with it.
+func (s *Served) Close() (left []byte) {
+	s.connection.close()
+	s.state.Handles = s.leave() // first: it may have been written under a lock of /dc/lock
+	s.synth.Close()
+	left, _ = json.Marshal(s.state)
+	return left
+}
+
+// ties tells when a task has something that ends with this daemon without its noticing: a lock, or a file of /dc/lock that may be ephemeral.
+type ties struct {
+	fuse.RawFileSystem
+	synth *synth.Server
+	tie   func(bool) error
+
+	mu   sync.Mutex
+	held map[tied]bool
+}
+
+type tied struct{ node, handle uint64 }
+
+func (t *ties) hold(node, handle uint64) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.held) == 0 && t.tie(true) != nil {
+		return false
+	}
+	t.held[tied{node, handle}] = true
+	return true
+}
+
+func (t *ties) SetLk(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
+	if in.Lk.Typ != unix.F_UNLCK && !t.hold(in.NodeId, in.Fh) {
+		return fuse.Status(unix.ENOLCK)
+	}
+	return t.RawFileSystem.SetLk(cancel, in)
+}
+
+func (t *ties) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
+	if in.Lk.Typ != unix.F_UNLCK && !t.hold(in.NodeId, in.Fh) {
+		return fuse.Status(unix.ENOLCK)
+	}
+	return t.RawFileSystem.SetLkw(cancel, in)
+}
+
+func (t *ties) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
+	st := t.RawFileSystem.Create(cancel, in, name, out)
+	if st == fuse.OK && strings.HasPrefix(t.synth.Key(out.NodeId), "lock/") && !t.hold(out.NodeId, out.Fh) {
+		return fuse.EIO // the connection is being closed, and the file with it
+	}
+	return st
+}
+
+func (t *ties) Release(cancel <-chan struct{}, in *fuse.ReleaseIn) {
+	t.RawFileSystem.Release(cancel, in)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if h := (tied{in.NodeId, in.Fh}); t.held[h] {
+		if delete(t.held, h); len(t.held) == 0 {
+			_ = t.tie(false)
+		}
+	}
+}

@@ -1,0 +1,115 @@
+package jobfs
+
+import (
+	"context"
+	"fmt"
+	"os/user"
+	"strconv"
+	"strings"
+	"time"
+
+	"missingos/fs/synth"
+	"missingos/scheduler/jobspec"
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+)
+
+// control is /dc/jobs/.dc.
+func (r *room) control() synth.Dir {
+	const k = base + "/.dc"
+	return synth.Static(k,
+		synth.Named{Name: "ctl", Node: synth.Ctl(k+"/ctl", synth.CtlSpec{Attr: synth.Attr{Mode: 0o644}, Settings: r.settings, Commands: []synth.Command{
+			{Name: "keep", Usage: "DURATION", Do: r.keep},
+			{Name: "quota", Usage: "USER [cpu=N] [memory=SIZE] [disk=SIZE] [gpu=N] [tasks=N]", Do: r.quota},
+		}})},
+		synth.Named{Name: "ps", Node: table(k+"/ps", "job type phase desired running ready pending succeeded failed version owner submitted", r.ps)},
+		synth.Named{Name: "nodes", Node: table(k+"/nodes", "node state tasks cpu cpu-reserved cpu-slack cpu-lent memory memory-reserved memory-slack memory-lent", r.nodes)},
+	)
+}
+
+func (r *room) settings(ctx context.Context) ([]byte, error) {
+	s, err := r.jobs.Configure(ctx, nil)
+	text := fmt.Appendf(nil, "keep %v\n", time.Duration(s.GetKeepMs())*time.Millisecond)
+	for _, q := range s.GetQuotas() {
+		text = fmt.Appendf(text, "quota %d", q.Uid)
+		for i, most := range work.AmountOf(q.Most) {
+			if res := work.Resource(i); most > 0 {
+				text = fmt.Appendf(text, " %s=%s", res, res.Format(most))
+			}
+		}
+		text = append(text, '\n')
+	}
+	return text, err
+}
+
+func (r *room) keep(ctx context.Context, args []string) error {
+	d, err := synth.Duration(strings.Join(args, " "), jobspec.MaxTime)
+	if err == nil {
+		_, err = r.jobs.Configure(ctx, &work.Settings{KeepMs: max(d, time.Second).Milliseconds()})
+	}
+	return err
+}
+
+func (r *room) quota(ctx context.Context, args []string) error {
+	if len(args) == 0 {
+		return dc.Errorf(dc.Invalid, "", "", "no user given")
+	}
+	if u, err := user.Lookup(args[0]); err == nil {
+		args[0] = u.Uid
+	}
+	uid, err := strconv.ParseUint(args[0], 10, 32)
+	if err != nil {
+		return dc.Errorf(dc.Invalid, "", "", "%q is no user of this node, and no uid", args[0])
+	}
+	var most work.Amount
+	for _, word := range args[1:] {
+		err := fmt.Errorf("%q is not RESOURCE=AMOUNT", word)
+		for res := range work.Resources {
+			if amount, ok := strings.CutPrefix(word, res.String()+"="); ok {
+				if most[res], err = jobspec.ParseAmount(res, amount); err == nil && most[res] == 0 {
+					err = fmt.Errorf("%s: a quota is more than nothing; leave it out for no limit", word)
+				}
+			}
+		}
+		if err != nil {
+			return dc.Errorf(dc.Invalid, "", "", "%w", err)
+		}
+	}
+	_, err = r.jobs.Configure(ctx, &work.Settings{Quotas: []*work.Quota{{Uid: uint32(uid), Most: most.Slice()}}})
+	return err
+}
+
+func (r *room) ps() func(context.Context) ([]byte, error) {
+	after := ""
+	return func(ctx context.Context) (text []byte, err error) {
+		jobs, err := r.jobs.List(ctx, after, dc.MaxScanPage)
+		for _, j := range jobs {
+			after = j.Name
+			text = fmt.Appendln(text, j.Name, work.Word(j.Kind), phase(j), j.Count, j.Running, j.Ready, j.Pending(), j.Succeeded, j.Failed, j.Version, j.Owner.GetUid(), stamp(j.SubmittedMs))
+		}
+		return text, err
+	}
+}
+
+func (r *room) nodes() func(context.Context) ([]byte, error) {
+	seen := 0
+	return func(ctx context.Context) (text []byte, err error) {
+		loads, err := r.jobs.Loads(ctx, seen)
+		seen += len(loads)
+		for _, l := range loads {
+			row := []any{l.Node.Name, "up", l.Reserved[work.Slots] + l.Lent[work.Slots]}
+			if !l.Node.Live {
+				row[1] = "down"
+			} else if l.Node.Draining {
+				row[1] = "draining"
+			}
+			for _, res := range []work.Resource{work.CPU, work.Memory} {
+				for _, amount := range [][]int64{l.Node.Capacity, l.Reserved, l.Slack, l.Lent} {
+					row = append(row, res.Format(work.AmountOf(amount)[res]))
+				}
+			}
+			text = fmt.Appendln(text, row...)
+		}
+		return text, err
+	}
+}

@@ -1,0 +1,48 @@
+package jobfs
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"missingos/fs/synth"
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+)
+
+const maxExecBytes = 2 * dc.MiB
+
+const execUsage = `# Write a line for the shell and read what it prints inside the task: exec 3<>exec; echo 'ps ax' >&3; cat <&3
+# Or write {"command":["cat"],"stdin":BASE64} and read lines {"stdout":BASE64}, {"stderr":BASE64}, and at last {"exit":N}.
+`
+
+func (t task) exec(ctx context.Context, request []byte) (synth.Source, error) {
+	if err := synth.Granted(ctx, ""); err != nil { // the other task may have more
+		return nil, err
+	}
+	now, _, err := t.read(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if now.State != work.Task_RUNNING {
+		return nil, dc.Errorf(dc.Invalid, "exec", t.job.record.Name, "task %d is %s, not running", t.index, work.Word(now.State))
+	}
+	e := &work.Exec{}
+	framed := json.Unmarshal(request, e) == nil
+	if e.Attempt = t.attempt(now); !framed {
+		e.Command = []string{"/bin/sh", "-c", string(request)}
+	}
+	return synth.Pipe(ctx, func(ctx context.Context, emit func([]byte) error) error {
+		return t.job.room.jobs.Exec(ctx, dc.NodeID(now.Node), e, func(out *work.ExecOutput) error {
+			text := slices.Concat(out.Stdout, out.Stderr)
+			if framed {
+				text, _ = json.Marshal(out)
+				text = append(text, '\n')
+			} else if out.GetExit() != 0 {
+				text = fmt.Appendf(text, "[exit %d]\n", out.GetExit())
+			}
+			return emit(text)
+		})
+	}), nil
+}

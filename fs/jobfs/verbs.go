@@ -1,0 +1,65 @@
+package jobfs
+
+import (
+	"context"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/fs/synth"
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+)
+
+// What may follow a verb.
+const (
+	nothing  = ""
+	aSignal  = "SIGNAL"
+	aCount   = "N"
+	aVersion = "[VERSION]"
+	aTask    = "TASK"
+)
+
+func (j *job) verbs() []synth.Command {
+	return append(j.taskVerbs(nil),
+		j.verb("start", work.Control_START, nothing, nil), j.verb("scale", work.Control_SCALE, aCount, nil),
+		j.verb("rollback", work.Control_ROLLBACK, aVersion, nil), j.verb("promote", work.Control_PROMOTE, nothing, nil),
+		j.verb("pause", work.Control_PAUSE, nothing, nil), j.verb("thaw", work.Control_THAW, nothing, nil), j.verb("drain-task", work.Control_MOVE, aTask, nil))
+}
+
+// taskVerbs are those of one task, or for nil of all.
+func (j *job) taskVerbs(task *uint32) []synth.Command {
+	return []synth.Command{
+		j.verb("stop", work.Control_STOP, nothing, task), j.verb("kill", work.Control_KILL, nothing, task),
+		j.verb("restart", work.Control_RESTART, nothing, task), j.verb("signal", work.Control_SIGNAL, aSignal, task),
+	}
+}
+
+func (j *job) verb(name string, verb work.Control_Verb, takes string, task *uint32) synth.Command {
+	return synth.Command{Name: name, Usage: takes, Do: func(ctx context.Context, args []string) error {
+		n, ok := argument(takes, strings.Join(args, " "))
+		if !ok {
+			return dc.Errorf(dc.Invalid, "", "", "want: %s", strings.TrimSpace(name+" "+takes))
+		}
+		c := &work.Control{Job: j.id, Verb: verb, Number: n, Task: task}
+		if takes == aTask {
+			c.Task = &n
+		}
+		return j.room.jobs.Control(ctx, c)
+	}}
+}
+
+func argument(takes, word string) (_ uint32, ok bool) {
+	const lastSignal = 64
+	n, err := strconv.ParseUint(word, 10, 31)
+	switch {
+	case word == "":
+		return 0, takes == nothing || takes == aVersion
+	case takes != aSignal:
+		return uint32(n), err == nil && takes != nothing
+	case err != nil:
+		n = uint64(unix.SignalNum("SIG" + strings.TrimPrefix(strings.ToUpper(word), "SIG")))
+	}
+	return uint32(n), n > 0 && n <= lastSignal
+}

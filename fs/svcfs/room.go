@@ -1,0 +1,90 @@
+// Package svcfs is the room /dc/svc, the portmapper: a file for each live service, with a line for each of its tasks that is ready, and _wait/NAME, which
+// blocks until there is one. It keeps nothing.
+package svcfs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"missingos/fs/synth"
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+)
+
+// Services is what the room needs; *client.Jobs has it.
+type Services interface {
+	List(ctx context.Context, after string, limit int) ([]*work.Job, error)
+	Endpoints(ctx context.Context, name string) ([]*work.Endpoint, error)
+}
+
+const (
+	waitName  = "_wait"
+	firstLook = 10 * time.Millisecond
+	lastLook  = 500 * time.Millisecond // to which the pause between two looks of _wait grows
+)
+
+// New makes the directory.
+func New(s Services) synth.Dir { return room{synth.Static("svc"), s} }
+
+type room struct {
+	synth.Node
+	services Services
+}
+
+func (r room) Lookup(_ context.Context, name string) (synth.Node, error) {
+	if name == waitName {
+		return waiting{synth.Static("svc/" + waitName), r}, nil
+	}
+	return synth.Value("svc/"+name, synth.ValueSpec{Read: func(ctx context.Context) ([]byte, error) { return r.read(ctx, name) }}), nil // its size tells if it is there
+}
+
+func (r room) read(ctx context.Context, name string) (text []byte, err error) {
+	endpoints, err := r.services.Endpoints(ctx, name)
+	for _, e := range endpoints {
+		text = fmt.Appendf(text, "%s %d %s healthy\n", e.Address, e.Task, e.Node)
+	}
+	return text, err
+}
+
+func (r room) List(ctx context.Context, after string, limit int) (list []synth.DirEntry, err error) {
+	for len(list) < limit {
+		jobs, err := r.services.List(ctx, after, dc.MaxScanPage)
+		if err != nil || len(jobs) == 0 {
+			return list, err
+		}
+		for _, j := range jobs {
+			if after = j.Name; j.Kind.Endless() && !j.Ended() {
+				list = append(list, synth.DirEntry{Name: j.Name, Key: "svc/" + j.Name})
+			}
+		}
+	}
+	return list[:limit], nil
+}
+
+// waiting has every name, and lists none.
+type waiting struct {
+	synth.Dir
+	room room
+}
+
+func (w waiting) Lookup(_ context.Context, name string) (synth.Node, error) {
+	return synth.Stream(w.Key()+"/"+name, synth.StreamSpec{Open: func(context.Context, uint32) (synth.Source, error) {
+		return synth.Once(func(ctx context.Context) ([]byte, error) { return w.wait(ctx, name) }), nil
+	}}), nil
+}
+
+func (w waiting) wait(ctx context.Context, name string) ([]byte, error) {
+	for pause := firstLook; ; pause = min(pause*5/4, lastLook) {
+		text, err := w.room.read(ctx, name)
+		if len(text) > 0 || err != nil && !errors.Is(err, dc.NotFound) && !errors.Is(err, dc.Unavailable) {
+			return text, err
+		}
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}

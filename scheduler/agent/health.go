@@ -1,0 +1,101 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"time"
+
+	"missingos/scheduler/driver/shim"
+	"missingos/scheduler/jobspec"
+	"missingos/srv/dc/work"
+)
+
+// firstCheck is when a task is checked first; from then on the pause doubles up to the interval.
+const firstCheck = 50 * time.Millisecond
+
+// checkReady reports when the task passes, and when it has failed often enough.
+func (t *task) checkReady(ctx context.Context, c *jobspec.Check) {
+	ready := false
+	t.check(ctx, c, func(failures int, err error) {
+		switch {
+		case err == nil && !ready:
+			ready = true
+			t.tellRunning(true, t.process.Note())
+		case failures == c.Failures:
+			ready = false
+			t.tellRunning(false, fmt.Sprintf("not ready: %.300v", err))
+		}
+	})
+}
+
+// checkAlive ends a task that has failed often enough.
+func (t *task) checkAlive(ctx context.Context, c *jobspec.Check) {
+	spared := time.Now().Add(c.Grace)
+	t.check(ctx, c, func(failures int, err error) {
+		switch {
+		case err == nil:
+			spared = time.Time{}
+		case failures >= c.Failures && time.Now().After(spared):
+			t.process.Order(shim.Order{Fail: fmt.Sprintf("its liveness check failed %d times: %.300v", failures, err)})
+		}
+	})
+}
+
+// check tells every result, with the failures in a row. What a paused task does not answer does not count.
+func (t *task) check(ctx context.Context, c *jobspec.Check, tell func(failures int, err error)) {
+	unfit := func() bool { o := t.orders(); return o.as == nil || o.as.Paused || ctx.Err() != nil }
+	failures := 0
+	for pause := firstCheck; await(ctx, time.After(pause)); pause = min(2*pause, c.Interval) {
+		if unfit() {
+			continue
+		}
+		err := t.probe(ctx, c)
+		if unfit() {
+			continue
+		}
+		if failures++; err == nil {
+			failures, pause = 0, c.Interval
+		}
+		tell(failures, err)
+	}
+}
+
+// direct uses no proxy, keeps no connection, and follows no redirect.
+var direct = &http.Transport{DisableKeepAlives: true, MaxResponseHeaderBytes: 64 << 10}
+
+func (t *task) probe(ctx context.Context, c *jobspec.Check) error {
+	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
+	defer cancel()
+	if len(c.Command) > 0 {
+		return t.process.Exec(ctx, &work.Exec{Command: c.Command}, func(out *work.ExecOutput) error {
+			if out.GetExit() != 0 {
+				return fmt.Errorf("exit status %d", out.GetExit())
+			}
+			return nil
+		})
+	}
+	job := t.process.Task()
+	address := net.JoinHostPort(t.agent.node.Load().Host, fmt.Sprint(job.Ports[job.Spec.Port(cmp.Or(c.TCP, c.Port))]))
+	if c.TCP != "" {
+		conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+		if err != nil {
+			return err
+		}
+		return conn.Close()
+	}
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+c.HTTP, nil)
+	if err != nil {
+		return err
+	}
+	answer, err := direct.RoundTrip(request)
+	if err != nil {
+		return err
+	}
+	if answer.Body.Close(); answer.StatusCode >= http.StatusBadRequest {
+		return fmt.Errorf("HTTP status %d", answer.StatusCode) // the path may hold a secret
+	}
+	return nil
+}

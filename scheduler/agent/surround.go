@@ -1,0 +1,104 @@
+package agent
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"strings"
+
+	"missingos/scheduler/driver"
+	"missingos/scheduler/jobspec"
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+)
+
+// A numbered is a port or a GPU.
+type numbered struct {
+	gpu    bool
+	number uint32
+}
+
+// surround gives a task its variables, and ports and GPUs, which it holds from then on.
+func (t *task) surround(as *work.Assignment) (*driver.Task, error) {
+	spec, err := t.agent.parse(as.Spec)
+	if err != nil {
+		return nil, err
+	}
+	a, id := t.agent, t.attempt
+	job := &driver.Task{Attempt: id, Job: as.Name, Fence: t.fence, Owner: as.Owner, Text: as.Spec, Spec: spec, Env: map[string]string{}}
+	for name, value := range map[string]any{
+		"JOB": as.Name, "TASK": id.Task, "INDEX": spec.Index(id.Task), "COUNT": as.Count, "NODE": a.node.Load().Name, "ADDRESS": a.node.Load().Host,
+		"ATTEMPT": id.Number, "FENCE": t.fence, "FENCE_LOCK": work.LockName(id.Job, id.Task),
+	} {
+		job.Env["DC_"+name] = fmt.Sprint(value)
+	}
+	for _, p := range spec.Ports {
+		port := uint32(p.Number)
+		if port == 0 {
+			if port = a.freePort(); port == 0 {
+				a.hold(job, false)
+				return nil, errors.New("no port is free")
+			}
+		}
+		job.Ports, job.Env["PORT_"+strings.ToUpper(p.Name)] = append(job.Ports, port), fmt.Sprint(port)
+	}
+	var gpus []string
+	for n := uint32(0); int64(len(gpus)) < spec.Need[work.GPU]; n++ {
+		if a.claim(numbered{true, n}) {
+			job.GPUs, gpus = append(job.GPUs, n), append(gpus, fmt.Sprint(n))
+			job.Env["CUDA_VISIBLE_DEVICES"] = strings.Join(gpus, ",")
+		}
+	}
+	return job, nil
+}
+
+// parse remembers the last spec: the tasks of an array come one after the other.
+func (a *Agent) parse(text []byte) (*jobspec.Spec, error) {
+	if last := a.parsed.Load(); last != nil && bytes.Equal(last.Text, text) {
+		return last.Spec, nil
+	}
+	spec, err := jobspec.Parse(text)
+	if err == nil {
+		a.parsed.Store(&driver.Task{Text: text, Spec: spec})
+	}
+	return spec, err
+}
+
+// freePort claims a port that neither a task has nor another program listens on; 0 if there is none.
+func (a *Agent) freePort() uint32 {
+	const ports = 1<<16 - dc.FirstDynamicPort
+	first := rand.Uint32N(ports)
+	for i := range uint32(ports) {
+		port := dc.FirstDynamicPort + (first+i)%ports
+		if !a.claim(numbered{number: port}) {
+			continue
+		}
+		if l, err := net.Listen("tcp", fmt.Sprintf(":%d", port)); err == nil {
+			l.Close()
+			return port
+		}
+		a.hold(&driver.Task{Ports: []uint32{port}}, false)
+	}
+	return 0
+}
+
+func (a *Agent) claim(n numbered) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	was := a.held[n]
+	a.held[n] = true
+	return !was
+}
+
+func (a *Agent) hold(t *driver.Task, held bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, n := range t.Ports {
+		a.held[numbered{false, n}] = held
+	}
+	for _, n := range t.GPUs {
+		a.held[numbered{true, n}] = held
+	}
+}

@@ -1,0 +1,93 @@
+package driver
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	specs "github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/driver/shim"
+	"missingos/scheduler/jobspec"
+)
+
+// bundle unpacks the task's image and writes what the runtime is to make of it.
+func (p *Process) bundle(ctx context.Context) error {
+	d, t := p.driver, p.Task()
+	img, err := d.images.Get(ctx, d.cfg.Data(ctx, t.Owner), strings.TrimPrefix(path.Clean(t.Spec.Image), jobspec.DataPath), t.Owner.Uid)
+	if err != nil {
+		return fmt.Errorf("image %s: %w", t.Spec.Image, err)
+	}
+	if p.describe(img.Config.Env); len(p.Command) == 0 {
+		p.Command = slices.Concat(img.Config.Entrypoint, img.Config.Cmd)
+	}
+	if len(p.Command) == 0 {
+		return fmt.Errorf("image %s names no command, and the spec does not either", t.Spec.Image)
+	}
+	p.Runtime = d.runtime
+	if p.Image, err = filepath.Rel(p.dir, img.Root); err != nil {
+		return err
+	}
+	if err := os.Mkdir(p.path(shim.BundleDir), 0o755); err != nil {
+		return err
+	}
+	return writeJSON(p.path(shim.BundleDir+"/config.json"), p.container(path.Join("/", cmp.Or(img.Config.WorkingDir, shim.WorkPath))))
+}
+
+// container confines as the built-in sandbox does. Its pid, ipc and uts namespaces are the shim's.
+func (p *Process) container(cwd string) *specs.Spec {
+	capabilities := &specs.LinuxCapabilities{}
+	if low := []string{"CAP_NET_BIND_SERVICE"}; p.UID == 0 {
+		capabilities = &specs.LinuxCapabilities{Bounding: low, Effective: low, Permitted: low}
+	}
+	return &specs.Spec{
+		Version: "1.0.2", Root: &specs.Root{Path: "rootfs"}, Mounts: p.mounts(),
+		Process: &specs.Process{
+			User: specs.User{UID: p.UID, GID: p.GID, AdditionalGids: p.Groups}, Args: p.Command, Env: p.Env, Cwd: cwd, Capabilities: capabilities, NoNewPrivileges: true,
+		},
+		Linux: &specs.Linux{
+			Namespaces: []specs.LinuxNamespace{{Type: specs.MountNamespace}}, Seccomp: seccomp(),
+			ReadonlyPaths: []string{"/proc/sys", "/proc/sysrq-trigger", "/proc/irq", "/proc/bus", "/proc/fs", "/proc/acpi", "/proc/scsi", "/proc/1"},
+		},
+	}
+}
+
+func (p *Process) mounts() []specs.Mount {
+	mounts := []specs.Mount{
+		{Destination: "/proc", Type: "proc", Source: "proc"},
+		{Destination: "/sys", Type: "sysfs", Source: "sysfs", Options: []string{"ro", "nosuid", "nodev", "noexec"}},
+		{Destination: "/dev", Type: "tmpfs", Source: "tmpfs", Options: []string{"nosuid", "mode=755", "size=1m"}},
+	}
+	shared := []string{"/dev/pts", "/dev/shm", "/tmp", shim.WorkPath, shim.TreePath}
+	fromHost := []string{"/etc/resolv.conf", "/etc/hosts"}
+	if p.GPUs {
+		fromHost = append(fromHost, shim.GPUDevices()...)
+	}
+	for _, path := range fromHost {
+		if info, err := os.Stat(path); err == nil && !info.IsDir() {
+			shared = append(shared, path)
+		}
+	}
+	for _, path := range shared { // as the sandbox has them, read-only or not
+		mounts = append(mounts, specs.Mount{Destination: path, Type: "bind", Source: path, Options: []string{"bind"}})
+	}
+	return mounts
+}
+
+func seccomp() *specs.LinuxSeccomp {
+	var denied []string
+	for _, call := range shim.Denied {
+		denied = append(denied, call.Name)
+	}
+	return &specs.LinuxSeccomp{DefaultAction: specs.ActAllow, Syscalls: []specs.LinuxSyscall{
+		{Names: denied, Action: specs.ActErrno},
+		{Names: []string{"clone3"}, Action: specs.ActErrno, ErrnoRet: new(uint(unix.ENOSYS))}, // its flags cannot be seen; programs fall back to clone
+		{Names: []string{"clone"}, Action: specs.ActErrno, Args: []specs.LinuxSeccompArg{{Value: unix.CLONE_NEWUSER, ValueTwo: unix.CLONE_NEWUSER, Op: specs.OpMaskedEqual}}},
+	}}
+}

@@ -1,0 +1,118 @@
+package driver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/driver/shim"
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+)
+
+// execLinger is how long the output of a command that has ended may be silent: what it has left behind may keep it open.
+const execLinger = time.Second
+
+// Exec runs a command as the attempt's own was run, and blocks until it has ended. The end of ctx kills it.
+func (d *Driver) Exec(ctx context.Context, e *work.Exec, emit func(*work.ExecOutput) error) error {
+	p := d.process(e.Attempt.Name())
+	if p == nil || len(e.Command) == 0 {
+		return dc.Errorf(dc.Invalid, "exec", e.Attempt.Name(), "the task does not run, or no command is given")
+	}
+	return p.Exec(ctx, e, emit)
+}
+
+// Exec is [Driver.Exec]. Calls of emit do not overlap; the last has the exit status.
+func (p *Process) Exec(ctx context.Context, e *work.Exec, emit func(*work.ExecOutput) error) error {
+	if !p.touch() {
+		return dc.Errorf(dc.Invalid, "exec", p.name, "the task has ended")
+	}
+	conn, err := p.dial()
+	if err != nil {
+		return dc.Errorf(dc.Invalid, "exec", p.name, "the task does not run: %v", err)
+	}
+	defer conn.Close()
+	pipes, err := p.sendExec(conn, p.expand(e.Command))
+	hangUp := func() {
+		for _, f := range append(pipes[:], conn.File) {
+			f.Close()
+		}
+	}
+	defer hangUp()
+	if err != nil {
+		return dc.Errorf(dc.Invalid, "exec", p.name, "%v", err)
+	}
+	defer context.AfterFunc(ctx, hangUp)()
+	r := &relay{emit: emit}
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		_, _ = pipes[0].Write(e.Stdin) // it need not read
+		pipes[0].Close()
+	})
+	wg.Go(func() { r.pass(pipes[1], func(b []byte) *work.ExecOutput { return &work.ExecOutput{Stdout: b} }) })
+	wg.Go(func() { r.pass(pipes[2], func(b []byte) *work.ExecOutput { return &work.ExecOutput{Stderr: b} }) })
+	var exit shim.Exit
+	_, err = conn.Receive(&exit)
+	r.ended.Store(true)
+	for _, f := range pipes {
+		_ = f.SetDeadline(time.Now().Add(execLinger))
+	}
+	if wg.Wait(); err != nil {
+		return cmp.Or(ctx.Err(), error(dc.Errorf(dc.Stale, "exec", p.name, "the task has ended, or not begun")))
+	}
+	last := &work.ExecOutput{Exit: new(int32(exit.Code))}
+	if exit.Cause == shim.Failed {
+		last.Stderr = []byte(exit.Reason + "\n")
+	}
+	return emit(last)
+}
+
+// sendExec hands the shim a command with new pipes, and gives their other ends.
+func (p *Process) sendExec(conn *shim.Conn, command []string) (ours [3]*os.File, err error) {
+	var theirs []int
+	for i := range ours {
+		var ends [2]int
+		if err := unix.Pipe2(ends[:], unix.O_CLOEXEC); err != nil {
+			return ours, err
+		}
+		if i == 0 {
+			ends[0], ends[1] = ends[1], ends[0]
+		}
+		defer unix.Close(ends[1])
+		_ = unix.Fchown(ends[1], int(p.UID), int(p.GID))
+		err = errors.Join(err, unix.SetNonblock(ends[0], true))
+		ours[i], theirs = os.NewFile(uintptr(ends[0]), "exec"), append(theirs, ends[1])
+	}
+	return ours, cmp.Or(err, conn.Send(shim.Order{Exec: command}, theirs...))
+}
+
+type relay struct {
+	ended atomic.Bool
+	mu    sync.Mutex
+	emit  func(*work.ExecOutput) error
+}
+
+func (r *relay) pass(pipe *os.File, wrap func([]byte) *work.ExecOutput) {
+	defer pipe.Close()
+	for {
+		if r.ended.Load() {
+			_ = pipe.SetDeadline(time.Now().Add(execLinger))
+		}
+		buf := make([]byte, 16*dc.KiB)
+		n, err := pipe.Read(buf)
+		if err == nil {
+			r.mu.Lock()
+			err = r.emit(wrap(buf[:n]))
+			r.mu.Unlock()
+		}
+		if err != nil {
+			return
+		}
+	}
+}

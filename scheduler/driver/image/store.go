@@ -1,0 +1,174 @@
+// Package image unpacks images onto a node's disk, once for all its tasks: an OCI layout, a root directory, or a tar of either, plain, gzip or zstd.
+//
+// Images are not trusted. Nothing is written outside their directory, and devices, set-id bits and extended attributes are left out. It does not pull from
+// registries.
+package image
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"sync"
+	"time"
+
+	oci "github.com/opencontainers/image-spec/specs-go/v1"
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// An Image is unpacked.
+type Image struct {
+	Root   string // never written to
+	Config oci.ImageConfig
+}
+
+// A Store keeps images. It is safe for concurrent use.
+type Store struct {
+	dir string
+
+	mu   sync.Mutex
+	busy map[string]chan struct{} // closed when who unpacks or removes it is done
+}
+
+const (
+	rootDir    = "root"
+	configFile = "config" // written last
+	keepUnused = 24 * time.Hour
+)
+
+// NewStore makes one in dir.
+func NewStore(dir string) *Store { return &Store{dir: dir, busy: map[string]chan struct{}{}} }
+
+// Get gives the image at name as it is now. Users share none: what one could read proves nothing of another.
+func (s *Store) Get(ctx context.Context, from fs.FS, name string, uid uint32) (*Image, error) {
+	key, err := fingerprint(from, name, uid)
+	if err != nil {
+		return nil, err
+	}
+	for wait := s.claim(key); wait != nil; wait = s.claim(key) {
+		select {
+		case <-wait:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+	defer s.release(key)
+	dir := filepath.Join(s.dir, key)
+	img := &Image{Root: filepath.Join(dir, rootDir)}
+	if readJSON(os.DirFS(dir), configFile, &img.Config) == nil {
+		return img, os.Chtimes(dir, time.Time{}, time.Now())
+	}
+	if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o700)); err != nil {
+		return nil, err
+	}
+	if err := img.unpack(ctx, from, name); err != nil {
+		return nil, errors.Join(err, os.RemoveAll(dir))
+	}
+	return img, img.commit(dir)
+}
+
+// claim gives nil if the key is the caller's now, and else what to wait for.
+func (s *Store) claim(key string) <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	wait := s.busy[key]
+	if wait == nil {
+		s.busy[key] = make(chan struct{})
+	}
+	return wait
+}
+
+func (s *Store) release(key string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	close(s.busy[key])
+	delete(s.busy, key)
+}
+
+// fingerprint changes when the image does. Of a layout the index says all.
+func fingerprint(from fs.FS, name string, uid uint32) (string, error) {
+	if isLayout(from, name) {
+		name = path.Join(name, oci.ImageIndexFile)
+	}
+	sum := sha256.New()
+	err := fs.WalkDir(from, name, func(name string, e fs.DirEntry, err error) error {
+		var info fs.FileInfo
+		if err == nil {
+			info, err = e.Info()
+		}
+		if err == nil {
+			a, _ := info.Sys().(file.Attr)
+			fmt.Fprintln(sum, uid, name, info.Size(), info.ModTime().UnixNano(), a.Ino, a.Version, a.Ctime)
+		}
+		return err
+	})
+	return fmt.Sprintf("%x", sum.Sum(nil)[:16]), err
+}
+
+func (img *Image) unpack(ctx context.Context, from fs.FS, name string) error {
+	info, err := fs.Stat(from, name)
+	if err != nil {
+		return err
+	}
+	u := &unpacker{root: img.Root, left: dc.MaxImageBytes, written: map[[sha256.Size]byte]bool{}, ended: ctx.Err}
+	switch err := errors.Join(os.Mkdir(u.root, 0o755), os.Chmod(u.root, 0o755)); {
+	case err != nil:
+		return err
+	case isLayout(from, name):
+		return u.layout(from, name, &img.Config)
+	case info.IsDir():
+		return u.tree(from, name)
+	}
+	if err := u.archive(from, name, nil); err != nil {
+		return err
+	}
+	inner, err := os.OpenRoot(u.root)
+	if err != nil {
+		return err
+	}
+	defer inner.Close()
+	if !isLayout(inner.FS(), ".") {
+		return nil
+	}
+	if err := os.Rename(u.root, u.root+".layout"); err != nil {
+		return err
+	}
+	return errors.Join(img.unpack(ctx, inner.FS(), "."), os.RemoveAll(u.root+".layout"))
+}
+
+// commit marks the image as whole, also after a power cut.
+func (img *Image) commit(dir string) error {
+	f, err := os.Create(filepath.Join(dir, configFile))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if err := unix.Syncfs(int(f.Fd())); err != nil {
+		return err
+	}
+	return json.NewEncoder(f).Encode(img.Config)
+}
+
+// Prune removes images that have not been asked for in a day, but for those whose roots are used.
+func (s *Store) Prune(now time.Time, used map[string]bool) (err error) {
+	entries, _ := os.ReadDir(s.dir)
+	for _, e := range entries {
+		dir := filepath.Join(s.dir, e.Name())
+		if used[filepath.Join(dir, rootDir)] || s.claim(e.Name()) != nil {
+			continue
+		}
+		if info, gone := os.Stat(dir); gone == nil && now.Sub(info.ModTime()) > keepUnused {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, configFile)), os.RemoveAll(dir))
+		}
+		s.release(e.Name())
+	}
+	return err
+}

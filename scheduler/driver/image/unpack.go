@@ -1,0 +1,224 @@
+package image
+
+import (
+	"archive/tar"
+	"bufio"
+	"bytes"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+
+	securejoin "github.com/cyphar/filepath-securejoin"
+	"github.com/klauspost/compress/gzip"
+	"github.com/klauspost/compress/zstd"
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// An unpacker writes below a root that nobody else can reach.
+type unpacker struct {
+	root    string
+	left    int64                      // bytes
+	written map[[sha256.Size]byte]bool // sums of the paths of this layer, which its whiteouts spare
+	ended   func() error               // of the caller's context
+}
+
+const (
+	whiteout   = ".wh."
+	opaque     = ".wh..wh..opq"
+	entryBytes = 4096        // what a name counts for
+	stepBytes  = 16 * dc.MiB // after which the disk is looked at again
+)
+
+// archive unpacks a tar. All its bytes also go to sum, if there is one.
+func (u *unpacker) archive(from fs.FS, name string, sum io.Writer) error {
+	f, err := from.Open(name)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if sum == nil {
+		sum = io.Discard
+	}
+	raw := bufio.NewReaderSize(io.TeeReader(f, sum), dc.MiB)
+	plain, err := decompress(raw)
+	if err != nil {
+		return err
+	}
+	defer plain.Close()
+	clear(u.written)
+	for entries := tar.NewReader(plain); err == nil; {
+		var h *tar.Header
+		if h, err = entries.Next(); err == nil {
+			err = u.entry(h, entries)
+		}
+	}
+	if err != io.EOF {
+		return fmt.Errorf("%s, read as a tar: %w", path.Base(name), err)
+	}
+	_, err = io.Copy(io.Discard, raw)
+	return err
+}
+
+func decompress(r *bufio.Reader) (io.ReadCloser, error) {
+	switch magic, _ := r.Peek(4); {
+	case bytes.HasPrefix(magic, []byte("\x1f\x8b")):
+		return gzip.NewReader(r)
+	case string(magic) == "\x28\xb5\x2f\xfd":
+		d, err := zstd.NewReader(r, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(128*dc.MiB))
+		if err != nil {
+			return nil, err
+		}
+		return d.IOReadCloser(), nil
+	}
+	return io.NopCloser(r), nil
+}
+
+// tree copies a directory.
+func (u *unpacker) tree(from fs.FS, dir string) error {
+	return fs.WalkDir(from, dir, func(name string, e fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		info, err := e.Info()
+		if err != nil {
+			return err
+		}
+		a, _ := info.Sys().(file.Attr)
+		h := &tar.Header{Name: name[len(dir):], Mode: int64(info.Mode().Perm()), Uid: int(a.UID), Gid: int(a.GID), ModTime: info.ModTime()}
+		var content fs.File
+		switch info.Mode().Type() {
+		case fs.ModeDir:
+			h.Typeflag = tar.TypeDir
+		case fs.ModeSymlink:
+			h.Typeflag = tar.TypeSymlink
+			h.Linkname, err = fs.ReadLink(from, name)
+		case 0:
+			if content, err = from.Open(name); err == nil {
+				defer content.Close()
+			}
+			h.Typeflag, h.Size = tar.TypeReg, info.Size()
+		default:
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		return u.entry(h, content)
+	})
+}
+
+// resolve follows links in all but the last element of a name as if root were the root.
+func (u *unpacker) resolve(name string) (dir, base string, err error) {
+	dir, base = path.Split(path.Clean("/" + name))
+	dir, err = securejoin.SecureJoin(u.root, dir)
+	return dir, base, err
+}
+
+func (u *unpacker) entry(h *tar.Header, content io.Reader) error {
+	if h.Size < 0 || h.Size > u.left-entryBytes {
+		return fmt.Errorf("unpacked it exceeds the limit of %d GiB (MaxImageBytes)", dc.MaxImageBytes/dc.GiB)
+	}
+	if len(h.Name) > unix.PathMax || len(h.Linkname) > unix.PathMax || len(u.written) > dc.MaxImageNames {
+		return fmt.Errorf("%.80s: a name is too long, or a layer has more than %d (MaxImageNames)", h.Name, dc.MaxImageNames)
+	}
+	if err := u.mayGoOn(); err != nil {
+		return err
+	}
+	u.left -= h.Size + entryBytes
+	dir, base, err := u.resolve(h.Name)
+	if err != nil || base == "" {
+		return err
+	}
+	switch gone, hides := strings.CutPrefix(base, whiteout); {
+	case base == opaque:
+		return u.empty(dir)
+	case hides && (gone == "" || gone == "." || gone == ".."):
+		return fmt.Errorf("%s: a whiteout of no name", h.Name)
+	case hides:
+		return os.RemoveAll(filepath.Join(dir, gone))
+	}
+	to := filepath.Join(dir, base)
+	for p := to; p != u.root && !u.written[sha256.Sum256([]byte(p))]; p = filepath.Dir(p) {
+		u.written[sha256.Sum256([]byte(p))] = true
+	}
+	if was, err := os.Lstat(to); err == nil && (!was.IsDir() || h.Typeflag != tar.TypeDir) {
+		if err := os.RemoveAll(to); err != nil {
+			return err
+		}
+	}
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	return u.create(to, h, content)
+}
+
+// empty removes what lower layers have put into a directory.
+func (u *unpacker) empty(dir string) (err error) {
+	entries, _ := os.ReadDir(dir)
+	for _, e := range entries {
+		if name := filepath.Join(dir, e.Name()); !u.written[sha256.Sum256([]byte(name))] {
+			err = errors.Join(err, os.RemoveAll(name))
+		} else if e.IsDir() {
+			err = errors.Join(err, u.empty(name))
+		}
+	}
+	return err
+}
+
+// create makes a name that does not exist, or is a directory and stays one.
+func (u *unpacker) create(to string, h *tar.Header, content io.Reader) (err error) {
+	switch h.Typeflag {
+	case tar.TypeSymlink:
+		return os.Symlink(h.Linkname, to)
+	case tar.TypeLink:
+		dir, base, err := u.resolve(h.Linkname)
+		if err != nil {
+			return err
+		}
+		return os.Link(filepath.Join(dir, base), to)
+	case tar.TypeDir:
+		err = os.MkdirAll(to, 0o700)
+	case tar.TypeReg, tar.TypeGNUSparse:
+		var f *os.File
+		if f, err = os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600); err == nil {
+			err = errors.Join(u.fill(f, content, h.Size), f.Close())
+		}
+	default:
+		return nil
+	}
+	if err == nil && os.Geteuid() == 0 {
+		err = os.Lchown(to, h.Uid, h.Gid)
+	}
+	if err != nil {
+		return err
+	}
+	return errors.Join(os.Chmod(to, h.FileInfo().Mode()&(fs.ModePerm|fs.ModeSticky)), os.Chtimes(to, h.ModTime, h.ModTime))
+}
+
+func (u *unpacker) fill(f *os.File, content io.Reader, size int64) error {
+	for ; ; size -= stepBytes {
+		if _, err := io.CopyN(f, content, min(size, stepBytes)); err != nil || size <= stepBytes {
+			return err
+		}
+		if err := u.mayGoOn(); err != nil {
+			return err
+		}
+	}
+}
+
+// mayGoOn keeps images from filling the disk that the node's logs and shards are on.
+func (u *unpacker) mayGoOn() error {
+	if disk := (unix.Statfs_t{}); unix.Statfs(u.root, &disk) == nil && int64(disk.Bavail)*int64(disk.Bsize) < dc.ImageReserve {
+		return fmt.Errorf("the node's disk has less than %d GiB free (ImageReserve)", dc.ImageReserve/dc.GiB)
+	}
+	return u.ended()
+}

@@ -1,0 +1,203 @@
+package driver
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/driver/shim"
+	"missingos/scheduler/jobspec"
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+)
+
+// An identity names a process for ever, as a pid alone does not.
+type identity struct {
+	Boot  string
+	PID   int
+	Start int64
+}
+
+// stat gives the fields of /proc/PID/stat, numbered as in proc(5) from 3 on; zeros if the process is gone.
+func stat(pid int) (fields [25]int64) {
+	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	for i, f := range bytes.Fields(text[bytes.LastIndexByte(text, ')')+1:]) {
+		if i+3 < len(fields) {
+			fields[i+3], _ = strconv.ParseInt(string(f), 10, 64)
+		}
+	}
+	return fields
+}
+
+func startTime(pid int) int64 { return stat(pid)[22] }
+
+// Recover takes over the tasks that an earlier daemon has left running, and begins to kill whatever else is in this node's cgroups. It is called once, first.
+func (d *Driver) Recover() (adopted []*Process) {
+	inGroups := map[string]bool{}
+	for _, dir := range d.group.dirs() {
+		for _, name := range subgroups(dir) {
+			inGroups[name] = true
+		}
+	}
+	entries, _ := os.ReadDir(d.dir(""))
+	for _, e := range entries {
+		p := d.newProcess(e.Name())
+		if !p.findShim() {
+			if len(inGroups) > 0 && p.shim.Boot == d.boot && p.load() == nil && inGroups[p.Group.name()] { // it has ended meanwhile
+				p.follow()
+				delete(inGroups, p.Group.name())
+			}
+			continue
+		}
+		p.touch() // this daemon does not know what is open in it
+		if err := p.adopt(); err != nil {
+			d.cfg.Log.Warn("a task cannot be taken over and is killed", "task", p.name, "err", err)
+			p.killShim()
+		} else {
+			adopted = append(adopted, p)
+		}
+		p.follow()
+		delete(inGroups, p.Group.name())
+	}
+	for name := range inGroups {
+		p := d.newProcess("stray." + name)
+		p.Group = d.group.child(name)
+		p.follow()
+	}
+	return adopted
+}
+
+func (p *Process) findShim() bool {
+	if readJSON(p.path(identityFile), &p.shim) != nil || p.shim.Boot != p.driver.boot {
+		return false
+	}
+	fd, err := unix.PidfdOpen(p.shim.PID, 0)
+	if err != nil {
+		return false
+	}
+	if startTime(p.shim.PID) != p.shim.Start { // asked after the descriptor was got, so that is of this process
+		_ = unix.Close(fd)
+		return false
+	}
+	p.hold(fd)
+	return true
+}
+
+func (p *Process) load() error {
+	var r record
+	p.Group = p.driver.group.child(p.name)
+	err := readJSON(p.path(shim.BriefFile), &r)
+	if err == nil {
+		r.Task.Spec, err = jobspec.Parse(r.Task.Text)
+	}
+	if err == nil {
+		p.record = r
+	}
+	return err
+}
+
+func (p *Process) adopt() (err error) {
+	if err := p.load(); err != nil {
+		return err
+	}
+	for _, dir := range p.Group.dirs() {
+		if _, err := os.Stat(dir); err != nil {
+			return err
+		}
+	}
+	if p.conn, err = p.dial(); err != nil {
+		return err
+	}
+	if err := p.send(shim.Order{}); err != nil || !p.Tree {
+		return err
+	}
+	if p.driver.cfg.Tree == nil {
+		return errors.New("this daemon serves no tree")
+	}
+	left, _ := os.ReadFile(p.path(treeFile))
+	if err := os.RemoveAll(p.path(treeFile)); err != nil { // it must not be taken for what this daemon has left
+		return err
+	}
+	device, err := unix.PidfdGetfd(int(p.pidfd.Fd()), shim.DeviceFD, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(device)
+	p.tree, err = p.driver.cfg.Tree(p.Task(), device, left, p.berth.tie)
+	return err
+}
+
+// ended stands for an attempt whose shim is gone.
+func (d *Driver) ended(name string) *Process {
+	p := d.newProcess(name)
+	_ = p.load()                                                                  // without a record it was lost before it began
+	if _, err := os.Lstat(p.path(identityFile)); errors.Is(err, os.ErrNotExist) { // it never had a berth, or has passed it on
+		p.Group = group{}
+	}
+	p.follow()
+	return p
+}
+
+// Find gives an attempt that was started here; nil if it was not.
+func (d *Driver) Find(a *work.Attempt) *Process {
+	if p := d.process(a.Name()); p != nil {
+		return p
+	}
+	if _, err := os.Lstat(d.dir(a.Name())); err != nil {
+		return nil
+	}
+	return d.ended(a.Name())
+}
+
+// settled is how long after its end a task is left as it is, for who is still reading it.
+const settled = 30 * time.Second
+
+// Prune removes what is old of ended tasks, but for those that are needed, and images that have not been used for long.
+func (d *Driver) Prune(now time.Time, needed func(name string) bool) error {
+	type ended struct {
+		name string
+		at   time.Time
+	}
+	var all []ended
+	entries, err := os.ReadDir(d.dir(""))
+	for _, e := range entries {
+		if info, err := e.Info(); err == nil && now.Sub(info.ModTime()) > settled && d.process(e.Name()) == nil && !needed(e.Name()) {
+			all = append(all, ended{e.Name(), info.ModTime()})
+		}
+	}
+	slices.SortFunc(all, func(a, b ended) int { return b.at.Compare(a.at) })
+	kept := map[bool]int{} // apart, so that an array does not push out the only copy of some output
+	for _, t := range all {
+		unsealed, age := thin(d.dir(t.name)), now.Sub(t.at)
+		if kept[unsealed]++; kept[unsealed] > dc.MaxEndedTasks || age > dc.JobAge || !unsealed && age > dc.TaskFilesAge {
+			err = errors.Join(err, os.RemoveAll(d.dir(t.name)))
+		}
+	}
+	used := map[string]bool{}
+	for _, p := range d.processes() {
+		used[filepath.Join(p.dir, p.Image)] = true
+	}
+	return errors.Join(err, d.images.Prune(now, used))
+}
+
+// thin removes what nobody will ask for, and tells whether the only copy of some output is here.
+func thin(dir string) (unsealed bool) {
+	entries, _ := os.ReadDir(dir)
+	sealed := slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() == sealedFile })
+	for _, e := range entries {
+		output := strings.HasPrefix(e.Name(), "std")
+		if output && sealed || e.Name() == shim.TempDir || e.Name() == shim.BundleDir {
+			_ = os.RemoveAll(filepath.Join(dir, e.Name())) // or with the whole directory
+		}
+		unsealed = unsealed || output && !sealed
+	}
+	return unsealed
+}

@@ -1,0 +1,173 @@
+package shim
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"runtime"
+	"runtime/debug"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// A forker is the thread from which all processes of the task are forked. Go cannot run code between fork and exec, so what they are to inherit is done
+// to this thread: v1 cgroups, the bounding set, the filter of system calls.
+type forker struct {
+	brief  *Brief
+	calls  chan func()
+	cgroup *os.File
+	old    []*os.File
+	ready  bool
+	closed atomic.Bool
+
+	mu      sync.Mutex // held across a fork, so that a child is known before it is reaped
+	waiters map[int]chan unix.WaitStatus
+}
+
+// open opens the cgroups while they can be seen, and starts the thread.
+func (f *forker) open(b *Brief) (err error) {
+	f.brief, f.calls, f.waiters = b, make(chan func()), map[int]chan unix.WaitStatus{}
+	for _, dir := range b.OldCgroups {
+		tasks, err := os.OpenFile(dir+"/tasks", os.O_WRONLY, 0)
+		if err != nil {
+			return err
+		}
+		f.old = append(f.old, tasks)
+	}
+	if b.Cgroup != "" {
+		f.cgroup, err = os.Open(b.Cgroup)
+	}
+	go f.serve()
+	return err
+}
+
+func (f *forker) serve() {
+	runtime.LockOSThread()
+	if unix.Gettid() == unix.Getpid() { // with the first thread, the whole shim would count as the task's, and be killed for its memory
+		go f.serve()
+		select {}
+	}
+	for call := range f.calls {
+		call()
+	}
+}
+
+// confine runs on the thread, before its first fork.
+func (f *forker) confine() error {
+	for _, tasks := range f.old {
+		if _, err := tasks.WriteString("0"); err != nil {
+			return err
+		}
+	}
+	if f.brief.Sandbox && f.brief.Runtime == nil { // a runtime needs its privileges, and drops them itself
+		return dropPrivileges()
+	}
+	return nil
+}
+
+// fork starts a process in a session of its own. Its status comes on ended while reap runs.
+func (f *forker) fork(command []string, stdio []int) (pid int, ended chan unix.WaitStatus, err error) {
+	b := f.brief
+	attr := &syscall.ProcAttr{Env: b.Env, Sys: &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}}
+	for _, fd := range stdio {
+		attr.Files = append(attr.Files, uintptr(fd))
+	}
+	if b.Runtime != nil {
+		attr.Env = nil // the task's is in the bundle, and must not steer a program that runs as root
+	} else if os.Geteuid() == 0 {
+		attr.Sys.Credential = &syscall.Credential{Uid: b.UID, Gid: b.GID, Groups: b.Groups}
+	}
+	if f.cgroup != nil {
+		attr.Sys.UseCgroupFD, attr.Sys.CgroupFD = true, int(f.cgroup.Fd())
+	}
+	program, err := find(command[0], b.Env)
+	if err != nil {
+		return 0, nil, err
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	// The thread cannot be stopped until exec is done, which takes as long as /dc does. A collection would stop all others meanwhile, and the lease with them.
+	defer debug.SetGCPercent(debug.SetGCPercent(-1))
+	done := make(chan struct{})
+	f.calls <- func() {
+		pid, err = f.forkHere(program, command, attr)
+		close(done)
+	}
+	if <-done; err != nil {
+		return 0, nil, err
+	}
+	f.waiters[pid] = make(chan unix.WaitStatus, 1)
+	return pid, f.waiters[pid], nil
+}
+
+func (f *forker) forkHere(program string, command []string, attr *syscall.ProcAttr) (int, error) {
+	if !f.ready {
+		if err := f.confine(); err != nil {
+			return 0, err
+		}
+		f.ready = true
+	}
+	if f.closed.Load() {
+		return 0, errors.New("the task is ending")
+	}
+	pid, err := syscall.ForkExec(program, command, attr)
+	if err != nil && strings.HasSuffix(program, ScriptFile) {
+		program, _, _ = strings.Cut(string(f.brief.Script), "\n")
+	}
+	if err != nil {
+		return 0, fmt.Errorf("%s: %w", program, err)
+	}
+	return pid, nil
+}
+
+// candidates are the paths that a command's name may stand for.
+func candidates(name string, env []string) (paths []string) {
+	if strings.Contains(name, "/") {
+		return []string{name}
+	}
+	for _, e := range env {
+		if path, ok := strings.CutPrefix(e, "PATH="); ok {
+			for dir := range strings.SplitSeq(path, ":") {
+				paths = append(paths, dir+"/"+name)
+			}
+		}
+	}
+	return paths
+}
+
+func find(name string, env []string) (string, error) {
+	for _, path := range candidates(name, env) {
+		if path == name {
+			return name, nil
+		}
+		if st, err := os.Stat(path); err == nil && st.Mode().IsRegular() && st.Mode()&0o111 != 0 {
+			return path, nil
+		}
+	}
+	return "", fmt.Errorf("%s: command not found: %w in PATH", name, fs.ErrNotExist)
+}
+
+// reap buries children until the first process is among them.
+func (f *forker) reap(first int) unix.WaitStatus {
+	for {
+		var ws unix.WaitStatus
+		switch pid, err := unix.Wait4(-1, &ws, 0, nil); {
+		case err == nil:
+			f.mu.Lock()
+			if ended := f.waiters[pid]; ended != nil {
+				ended <- ws
+				delete(f.waiters, pid)
+			}
+			if f.mu.Unlock(); pid == first {
+				return ws
+			}
+		case err != unix.EINTR:
+			panic("shim: the task is not its child: " + err.Error())
+		}
+	}
+}

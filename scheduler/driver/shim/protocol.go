@@ -1,0 +1,174 @@
+package shim
+
+import (
+	"encoding/json"
+	"errors"
+	"io"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Names in a task's directory, in which its shim is started.
+const (
+	BriefFile  = "brief"
+	ExitFile   = "exit"
+	WorkDir    = "files"
+	BundleDir  = "bundle"
+	ScriptFile = ".script" // in WorkDir
+)
+
+// Paths inside a sandbox.
+const (
+	TreePath   = "/dc"
+	WorkPath   = "/run/dc/task"
+	bundlePath = "/run/dc/bundle"
+)
+
+// The descriptors that a shim is started with.
+const (
+	listenerFD = 3 + iota
+	DeviceFD   // with Brief.Tree: the FUSE connection
+	mountFD    // and its mount, not attached anywhere
+)
+
+// A Brief is what a shim is to run.
+type Brief struct {
+	Command, Env []string
+	Script       []byte
+	UID, GID     uint32
+	Groups       []uint32
+	Time, Grace  time.Duration
+	SegmentBytes int64
+	Expendable   bool     // the first to be killed when the machine is out of memory
+	Reusable     bool     // another task may follow
+	Cgroup       string   // in the v2 hierarchy
+	OldCgroups   []string // in v1 hierarchies
+
+	Sandbox bool
+	Tree    bool
+	GPUs    bool
+	Hide    string   // a directory of the host
+	Runtime []string // of an image: the OCI runtime and its options
+	Image   string   // its root, relative to the task's directory
+}
+
+// An Order goes to a shim. The task begins with the first Deadline.
+type Order struct {
+	Deadline   time.Duration `json:",omitempty"` // of the lease, by Now
+	Curtail    time.Duration `json:",omitempty"` // the deadline is this at the latest
+	Stop, Kill bool          `json:",omitempty"`
+	Fail       string        `json:",omitempty"` // stop it, as having failed for this
+	Signal     int           `json:",omitempty"`
+	Tied       *bool         `json:",omitempty"` // whether it must die with this connection
+	Exec       []string      `json:",omitempty"` // with three descriptors; answered by an Exit
+	Next       *Next         `json:",omitempty"` // after News.Vacant, with a descriptor of the task's directory
+
+	fds  []int
+	from int // connections are numbered as they come
+}
+
+// Next is what differs in the Brief of the task that follows.
+type Next struct{ Command, Env []string }
+
+// News comes from a shim, also whenever there may be new output.
+type News struct {
+	Started bool  `json:",omitempty"`
+	PID     int   `json:",omitempty"` // on the host
+	Exit    *Exit `json:",omitempty"`
+	Silent  bool  `json:",omitempty"` // with Exit: there is no output
+	Vacant  bool  `json:",omitempty"` // with Exit: the shim waits for Order.Next
+}
+
+// An Exit tells how a task ended.
+type Exit struct {
+	Code   int // of its first process; 128 + the signal that ended it; or one of the two below
+	Cause  Cause
+	Reason string
+}
+
+// Exit codes of a task that has not begun, as a shell's.
+const (
+	CannotStart = 126
+	NotFound    = 127
+)
+
+// A Cause is who ended a task.
+type Cause int
+
+// The causes.
+const (
+	Itself  Cause = iota
+	Ordered       // the daemon
+	Failed        // it broke a limit or a check, or could not begin
+	Lost          // its lease ended, or its shim
+)
+
+const (
+	maxMessageBytes = 16 << 10
+	sendTimeout     = 5 * time.Second
+)
+
+// A Conn carries messages. One goroutine may receive, any may send.
+type Conn struct {
+	*os.File
+	buf []byte
+}
+
+// NewConn takes a non-blocking SOCK_SEQPACKET socket.
+func NewConn(fd int) *Conn {
+	return &Conn{os.NewFile(uintptr(fd), "shim"), make([]byte, maxMessageBytes)}
+}
+
+// Send blocks for some seconds at most.
+func (c *Conn) Send(message any, fds ...int) error {
+	b, err := json.Marshal(message)
+	if err != nil {
+		return err
+	}
+	if len(b) > maxMessageBytes {
+		return unix.E2BIG
+	}
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return err
+	}
+	var rights []byte
+	if len(fds) > 0 {
+		rights = unix.UnixRights(fds...)
+	}
+	_ = c.SetWriteDeadline(time.Now().Add(sendTimeout))
+	waited := raw.Write(func(fd uintptr) bool {
+		err = unix.Sendmsg(int(fd), b, rights, nil, unix.MSG_NOSIGNAL)
+		return err != unix.EAGAIN
+	})
+	return errors.Join(waited, err)
+}
+
+// Receive blocks for a message, and gives the descriptors that came with it; io.EOF when the other side has gone.
+func (c *Conn) Receive(message any) (fds []int, err error) {
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return nil, err
+	}
+	var n, m int
+	control := make([]byte, unix.CmsgSpace(3*4))
+	waited := raw.Read(func(fd uintptr) bool {
+		// That the other side went without reading everything is told before what it had sent.
+		for err = unix.ECONNRESET; err == unix.ECONNRESET; {
+			n, m, _, _, err = unix.Recvmsg(int(fd), c.buf, control, unix.MSG_CMSG_CLOEXEC)
+		}
+		return err != unix.EAGAIN
+	})
+	if err := errors.Join(waited, err); err != nil {
+		return nil, err
+	}
+	if n == 0 {
+		return nil, io.EOF
+	}
+	if messages, _ := unix.ParseSocketControlMessage(control[:m]); len(messages) > 0 {
+		fds, _ = unix.ParseUnixRights(&messages[0])
+	}
+	return fds, json.Unmarshal(c.buf[:n], message)
+}

@@ -1,0 +1,192 @@
+package shim
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// The new root is built on a tmpfs over /tmp, which is never taken from the host. The task's directory stays in reach as the working directory.
+const (
+	site = "/tmp"
+	root = site + "/root"
+)
+
+// own are the directories that a task does not get from the host.
+var own = []string{"dc", "dev", "proc", "run", "sys", "tmp"}
+
+// A builder makes a root. After its first error it does nothing.
+type builder struct{ err error }
+
+func (b *builder) do(what, path string, step func() error) {
+	if b.err != nil {
+		return
+	}
+	if err := step(); err != nil {
+		b.err = fmt.Errorf("sandbox: %s %s: %v", what, strings.TrimPrefix(path, root), err)
+	}
+}
+
+func (b *builder) mkdir(mode uint32, paths ...string) {
+	for _, path := range paths {
+		b.do("mkdir", path, func() error { return unix.Mkdir(path, mode) })
+	}
+}
+
+func (b *builder) mount(source, path, kind string, flags uintptr, options string) {
+	b.do("mount", path, func() error { return unix.Mount(source, path, kind, flags, options) })
+}
+
+func (b *builder) bind(source, path string) { b.mount(source, path, "", unix.MS_BIND|unix.MS_REC, "") }
+
+func (b *builder) link(target, path string) {
+	b.do("link", path, func() error { return unix.Symlink(target, path) })
+}
+
+// isolate makes the root of this process, which has new namespaces, the sandbox.
+func (s *shim) isolate() error {
+	unix.Umask(0)
+	defer unix.Umask(0o022)
+	b := &builder{}
+	b.mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")
+	b.mount("dc", site, "tmpfs", unix.MS_NOSUID, "mode=755")
+	b.mkdir(0o755, root)
+	b.bind(root, root)
+	b.host(s)
+	b.devices(s.GPUs)
+	b.mkdir(0o755, root+filepath.Dir(WorkPath), root+WorkPath, root+bundlePath)
+	b.do("make read-only", "/", func() error {
+		return unix.MountSetattr(unix.AT_FDCWD, site, unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY | unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV})
+	})
+	b.do("allow devices in", "/dev", func() error {
+		return unix.MountSetattr(unix.AT_FDCWD, root, 0, &unix.MountAttr{Attr_clr: unix.MOUNT_ATTR_NODEV})
+	})
+	b.private(s)
+	if s.Runtime != nil {
+		b.bundle(s.Image)
+		b.pivot(root)
+		return b.err
+	}
+	// Root needs no capability to write to /proc/sys.
+	b.mount("proc", root+"/proc", "proc", unix.MS_RDONLY|unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
+	b.pivot(site)
+	// A process whose root is not its namespace's cannot make user namespaces (clone(2)). A filter cannot see the flags of clone3, which the forker needs.
+	b.do("chroot", "", func() error { return unix.Chroot(filepath.Base(root)) })
+	b.do("chdir", WorkPath, func() error { return unix.Chdir(WorkPath) })
+	return b.err
+}
+
+func (b *builder) pivot(to string) {
+	b.do("chdir", to, func() error { return unix.Chdir(to) })
+	b.do("pivot", to, func() error { return unix.PivotRoot(".", ".") })
+	b.do("leave", "the host's root", func() error { return unix.Unmount(".", unix.MNT_DETACH) })
+}
+
+// host brings in the host's tree, without the node's own directory and without any mount of /dc.
+func (b *builder) host(s *shim) {
+	var entries []fs.DirEntry
+	b.do("list", "/", func() (err error) { entries, err = os.ReadDir("/"); return err })
+	for _, e := range entries {
+		switch path := "/" + e.Name(); {
+		case slices.Contains(own, e.Name()) || e.Name() == "lost+found":
+		case e.IsDir():
+			b.mkdir(0o755, root+path)
+			b.bind(path, root+path)
+		case e.Type() == fs.ModeSymlink:
+			target, _ := os.Readlink(path)
+			b.link(target, root+path)
+		}
+	}
+	for _, name := range own {
+		b.mkdir(0o755, root+"/"+name)
+	}
+	if s.Runtime != nil { // it wants to see cgroups; that it cannot write to them keeps the task in ours
+		b.bind("/sys", root+"/sys")
+	} else {
+		b.mount("/sys", root+"/sys", "", unix.MS_BIND, "")
+	}
+	if real, _ := filepath.EvalSymlinks("/etc/resolv.conf"); strings.HasPrefix(real, "/run/") {
+		text, _ := os.ReadFile(real)
+		b.do("mkdir", real, func() error { return os.MkdirAll(root+filepath.Dir(real), 0o755) })
+		b.do("copy", real, func() error { return os.WriteFile(root+real, text, 0o644) })
+	}
+	b.do("hide", "mounts of /dc", hideTrees)
+	if _, err := os.Lstat(root + s.Hide); s.Hide != "" && err == nil {
+		b.mount("dc", root+s.Hide, "tmpfs", 0, "mode=0")
+	}
+}
+
+func hideTrees() error {
+	table, err := os.ReadFile("/proc/self/mountinfo")
+	for line := range strings.Lines(string(table)) {
+		if !strings.Contains(line, " - fuse.dc ") {
+			continue
+		}
+		path := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace(strings.Split(line, " ")[4])
+		if !strings.HasPrefix(path, root+"/") {
+			continue
+		}
+		if err := unix.Unmount(path, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil && err != unix.ENOENT && err != unix.EINVAL { // else nothing reaches it
+			return err
+		}
+	}
+	return err
+}
+
+// GPUDevices lists the device files that a task with a GPU gets.
+func GPUDevices() (paths []string) {
+	for _, pattern := range []string{"/dev/nvidia*", "/dev/kfd", "/dev/dri/render*"} {
+		found, _ := filepath.Glob(pattern)
+		paths = append(paths, found...)
+	}
+	return paths
+}
+
+func (b *builder) devices(gpus bool) {
+	paths := []string{"/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom", "/dev/tty"}
+	if b.mkdir(0o755, root+"/dev/shm", root+"/dev/mqueue", root+"/dev/pts"); gpus {
+		b.mkdir(0o755, root+"/dev/dri")
+		paths = append(paths, GPUDevices()...)
+	}
+	for _, path := range paths {
+		if st := (unix.Stat_t{}); unix.Stat(path, &st) == nil && st.Mode&unix.S_IFMT == unix.S_IFCHR {
+			b.do("mknod", path, func() error { return unix.Mknod(root+path, unix.S_IFCHR|0o666, int(st.Rdev)) })
+		}
+	}
+	for name, target := range map[string]string{"fd": "/proc/self/fd", "stdin": "fd/0", "stdout": "fd/1", "stderr": "fd/2", "ptmx": "pts/ptmx"} {
+		b.link(target, root+"/dev/"+name)
+	}
+}
+
+// TempDir, in a task's directory, is its /tmp.
+const TempDir = "tmp"
+
+// private mounts what the task may write to.
+func (b *builder) private(s *shim) {
+	b.mkdir(tempMode, TempDir)
+	b.bind(TempDir, root+"/tmp")
+	b.bind(WorkDir, root+WorkPath)
+	b.mount("shm", root+"/dev/shm", "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "")
+	_ = unix.Mount("mqueue", root+"/dev/mqueue", "mqueue", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "") // not every kernel has them
+	b.mount("devpts", root+"/dev/pts", "devpts", unix.MS_NOSUID|unix.MS_NOEXEC, "newinstance,ptmxmode=0666")
+	if s.Tree {
+		b.do("mount", TreePath, func() error {
+			defer unix.Close(mountFD)
+			return unix.MoveMount(mountFD, "", unix.AT_FDCWD, root+TreePath, unix.MOVE_MOUNT_F_EMPTY_PATH)
+		})
+	}
+}
+
+// bundle lays an overlay on an image, for the runtime to find.
+func (b *builder) bundle(image string) {
+	b.mkdir(0o755, BundleDir+"/rootfs", BundleDir+"/upper", BundleDir+"/work")
+	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%[2]s/work,volatile", image, BundleDir) // or its end syncs the whole disk
+	b.mount("overlay", BundleDir+"/rootfs", "overlay", unix.MS_NOSUID|unix.MS_NODEV, options)
+	b.bind(BundleDir, root+bundlePath)
+	b.mount("proc", root+"/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
+}

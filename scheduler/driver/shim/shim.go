@@ -1,0 +1,298 @@
+package shim
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	killWait  = 2 * time.Second // for killed processes to go; the daemon waits on
+	drainWait = 5 * time.Second // for the last output
+	newsPause = 50 * time.Millisecond
+)
+
+type shim struct {
+	Brief
+	dir     *os.Root
+	lease   *alarm
+	orders  chan Order
+	daemons chan *Conn // nil when one has gone
+	started chan int   // the first process
+	ended   chan Exit
+	wrote   chan struct{}
+	pumps   sync.WaitGroup
+	forker  forker
+	hostPID atomic.Int64
+	running atomic.Bool
+	spoke   atomic.Bool // the task has written something
+	telling sync.Mutex  // no news of a task comes after its exit
+	proc    *os.Root    // the host's /proc/self, once all is prepared
+	daemon  atomic.Pointer[Conn]
+
+	// Of run's goroutine.
+	pid           int
+	deadline      time.Duration
+	latest        int // connection that has given an order
+	tied          bool
+	grace, giveUp <-chan time.Time
+	exit          Exit
+}
+
+// Main is the whole life of a shim, and gives its exit status.
+func Main() int {
+	s := &shim{orders: make(chan Order), daemons: make(chan *Conn), started: make(chan int), ended: make(chan Exit), wrote: make(chan struct{}, 1)}
+	if err := s.open(); err != nil {
+		fmt.Fprintf(os.Stderr, "dc-shim: dcd runs this itself, one a task; it is of no use by hand (%v)\n", err)
+		return 2
+	}
+	if calm(); s.Sandbox {
+		deafen()
+	}
+	go s.accept()
+	go s.announce()
+	for s.finish(s.run()) && s.next() {
+	}
+	return 0
+}
+
+func (s *shim) open() (err error) {
+	if err := unix.CloseRange(listenerFD, ^uint(0), unix.CLOSE_RANGE_CLOEXEC); err != nil { // before Linux 5.11, where there is no sandbox
+		unix.CloseOnExec(listenerFD)
+	}
+	if s.dir, err = os.OpenRoot("."); err != nil {
+		return err
+	}
+	text, err := s.dir.ReadFile(BriefFile)
+	if err != nil {
+		return err
+	}
+	s.lease, err = newAlarm()
+	return errors.Join(err, json.Unmarshal(text, &s.Brief), unix.SetNonblock(listenerFD, true), unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
+}
+
+// run never blocks but in its select: it is what makes the lease true.
+func (s *shim) run() Exit {
+	var limit <-chan time.Time
+	for {
+		select {
+		case s.pid = <-s.started:
+			s.running.Store(true)
+			if s.nudge(); s.Time > 0 {
+				limit = time.After(s.Time)
+			}
+			if s.giveUp != nil {
+				s.killAll()
+			}
+		case exit := <-s.ended:
+			return exit
+		case <-s.giveUp:
+			return Exit{Code: 128 + int(unix.SIGKILL)}
+		case <-s.lease.C:
+			s.checkLease()
+		case <-limit:
+			s.stop(Failed, fmt.Sprintf("it ran longer than its limit of %s", s.Time))
+		case <-s.grace:
+			s.kill(s.exit.Cause, "")
+		case o := <-s.orders:
+			s.obey(o)
+		case c := <-s.daemons:
+			s.meet(c)
+		}
+	}
+}
+
+func (s *shim) meet(c *Conn) {
+	switch {
+	case c != nil:
+		if s.daemon.Store(c); s.running.Load() {
+			s.nudge()
+		}
+	case s.deadline == 0:
+		s.kill(Lost, "its node's daemon ended before it began")
+	case s.tied:
+		s.kill(Lost, "it held a lock when its node's daemon ended")
+	}
+}
+
+func (s *shim) checkLease() {
+	if s.deadline != 0 && Now() >= s.deadline {
+		s.kill(Lost, "its node's lease ended")
+	}
+}
+
+func (s *shim) setLease(deadline time.Duration) {
+	if s.deadline = deadline; s.lease.set(deadline) != nil {
+		s.kill(Lost, "its lease cannot be kept")
+	}
+	s.checkLease()
+}
+
+func (s *shim) obey(o Order) {
+	if s.latest = max(s.latest, o.from); o.from < s.latest {
+		o.Deadline = 0 // it must not undo what a later daemon has curtailed
+	}
+	if s.checkLease(); o.Deadline > s.deadline && s.giveUp == nil {
+		first := s.deadline == 0
+		if s.setLease(o.Deadline); first && s.giveUp == nil {
+			go s.live()
+		}
+	}
+	switch {
+	case o.Curtail > 0 && o.Curtail < s.deadline:
+		s.setLease(o.Curtail)
+	case o.Tied != nil:
+		s.tied = *o.Tied
+	case o.Signal > 0 && s.pid != 0:
+		_ = unix.Kill(s.pid, unix.Signal(o.Signal))
+	case o.Kill:
+		s.kill(Ordered, "")
+	case o.Stop:
+		s.stop(Ordered, "")
+	case o.Fail != "":
+		s.stop(Failed, o.Fail)
+	}
+}
+
+// blame notes why the task is being ended. The first reason holds.
+func (s *shim) blame(cause Cause, reason string) {
+	if s.exit.Cause == Itself {
+		s.exit.Cause, s.exit.Reason = cause, reason
+	}
+}
+
+func (s *shim) stop(cause Cause, reason string) {
+	switch s.blame(cause, reason); {
+	case s.pid == 0:
+		s.kill(cause, reason)
+	case s.grace == nil:
+		_ = unix.Kill(-s.pid, unix.SIGTERM)
+		_ = unix.Kill(-s.pid, unix.SIGCONT) // a stopped process hears TERM when it goes on
+		s.grace = time.After(s.Grace)
+	}
+}
+
+func (s *shim) kill(cause Cause, reason string) {
+	s.blame(cause, reason)
+	if s.killAll(); s.giveUp != nil {
+		return
+	}
+	if s.giveUp = time.After(killWait); s.Tree {
+		_ = unix.Close(DeviceFD) // a dying process waits for its files to be flushed, which without a daemon is until the connection ends
+	}
+}
+
+// killAll kills every process of the task, and lets no more begin.
+func (s *shim) killAll() {
+	s.forker.closed.Store(true)
+	if os.Getpid() == 1 {
+		_ = unix.Kill(-1, unix.SIGKILL)
+		return
+	}
+	if s.Cgroup != "" && os.WriteFile(s.Cgroup+"/cgroup.kill", []byte("1"), 0) == nil {
+		return
+	}
+	KillAll(func() []int { return Descendants(os.Getpid()) })
+}
+
+// KillAll kills what list gives, until that has no process that is new.
+func KillAll(list func() []int) {
+	for killed, more := map[int]bool{}, true; more; {
+		more = false
+		for _, pid := range list() {
+			more, killed[pid] = more || !killed[pid], true
+			_ = unix.Kill(pid, unix.SIGKILL)
+		}
+	}
+}
+
+// finish ends what is left of the task and tells the daemon. It gives true if that has been offered the berth.
+func (s *shim) finish(exit Exit) (vacant bool) {
+	if vacant = s.Reusable && exit.Cause == Itself && s.exit.Cause == Itself && s.pristine(); !vacant {
+		s.killAll()
+	}
+	drained := make(chan struct{})
+	go func() {
+		s.pumps.Wait()
+		close(drained)
+	}()
+	select { // nobody is left who could write, unless a descriptor was passed to somebody else
+	case <-drained:
+	case <-time.After(drainWait):
+		vacant = false
+	}
+	if s.exit.Cause != Itself {
+		exit.Cause, exit.Reason = s.exit.Cause, s.exit.Reason
+	}
+	if text, err := json.Marshal(exit); err == nil {
+		_ = s.dir.WriteFile(ExitFile, text, 0o600) // on a full disk the message has to do
+	}
+	return s.tell(News{Exit: &exit, Silent: !s.spoke.Load(), Vacant: vacant}) && vacant
+}
+
+// tell gives false if no daemon listens. The next is told anew.
+func (s *shim) tell(n News) bool {
+	s.telling.Lock()
+	defer s.telling.Unlock()
+	if n.Started, n.PID = s.running.Load(), int(s.hostPID.Load()); n.Exit != nil {
+		s.running.Store(false)
+	}
+	c := s.daemon.Load()
+	return c != nil && (n.Started || n.Exit != nil) && c.Send(n) == nil
+}
+
+func (s *shim) nudge() {
+	select {
+	case s.wrote <- struct{}{}:
+	default:
+	}
+}
+
+// announce tells the daemon that the task has started, and whenever there may be new output.
+func (s *shim) announce() {
+	for range s.wrote {
+		s.tell(News{})
+		time.Sleep(newsPause)
+	}
+}
+
+func (s *shim) accept() {
+	raw, err := os.NewFile(listenerFD, "listener").SyscallConn()
+	for number := 0; err == nil; number++ {
+		err = raw.Read(func(listener uintptr) bool {
+			fd, _, err := unix.Accept4(int(listener), unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK)
+			if err == nil {
+				go s.hear(NewConn(fd), number)
+			}
+			return err == nil
+		})
+	}
+}
+
+func (s *shim) hear(c *Conn, number int) {
+	defer c.Close()
+	for first := true; ; first = false {
+		var o Order
+		fds, err := c.Receive(&o)
+		switch {
+		case err != nil && first && s.running.Load():
+			return
+		case err != nil:
+			s.daemons <- nil
+			return
+		case o.Exec != nil:
+			s.exec(c, o.Exec, fds)
+			return
+		case first:
+			s.daemons <- c
+		}
+		o.fds, o.from = fds, number
+		s.orders <- o
+	}
+}

@@ -1,0 +1,196 @@
+package shim
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+)
+
+// live starts the task and waits for its end. Both may hang in the kernel.
+func (s *shim) live() {
+	pid, err := s.start()
+	if err != nil {
+		s.ended <- cannot(err)
+		return
+	}
+	s.started <- pid
+	s.ended <- exitOf(s.forker.reap(pid))
+}
+
+func cannot(err error) Exit {
+	exit := Exit{Code: CannotStart, Cause: Failed, Reason: fmt.Sprintf("it cannot be started: %.400v", err)}
+	if errors.Is(err, fs.ErrNotExist) {
+		exit.Code = NotFound
+	}
+	return exit
+}
+
+func exitOf(ws unix.WaitStatus) Exit {
+	switch {
+	case ws.Signaled():
+		return Exit{Code: 128 + int(ws.Signal()), Reason: "ended by signal " + unix.SignalName(ws.Signal())}
+	case ws.ExitStatus() != 0:
+		return Exit{Code: ws.ExitStatus(), Reason: fmt.Sprintf("exit status %d", ws.ExitStatus())}
+	}
+	return Exit{}
+}
+
+func (s *shim) start() (pid int, err error) {
+	if s.proc == nil {
+		if err := s.prepare(); err != nil {
+			return 0, err
+		}
+	}
+	stdio, err := s.stdio()
+	defer closeAll(stdio)
+	if err != nil {
+		return 0, err
+	}
+	if s.Expendable && s.proc.WriteFile("oom_score_adj", []byte("1000"), 0) == nil {
+		defer s.proc.WriteFile("oom_score_adj", []byte("0"), 0) // the task has inherited it
+	}
+	if s.Runtime != nil {
+		pid, err = s.startContainer(stdio)
+	} else {
+		pid, _, err = s.forker.fork(s.Command, stdio)
+	}
+	if err == nil {
+		s.hostPID.Store(s.onHost(pid))
+	}
+	return pid, err
+}
+
+const (
+	workMode   = 0o755
+	scriptMode = 0o700
+	tempMode   = 0o1777
+)
+
+func (s *shim) prepare() (err error) {
+	if s.proc, err = os.OpenRoot("/proc/self"); err != nil {
+		return err
+	}
+	unix.Umask(0o022)
+	err = os.Mkdir(WorkDir, workMode)
+	if err == nil && s.Script != nil {
+		err = errors.Join(os.WriteFile(WorkDir+"/"+ScriptFile, s.Script, scriptMode), s.give(WorkDir+"/"+ScriptFile))
+	}
+	if err = errors.Join(err, s.give(WorkDir), s.forker.open(&s.Brief)); err != nil {
+		return err
+	}
+	if s.Sandbox {
+		return s.isolate()
+	}
+	return os.Chdir(WorkDir)
+}
+
+func (s *shim) give(path string) error {
+	if os.Geteuid() != 0 {
+		return nil
+	}
+	return os.Chown(path, int(s.UID), int(s.GID))
+}
+
+// stdio makes the task's three descriptors, and begins to keep what comes out of them.
+func (s *shim) stdio() (fds []int, err error) {
+	null, err := unix.Open(os.DevNull, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	fds = []int{null}
+	for _, stream := range Streams {
+		var pipe [2]int
+		if err := unix.Pipe2(pipe[:], unix.O_CLOEXEC); err != nil {
+			return fds, err
+		}
+		_ = unix.Fchown(pipe[1], int(s.UID), int(s.GID)) // or /dev/stdout cannot be opened
+		_ = unix.SetNonblock(pipe[0], true)
+		fds = append(fds, pipe[1])
+		k := &keeper{dir: s.dir, stream: stream, segment: s.SegmentBytes}
+		s.pumps.Go(func() {
+			k.pump(os.NewFile(uintptr(pipe[0]), stream), func() {
+				s.spoke.Store(true)
+				s.nudge()
+			})
+		})
+	}
+	return fds, nil
+}
+
+func closeAll(fds []int) {
+	for _, fd := range fds {
+		_ = unix.Close(fd)
+	}
+}
+
+// onHost translates the pid of a child that has not been reaped: fdinfo gives it in the namespace of the /proc that it is read through.
+func (s *shim) onHost(pid int) int64 {
+	if !s.Sandbox {
+		return int64(pid)
+	}
+	fd, err := unix.PidfdOpen(pid, 0)
+	if err != nil {
+		return int64(pid)
+	}
+	defer unix.Close(fd)
+	info, _ := s.proc.ReadFile("fdinfo/" + strconv.Itoa(fd))
+	_, rest, _ := bytes.Cut(info, []byte("\nPid:\t"))
+	digits, _, _ := bytes.Cut(rest, []byte("\n"))
+	n, _ := strconv.ParseInt(string(digits), 10, 64)
+	return max(n, 0)
+}
+
+// exec runs a command as the task's first process was run, until it ends or the connection does.
+func (s *shim) exec(c *Conn, command []string, stdio []int) {
+	if !s.running.Load() {
+		closeAll(stdio)
+		return
+	}
+	pidFile := fmt.Sprintf("%s/pid.%d", bundlePath, Now())
+	if s.Runtime != nil {
+		_ = describeExec(pidFile+".json", command) // the runtime tells if it is missing
+		command = s.runtime("exec", "--pid-file", pidFile, "--process", pidFile+".json", "task")
+		defer os.Remove(pidFile + ".json")
+		defer os.Remove(pidFile)
+	}
+	pid, ended, err := s.forker.fork(command, stdio)
+	if closeAll(stdio); err != nil {
+		_ = c.Send(cannot(err))
+		return
+	}
+	gone := make(chan struct{})
+	go func() {
+		_, _ = c.Receive(&Order{})
+		close(gone)
+	}()
+	select {
+	case ws := <-ended:
+		_ = c.Send(exitOf(ws))
+	case <-gone:
+		if digits, _ := os.ReadFile(pidFile); s.Runtime != nil {
+			if inner, _ := strconv.Atoi(string(digits)); inner > 1 {
+				_ = unix.Kill(-inner, unix.SIGKILL)
+			}
+		}
+		_ = unix.Kill(-pid, unix.SIGKILL)
+	}
+}
+
+// Descendants lists the processes below one.
+func Descendants(pid int) (all []int) {
+	threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid))
+	for _, t := range threads {
+		text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%s/children", pid, t.Name()))
+		for _, f := range bytes.Fields(text) {
+			if child, err := strconv.Atoi(string(f)); err == nil {
+				all = append(append(all, child), Descendants(child)...)
+			}
+		}
+	}
+	return all
+}

@@ -1,0 +1,111 @@
+package jobspec
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/robfig/cron/v3"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+)
+
+// DataPath is where specs name the cluster filesystem, wherever it is mounted.
+const DataPath = "/dc/data/"
+
+var (
+	nameForm = regexp.MustCompile(`^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$`)
+	envForm  = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
+
+	checkLabel    = matching(`^[A-Za-z_][A-Za-z0-9_./-]*$`, "a label")
+	checkPortName = matching(`^[a-z][a-z0-9_]*$`, "the name of a port: small letters, digits and underscores")
+	checkURLPath  = matching(`^/[!-~]*$`, "a path such as /healthz")
+	checkScript   = matching(`^#!`, "a script: it must begin with #!")
+)
+
+func matching(pattern, what string) func(string) error {
+	form := regexp.MustCompile(pattern)
+	return func(v string) error {
+		if !form.MatchString(v) {
+			return fmt.Errorf("%.60q is not %s", v, what)
+		}
+		return nil
+	}
+}
+
+func checkName(v string) error {
+	switch {
+	case len(v) > MaxNameLength || !nameForm.MatchString(v):
+		return fmt.Errorf("%.80q: up to %d small letters, digits, dots, dashes and underscores, beginning and ending with a letter or digit", v, MaxNameLength)
+	case slices.Contains([]string{"new", "plan", "rejected", "events"}, v):
+		return fmt.Errorf("%q is taken by a file of /dc/jobs", v)
+	}
+	return nil
+}
+
+func checkDataPath(v string) error {
+	if !strings.HasPrefix(v, DataPath) || !strings.HasPrefix(path.Clean(v), DataPath) {
+		return fmt.Errorf("%q is not in %s; copy it there", v, DataPath)
+	}
+	return nil
+}
+
+func checkSchedule(v string) error {
+	if strings.Contains(v, "TZ=") && !strings.Contains(v, " ") { // the library would panic
+		return errors.New("a zone, and no times")
+	}
+	schedule, err := cron.ParseStandard(v)
+	if err == nil && schedule.Next(time.Unix(0, 0).UTC()).IsZero() {
+		return fmt.Errorf("%q never comes", v)
+	}
+	return err
+}
+
+// check looks at what no single key can tell.
+func (p *parser) check() error {
+	s := p.spec
+	if _, said := p.seen["type"]; !said && s.Schedule != "" {
+		s.Kind = work.Job_CRON
+	}
+	for _, rule := range []struct {
+		broken   bool
+		key, why string
+	}{
+		{s.Script == "" && len(s.Command) == 0 && s.Image == "", "", "there is neither a command nor a script to run"},
+		{s.Script != "" && len(s.Command) > 0, "command", "a spec has a command or a script, not both"},
+		{(s.Kind == work.Job_CRON) != (s.Schedule != ""), "type", "a job of type cron needs a schedule, and no other has one"},
+		{s.Kind.PerNode() && (s.Count > 1 || s.Together), "type", "this type has one task a node: leave out count, array and together"},
+		{s.Parallel > 0 && (s.Kind.Endless() || s.Together), "parallel", "all tasks of this job run at once; did you mean update.parallel?"},
+		{s.Index(uint32(s.Count-1)) >= 1e9, "count", "the last index has more than nine digits"},
+		{s.Together && s.Count > dc.MaxPlanSteps, "together", fmt.Sprintf("more than %d tasks together (MaxPlanSteps)", dc.MaxPlanSteps)},
+		{s.Together && s.Update.Canary > 0, "update.canary", "tasks that run together are updated together"},
+		{s.Grace > MaxGrace, "grace", fmt.Sprintf("a grace of more than %v (MaxGrace): others wait for the task's room", MaxGrace)},
+		{len(fmt.Sprint(s.Constraints, s.Prefer, s.Spread)) > MaxConstraintBytes, "constraints", "constraints of more than 4 KiB (MaxConstraintBytes): give those nodes a label"},
+		{s.Host && (s.Image != "" || len(s.Mounts) > 0), "host", "image and mounts need a sandbox"},
+		{s.Preemptible && (s.Need[work.GPU] > 0 || len(s.StaticPorts()) > 0), "preemptible", "GPUs and static ports are not lent"},
+		{slices.ContainsFunc(s.After, func(d Dependency) bool { return d.Name == s.Name }), "after", "a cycle: the job would run after itself"},
+	} {
+		if rule.broken {
+			return refuse(cmp.Or(p.seen[rule.key], at{1, 1}), "%s", rule.why)
+		}
+	}
+	return cmp.Or(p.checkCheck("health", &s.Health), p.checkCheck("live", &s.Live))
+}
+
+func (p *parser) checkCheck(section string, c *Check) error {
+	where, said := p.seen[section]
+	switch ways := min(1, len(c.HTTP)) + min(1, len(c.TCP)) + min(1, len(c.Command)); {
+	case !said:
+	case ways != 1:
+		return refuse(where, "%s needs one of http, tcp and command", section)
+	case len(c.Command) == 0 && p.spec.Port(cmp.Or(c.TCP, c.Port)) < 0:
+		return refuse(where, "%s needs its port: add ports: {%s: 0}", section, cmp.Or(c.TCP, c.Port, "http"))
+	}
+	return nil
+}

@@ -1,0 +1,80 @@
+package jobspec
+
+import (
+	"slices"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+)
+
+// A key is one setting of a spec. Both parsers, the canonical form and the schema are made from the list of them.
+type key struct {
+	name string // SECTION.NAME for one in a section
+	value
+	doc string
+}
+
+// keys are bound to the fields of s, in canonical order.
+func (s *Spec) keys() []key {
+	return slices.Concat([]key{
+		{"name", text(&s.Name, checkName), "what the job's directory is called; made up if left out"},
+		{"type", s.kind(), "batch (also called array) runs to its end, service for ever, system for ever on every node, each once on every node, cron by its schedule"},
+		{"count", number(&s.Count, 1, dc.MaxJobTasks), "how many tasks"},
+		{"array", s.array(), "FIRST-LAST[:STEP][%PARALLEL]: a task for each DC_INDEX"},
+		{"parallel", number(&s.Parallel, 0, dc.MaxJobTasks), "how many tasks may run at once; 0 for all"},
+		{"after", s.after(), "jobs that must have ended: NAME (succeeded), NAME:failed, NAME:ended"},
+		{"schedule", text(&s.Schedule, checkSchedule), "five fields as in crontab, @daily, @every 10m; in UTC, or after CRON_TZ=Europe/Berlin"},
+		{"command", command(&s.Command), "program and arguments, or one line for the shell"},
+		{"script", text(&s.Script, checkScript), "in place of a command: a text that begins with #!"},
+		{"image", text(&s.Image, checkDataPath), "an OCI layout, a tar or a root directory in /dc/data"},
+		{"host", boolean(&s.Host), "run as a plain process of the node, without a sandbox; for root"},
+		{"env", s.env(), "variables"},
+		{"mounts", s.mounts(), "all that the task sees of /dc: PATH: ro or rw"},
+		{"ports", s.ports(), "NAME: NUMBER, 0 for any; the task finds it in PORT_NAME"},
+		{"cpu", amount(&s.Need, work.CPU, 1), "cores reserved for a task; a weight, not a cap"},
+		{"memory", amount(&s.Need, work.Memory, 1), "a task's limit: 64M, 1G"},
+		{"disk", amount(&s.Need, work.Disk, 0), "reserved for a task, not enforced"},
+		{"gpu", amount(&s.Need, work.GPU, 0), "reserved for a task, of as many as a node's label gpu says"},
+		{"pids", number(&s.Pids, 16, 1<<22), "a task's limit of processes and threads"},
+		{"time", duration(&s.Time, time.Second), "a task that runs longer fails"},
+		{"grace", duration(&s.Grace, 0), "from TERM to KILL"},
+		{"retries", number(&s.Retries, 0, MaxRetries), "further attempts of a batch task that has failed by itself"},
+		{"constraints", constraints(&s.Constraints), "what a node's labels must satisfy: rack != r1, zone == a|b, cores >= 8"},
+		{"prefer", constraints(&s.Prefer), "what they should satisfy"},
+		{"spread", text(&s.Spread, checkLabel), "a label over whose values the tasks are spread evenly: node, rack"},
+		{"input", s.input(), "files in /dc/data near which a task should run; $DC_INDEX stands for its index"},
+		{"priority", number(&s.Priority, 0, MaxPriority), "a higher one is placed first, and preempts a lower one"},
+		{"distinct", boolean(&s.Distinct), "never two tasks on one node"},
+		{"together", boolean(&s.Together), "all tasks are placed, or none"},
+		{"preemptible", boolean(&s.Preemptible), "use what others have reserved and leave idle, and give way at once"},
+	}, s.Health.keys("health", "it is not ready"), s.Live.keys("live", "it is restarted"), []key{
+		{"live.grace", duration(&s.Live.Grace, 0), "how long a task that has never passed may fail"},
+		{"update.parallel", number(&s.Update.Parallel, 1, dc.MaxJobTasks), "tasks that are replaced or moved at once"},
+		{"update.canary", number(&s.Update.Canary, 0, dc.MaxJobTasks), "tasks that are replaced first; the others wait for promote"},
+		{"update.promote", boolean(&s.Update.Promote), "go on without being told when the canaries are healthy"},
+		{"update.healthy", duration(&s.Update.Healthy, 0), "how long a new task must have been ready"},
+		{"update.deadline", duration(&s.Update.Deadline, time.Second), "by when it must be ready"},
+		{"update.rollback", boolean(&s.Update.Rollback), "go back when an update fails, rather than halt"},
+		{"restart.attempts", number(&s.Restart.Attempts, 0, MaxRetries), "restarts of a service's task on its node before it tries another"},
+		{"restart.within", duration(&s.Restart.Within, time.Second), "after which its failures are forgotten"},
+		{"restart.delay", duration(&s.Restart.Delay, 10*time.Millisecond), "after the first failure; doubles up to a minute"},
+	})
+}
+
+func (c *Check) keys(section, then string) []key {
+	return []key{
+		{section + ".http", text(&c.HTTP, checkURLPath), "a path that must answer with a status below 400"},
+		{section + ".port", text(&c.Port, checkPortName), "the port of http; the first if left out"},
+		{section + ".tcp", text(&c.TCP, checkPortName), "the name of a port that must take connections"},
+		{section + ".command", command(&c.Command), "must succeed, inside the task"},
+		{section + ".interval", duration(&c.Interval, 100*time.Millisecond), "between two checks"},
+		{section + ".timeout", duration(&c.Timeout, 10*time.Millisecond), "of one"},
+		{section + ".failures", number(&c.Failures, 1, MaxRetries), "in a row, after which " + then},
+	}
+}
+
+// aliases are other names of keys, Slurm's for the most part.
+var aliases = map[string]string{
+	"mem": "memory", "constraint": "constraints", "job-name": "name", "cpus-per-task": "cpu", "dependency": "after", "ntasks": "count", "affinity": "prefer",
+}

@@ -1,0 +1,50 @@
+package jobspec
+
+import (
+	"encoding/json"
+	"strings"
+)
+
+type object = map[string]any
+
+// Schema is the JSON Schema of a spec in YAML, for editors. It knows keys and forms; Parse refuses more.
+func Schema() ([]byte, error) {
+	closed := func(properties object) object {
+		return object{"type": "object", "additionalProperties": false, "properties": properties}
+	}
+	sections := map[string]object{"": {}}
+	for _, k := range defaultKeys {
+		section, name, nested := strings.Cut(k.name, ".")
+		if !nested {
+			section, name = "", k.name
+		}
+		if sections[section] == nil {
+			sections[section] = object{}
+			sections[""][section] = closed(sections[section])
+		}
+		sections[section][name] = k.schema()
+	}
+	for alias, name := range aliases {
+		sections[""][alias] = object{"$ref": "#/properties/" + name}
+	}
+	all := closed(sections[""])
+	all["$schema"], all["title"] = "https://json-schema.org/draft/2020-12/schema", "A job of /dc/jobs"
+	b, err := json.MarshalIndent(all, "", "  ")
+	return append(b, '\n'), err
+}
+
+func (k *key) schema() object {
+	o := object{"description": k.doc, "type": map[form]any{
+		textForm: "string", numberForm: "integer", flagForm: "boolean", amountForm: []string{"number", "string"},
+		listForm: []string{"array", "string"}, commandForm: []string{"array", "string"}, mapForm: []string{"object", "array", "string"},
+	}[k.form]}
+	switch items := k.get(); {
+	case k.name == "type":
+		o["enum"] = kinds
+	case k.form == numberForm || k.form == flagForm:
+		o["default"] = json.RawMessage(items[0])
+	case len(items) == 1 && items[0] != "" && items[0] != "0s":
+		o["default"] = items[0]
+	}
+	return o
+}

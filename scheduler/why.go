@@ -1,0 +1,216 @@
+package scheduler
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+)
+
+const (
+	maxWhyLines = 100
+	maxRanges   = 20
+)
+
+// Why tells, a line a reason, what keeps a job from being as desired. Tasks that wait for the same share a line.
+func Why(c *Cell, j *Job, nowMs int64) (lines []string) {
+	for _, d := range j.Awaits {
+		lines = append(lines, fmt.Sprintf("the job waits until %s has %s", d.Name, work.Word(d.On)))
+	}
+	if j.Paused {
+		lines = append(lines, "the job is paused: write thaw to ctl")
+	}
+	if err := j.unreadable(); err != nil {
+		lines = append(lines, "the leader cannot read the spec: "+err.Error())
+	}
+	r := newRound(c, nowMs)
+	d := r.reconcile(j)
+	r.served(d)
+	r.drainAll()
+	r.giveBack(0)
+	lines = append(lines, r.explain(d)...)
+	for _, index := range d.delayed[:min(len(d.delayed), maxWhyLines)] {
+		t := j.Tasks[index]
+		lines = append(lines, fmt.Sprintf("task %d: runs again in %v; attempt %d: %s", index, time.Duration(t.NotBeforeMs-nowMs)*time.Millisecond, t.Attempt, t.Reason))
+	}
+	return lines[:min(len(lines), maxWhyLines)]
+}
+
+func (r *round) explain(d *demand) (lines []string) {
+	j := d.job
+	if d.wait.Fleet && len(d.indexes) == 0 {
+		lines = append(lines, "no node is eligible: "+r.lack(&ask{Version: j.latest()}))
+	}
+	for _, a := range d.asks {
+		var why string
+		switch allowed, by := a.allowance(); {
+		case d.slots <= 0:
+			why = fmt.Sprintf("no more than %d run at once (parallel)", j.latest().Parallel)
+		case allowed == 0 || a.Together && allowed < len(a.tasks):
+			why = fmt.Sprintf("over the quota of user %d, who has %s %s of %s in use", j.Owner.GetUid(), by, by.Format(j.user.used[by]), by.Format(j.user.quota[by]))
+		default:
+			why = r.lack(a)
+		}
+		lines = append(lines, ranges(a.tasks)+": "+why)
+	}
+	return append(lines, d.notes...)
+}
+
+// lack counts the nodes by the first reason for which they do not take a task.
+func (r *round) lack(a *ask) string {
+	r.prepare(a)
+	var parts []string
+	say := func(n int, format string, args ...any) {
+		if n > 0 {
+			parts = append(parts, fmt.Sprintf("%d ", n)+fmt.Sprintf(format, args...))
+		}
+	}
+	left := slices.Clone(r.open)
+	left.and(r.awake)
+	say(len(r.nodes)-left.count(), "down or draining")
+	for _, x := range a.requires {
+		before := left.count()
+		left.and(r.matching(x))
+		say(before-left.count(), "without %s", x)
+	}
+	c := r.census(a, left)
+	say(c.served, "with a task of this job")
+	say(c.port, "with a port of %v in use", a.static)
+	for res := range work.Resources {
+		say(c.short[res], "short of %s (%s needed, at most %s free)", res, res.Format(a.Need[res]), res.Format(c.most[res]))
+	}
+	say(c.fit, "with room for %d in all", c.tasks)
+	text := fmt.Sprintf("of %d nodes, %s", len(r.nodes), strings.Join(parts, ", "))
+	switch {
+	case len(r.nodes) == 0:
+		return "no node takes tasks"
+	case a.Together && c.tasks < int64(len(a.tasks)):
+		text += fmt.Sprintf("; all %d must start together", len(a.tasks))
+	case c.fit > 0:
+		text += "; others come first, or it is being placed"
+	}
+	if c.ending > 0 {
+		text += fmt.Sprintf("; on %d there is room when the tasks have ended that were told to", c.ending)
+	}
+	return text
+}
+
+type census struct {
+	served, port, fit, ending int
+	short                     [work.Resources]int
+	most                      work.Amount
+	tasks                     int64
+}
+
+func (r *round) census(a *ask, nodes bitmap) (c census) {
+	for at := range nodes.from(0) {
+		n, free := r.nodes[at], r.rooms[at].free
+		if a.Preemptible {
+			free = r.spare(n)
+		}
+		switch {
+		case a.Distinct && a.own[at] > 0, a.Job.Kind.PerNode() && !a.has(uint32(n.Id)):
+			c.served++
+		case !r.admits(a, at):
+			c.port++
+		case free.Covers(&a.Need):
+			c.fit, c.tasks = c.fit+1, c.tasks+a.times(&free)
+		default:
+			res := work.CPU
+			for free[res] >= a.Need[res] {
+				res++
+			}
+			c.short[res], c.most[res] = c.short[res]+1, max(c.most[res], free[res])
+			if r.bands[leaving] == 0 || a.Preemptible {
+				continue
+			}
+			if soon := r.without(n, 0); soon.Covers(&a.Need) {
+				c.ending++
+			}
+		}
+	}
+	return c
+}
+
+func (a *ask) has(index uint32) bool {
+	_, found := slices.BinarySearch(a.tasks, index)
+	return found
+}
+
+// times is how many tasks fit on a node on which one does.
+func (v *Version) times(free *work.Amount) int64 {
+	if v.Distinct || len(v.static) > 0 || v.Kind.PerNode() {
+		return 1
+	}
+	n := free[work.Slots]
+	for r, need := range v.Need {
+		if need > 0 {
+			n = min(n, free[r]/need)
+		}
+	}
+	return n
+}
+
+// ranges writes ascending indexes as "tasks 0-3,7".
+func ranges(tasks []uint32) string {
+	if len(tasks) == 1 {
+		return fmt.Sprintf("task %d", tasks[0])
+	}
+	var parts []string
+	for len(tasks) > 0 && len(parts) < maxRanges {
+		n := 1
+		for n < len(tasks) && tasks[n] == tasks[n-1]+1 {
+			n++
+		}
+		if parts = append(parts, fmt.Sprint(tasks[0])); n > 1 {
+			parts[len(parts)-1] += fmt.Sprintf("-%d", tasks[n-1])
+		}
+		tasks = tasks[n:]
+	}
+	if len(tasks) > 0 {
+		return fmt.Sprintf("tasks %s and %d more", strings.Join(parts, ","), len(tasks))
+	}
+	return "tasks " + strings.Join(parts, ",")
+}
+
+// Rehearse tells in lines where the tasks of a new job would be placed now, whom they would preempt, and why the others would wait.
+func Rehearse(c *Cell, owner *work.Owner, spec *work.Version, nowMs int64) (lines []string) {
+	j := &Job{Job: &work.Job{Owner: owner, Version: 1, Effective: 1, Stable: 1}, user: c.user(owner.Uid)}
+	v := newVersion(j, &work.Version{Number: 1, Spec: spec.Spec, Near: spec.Near})
+	j.Versions, j.Name, j.Count = map[uint32]*Version{1: v}, v.Name, uint32(v.Count)
+	if v.Kind != work.Job_CRON {
+		j.Kind = v.Kind
+	}
+	r := newRound(c, nowMs)
+	defer r.giveBack(0)
+	d := r.reconcile(j)
+	for len(d.asks) > 0 {
+		r.serve(d, dc.MaxPlanSteps)
+	}
+	placed := map[uint32]bool{}
+	for _, p := range r.Plan.Placements {
+		for i, index := range p.Tasks {
+			if placed[index] = true; len(lines) < dc.MaxPlanSteps {
+				lines = append(lines, fmt.Sprintf("task %d on %s", index, c.byID[p.Nodes[i]].Name))
+			}
+		}
+	}
+	if more := len(placed) - len(lines); more > 0 {
+		lines = append(lines, fmt.Sprintf("and %d more", more))
+	}
+	for _, e := range r.Plan.Evictions[:min(len(r.Plan.Evictions), dc.MaxPlanSteps)] {
+		victim := c.jobs[e.Job]
+		lines = append(lines, fmt.Sprintf("preempts task %d of %s on %s", e.Task, victim.Name, c.byID[victim.Tasks[e.Task].Node].Name))
+	}
+	rest := slices.DeleteFunc(slices.Clone(d.indexes), func(index uint32) bool { return placed[index] })
+	if n := len(r.taken) - len(placed); n > 0 {
+		lines, rest = append(lines, ranges(rest[:n])+": when others have made room"), rest[n:]
+	}
+	if len(rest) > 0 {
+		d.asks = []*ask{{Version: v, tasks: rest}}
+	}
+	return append(lines, r.explain(d)...)
+}

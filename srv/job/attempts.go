@@ -1,0 +1,53 @@
+package job
+
+import (
+	"context"
+
+	"google.golang.org/grpc"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+	"missingos/srv/dcpb"
+	"missingos/srv/rpc"
+)
+
+// Kept is the attempts of which a node keeps something; *driver.Driver is one. All answer dc.NotFound for others.
+type Kept interface {
+	Admits(a *work.Attempt, who dc.Principal) error
+	Look(l *work.Look) (*work.Sight, error)
+	Exec(ctx context.Context, e *work.Exec, emit func(*work.ExecOutput) error) error
+}
+
+// Attempts serves what runs or ran on this node. Every node has one, whether it leads or not.
+type Attempts struct {
+	dcpb.UnimplementedAttemptsServer
+	Kept Kept
+}
+
+// Register adds it to a server.
+func (s *Attempts) Register(r grpc.ServiceRegistrar) { dcpb.RegisterAttemptsServer(r, s) }
+
+func (s *Attempts) admit(h *dcpb.Header, a *work.Attempt) error {
+	if p := rpc.Principal(h); p.Node != 0 && a != nil {
+		return s.Kept.Admits(a, p)
+	}
+	return dc.Errorf(dc.Denied, "task", "", "the request names no node, or no attempt")
+}
+
+// Look reads something of an attempt. Its usage is no secret.
+func (s *Attempts) Look(_ context.Context, r *dcpb.AttemptsLookRequest) (*work.Sight, error) {
+	if r.Look.GetAt() != work.Look_USAGE {
+		if err := s.admit(r.Header, r.Look.GetAttempt()); err != nil {
+			return nil, err
+		}
+	}
+	return s.Kept.Look(r.Look)
+}
+
+// Exec runs a command beside a task, until it ends or the caller goes.
+func (s *Attempts) Exec(r *dcpb.AttemptsExecRequest, stream grpc.ServerStreamingServer[work.ExecOutput]) error {
+	if err := s.admit(r.Header, r.Exec.GetAttempt()); err != nil {
+		return err
+	}
+	return s.Kept.Exec(stream.Context(), r.Exec, stream.Send)
+}

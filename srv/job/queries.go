@@ -1,0 +1,208 @@
+package job
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"net"
+	"strings"
+	"time"
+
+	"missingos/scheduler"
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+	"missingos/srv/dcpb"
+	"missingos/storage"
+	"missingos/storage/machine/job"
+)
+
+// silence is after how long without a heartbeat a node's endpoints are not shown. Nodes that have some send two a second.
+const silence = 1800 * time.Millisecond
+
+func page(q *dcpb.JobsQuery) int {
+	if q.Limit == 0 {
+		return dc.MaxScanPage
+	}
+	return int(min(q.Limit, dc.MaxPlanSteps))
+}
+
+// view runs fn on a linearizable view.
+func (s *Service) view(ctx context.Context, q *dcpb.JobsQuery, fn func(storage.Reader) error) error {
+	t, _, err := s.admit("job.read", q.Header)
+	if err != nil {
+		return err
+	}
+	return t.replica.View(ctx, fn)
+}
+
+// viewJob does so with the job that q names.
+func (s *Service) viewJob(ctx context.Context, q *dcpb.JobsQuery, fn func(storage.Reader, *work.Job)) error {
+	return s.view(ctx, q, func(rd storage.Reader) error {
+		var j *work.Job
+		if q.Job != 0 {
+			j = job.ByID(rd, q.Job)
+		} else {
+			j = job.ByName(rd, q.Name)
+		}
+		if j == nil {
+			return dc.Errorf(dc.NotFound, "job.read", q.Name, "there is no such job")
+		}
+		fn(rd, j)
+		return nil
+	})
+}
+
+// viewCell runs fn under the lock, with the job that q names: its record, and what the cell has of it, which is nil once it has ended.
+func (s *Service) viewCell(ctx context.Context, q *dcpb.JobsQuery, fn func(*term, *work.Job, *scheduler.Job) error) error {
+	t, _, err := s.admit("job.read", q.Header)
+	if err != nil {
+		return err
+	}
+	j, err := s.Get(ctx, q)
+	if err != nil {
+		return err
+	}
+	t.lock()
+	defer t.mu.Unlock()
+	return fn(t, j, t.broker.Cell.Job(j.Id))
+}
+
+// Get describes a job.
+func (s *Service) Get(ctx context.Context, q *dcpb.JobsQuery) (found *work.Job, err error) {
+	err = s.viewJob(ctx, q, func(_ storage.Reader, j *work.Job) { found = j })
+	return found, err
+}
+
+// List gives a page of jobs.
+func (s *Service) List(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsList, error) {
+	list := &dcpb.JobsList{}
+	return list, s.view(ctx, q, func(rd storage.Reader) error { list.Jobs = job.List(rd, q.Name, page(q)); return nil })
+}
+
+// Runs gives the runs of a name.
+func (s *Service) Runs(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsList, error) {
+	list := &dcpb.JobsList{}
+	return list, s.view(ctx, q, func(rd storage.Reader) error { list.Jobs = job.Runs(rd, q.Name); return nil })
+}
+
+// Versions gives one version, or the numbers of all.
+func (s *Service) Versions(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsVersions, error) {
+	list := &dcpb.JobsVersions{}
+	return list, s.viewJob(ctx, q, func(rd storage.Reader, j *work.Job) {
+		for _, number := range job.Versions(rd, j.Id) {
+			switch q.From {
+			case 0:
+				list.Versions = append(list.Versions, &work.Version{Number: number})
+			case uint64(number):
+				list.Versions = append(list.Versions, job.Spec(rd, j.Id, number))
+			}
+		}
+	})
+}
+
+// Tasks gives a page of tasks.
+func (s *Service) Tasks(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsTasks, error) {
+	list := &dcpb.JobsTasks{Nodes: map[uint64]string{}}
+	return list, s.viewJob(ctx, q, func(rd storage.Reader, j *work.Job) {
+		list.Tasks = job.Tasks(rd, j, uint32(q.From), page(q))
+		for _, t := range list.Tasks {
+			name(rd, list.Nodes, t.Node)
+		}
+	})
+}
+
+func name(rd storage.Reader, names map[uint64]string, node uint64) {
+	if _, known := names[node]; !known && node != 0 {
+		names[node] = job.Node(rd, node).GetName()
+	}
+}
+
+// Events gives a page of events.
+func (s *Service) Events(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsEvents, error) {
+	list := &dcpb.JobsEvents{Nodes: map[uint64]string{}}
+	return list, s.viewJob(ctx, q, func(rd storage.Reader, j *work.Job) {
+		list.Events = job.Events(rd, j.Id, q.From, page(q))
+		for _, batch := range list.Events {
+			for _, e := range batch.Events {
+				name(rd, list.Nodes, e.Node)
+			}
+		}
+	})
+}
+
+// Await answers when a job has events from a number on, has ended, or after a while.
+func (s *Service) Await(ctx context.Context, q *dcpb.JobsQuery) (*work.Job, error) {
+	t, _, err := s.admit("job.await", q.Header)
+	if err != nil {
+		return nil, err
+	}
+	var news <-chan struct{}
+	t.lock()
+	switch j := t.broker.Cell.Job(q.Job); {
+	case j == nil || j.Events >= q.From:
+	case q.From == math.MaxUint64:
+		news = t.jobNews.of(q.Job | atEnd)
+	default:
+		news = t.jobNews.of(q.Job)
+	}
+	t.mu.Unlock()
+	if news != nil {
+		t.await(ctx, news, holdFor)
+	}
+	return s.Get(ctx, q)
+}
+
+// Why says what keeps a job from being as desired.
+func (s *Service) Why(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsText, error) {
+	var lines []string
+	err := s.viewCell(ctx, q, func(t *term, j *work.Job, live *scheduler.Job) error {
+		if live != nil {
+			lines = scheduler.Why(t.broker.Cell, live, t.replica.Clock())
+		}
+		if j.Reason != "" {
+			lines = append(lines, j.Reason)
+		}
+		return nil
+	})
+	return text(lines), err
+}
+
+// Endpoints gives the addresses of the tasks of a service that are ready, for a port that is named after a colon or else the first.
+func (s *Service) Endpoints(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsEndpoints, error) {
+	list := &dcpb.JobsEndpoints{}
+	name, port, _ := strings.Cut(q.Name, ":")
+	return list, s.viewCell(ctx, &dcpb.JobsQuery{Header: q.Header, Name: name}, func(t *term, _ *work.Job, j *scheduler.Job) error {
+		if j == nil || !j.Kind.Endless() || port != "" && j.Versions[j.Version].Port(port) < 0 {
+			return dc.Errorf(dc.NotFound, "svc", q.Name, "no live service has that name and port")
+		}
+		for _, task := range j.Tasks {
+			if !task.Staying() || task.ReadyMs == 0 || j.Phase != work.Job_RUNNING || j.Paused {
+				continue
+			}
+			n, l, at := t.broker.Cell.Node(task.Node), t.leases[task.Node], j.Versions[task.Version].Port(port)
+			if l != nil && l.heard.IsZero() && time.Since(l.renewed) < silence { // the client asks again
+				return dc.Errorf(dc.NotLeader, "svc", q.Name, "the new leader does not know yet whether %s is alive", n.Name)
+			}
+			if at >= 0 && at < len(task.Ports) && task.Fence > n.LostThrough && l != nil && time.Since(l.heard) < silence {
+				list.Endpoints = append(list.Endpoints, &work.Endpoint{Address: net.JoinHostPort(n.Host, fmt.Sprint(task.Ports[at])), Task: task.Index, Node: n.Name})
+			}
+		}
+		return nil
+	})
+}
+
+// Loads gives a page of nodes, from a position on.
+func (s *Service) Loads(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsLoads, error) {
+	t, _, err := s.admit("job.loads", q.Header)
+	if err != nil {
+		return nil, err
+	}
+	list := &dcpb.JobsLoads{}
+	return list, t.confirmed(ctx, func() error {
+		nodes := t.broker.Cell.Nodes()
+		for i := q.From; i < uint64(len(nodes)) && len(list.Loads) < page(q); i++ {
+			list.Loads = append(list.Loads, t.broker.Cell.Load(nodes[i]))
+		}
+		return nil
+	})
+}

@@ -1,0 +1,184 @@
+package job
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+)
+
+const opControl = "job.control"
+
+func (s *step) control(uid uint32, c *work.Control) error {
+	j := s.job(c.Job)
+	switch {
+	case j == nil:
+		return dc.Errorf(dc.NotFound, opControl, "", "the job is gone")
+	case uid != 0 && uid != j.Owner.Uid:
+		return dc.Errorf(dc.NotOwner, opControl, j.Name, "the job belongs to user %d", j.Owner.Uid)
+	case c.Task != nil:
+		return j.controlTask(c)
+	case c.Verb == work.Control_FORGET:
+		return j.forget()
+	case c.Verb == work.Control_STOP || c.Verb == work.Control_KILL:
+		j.stop(c.Verb == work.Control_KILL, "")
+		return nil
+	case j.Phase == work.Job_STOPPING:
+		return stopping(opControl, j.Job)
+	case !j.Ended():
+		return j.controlLive(c)
+	case c.Verb == work.Control_START || c.Verb == work.Control_RESTART:
+		return j.runAnew()
+	}
+	return j.refuse("the job has ended; start it first")
+}
+
+func (j *openJob) refuse(format string, args ...any) error {
+	return dc.Errorf(dc.Invalid, opControl, j.Name, format, args...)
+}
+
+func (j *openJob) controlLive(c *work.Control) error {
+	switch c.Verb {
+	case work.Control_START:
+		if j.Kind == work.Job_CRON {
+			j.fire(j.FiredMs)
+		}
+	case work.Control_RESTART:
+		return j.restart()
+	case work.Control_SIGNAL:
+		j.signal(c)
+	case work.Control_SCALE:
+		return j.scale(c.Number)
+	case work.Control_ROLLBACK:
+		return j.goBack(c.Number)
+	case work.Control_PROMOTE:
+		if j.Update != work.Job_CANARY {
+			return j.refuse("no update waits with canaries")
+		}
+		j.promote()
+	case work.Control_PAUSE:
+		j.Paused = true
+		j.tell("paused", "")
+	case work.Control_THAW:
+		j.Paused, j.UpdatedMs = false, j.s.Clock()
+		j.tell("thawed", "")
+	default:
+		return j.refuse("%s is no verb of a job", work.Word(c.Verb))
+	}
+	return nil
+}
+
+func (j *openJob) controlTask(c *work.Control) error {
+	t := j.task(*c.Task)
+	if !t.Active() {
+		return j.refuse("task %d is not on a node", *c.Task)
+	}
+	switch c.Verb {
+	case work.Control_SIGNAL:
+		j.signal(c)
+	case work.Control_STOP, work.Control_KILL:
+		j.evict(t, work.Task_CANCELLED, c.Verb == work.Control_KILL, "stopped on request")
+	case work.Control_RESTART:
+		j.evict(t, work.Task_RESTARTED, false, "restarted on request")
+	case work.Control_MOVE:
+		j.evict(t, work.Task_MOVED, false, "moved on request")
+	default:
+		return j.refuse("%s is no verb of a task", work.Word(c.Verb))
+	}
+	return nil
+}
+
+func (j *openJob) runAnew() error {
+	if ByName(j.s, j.Name).GetId() != j.Id {
+		return j.refuse("run %d is not the job that has the name now", j.Run)
+	}
+	next := j.s.create(j.again(j.Version), j.LastRun+1)
+	next.resize(j.Count)
+	next.takeName(j.Job)
+	return nil
+}
+
+func (j *openJob) restart() error {
+	c := j.again(j.Version)
+	c.Shape.Canary = c.Shape.Canary && j.Effective != j.Stable // what has proved itself needs none
+	j.addVersion("restarted", c.Version, c.Shape)
+	return nil
+}
+
+func (j *openJob) signal(c *work.Control) {
+	j.s.state.LastFence++
+	j.Signals = append(j.Signals, &work.Signal{Serial: j.s.state.LastFence, Number: int32(c.Number), Task: c.Task})
+	j.Signals = j.Signals[max(0, len(j.Signals)-dc.MaxJobSignals):]
+	j.tell("signalled", fmt.Sprint(c.Number))
+}
+
+func (j *openJob) scale(count uint32) error {
+	switch begun := max(1, min(j.Top, j.Count)); {
+	case j.Kind != work.Job_BATCH && j.Kind != work.Job_SERVICE:
+		return j.refuse("a job of type %s cannot be scaled", work.Word(j.Kind))
+	case count > dc.MaxJobTasks:
+		return j.refuse("%d tasks exceed the limit of %d (MaxJobTasks)", count, dc.MaxJobTasks)
+	case count > dc.MaxPlanSteps && j.shape(j.Version).Together:
+		return j.refuse("%d tasks together exceed the limit of %d (MaxPlanSteps)", count, dc.MaxPlanSteps)
+	case j.Kind == work.Job_BATCH && count < begun:
+		return j.refuse("a batch job keeps the tasks that have begun: scale %d or more, or stop it", begun)
+	}
+	j.Count, j.UpdatedMs = count, j.s.Clock()
+	j.tell("scaled", fmt.Sprintf("to %d", count))
+	j.settle()
+	return nil
+}
+
+// goBack rolls back to a version; by default to the stable one while an update is under way, else to the one before.
+func (j *openJob) goBack(version uint32) error {
+	if j.Stable != j.Effective {
+		version = cmp.Or(version, j.lastStable())
+	}
+	if version == 0 && j.Reason != "" {
+		return j.refuse("the update that failed has been rolled back already; to go further, name one of versions/")
+	}
+	if version = cmp.Or(version, j.Version-1); j.shape(version) == nil {
+		return j.refuse("there is no version %d to go back to; see versions/", version)
+	}
+	j.rollback(version, "")
+	return nil
+}
+
+func (j *openJob) promote() {
+	j.Update = work.Job_ROLLING
+	j.tell("promoted", fmt.Sprintf("version %d", j.Version))
+}
+
+// forget discards all runs of the job's name.
+func (j *openJob) forget() error {
+	if ByName(j.s, j.Name).GetId() != j.Id {
+		return dc.Errorf(dc.Busy, "job.forget", j.Name, "the name has gone to another job meanwhile")
+	}
+	runs := Runs(j.s, j.Name)
+	if slices.ContainsFunc(runs, func(run *work.Job) bool { return !run.Ended() }) {
+		return dc.Errorf(dc.Busy, "job.forget", j.Name, "the job is alive; echo stop > ctl first (removing never stops a job)")
+	}
+	for _, run := range runs {
+		j.s.discard(run)
+	}
+	return nil
+}
+
+func (s *step) configure(change *work.Settings) error {
+	all := Settings(s)
+	all.KeepMs = cmp.Or(change.KeepMs, all.KeepMs)
+	for _, q := range change.Quotas {
+		all.Quotas = slices.DeleteFunc(all.Quotas, func(old *work.Quota) bool { return old.Uid == q.Uid })
+		if work.AmountOf(q.Most) != (work.Amount{}) {
+			all.Quotas = append(all.Quotas, q)
+		}
+	}
+	if len(all.Quotas) > dc.MaxJobQuotas {
+		return dc.Errorf(dc.NoSpace, "job.configure", "", "more than %d users would have quotas (MaxJobQuotas)", dc.MaxJobQuotas)
+	}
+	s.Set(key(rowSettings), encode(all))
+	s.change.Settings, s.change.Litter = all, true
+	return nil
+}
