@@ -5,56 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"missingos/srv/client"
 )
-
-// jobs: from writing a spec to the first byte of the task's output, and to the end of the job.
-func jobs(ctx context.Context, b *bench) error {
-	dir := filepath.Join(b.cluster.Mount(1), "jobs")
-	name := func(i int) string { return fmt.Sprintf("bench%dx%d", os.Getpid(), i) }
-	var started, ended result
-	const rounds = 10
-	for i := range rounds {
-		spec := fmt.Sprintf("#!/bin/sh\n#dc name=%s cpu=0.1 memory=16M\ndate +%%s%%N\n", name(i))
-		begin := time.Now()
-		if err := write(filepath.Join(dir, "new"), []byte(spec)); err != nil {
-			return err
-		}
-		out, err := os.ReadFile(filepath.Join(dir, name(i), "wait"))
-		if err != nil {
-			return err
-		}
-		ended.each = append(ended.each, time.Since(begin))
-		if !strings.HasPrefix(string(out), "succeeded") {
-			return fmt.Errorf("job %s: %s", name(i), out)
-		}
-		printed, err := os.ReadFile(filepath.Join(dir, name(i), "tasks", "0", "stdout"))
-		if err != nil {
-			return err
-		}
-		var ns int64
-		if _, err := fmt.Sscan(string(printed), &ns); err != nil {
-			return fmt.Errorf("job %s printed %q: %w", name(i), printed, err)
-		}
-		started.each = append(started.each, time.Unix(0, ns).Sub(begin))
-		_ = os.Remove(filepath.Join(dir, name(i)))
-	}
-	note := fmt.Sprintf("%d jobs, one after the other", rounds)
-	b.table.figure("job", "spec written to task running", short(middle(started.each)), note)
-	b.table.figure("job", "spec written to job ended", short(middle(ended.each)), note)
-	return nil
-}
-
-func middle(d []time.Duration) time.Duration {
-	r := result{each: append([]time.Duration(nil), d...)}
-	slices.Sort(r.each)
-	return r.percentile(0.5)
-}
 
 // failover: kill -9 of the leader of kv, and how long a client that writes all the time waits. Nothing acknowledged may be lost.
 func failover(ctx context.Context, b *bench) error {
