@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 	"time"
+	"unicode/utf8"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -127,7 +128,8 @@ func TestRefusalsNameTheLineAndHelp(t *testing.T) {
 		{"nothing to run", "name: x\n", "neither a command nor a script"},
 		{"twice", "command: [a]\ncount: 1\ncount: 2\n", "line 3, column 1: count is there twice"},
 		{"not a mapping", "- a\n- b\n", "KEY: VALUE"},
-		{"broken yaml", "command: [a\n", "line"},
+		{"broken yaml", "command: [a\n", "line 1, column 11: did not find"},
+		{"stray colon", "name: a\ncommand: echo é: b\ncount: 1\n", "line 2, column 16: mapping values"},
 		{"two documents", "command: [a]\n---\ncommand: [b]\n", "second document"},
 		{"open quote", "#!/bin/sh\n#dc env='A=b\n", "not closed"},
 	}
@@ -154,7 +156,7 @@ func FuzzParseNeverPanicsAndCanonicalParses(f *testing.F) {
 	f.Add(fullScript)
 	f.Fuzz(func(t *testing.T, text string) {
 		s, err := Parse([]byte(text))
-		if err != nil {
+		if err != nil || !utf8.ValidString(text) { // such a script is kept as it is; YAML has no way to say it
 			return
 		}
 		again, err := Parse(s.YAML())

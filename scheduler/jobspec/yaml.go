@@ -7,12 +7,12 @@ import (
 	"io"
 	"regexp"
 	"slices"
+	"sort"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"gopkg.in/yaml.v3"
-
-	"missingos/srv/dc"
 )
 
 func place(n *yaml.Node) at { return at{max(n.Line, 1), max(n.Column, 1)} }
@@ -21,7 +21,7 @@ func (p *parser) yaml(text []byte) error {
 	var doc, more yaml.Node
 	dec := yaml.NewDecoder(bytes.NewReader(text))
 	if err := dec.Decode(&doc); err != nil && !errors.Is(err, io.EOF) {
-		return dc.Errorf(dc.Invalid, "job.parse", "", "%s (it is read as YAML; a script begins with #!)", strings.TrimPrefix(err.Error(), "yaml: "))
+		return refuse(syntaxPlace(text, err), "%s (it is read as YAML; a script begins with #!)", libraryPrefix.ReplaceAllString(err.Error(), ""))
 	}
 	if err := dec.Decode(&more); !errors.Is(err, io.EOF) {
 		return refuse(place(&more), "a second document; submit one spec at a time")
@@ -30,6 +30,17 @@ func (p *parser) yaml(text []byte) error {
 		return refuse(place(&doc), "a spec is KEY: VALUE lines, or a script that begins with #!")
 	}
 	return p.mapping("", doc.Content[0])
+}
+
+var libraryPrefix = regexp.MustCompile(`^yaml: (line \d+: )?`)
+
+// syntaxPlace finds the character with which a text begins to have that error. The library tells no column.
+func syntaxPlace(text []byte, err error) at {
+	chars := bytes.Runes(text)
+	before := string(chars[:sort.Search(len(chars), func(i int) bool {
+		return fmt.Sprint(yaml.Unmarshal([]byte(string(chars[:i+1])), &yaml.Node{})) == err.Error()
+	})])
+	return at{strings.Count(before, "\n") + 1, utf8.RuneCountInString(before[strings.LastIndexByte(before, '\n')+1:]) + 1}
 }
 
 func (p *parser) mapping(prefix string, m *yaml.Node) error {
