@@ -98,8 +98,12 @@ func (n *Node) capacity() work.Amount {
 func (n *Node) offer(capacity work.Amount) *work.Node {
 	rec, _ := n.directory.node(n.id.Node)
 	labels := map[string]string{}
-	maps.Copy(labels, n.cfg.Labels) // the record may not have them yet
-	maps.Copy(labels, rec.GetLabels())
+	if maps.Copy(labels, rec.GetLabels()); !n.labelled {
+		n.labelled = true
+		for key, value := range n.cfg.Labels {
+			n.labelled, labels[key] = n.labelled && labels[key] == value, value
+		}
+	}
 	maps.DeleteFunc(labels, func(_, v string) bool { return v == "" })
 	maps.Copy(labels, map[string]string{"node": n.id.Name, "arch": runtime.GOARCH, "os": runtime.GOOS})
 	for r := range work.Resources {

@@ -56,6 +56,7 @@ type Node struct {
 	ended     chan error // why the node cannot go on; holds one
 	closing   sync.Once
 	keepTasks bool     // for the next daemon
+	labelled  bool     // of offer: meta's record has had the labels of the start, and says what holds since
 	closers   []closer // in the order of opening
 }
 
