@@ -381,3 +381,19 @@ func TestManyWritersReadersAndSyncs(t *testing.T) {
 		t.Errorf("%d blocks after reopening, want %d", st.Blocks, 8*20)
 	}
 }
+
+// Or a drain waits for it until it is old enough to be an orphan.
+func TestABlockDeletedAfterTheCheckpointGoesWhenItIsLookedAt(t *testing.T) {
+	dir := t.TempDir()
+	s := open(t, Config{Dir: dir})
+	defer s.Close()
+	id := mustPut(t, s, randomBytes(1, 10_000))
+	if err := errors.Join(s.checkpoint(), s.Delete([]file.BlockID{id})); err != nil {
+		t.Fatal(err)
+	}
+	crashed := open(t, Config{Dir: clone(t, dir)})
+	defer crashed.Close()
+	if _, _, ok := crashed.Info(id); ok || crashed.Stats().Blocks != 0 {
+		t.Errorf("it is still there: %+v", crashed.Stats())
+	}
+}

@@ -158,6 +158,10 @@ func (s *Store) Info(id file.BlockID) (ino file.Ino, put time.Time, ok bool) {
 		return 0, time.Time{}, false
 	}
 	h, _, ok := decodeHeader(head, s.salt, p.segment, p.offset())
+	if ok && h.magic == magicDead { // deleted after the checkpoint that still lists it
+		s.forget(id, p)
+		return 0, time.Time{}, false
+	}
 	return file.Ino(h.ino), time.UnixMilli(h.stampMS), ok
 }
 

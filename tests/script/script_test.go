@@ -47,6 +47,9 @@ func TestMain(m *testing.M) {
 
 func TestTrees(t *testing.T) { run(t, "testdata/trees", false) }
 
+// Before any node is killed: a writer that dies can leave a block, for which a drain rightly waits six minutes (file.SettledAge).
+func TestMembers(t *testing.T) { run(t, "testdata/members", true) }
+
 func TestFaults(t *testing.T) { run(t, "testdata/faults", true) }
 
 func run(t *testing.T, dir string, alone bool) {
