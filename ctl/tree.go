@@ -33,7 +33,7 @@ func kvCommands() []*Command {
 				fs.StringVar(&o.from, "from", "", "first `key`")
 				fs.StringVar(&o.to, "to", "", "end before this `key`")
 				fs.StringVar(&o.prefix, "prefix", "", "keys with this `prefix` only")
-				fs.StringVar(&o.format, "format", "json", "json or tsv")
+				fs.StringVar(&o.format, "format", "json", "json, tsv or binary")
 				fs.IntVar(&o.limit, "limit", 0, "at most so many `rows`")
 				fs.BoolVar(&o.keys, "keys-only", false, "leave out the values")
 				fs.BoolVar(&o.reverse, "reverse", false, "last key first")
@@ -66,27 +66,8 @@ func kvCommands() []*Command {
 				return call(env, path, strings.NewReader(strings.Join(q, " ")+"\n"))
 			},
 		},
-		{
-			Noun: "kv", Verb: "load", Args: "TABLE < ROWS", Short: "load rows in bulk: JSON lines or TSV",
-			Long:    "Each line is {\"key\":..,\"value\":..} or KEY<TAB>VALUE. Prints the number of rows. With plain tools: cat rows > /dc/kv/TABLE/.dc/load",
-			Example: "dcctl kv load users < users.jsonl",
-			Run:     callInTable("kv load", "kv", ".dc/load"),
-		},
+		kvLoad(), kvDump(),
 		kvSplit(),
-	}
-}
-
-// callInTable copies standard input into a clone file of the named table or topic and prints its answer.
-func callInTable(name, tree, file string) func(context.Context, *Env, any, []string) error {
-	return func(_ context.Context, env *Env, _ any, args []string) error {
-		if len(args) != 1 {
-			return usagef("%s needs one name", name)
-		}
-		path, err := env.inTree(filepath.Join(tree, args[0], file))
-		if err != nil {
-			return err
-		}
-		return call(env, path, env.Stdin)
 	}
 }
 

@@ -1,12 +1,12 @@
 package kvfs
 
 import (
-	"bytes"
+	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"missingos/fs/synth"
 	"missingos/srv/client"
@@ -17,6 +17,8 @@ import (
 func control(s Store, t client.Descriptor) synth.Dir {
 	k := key(t, "", true) + controlName
 	children := []synth.Named{
+		{Name: "at", Node: revisions{synth.Static(k + "//at"), s, t}}, // no row has an empty segment
+		{Name: "watch", Node: synth.Clone(k+"/watch", watchSpec(s, t))},
 		{Name: "ctl", Node: synth.Ctl(k+"/ctl", ctl(s, t))},
 		{Name: "load", Node: newLoad(k+"/load", s, t)},
 		{Name: "ranges", Node: synth.Value(k+"/ranges", synth.ValueSpec{Read: func(ctx context.Context) ([]byte, error) {
@@ -49,6 +51,8 @@ func control(s Store, t client.Descriptor) synth.Dir {
 			{Key: "bytes", Value: st.Bytes},
 			{Key: "ranges", Value: len(st.Ranges)},
 			{Key: "revision", Value: uint64(st.Revision)},
+			{Key: "history", Value: historyText(st)},
+			{Key: "oldest", Value: uint64(st.Oldest)},
 			{Key: "created", Value: t.Created},
 			{Key: "changed", Value: st.ModTime},
 		}, nil
@@ -73,14 +77,14 @@ func ctl(s Store, t client.Descriptor) synth.CtlSpec {
 		if st.TTL > 0 {
 			ttl = st.TTL.String()
 		}
-		return fmt.Appendf(nil, "ttl %s\n", ttl), err
+		return fmt.Appendf(nil, "ttl %s\nhistory %s\n", ttl, historyText(st)), err
 	}
 	return synth.CtlSpec{Path: "kv/" + t.Name + "/.dc/ctl", Settings: settings, Commands: []synth.Command{
 		{
 			Name: "ttl", Usage: "DURATION|unlimited",
 			Do: func(ctx context.Context, args []string) error {
 				ttl, err := synth.Duration(strings.Join(args, " "), dc.MaxKVTTL)
-				if err != nil {
+				if err = cmp.Or(err, ownerOnly(ctx, "kv.ctl", t)); err != nil {
 					return err
 				}
 				return s.SetTableTTL(ctx, t, ttl)
@@ -98,20 +102,59 @@ func ctl(s Store, t client.Descriptor) synth.CtlSpec {
 				return s.DropTable(ctx, t, false)
 			},
 		},
-		{
-			Name: "split", Usage: "KEY",
-			Do: func(ctx context.Context, args []string) error {
-				key, err := fields(strings.Join(args, " "))
-				if err != nil || len(key) != 1 {
-					return dc.Errorf(dc.Invalid, "kv.split", t.Name, "split takes one key, the first row of the new range; in double quotes if it has spaces")
-				}
-				if err := ownerOnly(ctx, "kv.split", t); err != nil {
-					return err
-				}
-				return s.Split(ctx, t, key[0])
-			},
-		},
+		{Name: "history", Usage: "DURATION|none", Do: func(ctx context.Context, args []string) error { return setHistory(ctx, s, t, strings.Join(args, " ")) }},
+		atBound("split", t, s.Split), atBound("merge", t, s.Merge),
 	}}
+}
+
+func setHistory(ctx context.Context, s Store, t client.Descriptor, word string) error {
+	keep, err := synth.Duration(word, dc.MaxKVTTL)
+	if keep = cmp.Or(keep, dc.MaxKVTTL); word == noHistory {
+		keep, err = 0, nil
+	}
+	if err = cmp.Or(err, ownerOnly(ctx, "kv.ctl", t)); err != nil {
+		return err
+	}
+	return s.SetTableHistory(ctx, t, keep)
+}
+
+const noHistory = "none"
+
+func historyText(st client.KVStat) string {
+	if st.History == 0 {
+		return noHistory
+	}
+	return st.History.String()
+}
+
+func atBound(verb string, t client.Descriptor, do func(context.Context, client.Descriptor, string) error) synth.Command {
+	return synth.Command{Name: verb, Usage: "KEY", Do: func(ctx context.Context, args []string) error {
+		key, err := fields(strings.Join(args, " "))
+		if err != nil || len(key) != 1 {
+			return dc.Errorf(dc.Invalid, "kv."+verb, t.Name, "%s takes one key, the first row of a range; in double quotes if it has spaces", verb)
+		}
+		if err := ownerOnly(ctx, "kv."+verb, t); err != nil {
+			return err
+		}
+		return do(ctx, t, key[0])
+	}}
+}
+
+// Bits of a table's mode.
+const (
+	mayRead  = 4
+	mayWrite = 2
+)
+
+// door is a file that a table's owner may use, and who else has a right to the table. Modes of rows count for nothing behind it.
+func door(t client.Descriptor, right uint32) synth.Attr {
+	a := synth.Attr{Mode: 0o600, UID: t.UID, GID: t.GID}
+	for _, shift := range []int{0, 3} {
+		if t.Mode>>shift&right != 0 {
+			a.Mode |= (mayRead | mayWrite) << shift
+		}
+	}
+	return a
 }
 
 // ownerOnly lets a table's owner and root through.
@@ -123,17 +166,17 @@ func ownerOnly(ctx context.Context, op string, t client.Descriptor) error {
 }
 
 const scanUsage = `# Write a request, then read rows from the same descriptor: exec 3<>scan; echo 'prefix=a limit=10' >&3; cat <&3
-# from=KEY to=KEY prefix=TEXT limit=N keys-only reverse format=json|tsv
+# from=KEY to=KEY after=KEY prefix=TEXT match=REGEXP at=REVISION limit=N keys-only reverse format=json|tsv|binary
 `
 
 type scanRequest struct {
 	client.KVScan
-	tsv bool
+	format string
 }
 
 // parseScan reads the words of a scan request. Values may be quoted as Go strings when they hold spaces.
 func parseScan(request []byte) (scanRequest, error) {
-	var r scanRequest
+	r := scanRequest{format: "json"}
 	words, err := fields(string(request))
 	if err != nil {
 		return r, err
@@ -147,6 +190,16 @@ func parseScan(request []byte) (scanRequest, error) {
 			r.To = value
 		case "prefix":
 			r.Prefix = value
+		case "after":
+			r.After = value
+		case "match":
+			if r.Match = value; !utf8.ValidString(value) {
+				return r, dc.Errorf(dc.Invalid, "kv.scan", "", "match= is not UTF-8")
+			}
+		case "at":
+			if r.At, err = parseRevision(value); err != nil {
+				return r, err
+			}
 		case "keys-only":
 			r.KeysOnly = true
 		case "reverse":
@@ -156,12 +209,11 @@ func parseScan(request []byte) (scanRequest, error) {
 				return r, dc.Errorf(dc.Invalid, "kv.scan", "", "limit=%s is not a number", value)
 			}
 		case "format":
-			if value != "json" && value != "tsv" {
-				return r, dc.Errorf(dc.Invalid, "kv.scan", "", "format=%s: json or tsv", value)
+			if r.format = value; formats[value] == nil {
+				return r, dc.Errorf(dc.Invalid, "kv.scan", "", "format=%s: json or tsv, or binary", value)
 			}
-			r.tsv = value == "tsv"
 		default:
-			return r, dc.Errorf(dc.Invalid, "kv.scan", "", "unknown word %q; known are from= to= prefix= limit= keys-only reverse format=", w)
+			return r, dc.Errorf(dc.Invalid, "kv.scan", "", "unknown word %q; known are from= to= after= prefix= match= at= limit= keys-only reverse format=", w)
 		}
 	}
 	return r, nil
@@ -191,7 +243,7 @@ func fields(s string) ([]string, error) {
 
 func scanSpec(s Store, t client.Descriptor) synth.CloneSpec {
 	return synth.CloneSpec{
-		Usage: scanUsage,
+		Attr: door(t, mayRead), Usage: scanUsage,
 		Validate: func(_ context.Context, request []byte) error {
 			_, err := parseScan(request)
 			return err
@@ -202,65 +254,18 @@ func scanSpec(s Store, t client.Descriptor) synth.CloneSpec {
 				return nil, err
 			}
 			return synth.Pipe(ctx, func(ctx context.Context, emit func([]byte) error) error {
-				var line []byte
-				return s.Scan(ctx, t, r.KVScan, func(p client.KVPair) error {
-					if r.tsv {
-						line = appendTSV(line[:0], p, r.KeysOnly)
-					} else {
-						line = appendJSON(line[:0], p, r.KeysOnly)
+				var lines []byte
+				err := s.Scan(ctx, t, r.KVScan, func(p client.KVPair) (err error) {
+					if lines = formats[r.format](lines, p, r.KeysOnly); len(lines) >= 64*dc.KiB || r.Match != "" { // the next match may be far
+						lines, err = lines[:0], emit(lines)
 					}
-					return emit(line)
+					return err
 				})
+				if len(lines) > 0 {
+					err = cmp.Or(err, emit(lines))
+				}
+				return err
 			}), nil
 		},
 	}
-}
-
-// jsonRow is a row in JSON lines. A value that is not UTF-8 is base64 in value64.
-type jsonRow struct {
-	Key     string  `json:"key"`
-	Value   *string `json:"value,omitempty"`
-	Value64 []byte  `json:"value64,omitempty"`
-	Version uint64  `json:"version,omitempty"`
-}
-
-func appendJSON(b []byte, p client.KVPair, keysOnly bool) []byte {
-	r := jsonRow{Key: p.Key, Version: uint64(p.Revision)}
-	if !keysOnly {
-		r.setValue(p.Value)
-	}
-	out, err := json.Marshal(r)
-	if err != nil {
-		panic(err) // strings and numbers only
-	}
-	return append(append(b, out...), '\n')
-}
-
-func (r *jsonRow) setValue(v []byte) {
-	if text := string(v); strings.ToValidUTF8(text, "") == text {
-		r.Value = &text
-	} else {
-		r.Value64 = v
-	}
-}
-
-func (r *jsonRow) value() []byte {
-	if r.Value != nil {
-		return []byte(*r.Value)
-	}
-	return r.Value64
-}
-
-var (
-	tsvEscape   = strings.NewReplacer("\\", "\\\\", "\t", "\\t", "\n", "\\n", "\r", "\\r")
-	tsvUnescape = strings.NewReplacer("\\\\", "\\", "\\t", "\t", "\\n", "\n", "\\r", "\r")
-)
-
-// appendTSV writes KEY<TAB>VALUE; one newline at the end of the value is left out, so that what `echo v > key` made reads as v.
-func appendTSV(b []byte, p client.KVPair, keysOnly bool) []byte {
-	b = append(b, tsvEscape.Replace(p.Key)...)
-	if !keysOnly {
-		b = append(append(b, '\t'), tsvEscape.Replace(string(bytes.TrimSuffix(p.Value, []byte{'\n'})))...)
-	}
-	return append(b, '\n')
 }

@@ -1,9 +1,7 @@
 package kvfs
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"fmt"
 	"sync"
 
@@ -12,8 +10,8 @@ import (
 	"missingos/srv/dc"
 )
 
-// load is the bulk door of a table: lines of JSON or TSV are written into it, the count is read back. A write returns when its whole lines
-// are committed, in batches; a line that is refused fails its write with its number, and nothing of the batch that it is in is loaded.
+// load is the bulk door of a table: lines of JSON or TSV, or frames, are written into it, the count is read back. A write returns when its whole lines
+// are committed, in batches; a line that is refused fails its write with its number, or is left out and reported.
 type load struct {
 	key   string
 	store Store
@@ -26,11 +24,11 @@ func newLoad(key string, s Store, t client.Descriptor) synth.File {
 
 func (l *load) Key() string { return l.key }
 
-func (l *load) Attr(context.Context) (synth.Attr, error) { return synth.Attr{Mode: 0o666}, nil }
+func (l *load) Attr(context.Context) (synth.Attr, error) { return door(l.table, mayWrite), nil }
 
 func (l *load) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
 	p, _ := dc.PrincipalOf(ctx)
-	return &loader{load: l, principal: p}, nil
+	return &loader{load: l, principal: p, rejected: map[int]string{}}, nil
 }
 
 // A loader is one open load.
@@ -48,6 +46,9 @@ type loader struct {
 	refused bool            // that close was told that the line is none
 	settled chan struct{}   // closed when such a line is loaded; nil if none is
 	failed  error           // a refused line ends the load: the ones after it must not be loaded as if nothing were missing
+
+	begun, framed, keepGoing bool
+	rejected                 map[int]string // by line
 }
 
 var (
@@ -72,17 +73,8 @@ func (l *loader) Write(ctx context.Context, data []byte, _ int64) (int, error) {
 		return 0, l.failed
 	}
 	l.asked, l.answer, l.refused = false, nil, false
-	end := bytes.LastIndexByte(data, '\n') + 1
-	if end == 0 {
-		if len(l.partial)+len(data) > maxLine {
-			return 0, l.fail(dc.Errorf(dc.TooLarge, "kv.load", l.table.Name, "line %d is longer than %d bytes", l.lines+1, maxLine))
-		}
-		l.partial = append(l.partial, data...)
-		return len(data), nil
-	}
-	whole := append(l.partial, data[:end]...)
-	l.partial = append([]byte(nil), data[end:]...)
-	if err := l.loadLines(ctx, whole); err != nil {
+	var err error
+	if l.partial, err = l.loadRecords(ctx, append(l.partial, data...), false); err != nil {
 		return 0, l.fail(err)
 	}
 	return len(data), nil
@@ -93,80 +85,15 @@ func (l *loader) fail(err error) error {
 	return err
 }
 
-// loadLines commits lines in batches.
-func (l *loader) loadLines(ctx context.Context, text []byte) error {
-	var batch []client.KVPair
-	size, first := 0, l.lines+1
-	flush := func() error {
-		if len(batch) == 0 {
-			return nil
-		}
-		if err := l.store.Load(ctx, l.table, batch); err != nil {
-			return dc.Wrap(err, fmt.Sprintf("kv.load: lines %d to %d (none of them is loaded, all before are)", first, l.lines), l.table.Name)
-		}
-		l.rows += len(batch)
-		batch, size, first = nil, 0, l.lines+1
-		return nil
-	}
-	for line := range bytes.Lines(text) {
-		l.lines++
-		line = bytes.TrimSuffix(line, []byte{'\n'})
-		if len(bytes.TrimSpace(line)) == 0 {
-			continue
-		}
-		p, err := parseLine(line)
-		if err != nil {
-			l.lines--
-			if err := flush(); err != nil {
-				return err
-			}
-			l.lines++
-			return dc.Wrap(err, fmt.Sprintf("kv.load: line %d (all before are loaded)", l.lines), l.table.Name)
-		}
-		if size+len(p.Key)+len(p.Value) > dc.MaxBatchBytes/2 || len(batch) == maxBatchRows {
-			l.lines--
-			if err := flush(); err != nil {
-				return err
-			}
-			l.lines++
-			first = l.lines
-		}
-		batch, size = append(batch, p), size+len(p.Key)+len(p.Value)
-	}
-	return flush()
-}
-
-// maxBatchRows are put in one command.
-const maxBatchRows = 2048
-
-// parseLine reads {"key":..,"value":..} or KEY<TAB>VALUE.
-func parseLine(line []byte) (client.KVPair, error) {
-	if line[0] == '{' {
-		var r jsonRow
-		if err := json.Unmarshal(line, &r); err != nil {
-			return client.KVPair{}, dc.Errorf(dc.Invalid, "", "", "not JSON: %w", err)
-		}
-		if r.Key == "" {
-			return client.KVPair{}, dc.Errorf(dc.Invalid, "", "", `no "key"`)
-		}
-		return client.KVPair{Key: r.Key, Value: r.value()}, nil
-	}
-	key, value, ok := bytes.Cut(line, []byte{'\t'})
-	if !ok {
-		return client.KVPair{}, dc.Errorf(dc.Invalid, "", "", `neither {"key":..,"value":..} nor KEY<TAB>VALUE: %.60q`, line)
-	}
-	return client.KVPair{Key: tsvUnescape.Replace(string(key)), Value: []byte(tsvUnescape.Replace(string(value)))}, nil
-}
-
 // Flush looks at a last line that has no newline. It must not be loaded yet: a descriptor is closed by everybody who inherited it, and the line may go on.
 func (l *loader) Flush(ctx context.Context) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.failed != nil || len(bytes.TrimSpace(l.partial)) == 0 {
+	if l.failed != nil || l.blank(l.partial) {
 		return l.failed
 	}
 	l.closer = context.WithoutCancel(ctx)
-	_, err := parseLine(l.partial)
+	_, err := l.parse(l.partial)
 	if l.refused = err != nil; l.refused {
 		return dc.Wrap(err, fmt.Sprintf("kv.load: line %d (all before are loaded)", l.lines+1), l.table.Name)
 	}
@@ -190,21 +117,22 @@ func (l *loader) finish(ctx context.Context) error {
 	if l.failed != nil || len(rest) == 0 {
 		return l.failed
 	}
-	if err := l.loadLines(ctx, rest); err != nil {
+	if _, err := l.loadRecords(ctx, rest, true); err != nil {
 		return l.fail(err)
 	}
 	return nil
 }
 
-// Read gives the number of rows loaded through this descriptor.
+// Read gives the report of what went through this descriptor, and then the error that ended the load, if any.
 func (l *loader) Read(ctx context.Context, dst []byte, _ int64) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.finish(ctx); err != nil {
-		return 0, err
+	err := l.finish(ctx)
+	if !l.asked && (err == nil || len(l.rejected) > 0) {
+		l.asked, l.answer = true, l.report()
 	}
-	if !l.asked {
-		l.asked, l.answer = true, fmt.Appendf(nil, "%d\n", l.rows)
+	if len(l.answer) == 0 {
+		return 0, err
 	}
 	n := copy(dst, l.answer)
 	l.answer = l.answer[n:]

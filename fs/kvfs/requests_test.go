@@ -26,7 +26,7 @@ func TestNamesRoundTrip(t *testing.T) {
 }
 
 func TestRequests(t *testing.T) {
-	if r, err := parseScan([]byte(`prefix="a b" limit=3 reverse format=tsv`)); err != nil || r.Prefix != "a b" || r.Limit != 3 || !r.Reverse || !r.tsv {
+	if r, err := parseScan([]byte(`prefix="a b" limit=3 reverse format=tsv`)); err != nil || r.Prefix != "a b" || r.Limit != 3 || !r.Reverse || r.format != "tsv" {
 		t.Errorf("got %+v, %v", r, err)
 	}
 	for _, bad := range []string{"limit=x", "format=xml", "whatever", `from="open`} {

@@ -22,6 +22,7 @@ type Tables interface {
 	TableStat(ctx context.Context, t client.Descriptor) (client.KVStat, error)
 	SetTableTTL(ctx context.Context, t client.Descriptor, ttl time.Duration) error
 	Split(ctx context.Context, t client.Descriptor, key string) error
+	Merge(ctx context.Context, t client.Descriptor, key string) error
 }
 
 // Rows is what it needs of rows.
@@ -44,11 +45,20 @@ type Bulk interface {
 	Txn(ctx context.Context, t client.Descriptor, x client.KVTxn) (client.KVTxnResult, error)
 }
 
+// History is what it needs of the past.
+type History interface {
+	SetTableHistory(ctx context.Context, t client.Descriptor, keep time.Duration) error
+	GetAt(ctx context.Context, t client.Descriptor, key string, at dc.Revision, value bool) (client.KVRow, []byte, error)
+	ListAt(ctx context.Context, t client.Descriptor, dir, after string, limit int, at dc.Revision) ([]client.KVRow, error)
+	Changes(ctx context.Context, t client.Descriptor, w *client.KVWatch) ([]client.KVPair, error)
+}
+
 // Store is all of /dc/kv; *client.KV is one.
 type Store interface {
 	Tables
 	Rows
 	Bulk
+	History
 }
 
 var _ Store = (*client.KV)(nil)

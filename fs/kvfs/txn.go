@@ -114,6 +114,7 @@ func parseActions(in []jsonAction) ([]client.KVAction, error) {
 
 func txnSpec(s Store, t client.Descriptor) synth.CloneSpec {
 	return synth.CloneSpec{
+		Attr:  door(t, mayWrite),
 		Usage: txnUsage,
 		Max:   dc.MaxCommandBytes,
 		Validate: func(_ context.Context, request []byte) error {

@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"errors"
-	"io"
 	"strings"
 	"time"
 
@@ -53,7 +52,8 @@ type KVPut struct {
 type KVPair struct {
 	Key      string
 	Value    []byte
-	Revision dc.Revision // in a scan
+	Revision dc.Revision // in a scan, and of a change
+	Deleted  bool        // of a change
 }
 
 // KVCondition is one condition of a transaction; all that is set must hold.
@@ -88,6 +88,9 @@ type KVTxnResult struct {
 // KVScan says which rows to scan; empty bounds are none.
 type KVScan struct {
 	From, To, Prefix  string
+	After             string      // in the order of the scan
+	Match             string      // a regular expression (RE2) for values
+	At                dc.Revision // 0: now
 	Limit             uint64
 	KeysOnly, Reverse bool
 }
@@ -98,6 +101,9 @@ type KVStat struct {
 	Revision    dc.Revision
 	ModTime     time.Time
 	TTL         time.Duration // of rows that are made or replaced; 0: for ever
+	History     time.Duration // for how long it keeps what it was
+	Oldest      dc.Revision   // with History: that can be read
+	Outdated    bool          // some node runs a version before 0.6
 	Leader      dc.NodeID     // that answered for the table's group
 	Ranges      []KVRange     // in key order; at least one
 }
@@ -177,19 +183,20 @@ func inTable(t Descriptor, err error) error {
 
 // Stat describes a row or directory.
 func (k *KV) Stat(ctx context.Context, t Descriptor, key string) (KVRow, error) {
-	row, _, err := k.get(ctx, t, key, false)
+	row, _, err := k.GetAt(ctx, t, key, 0, false)
 	return row, err
 }
 
 // Get reads a row and its value, linearizably.
 func (k *KV) Get(ctx context.Context, t Descriptor, key string) (KVRow, []byte, error) {
-	return k.get(ctx, t, key, true)
+	return k.GetAt(ctx, t, key, 0, true)
 }
 
-func (k *KV) get(ctx context.Context, t Descriptor, key string, value bool) (KVRow, []byte, error) {
+// GetAt reads a row, with its value or without, as it was at a revision of a table with history; for 0 as it is. dc.Stale if that is not kept.
+func (k *KV) GetAt(ctx context.Context, t Descriptor, key string, at dc.Revision, value bool) (KVRow, []byte, error) {
 	var reply *dcpb.KVGetReply
 	err := k.query(ctx, t, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-		reply, err = dcpb.NewKVClient(cc).Get(ctx, &dcpb.KVGetRequest{Header: h, Table: t.ID, Key: []byte(key), Value: value})
+		reply, err = dcpb.NewKVClient(cc).Get(ctx, &dcpb.KVGetRequest{Header: h, Table: t.ID, Key: []byte(key), Value: value, At: uint64(at)})
 		return err
 	})
 	if err != nil {
@@ -213,9 +220,14 @@ func kvRow(r *dcpb.KVRowInfo) KVRow {
 
 // List gives up to limit (at most dc.MaxScanPage) children of a directory, "" for the table, in name order after a name.
 func (k *KV) List(ctx context.Context, t Descriptor, dir, after string, limit int) ([]KVRow, error) {
+	return k.ListAt(ctx, t, dir, after, limit, 0)
+}
+
+// ListAt is List as of a revision, as in GetAt.
+func (k *KV) ListAt(ctx context.Context, t Descriptor, dir, after string, limit int, at dc.Revision) ([]KVRow, error) {
 	var reply *dcpb.KVListReply
 	err := k.query(ctx, t, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-		reply, err = dcpb.NewKVClient(cc).List(ctx, &dcpb.KVListRequest{Header: h, Table: t.ID, Dir: []byte(dir), After: []byte(after), Limit: uint32(limit)})
+		reply, err = dcpb.NewKVClient(cc).List(ctx, &dcpb.KVListRequest{Header: h, Table: t.ID, Dir: []byte(dir), After: []byte(after), Limit: uint32(limit), At: uint64(at)})
 		return err
 	})
 	if err != nil {
@@ -329,6 +341,7 @@ func (k *KV) TableStat(ctx context.Context, t Descriptor) (KVStat, error) {
 	}
 	st := KVStat{
 		Rows: reply.Rows, Bytes: reply.Bytes, Revision: dc.Revision(reply.Revision), TTL: time.Duration(reply.TtlMs) * time.Millisecond, Ranges: kvRanges(reply),
+		History: time.Duration(reply.GetHistoryMs()) * time.Millisecond, Oldest: dc.Revision(reply.Oldest), Outdated: reply.HistoryMs == nil,
 	}
 	if likely := k.c.Leader(t.Group); len(likely) > 0 { // it has just answered
 		st.Leader = likely[0]
@@ -377,39 +390,4 @@ func kvActions(in []KVAction) []*dcpb.KVAction {
 		out[i] = o
 	}
 	return out
-}
-
-// Scan calls fn for each row in key order, as of one moment, until it returns an error. If the leader is lost in the middle the scan ends
-// with dc.Internal; begin again after the last key.
-func (k *KV) Scan(ctx context.Context, t Descriptor, s KVScan, fn func(KVPair) error) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	begun := false
-	err := k.c.Stream(ctx, t.Group, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-		stream, err := dcpb.NewKVClient(cc).Scan(ctx, &dcpb.KVScanRequest{
-			Header: h, Table: t.ID, From: []byte(s.From), To: []byte(s.To), Prefix: []byte(s.Prefix), Limit: s.Limit, KeysOnly: s.KeysOnly, Reverse: s.Reverse,
-		})
-		if err != nil {
-			return err
-		}
-		for {
-			page, err := stream.Recv()
-			if errors.Is(err, io.EOF) {
-				return nil
-			}
-			if err != nil && begun { // not again from the start
-				return dc.Errorf(dc.Internal, "kv.scan", "", "the scan was cut off: %w", err)
-			}
-			if err != nil {
-				return err
-			}
-			for _, p := range page.Rows {
-				begun = true
-				if err := fn(KVPair{Key: string(p.Key), Value: p.Value, Revision: dc.Revision(p.Revision)}); err != nil {
-					return err
-				}
-			}
-		}
-	})
-	return inTable(t, k.gone(ctx, t, err))
 }

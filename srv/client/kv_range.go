@@ -33,3 +33,11 @@ func (k *KV) Split(ctx context.Context, t Descriptor, key string) error {
 	})
 	return err
 }
+
+// Merge joins the range that begins at key to the one before; dc.Invalid if none begins there.
+func (k *KV) Merge(ctx context.Context, t Descriptor, key string) error {
+	_, err := k.change(ctx, t, func(ctx context.Context, cc dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
+		return cc.Merge(ctx, &dcpb.KVSplitRequest{Header: h, Table: t.ID, Key: []byte(key)})
+	})
+	return err
+}

@@ -27,10 +27,13 @@ const (
 	MaxBatchBytes    = 256 * KiB // commands gathered into one raft entry (a larger single command stands alone)
 	MaxBatchCommands = 1024
 
-	MaxKVTxnItems = 512  // conditions, and actions, of one transaction
-	MaxKVLoadRows = 4096 // rows put by one command
-	MaxKVMove     = 1024 // rows that the rename of a directory moves
-	MaxKVRanges   = 1024 // ranges of a table
+	MaxKVTxnItems  = 512              // conditions, and actions, of one transaction
+	MaxKVLoadRows  = 4096             // rows put by one command
+	MaxKVMove      = 1024             // rows that the rename of a directory moves
+	MaxKVUndoBytes = 8 * MiB          // of the values that one command replaces in a table with history
+	MaxKVRejected  = 10_000           // lines that one load leaves out
+	KVWatchHistory = 10 * time.Minute // that a table without any keeps once its owner has watched it
+	MaxKVRanges    = 1024             // ranges of a table
 
 	MaxLockFiles      = 1_000_000 // files and directories of /dc/lock
 	MaxLockHolders    = 4096      // shared holders of one lock

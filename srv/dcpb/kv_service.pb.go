@@ -146,6 +146,7 @@ type KVGetRequest struct {
 	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
 	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Value         bool                   `protobuf:"varint,4,opt,name=value,proto3" json:"value,omitempty"` // with the value
+	At            uint64                 `protobuf:"varint,5,opt,name=at,proto3" json:"at,omitempty"`       // a revision; 0: now
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -208,6 +209,13 @@ func (x *KVGetRequest) GetValue() bool {
 	return false
 }
 
+func (x *KVGetRequest) GetAt() uint64 {
+	if x != nil {
+		return x.At
+	}
+	return 0
+}
+
 type KVGetReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Row           *KVRowInfo             `protobuf:"bytes,1,opt,name=row,proto3" json:"row,omitempty"`
@@ -267,6 +275,7 @@ type KVListRequest struct {
 	Dir           []byte                 `protobuf:"bytes,3,opt,name=dir,proto3" json:"dir,omitempty"`     // empty: the table
 	After         []byte                 `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"` // a name
 	Limit         uint32                 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
+	At            uint64                 `protobuf:"varint,6,opt,name=at,proto3" json:"at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -332,6 +341,13 @@ func (x *KVListRequest) GetAfter() []byte {
 func (x *KVListRequest) GetLimit() uint32 {
 	if x != nil {
 		return x.Limit
+	}
+	return 0
+}
+
+func (x *KVListRequest) GetAt() uint64 {
+	if x != nil {
+		return x.At
 	}
 	return 0
 }
@@ -1260,6 +1276,7 @@ type KVPair struct {
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"` // in a scan
+	Deleted       bool                   `protobuf:"varint,4,opt,name=deleted,proto3" json:"deleted,omitempty"`   // of a change
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1313,6 +1330,13 @@ func (x *KVPair) GetRevision() uint64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *KVPair) GetDeleted() bool {
+	if x != nil {
+		return x.Deleted
+	}
+	return false
 }
 
 type KVLoadRequest struct {
@@ -1385,6 +1409,9 @@ type KVScanRequest struct {
 	Limit         uint64                 `protobuf:"varint,6,opt,name=limit,proto3" json:"limit,omitempty"`
 	KeysOnly      bool                   `protobuf:"varint,7,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	Reverse       bool                   `protobuf:"varint,8,opt,name=reverse,proto3" json:"reverse,omitempty"`
+	At            uint64                 `protobuf:"varint,9,opt,name=at,proto3" json:"at,omitempty"`
+	After         []byte                 `protobuf:"bytes,10,opt,name=after,proto3" json:"after,omitempty"` // in the order of the scan
+	Match         string                 `protobuf:"bytes,11,opt,name=match,proto3" json:"match,omitempty"` // a regular expression for values
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1475,9 +1502,31 @@ func (x *KVScanRequest) GetReverse() bool {
 	return false
 }
 
+func (x *KVScanRequest) GetAt() uint64 {
+	if x != nil {
+		return x.At
+	}
+	return 0
+}
+
+func (x *KVScanRequest) GetAfter() []byte {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *KVScanRequest) GetMatch() string {
+	if x != nil {
+		return x.Match
+	}
+	return ""
+}
+
 type KVScanReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Rows          []*KVPair              `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"`
+	At            uint64                 `protobuf:"varint,2,opt,name=at,proto3" json:"at,omitempty"` // in the first, of a table with history
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1519,6 +1568,209 @@ func (x *KVScanReply) GetRows() []*KVPair {
 	return nil
 }
 
+func (x *KVScanReply) GetAt() uint64 {
+	if x != nil {
+		return x.At
+	}
+	return 0
+}
+
+type KVSetHistoryRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
+	Ms            int64                  `protobuf:"varint,3,opt,name=ms,proto3" json:"ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVSetHistoryRequest) Reset() {
+	*x = KVSetHistoryRequest{}
+	mi := &file_kv_service_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVSetHistoryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVSetHistoryRequest) ProtoMessage() {}
+
+func (x *KVSetHistoryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVSetHistoryRequest.ProtoReflect.Descriptor instead.
+func (*KVSetHistoryRequest) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *KVSetHistoryRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *KVSetHistoryRequest) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVSetHistoryRequest) GetMs() int64 {
+	if x != nil {
+		return x.Ms
+	}
+	return 0
+}
+
+type KVChangesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
+	From          uint64                 `protobuf:"varint,3,opt,name=from,proto3" json:"from,omitempty"`  // revision
+	After         []byte                 `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"` // key, in that revision
+	Prefix        []byte                 `protobuf:"bytes,5,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVChangesRequest) Reset() {
+	*x = KVChangesRequest{}
+	mi := &file_kv_service_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVChangesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVChangesRequest) ProtoMessage() {}
+
+func (x *KVChangesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVChangesRequest.ProtoReflect.Descriptor instead.
+func (*KVChangesRequest) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *KVChangesRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *KVChangesRequest) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVChangesRequest) GetFrom() uint64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *KVChangesRequest) GetAfter() []byte {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *KVChangesRequest) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+type KVChangesReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Changes       []*KVPair              `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
+	From          uint64                 `protobuf:"varint,2,opt,name=from,proto3" json:"from,omitempty"` // of the next request
+	After         []byte                 `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVChangesReply) Reset() {
+	*x = KVChangesReply{}
+	mi := &file_kv_service_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVChangesReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVChangesReply) ProtoMessage() {}
+
+func (x *KVChangesReply) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVChangesReply.ProtoReflect.Descriptor instead.
+func (*KVChangesReply) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *KVChangesReply) GetChanges() []*KVPair {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+func (x *KVChangesReply) GetFrom() uint64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *KVChangesReply) GetAfter() []byte {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
 type KVStatRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1529,7 +1781,7 @@ type KVStatRequest struct {
 
 func (x *KVStatRequest) Reset() {
 	*x = KVStatRequest{}
-	mi := &file_kv_service_proto_msgTypes[20]
+	mi := &file_kv_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1541,7 +1793,7 @@ func (x *KVStatRequest) String() string {
 func (*KVStatRequest) ProtoMessage() {}
 
 func (x *KVStatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[20]
+	mi := &file_kv_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1554,7 +1806,7 @@ func (x *KVStatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVStatRequest.ProtoReflect.Descriptor instead.
 func (*KVStatRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{20}
+	return file_kv_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *KVStatRequest) GetHeader() *Header {
@@ -1577,15 +1829,17 @@ type KVStatReply struct {
 	Bytes         uint64                 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	MtimeMs       int64                  `protobuf:"varint,4,opt,name=mtime_ms,json=mtimeMs,proto3" json:"mtime_ms,omitempty"`
-	TtlMs         int64                  `protobuf:"varint,5,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"` // of rows whose value is replaced; 0: for ever
-	Ranges        []*KVRangeInfo         `protobuf:"bytes,6,rep,name=ranges,proto3" json:"ranges,omitempty"`             // in key order; none from nodes before 0.3.0
+	TtlMs         int64                  `protobuf:"varint,5,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`                   // of rows whose value is replaced; 0: for ever
+	Ranges        []*KVRangeInfo         `protobuf:"bytes,6,rep,name=ranges,proto3" json:"ranges,omitempty"`                               // in key order; none from nodes before 0.3.0
+	HistoryMs     *int64                 `protobuf:"varint,7,opt,name=history_ms,json=historyMs,proto3,oneof" json:"history_ms,omitempty"` // once all nodes run 0.6.0
+	Oldest        uint64                 `protobuf:"varint,8,opt,name=oldest,proto3" json:"oldest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVStatReply) Reset() {
 	*x = KVStatReply{}
-	mi := &file_kv_service_proto_msgTypes[21]
+	mi := &file_kv_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1597,7 +1851,7 @@ func (x *KVStatReply) String() string {
 func (*KVStatReply) ProtoMessage() {}
 
 func (x *KVStatReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[21]
+	mi := &file_kv_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1610,7 +1864,7 @@ func (x *KVStatReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVStatReply.ProtoReflect.Descriptor instead.
 func (*KVStatReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{21}
+	return file_kv_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *KVStatReply) GetRows() uint64 {
@@ -1655,6 +1909,20 @@ func (x *KVStatReply) GetRanges() []*KVRangeInfo {
 	return nil
 }
 
+func (x *KVStatReply) GetHistoryMs() int64 {
+	if x != nil && x.HistoryMs != nil {
+		return *x.HistoryMs
+	}
+	return 0
+}
+
+func (x *KVStatReply) GetOldest() uint64 {
+	if x != nil {
+		return x.Oldest
+	}
+	return 0
+}
+
 type KVRangeInfo struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -1669,7 +1937,7 @@ type KVRangeInfo struct {
 
 func (x *KVRangeInfo) Reset() {
 	*x = KVRangeInfo{}
-	mi := &file_kv_service_proto_msgTypes[22]
+	mi := &file_kv_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1681,7 +1949,7 @@ func (x *KVRangeInfo) String() string {
 func (*KVRangeInfo) ProtoMessage() {}
 
 func (x *KVRangeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[22]
+	mi := &file_kv_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1694,7 +1962,7 @@ func (x *KVRangeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRangeInfo.ProtoReflect.Descriptor instead.
 func (*KVRangeInfo) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{22}
+	return file_kv_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *KVRangeInfo) GetId() uint64 {
@@ -1750,7 +2018,7 @@ type KVSplitRequest struct {
 
 func (x *KVSplitRequest) Reset() {
 	*x = KVSplitRequest{}
-	mi := &file_kv_service_proto_msgTypes[23]
+	mi := &file_kv_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1762,7 +2030,7 @@ func (x *KVSplitRequest) String() string {
 func (*KVSplitRequest) ProtoMessage() {}
 
 func (x *KVSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[23]
+	mi := &file_kv_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1775,7 +2043,7 @@ func (x *KVSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSplitRequest.ProtoReflect.Descriptor instead.
 func (*KVSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{23}
+	return file_kv_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *KVSplitRequest) GetHeader() *Header {
@@ -1810,7 +2078,7 @@ type KVDropRequest struct {
 
 func (x *KVDropRequest) Reset() {
 	*x = KVDropRequest{}
-	mi := &file_kv_service_proto_msgTypes[24]
+	mi := &file_kv_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1822,7 +2090,7 @@ func (x *KVDropRequest) String() string {
 func (*KVDropRequest) ProtoMessage() {}
 
 func (x *KVDropRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[24]
+	mi := &file_kv_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1835,7 +2103,7 @@ func (x *KVDropRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVDropRequest.ProtoReflect.Descriptor instead.
 func (*KVDropRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{24}
+	return file_kv_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *KVDropRequest) GetHeader() *Header {
@@ -1876,22 +2144,24 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x03gid\x18\t \x01(\rR\x03gid\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\n" +
-	" \x01(\x03R\texpiresMs\"s\n" +
+	" \x01(\x03R\texpiresMs\"\x83\x01\n" +
 	"\fKVGetRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
-	"\x05value\x18\x04 \x01(\bR\x05value\"F\n" +
+	"\x05value\x18\x04 \x01(\bR\x05value\x12\x0e\n" +
+	"\x02at\x18\x05 \x01(\x04R\x02at\"F\n" +
 	"\n" +
 	"KVGetReply\x12\"\n" +
 	"\x03row\x18\x01 \x01(\v2\x10.dc.v1.KVRowInfoR\x03row\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"\x8a\x01\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"\x9a\x01\n" +
 	"\rKVListRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03dir\x18\x03 \x01(\fR\x03dir\x12\x14\n" +
 	"\x05after\x18\x04 \x01(\fR\x05after\x12\x14\n" +
-	"\x05limit\x18\x05 \x01(\rR\x05limit\"3\n" +
+	"\x05limit\x18\x05 \x01(\rR\x05limit\x12\x0e\n" +
+	"\x02at\x18\x06 \x01(\x04R\x02at\"3\n" +
 	"\vKVListReply\x12$\n" +
 	"\x04rows\x18\x01 \x03(\v2\x10.dc.v1.KVRowInfoR\x04rows\"\x8b\x02\n" +
 	"\fKVPutRequest\x12%\n" +
@@ -1975,15 +2245,16 @@ const file_kv_service_proto_rawDesc = "" +
 	"KVTxnReply\x12\x1c\n" +
 	"\tsucceeded\x18\x01 \x01(\bR\tsucceeded\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12%\n" +
-	"\x06values\x18\x03 \x03(\v2\r.dc.v1.KVPairR\x06values\"L\n" +
+	"\x06values\x18\x03 \x03(\v2\r.dc.v1.KVPairR\x06values\"f\n" +
 	"\x06KVPair\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"o\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x18\n" +
+	"\adeleted\x18\x04 \x01(\bR\adeleted\"o\n" +
 	"\rKVLoadRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12!\n" +
-	"\x04rows\x18\x03 \x03(\v2\r.dc.v1.KVPairR\x04rows\"\xd5\x01\n" +
+	"\x04rows\x18\x03 \x03(\v2\r.dc.v1.KVPairR\x04rows\"\x91\x02\n" +
 	"\rKVScanRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x12\n" +
@@ -1992,19 +2263,42 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x06prefix\x18\x05 \x01(\fR\x06prefix\x12\x14\n" +
 	"\x05limit\x18\x06 \x01(\x04R\x05limit\x12\x1b\n" +
 	"\tkeys_only\x18\a \x01(\bR\bkeysOnly\x12\x18\n" +
-	"\areverse\x18\b \x01(\bR\areverse\"0\n" +
+	"\areverse\x18\b \x01(\bR\areverse\x12\x0e\n" +
+	"\x02at\x18\t \x01(\x04R\x02at\x12\x14\n" +
+	"\x05after\x18\n" +
+	" \x01(\fR\x05after\x12\x14\n" +
+	"\x05match\x18\v \x01(\tR\x05match\"@\n" +
 	"\vKVScanReply\x12!\n" +
-	"\x04rows\x18\x01 \x03(\v2\r.dc.v1.KVPairR\x04rows\"L\n" +
+	"\x04rows\x18\x01 \x03(\v2\r.dc.v1.KVPairR\x04rows\x12\x0e\n" +
+	"\x02at\x18\x02 \x01(\x04R\x02at\"b\n" +
+	"\x13KVSetHistoryRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x0e\n" +
+	"\x02ms\x18\x03 \x01(\x03R\x02ms\"\x91\x01\n" +
+	"\x10KVChangesRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x12\n" +
+	"\x04from\x18\x03 \x01(\x04R\x04from\x12\x14\n" +
+	"\x05after\x18\x04 \x01(\fR\x05after\x12\x16\n" +
+	"\x06prefix\x18\x05 \x01(\fR\x06prefix\"c\n" +
+	"\x0eKVChangesReply\x12'\n" +
+	"\achanges\x18\x01 \x03(\v2\r.dc.v1.KVPairR\achanges\x12\x12\n" +
+	"\x04from\x18\x02 \x01(\x04R\x04from\x12\x14\n" +
+	"\x05after\x18\x03 \x01(\fR\x05after\"L\n" +
 	"\rKVStatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05table\x18\x02 \x01(\x04R\x05table\"\xb1\x01\n" +
+	"\x05table\x18\x02 \x01(\x04R\x05table\"\xfc\x01\n" +
 	"\vKVStatReply\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x19\n" +
 	"\bmtime_ms\x18\x04 \x01(\x03R\amtimeMs\x12\x15\n" +
 	"\x06ttl_ms\x18\x05 \x01(\x03R\x05ttlMs\x12*\n" +
-	"\x06ranges\x18\x06 \x03(\v2\x12.dc.v1.KVRangeInfoR\x06ranges\"\x85\x01\n" +
+	"\x06ranges\x18\x06 \x03(\v2\x12.dc.v1.KVRangeInfoR\x06ranges\x12\"\n" +
+	"\n" +
+	"history_ms\x18\a \x01(\x03H\x00R\thistoryMs\x88\x01\x01\x12\x16\n" +
+	"\x06oldest\x18\b \x01(\x04R\x06oldestB\r\n" +
+	"\v_history_ms\"\x85\x01\n" +
 	"\vKVRangeInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x14\n" +
@@ -2019,7 +2313,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\rKVDropRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\"\n" +
-	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty2\xe6\x05\n" +
+	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty2\x97\a\n" +
 	"\x02KV\x12-\n" +
 	"\x03Get\x12\x13.dc.v1.KVGetRequest\x1a\x11.dc.v1.KVGetReply\x120\n" +
 	"\x04List\x12\x14.dc.v1.KVListRequest\x1a\x12.dc.v1.KVListReply\x120\n" +
@@ -2032,7 +2326,11 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x04Load\x12\x14.dc.v1.KVLoadRequest\x1a\x14.dc.v1.KVChangeReply\x122\n" +
 	"\x04Scan\x12\x14.dc.v1.KVScanRequest\x1a\x12.dc.v1.KVScanReply0\x01\x120\n" +
 	"\x04Stat\x12\x14.dc.v1.KVStatRequest\x1a\x12.dc.v1.KVStatReply\x124\n" +
-	"\x05Split\x12\x15.dc.v1.KVSplitRequest\x1a\x14.dc.v1.KVChangeReply\x122\n" +
+	"\x05Split\x12\x15.dc.v1.KVSplitRequest\x1a\x14.dc.v1.KVChangeReply\x124\n" +
+	"\x05Merge\x12\x15.dc.v1.KVSplitRequest\x1a\x14.dc.v1.KVChangeReply\x12>\n" +
+	"\n" +
+	"SetHistory\x12\x1a.dc.v1.KVSetHistoryRequest\x1a\x14.dc.v1.KVChangeReply\x129\n" +
+	"\aChanges\x12\x17.dc.v1.KVChangesRequest\x1a\x15.dc.v1.KVChangesReply\x122\n" +
 	"\x04Drop\x12\x14.dc.v1.KVDropRequest\x1a\x14.dc.v1.KVChangeReply\x12:\n" +
 	"\bSetTable\x12\x18.dc.v1.KVSetTableRequest\x1a\x14.dc.v1.KVChangeReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
@@ -2048,93 +2346,105 @@ func file_kv_service_proto_rawDescGZIP() []byte {
 	return file_kv_service_proto_rawDescData
 }
 
-var file_kv_service_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_kv_service_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_kv_service_proto_goTypes = []any{
-	(*KVRowInfo)(nil),         // 0: dc.v1.KVRowInfo
-	(*KVGetRequest)(nil),      // 1: dc.v1.KVGetRequest
-	(*KVGetReply)(nil),        // 2: dc.v1.KVGetReply
-	(*KVListRequest)(nil),     // 3: dc.v1.KVListRequest
-	(*KVListReply)(nil),       // 4: dc.v1.KVListReply
-	(*KVPutRequest)(nil),      // 5: dc.v1.KVPutRequest
-	(*KVChangeReply)(nil),     // 6: dc.v1.KVChangeReply
-	(*KVRemoveRequest)(nil),   // 7: dc.v1.KVRemoveRequest
-	(*KVMkdirRequest)(nil),    // 8: dc.v1.KVMkdirRequest
-	(*KVRenameRequest)(nil),   // 9: dc.v1.KVRenameRequest
-	(*KVSetAttrRequest)(nil),  // 10: dc.v1.KVSetAttrRequest
-	(*KVSetTableRequest)(nil), // 11: dc.v1.KVSetTableRequest
-	(*KVCondition)(nil),       // 12: dc.v1.KVCondition
-	(*KVAction)(nil),          // 13: dc.v1.KVAction
-	(*KVTxnRequest)(nil),      // 14: dc.v1.KVTxnRequest
-	(*KVTxnReply)(nil),        // 15: dc.v1.KVTxnReply
-	(*KVPair)(nil),            // 16: dc.v1.KVPair
-	(*KVLoadRequest)(nil),     // 17: dc.v1.KVLoadRequest
-	(*KVScanRequest)(nil),     // 18: dc.v1.KVScanRequest
-	(*KVScanReply)(nil),       // 19: dc.v1.KVScanReply
-	(*KVStatRequest)(nil),     // 20: dc.v1.KVStatRequest
-	(*KVStatReply)(nil),       // 21: dc.v1.KVStatReply
-	(*KVRangeInfo)(nil),       // 22: dc.v1.KVRangeInfo
-	(*KVSplitRequest)(nil),    // 23: dc.v1.KVSplitRequest
-	(*KVDropRequest)(nil),     // 24: dc.v1.KVDropRequest
-	(*Header)(nil),            // 25: dc.v1.Header
+	(*KVRowInfo)(nil),           // 0: dc.v1.KVRowInfo
+	(*KVGetRequest)(nil),        // 1: dc.v1.KVGetRequest
+	(*KVGetReply)(nil),          // 2: dc.v1.KVGetReply
+	(*KVListRequest)(nil),       // 3: dc.v1.KVListRequest
+	(*KVListReply)(nil),         // 4: dc.v1.KVListReply
+	(*KVPutRequest)(nil),        // 5: dc.v1.KVPutRequest
+	(*KVChangeReply)(nil),       // 6: dc.v1.KVChangeReply
+	(*KVRemoveRequest)(nil),     // 7: dc.v1.KVRemoveRequest
+	(*KVMkdirRequest)(nil),      // 8: dc.v1.KVMkdirRequest
+	(*KVRenameRequest)(nil),     // 9: dc.v1.KVRenameRequest
+	(*KVSetAttrRequest)(nil),    // 10: dc.v1.KVSetAttrRequest
+	(*KVSetTableRequest)(nil),   // 11: dc.v1.KVSetTableRequest
+	(*KVCondition)(nil),         // 12: dc.v1.KVCondition
+	(*KVAction)(nil),            // 13: dc.v1.KVAction
+	(*KVTxnRequest)(nil),        // 14: dc.v1.KVTxnRequest
+	(*KVTxnReply)(nil),          // 15: dc.v1.KVTxnReply
+	(*KVPair)(nil),              // 16: dc.v1.KVPair
+	(*KVLoadRequest)(nil),       // 17: dc.v1.KVLoadRequest
+	(*KVScanRequest)(nil),       // 18: dc.v1.KVScanRequest
+	(*KVScanReply)(nil),         // 19: dc.v1.KVScanReply
+	(*KVSetHistoryRequest)(nil), // 20: dc.v1.KVSetHistoryRequest
+	(*KVChangesRequest)(nil),    // 21: dc.v1.KVChangesRequest
+	(*KVChangesReply)(nil),      // 22: dc.v1.KVChangesReply
+	(*KVStatRequest)(nil),       // 23: dc.v1.KVStatRequest
+	(*KVStatReply)(nil),         // 24: dc.v1.KVStatReply
+	(*KVRangeInfo)(nil),         // 25: dc.v1.KVRangeInfo
+	(*KVSplitRequest)(nil),      // 26: dc.v1.KVSplitRequest
+	(*KVDropRequest)(nil),       // 27: dc.v1.KVDropRequest
+	(*Header)(nil),              // 28: dc.v1.Header
 }
 var file_kv_service_proto_depIdxs = []int32{
-	25, // 0: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
+	28, // 0: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
 	0,  // 1: dc.v1.KVGetReply.row:type_name -> dc.v1.KVRowInfo
-	25, // 2: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
+	28, // 2: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
 	0,  // 3: dc.v1.KVListReply.rows:type_name -> dc.v1.KVRowInfo
-	25, // 4: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
+	28, // 4: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
 	0,  // 5: dc.v1.KVChangeReply.row:type_name -> dc.v1.KVRowInfo
-	25, // 6: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
-	25, // 7: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
-	25, // 8: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
-	25, // 9: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
-	25, // 10: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
-	25, // 11: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
+	28, // 6: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
+	28, // 7: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
+	28, // 8: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
+	28, // 9: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
+	28, // 10: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
+	28, // 11: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
 	12, // 12: dc.v1.KVTxnRequest.conditions:type_name -> dc.v1.KVCondition
 	13, // 13: dc.v1.KVTxnRequest.then:type_name -> dc.v1.KVAction
 	13, // 14: dc.v1.KVTxnRequest.otherwise:type_name -> dc.v1.KVAction
 	16, // 15: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
-	25, // 16: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
+	28, // 16: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
 	16, // 17: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
-	25, // 18: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
+	28, // 18: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
 	16, // 19: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
-	25, // 20: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
-	22, // 21: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
-	25, // 22: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
-	25, // 23: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
-	1,  // 24: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
-	3,  // 25: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
-	5,  // 26: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
-	7,  // 27: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
-	8,  // 28: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
-	9,  // 29: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
-	10, // 30: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
-	14, // 31: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
-	17, // 32: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
-	18, // 33: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
-	20, // 34: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
-	23, // 35: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
-	24, // 36: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
-	11, // 37: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
-	2,  // 38: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
-	4,  // 39: dc.v1.KV.List:output_type -> dc.v1.KVListReply
-	6,  // 40: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
-	6,  // 41: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
-	6,  // 42: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
-	6,  // 43: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
-	6,  // 44: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
-	15, // 45: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
-	6,  // 46: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
-	19, // 47: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
-	21, // 48: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
-	6,  // 49: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
-	6,  // 50: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
-	6,  // 51: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
-	38, // [38:52] is the sub-list for method output_type
-	24, // [24:38] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	28, // 20: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
+	28, // 21: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
+	16, // 22: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
+	28, // 23: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
+	25, // 24: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
+	28, // 25: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
+	28, // 26: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
+	1,  // 27: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
+	3,  // 28: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
+	5,  // 29: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
+	7,  // 30: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
+	8,  // 31: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
+	9,  // 32: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
+	10, // 33: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
+	14, // 34: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
+	17, // 35: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
+	18, // 36: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
+	23, // 37: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
+	26, // 38: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
+	26, // 39: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
+	20, // 40: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
+	21, // 41: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
+	27, // 42: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
+	11, // 43: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
+	2,  // 44: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
+	4,  // 45: dc.v1.KV.List:output_type -> dc.v1.KVListReply
+	6,  // 46: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
+	6,  // 47: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
+	6,  // 48: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
+	6,  // 49: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
+	6,  // 50: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
+	15, // 51: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
+	6,  // 52: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
+	19, // 53: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
+	24, // 54: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
+	6,  // 55: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
+	6,  // 56: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
+	6,  // 57: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
+	22, // 58: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
+	6,  // 59: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
+	6,  // 60: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
+	44, // [44:61] is the sub-list for method output_type
+	27, // [27:44] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_kv_service_proto_init() }
@@ -2152,13 +2462,14 @@ func file_kv_service_proto_init() {
 		(*KVAction_Add)(nil),
 		(*KVAction_Delete)(nil),
 	}
+	file_kv_service_proto_msgTypes[24].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_service_proto_rawDesc), len(file_kv_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   25,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -21,20 +21,23 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	KV_Get_FullMethodName      = "/dc.v1.KV/Get"
-	KV_List_FullMethodName     = "/dc.v1.KV/List"
-	KV_Put_FullMethodName      = "/dc.v1.KV/Put"
-	KV_Remove_FullMethodName   = "/dc.v1.KV/Remove"
-	KV_Mkdir_FullMethodName    = "/dc.v1.KV/Mkdir"
-	KV_Rename_FullMethodName   = "/dc.v1.KV/Rename"
-	KV_SetAttr_FullMethodName  = "/dc.v1.KV/SetAttr"
-	KV_Txn_FullMethodName      = "/dc.v1.KV/Txn"
-	KV_Load_FullMethodName     = "/dc.v1.KV/Load"
-	KV_Scan_FullMethodName     = "/dc.v1.KV/Scan"
-	KV_Stat_FullMethodName     = "/dc.v1.KV/Stat"
-	KV_Split_FullMethodName    = "/dc.v1.KV/Split"
-	KV_Drop_FullMethodName     = "/dc.v1.KV/Drop"
-	KV_SetTable_FullMethodName = "/dc.v1.KV/SetTable"
+	KV_Get_FullMethodName        = "/dc.v1.KV/Get"
+	KV_List_FullMethodName       = "/dc.v1.KV/List"
+	KV_Put_FullMethodName        = "/dc.v1.KV/Put"
+	KV_Remove_FullMethodName     = "/dc.v1.KV/Remove"
+	KV_Mkdir_FullMethodName      = "/dc.v1.KV/Mkdir"
+	KV_Rename_FullMethodName     = "/dc.v1.KV/Rename"
+	KV_SetAttr_FullMethodName    = "/dc.v1.KV/SetAttr"
+	KV_Txn_FullMethodName        = "/dc.v1.KV/Txn"
+	KV_Load_FullMethodName       = "/dc.v1.KV/Load"
+	KV_Scan_FullMethodName       = "/dc.v1.KV/Scan"
+	KV_Stat_FullMethodName       = "/dc.v1.KV/Stat"
+	KV_Split_FullMethodName      = "/dc.v1.KV/Split"
+	KV_Merge_FullMethodName      = "/dc.v1.KV/Merge"
+	KV_SetHistory_FullMethodName = "/dc.v1.KV/SetHistory"
+	KV_Changes_FullMethodName    = "/dc.v1.KV/Changes"
+	KV_Drop_FullMethodName       = "/dc.v1.KV/Drop"
+	KV_SetTable_FullMethodName   = "/dc.v1.KV/SetTable"
 )
 
 // KVClient is the client API for KV service.
@@ -55,6 +58,11 @@ type KVClient interface {
 	Stat(ctx context.Context, in *KVStatRequest, opts ...grpc.CallOption) (*KVStatReply, error)
 	// Split divides the range that a row is in, or would be.
 	Split(ctx context.Context, in *KVSplitRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
+	// Merge joins the range that begins at a key to the one before.
+	Merge(ctx context.Context, in *KVSplitRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
+	SetHistory(ctx context.Context, in *KVSetHistoryRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
+	// Changes gives a page of history, and waits a while for one.
+	Changes(ctx context.Context, in *KVChangesRequest, opts ...grpc.CallOption) (*KVChangesReply, error)
 	Drop(ctx context.Context, in *KVDropRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
 	SetTable(ctx context.Context, in *KVSetTableRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
 }
@@ -196,6 +204,36 @@ func (c *kVClient) Split(ctx context.Context, in *KVSplitRequest, opts ...grpc.C
 	return out, nil
 }
 
+func (c *kVClient) Merge(ctx context.Context, in *KVSplitRequest, opts ...grpc.CallOption) (*KVChangeReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KVChangeReply)
+	err := c.cc.Invoke(ctx, KV_Merge_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kVClient) SetHistory(ctx context.Context, in *KVSetHistoryRequest, opts ...grpc.CallOption) (*KVChangeReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KVChangeReply)
+	err := c.cc.Invoke(ctx, KV_SetHistory_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kVClient) Changes(ctx context.Context, in *KVChangesRequest, opts ...grpc.CallOption) (*KVChangesReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KVChangesReply)
+	err := c.cc.Invoke(ctx, KV_Changes_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *kVClient) Drop(ctx context.Context, in *KVDropRequest, opts ...grpc.CallOption) (*KVChangeReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(KVChangeReply)
@@ -234,6 +272,11 @@ type KVServer interface {
 	Stat(context.Context, *KVStatRequest) (*KVStatReply, error)
 	// Split divides the range that a row is in, or would be.
 	Split(context.Context, *KVSplitRequest) (*KVChangeReply, error)
+	// Merge joins the range that begins at a key to the one before.
+	Merge(context.Context, *KVSplitRequest) (*KVChangeReply, error)
+	SetHistory(context.Context, *KVSetHistoryRequest) (*KVChangeReply, error)
+	// Changes gives a page of history, and waits a while for one.
+	Changes(context.Context, *KVChangesRequest) (*KVChangesReply, error)
 	Drop(context.Context, *KVDropRequest) (*KVChangeReply, error)
 	SetTable(context.Context, *KVSetTableRequest) (*KVChangeReply, error)
 	mustEmbedUnimplementedKVServer()
@@ -281,6 +324,15 @@ func (UnimplementedKVServer) Stat(context.Context, *KVStatRequest) (*KVStatReply
 }
 func (UnimplementedKVServer) Split(context.Context, *KVSplitRequest) (*KVChangeReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Split not implemented")
+}
+func (UnimplementedKVServer) Merge(context.Context, *KVSplitRequest) (*KVChangeReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Merge not implemented")
+}
+func (UnimplementedKVServer) SetHistory(context.Context, *KVSetHistoryRequest) (*KVChangeReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetHistory not implemented")
+}
+func (UnimplementedKVServer) Changes(context.Context, *KVChangesRequest) (*KVChangesReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Changes not implemented")
 }
 func (UnimplementedKVServer) Drop(context.Context, *KVDropRequest) (*KVChangeReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Drop not implemented")
@@ -518,6 +570,60 @@ func _KV_Split_Handler(srv interface{}, ctx context.Context, dec func(interface{
 	return interceptor(ctx, in, info, handler)
 }
 
+func _KV_Merge_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KVSplitRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServer).Merge(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KV_Merge_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServer).Merge(ctx, req.(*KVSplitRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KV_SetHistory_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KVSetHistoryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServer).SetHistory(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KV_SetHistory_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServer).SetHistory(ctx, req.(*KVSetHistoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KV_Changes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KVChangesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServer).Changes(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KV_Changes_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServer).Changes(ctx, req.(*KVChangesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _KV_Drop_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(KVDropRequest)
 	if err := dec(in); err != nil {
@@ -604,6 +710,18 @@ var KV_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Split",
 			Handler:    _KV_Split_Handler,
+		},
+		{
+			MethodName: "Merge",
+			Handler:    _KV_Merge_Handler,
+		},
+		{
+			MethodName: "SetHistory",
+			Handler:    _KV_SetHistory_Handler,
+		},
+		{
+			MethodName: "Changes",
+			Handler:    _KV_Changes_Handler,
 		},
 		{
 			MethodName: "Drop",

@@ -47,3 +47,11 @@ func (s *Service) Split(ctx context.Context, r *dcpb.KVSplitRequest) (*dcpb.KVCh
 	}
 	return s.change(ctx, op, r.Header, c)
 }
+
+// Merge joins the range that begins at a key to the one before.
+func (s *Service) Merge(ctx context.Context, r *dcpb.KVSplitRequest) (*dcpb.KVChangeReply, error) {
+	if err := s.historic(); err != nil {
+		return nil, err
+	}
+	return s.change(ctx, "kv.merge", r.Header, &command.KVMerge{Table: r.Table, Key: r.Key})
+}

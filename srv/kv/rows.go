@@ -3,10 +3,9 @@ package kv
 import (
 	"context"
 
-	"google.golang.org/grpc"
-
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/replica"
 	"missingos/srv/rpc"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -20,7 +19,7 @@ func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetRep
 		return nil, err
 	}
 	reply := &dcpb.KVGetReply{}
-	return reply, s.view(ctx, op, r.Header, r.Table, func(rd storage.Reader) error {
+	return reply, s.viewAt(ctx, op, r.Header, r.Table, r.At, func(rd storage.Reader) error {
 		row := kv.Row(rd, r.Table, r.Key)
 		if row == nil {
 			return dc.Errorf(dc.NotFound, op, string(r.Key), "")
@@ -41,7 +40,7 @@ func (s *Service) List(ctx context.Context, r *dcpb.KVListRequest) (*dcpb.KVList
 		limit = dc.MaxScanPage
 	}
 	reply := &dcpb.KVListReply{}
-	return reply, s.view(ctx, op, r.Header, r.Table, func(rd storage.Reader) error {
+	return reply, s.viewAt(ctx, op, r.Header, r.Table, r.At, func(rd storage.Reader) error {
 		if len(r.Dir) > 0 {
 			switch d := kv.Row(rd, r.Table, r.Dir); {
 			case d == nil:
@@ -109,6 +108,14 @@ func (s *Service) SetTable(ctx context.Context, r *dcpb.KVSetTableRequest) (*dcp
 	return s.change(ctx, "kv.ctl", r.Header, &command.KVSetTable{Table: r.Table, TtlMs: r.TtlMs})
 }
 
+// SetHistory says for how long a table keeps what it was. That may be the way to make room.
+func (s *Service) SetHistory(ctx context.Context, r *dcpb.KVSetHistoryRequest) (*dcpb.KVChangeReply, error) {
+	if err := s.historic(); err != nil {
+		return nil, err
+	}
+	return s.change(replica.Freeing(ctx), "kv.ctl", r.Header, &command.KVSetTable{Table: r.Table, HistoryMs: &r.Ms})
+}
+
 // Load puts many rows in one command.
 func (s *Service) Load(ctx context.Context, r *dcpb.KVLoadRequest) (*dcpb.KVChangeReply, error) {
 	return s.change(ctx, "kv.load", r.Header, &command.KVLoad{Table: r.Table, Rows: pairs(r.Rows), Owner: owner(rpc.Principal(r.Header), 0o644)})
@@ -162,43 +169,15 @@ func actions(in []*dcpb.KVAction) []*command.KVAction {
 	return out
 }
 
-// scanBytes is about how much one message of a scan holds.
-const scanBytes = 128 * dc.KiB
-
-// Scan streams the rows of a table as of one moment. The moment is held as long as the stream lasts; ctx bounds that.
-func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcpb.KVScanReply]) error {
-	return s.view(out.Context(), "kv.scan", r.Header, r.Table, func(rd storage.Reader) error {
-		page, size, n := &dcpb.KVScanReply{}, 0, uint64(0)
-		for e := range kv.Scan(rd, r.Table, kv.ScanSpec{From: r.From, To: r.To, Prefix: r.Prefix, Reverse: r.Reverse}) {
-			p := &dcpb.KVPair{Key: e.Key, Revision: e.Row.Revision}
-			if !r.KeysOnly {
-				p.Value = e.Row.Value
-			}
-			page.Rows = append(page.Rows, p)
-			size += len(p.Key) + len(p.Value)
-			if size >= scanBytes {
-				if err := out.Send(page); err != nil {
-					return err
-				}
-				page, size = &dcpb.KVScanReply{}, 0
-			}
-			if n++; r.Limit > 0 && n == r.Limit {
-				break
-			}
-		}
-		if len(page.Rows) == 0 {
-			return nil
-		}
-		return out.Send(page)
-	})
-}
-
 // Stat tells how large a table is.
 func (s *Service) Stat(ctx context.Context, r *dcpb.KVStatRequest) (*dcpb.KVStatReply, error) {
 	reply := &dcpb.KVStatReply{}
 	return reply, s.view(ctx, "kv.stat", r.Header, r.Table, func(rd storage.Reader) error {
 		t, rev := kv.Totals(rd, r.Table)
 		reply.Rows, reply.Bytes, reply.MtimeMs, reply.Revision, reply.TtlMs, reply.Ranges = t.Rows, t.Bytes, t.MtimeMs, uint64(rev), t.TtlMs, nil
+		if s.historic() == nil {
+			reply.HistoryMs, reply.Oldest = &t.HistoryMs, t.Oldest
+		}
 		for _, g := range kv.Ranges(rd, r.Table) {
 			reply.Ranges = append(reply.Ranges, &dcpb.KVRangeInfo{Id: g.ID, Epoch: g.Epoch, Start: g.Start, End: g.End, Rows: g.Rows, Bytes: g.Bytes})
 		}

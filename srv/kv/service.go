@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
@@ -31,16 +32,20 @@ type Config struct {
 	Expiry func() error
 	// Ranges says why no table can be split yet; default: every one can.
 	Ranges func() error
-	Log    *slog.Logger
+	// History says why no table can keep its history or merge ranges yet; default: every one can.
+	History func() error
+	Log     *slog.Logger
 }
 
 // Service serves the kv groups that this node leads.
 type Service struct {
 	dcpb.UnimplementedKVServer
-	cfg Config
+	cfg            Config
+	historyAllowed atomic.Bool
 
 	mu    sync.Mutex
-	terms map[dc.GroupID]*term // of the groups that this node leads
+	terms map[dc.GroupID]*term     // of the groups that this node leads
+	news  map[uint64]chan struct{} // of the tables that are watched
 }
 
 var _ dcpb.KVServer = (*Service)(nil)
@@ -56,7 +61,16 @@ func New(cfg Config) *Service {
 	if cfg.Ranges == nil {
 		cfg.Ranges = func() error { return nil }
 	}
-	return &Service{cfg: cfg, terms: map[dc.GroupID]*term{}}
+	return &Service{cfg: cfg, terms: map[dc.GroupID]*term{}, news: map[uint64]chan struct{}{}}
+}
+
+// historic asks Config.History until that agrees: every look-up of a table comes here.
+func (s *Service) historic() (err error) {
+	if s.cfg.History != nil && !s.historyAllowed.Load() {
+		err = s.cfg.History()
+		s.historyAllowed.Store(err == nil)
+	}
+	return err
 }
 
 // Kind says how a node runs kv groups.
@@ -134,6 +148,17 @@ func (s *Service) view(ctx context.Context, name string, h *dcpb.Header, table u
 	}
 	return r.View(ctx, func(rd storage.Reader) error {
 		if err := kv.Open(rd, name, table); err != nil {
+			return err
+		}
+		return fn(rd)
+	})
+}
+
+// viewAt is view of the table's rows as of a revision; for 0 as they are.
+func (s *Service) viewAt(ctx context.Context, name string, h *dcpb.Header, table, at uint64, fn func(storage.Reader) error) error {
+	return s.view(ctx, name, h, table, func(rd storage.Reader) error {
+		rd, err := kv.At(rd, name, table, at)
+		if err != nil {
 			return err
 		}
 		return fn(rd)

@@ -33,6 +33,7 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 	if len(events) == 0 {
 		return
 	}
+	s.tell(events)
 	s.mu.Lock()
 	t := s.terms[g]
 	s.mu.Unlock()
@@ -43,6 +44,8 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 	defer t.mu.Unlock()
 	for _, ev := range events {
 		switch ev := ev.(type) {
+		case kv.Changed:
+			continue
 		case kv.Dropped:
 			t.dropped = true
 		case kv.Expiring:

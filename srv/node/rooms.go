@@ -77,6 +77,7 @@ func (n *Node) openKV(r *rooms) {
 	r.kinds[dc.KindKV] = kv.New(kv.Config{
 		Replicas: n.replicas, Descriptors: n.meta, Log: n.log,
 		Expiry: func() error { return n.directory.allows(rowsExpire) }, Ranges: func() error { return n.directory.allows(kvRanges) },
+		History: func() error { return n.directory.allows(kvHistory) },
 	}).Kind()
 	r.mount.Rooms["kv"] = kvfs.New(client.NewKV(n.client, n.meta))
 }

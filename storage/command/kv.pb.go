@@ -96,6 +96,7 @@ type KVCommand struct {
 	//	*KVCommand_SetTable
 	//	*KVCommand_Expire
 	//	*KVCommand_Split
+	//	*KVCommand_Merge
 	Op            isKVCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -253,6 +254,15 @@ func (x *KVCommand) GetSplit() *KVSplit {
 	return nil
 }
 
+func (x *KVCommand) GetMerge() *KVMerge {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_Merge); ok {
+			return x.Merge
+		}
+	}
+	return nil
+}
+
 type isKVCommand_Op interface {
 	isKVCommand_Op()
 }
@@ -305,6 +315,10 @@ type KVCommand_Split struct {
 	Split *KVSplit `protobuf:"bytes,13,opt,name=split,proto3,oneof"` // since 0.3.0
 }
 
+type KVCommand_Merge struct {
+	Merge *KVMerge `protobuf:"bytes,14,opt,name=merge,proto3,oneof"` // since 0.6.0
+}
+
 func (*KVCommand_Put) isKVCommand_Op() {}
 
 func (*KVCommand_Remove) isKVCommand_Op() {}
@@ -328,6 +342,8 @@ func (*KVCommand_SetTable) isKVCommand_Op() {}
 func (*KVCommand_Expire) isKVCommand_Op() {}
 
 func (*KVCommand_Split) isKVCommand_Op() {}
+
+func (*KVCommand_Merge) isKVCommand_Op() {}
 
 // KVOwner is who a new row belongs to.
 type KVOwner struct {
@@ -783,7 +799,8 @@ func (x *KVSetAttr) GetTtlMs() int64 {
 type KVSetTable struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
-	TtlMs         *int64                 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"` // how long a row lives from when its value was replaced; 0: for ever
+	TtlMs         *int64                 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`             // how long a row lives from when its value was replaced; 0: for ever
+	HistoryMs     *int64                 `protobuf:"varint,3,opt,name=history_ms,json=historyMs,proto3,oneof" json:"history_ms,omitempty"` // since 0.6.0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -828,6 +845,13 @@ func (x *KVSetTable) GetTable() uint64 {
 func (x *KVSetTable) GetTtlMs() int64 {
 	if x != nil && x.TtlMs != nil {
 		return *x.TtlMs
+	}
+	return 0
+}
+
+func (x *KVSetTable) GetHistoryMs() int64 {
+	if x != nil && x.HistoryMs != nil {
+		return *x.HistoryMs
 	}
 	return 0
 }
@@ -1424,6 +1448,59 @@ func (x *KVSplit) GetBytes() uint64 {
 	return 0
 }
 
+// KVMerge gives the range that starts at key to the one before, which gets the next epoch.
+type KVMerge struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
+	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVMerge) Reset() {
+	*x = KVMerge{}
+	mi := &file_kv_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVMerge) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVMerge) ProtoMessage() {}
+
+func (x *KVMerge) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVMerge.ProtoReflect.Descriptor instead.
+func (*KVMerge) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *KVMerge) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVMerge) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
 type KVResult struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -1437,7 +1514,7 @@ type KVResult struct {
 
 func (x *KVResult) Reset() {
 	*x = KVResult{}
-	mi := &file_kv_proto_msgTypes[17]
+	mi := &file_kv_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1449,7 +1526,7 @@ func (x *KVResult) String() string {
 func (*KVResult) ProtoMessage() {}
 
 func (x *KVResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[17]
+	mi := &file_kv_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1462,7 +1539,7 @@ func (x *KVResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVResult.ProtoReflect.Descriptor instead.
 func (*KVResult) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{17}
+	return file_kv_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *KVResult) GetRevision() uint64 {
@@ -1519,7 +1596,7 @@ type KVRow struct {
 
 func (x *KVRow) Reset() {
 	*x = KVRow{}
-	mi := &file_kv_proto_msgTypes[18]
+	mi := &file_kv_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1531,7 +1608,7 @@ func (x *KVRow) String() string {
 func (*KVRow) ProtoMessage() {}
 
 func (x *KVRow) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[18]
+	mi := &file_kv_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1544,7 +1621,7 @@ func (x *KVRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRow.ProtoReflect.Descriptor instead.
 func (*KVRow) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{18}
+	return file_kv_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *KVRow) GetValue() []byte {
@@ -1628,13 +1705,17 @@ type KVTable struct {
 	TtlMs         int64                  `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`             // of rows whose value is replaced; 0: for ever
 	Ranges        uint32                 `protobuf:"varint,7,opt,name=ranges,proto3" json:"ranges,omitempty"`                        // 0: never split; it is one range with id 1 and epoch 1, and no KVRange is kept
 	LastRange     uint64                 `protobuf:"varint,8,opt,name=last_range,json=lastRange,proto3" json:"last_range,omitempty"` // the newest id, if it was split
+	HistoryMs     int64                  `protobuf:"varint,9,opt,name=history_ms,json=historyMs,proto3" json:"history_ms,omitempty"` // for how long changes are kept; 0: none are
+	Oldest        uint64                 `protobuf:"varint,10,opt,name=oldest,proto3" json:"oldest,omitempty"`                       // revision that can be read
+	Trimmed       uint64                 `protobuf:"varint,11,opt,name=trimmed,proto3" json:"trimmed,omitempty"`                     // no change before this revision is stored
+	TrimMs        int64                  `protobuf:"varint,12,opt,name=trim_ms,json=trimMs,proto3" json:"trim_ms,omitempty"`         // when old ones are removed next; 0: none is stored
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVTable) Reset() {
 	*x = KVTable{}
-	mi := &file_kv_proto_msgTypes[19]
+	mi := &file_kv_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1646,7 +1727,7 @@ func (x *KVTable) String() string {
 func (*KVTable) ProtoMessage() {}
 
 func (x *KVTable) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[19]
+	mi := &file_kv_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1659,7 +1740,7 @@ func (x *KVTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTable.ProtoReflect.Descriptor instead.
 func (*KVTable) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{19}
+	return file_kv_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *KVTable) GetRows() uint64 {
@@ -1718,6 +1799,34 @@ func (x *KVTable) GetLastRange() uint64 {
 	return 0
 }
 
+func (x *KVTable) GetHistoryMs() int64 {
+	if x != nil {
+		return x.HistoryMs
+	}
+	return 0
+}
+
+func (x *KVTable) GetOldest() uint64 {
+	if x != nil {
+		return x.Oldest
+	}
+	return 0
+}
+
+func (x *KVTable) GetTrimmed() uint64 {
+	if x != nil {
+		return x.Trimmed
+	}
+	return 0
+}
+
+func (x *KVTable) GetTrimMs() int64 {
+	if x != nil {
+		return x.TrimMs
+	}
+	return 0
+}
+
 // KVRange is a stored range of a table that was split. It ends where the next one starts.
 type KVRange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1732,7 +1841,7 @@ type KVRange struct {
 
 func (x *KVRange) Reset() {
 	*x = KVRange{}
-	mi := &file_kv_proto_msgTypes[20]
+	mi := &file_kv_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1744,7 +1853,7 @@ func (x *KVRange) String() string {
 func (*KVRange) ProtoMessage() {}
 
 func (x *KVRange) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[20]
+	mi := &file_kv_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1757,7 +1866,7 @@ func (x *KVRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRange.ProtoReflect.Descriptor instead.
 func (*KVRange) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{20}
+	return file_kv_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *KVRange) GetId() uint64 {
@@ -1805,7 +1914,7 @@ type KVState struct {
 
 func (x *KVState) Reset() {
 	*x = KVState{}
-	mi := &file_kv_proto_msgTypes[21]
+	mi := &file_kv_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1817,7 +1926,7 @@ func (x *KVState) String() string {
 func (*KVState) ProtoMessage() {}
 
 func (x *KVState) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[21]
+	mi := &file_kv_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1830,7 +1939,7 @@ func (x *KVState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVState.ProtoReflect.Descriptor instead.
 func (*KVState) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{21}
+	return file_kv_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *KVState) GetRevision() uint64 {
@@ -1844,7 +1953,7 @@ var File_kv_proto protoreflect.FileDescriptor
 
 const file_kv_proto_rawDesc = "" +
 	"\n" +
-	"\bkv.proto\x12\rdc.command.v1\"\xf3\x04\n" +
+	"\bkv.proto\x12\rdc.command.v1\"\xa3\x05\n" +
 	"\tKVCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12(\n" +
 	"\x03put\x18\x02 \x01(\v2\x14.dc.command.v1.KVPutH\x00R\x03put\x121\n" +
@@ -1859,7 +1968,8 @@ const file_kv_proto_rawDesc = "" +
 	" \x01(\v2\x16.dc.command.v1.KVSweepH\x00R\x05sweep\x128\n" +
 	"\tset_table\x18\v \x01(\v2\x19.dc.command.v1.KVSetTableH\x00R\bsetTable\x121\n" +
 	"\x06expire\x18\f \x01(\v2\x17.dc.command.v1.KVExpireH\x00R\x06expire\x12.\n" +
-	"\x05split\x18\r \x01(\v2\x16.dc.command.v1.KVSplitH\x00R\x05splitB\x04\n" +
+	"\x05split\x18\r \x01(\v2\x16.dc.command.v1.KVSplitH\x00R\x05split\x12.\n" +
+	"\x05merge\x18\x0e \x01(\v2\x16.dc.command.v1.KVMergeH\x00R\x05mergeB\x04\n" +
 	"\x02op\"A\n" +
 	"\aKVOwner\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
@@ -1903,12 +2013,15 @@ const file_kv_proto_rawDesc = "" +
 	"\x04_uidB\x06\n" +
 	"\x04_gidB\v\n" +
 	"\t_mtime_msB\t\n" +
-	"\a_ttl_ms\"I\n" +
+	"\a_ttl_ms\"|\n" +
 	"\n" +
 	"KVSetTable\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x1a\n" +
-	"\x06ttl_ms\x18\x02 \x01(\x03H\x00R\x05ttlMs\x88\x01\x01B\t\n" +
-	"\a_ttl_ms\"\n" +
+	"\x06ttl_ms\x18\x02 \x01(\x03H\x00R\x05ttlMs\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"history_ms\x18\x03 \x01(\x03H\x01R\thistoryMs\x88\x01\x01B\t\n" +
+	"\a_ttl_msB\r\n" +
+	"\v_history_ms\"\n" +
 	"\n" +
 	"\bKVExpire\"\xa1\x01\n" +
 	"\vKVCondition\x12\x10\n" +
@@ -1951,7 +2064,10 @@ const file_kv_proto_rawDesc = "" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x12\n" +
 	"\x04rows\x18\x03 \x01(\x04R\x04rows\x12\x14\n" +
-	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\"\xaf\x01\n" +
+	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\"1\n" +
+	"\aKVMerge\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\"\xaf\x01\n" +
 	"\bKVResult\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12&\n" +
 	"\x03row\x18\x02 \x01(\v2\x14.dc.command.v1.KVRowR\x03row\x12\x1c\n" +
@@ -1970,7 +2086,7 @@ const file_kv_proto_rawDesc = "" +
 	"\x04size\x18\t \x01(\x04R\x04size\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\n" +
-	" \x01(\x03R\texpiresMs\"\xcc\x01\n" +
+	" \x01(\x03R\texpiresMs\"\xb6\x02\n" +
 	"\aKVTable\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x18\n" +
@@ -1980,7 +2096,13 @@ const file_kv_proto_rawDesc = "" +
 	"\x06ttl_ms\x18\x06 \x01(\x03R\x05ttlMs\x12\x16\n" +
 	"\x06ranges\x18\a \x01(\rR\x06ranges\x12\x1d\n" +
 	"\n" +
-	"last_range\x18\b \x01(\x04R\tlastRange\"o\n" +
+	"last_range\x18\b \x01(\x04R\tlastRange\x12\x1d\n" +
+	"\n" +
+	"history_ms\x18\t \x01(\x03R\thistoryMs\x12\x16\n" +
+	"\x06oldest\x18\n" +
+	" \x01(\x04R\x06oldest\x12\x18\n" +
+	"\atrimmed\x18\v \x01(\x04R\atrimmed\x12\x17\n" +
+	"\atrim_ms\x18\f \x01(\x03R\x06trimMs\"o\n" +
 	"\aKVRange\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x14\n" +
@@ -2009,7 +2131,7 @@ func file_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_kv_proto_goTypes = []any{
 	(KVHow)(0),          // 0: dc.command.v1.KVHow
 	(*KVCommand)(nil),   // 1: dc.command.v1.KVCommand
@@ -2029,11 +2151,12 @@ var file_kv_proto_goTypes = []any{
 	(*KVDrop)(nil),      // 15: dc.command.v1.KVDrop
 	(*KVSweep)(nil),     // 16: dc.command.v1.KVSweep
 	(*KVSplit)(nil),     // 17: dc.command.v1.KVSplit
-	(*KVResult)(nil),    // 18: dc.command.v1.KVResult
-	(*KVRow)(nil),       // 19: dc.command.v1.KVRow
-	(*KVTable)(nil),     // 20: dc.command.v1.KVTable
-	(*KVRange)(nil),     // 21: dc.command.v1.KVRange
-	(*KVState)(nil),     // 22: dc.command.v1.KVState
+	(*KVMerge)(nil),     // 18: dc.command.v1.KVMerge
+	(*KVResult)(nil),    // 19: dc.command.v1.KVResult
+	(*KVRow)(nil),       // 20: dc.command.v1.KVRow
+	(*KVTable)(nil),     // 21: dc.command.v1.KVTable
+	(*KVRange)(nil),     // 22: dc.command.v1.KVRange
+	(*KVState)(nil),     // 23: dc.command.v1.KVState
 }
 var file_kv_proto_depIdxs = []int32{
 	3,  // 0: dc.command.v1.KVCommand.put:type_name -> dc.command.v1.KVPut
@@ -2048,22 +2171,23 @@ var file_kv_proto_depIdxs = []int32{
 	8,  // 9: dc.command.v1.KVCommand.set_table:type_name -> dc.command.v1.KVSetTable
 	9,  // 10: dc.command.v1.KVCommand.expire:type_name -> dc.command.v1.KVExpire
 	17, // 11: dc.command.v1.KVCommand.split:type_name -> dc.command.v1.KVSplit
-	0,  // 12: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
-	2,  // 13: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
-	2,  // 14: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
-	10, // 15: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
-	11, // 16: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
-	11, // 17: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
-	2,  // 18: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
-	13, // 19: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
-	2,  // 20: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
-	19, // 21: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
-	13, // 22: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	18, // 12: dc.command.v1.KVCommand.merge:type_name -> dc.command.v1.KVMerge
+	0,  // 13: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
+	2,  // 14: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
+	2,  // 15: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
+	10, // 16: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
+	11, // 17: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
+	11, // 18: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
+	2,  // 19: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
+	13, // 20: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
+	2,  // 21: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
+	20, // 22: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
+	13, // 23: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_kv_proto_init() }
@@ -2084,6 +2208,7 @@ func file_kv_proto_init() {
 		(*KVCommand_SetTable)(nil),
 		(*KVCommand_Expire)(nil),
 		(*KVCommand_Split)(nil),
+		(*KVCommand_Merge)(nil),
 	}
 	file_kv_proto_msgTypes[6].OneofWrappers = []any{}
 	file_kv_proto_msgTypes[7].OneofWrappers = []any{}
@@ -2100,7 +2225,7 @@ func file_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_proto_rawDesc), len(file_kv_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   22,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -112,6 +112,7 @@ var sections = []section{
 	{"data", files},
 	{"job", jobs},
 	{"failover", failover},
+	{"bulk", bulkByShell},
 }
 
 func sectionNames() []string {

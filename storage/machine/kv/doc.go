@@ -6,6 +6,8 @@
 // A range is a part of a table between two rows; a row and its columns are in one. A table is one range until it is split (KVSplit). Bounds change
 // with the epoch. What a range is for is told in docs/design/0025.
 //
+// A table may keep its history: what each change replaced (history.go), through which it is read as it was (past.go; docs/design/0038).
+//
 // A table needs no creation here: any id is a table until it carries a tombstone (KVDrop), after which every command and read of
 // it answers not found and its rows are removed by KVSweep in bounded steps. Who may do what is srv/kv's part.
 package kv

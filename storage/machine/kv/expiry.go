@@ -87,6 +87,12 @@ func (s *stage) setTable(c *command.KVSetTable) (*command.KVResult, error) {
 		}
 		s.table.TtlMs = *c.TtlMs
 	}
+	if c.HistoryMs != nil {
+		if err := CheckTTL("kv.ctl", *c.HistoryMs); err != nil {
+			return nil, err
+		}
+		s.setHistory(*c.HistoryMs)
+	}
 	s.nextRevision()
 	return &command.KVResult{}, nil
 }
@@ -102,12 +108,18 @@ func expire(tx storage.Tx) (*command.KVResult, error) {
 		}
 		due = append(due, bytes.Clone(k))
 	}
+	undoBytes := 0
 	for _, k := range due {
 		at, table, key := takeExpiry(k)
 		s, err := newStage(tx, "kv.expire", table)
 		if err != nil { // dropped: the sweep does not know of these
 			tx.Delete(k)
 			continue
+		}
+		if len(key) == 0 { // that is enough for one command
+			s.trim()
+			res.More = true
+			break
 		}
 		if r := s.row(key); r.GetExpiresMs() != at {
 			panic("kv: the index of times to live does not fit its rows")
@@ -116,7 +128,10 @@ func expire(tx storage.Tx) (*command.KVResult, error) {
 		s.set(key, nil)
 		s.keepParent(key)
 		s.flush()
-		res.Revision = s.state.Revision
+		if res.Revision, undoBytes = s.state.Revision, undoBytes+s.undoBytes; undoBytes > dc.MaxKVUndoBytes {
+			res.More = true
+			break
+		}
 	}
 	return res, nil
 }

@@ -14,12 +14,18 @@ import (
 //	t<table>               KVTable
 //	g<table><segment>      KVRange of a table that was split; the segment is its start, none that of the first
 //	s                      KVState
-//	x<ms><table><path>     when a row is to go (empty)
+//	x<ms><table><path>     when a row is to go (empty); without a path, when history is
+//	h<table><segment>...00<revision>   the KVRow that a change replaced; empty if there was none
+//	c<table><revision><segment>...     the mark of that change: its time and kind
 const (
 	rowRow    = 'r'
 	rowTable  = 't'
 	rowExpiry = 'x'
 	rowRange  = 'g'
+	rowUndo   = 'h'
+	rowMark   = 'c'
+
+	tableBytes = 1 + 8 // of a key, up to the end of its table
 )
 
 var stateKey = []byte{'s'}
@@ -29,7 +35,7 @@ func tablePrefix(table uint64) []byte { return tuple.AppendUint([]byte{rowRow}, 
 
 // rowKey is the key of a row, and the prefix of everything below it.
 func rowKey(table uint64, key []byte) []byte {
-	b := tablePrefix(table)
+	b := tuple.AppendUint(append(make([]byte, 0, tableBytes+len(key)+8), rowRow), table)
 	for segment := range bytes.SplitSeq(key, []byte{'/'}) {
 		b = tuple.AppendString(b, segment)
 	}
@@ -59,7 +65,7 @@ func dirKey(table uint64, dir []byte) []byte {
 
 // pathOf is rowKey's inverse.
 func pathOf(stored []byte) []byte {
-	rest := stored[9:]
+	rest := stored[tableBytes:]
 	var path []byte
 	for len(rest) > 0 {
 		segment, after, ok := tuple.TakeString(rest)

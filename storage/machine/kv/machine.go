@@ -69,6 +69,8 @@ func apply(tx storage.Tx, c *command.KVCommand) (*command.KVResult, error) {
 		return sweep(tx, op.Sweep)
 	case *command.KVCommand_Split:
 		return split(tx, op.Split)
+	case *command.KVCommand_Merge:
+		return merge(tx, op.Merge)
 	}
 	panic(fmt.Sprintf("kv: unknown command %T", c.Op))
 }
@@ -82,6 +84,9 @@ func staged(tx storage.Tx, op string, table uint64, run func(*stage) (*command.K
 	res, err := run(s)
 	if err != nil {
 		return nil, err
+	}
+	if s.undoBytes > dc.MaxKVUndoBytes {
+		return nil, dc.Errorf(dc.TooLarge, op, "", "one change of a table with history replaces at most %d MiB (MaxKVUndoBytes)", dc.MaxKVUndoBytes/dc.MiB)
 	}
 	s.flush()
 	res.Revision = s.state.Revision
@@ -232,6 +237,7 @@ func (s *stage) load(c *command.KVLoad) (*command.KVResult, error) {
 	if len(c.Rows) > dc.MaxKVLoadRows {
 		return nil, dc.Errorf(dc.TooLarge, "kv.load", "", "%d rows in one command exceed the limit of %d (MaxKVLoadRows)", len(c.Rows), dc.MaxKVLoadRows)
 	}
+	s.survey(c.Rows)
 	for _, p := range c.Rows {
 		old, err := s.place("kv.load", p.Key)
 		if err != nil {
@@ -268,16 +274,18 @@ func sweep(tx storage.Tx, c *command.KVSweep) (*command.KVResult, error) {
 	if !t.Dropped {
 		return nil, dc.Errorf(dc.Invalid, "kv.sweep", "", "table %d was not dropped", c.Table)
 	}
-	span := under(tablePrefix(c.Table))
-	span.KeysOnly = true
 	var keys [][]byte
 	more := false
-	for k := range tx.Scan(span) {
-		if len(keys) == sweepRows {
-			more = true
-			break
+	for _, row := range []byte{rowRow, rowUndo, rowMark} {
+		span := under(retag(row, tablePrefix(c.Table)))
+		span.KeysOnly = true
+		for k := range tx.Scan(span) {
+			if len(keys) == sweepRows {
+				more = true
+				break
+			}
+			keys = append(keys, bytes.Clone(k))
 		}
-		keys = append(keys, bytes.Clone(k))
 	}
 	for _, k := range keys {
 		tx.Delete(k)
@@ -318,6 +326,8 @@ func Command(op any) ([]byte, error) {
 		c.Op = &command.KVCommand_Expire{Expire: op}
 	case *command.KVSplit:
 		c.Op = &command.KVCommand_Split{Split: op}
+	case *command.KVMerge:
+		c.Op = &command.KVCommand_Merge{Merge: op}
 	default:
 		panic(fmt.Sprintf("kv: %T is no command", op))
 	}

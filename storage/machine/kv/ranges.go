@@ -119,6 +119,28 @@ func split(tx storage.Tx, c *command.KVSplit) (*command.KVResult, error) {
 	return &command.KVResult{}, nil
 }
 
+// merge is the inverse of split.
+func merge(tx storage.Tx, c *command.KVMerge) (*command.KVResult, error) {
+	const op = "kv.merge"
+	t, left, right := loadTable(tx, c.Table), &command.KVRange{}, &command.KVRange{}
+	if t.Dropped {
+		return nil, dropped(op)
+	}
+	if CheckBoundary(op, c.Key) != nil || !load(tx, rangeKey(c.Table, c.Key), right) {
+		return nil, dc.Errorf(dc.Invalid, op, shorten(c.Key), "no range begins there; see .dc/ranges")
+	}
+	for _, v := range tx.Scan(storage.Span{Start: rangeKey(c.Table, nil), End: rangeKey(c.Table, c.Key), Reverse: true}) {
+		decode(v, left)
+		break
+	}
+	left.Epoch, left.Rows, left.Bytes = max(left.Epoch, right.Epoch)+1, left.Rows+right.Rows, left.Bytes+right.Bytes
+	t.Ranges--
+	tx.Delete(rangeKey(c.Table, c.Key))
+	tx.Set(rangeKey(c.Table, left.Start), encode(left))
+	tx.Set(tableKey(c.Table), encode(t))
+	return &command.KVResult{}, nil
+}
+
 // forgetRanges removes what is kept of a swept table's ranges.
 func forgetRanges(tx storage.Tx, table uint64, t *command.KVTable) {
 	span := under(rangeKey(table, nil))

@@ -51,39 +51,35 @@ func List(r storage.Reader, table uint64, dir, after []byte, limit int) []Entry 
 		start = append(bytes.Clone(prefix), 0) // past the directory's own mark: the segments below begin with some byte
 	}
 	var out []Entry
-	for len(out) < limit {
-		e, next, ok := child(r, prefix, start)
-		if !ok {
-			break
-		}
-		out = append(out, e)
-		start = next
+	for start != nil && len(out) < limit {
+		out, start = children(r, prefix, start, out, limit)
 	}
 	return out
 }
 
-// child gives the first child at or after start, and where the one after it begins.
-func child(r storage.Reader, prefix, start []byte) (e Entry, next []byte, ok bool) {
-	end := tuple.PrefixEnd(prefix)
-	for k, v := range r.Scan(storage.Span{Start: start, End: end}) {
+// children appends those from start on, up to the first directory, and tells where to go on past all that is below that; nil at the end.
+func children(r storage.Reader, prefix, start []byte, out []Entry, limit int) (_ []Entry, next []byte) {
+	for k, v := range r.Scan(storage.Span{Start: start, End: tuple.PrefixEnd(prefix)}) {
 		name, rest, fine := tuple.TakeString(k[len(prefix):])
 		if !fine {
 			panic("kv: a row's key does not decode")
 		}
-		e = Entry{Key: name, Row: impliedDir()}
+		e := Entry{Key: name, Row: impliedDir()}
 		if len(rest) == 0 {
-			e.Row = &command.KVRow{}
 			decode(v, e.Row)
 			e.Row.Size, e.Row.Value = uint64(len(e.Row.Value)), nil
 		}
-		return e, tuple.PrefixEnd(k[:len(k)-len(rest)]), true
+		if out = append(out, e); e.Row.Dir || len(out) == limit {
+			return out, tuple.PrefixEnd(k[:len(k)-len(rest)])
+		}
 	}
-	return Entry{}, nil, false
+	return out, nil
 }
 
 // A ScanSpec says which rows to scan; empty bounds are none.
 type ScanSpec struct {
 	From, To, Prefix []byte
+	After            []byte // in the order of the scan
 	Reverse          bool
 }
 
@@ -100,6 +96,13 @@ func Scan(r storage.Reader, table uint64, s ScanSpec) iter.Seq[Entry] {
 		if to := rowKey(table, s.To); span.End == nil || bytes.Compare(to, span.End) < 0 {
 			span.End = to
 		}
+	}
+	switch after := rowKey(table, s.After); {
+	case len(s.After) == 0:
+	case s.Reverse && bytes.Compare(after, span.End) < 0:
+		span.End = after
+	case !s.Reverse && bytes.Compare(after, span.Start) >= 0:
+		span.Start = append(after, 0)
 	}
 	return func(yield func(Entry) bool) {
 		if bytes.Compare(span.Start, span.End) >= 0 {

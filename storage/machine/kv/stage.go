@@ -14,20 +14,23 @@ import (
 
 // A stage collects what one command changes; nothing is written before the whole command is known to succeed.
 type stage struct {
-	tx       storage.Tx
-	id       uint64
-	table    *command.KVTable
-	state    *command.KVState
-	changed  bool
-	rows     map[string]*command.KVRow // by stored key; nil is a removal
-	order    []string
-	expiries []expiry
-	ranges   map[string]*command.KVRange // whose totals change, by stored key
+	tx        storage.Tx
+	id        uint64
+	table     *command.KVTable
+	state     *command.KVState
+	changed   bool
+	undoBytes int
+	rows      map[string]*command.KVRow // by stored key; nil is a removal
+	order     []string
+	expiries  []expiry
+	ranges    map[string]*command.KVRange // whose totals change, by stored key
+	parents   map[string]int              // how many staged rows are below a key
+	blank     storage.Span                // in which the shard is known to have no row
 }
 
 // newStage opens a table; dc.NotFound if it was dropped.
 func newStage(tx storage.Tx, op string, table uint64) (*stage, error) {
-	s := &stage{tx: tx, id: table, table: loadTable(tx, table), state: loadState(tx), rows: map[string]*command.KVRow{}}
+	s := &stage{tx: tx, id: table, table: loadTable(tx, table), state: loadState(tx), rows: map[string]*command.KVRow{}, parents: map[string]int{}}
 	if s.table.Dropped {
 		return nil, dropped(op)
 	}
@@ -72,15 +75,57 @@ func encode(m proto.Message) []byte {
 
 // row reads a row or directory mark as the command has left it so far; nil if there is none.
 func (s *stage) row(key []byte) *command.KVRow {
+	if len(key) > dc.MaxKeyBytes { // there is none, and a shard must not be asked for one
+		return nil
+	}
 	stored := rowKey(s.id, key)
 	if r, ok := s.rows[string(stored)]; ok {
 		return r
 	}
-	r := &command.KVRow{}
-	if !load(s.tx, stored, r) {
+	value, ok := s.stored(stored)
+	if !ok {
 		return nil
 	}
+	r := &command.KVRow{}
+	decode(value, r)
 	return r
+}
+
+// stored reads a row as it was before the command.
+func (s *stage) stored(key []byte) ([]byte, bool) {
+	if s.isBlank(key) {
+		return nil, false
+	}
+	return s.tx.Get(key)
+}
+
+func (s *stage) isBlank(key []byte) bool {
+	return bytes.Compare(key, s.blank.End) < 0 && bytes.Compare(s.blank.Start, key) <= 0
+}
+
+// survey finds out how far from the least key of a load there is no row. Keys that come in order mostly fall into that gap, and need no look of their own.
+func (s *stage) survey(rows []*command.KVPair) {
+	var least, greatest []byte
+	for _, p := range rows {
+		k := rowKey(s.id, p.Key)
+		if len(p.Key) > dc.MaxKeyBytes {
+			return
+		}
+		if least == nil || bytes.Compare(k, least) < 0 {
+			least = k
+		}
+		if bytes.Compare(k, greatest) > 0 {
+			greatest = k
+		}
+	}
+	if len(rows) < 2 {
+		return
+	}
+	s.blank = storage.Span{Start: least, End: under(greatest).End, KeysOnly: true}
+	for k := range s.tx.Scan(s.blank) {
+		s.blank.End = bytes.Clone(k)
+		break
+	}
 }
 
 // nextRevision is the revision of this command's changes.
@@ -97,22 +142,42 @@ func (s *stage) set(key []byte, r *command.KVRow) {
 	stored := string(rowKey(s.id, key))
 	old := s.row(key)
 	s.reindex(key, old, r)
+	if s.table.HistoryMs > 0 {
+		s.undoBytes += len(old.GetValue())
+	}
 	if old != nil && !old.Dir {
 		s.count(key, -1, -int64(len(key)+len(old.Value)))
 	}
 	if r != nil && !r.Dir {
 		s.count(key, 1, int64(len(key)+len(r.Value)))
 	}
-	if _, ok := s.rows[stored]; !ok {
+	staged, ok := s.rows[stored]
+	if !ok {
 		s.order = append(s.order, stored)
 	}
-	s.rows[stored] = r
+	if s.rows[stored] = r; staged != nil {
+		s.countBelow(key, -1)
+	}
+	if r != nil {
+		s.countBelow(key, 1)
+	}
+}
+
+func (s *stage) countBelow(key []byte, n int) {
+	for i, c := range key {
+		if c == '/' {
+			s.parents[string(key[:i])] += n
+		}
+	}
 }
 
 // flush writes what is staged.
 func (s *stage) flush() {
 	if !s.changed {
 		return
+	}
+	if s.table.HistoryMs > 0 {
+		s.remember()
 	}
 	for _, k := range s.order {
 		if r := s.rows[k]; r != nil {
@@ -132,7 +197,13 @@ func (s *stage) flush() {
 
 // below tells whether there are rows below a key that this command leaves there.
 func (s *stage) below(key []byte) bool {
+	if s.parents[string(key)] > 0 {
+		return true
+	}
 	prefix := rowKey(s.id, key)
+	if s.isBlank(prefix) && !bytes.HasPrefix(s.blank.End, prefix) {
+		return false
+	}
 	for k := range s.tx.Scan(storage.Span{Start: under(prefix).Start, End: under(prefix).End, KeysOnly: true}) {
 		if len(k) == len(prefix) {
 			continue
@@ -141,9 +212,7 @@ func (s *stage) below(key []byte) bool {
 			return true
 		}
 	}
-	return slices.ContainsFunc(s.order, func(k string) bool {
-		return s.rows[k] != nil && len(k) > len(prefix) && bytes.HasPrefix([]byte(k), prefix)
-	})
+	return false
 }
 
 // isDir tells whether key is a directory: it was made one, or has rows below.

@@ -1,0 +1,193 @@
+package ctl
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc"
+)
+
+const exitLinesLeftOut = 3
+
+// A meter shows on a terminal how much has passed.
+type meter struct {
+	env   *Env
+	bytes int64
+	shown time.Time
+}
+
+func (m *meter) Write(b []byte) (int, error) {
+	if m.bytes += int64(len(b)); time.Since(m.shown) > lookEvery {
+		m.shown = time.Now()
+		m.show(fmt.Sprintf("%d MiB", m.bytes/dc.MiB))
+	}
+	return len(b), nil
+}
+
+func (m *meter) show(line string) {
+	if size := screen(m.env.Stderr); size != nil {
+		fmt.Fprint(m.env.Stderr, "\r", fit(line, size))
+	}
+}
+
+// pour copies in large pieces, and shows how far it is.
+func (e *Env) pour(to io.Writer, from io.Reader) error {
+	m := &meter{env: e}
+	defer m.show("")
+	_, err := io.CopyBuffer(io.MultiWriter(to, m), onlyReader{from}, make([]byte, dc.MiB))
+	return err
+}
+
+// openInTable opens a control file and writes a line to it, if there is one.
+func (e *Env) openInTable(table, file, line string) (*os.File, error) {
+	path, err := e.inTree(filepath.Join("kv", table, ".dc", file))
+	if err != nil {
+		return nil, err
+	}
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err == nil && line != "" {
+		if _, err = fmt.Fprintln(f, line); err != nil {
+			f.Close()
+		}
+	}
+	return f, err
+}
+
+func kvLoad() *Command {
+	type options struct{ keepGoing, binary *bool }
+	return &Command{
+		Noun: "kv", Verb: "load", Args: "TABLE < ROWS", Short: "load rows in bulk: JSON lines, TSV or frames",
+		Long:    "Each line is {\"key\":..,\"value\":..} or KEY<TAB>VALUE. Prints the number of rows. With plain tools: cat rows > /dc/kv/TABLE/.dc/load",
+		Example: "dcctl kv load users < users.jsonl", Exits: ", 3 lines were left out",
+		Flags: func(fs *flag.FlagSet) any {
+			return options{fs.Bool("keep-going", false, "leave out bad lines, and name each"), fs.Bool("binary", false, "read frames, as kv scan --format binary writes them")}
+		},
+		Run: func(ctx context.Context, env *Env, opts any, args []string) error {
+			if len(args) != 1 {
+				return usagef("kv load needs one name")
+			}
+			first := "#dc "
+			if *opts.(options).keepGoing {
+				first += "keep-going "
+			}
+			if *opts.(options).binary {
+				first += "format=binary"
+			}
+			return until(ctx, func() error { return runKVLoad(env, args[0], strings.TrimSuffix(first, "#dc ")) })
+		},
+	}
+}
+
+func runKVLoad(env *Env, table, first string) error {
+	f, err := env.openInTable(table, "load", first)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	failed := env.pour(f, env.Stdin)
+	if pe, ok := errors.AsType[*os.PathError](failed); failed != nil && (!ok || pe.Op != "write") {
+		return failed
+	}
+	report, err := io.ReadAll(f)
+	count, rejected, some := strings.Cut(string(report), "\n")
+	if fmt.Fprint(env.Stderr, rejected); some {
+		fmt.Fprintln(env.Stdout, count)
+	}
+	if err = cmp.Or(failed, err); err == nil && rejected != "" {
+		return exitError(exitLinesLeftOut)
+	}
+	return err
+}
+
+func kvDump() *Command {
+	return &Command{
+		Noun: "kv", Verb: "dump", Args: "TABLE FILE", Short: "write all keys and values as of one revision to a file, as JSON lines",
+		Long: "FILE appears when it is whole. If the table has history, a dump that was cut off goes on where it was when it is run again; until then it is FILE.part. " +
+			"With plain tools: .dc/scan with at= and after=",
+		Example: "dcctl kv dump users users.jsonl",
+		Run: func(ctx context.Context, env *Env, _ any, args []string) error {
+			if len(args) != 2 {
+				return usagef("kv dump needs a table and a file")
+			}
+			return until(ctx, func() error { return runKVDump(env, args[0], args[1]) })
+		},
+	}
+}
+
+// A dumpMark says what FILE.part is a part of. It lies in FILE.at.
+type dumpMark struct {
+	ID, Revision, Oldest uint64
+	Created, History     string
+}
+
+func runKVDump(env *Env, table, file string) error {
+	stat, err := env.inTree(filepath.Join("kv", table, ".dc/stat"))
+	var now dumpMark
+	if err = cmp.Or(err, readStatus(stat, &now)); err != nil {
+		return err
+	}
+	part, err := os.OpenFile(file+".part", os.O_RDWR|os.O_CREATE|os.O_APPEND, 0o666)
+	if err != nil {
+		return err
+	}
+	defer part.Close()
+	if err := unix.Flock(int(part.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+		return fmt.Errorf("another dump writes %s: %w", part.Name(), err)
+	}
+	request, err := resumeDump(env, part, file+".at", now)
+	if err != nil {
+		return err
+	}
+	rows, err := env.openInTable(table, "scan", request)
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+	if err := cmp.Or(env.pour(part, rows), part.Sync()); err != nil {
+		return err
+	}
+	return cmp.Or(os.Remove(file+".at"), os.Rename(part.Name(), file))
+}
+
+// resumeDump cuts part back to what can be kept, and gives the request for the rest.
+func resumeDump(env *Env, part *os.File, markFile string, now dumpMark) (request string, err error) {
+	var was dumpMark
+	text, _ := os.ReadFile(markFile)
+	info, err := part.Stat()
+	same := err == nil && info.Size() > 0 && json.Unmarshal(text, &was) == nil && was.ID == now.ID && was.Created == now.Created
+	if !same || was.History == "none" || now.History == "none" || was.Revision < now.Oldest {
+		if err := cmp.Or(part.Truncate(0), part.Sync()); err != nil {
+			return "", err
+		}
+		text, _ = json.Marshal(now)
+		if was, err = now, os.WriteFile(markFile, text, 0o666); err != nil || now.History == "none" {
+			return "format=json", err
+		}
+	} else {
+		fmt.Fprintf(env.Stderr, "dcctl: going on with %s, as of revision %d\n", part.Name(), was.Revision)
+	}
+	last, size := "", int64(0)
+	for lines := bufio.NewReader(part); ; {
+		var row struct {
+			Key   string
+			Key64 []byte
+		}
+		line, err := lines.ReadBytes('\n')
+		if err != nil || json.Unmarshal(line, &row) != nil {
+			return fmt.Sprintf("at=%d after=%q", was.Revision, last), part.Truncate(size)
+		}
+		last, size = row.Key+string(row.Key64), size+int64(len(line))
+	}
+}

@@ -1,0 +1,134 @@
+package kvfs
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"missingos/srv/client"
+	"missingos/srv/dc"
+)
+
+// optionsLine begins the first line of a load if that is no row.
+const optionsLine = "#dc "
+
+// A batch is rows that go into one command, and the numbers of their lines.
+type batch struct {
+	rows  []client.KVPair
+	lines []int
+	bytes int
+}
+
+// loadRecords commits the whole records of text, and gives the rest; with last, the rest is one too.
+func (l *loader) loadRecords(ctx context.Context, text []byte, last bool) (rest []byte, err error) {
+	var b batch
+	for len(text) > 0 && err == nil {
+		n := recordBytes(text, l.framed)
+		if n > maxLine {
+			err = dc.Errorf(dc.TooLarge, "kv.load", l.table.Name, "line %d is longer than %d bytes (all before are loaded)", l.lines+1, maxLine)
+		}
+		if err != nil || n > len(text) && !last {
+			break
+		}
+		n = min(n, len(text))
+		text, err = text[n:], l.take(ctx, &b, text[:n])
+	}
+	return text, cmp.Or(l.commit(ctx, b.rows, b.lines), err)
+}
+
+func (l *loader) take(ctx context.Context, b *batch, record []byte) error {
+	if words, ok := bytes.CutPrefix(record, []byte(optionsLine)); ok && !l.begun && !bytes.ContainsRune(record, '\t') {
+		l.begun = true
+		return l.setOptions(string(words))
+	}
+	if l.begun, l.lines = true, l.lines+1; l.blank(record) {
+		return nil
+	}
+	p, err := l.parse(record)
+	if err != nil {
+		return l.reject(l.lines, err)
+	}
+	size := len(p.Key) + len(p.Value)
+	if full := *b; b.bytes+size > dc.MaxBatchBytes/2 || len(b.rows) == dc.MaxKVLoadRows {
+		*b = batch{}
+		if err := l.commit(ctx, full.rows, full.lines); err != nil {
+			return err
+		}
+	}
+	*b = batch{append(b.rows, p), append(b.lines, l.lines), b.bytes + size}
+	return nil
+}
+
+func (l *loader) setOptions(words string) error {
+	for word := range strings.FieldsSeq(words) {
+		switch word {
+		case "keep-going":
+			l.keepGoing = true
+		case "format=binary":
+			l.framed = true
+		default:
+			return dc.Errorf(dc.Invalid, "kv.load", l.table.Name, "unknown word %q; known are keep-going and format=binary", word)
+		}
+	}
+	return nil
+}
+
+func (l *loader) blank(record []byte) bool {
+	return len(record) == 0 || !l.framed && len(bytes.TrimSpace(record)) == 0
+}
+
+func (l *loader) parse(record []byte) (client.KVPair, error) {
+	if l.framed {
+		return parseFrame(record)
+	}
+	return parseLine(record)
+}
+
+// ofARow are the kinds of error for which one row can be to blame.
+var ofARow = []dc.Kind{dc.Invalid, dc.NameTooLong, dc.TooLarge, dc.IsDir, dc.NotDir}
+
+// commit loads rows in order. A command that is refused has changed nothing, so halving it finds the lines at fault.
+func (l *loader) commit(ctx context.Context, rows []client.KVPair, lines []int) error {
+	if len(rows) == 0 {
+		return nil
+	}
+	switch err := l.store.Load(ctx, l.table, rows); {
+	case err == nil:
+		l.rows += len(rows)
+		return nil
+	case !slices.Contains(ofARow, dc.KindOf(err)):
+		return dc.Wrap(err, fmt.Sprintf("kv.load: lines %d to %d (all of them are loaded or none; all before are, none after)", lines[0], lines[len(lines)-1]), l.table.Name)
+	case len(rows) == 1:
+		return l.reject(lines[0], err)
+	}
+	half := len(rows) / 2
+	if err := l.commit(ctx, rows[:half], lines[:half]); err != nil {
+		return err
+	}
+	return l.commit(ctx, rows[half:], lines[half:])
+}
+
+// reject notes a line that is left out, or gives the error that ends the load.
+func (l *loader) reject(line int, err error) error {
+	switch {
+	case !l.keepGoing:
+		return dc.Wrap(err, fmt.Sprintf("kv.load: line %d (all before are loaded)", line), l.table.Name)
+	case len(l.rejected) == dc.MaxKVRejected:
+		return dc.Wrap(err, fmt.Sprintf("kv.load: line %d, after %d others (MaxKVRejected; the rest before it are loaded)", line, len(l.rejected)), l.table.Name)
+	}
+	l.rejected[line] = strings.ReplaceAll(err.Error(), "\n", " ")
+	return nil
+}
+
+// report is the number of rows loaded, and a line for each that was left out.
+func (l *loader) report() []byte {
+	text := fmt.Appendf(nil, "%d\n", l.rows)
+	for _, line := range slices.Sorted(maps.Keys(l.rejected)) {
+		text = fmt.Appendf(text, "line %d: %s\n", line, l.rejected[line])
+	}
+	return text
+}

@@ -1,0 +1,171 @@
+package kvfs
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"missingos/fs/synth"
+	"missingos/srv/client"
+	"missingos/srv/dc"
+)
+
+// revisions is .dc/at. It has every revision that is kept, and lists none.
+type revisions struct {
+	synth.Dir
+	store Store
+	table client.Descriptor
+}
+
+func (r revisions) Lookup(ctx context.Context, name string) (synth.Node, error) {
+	n, err := strconv.ParseUint(name, 10, 63)
+	if err != nil || n == 0 {
+		return nil, dc.Errorf(dc.NotFound, "kv.at", name, "not a revision")
+	}
+	st, err := r.store.TableStat(ctx, r.table)
+	if err == nil && st.History == 0 {
+		err = dc.Errorf(dc.Stale, "kv.at", r.table.Name, "the table keeps no history; its owner can: echo history 1h > .dc/ctl")
+	}
+	if err != nil {
+		return nil, err
+	}
+	d := &pastDir{of: r, key: r.Key() + "/" + name + "/", at: dc.Revision(n), attr: synth.Attr{IsDir: true, Mode: r.table.Mode, UID: r.table.UID, GID: r.table.GID}}
+	_, err = d.List(ctx, "", 1)
+	return d, err
+}
+
+// A pastDir is a table, or a directory in one, as it was.
+type pastDir struct {
+	of        revisions
+	key, path string
+	at        dc.Revision
+	attr      synth.Attr
+}
+
+func (d *pastDir) Key() string                              { return d.key }
+func (d *pastDir) Attr(context.Context) (synth.Attr, error) { return d.attr, nil }
+
+func (d *pastDir) keyOf(name string, isDir bool) string {
+	if isDir {
+		name += "/"
+	}
+	return d.key + name
+}
+
+func (d *pastDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
+	path := join(d.path, segmentOf(name))
+	r, _, err := d.of.store.GetAt(ctx, d.of.table, path, d.at, false)
+	if err != nil {
+		return nil, err
+	}
+	a := synth.Attr{IsDir: r.Dir, Mode: r.Mode, UID: r.UID, GID: r.GID, ModTime: r.ModTime}
+	if r.Dir {
+		return &pastDir{d.of, d.keyOf(name, true), path, d.at, a}, nil
+	}
+	a.Mode = cmp.Or(a.Mode, 0o400) // 0 would be the default, which all may read
+	return synth.Value(d.keyOf(name, false), synth.ValueSpec{Attr: a, Read: func(ctx context.Context) ([]byte, error) {
+		_, value, err := d.of.store.GetAt(ctx, d.of.table, path, d.at, true)
+		return value, err
+	}}), nil
+}
+
+func (d *pastDir) List(ctx context.Context, after string, limit int) (list []synth.DirEntry, err error) {
+	rows, err := d.of.store.ListAt(ctx, d.of.table, d.path, segmentOf(after), min(limit, dc.MaxScanPage), d.at)
+	for _, r := range rows {
+		list = append(list, synth.DirEntry{Name: nameOf(r.Key), IsDir: r.Dir, Key: d.keyOf(nameOf(r.Key), r.Dir)})
+	}
+	return list, err
+}
+
+type watchRequest struct {
+	client.KVWatch
+	progress bool
+}
+
+func parseWatch(request []byte) (r watchRequest, err error) {
+	words, err := fields(string(request))
+	for i := 0; i < len(words) && err == nil; i++ {
+		switch name, value, _ := strings.Cut(words[i], "="); name {
+		case "from":
+			r.From, err = parseRevision(value)
+		case "after":
+			r.After = value
+		case "prefix":
+			r.Prefix = value
+		case "progress":
+			r.progress = true
+		default:
+			err = dc.Errorf(dc.Invalid, "kv.watch", "", "unknown word %q; known are from=REVISION after=KEY prefix=TEXT progress", words[i])
+		}
+	}
+	if err == nil && r.After != "" && r.From == 0 {
+		err = dc.Errorf(dc.Invalid, "kv.watch", "", "after= needs from=")
+	}
+	return r, err
+}
+
+func parseRevision(word string) (dc.Revision, error) {
+	n, err := strconv.ParseUint(word, 10, 63)
+	if err != nil || n == 0 {
+		return 0, dc.Errorf(dc.Invalid, "", "", "%q is not a revision; .dc/stat has the latest", word)
+	}
+	return dc.Revision(n), nil
+}
+
+func watchSpec(s Store, t client.Descriptor) synth.CloneSpec {
+	return synth.CloneSpec{
+		Attr: door(t, mayRead), Empty: true,
+		Validate: func(_ context.Context, request []byte) error {
+			_, err := parseWatch(request)
+			return err
+		},
+		Commit: func(ctx context.Context, request []byte) (synth.Source, error) {
+			r, err := parseWatch(request)
+			if err == nil && r.From == 0 {
+				r.From, err = present(ctx, s, t)
+			}
+			if err != nil {
+				return nil, err
+			}
+			return synth.Pipe(ctx, func(ctx context.Context, emit func([]byte) error) error { return r.follow(ctx, s, t, emit) }), nil
+		},
+	}
+}
+
+// present gives the next revision. For the owner, it makes a table without history keep some.
+func present(ctx context.Context, s Store, t client.Descriptor) (dc.Revision, error) {
+	st, err := s.TableStat(ctx, t)
+	if err == nil && st.History == 0 && ownerOnly(ctx, "", t) == nil && synth.Granted(ctx, "kv/"+t.Name) == nil {
+		if err = s.SetTableHistory(ctx, t, dc.KVWatchHistory); err == nil {
+			st, err = s.TableStat(ctx, t)
+		}
+	}
+	return st.Revision + 1, err
+}
+
+func (r *watchRequest) follow(ctx context.Context, s Store, t client.Descriptor, emit func([]byte) error) error {
+	for told := dc.Revision(0); ; {
+		changes, err := s.Changes(ctx, t, &r.KVWatch)
+		if err != nil {
+			return err
+		}
+		var lines []byte
+		for _, c := range changes {
+			op := "put"
+			if c.Deleted {
+				op = "delete"
+			}
+			lines = append(appendMembers(fmt.Appendf(lines, `{"revision":%d,"op":%q,`, uint64(c.Revision), op), c, c.Deleted), "}\n"...)
+		}
+		if r.progress && r.After == "" && r.From != told {
+			lines, told = fmt.Appendf(lines, "{\"revision\":%d,\"op\":\"progress\"}\n", uint64(r.From-1)), r.From
+		}
+		if len(lines) > 0 {
+			if err := emit(lines); err != nil {
+				return err
+			}
+		}
+	}
+}

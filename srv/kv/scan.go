@@ -1,0 +1,115 @@
+package kv
+
+import (
+	"cmp"
+	"context"
+	"regexp"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+	"missingos/storage"
+	"missingos/storage/machine/kv"
+)
+
+const (
+	// pageBytes is about how much one message of a scan or a watch holds.
+	pageBytes = 128 * dc.KiB
+	// holdFor is how long an answer about changes is held back while there are none: less than a client waits for one.
+	holdFor = 2 * time.Second
+)
+
+// Scan streams the rows of a table as of one moment. The moment is held as long as the stream lasts; ctx bounds that.
+func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcpb.KVScanReply]) error {
+	const op = "kv.scan"
+	match, err := regexp.Compile(r.Match)
+	if err != nil || len(r.Match) > dc.MaxKeyBytes {
+		return dc.Errorf(dc.Invalid, op, "", "match: a regular expression of up to %d bytes: %.200v", dc.MaxKeyBytes, err)
+	}
+	return s.view(out.Context(), op, r.Header, r.Table, func(rd storage.Reader) error {
+		t, now := kv.Totals(rd, r.Table)
+		if rd, err = kv.At(rd, op, r.Table, r.At); err != nil {
+			return err
+		}
+		page, size, n := &dcpb.KVScanReply{}, 0, uint64(0)
+		if t.HistoryMs > 0 {
+			page.At = cmp.Or(r.At, uint64(now))
+		}
+		for e := range kv.Scan(rd, r.Table, kv.ScanSpec{From: r.From, To: r.To, After: r.After, Prefix: r.Prefix, Reverse: r.Reverse}) {
+			if r.Match == "" || match.Match(e.Row.Value) {
+				p := &dcpb.KVPair{Key: e.Key, Revision: e.Row.Revision}
+				if !r.KeysOnly {
+					p.Value = e.Row.Value
+				}
+				if page.Rows, n = append(page.Rows, p), n+1; n == r.Limit {
+					break
+				}
+			}
+			if size += len(e.Key) + len(e.Row.Value); size >= pageBytes { // also an empty page: it finds out whether the reader has gone
+				if err := out.Send(page); err != nil {
+					return err
+				}
+				page, size = &dcpb.KVScanReply{}, 0
+			}
+		}
+		return out.Send(page)
+	})
+}
+
+// Changes gives a page of a table's history. If that would be empty, it waits a while for the table to change.
+func (s *Service) Changes(ctx context.Context, r *dcpb.KVChangesRequest) (*dcpb.KVChangesReply, error) {
+	news := s.newsOf(r.Table)
+	reply, more, err := s.changes(ctx, r)
+	if err != nil || more || len(reply.Changes) > 0 {
+		return reply, err
+	}
+	select {
+	case <-news:
+	case <-time.After(holdFor):
+	case <-ctx.Done():
+	}
+	reply, _, err = s.changes(ctx, r)
+	return reply, err
+}
+
+func (s *Service) changes(ctx context.Context, r *dcpb.KVChangesRequest) (reply *dcpb.KVChangesReply, more bool, err error) {
+	err = s.view(ctx, "kv.watch", r.Header, r.Table, func(rd storage.Reader) error {
+		changes, next, cut, err := kv.Changes(rd, r.Table, kv.Position{Revision: r.From, After: r.After}, r.Prefix, pageBytes)
+		reply, more = &dcpb.KVChangesReply{From: next.Revision, After: next.After}, cut
+		for _, c := range changes {
+			reply.Changes = append(reply.Changes, &dcpb.KVPair{Key: c.Key, Value: c.Row.GetValue(), Revision: c.Revision, Deleted: c.Row == nil})
+		}
+		return err
+	})
+	return reply, more, err
+}
+
+// newsOf is closed at the next change of a table.
+func (s *Service) newsOf(table uint64) <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.news[table] == nil {
+		s.news[table] = make(chan struct{})
+	}
+	return s.news[table]
+}
+
+func (s *Service) tell(events []any) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, e := range events {
+		var table uint64
+		switch e := e.(type) {
+		case kv.Changed:
+			table = e.Table
+		case kv.Dropped:
+			table = e.Table
+		}
+		if c := s.news[table]; c != nil {
+			close(c)
+			delete(s.news, table)
+		}
+	}
+}

@@ -1,0 +1,142 @@
+package kv
+
+import (
+	"bytes"
+	"math"
+
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/tuple"
+)
+
+// Changed is emitted when the history of a table grows or ends.
+type Changed struct{ Table uint64 }
+
+// What a mark says of its change.
+const (
+	markOther = iota // attributes, or a directory
+	markPut
+	markDelete
+)
+
+const (
+	trimMarks   = 4096 // removed by one command
+	trimPauseMs = 1000 // between two that have removed all that was due
+	undoSuffix  = 2 + 8
+)
+
+// retag gives a key, or a bound of keys, another first byte.
+func retag(row byte, k []byte) []byte { return append([]byte{row}, k[1:]...) }
+
+// undoKey sorts as the row's key does: no segment begins with two zeros.
+func undoKey(stored []byte, revision uint64) []byte {
+	return tuple.AppendUint(append(retag(rowUndo, stored), 0, 0), revision)
+}
+
+func markKey(stored []byte, revision uint64) []byte {
+	return append(tuple.AppendUint(retag(rowMark, stored[:tableBytes]), revision), stored[tableBytes:]...)
+}
+
+func takeMark(k []byte) (stored []byte, revision uint64) {
+	revision, segments, _ := tuple.TakeUint(k[tableBytes:])
+	return append(retag(rowRow, k[:tableBytes]), segments...), revision
+}
+
+// remember comes before the staged rows are written.
+func (s *stage) remember() {
+	revision := s.state.Revision
+	for _, k := range s.order {
+		stored, r, mark := []byte(k), s.rows[k], byte(markOther)
+		before, was := s.stored(stored)
+		if r != nil && !r.Dir {
+			if r.Revision == revision {
+				mark = markPut
+			}
+		} else if old := (&command.KVRow{}); was {
+			if decode(before, old); !old.Dir {
+				mark = markDelete
+			}
+		}
+		s.tx.Set(undoKey(stored, revision), before)
+		s.tx.Set(markKey(stored, revision), append(tuple.AppendUint(nil, uint64(s.tx.Clock())), mark))
+	}
+	if s.tx.Emit(Changed{s.id}); s.table.TrimMs == 0 {
+		s.trimAt(s.tx.Clock() + s.table.HistoryMs)
+	}
+}
+
+// trimAt puts the table into the index of expiries, under the empty key; 0 takes it out.
+func (s *stage) trimAt(ms int64) {
+	s.reindex(nil, &command.KVRow{ExpiresMs: s.table.TrimMs}, &command.KVRow{ExpiresMs: ms})
+	s.table.TrimMs = ms
+}
+
+func (s *stage) setHistory(ms int64) {
+	if s.table.HistoryMs == 0 {
+		s.table.Oldest = s.state.Revision
+	}
+	s.table.HistoryMs = ms
+	s.trimAt(s.tx.Clock())
+	s.tx.Emit(Changed{s.id})
+}
+
+// trim forgets some of the changes that are too old, and says when to go on.
+func (s *stage) trim() {
+	var old [][]byte
+	now, next := s.tx.Clock(), int64(0)
+	for k, v := range s.tx.Scan(storage.Span{Start: markKey(tablePrefix(s.id), s.table.Trimmed), End: markKey(tablePrefix(s.id), math.MaxUint64)}) {
+		at, _, _ := tuple.TakeUint(v)
+		if due := int64(at) + s.table.HistoryMs; due > now {
+			next = max(due, now+trimPauseMs)
+			break
+		} else if len(old) == trimMarks {
+			next = now
+			break
+		}
+		old = append(old, bytes.Clone(k))
+	}
+	for _, k := range old {
+		stored, revision := takeMark(k)
+		s.tx.Delete(k)
+		s.tx.Delete(undoKey(stored, revision))
+		s.table.Trimmed, s.table.Oldest = revision, max(s.table.Oldest, revision)
+	}
+	s.trimAt(next)
+	s.flushExpiries()
+	s.tx.Set(tableKey(s.id), encode(s.table))
+}
+
+// A Change is a row that was put, or, with a nil Row, deleted.
+type Change struct {
+	Entry
+	Revision uint64
+}
+
+// A Position is before the changes of a revision, or after those up to a key.
+type Position struct {
+	Revision uint64
+	After    []byte
+}
+
+// Changes gives what has happened to keys with a prefix, by revision and key, up to about limitBytes, and where to go on; more is false if that is the
+// present. dc.Stale if the position is not kept.
+func Changes(r storage.Reader, table uint64, from Position, prefix []byte, limitBytes int) (changes []Change, next Position, more bool, err error) {
+	if err := kept(r, "kv.watch", table, from.Revision-1); err != nil {
+		return nil, from, false, err
+	}
+	span := storage.Span{Start: append(markKey(dirKey(table, from.After), from.Revision), 0), End: markKey(tablePrefix(table), math.MaxUint64)}
+	for k, v := range r.Scan(span) {
+		stored, revision := takeMark(k)
+		c, mark := Change{Entry{Key: pathOf(stored)}, revision}, v[len(v)-1]
+		if mark != markOther && bytes.HasPrefix(c.Key, prefix) {
+			if mark == markPut {
+				c.Row = Row(past{r, revision}, table, c.Key)
+			}
+			changes = append(changes, c)
+		}
+		if limitBytes -= len(k) + len(c.Row.GetValue()); limitBytes <= 0 {
+			return changes, Position{revision, c.Key}, true, nil
+		}
+	}
+	return changes, Position{Revision: loadState(r).Revision + 1}, false, nil
+}
