@@ -6,6 +6,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -160,9 +162,10 @@ func (c *cluster) whole() error {
 	if !c.foreign {
 		out, err := c.dcctl("local", "up")
 		if err != nil {
-			err = fmt.Errorf("the cluster does not become whole: %w\n%s", err, out)
+			return fmt.Errorf("the cluster does not become whole: %w\n%s", err, out)
 		}
-		return err
+		c.calm()
+		return nil
 	}
 	for n := 1; n <= nodes; n++ {
 		if out, err := c.dcctl("local", "start", strconv.Itoa(n)); err != nil {
@@ -170,6 +173,21 @@ func (c *cluster) whole() error {
 		}
 	}
 	return nil
+}
+
+var termForm = regexp.MustCompile(`"term":\s*"\d+"`)
+
+// calm waits until no leader has changed for a while. A node that has just come back is still being handed groups, and others have yet to dial it again:
+// the next script would meet two faults where it means one.
+func (c *cluster) calm() {
+	const still, patience = 4 * time.Second, 30 * time.Second
+	var terms []string
+	for began, since := time.Now(), time.Now(); time.Since(since) < still && time.Since(began) < patience; time.Sleep(250 * time.Millisecond) {
+		out, _ := c.dcctl("status", "--json")
+		if now := termForm.FindAllString(out, -1); !slices.Equal(now, terms) {
+			terms, since = now, time.Now()
+		}
+	}
 }
 
 // resume lets paused daemons go on: processes that wait for one cannot even be killed.
