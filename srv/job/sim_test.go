@@ -22,6 +22,7 @@ func (c *cluster) submit(directives string) {
 		c.t.Fatal(err)
 	}
 	time.Sleep(500 * time.Millisecond)
+	synctest.Wait()
 }
 
 // job is nil if it cannot be read.
@@ -51,7 +52,10 @@ func (c *cluster) endpoints(n int) func() bool {
 
 func (c *cluster) within(d time.Duration, what string, holds func() bool) {
 	c.t.Helper()
-	for end := time.Now().Add(d); !holds(); time.Sleep(50 * time.Millisecond) {
+	for end := time.Now().Add(d); ; time.Sleep(50 * time.Millisecond) {
+		if synctest.Wait(); holds() { // what is due at this very instant has happened
+			return
+		}
 		if !time.Now().Before(end) {
 			c.t.Fatalf("not within %v: %s", d, what)
 		}
