@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -24,7 +25,12 @@ import (
 	"missingos/srv/rpc"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+// In Go 1.26 the timers of a bubble share one context of the race detector, which crashes when two threads fire timers that are due already, as agents have.
+// It finds races on one processor too.
+func TestMain(m *testing.M) {
+	runtime.GOMAXPROCS(1)
+	goleak.VerifyTestMain(m)
+}
 
 const group dc.GroupID = 3
 
