@@ -53,19 +53,14 @@ func awaitEnd(dir string) <-chan ending {
 
 // showProgress returns when a job has ended, or a service is as its spec says or cannot be.
 func showProgress(ctx context.Context, env *Env, dir string) error {
-	show := func(line string) {
-		if size := screen(env.Stderr); size != nil {
-			fmt.Fprint(env.Stderr, "\r", fit(line, size))
-		}
-	}
 	say := func(text string, good bool) error {
-		show("")
+		env.showLine("")
 		if fmt.Fprint(env.Stderr, text); !good {
 			return exitError(exitJobFailed)
 		}
 		return nil
 	}
-	defer show("")
+	defer env.showLine("")
 	for ended, version := awaitEnd(dir), 0; ; {
 		var s jobStatus
 		if err := readStatus(dir+"/status", &s); err != nil {
@@ -79,7 +74,7 @@ func showProgress(ctx context.Context, env *Env, dir string) error {
 			return say("ready\n", true)
 		default:
 			first, _, _ := strings.Cut(why, "\n")
-			show(s.String() + "  " + first)
+			env.showLine(s.String() + "  " + first)
 		}
 		select {
 		case end := <-ended:

@@ -31,21 +31,15 @@ type meter struct {
 func (m *meter) Write(b []byte) (int, error) {
 	if m.bytes += int64(len(b)); time.Since(m.shown) > lookEvery {
 		m.shown = time.Now()
-		m.show(fmt.Sprintf("%d MiB", m.bytes/dc.MiB))
+		m.env.showLine(fmt.Sprintf("%d MiB", m.bytes/dc.MiB))
 	}
 	return len(b), nil
-}
-
-func (m *meter) show(line string) {
-	if size := screen(m.env.Stderr); size != nil {
-		fmt.Fprint(m.env.Stderr, "\r", fit(line, size))
-	}
 }
 
 // pour copies in large pieces, and shows how far it is.
 func (e *Env) pour(to io.Writer, from io.Reader) error {
 	m := &meter{env: e}
-	defer m.show("")
+	defer e.showLine("")
 	_, err := io.CopyBuffer(io.MultiWriter(to, m), onlyReader{from}, make([]byte, dc.MiB))
 	return err
 }

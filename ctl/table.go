@@ -90,3 +90,10 @@ func screen(w io.Writer) *unix.Winsize {
 func fit(line string, size *unix.Winsize) string {
 	return fmt.Sprintf("%.*s\x1b[K", size.Col-1, line)
 }
+
+// showLine replaces the line of progress, if standard error is a terminal; "" clears it.
+func (e *Env) showLine(line string) {
+	if size := screen(e.Stderr); size != nil {
+		fmt.Fprint(e.Stderr, "\r", fit(line, size))
+	}
+}

@@ -20,18 +20,18 @@ type revisions struct {
 }
 
 func (r revisions) Lookup(ctx context.Context, name string) (synth.Node, error) {
-	n, err := strconv.ParseUint(name, 10, 63)
-	if err != nil || n == 0 {
+	at, err := parseRevision(name)
+	if err != nil {
 		return nil, dc.Errorf(dc.NotFound, "kv.at", name, "not a revision")
 	}
 	st, err := r.store.TableStat(ctx, r.table)
-	if err == nil && st.History == 0 {
+	if err == nil && st.History == 0 { // a leader before 0.6 would answer with the present
 		err = dc.Errorf(dc.Stale, "kv.at", r.table.Name, "the table keeps no history; its owner can: echo history 1h > .dc/ctl")
 	}
 	if err != nil {
 		return nil, err
 	}
-	d := &pastDir{of: r, key: r.Key() + "/" + name + "/", at: dc.Revision(n), attr: synth.Attr{IsDir: true, Mode: r.table.Mode, UID: r.table.UID, GID: r.table.GID}}
+	d := &pastDir{of: r, key: r.Key() + "/" + name + "/", at: at, attr: synth.Attr{IsDir: true, Mode: r.table.Mode, UID: r.table.UID, GID: r.table.GID}}
 	_, err = d.List(ctx, "", 1)
 	return d, err
 }

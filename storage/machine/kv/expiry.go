@@ -28,16 +28,16 @@ func takeExpiry(k []byte) (atMs int64, table uint64, key []byte) {
 	return int64(at), table, key
 }
 
-// reindex notes when a row ends that becomes another one; either may be nil.
-func (s *stage) reindex(key []byte, old, r *command.KVRow) {
-	if old.GetExpiresMs() == r.GetExpiresMs() {
+// reindex moves the end of a key in the index; 0 is none.
+func (s *stage) reindex(key []byte, wasMs, atMs int64) {
+	if wasMs == atMs {
 		return
 	}
-	if at := old.GetExpiresMs(); at != 0 {
-		s.expiries = append(s.expiries, expiry{key: expiryKey(at, s.id, key)})
+	if wasMs != 0 {
+		s.expiries = append(s.expiries, expiry{key: expiryKey(wasMs, s.id, key)})
 	}
-	if at := r.GetExpiresMs(); at != 0 {
-		s.expiries = append(s.expiries, expiry{key: expiryKey(at, s.id, key), atMs: at})
+	if atMs != 0 {
+		s.expiries = append(s.expiries, expiry{key: expiryKey(atMs, s.id, key), atMs: atMs})
 	}
 }
 

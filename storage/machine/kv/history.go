@@ -67,7 +67,7 @@ func (s *stage) remember() {
 
 // trimAt puts the table into the index of expiries, under the empty key; 0 takes it out.
 func (s *stage) trimAt(ms int64) {
-	s.reindex(nil, &command.KVRow{ExpiresMs: s.table.TrimMs}, &command.KVRow{ExpiresMs: ms})
+	s.reindex(nil, s.table.TrimMs, ms)
 	s.table.TrimMs = ms
 }
 

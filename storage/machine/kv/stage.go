@@ -141,7 +141,7 @@ func (s *stage) nextRevision() uint64 {
 func (s *stage) set(key []byte, r *command.KVRow) {
 	stored := string(rowKey(s.id, key))
 	old := s.row(key)
-	s.reindex(key, old, r)
+	s.reindex(key, old.GetExpiresMs(), r.GetExpiresMs())
 	if s.table.HistoryMs > 0 {
 		s.undoBytes += len(old.GetValue())
 	}
