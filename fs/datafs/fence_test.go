@@ -12,6 +12,7 @@ import (
 	"missingos/fs/datafs"
 	"missingos/srv/data/datatest"
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 )
 
 // fenced opens a file and conditions what is written through it, and through what else of it this process has open in that mount.
@@ -151,9 +152,9 @@ type syncs struct {
 	blocks atomic.Int64
 }
 
-func (s *syncs) SyncBlocks(ctx context.Context, placed [][]dc.NodeID) error {
+func (s *syncs) SyncBlocks(ctx context.Context, ino file.Ino, placed [][]dc.NodeID) error {
 	s.blocks.Add(int64(len(placed)))
-	return s.Service.SyncBlocks(ctx, placed)
+	return s.Service.SyncBlocks(ctx, ino, placed)
 }
 
 func TestFsyncIsDoneWhenAnothersWriteIsRefused(t *testing.T) {

@@ -2,7 +2,6 @@ package datafs
 
 import (
 	"context"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -343,17 +342,13 @@ func (n *inode) sync(ctx context.Context) error {
 		keys, placed = append(keys, k), append(placed, nodes)
 	}
 	if n.fresh && n.content != nil {
-		for _, e := range n.content.Extents {
-			if !slices.ContainsFunc(placed, func(p []dc.NodeID) bool { return slices.Equal(p, e.Nodes) }) {
-				placed = append(placed, e.Nodes)
-			}
-		}
+		placed = n.content.Places(placed)
 	}
 	n.mu.Unlock()
 	if len(placed) == 0 {
 		return refused
 	}
-	if err := n.fs.cfg.Service.SyncBlocks(ctx, placed); err != nil {
+	if err := n.fs.cfg.Service.SyncBlocks(ctx, n.ino, placed); err != nil {
 		return err
 	}
 	n.mu.Lock()

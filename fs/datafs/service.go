@@ -36,7 +36,7 @@ type Content interface {
 	Clone(ctx context.Context, c file.Clone) (n int64, to file.Attr, err error)
 	WriteBlock(ctx context.Context, ino file.Ino, data []byte) (file.Location, error)
 	ReadBlock(ctx context.Context, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (int, error)
-	SyncBlocks(ctx context.Context, placed [][]dc.NodeID) error
+	SyncBlocks(ctx context.Context, ino file.Ino, placed [][]dc.NodeID) error
 }
 
 // Locker is flock and fcntl locks across nodes. client.Data is one.

@@ -160,13 +160,38 @@ func (d *Data) order(nodes []dc.NodeID) {
 
 // WriteBlock stores data, which nobody may change afterwards, as a new block on three nodes, or as many as there are, and tells where it is.
 // It returns once two have it and the third has, has failed, is slow, or was a moment ago; a node that fails is replaced by another. dc.NoSpace
-// if too few have room, dc.Unavailable if too few answer.
-func (d *Data) WriteBlock(ctx context.Context, ino file.Ino, data []byte) (file.Location, error) {
-	const op = "block.write"
+// if too few have room, dc.Unavailable if too few answer until ctx ends.
+func (d *Data) WriteBlock(ctx context.Context, ino file.Ino, data []byte) (l file.Location, err error) {
 	if d.cfg.Store == nil {
-		return file.Location{}, dc.Errorf(dc.Unsupported, op, "", "this node has no block store, so it cannot name blocks")
+		return l, dc.Errorf(dc.Unsupported, "block.write", "", "this node has no block store, so it cannot name blocks")
 	}
-	id := d.cfg.Store.NewID()
+	id := d.cfg.Store.NewID() // one for all attempts: a store that has the block already says yes
+	err = persist(ctx, func(ctx context.Context) (err error) {
+		l, err = d.place(ctx, id, ino, data)
+		return err
+	})
+	return l, err
+}
+
+// persist repeats an attempt while it finds too few nodes and ctx lasts. One refusal proves little: a connection to a node that has just come back refuses
+// every call at once until it dials again, up to a second later.
+func persist(ctx context.Context, attempt func(context.Context) error) error {
+	ctx, cancel := withDefaultDeadline(ctx)
+	defer cancel()
+	for backoff := firstBackoff; ; backoff = min(2*backoff, maxBackoff) {
+		err := attempt(ctx)
+		if err == nil || dc.KindOf(err) != dc.Unavailable {
+			return err
+		}
+		if ended := sleep(ctx, backoff); ended != nil {
+			return dc.Errorf(dc.KindOf(ended), "", "", "%w", err)
+		}
+	}
+}
+
+// place asks each node once at most to store a block.
+func (d *Data) place(ctx context.Context, id file.BlockID, ino file.Ino, data []byte) (file.Location, error) {
+	const op = "block.write"
 	nodes := d.candidates()
 	enough, want := min(enoughNodes, len(nodes)), min(replicas, len(nodes))
 	if enough == 0 {
@@ -266,8 +291,16 @@ func (d *Data) put(ctx context.Context, n dc.NodeID, id file.BlockID, ino file.I
 
 // ReadBlock reads bytes of a block from off on into dst from one of the nodes, trying each: this one first. If none gives it, it asks where the block
 // is now. It gives less than dst holds only at the block's end. dc.NotFound if no node has it any more: the file has changed, or it is lost.
-// Copies that are damaged or missing are reported.
-func (d *Data) ReadBlock(ctx context.Context, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (int, error) {
+// Copies that are damaged or missing are reported; nodes that do not answer are tried until ctx ends.
+func (d *Data) ReadBlock(ctx context.Context, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (n int, err error) {
+	err = persist(ctx, func(ctx context.Context) (err error) {
+		n, err = d.readWherever(ctx, id, nodes, off, dst)
+		return err
+	})
+	return n, err
+}
+
+func (d *Data) readWherever(ctx context.Context, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (int, error) {
 	if now, ok := d.moved.where(id); ok {
 		nodes = now
 	}
@@ -276,8 +309,11 @@ func (d *Data) ReadBlock(ctx context.Context, id file.BlockID, nodes []dc.NodeID
 		return n, err
 	}
 	places, lerr := d.Locate(ctx, []file.BlockID{id})
-	if lerr != nil || len(places[0]) == 0 || slices.Equal(places[0], nodes) {
+	switch {
+	case lerr != nil || slices.Equal(places[0], nodes):
 		return n, err
+	case len(places[0]) == 0: // so a node that is down is not worth waiting for
+		return n, dc.Errorf(dc.NotFound, "block.read", id.String(), "no file has it any more")
 	}
 	d.moved.note(id, places[0])
 	return d.readOneOf(ctx, id, places[0], off, dst)
@@ -344,9 +380,36 @@ func (d *Data) ReadFrom(ctx context.Context, n dc.NodeID, id file.BlockID, off i
 	return got, nil
 }
 
-// SyncBlocks makes blocks durable that were written before: each element of placed is the nodes that hold some of them, and
-// two of those (or the one there is) must have it on disk.
-func (d *Data) SyncBlocks(ctx context.Context, placed [][]dc.NodeID) error {
+// SyncBlocks makes blocks of a file durable that were committed before: each element of placed is the nodes that hold some of them, and
+// two of those (or the one there is) must have it on disk. While too few answer it asks where the file's blocks are now: one that was written to
+// two nodes, of which one has died, soon has another copy.
+func (d *Data) SyncBlocks(ctx context.Context, ino file.Ino, placed [][]dc.NodeID) error {
+	return persist(ctx, func(ctx context.Context) error {
+		err := d.syncOn(ctx, placed)
+		if err != nil {
+			if now, unknown := d.placesOf(ctx, ino); unknown == nil {
+				placed = now
+			}
+		}
+		return err
+	})
+}
+
+// placesOf gives the different sets of nodes that hold blocks of a file.
+func (d *Data) placesOf(ctx context.Context, ino file.Ino) (placed [][]dc.NodeID, _ error) {
+	for from := int64(0); ; {
+		c, err := d.Content(ctx, ino, from)
+		if err != nil {
+			return nil, err
+		}
+		placed = c.Places(placed)
+		if from = c.To; from >= c.Attr.Size {
+			return placed, nil
+		}
+	}
+}
+
+func (d *Data) syncOn(ctx context.Context, placed [][]dc.NodeID) error {
 	type outcome struct {
 		node dc.NodeID
 		err  error

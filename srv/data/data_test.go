@@ -89,7 +89,7 @@ func TestBlocksAreOnThreeNodesAndReadableFromAll(t *testing.T) {
 		if got, err := read(t, c, n, a.Ino); err != nil || !bytes.Equal(got, p) {
 			t.Fatalf("from %s: %d bytes, %v", n, len(got), err)
 		}
-		if err := c.Client(n).SyncBlocks(as(t, n), [][]dc.NodeID{l.Nodes}); err != nil {
+		if err := c.Client(n).SyncBlocks(as(t, n), a.Ino, [][]dc.NodeID{l.Nodes}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -140,7 +140,9 @@ func TestOneReplicaIsNotEnoughOfThree(t *testing.T) {
 	c.Cut(2, true)
 	c.Cut(3, true)
 	start := time.Now()
-	if _, err := c.Client(1).WriteBlock(as(t, 1), a.Ino, []byte("x")); !errors.Is(err, dc.Unavailable) {
+	ctx, cancel := context.WithTimeout(as(t, 1), 300*time.Millisecond)
+	defer cancel()
+	if _, err := c.Client(1).WriteBlock(ctx, a.Ino, []byte("x")); !errors.Is(err, dc.Unavailable) {
 		t.Fatalf("got %v, want %v", err, dc.Unavailable)
 	}
 	if took := time.Since(start); took > 5*time.Second {

@@ -1,0 +1,73 @@
+package data_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"missingos/srv/data/datatest"
+	"missingos/srv/dc"
+)
+
+// redial cuts n off for a moment, as a connection is that waits to dial again.
+func redial(t *testing.T, c *datatest.Cluster, n dc.NodeID) {
+	c.Cut(n, true)
+	back := time.AfterFunc(200*time.Millisecond, func() { c.Cut(n, false) })
+	t.Cleanup(func() { back.Stop() })
+}
+
+func TestBlocksWaitForANodeThatIsBackWhenAnotherDies(t *testing.T) {
+	c := datatest.New(t, 3)
+	a, d, ctx := create(t, c, "f"), c.Client(1), as(t, 1)
+	old := write(t, c, 1, a.Ino, 0, []byte("old"))
+	c.Cut(3, true)
+	for name, call := range map[string]func(context.Context) error{
+		"write": func(ctx context.Context) error {
+			l, err := d.WriteBlock(ctx, a.Ino, []byte("new"))
+			if err == nil && len(l.Nodes) != 2 {
+				t.Errorf("replicas on %v", l.Nodes)
+			}
+			return err
+		},
+		"sync": func(ctx context.Context) error { return d.SyncBlocks(ctx, a.Ino, [][]dc.NodeID{old.Nodes}) },
+		"read": func(ctx context.Context) error {
+			if err := c.Store(1).Delete(c.Store(1).Blocks()); err != nil {
+				return err
+			}
+			_, err := d.ReadBlock(ctx, old.Block, old.Nodes, 0, make([]byte, 3))
+			return err
+		},
+	} {
+		redial(t, c, 2)
+		if err := call(ctx); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+func TestFsyncCountsTheCopyThatReplacesADeadNodes(t *testing.T) {
+	c := datatest.New(t, 3, datatest.Care(-1))
+	a := create(t, c, "f")
+	c.Cut(2, true)
+	l := write(t, c, 1, a.Ino, 0, []byte("on 1 and 3"))
+	c.Cut(3, true)
+	c.Cut(2, false)
+	if err := c.Client(1).SyncBlocks(as(t, 1), a.Ino, [][]dc.NodeID{l.Nodes}); err != nil {
+		t.Fatal(err)
+	}
+	if err := c.Store(2).Verify(l.Block); err != nil {
+		t.Errorf("fsync returned with one copy: %v", err)
+	}
+}
+
+func TestAReaderOfAnOverwrittenBlockDoesNotWaitForADeadNode(t *testing.T) {
+	c := datatest.New(t, 3)
+	a := create(t, c, "f")
+	old := write(t, c, 1, a.Ino, 0, []byte("old"))
+	c.Cut(3, true)
+	write(t, c, 1, a.Ino, 0, []byte("new"))
+	wait(t, "the block is deleted", func() bool { return c.Store(1).Verify(old.Block) != nil && c.Store(2).Verify(old.Block) != nil })
+	if _, err := c.Client(1).ReadBlock(as(t, 1), old.Block, old.Nodes, 0, make([]byte, 3)); dc.KindOf(err) != dc.NotFound {
+		t.Errorf("got %v, want %v, upon which a reader looks at the file again", err, dc.NotFound)
+	}
+}
