@@ -15,17 +15,16 @@ const (
 	// DataRoot is the inode number, and node id, of the root directory of the cluster filesystem.
 	DataRoot = 2
 	dataName = "data"
-	// dataControlName is what /dc/data/.dc is called in the synthetic root, where no caller can ask for a name with a slash.
-	dataControlName = dataName + "/.dc"
 )
 
 // dispatch hands each request to the server whose file it is about. An ENOSYS would make the kernel never send that
 // request again for the whole mount, so one server's "not here" is never let through to spoil the other's; the
 // answer that the kernel would have given instead is.
 type dispatch struct {
-	synth  *synth.Server
-	data   fuse.RawFileSystem // nil: there is no /dc/data
-	failed failures
+	synth   *synth.Server
+	data    fuse.RawFileSystem         // nil: there is no /dc/data
+	control func(dir uint64) synth.Dir // nil: its directories have no .dc
+	failed  failures
 }
 
 var _ fuse.RawFileSystem = (*dispatch)(nil)
@@ -79,10 +78,8 @@ func (d *dispatch) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string,
 }
 
 func (d *dispatch) lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
-	if d.data != nil && h.NodeId == DataRoot && name == ".dc" {
-		root := *h
-		root.NodeId = synth.RootID
-		return d.synth.Lookup(cancel, &root, dataControlName, out)
+	if name == ".dc" && d.control != nil && d.of(h.NodeId) == d.data {
+		return d.synth.Enter(cancel, h, d.control(h.NodeId), out)
 	}
 	if h.NodeId != synth.RootID || name != dataName || d.data == nil {
 		return instead(d.of(h.NodeId).Lookup(cancel, h, name, out), fuse.EIO)

@@ -21,11 +21,8 @@ const (
 )
 
 // grantedRoot holds the ways to the grants, whose ends [grants.Lookup] replaces by the real thing.
-func grantedRoot(cfg Config, door *synth.Door, whole synth.Dir, granted map[string]bool) synth.Dir {
+func grantedRoot(door *synth.Door, whole synth.Dir, granted map[string]bool) synth.Dir {
 	hidden := []synth.Named{{Name: wholeName, Node: whole, Hidden: true}, {Name: ".dc", Node: newControl(Config{}, door), Hidden: true}}
-	if cfg.DataControl != nil {
-		hidden = append(hidden, synth.Named{Name: dataControlName, Node: cfg.DataControl, Hidden: true})
-	}
 	return way("", granted, hidden)
 }
 

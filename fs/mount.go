@@ -31,8 +31,8 @@ type Config struct {
 	Data fuse.RawFileSystem
 	// DataGuest gives Data for the connection of a task, as datafs.FS.Guest does. Optional.
 	DataGuest func(door *synth.Door, left map[uint64]uint32) (_ fuse.RawFileSystem, leave func() map[uint64]uint32)
-	// DataControl is the hidden /dc/data/.dc. Optional.
-	DataControl synth.Dir
+	// DataControl gives the hidden .dc of a directory of Data, by its node id. Optional.
+	DataControl func(dir uint64) synth.Dir
 	// KillPriv says that Data itself clears set-id bits on write, truncate and chown, so that the kernel need not ask for
 	// security.capability before each write (FUSE_HANDLE_KILLPRIV_V2).
 	KillPriv bool
@@ -75,7 +75,7 @@ func Mount(cfg Config) (*Mounted, error) {
 		door = synth.NewDoor(cfg.Node, log)
 	}
 	files := synth.NewServer(door, newRoot(cfg, door))
-	server, err := fuse.NewServer(&dispatch{synth: files, data: cfg.Data}, path, mountOptions(cfg, log))
+	server, err := fuse.NewServer(&dispatch{synth: files, data: cfg.Data, control: cfg.DataControl}, path, mountOptions(cfg, log))
 	if err != nil {
 		return nil, dc.Errorf(dc.Unavailable, "mount", path, "%w (ordinary users need fusermount3, from the package fuse3, and a mount point of their own)", err)
 	}

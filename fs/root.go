@@ -13,9 +13,6 @@ import (
 // newRoot makes the root directory: the rooms, data if there is one, and .dc.
 func newRoot(cfg Config, door *synth.Door) synth.Dir {
 	children := []synth.Named{{Name: ".dc", Node: newControl(cfg, door), Hidden: true}}
-	if cfg.DataControl != nil {
-		children = append(children, synth.Named{Name: dataControlName, Node: cfg.DataControl, Hidden: true})
-	}
 	for name, dir := range cfg.Rooms {
 		children = append(children, synth.Named{Name: name, Node: dir})
 	}

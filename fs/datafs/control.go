@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net/url"
 	"strconv"
 	"strings"
 
@@ -13,20 +14,66 @@ import (
 	"missingos/srv/dc/file"
 )
 
-// Control is /dc/data/.dc. Hand it to fs.Mount as Config.DataControl.
-func (f *FS) Control() synth.Dir {
-	return synth.Static("data/.dc", synth.Named{Name: "locks", Node: synth.Value("data/.dc/locks", synth.ValueSpec{Read: f.listLocks})})
+// Control is the hidden .dc of a directory. Hand it to fs.Mount as Config.DataControl.
+func (f *FS) Control(node uint64) synth.Dir {
+	dir, key := file.Ino(node), fmt.Sprintf("data/%d/.dc", node)
+	children := []synth.Named{
+		{Name: "ctl", Node: ctlFile{f.ctl(key+"/ctl", dir, dc.Principal{}), f, dir}},
+		{Name: "where", Node: whereDir{synth.Static(key + "/where"), f, dir}},
+	}
+	if dir == file.Root {
+		children = append(children, synth.Named{Name: "locks", Node: synth.Value("data/.dc/locks", synth.ValueSpec{Read: f.listLocks})})
+	}
+	return synth.Static(key, children...)
+}
+
+// caller is the principal of a call to a control file, with its groups, which the kernel does not tell. A task has brought its own.
+func (f *FS) caller(ctx context.Context) dc.Principal {
+	p, _ := dc.PrincipalOf(ctx)
+	if p.UID != 0 && p.Job == "" {
+		p.Groups = f.recent.groups(p.PID, p.UID, p.GID)
+	}
+	return p
+}
+
+// A ctlFile acts for who opened it, not for who writes: anybody may open it, and could make it the standard error of a set-uid program.
+type ctlFile struct {
+	synth.Node
+	fs  *FS
+	dir file.Ino
+}
+
+func (c ctlFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
+	return c.fs.ctl(c.Key(), c.dir, c.fs.caller(ctx)).Open(ctx, flags)
+}
+
+func (f *FS) ctl(key string, dir file.Ino, who dc.Principal) synth.File {
+	return synth.Ctl(key, synth.CtlSpec{Path: ".dc/ctl", Commands: []synth.Command{{
+		Name: "remove-tree", Usage: "NAME",
+		Do: func(ctx context.Context, args []string) error {
+			return f.removeTree(dc.WithPrincipal(ctx, who), dir, args)
+		},
+	}}})
+}
+
+func (f *FS) removeTree(ctx context.Context, dir file.Ino, args []string) error {
+	if len(args) != 1 { // "my files" must not remove "my"
+		return dc.Errorf(dc.Invalid, "", "", "it takes one name; write a space in it as %%20")
+	}
+	name, err := url.PathUnescape(args[0])
+	if err != nil {
+		return dc.Errorf(dc.Invalid, "", "", "%w; write a %% in a name as %%25", err)
+	}
+	gone, err := f.cfg.Service.RemoveTree(ctx, dir, name)
+	f.lostName(gone)
+	return err
 }
 
 var oneColumn = strings.NewReplacer("\t", "%09", "\n", "%0A")
 
 // listLocks gives a line a lock. Columns, by tabs: path, held or waiting, exclusive or shared, node, pid, flock or fcntl, bytes, inode.
 func (f *FS) listLocks(ctx context.Context) ([]byte, error) {
-	if p, ok := dc.PrincipalOf(ctx); ok && p.UID != 0 {
-		p.Groups = f.recent.groups(p.PID, p.UID, p.GID)
-		ctx = dc.WithPrincipal(ctx, p)
-	}
-	all, err := f.cfg.Service.Locks(ctx)
+	all, err := f.cfg.Service.Locks(dc.WithPrincipal(ctx, f.caller(ctx)))
 	if err != nil {
 		return nil, err
 	}

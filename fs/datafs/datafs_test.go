@@ -49,7 +49,7 @@ func mountOf(t *testing.T, service datafs.Service, n dc.NodeID) string {
 	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil { // so that tests can be other users
 		t.Fatal(err)
 	}
-	m, err := fs.Mount(fs.Config{Mountpoint: filepath.Join(dir, "dc"), Node: n, Door: door, Data: data, DataControl: data.Control(), KillPriv: true})
+	m, err := fs.Mount(fs.Config{Mountpoint: filepath.Join(dir, "dc"), Node: n, Door: door, Data: data, DataControl: data.Control, KillPriv: true})
 	if err != nil {
 		t.Fatal(err)
 	}

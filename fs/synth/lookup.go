@@ -33,6 +33,13 @@ func (s *Server) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, o
 	return s.entry(ctx, n, out)
 }
 
+// Enter answers a look-up in a directory of another server with n.
+func (s *Server) Enter(cancel <-chan struct{}, h *fuse.InHeader, n Node, out *fuse.EntryOut) fuse.Status {
+	ctx, done := s.door.Context(cancel, h, dc.OpTimeout)
+	defer done()
+	return s.entry(ctx, n, out)
+}
+
 // fits says whether a directory's entry can have a name; the error names the limit and not the whole name.
 func fits(d Dir, name string) error {
 	if len(name) <= dc.MaxNameBytes {

@@ -257,11 +257,23 @@ func (d *Data) Link(ctx context.Context, ino, dir file.Ino, name string) (file.A
 
 // Unlink removes a name, or with rmdir an empty directory. gone is the inode whose last name it was, or 0.
 func (d *Data) Unlink(ctx context.Context, dir file.Ino, name string, rmdir bool) (gone file.Ino, err error) {
+	return d.remove(ctx, dcpb.DataClient.Unlink, dir, name, rmdir)
+}
+
+// RemoveTree removes a name of any kind; what is below it the leader removes afterwards, as far as the caller may. gone is as of [Data.Unlink].
+func (d *Data) RemoveTree(ctx context.Context, dir file.Ino, name string) (gone file.Ino, err error) {
+	return d.remove(ctx, dcpb.DataClient.RemoveTree, dir, name, false)
+}
+
+// A removal is a call that takes a name away.
+type removal func(dcpb.DataClient, context.Context, *dcpb.DataUnlinkRequest, ...grpc.CallOption) (*dcpb.DataAttrReply, error)
+
+func (d *Data) remove(ctx context.Context, call removal, dir file.Ino, name string, rmdir bool) (gone file.Ino, err error) {
 	q := &dcpb.DataUnlinkRequest{Parent: uint64(dir), Name: []byte(name), Dir: rmdir, Now: d.now()}
 	own := d.cache.begin(dir, d.cache.named(dir, name))
 	out, err := d.change(ctx, own, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		q.Header = h
-		return s.Unlink(ctx, q)
+		return call(s, ctx, q)
 	})
 	own.end(out, err, nil, named{dir: dir, name: name, ino: 0})
 	return file.Ino(out.GetGone()), err

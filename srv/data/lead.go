@@ -28,14 +28,15 @@ type term struct {
 	applied atomic.Uint64 // entries applied in this term
 	// swept is applied as it was before a sweep that left nothing to do. Until more is applied there is nothing to look for; an empty look is not
 	// cheap, as it passes over the remains of all that was purged lately.
-	swept uint64
-	seen  map[file.Ino]time.Time  // when orphans were first seen that wait for their purge
-	quiet map[dc.NodeID]time.Time // nodes that did not answer, left alone until then
-	care  *care                   // nil: nobody cares for blocks
-	locks *locks
+	swept  uint64
+	seen   map[file.Ino]time.Time  // when orphans were first seen that wait for their purge
+	quiet  map[dc.NodeID]time.Time // nodes that did not answer, left alone until then
+	pruned file.Ino                // the tree that had the last turn
+	care   *care                   // nil: nobody cares for blocks
+	locks  *locks
 }
 
-// lead purges orphans and has garbage deleted while this node leads the group.
+// lead prunes trees, purges orphans and has garbage deleted while this node leads the group.
 func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{kick: make(chan struct{}, 1), quiet: map[dc.NodeID]time.Time{}, seen: map[file.Ino]time.Time{}, locks: newLocks(ctx, r, s.cfg.LockExpiry)}
 	t.applied.Store(1) // what earlier leaders left
@@ -72,21 +73,22 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	}
 }
 
-// sweep purges, if it may, and collects garbage.
+// sweep prunes, purges if it may, and collects garbage.
 func (s *Service) sweep(ctx context.Context, r replica.Replica, t *term, mayPurge bool) {
 	at := t.applied.Load()
 	if at == t.swept {
 		return
 	}
+	pruned, err := s.prune(ctx, r, t)
+	s.report(ctx, r, "prune", err)
 	purged := false
 	if mayPurge {
-		var err error
 		purged, err = s.purge(ctx, r, t)
 		s.report(ctx, r, "purge", err)
 	}
 	collected, err := s.collect(ctx, r, t)
 	s.report(ctx, r, "garbage", err)
-	if purged && collected {
+	if pruned && purged && collected {
 		t.swept = at
 	}
 }
@@ -117,6 +119,33 @@ func pause(ctx context.Context, d time.Duration) bool {
 	case <-t.C:
 		return true
 	}
+}
+
+// prune works on the trees that are being removed, a command each in turn, so that a small one does not wait for a large one. It stops after sweepEvery, so that
+// what has lost its name is purged meanwhile, and tells whether none is left.
+func (s *Service) prune(ctx context.Context, r replica.Replica, t *term) (clean bool, err error) {
+	for began := time.Now(); time.Since(began) < sweepEvery; {
+		var next []file.Ino
+		err := r.Local(func(rd storage.Reader) error {
+			if next = data.Removals(rd, 0, t.pruned, 1); len(next) == 0 {
+				next = data.Removals(rd, 0, 0, 1)
+			}
+			return nil
+		})
+		if err != nil || len(next) == 0 {
+			return err == nil, err
+		}
+		t.pruned = next[0]
+		op := &command.DataCommand_Prune{Prune: &command.DataPrune{Top: uint64(t.pruned)}}
+		res, err := propose(ctx, r, r.NewID(), &command.DataCommand{Version: data.TreeVersion, Now: time.Now().UnixNano(), Op: op})
+		if err != nil {
+			return false, err
+		}
+		if top := res.Inode; top != nil {
+			s.cfg.Log.Info("a tree could not be removed whole, and has a name again", "group", r.Group(), "inode", top.Ino, "parent", top.Parent)
+		}
+	}
+	return false, nil
 }
 
 // An orphan is purged orphanRest after it was first seen: who found its name just before may be about to open it. Of more than maxSeen none is waited for.

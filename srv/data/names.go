@@ -151,6 +151,13 @@ func (s *Service) Unlink(ctx context.Context, q *dcpb.DataUnlinkRequest) (*dcpb.
 	}}})
 }
 
+// RemoveTree removes a name; what is below it is left to [Service.prune].
+func (s *Service) RemoveTree(ctx context.Context, q *dcpb.DataUnlinkRequest) (*dcpb.DataAttrReply, error) {
+	return s.change(ctx, "remove-tree", q.Header, q.Now, &command.DataCommand{Op: &command.DataCommand_Unlink{Unlink: &command.DataUnlink{
+		Parent: q.Parent, Name: q.Name, Tree: true,
+	}}})
+}
+
 // Rename moves a name.
 func (s *Service) Rename(ctx context.Context, q *dcpb.DataRenameRequest) (*dcpb.DataAttrReply, error) {
 	return s.change(ctx, "rename", q.Header, q.Now, &command.DataCommand{Op: &command.DataCommand_Rename{Rename: &command.DataRename{

@@ -34,6 +34,8 @@ type Config struct {
 	Full func() error
 	// Locks says dc.Unsupported while some node of the cluster knows no locks across nodes. Default: all do.
 	Locks func() error
+	// Trees says dc.Unsupported while some node of the cluster cannot apply commands of data.TreeVersion. Default: all can.
+	Trees func() error
 	// LockExpiry is how long a mount that has locks may be silent before they are given to others. Default file.LockExpiry.
 	LockExpiry time.Duration
 	// Grace is how long a new leader purges nothing, and how long a silent session keeps its files open. Default file.OpenGrace.
@@ -63,6 +65,9 @@ var _ dcpb.DataServer = (*Service)(nil)
 func New(cfg Config) *Service {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
+	}
+	if cfg.Trees == nil {
+		cfg.Trees = func() error { return nil }
 	}
 	if cfg.Grace == 0 {
 		cfg.Grace = file.OpenGrace
@@ -168,6 +173,9 @@ func (s *Service) change(ctx context.Context, op string, h *dcpb.Header, now int
 
 // version is the version to propose c with: the newest that all nodes of the cluster know, or an error if c needs a newer one.
 func (s *Service) version(c *command.DataCommand) (uint32, error) {
+	if data.Needs(c) == data.TreeVersion {
+		return data.TreeVersion, s.cfg.Trees()
+	}
 	if s.cfg.Full == nil {
 		return data.Version, nil
 	}
@@ -185,7 +193,7 @@ func (s *Service) version(c *command.DataCommand) (uint32, error) {
 func frees(c *command.DataCommand) bool {
 	switch op := c.Op.(type) {
 	case *command.DataCommand_Unlink, *command.DataCommand_RemoveXattr, *command.DataCommand_Purge, *command.DataCommand_Forget, *command.DataCommand_Relocate,
-		*command.DataCommand_LockEpoch, *command.DataCommand_LockSession:
+		*command.DataCommand_Prune, *command.DataCommand_LockEpoch, *command.DataCommand_LockSession:
 		return true
 	case *command.DataCommand_SetAttr:
 		return op.SetAttr.Size != nil && *op.SetAttr.Size == 0

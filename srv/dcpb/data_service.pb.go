@@ -5693,7 +5693,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\xda\r\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\x98\x0e\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
@@ -5706,7 +5706,9 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05Space\x12\x17.dc.v1.DataSpaceRequest\x1a\x15.dc.v1.DataSpaceReply\x124\n" +
 	"\x04Make\x12\x16.dc.v1.DataMakeRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Link\x12\x16.dc.v1.DataLinkRequest\x1a\x14.dc.v1.DataAttrReply\x128\n" +
-	"\x06Unlink\x12\x18.dc.v1.DataUnlinkRequest\x1a\x14.dc.v1.DataAttrReply\x128\n" +
+	"\x06Unlink\x12\x18.dc.v1.DataUnlinkRequest\x1a\x14.dc.v1.DataAttrReply\x12<\n" +
+	"\n" +
+	"RemoveTree\x12\x18.dc.v1.DataUnlinkRequest\x1a\x14.dc.v1.DataAttrReply\x128\n" +
 	"\x06Rename\x12\x18.dc.v1.DataRenameRequest\x1a\x14.dc.v1.DataAttrReply\x12:\n" +
 	"\aSetAttr\x12\x19.dc.v1.DataSetAttrRequest\x1a\x14.dc.v1.DataAttrReply\x128\n" +
 	"\x06Commit\x12\x18.dc.v1.DataCommitRequest\x1a\x14.dc.v1.DataAttrReply\x128\n" +
@@ -5908,76 +5910,78 @@ var file_data_service_proto_depIdxs = []int32{
 	22,  // 72: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
 	23,  // 73: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
 	24,  // 74: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	25,  // 75: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	26,  // 76: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	29,  // 77: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	30,  // 78: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	31,  // 79: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	19,  // 80: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	16,  // 81: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	32,  // 82: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	34,  // 83: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	36,  // 84: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	39,  // 85: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	42,  // 86: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 87: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	46,  // 88: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	50,  // 89: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	50,  // 90: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	52,  // 91: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	54,  // 92: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	56,  // 93: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	58,  // 94: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	60,  // 95: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	62,  // 96: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	64,  // 97: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	66,  // 98: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	68,  // 99: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	72,  // 100: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	74,  // 101: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	76,  // 102: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 103: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 104: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	11,  // 105: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	11,  // 106: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	14,  // 107: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	15,  // 108: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	17,  // 109: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	18,  // 110: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	21,  // 111: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 112: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 113: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 114: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 115: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 116: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 117: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 118: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 119: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	2,   // 120: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 121: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	33,  // 122: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	35,  // 123: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	37,  // 124: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	41,  // 125: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	43,  // 126: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	5,   // 127: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	47,  // 128: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	51,  // 129: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	51,  // 130: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	53,  // 131: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	55,  // 132: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	57,  // 133: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	59,  // 134: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	61,  // 135: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	63,  // 136: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	65,  // 137: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	67,  // 138: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	70,  // 139: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	73,  // 140: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	75,  // 141: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	77,  // 142: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	103, // [103:143] is the sub-list for method output_type
-	63,  // [63:103] is the sub-list for method input_type
+	24,  // 75: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	25,  // 76: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	26,  // 77: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	29,  // 78: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	30,  // 79: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	31,  // 80: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	19,  // 81: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	16,  // 82: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	32,  // 83: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	34,  // 84: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	36,  // 85: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	39,  // 86: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	42,  // 87: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	4,   // 88: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	46,  // 89: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	50,  // 90: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	50,  // 91: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	52,  // 92: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	54,  // 93: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	56,  // 94: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	58,  // 95: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	60,  // 96: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	62,  // 97: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	64,  // 98: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	66,  // 99: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	68,  // 100: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	72,  // 101: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	74,  // 102: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	76,  // 103: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 104: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 105: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	11,  // 106: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	11,  // 107: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	14,  // 108: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	15,  // 109: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	17,  // 110: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	18,  // 111: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	21,  // 112: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 113: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 114: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 115: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 116: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 117: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 118: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 119: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 120: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 121: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	2,   // 122: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 123: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	33,  // 124: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	35,  // 125: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	37,  // 126: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	41,  // 127: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	43,  // 128: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	5,   // 129: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	47,  // 130: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	51,  // 131: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	51,  // 132: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	53,  // 133: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	55,  // 134: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	57,  // 135: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	59,  // 136: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	61,  // 137: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	63,  // 138: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	65,  // 139: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	67,  // 140: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	70,  // 141: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	73,  // 142: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	75,  // 143: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	77,  // 144: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	104, // [104:145] is the sub-list for method output_type
+	63,  // [63:104] is the sub-list for method input_type
 	63,  // [63:63] is the sub-list for extension type_name
 	63,  // [63:63] is the sub-list for extension extendee
 	0,   // [0:63] is the sub-list for field type_name

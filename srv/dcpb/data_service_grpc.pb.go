@@ -34,6 +34,7 @@ const (
 	Data_Make_FullMethodName        = "/dc.v1.Data/Make"
 	Data_Link_FullMethodName        = "/dc.v1.Data/Link"
 	Data_Unlink_FullMethodName      = "/dc.v1.Data/Unlink"
+	Data_RemoveTree_FullMethodName  = "/dc.v1.Data/RemoveTree"
 	Data_Rename_FullMethodName      = "/dc.v1.Data/Rename"
 	Data_SetAttr_FullMethodName     = "/dc.v1.Data/SetAttr"
 	Data_Commit_FullMethodName      = "/dc.v1.Data/Commit"
@@ -70,6 +71,8 @@ type DataClient interface {
 	Make(ctx context.Context, in *DataMakeRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
 	Link(ctx context.Context, in *DataLinkRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
 	Unlink(ctx context.Context, in *DataUnlinkRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
+	// RemoveTree removes a name at once, and afterwards all below it.
+	RemoveTree(ctx context.Context, in *DataUnlinkRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
 	Rename(ctx context.Context, in *DataRenameRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
 	SetAttr(ctx context.Context, in *DataSetAttrRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
 	Commit(ctx context.Context, in *DataCommitRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
@@ -223,6 +226,16 @@ func (c *dataClient) Unlink(ctx context.Context, in *DataUnlinkRequest, opts ...
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DataAttrReply)
 	err := c.cc.Invoke(ctx, Data_Unlink_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) RemoveTree(ctx context.Context, in *DataUnlinkRequest, opts ...grpc.CallOption) (*DataAttrReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataAttrReply)
+	err := c.cc.Invoke(ctx, Data_RemoveTree_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -428,6 +441,8 @@ type DataServer interface {
 	Make(context.Context, *DataMakeRequest) (*DataAttrReply, error)
 	Link(context.Context, *DataLinkRequest) (*DataAttrReply, error)
 	Unlink(context.Context, *DataUnlinkRequest) (*DataAttrReply, error)
+	// RemoveTree removes a name at once, and afterwards all below it.
+	RemoveTree(context.Context, *DataUnlinkRequest) (*DataAttrReply, error)
 	Rename(context.Context, *DataRenameRequest) (*DataAttrReply, error)
 	SetAttr(context.Context, *DataSetAttrRequest) (*DataAttrReply, error)
 	Commit(context.Context, *DataCommitRequest) (*DataAttrReply, error)
@@ -502,6 +517,9 @@ func (UnimplementedDataServer) Link(context.Context, *DataLinkRequest) (*DataAtt
 }
 func (UnimplementedDataServer) Unlink(context.Context, *DataUnlinkRequest) (*DataAttrReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Unlink not implemented")
+}
+func (UnimplementedDataServer) RemoveTree(context.Context, *DataUnlinkRequest) (*DataAttrReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method RemoveTree not implemented")
 }
 func (UnimplementedDataServer) Rename(context.Context, *DataRenameRequest) (*DataAttrReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Rename not implemented")
@@ -790,6 +808,24 @@ func _Data_Unlink_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(DataServer).Unlink(ctx, req.(*DataUnlinkRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_RemoveTree_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataUnlinkRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).RemoveTree(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_RemoveTree_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).RemoveTree(ctx, req.(*DataUnlinkRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1161,6 +1197,10 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Unlink",
 			Handler:    _Data_Unlink_Handler,
+		},
+		{
+			MethodName: "RemoveTree",
+			Handler:    _Data_RemoveTree_Handler,
 		},
 		{
 			MethodName: "Rename",

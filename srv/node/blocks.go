@@ -45,7 +45,7 @@ func (n *Node) openData(r *rooms) error {
 	blocks.SetPeers(files)
 	n.files = files
 	tree := datafs.New(datafs.Config{Service: files, Path: filepath.Join(r.mount.Mountpoint, "data"), Door: r.mount.Door, Node: n.id.Node, Log: n.log})
-	r.mount.Data, r.mount.DataControl, r.mount.KillPriv = tree, tree.Control(), true
+	r.mount.Data, r.mount.DataControl, r.mount.KillPriv = tree, tree.Control, true
 	r.mount.DataGuest, r.files = tree.Guest, tree.Files()
 	r.closers = append(r.closers, closer{"files", func(context.Context) error { files.Close(); return nil }}, closer{"data", tree.Close})
 	r.kinds[dc.KindData] = data.New(data.Config{
@@ -53,6 +53,7 @@ func (n *Node) openData(r *rooms) error {
 		Full:   func() error { return n.directory.allows(fullFiles) },
 		Locks:  func() error { return n.directory.allows(fileLocks) },
 		Leases: func() error { return n.directory.allows(fileLeases) },
+		Trees:  func() error { return n.directory.allows(removedTrees) },
 		Care:   data.CareConfig{Stores: files, Members: n.members, Rate: n.cfg.RepairRate, Allowed: func() error { return n.directory.allows(movedBlocks) }},
 	}).Kind()
 	r.run = append(r.run, func(ctx context.Context) { n.collect(ctx, blocks, files) }, func(ctx context.Context) { n.scrub(ctx, blocks) })

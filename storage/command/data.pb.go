@@ -26,7 +26,7 @@ const (
 
 type DataCommand struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1, or 3: locks of files, or 2: access control lists, files without names, clones, security attributes, and set-id bits of files that are not regular.
+	// 1, or 4: removal of trees, or 3: locks of files, or 2: access control lists, files without names, clones, security attributes, and set-id bits of files that are not regular.
 	Version uint32 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	// Who asks; the machine checks permissions at apply.
 	Caller *DataCaller `protobuf:"bytes,2,opt,name=caller,proto3" json:"caller,omitempty"`
@@ -50,6 +50,7 @@ type DataCommand struct {
 	//	*DataCommand_Clone
 	//	*DataCommand_LockEpoch
 	//	*DataCommand_LockSession
+	//	*DataCommand_Prune
 	Op            isDataCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -255,6 +256,15 @@ func (x *DataCommand) GetLockSession() *DataLockSession {
 	return nil
 }
 
+func (x *DataCommand) GetPrune() *DataPrune {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Prune); ok {
+			return x.Prune
+		}
+	}
+	return nil
+}
+
 type isDataCommand_Op interface {
 	isDataCommand_Op()
 }
@@ -319,6 +329,10 @@ type DataCommand_LockSession struct {
 	LockSession *DataLockSession `protobuf:"bytes,51,opt,name=lock_session,json=lockSession,proto3,oneof"` // version 3
 }
 
+type DataCommand_Prune struct {
+	Prune *DataPrune `protobuf:"bytes,60,opt,name=prune,proto3,oneof"` // version 4
+}
+
 func (*DataCommand_Make) isDataCommand_Op() {}
 
 func (*DataCommand_Link) isDataCommand_Op() {}
@@ -348,6 +362,8 @@ func (*DataCommand_Clone) isDataCommand_Op() {}
 func (*DataCommand_LockEpoch) isDataCommand_Op() {}
 
 func (*DataCommand_LockSession) isDataCommand_Op() {}
+
+func (*DataCommand_Prune) isDataCommand_Op() {}
 
 type DataCaller struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -583,7 +599,8 @@ type DataUnlink struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Parent        uint64                 `protobuf:"varint,1,opt,name=parent,proto3" json:"parent,omitempty"`
 	Name          []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Dir           bool                   `protobuf:"varint,3,opt,name=dir,proto3" json:"dir,omitempty"` // rmdir
+	Dir           bool                   `protobuf:"varint,3,opt,name=dir,proto3" json:"dir,omitempty"`   // rmdir
+	Tree          bool                   `protobuf:"varint,4,opt,name=tree,proto3" json:"tree,omitempty"` // version 4: whatever the name names; a directory that is not empty is left to DataPrune
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -639,6 +656,58 @@ func (x *DataUnlink) GetDir() bool {
 	return false
 }
 
+func (x *DataUnlink) GetTree() bool {
+	if x != nil {
+		return x.Tree
+	}
+	return false
+}
+
+// DataPrune removes a bounded number of names from a tree that has lost its own. If the result has an inode, that is the top, which has a name again: not all could be removed.
+type DataPrune struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Top           uint64                 `protobuf:"varint,1,opt,name=top,proto3" json:"top,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataPrune) Reset() {
+	*x = DataPrune{}
+	mi := &file_data_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataPrune) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataPrune) ProtoMessage() {}
+
+func (x *DataPrune) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataPrune.ProtoReflect.Descriptor instead.
+func (*DataPrune) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *DataPrune) GetTop() uint64 {
+	if x != nil {
+		return x.Top
+	}
+	return 0
+}
+
 type DataRename struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Parent        uint64                 `protobuf:"varint,1,opt,name=parent,proto3" json:"parent,omitempty"`
@@ -652,7 +721,7 @@ type DataRename struct {
 
 func (x *DataRename) Reset() {
 	*x = DataRename{}
-	mi := &file_data_proto_msgTypes[5]
+	mi := &file_data_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -664,7 +733,7 @@ func (x *DataRename) String() string {
 func (*DataRename) ProtoMessage() {}
 
 func (x *DataRename) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[5]
+	mi := &file_data_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -677,7 +746,7 @@ func (x *DataRename) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRename.ProtoReflect.Descriptor instead.
 func (*DataRename) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{5}
+	return file_data_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DataRename) GetParent() uint64 {
@@ -732,7 +801,7 @@ type DataSetAttr struct {
 
 func (x *DataSetAttr) Reset() {
 	*x = DataSetAttr{}
-	mi := &file_data_proto_msgTypes[6]
+	mi := &file_data_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -744,7 +813,7 @@ func (x *DataSetAttr) String() string {
 func (*DataSetAttr) ProtoMessage() {}
 
 func (x *DataSetAttr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[6]
+	mi := &file_data_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -757,7 +826,7 @@ func (x *DataSetAttr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttr.ProtoReflect.Descriptor instead.
 func (*DataSetAttr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{6}
+	return file_data_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DataSetAttr) GetIno() uint64 {
@@ -834,7 +903,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_proto_msgTypes[7]
+	mi := &file_data_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -846,7 +915,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[7]
+	mi := &file_data_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -859,7 +928,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{7}
+	return file_data_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -895,7 +964,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_proto_msgTypes[8]
+	mi := &file_data_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -907,7 +976,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[8]
+	mi := &file_data_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -920,7 +989,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{8}
+	return file_data_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -968,7 +1037,7 @@ type DataCommit struct {
 
 func (x *DataCommit) Reset() {
 	*x = DataCommit{}
-	mi := &file_data_proto_msgTypes[9]
+	mi := &file_data_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -980,7 +1049,7 @@ func (x *DataCommit) String() string {
 func (*DataCommit) ProtoMessage() {}
 
 func (x *DataCommit) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[9]
+	mi := &file_data_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -993,7 +1062,7 @@ func (x *DataCommit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommit.ProtoReflect.Descriptor instead.
 func (*DataCommit) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{9}
+	return file_data_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DataCommit) GetIno() uint64 {
@@ -1072,7 +1141,7 @@ type DataAppend struct {
 
 func (x *DataAppend) Reset() {
 	*x = DataAppend{}
-	mi := &file_data_proto_msgTypes[10]
+	mi := &file_data_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1084,7 +1153,7 @@ func (x *DataAppend) String() string {
 func (*DataAppend) ProtoMessage() {}
 
 func (x *DataAppend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[10]
+	mi := &file_data_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1097,7 +1166,7 @@ func (x *DataAppend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppend.ProtoReflect.Descriptor instead.
 func (*DataAppend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{10}
+	return file_data_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DataAppend) GetIno() uint64 {
@@ -1147,7 +1216,7 @@ type DataSetXattr struct {
 
 func (x *DataSetXattr) Reset() {
 	*x = DataSetXattr{}
-	mi := &file_data_proto_msgTypes[11]
+	mi := &file_data_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1159,7 +1228,7 @@ func (x *DataSetXattr) String() string {
 func (*DataSetXattr) ProtoMessage() {}
 
 func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[11]
+	mi := &file_data_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1172,7 +1241,7 @@ func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetXattr.ProtoReflect.Descriptor instead.
 func (*DataSetXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{11}
+	return file_data_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DataSetXattr) GetIno() uint64 {
@@ -1213,7 +1282,7 @@ type DataRemoveXattr struct {
 
 func (x *DataRemoveXattr) Reset() {
 	*x = DataRemoveXattr{}
-	mi := &file_data_proto_msgTypes[12]
+	mi := &file_data_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1225,7 +1294,7 @@ func (x *DataRemoveXattr) String() string {
 func (*DataRemoveXattr) ProtoMessage() {}
 
 func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[12]
+	mi := &file_data_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1238,7 +1307,7 @@ func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoveXattr.ProtoReflect.Descriptor instead.
 func (*DataRemoveXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{12}
+	return file_data_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DataRemoveXattr) GetIno() uint64 {
@@ -1265,7 +1334,7 @@ type DataPurge struct {
 
 func (x *DataPurge) Reset() {
 	*x = DataPurge{}
-	mi := &file_data_proto_msgTypes[13]
+	mi := &file_data_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1277,7 +1346,7 @@ func (x *DataPurge) String() string {
 func (*DataPurge) ProtoMessage() {}
 
 func (x *DataPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[13]
+	mi := &file_data_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1290,7 +1359,7 @@ func (x *DataPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPurge.ProtoReflect.Descriptor instead.
 func (*DataPurge) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{13}
+	return file_data_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DataPurge) GetInos() []uint64 {
@@ -1310,7 +1379,7 @@ type DataForget struct {
 
 func (x *DataForget) Reset() {
 	*x = DataForget{}
-	mi := &file_data_proto_msgTypes[14]
+	mi := &file_data_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1322,7 +1391,7 @@ func (x *DataForget) String() string {
 func (*DataForget) ProtoMessage() {}
 
 func (x *DataForget) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[14]
+	mi := &file_data_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1335,7 +1404,7 @@ func (x *DataForget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataForget.ProtoReflect.Descriptor instead.
 func (*DataForget) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{14}
+	return file_data_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DataForget) GetBlocks() []*DataGarbage {
@@ -1355,7 +1424,7 @@ type DataGarbage struct {
 
 func (x *DataGarbage) Reset() {
 	*x = DataGarbage{}
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1367,7 +1436,7 @@ func (x *DataGarbage) String() string {
 func (*DataGarbage) ProtoMessage() {}
 
 func (x *DataGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1380,7 +1449,7 @@ func (x *DataGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataGarbage.ProtoReflect.Descriptor instead.
 func (*DataGarbage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{15}
+	return file_data_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DataGarbage) GetNode() uint64 {
@@ -1409,7 +1478,7 @@ type DataRelocate struct {
 
 func (x *DataRelocate) Reset() {
 	*x = DataRelocate{}
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1421,7 +1490,7 @@ func (x *DataRelocate) String() string {
 func (*DataRelocate) ProtoMessage() {}
 
 func (x *DataRelocate) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1434,7 +1503,7 @@ func (x *DataRelocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRelocate.ProtoReflect.Descriptor instead.
 func (*DataRelocate) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{16}
+	return file_data_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DataRelocate) GetMoves() []*DataMove {
@@ -1463,7 +1532,7 @@ type DataMove struct {
 
 func (x *DataMove) Reset() {
 	*x = DataMove{}
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1475,7 +1544,7 @@ func (x *DataMove) String() string {
 func (*DataMove) ProtoMessage() {}
 
 func (x *DataMove) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1488,7 +1557,7 @@ func (x *DataMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMove.ProtoReflect.Descriptor instead.
 func (*DataMove) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{17}
+	return file_data_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DataMove) GetBlock() []byte {
@@ -1534,7 +1603,7 @@ type DataClone struct {
 
 func (x *DataClone) Reset() {
 	*x = DataClone{}
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1546,7 +1615,7 @@ func (x *DataClone) String() string {
 func (*DataClone) ProtoMessage() {}
 
 func (x *DataClone) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1559,7 +1628,7 @@ func (x *DataClone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataClone.ProtoReflect.Descriptor instead.
 func (*DataClone) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{18}
+	return file_data_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DataClone) GetFrom() uint64 {
@@ -1606,7 +1675,7 @@ type DataLockEpoch struct {
 
 func (x *DataLockEpoch) Reset() {
 	*x = DataLockEpoch{}
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1618,7 +1687,7 @@ func (x *DataLockEpoch) String() string {
 func (*DataLockEpoch) ProtoMessage() {}
 
 func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1631,7 +1700,7 @@ func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockEpoch.ProtoReflect.Descriptor instead.
 func (*DataLockEpoch) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{19}
+	return file_data_proto_rawDescGZIP(), []int{20}
 }
 
 // DataLockSession registers a mount's session, or drops it.
@@ -1646,7 +1715,7 @@ type DataLockSession struct {
 
 func (x *DataLockSession) Reset() {
 	*x = DataLockSession{}
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1658,7 +1727,7 @@ func (x *DataLockSession) String() string {
 func (*DataLockSession) ProtoMessage() {}
 
 func (x *DataLockSession) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1671,7 +1740,7 @@ func (x *DataLockSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockSession.ProtoReflect.Descriptor instead.
 func (*DataLockSession) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{20}
+	return file_data_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DataLockSession) GetSession() uint64 {
@@ -1701,7 +1770,7 @@ type DataResult struct {
 	Inode         *DataInode             `protobuf:"bytes,1,opt,name=inode,proto3" json:"inode,omitempty"`
 	Existed       bool                   `protobuf:"varint,2,opt,name=existed,proto3" json:"existed,omitempty"`
 	Offset        int64                  `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"`       // of an append; bytes cloned
-	More          bool                   `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`           // a truncate or purge is not done yet: ask again
+	More          bool                   `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`           // a truncate, purge or prune is not done yet: ask again
 	Gone          uint64                 `protobuf:"varint,5,opt,name=gone,proto3" json:"gone,omitempty"`           // the inode whose last name was removed, if any
 	Moved         []bool                 `protobuf:"varint,20,rep,packed,name=moved,proto3" json:"moved,omitempty"` // of a relocation: which moves took place
 	Epoch         uint64                 `protobuf:"varint,21,opt,name=epoch,proto3" json:"epoch,omitempty"`        // of locks, as of DataLockEpoch
@@ -1711,7 +1780,7 @@ type DataResult struct {
 
 func (x *DataResult) Reset() {
 	*x = DataResult{}
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1723,7 +1792,7 @@ func (x *DataResult) String() string {
 func (*DataResult) ProtoMessage() {}
 
 func (x *DataResult) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1736,7 +1805,7 @@ func (x *DataResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataResult.ProtoReflect.Descriptor instead.
 func (*DataResult) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{21}
+	return file_data_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DataResult) GetInode() *DataInode {
@@ -1823,7 +1892,7 @@ type DataInode struct {
 
 func (x *DataInode) Reset() {
 	*x = DataInode{}
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1835,7 +1904,7 @@ func (x *DataInode) String() string {
 func (*DataInode) ProtoMessage() {}
 
 func (x *DataInode) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1848,7 +1917,7 @@ func (x *DataInode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataInode.ProtoReflect.Descriptor instead.
 func (*DataInode) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{22}
+	return file_data_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DataInode) GetIno() uint64 {
@@ -2036,7 +2105,7 @@ type DataDentry struct {
 
 func (x *DataDentry) Reset() {
 	*x = DataDentry{}
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2048,7 +2117,7 @@ func (x *DataDentry) String() string {
 func (*DataDentry) ProtoMessage() {}
 
 func (x *DataDentry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2061,7 +2130,7 @@ func (x *DataDentry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDentry.ProtoReflect.Descriptor instead.
 func (*DataDentry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{23}
+	return file_data_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DataDentry) GetIno() uint64 {
@@ -2078,6 +2147,83 @@ func (x *DataDentry) GetType() uint32 {
 	return 0
 }
 
+// DataRemoval is the stored progress of the removal of a tree.
+type DataRemoval struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Caller        *DataCaller            `protobuf:"bytes,1,opt,name=caller,proto3" json:"caller,omitempty"`
+	Parent        uint64                 `protobuf:"varint,2,opt,name=parent,proto3" json:"parent,omitempty"`   // where the tree was
+	At            uint64                 `protobuf:"varint,3,opt,name=at,proto3" json:"at,omitempty"`           // the directory that is being emptied
+	After         []byte                 `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`      // its last name that was dealt with
+	Refused       bool                   `protobuf:"varint,5,opt,name=refused,proto3" json:"refused,omitempty"` // something had to be left
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataRemoval) Reset() {
+	*x = DataRemoval{}
+	mi := &file_data_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataRemoval) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataRemoval) ProtoMessage() {}
+
+func (x *DataRemoval) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataRemoval.ProtoReflect.Descriptor instead.
+func (*DataRemoval) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *DataRemoval) GetCaller() *DataCaller {
+	if x != nil {
+		return x.Caller
+	}
+	return nil
+}
+
+func (x *DataRemoval) GetParent() uint64 {
+	if x != nil {
+		return x.Parent
+	}
+	return 0
+}
+
+func (x *DataRemoval) GetAt() uint64 {
+	if x != nil {
+		return x.At
+	}
+	return 0
+}
+
+func (x *DataRemoval) GetAfter() []byte {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *DataRemoval) GetRefused() bool {
+	if x != nil {
+		return x.Refused
+	}
+	return false
+}
+
 type DataExtent struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Len           int64                  `protobuf:"varint,1,opt,name=len,proto3" json:"len,omitempty"`
@@ -2089,7 +2235,7 @@ type DataExtent struct {
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2101,7 +2247,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2114,7 +2260,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{24}
+	return file_data_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DataExtent) GetLen() int64 {
@@ -2149,7 +2295,7 @@ type DataBlock struct {
 
 func (x *DataBlock) Reset() {
 	*x = DataBlock{}
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2161,7 +2307,7 @@ func (x *DataBlock) String() string {
 func (*DataBlock) ProtoMessage() {}
 
 func (x *DataBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2174,7 +2320,7 @@ func (x *DataBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBlock.ProtoReflect.Descriptor instead.
 func (*DataBlock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{25}
+	return file_data_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DataBlock) GetRefs() uint32 {
@@ -2208,7 +2354,7 @@ type DataLocks struct {
 
 func (x *DataLocks) Reset() {
 	*x = DataLocks{}
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2220,7 +2366,7 @@ func (x *DataLocks) String() string {
 func (*DataLocks) ProtoMessage() {}
 
 func (x *DataLocks) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2233,7 +2379,7 @@ func (x *DataLocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocks.ProtoReflect.Descriptor instead.
 func (*DataLocks) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{26}
+	return file_data_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DataLocks) GetEpoch() uint64 {
@@ -2254,7 +2400,7 @@ type DataUsage struct {
 
 func (x *DataUsage) Reset() {
 	*x = DataUsage{}
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2266,7 +2412,7 @@ func (x *DataUsage) String() string {
 func (*DataUsage) ProtoMessage() {}
 
 func (x *DataUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2279,7 +2425,7 @@ func (x *DataUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUsage.ProtoReflect.Descriptor instead.
 func (*DataUsage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{27}
+	return file_data_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DataUsage) GetInodes() int64 {
@@ -2308,7 +2454,7 @@ var File_data_proto protoreflect.FileDescriptor
 const file_data_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"data.proto\x12\rdc.command.v1\"\xd0\a\n" +
+	"data.proto\x12\rdc.command.v1\"\x82\b\n" +
 	"\vDataCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x121\n" +
 	"\x06caller\x18\x02 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x10\n" +
@@ -2330,7 +2476,8 @@ const file_data_proto_rawDesc = "" +
 	"\x05clone\x18\x1f \x01(\v2\x18.dc.command.v1.DataCloneH\x00R\x05clone\x12=\n" +
 	"\n" +
 	"lock_epoch\x182 \x01(\v2\x1c.dc.command.v1.DataLockEpochH\x00R\tlockEpoch\x12C\n" +
-	"\flock_session\x183 \x01(\v2\x1e.dc.command.v1.DataLockSessionH\x00R\vlockSessionB\x04\n" +
+	"\flock_session\x183 \x01(\v2\x1e.dc.command.v1.DataLockSessionH\x00R\vlockSession\x120\n" +
+	"\x05prune\x18< \x01(\v2\x18.dc.command.v1.DataPruneH\x00R\x05pruneB\x04\n" +
 	"\x02op\"H\n" +
 	"\n" +
 	"DataCaller\x12\x10\n" +
@@ -2352,12 +2499,15 @@ const file_data_proto_rawDesc = "" +
 	"\bDataLink\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\fR\x04name\"J\n" +
+	"\x04name\x18\x03 \x01(\fR\x04name\"^\n" +
 	"\n" +
 	"DataUnlink\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\x04R\x06parent\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x10\n" +
-	"\x03dir\x18\x03 \x01(\bR\x03dir\"\x88\x01\n" +
+	"\x03dir\x18\x03 \x01(\bR\x03dir\x12\x12\n" +
+	"\x04tree\x18\x04 \x01(\bR\x04tree\"\x1d\n" +
+	"\tDataPrune\x12\x10\n" +
+	"\x03top\x18\x01 \x01(\x04R\x03top\"\x88\x01\n" +
 	"\n" +
 	"DataRename\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\x04R\x06parent\x12\x12\n" +
@@ -2490,7 +2640,13 @@ const file_data_proto_rawDesc = "" +
 	"\n" +
 	"DataDentry\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
-	"\x04type\x18\x02 \x01(\rR\x04type\"Q\n" +
+	"\x04type\x18\x02 \x01(\rR\x04type\"\x98\x01\n" +
+	"\vDataRemoval\x121\n" +
+	"\x06caller\x18\x01 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x16\n" +
+	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x0e\n" +
+	"\x02at\x18\x03 \x01(\x04R\x02at\x12\x14\n" +
+	"\x05after\x18\x04 \x01(\fR\x05after\x12\x18\n" +
+	"\arefused\x18\x05 \x01(\bR\arefused\"Q\n" +
 	"\n" +
 	"DataExtent\x12\x10\n" +
 	"\x03len\x18\x01 \x01(\x03R\x03len\x12\x14\n" +
@@ -2519,65 +2675,69 @@ func file_data_proto_rawDescGZIP() []byte {
 	return file_data_proto_rawDescData
 }
 
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_data_proto_goTypes = []any{
 	(*DataCommand)(nil),     // 0: dc.command.v1.DataCommand
 	(*DataCaller)(nil),      // 1: dc.command.v1.DataCaller
 	(*DataMake)(nil),        // 2: dc.command.v1.DataMake
 	(*DataLink)(nil),        // 3: dc.command.v1.DataLink
 	(*DataUnlink)(nil),      // 4: dc.command.v1.DataUnlink
-	(*DataRename)(nil),      // 5: dc.command.v1.DataRename
-	(*DataSetAttr)(nil),     // 6: dc.command.v1.DataSetAttr
-	(*DataLocation)(nil),    // 7: dc.command.v1.DataLocation
-	(*DataPiece)(nil),       // 8: dc.command.v1.DataPiece
-	(*DataCommit)(nil),      // 9: dc.command.v1.DataCommit
-	(*DataAppend)(nil),      // 10: dc.command.v1.DataAppend
-	(*DataSetXattr)(nil),    // 11: dc.command.v1.DataSetXattr
-	(*DataRemoveXattr)(nil), // 12: dc.command.v1.DataRemoveXattr
-	(*DataPurge)(nil),       // 13: dc.command.v1.DataPurge
-	(*DataForget)(nil),      // 14: dc.command.v1.DataForget
-	(*DataGarbage)(nil),     // 15: dc.command.v1.DataGarbage
-	(*DataRelocate)(nil),    // 16: dc.command.v1.DataRelocate
-	(*DataMove)(nil),        // 17: dc.command.v1.DataMove
-	(*DataClone)(nil),       // 18: dc.command.v1.DataClone
-	(*DataLockEpoch)(nil),   // 19: dc.command.v1.DataLockEpoch
-	(*DataLockSession)(nil), // 20: dc.command.v1.DataLockSession
-	(*DataResult)(nil),      // 21: dc.command.v1.DataResult
-	(*DataInode)(nil),       // 22: dc.command.v1.DataInode
-	(*DataDentry)(nil),      // 23: dc.command.v1.DataDentry
-	(*DataExtent)(nil),      // 24: dc.command.v1.DataExtent
-	(*DataBlock)(nil),       // 25: dc.command.v1.DataBlock
-	(*DataLocks)(nil),       // 26: dc.command.v1.DataLocks
-	(*DataUsage)(nil),       // 27: dc.command.v1.DataUsage
+	(*DataPrune)(nil),       // 5: dc.command.v1.DataPrune
+	(*DataRename)(nil),      // 6: dc.command.v1.DataRename
+	(*DataSetAttr)(nil),     // 7: dc.command.v1.DataSetAttr
+	(*DataLocation)(nil),    // 8: dc.command.v1.DataLocation
+	(*DataPiece)(nil),       // 9: dc.command.v1.DataPiece
+	(*DataCommit)(nil),      // 10: dc.command.v1.DataCommit
+	(*DataAppend)(nil),      // 11: dc.command.v1.DataAppend
+	(*DataSetXattr)(nil),    // 12: dc.command.v1.DataSetXattr
+	(*DataRemoveXattr)(nil), // 13: dc.command.v1.DataRemoveXattr
+	(*DataPurge)(nil),       // 14: dc.command.v1.DataPurge
+	(*DataForget)(nil),      // 15: dc.command.v1.DataForget
+	(*DataGarbage)(nil),     // 16: dc.command.v1.DataGarbage
+	(*DataRelocate)(nil),    // 17: dc.command.v1.DataRelocate
+	(*DataMove)(nil),        // 18: dc.command.v1.DataMove
+	(*DataClone)(nil),       // 19: dc.command.v1.DataClone
+	(*DataLockEpoch)(nil),   // 20: dc.command.v1.DataLockEpoch
+	(*DataLockSession)(nil), // 21: dc.command.v1.DataLockSession
+	(*DataResult)(nil),      // 22: dc.command.v1.DataResult
+	(*DataInode)(nil),       // 23: dc.command.v1.DataInode
+	(*DataDentry)(nil),      // 24: dc.command.v1.DataDentry
+	(*DataRemoval)(nil),     // 25: dc.command.v1.DataRemoval
+	(*DataExtent)(nil),      // 26: dc.command.v1.DataExtent
+	(*DataBlock)(nil),       // 27: dc.command.v1.DataBlock
+	(*DataLocks)(nil),       // 28: dc.command.v1.DataLocks
+	(*DataUsage)(nil),       // 29: dc.command.v1.DataUsage
 }
 var file_data_proto_depIdxs = []int32{
 	1,  // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
 	2,  // 1: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
 	3,  // 2: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
 	4,  // 3: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
-	5,  // 4: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
-	6,  // 5: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
-	9,  // 6: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
-	10, // 7: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
-	11, // 8: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
-	12, // 9: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
-	13, // 10: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
-	14, // 11: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
-	16, // 12: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
-	18, // 13: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
-	19, // 14: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
-	20, // 15: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
-	7,  // 16: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
-	8,  // 17: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
-	7,  // 18: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	15, // 19: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
-	17, // 20: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	22, // 21: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	6,  // 4: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
+	7,  // 5: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
+	10, // 6: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
+	11, // 7: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
+	12, // 8: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
+	13, // 9: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
+	14, // 10: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
+	15, // 11: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
+	17, // 12: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
+	19, // 13: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
+	20, // 14: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
+	21, // 15: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
+	5,  // 16: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
+	8,  // 17: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
+	9,  // 18: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
+	8,  // 19: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
+	16, // 20: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
+	18, // 21: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
+	23, // 22: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	1,  // 23: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -2601,16 +2761,17 @@ func file_data_proto_init() {
 		(*DataCommand_Clone)(nil),
 		(*DataCommand_LockEpoch)(nil),
 		(*DataCommand_LockSession)(nil),
+		(*DataCommand_Prune)(nil),
 	}
 	file_data_proto_msgTypes[2].OneofWrappers = []any{}
-	file_data_proto_msgTypes[6].OneofWrappers = []any{}
+	file_data_proto_msgTypes[7].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   28,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -236,6 +236,9 @@ const (
 	MaxACLEntries   = 512         // entries of one access control list
 	MaxLinks        = 65000       // hard links of a file, subdirectories of a directory
 	MaxFileBytes    = 1 << 60     // a file's size
+	PruneNames      = 128         // names that one command removes from a tree
+	ForeseenNames   = 1024        // names of a tree whose removal is checked before it begins
+	MaxWhereExtents = 16_384      // extents that .dc/where tells of a file
 	MaxExtentsPage  = 1024        // extents an answer may hold
 	ChecksumBytes   = 64 * dc.KiB // bytes under one checksum of a block
 	MaxCommitPieces = 4096        // pieces of one commit
@@ -249,3 +252,6 @@ const (
 	// OpenReport is how often a node says which files it has open.
 	OpenReport = 5 * time.Second
 )
+
+// LostAndFound is the directory in the root for files that have lost their place. It is made when there is one.
+const LostAndFound = "lost+found"

@@ -61,7 +61,7 @@ func (c *checker) names(in *command.DataInode) {
 		if want := dirLinks + c.subdirectories(ino); in.Nlink != want {
 			c.find("links", ino.String(), "the directory counts %d links, %d would be right", in.Nlink, want)
 		}
-		if ino != file.Root {
+		if _, detached := c.rd.Get(removalKey(ino)); ino != file.Root && !detached {
 			c.named(in, file.Ino(in.Parent), in.Name)
 		}
 	case in.Nlink == 1:

@@ -8,7 +8,9 @@
 //   - a block row counts the extents that point into a block and names the nodes that hold it; when the last goes, garbage rows
 //     (one a node) ask for its deletion;
 //   - an orphan is an inode without names that waits to be purged: at once if no node has it open, else when the last closes it
-//     (who has what open is known to the service, not here).
+//     (who has what open is known to the service, not here);
+//   - a removal is a tree that has lost its name and is pruned, a bounded number of names a command, with the rights of the one who asked for it
+//     (docs/design/0045).
 //
 // Keys start with the two bytes of the inode's slot, so that a slot is one contiguous range that can move between groups. All times are the
 // caller's, carried in the command. Permissions are checked here, in the command that needs them, so that the check and the change are one.

@@ -19,6 +19,7 @@ const (
 	kindEpoch   = 'K' // -> DataLocks
 	kindLink    = 'L' // inode, directory, name -> nothing; only while an inode has several names
 	kindOrphan  = 'P' // inode -> time it lost its last name
+	kindRemoval = 'R' // top of a tree without a name -> DataRemoval
 	kindSession = 'S' // session -> DataLockSession
 	kindUsage   = 'U' // -> DataUsage
 	kindXattr   = 'X' // inode, name -> value
@@ -35,10 +36,11 @@ func inoKey(kind byte, ino file.Ino, size int) []byte {
 	return binary.BigEndian.AppendUint64(key(ino.Slot(), kind, 8+size), uint64(ino))
 }
 
-func inodeKey(ino file.Ino) []byte  { return inoKey(kindInode, ino, 0) }
-func orphanKey(ino file.Ino) []byte { return inoKey(kindOrphan, ino, 0) }
-func epochKey() []byte              { return key(0, kindEpoch, 0) }
-func usageKey(slot uint16) []byte   { return key(slot, kindUsage, 0) }
+func inodeKey(ino file.Ino) []byte   { return inoKey(kindInode, ino, 0) }
+func orphanKey(ino file.Ino) []byte  { return inoKey(kindOrphan, ino, 0) }
+func removalKey(ino file.Ino) []byte { return inoKey(kindRemoval, ino, 0) }
+func epochKey() []byte               { return key(0, kindEpoch, 0) }
+func usageKey(slot uint16) []byte    { return key(slot, kindUsage, 0) }
 
 func dentryKey(dir file.Ino, name []byte) []byte {
 	return append(inoKey(kindDentry, dir, len(name)), name...)

@@ -11,12 +11,13 @@ import (
 )
 
 // Commands of [FirstVersion] keep their meaning for ever. [Version] is what commands about files are proposed in; [LockVersion] is for what keeps account of
-// locks.
+// locks, [TreeVersion] for the removal of trees.
 const (
 	FirstVersion = 1
 	Version      = 2
 	LockVersion  = 3
-	newest       = LockVersion
+	TreeVersion  = 4
+	newest       = TreeVersion
 )
 
 // Needs is the lowest version that c means the same in.
@@ -24,6 +25,12 @@ func Needs(c *command.DataCommand) uint32 {
 	switch op := c.Op.(type) {
 	case *command.DataCommand_LockEpoch, *command.DataCommand_LockSession:
 		return LockVersion
+	case *command.DataCommand_Prune:
+		return TreeVersion
+	case *command.DataCommand_Unlink:
+		if op.Unlink.Tree {
+			return TreeVersion
+		}
 	case *command.DataCommand_Clone:
 		return 2
 	case *command.DataCommand_Make:
@@ -34,7 +41,7 @@ func Needs(c *command.DataCommand) uint32 {
 	return FirstVersion
 }
 
-// Orphaned is emitted when an inode has lost its last name: it can be purged once nobody has it open.
+// Orphaned is emitted when an inode has lost its last name: it can be purged once nobody has it open or, if it is the top of a tree, pruned.
 type Orphaned struct{ Ino file.Ino }
 
 // Touched is emitted for a command that wrote inodes: they, and the names in those that are directories, may have changed.
@@ -106,6 +113,8 @@ func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
 		return o.removeXattr(op.RemoveXattr)
 	case *command.DataCommand_Purge:
 		return o.purge(op.Purge)
+	case *command.DataCommand_Prune:
+		return o.prune(op.Prune)
 	case *command.DataCommand_Forget:
 		return o.forget(op.Forget)
 	case *command.DataCommand_Relocate:

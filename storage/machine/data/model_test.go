@@ -46,7 +46,7 @@ func newWorld() *world {
 
 func (w *world) do(c *command.DataCommand) (*command.DataResult, error) {
 	w.now++
-	c.Version, c.Now = Version, w.now
+	c.Version, c.Now = max(Version, Needs(c)), w.now
 	if c.Caller == nil {
 		c.Caller = &command.DataCaller{}
 	}

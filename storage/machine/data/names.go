@@ -6,6 +6,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/storage"
 	"missingos/storage/command"
 )
 
@@ -78,8 +79,7 @@ func (o *operation) makeNameless(c *command.DataMake) (*command.DataResult, erro
 	}
 	in := o.newInode(dir, c)
 	in.Nlink, in.Linkable = 0, c.Linkable
-	o.tx.Set(orphanKey(inoOf(in)), binary.BigEndian.AppendUint64(nil, uint64(o.now)))
-	o.tx.Emit(Orphaned{Ino: inoOf(in)})
+	o.orphan(in)
 	o.put(in)
 	return answer(in), nil
 }
@@ -163,6 +163,12 @@ func (o *operation) unlink(c *command.DataUnlink) (*command.DataResult, error) {
 	if c.Dir {
 		op = "rmdir"
 	}
+	if c.Tree {
+		op = "remove-tree"
+		if err := checkName(op, c.Name); err != nil { // it does not come from the kernel
+			return nil, err
+		}
+	}
 	dir, err := liveDir(o.tx, op, file.Ino(c.Parent))
 	if err != nil {
 		return nil, err
@@ -177,21 +183,36 @@ func (o *operation) unlink(c *command.DataUnlink) (*command.DataResult, error) {
 	if err := mayRemove(op, dir, in, o.who); err != nil {
 		return nil, err
 	}
-	switch {
-	case c.Dir && !isDir(in):
-		return nil, dc.Errorf(dc.NotDir, op, string(c.Name), "")
-	case !c.Dir && isDir(in):
-		return nil, dc.Errorf(dc.IsDir, op, string(c.Name), "")
-	case c.Dir && !empty(o.tx, inoOf(in)):
-		return nil, dc.Errorf(dc.NotEmpty, op, string(c.Name), "")
+	if err := o.fitsUnlink(op, c, in); err != nil {
+		return nil, err
 	}
 	o.tx.Delete(dentryKey(inoOf(dir), c.Name))
 	res := &command.DataResult{}
-	o.lose(dir, c.Name, in, res)
+	if c.Tree && isDir(in) && !empty(o.tx, inoOf(in)) {
+		o.detach(dir, in)
+	} else {
+		o.lose(dir, c.Name, in, res)
+	}
 	o.touch(dir)
 	o.put(dir)
 	res.Inode = Bare(in)
 	return res, nil
+}
+
+// fitsUnlink checks that in is something that c removes.
+func (o *operation) fitsUnlink(op string, c *command.DataUnlink, in *command.DataInode) error {
+	switch {
+	case c.Tree:
+		left := file.ForeseenNames
+		return dc.Wrap(o.mayEmpty(in, &left), op, string(c.Name))
+	case c.Dir && !isDir(in):
+		return dc.Errorf(dc.NotDir, op, string(c.Name), "")
+	case !c.Dir && isDir(in):
+		return dc.Errorf(dc.IsDir, op, string(c.Name), "")
+	case c.Dir && !empty(o.tx, inoOf(in)):
+		return dc.Errorf(dc.NotEmpty, op, string(c.Name), "")
+	}
+	return nil
 }
 
 // lose takes the name from in, whose entry in dir is gone or taken over, and stores in. The caller stores dir.
@@ -207,11 +228,25 @@ func (o *operation) lose(dir *command.DataInode, name []byte, in *command.DataIn
 		in.Nlink--
 	}
 	if in.Nlink == 0 {
-		o.tx.Set(orphanKey(inoOf(in)), binary.BigEndian.AppendUint64(nil, uint64(o.now)))
-		o.tx.Emit(Orphaned{Ino: inoOf(in)})
+		o.orphan(in)
 		res.Gone = in.Ino
 	}
 	o.put(in)
+}
+
+// orphan has in wait for its purge.
+func (o *operation) orphan(in *command.DataInode) {
+	o.tx.Set(orphanKey(inoOf(in)), binary.BigEndian.AppendUint64(nil, uint64(o.now)))
+	o.tx.Emit(Orphaned{Ino: inoOf(in)})
+}
+
+// knowsName tells whether in counts that name among its own.
+func knowsName(rd storage.Reader, in *command.DataInode, dir file.Ino, name []byte) bool {
+	if isDir(in) || in.Nlink <= 1 {
+		return in.Nlink > 0 && file.Ino(in.Parent) == dir && bytes.Equal(in.Name, name)
+	}
+	_, ok := rd.Get(linkKey(inoOf(in), dir, name))
+	return ok
 }
 
 // dropLink removes the back link of one of several names; the last one left moves into the inode. It does not change the count.

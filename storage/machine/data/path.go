@@ -1,6 +1,7 @@
 package data
 
 import (
+	"iter"
 	"path"
 
 	"missingos/srv/dc/file"
@@ -26,4 +27,24 @@ func Path(rd storage.Reader, who *command.DataCaller, ino file.Ino) string {
 		}
 	}
 	return name
+}
+
+// climb yields dir and the directories above it, up to the root or the top of a tree that is being removed. In damaged rows it ends before a parent that is missing
+// or has come already.
+func climb(rd storage.Reader, dir *command.DataInode) iter.Seq[*command.DataInode] {
+	return func(yield func(*command.DataInode) bool) {
+		seen := map[uint64]bool{}
+		for at, ok := dir, true; ok && yield(at); at, ok = loadInode(rd, file.Ino(at.Parent)) {
+			if seen[at.Ino] = true; seen[at.Parent] { // the root is its own parent
+				return
+			}
+		}
+	}
+}
+
+// topOf gives the last that [climb] yields.
+func topOf(rd storage.Reader, dir *command.DataInode) (top *command.DataInode) {
+	for top = range climb(rd, dir) {
+	}
+	return top
 }

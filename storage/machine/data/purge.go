@@ -69,8 +69,12 @@ func (o *operation) forget(c *command.DataForget) (*command.DataResult, error) {
 
 // Orphans lists up to limit inodes without names, after an inode.
 func Orphans(rd storage.Reader, slot uint16, from file.Ino, limit int) []file.Ino {
-	p := key(slot, kindOrphan, 0)
-	span := after(p, inoKeyIn(slot, kindOrphan, from))
+	return inosOf(rd, slot, kindOrphan, from, limit)
+}
+
+// inosOf lists up to limit inodes that have a row of a kind, after an inode.
+func inosOf(rd storage.Reader, slot uint16, kind byte, from file.Ino, limit int) []file.Ino {
+	span := after(key(slot, kind, 0), inoKeyIn(slot, kind, from))
 	span.KeysOnly = true
 	var all []file.Ino
 	for k := range rd.Scan(span) {

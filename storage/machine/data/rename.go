@@ -2,11 +2,9 @@ package data
 
 import (
 	"bytes"
-	"fmt"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
-	"missingos/storage"
 	"missingos/storage/command"
 )
 
@@ -128,19 +126,12 @@ func (o *operation) mayLeave(op string, in, from, to *command.DataInode) error {
 	if err := need(op, in, o.who, WantWrite, "move the directory to another parent"); err != nil {
 		return err
 	}
-	for at := to; ; {
+	for at := range climb(o.tx, to) {
 		if at.Ino == in.Ino {
 			return dc.Errorf(dc.Invalid, op, inoOf(in).String(), "a directory cannot move into itself")
 		}
-		if inoOf(at) == file.Root {
-			return nil
-		}
-		up, ok := loadInode(o.tx, file.Ino(at.Parent))
-		if !ok {
-			panic(&storage.Fault{Err: fmt.Errorf("data: %s has the parent %d, which does not exist", inoOf(at), at.Parent)})
-		}
-		at = up
 	}
+	return nil
 }
 
 func (o *operation) replace(m *move) *command.DataResult {

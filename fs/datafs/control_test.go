@@ -1,0 +1,102 @@
+package datafs_test
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"regexp"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/data/datatest"
+)
+
+func ctl(dir, line string) error { return os.WriteFile(dir+"/.dc/ctl", []byte(line+"\n"), 0) }
+
+func TestEveryDirectoryHasAControlDirectoryThatIsNotListed(t *testing.T) {
+	a := mount(t, datatest.New(t, 1), 1)
+	check(t, os.MkdirAll(a+"/d/e", 0o755))
+	for _, dir := range []string{a, a + "/d", a + "/d/e"} {
+		wantContent(t, dir+"/.dc/ctl", "# remove-tree NAME\n")
+	}
+	if names, err := os.ReadDir(a + "/d/e"); err != nil || len(names) > 0 {
+		t.Errorf("listed are %v, %v", names, err)
+	}
+	wantErr(t, unix.Access(a+"/d/.dc/locks", unix.F_OK), unix.ENOENT)
+	wantErr(t, unix.Rename(a+"/d/e", a+"/d/.dc"), unix.EPERM)
+	check(t, os.Remove(a+"/d/e"))
+}
+
+func TestRemoveTree(t *testing.T) {
+	a, b := two(t)
+	check(t, os.MkdirAll(a+"/my tree/sub", 0o755))
+	check(t, os.Mkdir(a+"/my", 0o755))
+	write(t, a+"/my tree/sub/open", "still here")
+	write(t, a+"/my tree/sub/shared", "twice")
+	check(t, os.Link(a+"/my tree/sub/shared", a+"/outside"))
+	f, err := os.Open(b + "/my tree/sub/open")
+	check(t, err)
+	defer f.Close()
+	sub := open(t, b+"/my tree/sub", unix.O_RDONLY, 0)
+	wantContent(t, b+"/outside", "twice") // b has leases of all that
+
+	wantErr(t, ctl(a, "remove-tree my tree"), unix.EINVAL)
+	wantErr(t, ctl(a, "remove-tree 100%"), unix.EINVAL)
+	wantErr(t, ctl(a, "remove-tree .."), unix.EINVAL)
+	wantErr(t, ctl(a, "remove-tree none"), unix.ENOENT)
+	check(t, ctl(a, "remove-tree my%20tree"))
+	for _, dir := range []string{a, b} {
+		wantErr(t, unix.Access(dir+"/my tree", unix.F_OK), unix.ENOENT)
+		check(t, unix.Access(dir+"/my", unix.F_OK))
+	}
+	for deadline := time.Now().Add(20 * time.Second); stat(t, b+"/outside").Nlink != 1; time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("the tree is not pruned")
+		}
+	}
+	wantErr(t, unix.Faccessat(sub, "open", unix.F_OK, 0), unix.ENOENT)
+	wantContent(t, b+"/outside", "twice")
+	if got, err := io.ReadAll(f); err != nil || string(got) != "still here" {
+		t.Errorf("the open file: %q, %v", got, err)
+	}
+}
+
+func TestCtlActsForWhoOpenedIt(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can be other users")
+	}
+	a := mount(t, datatest.New(t, 1), 1)
+	check(t, os.MkdirAll(a+"/team/tree", 0o755))
+	check(t, os.Chown(a+"/team", 0, 77))
+	check(t, os.Chmod(a+"/team", 0o775))
+	var f *os.File
+	check(t, asUser(1002, nil, func() (err error) {
+		f, err = os.OpenFile(a+"/team/.dc/ctl", os.O_WRONLY, 0)
+		return err
+	}))
+	defer f.Close()
+	_, err := f.WriteString("remove-tree tree\n")
+	wantErr(t, err, unix.EACCES)
+	check(t, asUser(1001, []int{77}, func() error { return ctl(a+"/team", "remove-tree tree") }))
+}
+
+func TestWhereTellsWhichNodesHoldAFile(t *testing.T) {
+	a := mount(t, datatest.New(t, 2), 1)
+	check(t, os.Mkdir(a+"/d", 0o755))
+	write(t, a+"/d/small", "tiny")
+	write(t, a+"/d/large", pattern(100_000))
+	wantContent(t, a+"/d/.dc/where/small", "0\t4\tinline\t-\n")
+	got, err := os.ReadFile(a + "/d/.dc/where/large")
+	if err != nil || !regexp.MustCompile("^0\t100000\t[0-9a-f]+\tn1,n2\n$").Match(got) {
+		t.Errorf("%q, %v", got, err)
+	}
+	for _, name := range []string{"d", "none", ".dc"} {
+		wantErr(t, unix.Access(fmt.Sprintf("%s/.dc/where/%s", a, name), unix.F_OK), unix.ENOENT)
+	}
+	if os.Geteuid() == 0 {
+		check(t, os.Chmod(a+"/d/large", 0o600))
+		wantErr(t, asUser(1001, nil, func() error { _, err := os.ReadFile(a + "/d/.dc/where/large"); return err }), unix.EACCES)
+	}
+}

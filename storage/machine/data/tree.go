@@ -1,0 +1,221 @@
+package data
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/storage"
+	"missingos/storage/command"
+)
+
+// noParent is the parent of the top of a tree that is being removed.
+const noParent = 0
+
+// mayEmpty refuses at once what the steps would be refused later, as far as left names reach. It is a courtesy: no command can look at a tree of any size.
+func (o *operation) mayEmpty(dir *command.DataInode, left *int) error {
+	if o.who.GetUid() == 0 || !isDir(dir) || *left == 0 {
+		return nil
+	}
+	entries, err := List(o.tx, inoOf(dir), nil, *left)
+	if err != nil || len(entries) == 0 {
+		return err
+	}
+	*left -= len(entries)
+	if err := need("", dir, o.who, WantRead|WantExec, "list the directory"); err != nil {
+		return err
+	}
+	for _, e := range entries {
+		if err := mayRemove("", dir, e.Inode, o.who); err != nil {
+			return dc.Wrap(err, "", string(e.Name))
+		}
+		if err := o.mayEmpty(e.Inode, left); err != nil {
+			return dc.Wrap(err, "", string(e.Name))
+		}
+	}
+	return nil
+}
+
+// detach queues the removal of top, whose entry in dir is gone. The caller stores dir.
+func (o *operation) detach(dir, top *command.DataInode) {
+	dir.Nlink--
+	top.Parent, top.Ctime = noParent, o.now
+	o.put(top)
+	o.tx.Set(removalKey(inoOf(top)), encode(&command.DataRemoval{Caller: o.who, Parent: dir.Ino, At: top.Ino}))
+	o.tx.Emit(Orphaned{Ino: inoOf(top)})
+}
+
+// A pruner walks a detached tree depth first, as the one who asked for its removal.
+type pruner struct {
+	*operation
+	row *command.DataRemoval
+	top file.Ino
+	dir *command.DataInode // where it is
+}
+
+// prune takes the next file.PruneNames steps of a removal.
+func (o *operation) prune(c *command.DataPrune) (*command.DataResult, error) {
+	p := &pruner{operation: o, top: file.Ino(c.Top), row: &command.DataRemoval{}}
+	b, ok := o.tx.Get(removalKey(p.top))
+	if !ok {
+		return &command.DataResult{}, nil
+	}
+	decode("removal", b, p.row)
+	o.who = p.row.Caller
+	res := p.walk()
+	if res.More {
+		p.row.At = p.dir.Ino
+		o.tx.Set(removalKey(p.top), encode(p.row))
+	} else {
+		o.tx.Delete(removalKey(p.top))
+	}
+	slices.Sort(o.touched)
+	o.touched = slices.Compact(o.touched) // a directory was stored for each of its names
+	return res, nil
+}
+
+func (p *pruner) walk() *command.DataResult {
+	if !p.resume() {
+		return &command.DataResult{}
+	}
+	for range file.PruneNames {
+		name, ino, ok := p.next()
+		switch {
+		case ok:
+			p.visit(name, ino)
+		case inoOf(p.dir) != p.top:
+			p.leave()
+		case empty(p.tx, p.top):
+			p.dir.Nlink = 0
+			p.orphan(p.dir)
+			p.put(p.dir)
+			return &command.DataResult{}
+		case p.row.Refused:
+			p.putBack()
+			return answer(p.dir)
+		default: // names were made behind the walk, by processes that are in the tree
+			p.row.After = nil
+		}
+	}
+	return &command.DataResult{More: true}
+}
+
+// resume finds the directory where the last step ended. Those who are in the tree may have moved it out, or to where the caller cannot go: then the walk
+// begins anew. It is false if there is nothing to walk.
+func (p *pruner) resume() (ok bool) {
+	if p.dir, ok = loadInode(p.tx, file.Ino(p.row.At)); ok && p.dir.Nlink > 0 {
+		for up := range climb(p.tx, p.dir) {
+			if up != p.dir && !may(up, p.who, WantRead|WantExec) {
+				break
+			}
+			if inoOf(up) == p.top {
+				return true
+			}
+		}
+	}
+	p.row.After = nil
+	p.dir, ok = loadInode(p.tx, p.top)
+	return ok
+}
+
+// next gives the entry after the last that was dealt with, if there is one and the caller may see it.
+func (p *pruner) next() (name []byte, _ file.Ino, ok bool) {
+	all := inoKey(kindDentry, inoOf(p.dir), 0)
+	for k, v := range p.tx.Scan(after(all, dentryKey(inoOf(p.dir), p.row.After))) {
+		if !may(p.dir, p.who, WantRead|WantExec) {
+			p.row.Refused = true
+			break
+		}
+		var d command.DataDentry
+		decode("directory entry", v, &d)
+		return bytes.Clone(k[len(all):]), file.Ino(d.Ino), true
+	}
+	return nil, 0, false
+}
+
+// visit removes a file or enters a directory.
+func (p *pruner) visit(name []byte, ino file.Ino) {
+	p.row.After = name
+	in, ok := loadInode(p.tx, ino)
+	switch {
+	case !ok || !knowsName(p.tx, in, inoOf(p.dir), name): // damage: the way back up would lead out of the tree
+		p.row.Refused = true
+	case isDir(in):
+		p.dir, p.row.After = in, nil
+	default:
+		p.remove(name, in)
+	}
+}
+
+// leave goes up from a directory that has been walked, and removes it if it is empty.
+func (p *pruner) leave() {
+	done := p.dir
+	p.dir, _ = loadInode(p.tx, file.Ino(done.Parent)) // resume or visit has seen it
+	p.row.After = done.Name
+	if empty(p.tx, inoOf(done)) {
+		p.remove(done.Name, done)
+	}
+}
+
+func (p *pruner) remove(name []byte, in *command.DataInode) {
+	if mayRemove("", p.dir, in, p.who) != nil {
+		p.row.Refused = true
+		return
+	}
+	p.tx.Delete(dentryKey(inoOf(p.dir), name))
+	p.lose(p.dir, name, in, &command.DataResult{})
+	p.touch(p.dir)
+	p.put(p.dir)
+}
+
+// putBack gives what is left of the tree its name again, as `rm -rf` would have left it.
+func (p *pruner) putBack() {
+	home, err := liveDir(p.tx, "", file.Ino(p.row.Parent))
+	if err != nil || inoOf(topOf(p.tx, home)) != file.Root {
+		home = p.lostAndFound()
+	}
+	p.adopt(home, p.dir.Name, p.dir)
+}
+
+// adopt enters in, which has no name, in dir: as name, or if that is taken as something that begins like it. It stores both.
+func (o *operation) adopt(dir *command.DataInode, name []byte, in *command.DataInode) {
+	const suffixBytes = len(".") + 16
+	stem := name[:min(len(name), dc.MaxNameBytes-suffixBytes)]
+	for n := uint64(o.now); ; n++ { // from the time on, so that nobody can take a long row of them beforehand
+		if _, taken := loadDentry(o.tx, inoOf(dir), name); !taken {
+			break
+		}
+		name = fmt.Appendf(nil, "%s.%x", stem, n)
+	}
+	if isDir(in) {
+		dir.Nlink++
+	}
+	in.Parent, in.Name, in.Ctime = dir.Ino, name, o.now
+	o.enter(dir, name, in)
+	o.touch(dir)
+	o.put(dir)
+	o.put(in)
+}
+
+// lostAndFound gives the directory for what has no other place. Only root may enter it, for what comes there may have been guarded by the directories
+// above it; anybody can have made one of that name.
+func (o *operation) lostAndFound() *command.DataInode {
+	name := []byte(file.LostAndFound)
+	if d, ok := loadDentry(o.tx, file.Root, name); ok {
+		if in, err := liveDir(o.tx, "", file.Ino(d.Ino)); err == nil && in.Uid == 0 && in.Mode&0o077 == 0 && file.Ino(in.Parent) == file.Root {
+			return in
+		}
+	}
+	root, _ := loadInode(o.tx, file.Root)
+	in := o.newInode(root, &command.DataMake{Mode: file.Dir})
+	in.Mode, in.Nlink, in.Uid, in.Gid, in.Acl, in.DefaultAcl = file.Dir|0o700, dirLinks, 0, 0, nil, nil
+	o.adopt(root, name, in)
+	return in
+}
+
+// Removals lists the tops of up to limit trees that are being removed, after one.
+func Removals(rd storage.Reader, slot uint16, from file.Ino, limit int) []file.Ino {
+	return inosOf(rd, slot, kindRemoval, from, limit)
+}
