@@ -21,7 +21,8 @@ func dataCheckCommand() *Command {
 		Noun: "data", Verb: "check", Short: "check files and blocks of /dc/data, while they are used",
 		Long: "Metadata: every name leads to a file, link counts, extents and sums are right. Blocks: every node has what it should have (missing, few, lost copies; with --read also\n" +
 			"corrupt ones, all blocks are read), and nothing else (surplus, orphan copies; those of the last hour may be of a file being written and are not told).\n" +
-			"With --repair copies are made, put right and deleted, and blocks are checked again when that is done; wrong metadata are only told: please report them.\n" +
+			"With --repair names that lead nowhere go, link counts, parents and sums are put right, and files without a name go to /dc/data/lost+found; copies are made, put right and\n" +
+			"deleted; then all is checked again. Wrong extents and references are only told. No wrong metadata should ever be found: please report them.\n" +
 			"One line a finding: what, where, text.",
 		Example: "dcctl data check\ndcctl data check --read --repair",
 		Exits:   ", 3 something is wrong (with --repair: still), or a node could not be asked",
@@ -64,7 +65,7 @@ func runDataCheck(ctx context.Context, env *Env, opts any, args []string) error 
 	})
 }
 
-// checkData shows one check and counts what it found and did not mend.
+// checkData shows one check and counts what it found.
 func checkData(ctx context.Context, env *Env, c dcpb.AdminClient, q *dcpb.AdminDataCheckRequest) (found int, err error) {
 	stream, err := c.DataCheck(ctx, q)
 	if err != nil {
@@ -78,11 +79,7 @@ func checkData(ctx context.Context, env *Env, c dcpb.AdminClient, q *dcpb.AdminD
 		if err != nil {
 			return found, err
 		}
-		for _, f := range r.Findings {
-			if !f.Mended {
-				found++
-			}
-		}
+		found += len(r.Findings)
 		if env.JSON {
 			if err := writeJSON(env, r); err != nil {
 				return found, err

@@ -5,25 +5,27 @@ import (
 	"encoding/binary"
 	"fmt"
 	"slices"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/storage"
+	"missingos/storage/command"
 	"missingos/storage/machine/data"
 )
 
-// The parts of a check, in their order.
+// The parts of a check, in their order. Entries come before inodes, so that a repair takes no file for lost that has a name which it does not know of.
 const (
-	checkInodes     = "inodes"
 	checkEntries    = "entries"
+	checkInodes     = "inodes"
 	checkReferences = "references"
 	checkBlocks     = "blocks"
 )
 
 // CheckParts lists them.
-func CheckParts() []string { return []string{checkInodes, checkEntries, checkReferences, checkBlocks} }
+func CheckParts() []string { return []string{checkEntries, checkInodes, checkReferences, checkBlocks} }
 
 const (
 	checkPage = 256
@@ -44,7 +46,7 @@ func (s *Service) Check(ctx context.Context, q *dcpb.DataCheckRequest) (*dcpb.Da
 	}
 	switch q.Part {
 	case checkInodes, checkEntries, checkReferences:
-		return checkRows(ctx, r, q)
+		return s.checkRows(ctx, r, q)
 	case checkBlocks:
 		if c == nil {
 			return nil, dc.Errorf(dc.Unsupported, op, "", "nobody cares for the blocks here")
@@ -54,15 +56,15 @@ func (s *Service) Check(ctx context.Context, q *dcpb.DataCheckRequest) (*dcpb.Da
 	return nil, dc.Errorf(dc.Invalid, op, q.Part, "there is no such part")
 }
 
-func checkRows(ctx context.Context, r replica.Replica, q *dcpb.DataCheckRequest) (*dcpb.DataCheckReply, error) {
+func (s *Service) checkRows(ctx context.Context, r replica.Replica, q *dcpb.DataCheckRequest) (*dcpb.DataCheckReply, error) {
 	out := &dcpb.DataCheckReply{}
 	from := uint64(0)
 	if q.Part != checkEntries && len(q.From) == 8 {
 		from = binary.BigEndian.Uint64(q.From)
 	}
+	var found []data.Finding
 	err := r.View(ctx, func(rd storage.Reader) error {
 		var n int
-		var found []data.Finding
 		switch q.Part {
 		case checkInodes:
 			var next file.Ino
@@ -79,12 +81,40 @@ func checkRows(ctx context.Context, r replica.Replica, q *dcpb.DataCheckRequest)
 			}
 		}
 		out.Checked = uint64(n)
-		for _, f := range found {
-			out.Findings = append(out.Findings, &dcpb.DataFinding{What: f.What, Where: f.Where, Text: f.Text})
-		}
 		return nil
 	})
-	return out, err
+	if err != nil {
+		return nil, err
+	}
+	for i, f := range found {
+		told := &dcpb.DataFinding{What: f.What, Where: f.Where, Text: f.Text}
+		switch {
+		case !q.Repair || f.Mend == nil:
+		case i > 0 && f.Mend == found[i-1].Mend:
+			told.Mended = out.Findings[i-1].Mended
+		default:
+			if err := s.mend(ctx, r, f.Mend, told); err != nil {
+				return nil, err
+			}
+		}
+		out.Findings = append(out.Findings, told)
+	}
+	return out, nil
+}
+
+// mend proposes a repair, and notes in its finding what came of it. While that may not be done yet the check goes on, for blocks can be mended nevertheless.
+func (s *Service) mend(ctx context.Context, r replica.Replica, m *command.DataRepair, f *dcpb.DataFinding) error {
+	if err := s.cfg.Repairs(); err != nil {
+		f.Text += "; " + err.Error()
+		return nil
+	}
+	res, err := propose(ctx, r, r.NewID(), &command.DataCommand{Version: data.TreeVersion, Now: time.Now().UnixNano(), Op: &command.DataCommand_Repair{Repair: m}})
+	if err != nil {
+		return err
+	}
+	f.Mended = res.Mended
+	s.cfg.Log.Warn("metadata of files were wrong", "group", r.Group(), "where", f.Where, "what", f.Text, "mended", f.Mended)
+	return nil
 }
 
 // check compares a page of blocks with what the nodes have, and has what is wrong looked at if that is asked for.

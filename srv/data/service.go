@@ -34,8 +34,8 @@ type Config struct {
 	Full func() error
 	// Locks says dc.Unsupported while some node of the cluster knows no locks across nodes. Default: all do.
 	Locks func() error
-	// Trees says dc.Unsupported while some node of the cluster cannot apply commands of data.TreeVersion. Default: all can.
-	Trees func() error
+	// Trees and Repairs say dc.Unsupported while some node of the cluster cannot remove trees, or repair metadata. Default: all can.
+	Trees, Repairs func() error
 	// LockExpiry is how long a mount that has locks may be silent before they are given to others. Default file.LockExpiry.
 	LockExpiry time.Duration
 	// Grace is how long a new leader purges nothing, and how long a silent session keeps its files open. Default file.OpenGrace.
@@ -68,6 +68,9 @@ func New(cfg Config) *Service {
 	}
 	if cfg.Trees == nil {
 		cfg.Trees = func() error { return nil }
+	}
+	if cfg.Repairs == nil {
+		cfg.Repairs = func() error { return nil }
 	}
 	if cfg.Grace == 0 {
 		cfg.Grace = file.OpenGrace

@@ -11,8 +11,6 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
-	"missingos/srv/replica"
-	"missingos/srv/rpc"
 )
 
 func TestTheNextLeaderFinishesTheRemovalOfATree(t *testing.T) {
@@ -40,12 +38,8 @@ func TestTheNextLeaderFinishesTheRemovalOfATree(t *testing.T) {
 
 func TestTreesAreNotRemovedWhileANodeIsOld(t *testing.T) {
 	s := data.New(data.Config{Trees: func() error { return dc.Errorf(dc.Unsupported, "", "", "") }})
-	m := replica.NewMemory(datatest.Group, s.Kind())
-	defer m.Close()
-	s.SetReplicas(m)
-	h := &dcpb.Header{Group: uint64(datatest.Group), Principal: rpc.PrincipalHeader(dc.System(1))}
-	wait(t, "it is refused", func() bool {
-		_, err := s.RemoveTree(t.Context(), &dcpb.DataUnlinkRequest{Header: h, Parent: uint64(file.Root), Name: []byte("x")})
-		return errors.Is(err, dc.Unsupported)
-	})
+	h := alone(t, s, s.Kind())
+	if _, err := s.RemoveTree(t.Context(), &dcpb.DataUnlinkRequest{Header: h, Parent: uint64(file.Root), Name: []byte("x")}); !errors.Is(err, dc.Unsupported) {
+		t.Errorf("got %v, want %v", err, dc.Unsupported)
+	}
 }

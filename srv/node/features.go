@@ -23,6 +23,7 @@ var (
 	kvHistory     = feature{"the history of tables, and merging their ranges", dc.Version{0, 6, 0}}
 	jobCell       = feature{"jobs as they are since 0.6", dc.Version{0, 6, 0}}
 	removedTrees  = feature{"removal of trees in /dc/data", dc.Version{0, 7, 0}}
+	mendedFiles   = feature{"repairs of the metadata of /dc/data", dc.Version{0, 7, 0}}
 )
 
 // allows says dc.Unsupported while some node of the cluster runs a version that does not know f.

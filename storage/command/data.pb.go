@@ -26,7 +26,7 @@ const (
 
 type DataCommand struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1, or 4: removal of trees, or 3: locks of files, or 2: access control lists, files without names, clones, security attributes, and set-id bits of files that are not regular.
+	// 1, or 4: removal of trees and repairs, or 3: locks of files, or 2: access control lists, files without names, clones, security attributes, and set-id bits of files that are not regular.
 	Version uint32 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	// Who asks; the machine checks permissions at apply.
 	Caller *DataCaller `protobuf:"bytes,2,opt,name=caller,proto3" json:"caller,omitempty"`
@@ -51,6 +51,7 @@ type DataCommand struct {
 	//	*DataCommand_LockEpoch
 	//	*DataCommand_LockSession
 	//	*DataCommand_Prune
+	//	*DataCommand_Repair
 	Op            isDataCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -265,6 +266,15 @@ func (x *DataCommand) GetPrune() *DataPrune {
 	return nil
 }
 
+func (x *DataCommand) GetRepair() *DataRepair {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Repair); ok {
+			return x.Repair
+		}
+	}
+	return nil
+}
+
 type isDataCommand_Op interface {
 	isDataCommand_Op()
 }
@@ -333,6 +343,10 @@ type DataCommand_Prune struct {
 	Prune *DataPrune `protobuf:"bytes,60,opt,name=prune,proto3,oneof"` // version 4
 }
 
+type DataCommand_Repair struct {
+	Repair *DataRepair `protobuf:"bytes,61,opt,name=repair,proto3,oneof"` // version 4
+}
+
 func (*DataCommand_Make) isDataCommand_Op() {}
 
 func (*DataCommand_Link) isDataCommand_Op() {}
@@ -364,6 +378,8 @@ func (*DataCommand_LockEpoch) isDataCommand_Op() {}
 func (*DataCommand_LockSession) isDataCommand_Op() {}
 
 func (*DataCommand_Prune) isDataCommand_Op() {}
+
+func (*DataCommand_Repair) isDataCommand_Op() {}
 
 type DataCaller struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1369,6 +1385,93 @@ func (x *DataPurge) GetInos() []uint64 {
 	return nil
 }
 
+// DataRepair mends one thing that a check has found: the sums if was is set, else an entry of the directory ino if name is, else the inode ino.
+type DataRepair struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Ino   uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
+	Name  []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// Of a directory: how many it had at that version.
+	Subdirectories uint32 `protobuf:"varint,3,opt,name=subdirectories,proto3" json:"subdirectories,omitempty"`
+	DirVersion     uint64 `protobuf:"varint,4,opt,name=dir_version,json=dirVersion,proto3" json:"dir_version,omitempty"`
+	// What the sums said when they were counted, and what came out.
+	Was           *DataUsage `protobuf:"bytes,5,opt,name=was,proto3" json:"was,omitempty"`
+	Is            *DataUsage `protobuf:"bytes,6,opt,name=is,proto3" json:"is,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataRepair) Reset() {
+	*x = DataRepair{}
+	mi := &file_data_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataRepair) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataRepair) ProtoMessage() {}
+
+func (x *DataRepair) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataRepair.ProtoReflect.Descriptor instead.
+func (*DataRepair) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *DataRepair) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataRepair) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *DataRepair) GetSubdirectories() uint32 {
+	if x != nil {
+		return x.Subdirectories
+	}
+	return 0
+}
+
+func (x *DataRepair) GetDirVersion() uint64 {
+	if x != nil {
+		return x.DirVersion
+	}
+	return 0
+}
+
+func (x *DataRepair) GetWas() *DataUsage {
+	if x != nil {
+		return x.Was
+	}
+	return nil
+}
+
+func (x *DataRepair) GetIs() *DataUsage {
+	if x != nil {
+		return x.Is
+	}
+	return nil
+}
+
 // DataForget says that nodes have deleted blocks, or that nobody will.
 type DataForget struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1379,7 +1482,7 @@ type DataForget struct {
 
 func (x *DataForget) Reset() {
 	*x = DataForget{}
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1391,7 +1494,7 @@ func (x *DataForget) String() string {
 func (*DataForget) ProtoMessage() {}
 
 func (x *DataForget) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1404,7 +1507,7 @@ func (x *DataForget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataForget.ProtoReflect.Descriptor instead.
 func (*DataForget) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{15}
+	return file_data_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DataForget) GetBlocks() []*DataGarbage {
@@ -1424,7 +1527,7 @@ type DataGarbage struct {
 
 func (x *DataGarbage) Reset() {
 	*x = DataGarbage{}
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1436,7 +1539,7 @@ func (x *DataGarbage) String() string {
 func (*DataGarbage) ProtoMessage() {}
 
 func (x *DataGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1449,7 +1552,7 @@ func (x *DataGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataGarbage.ProtoReflect.Descriptor instead.
 func (*DataGarbage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{16}
+	return file_data_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DataGarbage) GetNode() uint64 {
@@ -1478,7 +1581,7 @@ type DataRelocate struct {
 
 func (x *DataRelocate) Reset() {
 	*x = DataRelocate{}
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1490,7 +1593,7 @@ func (x *DataRelocate) String() string {
 func (*DataRelocate) ProtoMessage() {}
 
 func (x *DataRelocate) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1503,7 +1606,7 @@ func (x *DataRelocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRelocate.ProtoReflect.Descriptor instead.
 func (*DataRelocate) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{17}
+	return file_data_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DataRelocate) GetMoves() []*DataMove {
@@ -1532,7 +1635,7 @@ type DataMove struct {
 
 func (x *DataMove) Reset() {
 	*x = DataMove{}
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1544,7 +1647,7 @@ func (x *DataMove) String() string {
 func (*DataMove) ProtoMessage() {}
 
 func (x *DataMove) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1557,7 +1660,7 @@ func (x *DataMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMove.ProtoReflect.Descriptor instead.
 func (*DataMove) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{18}
+	return file_data_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DataMove) GetBlock() []byte {
@@ -1603,7 +1706,7 @@ type DataClone struct {
 
 func (x *DataClone) Reset() {
 	*x = DataClone{}
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1615,7 +1718,7 @@ func (x *DataClone) String() string {
 func (*DataClone) ProtoMessage() {}
 
 func (x *DataClone) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1628,7 +1731,7 @@ func (x *DataClone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataClone.ProtoReflect.Descriptor instead.
 func (*DataClone) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{19}
+	return file_data_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DataClone) GetFrom() uint64 {
@@ -1675,7 +1778,7 @@ type DataLockEpoch struct {
 
 func (x *DataLockEpoch) Reset() {
 	*x = DataLockEpoch{}
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1687,7 +1790,7 @@ func (x *DataLockEpoch) String() string {
 func (*DataLockEpoch) ProtoMessage() {}
 
 func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1700,7 +1803,7 @@ func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockEpoch.ProtoReflect.Descriptor instead.
 func (*DataLockEpoch) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{20}
+	return file_data_proto_rawDescGZIP(), []int{21}
 }
 
 // DataLockSession registers a mount's session, or drops it.
@@ -1715,7 +1818,7 @@ type DataLockSession struct {
 
 func (x *DataLockSession) Reset() {
 	*x = DataLockSession{}
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1727,7 +1830,7 @@ func (x *DataLockSession) String() string {
 func (*DataLockSession) ProtoMessage() {}
 
 func (x *DataLockSession) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1740,7 +1843,7 @@ func (x *DataLockSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockSession.ProtoReflect.Descriptor instead.
 func (*DataLockSession) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{21}
+	return file_data_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DataLockSession) GetSession() uint64 {
@@ -1774,13 +1877,14 @@ type DataResult struct {
 	Gone          uint64                 `protobuf:"varint,5,opt,name=gone,proto3" json:"gone,omitempty"`           // the inode whose last name was removed, if any
 	Moved         []bool                 `protobuf:"varint,20,rep,packed,name=moved,proto3" json:"moved,omitempty"` // of a relocation: which moves took place
 	Epoch         uint64                 `protobuf:"varint,21,opt,name=epoch,proto3" json:"epoch,omitempty"`        // of locks, as of DataLockEpoch
+	Mended        bool                   `protobuf:"varint,22,opt,name=mended,proto3" json:"mended,omitempty"`      // of a repair; if not, things have changed since the check
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataResult) Reset() {
 	*x = DataResult{}
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1792,7 +1896,7 @@ func (x *DataResult) String() string {
 func (*DataResult) ProtoMessage() {}
 
 func (x *DataResult) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1805,7 +1909,7 @@ func (x *DataResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataResult.ProtoReflect.Descriptor instead.
 func (*DataResult) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{22}
+	return file_data_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DataResult) GetInode() *DataInode {
@@ -1857,6 +1961,13 @@ func (x *DataResult) GetEpoch() uint64 {
 	return 0
 }
 
+func (x *DataResult) GetMended() bool {
+	if x != nil {
+		return x.Mended
+	}
+	return false
+}
+
 // DataInode is the stored inode.
 type DataInode struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
@@ -1892,7 +2003,7 @@ type DataInode struct {
 
 func (x *DataInode) Reset() {
 	*x = DataInode{}
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1904,7 +2015,7 @@ func (x *DataInode) String() string {
 func (*DataInode) ProtoMessage() {}
 
 func (x *DataInode) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1917,7 +2028,7 @@ func (x *DataInode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataInode.ProtoReflect.Descriptor instead.
 func (*DataInode) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{23}
+	return file_data_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DataInode) GetIno() uint64 {
@@ -2105,7 +2216,7 @@ type DataDentry struct {
 
 func (x *DataDentry) Reset() {
 	*x = DataDentry{}
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2117,7 +2228,7 @@ func (x *DataDentry) String() string {
 func (*DataDentry) ProtoMessage() {}
 
 func (x *DataDentry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2130,7 +2241,7 @@ func (x *DataDentry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDentry.ProtoReflect.Descriptor instead.
 func (*DataDentry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{24}
+	return file_data_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DataDentry) GetIno() uint64 {
@@ -2161,7 +2272,7 @@ type DataRemoval struct {
 
 func (x *DataRemoval) Reset() {
 	*x = DataRemoval{}
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2173,7 +2284,7 @@ func (x *DataRemoval) String() string {
 func (*DataRemoval) ProtoMessage() {}
 
 func (x *DataRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2186,7 +2297,7 @@ func (x *DataRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoval.ProtoReflect.Descriptor instead.
 func (*DataRemoval) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{25}
+	return file_data_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DataRemoval) GetCaller() *DataCaller {
@@ -2235,7 +2346,7 @@ type DataExtent struct {
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2247,7 +2358,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2260,7 +2371,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{26}
+	return file_data_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DataExtent) GetLen() int64 {
@@ -2295,7 +2406,7 @@ type DataBlock struct {
 
 func (x *DataBlock) Reset() {
 	*x = DataBlock{}
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2307,7 +2418,7 @@ func (x *DataBlock) String() string {
 func (*DataBlock) ProtoMessage() {}
 
 func (x *DataBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2320,7 +2431,7 @@ func (x *DataBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBlock.ProtoReflect.Descriptor instead.
 func (*DataBlock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{27}
+	return file_data_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DataBlock) GetRefs() uint32 {
@@ -2354,7 +2465,7 @@ type DataLocks struct {
 
 func (x *DataLocks) Reset() {
 	*x = DataLocks{}
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2366,7 +2477,7 @@ func (x *DataLocks) String() string {
 func (*DataLocks) ProtoMessage() {}
 
 func (x *DataLocks) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2379,7 +2490,7 @@ func (x *DataLocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocks.ProtoReflect.Descriptor instead.
 func (*DataLocks) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{28}
+	return file_data_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DataLocks) GetEpoch() uint64 {
@@ -2400,7 +2511,7 @@ type DataUsage struct {
 
 func (x *DataUsage) Reset() {
 	*x = DataUsage{}
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2412,7 +2523,7 @@ func (x *DataUsage) String() string {
 func (*DataUsage) ProtoMessage() {}
 
 func (x *DataUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2425,7 +2536,7 @@ func (x *DataUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUsage.ProtoReflect.Descriptor instead.
 func (*DataUsage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{29}
+	return file_data_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DataUsage) GetInodes() int64 {
@@ -2454,7 +2565,7 @@ var File_data_proto protoreflect.FileDescriptor
 const file_data_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"data.proto\x12\rdc.command.v1\"\x82\b\n" +
+	"data.proto\x12\rdc.command.v1\"\xb7\b\n" +
 	"\vDataCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x121\n" +
 	"\x06caller\x18\x02 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x10\n" +
@@ -2477,7 +2588,8 @@ const file_data_proto_rawDesc = "" +
 	"\n" +
 	"lock_epoch\x182 \x01(\v2\x1c.dc.command.v1.DataLockEpochH\x00R\tlockEpoch\x12C\n" +
 	"\flock_session\x183 \x01(\v2\x1e.dc.command.v1.DataLockSessionH\x00R\vlockSession\x120\n" +
-	"\x05prune\x18< \x01(\v2\x18.dc.command.v1.DataPruneH\x00R\x05pruneB\x04\n" +
+	"\x05prune\x18< \x01(\v2\x18.dc.command.v1.DataPruneH\x00R\x05prune\x123\n" +
+	"\x06repair\x18= \x01(\v2\x19.dc.command.v1.DataRepairH\x00R\x06repairB\x04\n" +
 	"\x02op\"H\n" +
 	"\n" +
 	"DataCaller\x12\x10\n" +
@@ -2570,7 +2682,16 @@ const file_data_proto_rawDesc = "" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\"\x1f\n" +
 	"\tDataPurge\x12\x12\n" +
-	"\x04inos\x18\x01 \x03(\x04R\x04inos\"@\n" +
+	"\x04inos\x18\x01 \x03(\x04R\x04inos\"\xd1\x01\n" +
+	"\n" +
+	"DataRepair\x12\x10\n" +
+	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\fR\x04name\x12&\n" +
+	"\x0esubdirectories\x18\x03 \x01(\rR\x0esubdirectories\x12\x1f\n" +
+	"\vdir_version\x18\x04 \x01(\x04R\n" +
+	"dirVersion\x12*\n" +
+	"\x03was\x18\x05 \x01(\v2\x18.dc.command.v1.DataUsageR\x03was\x12(\n" +
+	"\x02is\x18\x06 \x01(\v2\x18.dc.command.v1.DataUsageR\x02is\"@\n" +
 	"\n" +
 	"DataForget\x122\n" +
 	"\x06blocks\x18\x01 \x03(\v2\x1a.dc.command.v1.DataGarbageR\x06blocks\"7\n" +
@@ -2595,7 +2716,7 @@ const file_data_proto_rawDesc = "" +
 	"\x0fDataLockSession\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x04R\asession\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x12\n" +
-	"\x04drop\x18\x03 \x01(\bR\x04drop\"\xc2\x01\n" +
+	"\x04drop\x18\x03 \x01(\bR\x04drop\"\xda\x01\n" +
 	"\n" +
 	"DataResult\x12.\n" +
 	"\x05inode\x18\x01 \x01(\v2\x18.dc.command.v1.DataInodeR\x05inode\x12\x18\n" +
@@ -2604,7 +2725,8 @@ const file_data_proto_rawDesc = "" +
 	"\x04more\x18\x04 \x01(\bR\x04more\x12\x12\n" +
 	"\x04gone\x18\x05 \x01(\x04R\x04gone\x12\x14\n" +
 	"\x05moved\x18\x14 \x03(\bR\x05moved\x12\x14\n" +
-	"\x05epoch\x18\x15 \x01(\x04R\x05epoch\"\xe0\x04\n" +
+	"\x05epoch\x18\x15 \x01(\x04R\x05epoch\x12\x16\n" +
+	"\x06mended\x18\x16 \x01(\bR\x06mended\"\xe0\x04\n" +
 	"\tDataInode\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -2675,7 +2797,7 @@ func file_data_proto_rawDescGZIP() []byte {
 	return file_data_proto_rawDescData
 }
 
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_data_proto_goTypes = []any{
 	(*DataCommand)(nil),     // 0: dc.command.v1.DataCommand
 	(*DataCaller)(nil),      // 1: dc.command.v1.DataCaller
@@ -2692,21 +2814,22 @@ var file_data_proto_goTypes = []any{
 	(*DataSetXattr)(nil),    // 12: dc.command.v1.DataSetXattr
 	(*DataRemoveXattr)(nil), // 13: dc.command.v1.DataRemoveXattr
 	(*DataPurge)(nil),       // 14: dc.command.v1.DataPurge
-	(*DataForget)(nil),      // 15: dc.command.v1.DataForget
-	(*DataGarbage)(nil),     // 16: dc.command.v1.DataGarbage
-	(*DataRelocate)(nil),    // 17: dc.command.v1.DataRelocate
-	(*DataMove)(nil),        // 18: dc.command.v1.DataMove
-	(*DataClone)(nil),       // 19: dc.command.v1.DataClone
-	(*DataLockEpoch)(nil),   // 20: dc.command.v1.DataLockEpoch
-	(*DataLockSession)(nil), // 21: dc.command.v1.DataLockSession
-	(*DataResult)(nil),      // 22: dc.command.v1.DataResult
-	(*DataInode)(nil),       // 23: dc.command.v1.DataInode
-	(*DataDentry)(nil),      // 24: dc.command.v1.DataDentry
-	(*DataRemoval)(nil),     // 25: dc.command.v1.DataRemoval
-	(*DataExtent)(nil),      // 26: dc.command.v1.DataExtent
-	(*DataBlock)(nil),       // 27: dc.command.v1.DataBlock
-	(*DataLocks)(nil),       // 28: dc.command.v1.DataLocks
-	(*DataUsage)(nil),       // 29: dc.command.v1.DataUsage
+	(*DataRepair)(nil),      // 15: dc.command.v1.DataRepair
+	(*DataForget)(nil),      // 16: dc.command.v1.DataForget
+	(*DataGarbage)(nil),     // 17: dc.command.v1.DataGarbage
+	(*DataRelocate)(nil),    // 18: dc.command.v1.DataRelocate
+	(*DataMove)(nil),        // 19: dc.command.v1.DataMove
+	(*DataClone)(nil),       // 20: dc.command.v1.DataClone
+	(*DataLockEpoch)(nil),   // 21: dc.command.v1.DataLockEpoch
+	(*DataLockSession)(nil), // 22: dc.command.v1.DataLockSession
+	(*DataResult)(nil),      // 23: dc.command.v1.DataResult
+	(*DataInode)(nil),       // 24: dc.command.v1.DataInode
+	(*DataDentry)(nil),      // 25: dc.command.v1.DataDentry
+	(*DataRemoval)(nil),     // 26: dc.command.v1.DataRemoval
+	(*DataExtent)(nil),      // 27: dc.command.v1.DataExtent
+	(*DataBlock)(nil),       // 28: dc.command.v1.DataBlock
+	(*DataLocks)(nil),       // 29: dc.command.v1.DataLocks
+	(*DataUsage)(nil),       // 30: dc.command.v1.DataUsage
 }
 var file_data_proto_depIdxs = []int32{
 	1,  // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
@@ -2720,24 +2843,27 @@ var file_data_proto_depIdxs = []int32{
 	12, // 8: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
 	13, // 9: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
 	14, // 10: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
-	15, // 11: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
-	17, // 12: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
-	19, // 13: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
-	20, // 14: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
-	21, // 15: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
+	16, // 11: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
+	18, // 12: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
+	20, // 13: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
+	21, // 14: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
+	22, // 15: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
 	5,  // 16: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
-	8,  // 17: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
-	9,  // 18: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
-	8,  // 19: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	16, // 20: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
-	18, // 21: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	23, // 22: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	1,  // 23: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	24, // [24:24] is the sub-list for method output_type
-	24, // [24:24] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	15, // 17: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
+	8,  // 18: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
+	9,  // 19: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
+	8,  // 20: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
+	30, // 21: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
+	30, // 22: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
+	17, // 23: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
+	19, // 24: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
+	24, // 25: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	1,  // 26: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	27, // [27:27] is the sub-list for method output_type
+	27, // [27:27] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -2762,6 +2888,7 @@ func file_data_proto_init() {
 		(*DataCommand_LockEpoch)(nil),
 		(*DataCommand_LockSession)(nil),
 		(*DataCommand_Prune)(nil),
+		(*DataCommand_Repair)(nil),
 	}
 	file_data_proto_msgTypes[2].OneofWrappers = []any{}
 	file_data_proto_msgTypes[7].OneofWrappers = []any{}
@@ -2771,7 +2898,7 @@ func file_data_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   30,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"missingos/srv/dc/file"
 	"missingos/storage"
@@ -15,16 +16,18 @@ type Finding struct {
 	What  string // links, entry, extents, references, usage
 	Where string
 	Text  string
+	Mend  *command.DataRepair // what puts it right; nil: nothing can. Findings in a row may share one.
 }
 
 // A checker gathers findings.
 type checker struct {
 	rd    storage.Reader
+	mend  *command.DataRepair // of what is being looked at
 	found []Finding
 }
 
 func (c *checker) find(what, where, format string, args ...any) {
-	c.found = append(c.found, Finding{what, where, fmt.Sprintf(format, args...)})
+	c.found = append(c.found, Finding{what, where, fmt.Sprintf(format, args...), c.mend})
 }
 
 // CheckInodes checks up to limit inodes after one: their names, link counts and extents. next is the last one looked at, 0 when there is no more.
@@ -49,43 +52,100 @@ func CheckInodes(rd storage.Reader, slot uint16, from file.Ino, limit int) (next
 	return next, len(page), c.found
 }
 
+// A link is the place of an entry.
+type link struct {
+	dir  file.Ino
+	name []byte
+}
+
+// linkOf gives the name that an inode holds itself.
+func linkOf(in *command.DataInode) link { return link{file.Ino(in.Parent), in.Name} }
+
+func (l link) equal(o link) bool { return l.dir == o.dir && bytes.Equal(l.name, o.name) }
+
+// names tells whether there is an entry for in.
+func (l link) names(rd storage.Reader, in *command.DataInode) bool {
+	d, ok := loadDentry(rd, l.dir, l.name)
+	return ok && d.Ino == in.Ino
+}
+
+// backLinks gives the names that rows say an inode has.
+func backLinks(rd storage.Reader, ino file.Ino) (all []link) {
+	p := inoKey(kindLink, ino, 0)
+	span := prefix(p)
+	span.KeysOnly = true
+	for k := range rd.Scan(span) {
+		all = append(all, link{file.Ino(binary.BigEndian.Uint64(k[len(p):])), bytes.Clone(k[len(p)+8:])})
+	}
+	return all
+}
+
+// needsNoName tells the root, and the top of a tree that is being removed.
+func needsNoName(rd storage.Reader, dir file.Ino) bool {
+	_, detached := rd.Get(removalKey(dir))
+	return detached || dir == file.Root
+}
+
+// inLoop tells whether a directory other than the root is among its own ancestors.
+func inLoop(rd storage.Reader, dir *command.DataInode) bool {
+	top := topOf(rd, dir)
+	return inoOf(top) != file.Root && top.Parent == dir.Ino
+}
+
 // names checks that an inode has as many names as it counts.
 func (c *checker) names(in *command.DataInode) {
 	ino := inoOf(in)
+	c.mend = &command.DataRepair{Ino: in.Ino}
+	defer func() { c.mend = nil }()
 	switch {
 	case in.Nlink == 0:
 		if _, ok := c.rd.Get(orphanKey(ino)); !ok {
 			c.find("links", ino.String(), "it has no name and does not wait to be deleted")
 		}
 	case isDir(in):
-		if want := dirLinks + c.subdirectories(ino); in.Nlink != want {
-			c.find("links", ino.String(), "the directory counts %d links, %d would be right", in.Nlink, want)
-		}
-		if _, detached := c.rd.Get(removalKey(ino)); ino != file.Root && !detached {
-			c.named(in, file.Ino(in.Parent), in.Name)
-		}
-	case in.Nlink == 1:
-		c.named(in, file.Ino(in.Parent), in.Name)
+		c.dirNames(in)
 	default:
-		p := inoKey(kindLink, ino, 0)
-		span := prefix(p)
-		span.KeysOnly = true
-		var links [][]byte
-		for k := range c.rd.Scan(span) {
-			links = append(links, bytes.Clone(k[len(p):]))
-		}
-		if len(links) != int(in.Nlink) {
-			c.find("links", ino.String(), "it counts %d links and has %d", in.Nlink, len(links))
-		}
-		for _, l := range links {
-			c.named(in, file.Ino(binary.BigEndian.Uint64(l)), l[8:])
-		}
+		c.fileNames(in)
 	}
 }
 
-func (c *checker) named(in *command.DataInode, dir file.Ino, name []byte) {
-	if d, ok := loadDentry(c.rd, dir, name); !ok || d.Ino != in.Ino {
-		c.find("entry", inoOf(in).String(), "%s has no entry %q for it", dir, name)
+func (c *checker) dirNames(dir *command.DataInode) {
+	ino := inoOf(dir)
+	c.mend.Subdirectories, c.mend.DirVersion = c.subdirectories(ino), dir.Version
+	if want := dirLinks + c.mend.Subdirectories; dir.Nlink != want {
+		c.find("links", ino.String(), "the directory counts %d links, %d would be right", dir.Nlink, want)
+	}
+	if ino == file.Root && dir.Parent != dir.Ino {
+		c.find("entry", ino.String(), "the root has the parent %d", dir.Parent)
+	}
+	if needsNoName(c.rd, ino) {
+		return
+	}
+	c.named(dir, linkOf(dir))
+	if inLoop(c.rd, dir) {
+		c.find("entry", ino.String(), "the directory lies in itself")
+	}
+}
+
+func (c *checker) fileNames(in *command.DataInode) {
+	links, own := backLinks(c.rd, inoOf(in)), linkOf(in)
+	if len(links) == 0 && in.Nlink == 1 {
+		c.named(in, own)
+		return
+	}
+	if len(links) != int(in.Nlink) || in.Nlink == 1 {
+		c.find("links", inoOf(in).String(), "it counts %d links and has rows for %d", in.Nlink, len(links))
+	} else if !slices.ContainsFunc(links, own.equal) {
+		c.find("links", inoOf(in).String(), "%q in %s is none of its links", own.name, own.dir)
+	}
+	for _, l := range links {
+		c.named(in, l)
+	}
+}
+
+func (c *checker) named(in *command.DataInode, l link) {
+	if !l.names(c.rd, in) {
+		c.find("entry", inoOf(in).String(), "%s has no entry %q for it", l.dir, l.name)
 	}
 }
 
@@ -130,10 +190,9 @@ func (c *checker) content(in *command.DataInode) {
 	}
 }
 
-// CheckEntries checks up to limit directory entries after one: that what they name is there and of the type that they say. next is the last one looked at, nil when there
+// CheckEntries checks up to limit directory entries after one: that what they name is there, of the type that they say, and knows of them. next is the last one looked at, nil when there
 // is no more.
 func CheckEntries(rd storage.Reader, slot uint16, from []byte, limit int) (next []byte, n int, found []Finding) {
-	c := &checker{rd: rd}
 	p := key(slot, kindDentry, 0)
 	type row struct {
 		key []byte
@@ -149,23 +208,30 @@ func CheckEntries(rd storage.Reader, slot uint16, from []byte, limit int) (next 
 		page = append(page, row{bytes.Clone(k), d})
 	}
 	for _, r := range page {
-		dir, name := inoIn(r.key), r.key[prefixBytes+8:]
-		where := fmt.Sprintf("%s, %q", dir, name)
-		in, ok := loadInode(rd, file.Ino(r.d.Ino))
-		switch {
-		case !ok:
-			c.find("entry", where, "it names %s, which is not there", file.Ino(r.d.Ino))
-		case in.Mode&file.TypeMask != r.d.Type:
-			c.find("entry", where, "it says type %o, %s has %o", r.d.Type, file.Ino(r.d.Ino), in.Mode&file.TypeMask)
-		}
-		if parent, ok := loadInode(rd, dir); !ok || !isDir(parent) {
-			c.find("entry", where, "its directory is not there")
-		}
+		found = append(found, checkEntry(rd, link{inoIn(r.key), r.key[prefixBytes+8:]}, r.d)...)
 	}
 	if len(page) == limit {
 		next = page[limit-1].key[prefixBytes:]
 	}
-	return next, len(page), c.found
+	return next, len(page), found
+}
+
+func checkEntry(rd storage.Reader, l link, d *command.DataDentry) []Finding {
+	c := &checker{rd: rd, mend: &command.DataRepair{Ino: uint64(l.dir), Name: l.name}}
+	where, ino := fmt.Sprintf("%s, %q", l.dir, l.name), file.Ino(d.Ino)
+	in, ok := loadInode(rd, ino)
+	switch {
+	case !ok:
+		c.find("entry", where, "it names %s, which is not there", ino)
+	case in.Mode&file.TypeMask != d.Type:
+		c.find("entry", where, "it says type %o, %s has %o", d.Type, ino, in.Mode&file.TypeMask)
+	case !knowsName(rd, in, l.dir, l.name):
+		c.find("entry", where, "%s does not count it among its names", ino)
+	}
+	if _, err := liveDir(rd, "", l.dir); err != nil {
+		c.find("entry", where, "its directory is not there")
+	}
+	return c.found
 }
 
 // CheckReferences checks, for one of a number of parts of all blocks, that each counts the extents that lie in it, and, in the first, that the sums over all inodes are right. It
@@ -210,7 +276,21 @@ func (c *checker) usage(slot uint16) {
 		}
 		size += in.Allocated
 	}
+	c.mend = &command.DataRepair{Was: u, Is: &command.DataUsage{Inodes: inodes, Bytes: size}}
+	if last := lastSeq(c.rd, slot); u.Seq < last {
+		c.find("usage", fmt.Sprintf("slot %d", slot), "it would give out numbers from %d on, and %d is in use", u.Seq+1, last)
+	}
 	if u.Inodes != inodes || u.Bytes != size {
 		c.find("usage", fmt.Sprintf("slot %d", slot), "it counts %d files and %d bytes, there are %d and %d", u.Inodes, u.Bytes, inodes, size)
 	}
+}
+
+// lastSeq gives the highest sequence number among a slot's inodes.
+func lastSeq(rd storage.Reader, slot uint16) uint64 {
+	span := prefix(key(slot, kindInode, 0))
+	span.Reverse, span.KeysOnly = true, true
+	for k := range rd.Scan(span) {
+		return uint64(inoIn(k)) & (1<<file.SeqBits - 1)
+	}
+	return 0
 }

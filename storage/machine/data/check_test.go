@@ -2,6 +2,7 @@ package data
 
 import (
 	"iter"
+	"slices"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -12,21 +13,31 @@ import (
 )
 
 // everything runs all checks over rd, a few rows at a time.
-func everything(rd storage.Reader) (all []Finding) {
+func everything(rd storage.Reader) []Finding {
+	return slices.Concat(allEntries(rd), allInodes(rd), allReferences(rd))
+}
+
+func allInodes(rd storage.Reader) (all []Finding) {
 	for from := file.Ino(0); ; {
 		next, _, found := CheckInodes(rd, 0, from, 3)
 		all = append(all, found...)
 		if from = next; next == 0 {
-			break
+			return all
 		}
 	}
+}
+
+func allEntries(rd storage.Reader) (all []Finding) {
 	for from := []byte(nil); ; {
 		next, _, found := CheckEntries(rd, 0, from, 3)
 		all = append(all, found...)
 		if from = next; next == nil {
-			break
+			return all
 		}
 	}
+}
+
+func allReferences(rd storage.Reader) (all []Finding) {
 	for part := range 3 {
 		_, found := CheckReferences(rd, 0, part, 3)
 		all = append(all, found...)

@@ -11,7 +11,7 @@ import (
 )
 
 // Commands of [FirstVersion] keep their meaning for ever. [Version] is what commands about files are proposed in; [LockVersion] is for what keeps account of
-// locks, [TreeVersion] for the removal of trees.
+// locks, [TreeVersion] for the removal of trees and for repairs.
 const (
 	FirstVersion = 1
 	Version      = 2
@@ -25,7 +25,7 @@ func Needs(c *command.DataCommand) uint32 {
 	switch op := c.Op.(type) {
 	case *command.DataCommand_LockEpoch, *command.DataCommand_LockSession:
 		return LockVersion
-	case *command.DataCommand_Prune:
+	case *command.DataCommand_Prune, *command.DataCommand_Repair:
 		return TreeVersion
 	case *command.DataCommand_Unlink:
 		if op.Unlink.Tree {
@@ -115,6 +115,8 @@ func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
 		return o.purge(op.Purge)
 	case *command.DataCommand_Prune:
 		return o.prune(op.Prune)
+	case *command.DataCommand_Repair:
+		return o.repair(op.Repair)
 	case *command.DataCommand_Forget:
 		return o.forget(op.Forget)
 	case *command.DataCommand_Relocate:

@@ -35,7 +35,7 @@ func climb(rd storage.Reader, dir *command.DataInode) iter.Seq[*command.DataInod
 	return func(yield func(*command.DataInode) bool) {
 		seen := map[uint64]bool{}
 		for at, ok := dir, true; ok && yield(at); at, ok = loadInode(rd, file.Ino(at.Parent)) {
-			if seen[at.Ino] = true; seen[at.Parent] { // the root is its own parent
+			if seen[at.Ino] = true; seen[at.Parent] || inoOf(at) == file.Root {
 				return
 			}
 		}

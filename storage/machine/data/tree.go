@@ -204,7 +204,7 @@ func (o *operation) adopt(dir *command.DataInode, name []byte, in *command.DataI
 func (o *operation) lostAndFound() *command.DataInode {
 	name := []byte(file.LostAndFound)
 	if d, ok := loadDentry(o.tx, file.Root, name); ok {
-		if in, err := liveDir(o.tx, "", file.Ino(d.Ino)); err == nil && in.Uid == 0 && in.Mode&0o077 == 0 && file.Ino(in.Parent) == file.Root {
+		if in, err := liveDir(o.tx, "", file.Ino(d.Ino)); err == nil && in.Uid == 0 && in.Mode&0o077 == 0 && knowsName(o.tx, in, file.Root, name) {
 			return in
 		}
 	}

@@ -1,0 +1,89 @@
+package data_test
+
+import (
+	"bytes"
+	"testing"
+	"time"
+
+	"missingos/srv/data"
+	"missingos/srv/data/datatest"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
+	"missingos/srv/replica"
+	"missingos/srv/rpc"
+	"missingos/storage"
+)
+
+// alone has s lead a group without nodes or clients, and gives the header of root's requests.
+func alone(t *testing.T, s *data.Service, kind replica.Kind) *dcpb.Header {
+	m := replica.NewMemory(datatest.Group, kind)
+	t.Cleanup(m.Close)
+	s.SetReplicas(m)
+	h := &dcpb.Header{Group: uint64(datatest.Group), Principal: rpc.PrincipalHeader(dc.System(1))}
+	wait(t, "it leads", func() bool { _, err := s.Space(t.Context(), &dcpb.DataSpaceRequest{Header: h}); return err == nil })
+	return h
+}
+
+// forgetful is a machine with a fault: it does not write entries of the name "forgotten" in the root.
+type forgetful struct{ storage.Machine }
+
+func (f forgetful) Apply(tx storage.Tx, body []byte) ([]byte, error) {
+	return f.Machine.Apply(forgetfulTx{tx}, body)
+}
+
+type forgetfulTx struct{ storage.Tx }
+
+func (tx forgetfulTx) Set(key, value []byte) {
+	if !bytes.HasSuffix(key, append([]byte{byte(file.Root)}, "forgotten"...)) {
+		tx.Tx.Set(key, value)
+	}
+}
+
+func TestACheckRepairsWhenItIsAskedToAndAllNodesCan(t *testing.T) {
+	var old error = dc.Errorf(dc.Unsupported, "", "", "")
+	s := data.New(data.Config{Lease: 10 * time.Millisecond, Repairs: func() error { return old }})
+	kind := s.Kind()
+	sound := kind.Machine
+	kind.Machine = func() storage.Machine { return forgetful{sound()} }
+	h := alone(t, s, kind)
+	ctx := t.Context()
+	made, err := s.Make(ctx, &dcpb.DataMakeRequest{Header: h, Parent: uint64(file.Root), Name: []byte("forgotten"), Mode: file.Regular})
+	if err != nil {
+		t.Fatal(err)
+	}
+	check := func(repair bool, wantFound, wantMended int) {
+		t.Helper()
+		found, mended := 0, 0
+		for _, part := range data.CheckParts()[:3] {
+			out, err := s.Check(ctx, &dcpb.DataCheckRequest{Header: h, Part: part, Repair: repair})
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, f := range out.Findings {
+				if found++; f.Mended {
+					mended++
+				}
+			}
+		}
+		if found != wantFound || mended != wantMended {
+			t.Fatalf("found %d and mended %d, want %d and %d", found, mended, wantFound, wantMended)
+		}
+	}
+	check(true, 1, 0)
+	old = nil
+	check(false, 1, 0)
+	check(true, 1, 1)
+	check(false, 0, 0)
+	at := uint64(file.Root)
+	for _, name := range []string{file.LostAndFound, "forgotten"} {
+		out, err := s.Lookup(ctx, &dcpb.DataLookupRequest{Header: h, Parent: at, Name: []byte(name)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		at = out.Attr.Ino
+	}
+	if at != made.Attr.Ino {
+		t.Errorf("found is inode %d, want %d", at, made.Attr.Ino)
+	}
+}
