@@ -194,7 +194,7 @@ func (s *Service) purge(ctx context.Context, r replica.Replica, t *term) (clean 
 		}
 		for more := len(inos) > 0; more; {
 			op := &command.DataCommand_Purge{Purge: &command.DataPurge{Inos: inos}}
-			res, err := propose(ctx, r, r.NewID(), &command.DataCommand{Version: data.FirstVersion, Op: op})
+			res, err := propose(ctx, r, r.NewID(), &command.DataCommand{Version: s.purgeVersion(), Op: op})
 			if err != nil {
 				return false, err
 			}
@@ -206,6 +206,14 @@ func (s *Service) purge(ctx context.Context, r replica.Replica, t *term) (clean 
 		}
 	}
 	return false, nil
+}
+
+// purgeVersion is the newest version of a purge that all nodes know: the first can miscount files.
+func (s *Service) purgeVersion() uint32 {
+	if s.cfg.Trees() != nil {
+		return data.FirstVersion
+	}
+	return data.TreeVersion
 }
 
 // collect has nodes delete the blocks that nothing references any more. It tells whether none is left.

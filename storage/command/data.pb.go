@@ -26,7 +26,7 @@ const (
 
 type DataCommand struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1, or 4: removal of trees and repairs, or 3: locks of files, or 2: access control lists, files without names, clones, security attributes, and set-id bits of files that are not regular.
+	// 1, or 4: removal of trees, repairs, and purges that count right, or 3: locks of files, or 2: access control lists, files without names, clones, security attributes, and set-id bits of files that are not regular.
 	Version uint32 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	// Who asks; the machine checks permissions at apply.
 	Caller *DataCaller `protobuf:"bytes,2,opt,name=caller,proto3" json:"caller,omitempty"`

@@ -11,7 +11,7 @@ import (
 )
 
 // Commands of [FirstVersion] keep their meaning for ever. [Version] is what commands about files are proposed in; [LockVersion] is for what keeps account of
-// locks, [TreeVersion] for the removal of trees and for repairs.
+// locks, [TreeVersion] for the removal of trees, repairs and purges.
 const (
 	FirstVersion = 1
 	Version      = 2

@@ -19,8 +19,12 @@ func (o *operation) purge(c *command.DataPurge) (*command.DataResult, error) {
 			o.tx.Delete(orphanKey(ino))
 			continue
 		}
-		if !o.purgeOne(in, &left) {
+		// Earlier versions stored an inode again whose deletion took the step's last row, and so counted it down twice. Their logs must mean what they meant.
+		gone := o.purgeOne(in, &left)
+		if !gone || left <= 0 && o.version < TreeVersion {
 			o.put(in)
+		}
+		if !gone || left <= 0 {
 			return &command.DataResult{More: true}, nil
 		}
 	}
@@ -57,7 +61,7 @@ func (o *operation) purgeOne(in *command.DataInode, left *int) bool {
 	o.tx.Delete(orphanKey(ino))
 	o.space(ino.Slot()).Inodes--
 	*left--
-	return *left > 0
+	return true
 }
 
 func (o *operation) forget(c *command.DataForget) (*command.DataResult, error) {

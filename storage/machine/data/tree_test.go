@@ -289,3 +289,27 @@ func TestPruningTakesAllOfATreeAndNothingElse(t *testing.T) {
 		}
 	})
 }
+
+func TestAPurgeThatEndsWithAFileCountsItOnce(t *testing.T) {
+	for version, want := range map[uint32]int64{FirstVersion: 0, TreeVersion: 1} { // old logs keep their fault
+		u := user{newWorld(), t, 0}
+		u.fill(u.mk(file.Root, "top", file.Dir|0o755), rowsPerStep)
+		u.must(u.removeTree(file.Root, "top"))
+		u.finish()
+		purge := &command.DataPurge{}
+		u.view(func(rd storage.Reader) {
+			for _, ino := range Orphans(rd, 0, 0, 2*rowsPerStep) {
+				purge.Inos = append(purge.Inos, uint64(ino))
+			}
+		})
+		for range 2 {
+			_, err := u.run.Apply(encode(&command.DataCommand{Version: version, Op: &command.DataCommand_Purge{Purge: purge}}))
+			u.must(nil, err)
+		}
+		u.view(func(rd storage.Reader) {
+			if got, _ := Usage(rd, 0); got != want {
+				t.Errorf("version %d: %d inodes are counted, want %d", version, got, want)
+			}
+		})
+	}
+}
