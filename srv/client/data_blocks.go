@@ -173,14 +173,14 @@ func (d *Data) WriteBlock(ctx context.Context, ino file.Ino, data []byte) (l fil
 	return l, err
 }
 
-// persist repeats an attempt while it finds too few nodes and ctx lasts. One refusal proves little: a connection to a node that has just come back refuses
+// persist repeats an attempt while it finds too few nodes, or no leader, and ctx lasts. One refusal proves little: a connection to a node that has just come back refuses
 // every call at once until it dials again, up to a second later.
 func persist(ctx context.Context, attempt func(context.Context) error) error {
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
 	for backoff := firstBackoff; ; backoff = min(2*backoff, maxBackoff) {
 		err := attempt(ctx)
-		if err == nil || dc.KindOf(err) != dc.Unavailable {
+		if err == nil || !retriable(err) {
 			return err
 		}
 		if ended := sleep(ctx, backoff); ended != nil {

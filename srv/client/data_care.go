@@ -221,10 +221,16 @@ func (d *Data) Care(ctx context.Context) (out *dcpb.DataCareReply, err error) {
 
 // Check checks a page of one part of the metadata or of the blocks on the leader; from is what the last answer's Next was.
 func (d *Data) Check(ctx context.Context, q *dcpb.DataCheckRequest) (out *dcpb.DataCheckReply, err error) {
-	err = d.query(ctx, file.Root, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
-		q.Header = h
-		out, err = s.Check(ctx, q)
-		return err
+	g, err := d.group(file.Root)
+	if err != nil {
+		return nil, err
+	}
+	err = persist(ctx, func(ctx context.Context) error { // not a query: that would begin a long page anew every few seconds, and never end it
+		return d.c.Stream(ctx, g, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
+			q.Header = h
+			out, err = dcpb.NewDataClient(cc).Check(ctx, q)
+			return err
+		})
 	})
 	return out, err
 }

@@ -2,6 +2,7 @@ package data_test
 
 import (
 	"bytes"
+	"context"
 	"testing"
 	"time"
 
@@ -85,5 +86,22 @@ func TestACheckRepairsWhenItIsAskedToAndAllNodesCan(t *testing.T) {
 	}
 	if at != made.Attr.Ino {
 		t.Errorf("found is inode %d, want %d", at, made.Attr.Ino)
+	}
+}
+
+// Counting all references is one call, however many files there are.
+func TestAPageOfACheckHasAllOfItsCallersTime(t *testing.T) {
+	var left time.Duration
+	c := datatest.New(t, 1, datatest.Through(func(ctx context.Context, request any, deliver func(context.Context) error) error {
+		if _, ok := request.(*dcpb.DataCheckRequest); ok {
+			at, _ := ctx.Deadline()
+			left = time.Until(at)
+		}
+		return deliver(ctx)
+	}))
+	ctx, cancel := context.WithTimeout(as(t, 1), time.Hour)
+	defer cancel()
+	if _, err := c.Client(1).Check(ctx, &dcpb.DataCheckRequest{Part: "references"}); err != nil || left < time.Minute {
+		t.Errorf("it had %v: %v", left, err)
 	}
 }
