@@ -32,6 +32,7 @@ type held struct {
 	up      []dc.NodeID // nodes that are up and have it
 	bad     []dc.NodeID // nodes that are up and have not, or not as it should be
 	pending []dc.NodeID // nodes that have yet to delete a copy
+	deleted bool        // while its nodes were asked: what they said means nothing
 }
 
 // round goes through all blocks, counts them, and queues what they need.
@@ -150,7 +151,22 @@ func (c *care) page(ctx context.Context, members map[dc.NodeID]Member, from file
 			}
 		}
 	}
-	return page, ctx.Err()
+	return page, cmp.Or(c.markDeleted(page), ctx.Err())
+}
+
+// markDeleted looks again at the rows of blocks that some node has not: files are overwritten and removed while nodes are asked.
+func (c *care) markDeleted(page []held) error {
+	return c.r.Local(func(rd storage.Reader) error {
+		for i, h := range page {
+			if len(h.bad) == 0 {
+				continue
+			}
+			if _, ok := data.Held(rd, 0, h.Block); !ok {
+				page[i] = held{Holding: h.Holding, deleted: true}
+			}
+		}
+		return nil
+	})
 }
 
 // isBad tells whether a copy was read and found bad, and notes that it was met.
@@ -195,6 +211,9 @@ func keep(members map[dc.NodeID]Member, h held) []dc.NodeID {
 }
 
 func (c *care) count(n *counts, h held) {
+	if h.deleted {
+		return
+	}
 	keep := keep(c.members, h)
 	n.blocks++
 	n.bytes += uint64(h.Bytes)

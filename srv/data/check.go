@@ -140,13 +140,16 @@ func (c *care) check(ctx context.Context, q *dcpb.DataCheckRequest) (*dcpb.DataC
 	corrupt := map[file.BadCopy]bool{}
 	if q.Read {
 		c.readAll(ctx, page, corrupt)
+		if err := c.markDeleted(page); err != nil {
+			return nil, err
+		}
 	}
 	out := &dcpb.DataCheckReply{Checked: uint64(len(page))}
 	if len(page) == limit {
 		out.Next = page[limit-1].Block.Bytes()
 	}
 	for _, h := range page {
-		if fs := findings(members, h, corrupt); len(fs) > 0 {
+		if fs := findings(members, h, corrupt); len(fs) > 0 && !h.deleted {
 			out.Findings = append(out.Findings, fs...)
 			if q.Repair {
 				c.note(h.Block, 0)

@@ -3,6 +3,7 @@ package data_test
 import (
 	"bytes"
 	"context"
+	"sync"
 	"testing"
 	"time"
 
@@ -103,5 +104,28 @@ func TestAPageOfACheckHasAllOfItsCallersTime(t *testing.T) {
 	defer cancel()
 	if _, err := c.Client(1).Check(ctx, &dcpb.DataCheckRequest{Part: "references"}); err != nil || left < time.Minute {
 		t.Errorf("it had %v: %v", left, err)
+	}
+}
+
+func TestABlockThatIsDeletedWhileItIsCheckedIsNotLost(t *testing.T) {
+	type checking struct{}
+	var meanwhile func()
+	c := datatest.New(t, 2, datatest.Care(-1), datatest.Through(func(ctx context.Context, request any, deliver func(context.Context) error) error {
+		if _, ok := request.(*dcpb.BlockHaveRequest); ok && ctx.Value(checking{}) != nil {
+			meanwhile()
+		}
+		return deliver(ctx)
+	}))
+	a := create(t, c, "f")
+	old := write(t, c, 1, a.Ino, 0, []byte("old"))
+	meanwhile = sync.OnceFunc(func() {
+		write(t, c, 1, a.Ino, 0, []byte("new"))
+		wait(t, "the block is deleted", func() bool { return c.Store(1).Verify(old.Block) != nil && c.Store(2).Verify(old.Block) != nil })
+	})
+	wait(t, "the nodes are known", func() bool { st, err := c.Client(1).Care(as(t, 1)); return err == nil && len(st.Stores) == 2 })
+	h := &dcpb.Header{Group: uint64(datatest.Group), Principal: rpc.PrincipalHeader(dc.System(1))}
+	out, err := c.Service.Check(context.WithValue(t.Context(), checking{}, true), &dcpb.DataCheckRequest{Header: h, Part: "blocks"})
+	if err != nil || out.Checked != 1 || len(out.Findings) > 0 {
+		t.Errorf("got %v, %v", out, err)
 	}
 }
