@@ -67,7 +67,7 @@ func (t *table) object(row []string) map[string]any {
 		switch column := t.columns[i]; {
 		case word == "-":
 			object[column] = nil
-		case json.Valid([]byte(word)) && column != "job" && column != "node":
+		case json.Valid([]byte(word)) && !slices.Contains([]string{"job", "node", "table", "start", "end"}, column):
 			object[column] = json.RawMessage(word)
 		default:
 			object[column] = word

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -18,9 +19,9 @@ import (
 
 func kvCommands() []*Command {
 	type scanOpts struct {
-		from, to, prefix, format string
-		limit                    int
-		keys, reverse            bool
+		from, to, prefix, format, after, at, match, bounds string
+		limit                                              int
+		keys, reverse                                      bool
 	}
 	return []*Command{
 		listCommand("kv", "kv", "list the tables, or a table's rows", "[TABLE]", "ls /dc/kv/TABLE"),
@@ -33,6 +34,10 @@ func kvCommands() []*Command {
 				fs.StringVar(&o.from, "from", "", "first `key`")
 				fs.StringVar(&o.to, "to", "", "end before this `key`")
 				fs.StringVar(&o.prefix, "prefix", "", "keys with this `prefix` only")
+				fs.StringVar(&o.after, "after", "", "go on after this `key`")
+				fs.StringVar(&o.at, "at", "", "as of this `revision`")
+				fs.StringVar(&o.match, "match", "", "values with this `regexp` only")
+				fs.StringVar(&o.bounds, "range", "", "rows of the ranges between two bounds only: `START/END`")
 				fs.StringVar(&o.format, "format", "json", "json, tsv or binary")
 				fs.IntVar(&o.limit, "limit", 0, "at most so many `rows`")
 				fs.BoolVar(&o.keys, "keys-only", false, "leave out the values")
@@ -45,9 +50,9 @@ func kvCommands() []*Command {
 				}
 				o := opts.(*scanOpts)
 				var q []string
-				for name, v := range map[string]string{"from": o.from, "to": o.to, "prefix": o.prefix, "format": o.format} {
+				for name, v := range map[string]string{"from": o.from, "to": o.to, "prefix": o.prefix, "format": o.format, "after": o.after, "at": o.at, "match": o.match, "range": o.bounds} {
 					if v != "" {
-						q = append(q, name+"="+v)
+						q = append(q, name+"="+strconv.Quote(v))
 					}
 				}
 				if o.limit > 0 {
@@ -67,7 +72,7 @@ func kvCommands() []*Command {
 			},
 		},
 		kvLoad(), kvDump(),
-		kvSplit(),
+		kvSplit(), kvMerge(), kvMove(), kvSpread(), kvTop(),
 	}
 }
 

@@ -34,7 +34,7 @@ func (l *ledger) entry(over *overlay, e Entry) ([]Result, []any) {
 	}
 	l.applied, l.term, l.clock = e.Index, e.Term, max(l.clock, e.Clock)
 	l.answers.begin(over, e.Index, l.clock)
-	t := tx{over: over, clock: l.clock, index: e.Index}
+	t := tx{over: over, fences: l.fences, clock: l.clock, index: e.Index}
 	for i, encoded := range e.Commands {
 		results[i] = l.command(&t, encoded)
 	}

@@ -5,6 +5,7 @@ import (
 	"container/list"
 	"encoding/binary"
 	"fmt"
+	"iter"
 	"slices"
 
 	"missingos/srv/dc"
@@ -62,16 +63,24 @@ func (f *fences) check(over *overlay, want dc.Fence, clock int64) error {
 			return dc.Errorf(dc.NoSpace, "fence", want.Lock, "the group remembers the tokens of %d other locks (MaxFences) that it may not forget yet: write under fewer locks, or wait up to %v",
 				len(f.known), 2*dc.DedupeWindow)
 		}
-		have = &fence{lock: want.Lock}
 	case want.Token < have.token:
 		return dc.Errorf(dc.Stale, "fence", want.Lock, "the write came under fencing token %d, but the lock has been taken since, under %d", want.Token, have.token)
 	case want.Token == have.token:
 		return nil
 	}
+	f.note(over, want, clock)
+	return nil
+}
+
+// note takes a token as the greatest of its lock.
+func (f *fences) note(over *overlay, want dc.Fence, clock int64) {
+	have := f.known[want.Lock]
+	if have == nil {
+		have = &fence{lock: want.Lock}
+	}
 	have.token, have.clock = want.Token, clock
 	f.keep(have)
 	over.set([]byte(fencePrefix+want.Lock), binary.AppendVarint(binary.AppendUvarint(nil, have.token), have.clock))
-	return nil
 }
 
 // keep puts have, which is as young as any, behind all.
@@ -118,6 +127,18 @@ func (f *fences) load(base Reader) error {
 		f.keep(have)
 	}
 	return nil
+}
+
+// Fences yields the greatest token that a shard has seen of each lock, in the order of their paths, from one on. rd must be a view's, not a [Tx].
+func Fences(rd Reader, from string) iter.Seq[dc.Fence] {
+	return func(yield func(dc.Fence) bool) {
+		for key, value := range rd.(machineView).base.Scan(Span{Start: []byte(fencePrefix + from), End: []byte(fenceEnd)}) {
+			d := decoder{b: value}
+			if !yield(dc.Fence{Lock: string(key[len(fencePrefix):]), Token: d.uvarint()}) {
+				return
+			}
+		}
+	}
 }
 
 // Fence is the greatest fencing token of a lock that the state has seen; zero for none.

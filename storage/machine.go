@@ -34,6 +34,8 @@ type Tx interface {
 	Append(id segment.ID, parts ...[]byte) (lengthBytes uint64)
 	// DropSegment removes a segment, if there is one. Its id is not used again.
 	DropSegment(id segment.ID)
+	// Fence makes the shard know a fencing token, unless it knows a greater one: for rows that come from another shard, see [Fences].
+	Fence(f dc.Fence)
 	// Clock is the leader's hybrid logical clock carried by the entry: Unix milliseconds, never going back.
 	// It is the only time a machine may know.
 	Clock() int64

@@ -104,6 +104,7 @@ func (o *overlay) scan(s Span, yield func(key, value []byte) bool) {
 // tx is the Tx of one command.
 type tx struct {
 	over   *overlay
+	fences *fences
 	clock  int64
 	index  dc.Index
 	events []any
@@ -138,6 +139,14 @@ func (t *tx) Delete(key []byte) {
 	checkKey(key)
 	t.wrote = true
 	t.over.drop(key)
+}
+
+// Fence does not mind dc.MaxFences: refusing would let a former holder write.
+func (t *tx) Fence(f dc.Fence) {
+	if have := t.fences.known[f.Lock]; have == nil || have.token < f.Token {
+		t.wrote = true
+		t.fences.note(t.over, f, t.clock)
+	}
 }
 
 func (t *tx) Clock() int64    { return t.clock }

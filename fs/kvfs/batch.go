@@ -91,17 +91,22 @@ func (l *loader) parse(record []byte) (client.KVPair, error) {
 // ofARow are the kinds of error for which one row can be to blame.
 var ofARow = []dc.Kind{dc.Invalid, dc.NameTooLong, dc.TooLarge, dc.IsDir, dc.NotDir}
 
-// commit loads rows in order. A command that is refused has changed nothing, so halving it finds the lines at fault.
+// commit loads rows in order. A command that is refused has changed nothing, so halving what is left finds the lines at fault.
 func (l *loader) commit(ctx context.Context, rows []client.KVPair, lines []int) error {
 	if len(rows) == 0 {
 		return nil
 	}
-	switch err := l.store.Load(ctx, l.table, rows); {
-	case err == nil:
-		l.rows += len(rows)
+	left, err := l.store.Load(ctx, l.table, rows)
+	if l.rows += len(rows) - len(left); err == nil {
 		return nil
+	}
+	if len(left) < len(rows) {
+		l.reached = max(l.reached, lines[len(lines)-1])
+		rows, lines = pick(rows, left), pick(lines, left)
+	}
+	switch {
 	case !slices.Contains(ofARow, dc.KindOf(err)):
-		return dc.Wrap(err, fmt.Sprintf("kv.load: lines %d to %d (all of them are loaded or none; all before are, none after)", lines[0], lines[len(lines)-1]), l.table.Name)
+		return dc.Wrap(err, fmt.Sprintf("kv.load: lines %d to %d (any of them may be loaded; all before are, none after)", lines[0], max(l.reached, lines[len(lines)-1])), l.table.Name)
 	case len(rows) == 1:
 		return l.reject(lines[0], err)
 	}
@@ -112,13 +117,24 @@ func (l *loader) commit(ctx context.Context, rows []client.KVPair, lines []int) 
 	return l.commit(ctx, rows[half:], lines[half:])
 }
 
+func pick[T any](all []T, places []int) (some []T) {
+	for _, i := range places {
+		some = append(some, all[i])
+	}
+	return some
+}
+
 // reject notes a line that is left out, or gives the error that ends the load.
 func (l *loader) reject(line int, err error) error {
+	later := ""
+	if l.reached > line { // other groups have taken their part of the batch
+		later = fmt.Sprintf(", and some of those up to line %d", l.reached)
+	}
 	switch {
 	case !l.keepGoing:
-		return dc.Wrap(err, fmt.Sprintf("kv.load: line %d (all before are loaded)", line), l.table.Name)
+		return dc.Wrap(err, fmt.Sprintf("kv.load: line %d (all before are loaded%s)", line, later), l.table.Name)
 	case len(l.rejected) == dc.MaxKVRejected:
-		return dc.Wrap(err, fmt.Sprintf("kv.load: line %d, after %d others (MaxKVRejected; the rest before it are loaded)", line, len(l.rejected)), l.table.Name)
+		return dc.Wrap(err, fmt.Sprintf("kv.load: line %d, after %d others (MaxKVRejected; the rest before it are loaded%s)", line, len(l.rejected), later), l.table.Name)
 	}
 	l.rejected[line] = strings.ReplaceAll(err.Error(), "\n", " ")
 	return nil

@@ -25,13 +25,18 @@ func (r revisions) Lookup(ctx context.Context, name string) (synth.Node, error) 
 		return nil, dc.Errorf(dc.NotFound, "kv.at", name, "not a revision")
 	}
 	st, err := r.store.TableStat(ctx, r.table)
-	if err == nil && st.History == 0 { // a leader before 0.6 would answer with the present
-		err = dc.Errorf(dc.Stale, "kv.at", r.table.Name, "the table keeps no history; its owner can: echo history 1h > .dc/ctl")
-	}
 	if err != nil {
 		return nil, err
 	}
 	d := &pastDir{of: r, key: r.Key() + "/" + name + "/", at: at, attr: synth.Attr{IsDir: true, Mode: r.table.Mode, UID: r.table.UID, GID: r.table.GID}}
+	switch {
+	case st.History == 0 && st.Settings.Versions <= 1: // a leader before 0.6 would answer with the present
+		return nil, dc.Errorf(dc.Stale, "kv.at", r.table.Name, "the table keeps no history; its owner can: echo history 1h > .dc/ctl")
+	case at > st.Revision:
+		return nil, dc.Errorf(dc.Invalid, "kv.at", r.table.Name, "revision %d has not come: the latest is %d", uint64(at), uint64(st.Revision))
+	case st.Settings.Versions > 1: // single rows may be there when the whole is not
+		return d, nil
+	}
 	_, err = d.List(ctx, "", 1)
 	return d, err
 }

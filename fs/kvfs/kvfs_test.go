@@ -160,7 +160,7 @@ func TestRowsAreFiles(t *testing.T) {
 		{"cp -p users/ada other/ada; cmp users/ada other/ada && rm -r other; ls", "users"},
 		{"touch users/.dc", ""},
 		{"mkdir users/.dc/x 2>&1 | grep -c 'not permitted'", "1"},
-		{"ls -A users; ls users/.dc", "ada\nat\nctl\nload\nranges\nscan\nstat\nstat.json\ntxn\nwatch"},
+		{"ls -A users; ls users/.dc", "ada\nat\nctl\nload\nranges\nscan\nstat\nstat.json\ntop\ntxn\nwatch"},
 		{"v=$(getfattr --only-values -n user.dc.version users/ada); echo z > users/ada; [ $(getfattr --only-values -n user.dc.version users/ada) -gt $v ] && echo grows", "grows"},
 		{"mkdir -p users/x/y; echo 1 > users/x/y/z; mv users/x users/w; ls users; cat users/w/y/z", "ada\nw\n1"},
 		{"touch -d 2001-02-03T04:05:06Z users/ada; mv users/ada users/a; TZ=UTC stat -c %.19y users/a", "2001-02-03 04:05:06"},
@@ -262,7 +262,7 @@ func TestALargeTableIsListedByPages(t *testing.T) {
 	for i := range rows {
 		page = append(page, client.KVPair{Key: fmt.Sprintf("row%06d", i), Value: []byte("v")})
 		if len(page) == 1000 {
-			if err := s.Load(t.Context(), table, page); err != nil {
+			if _, err := s.Load(t.Context(), table, page); err != nil {
 				t.Fatal(err)
 			}
 			page = nil
@@ -321,7 +321,7 @@ func TestTimeToLive(t *testing.T) {
 		{`mkdir t; echo x > t/a; getfattr --only-values -n user.dc.ttl t/a 2>&1 | grep -o 'No such attribute'`, "No such attribute"},
 		{`setfattr -n user.dc.ttl -v 1h t/a; getfattr --only-values -n user.dc.ttl t/a | cut -c 1-3; echo y >> t/a; getfattr --only-values -n user.dc.ttl t/a | cut -c 1-3; mv t/a t/b; getfattr --only-values -n user.dc.ttl t/b | cut -c 1-3`, "59m\n59m\n59m"},
 		{`echo x > t/b; getfattr -n user.dc.ttl t/b 2>&1 | grep -o 'No such attribute'; setfattr -n user.dc.ttl -v 300ms t/b; until [ ! -e t/b ]; do sleep 0.05; done; cat t/b 2>&1`, "No such attribute\ncat: t/b: No such file or directory"},
-		{`cat t/.dc/ctl; echo ttl 1s > t/.dc/ctl; cat t/.dc/ctl; echo 1 > t/s; until [ ! -e t/s ]; do sleep 0.05; done; echo ttl 1h > t/.dc/ctl; echo 2 > t/p; echo 3 > t/q; setfattr -x user.dc.ttl t/p; for r in t/p t/q; do getfattr --only-values -n user.dc.ttl $r 2>&1 | cut -c 1-3; done; echo ttl unlimited > t/.dc/ctl`, "ttl unlimited\nhistory none\nttl 1s\nhistory none\nt/p\n59m"},
+		{`head -n 2 t/.dc/ctl; echo ttl 1s > t/.dc/ctl; head -n 2 t/.dc/ctl; echo 1 > t/s; until [ ! -e t/s ]; do sleep 0.05; done; echo ttl 1h > t/.dc/ctl; echo 2 > t/p; echo 3 > t/q; setfattr -x user.dc.ttl t/p; for r in t/p t/q; do getfattr --only-values -n user.dc.ttl $r 2>&1 | cut -c 1-3; done; echo ttl unlimited > t/.dc/ctl`, "ttl unlimited\nhistory none\nttl 1s\nhistory none\nt/p\n59m"},
 		{`for v in 5 -1h never '' 99999999d; do setfattr -n user.dc.ttl -v "$v" t/p 2>&1 | grep -c Invalid; done; echo ttl x > t/.dc/ctl; head -n 1 ../.dc/errors | grep -o 'say 7d'`, "1\n1\n1\n1\n1\nbash: line 2: echo: write error: Invalid argument\nsay 7d"},
 		{`mkdir t/d; setfattr -n user.dc.ttl -v 1h t/d 2>&1 | grep -o 'Is a directory\|not supported'`, "not supported"},
 	} {

@@ -40,6 +40,7 @@ type loader struct {
 	partial []byte // of a line whose end has not come yet
 	lines   int
 	rows    int
+	reached int // the last line of a batch that was loaded in part
 	answer  []byte
 	asked   bool
 	closer  context.Context // of the latest close(2) that left a line without an end

@@ -21,8 +21,17 @@ type Tables interface {
 	DropTable(ctx context.Context, t client.Descriptor, onlyIfEmpty bool) error
 	TableStat(ctx context.Context, t client.Descriptor) (client.KVStat, error)
 	SetTableTTL(ctx context.Context, t client.Descriptor, ttl time.Duration) error
-	Split(ctx context.Context, t client.Descriptor, key string) error
-	Merge(ctx context.Context, t client.Descriptor, key string) error
+	Alive(ctx context.Context, t client.Descriptor) error
+	Configure(ctx context.Context, t client.Descriptor, s client.KVSettings) error
+}
+
+// Ranges is what it needs of their ranges.
+type Ranges interface {
+	Split(ctx context.Context, t client.Descriptor, route string) error
+	Merge(ctx context.Context, t client.Descriptor, route string) error
+	Group(ctx context.Context, name string) (dc.GroupID, error)
+	Move(ctx context.Context, t client.Descriptor, route string, to dc.GroupID) error
+	Spread(ctx context.Context, t client.Descriptor) error
 }
 
 // Rows is what it needs of rows.
@@ -40,7 +49,8 @@ type Rows interface {
 
 // Bulk is what it needs beside single rows.
 type Bulk interface {
-	Load(ctx context.Context, t client.Descriptor, rows []client.KVPair) error
+	Load(ctx context.Context, t client.Descriptor, rows []client.KVPair) (left []int, err error)
+	Gets(ctx context.Context, t client.Descriptor, keys []string, values bool, fn func(client.KVPair) error) error
 	Scan(ctx context.Context, t client.Descriptor, s client.KVScan, fn func(client.KVPair) error) error
 	Txn(ctx context.Context, t client.Descriptor, x client.KVTxn) (client.KVTxnResult, error)
 }
@@ -50,12 +60,14 @@ type History interface {
 	SetTableHistory(ctx context.Context, t client.Descriptor, keep time.Duration) error
 	GetAt(ctx context.Context, t client.Descriptor, key string, at dc.Revision, value bool) (client.KVRow, []byte, error)
 	ListAt(ctx context.Context, t client.Descriptor, dir, after string, limit int, at dc.Revision) ([]client.KVRow, error)
+	Versions(ctx context.Context, t client.Descriptor, key string) ([]uint64, error)
 	Changes(ctx context.Context, t client.Descriptor, w *client.KVWatch) ([]client.KVPair, error)
 }
 
 // Store is all of /dc/kv; *client.KV is one.
 type Store interface {
 	Tables
+	Ranges
 	Rows
 	Bulk
 	History
@@ -83,8 +95,7 @@ func (r *root) Lookup(ctx context.Context, name string) (synth.Node, error) {
 		if err != nil {
 			return nil, err
 		}
-		_, err = r.store.TableStat(ctx, t)
-		switch {
+		switch err = r.store.Alive(ctx, t); {
 		case err == nil:
 			return &dir{store: r.store, table: t}, nil
 		case dc.KindOf(err) != dc.NotFound || try > 0: // a second time: dropped and made anew meanwhile

@@ -2,6 +2,7 @@ package kvfs
 
 import (
 	"context"
+	"fmt"
 	"strconv"
 	"strings"
 	"sync"
@@ -16,6 +17,7 @@ import (
 
 const (
 	xattrVersion = "user.dc.version"
+	xattrAt      = "user.dc.at"
 	xattrTTL     = "user.dc.ttl"
 )
 
@@ -69,6 +71,10 @@ func (f *row) SetAttr(ctx context.Context, mode, uid, gid *uint32, mtime *time.T
 }
 
 func (f *row) Getxattr(ctx context.Context, name string) ([]byte, error) {
+	if name == xattrAt {
+		revisions, err := f.store.Versions(ctx, f.table, f.path)
+		return []byte(strings.Trim(fmt.Sprint(revisions), "[]")), err
+	}
 	if name != xattrVersion && name != xattrTTL {
 		return nil, dc.NoAttr
 	}

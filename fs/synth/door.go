@@ -200,7 +200,7 @@ var errnos = map[dc.Kind]syscall.Errno{
 	dc.BadHandle:    unix.EBADF,
 	dc.CrossDevice:  unix.EXDEV,
 	dc.Deadlock:     unix.EDEADLK,
-	// Internal, Unavailable, NotLeader and Corrupt are EIO.
+	// Internal, Unavailable, NotLeader, Corrupt and WrongEpoch are EIO.
 }
 
 // commandNames remembers the command names of processes for a moment: a process makes many calls, and names are only for showing.

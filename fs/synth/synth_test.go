@@ -75,7 +75,7 @@ text two lines
 }
 
 func TestEveryKindHasItsErrno(t *testing.T) {
-	eio := map[dc.Kind]bool{dc.Internal: true, dc.Unavailable: true, dc.NotLeader: true, dc.Corrupt: true}
+	eio := map[dc.Kind]bool{dc.Internal: true, dc.Unavailable: true, dc.NotLeader: true, dc.Corrupt: true, dc.WrongEpoch: true}
 	for k := dc.Kind(0); !strings.HasPrefix(k.String(), "kind "); k++ {
 		if got := Errno(k); (got == unix.EIO) != eio[k] {
 			t.Errorf("%v: got %v", k, got)

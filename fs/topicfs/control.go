@@ -99,7 +99,7 @@ var settings = []struct {
 		return err
 	}},
 	{"segment-bytes", "SIZE", func(s *client.TopicSettings) any { return s.SegmentBytes }, func(s *client.TopicSettings, word string) (err error) {
-		if s.SegmentBytes, err = parseBytes(word); s.SegmentBytes == 0 {
+		if s.SegmentBytes, err = synth.Size(word); s.SegmentBytes == 0 {
 			return invalid("%q is not a size; say 64M", word)
 		}
 		return err
@@ -115,7 +115,7 @@ var settings = []struct {
 		return err
 	}},
 	{"retention-bytes", "SIZE|unlimited", func(s *client.TopicSettings) any { return shown("", s.RetentionBytes, unlimited) }, func(s *client.TopicSettings, word string) (err error) {
-		s.RetentionBytes, err = parseBytes(word)
+		s.RetentionBytes, err = synth.Size(word)
 		return err
 	}},
 }

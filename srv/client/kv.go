@@ -1,15 +1,17 @@
 package client
 
 import (
+	"bytes"
 	"context"
 	"errors"
-	"strings"
+	"maps"
+	"slices"
+	"sync"
 	"time"
-
-	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/storage/command"
 )
 
 // KVRow describes a row or directory of a table.
@@ -90,95 +92,30 @@ type KVScan struct {
 	From, To, Prefix  string
 	After             string      // in the order of the scan
 	Match             string      // a regular expression (RE2) for values
+	Start, End        string      // routes: only rows of the ranges from one bound on and before the other
 	At                dc.Revision // 0: now
 	Limit             uint64
 	KeysOnly, Reverse bool
 }
 
-// KVStat is how large a table is.
-type KVStat struct {
-	Rows, Bytes uint64
-	Revision    dc.Revision
-	ModTime     time.Time
-	TTL         time.Duration // of rows that are made or replaced; 0: for ever
-	History     time.Duration // for how long it keeps what it was
-	Oldest      dc.Revision   // with History: that can be read
-	Outdated    bool          // some node runs a version before 0.6
-	Leader      dc.NodeID     // that answered for the table's group
-	Ranges      []KVRange     // in key order; at least one
-}
-
 // KV is the client of the tables. It is safe for concurrent use. A table is named by its descriptor, from [KV.Table]; a method on a
-// table that was dropped meanwhile answers dc.NotFound and forgets the descriptor.
+// table that was dropped meanwhile answers dc.NotFound and forgets the descriptor. Which group has a row it finds out by itself (kv_route.go).
 type KV struct {
 	c    *Client
 	meta *Meta
+	gets convoys[[]byte, dcpb.KVGetReply]
+	puts convoys[*command.KVPut, KVRow]
+
+	mu     sync.Mutex
+	routes map[uint64]*kvRoutes // by table
 }
 
 // NewKV makes it.
-func NewKV(c *Client, m *Meta) *KV { return &KV{c: c, meta: m} }
-
-const kindTable = "table"
-
-// CreateTable makes a table; dc.Exists if there is one.
-func (k *KV) CreateTable(ctx context.Context, name string, mode uint32) (Descriptor, error) {
-	return k.meta.CreateDescriptor(ctx, kindTable, name, mode)
-}
-
-// Table finds a table; dc.NotFound if there is none.
-func (k *KV) Table(ctx context.Context, name string) (Descriptor, error) {
-	return k.meta.Descriptor(ctx, kindTable, name)
-}
-
-// Tables lists up to limit tables after a name.
-func (k *KV) Tables(ctx context.Context, after string, limit int) ([]Descriptor, error) {
-	return k.meta.ListDescriptors(ctx, kindTable, after, limit)
-}
-
-// DropTable ends a table and frees its name; with onlyIfEmpty it answers dc.NotEmpty if there are rows. It may be repeated.
-func (k *KV) DropTable(ctx context.Context, t Descriptor, onlyIfEmpty bool) error {
-	err := k.c.Mutate(ctx, t.Group, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-		_, err := dcpb.NewKVClient(cc).Drop(ctx, &dcpb.KVDropRequest{Header: h, Table: t.ID, OnlyIfEmpty: onlyIfEmpty})
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	return k.meta.MarkDropping(ctx, kindTable, t.ID)
-}
-
-// gone heals what a crash in the middle of a drop left: the table's group says it was dropped, so its name must go.
-func (k *KV) gone(ctx context.Context, t Descriptor, err error) error {
-	e, ok := errors.AsType[*dc.Error](err)
-	if !ok || e.Kind != dc.NotFound || e.Err == nil || e.Path != "" {
-		return err
-	}
-	k.meta.Forget(kindTable, t.Name)
-	if dropErr := k.meta.MarkDropping(ctx, kindTable, t.ID); dropErr != nil && dc.KindOf(dropErr) != dc.NotFound {
-		return errors.Join(err, dropErr)
-	}
-	return err
-}
-
-func (k *KV) query(ctx context.Context, t Descriptor, call Call) error {
-	return inTable(t, k.gone(ctx, t, k.c.Query(ctx, t.Group, call)))
-}
-
-func (k *KV) mutate(ctx context.Context, t Descriptor, call Call) error {
-	return inTable(t, k.gone(ctx, t, k.c.Mutate(ctx, t.Group, call)))
-}
-
-// inTable has an error of a table's service, which knows its number and keys, name the table.
-func inTable(t Descriptor, err error) error {
-	e, ok := err.(*dc.Error)
-	if !ok || !strings.HasPrefix(e.Op, "kv.") {
-		return err
-	}
-	named := *e
-	if named.Path = t.Name; e.Path != "" {
-		named.Path += "/" + e.Path
-	}
-	return &named
+func NewKV(c *Client, m *Meta) *KV {
+	k := &KV{c: c, meta: m, routes: map[uint64]*kvRoutes{}}
+	k.gets.send, k.gets.roads = k.sendGets, map[convoyKey]*road[[]byte, dcpb.KVGetReply]{}
+	k.puts.send, k.puts.roads, k.puts.changes = k.sendPuts, map[convoyKey]*road[*command.KVPut, KVRow]{}, true
+	return k
 }
 
 // Stat describes a row or directory.
@@ -192,11 +129,26 @@ func (k *KV) Get(ctx context.Context, t Descriptor, key string) (KVRow, []byte, 
 	return k.GetAt(ctx, t, key, 0, true)
 }
 
-// GetAt reads a row, with its value or without, as it was at a revision of a table with history; for 0 as it is. dc.Stale if that is not kept.
+// GetAt reads a row, with its value or without, as it was at a revision up to one that [KV.TableStat] has given; for 0 as it is. dc.Stale if neither the
+// table's history nor its versions have that.
 func (k *KV) GetAt(ctx context.Context, t Descriptor, key string, at dc.Revision, value bool) (KVRow, []byte, error) {
 	var reply *dcpb.KVGetReply
-	err := k.query(ctx, t, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-		reply, err = dcpb.NewKVClient(cc).Get(ctx, &dcpb.KVGetRequest{Header: h, Table: t.ID, Key: []byte(key), Value: value, At: uint64(at)})
+	err := k.routed(ctx, t, func(l *kvLayout) (err error) {
+		g := l.groupOf(key)
+		alone := func() (*dcpb.KVGetReply, error) {
+			return kvCall(ctx, k.c.Query, g, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVGetReply, error) {
+				return c.Get(ctx, &dcpb.KVGetRequest{Header: h, Table: t.ID, Key: []byte(key), Value: value, At: uint64(at)})
+			})
+		}
+		if at != 0 || !l.modern {
+			reply, err = alone()
+			return err
+		}
+		with := convoyKeyOf(ctx, t, g)
+		with.values = value
+		if reply, err = k.gets.ask(ctx, k.c, with, []byte(key), len(key), alone); reply.GetAbsent() {
+			return dc.Errorf(dc.NotFound, "kv.get", key, "")
+		}
 		return err
 	})
 	if err != nil {
@@ -205,163 +157,195 @@ func (k *KV) GetAt(ctx context.Context, t Descriptor, key string, at dc.Revision
 	return kvRow(reply.Row), reply.Value, nil
 }
 
-func kvRow(r *dcpb.KVRowInfo) KVRow {
-	row := KVRow{
-		Key: string(r.Key), Dir: r.Dir, Size: int64(r.Size), Revision: dc.Revision(r.Revision), Created: dc.Revision(r.Created), Mode: r.Mode, UID: r.Uid, GID: r.Gid,
+// Gets reads many rows, each linearizably, and gives those that there are in the order of their keys' mention. Directories are left out.
+func (k *KV) Gets(ctx context.Context, t Descriptor, keys []string, values bool, fn func(KVPair) error) error {
+	for some := range slices.Chunk(keys, getsAtOnce) {
+		rows, err := askAll(some, func(key string) (*KVPair, error) { // they travel together
+			row, value, err := k.GetAt(ctx, t, key, 0, values)
+			if e, ok := errors.AsType[*dc.Error](err); ok && e.Kind == dc.NotFound && e.Err == nil || err == nil && row.Dir {
+				return nil, nil
+			}
+			return &KVPair{Key: key, Value: value, Revision: row.Revision}, err
+		})
+		for _, p := range rows {
+			if err == nil && p != nil {
+				err = fn(*p)
+			}
+		}
+		if err != nil {
+			return err
+		}
 	}
-	if r.MtimeMs != 0 {
-		row.ModTime = time.UnixMilli(r.MtimeMs)
+	return nil
+}
+
+// getsAtOnce bounds the values that Gets holds.
+const getsAtOnce = 128
+
+// Versions gives a revision for each value of a row that [KV.GetAt] can read, the newest first.
+func (k *KV) Versions(ctx context.Context, t Descriptor, key string) ([]uint64, error) {
+	reply, err := atKey(ctx, k, k.c.Query, t, key, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVVersionsReply, error) {
+		return c.Versions(ctx, &dcpb.KVGetRequest{Header: h, Table: t.ID, Key: []byte(key)})
+	})
+	return reply.GetRevisions(), err
+}
+
+// A rowRecord is a row as the wire or the log has it.
+type rowRecord interface {
+	GetDir() bool
+	GetSize() uint64
+	GetRevision() uint64
+	GetCreated() uint64
+	GetMtimeMs() int64
+	GetExpiresMs() int64
+	GetMode() uint32
+	GetUid() uint32
+	GetGid() uint32
+}
+
+func kvRow(r rowRecord) KVRow {
+	row := KVRow{Dir: r.GetDir(), Size: int64(r.GetSize()), Revision: dc.Revision(r.GetRevision()), Created: dc.Revision(r.GetCreated()), Mode: r.GetMode(), UID: r.GetUid(), GID: r.GetGid()}
+	if r.GetMtimeMs() != 0 {
+		row.ModTime = time.UnixMilli(r.GetMtimeMs())
 	}
-	if r.ExpiresMs != 0 {
-		row.Expires = time.UnixMilli(r.ExpiresMs)
+	if r.GetExpiresMs() != 0 {
+		row.Expires = time.UnixMilli(r.GetExpiresMs())
 	}
 	return row
 }
 
-// List gives up to limit (at most dc.MaxScanPage) children of a directory, "" for the table, in name order after a name.
-func (k *KV) List(ctx context.Context, t Descriptor, dir, after string, limit int) ([]KVRow, error) {
-	return k.ListAt(ctx, t, dir, after, limit, 0)
-}
-
-// ListAt is List as of a revision, as in GetAt.
-func (k *KV) ListAt(ctx context.Context, t Descriptor, dir, after string, limit int, at dc.Revision) ([]KVRow, error) {
-	var reply *dcpb.KVListReply
-	err := k.query(ctx, t, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-		reply, err = dcpb.NewKVClient(cc).List(ctx, &dcpb.KVListRequest{Header: h, Table: t.ID, Dir: []byte(dir), After: []byte(after), Limit: uint32(limit), At: uint64(at)})
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	rows := make([]KVRow, len(reply.Rows))
-	for i, r := range reply.Rows {
-		rows[i] = kvRow(r)
-	}
-	return rows, nil
-}
-
-// change sends one mutation that answers with a row.
-func (k *KV) change(ctx context.Context, t Descriptor, send func(context.Context, dcpb.KVClient, *dcpb.Header) (*dcpb.KVChangeReply, error)) (KVRow, error) {
-	var reply *dcpb.KVChangeReply
-	err := k.mutate(ctx, t, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-		reply, err = send(ctx, dcpb.NewKVClient(cc), h)
-		return err
-	})
-	if err != nil || reply.Row == nil {
-		return KVRow{}, err
-	}
-	return kvRow(reply.Row), nil
+// change sends one mutation of a key.
+func (k *KV) change(ctx context.Context, t Descriptor, key string, send kvChange) (KVRow, error) {
+	reply, err := atKey(ctx, k, k.c.Mutate, t, key, send)
+	return kvRow(reply.GetRow()), err
 }
 
 // Put changes a row's value and returns when that is replicated and durable.
 func (k *KV) Put(ctx context.Context, t Descriptor, key string, p KVPut) (KVRow, error) {
-	return k.change(ctx, t, func(ctx context.Context, cc dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-		return cc.Put(ctx, &dcpb.KVPutRequest{
-			Header: h, Table: t.ID, Key: []byte(key), How: uint32(p.How), Data: p.Data, Offset: uint64(p.Offset),
-			Exclusive: p.Exclusive, MustExist: p.MustExist, IfCreated: uint64(p.IfCreated), Mode: p.Mode,
-		})
+	var row *KVRow
+	err := k.routed(ctx, t, func(l *kvLayout) (err error) {
+		g := l.groupOf(key)
+		alone := func() (*KVRow, error) {
+			reply, err := kvCall(ctx, k.c.Mutate, g, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
+				return c.Put(ctx, &dcpb.KVPutRequest{
+					Header: h, Table: t.ID, Key: []byte(key), How: uint32(p.How), Data: p.Data, Offset: uint64(p.Offset),
+					Exclusive: p.Exclusive, MustExist: p.MustExist, IfCreated: uint64(p.IfCreated), Mode: p.Mode,
+				})
+			})
+			return new(kvRow(reply.GetRow())), err
+		}
+		size := len(key) + len(p.Data)
+		if !l.modern || size > convoyPutBytes || uint64(p.Offset) > dc.MaxValueBytes || p.How > KVTouch || !dc.FenceOf(ctx).IsZero() {
+			row, err = alone()
+			return err
+		}
+		with := convoyKeyOf(ctx, t, g)
+		row, err = k.puts.ask(ctx, k.c, with, &command.KVPut{
+			Key: []byte(key), How: command.KVHow(p.How), Data: bytes.Clone(p.Data), Offset: uint64(p.Offset), Exclusive: p.Exclusive, // it may outlast this call
+			MustExist: p.MustExist, IfCreated: uint64(p.IfCreated), Owner: &command.KVOwner{Uid: with.uid, Gid: with.gid, Mode: p.Mode & 0o7777},
+		}, size, alone)
+		return err
 	})
+	if err != nil {
+		return KVRow{}, err
+	}
+	return *row, nil
 }
 
 // Remove removes a row, or an empty directory if dir.
 func (k *KV) Remove(ctx context.Context, t Descriptor, key string, dir bool) error {
-	_, err := k.change(ctx, t, func(ctx context.Context, cc dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-		return cc.Remove(ctx, &dcpb.KVRemoveRequest{Header: h, Table: t.ID, Key: []byte(key), Dir: dir})
+	_, err := k.change(ctx, t, key, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
+		return c.Remove(ctx, &dcpb.KVRemoveRequest{Header: h, Table: t.ID, Key: []byte(key), Dir: dir})
 	})
 	return err
 }
 
 // Mkdir makes a directory.
 func (k *KV) Mkdir(ctx context.Context, t Descriptor, key string, mode uint32) (KVRow, error) {
-	return k.change(ctx, t, func(ctx context.Context, cc dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-		return cc.Mkdir(ctx, &dcpb.KVMkdirRequest{Header: h, Table: t.ID, Key: []byte(key), Mode: mode})
+	return k.change(ctx, t, key, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
+		return c.Mkdir(ctx, &dcpb.KVMkdirRequest{Header: h, Table: t.ID, Key: []byte(key), Mode: mode})
 	})
 }
 
-// Rename moves a row inside its table, replacing another unless noReplace.
+// Rename moves a row or a directory inside its table, atomically, replacing another unless noReplace.
 func (k *KV) Rename(ctx context.Context, t Descriptor, from, to string, noReplace bool) error {
-	_, err := k.change(ctx, t, func(ctx context.Context, cc dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-		return cc.Rename(ctx, &dcpb.KVRenameRequest{Header: h, Table: t.ID, From: []byte(from), To: []byte(to), NoReplace: noReplace})
+	return k.routed(ctx, t, func(l *kvLayout) error {
+		source, target := l.groupOf(from), l.groupOf(to)
+		if target == source {
+			target = 0
+		}
+		_, err := kvCall(ctx, k.c.Mutate, source, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
+			return c.Rename(ctx, &dcpb.KVRenameRequest{Header: h, Table: t.ID, From: []byte(from), To: []byte(to), NoReplace: noReplace, Target: uint64(target)})
+		})
+		return err
 	})
-	return err
 }
 
 // SetAttr changes mode, owner and time; nil is left alone.
 func (k *KV) SetAttr(ctx context.Context, t Descriptor, key string, mode, uid, gid *uint32, mtime *time.Time) error {
-	_, err := k.change(ctx, t, func(ctx context.Context, cc dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
+	_, err := k.change(ctx, t, key, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
 		r := &dcpb.KVSetAttrRequest{Header: h, Table: t.ID, Key: []byte(key), Mode: mode, Uid: uid, Gid: gid}
 		if mtime != nil {
-			ms := mtime.UnixMilli()
-			r.MtimeMs = &ms
+			r.MtimeMs = new(mtime.UnixMilli())
 		}
-		return cc.SetAttr(ctx, r)
+		return c.SetAttr(ctx, r)
 	})
 	return err
 }
 
 // SetTTL gives a row a time to live from now on; 0: for ever. Replacing its value gives it that of the table again.
 func (k *KV) SetTTL(ctx context.Context, t Descriptor, key string, ttl time.Duration) error {
-	ms := ttl.Milliseconds()
-	_, err := k.change(ctx, t, func(ctx context.Context, cc dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-		return cc.SetAttr(ctx, &dcpb.KVSetAttrRequest{Header: h, Table: t.ID, Key: []byte(key), TtlMs: &ms})
+	_, err := k.change(ctx, t, key, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
+		return c.SetAttr(ctx, &dcpb.KVSetAttrRequest{Header: h, Table: t.ID, Key: []byte(key), TtlMs: new(ttl.Milliseconds())})
 	})
 	return err
 }
 
-// SetTableTTL says how long rows of a table live that are made, or whose value is replaced, from now on; 0: for ever.
-func (k *KV) SetTableTTL(ctx context.Context, t Descriptor, ttl time.Duration) error {
-	ms := ttl.Milliseconds()
-	_, err := k.change(ctx, t, func(ctx context.Context, cc dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-		return cc.SetTable(ctx, &dcpb.KVSetTableRequest{Header: h, Table: t.ID, TtlMs: &ms})
-	})
-	return err
-}
-
-// Load puts many rows at once; together they must fit into one command (dc.MaxBatchBytes is a good size).
-func (k *KV) Load(ctx context.Context, t Descriptor, rows []KVPair) error {
-	out := make([]*dcpb.KVPair, len(rows))
-	for i, r := range rows {
-		out[i] = &dcpb.KVPair{Key: []byte(r.Key), Value: r.Value}
+// Load puts many rows; together they must fit into one command (dc.MaxBatchBytes is a good size). The rows of one group are loaded at once or not at all.
+// With an error, left has the places in rows of those that were not, or of which it is unknown, in order.
+func (k *KV) Load(ctx context.Context, t Descriptor, rows []KVPair) (left []int, err error) {
+	left = make([]int, len(rows))
+	for i := range left {
+		left[i] = i
 	}
-	_, err := k.change(ctx, t, func(ctx context.Context, cc dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-		return cc.Load(ctx, &dcpb.KVLoadRequest{Header: h, Table: t.ID, Rows: out})
-	})
-	return err
-}
-
-// TableStat tells how large a table is.
-func (k *KV) TableStat(ctx context.Context, t Descriptor) (KVStat, error) {
-	var reply *dcpb.KVStatReply
-	err := k.query(ctx, t, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-		reply, err = dcpb.NewKVClient(cc).Stat(ctx, &dcpb.KVStatRequest{Header: h, Table: t.ID})
+	err = k.routed(ctx, t, func(l *kvLayout) error {
+		byGroup := map[dc.GroupID][]int{}
+		for _, i := range left {
+			g := l.groupOf(rows[i].Key)
+			byGroup[g] = append(byGroup[g], i)
+		}
+		refused, err := askAll(slices.Collect(maps.Keys(byGroup)), func(g dc.GroupID) ([]int, error) {
+			if err := k.load(ctx, t, g, rows, byGroup[g]); err != nil {
+				return byGroup[g], err
+			}
+			return nil, nil
+		})
+		left = slices.Concat(refused...)
+		slices.Sort(left)
 		return err
 	})
-	if err != nil {
-		return KVStat{}, err
+	return left, err
+}
+
+func (k *KV) load(ctx context.Context, t Descriptor, g dc.GroupID, rows []KVPair, which []int) error {
+	pairs, out := make([]dcpb.KVPair, len(which)), make([]*dcpb.KVPair, len(which))
+	for n, i := range which {
+		pairs[n].Key, pairs[n].Value, out[n] = []byte(rows[i].Key), rows[i].Value, &pairs[n]
 	}
-	st := KVStat{
-		Rows: reply.Rows, Bytes: reply.Bytes, Revision: dc.Revision(reply.Revision), TTL: time.Duration(reply.TtlMs) * time.Millisecond, Ranges: kvRanges(reply),
-		History: time.Duration(reply.GetHistoryMs()) * time.Millisecond, Oldest: dc.Revision(reply.Oldest), Outdated: reply.HistoryMs == nil,
-	}
-	if likely := k.c.Leader(t.Group); len(likely) > 0 { // it has just answered
-		st.Leader = likely[0]
-	}
-	if reply.MtimeMs != 0 {
-		st.ModTime = time.UnixMilli(reply.MtimeMs)
-	}
-	return st, nil
+	_, err := kvCall(ctx, k.c.Mutate, g, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
+		return c.Load(ctx, &dcpb.KVLoadRequest{Header: h, Table: t.ID, Rows: out})
+	})
+	return err
 }
 
 // Txn runs a transaction.
 func (k *KV) Txn(ctx context.Context, t Descriptor, x KVTxn) (KVTxnResult, error) {
-	var reply *dcpb.KVTxnReply
-	err := k.mutate(ctx, t, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
+	reply, err := atKey(ctx, k, k.c.Mutate, t, x.firstKey(), func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVTxnReply, error) {
 		r := &dcpb.KVTxnRequest{Header: h, Table: t.ID, Then: kvActions(x.Then), Otherwise: kvActions(x.Else)}
 		for _, c := range x.If {
 			r.Conditions = append(r.Conditions, &dcpb.KVCondition{Key: []byte(c.Key), Version: (*uint64)(c.Version), Absent: c.Absent, Present: c.Present, Value: c.Value})
 		}
-		reply, err = dcpb.NewKVClient(cc).Txn(ctx, r)
-		return err
+		return c.Txn(ctx, r)
 	})
 	if err != nil {
 		return KVTxnResult{}, err
@@ -371,6 +355,17 @@ func (k *KV) Txn(ctx context.Context, t Descriptor, x KVTxn) (KVTxnResult, error
 		res.Values = append(res.Values, KVPair{Key: string(v.Key), Value: v.Value})
 	}
 	return res, nil
+}
+
+// firstKey is the one that the group goes by as well.
+func (x KVTxn) firstKey() string {
+	if len(x.If) > 0 {
+		return x.If[0].Key
+	}
+	for _, a := range slices.Concat(x.Then, x.Else) {
+		return a.Key
+	}
+	return ""
 }
 
 func kvActions(in []KVAction) []*dcpb.KVAction {

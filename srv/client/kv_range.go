@@ -2,42 +2,194 @@ package client
 
 import (
 	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
 
+	"google.golang.org/grpc"
+
+	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/storage/command"
 )
 
-// KVRange is a part of a table: the rows from Start on and before End; "" is no bound.
+// KVRange is a part of a table: the rows whose routes (dc.Route) are from Start on and before End; "" is no bound.
 type KVRange struct {
-	ID, Epoch   uint64 // the epoch grows with every change of the bounds
+	Epoch       uint64 // grows with every change of the bounds or the group
 	Start, End  string
-	Rows, Bytes uint64 // about
+	Group       dc.GroupID
+	Leader      dc.NodeID // that answered for the group
+	Rows, Bytes uint64    // about
+	Load        float64   // operations a second, of the last five seconds that are over
+	Leaving     bool      // it is being copied to another group
 }
 
-// kvRanges reads a table's ranges; from a node that knows of none it is one.
-func kvRanges(r *dcpb.KVStatReply) []KVRange {
-	if len(r.Ranges) == 0 {
-		return []KVRange{{ID: 1, Epoch: 1, Rows: r.Rows, Bytes: r.Bytes}}
+func (k *KV) kvRange(g *dcpb.KVRangeInfo) KVRange {
+	r := KVRange{Epoch: g.Epoch, Start: string(g.Start), End: string(g.End), Group: dc.GroupID(g.Group), Rows: g.Rows, Bytes: g.Bytes, Load: g.Load, Leaving: g.Leaving}
+	if likely := k.c.Leader(r.Group); len(likely) > 0 { // it has just answered
+		r.Leader = likely[0]
 	}
-	out := make([]KVRange, len(r.Ranges))
-	for i, g := range r.Ranges {
-		out[i] = KVRange{ID: g.Id, Epoch: g.Epoch, Start: string(g.Start), End: string(g.End), Rows: g.Rows, Bytes: g.Bytes}
-	}
-	return out
+	return r
 }
 
-// Split divides the range that a row is in, or would be: from key on it is a range of its own. It answers dc.Exists where one begins already,
+// Split divides the range that a route is in: from it on is a range of its own. It answers dc.Exists where a person has had one begin already,
 // dc.Invalid for the key of a column, dc.Unsupported while a node of the cluster is too old.
-func (k *KV) Split(ctx context.Context, t Descriptor, key string) error {
-	_, err := k.change(ctx, t, func(ctx context.Context, cc dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-		return cc.Split(ctx, &dcpb.KVSplitRequest{Header: h, Table: t.ID, Key: []byte(key)})
+func (k *KV) Split(ctx context.Context, t Descriptor, route string) error {
+	return k.routed(ctx, t, func(l *kvLayout) error {
+		_, err := kvCall(ctx, k.c.Mutate, l.runs[l.runAt(route)].group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
+			return c.Split(ctx, &dcpb.KVSplitRequest{Header: h, Table: t.ID, Key: []byte(route)})
+		})
+		return err
 	})
-	return err
 }
 
-// Merge joins the range that begins at key to the one before; dc.Invalid if none begins there.
-func (k *KV) Merge(ctx context.Context, t Descriptor, key string) error {
-	_, err := k.change(ctx, t, func(ctx context.Context, cc dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-		return cc.Merge(ctx, &dcpb.KVSplitRequest{Header: h, Table: t.ID, Key: []byte(key)})
+// Merge joins the range that begins at a route to the one before, in whose group it is moved first, as by [KV.Move]; dc.Invalid if none begins there.
+func (k *KV) Merge(ctx context.Context, t Descriptor, route string) error {
+	return k.routed(ctx, t, func(l *kvLayout) error {
+		i := l.runAt(route)
+		if i > 0 && l.runs[i].start == route {
+			i--
+			if err := k.move(ctx, t, route, l.runs[i].group); err != nil {
+				return err
+			}
+		}
+		_, err := kvCall(ctx, k.c.Mutate, l.runs[i].group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
+			return c.Merge(ctx, &dcpb.KVSplitRequest{Header: h, Table: t.ID, Key: []byte(route)})
+		})
+		return err
+	})
+}
+
+// moveMargin is how long before its deadline a call that waits for a move gives up, so that it can say why.
+const moveMargin = 3 * time.Second
+
+// Move moves the range that a route is in to a kv group, while it is read and written. dc.Again if ctx, or dc.OpTimeout, leaves no time to wait for the
+// end: the move goes on, and a further call waits on. It may be repeated.
+func (k *KV) Move(ctx context.Context, t Descriptor, route string, to dc.GroupID) error {
+	return k.named(ctx, t, k.move(ctx, t, route, to))
+}
+
+func (k *KV) move(ctx context.Context, t Descriptor, route string, to dc.GroupID) error {
+	ctx, cancel := withDefaultDeadline(ctx)
+	defer cancel()
+	for {
+		_, ranges, err := k.census(ctx, t)
+		if err != nil {
+			return err
+		}
+		in := ranges[slices.IndexFunc(ranges, func(g *dcpb.KVRangeInfo) bool { return len(g.End) == 0 || route < string(g.End) })]
+		if dc.GroupID(in.Group) == to {
+			return nil
+		}
+		if err = inTime(ctx, "kv.move", "the range is still being moved; ask again to wait for it, or see .dc/ranges"); err != nil {
+			return err
+		}
+		err = k.AskMove(ctx, t.ID, in.Start, dc.GroupID(in.Group), to)
+		if !wrongEpoch(err) && !errors.Is(err, dc.Again) {
+			return err
+		}
+		_ = sleep(ctx, 2*firstBackoff)
+	}
+}
+
+// inTime answers dc.Again when the deadline of ctx is near.
+func inTime(ctx context.Context, op, why string) error {
+	if end, _ := ctx.Deadline(); time.Until(end) < moveMargin {
+		return dc.Errorf(dc.Again, op, "", "%s", why)
+	}
+	return nil
+}
+
+// Spread deals a table's ranges out to as many groups as there are nodes, in turn. dc.Again as from [KV.Move].
+func (k *KV) Spread(ctx context.Context, t Descriptor) error {
+	st, err := k.TableStat(ctx, t)
+	if err != nil {
+		return err
+	}
+	groups, err := k.wholeGroups(ctx, len(st.Ranges))
+	if err != nil {
+		return err
+	}
+	first := max(0, slices.Index(groups, uint64(t.Group)))
+	for i, g := range st.Ranges {
+		if to := dc.GroupID(groups[(first+i)%len(groups)]); to != g.Group {
+			if err := k.Move(ctx, t, g.Start, to); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// Group finds a kv group by its id, like g7, or its name, like kv/1; that one is made if there are nodes enough. dc.Again while it gets its replicas.
+func (k *KV) Group(ctx context.Context, name string) (dc.GroupID, error) {
+	if id, err := strconv.ParseUint(strings.TrimPrefix(name, "g"), 10, 63); err == nil && name[0] == 'g' {
+		return dc.GroupID(id), nil
+	}
+	n, err := strconv.ParseUint(strings.TrimPrefix(name, dc.KindKV+"/"), 10, 16)
+	if err != nil || name != dc.KindKV+"/"+strconv.FormatUint(n, 10) {
+		return 0, dc.Errorf(dc.Invalid, "kv.move", name, "a group is named like kv/1 or g7")
+	}
+	g, err := k.c.Group(name)
+	if err != nil {
+		if _, err := k.wholeGroups(ctx, int(n)+1); err != nil {
+			return 0, err
+		}
+		if g, err = k.c.Group(name); err != nil {
+			return 0, dc.Errorf(dc.Invalid, "kv.move", name, "there is no such group: from kv/0 on there is one for each node that is up and has room, at most")
+		}
+	}
+	return g, nil
+}
+
+// wholeGroups waits until there are as many groups with all their replicas as are wanted, or as there can be.
+func (k *KV) wholeGroups(ctx context.Context, want int) ([]uint64, error) {
+	ctx, cancel := withDefaultDeadline(ctx)
+	defer cancel()
+	for {
+		reply, err := k.Groups(ctx, want)
+		if err != nil || !reply.Coming && len(reply.Groups) > 0 {
+			return reply.GetGroups(), err
+		}
+		if err := inTime(ctx, "kv.move", "groups do not have all their replicas yet; ask again, or see dcctl group ls"); err != nil {
+			return nil, err
+		}
+		_ = sleep(ctx, 100*time.Millisecond)
+	}
+}
+
+// What follows is for the leaders of kv groups: see kv.Peers.
+
+// Groups gives the kv groups that have all their replicas, and has more made if they are fewer than want and there are nodes for more.
+func (k *KV) Groups(ctx context.Context, want int) (reply *dcpb.MetaGroupsReply, err error) {
+	err = k.c.Query(ctx, dc.MetaGroup, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
+		reply, err = dcpb.NewMetaClient(cc).KVGroups(ctx, &dcpb.MetaGroupsRequest{Header: h, Want: uint32(want)})
+		return err
+	})
+	return reply, err
+}
+
+// Carry has a command applied in a group, once, in the daemon's name.
+func (k *KV) Carry(ctx context.Context, g dc.GroupID, c *command.KVCommand) (*command.KVResult, error) {
+	ctx, cancel := context.WithTimeout(dc.WithFence(dc.WithPrincipal(ctx, dc.System(k.c.Node())), dc.Fence{}), dc.OpTimeout)
+	defer cancel()
+	return kvCall(ctx, k.c.Mutate, g, func(ctx context.Context, cc dcpb.KVClient, h *dcpb.Header) (*command.KVResult, error) {
+		return cc.Carry(ctx, &dcpb.KVCarryRequest{Header: h, Command: c})
+	})
+}
+
+// Survey gives all ranges of a table, in order.
+func (k *KV) Survey(ctx context.Context, home dc.GroupID, table uint64) ([]*dcpb.KVRangeInfo, error) {
+	_, ranges, err := k.census(ctx, Descriptor{ID: table, Group: home})
+	return ranges, err
+}
+
+// AskMove has a group begin to move a range; dc.Again if that is not done within a second.
+func (k *KV) AskMove(ctx context.Context, table uint64, route []byte, from, to dc.GroupID) error {
+	_, err := kvCall(ctx, k.c.Query, from, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
+		return c.Move(ctx, &dcpb.KVMoveRequest{Header: h, Table: table, Route: route, Target: uint64(to)})
 	})
 	return err
 }

@@ -163,9 +163,9 @@ func descriptorOf(d *dcpb.MetaDescriptor) Descriptor {
 
 // TopicGroups gives the groups that partitions can be put into. If they are fewer than want and there are nodes for more, those are made: coming.
 func (m *Meta) TopicGroups(ctx context.Context, want int) (groups []dc.GroupID, coming bool, err error) {
-	var reply *dcpb.MetaTopicGroupsReply
+	var reply *dcpb.MetaGroupsReply
 	err = m.c.Query(ctx, dc.MetaGroup, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-		reply, err = dcpb.NewMetaClient(cc).TopicGroups(ctx, &dcpb.MetaTopicGroupsRequest{Header: h, Want: uint32(want)})
+		reply, err = dcpb.NewMetaClient(cc).TopicGroups(ctx, &dcpb.MetaGroupsRequest{Header: h, Want: uint32(want)})
 		return err
 	})
 	for _, g := range reply.GetGroups() {

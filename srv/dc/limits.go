@@ -27,13 +27,23 @@ const (
 	MaxBatchBytes    = 256 * KiB // commands gathered into one raft entry (a larger single command stands alone)
 	MaxBatchCommands = 1024
 
-	MaxKVTxnItems  = 512              // conditions, and actions, of one transaction
-	MaxKVLoadRows  = 4096             // rows put by one command
-	MaxKVMove      = 1024             // rows that the rename of a directory moves
-	MaxKVUndoBytes = 8 * MiB          // of the values that one command replaces in a table with history
-	MaxKVRejected  = 10_000           // lines that one load leaves out
-	KVWatchHistory = 10 * time.Minute // that a table without any keeps once its owner has watched it
-	MaxKVRanges    = 1024             // ranges of a table
+	MaxKVTxnItems   = 512              // conditions, and actions, of one transaction
+	MaxKVLoadRows   = 4096             // rows put by one command
+	MaxKVMove       = 1024             // rows that the rename of a directory moves
+	MaxKVUndoBytes  = 8 * MiB          // of the values that one command replaces in a table with history
+	MaxKVRejected   = 10_000           // lines that one load leaves out
+	KVWatchHistory  = 10 * time.Minute // that a table without any keeps once its owner has watched it
+	MaxKVRanges     = 1024             // ranges of a table in one group, gaps between them included
+	MaxKVGroups     = 256              // over which ranges are spread; no more than there are nodes
+	MaxKVVersions   = 32               // values kept of a row
+	MaxKVHash       = 256              // ranges that a hashed table begins with
+	MaxKVBatch      = 512              // gets, or puts, of one node that travel together
+	KVRangeBytes    = 64 * MiB         // the default: a larger range splits
+	MinKVRangeBytes = 64 * KiB
+	MaxKVRangeBytes = GiB
+	KVRangeLoad     = 2500 // operations a second, the default: a group that does more for a table shares it with another
+	// KVTableLease is how long a node believes that a table is there once its home has said so. A drop waits that long.
+	KVTableLease = 25 * time.Millisecond
 
 	MaxLockFiles      = 1_000_000 // files and directories of /dc/lock
 	MaxLockHolders    = 4096      // shared holders of one lock

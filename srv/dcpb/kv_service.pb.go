@@ -11,6 +11,7 @@ package dcpb
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	command "missingos/storage/command"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -22,6 +23,508 @@ const (
 	// Verify that runtime/protoimpl is sufficiently up-to-date.
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
+
+// KVSpan is the rows whose routes (dc.Route) are from start on and before end; empty is no bound. A request with spans is about those rows only, and is
+// refused (wrong epoch) unless the group serves them all; one without is about the whole table.
+type KVSpan struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Start         []byte                 `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`
+	End           []byte                 `protobuf:"bytes,2,opt,name=end,proto3" json:"end,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVSpan) Reset() {
+	*x = KVSpan{}
+	mi := &file_kv_service_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVSpan) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVSpan) ProtoMessage() {}
+
+func (x *KVSpan) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVSpan.ProtoReflect.Descriptor instead.
+func (*KVSpan) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *KVSpan) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *KVSpan) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+type KVGetsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
+	Keys          [][]byte               `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"`
+	Values        bool                   `protobuf:"varint,4,opt,name=values,proto3" json:"values,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVGetsRequest) Reset() {
+	*x = KVGetsRequest{}
+	mi := &file_kv_service_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVGetsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVGetsRequest) ProtoMessage() {}
+
+func (x *KVGetsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVGetsRequest.ProtoReflect.Descriptor instead.
+func (*KVGetsRequest) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *KVGetsRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *KVGetsRequest) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVGetsRequest) GetKeys() [][]byte {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *KVGetsRequest) GetValues() bool {
+	if x != nil {
+		return x.Values
+	}
+	return false
+}
+
+type KVGetsReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Rows          []*KVGetReply          `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"` // for the first keys, as many as fit; with neither a row nor absent: ask for that key alone, to hear why
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVGetsReply) Reset() {
+	*x = KVGetsReply{}
+	mi := &file_kv_service_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVGetsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVGetsReply) ProtoMessage() {}
+
+func (x *KVGetsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVGetsReply.ProtoReflect.Descriptor instead.
+func (*KVGetsReply) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *KVGetsReply) GetRows() []*KVGetReply {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
+type KVPutsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Puts          *command.KVPuts        `protobuf:"bytes,2,opt,name=puts,proto3" json:"puts,omitempty"` // the owners must be the caller
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVPutsRequest) Reset() {
+	*x = KVPutsRequest{}
+	mi := &file_kv_service_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVPutsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVPutsRequest) ProtoMessage() {}
+
+func (x *KVPutsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVPutsRequest.ProtoReflect.Descriptor instead.
+func (*KVPutsRequest) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *KVPutsRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *KVPutsRequest) GetPuts() *command.KVPuts {
+	if x != nil {
+		return x.Puts
+	}
+	return nil
+}
+
+type KVVersionsReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Revisions     []uint64               `protobuf:"varint,1,rep,packed,name=revisions,proto3" json:"revisions,omitempty"` // the newest first
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVVersionsReply) Reset() {
+	*x = KVVersionsReply{}
+	mi := &file_kv_service_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVVersionsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVVersionsReply) ProtoMessage() {}
+
+func (x *KVVersionsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVVersionsReply.ProtoReflect.Descriptor instead.
+func (*KVVersionsReply) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *KVVersionsReply) GetRevisions() []uint64 {
+	if x != nil {
+		return x.Revisions
+	}
+	return nil
+}
+
+type KVConfigureRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Settings      *command.KVSetTable    `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVConfigureRequest) Reset() {
+	*x = KVConfigureRequest{}
+	mi := &file_kv_service_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVConfigureRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVConfigureRequest) ProtoMessage() {}
+
+func (x *KVConfigureRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVConfigureRequest.ProtoReflect.Descriptor instead.
+func (*KVConfigureRequest) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *KVConfigureRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *KVConfigureRequest) GetSettings() *command.KVSetTable {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+type KVAdvanceRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	Table         uint64                 `protobuf:"varint,3,opt,name=table,proto3" json:"table,omitempty"`
+	Spans         []*KVSpan              `protobuf:"bytes,4,rep,name=spans,proto3" json:"spans,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVAdvanceRequest) Reset() {
+	*x = KVAdvanceRequest{}
+	mi := &file_kv_service_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVAdvanceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVAdvanceRequest) ProtoMessage() {}
+
+func (x *KVAdvanceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVAdvanceRequest.ProtoReflect.Descriptor instead.
+func (*KVAdvanceRequest) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *KVAdvanceRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *KVAdvanceRequest) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *KVAdvanceRequest) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVAdvanceRequest) GetSpans() []*KVSpan {
+	if x != nil {
+		return x.Spans
+	}
+	return nil
+}
+
+type KVMoveRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
+	Route         []byte                 `protobuf:"bytes,3,opt,name=route,proto3" json:"route,omitempty"` // in the range
+	Target        uint64                 `protobuf:"varint,4,opt,name=target,proto3" json:"target,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVMoveRequest) Reset() {
+	*x = KVMoveRequest{}
+	mi := &file_kv_service_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVMoveRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVMoveRequest) ProtoMessage() {}
+
+func (x *KVMoveRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVMoveRequest.ProtoReflect.Descriptor instead.
+func (*KVMoveRequest) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *KVMoveRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *KVMoveRequest) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVMoveRequest) GetRoute() []byte {
+	if x != nil {
+		return x.Route
+	}
+	return nil
+}
+
+func (x *KVMoveRequest) GetTarget() uint64 {
+	if x != nil {
+		return x.Target
+	}
+	return 0
+}
+
+type KVCarryRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Command       *command.KVCommand     `protobuf:"bytes,2,opt,name=command,proto3" json:"command,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVCarryRequest) Reset() {
+	*x = KVCarryRequest{}
+	mi := &file_kv_service_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVCarryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVCarryRequest) ProtoMessage() {}
+
+func (x *KVCarryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVCarryRequest.ProtoReflect.Descriptor instead.
+func (*KVCarryRequest) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *KVCarryRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *KVCarryRequest) GetCommand() *command.KVCommand {
+	if x != nil {
+		return x.Command
+	}
+	return nil
+}
 
 // KVRowInfo describes a row or directory.
 type KVRowInfo struct {
@@ -42,7 +545,7 @@ type KVRowInfo struct {
 
 func (x *KVRowInfo) Reset() {
 	*x = KVRowInfo{}
-	mi := &file_kv_service_proto_msgTypes[0]
+	mi := &file_kv_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -54,7 +557,7 @@ func (x *KVRowInfo) String() string {
 func (*KVRowInfo) ProtoMessage() {}
 
 func (x *KVRowInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[0]
+	mi := &file_kv_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -67,7 +570,7 @@ func (x *KVRowInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRowInfo.ProtoReflect.Descriptor instead.
 func (*KVRowInfo) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{0}
+	return file_kv_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *KVRowInfo) GetKey() []byte {
@@ -153,7 +656,7 @@ type KVGetRequest struct {
 
 func (x *KVGetRequest) Reset() {
 	*x = KVGetRequest{}
-	mi := &file_kv_service_proto_msgTypes[1]
+	mi := &file_kv_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -165,7 +668,7 @@ func (x *KVGetRequest) String() string {
 func (*KVGetRequest) ProtoMessage() {}
 
 func (x *KVGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[1]
+	mi := &file_kv_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -178,7 +681,7 @@ func (x *KVGetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVGetRequest.ProtoReflect.Descriptor instead.
 func (*KVGetRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{1}
+	return file_kv_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *KVGetRequest) GetHeader() *Header {
@@ -220,13 +723,14 @@ type KVGetReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Row           *KVRowInfo             `protobuf:"bytes,1,opt,name=row,proto3" json:"row,omitempty"`
 	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	Absent        bool                   `protobuf:"varint,3,opt,name=absent,proto3" json:"absent,omitempty"` // of Gets
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVGetReply) Reset() {
 	*x = KVGetReply{}
-	mi := &file_kv_service_proto_msgTypes[2]
+	mi := &file_kv_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -238,7 +742,7 @@ func (x *KVGetReply) String() string {
 func (*KVGetReply) ProtoMessage() {}
 
 func (x *KVGetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[2]
+	mi := &file_kv_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -251,7 +755,7 @@ func (x *KVGetReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVGetReply.ProtoReflect.Descriptor instead.
 func (*KVGetReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{2}
+	return file_kv_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *KVGetReply) GetRow() *KVRowInfo {
@@ -268,6 +772,13 @@ func (x *KVGetReply) GetValue() []byte {
 	return nil
 }
 
+func (x *KVGetReply) GetAbsent() bool {
+	if x != nil {
+		return x.Absent
+	}
+	return false
+}
+
 type KVListRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -276,13 +787,14 @@ type KVListRequest struct {
 	After         []byte                 `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"` // a name
 	Limit         uint32                 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
 	At            uint64                 `protobuf:"varint,6,opt,name=at,proto3" json:"at,omitempty"`
+	Spans         []*KVSpan              `protobuf:"bytes,7,rep,name=spans,proto3" json:"spans,omitempty"` // if dir is empty
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVListRequest) Reset() {
 	*x = KVListRequest{}
-	mi := &file_kv_service_proto_msgTypes[3]
+	mi := &file_kv_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -294,7 +806,7 @@ func (x *KVListRequest) String() string {
 func (*KVListRequest) ProtoMessage() {}
 
 func (x *KVListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[3]
+	mi := &file_kv_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -307,7 +819,7 @@ func (x *KVListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVListRequest.ProtoReflect.Descriptor instead.
 func (*KVListRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{3}
+	return file_kv_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *KVListRequest) GetHeader() *Header {
@@ -352,6 +864,13 @@ func (x *KVListRequest) GetAt() uint64 {
 	return 0
 }
 
+func (x *KVListRequest) GetSpans() []*KVSpan {
+	if x != nil {
+		return x.Spans
+	}
+	return nil
+}
+
 type KVListReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Rows          []*KVRowInfo           `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"`
@@ -361,7 +880,7 @@ type KVListReply struct {
 
 func (x *KVListReply) Reset() {
 	*x = KVListReply{}
-	mi := &file_kv_service_proto_msgTypes[4]
+	mi := &file_kv_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -373,7 +892,7 @@ func (x *KVListReply) String() string {
 func (*KVListReply) ProtoMessage() {}
 
 func (x *KVListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[4]
+	mi := &file_kv_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -386,7 +905,7 @@ func (x *KVListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVListReply.ProtoReflect.Descriptor instead.
 func (*KVListReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{4}
+	return file_kv_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *KVListReply) GetRows() []*KVRowInfo {
@@ -414,7 +933,7 @@ type KVPutRequest struct {
 
 func (x *KVPutRequest) Reset() {
 	*x = KVPutRequest{}
-	mi := &file_kv_service_proto_msgTypes[5]
+	mi := &file_kv_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -426,7 +945,7 @@ func (x *KVPutRequest) String() string {
 func (*KVPutRequest) ProtoMessage() {}
 
 func (x *KVPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[5]
+	mi := &file_kv_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -439,7 +958,7 @@ func (x *KVPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPutRequest.ProtoReflect.Descriptor instead.
 func (*KVPutRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{5}
+	return file_kv_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *KVPutRequest) GetHeader() *Header {
@@ -522,7 +1041,7 @@ type KVChangeReply struct {
 
 func (x *KVChangeReply) Reset() {
 	*x = KVChangeReply{}
-	mi := &file_kv_service_proto_msgTypes[6]
+	mi := &file_kv_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -534,7 +1053,7 @@ func (x *KVChangeReply) String() string {
 func (*KVChangeReply) ProtoMessage() {}
 
 func (x *KVChangeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[6]
+	mi := &file_kv_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -547,7 +1066,7 @@ func (x *KVChangeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVChangeReply.ProtoReflect.Descriptor instead.
 func (*KVChangeReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{6}
+	return file_kv_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *KVChangeReply) GetRevision() uint64 {
@@ -576,7 +1095,7 @@ type KVRemoveRequest struct {
 
 func (x *KVRemoveRequest) Reset() {
 	*x = KVRemoveRequest{}
-	mi := &file_kv_service_proto_msgTypes[7]
+	mi := &file_kv_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -588,7 +1107,7 @@ func (x *KVRemoveRequest) String() string {
 func (*KVRemoveRequest) ProtoMessage() {}
 
 func (x *KVRemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[7]
+	mi := &file_kv_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -601,7 +1120,7 @@ func (x *KVRemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRemoveRequest.ProtoReflect.Descriptor instead.
 func (*KVRemoveRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{7}
+	return file_kv_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *KVRemoveRequest) GetHeader() *Header {
@@ -644,7 +1163,7 @@ type KVMkdirRequest struct {
 
 func (x *KVMkdirRequest) Reset() {
 	*x = KVMkdirRequest{}
-	mi := &file_kv_service_proto_msgTypes[8]
+	mi := &file_kv_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -656,7 +1175,7 @@ func (x *KVMkdirRequest) String() string {
 func (*KVMkdirRequest) ProtoMessage() {}
 
 func (x *KVMkdirRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[8]
+	mi := &file_kv_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -669,7 +1188,7 @@ func (x *KVMkdirRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMkdirRequest.ProtoReflect.Descriptor instead.
 func (*KVMkdirRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{8}
+	return file_kv_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *KVMkdirRequest) GetHeader() *Header {
@@ -707,13 +1226,14 @@ type KVRenameRequest struct {
 	From          []byte                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
 	To            []byte                 `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
 	NoReplace     bool                   `protobuf:"varint,5,opt,name=no_replace,json=noReplace,proto3" json:"no_replace,omitempty"`
+	Target        uint64                 `protobuf:"varint,6,opt,name=target,proto3" json:"target,omitempty"` // the group that has `to`, if that is another
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVRenameRequest) Reset() {
 	*x = KVRenameRequest{}
-	mi := &file_kv_service_proto_msgTypes[9]
+	mi := &file_kv_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -725,7 +1245,7 @@ func (x *KVRenameRequest) String() string {
 func (*KVRenameRequest) ProtoMessage() {}
 
 func (x *KVRenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[9]
+	mi := &file_kv_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -738,7 +1258,7 @@ func (x *KVRenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRenameRequest.ProtoReflect.Descriptor instead.
 func (*KVRenameRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{9}
+	return file_kv_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *KVRenameRequest) GetHeader() *Header {
@@ -776,6 +1296,13 @@ func (x *KVRenameRequest) GetNoReplace() bool {
 	return false
 }
 
+func (x *KVRenameRequest) GetTarget() uint64 {
+	if x != nil {
+		return x.Target
+	}
+	return 0
+}
+
 type KVSetAttrRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -792,7 +1319,7 @@ type KVSetAttrRequest struct {
 
 func (x *KVSetAttrRequest) Reset() {
 	*x = KVSetAttrRequest{}
-	mi := &file_kv_service_proto_msgTypes[10]
+	mi := &file_kv_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -804,7 +1331,7 @@ func (x *KVSetAttrRequest) String() string {
 func (*KVSetAttrRequest) ProtoMessage() {}
 
 func (x *KVSetAttrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[10]
+	mi := &file_kv_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -817,7 +1344,7 @@ func (x *KVSetAttrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetAttrRequest.ProtoReflect.Descriptor instead.
 func (*KVSetAttrRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{10}
+	return file_kv_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *KVSetAttrRequest) GetHeader() *Header {
@@ -888,7 +1415,7 @@ type KVSetTableRequest struct {
 
 func (x *KVSetTableRequest) Reset() {
 	*x = KVSetTableRequest{}
-	mi := &file_kv_service_proto_msgTypes[11]
+	mi := &file_kv_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -900,7 +1427,7 @@ func (x *KVSetTableRequest) String() string {
 func (*KVSetTableRequest) ProtoMessage() {}
 
 func (x *KVSetTableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[11]
+	mi := &file_kv_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -913,7 +1440,7 @@ func (x *KVSetTableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetTableRequest.ProtoReflect.Descriptor instead.
 func (*KVSetTableRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{11}
+	return file_kv_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *KVSetTableRequest) GetHeader() *Header {
@@ -950,7 +1477,7 @@ type KVCondition struct {
 
 func (x *KVCondition) Reset() {
 	*x = KVCondition{}
-	mi := &file_kv_service_proto_msgTypes[12]
+	mi := &file_kv_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -962,7 +1489,7 @@ func (x *KVCondition) String() string {
 func (*KVCondition) ProtoMessage() {}
 
 func (x *KVCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[12]
+	mi := &file_kv_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -975,7 +1502,7 @@ func (x *KVCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVCondition.ProtoReflect.Descriptor instead.
 func (*KVCondition) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{12}
+	return file_kv_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *KVCondition) GetKey() []byte {
@@ -1029,7 +1556,7 @@ type KVAction struct {
 
 func (x *KVAction) Reset() {
 	*x = KVAction{}
-	mi := &file_kv_service_proto_msgTypes[13]
+	mi := &file_kv_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1041,7 +1568,7 @@ func (x *KVAction) String() string {
 func (*KVAction) ProtoMessage() {}
 
 func (x *KVAction) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[13]
+	mi := &file_kv_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1054,7 +1581,7 @@ func (x *KVAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVAction.ProtoReflect.Descriptor instead.
 func (*KVAction) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{13}
+	return file_kv_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *KVAction) GetKey() []byte {
@@ -1148,7 +1675,7 @@ type KVTxnRequest struct {
 
 func (x *KVTxnRequest) Reset() {
 	*x = KVTxnRequest{}
-	mi := &file_kv_service_proto_msgTypes[14]
+	mi := &file_kv_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1160,7 +1687,7 @@ func (x *KVTxnRequest) String() string {
 func (*KVTxnRequest) ProtoMessage() {}
 
 func (x *KVTxnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[14]
+	mi := &file_kv_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1173,7 +1700,7 @@ func (x *KVTxnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTxnRequest.ProtoReflect.Descriptor instead.
 func (*KVTxnRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{14}
+	return file_kv_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *KVTxnRequest) GetHeader() *Header {
@@ -1222,7 +1749,7 @@ type KVTxnReply struct {
 
 func (x *KVTxnReply) Reset() {
 	*x = KVTxnReply{}
-	mi := &file_kv_service_proto_msgTypes[15]
+	mi := &file_kv_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1234,7 +1761,7 @@ func (x *KVTxnReply) String() string {
 func (*KVTxnReply) ProtoMessage() {}
 
 func (x *KVTxnReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[15]
+	mi := &file_kv_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1247,7 +1774,7 @@ func (x *KVTxnReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTxnReply.ProtoReflect.Descriptor instead.
 func (*KVTxnReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{15}
+	return file_kv_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *KVTxnReply) GetSucceeded() bool {
@@ -1283,7 +1810,7 @@ type KVPair struct {
 
 func (x *KVPair) Reset() {
 	*x = KVPair{}
-	mi := &file_kv_service_proto_msgTypes[16]
+	mi := &file_kv_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1295,7 +1822,7 @@ func (x *KVPair) String() string {
 func (*KVPair) ProtoMessage() {}
 
 func (x *KVPair) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[16]
+	mi := &file_kv_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1308,7 +1835,7 @@ func (x *KVPair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPair.ProtoReflect.Descriptor instead.
 func (*KVPair) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{16}
+	return file_kv_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *KVPair) GetKey() []byte {
@@ -1350,7 +1877,7 @@ type KVLoadRequest struct {
 
 func (x *KVLoadRequest) Reset() {
 	*x = KVLoadRequest{}
-	mi := &file_kv_service_proto_msgTypes[17]
+	mi := &file_kv_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1362,7 +1889,7 @@ func (x *KVLoadRequest) String() string {
 func (*KVLoadRequest) ProtoMessage() {}
 
 func (x *KVLoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[17]
+	mi := &file_kv_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1375,7 +1902,7 @@ func (x *KVLoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLoadRequest.ProtoReflect.Descriptor instead.
 func (*KVLoadRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{17}
+	return file_kv_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *KVLoadRequest) GetHeader() *Header {
@@ -1412,13 +1939,14 @@ type KVScanRequest struct {
 	At            uint64                 `protobuf:"varint,9,opt,name=at,proto3" json:"at,omitempty"`
 	After         []byte                 `protobuf:"bytes,10,opt,name=after,proto3" json:"after,omitempty"` // in the order of the scan
 	Match         string                 `protobuf:"bytes,11,opt,name=match,proto3" json:"match,omitempty"` // a regular expression for values
+	Spans         []*KVSpan              `protobuf:"bytes,12,rep,name=spans,proto3" json:"spans,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVScanRequest) Reset() {
 	*x = KVScanRequest{}
-	mi := &file_kv_service_proto_msgTypes[18]
+	mi := &file_kv_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1430,7 +1958,7 @@ func (x *KVScanRequest) String() string {
 func (*KVScanRequest) ProtoMessage() {}
 
 func (x *KVScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[18]
+	mi := &file_kv_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1443,7 +1971,7 @@ func (x *KVScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVScanRequest.ProtoReflect.Descriptor instead.
 func (*KVScanRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{18}
+	return file_kv_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *KVScanRequest) GetHeader() *Header {
@@ -1523,6 +2051,13 @@ func (x *KVScanRequest) GetMatch() string {
 	return ""
 }
 
+func (x *KVScanRequest) GetSpans() []*KVSpan {
+	if x != nil {
+		return x.Spans
+	}
+	return nil
+}
+
 type KVScanReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Rows          []*KVPair              `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"`
@@ -1533,7 +2068,7 @@ type KVScanReply struct {
 
 func (x *KVScanReply) Reset() {
 	*x = KVScanReply{}
-	mi := &file_kv_service_proto_msgTypes[19]
+	mi := &file_kv_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1545,7 +2080,7 @@ func (x *KVScanReply) String() string {
 func (*KVScanReply) ProtoMessage() {}
 
 func (x *KVScanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[19]
+	mi := &file_kv_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1558,7 +2093,7 @@ func (x *KVScanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVScanReply.ProtoReflect.Descriptor instead.
 func (*KVScanReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{19}
+	return file_kv_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *KVScanReply) GetRows() []*KVPair {
@@ -1586,7 +2121,7 @@ type KVSetHistoryRequest struct {
 
 func (x *KVSetHistoryRequest) Reset() {
 	*x = KVSetHistoryRequest{}
-	mi := &file_kv_service_proto_msgTypes[20]
+	mi := &file_kv_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1598,7 +2133,7 @@ func (x *KVSetHistoryRequest) String() string {
 func (*KVSetHistoryRequest) ProtoMessage() {}
 
 func (x *KVSetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[20]
+	mi := &file_kv_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1611,7 +2146,7 @@ func (x *KVSetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*KVSetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{20}
+	return file_kv_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *KVSetHistoryRequest) GetHeader() *Header {
@@ -1642,13 +2177,15 @@ type KVChangesRequest struct {
 	From          uint64                 `protobuf:"varint,3,opt,name=from,proto3" json:"from,omitempty"`  // revision
 	After         []byte                 `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"` // key, in that revision
 	Prefix        []byte                 `protobuf:"bytes,5,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	Spans         []*KVSpan              `protobuf:"bytes,6,rep,name=spans,proto3" json:"spans,omitempty"`
+	AtOnce        bool                   `protobuf:"varint,7,opt,name=at_once,json=atOnce,proto3" json:"at_once,omitempty"` // do not wait for a change
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVChangesRequest) Reset() {
 	*x = KVChangesRequest{}
-	mi := &file_kv_service_proto_msgTypes[21]
+	mi := &file_kv_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1660,7 +2197,7 @@ func (x *KVChangesRequest) String() string {
 func (*KVChangesRequest) ProtoMessage() {}
 
 func (x *KVChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[21]
+	mi := &file_kv_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1673,7 +2210,7 @@ func (x *KVChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVChangesRequest.ProtoReflect.Descriptor instead.
 func (*KVChangesRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{21}
+	return file_kv_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *KVChangesRequest) GetHeader() *Header {
@@ -1711,6 +2248,20 @@ func (x *KVChangesRequest) GetPrefix() []byte {
 	return nil
 }
 
+func (x *KVChangesRequest) GetSpans() []*KVSpan {
+	if x != nil {
+		return x.Spans
+	}
+	return nil
+}
+
+func (x *KVChangesRequest) GetAtOnce() bool {
+	if x != nil {
+		return x.AtOnce
+	}
+	return false
+}
+
 type KVChangesReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Changes       []*KVPair              `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
@@ -1722,7 +2273,7 @@ type KVChangesReply struct {
 
 func (x *KVChangesReply) Reset() {
 	*x = KVChangesReply{}
-	mi := &file_kv_service_proto_msgTypes[22]
+	mi := &file_kv_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1734,7 +2285,7 @@ func (x *KVChangesReply) String() string {
 func (*KVChangesReply) ProtoMessage() {}
 
 func (x *KVChangesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[22]
+	mi := &file_kv_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1747,7 +2298,7 @@ func (x *KVChangesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVChangesReply.ProtoReflect.Descriptor instead.
 func (*KVChangesReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{22}
+	return file_kv_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *KVChangesReply) GetChanges() []*KVPair {
@@ -1775,13 +2326,14 @@ type KVStatRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
+	Member        bool                   `protobuf:"varint,3,opt,name=member,proto3" json:"member,omitempty"` // the group is not the table's home
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVStatRequest) Reset() {
 	*x = KVStatRequest{}
-	mi := &file_kv_service_proto_msgTypes[23]
+	mi := &file_kv_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1793,7 +2345,7 @@ func (x *KVStatRequest) String() string {
 func (*KVStatRequest) ProtoMessage() {}
 
 func (x *KVStatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[23]
+	mi := &file_kv_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1806,7 +2358,7 @@ func (x *KVStatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVStatRequest.ProtoReflect.Descriptor instead.
 func (*KVStatRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{23}
+	return file_kv_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *KVStatRequest) GetHeader() *Header {
@@ -1823,6 +2375,13 @@ func (x *KVStatRequest) GetTable() uint64 {
 	return 0
 }
 
+func (x *KVStatRequest) GetMember() bool {
+	if x != nil {
+		return x.Member
+	}
+	return false
+}
+
 type KVStatReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Rows          uint64                 `protobuf:"varint,1,opt,name=rows,proto3" json:"rows,omitempty"`
@@ -1830,16 +2389,19 @@ type KVStatReply struct {
 	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	MtimeMs       int64                  `protobuf:"varint,4,opt,name=mtime_ms,json=mtimeMs,proto3" json:"mtime_ms,omitempty"`
 	TtlMs         int64                  `protobuf:"varint,5,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`                   // of rows whose value is replaced; 0: for ever
-	Ranges        []*KVRangeInfo         `protobuf:"bytes,6,rep,name=ranges,proto3" json:"ranges,omitempty"`                               // in key order; none from nodes before 0.3.0
+	Ranges        []*KVRangeInfo         `protobuf:"bytes,6,rep,name=ranges,proto3" json:"ranges,omitempty"`                               // that the group serves, in key order; none from nodes before 0.3.0
 	HistoryMs     *int64                 `protobuf:"varint,7,opt,name=history_ms,json=historyMs,proto3,oneof" json:"history_ms,omitempty"` // once all nodes run 0.6.0
 	Oldest        uint64                 `protobuf:"varint,8,opt,name=oldest,proto3" json:"oldest,omitempty"`
+	Settings      *command.KVSetTable    `protobuf:"bytes,9,opt,name=settings,proto3" json:"settings,omitempty"` // since 0.7.0
+	Hashed        bool                   `protobuf:"varint,10,opt,name=hashed,proto3" json:"hashed,omitempty"`
+	Members       []uint64               `protobuf:"varint,11,rep,packed,name=members,proto3" json:"members,omitempty"` // at the home
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVStatReply) Reset() {
 	*x = KVStatReply{}
-	mi := &file_kv_service_proto_msgTypes[24]
+	mi := &file_kv_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1851,7 +2413,7 @@ func (x *KVStatReply) String() string {
 func (*KVStatReply) ProtoMessage() {}
 
 func (x *KVStatReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[24]
+	mi := &file_kv_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1864,7 +2426,7 @@ func (x *KVStatReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVStatReply.ProtoReflect.Descriptor instead.
 func (*KVStatReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{24}
+	return file_kv_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *KVStatReply) GetRows() uint64 {
@@ -1923,6 +2485,27 @@ func (x *KVStatReply) GetOldest() uint64 {
 	return 0
 }
 
+func (x *KVStatReply) GetSettings() *command.KVSetTable {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+func (x *KVStatReply) GetHashed() bool {
+	if x != nil {
+		return x.Hashed
+	}
+	return false
+}
+
+func (x *KVStatReply) GetMembers() []uint64 {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
 type KVRangeInfo struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -1931,13 +2514,18 @@ type KVRangeInfo struct {
 	End           []byte                 `protobuf:"bytes,4,opt,name=end,proto3" json:"end,omitempty"`      // empty: to the end
 	Rows          uint64                 `protobuf:"varint,5,opt,name=rows,proto3" json:"rows,omitempty"`   // about
 	Bytes         uint64                 `protobuf:"varint,6,opt,name=bytes,proto3" json:"bytes,omitempty"` // about
+	Load          float64                `protobuf:"fixed64,7,opt,name=load,proto3" json:"load,omitempty"`  // operations a second, lately
+	Leaving       bool                   `protobuf:"varint,8,opt,name=leaving,proto3" json:"leaving,omitempty"`
+	Auto          bool                   `protobuf:"varint,9,opt,name=auto,proto3" json:"auto,omitempty"` // see command.KVRange
+	ChangedMs     int64                  `protobuf:"varint,10,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"`
+	Group         uint64                 `protobuf:"varint,11,opt,name=group,proto3" json:"group,omitempty"` // filled in by the client
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVRangeInfo) Reset() {
 	*x = KVRangeInfo{}
-	mi := &file_kv_service_proto_msgTypes[25]
+	mi := &file_kv_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1949,7 +2537,7 @@ func (x *KVRangeInfo) String() string {
 func (*KVRangeInfo) ProtoMessage() {}
 
 func (x *KVRangeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[25]
+	mi := &file_kv_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1962,7 +2550,7 @@ func (x *KVRangeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRangeInfo.ProtoReflect.Descriptor instead.
 func (*KVRangeInfo) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{25}
+	return file_kv_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *KVRangeInfo) GetId() uint64 {
@@ -2007,18 +2595,53 @@ func (x *KVRangeInfo) GetBytes() uint64 {
 	return 0
 }
 
+func (x *KVRangeInfo) GetLoad() float64 {
+	if x != nil {
+		return x.Load
+	}
+	return 0
+}
+
+func (x *KVRangeInfo) GetLeaving() bool {
+	if x != nil {
+		return x.Leaving
+	}
+	return false
+}
+
+func (x *KVRangeInfo) GetAuto() bool {
+	if x != nil {
+		return x.Auto
+	}
+	return false
+}
+
+func (x *KVRangeInfo) GetChangedMs() int64 {
+	if x != nil {
+		return x.ChangedMs
+	}
+	return 0
+}
+
+func (x *KVRangeInfo) GetGroup() uint64 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
 type KVSplitRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
-	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"` // a route
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVSplitRequest) Reset() {
 	*x = KVSplitRequest{}
-	mi := &file_kv_service_proto_msgTypes[26]
+	mi := &file_kv_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2030,7 +2653,7 @@ func (x *KVSplitRequest) String() string {
 func (*KVSplitRequest) ProtoMessage() {}
 
 func (x *KVSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[26]
+	mi := &file_kv_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2043,7 +2666,7 @@ func (x *KVSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSplitRequest.ProtoReflect.Descriptor instead.
 func (*KVSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{26}
+	return file_kv_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *KVSplitRequest) GetHeader() *Header {
@@ -2078,7 +2701,7 @@ type KVDropRequest struct {
 
 func (x *KVDropRequest) Reset() {
 	*x = KVDropRequest{}
-	mi := &file_kv_service_proto_msgTypes[27]
+	mi := &file_kv_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2090,7 +2713,7 @@ func (x *KVDropRequest) String() string {
 func (*KVDropRequest) ProtoMessage() {}
 
 func (x *KVDropRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[27]
+	mi := &file_kv_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2103,7 +2726,7 @@ func (x *KVDropRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVDropRequest.ProtoReflect.Descriptor instead.
 func (*KVDropRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{27}
+	return file_kv_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *KVDropRequest) GetHeader() *Header {
@@ -2131,7 +2754,38 @@ var File_kv_service_proto protoreflect.FileDescriptor
 
 const file_kv_service_proto_rawDesc = "" +
 	"\n" +
-	"\x10kv_service.proto\x12\x05dc.v1\x1a\trpc.proto\"\xeb\x01\n" +
+	"\x10kv_service.proto\x12\x05dc.v1\x1a\bkv.proto\x1a\trpc.proto\"0\n" +
+	"\x06KVSpan\x12\x14\n" +
+	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\x02 \x01(\fR\x03end\"x\n" +
+	"\rKVGetsRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x12\n" +
+	"\x04keys\x18\x03 \x03(\fR\x04keys\x12\x16\n" +
+	"\x06values\x18\x04 \x01(\bR\x06values\"4\n" +
+	"\vKVGetsReply\x12%\n" +
+	"\x04rows\x18\x01 \x03(\v2\x11.dc.v1.KVGetReplyR\x04rows\"a\n" +
+	"\rKVPutsRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12)\n" +
+	"\x04puts\x18\x02 \x01(\v2\x15.dc.command.v1.KVPutsR\x04puts\"/\n" +
+	"\x0fKVVersionsReply\x12\x1c\n" +
+	"\trevisions\x18\x01 \x03(\x04R\trevisions\"r\n" +
+	"\x12KVConfigureRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x125\n" +
+	"\bsettings\x18\x02 \x01(\v2\x19.dc.command.v1.KVSetTableR\bsettings\"\x90\x01\n" +
+	"\x10KVAdvanceRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x14\n" +
+	"\x05table\x18\x03 \x01(\x04R\x05table\x12#\n" +
+	"\x05spans\x18\x04 \x03(\v2\r.dc.v1.KVSpanR\x05spans\"z\n" +
+	"\rKVMoveRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x14\n" +
+	"\x05route\x18\x03 \x01(\fR\x05route\x12\x16\n" +
+	"\x06target\x18\x04 \x01(\x04R\x06target\"k\n" +
+	"\x0eKVCarryRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x122\n" +
+	"\acommand\x18\x02 \x01(\v2\x18.dc.command.v1.KVCommandR\acommand\"\xeb\x01\n" +
 	"\tKVRowInfo\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\bR\x03dir\x12\x12\n" +
@@ -2150,18 +2804,20 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x04 \x01(\bR\x05value\x12\x0e\n" +
-	"\x02at\x18\x05 \x01(\x04R\x02at\"F\n" +
+	"\x02at\x18\x05 \x01(\x04R\x02at\"^\n" +
 	"\n" +
 	"KVGetReply\x12\"\n" +
 	"\x03row\x18\x01 \x01(\v2\x10.dc.v1.KVRowInfoR\x03row\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"\x9a\x01\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +
+	"\x06absent\x18\x03 \x01(\bR\x06absent\"\xbf\x01\n" +
 	"\rKVListRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03dir\x18\x03 \x01(\fR\x03dir\x12\x14\n" +
 	"\x05after\x18\x04 \x01(\fR\x05after\x12\x14\n" +
 	"\x05limit\x18\x05 \x01(\rR\x05limit\x12\x0e\n" +
-	"\x02at\x18\x06 \x01(\x04R\x02at\"3\n" +
+	"\x02at\x18\x06 \x01(\x04R\x02at\x12#\n" +
+	"\x05spans\x18\a \x03(\v2\r.dc.v1.KVSpanR\x05spans\"3\n" +
 	"\vKVListReply\x12$\n" +
 	"\x04rows\x18\x01 \x03(\v2\x10.dc.v1.KVRowInfoR\x04rows\"\x8b\x02\n" +
 	"\fKVPutRequest\x12%\n" +
@@ -2190,14 +2846,15 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x12\n" +
-	"\x04mode\x18\x04 \x01(\rR\x04mode\"\x91\x01\n" +
+	"\x04mode\x18\x04 \x01(\rR\x04mode\"\xa9\x01\n" +
 	"\x0fKVRenameRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x12\n" +
 	"\x04from\x18\x03 \x01(\fR\x04from\x12\x0e\n" +
 	"\x02to\x18\x04 \x01(\fR\x02to\x12\x1d\n" +
 	"\n" +
-	"no_replace\x18\x05 \x01(\bR\tnoReplace\"\x95\x02\n" +
+	"no_replace\x18\x05 \x01(\bR\tnoReplace\x12\x16\n" +
+	"\x06target\x18\x06 \x01(\x04R\x06target\"\x95\x02\n" +
 	"\x10KVSetAttrRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -2254,7 +2911,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\rKVLoadRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12!\n" +
-	"\x04rows\x18\x03 \x03(\v2\r.dc.v1.KVPairR\x04rows\"\x91\x02\n" +
+	"\x04rows\x18\x03 \x03(\v2\r.dc.v1.KVPairR\x04rows\"\xb6\x02\n" +
 	"\rKVScanRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x12\n" +
@@ -2267,27 +2924,31 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x02at\x18\t \x01(\x04R\x02at\x12\x14\n" +
 	"\x05after\x18\n" +
 	" \x01(\fR\x05after\x12\x14\n" +
-	"\x05match\x18\v \x01(\tR\x05match\"@\n" +
+	"\x05match\x18\v \x01(\tR\x05match\x12#\n" +
+	"\x05spans\x18\f \x03(\v2\r.dc.v1.KVSpanR\x05spans\"@\n" +
 	"\vKVScanReply\x12!\n" +
 	"\x04rows\x18\x01 \x03(\v2\r.dc.v1.KVPairR\x04rows\x12\x0e\n" +
 	"\x02at\x18\x02 \x01(\x04R\x02at\"b\n" +
 	"\x13KVSetHistoryRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x0e\n" +
-	"\x02ms\x18\x03 \x01(\x03R\x02ms\"\x91\x01\n" +
+	"\x02ms\x18\x03 \x01(\x03R\x02ms\"\xcf\x01\n" +
 	"\x10KVChangesRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x12\n" +
 	"\x04from\x18\x03 \x01(\x04R\x04from\x12\x14\n" +
 	"\x05after\x18\x04 \x01(\fR\x05after\x12\x16\n" +
-	"\x06prefix\x18\x05 \x01(\fR\x06prefix\"c\n" +
+	"\x06prefix\x18\x05 \x01(\fR\x06prefix\x12#\n" +
+	"\x05spans\x18\x06 \x03(\v2\r.dc.v1.KVSpanR\x05spans\x12\x17\n" +
+	"\aat_once\x18\a \x01(\bR\x06atOnce\"c\n" +
 	"\x0eKVChangesReply\x12'\n" +
 	"\achanges\x18\x01 \x03(\v2\r.dc.v1.KVPairR\achanges\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x04R\x04from\x12\x14\n" +
-	"\x05after\x18\x03 \x01(\fR\x05after\"L\n" +
+	"\x05after\x18\x03 \x01(\fR\x05after\"d\n" +
 	"\rKVStatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05table\x18\x02 \x01(\x04R\x05table\"\xfc\x01\n" +
+	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x16\n" +
+	"\x06member\x18\x03 \x01(\bR\x06member\"\xe5\x02\n" +
 	"\vKVStatReply\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x1a\n" +
@@ -2297,15 +2958,26 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x06ranges\x18\x06 \x03(\v2\x12.dc.v1.KVRangeInfoR\x06ranges\x12\"\n" +
 	"\n" +
 	"history_ms\x18\a \x01(\x03H\x00R\thistoryMs\x88\x01\x01\x12\x16\n" +
-	"\x06oldest\x18\b \x01(\x04R\x06oldestB\r\n" +
-	"\v_history_ms\"\x85\x01\n" +
+	"\x06oldest\x18\b \x01(\x04R\x06oldest\x125\n" +
+	"\bsettings\x18\t \x01(\v2\x19.dc.command.v1.KVSetTableR\bsettings\x12\x16\n" +
+	"\x06hashed\x18\n" +
+	" \x01(\bR\x06hashed\x12\x18\n" +
+	"\amembers\x18\v \x03(\x04R\amembersB\r\n" +
+	"\v_history_ms\"\xfc\x01\n" +
 	"\vKVRangeInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x14\n" +
 	"\x05start\x18\x03 \x01(\fR\x05start\x12\x10\n" +
 	"\x03end\x18\x04 \x01(\fR\x03end\x12\x12\n" +
 	"\x04rows\x18\x05 \x01(\x04R\x04rows\x12\x14\n" +
-	"\x05bytes\x18\x06 \x01(\x04R\x05bytes\"_\n" +
+	"\x05bytes\x18\x06 \x01(\x04R\x05bytes\x12\x12\n" +
+	"\x04load\x18\a \x01(\x01R\x04load\x12\x18\n" +
+	"\aleaving\x18\b \x01(\bR\aleaving\x12\x12\n" +
+	"\x04auto\x18\t \x01(\bR\x04auto\x12\x1d\n" +
+	"\n" +
+	"changed_ms\x18\n" +
+	" \x01(\x03R\tchangedMs\x12\x14\n" +
+	"\x05group\x18\v \x01(\x04R\x05group\"_\n" +
 	"\x0eKVSplitRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -2313,7 +2985,8 @@ const file_kv_service_proto_rawDesc = "" +
 	"\rKVDropRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\"\n" +
-	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty2\x97\a\n" +
+	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty2\x9e\n" +
+	"\n" +
 	"\x02KV\x12-\n" +
 	"\x03Get\x12\x13.dc.v1.KVGetRequest\x1a\x11.dc.v1.KVGetReply\x120\n" +
 	"\x04List\x12\x14.dc.v1.KVListRequest\x1a\x12.dc.v1.KVListReply\x120\n" +
@@ -2332,7 +3005,14 @@ const file_kv_service_proto_rawDesc = "" +
 	"SetHistory\x12\x1a.dc.v1.KVSetHistoryRequest\x1a\x14.dc.v1.KVChangeReply\x129\n" +
 	"\aChanges\x12\x17.dc.v1.KVChangesRequest\x1a\x15.dc.v1.KVChangesReply\x122\n" +
 	"\x04Drop\x12\x14.dc.v1.KVDropRequest\x1a\x14.dc.v1.KVChangeReply\x12:\n" +
-	"\bSetTable\x12\x18.dc.v1.KVSetTableRequest\x1a\x14.dc.v1.KVChangeReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
+	"\bSetTable\x12\x18.dc.v1.KVSetTableRequest\x1a\x14.dc.v1.KVChangeReply\x120\n" +
+	"\x04Gets\x12\x14.dc.v1.KVGetsRequest\x1a\x12.dc.v1.KVGetsReply\x125\n" +
+	"\x04Puts\x12\x14.dc.v1.KVPutsRequest\x1a\x17.dc.command.v1.KVResult\x127\n" +
+	"\bVersions\x12\x13.dc.v1.KVGetRequest\x1a\x16.dc.v1.KVVersionsReply\x12<\n" +
+	"\tConfigure\x12\x19.dc.v1.KVConfigureRequest\x1a\x14.dc.v1.KVChangeReply\x128\n" +
+	"\aAdvance\x12\x17.dc.v1.KVAdvanceRequest\x1a\x14.dc.v1.KVChangeReply\x122\n" +
+	"\x04Move\x12\x14.dc.v1.KVMoveRequest\x1a\x14.dc.v1.KVChangeReply\x127\n" +
+	"\x05Carry\x12\x15.dc.v1.KVCarryRequest\x1a\x17.dc.command.v1.KVResultB\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
 var (
 	file_kv_service_proto_rawDescOnce sync.Once
@@ -2346,105 +3026,147 @@ func file_kv_service_proto_rawDescGZIP() []byte {
 	return file_kv_service_proto_rawDescData
 }
 
-var file_kv_service_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_kv_service_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_kv_service_proto_goTypes = []any{
-	(*KVRowInfo)(nil),           // 0: dc.v1.KVRowInfo
-	(*KVGetRequest)(nil),        // 1: dc.v1.KVGetRequest
-	(*KVGetReply)(nil),          // 2: dc.v1.KVGetReply
-	(*KVListRequest)(nil),       // 3: dc.v1.KVListRequest
-	(*KVListReply)(nil),         // 4: dc.v1.KVListReply
-	(*KVPutRequest)(nil),        // 5: dc.v1.KVPutRequest
-	(*KVChangeReply)(nil),       // 6: dc.v1.KVChangeReply
-	(*KVRemoveRequest)(nil),     // 7: dc.v1.KVRemoveRequest
-	(*KVMkdirRequest)(nil),      // 8: dc.v1.KVMkdirRequest
-	(*KVRenameRequest)(nil),     // 9: dc.v1.KVRenameRequest
-	(*KVSetAttrRequest)(nil),    // 10: dc.v1.KVSetAttrRequest
-	(*KVSetTableRequest)(nil),   // 11: dc.v1.KVSetTableRequest
-	(*KVCondition)(nil),         // 12: dc.v1.KVCondition
-	(*KVAction)(nil),            // 13: dc.v1.KVAction
-	(*KVTxnRequest)(nil),        // 14: dc.v1.KVTxnRequest
-	(*KVTxnReply)(nil),          // 15: dc.v1.KVTxnReply
-	(*KVPair)(nil),              // 16: dc.v1.KVPair
-	(*KVLoadRequest)(nil),       // 17: dc.v1.KVLoadRequest
-	(*KVScanRequest)(nil),       // 18: dc.v1.KVScanRequest
-	(*KVScanReply)(nil),         // 19: dc.v1.KVScanReply
-	(*KVSetHistoryRequest)(nil), // 20: dc.v1.KVSetHistoryRequest
-	(*KVChangesRequest)(nil),    // 21: dc.v1.KVChangesRequest
-	(*KVChangesReply)(nil),      // 22: dc.v1.KVChangesReply
-	(*KVStatRequest)(nil),       // 23: dc.v1.KVStatRequest
-	(*KVStatReply)(nil),         // 24: dc.v1.KVStatReply
-	(*KVRangeInfo)(nil),         // 25: dc.v1.KVRangeInfo
-	(*KVSplitRequest)(nil),      // 26: dc.v1.KVSplitRequest
-	(*KVDropRequest)(nil),       // 27: dc.v1.KVDropRequest
-	(*Header)(nil),              // 28: dc.v1.Header
+	(*KVSpan)(nil),              // 0: dc.v1.KVSpan
+	(*KVGetsRequest)(nil),       // 1: dc.v1.KVGetsRequest
+	(*KVGetsReply)(nil),         // 2: dc.v1.KVGetsReply
+	(*KVPutsRequest)(nil),       // 3: dc.v1.KVPutsRequest
+	(*KVVersionsReply)(nil),     // 4: dc.v1.KVVersionsReply
+	(*KVConfigureRequest)(nil),  // 5: dc.v1.KVConfigureRequest
+	(*KVAdvanceRequest)(nil),    // 6: dc.v1.KVAdvanceRequest
+	(*KVMoveRequest)(nil),       // 7: dc.v1.KVMoveRequest
+	(*KVCarryRequest)(nil),      // 8: dc.v1.KVCarryRequest
+	(*KVRowInfo)(nil),           // 9: dc.v1.KVRowInfo
+	(*KVGetRequest)(nil),        // 10: dc.v1.KVGetRequest
+	(*KVGetReply)(nil),          // 11: dc.v1.KVGetReply
+	(*KVListRequest)(nil),       // 12: dc.v1.KVListRequest
+	(*KVListReply)(nil),         // 13: dc.v1.KVListReply
+	(*KVPutRequest)(nil),        // 14: dc.v1.KVPutRequest
+	(*KVChangeReply)(nil),       // 15: dc.v1.KVChangeReply
+	(*KVRemoveRequest)(nil),     // 16: dc.v1.KVRemoveRequest
+	(*KVMkdirRequest)(nil),      // 17: dc.v1.KVMkdirRequest
+	(*KVRenameRequest)(nil),     // 18: dc.v1.KVRenameRequest
+	(*KVSetAttrRequest)(nil),    // 19: dc.v1.KVSetAttrRequest
+	(*KVSetTableRequest)(nil),   // 20: dc.v1.KVSetTableRequest
+	(*KVCondition)(nil),         // 21: dc.v1.KVCondition
+	(*KVAction)(nil),            // 22: dc.v1.KVAction
+	(*KVTxnRequest)(nil),        // 23: dc.v1.KVTxnRequest
+	(*KVTxnReply)(nil),          // 24: dc.v1.KVTxnReply
+	(*KVPair)(nil),              // 25: dc.v1.KVPair
+	(*KVLoadRequest)(nil),       // 26: dc.v1.KVLoadRequest
+	(*KVScanRequest)(nil),       // 27: dc.v1.KVScanRequest
+	(*KVScanReply)(nil),         // 28: dc.v1.KVScanReply
+	(*KVSetHistoryRequest)(nil), // 29: dc.v1.KVSetHistoryRequest
+	(*KVChangesRequest)(nil),    // 30: dc.v1.KVChangesRequest
+	(*KVChangesReply)(nil),      // 31: dc.v1.KVChangesReply
+	(*KVStatRequest)(nil),       // 32: dc.v1.KVStatRequest
+	(*KVStatReply)(nil),         // 33: dc.v1.KVStatReply
+	(*KVRangeInfo)(nil),         // 34: dc.v1.KVRangeInfo
+	(*KVSplitRequest)(nil),      // 35: dc.v1.KVSplitRequest
+	(*KVDropRequest)(nil),       // 36: dc.v1.KVDropRequest
+	(*Header)(nil),              // 37: dc.v1.Header
+	(*command.KVPuts)(nil),      // 38: dc.command.v1.KVPuts
+	(*command.KVSetTable)(nil),  // 39: dc.command.v1.KVSetTable
+	(*command.KVCommand)(nil),   // 40: dc.command.v1.KVCommand
+	(*command.KVResult)(nil),    // 41: dc.command.v1.KVResult
 }
 var file_kv_service_proto_depIdxs = []int32{
-	28, // 0: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
-	0,  // 1: dc.v1.KVGetReply.row:type_name -> dc.v1.KVRowInfo
-	28, // 2: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
-	0,  // 3: dc.v1.KVListReply.rows:type_name -> dc.v1.KVRowInfo
-	28, // 4: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
-	0,  // 5: dc.v1.KVChangeReply.row:type_name -> dc.v1.KVRowInfo
-	28, // 6: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
-	28, // 7: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
-	28, // 8: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
-	28, // 9: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
-	28, // 10: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
-	28, // 11: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
-	12, // 12: dc.v1.KVTxnRequest.conditions:type_name -> dc.v1.KVCondition
-	13, // 13: dc.v1.KVTxnRequest.then:type_name -> dc.v1.KVAction
-	13, // 14: dc.v1.KVTxnRequest.otherwise:type_name -> dc.v1.KVAction
-	16, // 15: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
-	28, // 16: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
-	16, // 17: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
-	28, // 18: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
-	16, // 19: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
-	28, // 20: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
-	28, // 21: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
-	16, // 22: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
-	28, // 23: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
-	25, // 24: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
-	28, // 25: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
-	28, // 26: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
-	1,  // 27: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
-	3,  // 28: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
-	5,  // 29: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
-	7,  // 30: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
-	8,  // 31: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
-	9,  // 32: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
-	10, // 33: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
-	14, // 34: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
-	17, // 35: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
-	18, // 36: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
-	23, // 37: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
-	26, // 38: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
-	26, // 39: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
-	20, // 40: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
-	21, // 41: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
-	27, // 42: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
-	11, // 43: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
-	2,  // 44: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
-	4,  // 45: dc.v1.KV.List:output_type -> dc.v1.KVListReply
-	6,  // 46: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
-	6,  // 47: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
-	6,  // 48: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
-	6,  // 49: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
-	6,  // 50: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
-	15, // 51: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
-	6,  // 52: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
-	19, // 53: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
-	24, // 54: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
-	6,  // 55: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
-	6,  // 56: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
-	6,  // 57: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
-	22, // 58: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
-	6,  // 59: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
-	6,  // 60: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
-	44, // [44:61] is the sub-list for method output_type
-	27, // [27:44] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	37, // 0: dc.v1.KVGetsRequest.header:type_name -> dc.v1.Header
+	11, // 1: dc.v1.KVGetsReply.rows:type_name -> dc.v1.KVGetReply
+	37, // 2: dc.v1.KVPutsRequest.header:type_name -> dc.v1.Header
+	38, // 3: dc.v1.KVPutsRequest.puts:type_name -> dc.command.v1.KVPuts
+	37, // 4: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
+	39, // 5: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
+	37, // 6: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
+	0,  // 7: dc.v1.KVAdvanceRequest.spans:type_name -> dc.v1.KVSpan
+	37, // 8: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
+	37, // 9: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
+	40, // 10: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
+	37, // 11: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
+	9,  // 12: dc.v1.KVGetReply.row:type_name -> dc.v1.KVRowInfo
+	37, // 13: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
+	0,  // 14: dc.v1.KVListRequest.spans:type_name -> dc.v1.KVSpan
+	9,  // 15: dc.v1.KVListReply.rows:type_name -> dc.v1.KVRowInfo
+	37, // 16: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
+	9,  // 17: dc.v1.KVChangeReply.row:type_name -> dc.v1.KVRowInfo
+	37, // 18: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
+	37, // 19: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
+	37, // 20: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
+	37, // 21: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
+	37, // 22: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
+	37, // 23: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
+	21, // 24: dc.v1.KVTxnRequest.conditions:type_name -> dc.v1.KVCondition
+	22, // 25: dc.v1.KVTxnRequest.then:type_name -> dc.v1.KVAction
+	22, // 26: dc.v1.KVTxnRequest.otherwise:type_name -> dc.v1.KVAction
+	25, // 27: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
+	37, // 28: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
+	25, // 29: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
+	37, // 30: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
+	0,  // 31: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
+	25, // 32: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
+	37, // 33: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
+	37, // 34: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
+	0,  // 35: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
+	25, // 36: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
+	37, // 37: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
+	34, // 38: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
+	39, // 39: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
+	37, // 40: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
+	37, // 41: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
+	10, // 42: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
+	12, // 43: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
+	14, // 44: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
+	16, // 45: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
+	17, // 46: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
+	18, // 47: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
+	19, // 48: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
+	23, // 49: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
+	26, // 50: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
+	27, // 51: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
+	32, // 52: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
+	35, // 53: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
+	35, // 54: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
+	29, // 55: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
+	30, // 56: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
+	36, // 57: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
+	20, // 58: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
+	1,  // 59: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
+	3,  // 60: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
+	10, // 61: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
+	5,  // 62: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
+	6,  // 63: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
+	7,  // 64: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
+	8,  // 65: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
+	11, // 66: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
+	13, // 67: dc.v1.KV.List:output_type -> dc.v1.KVListReply
+	15, // 68: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
+	15, // 69: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
+	15, // 70: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
+	15, // 71: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
+	15, // 72: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
+	24, // 73: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
+	15, // 74: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
+	28, // 75: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
+	33, // 76: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
+	15, // 77: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
+	15, // 78: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
+	15, // 79: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
+	31, // 80: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
+	15, // 81: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
+	15, // 82: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
+	2,  // 83: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
+	41, // 84: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
+	4,  // 85: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
+	15, // 86: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
+	15, // 87: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
+	15, // 88: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
+	41, // 89: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
+	66, // [66:90] is the sub-list for method output_type
+	42, // [42:66] is the sub-list for method input_type
+	42, // [42:42] is the sub-list for extension type_name
+	42, // [42:42] is the sub-list for extension extendee
+	0,  // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_kv_service_proto_init() }
@@ -2453,23 +3175,23 @@ func file_kv_service_proto_init() {
 		return
 	}
 	file_rpc_proto_init()
-	file_kv_service_proto_msgTypes[10].OneofWrappers = []any{}
-	file_kv_service_proto_msgTypes[11].OneofWrappers = []any{}
-	file_kv_service_proto_msgTypes[12].OneofWrappers = []any{}
-	file_kv_service_proto_msgTypes[13].OneofWrappers = []any{
+	file_kv_service_proto_msgTypes[19].OneofWrappers = []any{}
+	file_kv_service_proto_msgTypes[20].OneofWrappers = []any{}
+	file_kv_service_proto_msgTypes[21].OneofWrappers = []any{}
+	file_kv_service_proto_msgTypes[22].OneofWrappers = []any{
 		(*KVAction_Put)(nil),
 		(*KVAction_Append)(nil),
 		(*KVAction_Add)(nil),
 		(*KVAction_Delete)(nil),
 	}
-	file_kv_service_proto_msgTypes[24].OneofWrappers = []any{}
+	file_kv_service_proto_msgTypes[33].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_service_proto_rawDesc), len(file_kv_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   28,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

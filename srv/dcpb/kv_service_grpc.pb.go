@@ -13,6 +13,7 @@ import (
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
+	command "missingos/storage/command"
 )
 
 // This is a compile-time assertion to ensure that this generated file
@@ -38,6 +39,13 @@ const (
 	KV_Changes_FullMethodName    = "/dc.v1.KV/Changes"
 	KV_Drop_FullMethodName       = "/dc.v1.KV/Drop"
 	KV_SetTable_FullMethodName   = "/dc.v1.KV/SetTable"
+	KV_Gets_FullMethodName       = "/dc.v1.KV/Gets"
+	KV_Puts_FullMethodName       = "/dc.v1.KV/Puts"
+	KV_Versions_FullMethodName   = "/dc.v1.KV/Versions"
+	KV_Configure_FullMethodName  = "/dc.v1.KV/Configure"
+	KV_Advance_FullMethodName    = "/dc.v1.KV/Advance"
+	KV_Move_FullMethodName       = "/dc.v1.KV/Move"
+	KV_Carry_FullMethodName      = "/dc.v1.KV/Carry"
 )
 
 // KVClient is the client API for KV service.
@@ -65,6 +73,20 @@ type KVClient interface {
 	Changes(ctx context.Context, in *KVChangesRequest, opts ...grpc.CallOption) (*KVChangesReply, error)
 	Drop(ctx context.Context, in *KVDropRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
 	SetTable(ctx context.Context, in *KVSetTableRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
+	// Gets reads many rows as of one moment.
+	Gets(ctx context.Context, in *KVGetsRequest, opts ...grpc.CallOption) (*KVGetsReply, error)
+	// Puts does many puts in one command.
+	Puts(ctx context.Context, in *KVPutsRequest, opts ...grpc.CallOption) (*command.KVResult, error)
+	// Versions tells at which revisions earlier values of a row can be read.
+	Versions(ctx context.Context, in *KVGetRequest, opts ...grpc.CallOption) (*KVVersionsReply, error)
+	// Configure changes the settings that SetTable does not know.
+	Configure(ctx context.Context, in *KVConfigureRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
+	// Advance makes sure that no row of some spans will change at a revision or before.
+	Advance(ctx context.Context, in *KVAdvanceRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
+	// Move has a range moved to another group. It answers "try again" while that goes on.
+	Move(ctx context.Context, in *KVMoveRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
+	// Carry is how the leader of one kv group has a command applied in another.
+	Carry(ctx context.Context, in *KVCarryRequest, opts ...grpc.CallOption) (*command.KVResult, error)
 }
 
 type kVClient struct {
@@ -254,6 +276,76 @@ func (c *kVClient) SetTable(ctx context.Context, in *KVSetTableRequest, opts ...
 	return out, nil
 }
 
+func (c *kVClient) Gets(ctx context.Context, in *KVGetsRequest, opts ...grpc.CallOption) (*KVGetsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KVGetsReply)
+	err := c.cc.Invoke(ctx, KV_Gets_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kVClient) Puts(ctx context.Context, in *KVPutsRequest, opts ...grpc.CallOption) (*command.KVResult, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(command.KVResult)
+	err := c.cc.Invoke(ctx, KV_Puts_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kVClient) Versions(ctx context.Context, in *KVGetRequest, opts ...grpc.CallOption) (*KVVersionsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KVVersionsReply)
+	err := c.cc.Invoke(ctx, KV_Versions_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kVClient) Configure(ctx context.Context, in *KVConfigureRequest, opts ...grpc.CallOption) (*KVChangeReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KVChangeReply)
+	err := c.cc.Invoke(ctx, KV_Configure_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kVClient) Advance(ctx context.Context, in *KVAdvanceRequest, opts ...grpc.CallOption) (*KVChangeReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KVChangeReply)
+	err := c.cc.Invoke(ctx, KV_Advance_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kVClient) Move(ctx context.Context, in *KVMoveRequest, opts ...grpc.CallOption) (*KVChangeReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KVChangeReply)
+	err := c.cc.Invoke(ctx, KV_Move_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kVClient) Carry(ctx context.Context, in *KVCarryRequest, opts ...grpc.CallOption) (*command.KVResult, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(command.KVResult)
+	err := c.cc.Invoke(ctx, KV_Carry_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // KVServer is the server API for KV service.
 // All implementations must embed UnimplementedKVServer
 // for forward compatibility.
@@ -279,6 +371,20 @@ type KVServer interface {
 	Changes(context.Context, *KVChangesRequest) (*KVChangesReply, error)
 	Drop(context.Context, *KVDropRequest) (*KVChangeReply, error)
 	SetTable(context.Context, *KVSetTableRequest) (*KVChangeReply, error)
+	// Gets reads many rows as of one moment.
+	Gets(context.Context, *KVGetsRequest) (*KVGetsReply, error)
+	// Puts does many puts in one command.
+	Puts(context.Context, *KVPutsRequest) (*command.KVResult, error)
+	// Versions tells at which revisions earlier values of a row can be read.
+	Versions(context.Context, *KVGetRequest) (*KVVersionsReply, error)
+	// Configure changes the settings that SetTable does not know.
+	Configure(context.Context, *KVConfigureRequest) (*KVChangeReply, error)
+	// Advance makes sure that no row of some spans will change at a revision or before.
+	Advance(context.Context, *KVAdvanceRequest) (*KVChangeReply, error)
+	// Move has a range moved to another group. It answers "try again" while that goes on.
+	Move(context.Context, *KVMoveRequest) (*KVChangeReply, error)
+	// Carry is how the leader of one kv group has a command applied in another.
+	Carry(context.Context, *KVCarryRequest) (*command.KVResult, error)
 	mustEmbedUnimplementedKVServer()
 }
 
@@ -339,6 +445,27 @@ func (UnimplementedKVServer) Drop(context.Context, *KVDropRequest) (*KVChangeRep
 }
 func (UnimplementedKVServer) SetTable(context.Context, *KVSetTableRequest) (*KVChangeReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetTable not implemented")
+}
+func (UnimplementedKVServer) Gets(context.Context, *KVGetsRequest) (*KVGetsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Gets not implemented")
+}
+func (UnimplementedKVServer) Puts(context.Context, *KVPutsRequest) (*command.KVResult, error) {
+	return nil, status.Error(codes.Unimplemented, "method Puts not implemented")
+}
+func (UnimplementedKVServer) Versions(context.Context, *KVGetRequest) (*KVVersionsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Versions not implemented")
+}
+func (UnimplementedKVServer) Configure(context.Context, *KVConfigureRequest) (*KVChangeReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Configure not implemented")
+}
+func (UnimplementedKVServer) Advance(context.Context, *KVAdvanceRequest) (*KVChangeReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Advance not implemented")
+}
+func (UnimplementedKVServer) Move(context.Context, *KVMoveRequest) (*KVChangeReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Move not implemented")
+}
+func (UnimplementedKVServer) Carry(context.Context, *KVCarryRequest) (*command.KVResult, error) {
+	return nil, status.Error(codes.Unimplemented, "method Carry not implemented")
 }
 func (UnimplementedKVServer) mustEmbedUnimplementedKVServer() {}
 func (UnimplementedKVServer) testEmbeddedByValue()            {}
@@ -660,6 +787,132 @@ func _KV_SetTable_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _KV_Gets_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KVGetsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServer).Gets(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KV_Gets_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServer).Gets(ctx, req.(*KVGetsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KV_Puts_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KVPutsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServer).Puts(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KV_Puts_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServer).Puts(ctx, req.(*KVPutsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KV_Versions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KVGetRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServer).Versions(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KV_Versions_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServer).Versions(ctx, req.(*KVGetRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KV_Configure_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KVConfigureRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServer).Configure(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KV_Configure_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServer).Configure(ctx, req.(*KVConfigureRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KV_Advance_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KVAdvanceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServer).Advance(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KV_Advance_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServer).Advance(ctx, req.(*KVAdvanceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KV_Move_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KVMoveRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServer).Move(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KV_Move_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServer).Move(ctx, req.(*KVMoveRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KV_Carry_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KVCarryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServer).Carry(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KV_Carry_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServer).Carry(ctx, req.(*KVCarryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // KV_ServiceDesc is the grpc.ServiceDesc for KV service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -730,6 +983,34 @@ var KV_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SetTable",
 			Handler:    _KV_SetTable_Handler,
+		},
+		{
+			MethodName: "Gets",
+			Handler:    _KV_Gets_Handler,
+		},
+		{
+			MethodName: "Puts",
+			Handler:    _KV_Puts_Handler,
+		},
+		{
+			MethodName: "Versions",
+			Handler:    _KV_Versions_Handler,
+		},
+		{
+			MethodName: "Configure",
+			Handler:    _KV_Configure_Handler,
+		},
+		{
+			MethodName: "Advance",
+			Handler:    _KV_Advance_Handler,
+		},
+		{
+			MethodName: "Move",
+			Handler:    _KV_Move_Handler,
+		},
+		{
+			MethodName: "Carry",
+			Handler:    _KV_Carry_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

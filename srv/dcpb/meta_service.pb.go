@@ -677,6 +677,7 @@ type MetaReplicaState struct {
 	Differ        []uint64               `protobuf:"varint,8,rep,packed,name=differ,proto3" json:"differ,omitempty"`                    // members whose content is not the majority's, told by the leader only
 	ComparedMs    int64                  `protobuf:"varint,9,opt,name=compared_ms,json=comparedMs,proto3" json:"compared_ms,omitempty"` // when the leader compared it, Unix milliseconds; 0: not yet
 	Rebuilding    bool                   `protobuf:"varint,10,opt,name=rebuilding,proto3" json:"rebuilding,omitempty"`                  // the replica's content is wrong and is fetched anew
+	Load          float64                `protobuf:"fixed64,11,opt,name=load,proto3" json:"load,omitempty"`                             // operations a second, told by the leader of a kind that counts them
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -779,6 +780,13 @@ func (x *MetaReplicaState) GetRebuilding() bool {
 		return x.Rebuilding
 	}
 	return false
+}
+
+func (x *MetaReplicaState) GetLoad() float64 {
+	if x != nil {
+		return x.Load
+	}
+	return 0
 }
 
 type MetaMember struct {
@@ -2370,7 +2378,7 @@ func (*MetaDropReply) Descriptor() ([]byte, []int) {
 	return file_meta_service_proto_rawDescGZIP(), []int{35}
 }
 
-type MetaTopicGroupsRequest struct {
+type MetaGroupsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Want          uint32                 `protobuf:"varint,2,opt,name=want,proto3" json:"want,omitempty"`
@@ -2378,20 +2386,20 @@ type MetaTopicGroupsRequest struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *MetaTopicGroupsRequest) Reset() {
-	*x = MetaTopicGroupsRequest{}
+func (x *MetaGroupsRequest) Reset() {
+	*x = MetaGroupsRequest{}
 	mi := &file_meta_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *MetaTopicGroupsRequest) String() string {
+func (x *MetaGroupsRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*MetaTopicGroupsRequest) ProtoMessage() {}
+func (*MetaGroupsRequest) ProtoMessage() {}
 
-func (x *MetaTopicGroupsRequest) ProtoReflect() protoreflect.Message {
+func (x *MetaGroupsRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_meta_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2403,47 +2411,48 @@ func (x *MetaTopicGroupsRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use MetaTopicGroupsRequest.ProtoReflect.Descriptor instead.
-func (*MetaTopicGroupsRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use MetaGroupsRequest.ProtoReflect.Descriptor instead.
+func (*MetaGroupsRequest) Descriptor() ([]byte, []int) {
 	return file_meta_service_proto_rawDescGZIP(), []int{36}
 }
 
-func (x *MetaTopicGroupsRequest) GetHeader() *Header {
+func (x *MetaGroupsRequest) GetHeader() *Header {
 	if x != nil {
 		return x.Header
 	}
 	return nil
 }
 
-func (x *MetaTopicGroupsRequest) GetWant() uint32 {
+func (x *MetaGroupsRequest) GetWant() uint32 {
 	if x != nil {
 		return x.Want
 	}
 	return 0
 }
 
-type MetaTopicGroupsReply struct {
+type MetaGroupsReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Groups        []uint64               `protobuf:"varint,1,rep,packed,name=groups,proto3" json:"groups,omitempty"`
 	Coming        bool                   `protobuf:"varint,2,opt,name=coming,proto3" json:"coming,omitempty"` // more will be there soon
+	Nodes         uint32                 `protobuf:"varint,3,opt,name=nodes,proto3" json:"nodes,omitempty"`   // that have room for one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *MetaTopicGroupsReply) Reset() {
-	*x = MetaTopicGroupsReply{}
+func (x *MetaGroupsReply) Reset() {
+	*x = MetaGroupsReply{}
 	mi := &file_meta_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *MetaTopicGroupsReply) String() string {
+func (x *MetaGroupsReply) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*MetaTopicGroupsReply) ProtoMessage() {}
+func (*MetaGroupsReply) ProtoMessage() {}
 
-func (x *MetaTopicGroupsReply) ProtoReflect() protoreflect.Message {
+func (x *MetaGroupsReply) ProtoReflect() protoreflect.Message {
 	mi := &file_meta_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2455,23 +2464,30 @@ func (x *MetaTopicGroupsReply) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use MetaTopicGroupsReply.ProtoReflect.Descriptor instead.
-func (*MetaTopicGroupsReply) Descriptor() ([]byte, []int) {
+// Deprecated: Use MetaGroupsReply.ProtoReflect.Descriptor instead.
+func (*MetaGroupsReply) Descriptor() ([]byte, []int) {
 	return file_meta_service_proto_rawDescGZIP(), []int{37}
 }
 
-func (x *MetaTopicGroupsReply) GetGroups() []uint64 {
+func (x *MetaGroupsReply) GetGroups() []uint64 {
 	if x != nil {
 		return x.Groups
 	}
 	return nil
 }
 
-func (x *MetaTopicGroupsReply) GetComing() bool {
+func (x *MetaGroupsReply) GetComing() bool {
 	if x != nil {
 		return x.Coming
 	}
 	return false
+}
+
+func (x *MetaGroupsReply) GetNodes() uint32 {
+	if x != nil {
+		return x.Nodes
+	}
+	return 0
 }
 
 var File_meta_service_proto protoreflect.FileDescriptor
@@ -2540,7 +2556,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x04cpus\x18\b \x01(\rR\x04cpus\x12\x12\n" +
 	"\x04full\x18\t \x01(\bR\x04full\x12\x16\n" +
 	"\x06blocks\x18\n" +
-	" \x01(\x04R\x06blocks\"\xbc\x02\n" +
+	" \x01(\x04R\x06blocks\"\xd0\x02\n" +
 	"\x10MetaReplicaState\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\x04R\x06leader\x12\x12\n" +
@@ -2555,7 +2571,8 @@ const file_meta_service_proto_rawDesc = "" +
 	"\n" +
 	"rebuilding\x18\n" +
 	" \x01(\bR\n" +
-	"rebuilding\"6\n" +
+	"rebuilding\x12\x12\n" +
+	"\x04load\x18\v \x01(\x01R\x04load\"6\n" +
 	"\n" +
 	"MetaMember\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x14\n" +
@@ -2673,13 +2690,14 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x0e\n" +
 	"\x02id\x18\x03 \x01(\x04R\x02id\"\x0f\n" +
-	"\rMetaDropReply\"S\n" +
-	"\x16MetaTopicGroupsRequest\x12%\n" +
+	"\rMetaDropReply\"N\n" +
+	"\x11MetaGroupsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
-	"\x04want\x18\x02 \x01(\rR\x04want\"F\n" +
-	"\x14MetaTopicGroupsReply\x12\x16\n" +
+	"\x04want\x18\x02 \x01(\rR\x04want\"W\n" +
+	"\x0fMetaGroupsReply\x12\x16\n" +
 	"\x06groups\x18\x01 \x03(\x04R\x06groups\x12\x16\n" +
-	"\x06coming\x18\x02 \x01(\bR\x06coming2\xda\b\n" +
+	"\x06coming\x18\x02 \x01(\bR\x06coming\x12\x14\n" +
+	"\x05nodes\x18\x03 \x01(\rR\x05nodes2\x8e\t\n" +
 	"\x04Meta\x12@\n" +
 	"\bRegister\x12\x1a.dc.v1.MetaRegisterRequest\x1a\x18.dc.v1.MetaRegisterReply\x12C\n" +
 	"\tHeartbeat\x12\x1b.dc.v1.MetaHeartbeatRequest\x1a\x19.dc.v1.MetaHeartbeatReply\x129\n" +
@@ -2691,8 +2709,9 @@ const file_meta_service_proto_rawDesc = "" +
 	"\n" +
 	"RemoveNode\x12\x1c.dc.v1.MetaRemoveNodeRequest\x1a\x1a.dc.v1.MetaRemoveNodeReply\x12C\n" +
 	"\tMoveGroup\x12\x1b.dc.v1.MetaMoveGroupRequest\x1a\x19.dc.v1.MetaMoveGroupReply\x12L\n" +
-	"\fGroupStarted\x12\x1e.dc.v1.MetaGroupStartedRequest\x1a\x1c.dc.v1.MetaGroupStartedReply\x12I\n" +
-	"\vTopicGroups\x12\x1d.dc.v1.MetaTopicGroupsRequest\x1a\x1b.dc.v1.MetaTopicGroupsReply\x12R\n" +
+	"\fGroupStarted\x12\x1e.dc.v1.MetaGroupStartedRequest\x1a\x1c.dc.v1.MetaGroupStartedReply\x12?\n" +
+	"\vTopicGroups\x12\x18.dc.v1.MetaGroupsRequest\x1a\x16.dc.v1.MetaGroupsReply\x12<\n" +
+	"\bKVGroups\x12\x18.dc.v1.MetaGroupsRequest\x1a\x16.dc.v1.MetaGroupsReply\x12R\n" +
 	"\x10CreateDescriptor\x12\".dc.v1.MetaCreateDescriptorRequest\x1a\x1a.dc.v1.MetaDescriptorReply\x12F\n" +
 	"\n" +
 	"Descriptor\x12\x1c.dc.v1.MetaDescriptorRequest\x1a\x1a.dc.v1.MetaDescriptorReply\x12U\n" +
@@ -2752,8 +2771,8 @@ var file_meta_service_proto_goTypes = []any{
 	(*MetaListDescriptorsReply)(nil),    // 33: dc.v1.MetaListDescriptorsReply
 	(*MetaDropRequest)(nil),             // 34: dc.v1.MetaDropRequest
 	(*MetaDropReply)(nil),               // 35: dc.v1.MetaDropReply
-	(*MetaTopicGroupsRequest)(nil),      // 36: dc.v1.MetaTopicGroupsRequest
-	(*MetaTopicGroupsReply)(nil),        // 37: dc.v1.MetaTopicGroupsReply
+	(*MetaGroupsRequest)(nil),           // 36: dc.v1.MetaGroupsRequest
+	(*MetaGroupsReply)(nil),             // 37: dc.v1.MetaGroupsReply
 	nil,                                 // 38: dc.v1.MetaMapNode.LabelsEntry
 	nil,                                 // 39: dc.v1.MetaRegisterRequest.SetLabelsEntry
 	nil,                                 // 40: dc.v1.MetaSetNodeRequest.SetLabelsEntry
@@ -2795,7 +2814,7 @@ var file_meta_service_proto_depIdxs = []int32{
 	41, // 29: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
 	28, // 30: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
 	41, // 31: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
-	41, // 32: dc.v1.MetaTopicGroupsRequest.header:type_name -> dc.v1.Header
+	41, // 32: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
 	5,  // 33: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
 	7,  // 34: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
 	12, // 35: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
@@ -2806,32 +2825,34 @@ var file_meta_service_proto_depIdxs = []int32{
 	22, // 40: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
 	24, // 41: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
 	26, // 42: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
-	36, // 43: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaTopicGroupsRequest
-	29, // 44: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
-	30, // 45: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
-	32, // 46: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
-	34, // 47: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
-	34, // 48: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
-	0,  // 49: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
-	6,  // 50: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
-	10, // 51: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
-	13, // 52: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
-	15, // 53: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
-	17, // 54: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
-	19, // 55: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
-	21, // 56: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
-	23, // 57: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
-	25, // 58: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
-	27, // 59: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
-	37, // 60: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaTopicGroupsReply
-	31, // 61: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
-	31, // 62: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
-	33, // 63: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
-	35, // 64: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
-	35, // 65: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
-	1,  // 66: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
-	50, // [50:67] is the sub-list for method output_type
-	33, // [33:50] is the sub-list for method input_type
+	36, // 43: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
+	36, // 44: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
+	29, // 45: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
+	30, // 46: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
+	32, // 47: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
+	34, // 48: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
+	34, // 49: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
+	0,  // 50: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
+	6,  // 51: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
+	10, // 52: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
+	13, // 53: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
+	15, // 54: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
+	17, // 55: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
+	19, // 56: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
+	21, // 57: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
+	23, // 58: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
+	25, // 59: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
+	27, // 60: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
+	37, // 61: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
+	37, // 62: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
+	31, // 63: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
+	31, // 64: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
+	33, // 65: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
+	35, // 66: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
+	35, // 67: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
+	1,  // 68: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
+	51, // [51:69] is the sub-list for method output_type
+	33, // [33:51] is the sub-list for method input_type
 	33, // [33:33] is the sub-list for extension type_name
 	33, // [33:33] is the sub-list for extension extendee
 	0,  // [0:33] is the sub-list for field type_name

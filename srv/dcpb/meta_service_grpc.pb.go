@@ -32,6 +32,7 @@ const (
 	Meta_MoveGroup_FullMethodName        = "/dc.v1.Meta/MoveGroup"
 	Meta_GroupStarted_FullMethodName     = "/dc.v1.Meta/GroupStarted"
 	Meta_TopicGroups_FullMethodName      = "/dc.v1.Meta/TopicGroups"
+	Meta_KVGroups_FullMethodName         = "/dc.v1.Meta/KVGroups"
 	Meta_CreateDescriptor_FullMethodName = "/dc.v1.Meta/CreateDescriptor"
 	Meta_Descriptor_FullMethodName       = "/dc.v1.Meta/Descriptor"
 	Meta_ListDescriptors_FullMethodName  = "/dc.v1.Meta/ListDescriptors"
@@ -62,7 +63,9 @@ type MetaClient interface {
 	// GroupStarted is told by a group's first leader.
 	GroupStarted(ctx context.Context, in *MetaGroupStartedRequest, opts ...grpc.CallOption) (*MetaGroupStartedReply, error)
 	// TopicGroups gives the groups that partitions can be put into, and has more made if they are fewer than wanted.
-	TopicGroups(ctx context.Context, in *MetaTopicGroupsRequest, opts ...grpc.CallOption) (*MetaTopicGroupsReply, error)
+	TopicGroups(ctx context.Context, in *MetaGroupsRequest, opts ...grpc.CallOption) (*MetaGroupsReply, error)
+	// KVGroups is the same for ranges of tables.
+	KVGroups(ctx context.Context, in *MetaGroupsRequest, opts ...grpc.CallOption) (*MetaGroupsReply, error)
 	CreateDescriptor(ctx context.Context, in *MetaCreateDescriptorRequest, opts ...grpc.CallOption) (*MetaDescriptorReply, error)
 	Descriptor(ctx context.Context, in *MetaDescriptorRequest, opts ...grpc.CallOption) (*MetaDescriptorReply, error)
 	ListDescriptors(ctx context.Context, in *MetaListDescriptorsRequest, opts ...grpc.CallOption) (*MetaListDescriptorsReply, error)
@@ -187,10 +190,20 @@ func (c *metaClient) GroupStarted(ctx context.Context, in *MetaGroupStartedReque
 	return out, nil
 }
 
-func (c *metaClient) TopicGroups(ctx context.Context, in *MetaTopicGroupsRequest, opts ...grpc.CallOption) (*MetaTopicGroupsReply, error) {
+func (c *metaClient) TopicGroups(ctx context.Context, in *MetaGroupsRequest, opts ...grpc.CallOption) (*MetaGroupsReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(MetaTopicGroupsReply)
+	out := new(MetaGroupsReply)
 	err := c.cc.Invoke(ctx, Meta_TopicGroups_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *metaClient) KVGroups(ctx context.Context, in *MetaGroupsRequest, opts ...grpc.CallOption) (*MetaGroupsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MetaGroupsReply)
+	err := c.cc.Invoke(ctx, Meta_KVGroups_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -270,7 +283,9 @@ type MetaServer interface {
 	// GroupStarted is told by a group's first leader.
 	GroupStarted(context.Context, *MetaGroupStartedRequest) (*MetaGroupStartedReply, error)
 	// TopicGroups gives the groups that partitions can be put into, and has more made if they are fewer than wanted.
-	TopicGroups(context.Context, *MetaTopicGroupsRequest) (*MetaTopicGroupsReply, error)
+	TopicGroups(context.Context, *MetaGroupsRequest) (*MetaGroupsReply, error)
+	// KVGroups is the same for ranges of tables.
+	KVGroups(context.Context, *MetaGroupsRequest) (*MetaGroupsReply, error)
 	CreateDescriptor(context.Context, *MetaCreateDescriptorRequest) (*MetaDescriptorReply, error)
 	Descriptor(context.Context, *MetaDescriptorRequest) (*MetaDescriptorReply, error)
 	ListDescriptors(context.Context, *MetaListDescriptorsRequest) (*MetaListDescriptorsReply, error)
@@ -316,8 +331,11 @@ func (UnimplementedMetaServer) MoveGroup(context.Context, *MetaMoveGroupRequest)
 func (UnimplementedMetaServer) GroupStarted(context.Context, *MetaGroupStartedRequest) (*MetaGroupStartedReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method GroupStarted not implemented")
 }
-func (UnimplementedMetaServer) TopicGroups(context.Context, *MetaTopicGroupsRequest) (*MetaTopicGroupsReply, error) {
+func (UnimplementedMetaServer) TopicGroups(context.Context, *MetaGroupsRequest) (*MetaGroupsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method TopicGroups not implemented")
+}
+func (UnimplementedMetaServer) KVGroups(context.Context, *MetaGroupsRequest) (*MetaGroupsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method KVGroups not implemented")
 }
 func (UnimplementedMetaServer) CreateDescriptor(context.Context, *MetaCreateDescriptorRequest) (*MetaDescriptorReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateDescriptor not implemented")
@@ -529,7 +547,7 @@ func _Meta_GroupStarted_Handler(srv interface{}, ctx context.Context, dec func(i
 }
 
 func _Meta_TopicGroups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(MetaTopicGroupsRequest)
+	in := new(MetaGroupsRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
@@ -541,7 +559,25 @@ func _Meta_TopicGroups_Handler(srv interface{}, ctx context.Context, dec func(in
 		FullMethod: Meta_TopicGroups_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(MetaServer).TopicGroups(ctx, req.(*MetaTopicGroupsRequest))
+		return srv.(MetaServer).TopicGroups(ctx, req.(*MetaGroupsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Meta_KVGroups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MetaGroupsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).KVGroups(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_KVGroups_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).KVGroups(ctx, req.(*MetaGroupsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -682,6 +718,10 @@ var Meta_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "TopicGroups",
 			Handler:    _Meta_TopicGroups_Handler,
+		},
+		{
+			MethodName: "KVGroups",
+			Handler:    _Meta_KVGroups_Handler,
 		},
 		{
 			MethodName: "CreateDescriptor",

@@ -1,6 +1,7 @@
-// Package kv is the leader-side logic of the kv groups: it admits requests, checks limits, turns them into commands, answers reads from
-// linearizable views, and sweeps dropped tables while it leads.
+// Package kv is the leader-side logic of the kv groups: it admits requests, checks limits, turns them into commands and answers reads from
+// linearizable views. While it leads a group it does that group's chores (term.go): it sweeps dropped tables, removes rows whose time is over, splits,
+// merges and moves ranges (plan.go decides, care.go and move.go do it), and finishes what an earlier leader left between two groups.
 //
-// What rows and directories are is storage/machine/kv's part; which group a table is in, and the names of tables, are meta's.
-// The service keeps no state of its own. Service.mu guards only what wakes the sweep and watchers, and is never held across a call.
+// What rows, directories and ranges are is storage/machine/kv's part; the names of tables and their home groups are meta's. Nothing that the service
+// keeps in memory is needed by the next leader. No lock here is held across a call, or together with another.
 package kv

@@ -1,42 +1,50 @@
 package kv
 
 import (
+	"bytes"
+	"cmp"
 	"context"
+
+	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
 )
 
-// How much of a range is counted before it is split: rows, bytes. A rest that is longer is taken to be half of the range at least.
+// How much of a range is counted before a person splits it: rows, bytes. A rest that is longer is taken to be half of the range at least.
 const (
 	splitCounts = 1 << 20
 	splitReads  = 256 * dc.MiB
 )
 
-// Split divides the range that a key is in. What each part holds is counted first, so that only the division itself is in the log.
+// Split divides the range that a route is in. What each part holds is counted first, so that only the division itself is in the log.
 func (s *Service) Split(ctx context.Context, r *dcpb.KVSplitRequest) (*dcpb.KVChangeReply, error) {
 	const op = "kv.split"
-	if err := kv.CheckBoundary(op, r.Key); err != nil {
-		return nil, err
-	}
 	if err := s.cfg.Ranges(); err != nil {
 		return nil, err
 	}
 	c := &command.KVSplit{Table: r.Table, Key: r.Key}
-	err := s.view(ctx, op, r.Header, r.Table, func(rd storage.Reader) error {
-		in := kv.RangeOf(rd, r.Table, r.Key)
-		c.Rows, c.Bytes = 0, 0
-		for e := range kv.Scan(rd, r.Table, kv.ScanSpec{From: r.Key, To: in.End}) {
+	err := s.view(ctx, op, r.Header, r.Table, func(rd storage.Reader, t *kv.Table) error {
+		if err := t.CheckBoundary(op, r.Key); err != nil {
+			return err
+		}
+		in := t.RangeAt(r.Key)
+		right, err := t.Part(op, []kv.Span{{Start: r.Key, End: in.End}})
+		if err != nil { // the command is to say that: an earlier attempt may have been applied
+			return nil
+		}
+		for e := range kv.Scan(right.Of(rd), r.Table, kv.ScanSpec{}) {
 			c.Rows++
 			c.Bytes += uint64(len(e.Key) + len(e.Row.Value))
 			if c.Rows%1024 == 0 && ctx.Err() != nil {
 				return dc.Errorf(dc.KindOf(ctx.Err()), op, string(r.Key), "while its rows were counted; nothing was changed")
 			}
 			if c.Rows == splitCounts || c.Bytes > splitReads {
-				c.Rows, c.Bytes = max(c.Rows, in.Rows/2), max(c.Bytes, in.Bytes/2)
+				c.Rows, c.Bytes = max(c.Rows, uint64(max(in.Rows, 0))/2), max(c.Bytes, uint64(max(in.Bytes, 0))/2)
 				break
 			}
 		}
@@ -48,10 +56,108 @@ func (s *Service) Split(ctx context.Context, r *dcpb.KVSplitRequest) (*dcpb.KVCh
 	return s.change(ctx, op, r.Header, c)
 }
 
-// Merge joins the range that begins at a key to the one before.
+// Merge joins the range that begins at a route to the one before.
 func (s *Service) Merge(ctx context.Context, r *dcpb.KVSplitRequest) (*dcpb.KVChangeReply, error) {
-	if err := s.historic(); err != nil {
+	if err := s.history.allowed(); err != nil {
 		return nil, err
 	}
 	return s.change(ctx, "kv.merge", r.Header, &command.KVMerge{Table: r.Table, Key: r.Key})
+}
+
+// Advance lifts the group's revision. Ranges that it serves after that take it along when they move.
+func (s *Service) Advance(ctx context.Context, r *dcpb.KVAdvanceRequest) (*dcpb.KVChangeReply, error) {
+	const op = "kv.advance"
+	reply, err := s.change(ctx, op, r.Header, &command.KVAdvance{Revision: r.Revision})
+	if err != nil {
+		return nil, err
+	}
+	return reply, s.view(ctx, op, r.Header, r.Table, func(_ storage.Reader, t *kv.Table) error {
+		_, err := partOf(t, op, r.Spans)
+		return err
+	})
+}
+
+// Stat tells what this group has of a table.
+func (s *Service) Stat(ctx context.Context, r *dcpb.KVStatRequest) (*dcpb.KVStatReply, error) {
+	reply, g := &dcpb.KVStatReply{}, dc.GroupID(r.Header.GetGroup())
+	var last window
+	if t := s.termOf(g); t != nil {
+		last = t.traffic.of(r.Table).last
+	}
+	return reply, s.view(ctx, "kv.stat", r.Header, r.Table, func(rd storage.Reader, open *kv.Table) error {
+		if r.Member && !open.Known { // it has not been told yet
+			return nil
+		}
+		t, rev := kv.Totals(rd, r.Table)
+		reply.Rows, reply.Bytes, reply.MtimeMs, reply.Revision, reply.TtlMs = t.Rows, t.Bytes, t.MtimeMs, uint64(rev), t.TtlMs
+		reply.Hashed, reply.Members, reply.Ranges = t.Hashed, t.Members, rangeInfos(g, open, last)
+		if s.history.allowed() == nil {
+			reply.HistoryMs, reply.Oldest = &t.HistoryMs, t.Oldest
+		}
+		if s.spread.allowed() == nil {
+			reply.Settings = kv.Settings(t)
+			*reply.Settings.Auto = t.Auto || !open.Known // as it will be from its first change on
+		}
+		return nil
+	})
+}
+
+// rangeInfos describes the ranges that a group serves, each with its share of a window's operations.
+func rangeInfos(group dc.GroupID, t *kv.Table, w window) (out []*dcpb.KVRangeInfo) {
+	hits := map[*kv.Range]float64{}
+	for _, row := range w.rows {
+		hits[t.RangeAt(t.Route(row))] += w.rate / float64(len(w.rows))
+	}
+	for g := range t.Ranges(kv.Span{}) {
+		if g.Readable() {
+			out = append(out, &dcpb.KVRangeInfo{
+				Id: g.Id, Epoch: g.Epoch, Start: bytes.Clone(g.Start), End: bytes.Clone(g.End), Rows: uint64(max(g.Rows, 0)), Bytes: uint64(max(g.Bytes, 0)),
+				Load: hits[g], Leaving: g.State != command.KVRange_SERVED, Auto: g.Auto, ChangedMs: g.ChangedMs, Group: uint64(group),
+			})
+		}
+	}
+	return out
+}
+
+// SetTable changes a table's time to live.
+func (s *Service) SetTable(ctx context.Context, r *dcpb.KVSetTableRequest) (*dcpb.KVChangeReply, error) {
+	if err := s.cfg.Expiry(); err != nil {
+		return nil, err
+	}
+	return s.changeTable(ctx, "kv.ctl", r.Header, r.Table, &command.KVSetTable{Table: r.Table, TtlMs: r.TtlMs})
+}
+
+// SetHistory says for how long a table keeps what it was. That may be the way to make room.
+func (s *Service) SetHistory(ctx context.Context, r *dcpb.KVSetHistoryRequest) (*dcpb.KVChangeReply, error) {
+	if err := s.history.allowed(); err != nil {
+		return nil, err
+	}
+	return s.changeTable(replica.Freeing(ctx), "kv.ctl", r.Header, r.Table, &command.KVSetTable{Table: r.Table, HistoryMs: &r.Ms})
+}
+
+// Configure changes any of a table's settings.
+func (s *Service) Configure(ctx context.Context, r *dcpb.KVConfigureRequest) (*dcpb.KVChangeReply, error) {
+	if err := s.spread.allowed(); err != nil {
+		return nil, err
+	}
+	c := cmp.Or(r.Settings, &command.KVSetTable{})
+	return s.changeTable(ctx, "kv.ctl", r.Header, c.Table, c)
+}
+
+// Drop ends a table.
+func (s *Service) Drop(ctx context.Context, r *dcpb.KVDropRequest) (*dcpb.KVChangeReply, error) {
+	return s.changeTable(ctx, "kv.drop", r.Header, r.Table, &command.KVDrop{Table: r.Table, OnlyIfEmpty: r.OnlyIfEmpty})
+}
+
+// changeTable is change at a table's home, and returns when all its groups know.
+func (s *Service) changeTable(ctx context.Context, name string, h *dcpb.Header, table uint64, op proto.Message) (*dcpb.KVChangeReply, error) {
+	reply, err := s.change(ctx, name, h, op)
+	if err != nil {
+		return nil, err
+	}
+	home, _, err := s.admit(name, h)
+	if err != nil {
+		return nil, err
+	}
+	return reply, s.tell(ctx, home, table, 0)
 }

@@ -1,11 +1,11 @@
 package kv
 
 import (
+	"cmp"
 	"context"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
-	"missingos/srv/replica"
 	"missingos/srv/rpc"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -15,19 +15,67 @@ import (
 // Get reads a row or directory, with its value if asked for.
 func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetReply, error) {
 	const op = "kv.get"
-	if err := kv.CheckKey(op, r.Key); err != nil {
-		return nil, err
-	}
 	reply := &dcpb.KVGetReply{}
-	return reply, s.viewAt(ctx, op, r.Header, r.Table, r.At, func(rd storage.Reader) error {
-		row := kv.Row(rd, r.Table, r.Key)
-		if row == nil {
-			return dc.Errorf(dc.NotFound, op, string(r.Key), "")
+	return reply, s.viewKey(ctx, op, r, func(rd storage.Reader, t *kv.Table) error {
+		var row *command.KVRow
+		then, err := kv.At(rd, op, r.Table, r.At)
+		if err == nil {
+			row, err = kv.Row(then, r.Table, r.Key), dc.Errorf(dc.NotFound, op, string(r.Key), "")
+		} else if dc.KindOf(err) == dc.Stale && t.Record.Versions > 1 {
+			row = kv.VersionAt(rd, r.Table, r.Key, r.At)
 		}
-		reply.Row = rowInfo(nil, row)
-		if r.Value {
+		if row == nil {
+			return err
+		}
+		if reply.Row = rowInfo(nil, row); r.Value {
 			reply.Value = row.Value
 		}
+		return nil
+	})
+}
+
+// viewKey is view for a request about one key.
+func (s *Service) viewKey(ctx context.Context, op string, r *dcpb.KVGetRequest, fn func(storage.Reader, *kv.Table) error) error {
+	if err := kv.CheckKey(op, r.Key); err != nil {
+		return err
+	}
+	s.note(dc.GroupID(r.Header.GetGroup()), r.Table, r.Key)
+	return s.view(ctx, op, r.Header, r.Table, func(rd storage.Reader, t *kv.Table) error {
+		if err := t.Readable(op, r.Key); err != nil {
+			return err
+		}
+		return fn(rd, t)
+	})
+}
+
+// Gets reads rows as of one moment, until the answer is large.
+func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGetsReply, error) {
+	const op = "kv.get"
+	reply := &dcpb.KVGetsReply{}
+	s.note(dc.GroupID(r.Header.GetGroup()), r.Table, r.Keys...)
+	return reply, s.view(ctx, op, r.Header, r.Table, func(rd storage.Reader, t *kv.Table) error {
+		for size, i := 0, 0; size < dc.MaxValueBytes && i < min(len(r.Keys), dc.MaxKVBatch); i++ {
+			one := &dcpb.KVGetReply{}
+			if reply.Rows = append(reply.Rows, one); kv.CheckKey(op, r.Keys[i]) != nil || t.Readable(op, r.Keys[i]) != nil {
+				continue
+			}
+			row := kv.Row(rd, r.Table, r.Keys[i])
+			if one.Absent = row == nil; row != nil {
+				one.Row = rowInfo(nil, row)
+			}
+			if r.Values {
+				one.Value, size = row.GetValue(), size+len(row.GetValue())
+			}
+		}
+		return nil
+	})
+}
+
+// Versions tells at which revisions the values of a row that are kept can be read.
+func (s *Service) Versions(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVVersionsReply, error) {
+	reply := &dcpb.KVVersionsReply{}
+	return reply, s.viewKey(ctx, "kv.versions", r, func(rd storage.Reader, _ *kv.Table) error {
+		reply.Revisions = kv.Versions(rd, r.Table, r.Key)
 		return nil
 	})
 }
@@ -40,14 +88,10 @@ func (s *Service) List(ctx context.Context, r *dcpb.KVListRequest) (*dcpb.KVList
 		limit = dc.MaxScanPage
 	}
 	reply := &dcpb.KVListReply{}
-	return reply, s.viewAt(ctx, op, r.Header, r.Table, r.At, func(rd storage.Reader) error {
-		if len(r.Dir) > 0 {
-			switch d := kv.Row(rd, r.Table, r.Dir); {
-			case d == nil:
-				return dc.Errorf(dc.NotFound, op, string(r.Dir), "")
-			case !d.Dir:
-				return dc.Errorf(dc.NotDir, op, string(r.Dir), "")
-			}
+	return reply, s.view(ctx, op, r.Header, r.Table, func(rd storage.Reader, t *kv.Table) error {
+		rd, err := listed(rd, t, r)
+		if err != nil {
+			return err
 		}
 		for _, e := range kv.List(rd, r.Table, r.Dir, r.After, limit) {
 			reply.Rows = append(reply.Rows, rowInfo(e.Key, e.Row))
@@ -56,18 +100,64 @@ func (s *Service) List(ctx context.Context, r *dcpb.KVListRequest) (*dcpb.KVList
 	})
 }
 
-// Put changes a value.
-func (s *Service) Put(ctx context.Context, r *dcpb.KVPutRequest) (*dcpb.KVChangeReply, error) {
-	if err := kv.CheckValue("kv.put", r.Key, max(uint64(len(r.Data)), r.Offset)); err != nil {
+// listed gives the rows that a listing is of.
+func listed(rd storage.Reader, t *kv.Table, r *dcpb.KVListRequest) (storage.Reader, error) {
+	const op = "kv.list"
+	rd, past := kv.At(rd, op, r.Table, r.At)
+	if len(r.Dir) == 0 {
+		part, err := partOf(t, op, r.Spans)
+		if err = cmp.Or(err, past); err != nil {
+			return nil, err
+		}
+		return part.Of(rd), nil
+	}
+	if err := cmp.Or(kv.CheckKey(op, r.Dir), t.Readable(op, r.Dir), past); err != nil {
 		return nil, err
 	}
-	if _, ok := command.KVHow_name[int32(r.How)]; !ok {
-		return nil, dc.Errorf(dc.Invalid, "kv.put", string(r.Key), "this node does not know how to put of kind %d", r.How)
+	switch d := kv.Row(rd, r.Table, r.Dir); {
+	case d == nil:
+		return nil, dc.Errorf(dc.NotFound, op, string(r.Dir), "")
+	case !d.Dir:
+		return nil, dc.Errorf(dc.NotDir, op, string(r.Dir), "")
 	}
-	return s.change(ctx, "kv.put", r.Header, &command.KVPut{
+	return rd, nil
+}
+
+// Put changes a value.
+func (s *Service) Put(ctx context.Context, r *dcpb.KVPutRequest) (*dcpb.KVChangeReply, error) {
+	c := &command.KVPut{
 		Table: r.Table, Key: r.Key, How: command.KVHow(r.How), Data: r.Data, Offset: r.Offset, Exclusive: r.Exclusive,
 		MustExist: r.MustExist, IfCreated: r.IfCreated, Owner: owner(rpc.Principal(r.Header), r.Mode),
-	})
+	}
+	if err := checkPut(c); err != nil {
+		return nil, err
+	}
+	return s.change(ctx, "kv.put", r.Header, c)
+}
+
+func checkPut(c *command.KVPut) error {
+	if _, ok := command.KVHow_name[int32(c.How)]; !ok {
+		return dc.Errorf(dc.Invalid, "kv.put", string(c.Key), "this node does not know how to put of kind %d", c.How)
+	}
+	return kv.CheckValue("kv.put", c.Key, max(uint64(len(c.Data)), c.Offset))
+}
+
+// Puts does many puts in one command. Each is the caller's, or is refused with all the others.
+func (s *Service) Puts(ctx context.Context, r *dcpb.KVPutsRequest) (*command.KVResult, error) {
+	const op = "kv.put"
+	if n := len(r.Puts.GetPuts()); n == 0 || n > dc.MaxKVBatch {
+		return nil, dc.Errorf(dc.Invalid, op, "", "1 to %d puts travel together (MaxKVBatch)", dc.MaxKVBatch)
+	}
+	p := rpc.Principal(r.Header)
+	for _, c := range r.Puts.Puts {
+		if c.Owner.GetUid() != p.UID || c.Owner.GetGid() != p.GID || c.Owner.GetMode()&^0o7777 != 0 {
+			return nil, dc.Errorf(dc.Invalid, op, "", "a row that is made is its maker's")
+		}
+		if err := checkPut(c); err != nil {
+			return nil, err
+		}
+	}
+	return s.request(ctx, op, r.Header, r.Puts)
 }
 
 // Remove removes a row or an empty directory.
@@ -85,7 +175,11 @@ func (s *Service) Mkdir(ctx context.Context, r *dcpb.KVMkdirRequest) (*dcpb.KVCh
 
 // Rename moves a row.
 func (s *Service) Rename(ctx context.Context, r *dcpb.KVRenameRequest) (*dcpb.KVChangeReply, error) {
-	return s.change(ctx, "kv.rename", r.Header, &command.KVRename{Table: r.Table, From: r.From, To: r.To, NoReplace: r.NoReplace})
+	c := &command.KVRename{Table: r.Table, From: r.From, To: r.To, NoReplace: r.NoReplace}
+	if r.Target != 0 {
+		return &dcpb.KVChangeReply{}, s.renameAcross(ctx, r.Header, &command.KVLend{Rename: c, Target: r.Target})
+	}
+	return s.change(ctx, "kv.rename", r.Header, c)
 }
 
 // SetAttr changes owner, mode and time.
@@ -98,22 +192,6 @@ func (s *Service) SetAttr(ctx context.Context, r *dcpb.KVSetAttrRequest) (*dcpb.
 	return s.change(ctx, "kv.setattr", r.Header, &command.KVSetAttr{
 		Table: r.Table, Key: r.Key, Mode: r.Mode, Uid: r.Uid, Gid: r.Gid, MtimeMs: r.MtimeMs, TtlMs: r.TtlMs,
 	})
-}
-
-// SetTable changes a table's settings.
-func (s *Service) SetTable(ctx context.Context, r *dcpb.KVSetTableRequest) (*dcpb.KVChangeReply, error) {
-	if err := s.cfg.Expiry(); err != nil {
-		return nil, err
-	}
-	return s.change(ctx, "kv.ctl", r.Header, &command.KVSetTable{Table: r.Table, TtlMs: r.TtlMs})
-}
-
-// SetHistory says for how long a table keeps what it was. That may be the way to make room.
-func (s *Service) SetHistory(ctx context.Context, r *dcpb.KVSetHistoryRequest) (*dcpb.KVChangeReply, error) {
-	if err := s.historic(); err != nil {
-		return nil, err
-	}
-	return s.change(replica.Freeing(ctx), "kv.ctl", r.Header, &command.KVSetTable{Table: r.Table, HistoryMs: &r.Ms})
 }
 
 // Load puts many rows in one command.
@@ -131,15 +209,11 @@ func pairs(in []*dcpb.KVPair) []*command.KVPair {
 
 // Txn does one list of actions or the other, by conditions.
 func (s *Service) Txn(ctx context.Context, r *dcpb.KVTxnRequest) (*dcpb.KVTxnReply, error) {
-	rep, p, err := s.admit("kv.txn", r.Header)
-	if err != nil {
-		return nil, err
-	}
-	c := &command.KVTxn{Table: r.Table, Then: actions(r.Then), Otherwise: actions(r.Otherwise), Owner: owner(p, 0o644)}
+	c := &command.KVTxn{Table: r.Table, Then: actions(r.Then), Otherwise: actions(r.Otherwise), Owner: owner(rpc.Principal(r.Header), 0o644)}
 	for _, x := range r.Conditions {
 		c.Conditions = append(c.Conditions, &command.KVCondition{Key: x.Key, Version: x.Version, Absent: x.Absent, Present: x.Present, Value: x.Value})
 	}
-	res, err := propose(ctx, rep, rpc.RequestID(r.Header), c)
+	res, err := s.request(ctx, "kv.txn", r.Header, c)
 	if err != nil {
 		return nil, err
 	}
@@ -167,25 +241,4 @@ func actions(in []*dcpb.KVAction) []*command.KVAction {
 		out[i] = o
 	}
 	return out
-}
-
-// Stat tells how large a table is.
-func (s *Service) Stat(ctx context.Context, r *dcpb.KVStatRequest) (*dcpb.KVStatReply, error) {
-	reply := &dcpb.KVStatReply{}
-	return reply, s.view(ctx, "kv.stat", r.Header, r.Table, func(rd storage.Reader) error {
-		t, rev := kv.Totals(rd, r.Table)
-		reply.Rows, reply.Bytes, reply.MtimeMs, reply.Revision, reply.TtlMs, reply.Ranges = t.Rows, t.Bytes, t.MtimeMs, uint64(rev), t.TtlMs, nil
-		if s.historic() == nil {
-			reply.HistoryMs, reply.Oldest = &t.HistoryMs, t.Oldest
-		}
-		for _, g := range kv.Ranges(rd, r.Table) {
-			reply.Ranges = append(reply.Ranges, &dcpb.KVRangeInfo{Id: g.ID, Epoch: g.Epoch, Start: g.Start, End: g.End, Rows: g.Rows, Bytes: g.Bytes})
-		}
-		return nil
-	})
-}
-
-// Drop ends a table.
-func (s *Service) Drop(ctx context.Context, r *dcpb.KVDropRequest) (*dcpb.KVChangeReply, error) {
-	return s.change(ctx, "kv.drop", r.Header, &command.KVDrop{Table: r.Table, OnlyIfEmpty: r.OnlyIfEmpty})
 }

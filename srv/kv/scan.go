@@ -1,6 +1,7 @@
 package kv
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"regexp"
@@ -24,11 +25,15 @@ const (
 // Scan streams the rows of a table as of one moment. The moment is held as long as the stream lasts; ctx bounds that.
 func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcpb.KVScanReply]) error {
 	const op = "kv.scan"
-	match, err := regexp.Compile(r.Match)
+	match, err := regexp.Compile(r.Match[:min(len(r.Match), dc.MaxKeyBytes)])
 	if err != nil || len(r.Match) > dc.MaxKeyBytes {
 		return dc.Errorf(dc.Invalid, op, "", "match: a regular expression of up to %d bytes: %.200v", dc.MaxKeyBytes, err)
 	}
-	return s.view(out.Context(), op, r.Header, r.Table, func(rd storage.Reader) error {
+	return s.view(out.Context(), op, r.Header, r.Table, func(rd storage.Reader, open *kv.Table) error {
+		part, err := partOf(open, op, r.Spans)
+		if err != nil {
+			return err
+		}
 		t, now := kv.Totals(rd, r.Table)
 		if rd, err = kv.At(rd, op, r.Table, r.At); err != nil {
 			return err
@@ -37,7 +42,13 @@ func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcp
 		if t.HistoryMs > 0 {
 			page.At = cmp.Or(r.At, uint64(now))
 		}
-		for e := range kv.Scan(rd, r.Table, kv.ScanSpec{From: r.From, To: r.To, After: r.After, Prefix: r.Prefix, Reverse: r.Reverse}) {
+		if len(r.Spans) > 0 { // the client waits until all groups have taken their moment
+			if err := out.Send(page); err != nil {
+				return err
+			}
+			page = &dcpb.KVScanReply{}
+		}
+		for e := range kv.Scan(part.Of(rd), r.Table, kv.ScanSpec{From: r.From, To: r.To, After: r.After, Prefix: r.Prefix, Reverse: r.Reverse}) {
 			if r.Match == "" || match.Match(e.Row.Value) {
 				p := &dcpb.KVPair{Key: e.Key, Revision: e.Row.Revision}
 				if !r.KeysOnly {
@@ -62,7 +73,7 @@ func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcp
 func (s *Service) Changes(ctx context.Context, r *dcpb.KVChangesRequest) (*dcpb.KVChangesReply, error) {
 	news := s.newsOf(r.Table)
 	reply, more, err := s.changes(ctx, r)
-	if err != nil || more || len(reply.Changes) > 0 {
+	if err != nil || more || r.AtOnce || len(reply.Changes) > 0 {
 		return reply, err
 	}
 	select {
@@ -70,13 +81,18 @@ func (s *Service) Changes(ctx context.Context, r *dcpb.KVChangesRequest) (*dcpb.
 	case <-time.After(holdFor):
 	case <-ctx.Done():
 	}
-	reply, _, err = s.changes(ctx, r)
+	reply, _, err = s.changes(ctx, &dcpb.KVChangesRequest{Header: r.Header, Table: r.Table, From: reply.From, Prefix: r.Prefix, Spans: r.Spans})
 	return reply, err
 }
 
 func (s *Service) changes(ctx context.Context, r *dcpb.KVChangesRequest) (reply *dcpb.KVChangesReply, more bool, err error) {
-	err = s.view(ctx, "kv.watch", r.Header, r.Table, func(rd storage.Reader) error {
-		changes, next, cut, err := kv.Changes(rd, r.Table, kv.Position{Revision: r.From, After: r.After}, r.Prefix, pageBytes)
+	err = s.view(ctx, "kv.watch", r.Header, r.Table, func(rd storage.Reader, t *kv.Table) error {
+		part, err := partOf(t, "kv.watch", r.Spans)
+		if err != nil {
+			return err
+		}
+		wanted := func(key []byte) bool { return bytes.HasPrefix(key, r.Prefix) && part.Has(key) }
+		changes, next, cut, err := kv.Changes(rd, r.Table, kv.Position{Revision: r.From, After: r.After}, wanted, pageBytes)
 		reply, more = &dcpb.KVChangesReply{From: next.Revision, After: next.After}, cut
 		for _, c := range changes {
 			reply.Changes = append(reply.Changes, &dcpb.KVPair{Key: c.Key, Value: c.Row.GetValue(), Revision: c.Revision, Deleted: c.Row == nil})
@@ -96,7 +112,7 @@ func (s *Service) newsOf(table uint64) <-chan struct{} {
 	return s.news[table]
 }
 
-func (s *Service) tell(events []any) {
+func (s *Service) wakeWatchers(events []any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, e := range events {

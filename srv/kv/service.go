@@ -18,9 +18,9 @@ import (
 	"missingos/storage/machine/kv"
 )
 
-// Descriptors is what the service needs of meta: to forget a table whose rows are gone. client.Meta is one.
+// Descriptors is what the service needs of meta: to forget a table whose rows are gone. client.KV is one.
 type Descriptors interface {
-	RemoveDescriptor(ctx context.Context, kind string, id uint64) error
+	ForgetTable(ctx context.Context, id uint64) error
 }
 
 // Config is what the service needs. Replicas is required.
@@ -28,20 +28,24 @@ type Config struct {
 	Replicas replica.Replicas
 	// Descriptors, if set, is told when a dropped table has been swept.
 	Descriptors Descriptors
+	// Peers is required where there can be more than one kv group.
+	Peers Peers
 	// Expiry says why no row can have a time to live yet; default: every row can.
 	Expiry func() error
 	// Ranges says why no table can be split yet; default: every one can.
 	Ranges func() error
 	// History says why no table can keep its history or merge ranges yet; default: every one can.
 	History func() error
-	Log     *slog.Logger
+	// Spread says why commands of version 2, and all that they bring, cannot be used yet; default: they can.
+	Spread func() error
+	Log    *slog.Logger
 }
 
 // Service serves the kv groups that this node leads.
 type Service struct {
 	dcpb.UnimplementedKVServer
-	cfg            Config
-	historyAllowed atomic.Bool
+	cfg             Config
+	history, spread gate
 
 	mu    sync.Mutex
 	terms map[dc.GroupID]*term     // of the groups that this node leads
@@ -61,26 +65,37 @@ func New(cfg Config) *Service {
 	if cfg.Ranges == nil {
 		cfg.Ranges = func() error { return nil }
 	}
-	return &Service{cfg: cfg, terms: map[dc.GroupID]*term{}, news: map[uint64]chan struct{}{}}
+	return &Service{cfg: cfg, history: gate{ask: cfg.History}, spread: gate{ask: cfg.Spread}, terms: map[dc.GroupID]*term{}, news: map[uint64]chan struct{}{}}
 }
 
-// historic asks Config.History until that agrees: every look-up of a table comes here.
-func (s *Service) historic() (err error) {
-	if s.cfg.History != nil && !s.historyAllowed.Load() {
-		err = s.cfg.History()
-		s.historyAllowed.Store(err == nil)
+// A gate asks whether a feature is allowed until it is, for that stays so, and every request comes by.
+type gate struct {
+	ask  func() error
+	open atomic.Bool
+}
+
+func (g *gate) allowed() (err error) {
+	if g.ask != nil && !g.open.Load() {
+		if err = g.ask(); err == nil {
+			g.open.Store(true)
+		}
 	}
 	return err
 }
 
+// cacheBytes is for the hot rows of a group; with less than 8 MiB the bounds of a table with many ranges would not be kept.
+const cacheBytes = 16 * dc.MiB
+
 // Kind says how a node runs kv groups.
 func (s *Service) Kind() replica.Kind {
 	return replica.Kind{
-		Name:     dc.KindKV,
-		Machine:  kv.New,
-		Lead:     s.lead,
-		Applied:  s.applied,
-		Register: func(r grpc.ServiceRegistrar) { dcpb.RegisterKVServer(r, s) },
+		Name:       dc.KindKV,
+		Machine:    kv.New,
+		Lead:       s.lead,
+		Applied:    s.applied,
+		Load:       s.load,
+		CacheBytes: cacheBytes,
+		Register:   func(r grpc.ServiceRegistrar) { dcpb.RegisterKVServer(r, s) },
 	}
 }
 
@@ -96,12 +111,8 @@ func (s *Service) admit(op string, h *dcpb.Header) (replica.Replica, dc.Principa
 }
 
 // change admits a request, replicates op, and answers with what became of the row.
-func (s *Service) change(ctx context.Context, name string, h *dcpb.Header, op any) (*dcpb.KVChangeReply, error) {
-	r, _, err := s.admit(name, h)
-	if err != nil {
-		return nil, err
-	}
-	res, err := propose(ctx, r, rpc.RequestID(h), op)
+func (s *Service) change(ctx context.Context, name string, h *dcpb.Header, op proto.Message) (*dcpb.KVChangeReply, error) {
+	res, err := s.request(ctx, name, h, op)
 	if err != nil {
 		return nil, err
 	}
@@ -112,20 +123,74 @@ func (s *Service) change(ctx context.Context, name string, h *dcpb.Header, op an
 	return reply, nil
 }
 
-// frees tells whether a command makes room, so that it is accepted when the disk has reached its reserve.
-func frees(op any) bool {
-	switch op.(type) {
-	case *command.KVRemove, *command.KVDrop, *command.KVSweep, *command.KVExpire:
+// request admits a request and replicates op under its id.
+func (s *Service) request(ctx context.Context, name string, h *dcpb.Header, op proto.Message) (*command.KVResult, error) {
+	r, _, err := s.admit(name, h)
+	if err != nil {
+		return nil, err
+	}
+	table, keys := keysOf(op)
+	if len(keys) > 0 {
+		s.note(r.Group(), table, keys...)
+	}
+	return s.propose(ctx, r, rpc.RequestID(h), op)
+}
+
+// keysOf gives a key for each operation that a command counts as in the load of its table.
+func keysOf(op proto.Message) (table uint64, keys [][]byte) {
+	switch op := op.(type) {
+	case *command.KVPuts:
+		for _, p := range op.Puts {
+			keys = append(keys, p.Key)
+		}
+		return op.Table, keys
+	case *command.KVTxn:
+		keys = kv.TxnKeys(op)
+		return op.Table, keys[:min(len(keys), 1)]
+	case *command.KVLoad:
+		if len(op.Rows) > 0 {
+			return op.Table, [][]byte{op.Rows[0].Key}
+		}
+	case *command.KVRename:
+		return op.Table, [][]byte{op.To}
+	case interface {
+		GetTable() uint64
+		GetKey() []byte
+	}:
+		return op.GetTable(), [][]byte{op.GetKey()}
+	}
+	return 0, nil
+}
+
+// frees tells whether a command makes room, or ends what others wait for, so that it is accepted when the disk has reached its reserve.
+func frees(op proto.Message) bool {
+	switch op := op.(type) {
+	case *command.KVRemove, *command.KVDrop, *command.KVSweep, *command.KVExpire, *command.KVPurge, *command.KVAdvance, *command.KVJoin, *command.KVTell, *command.KVTold,
+		*command.KVLand, *command.KVSettle:
 		return true
+	case *command.KVMoveStep:
+		return len(op.Records) == 0
 	}
 	return false
 }
 
-func propose(ctx context.Context, r replica.Replica, id dc.RequestID, op any) (*command.KVResult, error) {
+// version gives that of a command: 1 while a node may not know 2. What only 2 has is asked for only by who has seen that all nodes do.
+func (s *Service) version(op proto.Message) uint32 {
+	switch op.(type) {
+	case *command.KVPuts, *command.KVAdvance, *command.KVJoin, *command.KVTell, *command.KVTold, *command.KVMoveStep, *command.KVPurge, *command.KVLend, *command.KVLand, *command.KVSettle:
+	default:
+		if s.spread.allowed() != nil {
+			return 1
+		}
+	}
+	return kv.Version
+}
+
+func (s *Service) propose(ctx context.Context, r replica.Replica, id dc.RequestID, op proto.Message) (*command.KVResult, error) {
 	if frees(op) {
 		ctx = replica.Freeing(ctx)
 	}
-	body, err := kv.Command(op)
+	body, err := proto.Marshal(kv.Command(s.version(op), op))
 	if err != nil {
 		return nil, dc.Errorf(dc.Internal, "kv", "", "encode %T: %w", op, err)
 	}
@@ -140,29 +205,35 @@ func propose(ctx context.Context, r replica.Replica, id dc.RequestID, op any) (*
 	return res, nil
 }
 
+// proposeOwn replicates a command that no client has asked for.
+func (s *Service) proposeOwn(ctx context.Context, r replica.Replica, op proto.Message) (*command.KVResult, error) {
+	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+	defer cancel()
+	return s.propose(ctx, r, r.NewID(), op)
+}
+
 // view admits a request and runs fn on a linearizable view of a table that was not dropped.
-func (s *Service) view(ctx context.Context, name string, h *dcpb.Header, table uint64, fn func(storage.Reader) error) error {
+func (s *Service) view(ctx context.Context, name string, h *dcpb.Header, table uint64, fn func(storage.Reader, *kv.Table) error) error {
 	r, _, err := s.admit(name, h)
 	if err != nil {
 		return err
 	}
 	return r.View(ctx, func(rd storage.Reader) error {
-		if err := kv.Open(rd, name, table); err != nil {
-			return err
-		}
-		return fn(rd)
-	})
-}
-
-// viewAt is view of the table's rows as of a revision; for 0 as they are.
-func (s *Service) viewAt(ctx context.Context, name string, h *dcpb.Header, table, at uint64, fn func(storage.Reader) error) error {
-	return s.view(ctx, name, h, table, func(rd storage.Reader) error {
-		rd, err := kv.At(rd, name, table, at)
+		t, err := kv.Open(rd, name, table)
 		if err != nil {
 			return err
 		}
-		return fn(rd)
+		return fn(rd, t)
 	})
+}
+
+// partOf gives the rows that a request's spans name; dc.WrongEpoch unless the group serves them.
+func partOf(t *kv.Table, op string, spans []*dcpb.KVSpan) (kv.Part, error) {
+	own := make([]kv.Span, len(spans))
+	for i, s := range spans {
+		own[i] = kv.Span{Start: s.Start, End: s.End}
+	}
+	return t.Part(op, own)
 }
 
 func rowInfo(key []byte, r *command.KVRow) *dcpb.KVRowInfo {

@@ -26,7 +26,7 @@ const group dc.GroupID = 5
 // removed collects the tables that meta is told to forget.
 type removed chan uint64
 
-func (r removed) RemoveDescriptor(_ context.Context, _ string, id uint64) error { r <- id; return nil }
+func (r removed) ForgetTable(_ context.Context, id uint64) error { r <- id; return nil }
 
 // store is the service on one replica in memory.
 type store struct {

@@ -5,6 +5,8 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"missingos/srv/dc"
 	"missingos/srv/replica"
 	"missingos/storage"
@@ -12,190 +14,266 @@ import (
 	"missingos/storage/machine/kv"
 )
 
-// Times of a leader's care for dropped tables and rows with a time to live.
 const (
-	retryAfter  = 10 * time.Second
-	sweepPause  = 5 * time.Millisecond
-	sweepTables = 64
+	retryAfter = 2 * time.Second      // a chore that failed
+	sweepPause = 5 * time.Millisecond // between commands that remove records: room for what users wait for
+	// lendPatience is how long an intent is left to the request that made it.
+	lendPatience = 2 * time.Second
 )
 
-// A term is this node's time as leader of one group.
+// A term is this node's time as leader of one group. It reads nothing while there is nothing to do.
 type term struct {
-	wake chan struct{} // holds one token when there is news
+	*Service
+	r replica.Replica
 
-	mu      sync.Mutex
-	dropped bool  // there may be a table to sweep
-	next    int64 // when the next row is to go, log clock; 0: none
+	sweeps, purges, tells, plans *chore // by table
+	expiries, intents            *chore // of the whole group: table 0
+	mover                        mover
+	traffic                      traffic
+	stuck                        map[stuckRange]uint64 // see splitLarge; the chore of plans alone uses it
 }
 
-// applied tells the leader's term what there is to do.
+// A chore is work that comes due for tables. Each has a goroutine, so that one which waits for another group holds up no other.
+type chore struct {
+	what string
+	do   func(ctx context.Context, table uint64) (againMs int64, err error) // by the log's clock; 0: it is done
+	wake chan struct{}                                                      // holds one token when there is news
+
+	mu  sync.Mutex
+	due map[uint64]int64
+}
+
+func newChore(what string, do func(context.Context, uint64) (int64, error)) *chore {
+	return &chore{what: what, do: do, wake: make(chan struct{}, 1), due: map[uint64]int64{}}
+}
+
+// add has the chore done for a table at a time of the log's clock, or earlier if that was asked for; 0 is now.
+func (c *chore) add(table uint64, atMs int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if was, ok := c.due[table]; ok && was <= atMs {
+		return
+	}
+	c.due[table] = atMs
+	signal(c.wake)
+}
+
+func signal(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// take gives the tables that are due, and how long it is until the next.
+func (c *chore) take(nowMs int64) (tables []uint64, wait time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	waitMs := time.Hour.Milliseconds()
+	for table, at := range c.due {
+		if at > nowMs {
+			waitMs = min(waitMs, at-nowMs)
+			continue
+		}
+		tables = append(tables, table)
+		delete(c.due, table)
+	}
+	return tables, time.Duration(waitMs) * time.Millisecond
+}
+
+func (t *term) run(ctx context.Context, c *chore) {
+	for ctx.Err() == nil {
+		tables, wait := c.take(t.r.Clock())
+		for _, table := range tables {
+			again, err := c.do(ctx, table)
+			if err != nil && ctx.Err() == nil {
+				t.cfg.Log.Warn("a chore of tables is put off", "chore", c.what, "group", t.r.Group().String(), "table", table, "err", err)
+				again = t.in(retryAfter)
+			}
+			if again != 0 {
+				c.add(table, again)
+			}
+		}
+		if len(tables) == 0 {
+			timer := time.NewTimer(wait)
+			select {
+			case <-c.wake:
+			case <-timer.C:
+			case <-ctx.Done():
+			}
+			timer.Stop()
+		}
+	}
+}
+
+// in is the log's clock after a while.
+func (t *term) in(d time.Duration) int64 { return t.r.Clock() + d.Milliseconds() }
+
+// lead does the chores of a group while this node leads it.
+func (s *Service) lead(ctx context.Context, r replica.Replica) {
+	t := &term{Service: s, r: r, mover: mover{asked: make(chan *move, 1), left: make(chan struct{}, 1)}, traffic: traffic{tables: map[uint64]*tableTraffic{}}, stuck: map[stuckRange]uint64{}}
+	t.sweeps, t.purges, t.tells = newChore("sweep", t.sweep), newChore("purge", t.purge), newChore("tell members", t.tellMembers)
+	t.plans, t.expiries, t.intents = newChore("split, merge and move", t.plan), newChore("expire", t.expire), newChore("finish renames", t.settleOld)
+	census := newChore("look for work", t.census)
+	s.mu.Lock()
+	s.terms[r.Group()] = t
+	s.mu.Unlock()
+	for _, c := range []*chore{census, t.expiries, t.intents} { // whatever an earlier leader left
+		c.add(0, 0)
+	}
+	var all sync.WaitGroup
+	for _, c := range []*chore{census, t.sweeps, t.purges, t.tells, t.plans, t.expiries, t.intents} {
+		all.Go(func() { t.run(ctx, c) })
+	}
+	t.runMoves(ctx)
+	all.Wait()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.terms[r.Group()] == t {
+		delete(s.terms, r.Group())
+	}
+}
+
+// termOf is nil unless this node leads the group.
+func (s *Service) termOf(g dc.GroupID) *term {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.terms[g]
+}
+
+// applied tells watchers and the leader's term what there is to do.
 func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 	if len(events) == 0 {
 		return
 	}
-	s.tell(events)
-	s.mu.Lock()
-	t := s.terms[g]
-	s.mu.Unlock()
+	s.wakeWatchers(events)
+	t := s.termOf(g)
 	if t == nil {
-		return // this node does not lead
+		return
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
 	for _, ev := range events {
 		switch ev := ev.(type) {
-		case kv.Changed:
-			continue
 		case kv.Dropped:
-			t.dropped = true
+			t.sweeps.add(ev.Table, 0)
+		case kv.Abandoned:
+			t.purges.add(ev.Table, 0)
+		case kv.Untold:
+			t.tells.add(ev.Table, 0)
+		case kv.Resized:
+			t.plans.add(ev.Table, ev.AtMs+planEvery.Milliseconds())
 		case kv.Expiring:
-			if t.next != 0 && t.next <= ev.AtMs {
-				continue
+			t.expiries.add(0, ev.AtMs)
+		case kv.Lent:
+			t.intents.add(0, ev.AtMs+lendPatience.Milliseconds())
+		case kv.Leaving:
+			signal(t.mover.left)
+		case kv.Touched:
+			t.mover.touched(ev)
+		}
+	}
+}
+
+// census finds the tables for which an earlier leader may have left work.
+func (t *term) census(context.Context, uint64) (int64, error) {
+	return 0, t.r.Local(func(rd storage.Reader) error {
+		for id, table := range kv.Tables(rd, 0) {
+			if table.Told < table.Edition && table.Home == 0 {
+				t.tells.add(id, 0)
 			}
-			t.next = ev.AtMs
-		}
-		select {
-		case t.wake <- struct{}{}:
-		default:
-		}
-	}
-}
-
-// lead sweeps dropped tables and removes rows whose time is over while this node leads the group. It reads nothing while there is nothing to do.
-func (s *Service) lead(ctx context.Context, r replica.Replica) {
-	t := &term{wake: make(chan struct{}, 1), dropped: true, next: 1} // whatever an earlier leader left
-	s.mu.Lock()
-	s.terms[r.Group()] = t
-	s.mu.Unlock()
-	defer func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if s.terms[r.Group()] == t {
-			delete(s.terms, r.Group())
-		}
-	}()
-	for {
-		wait, err := s.care(ctx, r, t)
-		if err != nil && ctx.Err() == nil {
-			s.cfg.Log.Warn("dropped tables or rows whose time is over stay for now", "group", r.Group().String(), "err", err)
-			wait = retryAfter
-		}
-		timer := time.NewTimer(wait)
-		select {
-		case <-t.wake:
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
-			return
-		}
-		timer.Stop()
-	}
-}
-
-// care does what is due, and tells how long there is nothing.
-func (s *Service) care(ctx context.Context, r replica.Replica, t *term) (wait time.Duration, err error) {
-	t.mu.Lock()
-	sweep, next := t.dropped, t.next
-	t.dropped = false
-	t.mu.Unlock()
-	if sweep {
-		if err := s.sweepAll(ctx, r); err != nil {
-			t.mu.Lock()
-			t.dropped = true
-			t.mu.Unlock()
-			return 0, err
-		}
-	}
-	if next != 0 && next <= r.Clock() {
-		if err := t.expire(ctx, r); err != nil {
-			return 0, err
-		}
-		t.mu.Lock()
-		next = t.next
-		t.mu.Unlock()
-	}
-	if next == 0 {
-		return time.Hour, nil
-	}
-	return time.Duration(next-r.Clock()) * time.Millisecond, nil
-}
-
-// expire removes the rows that are due and finds when the next is. What comes meanwhile is heard of by applied.
-func (t *term) expire(ctx context.Context, r replica.Replica) error {
-	t.mu.Lock()
-	t.next = 0
-	t.mu.Unlock()
-	next, err := expireDue(ctx, r)
-	if err != nil {
-		next = r.Clock() // again
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if next != 0 && (t.next == 0 || next < t.next) {
-		t.next = next
-	}
-	return err
-}
-
-func expireDue(ctx context.Context, r replica.Replica) (next int64, err error) {
-	for {
-		err := r.Local(func(rd storage.Reader) error {
-			next = kv.NextExpiry(rd)
-			return nil
-		})
-		if err != nil || next == 0 || next > r.Clock() {
-			return next, err
-		}
-		once, cancel := context.WithTimeout(ctx, dc.OpTimeout)
-		_, err = propose(once, r, r.NewID(), &command.KVExpire{})
-		cancel()
-		if err != nil {
-			return next, err
-		}
-	}
-}
-
-func (s *Service) sweepAll(ctx context.Context, r replica.Replica) error {
-	after := uint64(0)
-	for {
-		var tables []uint64
-		err := r.Local(func(rd storage.Reader) error {
-			tables = kv.Unswept(rd, after, sweepTables)
-			return nil
-		})
-		if err != nil || len(tables) == 0 {
-			return err
-		}
-		for _, t := range tables {
-			if err := s.sweepTable(ctx, r, t); err != nil {
-				return err
+			switch {
+			case table.Dropped && !table.Swept:
+				t.sweeps.add(id, 0)
+			case table.Dropped:
+			case table.Edition > 0:
+				t.purges.add(id, 0)
+				fallthrough
+			case table.Auto && (table.Ranges > 1 || table.Bytes > kv.Settings(table).GetRangeBytes()):
+				t.plans.add(id, t.in(2*loadWindow)) // by then it is known which ranges are busy
 			}
-			after = t
 		}
-	}
+		return nil
+	})
 }
 
-func (s *Service) sweepTable(ctx context.Context, r replica.Replica, table uint64) error {
-	for {
-		once, cancel := context.WithTimeout(ctx, dc.OpTimeout)
-		res, err := propose(once, r, r.NewID(), &command.KVSweep{Table: table})
-		cancel()
-		if err != nil {
-			return err
+// do proposes a command of the leader's own.
+func (t *term) do(ctx context.Context, op proto.Message) (*command.KVResult, error) {
+	return t.proposeOwn(ctx, t.r, op)
+}
+
+// local runs fn on a table as this replica has it; not at all if that was dropped.
+func (t *term) local(table uint64, fn func(storage.Reader, *kv.Table)) error {
+	return t.r.Local(func(rd storage.Reader) error {
+		if open, err := kv.Open(rd, "", table); err == nil {
+			fn(rd, open)
 		}
-		if !res.More {
+		return nil
+	})
+}
+
+// expire removes some rows that are due, and finds when the next is. What comes meanwhile is heard of by applied.
+func (t *term) expire(ctx context.Context, _ uint64) (next int64, err error) {
+	err = t.r.Local(func(rd storage.Reader) error {
+		next = kv.NextExpiry(rd)
+		return nil
+	})
+	if err == nil && next != 0 && next <= t.r.Clock() {
+		_, err = t.do(ctx, &command.KVExpire{})
+	}
+	return next, err
+}
+
+// sweep removes some rows of a dropped table. The home has meta forget it in the end; until the members know, it must be found as unswept.
+func (t *term) sweep(ctx context.Context, table uint64) (int64, error) {
+	if err := t.tell(ctx, t.r, table, 0); err != nil {
+		return 0, err
+	}
+	res, err := t.do(ctx, &command.KVSweep{Table: table})
+	if err != nil || res.More {
+		return t.in(sweepPause), err
+	}
+	member := false
+	err = t.r.Local(func(rd storage.Reader) error {
+		record, _ := kv.Totals(rd, table)
+		member = record.Home != 0
+		return nil
+	})
+	if err != nil || member || t.cfg.Descriptors == nil {
+		return 0, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+	defer cancel()
+	return 0, t.cfg.Descriptors.ForgetTable(ctx, table)
+}
+
+// purge removes some records of a range that has left.
+func (t *term) purge(ctx context.Context, table uint64) (int64, error) {
+	c, left := &command.KVPurge{Table: table}, false
+	if err := t.local(table, func(_ storage.Reader, open *kv.Table) { c.Start, left = open.Left() }); err != nil || !left {
+		return 0, err
+	}
+	_, err := t.do(ctx, c)
+	return t.in(sweepPause), err
+}
+
+func (t *term) tellMembers(ctx context.Context, table uint64) (int64, error) {
+	return 0, t.tell(ctx, t.r, table, 0)
+}
+
+// settleOld finishes the oldest rename between groups, once the request that began it has had its time.
+func (t *term) settleOld(ctx context.Context, _ uint64) (int64, error) {
+	var oldest *command.KVLend
+	err := t.r.Local(func(rd storage.Reader) error {
+		for oldest = range kv.Intents(rd) {
 			break
 		}
-		select { // leave room for what users wait for
-		case <-time.After(sweepPause):
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-	if s.cfg.Descriptors == nil {
 		return nil
+	})
+	if err != nil || oldest == nil {
+		return 0, err
 	}
-	once, cancel := context.WithTimeout(ctx, dc.OpTimeout)
-	defer cancel()
-	return s.cfg.Descriptors.RemoveDescriptor(once, "table", table)
+	due := oldest.MadeMs + lendPatience.Milliseconds()
+	if due <= t.r.Clock() {
+		_, err = t.deliver(ctx, t.r, oldest)
+	}
+	return due, err
 }

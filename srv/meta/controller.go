@@ -14,6 +14,8 @@ const (
 	maxHandOvers = 8
 	// metaVoters is how many replicas the meta group has when there are as many nodes; with fewer it has what its record wants.
 	metaVoters = 5
+	// busyLoad is the operations a second from which on a group's leader is placed by load, not by count.
+	busyLoad = 500
 )
 
 // A view is what the controller decides by: desire from the group's state, facts from the heartbeats.
@@ -47,6 +49,7 @@ type viewGroup struct {
 	heir     dc.NodeID // to whom, while resting
 	pinned   bool      // placed by a person
 	prefer   dc.NodeID // that should lead
+	load     float64   // operations a second, as its leader tells
 }
 
 // A placement is a change of desire.
@@ -309,23 +312,26 @@ func lost(before, after []dc.NodeID) dc.NodeID {
 	return 0
 }
 
-// spread gives leaderships to hand over: to the node that is to lead a group by a person's word, off draining nodes, and to even out how many each node
-// leads. The meta group's own is not moved for evenness: who leads it has to hear of every node anew.
+// spread gives leaderships to hand over: to the node that is to lead a group by a person's word, off draining nodes, to even out the load of busy
+// groups, and with the others how many each node leads. The meta group's own is not moved for evenness: who leads it has to hear of every node anew.
 func (v *view) spread() []move {
-	leads := map[dc.NodeID]int{}
+	leads, loads := map[dc.NodeID]int{}, map[dc.NodeID]float64{}
 	for _, g := range v.groups {
+		leader := g.leader
 		if g.resting {
-			leads[g.heir]++ // the heartbeats have not told of it yet
-			continue
+			leader = g.heir // the heartbeats have not told of it yet
 		}
-		leads[g.leader]++
+		leads[leader]++
+		loads[leader] += g.load
 	}
 	var moves []move
 	for _, g := range v.groups {
 		if len(moves) == maxHandOvers {
 			break
 		}
-		if to, ok := v.heir(g, leads); ok {
+		if to, ok := v.heir(g, leads, loads); ok {
+			loads[g.leader] -= g.load
+			loads[to] += g.load
 			leads[g.leader]--
 			leads[to]++
 			moves = append(moves, move{g.id, g.leader, to})
@@ -335,7 +341,7 @@ func (v *view) spread() []move {
 }
 
 // heir finds who should lead a group instead of its leader.
-func (v *view) heir(g viewGroup, leads map[dc.NodeID]int) (dc.NodeID, bool) {
+func (v *view) heir(g viewGroup, leads map[dc.NodeID]int, loads map[dc.NodeID]float64) (dc.NodeID, bool) {
 	drain := v.node(g.leader).drain
 	if g.leader == 0 || g.resting || !g.settled && !drain {
 		return 0, false
@@ -351,6 +357,10 @@ func (v *view) heir(g viewGroup, leads map[dc.NodeID]int) (dc.NodeID, bool) {
 	}
 	if g.prefer != 0 && v.node(g.prefer).open() {
 		return g.prefer, slices.Contains(open, g.prefer)
+	}
+	if g.load >= busyLoad {
+		to := slices.MinFunc(open, func(a, b dc.NodeID) int { return cmp.Compare(loads[a], loads[b]) })
+		return to, loads[to]+g.load < 0.8*loads[g.leader] || drain // by a margin, for loads waver
 	}
 	to := slices.MinFunc(open, func(a, b dc.NodeID) int { return cmp.Compare(leads[a], leads[b]) })
 	uneven := leads[to]+2 <= leads[g.leader] && g.id != dc.MetaGroup

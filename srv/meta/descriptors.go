@@ -17,12 +17,8 @@ func (s *Service) CreateDescriptor(ctx context.Context, req *dcpb.MetaCreateDesc
 	if err != nil {
 		return nil, err
 	}
-	home := uint64(0)
-	if req.Kind == dc.KindTopic {
-		home = t.topicHome()
-	}
 	res, err := t.do(ctx, rpc.RequestID(req.Header), &command.MetaCommand{Op: &command.MetaCommand_CreateDescriptor{
-		CreateDescriptor: &command.MetaCreateDescriptor{Kind: req.Kind, Name: req.Name, Uid: p.UID, Gid: p.GID, Mode: req.Mode, Group: home},
+		CreateDescriptor: &command.MetaCreateDescriptor{Kind: req.Kind, Name: req.Name, Uid: p.UID, Gid: p.GID, Mode: req.Mode, Group: t.home(req.Kind)},
 	}})
 	if err != nil {
 		return nil, err

@@ -28,7 +28,9 @@ type Config struct {
 	DeadAfter time.Duration
 	// TopicGroups says why no further topic groups can be made yet. Default: they can.
 	TopicGroups func() error
-	Log         *slog.Logger // default: discard
+	// KVGroups says the same of kv groups.
+	KVGroups func() error
+	Log      *slog.Logger // default: discard
 }
 
 const (
@@ -59,9 +61,6 @@ func New(cfg Config) *Service {
 	}
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
-	}
-	if cfg.TopicGroups == nil {
-		cfg.TopicGroups = func() error { return nil }
 	}
 	return &Service{cfg: cfg, hub: newHub()}
 }

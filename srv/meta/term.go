@@ -21,6 +21,8 @@ const (
 	proposeTimeout = 5 * time.Second
 	// settleAfterMove is how long the controller leaves a group's leadership alone after it has asked for it to be handed over.
 	settleAfterMove = 3 * time.Second
+	// loadMemory is how long a new leader may take to tell its load.
+	loadMemory = 15 * time.Second
 	// behindEntries is how far a replica may be behind its leader's commit index and still count as healthy.
 	behindEntries = 5000
 )
@@ -31,6 +33,13 @@ type handOver struct {
 	to dc.NodeID
 }
 
+// A toldLoad is the last that a group's leader told.
+type toldLoad struct {
+	load float64
+	by   dc.NodeID
+	at   time.Time
+}
+
 // A term is this node's time as leader of the meta group.
 type term struct {
 	replica replica.Replica
@@ -38,14 +47,15 @@ type term struct {
 	started time.Time
 	woken   chan struct{} // holds one token when the controller should look at once
 
-	mu          sync.Mutex
-	beats       map[dc.NodeID]*beat
-	moves       map[dc.NodeID][]*dcpb.MetaMove // to answer the next heartbeat with
-	moved       map[dc.GroupID]handOver        // when a leadership was last handed over, and to whom; forgotten after settleAfterMove
-	mapVersion  uint64
-	removed     map[dc.NodeID]bool
-	groups      map[dc.GroupID]viewGroup
-	topicGroups []uint64 // that were whole at the last look
+	mu         sync.Mutex
+	beats      map[dc.NodeID]*beat
+	moves      map[dc.NodeID][]*dcpb.MetaMove // to answer the next heartbeat with
+	moved      map[dc.GroupID]handOver        // when a leadership was last handed over, and to whom; forgotten after settleAfterMove
+	loads      map[dc.GroupID]toldLoad
+	mapVersion uint64
+	removed    map[dc.NodeID]bool
+	groups     map[dc.GroupID]viewGroup
+	whole      map[string][]uint64 // by kind, the groups that were so at the last look
 }
 
 // A beat is the last heartbeat of a node.
@@ -76,6 +86,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{
 		replica: r, started: time.Now(), woken: make(chan struct{}, 1),
 		beats: map[dc.NodeID]*beat{}, moves: map[dc.NodeID][]*dcpb.MetaMove{}, moved: map[dc.GroupID]handOver{}, removed: map[dc.NodeID]bool{}, groups: map[dc.GroupID]viewGroup{},
+		loads: map[dc.GroupID]toldLoad{},
 	}
 	s.mu.Lock()
 	s.term = t
@@ -210,7 +221,7 @@ func (s *Service) look(t *term) (*view, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	v := s.viewLocked(t, rec)
-	t.mapVersion, t.topicGroups = rec.version, v.wholeTopicGroups()
+	t.mapVersion, t.whole = rec.version, v.wholeGroups()
 	for _, n := range v.nodes {
 		t.removed[n.id] = n.removed
 	}
@@ -283,6 +294,7 @@ func (t *term) factsLocked(v *view, g *viewGroup) {
 	if g.leader = leader; leader == 0 {
 		return
 	}
+	g.load = t.loadLocked(g.id, leader, r.Load)
 	voters, level := 0, true
 	for _, m := range r.Members {
 		id := dc.NodeID(m.Node)
@@ -297,6 +309,19 @@ func (t *term) factsLocked(v *view, g *viewGroup) {
 		votes := slices.ContainsFunc(r.Members, func(m *dcpb.MetaMember) bool { return m.Voter && dc.NodeID(m.Node) == id })
 		g.changing = g.changing && (votes || v.node(id).up)
 	}
+}
+
+// loadLocked gives a group's load. A new leader has not counted yet: for a while what its predecessor told holds, or the group would be moved back as an idle one.
+func (t *term) loadLocked(g dc.GroupID, leader dc.NodeID, told float64) float64 {
+	if told > 0 {
+		t.loads[g] = toldLoad{told, leader, time.Now()}
+		return told
+	}
+	if last := t.loads[g]; last.by != leader && time.Since(last.at) < loadMemory {
+		return last.load
+	}
+	delete(t.loads, g)
+	return 0
 }
 
 // healthLocked describes one replica beside its leader's report.

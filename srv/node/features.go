@@ -24,6 +24,7 @@ var (
 	jobCell       = feature{"jobs as they are since 0.6", dc.Version{0, 6, 0}}
 	removedTrees  = feature{"removal of trees in /dc/data", dc.Version{0, 7, 0}}
 	mendedFiles   = feature{"repairs of the metadata of /dc/data", dc.Version{0, 7, 0}}
+	kvSpread      = feature{"tables in several groups, hashed tables and versions of rows", dc.Version{0, 7, 0}}
 )
 
 // allows says dc.Unsupported while some node of the cluster runs a version that does not know f.

@@ -83,6 +83,9 @@ func (m *member) state() *dcpb.MetaReplicaState {
 	}
 	s.Rebuilding = m.group.Rebuilding() != ""
 	if st.Leading {
+		if m.kind.Load != nil {
+			s.Load = m.kind.Load(m.id)
+		}
 		for _, member := range st.Members {
 			s.Members = append(s.Members, &dcpb.MetaMember{Node: uint64(member.Node), Voter: member.Voter})
 		}

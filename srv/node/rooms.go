@@ -60,6 +60,7 @@ func (n *Node) openMeta(r *rooms) {
 		Local: func() (replica.Replica, bool) { return n.replicas.local(dc.MetaGroup) },
 		Known: n.directory.snapshot, DeadAfter: n.cfg.DeadAfter, Log: n.log,
 		TopicGroups: func() error { return n.directory.allows(topicSegments) },
+		KVGroups:    func() error { return n.directory.allows(kvSpread) },
 	})
 	r.kinds[dc.KindMeta] = service.Kind()
 	r.mount.Rooms["nodes"] = nodefs.New(n.meta)
@@ -74,12 +75,13 @@ func (n *Node) openLock(r *rooms) {
 }
 
 func (n *Node) openKV(r *rooms) {
+	tables := client.NewKV(n.client, n.meta)
 	r.kinds[dc.KindKV] = kv.New(kv.Config{
-		Replicas: n.replicas, Descriptors: n.meta, Log: n.log,
+		Replicas: n.replicas, Descriptors: tables, Peers: tables, Log: n.log,
 		Expiry: func() error { return n.directory.allows(rowsExpire) }, Ranges: func() error { return n.directory.allows(kvRanges) },
-		History: func() error { return n.directory.allows(kvHistory) },
+		History: func() error { return n.directory.allows(kvHistory) }, Spread: func() error { return n.directory.allows(kvSpread) },
 	}).Kind()
-	r.mount.Rooms["kv"] = kvfs.New(client.NewKV(n.client, n.meta))
+	r.mount.Rooms["kv"] = kvfs.New(tables)
 }
 
 func (n *Node) openTopic(r *rooms) {

@@ -55,6 +55,8 @@ type Kind struct {
 	Applied func(g dc.GroupID, index dc.Index, events []any)
 	// Applying, if set, is called like Applied with the same events, but before the entry is committed: no view shows it yet.
 	Applying func(g dc.GroupID, events []any)
+	// Load, if set, tells how many operations a second a group that this node leads has lately served. Leaders are balanced by it.
+	Load func(g dc.GroupID) float64
 	// Register adds the kind's gRPC services to the node's server.
 	Register func(s grpc.ServiceRegistrar)
 }

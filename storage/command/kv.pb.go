@@ -78,10 +78,143 @@ func (KVHow) EnumDescriptor() ([]byte, []int) {
 	return file_kv_proto_rawDescGZIP(), []int{0}
 }
 
+type KVMoveStep_Step int32
+
+const (
+	KVMoveStep_STEP_UNSPECIFIED KVMoveStep_Step = 0
+	// At the source.
+	KVMoveStep_LEAVE    KVMoveStep_Step = 1 // move has table, source, target, and as start any route in the range
+	KVMoveStep_FREEZE   KVMoveStep_Step = 2
+	KVMoveStep_RELEASE  KVMoveStep_Step = 3 // move.range has rows and bytes as the target counted them
+	KVMoveStep_CALL_OFF KVMoveStep_Step = 4
+	KVMoveStep_FINISH   KVMoveStep_Step = 5
+	// At the target.
+	KVMoveStep_ARRIVE  KVMoveStep_Step = 6
+	KVMoveStep_FILL    KVMoveStep_Step = 7
+	KVMoveStep_ADOPT   KVMoveStep_Step = 8
+	KVMoveStep_DISCARD KVMoveStep_Step = 9
+)
+
+// Enum value maps for KVMoveStep_Step.
+var (
+	KVMoveStep_Step_name = map[int32]string{
+		0: "STEP_UNSPECIFIED",
+		1: "LEAVE",
+		2: "FREEZE",
+		3: "RELEASE",
+		4: "CALL_OFF",
+		5: "FINISH",
+		6: "ARRIVE",
+		7: "FILL",
+		8: "ADOPT",
+		9: "DISCARD",
+	}
+	KVMoveStep_Step_value = map[string]int32{
+		"STEP_UNSPECIFIED": 0,
+		"LEAVE":            1,
+		"FREEZE":           2,
+		"RELEASE":          3,
+		"CALL_OFF":         4,
+		"FINISH":           5,
+		"ARRIVE":           6,
+		"FILL":             7,
+		"ADOPT":            8,
+		"DISCARD":          9,
+	}
+)
+
+func (x KVMoveStep_Step) Enum() *KVMoveStep_Step {
+	p := new(KVMoveStep_Step)
+	*p = x
+	return p
+}
+
+func (x KVMoveStep_Step) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (KVMoveStep_Step) Descriptor() protoreflect.EnumDescriptor {
+	return file_kv_proto_enumTypes[1].Descriptor()
+}
+
+func (KVMoveStep_Step) Type() protoreflect.EnumType {
+	return &file_kv_proto_enumTypes[1]
+}
+
+func (x KVMoveStep_Step) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use KVMoveStep_Step.Descriptor instead.
+func (KVMoveStep_Step) EnumDescriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{24, 0}
+}
+
+type KVRange_State int32
+
+const (
+	KVRange_SERVED   KVRange_State = 0
+	KVRange_AWAY     KVRange_State = 1 // a gap: other groups have it
+	KVRange_LEAVING  KVRange_State = 2 // served, and being copied
+	KVRange_FROZEN   KVRange_State = 3 // read, not written
+	KVRange_RELEASED KVRange_State = 4 // the target's, which may not know yet
+	KVRange_LEFT     KVRange_State = 5 // records are being purged
+	KVRange_ARRIVING KVRange_State = 6
+)
+
+// Enum value maps for KVRange_State.
+var (
+	KVRange_State_name = map[int32]string{
+		0: "SERVED",
+		1: "AWAY",
+		2: "LEAVING",
+		3: "FROZEN",
+		4: "RELEASED",
+		5: "LEFT",
+		6: "ARRIVING",
+	}
+	KVRange_State_value = map[string]int32{
+		"SERVED":   0,
+		"AWAY":     1,
+		"LEAVING":  2,
+		"FROZEN":   3,
+		"RELEASED": 4,
+		"LEFT":     5,
+		"ARRIVING": 6,
+	}
+)
+
+func (x KVRange_State) Enum() *KVRange_State {
+	p := new(KVRange_State)
+	*p = x
+	return p
+}
+
+func (x KVRange_State) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (KVRange_State) Descriptor() protoreflect.EnumDescriptor {
+	return file_kv_proto_enumTypes[2].Descriptor()
+}
+
+func (KVRange_State) Type() protoreflect.EnumType {
+	return &file_kv_proto_enumTypes[2]
+}
+
+func (x KVRange_State) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use KVRange_State.Descriptor instead.
+func (KVRange_State) EnumDescriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{35, 0}
+}
+
 // KVCommand is one replicated command. Keys are paths inside a table: segments joined by slashes, none empty.
 type KVCommand struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
-	Version uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	Version uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"` // 2 since 0.7.0: see kv.Version
 	// Types that are valid to be assigned to Op:
 	//
 	//	*KVCommand_Put
@@ -97,6 +230,16 @@ type KVCommand struct {
 	//	*KVCommand_Expire
 	//	*KVCommand_Split
 	//	*KVCommand_Merge
+	//	*KVCommand_Puts
+	//	*KVCommand_Advance
+	//	*KVCommand_Join
+	//	*KVCommand_Tell
+	//	*KVCommand_Told
+	//	*KVCommand_MoveStep
+	//	*KVCommand_Purge
+	//	*KVCommand_Lend
+	//	*KVCommand_Land
+	//	*KVCommand_Settle
 	Op            isKVCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -263,6 +406,96 @@ func (x *KVCommand) GetMerge() *KVMerge {
 	return nil
 }
 
+func (x *KVCommand) GetPuts() *KVPuts {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_Puts); ok {
+			return x.Puts
+		}
+	}
+	return nil
+}
+
+func (x *KVCommand) GetAdvance() *KVAdvance {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_Advance); ok {
+			return x.Advance
+		}
+	}
+	return nil
+}
+
+func (x *KVCommand) GetJoin() *KVJoin {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_Join); ok {
+			return x.Join
+		}
+	}
+	return nil
+}
+
+func (x *KVCommand) GetTell() *KVTell {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_Tell); ok {
+			return x.Tell
+		}
+	}
+	return nil
+}
+
+func (x *KVCommand) GetTold() *KVTold {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_Told); ok {
+			return x.Told
+		}
+	}
+	return nil
+}
+
+func (x *KVCommand) GetMoveStep() *KVMoveStep {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_MoveStep); ok {
+			return x.MoveStep
+		}
+	}
+	return nil
+}
+
+func (x *KVCommand) GetPurge() *KVPurge {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_Purge); ok {
+			return x.Purge
+		}
+	}
+	return nil
+}
+
+func (x *KVCommand) GetLend() *KVLend {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_Lend); ok {
+			return x.Lend
+		}
+	}
+	return nil
+}
+
+func (x *KVCommand) GetLand() *KVLand {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_Land); ok {
+			return x.Land
+		}
+	}
+	return nil
+}
+
+func (x *KVCommand) GetSettle() *KVSettle {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_Settle); ok {
+			return x.Settle
+		}
+	}
+	return nil
+}
+
 type isKVCommand_Op interface {
 	isKVCommand_Op()
 }
@@ -319,6 +552,47 @@ type KVCommand_Merge struct {
 	Merge *KVMerge `protobuf:"bytes,14,opt,name=merge,proto3,oneof"` // since 0.6.0
 }
 
+type KVCommand_Puts struct {
+	// The rest is of version 2.
+	Puts *KVPuts `protobuf:"bytes,15,opt,name=puts,proto3,oneof"`
+}
+
+type KVCommand_Advance struct {
+	Advance *KVAdvance `protobuf:"bytes,16,opt,name=advance,proto3,oneof"`
+}
+
+type KVCommand_Join struct {
+	Join *KVJoin `protobuf:"bytes,17,opt,name=join,proto3,oneof"`
+}
+
+type KVCommand_Tell struct {
+	Tell *KVTell `protobuf:"bytes,18,opt,name=tell,proto3,oneof"`
+}
+
+type KVCommand_Told struct {
+	Told *KVTold `protobuf:"bytes,19,opt,name=told,proto3,oneof"`
+}
+
+type KVCommand_MoveStep struct {
+	MoveStep *KVMoveStep `protobuf:"bytes,20,opt,name=move_step,json=moveStep,proto3,oneof"`
+}
+
+type KVCommand_Purge struct {
+	Purge *KVPurge `protobuf:"bytes,21,opt,name=purge,proto3,oneof"`
+}
+
+type KVCommand_Lend struct {
+	Lend *KVLend `protobuf:"bytes,22,opt,name=lend,proto3,oneof"`
+}
+
+type KVCommand_Land struct {
+	Land *KVLand `protobuf:"bytes,23,opt,name=land,proto3,oneof"`
+}
+
+type KVCommand_Settle struct {
+	Settle *KVSettle `protobuf:"bytes,24,opt,name=settle,proto3,oneof"`
+}
+
 func (*KVCommand_Put) isKVCommand_Op() {}
 
 func (*KVCommand_Remove) isKVCommand_Op() {}
@@ -344,6 +618,26 @@ func (*KVCommand_Expire) isKVCommand_Op() {}
 func (*KVCommand_Split) isKVCommand_Op() {}
 
 func (*KVCommand_Merge) isKVCommand_Op() {}
+
+func (*KVCommand_Puts) isKVCommand_Op() {}
+
+func (*KVCommand_Advance) isKVCommand_Op() {}
+
+func (*KVCommand_Join) isKVCommand_Op() {}
+
+func (*KVCommand_Tell) isKVCommand_Op() {}
+
+func (*KVCommand_Told) isKVCommand_Op() {}
+
+func (*KVCommand_MoveStep) isKVCommand_Op() {}
+
+func (*KVCommand_Purge) isKVCommand_Op() {}
+
+func (*KVCommand_Lend) isKVCommand_Op() {}
+
+func (*KVCommand_Land) isKVCommand_Op() {}
+
+func (*KVCommand_Settle) isKVCommand_Op() {}
 
 // KVOwner is who a new row belongs to.
 type KVOwner struct {
@@ -514,6 +808,59 @@ func (x *KVPut) GetOwner() *KVOwner {
 	return nil
 }
 
+// KVPuts is puts that have nothing to do with each other. Each has a revision of its own, and one that is refused does not stop the rest.
+type KVPuts struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
+	Puts          []*KVPut               `protobuf:"bytes,2,rep,name=puts,proto3" json:"puts,omitempty"` // their own table is not looked at
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVPuts) Reset() {
+	*x = KVPuts{}
+	mi := &file_kv_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVPuts) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVPuts) ProtoMessage() {}
+
+func (x *KVPuts) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVPuts.ProtoReflect.Descriptor instead.
+func (*KVPuts) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *KVPuts) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVPuts) GetPuts() []*KVPut {
+	if x != nil {
+		return x.Puts
+	}
+	return nil
+}
+
 type KVRemove struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
@@ -525,7 +872,7 @@ type KVRemove struct {
 
 func (x *KVRemove) Reset() {
 	*x = KVRemove{}
-	mi := &file_kv_proto_msgTypes[3]
+	mi := &file_kv_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -537,7 +884,7 @@ func (x *KVRemove) String() string {
 func (*KVRemove) ProtoMessage() {}
 
 func (x *KVRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[3]
+	mi := &file_kv_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -550,7 +897,7 @@ func (x *KVRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRemove.ProtoReflect.Descriptor instead.
 func (*KVRemove) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{3}
+	return file_kv_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *KVRemove) GetTable() uint64 {
@@ -585,7 +932,7 @@ type KVMkdir struct {
 
 func (x *KVMkdir) Reset() {
 	*x = KVMkdir{}
-	mi := &file_kv_proto_msgTypes[4]
+	mi := &file_kv_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -597,7 +944,7 @@ func (x *KVMkdir) String() string {
 func (*KVMkdir) ProtoMessage() {}
 
 func (x *KVMkdir) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[4]
+	mi := &file_kv_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -610,7 +957,7 @@ func (x *KVMkdir) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMkdir.ProtoReflect.Descriptor instead.
 func (*KVMkdir) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{4}
+	return file_kv_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *KVMkdir) GetTable() uint64 {
@@ -647,7 +994,7 @@ type KVRename struct {
 
 func (x *KVRename) Reset() {
 	*x = KVRename{}
-	mi := &file_kv_proto_msgTypes[5]
+	mi := &file_kv_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -659,7 +1006,7 @@ func (x *KVRename) String() string {
 func (*KVRename) ProtoMessage() {}
 
 func (x *KVRename) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[5]
+	mi := &file_kv_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -672,7 +1019,7 @@ func (x *KVRename) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRename.ProtoReflect.Descriptor instead.
 func (*KVRename) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{5}
+	return file_kv_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *KVRename) GetTable() uint64 {
@@ -718,7 +1065,7 @@ type KVSetAttr struct {
 
 func (x *KVSetAttr) Reset() {
 	*x = KVSetAttr{}
-	mi := &file_kv_proto_msgTypes[6]
+	mi := &file_kv_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -730,7 +1077,7 @@ func (x *KVSetAttr) String() string {
 func (*KVSetAttr) ProtoMessage() {}
 
 func (x *KVSetAttr) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[6]
+	mi := &file_kv_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -743,7 +1090,7 @@ func (x *KVSetAttr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetAttr.ProtoReflect.Descriptor instead.
 func (*KVSetAttr) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{6}
+	return file_kv_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *KVSetAttr) GetTable() uint64 {
@@ -797,17 +1144,23 @@ func (x *KVSetAttr) GetTtlMs() int64 {
 
 // KVSetTable changes the settings that are present.
 type KVSetTable struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
-	TtlMs         *int64                 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`             // how long a row lives from when its value was replaced; 0: for ever
-	HistoryMs     *int64                 `protobuf:"varint,3,opt,name=history_ms,json=historyMs,proto3,oneof" json:"history_ms,omitempty"` // since 0.6.0
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Table     uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
+	TtlMs     *int64                 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`             // how long a row lives from when its value was replaced; 0: for ever
+	HistoryMs *int64                 `protobuf:"varint,3,opt,name=history_ms,json=historyMs,proto3,oneof" json:"history_ms,omitempty"` // since 0.6.0
+	// The rest is of version 2; KVTable says what it means.
+	Versions      *uint32 `protobuf:"varint,4,opt,name=versions,proto3,oneof" json:"versions,omitempty"`
+	Auto          *bool   `protobuf:"varint,5,opt,name=auto,proto3,oneof" json:"auto,omitempty"`
+	RangeBytes    *uint64 `protobuf:"varint,6,opt,name=range_bytes,json=rangeBytes,proto3,oneof" json:"range_bytes,omitempty"`
+	RangeLoad     *uint32 `protobuf:"varint,7,opt,name=range_load,json=rangeLoad,proto3,oneof" json:"range_load,omitempty"`
+	Hash          *uint32 `protobuf:"varint,8,opt,name=hash,proto3,oneof" json:"hash,omitempty"` // an empty table of one range becomes hashed, with so many ranges
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVSetTable) Reset() {
 	*x = KVSetTable{}
-	mi := &file_kv_proto_msgTypes[7]
+	mi := &file_kv_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -819,7 +1172,7 @@ func (x *KVSetTable) String() string {
 func (*KVSetTable) ProtoMessage() {}
 
 func (x *KVSetTable) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[7]
+	mi := &file_kv_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -832,7 +1185,7 @@ func (x *KVSetTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetTable.ProtoReflect.Descriptor instead.
 func (*KVSetTable) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{7}
+	return file_kv_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *KVSetTable) GetTable() uint64 {
@@ -856,6 +1209,41 @@ func (x *KVSetTable) GetHistoryMs() int64 {
 	return 0
 }
 
+func (x *KVSetTable) GetVersions() uint32 {
+	if x != nil && x.Versions != nil {
+		return *x.Versions
+	}
+	return 0
+}
+
+func (x *KVSetTable) GetAuto() bool {
+	if x != nil && x.Auto != nil {
+		return *x.Auto
+	}
+	return false
+}
+
+func (x *KVSetTable) GetRangeBytes() uint64 {
+	if x != nil && x.RangeBytes != nil {
+		return *x.RangeBytes
+	}
+	return 0
+}
+
+func (x *KVSetTable) GetRangeLoad() uint32 {
+	if x != nil && x.RangeLoad != nil {
+		return *x.RangeLoad
+	}
+	return 0
+}
+
+func (x *KVSetTable) GetHash() uint32 {
+	if x != nil && x.Hash != nil {
+		return *x.Hash
+	}
+	return 0
+}
+
 // KVExpire removes some of the group's rows whose time to live is over.
 type KVExpire struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -865,7 +1253,7 @@ type KVExpire struct {
 
 func (x *KVExpire) Reset() {
 	*x = KVExpire{}
-	mi := &file_kv_proto_msgTypes[8]
+	mi := &file_kv_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -877,7 +1265,7 @@ func (x *KVExpire) String() string {
 func (*KVExpire) ProtoMessage() {}
 
 func (x *KVExpire) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[8]
+	mi := &file_kv_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -890,7 +1278,7 @@ func (x *KVExpire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVExpire.ProtoReflect.Descriptor instead.
 func (*KVExpire) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{8}
+	return file_kv_proto_rawDescGZIP(), []int{9}
 }
 
 type KVCondition struct {
@@ -906,7 +1294,7 @@ type KVCondition struct {
 
 func (x *KVCondition) Reset() {
 	*x = KVCondition{}
-	mi := &file_kv_proto_msgTypes[9]
+	mi := &file_kv_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -918,7 +1306,7 @@ func (x *KVCondition) String() string {
 func (*KVCondition) ProtoMessage() {}
 
 func (x *KVCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[9]
+	mi := &file_kv_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -931,7 +1319,7 @@ func (x *KVCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVCondition.ProtoReflect.Descriptor instead.
 func (*KVCondition) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{9}
+	return file_kv_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *KVCondition) GetKey() []byte {
@@ -985,7 +1373,7 @@ type KVAction struct {
 
 func (x *KVAction) Reset() {
 	*x = KVAction{}
-	mi := &file_kv_proto_msgTypes[10]
+	mi := &file_kv_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -997,7 +1385,7 @@ func (x *KVAction) String() string {
 func (*KVAction) ProtoMessage() {}
 
 func (x *KVAction) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[10]
+	mi := &file_kv_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1010,7 +1398,7 @@ func (x *KVAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVAction.ProtoReflect.Descriptor instead.
 func (*KVAction) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{10}
+	return file_kv_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *KVAction) GetKey() []byte {
@@ -1105,7 +1493,7 @@ type KVTxn struct {
 
 func (x *KVTxn) Reset() {
 	*x = KVTxn{}
-	mi := &file_kv_proto_msgTypes[11]
+	mi := &file_kv_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1117,7 +1505,7 @@ func (x *KVTxn) String() string {
 func (*KVTxn) ProtoMessage() {}
 
 func (x *KVTxn) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[11]
+	mi := &file_kv_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1130,7 +1518,7 @@ func (x *KVTxn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTxn.ProtoReflect.Descriptor instead.
 func (*KVTxn) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{11}
+	return file_kv_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *KVTxn) GetTable() uint64 {
@@ -1178,7 +1566,7 @@ type KVPair struct {
 
 func (x *KVPair) Reset() {
 	*x = KVPair{}
-	mi := &file_kv_proto_msgTypes[12]
+	mi := &file_kv_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1190,7 +1578,7 @@ func (x *KVPair) String() string {
 func (*KVPair) ProtoMessage() {}
 
 func (x *KVPair) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[12]
+	mi := &file_kv_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1203,7 +1591,7 @@ func (x *KVPair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPair.ProtoReflect.Descriptor instead.
 func (*KVPair) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{12}
+	return file_kv_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *KVPair) GetKey() []byte {
@@ -1232,7 +1620,7 @@ type KVLoad struct {
 
 func (x *KVLoad) Reset() {
 	*x = KVLoad{}
-	mi := &file_kv_proto_msgTypes[13]
+	mi := &file_kv_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1244,7 +1632,7 @@ func (x *KVLoad) String() string {
 func (*KVLoad) ProtoMessage() {}
 
 func (x *KVLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[13]
+	mi := &file_kv_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1257,7 +1645,7 @@ func (x *KVLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLoad.ProtoReflect.Descriptor instead.
 func (*KVLoad) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{13}
+	return file_kv_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *KVLoad) GetTable() uint64 {
@@ -1292,7 +1680,7 @@ type KVDrop struct {
 
 func (x *KVDrop) Reset() {
 	*x = KVDrop{}
-	mi := &file_kv_proto_msgTypes[14]
+	mi := &file_kv_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1304,7 +1692,7 @@ func (x *KVDrop) String() string {
 func (*KVDrop) ProtoMessage() {}
 
 func (x *KVDrop) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[14]
+	mi := &file_kv_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1317,7 +1705,7 @@ func (x *KVDrop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVDrop.ProtoReflect.Descriptor instead.
 func (*KVDrop) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{14}
+	return file_kv_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *KVDrop) GetTable() uint64 {
@@ -1344,7 +1732,7 @@ type KVSweep struct {
 
 func (x *KVSweep) Reset() {
 	*x = KVSweep{}
-	mi := &file_kv_proto_msgTypes[15]
+	mi := &file_kv_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1356,7 +1744,7 @@ func (x *KVSweep) String() string {
 func (*KVSweep) ProtoMessage() {}
 
 func (x *KVSweep) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[15]
+	mi := &file_kv_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1369,7 +1757,7 @@ func (x *KVSweep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSweep.ProtoReflect.Descriptor instead.
 func (*KVSweep) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{15}
+	return file_kv_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *KVSweep) GetTable() uint64 {
@@ -1386,13 +1774,14 @@ type KVSplit struct {
 	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`      // of a row, not of a column
 	Rows          uint64                 `protobuf:"varint,3,opt,name=rows,proto3" json:"rows,omitempty"`   // about how many rows of the range are at key and after it: the leader counted them
 	Bytes         uint64                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"` // and their size
+	Auto          bool                   `protobuf:"varint,5,opt,name=auto,proto3" json:"auto,omitempty"`   // by the leader, not by a person: then rows and bytes are those before key
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVSplit) Reset() {
 	*x = KVSplit{}
-	mi := &file_kv_proto_msgTypes[16]
+	mi := &file_kv_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1404,7 +1793,7 @@ func (x *KVSplit) String() string {
 func (*KVSplit) ProtoMessage() {}
 
 func (x *KVSplit) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[16]
+	mi := &file_kv_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1417,7 +1806,7 @@ func (x *KVSplit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSplit.ProtoReflect.Descriptor instead.
 func (*KVSplit) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{16}
+	return file_kv_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *KVSplit) GetTable() uint64 {
@@ -1448,18 +1837,26 @@ func (x *KVSplit) GetBytes() uint64 {
 	return 0
 }
 
+func (x *KVSplit) GetAuto() bool {
+	if x != nil {
+		return x.Auto
+	}
+	return false
+}
+
 // KVMerge gives the range that starts at key to the one before, which gets the next epoch.
 type KVMerge struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
 	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	Auto          bool                   `protobuf:"varint,3,opt,name=auto,proto3" json:"auto,omitempty"` // only if the split was
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVMerge) Reset() {
 	*x = KVMerge{}
-	mi := &file_kv_proto_msgTypes[17]
+	mi := &file_kv_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1471,7 +1868,7 @@ func (x *KVMerge) String() string {
 func (*KVMerge) ProtoMessage() {}
 
 func (x *KVMerge) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[17]
+	mi := &file_kv_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1484,7 +1881,7 @@ func (x *KVMerge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMerge.ProtoReflect.Descriptor instead.
 func (*KVMerge) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{17}
+	return file_kv_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *KVMerge) GetTable() uint64 {
@@ -1501,20 +1898,897 @@ func (x *KVMerge) GetKey() []byte {
 	return nil
 }
 
+func (x *KVMerge) GetAuto() bool {
+	if x != nil {
+		return x.Auto
+	}
+	return false
+}
+
+// KVAdvance lifts the group's revision, so that no change will have this one or an earlier.
+type KVAdvance struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVAdvance) Reset() {
+	*x = KVAdvance{}
+	mi := &file_kv_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVAdvance) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVAdvance) ProtoMessage() {}
+
+func (x *KVAdvance) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVAdvance.ProtoReflect.Descriptor instead.
+func (*KVAdvance) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *KVAdvance) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+// KVJoin tells a table's home that a group is to get ranges of it.
+type KVJoin struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
+	Group         uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVJoin) Reset() {
+	*x = KVJoin{}
+	mi := &file_kv_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVJoin) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVJoin) ProtoMessage() {}
+
+func (x *KVJoin) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVJoin.ProtoReflect.Descriptor instead.
+func (*KVJoin) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *KVJoin) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVJoin) GetGroup() uint64 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+// KVTell brings a member group up to date with a table's home.
+type KVTell struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
+	Home          uint64                 `protobuf:"varint,2,opt,name=home,proto3" json:"home,omitempty"`
+	Edition       uint64                 `protobuf:"varint,3,opt,name=edition,proto3" json:"edition,omitempty"`
+	Settings      *KVSetTable            `protobuf:"bytes,4,opt,name=settings,proto3" json:"settings,omitempty"`
+	Hashed        bool                   `protobuf:"varint,5,opt,name=hashed,proto3" json:"hashed,omitempty"`
+	Dropped       bool                   `protobuf:"varint,6,opt,name=dropped,proto3" json:"dropped,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVTell) Reset() {
+	*x = KVTell{}
+	mi := &file_kv_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVTell) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVTell) ProtoMessage() {}
+
+func (x *KVTell) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVTell.ProtoReflect.Descriptor instead.
+func (*KVTell) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *KVTell) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVTell) GetHome() uint64 {
+	if x != nil {
+		return x.Home
+	}
+	return 0
+}
+
+func (x *KVTell) GetEdition() uint64 {
+	if x != nil {
+		return x.Edition
+	}
+	return 0
+}
+
+func (x *KVTell) GetSettings() *KVSetTable {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+func (x *KVTell) GetHashed() bool {
+	if x != nil {
+		return x.Hashed
+	}
+	return false
+}
+
+func (x *KVTell) GetDropped() bool {
+	if x != nil {
+		return x.Dropped
+	}
+	return false
+}
+
+// KVTold notes at the home that all members know an edition.
+type KVTold struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
+	Edition       uint64                 `protobuf:"varint,2,opt,name=edition,proto3" json:"edition,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVTold) Reset() {
+	*x = KVTold{}
+	mi := &file_kv_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVTold) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVTold) ProtoMessage() {}
+
+func (x *KVTold) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVTold.ProtoReflect.Descriptor instead.
+func (*KVTold) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *KVTold) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVTold) GetEdition() uint64 {
+	if x != nil {
+		return x.Edition
+	}
+	return 0
+}
+
+// KVMove is the move of a range to another group. A group has at most one outgoing.
+type KVMove struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"` // counts the moves of the source
+	Source        uint64                 `protobuf:"varint,2,opt,name=source,proto3" json:"source,omitempty"`
+	Target        uint64                 `protobuf:"varint,3,opt,name=target,proto3" json:"target,omitempty"`
+	Table         uint64                 `protobuf:"varint,4,opt,name=table,proto3" json:"table,omitempty"`
+	Start         []byte                 `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`
+	End           []byte                 `protobuf:"bytes,6,opt,name=end,proto3" json:"end,omitempty"`
+	Hashed        bool                   `protobuf:"varint,7,opt,name=hashed,proto3" json:"hashed,omitempty"`
+	Range         *KVRange               `protobuf:"bytes,8,opt,name=range,proto3" json:"range,omitempty"`        // as the source had it at the last step
+	Revision      uint64                 `protobuf:"varint,9,opt,name=revision,proto3" json:"revision,omitempty"` // of the source when it released the range
+	Oldest        uint64                 `protobuf:"varint,10,opt,name=oldest,proto3" json:"oldest,omitempty"`    // revision from which on the range's history is whole
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVMove) Reset() {
+	*x = KVMove{}
+	mi := &file_kv_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVMove) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVMove) ProtoMessage() {}
+
+func (x *KVMove) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVMove.ProtoReflect.Descriptor instead.
+func (*KVMove) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *KVMove) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *KVMove) GetSource() uint64 {
+	if x != nil {
+		return x.Source
+	}
+	return 0
+}
+
+func (x *KVMove) GetTarget() uint64 {
+	if x != nil {
+		return x.Target
+	}
+	return 0
+}
+
+func (x *KVMove) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVMove) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *KVMove) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *KVMove) GetHashed() bool {
+	if x != nil {
+		return x.Hashed
+	}
+	return false
+}
+
+func (x *KVMove) GetRange() *KVRange {
+	if x != nil {
+		return x.Range
+	}
+	return nil
+}
+
+func (x *KVMove) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *KVMove) GetOldest() uint64 {
+	if x != nil {
+		return x.Oldest
+	}
+	return 0
+}
+
+// KVMoveStep is one step of a move; storage/machine/kv/leave.go has their order.
+type KVMoveStep struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Step          KVMoveStep_Step        `protobuf:"varint,1,opt,name=step,proto3,enum=dc.command.v1.KVMoveStep_Step" json:"step,omitempty"`
+	Move          *KVMove                `protobuf:"bytes,2,opt,name=move,proto3" json:"move,omitempty"`
+	Records       []*KVRecord            `protobuf:"bytes,3,rep,name=records,proto3" json:"records,omitempty"` // of FILL
+	Fences        []*KVFence             `protobuf:"bytes,4,rep,name=fences,proto3" json:"fences,omitempty"`   // of FILL
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVMoveStep) Reset() {
+	*x = KVMoveStep{}
+	mi := &file_kv_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVMoveStep) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVMoveStep) ProtoMessage() {}
+
+func (x *KVMoveStep) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVMoveStep.ProtoReflect.Descriptor instead.
+func (*KVMoveStep) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *KVMoveStep) GetStep() KVMoveStep_Step {
+	if x != nil {
+		return x.Step
+	}
+	return KVMoveStep_STEP_UNSPECIFIED
+}
+
+func (x *KVMoveStep) GetMove() *KVMove {
+	if x != nil {
+		return x.Move
+	}
+	return nil
+}
+
+func (x *KVMoveStep) GetRecords() []*KVRecord {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
+func (x *KVMoveStep) GetFences() []*KVFence {
+	if x != nil {
+		return x.Fences
+	}
+	return nil
+}
+
+// KVRecord is a stored record of a range, or that it is gone.
+type KVRecord struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	Gone          bool                   `protobuf:"varint,3,opt,name=gone,proto3" json:"gone,omitempty"`
+	Mark          []byte                 `protobuf:"bytes,4,opt,name=mark,proto3" json:"mark,omitempty"` // of an undo record
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVRecord) Reset() {
+	*x = KVRecord{}
+	mi := &file_kv_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVRecord) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVRecord) ProtoMessage() {}
+
+func (x *KVRecord) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVRecord.ProtoReflect.Descriptor instead.
+func (*KVRecord) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *KVRecord) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *KVRecord) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *KVRecord) GetGone() bool {
+	if x != nil {
+		return x.Gone
+	}
+	return false
+}
+
+func (x *KVRecord) GetMark() []byte {
+	if x != nil {
+		return x.Mark
+	}
+	return nil
+}
+
+// KVFence is the greatest fencing token that a group has seen of a lock.
+type KVFence struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Lock          []byte                 `protobuf:"bytes,1,opt,name=lock,proto3" json:"lock,omitempty"`
+	Token         uint64                 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVFence) Reset() {
+	*x = KVFence{}
+	mi := &file_kv_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVFence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVFence) ProtoMessage() {}
+
+func (x *KVFence) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVFence.ProtoReflect.Descriptor instead.
+func (*KVFence) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *KVFence) GetLock() []byte {
+	if x != nil {
+		return x.Lock
+	}
+	return nil
+}
+
+func (x *KVFence) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+// KVPurge removes some records of a range that has left, or has not come to stay.
+type KVPurge struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
+	Start         []byte                 `protobuf:"bytes,2,opt,name=start,proto3" json:"start,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVPurge) Reset() {
+	*x = KVPurge{}
+	mi := &file_kv_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVPurge) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVPurge) ProtoMessage() {}
+
+func (x *KVPurge) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVPurge.ProtoReflect.Descriptor instead.
+func (*KVPurge) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *KVPurge) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVPurge) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+// KVLend begins a rename whose new name is in another group. Stored, it is the intent: nobody reads or writes the old name until it is settled.
+type KVLend struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Rename        *KVRename              `protobuf:"bytes,1,opt,name=rename,proto3" json:"rename,omitempty"`
+	Target        uint64                 `protobuf:"varint,2,opt,name=target,proto3" json:"target,omitempty"`               // the group
+	Id            uint64                 `protobuf:"varint,3,opt,name=id,proto3" json:"id,omitempty"`                       // stored: counts the intents of the group
+	MadeMs        int64                  `protobuf:"varint,4,opt,name=made_ms,json=madeMs,proto3" json:"made_ms,omitempty"` // stored
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVLend) Reset() {
+	*x = KVLend{}
+	mi := &file_kv_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVLend) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVLend) ProtoMessage() {}
+
+func (x *KVLend) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVLend.ProtoReflect.Descriptor instead.
+func (*KVLend) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *KVLend) GetRename() *KVRename {
+	if x != nil {
+		return x.Rename
+	}
+	return nil
+}
+
+func (x *KVLend) GetTarget() uint64 {
+	if x != nil {
+		return x.Target
+	}
+	return 0
+}
+
+func (x *KVLend) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *KVLend) GetMadeMs() int64 {
+	if x != nil {
+		return x.MadeMs
+	}
+	return 0
+}
+
+// KVLand puts lent rows under their new name, or refuses; once, whoever asks how often.
+type KVLand struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Intent        *KVLend                `protobuf:"bytes,1,opt,name=intent,proto3" json:"intent,omitempty"`
+	Source        uint64                 `protobuf:"varint,2,opt,name=source,proto3" json:"source,omitempty"`
+	Settled       uint64                 `protobuf:"varint,3,opt,name=settled,proto3" json:"settled,omitempty"` // all intents of the source before this one are
+	Rows          []*KVPair              `protobuf:"bytes,4,rep,name=rows,proto3" json:"rows,omitempty"`        // what follows the old name in the key, and the KVRow
+	Dir           bool                   `protobuf:"varint,5,opt,name=dir,proto3" json:"dir,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVLand) Reset() {
+	*x = KVLand{}
+	mi := &file_kv_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVLand) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVLand) ProtoMessage() {}
+
+func (x *KVLand) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVLand.ProtoReflect.Descriptor instead.
+func (*KVLand) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *KVLand) GetIntent() *KVLend {
+	if x != nil {
+		return x.Intent
+	}
+	return nil
+}
+
+func (x *KVLand) GetSource() uint64 {
+	if x != nil {
+		return x.Source
+	}
+	return 0
+}
+
+func (x *KVLand) GetSettled() uint64 {
+	if x != nil {
+		return x.Settled
+	}
+	return 0
+}
+
+func (x *KVLand) GetRows() []*KVPair {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
+func (x *KVLand) GetDir() bool {
+	if x != nil {
+		return x.Dir
+	}
+	return false
+}
+
+// KVReceipt is what came of a KVLand.
+type KVReceipt struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	MadeMs        int64                  `protobuf:"varint,1,opt,name=made_ms,json=madeMs,proto3" json:"made_ms,omitempty"`
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"` // at which the rows landed; 0: refused
+	Kind          uint32                 `protobuf:"varint,3,opt,name=kind,proto3" json:"kind,omitempty"`         // of the refusal
+	Why           []byte                 `protobuf:"bytes,4,opt,name=why,proto3" json:"why,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVReceipt) Reset() {
+	*x = KVReceipt{}
+	mi := &file_kv_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVReceipt) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVReceipt) ProtoMessage() {}
+
+func (x *KVReceipt) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVReceipt.ProtoReflect.Descriptor instead.
+func (*KVReceipt) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *KVReceipt) GetMadeMs() int64 {
+	if x != nil {
+		return x.MadeMs
+	}
+	return 0
+}
+
+func (x *KVReceipt) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *KVReceipt) GetKind() uint32 {
+	if x != nil {
+		return x.Kind
+	}
+	return 0
+}
+
+func (x *KVReceipt) GetWhy() []byte {
+	if x != nil {
+		return x.Why
+	}
+	return nil
+}
+
+// KVSettle ends an intent: the old name goes if the rows have landed.
+type KVSettle struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"` // of the receipt
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVSettle) Reset() {
+	*x = KVSettle{}
+	mi := &file_kv_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVSettle) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVSettle) ProtoMessage() {}
+
+func (x *KVSettle) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVSettle.ProtoReflect.Descriptor instead.
+func (*KVSettle) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *KVSettle) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *KVSettle) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 type KVResult struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	Row           *KVRow                 `protobuf:"bytes,2,opt,name=row,proto3" json:"row,omitempty"`              // without its value
 	Succeeded     bool                   `protobuf:"varint,3,opt,name=succeeded,proto3" json:"succeeded,omitempty"` // of a transaction: the conditions held
 	Values        []*KVPair              `protobuf:"bytes,4,rep,name=values,proto3" json:"values,omitempty"`        // of a transaction: what its adds came to
-	More          bool                   `protobuf:"varint,5,opt,name=more,proto3" json:"more,omitempty"`           // of a sweep, an expiry: rows are left
+	More          bool                   `protobuf:"varint,5,opt,name=more,proto3" json:"more,omitempty"`           // of a sweep, an expiry: rows are left; of FREEZE: intents are
+	Rows          []*KVRow               `protobuf:"bytes,6,rep,name=rows,proto3" json:"rows,omitempty"`            // of KVPuts, without values; revision 0: that put was refused
+	Move          *KVMove                `protobuf:"bytes,7,opt,name=move,proto3" json:"move,omitempty"`
+	Touches       uint64                 `protobuf:"varint,8,opt,name=touches,proto3" json:"touches,omitempty"` // of FREEZE: see KVTable
+	Intent        *KVLend                `protobuf:"bytes,9,opt,name=intent,proto3" json:"intent,omitempty"`
+	Receipt       *KVReceipt             `protobuf:"bytes,10,opt,name=receipt,proto3" json:"receipt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVResult) Reset() {
 	*x = KVResult{}
-	mi := &file_kv_proto_msgTypes[18]
+	mi := &file_kv_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1526,7 +2800,7 @@ func (x *KVResult) String() string {
 func (*KVResult) ProtoMessage() {}
 
 func (x *KVResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[18]
+	mi := &file_kv_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1539,7 +2813,7 @@ func (x *KVResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVResult.ProtoReflect.Descriptor instead.
 func (*KVResult) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{18}
+	return file_kv_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *KVResult) GetRevision() uint64 {
@@ -1577,6 +2851,41 @@ func (x *KVResult) GetMore() bool {
 	return false
 }
 
+func (x *KVResult) GetRows() []*KVRow {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
+func (x *KVResult) GetMove() *KVMove {
+	if x != nil {
+		return x.Move
+	}
+	return nil
+}
+
+func (x *KVResult) GetTouches() uint64 {
+	if x != nil {
+		return x.Touches
+	}
+	return 0
+}
+
+func (x *KVResult) GetIntent() *KVLend {
+	if x != nil {
+		return x.Intent
+	}
+	return nil
+}
+
+func (x *KVResult) GetReceipt() *KVReceipt {
+	if x != nil {
+		return x.Receipt
+	}
+	return nil
+}
+
 // KVRow is a stored row or directory.
 type KVRow struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1596,7 +2905,7 @@ type KVRow struct {
 
 func (x *KVRow) Reset() {
 	*x = KVRow{}
-	mi := &file_kv_proto_msgTypes[19]
+	mi := &file_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1608,7 +2917,7 @@ func (x *KVRow) String() string {
 func (*KVRow) ProtoMessage() {}
 
 func (x *KVRow) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[19]
+	mi := &file_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1621,7 +2930,7 @@ func (x *KVRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRow.ProtoReflect.Descriptor instead.
 func (*KVRow) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{19}
+	return file_kv_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *KVRow) GetValue() []byte {
@@ -1702,20 +3011,34 @@ type KVTable struct {
 	Dropped       bool                   `protobuf:"varint,3,opt,name=dropped,proto3" json:"dropped,omitempty"`
 	Swept         bool                   `protobuf:"varint,4,opt,name=swept,proto3" json:"swept,omitempty"` // dropped, and no row is left
 	MtimeMs       int64                  `protobuf:"varint,5,opt,name=mtime_ms,json=mtimeMs,proto3" json:"mtime_ms,omitempty"`
-	TtlMs         int64                  `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`             // of rows whose value is replaced; 0: for ever
-	Ranges        uint32                 `protobuf:"varint,7,opt,name=ranges,proto3" json:"ranges,omitempty"`                        // 0: never split; it is one range with id 1 and epoch 1, and no KVRange is kept
-	LastRange     uint64                 `protobuf:"varint,8,opt,name=last_range,json=lastRange,proto3" json:"last_range,omitempty"` // the newest id, if it was split
-	HistoryMs     int64                  `protobuf:"varint,9,opt,name=history_ms,json=historyMs,proto3" json:"history_ms,omitempty"` // for how long changes are kept; 0: none are
-	Oldest        uint64                 `protobuf:"varint,10,opt,name=oldest,proto3" json:"oldest,omitempty"`                       // revision that can be read
-	Trimmed       uint64                 `protobuf:"varint,11,opt,name=trimmed,proto3" json:"trimmed,omitempty"`                     // no change before this revision is stored
-	TrimMs        int64                  `protobuf:"varint,12,opt,name=trim_ms,json=trimMs,proto3" json:"trim_ms,omitempty"`         // when old ones are removed next; 0: none is stored
+	TtlMs         int64                  `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`                 // of rows whose value is replaced; 0: for ever
+	Ranges        uint32                 `protobuf:"varint,7,opt,name=ranges,proto3" json:"ranges,omitempty"`                            // 0: never split; it is one range with id 1 and epoch 1, and no KVRange is kept
+	LastRange     uint64                 `protobuf:"varint,8,opt,name=last_range,json=lastRange,proto3" json:"last_range,omitempty"`     // the newest id, if it was split
+	HistoryMs     int64                  `protobuf:"varint,9,opt,name=history_ms,json=historyMs,proto3" json:"history_ms,omitempty"`     // for how long changes are kept; 0: none are
+	Oldest        uint64                 `protobuf:"varint,10,opt,name=oldest,proto3" json:"oldest,omitempty"`                           // revision that can be read
+	Trimmed       uint64                 `protobuf:"varint,11,opt,name=trimmed,proto3" json:"trimmed,omitempty"`                         // no change before this revision is stored
+	TrimMs        int64                  `protobuf:"varint,12,opt,name=trim_ms,json=trimMs,proto3" json:"trim_ms,omitempty"`             // when old ones are removed next; 0: none is stored
+	Auto          bool                   `protobuf:"varint,13,opt,name=auto,proto3" json:"auto,omitempty"`                               // ranges split, merge and move by themselves
+	RangeBytes    uint64                 `protobuf:"varint,14,opt,name=range_bytes,json=rangeBytes,proto3" json:"range_bytes,omitempty"` // above which they split; 0: the default
+	RangeLoad     uint32                 `protobuf:"varint,15,opt,name=range_load,json=rangeLoad,proto3" json:"range_load,omitempty"`    // operations a second, likewise
+	Hashed        bool                   `protobuf:"varint,16,opt,name=hashed,proto3" json:"hashed,omitempty"`                           // bounds of ranges are hashes of rows' names
+	Versions      uint32                 `protobuf:"varint,17,opt,name=versions,proto3" json:"versions,omitempty"`                       // values kept of each row, the present one among them; 0: never more than one
+	Flat          bool                   `protobuf:"varint,18,opt,name=flat,proto3" json:"flat,omitempty"`                               // no key has ever had a slash
+	Home          uint64                 `protobuf:"varint,19,opt,name=home,proto3" json:"home,omitempty"`                               // in a member group: the group that decides settings
+	Members       []uint64               `protobuf:"varint,20,rep,packed,name=members,proto3" json:"members,omitempty"`                  // at the home: the other groups that may have ranges
+	Edition       uint64                 `protobuf:"varint,21,opt,name=edition,proto3" json:"edition,omitempty"`                         // of settings, members and the drop, once there are members
+	Told          uint64                 `protobuf:"varint,22,opt,name=told,proto3" json:"told,omitempty"`                               // at the home: the edition that all members know
+	Leaving       bool                   `protobuf:"varint,23,opt,name=leaving,proto3" json:"leaving,omitempty"`                         // one of its ranges is being copied to another group
+	Touches       uint64                 `protobuf:"varint,24,opt,name=touches,proto3" json:"touches,omitempty"`                         // Touched events since that began
+	Intents       uint32                 `protobuf:"varint,25,opt,name=intents,proto3" json:"intents,omitempty"`
+	Cursor        []byte                 `protobuf:"bytes,26,opt,name=cursor,proto3" json:"cursor,omitempty"` // of the sweep
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVTable) Reset() {
 	*x = KVTable{}
-	mi := &file_kv_proto_msgTypes[20]
+	mi := &file_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1727,7 +3050,7 @@ func (x *KVTable) String() string {
 func (*KVTable) ProtoMessage() {}
 
 func (x *KVTable) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[20]
+	mi := &file_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1740,7 +3063,7 @@ func (x *KVTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTable.ProtoReflect.Descriptor instead.
 func (*KVTable) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{20}
+	return file_kv_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *KVTable) GetRows() uint64 {
@@ -1827,21 +3150,127 @@ func (x *KVTable) GetTrimMs() int64 {
 	return 0
 }
 
+func (x *KVTable) GetAuto() bool {
+	if x != nil {
+		return x.Auto
+	}
+	return false
+}
+
+func (x *KVTable) GetRangeBytes() uint64 {
+	if x != nil {
+		return x.RangeBytes
+	}
+	return 0
+}
+
+func (x *KVTable) GetRangeLoad() uint32 {
+	if x != nil {
+		return x.RangeLoad
+	}
+	return 0
+}
+
+func (x *KVTable) GetHashed() bool {
+	if x != nil {
+		return x.Hashed
+	}
+	return false
+}
+
+func (x *KVTable) GetVersions() uint32 {
+	if x != nil {
+		return x.Versions
+	}
+	return 0
+}
+
+func (x *KVTable) GetFlat() bool {
+	if x != nil {
+		return x.Flat
+	}
+	return false
+}
+
+func (x *KVTable) GetHome() uint64 {
+	if x != nil {
+		return x.Home
+	}
+	return 0
+}
+
+func (x *KVTable) GetMembers() []uint64 {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+func (x *KVTable) GetEdition() uint64 {
+	if x != nil {
+		return x.Edition
+	}
+	return 0
+}
+
+func (x *KVTable) GetTold() uint64 {
+	if x != nil {
+		return x.Told
+	}
+	return 0
+}
+
+func (x *KVTable) GetLeaving() bool {
+	if x != nil {
+		return x.Leaving
+	}
+	return false
+}
+
+func (x *KVTable) GetTouches() uint64 {
+	if x != nil {
+		return x.Touches
+	}
+	return 0
+}
+
+func (x *KVTable) GetIntents() uint32 {
+	if x != nil {
+		return x.Intents
+	}
+	return 0
+}
+
+func (x *KVTable) GetCursor() []byte {
+	if x != nil {
+		return x.Cursor
+	}
+	return nil
+}
+
 // KVRange is a stored range of a table that was split. It ends where the next one starts.
 type KVRange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"` // grows with every change of its bounds
+	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"` // grows with every change of its bounds or its group
 	Start         []byte                 `protobuf:"bytes,3,opt,name=start,proto3" json:"start,omitempty"`  // empty: the table's beginning
 	Rows          int64                  `protobuf:"zigzag64,4,opt,name=rows,proto3" json:"rows,omitempty"` // about: what a split divided was counted a moment before; the sum over a table is exact
 	Bytes         int64                  `protobuf:"zigzag64,5,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	State         KVRange_State          `protobuf:"varint,6,opt,name=state,proto3,enum=dc.command.v1.KVRange_State" json:"state,omitempty"`
+	Auto          bool                   `protobuf:"varint,7,opt,name=auto,proto3" json:"auto,omitempty"`                              // the leader made its start a bound, and may undo that
+	ChangedMs     int64                  `protobuf:"varint,8,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"`   // when it got its epoch
+	JoinedFrom    []byte                 `protobuf:"bytes,9,opt,name=joined_from,json=joinedFrom,proto3" json:"joined_from,omitempty"` // transactions have joined rows from this one
+	JoinedTo      []byte                 `protobuf:"bytes,10,opt,name=joined_to,json=joinedTo,proto3" json:"joined_to,omitempty"`      // to this one: it is not split between them but by a person
+	Source        uint64                 `protobuf:"varint,11,opt,name=source,proto3" json:"source,omitempty"`                         // ARRIVING: from which group
+	Move          uint64                 `protobuf:"varint,12,opt,name=move,proto3" json:"move,omitempty"`                             // ARRIVING: by which of its moves
+	Cursor        []byte                 `protobuf:"bytes,13,opt,name=cursor,proto3" json:"cursor,omitempty"`                          // LEFT: of the purge
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVRange) Reset() {
 	*x = KVRange{}
-	mi := &file_kv_proto_msgTypes[21]
+	mi := &file_kv_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1853,7 +3282,7 @@ func (x *KVRange) String() string {
 func (*KVRange) ProtoMessage() {}
 
 func (x *KVRange) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[21]
+	mi := &file_kv_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1866,7 +3295,7 @@ func (x *KVRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRange.ProtoReflect.Descriptor instead.
 func (*KVRange) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{21}
+	return file_kv_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *KVRange) GetId() uint64 {
@@ -1904,17 +3333,77 @@ func (x *KVRange) GetBytes() int64 {
 	return 0
 }
 
+func (x *KVRange) GetState() KVRange_State {
+	if x != nil {
+		return x.State
+	}
+	return KVRange_SERVED
+}
+
+func (x *KVRange) GetAuto() bool {
+	if x != nil {
+		return x.Auto
+	}
+	return false
+}
+
+func (x *KVRange) GetChangedMs() int64 {
+	if x != nil {
+		return x.ChangedMs
+	}
+	return 0
+}
+
+func (x *KVRange) GetJoinedFrom() []byte {
+	if x != nil {
+		return x.JoinedFrom
+	}
+	return nil
+}
+
+func (x *KVRange) GetJoinedTo() []byte {
+	if x != nil {
+		return x.JoinedTo
+	}
+	return nil
+}
+
+func (x *KVRange) GetSource() uint64 {
+	if x != nil {
+		return x.Source
+	}
+	return 0
+}
+
+func (x *KVRange) GetMove() uint64 {
+	if x != nil {
+		return x.Move
+	}
+	return 0
+}
+
+func (x *KVRange) GetCursor() []byte {
+	if x != nil {
+		return x.Cursor
+	}
+	return nil
+}
+
 // KVState is the group's own record.
 type KVState struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	Timed         bool                   `protobuf:"varint,2,opt,name=timed,proto3" json:"timed,omitempty"` // revisions are at least the log's clock, in microseconds: the group shares a table with others
+	Moves         uint64                 `protobuf:"varint,3,opt,name=moves,proto3" json:"moves,omitempty"`
+	Intents       uint64                 `protobuf:"varint,4,opt,name=intents,proto3" json:"intents,omitempty"`
+	Settled       uint64                 `protobuf:"varint,5,opt,name=settled,proto3" json:"settled,omitempty"` // all intents before this one are
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVState) Reset() {
 	*x = KVState{}
-	mi := &file_kv_proto_msgTypes[22]
+	mi := &file_kv_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1926,7 +3415,7 @@ func (x *KVState) String() string {
 func (*KVState) ProtoMessage() {}
 
 func (x *KVState) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[22]
+	mi := &file_kv_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1939,7 +3428,7 @@ func (x *KVState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVState.ProtoReflect.Descriptor instead.
 func (*KVState) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{22}
+	return file_kv_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *KVState) GetRevision() uint64 {
@@ -1949,11 +3438,39 @@ func (x *KVState) GetRevision() uint64 {
 	return 0
 }
 
+func (x *KVState) GetTimed() bool {
+	if x != nil {
+		return x.Timed
+	}
+	return false
+}
+
+func (x *KVState) GetMoves() uint64 {
+	if x != nil {
+		return x.Moves
+	}
+	return 0
+}
+
+func (x *KVState) GetIntents() uint64 {
+	if x != nil {
+		return x.Intents
+	}
+	return 0
+}
+
+func (x *KVState) GetSettled() uint64 {
+	if x != nil {
+		return x.Settled
+	}
+	return 0
+}
+
 var File_kv_proto protoreflect.FileDescriptor
 
 const file_kv_proto_rawDesc = "" +
 	"\n" +
-	"\bkv.proto\x12\rdc.command.v1\"\xa3\x05\n" +
+	"\bkv.proto\x12\rdc.command.v1\"\x84\t\n" +
 	"\tKVCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12(\n" +
 	"\x03put\x18\x02 \x01(\v2\x14.dc.command.v1.KVPutH\x00R\x03put\x121\n" +
@@ -1969,7 +3486,17 @@ const file_kv_proto_rawDesc = "" +
 	"\tset_table\x18\v \x01(\v2\x19.dc.command.v1.KVSetTableH\x00R\bsetTable\x121\n" +
 	"\x06expire\x18\f \x01(\v2\x17.dc.command.v1.KVExpireH\x00R\x06expire\x12.\n" +
 	"\x05split\x18\r \x01(\v2\x16.dc.command.v1.KVSplitH\x00R\x05split\x12.\n" +
-	"\x05merge\x18\x0e \x01(\v2\x16.dc.command.v1.KVMergeH\x00R\x05mergeB\x04\n" +
+	"\x05merge\x18\x0e \x01(\v2\x16.dc.command.v1.KVMergeH\x00R\x05merge\x12+\n" +
+	"\x04puts\x18\x0f \x01(\v2\x15.dc.command.v1.KVPutsH\x00R\x04puts\x124\n" +
+	"\aadvance\x18\x10 \x01(\v2\x18.dc.command.v1.KVAdvanceH\x00R\aadvance\x12+\n" +
+	"\x04join\x18\x11 \x01(\v2\x15.dc.command.v1.KVJoinH\x00R\x04join\x12+\n" +
+	"\x04tell\x18\x12 \x01(\v2\x15.dc.command.v1.KVTellH\x00R\x04tell\x12+\n" +
+	"\x04told\x18\x13 \x01(\v2\x15.dc.command.v1.KVToldH\x00R\x04told\x128\n" +
+	"\tmove_step\x18\x14 \x01(\v2\x19.dc.command.v1.KVMoveStepH\x00R\bmoveStep\x12.\n" +
+	"\x05purge\x18\x15 \x01(\v2\x16.dc.command.v1.KVPurgeH\x00R\x05purge\x12+\n" +
+	"\x04lend\x18\x16 \x01(\v2\x15.dc.command.v1.KVLendH\x00R\x04lend\x12+\n" +
+	"\x04land\x18\x17 \x01(\v2\x15.dc.command.v1.KVLandH\x00R\x04land\x121\n" +
+	"\x06settle\x18\x18 \x01(\v2\x17.dc.command.v1.KVSettleH\x00R\x06settleB\x04\n" +
 	"\x02op\"A\n" +
 	"\aKVOwner\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
@@ -1986,7 +3513,10 @@ const file_kv_proto_rawDesc = "" +
 	"must_exist\x18\a \x01(\bR\tmustExist\x12\x1d\n" +
 	"\n" +
 	"if_created\x18\b \x01(\x04R\tifCreated\x12,\n" +
-	"\x05owner\x18\t \x01(\v2\x16.dc.command.v1.KVOwnerR\x05owner\"D\n" +
+	"\x05owner\x18\t \x01(\v2\x16.dc.command.v1.KVOwnerR\x05owner\"H\n" +
+	"\x06KVPuts\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\x04R\x05table\x12(\n" +
+	"\x04puts\x18\x02 \x03(\v2\x14.dc.command.v1.KVPutR\x04puts\"D\n" +
 	"\bKVRemove\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x10\n" +
@@ -2013,15 +3543,27 @@ const file_kv_proto_rawDesc = "" +
 	"\x04_uidB\x06\n" +
 	"\x04_gidB\v\n" +
 	"\t_mtime_msB\t\n" +
-	"\a_ttl_ms\"|\n" +
+	"\a_ttl_ms\"\xd7\x02\n" +
 	"\n" +
 	"KVSetTable\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x1a\n" +
 	"\x06ttl_ms\x18\x02 \x01(\x03H\x00R\x05ttlMs\x88\x01\x01\x12\"\n" +
 	"\n" +
-	"history_ms\x18\x03 \x01(\x03H\x01R\thistoryMs\x88\x01\x01B\t\n" +
+	"history_ms\x18\x03 \x01(\x03H\x01R\thistoryMs\x88\x01\x01\x12\x1f\n" +
+	"\bversions\x18\x04 \x01(\rH\x02R\bversions\x88\x01\x01\x12\x17\n" +
+	"\x04auto\x18\x05 \x01(\bH\x03R\x04auto\x88\x01\x01\x12$\n" +
+	"\vrange_bytes\x18\x06 \x01(\x04H\x04R\n" +
+	"rangeBytes\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"range_load\x18\a \x01(\rH\x05R\trangeLoad\x88\x01\x01\x12\x17\n" +
+	"\x04hash\x18\b \x01(\rH\x06R\x04hash\x88\x01\x01B\t\n" +
 	"\a_ttl_msB\r\n" +
-	"\v_history_ms\"\n" +
+	"\v_history_msB\v\n" +
+	"\t_versionsB\a\n" +
+	"\x05_autoB\x0e\n" +
+	"\f_range_bytesB\r\n" +
+	"\v_range_loadB\a\n" +
+	"\x05_hash\"\n" +
 	"\n" +
 	"\bKVExpire\"\xa1\x01\n" +
 	"\vKVCondition\x12\x10\n" +
@@ -2059,21 +3601,106 @@ const file_kv_proto_rawDesc = "" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\"\n" +
 	"\ronly_if_empty\x18\x02 \x01(\bR\vonlyIfEmpty\"\x1f\n" +
 	"\aKVSweep\x12\x14\n" +
-	"\x05table\x18\x01 \x01(\x04R\x05table\"[\n" +
+	"\x05table\x18\x01 \x01(\x04R\x05table\"o\n" +
 	"\aKVSplit\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x12\n" +
 	"\x04rows\x18\x03 \x01(\x04R\x04rows\x12\x14\n" +
-	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\"1\n" +
+	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12\x12\n" +
+	"\x04auto\x18\x05 \x01(\bR\x04auto\"E\n" +
 	"\aKVMerge\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\fR\x03key\"\xaf\x01\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x12\x12\n" +
+	"\x04auto\x18\x03 \x01(\bR\x04auto\"'\n" +
+	"\tKVAdvance\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\"4\n" +
+	"\x06KVJoin\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x14\n" +
+	"\x05group\x18\x02 \x01(\x04R\x05group\"\xb5\x01\n" +
+	"\x06KVTell\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x12\n" +
+	"\x04home\x18\x02 \x01(\x04R\x04home\x12\x18\n" +
+	"\aedition\x18\x03 \x01(\x04R\aedition\x125\n" +
+	"\bsettings\x18\x04 \x01(\v2\x19.dc.command.v1.KVSetTableR\bsettings\x12\x16\n" +
+	"\x06hashed\x18\x05 \x01(\bR\x06hashed\x12\x18\n" +
+	"\adropped\x18\x06 \x01(\bR\adropped\"8\n" +
+	"\x06KVTold\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x18\n" +
+	"\aedition\x18\x02 \x01(\x04R\aedition\"\x80\x02\n" +
+	"\x06KVMove\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x16\n" +
+	"\x06source\x18\x02 \x01(\x04R\x06source\x12\x16\n" +
+	"\x06target\x18\x03 \x01(\x04R\x06target\x12\x14\n" +
+	"\x05table\x18\x04 \x01(\x04R\x05table\x12\x14\n" +
+	"\x05start\x18\x05 \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\x06 \x01(\fR\x03end\x12\x16\n" +
+	"\x06hashed\x18\a \x01(\bR\x06hashed\x12,\n" +
+	"\x05range\x18\b \x01(\v2\x16.dc.command.v1.KVRangeR\x05range\x12\x1a\n" +
+	"\brevision\x18\t \x01(\x04R\brevision\x12\x16\n" +
+	"\x06oldest\x18\n" +
+	" \x01(\x04R\x06oldest\"\xd9\x02\n" +
+	"\n" +
+	"KVMoveStep\x122\n" +
+	"\x04step\x18\x01 \x01(\x0e2\x1e.dc.command.v1.KVMoveStep.StepR\x04step\x12)\n" +
+	"\x04move\x18\x02 \x01(\v2\x15.dc.command.v1.KVMoveR\x04move\x121\n" +
+	"\arecords\x18\x03 \x03(\v2\x17.dc.command.v1.KVRecordR\arecords\x12.\n" +
+	"\x06fences\x18\x04 \x03(\v2\x16.dc.command.v1.KVFenceR\x06fences\"\x88\x01\n" +
+	"\x04Step\x12\x14\n" +
+	"\x10STEP_UNSPECIFIED\x10\x00\x12\t\n" +
+	"\x05LEAVE\x10\x01\x12\n" +
+	"\n" +
+	"\x06FREEZE\x10\x02\x12\v\n" +
+	"\aRELEASE\x10\x03\x12\f\n" +
+	"\bCALL_OFF\x10\x04\x12\n" +
+	"\n" +
+	"\x06FINISH\x10\x05\x12\n" +
+	"\n" +
+	"\x06ARRIVE\x10\x06\x12\b\n" +
+	"\x04FILL\x10\a\x12\t\n" +
+	"\x05ADOPT\x10\b\x12\v\n" +
+	"\aDISCARD\x10\t\"Z\n" +
+	"\bKVRecord\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\x12\x12\n" +
+	"\x04gone\x18\x03 \x01(\bR\x04gone\x12\x12\n" +
+	"\x04mark\x18\x04 \x01(\fR\x04mark\"3\n" +
+	"\aKVFence\x12\x12\n" +
+	"\x04lock\x18\x01 \x01(\fR\x04lock\x12\x14\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\"5\n" +
+	"\aKVPurge\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x14\n" +
+	"\x05start\x18\x02 \x01(\fR\x05start\"z\n" +
+	"\x06KVLend\x12/\n" +
+	"\x06rename\x18\x01 \x01(\v2\x17.dc.command.v1.KVRenameR\x06rename\x12\x16\n" +
+	"\x06target\x18\x02 \x01(\x04R\x06target\x12\x0e\n" +
+	"\x02id\x18\x03 \x01(\x04R\x02id\x12\x17\n" +
+	"\amade_ms\x18\x04 \x01(\x03R\x06madeMs\"\xa6\x01\n" +
+	"\x06KVLand\x12-\n" +
+	"\x06intent\x18\x01 \x01(\v2\x15.dc.command.v1.KVLendR\x06intent\x12\x16\n" +
+	"\x06source\x18\x02 \x01(\x04R\x06source\x12\x18\n" +
+	"\asettled\x18\x03 \x01(\x04R\asettled\x12)\n" +
+	"\x04rows\x18\x04 \x03(\v2\x15.dc.command.v1.KVPairR\x04rows\x12\x10\n" +
+	"\x03dir\x18\x05 \x01(\bR\x03dir\"f\n" +
+	"\tKVReceipt\x12\x17\n" +
+	"\amade_ms\x18\x01 \x01(\x03R\x06madeMs\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x12\n" +
+	"\x04kind\x18\x03 \x01(\rR\x04kind\x12\x10\n" +
+	"\x03why\x18\x04 \x01(\fR\x03why\"6\n" +
+	"\bKVSettle\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\x81\x03\n" +
 	"\bKVResult\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12&\n" +
 	"\x03row\x18\x02 \x01(\v2\x14.dc.command.v1.KVRowR\x03row\x12\x1c\n" +
 	"\tsucceeded\x18\x03 \x01(\bR\tsucceeded\x12-\n" +
 	"\x06values\x18\x04 \x03(\v2\x15.dc.command.v1.KVPairR\x06values\x12\x12\n" +
-	"\x04more\x18\x05 \x01(\bR\x04more\"\xeb\x01\n" +
+	"\x04more\x18\x05 \x01(\bR\x04more\x12(\n" +
+	"\x04rows\x18\x06 \x03(\v2\x14.dc.command.v1.KVRowR\x04rows\x12)\n" +
+	"\x04move\x18\a \x01(\v2\x15.dc.command.v1.KVMoveR\x04move\x12\x18\n" +
+	"\atouches\x18\b \x01(\x04R\atouches\x12-\n" +
+	"\x06intent\x18\t \x01(\v2\x15.dc.command.v1.KVLendR\x06intent\x122\n" +
+	"\areceipt\x18\n" +
+	" \x01(\v2\x18.dc.command.v1.KVReceiptR\areceipt\"\xeb\x01\n" +
 	"\x05KVRow\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x18\n" +
@@ -2086,7 +3713,7 @@ const file_kv_proto_rawDesc = "" +
 	"\x04size\x18\t \x01(\x04R\x04size\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\n" +
-	" \x01(\x03R\texpiresMs\"\xb6\x02\n" +
+	" \x01(\x03R\texpiresMs\"\x94\x05\n" +
 	"\aKVTable\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x18\n" +
@@ -2102,15 +3729,56 @@ const file_kv_proto_rawDesc = "" +
 	"\x06oldest\x18\n" +
 	" \x01(\x04R\x06oldest\x12\x18\n" +
 	"\atrimmed\x18\v \x01(\x04R\atrimmed\x12\x17\n" +
-	"\atrim_ms\x18\f \x01(\x03R\x06trimMs\"o\n" +
+	"\atrim_ms\x18\f \x01(\x03R\x06trimMs\x12\x12\n" +
+	"\x04auto\x18\r \x01(\bR\x04auto\x12\x1f\n" +
+	"\vrange_bytes\x18\x0e \x01(\x04R\n" +
+	"rangeBytes\x12\x1d\n" +
+	"\n" +
+	"range_load\x18\x0f \x01(\rR\trangeLoad\x12\x16\n" +
+	"\x06hashed\x18\x10 \x01(\bR\x06hashed\x12\x1a\n" +
+	"\bversions\x18\x11 \x01(\rR\bversions\x12\x12\n" +
+	"\x04flat\x18\x12 \x01(\bR\x04flat\x12\x12\n" +
+	"\x04home\x18\x13 \x01(\x04R\x04home\x12\x18\n" +
+	"\amembers\x18\x14 \x03(\x04R\amembers\x12\x18\n" +
+	"\aedition\x18\x15 \x01(\x04R\aedition\x12\x12\n" +
+	"\x04told\x18\x16 \x01(\x04R\x04told\x12\x18\n" +
+	"\aleaving\x18\x17 \x01(\bR\aleaving\x12\x18\n" +
+	"\atouches\x18\x18 \x01(\x04R\atouches\x12\x18\n" +
+	"\aintents\x18\x19 \x01(\rR\aintents\x12\x16\n" +
+	"\x06cursor\x18\x1a \x01(\fR\x06cursor\"\xb6\x03\n" +
 	"\aKVRange\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x14\n" +
 	"\x05start\x18\x03 \x01(\fR\x05start\x12\x12\n" +
 	"\x04rows\x18\x04 \x01(\x12R\x04rows\x12\x14\n" +
-	"\x05bytes\x18\x05 \x01(\x12R\x05bytes\"%\n" +
+	"\x05bytes\x18\x05 \x01(\x12R\x05bytes\x122\n" +
+	"\x05state\x18\x06 \x01(\x0e2\x1c.dc.command.v1.KVRange.StateR\x05state\x12\x12\n" +
+	"\x04auto\x18\a \x01(\bR\x04auto\x12\x1d\n" +
+	"\n" +
+	"changed_ms\x18\b \x01(\x03R\tchangedMs\x12\x1f\n" +
+	"\vjoined_from\x18\t \x01(\fR\n" +
+	"joinedFrom\x12\x1b\n" +
+	"\tjoined_to\x18\n" +
+	" \x01(\fR\bjoinedTo\x12\x16\n" +
+	"\x06source\x18\v \x01(\x04R\x06source\x12\x12\n" +
+	"\x04move\x18\f \x01(\x04R\x04move\x12\x16\n" +
+	"\x06cursor\x18\r \x01(\fR\x06cursor\"\\\n" +
+	"\x05State\x12\n" +
+	"\n" +
+	"\x06SERVED\x10\x00\x12\b\n" +
+	"\x04AWAY\x10\x01\x12\v\n" +
+	"\aLEAVING\x10\x02\x12\n" +
+	"\n" +
+	"\x06FROZEN\x10\x03\x12\f\n" +
+	"\bRELEASED\x10\x04\x12\b\n" +
+	"\x04LEFT\x10\x05\x12\f\n" +
+	"\bARRIVING\x10\x06\"\x85\x01\n" +
 	"\aKVState\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision*e\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x14\n" +
+	"\x05timed\x18\x02 \x01(\bR\x05timed\x12\x14\n" +
+	"\x05moves\x18\x03 \x01(\x04R\x05moves\x12\x18\n" +
+	"\aintents\x18\x04 \x01(\x04R\aintents\x12\x18\n" +
+	"\asettled\x18\x05 \x01(\x04R\asettled*e\n" +
 	"\x05KVHow\x12\x12\n" +
 	"\x0eKV_HOW_REPLACE\x10\x00\x12\x11\n" +
 	"\rKV_HOW_APPEND\x10\x01\x12\x10\n" +
@@ -2130,64 +3798,105 @@ func file_kv_proto_rawDescGZIP() []byte {
 	return file_kv_proto_rawDescData
 }
 
-var file_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_kv_proto_goTypes = []any{
-	(KVHow)(0),          // 0: dc.command.v1.KVHow
-	(*KVCommand)(nil),   // 1: dc.command.v1.KVCommand
-	(*KVOwner)(nil),     // 2: dc.command.v1.KVOwner
-	(*KVPut)(nil),       // 3: dc.command.v1.KVPut
-	(*KVRemove)(nil),    // 4: dc.command.v1.KVRemove
-	(*KVMkdir)(nil),     // 5: dc.command.v1.KVMkdir
-	(*KVRename)(nil),    // 6: dc.command.v1.KVRename
-	(*KVSetAttr)(nil),   // 7: dc.command.v1.KVSetAttr
-	(*KVSetTable)(nil),  // 8: dc.command.v1.KVSetTable
-	(*KVExpire)(nil),    // 9: dc.command.v1.KVExpire
-	(*KVCondition)(nil), // 10: dc.command.v1.KVCondition
-	(*KVAction)(nil),    // 11: dc.command.v1.KVAction
-	(*KVTxn)(nil),       // 12: dc.command.v1.KVTxn
-	(*KVPair)(nil),      // 13: dc.command.v1.KVPair
-	(*KVLoad)(nil),      // 14: dc.command.v1.KVLoad
-	(*KVDrop)(nil),      // 15: dc.command.v1.KVDrop
-	(*KVSweep)(nil),     // 16: dc.command.v1.KVSweep
-	(*KVSplit)(nil),     // 17: dc.command.v1.KVSplit
-	(*KVMerge)(nil),     // 18: dc.command.v1.KVMerge
-	(*KVResult)(nil),    // 19: dc.command.v1.KVResult
-	(*KVRow)(nil),       // 20: dc.command.v1.KVRow
-	(*KVTable)(nil),     // 21: dc.command.v1.KVTable
-	(*KVRange)(nil),     // 22: dc.command.v1.KVRange
-	(*KVState)(nil),     // 23: dc.command.v1.KVState
+	(KVHow)(0),           // 0: dc.command.v1.KVHow
+	(KVMoveStep_Step)(0), // 1: dc.command.v1.KVMoveStep.Step
+	(KVRange_State)(0),   // 2: dc.command.v1.KVRange.State
+	(*KVCommand)(nil),    // 3: dc.command.v1.KVCommand
+	(*KVOwner)(nil),      // 4: dc.command.v1.KVOwner
+	(*KVPut)(nil),        // 5: dc.command.v1.KVPut
+	(*KVPuts)(nil),       // 6: dc.command.v1.KVPuts
+	(*KVRemove)(nil),     // 7: dc.command.v1.KVRemove
+	(*KVMkdir)(nil),      // 8: dc.command.v1.KVMkdir
+	(*KVRename)(nil),     // 9: dc.command.v1.KVRename
+	(*KVSetAttr)(nil),    // 10: dc.command.v1.KVSetAttr
+	(*KVSetTable)(nil),   // 11: dc.command.v1.KVSetTable
+	(*KVExpire)(nil),     // 12: dc.command.v1.KVExpire
+	(*KVCondition)(nil),  // 13: dc.command.v1.KVCondition
+	(*KVAction)(nil),     // 14: dc.command.v1.KVAction
+	(*KVTxn)(nil),        // 15: dc.command.v1.KVTxn
+	(*KVPair)(nil),       // 16: dc.command.v1.KVPair
+	(*KVLoad)(nil),       // 17: dc.command.v1.KVLoad
+	(*KVDrop)(nil),       // 18: dc.command.v1.KVDrop
+	(*KVSweep)(nil),      // 19: dc.command.v1.KVSweep
+	(*KVSplit)(nil),      // 20: dc.command.v1.KVSplit
+	(*KVMerge)(nil),      // 21: dc.command.v1.KVMerge
+	(*KVAdvance)(nil),    // 22: dc.command.v1.KVAdvance
+	(*KVJoin)(nil),       // 23: dc.command.v1.KVJoin
+	(*KVTell)(nil),       // 24: dc.command.v1.KVTell
+	(*KVTold)(nil),       // 25: dc.command.v1.KVTold
+	(*KVMove)(nil),       // 26: dc.command.v1.KVMove
+	(*KVMoveStep)(nil),   // 27: dc.command.v1.KVMoveStep
+	(*KVRecord)(nil),     // 28: dc.command.v1.KVRecord
+	(*KVFence)(nil),      // 29: dc.command.v1.KVFence
+	(*KVPurge)(nil),      // 30: dc.command.v1.KVPurge
+	(*KVLend)(nil),       // 31: dc.command.v1.KVLend
+	(*KVLand)(nil),       // 32: dc.command.v1.KVLand
+	(*KVReceipt)(nil),    // 33: dc.command.v1.KVReceipt
+	(*KVSettle)(nil),     // 34: dc.command.v1.KVSettle
+	(*KVResult)(nil),     // 35: dc.command.v1.KVResult
+	(*KVRow)(nil),        // 36: dc.command.v1.KVRow
+	(*KVTable)(nil),      // 37: dc.command.v1.KVTable
+	(*KVRange)(nil),      // 38: dc.command.v1.KVRange
+	(*KVState)(nil),      // 39: dc.command.v1.KVState
 }
 var file_kv_proto_depIdxs = []int32{
-	3,  // 0: dc.command.v1.KVCommand.put:type_name -> dc.command.v1.KVPut
-	4,  // 1: dc.command.v1.KVCommand.remove:type_name -> dc.command.v1.KVRemove
-	5,  // 2: dc.command.v1.KVCommand.mkdir:type_name -> dc.command.v1.KVMkdir
-	6,  // 3: dc.command.v1.KVCommand.rename:type_name -> dc.command.v1.KVRename
-	7,  // 4: dc.command.v1.KVCommand.set_attr:type_name -> dc.command.v1.KVSetAttr
-	12, // 5: dc.command.v1.KVCommand.txn:type_name -> dc.command.v1.KVTxn
-	14, // 6: dc.command.v1.KVCommand.load:type_name -> dc.command.v1.KVLoad
-	15, // 7: dc.command.v1.KVCommand.drop:type_name -> dc.command.v1.KVDrop
-	16, // 8: dc.command.v1.KVCommand.sweep:type_name -> dc.command.v1.KVSweep
-	8,  // 9: dc.command.v1.KVCommand.set_table:type_name -> dc.command.v1.KVSetTable
-	9,  // 10: dc.command.v1.KVCommand.expire:type_name -> dc.command.v1.KVExpire
-	17, // 11: dc.command.v1.KVCommand.split:type_name -> dc.command.v1.KVSplit
-	18, // 12: dc.command.v1.KVCommand.merge:type_name -> dc.command.v1.KVMerge
-	0,  // 13: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
-	2,  // 14: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
-	2,  // 15: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
-	10, // 16: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
-	11, // 17: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
-	11, // 18: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
-	2,  // 19: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
-	13, // 20: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
-	2,  // 21: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
-	20, // 22: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
-	13, // 23: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
-	24, // [24:24] is the sub-list for method output_type
-	24, // [24:24] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	5,  // 0: dc.command.v1.KVCommand.put:type_name -> dc.command.v1.KVPut
+	7,  // 1: dc.command.v1.KVCommand.remove:type_name -> dc.command.v1.KVRemove
+	8,  // 2: dc.command.v1.KVCommand.mkdir:type_name -> dc.command.v1.KVMkdir
+	9,  // 3: dc.command.v1.KVCommand.rename:type_name -> dc.command.v1.KVRename
+	10, // 4: dc.command.v1.KVCommand.set_attr:type_name -> dc.command.v1.KVSetAttr
+	15, // 5: dc.command.v1.KVCommand.txn:type_name -> dc.command.v1.KVTxn
+	17, // 6: dc.command.v1.KVCommand.load:type_name -> dc.command.v1.KVLoad
+	18, // 7: dc.command.v1.KVCommand.drop:type_name -> dc.command.v1.KVDrop
+	19, // 8: dc.command.v1.KVCommand.sweep:type_name -> dc.command.v1.KVSweep
+	11, // 9: dc.command.v1.KVCommand.set_table:type_name -> dc.command.v1.KVSetTable
+	12, // 10: dc.command.v1.KVCommand.expire:type_name -> dc.command.v1.KVExpire
+	20, // 11: dc.command.v1.KVCommand.split:type_name -> dc.command.v1.KVSplit
+	21, // 12: dc.command.v1.KVCommand.merge:type_name -> dc.command.v1.KVMerge
+	6,  // 13: dc.command.v1.KVCommand.puts:type_name -> dc.command.v1.KVPuts
+	22, // 14: dc.command.v1.KVCommand.advance:type_name -> dc.command.v1.KVAdvance
+	23, // 15: dc.command.v1.KVCommand.join:type_name -> dc.command.v1.KVJoin
+	24, // 16: dc.command.v1.KVCommand.tell:type_name -> dc.command.v1.KVTell
+	25, // 17: dc.command.v1.KVCommand.told:type_name -> dc.command.v1.KVTold
+	27, // 18: dc.command.v1.KVCommand.move_step:type_name -> dc.command.v1.KVMoveStep
+	30, // 19: dc.command.v1.KVCommand.purge:type_name -> dc.command.v1.KVPurge
+	31, // 20: dc.command.v1.KVCommand.lend:type_name -> dc.command.v1.KVLend
+	32, // 21: dc.command.v1.KVCommand.land:type_name -> dc.command.v1.KVLand
+	34, // 22: dc.command.v1.KVCommand.settle:type_name -> dc.command.v1.KVSettle
+	0,  // 23: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
+	4,  // 24: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 25: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
+	4,  // 26: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
+	13, // 27: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
+	14, // 28: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
+	14, // 29: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
+	4,  // 30: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
+	16, // 31: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
+	4,  // 32: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
+	11, // 33: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
+	38, // 34: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
+	1,  // 35: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
+	26, // 36: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
+	28, // 37: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
+	29, // 38: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
+	9,  // 39: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
+	31, // 40: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
+	16, // 41: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
+	36, // 42: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
+	16, // 43: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
+	36, // 44: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
+	26, // 45: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
+	31, // 46: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
+	33, // 47: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
+	2,  // 48: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
+	49, // [49:49] is the sub-list for method output_type
+	49, // [49:49] is the sub-list for method input_type
+	49, // [49:49] is the sub-list for extension type_name
+	49, // [49:49] is the sub-list for extension extendee
+	0,  // [0:49] is the sub-list for field type_name
 }
 
 func init() { file_kv_proto_init() }
@@ -2209,11 +3918,21 @@ func file_kv_proto_init() {
 		(*KVCommand_Expire)(nil),
 		(*KVCommand_Split)(nil),
 		(*KVCommand_Merge)(nil),
+		(*KVCommand_Puts)(nil),
+		(*KVCommand_Advance)(nil),
+		(*KVCommand_Join)(nil),
+		(*KVCommand_Tell)(nil),
+		(*KVCommand_Told)(nil),
+		(*KVCommand_MoveStep)(nil),
+		(*KVCommand_Purge)(nil),
+		(*KVCommand_Lend)(nil),
+		(*KVCommand_Land)(nil),
+		(*KVCommand_Settle)(nil),
 	}
-	file_kv_proto_msgTypes[6].OneofWrappers = []any{}
 	file_kv_proto_msgTypes[7].OneofWrappers = []any{}
-	file_kv_proto_msgTypes[9].OneofWrappers = []any{}
-	file_kv_proto_msgTypes[10].OneofWrappers = []any{
+	file_kv_proto_msgTypes[8].OneofWrappers = []any{}
+	file_kv_proto_msgTypes[10].OneofWrappers = []any{}
+	file_kv_proto_msgTypes[11].OneofWrappers = []any{
 		(*KVAction_Put)(nil),
 		(*KVAction_Append)(nil),
 		(*KVAction_Add)(nil),
@@ -2224,8 +3943,8 @@ func file_kv_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_proto_rawDesc), len(file_kv_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   23,
+			NumEnums:      3,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -95,7 +95,8 @@ func (b *bench) bulk(ctx context.Context, kv *client.KV, table client.Descriptor
 		for j := range rows {
 			rows[j] = client.KVPair{Key: fmt.Sprintf("bulk/%d/%010d", c, i*perCall+j), Value: value[:80]}
 		}
-		return kv.Load(ctx, table, rows)
+		_, err := kv.Load(ctx, table, rows)
+		return err
 	})
 	note := ""
 	if r.err != nil {

@@ -261,7 +261,7 @@ func TestAFullNodeKeepsItsGroupsFromGrowing(t *testing.T) {
 		t.Fatal(err)
 	}
 	for {
-		err := kv.Load(ctx, table, []client.KVPair{{Key: "row", Value: []byte("x")}})
+		_, err := kv.Load(ctx, table, []client.KVPair{{Key: "row", Value: []byte("x")}})
 		if errors.Is(err, dc.NoSpace) {
 			return
 		}

@@ -32,11 +32,12 @@ func TestAScanAndAWatchOutliveLeaders(t *testing.T) {
 		for i := range 500 {
 			batch = append(batch, client.KVPair{Key: fmt.Sprintf("k%05d", from+i), Value: make([]byte, 1000)}) // more than the connection holds
 		}
-		check(on(1).Load(ctx, table, batch))
+		_, err := on(1).Load(ctx, table, batch)
+		check(err)
 	}
 	st, err := on(1).TableStat(ctx, table)
 	check(err)
-	reader := int(st.Leader)%c.Len() + 1
+	reader := int(st.Ranges[0].Leader)%c.Len() + 1
 	kv := on(reader)
 	upset := func() {
 		for range adds / 2 {
@@ -44,9 +45,9 @@ func TestAScanAndAWatchOutliveLeaders(t *testing.T) {
 			check(errors.Join(err, kv.Split(ctx, table, "m"), kv.Merge(ctx, table, "m")))
 		}
 		now, err := kv.TableStat(ctx, table)
-		if check(err); int(now.Leader) != reader {
-			c.Kill(int(now.Leader))
-			c.Restart(int(now.Leader))
+		if check(err); int(now.Ranges[0].Leader) != reader {
+			c.Kill(int(now.Ranges[0].Leader))
+			c.Restart(int(now.Ranges[0].Leader))
 		}
 	}
 	seen := 0

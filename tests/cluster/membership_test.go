@@ -42,7 +42,7 @@ func (c *Cluster) writer(t *testing.T, from int) *writer {
 			<-pace.C
 			key := fmt.Sprintf("row%06d", i)
 			attempt, cancel := context.WithTimeout(ctx, 10*time.Second)
-			if err := kv.Load(attempt, table, []client.KVPair{{Key: key, Value: []byte(key)}}); err == nil {
+			if _, err := kv.Load(attempt, table, []client.KVPair{{Key: key, Value: []byte(key)}}); err == nil {
 				w.acked = append(w.acked, key)
 			}
 			cancel()

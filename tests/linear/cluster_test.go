@@ -70,8 +70,8 @@ func leaderAt(c *cluster.Cluster, i int, group string) int {
 	return 0
 }
 
-// trouble hurts the leaders of kv and lock, one way after the other, until ctx ends, and heals everything.
-func (s *seats) trouble(ctx context.Context) {
+// trouble hurts the leaders of groups, one way after the other, until ctx ends, and heals everything.
+func (s *seats) trouble(ctx context.Context, groups ...string) {
 	ways := []struct {
 		name string
 		hurt func(i int)
@@ -81,7 +81,6 @@ func (s *seats) trouble(ctx context.Context) {
 		{"isolate", func(i int) { s.c.Isolate(i) }, func(int) { s.c.Heal() }},
 		{"stall", func(i int) { s.c.Stall(i) }, func(int) { s.c.Heal() }},
 	}
-	groups := []string{"kv/0", "lock"}
 	for n := 0; pause(ctx, 1200*time.Millisecond); n++ {
 		i := s.leader(groups[n/len(ways)%len(groups)])
 		if i == 0 {
@@ -95,10 +94,8 @@ func (s *seats) trouble(ctx context.Context) {
 	}
 }
 
-func TestHistoriesThroughTheClient(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs a cluster for many seconds")
-	}
+// seated starts three nodes and makes a table.
+func seated(t *testing.T) *seats {
 	c := cluster.Start(t, 3)
 	s := &seats{t: t, c: c, of: make([]atomic.Pointer[seat], 3)}
 	for i := 1; i <= 3; i++ {
@@ -111,11 +108,14 @@ func TestHistoriesThroughTheClient(t *testing.T) {
 			}
 		}
 	})
-	ctx := t.Context()
 	var err error
-	if s.table, err = s.of[0].Load().kv.CreateTable(ctx, "linear", 0o755); err != nil {
+	if s.table, err = s.of[0].Load().kv.CreateTable(t.Context(), "linear", 0o755); err != nil {
 		t.Fatal(err)
 	}
+	return s
+}
+
+func (s *seats) load() Load {
 	load := Load{
 		Clients: 6, Duration: 12 * time.Second, Pause: 10 * time.Millisecond,
 		Table: func(n int) Table {
@@ -134,7 +134,15 @@ func TestHistoriesThroughTheClient(t *testing.T) {
 	if long() {
 		load.Duration = 3 * time.Minute
 	}
-	rows, locked := load.Run(ctx, s.trouble)
+	return load
+}
+
+func TestHistoriesThroughTheClient(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a cluster for many seconds")
+	}
+	s := seated(t)
+	rows, locked := s.load().Run(t.Context(), func(ctx context.Context) { s.trouble(ctx, "kv/0", "lock") })
 	rows.Check(t, Rows, 200)
 	locked.Check(t, Locks, 20)
 }

@@ -12,8 +12,10 @@ import (
 // Expiring is emitted when a row gets a time to live.
 type Expiring struct{ AtMs int64 }
 
-// expireRows bounds the rows that one command removes.
-const expireRows = 256
+const (
+	expireRows    = 256 // that one command removes
+	expireAgainMs = 1000
+)
 
 // expiryKey orders rows that have a time to live by its end.
 func expiryKey(atMs int64, table uint64, key []byte) []byte {
@@ -80,28 +82,11 @@ func CheckTTL(op string, ttlMs int64) error {
 	return nil
 }
 
-func (s *stage) setTable(c *command.KVSetTable) (*command.KVResult, error) {
-	if c.TtlMs != nil {
-		if err := CheckTTL("kv.ctl", *c.TtlMs); err != nil {
-			return nil, err
-		}
-		s.table.TtlMs = *c.TtlMs
-	}
-	if c.HistoryMs != nil {
-		if err := CheckTTL("kv.ctl", *c.HistoryMs); err != nil {
-			return nil, err
-		}
-		s.setHistory(*c.HistoryMs)
-	}
-	s.nextRevision()
-	return &command.KVResult{}, nil
-}
-
 // expire removes rows whose time to live is over by the log's clock, each under a revision of its own.
-func expire(tx storage.Tx) (*command.KVResult, error) {
+func (a applier) expire() (*command.KVResult, error) {
 	res := &command.KVResult{}
 	var due [][]byte
-	for k := range tx.Scan(storage.Span{Start: []byte{rowExpiry}, End: expiryKey(tx.Clock()+1, 0, nil), KeysOnly: true}) {
+	for k := range a.tx.Scan(storage.Span{Start: []byte{rowExpiry}, End: expiryKey(a.tx.Clock()+1, 0, nil), KeysOnly: true}) {
 		if len(due) == expireRows {
 			res.More = true
 			break
@@ -110,10 +95,10 @@ func expire(tx storage.Tx) (*command.KVResult, error) {
 	}
 	undoBytes := 0
 	for _, k := range due {
-		at, table, key := takeExpiry(k)
-		s, err := newStage(tx, "kv.expire", table)
+		_, table, key := takeExpiry(k)
+		s, err := a.stage("kv.expire", table)
 		if err != nil { // dropped: the sweep does not know of these
-			tx.Delete(k)
+			a.tx.Delete(k)
 			continue
 		}
 		if len(key) == 0 { // that is enough for one command
@@ -121,12 +106,8 @@ func expire(tx storage.Tx) (*command.KVResult, error) {
 			res.More = true
 			break
 		}
-		if r := s.row(key); r.GetExpiresMs() != at {
-			panic("kv: the index of times to live does not fit its rows")
-		}
-		s.nextRevision()
-		s.set(key, nil)
-		s.keepParent(key)
+		a.tx.Delete(k)
+		s.expireRow(key)
 		s.flush()
 		if res.Revision, undoBytes = s.state.Revision, undoBytes+s.undoBytes; undoBytes > dc.MaxKVUndoBytes {
 			res.More = true
@@ -134,6 +115,21 @@ func expire(tx storage.Tx) (*command.KVResult, error) {
 		}
 	}
 	return res, nil
+}
+
+// expireRow removes a row whose time is over. One that this group may not write now is looked at again later, by when it may have changed or gone.
+func (s *stage) expireRow(key []byte) {
+	switch at := s.row(key).GetExpiresMs(); {
+	case at == 0 || at > s.tx.Clock():
+	case s.writable("", key) != nil:
+		s.reindex(key, 0, s.tx.Clock()+expireAgainMs)
+		s.flushExpiries()
+	default:
+		s.nextRevision()
+		s.set(key, nil)
+		s.keepParent(key)
+		s.tx.Emit(Resized{s.id, s.tx.Clock()})
+	}
 }
 
 // NextExpiry is when the next row is to go, by the log's clock; 0: none.

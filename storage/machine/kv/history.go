@@ -33,6 +33,11 @@ func undoKey(stored []byte, revision uint64) []byte {
 	return tuple.AppendUint(append(retag(rowUndo, stored), 0, 0), revision)
 }
 
+func takeUndo(k []byte) (stored []byte, revision uint64) {
+	revision, _, _ = tuple.TakeUint(k[len(k)-8:])
+	return retag(rowRow, k[:len(k)-undoSuffix]), revision
+}
+
 func markKey(stored []byte, revision uint64) []byte {
 	return append(tuple.AppendUint(retag(rowMark, stored[:tableBytes]), revision), stored[tableBytes:]...)
 }
@@ -57,25 +62,25 @@ func (s *stage) remember() {
 				mark = markDelete
 			}
 		}
-		s.tx.Set(undoKey(stored, revision), before)
+		s.store(undoKey(stored, revision), before)
 		s.tx.Set(markKey(stored, revision), append(tuple.AppendUint(nil, uint64(s.tx.Clock())), mark))
 	}
-	if s.tx.Emit(Changed{s.id}); s.table.TrimMs == 0 {
-		s.trimAt(s.tx.Clock() + s.table.HistoryMs)
+	if s.tx.Emit(Changed{s.id}); s.Record.TrimMs == 0 {
+		s.trimAt(s.tx.Clock() + s.Record.HistoryMs)
 	}
 }
 
 // trimAt puts the table into the index of expiries, under the empty key; 0 takes it out.
 func (s *stage) trimAt(ms int64) {
-	s.reindex(nil, s.table.TrimMs, ms)
-	s.table.TrimMs = ms
+	s.reindex(nil, s.Record.TrimMs, ms)
+	s.Record.TrimMs = ms
 }
 
 func (s *stage) setHistory(ms int64) {
-	if s.table.HistoryMs == 0 {
-		s.table.Oldest = s.state.Revision
+	if s.Record.HistoryMs == 0 {
+		s.Record.Oldest = s.state.Revision
 	}
-	s.table.HistoryMs = ms
+	s.Record.HistoryMs = ms
 	s.trimAt(s.tx.Clock())
 	s.tx.Emit(Changed{s.id})
 }
@@ -84,9 +89,9 @@ func (s *stage) setHistory(ms int64) {
 func (s *stage) trim() {
 	var old [][]byte
 	now, next := s.tx.Clock(), int64(0)
-	for k, v := range s.tx.Scan(storage.Span{Start: markKey(tablePrefix(s.id), s.table.Trimmed), End: markKey(tablePrefix(s.id), math.MaxUint64)}) {
+	for k, v := range s.tx.Scan(storage.Span{Start: markKey(tablePrefix(s.id), s.Record.Trimmed), End: markKey(tablePrefix(s.id), math.MaxUint64)}) {
 		at, _, _ := tuple.TakeUint(v)
-		if due := int64(at) + s.table.HistoryMs; due > now {
+		if due := int64(at) + s.Record.HistoryMs; due > now {
 			next = max(due, now+trimPauseMs)
 			break
 		} else if len(old) == trimMarks {
@@ -98,12 +103,12 @@ func (s *stage) trim() {
 	for _, k := range old {
 		stored, revision := takeMark(k)
 		s.tx.Delete(k)
-		s.tx.Delete(undoKey(stored, revision))
-		s.table.Trimmed, s.table.Oldest = revision, max(s.table.Oldest, revision)
+		s.erase(undoKey(stored, revision))
+		s.Record.Trimmed, s.Record.Oldest = revision, max(s.Record.Oldest, revision)
 	}
 	s.trimAt(next)
-	s.flushExpiries()
-	s.tx.Set(tableKey(s.id), encode(s.table))
+	s.amended = true
+	s.flush()
 }
 
 // A Change is a row that was put, or, with a nil Row, deleted.
@@ -118,9 +123,9 @@ type Position struct {
 	After    []byte
 }
 
-// Changes gives what has happened to keys with a prefix, by revision and key, up to about limitBytes, and where to go on; more is false if that is the
+// Changes gives what has happened to the keys that are wanted, by revision and key, up to about limitBytes, and where to go on; more is false if that is the
 // present. dc.Stale if the position is not kept.
-func Changes(r storage.Reader, table uint64, from Position, prefix []byte, limitBytes int) (changes []Change, next Position, more bool, err error) {
+func Changes(r storage.Reader, table uint64, from Position, wanted func(key []byte) bool, limitBytes int) (changes []Change, next Position, more bool, err error) {
 	if err := kept(r, "kv.watch", table, from.Revision-1); err != nil {
 		return nil, from, false, err
 	}
@@ -128,7 +133,7 @@ func Changes(r storage.Reader, table uint64, from Position, prefix []byte, limit
 	for k, v := range r.Scan(span) {
 		stored, revision := takeMark(k)
 		c, mark := Change{Entry{Key: pathOf(stored)}, revision}, v[len(v)-1]
-		if mark != markOther && bytes.HasPrefix(c.Key, prefix) {
+		if mark != markOther && wanted(c.Key) {
 			if mark == markPut {
 				c.Row = Row(past{r, revision}, table, c.Key)
 			}

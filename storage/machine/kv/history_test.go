@@ -84,7 +84,7 @@ func TestThePastIsAsItWasAndChangesLeadToThePresent(t *testing.T) {
 // follow brings a mirror up to date, a change a page, and compares it with the table.
 func follow(t *rapid.T, r storage.Reader, at Position, mirror map[string]string) Position {
 	for more := true; more; {
-		changes, next, cut, err := Changes(r, table, at, nil, 1)
+		changes, next, cut, err := Changes(r, table, at, func([]byte) bool { return true }, 1)
 		if at, more = next, cut; err != nil {
 			t.Fatal(err)
 		}
@@ -136,6 +136,9 @@ func TestHistoryLeavesNothingBehind(t *testing.T) {
 func TestALoadIsItsPuts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a, b := storagetest.New(New()), storagetest.New(New())
+		for _, run := range []*storagetest.Run{a, b} { // a range notes which rows transactions join
+			_, _ = do(run, &command.KVTxn{Table: table, Conditions: []*command.KVCondition{{Key: []byte("\x00")}, {Key: []byte("\xff")}}})
+		}
 		for range 6 {
 			l, x := &command.KVLoad{Table: table}, &command.KVTxn{Table: table}
 			for _, key := range rapid.SliceOfN(rapid.SampledFrom(trickyKeys), 1, 4).Draw(t, "keys") {

@@ -12,23 +12,49 @@ import (
 //
 //	r<table><segment>...   KVRow; segments end by themselves, so keys sort as paths: all below "a" before "a-b"
 //	t<table>               KVTable
-//	g<table><segment>      KVRange of a table that was split; the segment is its start, none that of the first
+//	g<table><segment>      KVRange; the segment is its start, none that of the first
+//	b<table>               the starts of those: see bounds
 //	s                      KVState
 //	x<ms><table><path>     when a row is to go (empty); without a path, when history is
 //	h<table><segment>...00<revision>   the KVRow that a change replaced; empty if there was none
 //	c<table><revision><segment>...     the mark of that change: its time and kind
+//	v<table><segment>...00<revision>   the KVRow that was replaced then, in a table with versions
+//	o                      KVMove, of the range that is leaving
+//	m<group>               the last move from that group that was concluded here
+//	n<id>                  KVLend, an intent
+//	l<table><segment>      that row has one (empty)
+//	q<group><id>           KVReceipt of an intent of that group
 const (
-	rowRow    = 'r'
-	rowTable  = 't'
-	rowExpiry = 'x'
-	rowRange  = 'g'
-	rowUndo   = 'h'
-	rowMark   = 'c'
+	rowRow       = 'r'
+	rowTable     = 't'
+	rowExpiry    = 'x'
+	rowRange     = 'g'
+	rowUndo      = 'h'
+	rowMark      = 'c'
+	rowBounds    = 'b'
+	rowVersion   = 'v'
+	rowConcluded = 'm'
+	rowIntent    = 'n'
+	rowLent      = 'l'
+	rowReceipt   = 'q'
 
 	tableBytes = 1 + 8 // of a key, up to the end of its table
 )
 
-var stateKey = []byte{'s'}
+var stateKey, outgoingKey = []byte{'s'}, []byte{'o'}
+
+func boundsKey(table uint64) []byte    { return tuple.AppendUint([]byte{rowBounds}, table) }
+func concludedKey(group uint64) []byte { return tuple.AppendUint([]byte{rowConcluded}, group) }
+func intentKey(id uint64) []byte       { return tuple.AppendUint([]byte{rowIntent}, id) }
+
+func lentKey(table uint64, row []byte) []byte { return retag(rowLent, rowKey(table, row)) }
+
+// rangeKey is where the range that starts at a route is kept; nil is the first one's start, and the prefix of all.
+func rangeKey(table uint64, start []byte) []byte { return retag(rowRange, dirKey(table, start)) }
+
+func receiptKey(group, id uint64) []byte {
+	return tuple.AppendUint(tuple.AppendUint([]byte{rowReceipt}, group), id)
+}
 
 func tableKey(table uint64) []byte    { return tuple.AppendUint([]byte{rowTable}, table) }
 func tablePrefix(table uint64) []byte { return tuple.AppendUint([]byte{rowRow}, table) }
@@ -82,6 +108,10 @@ func pathOf(stored []byte) []byte {
 
 func under(prefix []byte) storage.Span {
 	return storage.Span{Start: prefix, End: tuple.PrefixEnd(prefix)}
+}
+
+func keysUnder(prefix []byte) storage.Span {
+	return storage.Span{Start: prefix, End: tuple.PrefixEnd(prefix), KeysOnly: true}
 }
 
 // CheckKey tells what is wrong with a key: empty, too long, an empty segment, or one that is longer than a file name may be.

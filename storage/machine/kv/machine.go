@@ -5,19 +5,17 @@ import (
 	"fmt"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
 )
 
-// Version is the version of the commands that this machine understands.
-const Version = 1
-
-const sweepRows = 512 // removed by one command
-
-// Dropped is emitted when a table is dropped and when a sweep leaves rows.
-type Dropped struct{ Table uint64 }
+// Version is the newest version of commands that this machine understands. Those of version 2 (since 0.7.0) keep the bounds of ranges in one record, note
+// which rows transactions join, and make the tables that they are the first to touch grow by themselves. Those of version 1 must not: old logs, and
+// replicas of an earlier program beside this one, have to come to the same state.
+const Version = 2
 
 // Machine is the state machine. It has no state of its own.
 type Machine struct{}
@@ -33,51 +31,77 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	if err := proto.Unmarshal(body, &c); err != nil {
 		panic("kv: command does not decode: " + err.Error())
 	}
-	if c.Version != Version {
+	if c.Version < 1 || c.Version > Version {
 		panic(fmt.Sprintf("kv: command version %d, this program knows %d", c.Version, Version))
 	}
-	res, err := apply(tx, &c)
+	res, err := applier{tx, c.Version}.apply(&c)
 	if err != nil {
 		return nil, err
 	}
 	return encode(res), nil
 }
 
-func apply(tx storage.Tx, c *command.KVCommand) (*command.KVResult, error) {
+// An applier applies one command.
+type applier struct {
+	tx      storage.Tx
+	version uint32
+}
+
+func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
 	switch op := c.Op.(type) {
 	case *command.KVCommand_Put:
-		return staged(tx, "kv.put", op.Put.Table, func(s *stage) (*command.KVResult, error) { return s.put(op.Put) })
+		return a.staged("kv.put", op.Put.Table, func(s *stage) (*command.KVResult, error) { return s.put(op.Put) })
+	case *command.KVCommand_Puts:
+		return a.staged("kv.put", op.Puts.Table, func(s *stage) (*command.KVResult, error) { return s.puts(op.Puts), nil })
 	case *command.KVCommand_Remove:
-		return staged(tx, "kv.remove", op.Remove.Table, func(s *stage) (*command.KVResult, error) { return s.remove(op.Remove) })
+		return a.staged("kv.remove", op.Remove.Table, func(s *stage) (*command.KVResult, error) { return s.remove(op.Remove) })
 	case *command.KVCommand_Mkdir:
-		return staged(tx, "kv.mkdir", op.Mkdir.Table, func(s *stage) (*command.KVResult, error) { return s.mkdir(op.Mkdir) })
+		return a.staged("kv.mkdir", op.Mkdir.Table, func(s *stage) (*command.KVResult, error) { return s.mkdir(op.Mkdir) })
 	case *command.KVCommand_Rename:
-		return staged(tx, "kv.rename", op.Rename.Table, func(s *stage) (*command.KVResult, error) { return s.rename(op.Rename) })
+		return a.staged("kv.rename", op.Rename.Table, func(s *stage) (*command.KVResult, error) { return s.rename(op.Rename) })
 	case *command.KVCommand_SetAttr:
-		return staged(tx, "kv.setattr", op.SetAttr.Table, func(s *stage) (*command.KVResult, error) { return s.setAttr(op.SetAttr) })
+		return a.staged("kv.setattr", op.SetAttr.Table, func(s *stage) (*command.KVResult, error) { return s.setAttr(op.SetAttr) })
 	case *command.KVCommand_Txn:
-		return staged(tx, "kv.txn", op.Txn.Table, func(s *stage) (*command.KVResult, error) { return s.txn(op.Txn) })
+		return a.staged("kv.txn", op.Txn.Table, func(s *stage) (*command.KVResult, error) { return s.txn(op.Txn) })
 	case *command.KVCommand_Load:
-		return staged(tx, "kv.load", op.Load.Table, func(s *stage) (*command.KVResult, error) { return s.load(op.Load) })
+		return a.staged("kv.load", op.Load.Table, func(s *stage) (*command.KVResult, error) { return s.load(op.Load) })
 	case *command.KVCommand_SetTable:
-		return staged(tx, "kv.ctl", op.SetTable.Table, func(s *stage) (*command.KVResult, error) { return s.setTable(op.SetTable) })
+		return a.staged("kv.ctl", op.SetTable.Table, func(s *stage) (*command.KVResult, error) { return s.setTable(op.SetTable) })
 	case *command.KVCommand_Expire:
-		return expire(tx)
+		return a.expire()
 	case *command.KVCommand_Drop:
-		return drop(tx, op.Drop)
+		return a.drop(op.Drop)
 	case *command.KVCommand_Sweep:
-		return sweep(tx, op.Sweep)
+		return a.sweep(op.Sweep)
 	case *command.KVCommand_Split:
-		return split(tx, op.Split)
+		return a.amending("kv.split", op.Split.Table, func(s *stage) error { return s.split(op.Split) })
 	case *command.KVCommand_Merge:
-		return merge(tx, op.Merge)
+		return a.amending("kv.merge", op.Merge.Table, func(s *stage) error { return s.merge(op.Merge) })
+	case *command.KVCommand_Advance:
+		return advance(a.tx, op.Advance)
+	case *command.KVCommand_Join:
+		return a.amending(opMove, op.Join.Table, func(s *stage) error { return s.join(op.Join) })
+	case *command.KVCommand_Tell:
+		return a.tell(op.Tell)
+	case *command.KVCommand_Told:
+		return told(a.tx, op.Told)
+	case *command.KVCommand_MoveStep:
+		return a.moveStep(op.MoveStep)
+	case *command.KVCommand_Purge:
+		return a.amending(opMove, op.Purge.Table, func(s *stage) error { return s.purge(op.Purge) })
+	case *command.KVCommand_Lend:
+		return a.staged("kv.rename", op.Lend.Rename.Table, func(s *stage) (*command.KVResult, error) { return s.lend(op.Lend) })
+	case *command.KVCommand_Land:
+		return a.land(op.Land)
+	case *command.KVCommand_Settle:
+		return a.settle(op.Settle)
 	}
 	panic(fmt.Sprintf("kv: unknown command %T", c.Op))
 }
 
 // staged runs a command on a table and writes what it staged if it succeeded.
-func staged(tx storage.Tx, op string, table uint64, run func(*stage) (*command.KVResult, error)) (*command.KVResult, error) {
-	s, err := newStage(tx, op, table)
+func (a applier) staged(op string, table uint64, run func(*stage) (*command.KVResult, error)) (*command.KVResult, error) {
+	s, err := a.stage(op, table)
 	if err != nil {
 		return nil, err
 	}
@@ -93,6 +117,14 @@ func staged(tx storage.Tx, op string, table uint64, run func(*stage) (*command.K
 	return res, nil
 }
 
+// amending is staged for a command that changes no row, and has nothing to answer.
+func (a applier) amending(op string, table uint64, run func(*stage) error) (*command.KVResult, error) {
+	if _, err := a.staged(op, table, func(s *stage) (*command.KVResult, error) { return &command.KVResult{}, run(s) }); err != nil {
+		return nil, err
+	}
+	return &command.KVResult{}, nil
+}
+
 // without gives a row as results carry it: with its size, without its value.
 func without(r *command.KVRow) *command.KVRow {
 	return &command.KVRow{
@@ -102,6 +134,9 @@ func without(r *command.KVRow) *command.KVRow {
 
 func (s *stage) put(c *command.KVPut) (*command.KVResult, error) {
 	const op = "kv.put"
+	if err := s.writable(op, c.Key); err != nil {
+		return nil, err
+	}
 	old, err := s.place(op, c.Key)
 	switch {
 	case err != nil:
@@ -122,6 +157,22 @@ func (s *stage) put(c *command.KVPut) (*command.KVResult, error) {
 	return &command.KVResult{Row: without(s.write(c.Key, value, old, c.How == command.KVHow_KV_HOW_REPLACE, c.Owner))}, nil
 }
 
+// puts does each put as if it were a command of its own. Why one is refused is not told, for answers are stored and must stay small: its client asks
+// again, alone. So it does for those that come after the command has replaced as much as one may.
+func (s *stage) puts(c *command.KVPuts) *command.KVResult {
+	res := &command.KVResult{Rows: make([]*command.KVRow, len(c.Puts))}
+	for i, p := range c.Puts {
+		if res.Rows[i] = (&command.KVRow{}); s.undoBytes+dc.MaxValueBytes > dc.MaxKVUndoBytes {
+			continue
+		}
+		if one, err := s.put(p); err == nil {
+			res.Rows[i] = one.Row
+			s.flushRows()
+		}
+	}
+	return res
+}
+
 // newValue gives the value that a put makes of the old one.
 func newValue(c *command.KVPut, old []byte) ([]byte, error) {
 	size := uint64(len(c.Data))
@@ -135,6 +186,9 @@ func newValue(c *command.KVPut, old []byte) ([]byte, error) {
 	}
 	if err := CheckValue("kv.put", c.Key, size); err != nil {
 		return nil, err
+	}
+	if c.How == command.KVHow_KV_HOW_REPLACE {
+		return c.Data, nil
 	}
 	value := make([]byte, size)
 	switch c.How {
@@ -153,6 +207,9 @@ func newValue(c *command.KVPut, old []byte) ([]byte, error) {
 
 func (s *stage) remove(c *command.KVRemove) (*command.KVResult, error) {
 	const op = "kv.remove"
+	if err := s.writable(op, c.Key); err != nil {
+		return nil, err
+	}
 	old := s.row(c.Key)
 	isDir := old.GetDir() || old == nil && s.below(c.Key)
 	switch {
@@ -182,6 +239,9 @@ func (s *stage) keepParent(key []byte) {
 
 func (s *stage) mkdir(c *command.KVMkdir) (*command.KVResult, error) {
 	const op = "kv.mkdir"
+	if err := s.writable(op, c.Key); err != nil {
+		return nil, err
+	}
 	if err := CheckKey(op, c.Key); err != nil {
 		return nil, err
 	}
@@ -199,6 +259,9 @@ func (s *stage) mkdir(c *command.KVMkdir) (*command.KVResult, error) {
 
 func (s *stage) setAttr(c *command.KVSetAttr) (*command.KVResult, error) {
 	const op = "kv.setattr"
+	if err := s.writable(op, c.Key); err != nil {
+		return nil, err
+	}
 	old := s.row(c.Key)
 	if old == nil {
 		if !s.below(c.Key) {
@@ -239,6 +302,9 @@ func (s *stage) load(c *command.KVLoad) (*command.KVResult, error) {
 	}
 	s.survey(c.Rows)
 	for _, p := range c.Rows {
+		if err := s.writable("kv.load", p.Key); err != nil {
+			return nil, err
+		}
 		old, err := s.place("kv.load", p.Key)
 		if err != nil {
 			return nil, err
@@ -251,85 +317,18 @@ func (s *stage) load(c *command.KVLoad) (*command.KVResult, error) {
 	return &command.KVResult{}, nil
 }
 
-// drop sets a table's tombstone. Doing it again is fine.
-func drop(tx storage.Tx, c *command.KVDrop) (*command.KVResult, error) {
-	t := loadTable(tx, c.Table)
-	if t.Dropped {
-		return &command.KVResult{}, nil
-	}
-	if c.OnlyIfEmpty {
-		for range tx.Scan(storage.Span{Start: tablePrefix(c.Table), End: under(tablePrefix(c.Table)).End, KeysOnly: true}) {
-			return nil, dc.Errorf(dc.NotEmpty, "kv.drop", "", "the table has rows; `echo drop > .dc/ctl` in it drops it with them")
-		}
-	}
-	t.Dropped, t.MtimeMs = true, tx.Clock()
-	tx.Set(tableKey(c.Table), encode(t))
-	tx.Emit(Dropped{Table: c.Table})
-	return &command.KVResult{}, nil
+// Command wraps one operation, a message that command.KVCommand can hold, into a command of a version.
+func Command(version uint32, op proto.Message) *command.KVCommand {
+	c := &command.KVCommand{Version: version}
+	c.ProtoReflect().Set(operations[op.ProtoReflect().Descriptor().Name()], protoreflect.ValueOfMessage(op.ProtoReflect()))
+	return c
 }
 
-// sweep removes some rows of a dropped table.
-func sweep(tx storage.Tx, c *command.KVSweep) (*command.KVResult, error) {
-	t := loadTable(tx, c.Table)
-	if !t.Dropped {
-		return nil, dc.Errorf(dc.Invalid, "kv.sweep", "", "table %d was not dropped", c.Table)
+// operations are the fields of a command, by the names of their messages.
+var operations = func() map[protoreflect.Name]protoreflect.FieldDescriptor {
+	all, fields := map[protoreflect.Name]protoreflect.FieldDescriptor{}, (&command.KVCommand{}).ProtoReflect().Descriptor().Oneofs().Get(0).Fields()
+	for i := range fields.Len() {
+		all[fields.Get(i).Message().Name()] = fields.Get(i)
 	}
-	var keys [][]byte
-	more := false
-	for _, row := range []byte{rowRow, rowUndo, rowMark} {
-		span := under(retag(row, tablePrefix(c.Table)))
-		span.KeysOnly = true
-		for k := range tx.Scan(span) {
-			if len(keys) == sweepRows {
-				more = true
-				break
-			}
-			keys = append(keys, bytes.Clone(k))
-		}
-	}
-	for _, k := range keys {
-		tx.Delete(k)
-	}
-	if !more {
-		t.Rows, t.Bytes, t.Swept = 0, 0, true
-		forgetRanges(tx, c.Table, t)
-		tx.Set(tableKey(c.Table), encode(t))
-	}
-	return &command.KVResult{More: more}, nil
-}
-
-// Command wraps one operation into a command of this version and encodes it.
-func Command(op any) ([]byte, error) {
-	c := &command.KVCommand{Version: Version}
-	switch op := op.(type) {
-	case *command.KVPut:
-		c.Op = &command.KVCommand_Put{Put: op}
-	case *command.KVRemove:
-		c.Op = &command.KVCommand_Remove{Remove: op}
-	case *command.KVMkdir:
-		c.Op = &command.KVCommand_Mkdir{Mkdir: op}
-	case *command.KVRename:
-		c.Op = &command.KVCommand_Rename{Rename: op}
-	case *command.KVSetAttr:
-		c.Op = &command.KVCommand_SetAttr{SetAttr: op}
-	case *command.KVTxn:
-		c.Op = &command.KVCommand_Txn{Txn: op}
-	case *command.KVLoad:
-		c.Op = &command.KVCommand_Load{Load: op}
-	case *command.KVDrop:
-		c.Op = &command.KVCommand_Drop{Drop: op}
-	case *command.KVSweep:
-		c.Op = &command.KVCommand_Sweep{Sweep: op}
-	case *command.KVSetTable:
-		c.Op = &command.KVCommand_SetTable{SetTable: op}
-	case *command.KVExpire:
-		c.Op = &command.KVCommand_Expire{Expire: op}
-	case *command.KVSplit:
-		c.Op = &command.KVCommand_Split{Split: op}
-	case *command.KVMerge:
-		c.Op = &command.KVCommand_Merge{Merge: op}
-	default:
-		panic(fmt.Sprintf("kv: %T is no command", op))
-	}
-	return proto.Marshal(c)
-}
+	return all
+}()

@@ -23,7 +23,7 @@ const table = 7
 
 // do applies one operation.
 func do(run *storagetest.Run, op any) (*command.KVResult, error) {
-	body, err := Command(op)
+	body, err := proto.Marshal(Command(Version, op.(proto.Message)))
 	if err != nil {
 		panic(err)
 	}
@@ -280,8 +280,8 @@ func TestADroppedTableAnswersNotFoundAndIsSwept(t *testing.T) {
 		t.Errorf("%d steps, want 3 of %d rows", steps, sweepRows)
 	}
 	_ = run.View(func(r storage.Reader) error {
-		if left := Unswept(r, 0, 10); len(left) != 0 {
-			t.Errorf("unswept: %v", left)
+		if !loadTable(r, table).Swept {
+			t.Error("the table does not count as swept")
 		}
 		if Row(r, 8, []byte("other")) == nil {
 			t.Error("the sweep took a row of another table")

@@ -7,7 +7,6 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/storage"
-	"missingos/storage/tuple"
 )
 
 // At gives the rows of a table as they were at a revision, for [Row], [List] and [Scan]; for 0 as they are. dc.Stale if that is not kept, dc.Invalid if it has not come.
@@ -81,7 +80,7 @@ func (p past) undone(span storage.Span) iter.Seq2[[]byte, undo] {
 		var key []byte
 		var u undo
 		for k, before := range p.now.Scan(storage.Span{Start: retag(rowUndo, span.Start), End: retag(rowUndo, span.End), Reverse: span.Reverse}) {
-			stored := retag(rowRow, k[:len(k)-undoSuffix])
+			stored, revision := takeUndo(k)
 			if bytes.Compare(stored, span.Start) < 0 { // the span begins just after that key
 				continue
 			}
@@ -91,7 +90,7 @@ func (p past) undone(span storage.Span) iter.Seq2[[]byte, undo] {
 				}
 				key, u = stored, undo{}
 			}
-			if revision, _, _ := tuple.TakeUint(k[len(k)-8:]); revision > p.revision && (span.Reverse || !u.since) {
+			if revision > p.revision && (span.Reverse || !u.since) {
 				u = undo{true, bytes.Clone(before)}
 			}
 		}

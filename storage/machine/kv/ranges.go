@@ -4,209 +4,209 @@ import (
 	"bytes"
 
 	"missingos/srv/dc"
-	"missingos/storage"
 	"missingos/storage/command"
-	"missingos/storage/tuple"
 )
 
-// A Range is a part of a table: the rows from Start on and before End; nil is no bound.
-type Range struct {
-	ID, Epoch  uint64
-	Start, End []byte
-	// Rows and Bytes are what it holds, about: a split divides them by a count made a moment before.
-	Rows, Bytes uint64
-}
-
-// Ranges gives a table's ranges in key order; at least one.
-func Ranges(r storage.Reader, table uint64) []Range {
-	t := loadTable(r, table)
-	if t.Ranges == 0 {
-		return []Range{{ID: 1, Epoch: 1, Rows: t.Rows, Bytes: t.Bytes}}
+// CheckBoundary tells what is wrong with a route to split at.
+func (t *Table) CheckBoundary(op string, route []byte) error {
+	if t.Record.Hashed {
+		return dc.CheckHashRoute(op, route)
 	}
-	var out []Range
-	for _, v := range r.Scan(under(rangeKey(table, nil))) {
-		g := &command.KVRange{}
-		decode(v, g)
-		if n := len(out); n > 0 {
-			out[n-1].End = g.Start
-		}
-		out = append(out, Range{ID: g.Id, Epoch: g.Epoch, Start: g.Start, Rows: uint64(max(g.Rows, 0)), Bytes: uint64(max(g.Bytes, 0))})
-	}
-	return out
-}
-
-// RangeOf gives the range that a key is in, or would be.
-func RangeOf(r storage.Reader, table uint64, key []byte) Range {
-	var in Range
-	for _, g := range Ranges(r, table) {
-		if bytes.Compare(g.Start, firstSegment(key)) <= 0 {
-			in = g
-		}
-	}
-	return in
-}
-
-// rangeKey is where the range that starts at a row is kept; nil is the first one's start, and the prefix of all.
-func rangeKey(table uint64, start []byte) []byte {
-	b := tuple.AppendUint([]byte{rowRange}, table)
-	if len(start) > 0 {
-		b = tuple.AppendString(b, start)
-	}
-	return b
-}
-
-func firstSegment(key []byte) []byte {
-	first, _, _ := bytes.Cut(key, []byte{'/'})
-	return first
-}
-
-// rangeOf reads the record of the range that a key is in, of a table that was split.
-func rangeOf(r storage.Reader, table uint64, key []byte) *command.KVRange {
-	g := &command.KVRange{}
-	end := append(rangeKey(table, firstSegment(key)), 0)
-	for _, v := range r.Scan(storage.Span{Start: rangeKey(table, nil), End: end, Reverse: true}) {
-		decode(v, g)
-		return g
-	}
-	panic("kv: a table that was split has no first range")
-}
-
-// CheckBoundary tells what is wrong with a key to split at.
-func CheckBoundary(op string, key []byte) error {
-	if err := CheckKey(op, key); err != nil {
+	if err := CheckKey(op, route); err != nil {
 		return err
 	}
-	if bytes.IndexByte(key, '/') >= 0 {
-		return dc.Errorf(dc.Invalid, op, shorten(key), "a row and its columns stay in one range: split at a row, like %s", shorten(firstSegment(key)))
+	if bytes.IndexByte(route, '/') >= 0 {
+		return dc.Errorf(dc.Invalid, op, shorten(route), "a row and its columns stay in one range: split at a row, like %s", shorten(t.Route(route)))
 	}
 	return nil
 }
 
 // split divides a range. Rows stay where they are, and no revision is taken: no row changes.
-func split(tx storage.Tx, c *command.KVSplit) (*command.KVResult, error) {
+func (s *stage) split(c *command.KVSplit) error {
 	const op = "kv.split"
-	t := loadTable(tx, c.Table)
-	if t.Dropped {
-		return nil, dropped(op)
+	if err := s.CheckBoundary(op, c.Key); err != nil {
+		return err
 	}
-	if err := CheckBoundary(op, c.Key); err != nil {
-		return nil, err
-	}
-	if t.Ranges == 0 {
-		t.Ranges, t.LastRange = 1, 1
-		first := &command.KVRange{Id: 1, Epoch: 1, Rows: int64(t.Rows), Bytes: int64(t.Bytes)}
-		tx.Set(rangeKey(c.Table, nil), encode(first))
-	}
-	left := rangeOf(tx, c.Table, c.Key)
+	left := s.RangeAt(c.Key)
 	switch {
+	case left.State != command.KVRange_SERVED:
+		return notServed(op, c.Key, left)
+	case bytes.Equal(left.Start, c.Key) && left.Auto && !c.Auto: // the bound is the person's from now on
+		left.Auto = false
+		s.amend(left)
+		return nil
 	case bytes.Equal(left.Start, c.Key):
-		return nil, dc.Errorf(dc.Exists, op, shorten(c.Key), "a range begins there already")
-	case t.Ranges >= dc.MaxKVRanges:
-		return nil, dc.Errorf(dc.TooLarge, op, shorten(c.Key), "a table has at most %d ranges (MaxKVRanges)", dc.MaxKVRanges)
+		return dc.Errorf(dc.Exists, op, shorten(c.Key), "a range begins there already")
+	case c.Auto && (!s.Record.Auto || left.Joins(c.Key)):
+		return dc.Errorf(dc.Conflict, op, shorten(c.Key), "only a person splits there")
 	}
-	t.Ranges++
-	t.LastRange++
-	left.Epoch++
-	right := &command.KVRange{
-		Id: t.LastRange, Epoch: left.Epoch, Start: c.Key,
-		Rows: min(int64(c.Rows), max(left.Rows, 0)), Bytes: min(int64(c.Bytes), max(left.Bytes, 0)),
+	if err := s.roomForRanges(op, 1); err != nil {
+		return err
 	}
-	left.Rows -= right.Rows
-	left.Bytes -= right.Bytes
-	tx.Set(rangeKey(c.Table, left.Start), encode(left))
-	tx.Set(rangeKey(c.Table, right.Start), encode(right))
-	tx.Set(tableKey(c.Table), encode(t))
-	return &command.KVResult{}, nil
+	rows, size := min(int64(c.Rows), max(left.Rows, 0)), min(int64(c.Bytes), max(left.Bytes, 0))
+	if c.Auto {
+		rows, size = left.Rows-rows, left.Bytes-size
+	}
+	s.renew(left)
+	right := s.divide(left, c.Key)
+	right.Rows, right.Bytes, right.Auto = rows, size, c.Auto
+	left.Rows, left.Bytes = left.Rows-rows, left.Bytes-size
+	if bytes.Compare(c.Key, left.JoinedFrom) <= 0 {
+		right.JoinedFrom, right.JoinedTo = left.JoinedFrom, left.JoinedTo
+	}
+	if bytes.Compare(c.Key, left.JoinedTo) <= 0 {
+		left.JoinedFrom, left.JoinedTo = nil, nil
+	}
+	return nil
+}
+
+func (s *stage) roomForRanges(op string, more uint32) error {
+	if s.Record.Ranges+more > dc.MaxKVRanges {
+		return dc.Errorf(dc.TooLarge, op, "", "a table has at most %d ranges in one group (MaxKVRanges)", dc.MaxKVRanges)
+	}
+	return nil
+}
+
+// renew gives a range its next epoch.
+func (s *stage) renew(g *Range) {
+	if g.Epoch++; s.version > 1 {
+		g.ChangedMs = s.tx.Clock()
+	}
+	s.amend(g)
+}
+
+// divide makes what left has from a route on an empty range of its own, in the same state.
+func (s *stage) divide(left *Range, route []byte) *Range {
+	s.amend(left)
+	s.Record.Ranges++
+	s.Record.LastRange++
+	right := &Range{KVRange: &command.KVRange{Id: s.Record.LastRange, Epoch: left.Epoch, Start: route, State: left.State, ChangedMs: left.ChangedMs}, End: left.End, changed: true}
+	s.bounds, s.rebound, s.ranges[string(route)], left.End = s.bounds.with(route), true, right, route
+	return right
 }
 
 // merge is the inverse of split.
-func merge(tx storage.Tx, c *command.KVMerge) (*command.KVResult, error) {
+func (s *stage) merge(c *command.KVMerge) error {
 	const op = "kv.merge"
-	t, left, right := loadTable(tx, c.Table), &command.KVRange{}, &command.KVRange{}
-	if t.Dropped {
-		return nil, dropped(op)
+	right := s.RangeAt(c.Key)
+	if right.State != command.KVRange_SERVED {
+		return notServed(op, c.Key, right)
 	}
-	if CheckBoundary(op, c.Key) != nil || !load(tx, rangeKey(c.Table, c.Key), right) {
-		return nil, dc.Errorf(dc.Invalid, op, shorten(c.Key), "no range begins there; see .dc/ranges")
+	if len(c.Key) == 0 || !bytes.Equal(right.Start, c.Key) {
+		return dc.Errorf(dc.Invalid, op, shorten(c.Key), "no range begins there; see .dc/ranges")
 	}
-	for _, v := range tx.Scan(storage.Span{Start: rangeKey(c.Table, nil), End: rangeKey(c.Table, c.Key), Reverse: true}) {
-		decode(v, left)
-		break
+	left := s.RangeAt(s.bounds.before(c.Key))
+	switch {
+	case left.State != command.KVRange_SERVED:
+		return notServed(op, left.Start, left)
+	case c.Auto && !(s.Record.Auto && right.Auto):
+		return dc.Errorf(dc.Conflict, op, shorten(c.Key), "only a person merges there")
 	}
-	left.Epoch, left.Rows, left.Bytes = max(left.Epoch, right.Epoch)+1, left.Rows+right.Rows, left.Bytes+right.Bytes
-	t.Ranges--
-	tx.Delete(rangeKey(c.Table, c.Key))
-	tx.Set(rangeKey(c.Table, left.Start), encode(left))
-	tx.Set(tableKey(c.Table), encode(t))
-	return &command.KVResult{}, nil
+	left.Epoch, left.Rows, left.Bytes = max(left.Epoch, right.Epoch), left.Rows+right.Rows, left.Bytes+right.Bytes
+	if len(right.JoinedTo) > 0 {
+		left.join(right.JoinedFrom, right.JoinedTo)
+	}
+	s.renew(left)
+	s.unite(left, right)
+	return nil
 }
 
-// forgetRanges removes what is kept of a swept table's ranges.
-func forgetRanges(tx storage.Tx, table uint64, t *command.KVTable) {
-	span := under(rangeKey(table, nil))
-	span.KeysOnly = true
-	var keys [][]byte
-	for k := range tx.Scan(span) {
-		keys = append(keys, bytes.Clone(k))
+// unite gives the routes of right to left. It writes: nothing may fail after it.
+func (s *stage) unite(left, right *Range) {
+	s.amend(left)
+	s.Record.Ranges--
+	s.bounds, s.rebound, s.last, left.End = s.bounds.without(right.Start), true, nil, right.End
+	delete(s.ranges, string(right.Start))
+	s.tx.Delete(rangeKey(s.id, right.Start))
+}
+
+// hash makes an empty table a hashed one of so many ranges.
+func (s *stage) hash(ranges uint32) error {
+	const op = "kv.ctl"
+	switch {
+	case ranges == 0 || ranges > dc.MaxKVHash:
+		return dc.Errorf(dc.Invalid, op, "", "a hashed table begins with 1 to %d ranges (MaxKVHash)", dc.MaxKVHash)
+	case s.Record.Hashed || s.Record.Ranges > 1 || len(s.Record.Members) > 0 || s.hasRows():
+		return dc.Errorf(dc.NotEmpty, op, "", "only a table without rows, which was not split or hashed before, can be hashed: make another and load it")
 	}
-	for _, k := range keys {
-		tx.Delete(k)
+	g := s.RangeAt(nil)
+	s.Record.Hashed, g.JoinedFrom, g.JoinedTo = true, nil, nil
+	s.renew(g)
+	for i := 1; i < int(ranges); i++ {
+		g = s.divide(g, dc.HashRoute(i*dc.Routes/int(ranges)))
 	}
-	t.Ranges = 0
+	return nil
+}
+
+func (s *stage) hasRows() bool {
+	for range s.tx.Scan(keysUnder(tablePrefix(s.id))) {
+		return true
+	}
+	return false
 }
 
 // count keeps the totals of the table and of the range that a row is in.
 func (s *stage) count(key []byte, rows, size int64) {
-	s.table.Rows += uint64(rows)
-	s.table.Bytes += uint64(size)
-	if s.table.Ranges == 0 {
-		return
+	s.Record.Rows += uint64(rows)
+	s.Record.Bytes += uint64(size)
+	if s.Record.Ranges > 0 {
+		g := s.RangeAt(s.Route(key))
+		g.Rows, g.Bytes, g.changed = g.Rows+rows, g.Bytes+size, true
 	}
-	g := rangeOf(s.tx, s.id, key)
-	stored := string(rangeKey(s.id, g.Start))
-	if staged, ok := s.ranges[stored]; ok {
-		g = staged
-	} else {
-		if s.ranges == nil {
-			s.ranges = map[string]*command.KVRange{}
-		}
-		s.ranges[stored] = g
-	}
-	g.Rows += rows
-	g.Bytes += size
 }
 
-// oneRange makes sure that a transaction lies in one range, wherever its ranges are now: ranges may come to live in different groups.
+// oneRange makes sure that a transaction lies in one range, wherever its ranges are now: what works must not stop working when one moves. For the
+// same reason the range notes which rows were named together.
 func (s *stage) oneRange(c *command.KVTxn) error {
-	if s.table.Ranges == 0 {
+	const op = "kv.txn"
+	keys := TxnKeys(c)
+	if s.Record.Ranges == 0 || len(keys) == 0 {
 		return nil
 	}
-	var first []byte
-	var in uint64
-	check := func(key []byte) error {
-		if err := CheckKey("kv.txn", key); err != nil {
+	if err := s.writable(op, keys[0]); err != nil {
+		return err
+	}
+	least := s.Route(keys[0])
+	in, greatest := s.RangeAt(least), least
+	for _, key := range keys {
+		if err := CheckKey(op, key); err != nil {
 			return err
 		}
-		id := rangeOf(s.tx, s.id, key).Id
-		if in == 0 {
-			first, in = key, id
+		switch route := s.Route(key); {
+		case !in.Span().Has(route):
+			return dc.Errorf(dc.CrossDevice, op, shorten(key), "a transaction lies in one range of its table, and %s is in another one (see .dc/ranges)", shorten(keys[0]))
+		case bytes.Compare(route, least) < 0:
+			least = route
+		case bytes.Compare(route, greatest) > 0:
+			greatest = route
 		}
-		if id != in {
-			return dc.Errorf(dc.CrossDevice, "kv.txn", shorten(key), "a transaction lies in one range of its table, and %s is in another one (see .dc/ranges)", shorten(first))
-		}
-		return nil
 	}
+	if s.version > 1 && !bytes.Equal(least, greatest) && in.join(least, greatest) {
+		s.amend(in)
+	}
+	return s.writable(op, keys[1:]...)
+}
+
+// TxnKeys lists the keys that a transaction names.
+func TxnKeys(c *command.KVTxn) (keys [][]byte) {
 	for _, x := range c.Conditions {
-		if err := check(x.Key); err != nil {
-			return err
-		}
+		keys = append(keys, x.Key)
 	}
 	for _, actions := range [][]*command.KVAction{c.Then, c.Otherwise} {
 		for _, a := range actions {
-			if err := check(a.Key); err != nil {
-				return err
-			}
+			keys = append(keys, a.Key)
 		}
 	}
-	return nil
+	return keys
+}
+
+// join notes that the rows from one route to another belong together, and tells whether that is news.
+func (g *Range) join(from, to []byte) (news bool) {
+	if len(g.JoinedFrom) == 0 || bytes.Compare(from, g.JoinedFrom) < 0 {
+		g.JoinedFrom, news = from, true
+	}
+	if bytes.Compare(to, g.JoinedTo) > 0 {
+		g.JoinedTo, news = to, true
+	}
+	return news
 }

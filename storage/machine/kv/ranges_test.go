@@ -17,8 +17,12 @@ func drawn(t *testing.T, run *storagetest.Run) string {
 	t.Helper()
 	var out []string
 	err := run.View(func(r storage.Reader) error {
-		for _, g := range Ranges(r, table) {
-			out = append(out, fmt.Sprintf("%d.%d[%s,%s)%d", g.ID, g.Epoch, g.Start, g.End, g.Rows))
+		open, err := Open(r, "", table)
+		if err != nil {
+			return err
+		}
+		for g := range open.Ranges(Span{}) {
+			out = append(out, fmt.Sprintf("%d.%d[%s,%s)%d", g.Id, g.Epoch, g.Start, g.End, max(g.Rows, 0)))
 		}
 		return nil
 	})

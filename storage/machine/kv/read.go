@@ -16,14 +16,6 @@ type Entry struct {
 	Row *command.KVRow
 }
 
-// Open checks that a table was not dropped.
-func Open(r storage.Reader, op string, table uint64) error {
-	if loadTable(r, table).Dropped {
-		return dropped(op)
-	}
-	return nil
-}
-
 // Row reads a row or directory; nil if there is none. A directory that exists only by the rows below it has no owner and no times.
 func Row(r storage.Reader, table uint64, key []byte) *command.KVRow {
 	row := &command.KVRow{}
@@ -31,9 +23,7 @@ func Row(r storage.Reader, table uint64, key []byte) *command.KVRow {
 		row.Size = uint64(len(row.Value))
 		return row
 	}
-	span := under(rowKey(table, key))
-	span.KeysOnly = true
-	for range r.Scan(span) {
+	for range r.Scan(keysUnder(rowKey(table, key))) {
 		return impliedDir()
 	}
 	return nil
@@ -124,21 +114,4 @@ func Scan(r storage.Reader, table uint64, s ScanSpec) iter.Seq[Entry] {
 // Totals reads a table's record and the group's revision.
 func Totals(r storage.Reader, table uint64) (*command.KVTable, dc.Revision) {
 	return loadTable(r, table), dc.Revision(loadState(r).Revision)
-}
-
-// Unswept lists up to limit dropped tables that still have rows, after a table id.
-func Unswept(r storage.Reader, after uint64, limit int) []uint64 {
-	var out []uint64
-	for k, v := range r.Scan(storage.Span{Start: tableKey(after + 1), End: tuple.PrefixEnd([]byte{rowTable})}) {
-		t := &command.KVTable{}
-		decode(v, t)
-		if !t.Dropped || t.Swept {
-			continue
-		}
-		id, _, _ := tuple.TakeUint(k[1:])
-		if out = append(out, id); len(out) == limit {
-			break
-		}
-	}
-	return out
 }

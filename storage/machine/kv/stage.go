@@ -5,72 +5,55 @@ import (
 	"maps"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
 )
 
+// Resized is emitted when a table's ranges may have to be split or merged for another reason than that a client wrote to it.
+type Resized struct {
+	Table uint64
+	AtMs  int64
+}
+
 // A stage collects what one command changes; nothing is written before the whole command is known to succeed.
 type stage struct {
-	tx        storage.Tx
-	id        uint64
-	table     *command.KVTable
+	*Table
+	applier
 	state     *command.KVState
-	changed   bool
+	changed   bool // a revision is taken for the staged rows
+	written   bool // rows were: the table's time moves
+	amended   bool // the table's record, or the group's, has changed otherwise
+	rebound   bool // bounds have
 	undoBytes int
 	rows      map[string]*command.KVRow // by stored key; nil is a removal
 	order     []string
 	expiries  []expiry
-	ranges    map[string]*command.KVRange // whose totals change, by stored key
-	parents   map[string]int              // how many staged rows are below a key
-	blank     storage.Span                // in which the shard is known to have no row
+	parents   map[string]int // how many staged rows are below a key
+	blank     storage.Span   // in which the shard is known to have no row
+	touched   [][]byte
 }
 
-// newStage opens a table; dc.NotFound if it was dropped.
-func newStage(tx storage.Tx, op string, table uint64) (*stage, error) {
-	s := &stage{tx: tx, id: table, table: loadTable(tx, table), state: loadState(tx), rows: map[string]*command.KVRow{}, parents: map[string]int{}}
-	if s.table.Dropped {
-		return nil, dropped(op)
+// stage opens a table; dc.NotFound if it was dropped.
+func (a applier) stage(op string, table uint64) (*stage, error) {
+	t, err := Open(a.tx, op, table)
+	if err != nil {
+		return nil, err
+	}
+	s := &stage{Table: t, applier: a, state: loadState(a.tx), rows: map[string]*command.KVRow{}, parents: map[string]int{}}
+	if !t.Known && a.version > 1 {
+		t.Record.Auto, t.Record.Flat, t.Record.Ranges, t.Record.LastRange = true, true, 1, 1
+		t.RangeAt(nil).changed = true
 	}
 	return s, nil
 }
 
-func dropped(op string) error { return dc.Errorf(dc.NotFound, op, "", "the table was dropped") }
-
-func loadTable(r storage.Reader, table uint64) *command.KVTable {
-	t := &command.KVTable{}
-	load(r, tableKey(table), t)
-	return t
-}
-
-func loadState(r storage.Reader) *command.KVState {
-	st := &command.KVState{}
-	load(r, stateKey, st)
-	return st
-}
-
-func load(r storage.Reader, key []byte, m proto.Message) bool {
-	value, ok := r.Get(key)
-	if ok {
-		decode(value, m)
+// amend has a range's record stored, with the table's.
+func (s *stage) amend(g *Range) {
+	s.amended, g.changed = true, true
+	if s.Record.Ranges == 0 {
+		s.Record.Ranges, s.Record.LastRange = 1, 1
 	}
-	return ok
-}
-
-func decode(value []byte, m proto.Message) {
-	if err := proto.Unmarshal(value, m); err != nil {
-		panic("kv: record does not decode: " + err.Error())
-	}
-}
-
-func encode(m proto.Message) []byte {
-	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
-	if err != nil {
-		panic("kv: record does not encode: " + err.Error())
-	}
-	return b
 }
 
 // row reads a row or directory mark as the command has left it so far; nil if there is none.
@@ -86,9 +69,7 @@ func (s *stage) row(key []byte) *command.KVRow {
 	if !ok {
 		return nil
 	}
-	r := &command.KVRow{}
-	decode(value, r)
-	return r
+	return decodeRow(value)
 }
 
 // stored reads a row as it was before the command.
@@ -132,7 +113,9 @@ func (s *stage) survey(rows []*command.KVPair) {
 func (s *stage) nextRevision() uint64 {
 	if !s.changed {
 		s.changed = true
-		s.state.Revision++
+		if s.state.Revision++; s.state.Timed {
+			s.state.Revision = max(s.state.Revision, uint64(s.tx.Clock())*1000)
+		}
 	}
 	return s.state.Revision
 }
@@ -142,7 +125,7 @@ func (s *stage) set(key []byte, r *command.KVRow) {
 	stored := string(rowKey(s.id, key))
 	old := s.row(key)
 	s.reindex(key, old.GetExpiresMs(), r.GetExpiresMs())
-	if s.table.HistoryMs > 0 {
+	if s.Record.HistoryMs > 0 || s.Record.Versions > 1 {
 		s.undoBytes += len(old.GetValue())
 	}
 	if old != nil && !old.Dir {
@@ -167,36 +150,82 @@ func (s *stage) countBelow(key []byte, n int) {
 	for i, c := range key {
 		if c == '/' {
 			s.parents[string(key[:i])] += n
+			s.Record.Flat = false
 		}
 	}
 }
 
 // flush writes what is staged.
 func (s *stage) flush() {
+	if s.flushRows(); !s.written && !s.amended {
+		return
+	}
+	s.flushExpiries()
+	for _, start := range slices.Sorted(maps.Keys(s.ranges)) {
+		if g := s.ranges[start]; g.changed {
+			s.tx.Set(rangeKey(s.id, g.Start), encode(g.KVRange))
+		}
+	}
+	if s.indexed && s.rebound || !s.indexed && s.version > 1 && s.Record.Ranges > 1 {
+		s.tx.Set(boundsKey(s.id), s.bounds)
+	}
+	if len(s.touched) > 0 {
+		s.Record.Touches++
+		s.tx.Emit(Touched{s.id, s.Record.Touches, s.touched})
+	}
+	if s.written {
+		s.Record.MtimeMs = s.tx.Clock()
+	}
+	s.tx.Set(tableKey(s.id), encode(s.Record))
+	if s.written || s.version > 1 {
+		s.tx.Set(stateKey, encode(s.state))
+	}
+}
+
+// flushRows writes the staged rows under their revision; what is staged after it takes another.
+func (s *stage) flushRows() {
 	if !s.changed {
 		return
 	}
-	if s.table.HistoryMs > 0 {
+	if s.Record.HistoryMs > 0 {
 		s.remember()
 	}
+	var value []byte
 	for _, k := range s.order {
-		if r := s.rows[k]; r != nil {
-			s.tx.Set([]byte(k), encode(r))
+		stored, r := []byte(k), s.rows[k]
+		if s.Record.Versions > 0 {
+			s.keepVersion(stored, r)
+		}
+		if r != nil {
+			value = appendRow(value[:0], r)
+			s.store(stored, value)
 		} else {
-			s.tx.Delete([]byte(k))
+			s.erase(stored)
 		}
 	}
-	s.flushExpiries()
-	for _, k := range slices.Sorted(maps.Keys(s.ranges)) {
-		s.tx.Set([]byte(k), encode(s.ranges[k]))
+	clear(s.rows)
+	clear(s.parents)
+	s.order, s.changed, s.written = s.order[:0], false, true
+}
+
+// store writes a record that goes with its range when that moves; erase removes one. Both keep the key.
+func (s *stage) store(key, value []byte) {
+	if s.tx.Set(key, value); s.Record.Leaving {
+		s.touched = append(s.touched, key)
 	}
-	s.table.MtimeMs = s.tx.Clock()
-	s.tx.Set(tableKey(s.id), encode(s.table))
-	s.tx.Set(stateKey, encode(s.state))
+}
+
+func (s *stage) erase(key []byte) {
+	if s.tx.Delete(key); s.Record.Leaving {
+		s.touched = append(s.touched, key)
+	}
 }
 
 // below tells whether there are rows below a key that this command leaves there.
 func (s *stage) below(key []byte) bool {
+	if s.Record.Flat {
+		return false
+	}
 	if s.parents[string(key)] > 0 {
 		return true
 	}
@@ -261,7 +290,7 @@ func (s *stage) write(key, value []byte, old *command.KVRow, replaces bool, owne
 		r.Created, r.Mode, r.Uid, r.Gid = r.Revision, owner.GetMode(), owner.GetUid(), owner.GetGid()
 	}
 	if r.ExpiresMs = old.GetExpiresMs(); replaces || old == nil {
-		r.ExpiresMs = s.end(s.table.TtlMs)
+		r.ExpiresMs = s.end(s.Record.TtlMs)
 	}
 	s.set(key, r)
 	return r

@@ -46,6 +46,7 @@ func (m *memory) Set(k, v []byte) { m.rows[string(k)] = slices.Clone(v); m.write
 func (m *memory) Delete(k []byte) { delete(m.rows, string(k)); m.writes++ }
 func (m *memory) Clock() int64    { return m.clock }
 func (m *memory) Index() dc.Index { return 1 }
+func (m *memory) Fence(dc.Fence)  {}
 func (m *memory) Emit(ev any)     { m.events = append(m.events, ev) }
 
 // do runs one command, as a shard would.

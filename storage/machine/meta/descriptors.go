@@ -12,6 +12,9 @@ import (
 // homes names the group that new descriptors of a kind belong to.
 var homes = map[string]string{"table": dc.KindKV, "topic": dc.KindTopic}
 
+// HomeKind gives the kind of the groups that descriptors of a kind belong to.
+func HomeKind(kind string) string { return homes[kind] }
+
 func createDescriptor(tx storage.Tx, op *command.MetaCreateDescriptor) (*command.MetaResult, error) {
 	c, err := mustCluster(tx, "create")
 	if err != nil {

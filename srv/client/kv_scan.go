@@ -1,0 +1,250 @@
+package client
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+
+	"google.golang.org/grpc"
+
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+)
+
+// List gives up to limit (at most dc.MaxScanPage) children of a directory, "" for the table, in name order after a name.
+func (k *KV) List(ctx context.Context, t Descriptor, dir, after string, limit int) ([]KVRow, error) {
+	return k.ListAt(ctx, t, dir, after, limit, 0)
+}
+
+// ListAt is List as of a revision, as in GetAt.
+func (k *KV) ListAt(ctx context.Context, t Descriptor, dir, after string, limit int, at dc.Revision) ([]KVRow, error) {
+	if limit <= 0 || limit > dc.MaxScanPage {
+		limit = dc.MaxScanPage
+	}
+	var found []*dcpb.KVRowInfo
+	err := k.routed(ctx, t, func(l *kvLayout) error {
+		found = nil
+		for _, shares := range l.listers(dir, after) {
+			pages, err := askAll(shares, func(s kvShare) ([]*dcpb.KVRowInfo, error) {
+				reply, err := kvCall(ctx, k.c.Query, s.group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVListReply, error) {
+					return c.List(ctx, &dcpb.KVListRequest{Header: h, Table: t.ID, Dir: []byte(dir), After: []byte(after), Limit: uint32(limit - len(found)), At: uint64(at), Spans: s.spans})
+				})
+				return reply.GetRows(), err
+			})
+			if found = append(found, slices.Concat(pages...)...); err != nil || len(found) >= limit {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	slices.SortFunc(found, func(a, b *dcpb.KVRowInfo) int { return bytes.Compare(a.Key, b.Key) })
+	rows := make([]KVRow, min(limit, len(found)))
+	for i := range rows {
+		rows[i] = kvRow(found[i])
+		rows[i].Key = string(found[i].Key)
+	}
+	return rows, nil
+}
+
+// listers gives whom to ask for a page of a directory: those of one element at once, and the next only if the page is not full.
+func (l *kvLayout) listers(dir, after string) (turns [][]kvShare) {
+	switch {
+	case dir != "":
+		return [][]kvShare{{{group: l.groupOf(dir)}}}
+	case l.hashed:
+		return [][]kvShare{sharesOf(l.runs)}
+	}
+	for i := l.runAt(after); i < len(l.runs); i++ {
+		turns = append(turns, sharesOf(l.runs[i:i+1]))
+	}
+	return turns
+}
+
+// Scan calls fn for each row in key order, until it returns an error. All groups are read at once.
+//
+// A table with history is scanned as of one revision, and the scan goes on when leaders are lost; dc.Stale if the revision is not kept. Without history, each
+// group gives its rows as of one moment between the call and the first row, and the loss of a leader ends the scan with dc.Internal.
+func (k *KV) Scan(ctx context.Context, t Descriptor, s KVScan, fn func(KVPair) error) error {
+	for d, again := (detour{}), false; ; again = true {
+		l, err := k.layout(ctx, t, nil)
+		if err != nil {
+			return k.named(ctx, t, err)
+		}
+		if again || len(l.runs) > 1 || s.At != 0 || s.Start+s.End != "" || !l.modern && s.After+s.Match != "" { // this also waits out an election
+			if l, err = k.prepare(ctx, t, &s); err != nil {
+				return err
+			}
+		}
+		was := s.After
+		cut, err := k.scan(ctx, t, l, &s, fn)
+		if s.After != was {
+			d = detour{}
+		}
+		if cut != nil && (s.At == 0 || ctx.Err() != nil) {
+			return dc.Errorf(dc.Internal, "kv.scan", t.Name, "the scan was cut off; go on with after=%q: %w", s.After, cut)
+		}
+		if cut == nil && (err == nil || !wrongEpoch(err) && !retriable(err)) {
+			return k.named(ctx, t, err)
+		}
+		if err := d.again(ctx, cmp.Or(cut, err)); err != nil {
+			return k.named(ctx, t, err)
+		}
+	}
+}
+
+// prepare asks how a table stands before it is scanned, and chooses the revision if it has history.
+func (k *KV) prepare(ctx context.Context, t Descriptor, s *KVScan) (*kvLayout, error) {
+	st, err := k.TableStat(ctx, t)
+	switch { // an older leader would pass over what it does not know
+	case err != nil:
+		return nil, err
+	case st.Outdated && (s.At != 0 || s.After+s.Match != ""):
+		return nil, dc.Errorf(dc.Unsupported, "kv.scan", t.Name, "at, after and match need all nodes to run 0.6 or later")
+	case st.Settings.Auto == nil && s.Start+s.End != "":
+		return nil, dc.Errorf(dc.Unsupported, "kv.scan", t.Name, "range needs all nodes to run 0.7 or later")
+	case s.At > st.Revision:
+		return nil, notCome("kv.scan", t, s.At, st)
+	case st.History > 0:
+		s.At = cmp.Or(s.At, st.Revision)
+	}
+	l, err := k.layout(ctx, t, nil)
+	return l, k.named(ctx, t, err)
+}
+
+func notCome(op string, t Descriptor, at dc.Revision, st KVStat) error {
+	return dc.Errorf(dc.Invalid, op, t.Name, "revision %d has not come: the latest is %d", uint64(at), uint64(st.Revision))
+}
+
+// runs gives those that may have rows of the scan.
+func (s *KVScan) runs(l *kvLayout) []kvRun {
+	runs := l.within(s.Start, s.End)
+	if l.hashed {
+		return runs
+	}
+	from, to := l.route(s.From), l.route(s.To)
+	if after := l.route(s.After); !s.Reverse {
+		from = max(from, after)
+	} else if after != "" && (to == "" || after < to) {
+		to = after
+	}
+	prefix := l.route(s.Prefix)
+	return slices.DeleteFunc(runs, func(r kvRun) bool {
+		return r.end != "" && r.end <= max(from, prefix) || to != "" && r.start > to || r.start > prefix && !strings.HasPrefix(r.start, prefix)
+	})
+}
+
+// A kvFeed is the pages that one group sends.
+type kvFeed struct {
+	pages chan *dcpb.KVScanReply // closed when err is set
+	err   error
+	rows  []*dcpb.KVPair // of the page at hand
+}
+
+// scan merges what the groups send, and makes s what is left of it. cut is why that broke off once it had begun.
+func (k *KV) scan(ctx context.Context, t Descriptor, l *kvLayout, s *KVScan, fn func(KVPair) error) (cut, err error) {
+	var senders sync.WaitGroup
+	defer senders.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var feeds []*kvFeed
+	for _, share := range sharesOf(s.runs(l)) {
+		f, asked := &kvFeed{pages: make(chan *dcpb.KVScanReply, 1)}, *s
+		feeds = append(feeds, f)
+		senders.Go(func() { k.feed(ctx, t, share, asked, f) })
+	}
+	for _, f := range feeds {
+		page, begun := <-f.pages
+		if !begun {
+			return nil, f.err
+		}
+		if f.rows = page.Rows; len(l.runs) == 1 {
+			s.At = cmp.Or(s.At, dc.Revision(page.At))
+		}
+	}
+	for {
+		f, bound, cut := s.next(feeds)
+		if f == nil {
+			return cut, nil
+		}
+		for ; len(f.rows) > 0 && (bound == nil || s.before(f.rows[0].Key, bound)); f.rows = f.rows[1:] {
+			p := f.rows[0]
+			s.After = string(p.Key)
+			if err := fn(KVPair{Key: s.After, Value: p.Value, Revision: dc.Revision(p.Revision)}); err != nil || s.Limit == 1 {
+				return nil, callerError(err)
+			}
+			s.Limit -= min(s.Limit, 1)
+		}
+	}
+}
+
+// callerError keeps an error of a scan's fn from being taken for one of the way.
+func callerError(err error) error {
+	if err != nil && (wrongEpoch(err) || retriable(err)) {
+		return dc.Errorf(dc.Internal, "", "", "%w", err)
+	}
+	return err
+}
+
+func (s *KVScan) before(a, b []byte) bool { return (dc.CompareKeys(a, b) < 0) != s.Reverse }
+
+// next waits until each feed has a row or has ended, and finds the one that comes first and the first key of any other. No feed: all have ended, or one was cut.
+func (s *KVScan) next(feeds []*kvFeed) (first *kvFeed, bound []byte, cut error) {
+	for _, f := range feeds {
+		for len(f.rows) == 0 {
+			page, more := <-f.pages
+			if !more {
+				break
+			}
+			f.rows = page.Rows
+		}
+		switch {
+		case len(f.rows) == 0 && f.err != nil:
+			return nil, nil, f.err
+		case len(f.rows) == 0:
+		case first == nil:
+			first = f
+		case s.before(f.rows[0].Key, first.rows[0].Key):
+			first, bound = f, first.rows[0].Key
+		case bound == nil || s.before(f.rows[0].Key, bound):
+			bound = f.rows[0].Key
+		}
+	}
+	return first, bound, nil
+}
+
+// feed reads a group's share of a scan. Another node is tried only until one has begun to send.
+func (k *KV) feed(ctx context.Context, t Descriptor, share kvShare, s KVScan, f *kvFeed) {
+	defer close(f.pages)
+	var cut error
+	err := k.c.Stream(ctx, share.group, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+		stream, err := dcpb.NewKVClient(cc).Scan(ctx, &dcpb.KVScanRequest{
+			Header: h, Table: t.ID, From: []byte(s.From), To: []byte(s.To), After: []byte(s.After), Prefix: []byte(s.Prefix), Match: s.Match,
+			At: uint64(s.At), Limit: s.Limit, KeysOnly: s.KeysOnly, Reverse: s.Reverse, Spans: share.spans,
+		})
+		for begun := false; err == nil; begun = true {
+			var page *dcpb.KVScanReply
+			if page, err = stream.Recv(); errors.Is(err, io.EOF) {
+				return nil
+			} else if err != nil && begun {
+				cut = err
+				return nil
+			} else if err == nil {
+				select {
+				case f.pages <- page:
+				case <-ctx.Done():
+					err = ctx.Err()
+				}
+			}
+		}
+		return err
+	})
+	f.err = cmp.Or(cut, err)
+}

@@ -1,0 +1,74 @@
+package kv
+
+import (
+	"bytes"
+
+	"missingos/srv/dc"
+	"missingos/storage"
+	"missingos/storage/command"
+)
+
+const sweepRows = 512 // removed by one command
+
+// Dropped is emitted when a table is dropped.
+type Dropped struct{ Table uint64 }
+
+// drop sets a table's tombstone. Doing it again is fine. That it is empty only a group can tell that has all its ranges.
+func (a applier) drop(c *command.KVDrop) (*command.KVResult, error) {
+	const op = "kv.drop"
+	s, err := a.stage(op, c.Table)
+	if err != nil {
+		return &command.KVResult{}, nil
+	}
+	if c.OnlyIfEmpty {
+		if _, err := s.Part(op, nil); err != nil {
+			return nil, err
+		}
+		if s.hasRows() {
+			return nil, dc.Errorf(dc.NotEmpty, op, "", dc.TableHasRows)
+		}
+	}
+	return bury(a.tx, c.Table, loadTable(a.tx, c.Table)), nil
+}
+
+func bury(tx storage.Tx, id uint64, t *command.KVTable) *command.KVResult {
+	t.Dropped, t.MtimeMs = true, tx.Clock()
+	newEdition(tx, id, t)
+	tx.Set(tableKey(id), encode(t))
+	tx.Emit(Dropped{Table: id})
+	return &command.KVResult{}
+}
+
+// sweep removes some rows of a dropped table.
+func (a applier) sweep(c *command.KVSweep) (*command.KVResult, error) {
+	t := loadTable(a.tx, c.Table)
+	if !t.Dropped {
+		return nil, dc.Errorf(dc.Invalid, "kv.sweep", "", "table %d was not dropped", c.Table)
+	}
+	var spans []storage.Span
+	for _, kind := range []byte{rowRow, rowUndo, rowMark, rowVersion, rowLent} {
+		spans = append(spans, keysUnder(retag(kind, tablePrefix(c.Table))))
+	}
+	var keys [][]byte
+	more := false
+	for k := range walk(a.tx, spans, t.Cursor) {
+		if more = len(keys) == sweepRows; more {
+			break
+		}
+		keys = append(keys, bytes.Clone(k))
+	}
+	if !more {
+		for k := range a.tx.Scan(keysUnder(rangeKey(c.Table, nil))) {
+			keys = append(keys, bytes.Clone(k))
+		}
+		keys = append(keys, boundsKey(c.Table))
+		t.Rows, t.Bytes, t.Ranges, t.Cursor, t.Swept = 0, 0, 0, nil, true
+	} else if a.version > 1 { // or each command would pass over all that those before it have deleted
+		t.Cursor = keys[len(keys)-1]
+	}
+	for _, k := range keys {
+		a.tx.Delete(k)
+	}
+	a.tx.Set(tableKey(c.Table), encode(t))
+	return &command.KVResult{More: more}, nil
+}

@@ -1,0 +1,112 @@
+package kv
+
+import (
+	"bytes"
+
+	"missingos/srv/dc"
+	"missingos/storage"
+	"missingos/storage/command"
+)
+
+// rename moves a row or a directory to a name that this group has as well; lend.go moves it to another group.
+func (s *stage) rename(c *command.KVRename) (*command.KVResult, error) {
+	const op = "kv.rename"
+	if err := s.writable(op, c.From, c.To); err != nil {
+		return nil, err
+	}
+	from := s.row(c.From)
+	if from == nil || from.Dir {
+		if s.isDir(c.From) {
+			return &command.KVResult{}, s.renameDir(c)
+		}
+		return nil, dc.Errorf(dc.NotFound, op, shorten(c.From), "")
+	}
+	if err := s.freeForRow(c); err != nil {
+		return nil, err
+	}
+	if !bytes.Equal(c.From, c.To) {
+		s.set(c.From, nil)
+		if err := s.setMoved(c.To, from); err != nil {
+			return nil, err
+		}
+		s.keepParent(c.From)
+	}
+	return &command.KVResult{Row: without(from)}, nil
+}
+
+// freeForRow makes sure that a row can get the new name.
+func (s *stage) freeForRow(c *command.KVRename) error {
+	to, err := s.place("kv.rename", c.To)
+	if to != nil && c.NoReplace {
+		return dc.Errorf(dc.Exists, "kv.rename", shorten(c.To), "")
+	}
+	return err
+}
+
+// setMoved stages a row under a new name, where it counts as made now.
+func (s *stage) setMoved(key []byte, r *command.KVRow) error {
+	if err := CheckKey("kv.rename", key); err != nil {
+		return err
+	}
+	r.Revision, r.Created = s.nextRevision(), s.nextRevision()
+	s.set(key, r)
+	return nil
+}
+
+// renameDir moves a directory and all below it, in place of an empty one or of none.
+func (s *stage) renameDir(c *command.KVRename) error {
+	if bytes.Equal(c.From, c.To) {
+		return nil
+	}
+	if err := s.freeForDir(c); err != nil {
+		return err
+	}
+	rows, err := subtree(s.tx, s.id, c.From, dc.MaxCommandBytes)
+	if err != nil {
+		return err
+	}
+	for _, e := range rows {
+		s.set(e.Key, nil)
+		if err := s.setMoved(append(bytes.Clone(c.To), e.Key[len(c.From):]...), e.Row); err != nil {
+			return err
+		}
+	}
+	s.keepParent(c.From)
+	return nil
+}
+
+// freeForDir makes sure that a directory can get the new name.
+func (s *stage) freeForDir(c *command.KVRename) error {
+	const op = "kv.rename"
+	if err := CheckKey(op, c.To); err != nil {
+		return err
+	}
+	if err := s.checkParents(op, c.To); err != nil {
+		return err
+	}
+	old := s.row(c.To)
+	switch {
+	case bytes.HasPrefix(c.To, append(bytes.Clone(c.From), '/')):
+		return dc.Errorf(dc.Invalid, op, shorten(c.To), "a directory cannot move into itself")
+	case c.NoReplace && (old != nil || s.below(c.To)):
+		return dc.Errorf(dc.Exists, op, shorten(c.To), "")
+	case old != nil && !old.Dir:
+		return dc.Errorf(dc.NotDir, op, shorten(c.To), "it is a row, and %s a directory", shorten(c.From))
+	case s.below(c.To):
+		return dc.Errorf(dc.NotEmpty, op, shorten(c.To), "there are columns below it")
+	}
+	return nil
+}
+
+// subtree reads a row, or a directory's mark and all that is below it, up to the limits of a rename.
+func subtree(r storage.Reader, table uint64, dir []byte, limitBytes int) ([]Entry, error) {
+	var out []Entry
+	for k, v := range r.Scan(under(rowKey(table, dir))) {
+		if limitBytes -= len(k) + len(v); len(out) == dc.MaxKVMove || limitBytes < 0 {
+			return nil, dc.Errorf(dc.TooLarge, "kv.rename", shorten(dir), "one rename moves at most %d rows (MaxKVMove) of %d MiB in all (MaxCommandBytes); copy and remove it",
+				dc.MaxKVMove, dc.MaxCommandBytes/dc.MiB)
+		}
+		out = append(out, Entry{Key: pathOf(k), Row: decodeRow(v)})
+	}
+	return out, nil
+}
