@@ -107,12 +107,14 @@ var sections = []section{
 	{"idle", idle},
 	{"floor", floors},
 	{"kv", kvRows},
+	{"mount", mountCalls},
 	{"lock", lockFiles},
 	{"topic", topics},
 	{"data", files},
 	{"job", jobs},
 	{"failover", failover},
 	{"bulk", bulkByShell},
+	{"ranges", rangeChanges},
 }
 
 func sectionNames() []string {

@@ -58,18 +58,10 @@ func (b *bench) small(ctx context.Context, section, where, dir string, counts []
 
 // kvRows: puts and gets of 128 bytes, and bulk.
 func kvRows(ctx context.Context, b *bench) error {
-	c, r, err := b.dial(ctx)
-	if err != nil {
-		return err
-	}
-	defer r.close()
-	kv := client.NewKV(c, client.NewMeta(c))
-	name := fmt.Sprint("bench", os.Getpid())
-	table, err := kv.CreateTable(ctx, name, 0o755)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = kv.DropTable(context.WithoutCancel(ctx), table, false) }()
+	return b.onTable(ctx, func(kv *client.KV, table client.Descriptor) error { return b.rows(ctx, kv, table) })
+}
+
+func (b *bench) rows(ctx context.Context, kv *client.KV, table client.Descriptor) error {
 	key := func(caller int) string { return fmt.Sprint("k", caller) }
 	for _, n := range callerCounts {
 		b.table.rate("kv", "put 128 B, client", n, measure(ctx, n, b.time, func(ctx context.Context, c, _ int) error {
@@ -83,7 +75,7 @@ func kvRows(ctx context.Context, b *bench) error {
 			return err
 		}))
 	}
-	b.small(ctx, "kv", "mount", filepath.Join(b.cluster.Mount(1), "kv", name), callerCounts)
+	b.small(ctx, "kv", "mount", filepath.Join(b.cluster.Mount(1), "kv", table.Name), callerCounts)
 	return b.bulk(ctx, kv, table)
 }
 

@@ -132,6 +132,7 @@ var sections = []section{
 	{"jobs", jobs},
 	{"topics", topics},
 	{"shell", topicsByShell},
+	{"tables", tables},
 	{"put", puts},
 	{"get", gets},
 	{"lock", locks},
