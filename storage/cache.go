@@ -84,7 +84,7 @@ func (c *cache) advance(rows *rowMap, at dc.Index) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.through = at
-	rows.each(Span{}, func(r row) bool {
+	rows.all(func(r row) bool {
 		_, young := c.young[string(r.key)]
 		if _, old := c.old[string(r.key)]; !young && !old {
 			return true

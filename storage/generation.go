@@ -281,7 +281,7 @@ func (g *generation) write(over *overlay, m Mark, clock int64, boot string) erro
 		return err
 	}
 	w := writer{db: g.db, version: uint64(m.Index)}
-	over.rows.each(Span{}, func(r row) bool {
+	over.rows.all(func(r row) bool {
 		g.writeRow(&w, r)
 		return w.err == nil
 	})

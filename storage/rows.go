@@ -93,7 +93,7 @@ func (m *rowMap) put(r row) {
 	m.chunks[c] = slices.Insert(m.chunks[c], at, r)
 	m.rows++
 	if full := m.chunks[c]; len(full) > chunkRows {
-		upper := slices.Clone(full[chunkRows/2:])
+		upper := append(make([]row, 0, chunkRows+1), full[chunkRows/2:]...)
 		clear(full[chunkRows/2:])
 		m.chunks[c] = full[:chunkRows/2]
 		m.chunks = slices.Insert(m.chunks, c+1, upper)
@@ -116,6 +116,17 @@ func (m *rowMap) remove(key []byte) {
 func (m *rowMap) get(key []byte) ([]byte, bool) {
 	r, ok := m.lookup(key)
 	return r.value, ok && !r.dropped
+}
+
+// all yields every row in order, without a search for each; the map must not change meanwhile.
+func (m *rowMap) all(yield func(row) bool) {
+	for _, chunk := range m.chunks {
+		for _, r := range chunk {
+			if !yield(r) {
+				return
+			}
+		}
+	}
 }
 
 // each yields the rows of a span in its order, dropped ones too, until yield returns false; it tells whether it got through.

@@ -52,7 +52,7 @@ func (v *Volatile) apply(e Entry) ([]Result, []any) {
 	if v.foretell != nil && len(events) > 0 {
 		v.foretell(events)
 	}
-	over.rows.each(Span{}, func(r row) bool {
+	over.rows.all(func(r row) bool {
 		if r.dropped {
 			v.state.remove(r.key)
 		} else {

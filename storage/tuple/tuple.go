@@ -3,6 +3,7 @@ package tuple
 import (
 	"bytes"
 	"encoding/binary"
+	"slices"
 )
 
 const (
@@ -48,11 +49,11 @@ func AppendString[S ~string | ~[]byte](b []byte, s S) []byte {
 
 // AppendPartial appends s escaped but not terminated: the prefix of all strings that begin with s.
 func AppendPartial[S ~string | ~[]byte](b []byte, s S) []byte {
-	for i := range len(s) {
-		b = append(b, s[i])
-		if s[i] == 0 {
-			b = append(b, escape)
-		}
+	from := len(b)
+	b = append(b, s...)
+	for i := bytes.IndexByte(b[from:], 0); i >= 0; i = bytes.IndexByte(b[from:], 0) {
+		b = slices.Insert(b, from+i+1, escape)
+		from += i + 2
 	}
 	return b
 }

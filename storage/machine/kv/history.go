@@ -5,7 +5,6 @@ import (
 	"math"
 
 	"missingos/storage"
-	"missingos/storage/command"
 	"missingos/storage/tuple"
 )
 
@@ -50,17 +49,15 @@ func takeMark(k []byte) (stored []byte, revision uint64) {
 // remember comes before the staged rows are written.
 func (s *stage) remember() {
 	revision := s.state.Revision
-	for _, k := range s.order {
-		stored, r, mark := []byte(k), s.rows[k], byte(markOther)
+	for _, staged := range s.rows.all {
+		stored, r, mark := staged.stored, staged.row, byte(markOther)
 		before, was := s.stored(stored)
 		if r != nil && !r.Dir {
 			if r.Revision == revision {
 				mark = markPut
 			}
-		} else if old := (&command.KVRow{}); was {
-			if decode(before, old); !old.Dir {
-				mark = markDelete
-			}
+		} else if was && !decodeRow(before).Dir {
+			mark = markDelete
 		}
 		s.store(undoKey(stored, revision), before)
 		s.tx.Set(markKey(stored, revision), append(tuple.AppendUint(nil, uint64(s.tx.Clock())), mark))

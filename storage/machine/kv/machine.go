@@ -301,6 +301,7 @@ func (s *stage) load(c *command.KVLoad) (*command.KVResult, error) {
 		return nil, dc.Errorf(dc.TooLarge, "kv.load", "", "%d rows in one command exceed the limit of %d (MaxKVLoadRows)", len(c.Rows), dc.MaxKVLoadRows)
 	}
 	s.survey(c.Rows)
+	s.rows.all = make([]stagedRow, 0, len(c.Rows))
 	for _, p := range c.Rows {
 		if err := s.writable("kv.load", p.Key); err != nil {
 			return nil, err

@@ -11,6 +11,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 	"pgregory.net/rapid"
 
 	"missingos/srv/dc"
@@ -472,4 +473,21 @@ func TestManyRowsExpire(t *testing.T) {
 	if _, err := do(run, &command.KVSetAttr{Table: table, Key: []byte("d"), TtlMs: &ttl}); !errors.Is(err, dc.IsDir) {
 		t.Errorf("a directory with a time to live: %v", err)
 	}
+}
+
+// Every field that a row has, also one that is added, is encoded by hand as protobuf does it.
+func TestRowsByHandAreProtobuf(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		row := &command.KVRow{}
+		m := row.ProtoReflect()
+		for i := range m.Descriptor().Fields().Len() {
+			f, n := m.Descriptor().Fields().Get(i), rapid.Uint64().Draw(t, "n")
+			m.Set(f, protoreflect.ValueOf(map[protoreflect.Kind]any{
+				protoreflect.BytesKind: make([]byte, n%300), protoreflect.BoolKind: n%2 == 1, protoreflect.Uint32Kind: uint32(n), protoreflect.Uint64Kind: n, protoreflect.Int64Kind: -int64(n),
+			}[f.Kind()]))
+		}
+		if b := encode(row); string(appendRow(nil, row)) != string(b) || !proto.Equal(decodeRow(b), row) {
+			t.Fatalf("%v is %x, by hand %x and %v", row, b, appendRow(nil, row), decodeRow(b))
+		}
+	})
 }

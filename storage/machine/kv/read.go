@@ -18,8 +18,8 @@ type Entry struct {
 
 // Row reads a row or directory; nil if there is none. A directory that exists only by the rows below it has no owner and no times.
 func Row(r storage.Reader, table uint64, key []byte) *command.KVRow {
-	row := &command.KVRow{}
-	if load(r, rowKey(table, key), row) {
+	if stored, ok := r.Get(rowKey(table, key)); ok {
+		row := decodeRow(stored)
 		row.Size = uint64(len(row.Value))
 		return row
 	}
@@ -56,7 +56,7 @@ func children(r storage.Reader, prefix, start []byte, out []Entry, limit int) (_
 		}
 		e := Entry{Key: name, Row: impliedDir()}
 		if len(rest) == 0 {
-			decode(v, e.Row)
+			e.Row = decodeRow(v)
 			e.Row.Size, e.Row.Value = uint64(len(e.Row.Value)), nil
 		}
 		if out = append(out, e); e.Row.Dir || len(out) == limit {
@@ -99,9 +99,8 @@ func Scan(r storage.Reader, table uint64, s ScanSpec) iter.Seq[Entry] {
 			return
 		}
 		for k, v := range r.Scan(span) {
-			row := &command.KVRow{}
-			decode(v, row)
-			if row.Dir {
+			row := decodeRow(v)
+			if row.Value = bytes.Clone(row.Value); row.Dir {
 				continue
 			}
 			if !yield(Entry{Key: pathOf(k), Row: row}) {

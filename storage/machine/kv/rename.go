@@ -106,7 +106,7 @@ func subtree(r storage.Reader, table uint64, dir []byte, limitBytes int) ([]Entr
 			return nil, dc.Errorf(dc.TooLarge, "kv.rename", shorten(dir), "one rename moves at most %d rows (MaxKVMove) of %d MiB in all (MaxCommandBytes); copy and remove it",
 				dc.MaxKVMove, dc.MaxCommandBytes/dc.MiB)
 		}
-		out = append(out, Entry{Key: pathOf(k), Row: decodeRow(v)})
+		out = append(out, Entry{Key: pathOf(k), Row: decodeRow(bytes.Clone(v))})
 	}
 	return out, nil
 }

@@ -26,12 +26,14 @@ type stage struct {
 	amended   bool // the table's record, or the group's, has changed otherwise
 	rebound   bool // bounds have
 	undoBytes int
-	rows      map[string]*command.KVRow // by stored key; nil is a removal
-	order     []string
+	rows      stagedRows
+	lastKey   []byte    // that was read or staged: a row is looked at before it is written
+	lastRow   stagedRow // of that key
 	expiries  []expiry
 	parents   map[string]int // how many staged rows are below a key
 	blank     storage.Span   // in which the shard is known to have no row
 	touched   [][]byte
+	scratch []byte
 }
 
 // stage opens a table; dc.NotFound if it was dropped.
@@ -40,7 +42,7 @@ func (a applier) stage(op string, table uint64) (*stage, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &stage{Table: t, applier: a, state: loadState(a.tx), rows: map[string]*command.KVRow{}, parents: map[string]int{}}
+	s := &stage{Table: t, applier: a, state: loadState(a.tx), parents: map[string]int{}}
 	if !t.Known && a.version > 1 {
 		t.Record.Auto, t.Record.Flat, t.Record.Ranges, t.Record.LastRange = true, true, 1, 1
 		t.RangeAt(nil).changed = true
@@ -61,15 +63,16 @@ func (s *stage) row(key []byte) *command.KVRow {
 	if len(key) > dc.MaxKeyBytes { // there is none, and a shard must not be asked for one
 		return nil
 	}
-	stored := rowKey(s.id, key)
-	if r, ok := s.rows[string(stored)]; ok {
-		return r
+	if s.lastKey != nil && bytes.Equal(key, s.lastKey) {
+		return s.lastRow.row
 	}
-	value, ok := s.stored(stored)
-	if !ok {
-		return nil
+	s.lastKey, s.lastRow = key, stagedRow{stored: rowKey(s.id, key)}
+	if staged := s.rows.find(s.lastRow.stored); staged != nil {
+		s.lastRow.row = staged.row
+	} else if value, ok := s.stored(s.lastRow.stored); ok {
+		s.lastRow.row = decodeRow(value)
 	}
-	return decodeRow(value)
+	return s.lastRow.row
 }
 
 // stored reads a row as it was before the command.
@@ -88,21 +91,20 @@ func (s *stage) isBlank(key []byte) bool {
 func (s *stage) survey(rows []*command.KVPair) {
 	var least, greatest []byte
 	for _, p := range rows {
-		k := rowKey(s.id, p.Key)
 		if len(p.Key) > dc.MaxKeyBytes {
 			return
 		}
-		if least == nil || bytes.Compare(k, least) < 0 {
-			least = k
+		if dc.CompareKeys(p.Key, greatest) > 0 {
+			greatest = p.Key
 		}
-		if bytes.Compare(k, greatest) > 0 {
-			greatest = k
+		if least == nil || dc.CompareKeys(p.Key, least) < 0 {
+			least = p.Key
 		}
 	}
 	if len(rows) < 2 {
 		return
 	}
-	s.blank = storage.Span{Start: least, End: under(greatest).End, KeysOnly: true}
+	s.blank = storage.Span{Start: rowKey(s.id, least), End: under(rowKey(s.id, greatest)).End, KeysOnly: true}
 	for k := range s.tx.Scan(s.blank) {
 		s.blank.End = bytes.Clone(k)
 		break
@@ -120,10 +122,10 @@ func (s *stage) nextRevision() uint64 {
 	return s.state.Revision
 }
 
-// set stages a row (nil: its removal) and keeps the table's totals.
+// set stages a row (nil: its removal) under a valid key, and keeps the table's totals.
 func (s *stage) set(key []byte, r *command.KVRow) {
-	stored := string(rowKey(s.id, key))
 	old := s.row(key)
+	s.lastRow.row = r
 	s.reindex(key, old.GetExpiresMs(), r.GetExpiresMs())
 	if s.Record.HistoryMs > 0 || s.Record.Versions > 1 {
 		s.undoBytes += len(old.GetValue())
@@ -134,11 +136,7 @@ func (s *stage) set(key []byte, r *command.KVRow) {
 	if r != nil && !r.Dir {
 		s.count(key, 1, int64(len(key)+len(r.Value)))
 	}
-	staged, ok := s.rows[stored]
-	if !ok {
-		s.order = append(s.order, stored)
-	}
-	if s.rows[stored] = r; staged != nil {
+	if s.rows.put(s.lastRow.stored, r) != nil {
 		s.countBelow(key, -1)
 	}
 	if r != nil {
@@ -190,22 +188,20 @@ func (s *stage) flushRows() {
 	if s.Record.HistoryMs > 0 {
 		s.remember()
 	}
-	var value []byte
-	for _, k := range s.order {
-		stored, r := []byte(k), s.rows[k]
+	for _, staged := range s.rows.all {
+		stored, r := staged.stored, staged.row
 		if s.Record.Versions > 0 {
 			s.keepVersion(stored, r)
 		}
 		if r != nil {
-			value = appendRow(value[:0], r)
-			s.store(stored, value)
+			s.scratch = appendRow(s.scratch[:0], r)
+			s.store(stored, s.scratch)
 		} else {
 			s.erase(stored)
 		}
 	}
-	clear(s.rows)
 	clear(s.parents)
-	s.order, s.changed, s.written = s.order[:0], false, true
+	s.rows, s.changed, s.written = stagedRows{all: s.rows.all[:0]}, false, true
 }
 
 // store writes a record that goes with its range when that moves; erase removes one. Both keep the key.
@@ -237,7 +233,7 @@ func (s *stage) below(key []byte) bool {
 		if len(k) == len(prefix) {
 			continue
 		}
-		if r, staged := s.rows[string(k)]; !staged || r != nil {
+		if staged := s.rows.find(k); staged == nil || staged.row != nil {
 			return true
 		}
 	}

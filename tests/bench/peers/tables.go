@@ -8,6 +8,7 @@ import (
 	"net"
 	"os/exec"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -107,6 +108,10 @@ func (b *bench) compareRows(ctx context.Context, all []rows, ranges, atOnce int)
 	}
 	for i, op := range []func(rows, context.Context, []string) error{rows.put, rows.get} {
 		for _, callers := range counts {
+			line := fmt.Sprintf("%s, %d ranges, %d a call, %d callers", []string{"put", "get"}[i], ranges, atOnce, callers)
+			if !strings.Contains(line, b.match) {
+				continue
+			}
 			rates := make([][]float64, len(all))
 			for turn := range b.rounds * len(all) {
 				s := (turn + turn/len(all)) % len(all)
@@ -117,7 +122,6 @@ func (b *bench) compareRows(ctx context.Context, all []rows, ranges, atOnce int)
 				rates[s] = append(rates[s], rate)
 			}
 			m := func(s int) float64 { return middle(rates[s], 0.5) }
-			line := fmt.Sprintf("%s, %d ranges, %d a call, %d callers", []string{"put", "get"}[i], ranges, atOnce, callers)
 			fmt.Printf("%-44s %10.0f %10.0f %10.0f %7.2fx %7.2fx\n", line, m(0), m(1), m(2), m(0)/m(1), m(0)/m(2))
 		}
 	}
