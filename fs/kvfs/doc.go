@@ -7,5 +7,5 @@
 // Names: a slash parts a key's segments; what a file name cannot hold (NUL, and the names ".", ".." and, in a table, ".dc") is
 // percent-escaped, as is a percent sign that would read as such an escape.
 //
-// It holds no state of the tables and does not cache; the services behind [Store] decide everything.
+// It holds no state of the tables and does not cache, nor know which group has a row; the services behind [Store] decide everything.
 package kvfs

@@ -98,3 +98,25 @@ func TestSpread(t *testing.T) {
 		t.Errorf("moved %+v while a group is not settled", m)
 	}
 }
+
+func TestBusyGroupsAreLedByDifferentNodes(t *testing.T) {
+	v := &view{nodes: []viewNode{up(1), up(2), up(3)}}
+	for i, load := range []float64{9000, 8000, 7000, 0, 0, 0, 0, 0, 0} { // three each, so that nothing moves for its count
+		v.groups = append(v.groups, viewGroup{id: dc.GroupID(i + 2), desired: ids(1, 2, 3), leader: dc.NodeID(1 + i/3), settled: true, load: load})
+	}
+	for range 5 {
+		for _, m := range v.spread() {
+			v.groups[m.group-2].leader = m.to
+		}
+	}
+	leads, busy := map[dc.NodeID]int{}, map[dc.NodeID]int{}
+	for _, g := range v.groups {
+		leads[g.leader]++
+		busy[g.leader] += btoi(g.load > 0)
+	}
+	for n := range dc.NodeID(3) {
+		if leads[n+1] != 3 || busy[n+1] != 1 || len(v.spread()) > 0 {
+			t.Errorf("node %d leads %d groups, %d of them busy; still to move: %v", n+1, leads[n+1], busy[n+1], v.spread())
+		}
+	}
+}
