@@ -107,8 +107,8 @@ func runKVLoad(env *Env, table, first string) error {
 
 func kvDump() *Command {
 	return &Command{
-		Noun: "kv", Verb: "dump", Args: "TABLE FILE", Short: "write all keys and values as of one revision to a file, as JSON lines",
-		Long: "FILE appears when it is whole. If the table has history, a dump that was cut off goes on where it was when it is run again; until then it is FILE.part. " +
+		Noun: "kv", Verb: "dump", Args: "TABLE FILE", Short: "write all keys and values to a file, as JSON lines",
+		Long: "FILE appears when it is whole. If the table has history, it is as of one revision, and a dump that was cut off goes on where it was when it is run again; until then it is FILE.part. " +
 			"With plain tools: .dc/scan with at= and after=",
 		Example: "dcctl kv dump users users.jsonl",
 		Run: func(ctx context.Context, env *Env, _ any, args []string) error {

@@ -37,7 +37,7 @@ func kvCommands() []*Command {
 				fs.StringVar(&o.after, "after", "", "go on after this `key`")
 				fs.StringVar(&o.at, "at", "", "as of this `revision`")
 				fs.StringVar(&o.match, "match", "", "values with this `regexp` only")
-				fs.StringVar(&o.bounds, "range", "", "rows of the ranges between two bounds only: `START/END`")
+				fs.StringVar(&o.bounds, "range", "", "rows of the ranges between two bounds of .dc/ranges only: `START/END`")
 				fs.StringVar(&o.format, "format", "json", "json, tsv or binary")
 				fs.IntVar(&o.limit, "limit", 0, "at most so many `rows`")
 				fs.BoolVar(&o.keys, "keys-only", false, "leave out the values")
@@ -50,10 +50,13 @@ func kvCommands() []*Command {
 				}
 				o := opts.(*scanOpts)
 				var q []string
-				for name, v := range map[string]string{"from": o.from, "to": o.to, "prefix": o.prefix, "format": o.format, "after": o.after, "at": o.at, "match": o.match, "range": o.bounds} {
+				for name, v := range map[string]string{"from": o.from, "to": o.to, "prefix": o.prefix, "format": o.format, "after": o.after, "at": o.at, "match": o.match} {
 					if v != "" {
 						q = append(q, name+"="+strconv.Quote(v))
 					}
+				}
+				if o.bounds != "" { // quoted as in .dc/ranges
+					q = append(q, "range="+o.bounds)
 				}
 				if o.limit > 0 {
 					q = append(q, fmt.Sprintf("limit=%d", o.limit))

@@ -31,7 +31,7 @@ func (r revisions) Lookup(ctx context.Context, name string) (synth.Node, error) 
 	d := &pastDir{of: r, key: r.Key() + "/" + name + "/", at: at, attr: synth.Attr{IsDir: true, Mode: r.table.Mode, UID: r.table.UID, GID: r.table.GID}}
 	switch {
 	case st.History == 0 && st.Settings.Versions <= 1: // a leader before 0.6 would answer with the present
-		return nil, dc.Errorf(dc.Stale, "kv.at", r.table.Name, "the table keeps no history; its owner can: echo history 1h > .dc/ctl")
+		return nil, dc.Errorf(dc.Stale, "kv.at", r.table.Name, dc.TableHasNoHistory)
 	case at > st.Revision:
 		return nil, dc.Errorf(dc.Invalid, "kv.at", r.table.Name, "revision %d has not come: the latest is %d", uint64(at), uint64(st.Revision))
 	case st.Settings.Versions > 1: // single rows may be there when the whole is not

@@ -15,7 +15,9 @@ import (
 
 // rangesFile has a line for each range of a table.
 func rangesFile(key string, s Store, t client.Descriptor, heading string, line func([]byte, client.KVRange) []byte) synth.File {
-	return synth.Value(key, synth.ValueSpec{Read: func(ctx context.Context) ([]byte, error) {
+	a := door(t, mayRead) // bounds are keys
+	a.Mode &^= 0o222
+	return synth.Value(key, synth.ValueSpec{Attr: a, Read: func(ctx context.Context) ([]byte, error) {
 		st, err := s.TableStat(ctx, t)
 		text := []byte(heading)
 		for _, g := range st.Ranges {
@@ -60,11 +62,17 @@ func boundText(key string) string {
 
 const noBound = "-"
 
-func boundOf(word string) string {
-	if word == noBound {
-		return ""
+// takeBound reads what boundText wrote, up to a slash or white space.
+func takeBound(text string) (bound, rest string, ok bool) {
+	if quoted, err := strconv.QuotedPrefix(text); err == nil && text[0] == '"' {
+		bound, _ = strconv.Unquote(quoted) // QuotedPrefix has checked it
+		return bound, text[len(quoted):], true
 	}
-	return word
+	end := strings.IndexAny(text+"/", "/ \t\n\"")
+	if bound = text[:end]; bound == noBound {
+		bound = ""
+	}
+	return bound, text[end:], end > 0
 }
 
 func groupsOf(st client.KVStat) int {

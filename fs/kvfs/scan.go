@@ -3,6 +3,7 @@ package kvfs
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -13,7 +14,7 @@ import (
 )
 
 const scanUsage = `# Write a request, then read rows from the same descriptor: exec 3<>scan; echo 'prefix=a limit=10' >&3; cat <&3
-# from=KEY to=KEY after=KEY prefix=TEXT match=REGEXP at=REVISION limit=N keys-only reverse format=json|tsv|binary
+# from=KEY to=KEY after=KEY prefix=TEXT match=REGEXP at=REVISION limit=N resume keys-only reverse format=json|tsv|binary
 # range=START/END (bounds as in .dc/ranges); or just some rows: key=KEY key=KEY ...
 `
 
@@ -21,6 +22,7 @@ type scanRequest struct {
 	client.KVScan
 	format string
 	keys   []string // instead of a scan
+	resume bool
 }
 
 // parseScan reads the words of a scan request. Values may be quoted as Go strings when they hold spaces.
@@ -40,10 +42,9 @@ func parseScan(request []byte) (scanRequest, error) {
 		case "key":
 			r.keys = append(r.keys, value)
 		case "range":
-			start, end, ok := strings.Cut(value, "/")
-			if r.Start, r.End = boundOf(start), boundOf(end); !ok || strings.Contains(end, "/") {
-				return r, dc.Errorf(dc.Invalid, "kv.scan", "", "range=%s: two bounds as .dc/ranges has them, like range=-/m", value)
-			}
+			r.Start, r.End, _ = strings.Cut(value, "/")
+		case "resume":
+			r.resume = true
 		case "prefix":
 			r.Prefix = value
 		case "after":
@@ -69,8 +70,11 @@ func parseScan(request []byte) (scanRequest, error) {
 				return r, dc.Errorf(dc.Invalid, "kv.scan", "", "format=%s: json or tsv, or binary", value)
 			}
 		default:
-			return r, dc.Errorf(dc.Invalid, "kv.scan", "", "unknown word %q; known are from= to= after= prefix= match= at= limit= range= key= keys-only reverse format=", w)
+			return r, dc.Errorf(dc.Invalid, "kv.scan", "", "unknown word %q; known are from= to= after= prefix= match= at= limit= range= key= resume keys-only reverse format=", w)
 		}
+	}
+	if r.resume && r.format != "json" {
+		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "resume goes with format=json only")
 	}
 	if len(r.keys) > 0 && r.KVScan != (client.KVScan{KeysOnly: r.KeysOnly}) {
 		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "key= goes with keys-only and format= only")
@@ -82,6 +86,14 @@ func parseScan(request []byte) (scanRequest, error) {
 func fields(s string) ([]string, error) {
 	var out []string
 	for s = strings.TrimSpace(s); s != ""; s = strings.TrimSpace(s) {
+		if bounds, ok := strings.CutPrefix(s, "range="); ok {
+			word, rest, err := takeRange(bounds)
+			if err != nil {
+				return nil, err
+			}
+			out, s = append(out, "range="+word), rest
+			continue
+		}
 		end := strings.IndexAny(s, " \t\n\"")
 		if end < 0 {
 			return append(out, s), nil
@@ -98,6 +110,48 @@ func fields(s string) ([]string, error) {
 		out, s = append(out, s[:end]+text), s[end+len(quoted):]
 	}
 	return out, nil
+}
+
+// takeRange reads two bounds as .dc/ranges has them, with a slash between, and gives them without quotes: no bound has a slash.
+func takeRange(text string) (word, rest string, err error) {
+	start, rest, first := takeBound(text)
+	rest, slash := strings.CutPrefix(rest, "/")
+	end, rest, second := takeBound(rest)
+	if !first || !slash || !second || strings.Contains(start+end, "/") || rest != "" && strings.TrimSpace(rest[:1]) != "" {
+		return "", "", dc.Errorf(dc.Invalid, "kv.scan", "", `range= takes two bounds as .dc/ranges has them, like range=-/m or range="a b"/-`)
+	}
+	return start + "/" + end, rest, nil
+}
+
+// stream emits the rows, and if it is asked for and the limit was reached, a line that says how to go on.
+func (r *scanRequest) stream(ctx context.Context, s Store, t client.Descriptor, emit func([]byte) error) error {
+	if r.resume && r.At == 0 {
+		if st, err := s.TableStat(ctx, t); err != nil {
+			return err
+		} else if st.History > 0 {
+			r.At = st.Revision
+		}
+	}
+	var lines []byte
+	rows, last, format := uint64(0), "", formats[r.format]
+	err := r.rows(ctx, s, t, func(p client.KVPair) (err error) {
+		rows, last = rows+1, p.Key
+		if lines = format(lines, p, r.KeysOnly); len(lines) >= 64*dc.KiB || r.Match != "" { // the next match may be far
+			lines, err = lines[:0], emit(lines)
+		}
+		return err
+	})
+	if err == nil && r.resume && rows > 0 && rows == r.Limit {
+		words := "after=" + strconv.Quote(last)
+		if r.At != 0 {
+			words = fmt.Sprintf("at=%d %s", uint64(r.At), words)
+		}
+		lines = append(appendMember(append(lines, '{'), "resume", []byte(words)), "}\n"...)
+	}
+	if len(lines) > 0 {
+		err = cmp.Or(err, emit(lines))
+	}
+	return err
 }
 
 func (r *scanRequest) rows(ctx context.Context, s Store, t client.Descriptor, fn func(client.KVPair) error) error {
@@ -119,19 +173,7 @@ func scanSpec(s Store, t client.Descriptor) synth.CloneSpec {
 			if err != nil {
 				return nil, err
 			}
-			return synth.Pipe(ctx, func(ctx context.Context, emit func([]byte) error) error {
-				var lines []byte
-				err := r.rows(ctx, s, t, func(p client.KVPair) (err error) {
-					if lines = formats[r.format](lines, p, r.KeysOnly); len(lines) >= 64*dc.KiB || r.Match != "" { // the next match may be far
-						lines, err = lines[:0], emit(lines)
-					}
-					return err
-				})
-				if len(lines) > 0 {
-					err = cmp.Or(err, emit(lines))
-				}
-				return err
-			}), nil
+			return synth.Pipe(ctx, func(ctx context.Context, emit func([]byte) error) error { return r.stream(ctx, s, t, emit) }), nil
 		},
 	}
 }

@@ -49,6 +49,9 @@ func TestShell(t *testing.T) {
 			"cat: -: Invalid cross-device link\nkv.txn t/n: a transaction lies in one range of its table, and a is in another\n",
 		},
 		{"rename over two ranges", "mv a z; cat z; mv z a; exec 3<>.dc/scan; echo 'format=tsv keys-only' >&3; cat <&3", "1a\nb\nk1\nk2\nk3\nn\n"},
+		{"ranges by their bounds", `for r in '-/"a b"' '"a b"/k2' 'k2/-' '-/"-"' 'k2' '"a"b/c'; do (exec 3<>.dc/scan; echo "range=$r keys-only format=tsv" >&3; cat <&3) 2>&1 | xargs; done`, "a\nb k1\nk2 k3 n\n\ncat: -: Invalid argument\ncat: -: Invalid argument\n"},
+		{"a page and the next", `ask() { (exec 3<>.dc/scan; echo "limit=4 resume $1" >&3; cat <&3); }; more=$(ask | jq -r '.resume // empty'); echo $more; ask "$more" | jq -r .key`, "after=\"k2\"\nk3\nn\n"},
+		{"a txn of any bytes", `exec 3<>.dc/txn; echo '{"base64":true,"if":[{"key":"/w==","absent":true}],"do":[{"put":"/w==","value":"gAA="},{"add":"/g=="}]}' >&3; jq -c .values <&3; od -An -tx1 $'\xff'`, "{\"/g==\":\"1\"}\n 80 00\n"},
 		{"a column is no boundary", "echo split a/b > .dc/ctl; head -n1 ../../.dc/errors | grep -o 'kv.split.*'", "bash: line 2: echo: write error: Invalid argument\nkv.split t/a/b: a row and its columns stay in one range: split at a row, like a (usage: split KEY)\n"},
 	}
 	for _, tt := range tests {

@@ -2,7 +2,9 @@ package kvfs
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"encoding/base64"
 	"encoding/json"
 
 	"missingos/fs/synth"
@@ -20,7 +22,8 @@ type jsonTxn struct {
 	Do   []jsonAction    `json:"do"`
 	Else []jsonAction    `json:"else"`
 
-	Fence *string `json:"fence"`
+	Fence  *string `json:"fence"`
+	Base64 bool    `json:"base64"` // all keys and values are
 }
 
 type jsonCondition struct {
@@ -46,12 +49,17 @@ type jsonAnswer struct {
 	Values    map[string]string `json:"values,omitempty"`
 }
 
+type txn struct {
+	client.KVTxn
+	base64 bool // it was written so, and the keys of its answer are
+}
+
 // parseTxn reads a transaction, and the fence it is under; the zero one for none.
-func parseTxn(request []byte) (client.KVTxn, dc.Fence, error) {
+func parseTxn(request []byte) (txn, dc.Fence, error) {
 	dec := json.NewDecoder(bytes.NewReader(request))
 	dec.DisallowUnknownFields()
 	var j jsonTxn
-	var x client.KVTxn
+	var x txn
 	var f dc.Fence
 	if err := dec.Decode(&j); err != nil {
 		return x, f, dc.Errorf(dc.Invalid, "kv.txn", "", "not a transaction in JSON: %w", err)
@@ -75,8 +83,37 @@ func parseTxn(request []byte) (client.KVTxn, dc.Fence, error) {
 	if x.Then, err = parseActions(j.Do); err != nil {
 		return x, f, err
 	}
-	x.Else, err = parseActions(j.Else)
+	if x.Else, err = parseActions(j.Else); err == nil && j.Base64 {
+		err = decodeTxn(&x)
+	}
 	return x, f, err
+}
+
+// decodeTxn takes a transaction's keys and values for base64.
+func decodeTxn(x *txn) (err error) {
+	x.base64 = true
+	decode := func(key *string, values ...*[]byte) {
+		b, bad := base64.StdEncoding.DecodeString(*key)
+		*key, err = string(b), cmp.Or(err, bad)
+		for _, v := range values {
+			if *v != nil {
+				*v, bad = base64.StdEncoding.AppendDecode([]byte{}, *v)
+				err = cmp.Or(err, bad)
+			}
+		}
+	}
+	for i := range x.If {
+		decode(&x.If[i].Key, &x.If[i].Value)
+	}
+	for _, actions := range [][]client.KVAction{x.Then, x.Else} {
+		for i := range actions {
+			decode(&actions[i].Key, &actions[i].Put, &actions[i].Append)
+		}
+	}
+	if err != nil {
+		return dc.Errorf(dc.Invalid, "kv.txn", "", "a key or value: %w", err)
+	}
+	return nil
 }
 
 func parseActions(in []jsonAction) ([]client.KVAction, error) {
@@ -129,7 +166,7 @@ func txnSpec(s Store, t client.Descriptor) synth.CloneSpec {
 			if !fence.IsZero() {
 				ctx = dc.WithFence(ctx, fence)
 			}
-			res, err := s.Txn(ctx, t, x)
+			res, err := s.Txn(ctx, t, x.KVTxn)
 			if err != nil {
 				return nil, err
 			}
@@ -137,6 +174,9 @@ func txnSpec(s Store, t client.Descriptor) synth.CloneSpec {
 			for _, v := range res.Values {
 				if a.Values == nil {
 					a.Values = map[string]string{}
+				}
+				if x.base64 {
+					v.Key = base64.StdEncoding.EncodeToString([]byte(v.Key))
 				}
 				a.Values[v.Key] = string(bytes.TrimSpace(v.Value))
 			}

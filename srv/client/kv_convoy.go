@@ -35,8 +35,9 @@ func convoyKeyOf(ctx context.Context, t Descriptor, g dc.GroupID) convoyKey {
 
 // convoys gathers questions Q, which have answers A.
 type convoys[Q, A any] struct {
-	// send asks many at once. An answer that is nil or missing means that nothing was done about that question, which must be asked alone.
-	send    func(ctx context.Context, key convoyKey, all []Q) ([]*A, error)
+	// send asks many at once. For each attempt it takes the questions anew: where a caller has left there is the zero Q, about which nothing must be done.
+	// An answer that is nil or missing means that nothing was done about that question, which must be asked alone.
+	send    func(ctx context.Context, key convoyKey, questions func() []Q) ([]*A, error)
 	changes bool
 
 	mu    sync.Mutex
@@ -49,20 +50,24 @@ type road[Q, A any] struct {
 }
 
 type convoy[Q, A any] struct {
-	questions []Q
+	// Guarded by the convoys' mu.
+	questions []Q // by seat
 	bytes     int
-	done      chan struct{} // closed when the rest is set
-	answers   []*A
-	err       error
+	aboard    int                // callers that have not left
+	stop      context.CancelFunc // of its call, once that is under way
+
+	done    chan struct{} // closed when the rest is set
+	answers []*A
+	err     error
 }
 
-// ask gets a question answered, with others if calls are under way, else by alone. A caller whose ctx ends leaves; its question is still asked.
+// ask gets a question answered, with others if calls are under way, else by alone.
 func (c *convoys[Q, A]) ask(ctx context.Context, cl *Client, key convoyKey, q Q, bytes int, alone func() (*A, error)) (*A, error) {
 	v, seat := c.board(key, q, bytes)
 	if v == nil {
 		defer func() {
 			if next := c.next(key); next != nil {
-				go c.drive(key, next) // each of its calls has a deadline
+				go c.drive(key, next) // it ends when the last who waits for it has an answer or has left
 			}
 		}()
 		return alone()
@@ -70,6 +75,7 @@ func (c *convoys[Q, A]) ask(ctx context.Context, cl *Client, key convoyKey, q Q,
 	select {
 	case <-v.done:
 	case <-ctx.Done():
+		c.leave(v, seat)
 		return nil, cl.gaveUp(ctx, key.group, c.changes, nil, ctx.Err())
 	}
 	if v.err != nil {
@@ -100,8 +106,19 @@ func (c *convoys[Q, A]) board(key convoyKey, q Q, bytes int) (v *convoy[Q, A], s
 		v = &convoy[Q, A]{done: make(chan struct{})}
 		r.waiting = append(r.waiting, v)
 	}
-	v.questions, v.bytes = append(v.questions, q), v.bytes+bytes
+	v.questions, v.bytes, v.aboard = append(v.questions, q), v.bytes+bytes, v.aboard+1
 	return v, len(v.questions) - 1
+}
+
+// leave takes a question out of the attempts to come: a put must not be sent when its caller has long gone on to the next. Its seat stays, so that answers
+// fit whichever attempt was applied.
+func (c *convoys[Q, A]) leave(v *convoy[Q, A], seat int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var none Q
+	if v.questions[seat], v.aboard = none, v.aboard-1; v.aboard == 0 && v.stop != nil {
+		v.stop()
+	}
 }
 
 // next gives the convoy that takes the place of a call that has ended, if one waits.
@@ -109,45 +126,38 @@ func (c *convoys[Q, A]) next(key convoyKey) *convoy[Q, A] {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	r := c.roads[key]
-	if len(r.waiting) == 0 {
-		if r.underWay--; r.underWay == 0 {
-			delete(c.roads, key)
+	for len(r.waiting) > 0 {
+		v := r.waiting[0]
+		if r.waiting = slices.Delete(r.waiting, 0, 1); v.aboard > 0 {
+			return v
 		}
-		return nil
 	}
-	v := r.waiting[0]
-	r.waiting = slices.Delete(r.waiting, 0, 1)
-	return v
+	if r.underWay--; r.underWay == 0 {
+		delete(c.roads, key)
+	}
+	return nil
 }
 
 func (c *convoys[Q, A]) drive(key convoyKey, v *convoy[Q, A]) {
-	ctx := dc.WithPrincipal(context.Background(), dc.Principal{UID: key.uid, GID: key.gid, Job: key.job})
 	for ; v != nil; v = c.next(key) {
-		v.answers, v.err = c.send(ctx, key, v.questions)
-		if v.err != nil && dc.KindOf(v.err) == dc.Unavailable {
-			c.turnBack(key, v.err)
-		}
+		ctx, stop := context.WithCancel(dc.WithPrincipal(context.Background(), dc.Principal{UID: key.uid, GID: key.gid, Job: key.job}))
+		v.answers, v.err = c.send(ctx, key, func() []Q {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			if v.stop = stop; v.aboard == 0 {
+				stop()
+			}
+			return slices.Clone(v.questions)
+		})
+		stop()
 		close(v.done)
 		runtime.Gosched() // those who have their answer mostly ask again at once
 	}
 }
 
-// turnBack ends the convoys that wait for a group which has not answered in time. Most of their callers have left; sent one after the other they would
-// pile up, and change rows long after anybody has asked for it.
-func (c *convoys[Q, A]) turnBack(key convoyKey, err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	r := c.roads[key]
-	for _, v := range r.waiting {
-		v.err = err
-		close(v.done)
-	}
-	r.waiting = nil
-}
-
-func (k *KV) sendGets(ctx context.Context, key convoyKey, keys [][]byte) ([]*dcpb.KVGetReply, error) {
+func (k *KV) sendGets(ctx context.Context, key convoyKey, keys func() [][]byte) ([]*dcpb.KVGetReply, error) {
 	reply, err := kvCall(ctx, k.c.Query, key.group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVGetsReply, error) {
-		return c.Gets(ctx, &dcpb.KVGetsRequest{Header: h, Table: key.table, Keys: keys, Values: key.values})
+		return c.Gets(ctx, &dcpb.KVGetsRequest{Header: h, Table: key.table, Keys: keys(), Values: key.values})
 	})
 	for i, r := range reply.GetRows() {
 		if r.Row == nil && !r.Absent {
@@ -157,9 +167,15 @@ func (k *KV) sendGets(ctx context.Context, key convoyKey, keys [][]byte) ([]*dcp
 	return reply.GetRows(), err
 }
 
-func (k *KV) sendPuts(ctx context.Context, key convoyKey, puts []*command.KVPut) ([]*KVRow, error) {
+func (k *KV) sendPuts(ctx context.Context, key convoyKey, puts func() []*command.KVPut) ([]*KVRow, error) {
 	res, err := kvCall(ctx, k.c.Mutate, key.group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*command.KVResult, error) {
-		return c.Puts(ctx, &dcpb.KVPutsRequest{Header: h, Puts: &command.KVPuts{Table: key.table, Puts: puts}})
+		all := puts()
+		for i, p := range all {
+			if p == nil { // without a key it is refused
+				all[i] = &command.KVPut{Owner: &command.KVOwner{Uid: key.uid, Gid: key.gid}}
+			}
+		}
+		return c.Puts(ctx, &dcpb.KVPutsRequest{Header: h, Puts: &command.KVPuts{Table: key.table, Puts: all}})
 	})
 	rows := make([]*KVRow, len(res.GetRows()))
 	for i, r := range res.GetRows() {

@@ -35,31 +35,55 @@ func (k *KV) kvRange(g *dcpb.KVRangeInfo) KVRange {
 }
 
 // Split divides the range that a route is in: from it on is a range of its own. It answers dc.Exists where a person has had one begin already,
-// dc.Invalid for the key of a column, dc.Unsupported while a node of the cluster is too old.
+// dc.Invalid for the key of a column, dc.Unsupported while a node of the cluster is too old, dc.Again if the range moves for longer than there is time.
 func (k *KV) Split(ctx context.Context, t Descriptor, route string) error {
-	return k.routed(ctx, t, func(l *kvLayout) error {
-		_, err := kvCall(ctx, k.c.Mutate, l.runs[l.runAt(route)].group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-			return c.Split(ctx, &dcpb.KVSplitRequest{Header: h, Table: t.ID, Key: []byte(route)})
-		})
-		return err
-	})
+	return k.reshape(ctx, t, route, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
+		return c.Split(ctx, &dcpb.KVSplitRequest{Header: h, Table: t.ID, Key: []byte(route)})
+	}, nil)
 }
 
 // Merge joins the range that begins at a route to the one before, in whose group it is moved first, as by [KV.Move]; dc.Invalid if none begins there.
 func (k *KV) Merge(ctx context.Context, t Descriptor, route string) error {
-	return k.routed(ctx, t, func(l *kvLayout) error {
-		i := l.runAt(route)
-		if i > 0 && l.runs[i].start == route {
+	return k.reshape(ctx, t, route, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
+		return c.Merge(ctx, &dcpb.KVSplitRequest{Header: h, Table: t.ID, Key: []byte(route)})
+	}, func(ranges []*dcpb.KVRangeInfo, i int) dc.GroupID {
+		if i > 0 && string(ranges[i].Start) == route {
 			i--
-			if err := k.move(ctx, t, route, l.runs[i].group); err != nil {
-				return err
+		}
+		return dc.GroupID(ranges[i].Group)
+	})
+}
+
+// reshape makes a call to the group of the range that a route is in, once that does not move. If there is a where, the range goes there first.
+func (k *KV) reshape(ctx context.Context, t Descriptor, route string, call kvChange, where func(ranges []*dcpb.KVRangeInfo, i int) dc.GroupID) error {
+	ctx, cancel := withDefaultDeadline(ctx)
+	defer cancel()
+	for {
+		_, ranges, err := k.census(ctx, t)
+		if err != nil {
+			return k.named(ctx, t, err)
+		}
+		i := rangeAt(ranges, route)
+		g := dc.GroupID(ranges[i].Group)
+		if where != nil && where(ranges, i) != g {
+			g = where(ranges, i)
+			err = k.move(ctx, t, route, g)
+		}
+		if err == nil {
+			_, err = kvCall(ctx, k.c.Mutate, g, call)
+		}
+		if wrongEpoch(err) {
+			if err = inTime(ctx, "kv.ctl", "the range is being moved; ask again, or see .dc/top"); err == nil {
+				_ = sleep(ctx, 2*firstBackoff)
+				continue
 			}
 		}
-		_, err := kvCall(ctx, k.c.Mutate, l.runs[i].group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-			return c.Merge(ctx, &dcpb.KVSplitRequest{Header: h, Table: t.ID, Key: []byte(route)})
-		})
-		return err
-	})
+		return k.named(ctx, t, err)
+	}
+}
+
+func rangeAt(ranges []*dcpb.KVRangeInfo, route string) int {
+	return slices.IndexFunc(ranges, func(g *dcpb.KVRangeInfo) bool { return len(g.End) == 0 || route < string(g.End) })
 }
 
 // moveMargin is how long before its deadline a call that waits for a move gives up, so that it can say why.
@@ -79,7 +103,7 @@ func (k *KV) move(ctx context.Context, t Descriptor, route string, to dc.GroupID
 		if err != nil {
 			return err
 		}
-		in := ranges[slices.IndexFunc(ranges, func(g *dcpb.KVRangeInfo) bool { return len(g.End) == 0 || route < string(g.End) })]
+		in := ranges[rangeAt(ranges, route)]
 		if dc.GroupID(in.Group) == to {
 			return nil
 		}
@@ -132,14 +156,12 @@ func (k *KV) Group(ctx context.Context, name string) (dc.GroupID, error) {
 	if err != nil || name != dc.KindKV+"/"+strconv.FormatUint(n, 10) {
 		return 0, dc.Errorf(dc.Invalid, "kv.move", name, "a group is named like kv/1 or g7")
 	}
+	if _, err := k.wholeGroups(ctx, int(n)+1); err != nil {
+		return 0, err
+	}
 	g, err := k.c.Group(name)
 	if err != nil {
-		if _, err := k.wholeGroups(ctx, int(n)+1); err != nil {
-			return 0, err
-		}
-		if g, err = k.c.Group(name); err != nil {
-			return 0, dc.Errorf(dc.Invalid, "kv.move", name, "there is no such group: from kv/0 on there is one for each node that is up and has room, at most")
-		}
+		return 0, dc.Errorf(dc.Invalid, "kv.move", name, "there is no such group: from kv/0 on there is one for each node that is up and has room, at most")
 	}
 	return g, nil
 }

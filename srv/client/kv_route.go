@@ -221,7 +221,7 @@ func (k *KV) ask(ctx context.Context, t Descriptor, groups []dc.GroupID, said ma
 	return err
 }
 
-// askAll asks about each of some things at once. Of the errors it prefers one that no repair of the layout cures.
+// askAll asks about each of some things at once. Of the errors it prefers one that leaves an outcome unknown, and then one that no repair of the layout cures.
 func askAll[Q, A any](all []Q, ask func(Q) (A, error)) ([]A, error) {
 	answers, errs := make([]A, len(all)), make([]error, len(all))
 	var wg sync.WaitGroup
@@ -233,6 +233,11 @@ func askAll[Q, A any](all []Q, ask func(Q) (A, error)) ([]A, error) {
 		}
 	}
 	wg.Wait()
+	for _, err := range errs {
+		if err != nil && (dc.KindOf(err) == dc.Unavailable || dc.KindOf(err) == dc.Interrupted) {
+			return answers, err
+		}
+	}
 	return answers, cmp.Or(cmp.Or(slices.DeleteFunc(slices.Clone(errs), wrongEpoch)...), cmp.Or(errs...))
 }
 
@@ -300,14 +305,21 @@ func (k *KV) atHome(ctx context.Context, t Descriptor, call kvChange) error {
 
 type kvChange = func(context.Context, dcpb.KVClient, *dcpb.Header) (*dcpb.KVChangeReply, error)
 
-// census gives what all groups have of a table, at moments at which their ranges made the whole table, each route once.
+// census gives what a table's home and the groups with its ranges have of it, at moments at which those made the whole table, each route once.
 func (k *KV) census(ctx context.Context, t Descriptor) (said map[dc.GroupID]*dcpb.KVStatReply, ranges []*dcpb.KVRangeInfo, err error) {
-	for d := (detour{}); err == nil; err = d.again(ctx, errors.New("a range is moving between groups")) {
-		said = map[dc.GroupID]*dcpb.KVStatReply{}
-		if err = k.ask(ctx, t, []dc.GroupID{t.Group}, said); err != nil {
+	var l *kvLayout
+	for d := (detour{}); err == nil; err = d.again(ctx, errors.New("a range is moving, or its group does not answer")) {
+		if l, err = k.layout(ctx, t, l); err != nil {
 			break
 		}
-		if err = k.ask(ctx, t, membersOf(said[t.Group]), said); err != nil {
+		groups := []dc.GroupID{t.Group}
+		for _, s := range sharesOf(l.runs) {
+			if s.group != t.Group {
+				groups = append(groups, s.group)
+			}
+		}
+		said = map[dc.GroupID]*dcpb.KVStatReply{}
+		if err = k.ask(ctx, t, groups, said); err != nil {
 			break
 		}
 		if ranges = claimsOf(t.Group, said); tiles(ranges) {

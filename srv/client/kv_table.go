@@ -16,7 +16,7 @@ const kindTable = "table"
 // KVStat is how a table stands. Each group's figures are linearizable; those of different groups are not of one moment.
 type KVStat struct {
 	Rows, Bytes uint64
-	// Revision is at or after every change that was acknowledged before. Of a table with history, no change will come at it or before.
+	// Revision is at or after every change that was acknowledged before. Of a table with history or versions, no change will come at it or before.
 	Revision dc.Revision
 	ModTime  time.Time
 	TTL      time.Duration // of rows that are made or replaced; 0: for ever
@@ -104,6 +104,9 @@ func (k *KV) bringHome(ctx context.Context, t Descriptor) error {
 			err = k.Move(ctx, t, g.Start, t.Group)
 		}
 	}
+	if errors.Is(err, dc.Again) {
+		return dc.Errorf(dc.Again, "kv.drop", t.Name, "its ranges are being gathered, to be sure that it is empty: repeat rmdir, or `echo drop > .dc/ctl`")
+	}
 	return err
 }
 
@@ -178,7 +181,7 @@ func (k *KV) TableStat(ctx context.Context, t Descriptor) (st KVStat, err error)
 		if said, ranges, err = k.census(ctx, t); err != nil {
 			break
 		}
-		if st = k.statOf(t, said, ranges); st.History == 0 {
+		if st = k.statOf(t, said, ranges); st.History == 0 && st.Settings.Versions <= 1 {
 			break
 		}
 		var behind []kvRun

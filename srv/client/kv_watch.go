@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -16,6 +17,7 @@ type KVWatch struct {
 	After, Prefix string
 
 	checked bool // all groups have come to the revision before From
+	lifted  time.Time
 }
 
 // Changes gives the next changes by revision and key, and moves w past them. It waits up to two seconds for one. dc.Stale if they are not kept.
@@ -25,7 +27,9 @@ type KVWatch struct {
 func (k *KV) Changes(ctx context.Context, t Descriptor, w *KVWatch) (changes []KVPair, err error) {
 	if !w.checked {
 		st, err := k.TableStat(ctx, t)
-		if err == nil && w.From > st.Revision+1 {
+		if err == nil && st.History == 0 {
+			err = dc.Errorf(dc.Stale, "kv.watch", t.Name, dc.TableHasNoHistory)
+		} else if err == nil && w.From > st.Revision+1 {
 			err = notCome("kv.watch", t, w.From-1, st)
 		}
 		if err != nil {
@@ -44,22 +48,49 @@ func (k *KV) Changes(ctx context.Context, t Descriptor, w *KVWatch) (changes []K
 		if err != nil {
 			return err
 		}
-		others, err := askAll(slices.Delete(shares, first, first+1), func(s kvShare) (*dcpb.KVChangesReply, error) {
-			other, err := ask(ctx, s, true)
-			if err != nil || len(other.After) > 0 || other.From > lastRevision(reply) || len(reply.Changes) == 0 && len(reply.After) == 0 {
-				return other, err
-			}
-			if err := k.advance(ctx, t, []kvShare{s}, dc.Revision(lastRevision(reply))); err != nil {
-				return nil, err
+		replies, err := askAll(shares, func(s kvShare) (*dcpb.KVChangesReply, error) {
+			if s.group == shares[first].group {
+				return reply, nil
 			}
 			return ask(ctx, s, true)
 		})
+		if err != nil {
+			return err
+		}
+		if to := w.liftTo(replies); to != 0 {
+			replies, err = askAll(shares, func(s kvShare) (*dcpb.KVChangesReply, error) {
+				r := replies[slices.IndexFunc(shares, func(o kvShare) bool { return o.group == s.group })]
+				if len(r.After) > 0 || lastRevision(r) >= to {
+					return r, nil
+				}
+				if err := k.advance(ctx, t, []kvShare{s}, dc.Revision(to)); err != nil {
+					return nil, err
+				}
+				return ask(ctx, s, true)
+			})
+		}
 		if err == nil {
-			changes = w.take(append(others, reply))
+			changes = w.take(replies)
 		}
 		return err
 	})
 	return changes, err
+}
+
+// liftEvery is how often groups are lifted while there is nothing to give. A position that stayed behind with an idle group would fall out of the others' history.
+const liftEvery = time.Second
+
+// liftTo gives the revision that groups are to be lifted to; 0: they need not be.
+func (w *KVWatch) liftTo(replies []*dcpb.KVChangesReply) (to uint64) {
+	news := time.Since(w.lifted) >= liftEvery
+	for _, r := range replies {
+		to, news = max(to, lastRevision(r)), news || len(r.Changes) > 0 || len(r.After) > 0
+	}
+	if !news {
+		return 0
+	}
+	w.lifted = time.Now()
+	return to
 }
 
 // lastRevision is the one that all groups must have come to for all of a reply to be given.

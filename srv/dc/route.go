@@ -54,5 +54,8 @@ func CompareKeys(a, b []byte) int {
 	return int(a[n]) - int(b[n])
 }
 
-// TableHasRows says why rmdir does not drop a table.
-const TableHasRows = "the table has rows; `echo drop > .dc/ctl` in it drops it with them"
+// Reasons that the groups of a table and their client both give.
+const (
+	TableHasRows      = "the table has rows; `echo drop > .dc/ctl` in it drops it with them"
+	TableHasNoHistory = "the table keeps no history; its owner can: echo history 1h > .dc/ctl"
+)

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -64,6 +65,9 @@ func (t *term) plan(ctx context.Context, table uint64) (againMs int64, err error
 
 // reshape makes the one change that a survey calls for, if any, and tells when to look again if nobody uses the table.
 func (t *term) reshape(ctx context.Context, table uint64, v *survey) (againMs int64, err error) {
+	if wait := t.mover.restAfterFailure(table); wait > 0 {
+		return t.in(wait), nil
+	}
 	if (v.hot() || v.heavy()) && t.cfg.Peers != nil {
 		if !v.still() {
 			return t.in(loadWindow), nil
@@ -91,7 +95,7 @@ func (t *term) shed(ctx context.Context, table uint64, v *survey) (did bool, err
 	if whole, err = t.cfg.Peers.Groups(ctx, v.groups()+1); err != nil || len(whole.Groups) == 0 {
 		return whole.GetComing(), err
 	}
-	turn := int(table % uint64(len(whole.Groups))) // so that not all tables go to the same one first
+	turn := rand.N(len(whole.Groups)) // so that not all tables, nor all tries, go to the same one
 	groups := slices.Concat(whole.Groups[turn:], whole.Groups[:turn])
 	var g *dcpb.KVRangeInfo
 	var target uint64

@@ -20,11 +20,12 @@ import (
 // meanwhile, and copies that again until little is left; only for that rest do writers wait. Keeping the notes in the state would let a new leader go
 // on, at the price of one more record for every write; instead it calls the move off, and whoever wanted it asks again.
 const (
-	moveWait     = time.Second     // after which a request to move is answered "try again"
-	frozenAtMost = 2 * time.Second // then the move is called off
-	catchUps     = 8               // rounds of copying what was written during the last, at most
-	fewKeys      = 256             // that are left for when the range is frozen
-	maxTrail     = 64 * dc.MiB     // of keys that were written and not copied yet; then the move is called off
+	moveWait     = time.Second      // after which a request to move is answered "try again"
+	frozenAtMost = 2 * time.Second  // then the move is called off
+	catchUps     = 8                // rounds of copying what was written during the last, at most
+	fewKeys      = 256              // that are left for when the range is frozen
+	longestRest  = 10 * time.Minute // after moves that failed
+	maxTrail     = 64 * dc.MiB      // of keys that were written and not copied yet; then the move is called off
 )
 
 // A move is one that was asked for.
@@ -44,6 +45,13 @@ type mover struct {
 	mu      sync.Mutex
 	current *move
 	trail   *trail
+	failed  map[uint64]failure // by table, since its last move that succeeded
+}
+
+// A failure is when a move failed, and how long the leader then leaves the table's ranges where they are: each try may copy a whole range.
+type failure struct {
+	at   time.Time
+	rest time.Duration
 }
 
 // A trail is what was written to a leaving range and has not been copied since.
@@ -101,8 +109,20 @@ func (v *mover) ask(m *move) *move {
 func (v *mover) end() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+	if m := v.current; m.err == nil {
+		delete(v.failed, m.table)
+	} else if !slices.Contains([]dc.Kind{dc.Invalid, dc.NotFound, dc.WrongEpoch}, dc.KindOf(m.err)) {
+		v.failed[m.table] = failure{time.Now(), min(max(2*v.failed[m.table].rest, loadWindow), longestRest)}
+	}
 	close(v.current.done)
 	v.current, v.trail = nil, nil
+}
+
+func (v *mover) restAfterFailure(table uint64) time.Duration {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	f := v.failed[table]
+	return time.Until(f.at.Add(f.rest))
 }
 
 // runMoves does the moves that are asked for until ctx ends, each after the one before is finished, whoever began that.

@@ -300,3 +300,101 @@ func TestPutsInAConvoy(t *testing.T) {
 		}
 	})
 }
+
+func TestAPutWhoseCallerHasLeftIsNotSent(t *testing.T) {
+	inWorld(t, 1, func(s spread) {
+		s.must(s.put("k", "first"))
+		s.w.Groups[0].Resign()
+		var wg sync.WaitGroup
+		put := func(key, value string, patience time.Duration, want error) {
+			wg.Go(func() {
+				ctx, cancel := context.WithTimeout(s.ctx, patience)
+				defer cancel()
+				if _, err := s.Put(ctx, s.table, key, client.KVPut{Data: []byte(value)}); !errors.Is(err, want) {
+					s.Errorf("put %s: %v, want %v", key, err, want)
+				}
+			})
+			time.Sleep(100 * time.Millisecond)
+		}
+		put("a", "", time.Second, dc.Unavailable)
+		put("b", "", time.Second, dc.Unavailable)
+		put("k", "given up", 2*time.Second, dc.Unavailable) // in a convoy that is under way then
+		put("patient", "x", 9*time.Second, nil)
+		time.Sleep(3 * time.Second)
+		s.w.Groups[0].Lead()
+		wg.Wait()
+		if got := s.get("k", 0) + " " + s.get("patient", 0); got != "first x" {
+			s.Errorf("the rows are %s", got)
+		}
+	})
+}
+
+func TestAWatchOfNothingKeepsUpWithABusyGroup(t *testing.T) {
+	inWorld(t, 2, func(s spread) {
+		s.must(s.SetTableHistory(s.ctx, s.table, time.Minute), s.Split(s.ctx, s.table, "m"), s.Spread(s.ctx, s.table))
+		w := &client.KVWatch{From: s.stat().Revision + 1, Prefix: "config"}
+		for range 100 {
+			_, err := s.Changes(s.ctx, s.table, w)
+			s.must(err, s.put("z", "x"))
+		}
+	})
+}
+
+func TestAWatchThatIsBehindIgnoresARangeThatIsArriving(t *testing.T) {
+	const rows = 20_000
+	inWorld(t, 2, func(s spread) {
+		s.must(s.SetTableHistory(s.ctx, s.table, time.Hour), s.Split(s.ctx, s.table, "m"), s.Spread(s.ctx, s.table), s.Split(s.ctx, s.table, "b"))
+		w := &client.KVWatch{From: s.stat().Revision + 1}
+		s.must(s.put("a", "x"))
+		_, err := s.Changes(s.ctx, s.table, w)
+		for from := 0; from < rows && err == nil; from += 500 {
+			var batch []client.KVPair
+			for i := range 500 {
+				batch = append(batch, client.KVPair{Key: rowName(from + i)})
+			}
+			_, err = s.Load(s.ctx, s.table, batch)
+		}
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		wg.Go(func() { _ = s.AskMove(s.ctx, s.table.ID, []byte("b"), home, home+1) })
+		for len(s.w.Records("c")) < rows+6000 && err == nil { // more than a page has come
+			time.Sleep(4 * time.Millisecond)
+		}
+		for n := 0; n < rows; {
+			changes, failed := s.Changes(s.ctx, s.table, w)
+			s.must(err, failed)
+			n += len(changes)
+		}
+	})
+}
+
+func TestVersionsAreReadAtTheRevisionOfAnotherGroup(t *testing.T) {
+	inWorld(t, 2, func(s spread) {
+		s.must(s.Configure(s.ctx, s.table, client.KVSettings{Versions: 2}), s.Split(s.ctx, s.table, "m"), s.Spread(s.ctx, s.table), s.put("a", "1"), s.put("z", "2"))
+		at := s.stat().Revision
+		if s.must(s.put("a", "3")); s.get("a", at) != "1" {
+			s.Errorf("as of %d: %s", at, s.get("a", at))
+		}
+	})
+}
+
+func TestAGroupThatHasNoRangeAnyMoreIsNotNeeded(t *testing.T) {
+	inWorld(t, 2, func(s spread) {
+		s.must(s.Move(s.ctx, s.table, "", home+1), s.put("a", "1"), s.Move(s.ctx, s.table, "", home))
+		s.w.Groups[1].Resign()
+		if s.KV = s.w.Client(); s.stat().Rows != 1 {
+			s.Errorf("%+v", s.stat())
+		}
+	})
+}
+
+func TestAMergeThatIsRefusedMovesNothing(t *testing.T) {
+	inWorld(t, 2, func(s spread) {
+		s.must(s.Split(s.ctx, s.table, "m"), s.Spread(s.ctx, s.table))
+		other := s.w.Client()
+		s.must(other.Move(s.ctx, s.table, "", home+1), other.Merge(s.ctx, s.table, "m"))
+		if err := s.Merge(s.ctx, s.table, "m"); !errors.Is(err, dc.Invalid) || s.stat().Ranges[0].Group != home+1 {
+			s.Errorf("%v; %+v", err, s.stat().Ranges)
+		}
+	})
+}

@@ -1,10 +1,12 @@
 package kv
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
@@ -111,7 +113,7 @@ func (t *term) in(d time.Duration) int64 { return t.r.Clock() + d.Milliseconds()
 
 // lead does the chores of a group while this node leads it.
 func (s *Service) lead(ctx context.Context, r replica.Replica) {
-	t := &term{Service: s, r: r, mover: mover{asked: make(chan *move, 1), left: make(chan struct{}, 1)}, traffic: traffic{tables: map[uint64]*tableTraffic{}}, stuck: map[stuckRange]uint64{}}
+	t := &term{Service: s, r: r, mover: mover{asked: make(chan *move, 1), left: make(chan struct{}, 1), failed: map[uint64]failure{}}, traffic: traffic{tables: map[uint64]*tableTraffic{}}, stuck: map[stuckRange]uint64{}}
 	t.sweeps, t.purges, t.tells = newChore("sweep", t.sweep), newChore("purge", t.purge), newChore("tell members", t.tellMembers)
 	t.plans, t.expiries, t.intents = newChore("split, merge and move", t.plan), newChore("expire", t.expire), newChore("finish renames", t.settleOld)
 	census := newChore("look for work", t.census)
@@ -259,21 +261,28 @@ func (t *term) tellMembers(ctx context.Context, table uint64) (int64, error) {
 	return 0, t.tell(ctx, t.r, table, 0)
 }
 
-// settleOld finishes the oldest rename between groups, once the request that began it has had its time.
-func (t *term) settleOld(ctx context.Context, _ uint64) (int64, error) {
-	var oldest *command.KVLend
-	err := t.r.Local(func(rd storage.Reader) error {
-		for oldest = range kv.Intents(rd) {
-			break
+// settleOld finishes the renames between groups whose requests have had their time. A target that does not answer holds up only those to itself.
+func (t *term) settleOld(ctx context.Context, _ uint64) (next int64, err error) {
+	old := map[uint64][]*command.KVLend{} // by target
+	err = t.r.Local(func(rd storage.Reader) error {
+		for intent := range kv.Intents(rd) {
+			if next = intent.MadeMs + lendPatience.Milliseconds(); next > t.r.Clock() {
+				break
+			}
+			old[intent.Target] = append(old[intent.Target], intent)
 		}
 		return nil
 	})
-	if err != nil || oldest == nil {
-		return 0, err
+	var all errgroup.Group
+	for _, intents := range old {
+		all.Go(func() error {
+			for _, intent := range intents {
+				if _, err := t.deliver(ctx, t.r, intent); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
 	}
-	due := oldest.MadeMs + lendPatience.Milliseconds()
-	if due <= t.r.Clock() {
-		_, err = t.deliver(ctx, t.r, oldest)
-	}
-	return due, err
+	return next, cmp.Or(err, all.Wait())
 }

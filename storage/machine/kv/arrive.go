@@ -32,7 +32,7 @@ func (s *stage) arrive(m *command.KVMove) error {
 	case gap.State != command.KVRange_AWAY || len(gap.End) > 0 && (len(m.End) == 0 || bytes.Compare(m.End, gap.End) > 0):
 		return dc.Errorf(dc.Again, opMove, "", "the target still removes what it once had of the range")
 	}
-	if err := s.roomForRanges(opMove, 2); err != nil {
+	if err := s.roomForRanges(opMove, nil, 2); err != nil {
 		return err
 	}
 	if s.Record.Ranges == 1 { // the group has nothing of the table, so no part of its history is missing

@@ -126,7 +126,8 @@ func Changes(r storage.Reader, table uint64, from Position, wanted func(key []by
 	if err := kept(r, "kv.watch", table, from.Revision-1); err != nil {
 		return nil, from, false, err
 	}
-	span := storage.Span{Start: append(markKey(dirKey(table, from.After), from.Revision), 0), End: markKey(tablePrefix(table), math.MaxUint64)}
+	next = Position{Revision: loadState(r).Revision + 1} // a range that is arriving may have later marks
+	span := storage.Span{Start: append(markKey(dirKey(table, from.After), from.Revision), 0), End: markKey(tablePrefix(table), next.Revision)}
 	for k, v := range r.Scan(span) {
 		stored, revision := takeMark(k)
 		c, mark := Change{Entry{Key: pathOf(stored)}, revision}, v[len(v)-1]
@@ -140,5 +141,5 @@ func Changes(r storage.Reader, table uint64, from Position, wanted func(key []by
 			return changes, Position{revision, c.Key}, true, nil
 		}
 	}
-	return changes, Position{Revision: loadState(r).Revision + 1}, false, nil
+	return changes, next, false, nil
 }

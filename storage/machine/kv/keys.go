@@ -18,7 +18,7 @@ import (
 //	x<ms><table><path>     when a row is to go (empty); without a path, when history is
 //	h<table><segment>...00<revision>   the KVRow that a change replaced; empty if there was none
 //	c<table><revision><segment>...     the mark of that change: its time and kind
-//	v<table><segment>...00<revision>   the KVRow that was replaced then, in a table with versions
+//	v<table><segment>...00<revision>   the KVRow that was replaced then, in a table with versions; under revision 0 the list of those kept
 //	o                      KVMove, of the range that is leaving
 //	m<group>               the last move from that group that was concluded here
 //	n<id>                  KVLend, an intent

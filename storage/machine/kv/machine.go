@@ -158,15 +158,16 @@ func (s *stage) put(c *command.KVPut) (*command.KVResult, error) {
 }
 
 // puts does each put as if it were a command of its own. Why one is refused is not told, for answers are stored and must stay small: its client asks
-// again, alone. So it does for those that come after the command has replaced as much as one may.
+// again, alone. So it does for those that come after the command has written or replaced as much as one may.
 func (s *stage) puts(c *command.KVPuts) *command.KVResult {
 	res := &command.KVResult{Rows: make([]*command.KVRow, len(c.Puts))}
+	written := 0
 	for i, p := range c.Puts {
-		if res.Rows[i] = (&command.KVRow{}); s.undoBytes+dc.MaxValueBytes > dc.MaxKVUndoBytes {
+		if res.Rows[i] = (&command.KVRow{}); max(s.undoBytes, written)+dc.MaxValueBytes > dc.MaxKVUndoBytes {
 			continue
 		}
 		if one, err := s.put(p); err == nil {
-			res.Rows[i] = one.Row
+			res.Rows[i], written = one.Row, written+int(one.Row.Size)
 			s.flushRows()
 		}
 	}

@@ -22,7 +22,7 @@ func kept(r storage.Reader, op string, table, revision uint64) error {
 	case revision > now:
 		return dc.Errorf(dc.Invalid, op, "", "revision %d has not come: the latest is %d", revision, now)
 	case t.HistoryMs == 0:
-		return dc.Errorf(dc.Stale, op, "", "the table keeps no history; its owner can: echo history 1h > .dc/ctl")
+		return dc.Errorf(dc.Stale, op, "", dc.TableHasNoHistory)
 	case revision < t.Oldest:
 		return dc.Errorf(dc.Stale, op, "", "revision %d is not kept any more: the oldest is %d (history in .dc/ctl)", revision, t.Oldest)
 	}

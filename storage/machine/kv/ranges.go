@@ -40,7 +40,7 @@ func (s *stage) split(c *command.KVSplit) error {
 	case c.Auto && (!s.Record.Auto || left.Joins(c.Key)):
 		return dc.Errorf(dc.Conflict, op, shorten(c.Key), "only a person splits there")
 	}
-	if err := s.roomForRanges(op, 1); err != nil {
+	if err := s.roomForRanges(op, c.Key, 1); err != nil {
 		return err
 	}
 	rows, size := min(int64(c.Rows), max(left.Rows, 0)), min(int64(c.Bytes), max(left.Bytes, 0))
@@ -51,18 +51,19 @@ func (s *stage) split(c *command.KVSplit) error {
 	right := s.divide(left, c.Key)
 	right.Rows, right.Bytes, right.Auto = rows, size, c.Auto
 	left.Rows, left.Bytes = left.Rows-rows, left.Bytes-size
-	if bytes.Compare(c.Key, left.JoinedFrom) <= 0 {
-		right.JoinedFrom, right.JoinedTo = left.JoinedFrom, left.JoinedTo
-	}
-	if bytes.Compare(c.Key, left.JoinedTo) <= 0 {
-		left.JoinedFrom, left.JoinedTo = nil, nil
+	switch {
+	case left.Joins(c.Key): // by a person; what works on either side is to go on working
+		right.JoinedFrom, right.JoinedTo, left.JoinedTo = c.Key, left.JoinedTo, c.Key
+	case bytes.Compare(c.Key, left.JoinedFrom) <= 0:
+		right.JoinedFrom, right.JoinedTo, left.JoinedFrom, left.JoinedTo = left.JoinedFrom, left.JoinedTo, nil, nil
 	}
 	return nil
 }
 
-func (s *stage) roomForRanges(op string, more uint32) error {
+// roomForRanges counts those in this group. Its text is a stored answer, as it was when tables had one group.
+func (s *stage) roomForRanges(op string, key []byte, more uint32) error {
 	if s.Record.Ranges+more > dc.MaxKVRanges {
-		return dc.Errorf(dc.TooLarge, op, "", "a table has at most %d ranges in one group (MaxKVRanges)", dc.MaxKVRanges)
+		return dc.Errorf(dc.TooLarge, op, shorten(key), "a table has at most %d ranges (MaxKVRanges)", dc.MaxKVRanges)
 	}
 	return nil
 }

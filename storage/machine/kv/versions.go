@@ -1,20 +1,28 @@
 package kv
 
 import (
-	"bytes"
 	"math"
 	"slices"
 
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/tuple"
 )
 
 // A table with `versions N` keeps the last values of each row however old they are, under the revision that replaced them, as undo records are.
-// They go with their row.
+// They go with their row. Which there are is listed under revision 0: a scan for them would pass over all that were ever deleted.
 
-// earlier is the span of a row's earlier values of one kind that were replaced after a revision.
-func earlier(kind byte, stored []byte, after uint64) storage.Span {
-	return storage.Span{Start: retag(kind, undoKey(stored, after+1)), End: retag(kind, undoKey(stored, math.MaxUint64))}
+func versionKey(stored []byte, revision uint64) []byte {
+	return retag(rowVersion, undoKey(stored, revision))
+}
+
+// keptVersions gives the revisions that replaced the values which are kept of a row, the oldest first.
+func keptVersions(r storage.Reader, stored []byte) (revisions []uint64) {
+	list, _ := r.Get(versionKey(stored, 0))
+	for n, rest, ok := tuple.TakeUint(list); ok; n, rest, ok = tuple.TakeUint(rest) {
+		revisions = append(revisions, n)
+	}
+	return revisions
 }
 
 // keepVersion comes before a staged row, or its removal, is written.
@@ -23,29 +31,36 @@ func (s *stage) keepVersion(stored []byte, r *command.KVRow) {
 	if !was || r != nil && !r.Dir && r.Revision != s.state.Revision || decodeRow(before).Dir {
 		return
 	}
-	keep := 0
+	all, keep := keptVersions(s.tx, stored), 0
 	if r != nil && !r.Dir && s.Record.Versions > 1 {
-		keep = int(s.Record.Versions) - 1
-		s.store(retag(rowVersion, undoKey(stored, s.state.Revision)), before)
+		all, keep = append(all, s.state.Revision), int(s.Record.Versions)-1
+		s.store(versionKey(stored, s.state.Revision), before)
 	}
-	span := earlier(rowVersion, stored, 0)
-	span.KeysOnly = true
-	var all [][]byte
-	for k := range s.tx.Scan(span) {
-		all = append(all, bytes.Clone(k))
+	var list []byte
+	for i, revision := range all {
+		if i < len(all)-keep {
+			s.erase(versionKey(stored, revision))
+		} else {
+			list = tuple.AppendUint(list, revision)
+		}
 	}
-	for _, k := range all[:max(0, len(all)-keep)] {
-		s.erase(k)
+	if list != nil {
+		s.store(versionKey(stored, 0), list)
+	} else if all != nil {
+		s.erase(versionKey(stored, 0))
 	}
 }
 
 // VersionAt gives what a row was at a revision that its table's history does not reach, if that value is kept; a directory is as it is now. Else nil.
 func VersionAt(r storage.Reader, table uint64, key []byte, at uint64) *command.KVRow {
-	row := Row(r, table, key)
-	for _, v := range r.Scan(earlier(rowVersion, rowKey(table, key), at)) {
-		row = decodeRow(bytes.Clone(v))
-		row.Size = uint64(len(row.Value))
-		break
+	row, stored := Row(r, table, key), rowKey(table, key)
+	for _, replaced := range keptVersions(r, stored) {
+		if replaced > at {
+			v, _ := r.Get(versionKey(stored, replaced))
+			row = decodeRow(v)
+			row.Size = uint64(len(row.Value))
+			break
+		}
 	}
 	if row == nil || !row.Dir && row.Revision > at {
 		return nil
@@ -62,9 +77,7 @@ func Versions(r storage.Reader, table uint64, key []byte) (revisions []uint64) {
 		}
 	}
 	if t.HistoryMs > 0 {
-		span := earlier(rowUndo, stored, t.Oldest)
-		span.Reverse = true
-		for _, v := range r.Scan(span) {
+		for _, v := range r.Scan(storage.Span{Start: undoKey(stored, t.Oldest+1), End: undoKey(stored, math.MaxUint64), Reverse: true}) {
 			if note(v); len(revisions) == maxListedVersions {
 				break
 			}
@@ -73,7 +86,8 @@ func Versions(r storage.Reader, table uint64, key []byte) (revisions []uint64) {
 	now, _ := r.Get(stored)
 	note(now)
 	if t.Versions > 1 {
-		for _, v := range r.Scan(earlier(rowVersion, stored, 0)) {
+		for _, replaced := range keptVersions(r, stored) {
+			v, _ := r.Get(versionKey(stored, replaced))
 			note(v)
 		}
 	}
