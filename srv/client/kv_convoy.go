@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"runtime"
 	"slices"
 	"sync"
 
@@ -65,17 +64,14 @@ type convoy[Q, A any] struct {
 func (c *convoys[Q, A]) ask(ctx context.Context, cl *Client, key convoyKey, q Q, bytes int, alone func() (*A, error)) (*A, error) {
 	v, seat := c.board(key, q, bytes)
 	if v == nil {
-		defer func() {
-			if next := c.next(key); next != nil {
-				go c.drive(key, next) // it ends when the last who waits for it has an answer or has left
-			}
-		}()
+		defer c.next(key)
 		return alone()
 	}
 	select {
 	case <-v.done:
+		c.leave(key, v, seat)
 	case <-ctx.Done():
-		c.leave(v, seat)
+		c.leave(key, v, seat)
 		return nil, cl.gaveUp(ctx, key.group, c.changes, nil, ctx.Err())
 	}
 	if v.err != nil {
@@ -112,47 +108,46 @@ func (c *convoys[Q, A]) board(key convoyKey, q Q, bytes int) (v *convoy[Q, A], s
 
 // leave takes a question out of the attempts to come: a put must not be sent when its caller has long gone on to the next. Its seat stays, so that answers
 // fit whichever attempt was applied.
-func (c *convoys[Q, A]) leave(v *convoy[Q, A], seat int) {
+//
+// The last to leave makes way for the next convoy. By then those before it who ask again at once are aboard that, and have not missed it by a moment.
+func (c *convoys[Q, A]) leave(key convoyKey, v *convoy[Q, A], seat int) {
 	c.mu.Lock()
-	defer c.mu.Unlock()
 	var none Q
-	if v.questions[seat], v.aboard = none, v.aboard-1; v.aboard == 0 && v.stop != nil {
+	v.questions[seat], v.aboard = none, v.aboard-1
+	last := v.aboard == 0 && v.stop != nil
+	c.mu.Unlock()
+	if last {
 		v.stop()
+		c.next(key)
 	}
 }
 
-// next gives the convoy that takes the place of a call that has ended, if one waits.
-func (c *convoys[Q, A]) next(key convoyKey) *convoy[Q, A] {
+// next sends a convoy in the place of a call that has ended, if one waits. Its goroutine ends when it has the answers, or nobody is aboard any more.
+func (c *convoys[Q, A]) next(key convoyKey) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	r := c.roads[key]
 	for len(r.waiting) > 0 {
 		v := r.waiting[0]
 		if r.waiting = slices.Delete(r.waiting, 0, 1); v.aboard > 0 {
-			return v
+			var ctx context.Context
+			ctx, v.stop = context.WithCancel(dc.WithPrincipal(context.Background(), dc.Principal{UID: key.uid, GID: key.gid, Job: key.job}))
+			go c.drive(ctx, key, v)
+			return
 		}
 	}
 	if r.underWay--; r.underWay == 0 {
 		delete(c.roads, key)
 	}
-	return nil
 }
 
-func (c *convoys[Q, A]) drive(key convoyKey, v *convoy[Q, A]) {
-	for ; v != nil; v = c.next(key) {
-		ctx, stop := context.WithCancel(dc.WithPrincipal(context.Background(), dc.Principal{UID: key.uid, GID: key.gid, Job: key.job}))
-		v.answers, v.err = c.send(ctx, key, func() []Q {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			if v.stop = stop; v.aboard == 0 {
-				stop()
-			}
-			return slices.Clone(v.questions)
-		})
-		stop()
-		close(v.done)
-		runtime.Gosched() // those who have their answer mostly ask again at once
-	}
+func (c *convoys[Q, A]) drive(ctx context.Context, key convoyKey, v *convoy[Q, A]) {
+	defer close(v.done)
+	v.answers, v.err = c.send(ctx, key, func() []Q {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		return slices.Clone(v.questions)
+	})
 }
 
 func (k *KV) sendGets(ctx context.Context, key convoyKey, keys func() [][]byte) ([]*dcpb.KVGetReply, error) {

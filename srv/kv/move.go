@@ -230,6 +230,7 @@ func (t *term) copyLive(ctx context.Context, m *command.KVMove) error {
 	var after []byte
 	_, err := t.fill(ctx, m, func(rd storage.Reader, c *command.KVMoveStep) bool {
 		c.Records, after = kv.Records(rd, m, after, pageBytes)
+		c.First = true
 		return after != nil
 	})
 	for round, keys := 0, fewKeys+1; err == nil && round < catchUps && keys > fewKeys; round++ {

@@ -2265,6 +2265,7 @@ type KVMoveStep struct {
 	Move          *KVMove                `protobuf:"bytes,2,opt,name=move,proto3" json:"move,omitempty"`
 	Records       []*KVRecord            `protobuf:"bytes,3,rep,name=records,proto3" json:"records,omitempty"` // of FILL
 	Fences        []*KVFence             `protobuf:"bytes,4,rep,name=fences,proto3" json:"fences,omitempty"`   // of FILL
+	First         bool                   `protobuf:"varint,5,opt,name=first,proto3" json:"first,omitempty"`    // of FILL: none of the records has been sent before
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2325,6 +2326,13 @@ func (x *KVMoveStep) GetFences() []*KVFence {
 		return x.Fences
 	}
 	return nil
+}
+
+func (x *KVMoveStep) GetFirst() bool {
+	if x != nil {
+		return x.First
+	}
+	return false
 }
 
 // KVRecord is a stored record of a range, or that it is gone.
@@ -3638,13 +3646,14 @@ const file_kv_proto_rawDesc = "" +
 	"\x05range\x18\b \x01(\v2\x16.dc.command.v1.KVRangeR\x05range\x12\x1a\n" +
 	"\brevision\x18\t \x01(\x04R\brevision\x12\x16\n" +
 	"\x06oldest\x18\n" +
-	" \x01(\x04R\x06oldest\"\xd9\x02\n" +
+	" \x01(\x04R\x06oldest\"\xef\x02\n" +
 	"\n" +
 	"KVMoveStep\x122\n" +
 	"\x04step\x18\x01 \x01(\x0e2\x1e.dc.command.v1.KVMoveStep.StepR\x04step\x12)\n" +
 	"\x04move\x18\x02 \x01(\v2\x15.dc.command.v1.KVMoveR\x04move\x121\n" +
 	"\arecords\x18\x03 \x03(\v2\x17.dc.command.v1.KVRecordR\arecords\x12.\n" +
-	"\x06fences\x18\x04 \x03(\v2\x16.dc.command.v1.KVFenceR\x06fences\"\x88\x01\n" +
+	"\x06fences\x18\x04 \x03(\v2\x16.dc.command.v1.KVFenceR\x06fences\x12\x14\n" +
+	"\x05first\x18\x05 \x01(\bR\x05first\"\x88\x01\n" +
 	"\x04Step\x12\x14\n" +
 	"\x10STEP_UNSPECIFIED\x10\x00\x12\t\n" +
 	"\x05LEAVE\x10\x01\x12\n" +

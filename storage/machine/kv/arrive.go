@@ -69,7 +69,7 @@ func (a applier) fill(c *command.KVMoveStep) (*command.KVResult, error) {
 		return nil, moveOver()
 	}
 	for _, rec := range c.Records {
-		s.file(g, rec)
+		s.file(g, rec, c.First)
 	}
 	for _, f := range c.Fences {
 		s.tx.Fence(dc.Fence{Lock: string(f.Lock), Token: f.Token})
@@ -79,12 +79,16 @@ func (a applier) fill(c *command.KVMoveStep) (*command.KVResult, error) {
 	return &command.KVResult{Move: &command.KVMove{Range: &command.KVRange{Rows: g.Rows, Bytes: g.Bytes}}}, nil
 }
 
-// file stores or removes a record of a range that is not served, with what belongs to it: totals, its place among the expiries, its mark.
-func (s *stage) file(g *Range, rec *command.KVRecord) {
+// file stores or removes a record of a range that is not served, with what belongs to it: totals, its place among the expiries, its mark. first spares the look for
+// what it replaces.
+func (s *stage) file(g *Range, rec *command.KVRecord, first bool) {
 	switch rec.Key[0] {
 	case rowRow:
 		key := pathOf(rec.Key)
-		before, was := s.tx.Get(rec.Key)
+		before, was := []byte(nil), false
+		if !first {
+			before, was = s.tx.Get(rec.Key)
+		}
 		s.reindex(key, g.tally(key, before, was, -1), g.tally(key, rec.Value, !rec.Gone, +1))
 		s.Record.Flat = s.Record.Flat && bytes.IndexByte(key, '/') < 0
 	case rowUndo:
@@ -189,7 +193,7 @@ func (s *stage) purge(c *command.KVPurge) error {
 		}
 	}
 	for _, rec := range gone {
-		s.file(g, rec)
+		s.file(g, rec, false)
 	}
 	if s.amend(g); cursor != nil {
 		g.Cursor = cursor
