@@ -113,8 +113,7 @@ type KV struct {
 // NewKV makes it.
 func NewKV(c *Client, m *Meta) *KV {
 	k := &KV{c: c, meta: m, routes: map[uint64]*kvRoutes{}}
-	k.gets.send, k.gets.roads = k.sendGets, map[convoyKey]*road[[]byte, dcpb.KVGetReply]{}
-	k.puts.send, k.puts.roads, k.puts.changes = k.sendPuts, map[convoyKey]*road[*command.KVPut, KVRow]{}, true
+	k.gets.send, k.puts.send, k.puts.changes = k.sendGets, k.sendPuts, true
 	return k
 }
 
@@ -144,7 +143,7 @@ func (k *KV) GetAt(ctx context.Context, t Descriptor, key string, at dc.Revision
 			reply, err = alone()
 			return err
 		}
-		with := convoyKeyOf(ctx, t, g)
+		with := convoyKeyOf(ctx, t.ID, g)
 		with.values = value
 		if reply, err = k.gets.ask(ctx, k.c, with, []byte(key), len(key), alone); reply.GetAbsent() {
 			return dc.Errorf(dc.NotFound, "kv.get", key, "")
@@ -239,7 +238,7 @@ func (k *KV) Put(ctx context.Context, t Descriptor, key string, p KVPut) (KVRow,
 			row, err = alone()
 			return err
 		}
-		with := convoyKeyOf(ctx, t, g)
+		with := convoyKeyOf(ctx, t.ID, g)
 		row, err = k.puts.ask(ctx, k.c, with, &command.KVPut{
 			Key: []byte(key), How: command.KVHow(p.How), Data: bytes.Clone(p.Data), Offset: uint64(p.Offset), Exclusive: p.Exclusive, // it may outlast this call
 			MustExist: p.MustExist, IfCreated: uint64(p.IfCreated), Owner: &command.KVOwner{Uid: with.uid, Gid: with.gid, Mode: p.Mode & 0o7777},
@@ -385,4 +384,35 @@ func kvActions(in []KVAction) []*dcpb.KVAction {
 		out[i] = o
 	}
 	return out
+}
+
+func (k *KV) sendGets(ctx context.Context, key convoyKey, keys func() [][]byte) ([]*dcpb.KVGetReply, error) {
+	reply, err := kvCall(ctx, k.c.Query, key.group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVGetsReply, error) {
+		return c.Gets(ctx, &dcpb.KVGetsRequest{Header: h, Table: key.table, Keys: keys(), Values: key.values})
+	})
+	for i, r := range reply.GetRows() {
+		if r.Row == nil && !r.Absent {
+			reply.Rows[i] = nil
+		}
+	}
+	return reply.GetRows(), err
+}
+
+func (k *KV) sendPuts(ctx context.Context, key convoyKey, puts func() []*command.KVPut) ([]*KVRow, error) {
+	res, err := kvCall(ctx, k.c.Mutate, key.group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*command.KVResult, error) {
+		all := puts()
+		for i, p := range all {
+			if p == nil { // without a key it is refused
+				all[i] = &command.KVPut{Owner: &command.KVOwner{Uid: key.uid, Gid: key.gid}}
+			}
+		}
+		return c.Puts(ctx, &dcpb.KVPutsRequest{Header: h, Puts: &command.KVPuts{Table: key.table, Puts: all}})
+	})
+	rows := make([]*KVRow, len(res.GetRows()))
+	for i, r := range res.GetRows() {
+		if r.Revision != 0 {
+			rows[i] = new(kvRow(r))
+		}
+	}
+	return rows, err
 }

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -30,6 +31,8 @@ type Lock struct {
 	stop context.CancelFunc
 	wg   sync.WaitGroup
 
+	stats convoys[[]byte, dcpb.LockStatReply]
+
 	opening chan struct{} // holds a token while nobody opens a session
 
 	mu      sync.Mutex
@@ -52,6 +55,7 @@ func NewLockAt(c *Client, now func() time.Duration) *Lock {
 	base, stop := context.WithCancel(context.Background())
 	l := &Lock{c: c, now: now, base: base, stop: stop, opening: make(chan struct{}, 1)}
 	l.opening <- struct{}{}
+	l.stats.send = l.sendStats
 	return l
 }
 
@@ -151,10 +155,36 @@ func (l *Lock) HeldUnder(ctx context.Context, f dc.Fence) error {
 }
 
 func (l *Lock) stat(ctx context.Context, path string, value bool) (LockFile, dc.Revision, error) {
-	r, err := lockCall(ctx, l, false, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockStatReply, error) {
-		return c.Stat(ctx, &dcpb.LockStatRequest{Header: h, Path: path, Value: value})
+	g, err := l.c.Group(LockGroup)
+	if err != nil {
+		return LockFile{}, 0, err
+	}
+	with := convoyKeyOf(ctx, 0, g)
+	with.values = value
+	r, err := l.stats.ask(ctx, l.c, with, []byte(path), len(path), func() (*dcpb.LockStatReply, error) {
+		return lockCall(ctx, l, false, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockStatReply, error) {
+			return c.Stat(ctx, &dcpb.LockStatRequest{Header: h, Path: path, Value: value})
+		})
 	})
+	if r.GetFile().GetAbsent() {
+		return LockFile{}, 0, dc.Errorf(dc.NotFound, "lock.stat", path, "")
+	}
 	return lockFile(r.GetFile()), dc.Revision(r.GetFence()), err
+}
+
+func (l *Lock) sendStats(ctx context.Context, key convoyKey, paths func() [][]byte) ([]*dcpb.LockStatReply, error) {
+	reply, err := lockCall(ctx, l, false, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockStatsReply, error) {
+		return c.Stats(ctx, &dcpb.LockStatsRequest{Header: h, Paths: paths(), Values: key.values})
+	})
+	if errors.Is(err, dc.Unsupported) { // a leader before 0.7: each asks alone
+		return nil, nil
+	}
+	for i, r := range reply.GetFiles() {
+		if r.File == nil {
+			reply.Files[i] = nil
+		}
+	}
+	return reply.GetFiles(), err
 }
 
 // List gives up to limit children of a directory, in name order after the name `after`; fewer mean the end.

@@ -37,7 +37,6 @@ const (
 	MaxKVGroups     = 256              // over which ranges are spread; no more than there are nodes
 	MaxKVVersions   = 32               // values kept of a row
 	MaxKVHash       = 256              // ranges that a hashed table begins with
-	MaxKVBatch      = 512              // gets, or puts, of one node that travel together
 	KVRangeBytes    = 64 * MiB         // the default: a larger range splits
 	MinKVRangeBytes = 64 * KiB
 	MaxKVRangeBytes = GiB
@@ -111,6 +110,7 @@ const (
 	FirstDynamicPort = 61000              // up to 65535: above those that Linux gives to outgoing connections
 
 	MaxInFlightPerClient = 4096 // mutations a client may have unanswered
+	MaxConvoy            = 512  // gets, or puts, of one node that travel together
 	MaxScanPage          = 1024 // entries a paged answer may hold
 	MaxRecentErrors      = 256  // kept at /dc/.dc/errors
 	MaxBlockedReads      = 4096 // reads of streams and waits for locks that block in one mount; one more answers EAGAIN

@@ -81,7 +81,7 @@ func (x LockTxnOperation_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LockTxnOperation_Kind.Descriptor instead.
 func (LockTxnOperation_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{14, 0}
+	return file_lock_service_proto_rawDescGZIP(), []int{16, 0}
 }
 
 type LockWatchEvent_Kind int32
@@ -145,7 +145,7 @@ func (x LockWatchEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LockWatchEvent_Kind.Descriptor instead.
 func (LockWatchEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{37, 0}
+	return file_lock_service_proto_rawDescGZIP(), []int{39, 0}
 }
 
 type LockFileInfo struct {
@@ -432,6 +432,110 @@ func (x *LockStatReply) GetShared() bool {
 	return false
 }
 
+type LockStatsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Paths         [][]byte               `protobuf:"bytes,2,rep,name=paths,proto3" json:"paths,omitempty"`
+	Values        bool                   `protobuf:"varint,3,opt,name=values,proto3" json:"values,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockStatsRequest) Reset() {
+	*x = LockStatsRequest{}
+	mi := &file_lock_service_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockStatsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockStatsRequest) ProtoMessage() {}
+
+func (x *LockStatsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_lock_service_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockStatsRequest.ProtoReflect.Descriptor instead.
+func (*LockStatsRequest) Descriptor() ([]byte, []int) {
+	return file_lock_service_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *LockStatsRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *LockStatsRequest) GetPaths() [][]byte {
+	if x != nil {
+		return x.Paths
+	}
+	return nil
+}
+
+func (x *LockStatsRequest) GetValues() bool {
+	if x != nil {
+		return x.Values
+	}
+	return false
+}
+
+type LockStatsReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Files         []*LockStatReply       `protobuf:"bytes,1,rep,name=files,proto3" json:"files,omitempty"` // for the first paths, as many as fit; without a file: ask for that path alone, to hear why
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockStatsReply) Reset() {
+	*x = LockStatsReply{}
+	mi := &file_lock_service_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockStatsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockStatsReply) ProtoMessage() {}
+
+func (x *LockStatsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_lock_service_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockStatsReply.ProtoReflect.Descriptor instead.
+func (*LockStatsReply) Descriptor() ([]byte, []int) {
+	return file_lock_service_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *LockStatsReply) GetFiles() []*LockStatReply {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
 type LockListRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -446,7 +550,7 @@ type LockListRequest struct {
 
 func (x *LockListRequest) Reset() {
 	*x = LockListRequest{}
-	mi := &file_lock_service_proto_msgTypes[3]
+	mi := &file_lock_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -458,7 +562,7 @@ func (x *LockListRequest) String() string {
 func (*LockListRequest) ProtoMessage() {}
 
 func (x *LockListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[3]
+	mi := &file_lock_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -471,7 +575,7 @@ func (x *LockListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockListRequest.ProtoReflect.Descriptor instead.
 func (*LockListRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{3}
+	return file_lock_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *LockListRequest) GetHeader() *Header {
@@ -525,7 +629,7 @@ type LockListReply struct {
 
 func (x *LockListReply) Reset() {
 	*x = LockListReply{}
-	mi := &file_lock_service_proto_msgTypes[4]
+	mi := &file_lock_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -537,7 +641,7 @@ func (x *LockListReply) String() string {
 func (*LockListReply) ProtoMessage() {}
 
 func (x *LockListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[4]
+	mi := &file_lock_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -550,7 +654,7 @@ func (x *LockListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockListReply.ProtoReflect.Descriptor instead.
 func (*LockListReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{4}
+	return file_lock_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *LockListReply) GetFiles() []*LockFileInfo {
@@ -575,7 +679,7 @@ type LockCreateRequest struct {
 
 func (x *LockCreateRequest) Reset() {
 	*x = LockCreateRequest{}
-	mi := &file_lock_service_proto_msgTypes[5]
+	mi := &file_lock_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -587,7 +691,7 @@ func (x *LockCreateRequest) String() string {
 func (*LockCreateRequest) ProtoMessage() {}
 
 func (x *LockCreateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[5]
+	mi := &file_lock_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -600,7 +704,7 @@ func (x *LockCreateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCreateRequest.ProtoReflect.Descriptor instead.
 func (*LockCreateRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{5}
+	return file_lock_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *LockCreateRequest) GetHeader() *Header {
@@ -664,7 +768,7 @@ type LockGuard struct {
 
 func (x *LockGuard) Reset() {
 	*x = LockGuard{}
-	mi := &file_lock_service_proto_msgTypes[6]
+	mi := &file_lock_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -676,7 +780,7 @@ func (x *LockGuard) String() string {
 func (*LockGuard) ProtoMessage() {}
 
 func (x *LockGuard) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[6]
+	mi := &file_lock_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -689,7 +793,7 @@ func (x *LockGuard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockGuard.ProtoReflect.Descriptor instead.
 func (*LockGuard) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{6}
+	return file_lock_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *LockGuard) GetPath() string {
@@ -730,7 +834,7 @@ type LockPutRequest struct {
 
 func (x *LockPutRequest) Reset() {
 	*x = LockPutRequest{}
-	mi := &file_lock_service_proto_msgTypes[7]
+	mi := &file_lock_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -742,7 +846,7 @@ func (x *LockPutRequest) String() string {
 func (*LockPutRequest) ProtoMessage() {}
 
 func (x *LockPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[7]
+	mi := &file_lock_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -755,7 +859,7 @@ func (x *LockPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockPutRequest.ProtoReflect.Descriptor instead.
 func (*LockPutRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{7}
+	return file_lock_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *LockPutRequest) GetHeader() *Header {
@@ -834,7 +938,7 @@ type LockRemoveRequest struct {
 
 func (x *LockRemoveRequest) Reset() {
 	*x = LockRemoveRequest{}
-	mi := &file_lock_service_proto_msgTypes[8]
+	mi := &file_lock_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -846,7 +950,7 @@ func (x *LockRemoveRequest) String() string {
 func (*LockRemoveRequest) ProtoMessage() {}
 
 func (x *LockRemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[8]
+	mi := &file_lock_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -859,7 +963,7 @@ func (x *LockRemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRemoveRequest.ProtoReflect.Descriptor instead.
 func (*LockRemoveRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{8}
+	return file_lock_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *LockRemoveRequest) GetHeader() *Header {
@@ -909,7 +1013,7 @@ type LockRenameRequest struct {
 
 func (x *LockRenameRequest) Reset() {
 	*x = LockRenameRequest{}
-	mi := &file_lock_service_proto_msgTypes[9]
+	mi := &file_lock_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -921,7 +1025,7 @@ func (x *LockRenameRequest) String() string {
 func (*LockRenameRequest) ProtoMessage() {}
 
 func (x *LockRenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[9]
+	mi := &file_lock_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -934,7 +1038,7 @@ func (x *LockRenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRenameRequest.ProtoReflect.Descriptor instead.
 func (*LockRenameRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{9}
+	return file_lock_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *LockRenameRequest) GetHeader() *Header {
@@ -980,7 +1084,7 @@ type LockSetAttrRequest struct {
 
 func (x *LockSetAttrRequest) Reset() {
 	*x = LockSetAttrRequest{}
-	mi := &file_lock_service_proto_msgTypes[10]
+	mi := &file_lock_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -992,7 +1096,7 @@ func (x *LockSetAttrRequest) String() string {
 func (*LockSetAttrRequest) ProtoMessage() {}
 
 func (x *LockSetAttrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[10]
+	mi := &file_lock_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1005,7 +1109,7 @@ func (x *LockSetAttrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSetAttrRequest.ProtoReflect.Descriptor instead.
 func (*LockSetAttrRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{10}
+	return file_lock_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *LockSetAttrRequest) GetHeader() *Header {
@@ -1069,7 +1173,7 @@ type LockChangeReply struct {
 
 func (x *LockChangeReply) Reset() {
 	*x = LockChangeReply{}
-	mi := &file_lock_service_proto_msgTypes[11]
+	mi := &file_lock_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1081,7 +1185,7 @@ func (x *LockChangeReply) String() string {
 func (*LockChangeReply) ProtoMessage() {}
 
 func (x *LockChangeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[11]
+	mi := &file_lock_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1094,7 +1198,7 @@ func (x *LockChangeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockChangeReply.ProtoReflect.Descriptor instead.
 func (*LockChangeReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{11}
+	return file_lock_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *LockChangeReply) GetRevision() uint64 {
@@ -1137,7 +1241,7 @@ type LockTxnRequest struct {
 
 func (x *LockTxnRequest) Reset() {
 	*x = LockTxnRequest{}
-	mi := &file_lock_service_proto_msgTypes[12]
+	mi := &file_lock_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1149,7 +1253,7 @@ func (x *LockTxnRequest) String() string {
 func (*LockTxnRequest) ProtoMessage() {}
 
 func (x *LockTxnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[12]
+	mi := &file_lock_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1162,7 +1266,7 @@ func (x *LockTxnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnRequest.ProtoReflect.Descriptor instead.
 func (*LockTxnRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{12}
+	return file_lock_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *LockTxnRequest) GetHeader() *Header {
@@ -1208,7 +1312,7 @@ type LockTxnCondition struct {
 
 func (x *LockTxnCondition) Reset() {
 	*x = LockTxnCondition{}
-	mi := &file_lock_service_proto_msgTypes[13]
+	mi := &file_lock_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1220,7 +1324,7 @@ func (x *LockTxnCondition) String() string {
 func (*LockTxnCondition) ProtoMessage() {}
 
 func (x *LockTxnCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[13]
+	mi := &file_lock_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1233,7 +1337,7 @@ func (x *LockTxnCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnCondition.ProtoReflect.Descriptor instead.
 func (*LockTxnCondition) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{13}
+	return file_lock_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *LockTxnCondition) GetPath() string {
@@ -1298,7 +1402,7 @@ type LockTxnOperation struct {
 
 func (x *LockTxnOperation) Reset() {
 	*x = LockTxnOperation{}
-	mi := &file_lock_service_proto_msgTypes[14]
+	mi := &file_lock_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1310,7 +1414,7 @@ func (x *LockTxnOperation) String() string {
 func (*LockTxnOperation) ProtoMessage() {}
 
 func (x *LockTxnOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[14]
+	mi := &file_lock_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1323,7 +1427,7 @@ func (x *LockTxnOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnOperation.ProtoReflect.Descriptor instead.
 func (*LockTxnOperation) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{14}
+	return file_lock_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *LockTxnOperation) GetKind() LockTxnOperation_Kind {
@@ -1372,7 +1476,7 @@ type LockTxnReply struct {
 
 func (x *LockTxnReply) Reset() {
 	*x = LockTxnReply{}
-	mi := &file_lock_service_proto_msgTypes[15]
+	mi := &file_lock_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1384,7 +1488,7 @@ func (x *LockTxnReply) String() string {
 func (*LockTxnReply) ProtoMessage() {}
 
 func (x *LockTxnReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[15]
+	mi := &file_lock_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1397,7 +1501,7 @@ func (x *LockTxnReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnReply.ProtoReflect.Descriptor instead.
 func (*LockTxnReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{15}
+	return file_lock_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *LockTxnReply) GetThen() bool {
@@ -1435,7 +1539,7 @@ type LockAcquireRequest struct {
 
 func (x *LockAcquireRequest) Reset() {
 	*x = LockAcquireRequest{}
-	mi := &file_lock_service_proto_msgTypes[16]
+	mi := &file_lock_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1447,7 +1551,7 @@ func (x *LockAcquireRequest) String() string {
 func (*LockAcquireRequest) ProtoMessage() {}
 
 func (x *LockAcquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[16]
+	mi := &file_lock_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1460,7 +1564,7 @@ func (x *LockAcquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAcquireRequest.ProtoReflect.Descriptor instead.
 func (*LockAcquireRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{16}
+	return file_lock_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *LockAcquireRequest) GetHeader() *Header {
@@ -1514,7 +1618,7 @@ type LockAcquireReply struct {
 
 func (x *LockAcquireReply) Reset() {
 	*x = LockAcquireReply{}
-	mi := &file_lock_service_proto_msgTypes[17]
+	mi := &file_lock_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1526,7 +1630,7 @@ func (x *LockAcquireReply) String() string {
 func (*LockAcquireReply) ProtoMessage() {}
 
 func (x *LockAcquireReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[17]
+	mi := &file_lock_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1539,7 +1643,7 @@ func (x *LockAcquireReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAcquireReply.ProtoReflect.Descriptor instead.
 func (*LockAcquireReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{17}
+	return file_lock_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *LockAcquireReply) GetFence() uint64 {
@@ -1561,7 +1665,7 @@ type LockAwaitRequest struct {
 
 func (x *LockAwaitRequest) Reset() {
 	*x = LockAwaitRequest{}
-	mi := &file_lock_service_proto_msgTypes[18]
+	mi := &file_lock_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1573,7 +1677,7 @@ func (x *LockAwaitRequest) String() string {
 func (*LockAwaitRequest) ProtoMessage() {}
 
 func (x *LockAwaitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[18]
+	mi := &file_lock_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1586,7 +1690,7 @@ func (x *LockAwaitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAwaitRequest.ProtoReflect.Descriptor instead.
 func (*LockAwaitRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{18}
+	return file_lock_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *LockAwaitRequest) GetHeader() *Header {
@@ -1630,7 +1734,7 @@ type LockReleaseRequest struct {
 
 func (x *LockReleaseRequest) Reset() {
 	*x = LockReleaseRequest{}
-	mi := &file_lock_service_proto_msgTypes[19]
+	mi := &file_lock_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1642,7 +1746,7 @@ func (x *LockReleaseRequest) String() string {
 func (*LockReleaseRequest) ProtoMessage() {}
 
 func (x *LockReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[19]
+	mi := &file_lock_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1655,7 +1759,7 @@ func (x *LockReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockReleaseRequest.ProtoReflect.Descriptor instead.
 func (*LockReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{19}
+	return file_lock_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *LockReleaseRequest) GetHeader() *Header {
@@ -1703,7 +1807,7 @@ type LockGenerationRequest struct {
 
 func (x *LockGenerationRequest) Reset() {
 	*x = LockGenerationRequest{}
-	mi := &file_lock_service_proto_msgTypes[20]
+	mi := &file_lock_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1715,7 +1819,7 @@ func (x *LockGenerationRequest) String() string {
 func (*LockGenerationRequest) ProtoMessage() {}
 
 func (x *LockGenerationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[20]
+	mi := &file_lock_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1728,7 +1832,7 @@ func (x *LockGenerationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockGenerationRequest.ProtoReflect.Descriptor instead.
 func (*LockGenerationRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{20}
+	return file_lock_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *LockGenerationRequest) GetHeader() *Header {
@@ -1754,7 +1858,7 @@ type LockGenerationReply struct {
 
 func (x *LockGenerationReply) Reset() {
 	*x = LockGenerationReply{}
-	mi := &file_lock_service_proto_msgTypes[21]
+	mi := &file_lock_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1766,7 +1870,7 @@ func (x *LockGenerationReply) String() string {
 func (*LockGenerationReply) ProtoMessage() {}
 
 func (x *LockGenerationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[21]
+	mi := &file_lock_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1779,7 +1883,7 @@ func (x *LockGenerationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockGenerationReply.ProtoReflect.Descriptor instead.
 func (*LockGenerationReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{21}
+	return file_lock_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LockGenerationReply) GetGeneration() uint64 {
@@ -1801,7 +1905,7 @@ type LockOpenSessionRequest struct {
 
 func (x *LockOpenSessionRequest) Reset() {
 	*x = LockOpenSessionRequest{}
-	mi := &file_lock_service_proto_msgTypes[22]
+	mi := &file_lock_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1813,7 +1917,7 @@ func (x *LockOpenSessionRequest) String() string {
 func (*LockOpenSessionRequest) ProtoMessage() {}
 
 func (x *LockOpenSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[22]
+	mi := &file_lock_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1826,7 +1930,7 @@ func (x *LockOpenSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockOpenSessionRequest.ProtoReflect.Descriptor instead.
 func (*LockOpenSessionRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{22}
+	return file_lock_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LockOpenSessionRequest) GetHeader() *Header {
@@ -1867,7 +1971,7 @@ type LockOpenSessionReply struct {
 
 func (x *LockOpenSessionReply) Reset() {
 	*x = LockOpenSessionReply{}
-	mi := &file_lock_service_proto_msgTypes[23]
+	mi := &file_lock_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1879,7 +1983,7 @@ func (x *LockOpenSessionReply) String() string {
 func (*LockOpenSessionReply) ProtoMessage() {}
 
 func (x *LockOpenSessionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[23]
+	mi := &file_lock_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1892,7 +1996,7 @@ func (x *LockOpenSessionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockOpenSessionReply.ProtoReflect.Descriptor instead.
 func (*LockOpenSessionReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{23}
+	return file_lock_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LockOpenSessionReply) GetSession() uint64 {
@@ -1919,7 +2023,7 @@ type LockKeepAliveRequest struct {
 
 func (x *LockKeepAliveRequest) Reset() {
 	*x = LockKeepAliveRequest{}
-	mi := &file_lock_service_proto_msgTypes[24]
+	mi := &file_lock_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1931,7 +2035,7 @@ func (x *LockKeepAliveRequest) String() string {
 func (*LockKeepAliveRequest) ProtoMessage() {}
 
 func (x *LockKeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[24]
+	mi := &file_lock_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1944,7 +2048,7 @@ func (x *LockKeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockKeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*LockKeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{24}
+	return file_lock_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LockKeepAliveRequest) GetHeader() *Header {
@@ -1971,7 +2075,7 @@ type LockKeepAliveReply struct {
 
 func (x *LockKeepAliveReply) Reset() {
 	*x = LockKeepAliveReply{}
-	mi := &file_lock_service_proto_msgTypes[25]
+	mi := &file_lock_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1983,7 +2087,7 @@ func (x *LockKeepAliveReply) String() string {
 func (*LockKeepAliveReply) ProtoMessage() {}
 
 func (x *LockKeepAliveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[25]
+	mi := &file_lock_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1996,7 +2100,7 @@ func (x *LockKeepAliveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockKeepAliveReply.ProtoReflect.Descriptor instead.
 func (*LockKeepAliveReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{25}
+	return file_lock_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LockKeepAliveReply) GetTtlMs() uint32 {
@@ -2017,7 +2121,7 @@ type LockEndSessionRequest struct {
 
 func (x *LockEndSessionRequest) Reset() {
 	*x = LockEndSessionRequest{}
-	mi := &file_lock_service_proto_msgTypes[26]
+	mi := &file_lock_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2029,7 +2133,7 @@ func (x *LockEndSessionRequest) String() string {
 func (*LockEndSessionRequest) ProtoMessage() {}
 
 func (x *LockEndSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[26]
+	mi := &file_lock_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2042,7 +2146,7 @@ func (x *LockEndSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockEndSessionRequest.ProtoReflect.Descriptor instead.
 func (*LockEndSessionRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{26}
+	return file_lock_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *LockEndSessionRequest) GetHeader() *Header {
@@ -2078,7 +2182,7 @@ type LockHoldsRequest struct {
 
 func (x *LockHoldsRequest) Reset() {
 	*x = LockHoldsRequest{}
-	mi := &file_lock_service_proto_msgTypes[27]
+	mi := &file_lock_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2090,7 +2194,7 @@ func (x *LockHoldsRequest) String() string {
 func (*LockHoldsRequest) ProtoMessage() {}
 
 func (x *LockHoldsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[27]
+	mi := &file_lock_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2103,7 +2207,7 @@ func (x *LockHoldsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHoldsRequest.ProtoReflect.Descriptor instead.
 func (*LockHoldsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{27}
+	return file_lock_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LockHoldsRequest) GetHeader() *Header {
@@ -2151,7 +2255,7 @@ type LockHoldInfo struct {
 
 func (x *LockHoldInfo) Reset() {
 	*x = LockHoldInfo{}
-	mi := &file_lock_service_proto_msgTypes[28]
+	mi := &file_lock_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2163,7 +2267,7 @@ func (x *LockHoldInfo) String() string {
 func (*LockHoldInfo) ProtoMessage() {}
 
 func (x *LockHoldInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[28]
+	mi := &file_lock_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2176,7 +2280,7 @@ func (x *LockHoldInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHoldInfo.ProtoReflect.Descriptor instead.
 func (*LockHoldInfo) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{28}
+	return file_lock_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *LockHoldInfo) GetPath() string {
@@ -2252,7 +2356,7 @@ type LockHoldsReply struct {
 
 func (x *LockHoldsReply) Reset() {
 	*x = LockHoldsReply{}
-	mi := &file_lock_service_proto_msgTypes[29]
+	mi := &file_lock_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2264,7 +2368,7 @@ func (x *LockHoldsReply) String() string {
 func (*LockHoldsReply) ProtoMessage() {}
 
 func (x *LockHoldsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[29]
+	mi := &file_lock_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2277,7 +2381,7 @@ func (x *LockHoldsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHoldsReply.ProtoReflect.Descriptor instead.
 func (*LockHoldsReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{29}
+	return file_lock_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *LockHoldsReply) GetHolds() []*LockHoldInfo {
@@ -2304,7 +2408,7 @@ type LockSessionsRequest struct {
 
 func (x *LockSessionsRequest) Reset() {
 	*x = LockSessionsRequest{}
-	mi := &file_lock_service_proto_msgTypes[30]
+	mi := &file_lock_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2316,7 +2420,7 @@ func (x *LockSessionsRequest) String() string {
 func (*LockSessionsRequest) ProtoMessage() {}
 
 func (x *LockSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[30]
+	mi := &file_lock_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2329,7 +2433,7 @@ func (x *LockSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSessionsRequest.ProtoReflect.Descriptor instead.
 func (*LockSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{30}
+	return file_lock_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LockSessionsRequest) GetHeader() *Header {
@@ -2361,7 +2465,7 @@ type LockSessionInfo struct {
 
 func (x *LockSessionInfo) Reset() {
 	*x = LockSessionInfo{}
-	mi := &file_lock_service_proto_msgTypes[31]
+	mi := &file_lock_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2373,7 +2477,7 @@ func (x *LockSessionInfo) String() string {
 func (*LockSessionInfo) ProtoMessage() {}
 
 func (x *LockSessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[31]
+	mi := &file_lock_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2386,7 +2490,7 @@ func (x *LockSessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSessionInfo.ProtoReflect.Descriptor instead.
 func (*LockSessionInfo) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{31}
+	return file_lock_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *LockSessionInfo) GetSession() uint64 {
@@ -2447,7 +2551,7 @@ type LockSessionsReply struct {
 
 func (x *LockSessionsReply) Reset() {
 	*x = LockSessionsReply{}
-	mi := &file_lock_service_proto_msgTypes[32]
+	mi := &file_lock_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2459,7 +2563,7 @@ func (x *LockSessionsReply) String() string {
 func (*LockSessionsReply) ProtoMessage() {}
 
 func (x *LockSessionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[32]
+	mi := &file_lock_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2472,7 +2576,7 @@ func (x *LockSessionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSessionsReply.ProtoReflect.Descriptor instead.
 func (*LockSessionsReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{32}
+	return file_lock_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *LockSessionsReply) GetSessions() []*LockSessionInfo {
@@ -2491,7 +2595,7 @@ type LockTotalsRequest struct {
 
 func (x *LockTotalsRequest) Reset() {
 	*x = LockTotalsRequest{}
-	mi := &file_lock_service_proto_msgTypes[33]
+	mi := &file_lock_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2503,7 +2607,7 @@ func (x *LockTotalsRequest) String() string {
 func (*LockTotalsRequest) ProtoMessage() {}
 
 func (x *LockTotalsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[33]
+	mi := &file_lock_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2516,7 +2620,7 @@ func (x *LockTotalsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTotalsRequest.ProtoReflect.Descriptor instead.
 func (*LockTotalsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{33}
+	return file_lock_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *LockTotalsRequest) GetHeader() *Header {
@@ -2544,7 +2648,7 @@ type LockTotalsReply struct {
 
 func (x *LockTotalsReply) Reset() {
 	*x = LockTotalsReply{}
-	mi := &file_lock_service_proto_msgTypes[34]
+	mi := &file_lock_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2556,7 +2660,7 @@ func (x *LockTotalsReply) String() string {
 func (*LockTotalsReply) ProtoMessage() {}
 
 func (x *LockTotalsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[34]
+	mi := &file_lock_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2569,7 +2673,7 @@ func (x *LockTotalsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTotalsReply.ProtoReflect.Descriptor instead.
 func (*LockTotalsReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{34}
+	return file_lock_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *LockTotalsReply) GetRevision() uint64 {
@@ -2655,7 +2759,7 @@ type LockWatchRequest struct {
 
 func (x *LockWatchRequest) Reset() {
 	*x = LockWatchRequest{}
-	mi := &file_lock_service_proto_msgTypes[35]
+	mi := &file_lock_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2667,7 +2771,7 @@ func (x *LockWatchRequest) String() string {
 func (*LockWatchRequest) ProtoMessage() {}
 
 func (x *LockWatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[35]
+	mi := &file_lock_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2680,7 +2784,7 @@ func (x *LockWatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockWatchRequest.ProtoReflect.Descriptor instead.
 func (*LockWatchRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{35}
+	return file_lock_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *LockWatchRequest) GetHeader() *Header {
@@ -2731,7 +2835,7 @@ type LockWatchReply struct {
 
 func (x *LockWatchReply) Reset() {
 	*x = LockWatchReply{}
-	mi := &file_lock_service_proto_msgTypes[36]
+	mi := &file_lock_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2743,7 +2847,7 @@ func (x *LockWatchReply) String() string {
 func (*LockWatchReply) ProtoMessage() {}
 
 func (x *LockWatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[36]
+	mi := &file_lock_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2756,7 +2860,7 @@ func (x *LockWatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockWatchReply.ProtoReflect.Descriptor instead.
 func (*LockWatchReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{36}
+	return file_lock_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *LockWatchReply) GetRevision() uint64 {
@@ -2801,7 +2905,7 @@ type LockWatchEvent struct {
 
 func (x *LockWatchEvent) Reset() {
 	*x = LockWatchEvent{}
-	mi := &file_lock_service_proto_msgTypes[37]
+	mi := &file_lock_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2813,7 +2917,7 @@ func (x *LockWatchEvent) String() string {
 func (*LockWatchEvent) ProtoMessage() {}
 
 func (x *LockWatchEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[37]
+	mi := &file_lock_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2826,7 +2930,7 @@ func (x *LockWatchEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockWatchEvent.ProtoReflect.Descriptor instead.
 func (*LockWatchEvent) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{37}
+	return file_lock_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *LockWatchEvent) GetKind() LockWatchEvent_Kind {
@@ -2881,7 +2985,7 @@ type LockCompactRequest struct {
 
 func (x *LockCompactRequest) Reset() {
 	*x = LockCompactRequest{}
-	mi := &file_lock_service_proto_msgTypes[38]
+	mi := &file_lock_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2893,7 +2997,7 @@ func (x *LockCompactRequest) String() string {
 func (*LockCompactRequest) ProtoMessage() {}
 
 func (x *LockCompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[38]
+	mi := &file_lock_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2906,7 +3010,7 @@ func (x *LockCompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCompactRequest.ProtoReflect.Descriptor instead.
 func (*LockCompactRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{38}
+	return file_lock_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *LockCompactRequest) GetHeader() *Header {
@@ -2936,7 +3040,7 @@ type LockSettingsRequest struct {
 
 func (x *LockSettingsRequest) Reset() {
 	*x = LockSettingsRequest{}
-	mi := &file_lock_service_proto_msgTypes[39]
+	mi := &file_lock_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2948,7 +3052,7 @@ func (x *LockSettingsRequest) String() string {
 func (*LockSettingsRequest) ProtoMessage() {}
 
 func (x *LockSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[39]
+	mi := &file_lock_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2961,7 +3065,7 @@ func (x *LockSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSettingsRequest.ProtoReflect.Descriptor instead.
 func (*LockSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{39}
+	return file_lock_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *LockSettingsRequest) GetHeader() *Header {
@@ -3029,7 +3133,13 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x04file\x18\x01 \x01(\v2\x13.dc.v1.LockFileInfoR\x04file\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x14\n" +
 	"\x05fence\x18\x03 \x01(\x04R\x05fence\x12\x16\n" +
-	"\x06shared\x18\x04 \x01(\bR\x06shared\"\x9e\x01\n" +
+	"\x06shared\x18\x04 \x01(\bR\x06shared\"g\n" +
+	"\x10LockStatsRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
+	"\x05paths\x18\x02 \x03(\fR\x05paths\x12\x16\n" +
+	"\x06values\x18\x03 \x01(\bR\x06values\"<\n" +
+	"\x0eLockStatsReply\x12*\n" +
+	"\x05files\x18\x01 \x03(\v2\x14.dc.v1.LockStatReplyR\x05files\"\x9e\x01\n" +
 	"\x0fLockListRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
@@ -3270,10 +3380,11 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x0e_lock_delay_msB\x11\n" +
 	"\x0f_history_age_msB\x10\n" +
 	"\x0e_history_bytesB\x14\n" +
-	"\x12_history_revisions2\x91\n" +
+	"\x12_history_revisions2\xca\n" +
 	"\n" +
 	"\x04Lock\x124\n" +
-	"\x04Stat\x12\x16.dc.v1.LockStatRequest\x1a\x14.dc.v1.LockStatReply\x124\n" +
+	"\x04Stat\x12\x16.dc.v1.LockStatRequest\x1a\x14.dc.v1.LockStatReply\x127\n" +
+	"\x05Stats\x12\x17.dc.v1.LockStatsRequest\x1a\x15.dc.v1.LockStatsReply\x124\n" +
 	"\x04List\x12\x16.dc.v1.LockListRequest\x1a\x14.dc.v1.LockListReply\x12:\n" +
 	"\x06Create\x12\x18.dc.v1.LockCreateRequest\x1a\x16.dc.v1.LockChangeReply\x124\n" +
 	"\x03Put\x12\x15.dc.v1.LockPutRequest\x1a\x16.dc.v1.LockChangeReply\x12:\n" +
@@ -3310,138 +3421,144 @@ func file_lock_service_proto_rawDescGZIP() []byte {
 }
 
 var file_lock_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_lock_service_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_lock_service_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_lock_service_proto_goTypes = []any{
 	(LockTxnOperation_Kind)(0),     // 0: dc.v1.LockTxnOperation.Kind
 	(LockWatchEvent_Kind)(0),       // 1: dc.v1.LockWatchEvent.Kind
 	(*LockFileInfo)(nil),           // 2: dc.v1.LockFileInfo
 	(*LockStatRequest)(nil),        // 3: dc.v1.LockStatRequest
 	(*LockStatReply)(nil),          // 4: dc.v1.LockStatReply
-	(*LockListRequest)(nil),        // 5: dc.v1.LockListRequest
-	(*LockListReply)(nil),          // 6: dc.v1.LockListReply
-	(*LockCreateRequest)(nil),      // 7: dc.v1.LockCreateRequest
-	(*LockGuard)(nil),              // 8: dc.v1.LockGuard
-	(*LockPutRequest)(nil),         // 9: dc.v1.LockPutRequest
-	(*LockRemoveRequest)(nil),      // 10: dc.v1.LockRemoveRequest
-	(*LockRenameRequest)(nil),      // 11: dc.v1.LockRenameRequest
-	(*LockSetAttrRequest)(nil),     // 12: dc.v1.LockSetAttrRequest
-	(*LockChangeReply)(nil),        // 13: dc.v1.LockChangeReply
-	(*LockTxnRequest)(nil),         // 14: dc.v1.LockTxnRequest
-	(*LockTxnCondition)(nil),       // 15: dc.v1.LockTxnCondition
-	(*LockTxnOperation)(nil),       // 16: dc.v1.LockTxnOperation
-	(*LockTxnReply)(nil),           // 17: dc.v1.LockTxnReply
-	(*LockAcquireRequest)(nil),     // 18: dc.v1.LockAcquireRequest
-	(*LockAcquireReply)(nil),       // 19: dc.v1.LockAcquireReply
-	(*LockAwaitRequest)(nil),       // 20: dc.v1.LockAwaitRequest
-	(*LockReleaseRequest)(nil),     // 21: dc.v1.LockReleaseRequest
-	(*LockGenerationRequest)(nil),  // 22: dc.v1.LockGenerationRequest
-	(*LockGenerationReply)(nil),    // 23: dc.v1.LockGenerationReply
-	(*LockOpenSessionRequest)(nil), // 24: dc.v1.LockOpenSessionRequest
-	(*LockOpenSessionReply)(nil),   // 25: dc.v1.LockOpenSessionReply
-	(*LockKeepAliveRequest)(nil),   // 26: dc.v1.LockKeepAliveRequest
-	(*LockKeepAliveReply)(nil),     // 27: dc.v1.LockKeepAliveReply
-	(*LockEndSessionRequest)(nil),  // 28: dc.v1.LockEndSessionRequest
-	(*LockHoldsRequest)(nil),       // 29: dc.v1.LockHoldsRequest
-	(*LockHoldInfo)(nil),           // 30: dc.v1.LockHoldInfo
-	(*LockHoldsReply)(nil),         // 31: dc.v1.LockHoldsReply
-	(*LockSessionsRequest)(nil),    // 32: dc.v1.LockSessionsRequest
-	(*LockSessionInfo)(nil),        // 33: dc.v1.LockSessionInfo
-	(*LockSessionsReply)(nil),      // 34: dc.v1.LockSessionsReply
-	(*LockTotalsRequest)(nil),      // 35: dc.v1.LockTotalsRequest
-	(*LockTotalsReply)(nil),        // 36: dc.v1.LockTotalsReply
-	(*LockWatchRequest)(nil),       // 37: dc.v1.LockWatchRequest
-	(*LockWatchReply)(nil),         // 38: dc.v1.LockWatchReply
-	(*LockWatchEvent)(nil),         // 39: dc.v1.LockWatchEvent
-	(*LockCompactRequest)(nil),     // 40: dc.v1.LockCompactRequest
-	(*LockSettingsRequest)(nil),    // 41: dc.v1.LockSettingsRequest
-	(*Header)(nil),                 // 42: dc.v1.Header
+	(*LockStatsRequest)(nil),       // 5: dc.v1.LockStatsRequest
+	(*LockStatsReply)(nil),         // 6: dc.v1.LockStatsReply
+	(*LockListRequest)(nil),        // 7: dc.v1.LockListRequest
+	(*LockListReply)(nil),          // 8: dc.v1.LockListReply
+	(*LockCreateRequest)(nil),      // 9: dc.v1.LockCreateRequest
+	(*LockGuard)(nil),              // 10: dc.v1.LockGuard
+	(*LockPutRequest)(nil),         // 11: dc.v1.LockPutRequest
+	(*LockRemoveRequest)(nil),      // 12: dc.v1.LockRemoveRequest
+	(*LockRenameRequest)(nil),      // 13: dc.v1.LockRenameRequest
+	(*LockSetAttrRequest)(nil),     // 14: dc.v1.LockSetAttrRequest
+	(*LockChangeReply)(nil),        // 15: dc.v1.LockChangeReply
+	(*LockTxnRequest)(nil),         // 16: dc.v1.LockTxnRequest
+	(*LockTxnCondition)(nil),       // 17: dc.v1.LockTxnCondition
+	(*LockTxnOperation)(nil),       // 18: dc.v1.LockTxnOperation
+	(*LockTxnReply)(nil),           // 19: dc.v1.LockTxnReply
+	(*LockAcquireRequest)(nil),     // 20: dc.v1.LockAcquireRequest
+	(*LockAcquireReply)(nil),       // 21: dc.v1.LockAcquireReply
+	(*LockAwaitRequest)(nil),       // 22: dc.v1.LockAwaitRequest
+	(*LockReleaseRequest)(nil),     // 23: dc.v1.LockReleaseRequest
+	(*LockGenerationRequest)(nil),  // 24: dc.v1.LockGenerationRequest
+	(*LockGenerationReply)(nil),    // 25: dc.v1.LockGenerationReply
+	(*LockOpenSessionRequest)(nil), // 26: dc.v1.LockOpenSessionRequest
+	(*LockOpenSessionReply)(nil),   // 27: dc.v1.LockOpenSessionReply
+	(*LockKeepAliveRequest)(nil),   // 28: dc.v1.LockKeepAliveRequest
+	(*LockKeepAliveReply)(nil),     // 29: dc.v1.LockKeepAliveReply
+	(*LockEndSessionRequest)(nil),  // 30: dc.v1.LockEndSessionRequest
+	(*LockHoldsRequest)(nil),       // 31: dc.v1.LockHoldsRequest
+	(*LockHoldInfo)(nil),           // 32: dc.v1.LockHoldInfo
+	(*LockHoldsReply)(nil),         // 33: dc.v1.LockHoldsReply
+	(*LockSessionsRequest)(nil),    // 34: dc.v1.LockSessionsRequest
+	(*LockSessionInfo)(nil),        // 35: dc.v1.LockSessionInfo
+	(*LockSessionsReply)(nil),      // 36: dc.v1.LockSessionsReply
+	(*LockTotalsRequest)(nil),      // 37: dc.v1.LockTotalsRequest
+	(*LockTotalsReply)(nil),        // 38: dc.v1.LockTotalsReply
+	(*LockWatchRequest)(nil),       // 39: dc.v1.LockWatchRequest
+	(*LockWatchReply)(nil),         // 40: dc.v1.LockWatchReply
+	(*LockWatchEvent)(nil),         // 41: dc.v1.LockWatchEvent
+	(*LockCompactRequest)(nil),     // 42: dc.v1.LockCompactRequest
+	(*LockSettingsRequest)(nil),    // 43: dc.v1.LockSettingsRequest
+	(*Header)(nil),                 // 44: dc.v1.Header
 }
 var file_lock_service_proto_depIdxs = []int32{
-	42, // 0: dc.v1.LockStatRequest.header:type_name -> dc.v1.Header
+	44, // 0: dc.v1.LockStatRequest.header:type_name -> dc.v1.Header
 	2,  // 1: dc.v1.LockStatReply.file:type_name -> dc.v1.LockFileInfo
-	42, // 2: dc.v1.LockListRequest.header:type_name -> dc.v1.Header
-	2,  // 3: dc.v1.LockListReply.files:type_name -> dc.v1.LockFileInfo
-	42, // 4: dc.v1.LockCreateRequest.header:type_name -> dc.v1.Header
-	42, // 5: dc.v1.LockPutRequest.header:type_name -> dc.v1.Header
-	8,  // 6: dc.v1.LockPutRequest.guard:type_name -> dc.v1.LockGuard
-	42, // 7: dc.v1.LockRemoveRequest.header:type_name -> dc.v1.Header
-	8,  // 8: dc.v1.LockRemoveRequest.guard:type_name -> dc.v1.LockGuard
-	42, // 9: dc.v1.LockRenameRequest.header:type_name -> dc.v1.Header
-	42, // 10: dc.v1.LockSetAttrRequest.header:type_name -> dc.v1.Header
-	2,  // 11: dc.v1.LockChangeReply.file:type_name -> dc.v1.LockFileInfo
-	42, // 12: dc.v1.LockTxnRequest.header:type_name -> dc.v1.Header
-	15, // 13: dc.v1.LockTxnRequest.conditions:type_name -> dc.v1.LockTxnCondition
-	16, // 14: dc.v1.LockTxnRequest.then:type_name -> dc.v1.LockTxnOperation
-	16, // 15: dc.v1.LockTxnRequest.otherwise:type_name -> dc.v1.LockTxnOperation
-	0,  // 16: dc.v1.LockTxnOperation.kind:type_name -> dc.v1.LockTxnOperation.Kind
-	2,  // 17: dc.v1.LockTxnReply.reads:type_name -> dc.v1.LockFileInfo
-	42, // 18: dc.v1.LockAcquireRequest.header:type_name -> dc.v1.Header
-	42, // 19: dc.v1.LockAwaitRequest.header:type_name -> dc.v1.Header
-	42, // 20: dc.v1.LockReleaseRequest.header:type_name -> dc.v1.Header
-	42, // 21: dc.v1.LockGenerationRequest.header:type_name -> dc.v1.Header
-	42, // 22: dc.v1.LockOpenSessionRequest.header:type_name -> dc.v1.Header
-	42, // 23: dc.v1.LockKeepAliveRequest.header:type_name -> dc.v1.Header
-	42, // 24: dc.v1.LockEndSessionRequest.header:type_name -> dc.v1.Header
-	42, // 25: dc.v1.LockHoldsRequest.header:type_name -> dc.v1.Header
-	30, // 26: dc.v1.LockHoldsReply.holds:type_name -> dc.v1.LockHoldInfo
-	42, // 27: dc.v1.LockSessionsRequest.header:type_name -> dc.v1.Header
-	33, // 28: dc.v1.LockSessionsReply.sessions:type_name -> dc.v1.LockSessionInfo
-	42, // 29: dc.v1.LockTotalsRequest.header:type_name -> dc.v1.Header
-	42, // 30: dc.v1.LockWatchRequest.header:type_name -> dc.v1.Header
-	39, // 31: dc.v1.LockWatchReply.events:type_name -> dc.v1.LockWatchEvent
-	1,  // 32: dc.v1.LockWatchEvent.kind:type_name -> dc.v1.LockWatchEvent.Kind
-	2,  // 33: dc.v1.LockWatchEvent.file:type_name -> dc.v1.LockFileInfo
-	30, // 34: dc.v1.LockWatchEvent.hold:type_name -> dc.v1.LockHoldInfo
-	2,  // 35: dc.v1.LockWatchEvent.before:type_name -> dc.v1.LockFileInfo
-	42, // 36: dc.v1.LockCompactRequest.header:type_name -> dc.v1.Header
-	42, // 37: dc.v1.LockSettingsRequest.header:type_name -> dc.v1.Header
-	3,  // 38: dc.v1.Lock.Stat:input_type -> dc.v1.LockStatRequest
-	5,  // 39: dc.v1.Lock.List:input_type -> dc.v1.LockListRequest
-	7,  // 40: dc.v1.Lock.Create:input_type -> dc.v1.LockCreateRequest
-	9,  // 41: dc.v1.Lock.Put:input_type -> dc.v1.LockPutRequest
-	10, // 42: dc.v1.Lock.Remove:input_type -> dc.v1.LockRemoveRequest
-	11, // 43: dc.v1.Lock.Rename:input_type -> dc.v1.LockRenameRequest
-	12, // 44: dc.v1.Lock.SetAttr:input_type -> dc.v1.LockSetAttrRequest
-	14, // 45: dc.v1.Lock.Txn:input_type -> dc.v1.LockTxnRequest
-	18, // 46: dc.v1.Lock.Acquire:input_type -> dc.v1.LockAcquireRequest
-	20, // 47: dc.v1.Lock.Await:input_type -> dc.v1.LockAwaitRequest
-	21, // 48: dc.v1.Lock.Release:input_type -> dc.v1.LockReleaseRequest
-	22, // 49: dc.v1.Lock.Generation:input_type -> dc.v1.LockGenerationRequest
-	24, // 50: dc.v1.Lock.OpenSession:input_type -> dc.v1.LockOpenSessionRequest
-	26, // 51: dc.v1.Lock.KeepAlive:input_type -> dc.v1.LockKeepAliveRequest
-	28, // 52: dc.v1.Lock.EndSession:input_type -> dc.v1.LockEndSessionRequest
-	29, // 53: dc.v1.Lock.Holds:input_type -> dc.v1.LockHoldsRequest
-	32, // 54: dc.v1.Lock.Sessions:input_type -> dc.v1.LockSessionsRequest
-	35, // 55: dc.v1.Lock.Totals:input_type -> dc.v1.LockTotalsRequest
-	37, // 56: dc.v1.Lock.Watch:input_type -> dc.v1.LockWatchRequest
-	40, // 57: dc.v1.Lock.Compact:input_type -> dc.v1.LockCompactRequest
-	41, // 58: dc.v1.Lock.Settings:input_type -> dc.v1.LockSettingsRequest
-	4,  // 59: dc.v1.Lock.Stat:output_type -> dc.v1.LockStatReply
-	6,  // 60: dc.v1.Lock.List:output_type -> dc.v1.LockListReply
-	13, // 61: dc.v1.Lock.Create:output_type -> dc.v1.LockChangeReply
-	13, // 62: dc.v1.Lock.Put:output_type -> dc.v1.LockChangeReply
-	13, // 63: dc.v1.Lock.Remove:output_type -> dc.v1.LockChangeReply
-	13, // 64: dc.v1.Lock.Rename:output_type -> dc.v1.LockChangeReply
-	13, // 65: dc.v1.Lock.SetAttr:output_type -> dc.v1.LockChangeReply
-	17, // 66: dc.v1.Lock.Txn:output_type -> dc.v1.LockTxnReply
-	19, // 67: dc.v1.Lock.Acquire:output_type -> dc.v1.LockAcquireReply
-	19, // 68: dc.v1.Lock.Await:output_type -> dc.v1.LockAcquireReply
-	13, // 69: dc.v1.Lock.Release:output_type -> dc.v1.LockChangeReply
-	23, // 70: dc.v1.Lock.Generation:output_type -> dc.v1.LockGenerationReply
-	25, // 71: dc.v1.Lock.OpenSession:output_type -> dc.v1.LockOpenSessionReply
-	27, // 72: dc.v1.Lock.KeepAlive:output_type -> dc.v1.LockKeepAliveReply
-	13, // 73: dc.v1.Lock.EndSession:output_type -> dc.v1.LockChangeReply
-	31, // 74: dc.v1.Lock.Holds:output_type -> dc.v1.LockHoldsReply
-	34, // 75: dc.v1.Lock.Sessions:output_type -> dc.v1.LockSessionsReply
-	36, // 76: dc.v1.Lock.Totals:output_type -> dc.v1.LockTotalsReply
-	38, // 77: dc.v1.Lock.Watch:output_type -> dc.v1.LockWatchReply
-	13, // 78: dc.v1.Lock.Compact:output_type -> dc.v1.LockChangeReply
-	13, // 79: dc.v1.Lock.Settings:output_type -> dc.v1.LockChangeReply
-	59, // [59:80] is the sub-list for method output_type
-	38, // [38:59] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	44, // 2: dc.v1.LockStatsRequest.header:type_name -> dc.v1.Header
+	4,  // 3: dc.v1.LockStatsReply.files:type_name -> dc.v1.LockStatReply
+	44, // 4: dc.v1.LockListRequest.header:type_name -> dc.v1.Header
+	2,  // 5: dc.v1.LockListReply.files:type_name -> dc.v1.LockFileInfo
+	44, // 6: dc.v1.LockCreateRequest.header:type_name -> dc.v1.Header
+	44, // 7: dc.v1.LockPutRequest.header:type_name -> dc.v1.Header
+	10, // 8: dc.v1.LockPutRequest.guard:type_name -> dc.v1.LockGuard
+	44, // 9: dc.v1.LockRemoveRequest.header:type_name -> dc.v1.Header
+	10, // 10: dc.v1.LockRemoveRequest.guard:type_name -> dc.v1.LockGuard
+	44, // 11: dc.v1.LockRenameRequest.header:type_name -> dc.v1.Header
+	44, // 12: dc.v1.LockSetAttrRequest.header:type_name -> dc.v1.Header
+	2,  // 13: dc.v1.LockChangeReply.file:type_name -> dc.v1.LockFileInfo
+	44, // 14: dc.v1.LockTxnRequest.header:type_name -> dc.v1.Header
+	17, // 15: dc.v1.LockTxnRequest.conditions:type_name -> dc.v1.LockTxnCondition
+	18, // 16: dc.v1.LockTxnRequest.then:type_name -> dc.v1.LockTxnOperation
+	18, // 17: dc.v1.LockTxnRequest.otherwise:type_name -> dc.v1.LockTxnOperation
+	0,  // 18: dc.v1.LockTxnOperation.kind:type_name -> dc.v1.LockTxnOperation.Kind
+	2,  // 19: dc.v1.LockTxnReply.reads:type_name -> dc.v1.LockFileInfo
+	44, // 20: dc.v1.LockAcquireRequest.header:type_name -> dc.v1.Header
+	44, // 21: dc.v1.LockAwaitRequest.header:type_name -> dc.v1.Header
+	44, // 22: dc.v1.LockReleaseRequest.header:type_name -> dc.v1.Header
+	44, // 23: dc.v1.LockGenerationRequest.header:type_name -> dc.v1.Header
+	44, // 24: dc.v1.LockOpenSessionRequest.header:type_name -> dc.v1.Header
+	44, // 25: dc.v1.LockKeepAliveRequest.header:type_name -> dc.v1.Header
+	44, // 26: dc.v1.LockEndSessionRequest.header:type_name -> dc.v1.Header
+	44, // 27: dc.v1.LockHoldsRequest.header:type_name -> dc.v1.Header
+	32, // 28: dc.v1.LockHoldsReply.holds:type_name -> dc.v1.LockHoldInfo
+	44, // 29: dc.v1.LockSessionsRequest.header:type_name -> dc.v1.Header
+	35, // 30: dc.v1.LockSessionsReply.sessions:type_name -> dc.v1.LockSessionInfo
+	44, // 31: dc.v1.LockTotalsRequest.header:type_name -> dc.v1.Header
+	44, // 32: dc.v1.LockWatchRequest.header:type_name -> dc.v1.Header
+	41, // 33: dc.v1.LockWatchReply.events:type_name -> dc.v1.LockWatchEvent
+	1,  // 34: dc.v1.LockWatchEvent.kind:type_name -> dc.v1.LockWatchEvent.Kind
+	2,  // 35: dc.v1.LockWatchEvent.file:type_name -> dc.v1.LockFileInfo
+	32, // 36: dc.v1.LockWatchEvent.hold:type_name -> dc.v1.LockHoldInfo
+	2,  // 37: dc.v1.LockWatchEvent.before:type_name -> dc.v1.LockFileInfo
+	44, // 38: dc.v1.LockCompactRequest.header:type_name -> dc.v1.Header
+	44, // 39: dc.v1.LockSettingsRequest.header:type_name -> dc.v1.Header
+	3,  // 40: dc.v1.Lock.Stat:input_type -> dc.v1.LockStatRequest
+	5,  // 41: dc.v1.Lock.Stats:input_type -> dc.v1.LockStatsRequest
+	7,  // 42: dc.v1.Lock.List:input_type -> dc.v1.LockListRequest
+	9,  // 43: dc.v1.Lock.Create:input_type -> dc.v1.LockCreateRequest
+	11, // 44: dc.v1.Lock.Put:input_type -> dc.v1.LockPutRequest
+	12, // 45: dc.v1.Lock.Remove:input_type -> dc.v1.LockRemoveRequest
+	13, // 46: dc.v1.Lock.Rename:input_type -> dc.v1.LockRenameRequest
+	14, // 47: dc.v1.Lock.SetAttr:input_type -> dc.v1.LockSetAttrRequest
+	16, // 48: dc.v1.Lock.Txn:input_type -> dc.v1.LockTxnRequest
+	20, // 49: dc.v1.Lock.Acquire:input_type -> dc.v1.LockAcquireRequest
+	22, // 50: dc.v1.Lock.Await:input_type -> dc.v1.LockAwaitRequest
+	23, // 51: dc.v1.Lock.Release:input_type -> dc.v1.LockReleaseRequest
+	24, // 52: dc.v1.Lock.Generation:input_type -> dc.v1.LockGenerationRequest
+	26, // 53: dc.v1.Lock.OpenSession:input_type -> dc.v1.LockOpenSessionRequest
+	28, // 54: dc.v1.Lock.KeepAlive:input_type -> dc.v1.LockKeepAliveRequest
+	30, // 55: dc.v1.Lock.EndSession:input_type -> dc.v1.LockEndSessionRequest
+	31, // 56: dc.v1.Lock.Holds:input_type -> dc.v1.LockHoldsRequest
+	34, // 57: dc.v1.Lock.Sessions:input_type -> dc.v1.LockSessionsRequest
+	37, // 58: dc.v1.Lock.Totals:input_type -> dc.v1.LockTotalsRequest
+	39, // 59: dc.v1.Lock.Watch:input_type -> dc.v1.LockWatchRequest
+	42, // 60: dc.v1.Lock.Compact:input_type -> dc.v1.LockCompactRequest
+	43, // 61: dc.v1.Lock.Settings:input_type -> dc.v1.LockSettingsRequest
+	4,  // 62: dc.v1.Lock.Stat:output_type -> dc.v1.LockStatReply
+	6,  // 63: dc.v1.Lock.Stats:output_type -> dc.v1.LockStatsReply
+	8,  // 64: dc.v1.Lock.List:output_type -> dc.v1.LockListReply
+	15, // 65: dc.v1.Lock.Create:output_type -> dc.v1.LockChangeReply
+	15, // 66: dc.v1.Lock.Put:output_type -> dc.v1.LockChangeReply
+	15, // 67: dc.v1.Lock.Remove:output_type -> dc.v1.LockChangeReply
+	15, // 68: dc.v1.Lock.Rename:output_type -> dc.v1.LockChangeReply
+	15, // 69: dc.v1.Lock.SetAttr:output_type -> dc.v1.LockChangeReply
+	19, // 70: dc.v1.Lock.Txn:output_type -> dc.v1.LockTxnReply
+	21, // 71: dc.v1.Lock.Acquire:output_type -> dc.v1.LockAcquireReply
+	21, // 72: dc.v1.Lock.Await:output_type -> dc.v1.LockAcquireReply
+	15, // 73: dc.v1.Lock.Release:output_type -> dc.v1.LockChangeReply
+	25, // 74: dc.v1.Lock.Generation:output_type -> dc.v1.LockGenerationReply
+	27, // 75: dc.v1.Lock.OpenSession:output_type -> dc.v1.LockOpenSessionReply
+	29, // 76: dc.v1.Lock.KeepAlive:output_type -> dc.v1.LockKeepAliveReply
+	15, // 77: dc.v1.Lock.EndSession:output_type -> dc.v1.LockChangeReply
+	33, // 78: dc.v1.Lock.Holds:output_type -> dc.v1.LockHoldsReply
+	36, // 79: dc.v1.Lock.Sessions:output_type -> dc.v1.LockSessionsReply
+	38, // 80: dc.v1.Lock.Totals:output_type -> dc.v1.LockTotalsReply
+	40, // 81: dc.v1.Lock.Watch:output_type -> dc.v1.LockWatchReply
+	15, // 82: dc.v1.Lock.Compact:output_type -> dc.v1.LockChangeReply
+	15, // 83: dc.v1.Lock.Settings:output_type -> dc.v1.LockChangeReply
+	62, // [62:84] is the sub-list for method output_type
+	40, // [40:62] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_lock_service_proto_init() }
@@ -3450,16 +3567,16 @@ func file_lock_service_proto_init() {
 		return
 	}
 	file_rpc_proto_init()
-	file_lock_service_proto_msgTypes[10].OneofWrappers = []any{}
-	file_lock_service_proto_msgTypes[13].OneofWrappers = []any{}
-	file_lock_service_proto_msgTypes[39].OneofWrappers = []any{}
+	file_lock_service_proto_msgTypes[12].OneofWrappers = []any{}
+	file_lock_service_proto_msgTypes[15].OneofWrappers = []any{}
+	file_lock_service_proto_msgTypes[41].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_lock_service_proto_rawDesc), len(file_lock_service_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   40,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

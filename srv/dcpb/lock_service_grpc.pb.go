@@ -22,6 +22,7 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	Lock_Stat_FullMethodName        = "/dc.v1.Lock/Stat"
+	Lock_Stats_FullMethodName       = "/dc.v1.Lock/Stats"
 	Lock_List_FullMethodName        = "/dc.v1.Lock/List"
 	Lock_Create_FullMethodName      = "/dc.v1.Lock/Create"
 	Lock_Put_FullMethodName         = "/dc.v1.Lock/Put"
@@ -50,6 +51,8 @@ const (
 type LockClient interface {
 	// Files. Stat and List also tell of an earlier revision, and, if the caller asks for it, of what the asked node has, however old.
 	Stat(ctx context.Context, in *LockStatRequest, opts ...grpc.CallOption) (*LockStatReply, error)
+	// Stats is Stat of many files as they are, as of one moment. Since 0.7.0.
+	Stats(ctx context.Context, in *LockStatsRequest, opts ...grpc.CallOption) (*LockStatsReply, error)
 	List(ctx context.Context, in *LockListRequest, opts ...grpc.CallOption) (*LockListReply, error)
 	Create(ctx context.Context, in *LockCreateRequest, opts ...grpc.CallOption) (*LockChangeReply, error)
 	Put(ctx context.Context, in *LockPutRequest, opts ...grpc.CallOption) (*LockChangeReply, error)
@@ -87,6 +90,16 @@ func (c *lockClient) Stat(ctx context.Context, in *LockStatRequest, opts ...grpc
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LockStatReply)
 	err := c.cc.Invoke(ctx, Lock_Stat_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lockClient) Stats(ctx context.Context, in *LockStatsRequest, opts ...grpc.CallOption) (*LockStatsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LockStatsReply)
+	err := c.cc.Invoke(ctx, Lock_Stats_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -308,6 +321,8 @@ func (c *lockClient) Settings(ctx context.Context, in *LockSettingsRequest, opts
 type LockServer interface {
 	// Files. Stat and List also tell of an earlier revision, and, if the caller asks for it, of what the asked node has, however old.
 	Stat(context.Context, *LockStatRequest) (*LockStatReply, error)
+	// Stats is Stat of many files as they are, as of one moment. Since 0.7.0.
+	Stats(context.Context, *LockStatsRequest) (*LockStatsReply, error)
 	List(context.Context, *LockListRequest) (*LockListReply, error)
 	Create(context.Context, *LockCreateRequest) (*LockChangeReply, error)
 	Put(context.Context, *LockPutRequest) (*LockChangeReply, error)
@@ -343,6 +358,9 @@ type UnimplementedLockServer struct{}
 
 func (UnimplementedLockServer) Stat(context.Context, *LockStatRequest) (*LockStatReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Stat not implemented")
+}
+func (UnimplementedLockServer) Stats(context.Context, *LockStatsRequest) (*LockStatsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Stats not implemented")
 }
 func (UnimplementedLockServer) List(context.Context, *LockListRequest) (*LockListReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method List not implemented")
@@ -439,6 +457,24 @@ func _Lock_Stat_Handler(srv interface{}, ctx context.Context, dec func(interface
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(LockServer).Stat(ctx, req.(*LockStatRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Lock_Stats_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LockStatsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServer).Stats(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Lock_Stats_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServer).Stats(ctx, req.(*LockStatsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -806,6 +842,10 @@ var Lock_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Stat",
 			Handler:    _Lock_Stat_Handler,
+		},
+		{
+			MethodName: "Stats",
+			Handler:    _Lock_Stats_Handler,
 		},
 		{
 			MethodName: "List",

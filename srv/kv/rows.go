@@ -54,7 +54,7 @@ func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGets
 	reply := &dcpb.KVGetsReply{}
 	s.note(dc.GroupID(r.Header.GetGroup()), r.Table, r.Keys...)
 	return reply, s.view(ctx, op, r.Header, r.Table, func(rd storage.Reader, t *kv.Table) error {
-		for size, i := 0, 0; size < dc.MaxValueBytes && i < min(len(r.Keys), dc.MaxKVBatch); i++ {
+		for size, i := 0, 0; size < dc.MaxValueBytes && i < min(len(r.Keys), dc.MaxConvoy); i++ {
 			one := &dcpb.KVGetReply{}
 			if reply.Rows = append(reply.Rows, one); kv.CheckKey(op, r.Keys[i]) != nil || t.Readable(op, r.Keys[i]) != nil {
 				continue
@@ -145,8 +145,8 @@ func checkPut(c *command.KVPut) error {
 // Puts does many puts in one command. Each is the caller's, or is refused with all the others.
 func (s *Service) Puts(ctx context.Context, r *dcpb.KVPutsRequest) (*command.KVResult, error) {
 	const op = "kv.put"
-	if n := len(r.Puts.GetPuts()); n == 0 || n > dc.MaxKVBatch {
-		return nil, dc.Errorf(dc.Invalid, op, "", "1 to %d puts travel together (MaxKVBatch)", dc.MaxKVBatch)
+	if n := len(r.Puts.GetPuts()); n == 0 || n > dc.MaxConvoy {
+		return nil, dc.Errorf(dc.Invalid, op, "", "1 to %d puts travel together (MaxConvoy)", dc.MaxConvoy)
 	}
 	p := rpc.Principal(r.Header)
 	for _, c := range r.Puts.Puts {

@@ -1,6 +1,7 @@
 package lock
 
 import (
+	"cmp"
 	"context"
 
 	"missingos/srv/dc"
@@ -17,32 +18,61 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 	if err := lock.CheckPath(op, r.Path); err != nil {
 		return nil, err
 	}
-	out := &dcpb.LockStatReply{}
-	return out, s.look(ctx, op, r.Header, r.At, r.Stale, func(rd storage.Reader) error {
-		var f *command.LockFile
-		if r.At != 0 {
-			f = lock.At(rd, r.Path, dc.Revision(r.At))
-		} else {
-			f = lock.Stat(rd, r.Path)
-		}
-		switch {
-		case f == nil:
+	var out *dcpb.LockStatReply
+	err := s.look(ctx, op, r.Header, r.At, r.Stale, func(rd storage.Reader) error {
+		if out = stat(rd, r.Path, r.Value, r.At); out.File == nil {
 			return dc.Errorf(dc.NotFound, op, r.Path, "")
-		case !r.Value:
-			f.Value = nil
-		case r.At == 0 && !f.Dir:
-			f.Value = lock.Value(rd, r.Path)
 		}
-		if r.At != 0 {
-			out.File, out.Revision = fileInfo(f), r.At
-			return nil
-		}
-		out.File, out.Revision = fileInfo(f), lock.Totals(rd).Revision
-		if q := lock.Queue(rd, r.Path); q != nil && q.Holders > 0 {
-			out.Fence, out.Shared = q.Fence, !q.Exclusive
+		if r.At == 0 {
+			out.Revision = lock.Totals(rd).Revision
 		}
 		return nil
 	})
+	return out, err
+}
+
+// Stats tells of many files as of one moment, until the answer is large.
+func (s *Service) Stats(ctx context.Context, r *dcpb.LockStatsRequest) (*dcpb.LockStatsReply, error) {
+	const op = "lock.stat"
+	out := &dcpb.LockStatsReply{}
+	return out, s.view(ctx, op, r.Header, func(rd storage.Reader) error {
+		revision := lock.Totals(rd).Revision
+		for size, i := 0, 0; size < dc.MaxValueBytes && i < min(len(r.Paths), dc.MaxConvoy); i++ {
+			one, path := &dcpb.LockStatReply{}, string(r.Paths[i])
+			if lock.CheckPath(op, path) == nil {
+				one = stat(rd, path, r.Values, 0)
+				one.File = cmp.Or(one.File, &dcpb.LockFileInfo{Absent: true})
+			}
+			one.Revision = revision
+			out.Files, size = append(out.Files, one), size+len(one.File.GetValue())
+		}
+		return nil
+	})
+}
+
+// stat reads a file as of a revision, or for 0 as it is, with its lock. The reply has no file if there is none.
+func stat(rd storage.Reader, path string, value bool, at uint64) *dcpb.LockStatReply {
+	out := &dcpb.LockStatReply{Revision: at}
+	var f *command.LockFile
+	if at != 0 {
+		f = lock.At(rd, path, dc.Revision(at))
+	} else {
+		f = lock.Stat(rd, path)
+	}
+	switch {
+	case f == nil:
+		return out
+	case !value:
+		f.Value = nil
+	case at == 0 && !f.Dir:
+		f.Value = lock.Value(rd, path)
+	}
+	if out.File = fileInfo(f); at == 0 {
+		if q := lock.Queue(rd, path); q != nil && q.Holders > 0 {
+			out.Fence, out.Shared = q.Fence, !q.Exclusive
+		}
+	}
+	return out
 }
 
 // List gives a page of a directory.

@@ -533,3 +533,29 @@ func TestWhoseTokensConditionWrites(t *testing.T) {
 		wantKind(t, under(later.Fence()), dc.Invalid)
 	})
 }
+
+func TestReadsThatTravelTogetherHaveTheirOwnAnswers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newCluster(t).node(1)
+		for i := range 50 {
+			if _, err := n.Put(t.Context(), fmt.Sprint(2*i), client.LockPut{Value: fmt.Appendf(make([]byte, 30*dc.KiB), "%d", 2*i)}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		n.wire.delayed(func(string) { time.Sleep(time.Millisecond) })
+		before := n.wire.calls.Load()
+		var wg sync.WaitGroup
+		for i := range 100 {
+			wg.Go(func() {
+				f, err := n.Read(t.Context(), fmt.Sprint(i))
+				if got := strings.TrimLeft(string(f.Value), "\x00"); i%2 == 0 && got != fmt.Sprint(i) || i%2 == 1 && (err == nil || dc.KindOf(err) != dc.NotFound) {
+					t.Errorf("file %d: %q, %v", i, got, err)
+				}
+			})
+		}
+		wg.Wait()
+		if calls := n.wire.calls.Load() - before; calls > 70 { // what does not fit into the answer is asked for alone
+			t.Errorf("%d calls for 100 reads", calls)
+		}
+	})
+}

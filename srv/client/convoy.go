@@ -6,8 +6,6 @@ import (
 	"sync"
 
 	"missingos/srv/dc"
-	"missingos/srv/dcpb"
-	"missingos/storage/command"
 )
 
 // Most of what a get or a put costs is its way: the call, the confirmation of the leader, the entry of the log, the stored answer. So a node has only
@@ -20,16 +18,16 @@ const (
 
 // A convoyKey is what those that travel together have in common.
 type convoyKey struct {
-	table    uint64
+	table    uint64 // 0 in /dc/lock
 	group    dc.GroupID
 	uid, gid uint32
 	job      string
 	values   bool // of gets
 }
 
-func convoyKeyOf(ctx context.Context, t Descriptor, g dc.GroupID) convoyKey {
+func convoyKeyOf(ctx context.Context, table uint64, g dc.GroupID) convoyKey {
 	p, _ := dc.PrincipalOf(ctx)
-	return convoyKey{table: t.ID, group: g, uid: p.UID, gid: p.GID, job: p.Job}
+	return convoyKey{table: table, group: g, uid: p.UID, gid: p.GID, job: p.Job}
 }
 
 // convoys gathers questions Q, which have answers A.
@@ -67,6 +65,8 @@ func (c *convoys[Q, A]) ask(ctx context.Context, cl *Client, key convoyKey, q Q,
 		defer c.next(key)
 		return alone()
 	}
+	ctx, cancel := withDefaultDeadline(ctx)
+	defer cancel()
 	select {
 	case <-v.done:
 		c.leave(key, v, seat)
@@ -89,6 +89,9 @@ func (c *convoys[Q, A]) board(key convoyKey, q Q, bytes int) (v *convoy[Q, A], s
 	defer c.mu.Unlock()
 	r := c.roads[key]
 	if r == nil {
+		if c.roads == nil {
+			c.roads = map[convoyKey]*road[Q, A]{}
+		}
 		r = &road[Q, A]{}
 		c.roads[key] = r
 	}
@@ -96,7 +99,7 @@ func (c *convoys[Q, A]) board(key convoyKey, q Q, bytes int) (v *convoy[Q, A], s
 		r.underWay++
 		return nil, 0
 	}
-	if n := len(r.waiting); n > 0 && len(r.waiting[n-1].questions) < dc.MaxKVBatch && r.waiting[n-1].bytes+bytes <= dc.MaxBatchBytes {
+	if n := len(r.waiting); n > 0 && len(r.waiting[n-1].questions) < dc.MaxConvoy && r.waiting[n-1].bytes+bytes <= dc.MaxBatchBytes {
 		v = r.waiting[n-1]
 	} else {
 		v = &convoy[Q, A]{done: make(chan struct{})}
@@ -148,35 +151,4 @@ func (c *convoys[Q, A]) drive(ctx context.Context, key convoyKey, v *convoy[Q, A
 		defer c.mu.Unlock()
 		return slices.Clone(v.questions)
 	})
-}
-
-func (k *KV) sendGets(ctx context.Context, key convoyKey, keys func() [][]byte) ([]*dcpb.KVGetReply, error) {
-	reply, err := kvCall(ctx, k.c.Query, key.group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVGetsReply, error) {
-		return c.Gets(ctx, &dcpb.KVGetsRequest{Header: h, Table: key.table, Keys: keys(), Values: key.values})
-	})
-	for i, r := range reply.GetRows() {
-		if r.Row == nil && !r.Absent {
-			reply.Rows[i] = nil
-		}
-	}
-	return reply.GetRows(), err
-}
-
-func (k *KV) sendPuts(ctx context.Context, key convoyKey, puts func() []*command.KVPut) ([]*KVRow, error) {
-	res, err := kvCall(ctx, k.c.Mutate, key.group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*command.KVResult, error) {
-		all := puts()
-		for i, p := range all {
-			if p == nil { // without a key it is refused
-				all[i] = &command.KVPut{Owner: &command.KVOwner{Uid: key.uid, Gid: key.gid}}
-			}
-		}
-		return c.Puts(ctx, &dcpb.KVPutsRequest{Header: h, Puts: &command.KVPuts{Table: key.table, Puts: all}})
-	})
-	rows := make([]*KVRow, len(res.GetRows()))
-	for i, r := range res.GetRows() {
-		if r.Revision != 0 {
-			rows[i] = new(kvRow(r))
-		}
-	}
-	return rows, err
 }
