@@ -7,6 +7,7 @@ import (
 
 	"missingos/srv/data/datatest"
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 )
 
 // redial cuts n off for a moment, as a connection is that waits to dial again.
@@ -16,10 +17,21 @@ func redial(t *testing.T, c *datatest.Cluster, n dc.NodeID) {
 	t.Cleanup(func() { back.Stop() })
 }
 
+// writeThrice writes until a block has three copies: a write does not wait long for the third.
+func writeThrice(t *testing.T, c *datatest.Cluster, ino file.Ino, p []byte) (l file.Location) {
+	t.Helper()
+	wait(t, "a block has three copies", func() bool {
+		l = write(t, c, 1, ino, 0, p)
+		return len(l.Nodes) == 3
+	})
+	return l
+}
+
 func TestBlocksWaitForANodeThatIsBackWhenAnotherDies(t *testing.T) {
 	c := datatest.New(t, 3)
 	a, d, ctx := create(t, c, "f"), c.Client(1), as(t, 1)
-	old := write(t, c, 1, a.Ino, 0, []byte("old"))
+	old := writeThrice(t, c, a.Ino, []byte("old"))
+	other := writeThrice(t, c, create(t, c, "g").Ino, []byte("other")) // the read takes a copy away, which the sync must not miss
 	c.Cut(3, true)
 	for name, call := range map[string]func(context.Context) error{
 		"write": func(ctx context.Context) error {
@@ -31,10 +43,10 @@ func TestBlocksWaitForANodeThatIsBackWhenAnotherDies(t *testing.T) {
 		},
 		"sync": func(ctx context.Context) error { return d.SyncBlocks(ctx, a.Ino, [][]dc.NodeID{old.Nodes}) },
 		"read": func(ctx context.Context) error {
-			if err := c.Store(1).Delete(c.Store(1).Blocks()); err != nil {
+			if err := c.Store(1).Delete([]file.BlockID{other.Block}); err != nil {
 				return err
 			}
-			_, err := d.ReadBlock(ctx, old.Block, old.Nodes, 0, make([]byte, 3))
+			_, err := d.ReadBlock(ctx, other.Block, other.Nodes, 0, make([]byte, 3))
 			return err
 		},
 	} {
