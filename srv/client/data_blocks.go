@@ -336,16 +336,16 @@ func (d *Data) readOneOf(ctx context.Context, id file.BlockID, nodes []dc.NodeID
 		errs = append(errs, err)
 		switch k := dc.KindOf(err); {
 		case k == dc.Corrupt:
-			kind = dc.Corrupt
+			if kind == dc.NotFound {
+				kind = dc.Corrupt
+			}
 			bad = append(bad, file.BadCopy{Block: id, Node: n})
 			d.c.cfg.Log.Error("a replica of a block is damaged", "node", n, "block", id.String(), "err", err)
 		case k == dc.NotFound:
 			bad = append(bad, file.BadCopy{Block: id, Node: n})
 		default:
 			d.suspect.add(n)
-			if kind == dc.NotFound {
-				kind = dc.Unavailable
-			}
+			kind = dc.Unavailable // whatever the others have: its copy may be good
 		}
 		if ctx.Err() != nil {
 			break
@@ -378,102 +378,6 @@ func (d *Data) ReadFrom(ctx context.Context, n dc.NodeID, id file.BlockID, off i
 		}
 	}
 	return got, nil
-}
-
-// SyncBlocks makes blocks of a file durable that were committed before: each element of placed is the nodes that hold some of them, and
-// two of those (or the one there is) must have it on disk. While too few answer it asks where the file's blocks are now: one that was written to
-// two nodes, of which one has died, soon has another copy.
-func (d *Data) SyncBlocks(ctx context.Context, ino file.Ino, placed [][]dc.NodeID) error {
-	return persist(ctx, func(ctx context.Context) error {
-		err := d.syncOn(ctx, placed)
-		if err != nil {
-			if now, unknown := d.placesOf(ctx, ino); unknown == nil {
-				placed = now
-			}
-		}
-		return err
-	})
-}
-
-// placesOf gives the different sets of nodes that hold blocks of a file.
-func (d *Data) placesOf(ctx context.Context, ino file.Ino) (placed [][]dc.NodeID, _ error) {
-	for from := int64(0); ; {
-		c, err := d.Content(ctx, ino, from)
-		if err != nil {
-			return nil, err
-		}
-		placed = c.Places(placed)
-		if from = c.To; from >= c.Attr.Size {
-			return placed, nil
-		}
-	}
-}
-
-func (d *Data) syncOn(ctx context.Context, placed [][]dc.NodeID) error {
-	type outcome struct {
-		node dc.NodeID
-		err  error
-	}
-	var nodes []dc.NodeID
-	for _, set := range placed {
-		for _, n := range set {
-			if !slices.Contains(nodes, n) {
-				nodes = append(nodes, n)
-			}
-		}
-	}
-	outcomes := make(chan outcome, len(nodes))
-	for _, n := range nodes {
-		d.writes.Go(func() {
-			attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), putTimeout)
-			defer cancel()
-			outcomes <- outcome{n, d.syncAt(attempt, n)}
-		})
-	}
-	synced := map[dc.NodeID]bool{}
-	var errs []error
-	for range nodes {
-		if allSynced(placed, synced) {
-			return nil
-		}
-		select {
-		case o := <-outcomes:
-			if synced[o.node] = o.err == nil; o.err != nil {
-				errs = append(errs, o.err)
-			}
-		case <-ctx.Done():
-			return dc.Errorf(dc.KindOf(ctx.Err()), "fsync", "", "too few nodes have written the data to disk in time")
-		}
-	}
-	if allSynced(placed, synced) {
-		return nil
-	}
-	return dc.Errorf(dc.Unavailable, "fsync", "", "the data is not on the disks of %d nodes: %w", enoughNodes, errors.Join(errs...))
-}
-
-func allSynced(placed [][]dc.NodeID, synced map[dc.NodeID]bool) bool {
-	for _, set := range placed {
-		done := 0
-		for _, n := range set {
-			if synced[n] {
-				done++
-			}
-		}
-		if done < min(enoughNodes, len(set)) {
-			return false
-		}
-	}
-	return true
-}
-
-func (d *Data) syncAt(ctx context.Context, n dc.NodeID) error {
-	if n == d.c.Node() && d.cfg.Store != nil {
-		return d.cfg.Store.Sync()
-	}
-	return d.c.OnNode(ctx, n, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-		_, err := dcpb.NewBlockClient(cc).Sync(ctx, &dcpb.BlockSyncRequest{Header: h})
-		return err
-	})
 }
 
 // DeleteBlocks has a node delete blocks, those that should be there excepted: see data.Blocks.Delete.

@@ -1,6 +1,7 @@
 package data_test
 
 import (
+	"bytes"
 	"context"
 	"testing"
 	"time"
@@ -69,6 +70,46 @@ func TestFsyncCountsTheCopyThatReplacesADeadNodes(t *testing.T) {
 	}
 	if err := c.Store(2).Verify(l.Block); err != nil {
 		t.Errorf("fsync returned with one copy: %v", err)
+	}
+}
+
+func TestFsyncDoesNotCountANodeThatIsBackWithoutTheBlock(t *testing.T) {
+	for name, care := range map[string][]datatest.Option{"it stays lost": nil, "it is copied again": {datatest.Care(-1)}} {
+		t.Run(name, func(t *testing.T) {
+			c := datatest.New(t, 3, care...)
+			a, ctx := create(t, c, "f"), as(t, 1)
+			c.Cut(3, true)
+			l := write(t, c, 1, a.Ino, 0, []byte("on 1 and 2"))
+			if err := c.Store(2).Delete([]file.BlockID{l.Block}); err != nil { // it has lost power
+				t.Fatal(err)
+			}
+			if care == nil {
+				var cancel context.CancelFunc
+				ctx, cancel = context.WithTimeout(ctx, time.Second)
+				defer cancel()
+			}
+			redial(t, c, 2)
+			err := c.Client(1).SyncBlocks(ctx, a.Ino, [][]dc.NodeID{l.Nodes})
+			if lost := c.Store(2).Verify(l.Block); (err == nil) != (lost == nil) || (err == nil) != (care != nil) {
+				t.Errorf("fsync: %v; the second copy: %v", err, lost)
+			}
+		})
+	}
+}
+
+func TestAReadWaitsForTheGoodCopyWhenAnotherIsDamaged(t *testing.T) {
+	c := datatest.New(t, 2)
+	p := bytes.Repeat([]byte("0123456789"), 100)
+	l := write(t, c, 1, create(t, c, "f").Ino, 0, p)
+	flip(t, c, 1, p)
+	redial(t, c, 2)
+	got := make([]byte, len(p))
+	if _, err := c.Client(1).ReadBlock(as(t, 1), l.Block, l.Nodes, 0, got); err != nil || !bytes.Equal(got, p) {
+		t.Errorf("%.20q, %v", got, err)
+	}
+	flip(t, c, 2, p)
+	if _, err := c.Client(1).ReadBlock(as(t, 1), l.Block, l.Nodes, 0, got); dc.KindOf(err) != dc.Corrupt {
+		t.Errorf("with no good copy: got %v, want %v", err, dc.Corrupt)
 	}
 }
 

@@ -1,0 +1,135 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"google.golang.org/grpc"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
+)
+
+// SyncBlocks makes blocks of a file durable that were committed before: each element of placed is the nodes that hold some of them, and
+// two of those (or the one there is) must have it on disk. If too few answer it goes by the file's blocks as they are then, until ctx ends: one that was
+// written to two nodes, of which one has died, soon has another copy, and a node that is back may have lost power and the block with it.
+func (d *Data) SyncBlocks(ctx context.Context, ino file.Ino, placed [][]dc.NodeID) error {
+	ctx, cancel := withDefaultDeadline(ctx)
+	defer cancel()
+	unnamed := make([]file.Extent, len(placed))
+	for i, nodes := range placed {
+		unnamed[i].Nodes = nodes
+	}
+	if err := d.syncExtents(ctx, unnamed); err == nil || ctx.Err() != nil {
+		return err
+	}
+	var from int64
+	return persist(ctx, func(ctx context.Context) error {
+		for {
+			c, err := d.Content(ctx, ino, from)
+			if err == nil {
+				err = d.syncExtents(ctx, c.Extents)
+			}
+			if err != nil || c.To >= c.Attr.Size {
+				return err
+			}
+			from = c.To
+		}
+	})
+}
+
+// syncExtents asks each node of the extents once, and returns when each extent is on enough disks. One that names no block is believed to be on its nodes.
+func (d *Data) syncExtents(ctx context.Context, extents []file.Extent) error {
+	type outcome struct {
+		node    dc.NodeID
+		missing map[file.BlockID]bool
+		err     error
+	}
+	held := map[dc.NodeID][]file.BlockID{}
+	for _, e := range extents {
+		for _, n := range e.Nodes {
+			ids := held[n]
+			if e.Block != (file.BlockID{}) && !slices.Contains(ids, e.Block) {
+				ids = append(ids, e.Block)
+			}
+			held[n] = ids
+		}
+	}
+	outcomes := make(chan outcome, len(held))
+	for n, ids := range held {
+		d.writes.Go(func() {
+			attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), putTimeout)
+			defer cancel()
+			o := outcome{node: n, err: d.syncAt(attempt, n)}
+			if o.err == nil && len(ids) > 0 { // in this order: power may fail between the two
+				o.missing, o.err = d.missingAt(attempt, n, ids)
+			}
+			outcomes <- o
+		})
+	}
+	synced := map[dc.NodeID]map[file.BlockID]bool{} // with the blocks that each has not
+	var errs []error
+	for waiting := len(held); !allSynced(extents, synced); waiting-- {
+		if waiting == 0 {
+			return dc.Errorf(dc.Unavailable, "fsync", "", "the data is not on the disks of %d nodes: %w", enoughNodes, errors.Join(errs...))
+		}
+		select {
+		case o := <-outcomes:
+			if o.err != nil {
+				errs = append(errs, o.err)
+				break
+			}
+			if synced[o.node] = o.missing; len(o.missing) > 0 {
+				errs = append(errs, dc.Errorf(dc.Unavailable, "", o.node.String(), "it lacks %d of the file's blocks", len(o.missing)))
+			}
+		case <-ctx.Done():
+			return dc.Errorf(dc.KindOf(ctx.Err()), "fsync", "", "too few nodes have written the data to disk in time")
+		}
+	}
+	return nil
+}
+
+func (d *Data) syncAt(ctx context.Context, n dc.NodeID) error {
+	if n == d.c.Node() && d.cfg.Store != nil {
+		return d.cfg.Store.Sync()
+	}
+	return d.c.OnNode(ctx, n, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+		_, err := dcpb.NewBlockClient(cc).Sync(ctx, &dcpb.BlockSyncRequest{Header: h})
+		return err
+	})
+}
+
+// missingAt tells which of the blocks a node has not, and reports those, so that it gets them again.
+func (d *Data) missingAt(ctx context.Context, n dc.NodeID, ids []file.BlockID) (map[file.BlockID]bool, error) {
+	sizes, err := d.HaveBlocks(ctx, n, ids)
+	if err != nil {
+		return nil, err
+	}
+	missing := map[file.BlockID]bool{}
+	var bad []file.BadCopy
+	for i, id := range ids {
+		if sizes[i] == 0 {
+			missing[id] = true
+			bad = append(bad, file.BadCopy{Block: id, Node: n})
+		}
+	}
+	d.suspectCopies(bad)
+	return missing, nil
+}
+
+func allSynced(extents []file.Extent, synced map[dc.NodeID]map[file.BlockID]bool) bool {
+	for _, e := range extents {
+		done := 0
+		for _, n := range e.Nodes {
+			if missing, ok := synced[n]; ok && !missing[e.Block] {
+				done++
+			}
+		}
+		if done < min(enoughNodes, len(e.Nodes)) {
+			return false
+		}
+	}
+	return true
+}
