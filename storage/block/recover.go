@@ -88,7 +88,7 @@ func (s *Store) loadIdentity() error {
 	return replaceFile(path, out)
 }
 
-// scan takes in the records from seg.end on, verifying their data, and leaves end after the last of them.
+// scan takes in the records from seg.end on, verifying their data, makes them durable, and leaves end after the last of them.
 func (s *Store) scan(seg *segment) error {
 	st, err := seg.f.Stat()
 	if err != nil {
@@ -124,6 +124,11 @@ func (s *Store) scan(seg *segment) error {
 	if last < st.Size() {
 		if err := seg.f.Truncate(last); err != nil {
 			return err
+		}
+	}
+	if last > seg.end { // what a killed daemon wrote may be in the page cache only, and no Sync would know of it
+		if err := onFile(seg.f, s.cfg.fdatasync); err != nil {
+			return fmt.Errorf("fdatasync of %s: %w", seg.f.Name(), err)
 		}
 	}
 	seg.end = last

@@ -37,6 +37,8 @@ type Config struct {
 	// Fatal is called once when an fsync or the directory fails. Default: only log.
 	Fatal func(error)
 	Log   *slog.Logger
+
+	fdatasync func(fd int) error // of segments; tests watch it
 }
 
 // Stats tells what a store holds and what it has room for.
@@ -100,6 +102,9 @@ func Open(cfg Config) (*Store, error) {
 	}
 	if cfg.Fatal == nil {
 		cfg.Fatal = func(error) {}
+	}
+	if cfg.fdatasync == nil {
+		cfg.fdatasync = unix.Fdatasync
 	}
 	s := &Store{cfg: cfg, index: map[file.BlockID]place{}, segments: map[uint32]*segment{}, done: make(chan struct{})}
 	if err := s.load(); err != nil {

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"go.uber.org/goleak"
@@ -145,6 +146,24 @@ func TestBlocksSurviveRestartAndKill(t *testing.T) {
 	}
 	if st := s.Stats(); st.Blocks != 80 || len(s.Blocks()) != 80 {
 		t.Fatalf("stats %+v", st)
+	}
+}
+
+// A daemon that is killed leaves its last blocks in the page cache, where the next finds them as if they were on the disk.
+func TestBlocksThatAreFoundAfterAKillAreSynced(t *testing.T) {
+	s := open(t, Config{Dir: t.TempDir(), SegmentBytes: 8192})
+	defer s.Close()
+	mustPut(t, s, randomBytes(1, 5000))
+	if err := s.checkpoint(); err != nil {
+		t.Fatal(err)
+	}
+	mustPut(t, s, randomBytes(2, 5000))
+	mustPut(t, s, randomBytes(3, 5000))
+	var synced atomic.Int32
+	next := open(t, Config{Dir: clone(t, s.cfg.Dir), fdatasync: func(int) error { synced.Add(1); return nil }})
+	defer next.Close()
+	if err := next.Sync(); err != nil || synced.Load() != 2 {
+		t.Errorf("%d segments were synced, want the 2 that were written after the checkpoint; %v", synced.Load(), err)
 	}
 }
 

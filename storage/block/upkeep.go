@@ -96,7 +96,7 @@ func (s *Store) Sync() error {
 	}
 	s.mu.Unlock()
 	for _, seg := range dirty {
-		err := onFile(seg.f, unix.Fdatasync)
+		err := onFile(seg.f, s.cfg.fdatasync)
 		if err != nil && !errors.Is(err, os.ErrClosed) { // closed: the segment was emptied and removed meanwhile
 			return s.fail(fmt.Errorf("fdatasync of %s: %w", seg.f.Name(), err))
 		}
