@@ -255,3 +255,6 @@ const (
 
 // LostAndFound is the directory in the root for files that have lost their place. It is made when there is one.
 const LostAndFound = "lost+found"
+
+// LostAndFoundNames is how many names are tried for it, with and without a suffix, before another is made.
+const LostAndFoundNames = 128

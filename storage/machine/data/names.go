@@ -204,7 +204,7 @@ func (o *operation) fitsUnlink(op string, c *command.DataUnlink, in *command.Dat
 	switch {
 	case c.Tree:
 		left := file.ForeseenNames
-		return dc.Wrap(o.mayEmpty(in, &left), op, string(c.Name))
+		return dc.Wrap(o.mayEmpty(nil, in, &left), op, string(c.Name))
 	case c.Dir && !isDir(in):
 		return dc.Errorf(dc.NotDir, op, string(c.Name), "")
 	case !c.Dir && isDir(in):

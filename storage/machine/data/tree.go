@@ -15,7 +15,8 @@ import (
 const noParent = 0
 
 // mayEmpty refuses at once what the steps would be refused later, as far as left names reach. It is a courtesy: no command can look at a tree of any size.
-func (o *operation) mayEmpty(dir *command.DataInode, left *int) error {
+// The error has only the name that is refused, which for dir is name: it is stored with the answer, and a path may be of any length.
+func (o *operation) mayEmpty(name []byte, dir *command.DataInode, left *int) error {
 	if o.who.GetUid() == 0 || !isDir(dir) || *left == 0 {
 		return nil
 	}
@@ -25,14 +26,14 @@ func (o *operation) mayEmpty(dir *command.DataInode, left *int) error {
 	}
 	*left -= len(entries)
 	if err := need("", dir, o.who, WantRead|WantExec, "list the directory"); err != nil {
-		return err
+		return dc.Wrap(err, "", string(name))
 	}
 	for _, e := range entries {
 		if err := mayRemove("", dir, e.Inode, o.who); err != nil {
 			return dc.Wrap(err, "", string(e.Name))
 		}
-		if err := o.mayEmpty(e.Inode, left); err != nil {
-			return dc.Wrap(err, "", string(e.Name))
+		if err := o.mayEmpty(e.Name, e.Inode, left); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -200,12 +201,20 @@ func (o *operation) adopt(dir *command.DataInode, name []byte, in *command.DataI
 }
 
 // lostAndFound gives the directory for what has no other place. Only root may enter it, for what comes there may have been guarded by the directories
-// above it; anybody can have made one of that name.
+// above it. Anybody can have made one of that name: then it is one that adopt has given a suffix.
 func (o *operation) lostAndFound() *command.DataInode {
 	name := []byte(file.LostAndFound)
-	if d, ok := loadDentry(o.tx, file.Root, name); ok {
-		if in, err := liveDir(o.tx, "", file.Ino(d.Ino)); err == nil && in.Uid == 0 && in.Mode&0o077 == 0 && knowsName(o.tx, in, file.Root, name) {
-			return in
+	names := [][]byte{name}
+	for k := range o.tx.Scan(prefix(dentryKey(file.Root, []byte(file.LostAndFound+".")))) {
+		if names = append(names, bytes.Clone(k[len(dentryKey(file.Root, nil)):])); len(names) == file.LostAndFoundNames {
+			break
+		}
+	}
+	for _, name := range names {
+		if d, ok := loadDentry(o.tx, file.Root, name); ok {
+			if in, err := liveDir(o.tx, "", file.Ino(d.Ino)); err == nil && in.Uid == 0 && in.Mode&0o077 == 0 && knowsName(o.tx, in, file.Root, name) {
+				return in
+			}
 		}
 	}
 	root, _ := loadInode(o.tx, file.Root)

@@ -202,6 +202,38 @@ func TestNobodyRemovesWhatRmCouldNot(t *testing.T) {
 	}
 }
 
+func TestARefusalNamesOnlyWhatWouldStay(t *testing.T) {
+	for refused, mode := range map[string]uint32{"his": 0o755, "bob": 0o700} {
+		u := user{newWorld(), t, ada}
+		at := u.mk(file.Root, "top", file.Dir|0o777)
+		for range 100 {
+			at = u.mk(at, strings.Repeat("x", dc.MaxNameBytes), file.Dir|0o777)
+		}
+		u.as(bob).mk(u.as(bob).mk(at, "bob", file.Dir|mode), "his", file.Regular)
+		_, err := u.removeTree(file.Root, "top")
+		if text := fmt.Sprint(err); !errors.Is(err, dc.Denied) || !strings.Contains(text, "top: "+refused+": ") {
+			t.Errorf("%d bytes: %.200s", len(text), text)
+		}
+	}
+}
+
+func TestOneDirectoryStandsInForAUsersLostAndFound(t *testing.T) {
+	u := user{newWorld(), t, ada}
+	u.mk(file.Root, file.LostAndFound, file.Dir|0o700)
+	u.mk(file.Root, file.LostAndFound+".0", file.Dir|0o700)
+	u.as(0).mk(file.Root, file.LostAndFound+".00", file.Dir|0o755)
+	for _, name := range []string{"a", "b"} {
+		home := u.mk(file.Root, "home", file.Dir|0o700)
+		top := u.mk(home, name, file.Dir|0o777)
+		u.mk(top, "hers", file.Regular)
+		u.must(u.removeTree(home, name))
+		u.as(bob).mk(u.as(bob).mk(top, "bob", file.Dir|0o755), "his", file.Regular)
+		u.must(u.removeTree(file.Root, "home"))
+		u.finish()
+	}
+	u.wantPaths("lost+found", "lost+found.0", "lost+found.00", "lost+found.*", "*/a", "*/a/bob", "*/a/bob/his", "*/b", "*/b/bob", "*/b/bob/his")
+}
+
 func TestWhatIsLeftOfATreeFindsAPlace(t *testing.T) {
 	for name, tc := range map[string]struct {
 		meanwhile func(u user, home, top file.Ino)
