@@ -122,7 +122,8 @@ func pause(ctx context.Context, d time.Duration) bool {
 }
 
 // prune works on the trees that are being removed, a command each in turn, so that a small one does not wait for a large one. It stops after sweepEvery, so that
-// what has lost its name is purged meanwhile, and tells whether none is left.
+// what has lost its name is purged meanwhile, and tells whether none is left. After a command it pauses for as long as that took: each climbs to
+// the top of its tree, which may be of any depth, and the group applies nothing else meanwhile.
 func (s *Service) prune(ctx context.Context, r replica.Replica, t *term) (clean bool, err error) {
 	for began := time.Now(); time.Since(began) < sweepEvery; {
 		var next []file.Ino
@@ -137,12 +138,16 @@ func (s *Service) prune(ctx context.Context, r replica.Replica, t *term) (clean 
 		}
 		t.pruned = next[0]
 		op := &command.DataCommand_Prune{Prune: &command.DataPrune{Top: uint64(t.pruned)}}
+		proposed := time.Now()
 		res, err := propose(ctx, r, r.NewID(), &command.DataCommand{Version: data.TreeVersion, Now: time.Now().UnixNano(), Op: op})
 		if err != nil {
 			return false, err
 		}
 		if top := res.Inode; top != nil {
 			s.cfg.Log.Info("a tree could not be removed whole, and has a name again", "group", r.Group(), "inode", top.Ino, "parent", top.Parent)
+		}
+		if !pause(ctx, time.Since(proposed)) {
+			return false, ctx.Err()
 		}
 	}
 	return false, nil

@@ -6,11 +6,15 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"missingos/srv/data"
 	"missingos/srv/data/datatest"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/storage"
+	"missingos/storage/command"
 )
 
 func TestTheNextLeaderFinishesTheRemovalOfATree(t *testing.T) {
@@ -41,5 +45,52 @@ func TestTreesAreNotRemovedWhileANodeIsOld(t *testing.T) {
 	h := alone(t, s, s.Kind())
 	if _, err := s.RemoveTree(t.Context(), &dcpb.DataUnlinkRequest{Header: h, Parent: uint64(file.Root), Name: []byte("x")}); !errors.Is(err, dc.Unsupported) {
 		t.Errorf("got %v, want %v", err, dc.Unsupported)
+	}
+}
+
+// slowPruner is a machine whose every prune takes a while and leaves all as it is. It tells when each began.
+type slowPruner struct {
+	storage.Machine
+	takes time.Duration
+	began chan time.Time
+}
+
+func (m slowPruner) Apply(tx storage.Tx, body []byte) ([]byte, error) {
+	var c command.DataCommand
+	if proto.Unmarshal(body, &c) != nil || c.GetPrune() == nil {
+		return m.Machine.Apply(tx, body)
+	}
+	select {
+	case m.began <- time.Now():
+	default:
+	}
+	time.Sleep(m.takes)
+	return nil, nil
+}
+
+func TestPruningLeavesHalfOfTheTimeToOthers(t *testing.T) {
+	s := data.New(data.Config{})
+	kind := s.Kind()
+	m := slowPruner{kind.Machine(), 50 * time.Millisecond, make(chan time.Time, 4)}
+	kind.Machine = func() storage.Machine { return m }
+	h := alone(t, s, kind)
+	top, err := s.Make(t.Context(), &dcpb.DataMakeRequest{Header: h, Parent: uint64(file.Root), Name: []byte("top"), Mode: file.Dir | 0o755})
+	if err == nil {
+		_, err = s.Make(t.Context(), &dcpb.DataMakeRequest{Header: h, Parent: top.Attr.Ino, Name: []byte("f"), Mode: file.Regular})
+	}
+	if err == nil {
+		_, err = s.RemoveTree(t.Context(), &dcpb.DataUnlinkRequest{Header: h, Parent: uint64(file.Root), Name: []byte("top")})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	wait(t, "it prunes", func() bool { return len(m.began) == cap(m.began) })
+	last := <-m.began
+	for range cap(m.began) - 1 {
+		next := <-m.began
+		if apart := next.Sub(last); apart < 2*m.takes {
+			t.Errorf("commands of %v begin %v apart", m.takes, apart)
+		}
+		last = next
 	}
 }
