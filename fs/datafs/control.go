@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -43,12 +45,17 @@ type ctlFile struct {
 	dir file.Ino
 }
 
+// Open refuses a user 0 who is not all that the machine takes it for. Elsewhere the kernel checks first; of the names in a tree it never hears.
 func (c ctlFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
-	return c.fs.ctl(c.Key(), c.dir, c.fs.caller(ctx)).Open(ctx, flags)
+	who := c.fs.caller(ctx)
+	if who.UID == 0 && flags&unix.O_ACCMODE != unix.O_RDONLY && !synth.Privileged(ctx) {
+		return nil, dc.Errorf(dc.Denied, "open", ".dc/ctl", "user 0 may write to it only with CAP_DAC_OVERRIDE and CAP_FOWNER, which tasks and containers have not here; use rm -rf")
+	}
+	return c.fs.ctl(c.Key(), c.dir, who).Open(ctx, flags)
 }
 
 func (f *FS) ctl(key string, dir file.Ino, who dc.Principal) synth.File {
-	return synth.Ctl(key, synth.CtlSpec{Path: ".dc/ctl", Commands: []synth.Command{{
+	return synth.Ctl(key, synth.CtlSpec{Path: ".dc/ctl", WholeLines: true, Commands: []synth.Command{{
 		Name: "remove-tree", Usage: "NAME",
 		Do: func(ctx context.Context, args []string) error {
 			return f.removeTree(dc.WithPrincipal(ctx, who), dir, args)

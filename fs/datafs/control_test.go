@@ -1,16 +1,21 @@
 package datafs_test
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os"
+	"os/exec"
 	"regexp"
+	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/data/datatest"
+	"missingos/srv/dc"
 )
 
 func ctl(dir, line string) error { return os.WriteFile(dir+"/.dc/ctl", []byte(line+"\n"), 0) }
@@ -63,6 +68,29 @@ func TestRemoveTree(t *testing.T) {
 	}
 }
 
+func TestNoPartOfALineThatIsCutRuns(t *testing.T) {
+	a := mount(t, datatest.New(t, 1), 1)
+	for name, writes := range map[string][]string{
+		"its beginning":       {"remove-tree run-2\nremove-tree run-1", "028\n"},
+		"its end":             {"# not ", "remove-tree run-1\n"},
+		"its end, much later": {"# not", " ", "remove-tree run-1\n"},
+		"after a long write":  {strings.Repeat("#", dc.MaxCtlBytes+1), "remove-tree run-1\n"},
+	} {
+		check(t, os.MkdirAll(a+"/run-1", 0o755))
+		check(t, os.MkdirAll(a+"/run-2", 0o755))
+		fd := open(t, a+"/.dc/ctl", unix.O_WRONLY, 0)
+		for _, w := range writes {
+			if _, err := unix.Write(fd, []byte(w)); err != unix.EINVAL {
+				t.Errorf("%s: %.40q: got %v, want EINVAL", name, w, err)
+			}
+		}
+		if left, err := os.ReadDir(a); len(left) != 2 {
+			t.Errorf("%s: left are %v, %v", name, left, err)
+		}
+	}
+	check(t, ctl(a, "remove-tree run-1"))
+}
+
 func TestCtlActsForWhoOpenedIt(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can be other users")
@@ -80,6 +108,46 @@ func TestCtlActsForWhoOpenedIt(t *testing.T) {
 	_, err := f.WriteString("remove-tree tree\n")
 	wantErr(t, err, unix.EACCES)
 	check(t, asUser(1001, []int{77}, func() error { return ctl(a+"/team", "remove-tree tree") }))
+}
+
+func TestRootWithoutItsCapabilitiesRemovesNoTree(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can be root")
+	}
+	a := mount(t, datatest.New(t, 1), 1)
+	hers := func(t *testing.T) {
+		check(t, os.MkdirAll(a+"/hers/tree", 0o755))
+		check(t, os.Chown(a+"/hers", 1001, 1001))
+	}
+	for name, capability := range map[string]int{"DAC_OVERRIDE": unix.CAP_DAC_OVERRIDE, "FOWNER": unix.CAP_FOWNER} {
+		t.Run(name, func(t *testing.T) {
+			hers(t)
+			wantErr(t, asUser(0, nil, func() error {
+				header, sets := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, [2]unix.CapUserData{}
+				err := unix.Capget(&header, &sets[0])
+				sets[0].Effective &^= 1 << capability
+				err = errors.Join(err, unix.Capset(&header, &sets[0]))
+				if _, unread := os.ReadFile(a + "/hers/.dc/ctl"); err != nil || unread != nil {
+					t.Error(err, unread)
+				}
+				return ctl(a+"/hers", "remove-tree tree")
+			}), unix.EACCES)
+		})
+	}
+	t.Run("all, in a user namespace of its own", func(t *testing.T) {
+		hers(t)
+		sh := exec.Command("sh", "-c", "echo remove-tree tree > $0/hers/.dc/ctl", a)
+		root := []syscall.SysProcIDMap{{Size: 1}}
+		sh.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWUSER, UidMappings: root, GidMappings: root}
+		out, err := sh.CombinedOutput()
+		if sh.ProcessState == nil {
+			t.Skipf("no user namespaces: %v", err)
+		}
+		if !strings.Contains(string(out), "Permission denied") {
+			t.Errorf("%q, %v", out, err)
+		}
+	})
+	check(t, ctl(a+"/hers", "remove-tree tree"))
 }
 
 func TestWhereTellsWhichNodesHoldAFile(t *testing.T) {

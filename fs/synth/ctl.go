@@ -1,9 +1,11 @@
 package synth
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"strings"
+	"sync/atomic"
 
 	"missingos/srv/dc"
 )
@@ -24,6 +26,9 @@ type CtlSpec struct {
 	Commands []Command
 	// Settings gives what reading shows, in the form that can be written back; nil shows the commands as comments.
 	Settings func(ctx context.Context) ([]byte, error)
+	// WholeLines is for commands of which a part is another command, and harmful: programs that copy cut their writes anywhere. A write that
+	// does not end in a newline is refused whole, and so are all later ones of its descriptor, which would begin with the rest of the line.
+	WholeLines bool
 }
 
 // Ctl is a control file: each write(2) holds one command a line, in effect in order when the write returns. The first
@@ -56,9 +61,17 @@ func (f *ctlFile) Open(context.Context, uint32) (Handle, error) {
 type ctlHandle struct {
 	valueHandle
 	ctl *ctlFile
+	cut atomic.Bool // a write has ended within a line, against CtlSpec.WholeLines
 }
 
 func (h *ctlHandle) Write(ctx context.Context, data []byte, _ int64) (int, error) {
+	if h.ctl.s.WholeLines && !bytes.HasSuffix(data, []byte("\n")) {
+		h.cut.Store(true)
+	}
+	if h.cut.Load() {
+		return 0, dc.Errorf(dc.Invalid, "write", h.ctl.s.Path,
+			"this write or an earlier one did not end in a newline, so none of this one was run; open the file again and write whole lines, as echo does")
+	}
 	if len(data) > dc.MaxCtlBytes {
 		return 0, dc.Errorf(dc.TooLarge, "write", h.ctl.s.Path, "%d bytes of commands exceed the limit of %d a write", len(data), dc.MaxCtlBytes)
 	}

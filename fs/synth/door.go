@@ -4,7 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"os"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -231,7 +230,7 @@ func (c *commandNames) of(pid uint32) string {
 	if ok && now.Before(n.expires) {
 		return n.name
 	}
-	comm, _ := os.ReadFile("/proc/" + strconv.FormatUint(uint64(pid), 10) + "/comm")
+	comm, _ := os.ReadFile(procPath(pid, "comm"))
 	name := strings.TrimSuffix(string(comm), "\n")
 	c.mu.Lock()
 	defer c.mu.Unlock()

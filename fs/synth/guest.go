@@ -50,15 +50,38 @@ func FirstNumber() uint64 {
 	return uint64(t.Nano())
 }
 
-// Groups reads the supplementary groups of a process from /proc, which takes none of the locks that it may hold.
+// Groups reads the supplementary groups of a process.
 func Groups(pid uint32) (list []uint32) {
-	status, _ := os.ReadFile("/proc/" + strconv.FormatUint(uint64(pid), 10) + "/status")
-	_, rest, _ := bytes.Cut(status, []byte("\nGroups:"))
-	line, _, _ := bytes.Cut(rest, []byte("\n"))
-	for word := range bytes.FieldsSeq(line) {
+	for word := range bytes.FieldsSeq(statusLine(pid, "Groups")) {
 		if g, err := strconv.ParseUint(string(word), 10, 32); err == nil {
 			list = append(list, uint32(g))
 		}
 	}
 	return list
+}
+
+// Privileged tells whether the kernel lets the caller pass over the modes and owners of all files: whether it has CAP_DAC_OVERRIDE and CAP_FOWNER in
+// the daemon's user namespace (capabilities(7)). A task has not, nor has a process that the daemon cannot see.
+func Privileged(ctx context.Context) bool {
+	const want = 1<<unix.CAP_DAC_OVERRIDE | 1<<unix.CAP_FOWNER
+	v, ok := ctx.Value(visitKey{}).(visit)
+	if !ok || v.door.guest != nil {
+		return false
+	}
+	has, err := strconv.ParseUint(string(statusLine(v.pid, "CapEff")), 16, 64)
+	ours, _ := os.Readlink("/proc/self/ns/user") // a kernel without user namespaces has neither link
+	theirs, _ := os.Readlink(procPath(v.pid, "ns/user"))
+	return err == nil && has&want == want && theirs == ours
+}
+
+// statusLine reads one value of /proc/PID/status, which takes none of the locks that the process may hold. It is empty if there is no such process.
+func statusLine(pid uint32, name string) []byte {
+	status, _ := os.ReadFile(procPath(pid, "status"))
+	_, rest, _ := bytes.Cut(status, []byte("\n"+name+":"))
+	line, _, _ := bytes.Cut(rest, []byte("\n"))
+	return bytes.TrimSpace(line)
+}
+
+func procPath(pid uint32, name string) string {
+	return "/proc/" + strconv.FormatUint(uint64(pid), 10) + "/" + name
 }
