@@ -69,8 +69,8 @@ func (t *term) reshape(ctx context.Context, table uint64, v *survey) (againMs in
 		return t.in(wait), nil
 	}
 	if (v.hot() || v.heavy()) && t.cfg.Peers != nil {
-		if !v.still() {
-			return t.in(loadWindow), nil
+		if v.leaving() {
+			return t.in(planEvery), nil
 		}
 		if did, err := t.shed(ctx, table, v); did || err != nil {
 			return t.in(planEvery), err

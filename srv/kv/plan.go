@@ -48,10 +48,15 @@ func (v *survey) groups() int {
 	return len(seen)
 }
 
-// still tells whether no range is moving, or has come to another group so lately that its load there is not known.
-func (v *survey) still() bool {
-	return !slices.ContainsFunc(v.ranges, func(g *dcpb.KVRangeInfo) bool {
-		return g.Leaving || g.Group != v.self && v.nowMs-g.ChangedMs < 2*loadWindow.Milliseconds()
+// leaving tells whether a range of this group is on its way.
+func (v *survey) leaving() bool {
+	return slices.ContainsFunc(v.ranges, func(g *dcpb.KVRangeInfo) bool { return g.Leaving && g.Group == v.self })
+}
+
+// unmeasured tells whether another group has got a range so lately that its load there is not known.
+func (v *survey) unmeasured(group uint64) bool {
+	return group != v.self && slices.ContainsFunc(v.ranges, func(g *dcpb.KVRangeInfo) bool {
+		return g.Group == group && v.nowMs-g.ChangedMs < 2*loadWindow.Milliseconds()
 	})
 }
 
@@ -69,7 +74,7 @@ func (v *survey) lightest(groups []uint64, of func(*dcpb.KVRangeInfo) float64) (
 
 // shedLoad finds the own range whose move evens out the load best. If no range is fit for that, it gives the busiest and no target: that is to be split.
 func (v *survey) shedLoad(groups []uint64) (g *dcpb.KVRangeInfo, target uint64) {
-	target, more := v.lightest(groups, loadOf)
+	target, more := v.lightest(append(slices.DeleteFunc(slices.Clone(groups), v.unmeasured), v.self), loadOf)
 	if more < v.sum(v.self, loadOf)/3 {
 		return nil, 0
 	}
