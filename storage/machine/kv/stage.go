@@ -33,7 +33,7 @@ type stage struct {
 	parents   map[string]int // how many staged rows are below a key
 	blank     storage.Span   // in which the shard is known to have no row
 	touched   [][]byte
-	scratch []byte
+	scratch   []byte
 }
 
 // stage opens a table; dc.NotFound if it was dropped.
