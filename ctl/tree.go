@@ -51,8 +51,11 @@ func kvCommands() []*Command {
 				o := opts.(*scanOpts)
 				var q []string
 				for name, v := range map[string]string{"from": o.from, "to": o.to, "prefix": o.prefix, "format": o.format, "after": o.after, "at": o.at, "match": o.match} {
+					if strings.ContainsAny(v, " \t\n\"") {
+						v = strconv.Quote(v)
+					}
 					if v != "" {
-						q = append(q, name+"="+strconv.Quote(v))
+						q = append(q, name+"="+v)
 					}
 				}
 				if o.bounds != "" { // quoted as in .dc/ranges
