@@ -358,15 +358,21 @@ func TestFullDiskLosesNothingAndRecovers(t *testing.T) {
 	wantContent(t, b+"/small", "still fits an inode")
 	check(t, os.Remove(a+"/much"))
 	check(t, os.Remove(a+"/keep"))
+	awaitRoom(t, a+"/again", keep)
+	wantContent(t, b+"/again", keep)
+}
+
+func awaitRoom(t *testing.T, path, content string) {
+	t.Helper()
 	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(50 * time.Millisecond) {
-		if err = os.WriteFile(a+"/again", []byte(keep), 0o644); err == nil {
-			break
+		err := os.WriteFile(path, []byte(content), 0o644)
+		if err == nil {
+			return
 		}
 		if time.Now().After(deadline) {
 			t.Fatalf("no room 20 s after everything was deleted: %v", err)
 		}
 	}
-	wantContent(t, b+"/again", keep)
 }
 
 func TestANodeThatDiesIsGoneRound(t *testing.T) {
@@ -416,4 +422,17 @@ func TestGroupsOfTheCallerCount(t *testing.T) {
 	if err := asUser(1002, nil, func() error { _, err := os.ReadFile(a + "/team/f"); return err }); !errors.Is(err, unix.EACCES) {
 		t.Errorf("a stranger: %v", err)
 	}
+}
+
+// Else each try of a program that waits for room would take some of what is left, for an hour.
+func TestAWriteThatFindsNoRoomGivesBackWhatItTook(t *testing.T) {
+	c := datatest.New(t, 3, datatest.StoreBytes(3*dc.MiB))
+	a := mount(t, c, 1)
+	for i := range 3 { // one block that fits nowhere, and one that does
+		if err := os.WriteFile(fmt.Sprint(a, "/much", i), []byte(pattern(5<<20)), 0o644); err == nil {
+			t.Fatal("there is room for 5 MiB")
+		}
+		check(t, os.Remove(fmt.Sprint(a, "/much", i)))
+	}
+	awaitRoom(t, a+"/fits", pattern(2<<20))
 }

@@ -140,7 +140,7 @@ func pack(runs []run, commit *file.Commit) [][]byte {
 // upload writes the blocks and puts their names into the commit.
 func (n *inode) upload(ctx context.Context, blocks [][]byte, commit *file.Commit) error {
 	commit.Blocks = make([]file.Location, len(blocks))
-	group, ctx := errgroup.WithContext(ctx)
+	var group errgroup.Group // one that fails does not stop the others: where they got to must be known
 	group.SetLimit(uploads)
 	for i, b := range blocks {
 		group.Go(func() (err error) {
@@ -149,6 +149,7 @@ func (n *inode) upload(ctx context.Context, blocks [][]byte, commit *file.Commit
 		})
 	}
 	if err := group.Wait(); err != nil {
+		n.fs.cfg.Service.DiscardBlocks(ctx, commit.Blocks)
 		return err
 	}
 	for i := range commit.Pieces {
@@ -214,6 +215,7 @@ func (n *inode) publishTail(ctx context.Context) error {
 	}
 	l, err := n.fs.cfg.Service.WriteBlock(ctx, n.ino, data)
 	if err != nil {
+		n.fs.cfg.Service.DiscardBlocks(ctx, []file.Location{l})
 		return err
 	}
 	add.Block = l

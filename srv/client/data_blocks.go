@@ -160,7 +160,7 @@ func (d *Data) order(nodes []dc.NodeID) {
 
 // WriteBlock stores data, which nobody may change afterwards, as a new block on three nodes, or as many as there are, and tells where it is.
 // It returns once two have it and the third has, has failed, is slow, or was a moment ago; a node that fails is replaced by another. dc.NoSpace
-// if too few have room, dc.Unavailable if too few answer until ctx ends.
+// if too few have room, dc.Unavailable if too few answer until ctx ends; then it tells where the block is nevertheless, for [Data.DiscardBlocks].
 func (d *Data) WriteBlock(ctx context.Context, ino file.Ino, data []byte) (l file.Location, err error) {
 	if d.cfg.Store == nil {
 		return l, dc.Errorf(dc.Unsupported, "block.write", "", "this node has no block store, so it cannot name blocks")
@@ -378,6 +378,20 @@ func (d *Data) ReadFrom(ctx context.Context, n dc.NodeID, id file.BlockID, off i
 		}
 	}
 	return got, nil
+}
+
+// DiscardBlocks gives back the room of blocks that were written and that no commit has named or will: else each try to write to a disk that is nearly
+// full would take some of what is left. Those of nodes that do not answer in time are collected an hour later.
+func (d *Data) DiscardBlocks(ctx context.Context, blocks []file.Location) {
+	ctx, cancel := context.WithTimeout(ctx, d.c.cfg.AttemptTimeout)
+	defer cancel()
+	byNode := map[dc.NodeID][]file.BlockID{}
+	for _, l := range blocks {
+		for _, n := range l.Nodes {
+			byNode[n] = append(byNode[n], l.Block)
+		}
+	}
+	_, _ = askAll(slices.Collect(maps.Keys(byNode)), func(n dc.NodeID) (any, error) { return nil, d.DeleteBlocks(ctx, n, byNode[n]) })
 }
 
 // DeleteBlocks has a node delete blocks, those that should be there excepted: see data.Blocks.Delete.
