@@ -173,7 +173,7 @@ func unlessZero[N uint32 | uint64](n N) *N {
 	return &n
 }
 
-// TableStat tells how a table stands. It needs all its groups.
+// TableStat tells how a table stands. It needs its home and the groups that have its ranges.
 func (k *KV) TableStat(ctx context.Context, t Descriptor) (st KVStat, err error) {
 	for d := (detour{}); err == nil; err = d.again(ctx, err) {
 		var said map[dc.GroupID]*dcpb.KVStatReply

@@ -24,7 +24,7 @@ const (
 // Split divides the range that a route is in. What each part holds is counted first, so that only the division itself is in the log.
 func (s *Service) Split(ctx context.Context, r *dcpb.KVSplitRequest) (*dcpb.KVChangeReply, error) {
 	const op = "kv.split"
-	if err := s.cfg.Ranges(); err != nil {
+	if err := s.ranges.allowed(); err != nil {
 		return nil, err
 	}
 	c := &command.KVSplit{Table: r.Table, Key: r.Key}
@@ -121,7 +121,7 @@ func rangeInfos(group dc.GroupID, t *kv.Table, w window) (out []*dcpb.KVRangeInf
 
 // SetTable changes a table's time to live.
 func (s *Service) SetTable(ctx context.Context, r *dcpb.KVSetTableRequest) (*dcpb.KVChangeReply, error) {
-	if err := s.cfg.Expiry(); err != nil {
+	if err := s.expiry.allowed(); err != nil {
 		return nil, err
 	}
 	return s.changeTable(ctx, "kv.ctl", r.Header, r.Table, &command.KVSetTable{Table: r.Table, TtlMs: r.TtlMs})

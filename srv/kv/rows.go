@@ -185,7 +185,7 @@ func (s *Service) Rename(ctx context.Context, r *dcpb.KVRenameRequest) (*dcpb.KV
 // SetAttr changes owner, mode and time.
 func (s *Service) SetAttr(ctx context.Context, r *dcpb.KVSetAttrRequest) (*dcpb.KVChangeReply, error) {
 	if r.TtlMs != nil {
-		if err := s.cfg.Expiry(); err != nil {
+		if err := s.expiry.allowed(); err != nil {
 			return nil, err
 		}
 	}

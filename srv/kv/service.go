@@ -44,8 +44,8 @@ type Config struct {
 // Service serves the kv groups that this node leads.
 type Service struct {
 	dcpb.UnimplementedKVServer
-	cfg             Config
-	history, spread gate
+	cfg                             Config
+	expiry, ranges, history, spread gate
 
 	mu    sync.Mutex
 	terms map[dc.GroupID]*term     // of the groups that this node leads
@@ -59,13 +59,10 @@ func New(cfg Config) *Service {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	if cfg.Expiry == nil {
-		cfg.Expiry = func() error { return nil }
+	return &Service{
+		cfg: cfg, expiry: gate{ask: cfg.Expiry}, ranges: gate{ask: cfg.Ranges}, history: gate{ask: cfg.History}, spread: gate{ask: cfg.Spread},
+		terms: map[dc.GroupID]*term{}, news: map[uint64]chan struct{}{},
 	}
-	if cfg.Ranges == nil {
-		cfg.Ranges = func() error { return nil }
-	}
-	return &Service{cfg: cfg, history: gate{ask: cfg.History}, spread: gate{ask: cfg.Spread}, terms: map[dc.GroupID]*term{}, news: map[uint64]chan struct{}{}}
 }
 
 // A gate asks whether a feature is allowed until it is, for that stays so, and every request comes by.

@@ -42,7 +42,7 @@ func encode(m proto.Message) []byte {
 	return b
 }
 
-// Rows are encoded and decoded by hand, in a third of the time: each replica does both for every row that is written.
+// Rows are encoded and decoded by hand: each replica does both for every row that is written.
 
 // decodeRow reads what encode makes of a row. Its value is a part of b.
 func decodeRow(b []byte) *command.KVRow {

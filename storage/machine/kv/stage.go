@@ -229,7 +229,7 @@ func (s *stage) below(key []byte) bool {
 	if s.isBlank(prefix) && !bytes.HasPrefix(s.blank.End, prefix) {
 		return false
 	}
-	for k := range s.tx.Scan(storage.Span{Start: under(prefix).Start, End: under(prefix).End, KeysOnly: true}) {
+	for k := range s.tx.Scan(keysUnder(prefix)) {
 		if len(k) == len(prefix) {
 			continue
 		}
