@@ -378,6 +378,13 @@ func (r replica) CurrentTerm() uint64 {
 	return r.g.raft.CurrentTerm()
 }
 
+func (r replica) Voters() []dc.NodeID {
+	if !r.g.running() {
+		return nil
+	}
+	return r.g.voters()
+}
+
 // Heard takes note of a heartbeat in Raft's place. Raft stands for election when it has heard nothing for Timing.Heartbeat, so it is told
 // whenever a third of that has passed, and each time while it has the short timeout.
 func (r replica) Heard(from dc.NodeID, term uint64) (last uint64, remind, ok bool) {

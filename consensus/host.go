@@ -50,6 +50,7 @@ type Timing struct {
 	Heartbeat, Election time.Duration
 	Lease               time.Duration // a leader without a majority for so long steps down; default Election, which it must not exceed
 	Commit              time.Duration // an idle leader tells the commit index so often; default 3 s
+	Rest time.Duration // a follower that a commit did not need gets its next entries so much later, together; default 10 ms
 	// Snapshots are looked at every SnapshotEvery (default 30 s) and taken after SnapshotEntries (default 8192); TrailingEntries
 	// (default 8192) stay in the log for followers that lag.
 	SnapshotEvery   time.Duration
@@ -73,6 +74,7 @@ func (t Timing) withDefaults() Timing {
 	set(&t.Election, t.Heartbeat/2)
 	set(&t.Lease, t.Election)
 	set(&t.Commit, 3*time.Second)
+	set(&t.Rest, 10*time.Millisecond)
 	set(&t.SnapshotEvery, 30*time.Second)
 	set(&t.HoldLife, 30*time.Minute)
 	set(&t.HoldLinger, time.Minute)
@@ -126,7 +128,9 @@ func NewHost(cfg HostConfig) *Host {
 	}
 	return &Host{
 		sending: throttle{rate: float64(cfg.SnapshotRate)}, receiving: throttle{rate: float64(cfg.SnapshotRate)}, cfg: cfg, groups: map[dc.GroupID]*Group{}, began: time.Now(), closing: make(chan struct{}),
-		transport: transport.New(transport.Config{Node: cfg.Node, Dial: cfg.Dial, Peer: cfg.Peer, Gather: cfg.Timing.Heartbeat / 20, Pulse: cfg.Timing.Heartbeat / 4}),
+		transport: transport.New(transport.Config{
+			Node: cfg.Node, Dial: cfg.Dial, Peer: cfg.Peer, Gather: cfg.Timing.Heartbeat / 20, Pulse: cfg.Timing.Heartbeat / 4, Rest: cfg.Timing.Rest,
+		}),
 	}
 }
 

@@ -26,9 +26,10 @@ type Lane struct {
 	cancel   context.CancelFunc
 	closing  sync.Once
 
-	mu      sync.Mutex     // of waiting against Close, and of peers
+	mu      sync.Mutex     // of waiting against Close, and of peers and matched
 	waiting sync.WaitGroup // turns whose callers gave up
 	peers   map[dc.NodeID]*peer
+	matched map[dc.NodeID]match
 }
 
 var (
@@ -217,6 +218,9 @@ func (l *Lane) AppendEntries(_ raft.ServerID, target raft.ServerAddress, args *r
 			l.acknowledged(n, r, life)
 		} else {
 			l.forget(n)
+		}
+		if err == nil && reply.Success && len(r.Entries) > 0 {
+			l.rest(n, r)
 		}
 	}
 	if err != nil {

@@ -44,11 +44,15 @@ type Config struct {
 	// too late, goes after Gather instead, with those that came meanwhile. Pulse must be a little longer than the longest time from one
 	// heartbeat of a group to the next, and Gather short beside that. Zero is no pulse: all wait for Gather.
 	Gather, Pulse time.Duration
+	// Rest is how long a follower that a commit did not need is left alone; see rest.go. Zero: not at all.
+	Rest time.Duration
 }
 
 // A Replica is what the transport asks of a group on this node besides Raft's own messages.
 type Replica interface {
 	CurrentTerm() uint64
+	// Voters are those of the latest configuration.
+	Voters() []dc.NodeID
 	// Heard takes note of a heartbeat in Raft's place, and gives the log's last index, if the heartbeat says nothing that Raft does not know: it
 	// follows this leader in this term. With remind, Raft is to hear of it all the same, for its timer. It does not block.
 	Heard(from dc.NodeID, term uint64) (last uint64, remind, ok bool)
