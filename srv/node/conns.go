@@ -26,9 +26,6 @@ const (
 
 	streamWindow = 4 << 20 // bytes that may be under way on a stream
 	connWindow   = 16 << 20
-
-	// addressKey is the metadata of a request that tells where its sender listens.
-	addressKey = "dc-address"
 )
 
 // conns holds one connection to every node that is talked to, and serves this node's own calls in process.
@@ -87,33 +84,37 @@ func (c *conns) remote(n dc.NodeID) (grpc.ClientConnInterface, error) {
 	if old != nil {
 		old.Close() // the node is elsewhere now: calls to the old address fail, and are retried
 	}
-	now := &conn{address, cc, rpc.NewMux(cc)}
+	small := rpc.MuxConfig{Dial: func(ctx context.Context) (net.Conn, error) { return c.connect(ctx, address) }, TLS: c.id.Client(n), Address: c.self}
+	now := &conn{address, cc, rpc.NewMux(cc, small)}
 	c.open[n] = now
 	return now.Mux, nil
 }
 
-func (c *conns) options(n dc.NodeID) []grpc.DialOption {
-	dial := c.dial
-	if dial == nil {
-		dial = (&net.Dialer{Timeout: dialTimeout}).Dial
+func (c *conns) connect(ctx context.Context, address string) (net.Conn, error) {
+	if c.dial != nil {
+		return c.dial("tcp", address)
 	}
+	return (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", address)
+}
+
+func (c *conns) options(n dc.NodeID) []grpc.DialOption {
 	return []grpc.DialOption{
 		grpc.WithTransportCredentials(credentials.NewTLS(c.id.Client(n))),
-		grpc.WithContextDialer(func(_ context.Context, address string) (net.Conn, error) { return dial("tcp", address) }),
+		grpc.WithContextDialer(c.connect),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
 			MinConnectTimeout: dialTimeout,
 		}),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveEvery, Timeout: keepaliveWait}),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveEvery, Timeout: keepaliveWait, PermitWithoutStream: true}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessageBytes), grpc.MaxCallSendMsgSize(maxMessageBytes)),
 		grpc.WithDisableServiceConfig(),
 		// Fixed windows: with its own, growing ones gRPC measures the line by a ping with every message.
 		grpc.WithInitialWindowSize(streamWindow), grpc.WithInitialConnWindowSize(connWindow),
 		grpc.WithUnaryInterceptor(func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-			return next(metadata.AppendToOutgoingContext(ctx, addressKey, c.self), method, req, reply, cc, opts...)
+			return next(metadata.AppendToOutgoingContext(ctx, rpc.AddressKey, c.self), method, req, reply, cc, opts...)
 		}),
 		grpc.WithStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn, method string, next grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-			return next(metadata.AppendToOutgoingContext(ctx, addressKey, c.self), d, cc, method, opts...)
+			return next(metadata.AppendToOutgoingContext(ctx, rpc.AddressKey, c.self), d, cc, method, opts...)
 		}),
 	}
 }

@@ -42,6 +42,7 @@ type Node struct {
 	local     *rpc.Local
 	conns     *conns
 	server    *grpc.Server
+	small *rpc.MuxServer
 	admin     *grpc.Server
 	replicas  *replicas
 	blocks    *block.Store
@@ -124,9 +125,9 @@ func (n *Node) open() (net.Listener, error) {
 	n.closes("connections", func(context.Context) error { n.conns.Close(); return nil })
 	g := &gate{id: n.id, directory: n.directory}
 	admit := &rpc.Admit{Peer: g.peer, Open: openMethods(), Observe: n.metrics.observe, Log: n.log}
-	n.server = newServer(n.id, g, admit)
-	carried := rpc.NewLocal() // what shared streams carry: the same as the server, Raft included, which n.local does without
-	dcpb.RegisterMuxServer(n.server, rpc.NewMuxServer(carried, admitted(g, admit)))
+	carried := rpc.NewLocal() // what small calls may ask: the same as of the server, Raft included, which n.local does without
+	n.small = rpc.NewMuxServer(carried, admitted(g, admit))
+	n.server = newServer(n.id, g, admit, n.small)
 	n.client = client.New(client.Config{Node: n.id.Node, Nodes: n.conns, Directory: n.directory, Log: n.log, Fences: func() error { return n.directory.allows(fencedWrites) }})
 	n.meta = client.NewMeta(n.client)
 	host := consensus.NewHost(consensus.HostConfig{
@@ -162,7 +163,7 @@ func (n *Node) closes(what string, f func(ctx context.Context) error) {
 // serve starts everything.
 func (n *Node) serve(ctx context.Context, lis net.Listener) error {
 	n.loops.Go(func() { _ = n.server.Serve(lis) })
-	n.closes("server", func(ctx context.Context) error { return stopServer(ctx, n.server) })
+	n.closes("server", func(ctx context.Context) error { return stopServer(ctx, n.server.Stop, n.small.Close) })
 	n.closes("replicas", n.replicas.Close)
 	n.closers = append(n.closers, n.rooms.closers...)
 	if err := n.openReplicas(); err != nil {
@@ -302,17 +303,19 @@ func (n *Node) serveAdmin() error {
 	n.loops.Go(func() { _ = n.admin.Serve(lis) })
 	n.closes("admin socket", func(ctx context.Context) error {
 		_ = os.Remove(filepath.Join(n.cfg.Dir, SocketName))
-		return stopServer(ctx, n.admin)
+		return stopServer(ctx, n.admin.Stop)
 	})
 	return nil
 }
 
 // stopServer ends a server and its handlers; ctx bounds the wait for them.
-func stopServer(ctx context.Context, s *grpc.Server) error {
+func stopServer(ctx context.Context, stops ...func()) error {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		s.Stop()
+		for _, stop := range stops {
+			stop()
+		}
 	}()
 	select {
 	case <-done:

@@ -52,7 +52,7 @@ func (g *gate) refuse(ctx context.Context) error {
 	if g.directory.removed(n) {
 		return dc.Errorf(dc.Stale, "admit", n.String(), "the node has been removed from the cluster")
 	}
-	if told := metadata.ValueFromIncomingContext(ctx, addressKey); len(told) == 1 && len(told[0]) <= dc.MaxNameBytes {
+	if told := metadata.ValueFromIncomingContext(ctx, rpc.AddressKey); len(told) == 1 && len(told[0]) <= dc.MaxNameBytes {
 		g.directory.hear(n, told[0])
 	}
 	return nil
@@ -74,10 +74,7 @@ func (g *gate) stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, n
 
 // openMethods are those without a header: joining, and Raft's own, which check the sender themselves.
 func openMethods() map[string]bool {
-	open := map[string]bool{
-		dcpb.Join_Join_FullMethodName: true,
-		dcpb.Mux_Carry_FullMethodName: true, // what it carries is admitted call by call
-	}
+	open := map[string]bool{dcpb.Join_Join_FullMethodName: true}
 	d := transport.Raft_ServiceDesc
 	for _, m := range d.Methods {
 		open["/"+d.ServiceName+"/"+m.MethodName] = true
@@ -88,12 +85,12 @@ func openMethods() map[string]bool {
 	return open
 }
 
-// newServer makes the gRPC server that other nodes speak to.
-func newServer(id *pki.Identity, g *gate, admit *rpc.Admit) *grpc.Server {
+// newServer makes the gRPC server that other nodes speak to. Connections for small calls it hands to small.
+func newServer(id *pki.Identity, g *gate, admit *rpc.Admit, small *rpc.MuxServer) *grpc.Server {
 	// A removed node still completes the handshake, so that it can be told; every request of it is refused.
 	tls := id.Server(func(dc.NodeID) error { return nil })
 	return grpc.NewServer(
-		grpc.Creds(credentials.NewTLS(tls)),
+		grpc.Creds(small.Credentials(tls)),
 		grpc.UnaryInterceptor(admitted(g, admit)),
 		grpc.ChainStreamInterceptor(g.stream, admit.Stream),
 		grpc.MaxRecvMsgSize(maxMessageBytes), grpc.MaxSendMsgSize(maxMessageBytes),
@@ -104,7 +101,7 @@ func newServer(id *pki.Identity, g *gate, admit *rpc.Admit) *grpc.Server {
 	)
 }
 
-// admitted is what every call passes, whether it comes alone or over a shared stream.
+// admitted is what every call passes, whether it comes alone or with other small ones.
 func admitted(g *gate, admit *rpc.Admit) grpc.UnaryServerInterceptor {
 	return func(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 		return g.unary(ctx, req, info, func(ctx context.Context, req any) (any, error) { return admit.Unary(ctx, req, info, next) })

@@ -2,9 +2,13 @@ package rpc
 
 import (
 	"context"
+	"crypto/tls"
+	"net"
+	"runtime"
 	"encoding/binary"
 	"errors"
 	"io"
+	"math"
 	"sync"
 	"time"
 
@@ -14,13 +18,12 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
-	"missingos/srv/dcpb"
 )
 
-// Small calls between two nodes share one stream of a gRPC connection. A call of its own costs HTTP/2 headers, a stream's state and its share of
-// system calls on either side, several times what the call itself does here; on a shared stream it costs its bytes, and calls that come while
+// Small calls between two nodes share a connection of their own, a wire (wire.go). A gRPC call costs HTTP/2 headers, a stream's state, and
+// two more goroutines on its way, several times what the call itself does here; on the wire it costs its bytes, and calls that come while
 // a message is being sent go out in the next one, together. Calls of more than muxCallBytes, streams, and calls to a node that does not know
-// of this go beneath, to the connection itself.
+// of this go beneath, to gRPC.
 //
 // A message is any number of frames. Numbers are uvarints; a body is its length and its bytes.
 //
@@ -28,7 +31,7 @@ import (
 //	                 1, call number: the caller has given up
 //	to the caller    0, call number, body: the answer; 1, call number, body: an encoded google.rpc.Status
 //
-// Both sides end a stream that breaks these rules.
+// Both sides end a wire that breaks these rules.
 const (
 	frameCall   = 0
 	frameCancel = 1
@@ -37,36 +40,50 @@ const (
 
 	muxCallBytes  = 128 * dc.KiB // a larger call would hold up those behind it
 	muxQueueBytes = 1 * dc.MiB   // waiting to be sent; calls beyond it go beneath
-	muxDirect     = 32 * dc.KiB  // a caller sends itself while no more than this is unanswered: less than can block it
-	muxRetry      = time.Second  // between attempts to open a stream after one has failed
+	muxDirect     = 16 * dc.KiB  // a caller sends itself while no more than this may be unread: less than a socket takes without blocking
+	muxCrowd = 3 // with so many calls under way more are likely to be ready, and a sender lets them get aboard first
+	muxRetry      = time.Second  // between attempts to open a wire after one has failed
+	muxRetryPlain = time.Minute // and after the node had none: it may be upgraded
 )
 
-// A Mux is a connection to one node whose small calls share a stream. It must be closed.
+// MuxConfig says how to reach a node.
+type MuxConfig struct {
+	Dial func(context.Context) (net.Conn, error)
+	TLS  *tls.Config
+	// Address is where the caller listens, if it does; the node's interceptors find it in the metadata, under AddressKey.
+	Address string
+}
+
+// AddressKey is the metadata of a request that tells where its sender listens.
+const AddressKey = "dc-address"
+
+// A Mux is a connection to one node whose small calls share a wire. It must be closed.
 type Mux struct {
 	cc   grpc.ClientConnInterface
-	ctx  context.Context // of streams; ends with Close
+	cfg MuxConfig
+	ctx  context.Context // of wires; ends with Close
 	stop context.CancelFunc
 	wg   sync.WaitGroup
 
 	mu      sync.Mutex
 	link    *link // nil: none is open
 	opening bool
-	plain   bool      // the node does not know of this, or the Mux is closed
+	closed bool
 	retry   time.Time // not before
 }
 
 var _ grpc.ClientConnInterface = (*Mux)(nil)
 
-// NewMux makes one over a connection, which stays the caller's to close, after the Mux. Nothing is sent yet.
-func NewMux(cc grpc.ClientConnInterface) *Mux {
+// NewMux makes one over a gRPC connection to the same node, which stays the caller's to close, after the Mux. Nothing is sent yet.
+func NewMux(cc grpc.ClientConnInterface, cfg MuxConfig) *Mux {
 	ctx, stop := context.WithCancel(context.Background())
-	return &Mux{cc: cc, ctx: ctx, stop: stop}
+	return &Mux{cc: cc, cfg: cfg, ctx: ctx, stop: stop}
 }
 
 // Close ends all calls under way with Unavailable and waits until nothing is sent any more.
 func (m *Mux) Close() {
 	m.mu.Lock()
-	m.plain = true
+	m.closed = true
 	m.mu.Unlock()
 	m.stop()
 	m.wg.Wait()
@@ -108,11 +125,11 @@ func (m *Mux) Invoke(ctx context.Context, method string, args, reply any, opts .
 	}
 }
 
-// open gives the stream to use; nil for none. The first call after a break goes beneath, so that nobody waits for a stream to open.
+// open gives the link to use; nil for none. The first call after a break goes beneath, so that nobody waits for a wire to open.
 func (m *Mux) open() *link {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.link != nil || m.plain || m.opening || time.Now().Before(m.retry) {
+	if m.link != nil || m.closed || m.opening || time.Now().Before(m.retry) {
 		return m.link
 	}
 	m.opening = true
@@ -122,41 +139,32 @@ func (m *Mux) open() *link {
 		defer m.mu.Unlock()
 		m.opening = false
 		m.retry = time.Now().Add(muxRetry)
-		if status.Code(err) == codes.Unimplemented {
-			m.plain = true
+		if errors.Is(err, errNoWire) {
+			m.retry = time.Now().Add(muxRetryPlain)
 		}
 	})
 	return nil
 }
 
-// run opens a stream and reads it until it breaks.
+// run opens a wire and reads it until it breaks.
 func (m *Mux) run() error {
 	ctx, stop := context.WithCancel(m.ctx)
 	defer stop()
-	st, err := dcpb.NewMuxClient(m.cc).Carry(ctx)
+	w, err := dialWire(ctx, m.cfg)
 	if err != nil {
 		return err
 	}
-	l := &link{methods: map[string]uint64{}, calls: map[uint64]muxWait{}, wake: make(chan struct{}, 1)}
-	l.send = func(b []byte) error { return st.Send(&dcpb.MuxFrames{Frames: b}) }
+	defer w.close()
+	defer context.AfterFunc(ctx, w.close)()
+	l := &link{methods: map[string]uint64{}, calls: map[uint64]muxWait{}, wake: make(chan struct{}, 1), send: w.send}
 	m.mu.Lock()
 	m.link = l
 	m.mu.Unlock()
-	m.wg.Go(func() {
-		for {
-			select {
-			case <-l.wake:
-			case <-ctx.Done():
-				return
-			}
-			for l.pass() {
-			}
-		}
-	})
+	m.wg.Go(func() { l.run(ctx) })
 	for err == nil {
-		var msg *dcpb.MuxFrames
-		if msg, err = st.Recv(); err == nil {
-			err = l.answered(msg.Frames)
+		var frames []byte
+		if frames, err = w.receive(wireAnswerBytes); err == nil {
+			err = l.answered(frames)
 		}
 	}
 	m.mu.Lock()
@@ -174,11 +182,11 @@ type muxAnswer struct {
 // A muxWait is a call under way.
 type muxWait struct {
 	answer chan muxAnswer
-	bytes  int
+	end uint64 // the link's queued, with its frame
 }
 
-// A link is an open stream with the calls under way on it. One goroutine at a time sends: a caller, its own frame and those that have gathered, for
-// that is two switches of goroutines less; or, when that could block it (the node reads nothing, and flow control stops what is sent), the link's own.
+// A link is an open wire with the calls under way on it. One goroutine at a time sends: a caller, its own frame and those that have gathered, for
+// that is two switches of goroutines less; or, when that could block it (the node reads nothing, and the socket is full), the link's own.
 type link struct {
 	wake chan struct{}
 	send func([]byte) error // one at a time: by whom has set sending
@@ -189,30 +197,58 @@ type link struct {
 	sending    bool
 	methods    map[string]uint64
 	calls      map[uint64]muxWait
-	unanswered int    // bytes of calls
+	queued uint64 // bytes of frames so far
+	read uint64 // those of them that the node is known to have read, as it has answered the last
+	ping bool // one is due
 	last       uint64 // call number
 	over       bool
 }
 
-// pass sends what has gathered, unless another does; more says that there is more.
-func (l *link) pass() (more bool) {
-	l.mu.Lock()
-	if l.sending || l.over || len(l.out) == 0 {
-		l.mu.Unlock()
-		return false
+// run sends what callers leave to it, and pings.
+func (l *link) run(ctx context.Context) {
+	pings := time.NewTicker(wirePing)
+	defer pings.Stop()
+	for {
+		select {
+		case <-l.wake:
+		case <-pings.C:
+			l.mu.Lock()
+			l.ping = true
+			l.mu.Unlock()
+		case <-ctx.Done():
+			return
+		}
+		for l.pass(math.MaxUint64) {
+		}
 	}
-	l.sending = true
-	b := l.out
-	l.out, l.spare = l.spare, nil
-	l.mu.Unlock()
-	err := l.send(b) // a failed stream also fails to be read, which ends the link
+}
+
+// pass sends what has gathered, unless another does, or more than unreadBytes might then be unread; more says that there is more.
+func (l *link) pass(unreadBytes uint64) (more bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	switch {
+	case l.sending || l.over || len(l.out) == 0 && !l.ping:
+		return false
+	case l.queued-l.read > unreadBytes:
+		return true
+	}
+	b, ping := l.out, l.ping
+	l.out, l.spare, l.sending, l.ping = l.spare, nil, true, false
+	l.mu.Unlock()
+	var err error // a wire that fails is closed, which ends the link
+	if len(b) > 0 {
+		err = l.send(b)
+	}
+	if ping && err == nil {
+		err = l.send(nil)
+	}
+	l.mu.Lock()
 	l.sending = false
-	if cap(b) <= 2*muxCallBytes { // a burst's buffer is not kept
+	if cap(b) <= wireKeptBytes {
 		l.spare = b[:0]
 	}
-	return err == nil && len(l.out) > 0
+	return err == nil && (len(l.out) > 0 || l.ping)
 }
 
 // call queues one call; ok is false if it cannot go by this link.
@@ -222,18 +258,21 @@ func (l *link) call(ctx context.Context, method string, in proto.Message, size i
 		left = uint64(max(1, time.Until(at).Microseconds()))
 	}
 	answer = make(chan muxAnswer, 1)
-	id, direct, ok := l.queue(method, in, size, left, answer)
-	switch {
-	case !ok:
+	id, crowd, ok := l.queue(method, in, size, left, answer)
+	if !ok {
 		return 0, nil, false
-	case !direct || l.pass(): // what has gathered meanwhile is not this caller's to wait for
+	}
+	if crowd {
+		runtime.Gosched()
+	}
+	if l.pass(muxDirect) { // what has gathered meanwhile is not this caller's to wait for
 		signal(l.wake)
 	}
 	return id, answer, true
 }
 
-// queue adds a call's frame to what is to be sent; direct says that its caller may send.
-func (l *link) queue(method string, in proto.Message, size int, left uint64, answer chan muxAnswer) (id uint64, direct, ok bool) {
+// queue adds a call's frame to what is to be sent; crowd says that it is the first there, and others are likely to follow.
+func (l *link) queue(method string, in proto.Message, size int, left uint64, answer chan muxAnswer) (id uint64, crowd, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.over || len(l.out)+size > muxQueueBytes {
@@ -259,9 +298,9 @@ func (l *link) queue(method string, in proto.Message, size int, left uint64, ans
 	}
 	l.out = b
 	l.methods[method] = number
-	l.calls[l.last] = muxWait{answer, len(b) - begin}
-	l.unanswered += len(b) - begin
-	return l.last, l.unanswered <= muxDirect, true
+	l.queued += uint64(len(b) - begin)
+	l.calls[l.last] = muxWait{answer, l.queued}
+	return l.last, begin == 0 && len(l.calls) > muxCrowd, true
 }
 
 func appendBody[S ~string | ~[]byte](b []byte, s S) []byte {
@@ -279,13 +318,13 @@ func signal(ch chan struct{}) {
 func (l *link) cancel(id uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	call, under := l.calls[id]
-	if !under || l.over {
+	if _, under := l.calls[id]; !under || l.over {
 		return
 	}
-	l.unanswered -= call.bytes
 	delete(l.calls, id)
+	begin := len(l.out)
 	l.out = binary.AppendUvarint(append(l.out, frameCancel), id)
+	l.queued += uint64(len(l.out) - begin)
 	signal(l.wake)
 }
 
@@ -304,7 +343,7 @@ func (l *link) answered(frames []byte) error {
 		l.mu.Lock()
 		call, under := l.calls[id]
 		delete(l.calls, id)
-		l.unanswered -= call.bytes
+		l.read = max(l.read, call.end)
 		l.mu.Unlock()
 		if under {
 			call.answer <- a
@@ -315,8 +354,8 @@ func (l *link) answered(frames []byte) error {
 
 // fail ends the calls under way: their outcome is unknown.
 func (l *link) fail(err error) {
-	if errors.Is(err, io.EOF) || status.Code(err) == codes.Unimplemented {
-		err = errors.New("the node has ended the stream")
+	if errors.Is(err, io.EOF) {
+		err = errors.New("the node has ended the connection")
 	}
 	l.mu.Lock()
 	calls := l.calls
@@ -327,7 +366,7 @@ func (l *link) fail(err error) {
 	}
 }
 
-var errMux = errors.New("the stream of calls does not decode")
+var errMux = errors.New("a message of calls does not decode")
 
 // A muxReader takes a message apart; bad is set at the first damage and stays.
 type muxReader struct {

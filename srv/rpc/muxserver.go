@@ -2,64 +2,132 @@ package rpc
 
 import (
 	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"runtime"
 	"encoding/binary"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
-	"missingos/srv/dcpb"
 )
 
 const (
-	muxCalls      = 2 * dc.MaxInFlightPerClient // under way on one stream; more are refused
-	muxMethods    = 4096                        // that one stream may name
+	muxCalls      = 2 * dc.MaxInFlightPerClient // under way on one wire; more are refused
+	muxMethods    = 4096                        // that one wire may name
 	muxIdle       = 64                          // goroutines that wait for the next call: their stacks have grown already
 	muxReplyBytes = 4 * dc.MiB                  // answers gathered into one message, unless one alone is larger
 )
 
-// A MuxServer serves the calls that other nodes' Muxes send.
+// A MuxServer serves the calls that other nodes' Muxes send. It must be closed.
 type MuxServer struct {
-	dcpb.UnimplementedMuxServer
 	services *Local
 	admit    grpc.UnaryServerInterceptor
+
+	mu     sync.Mutex
+	wires  map[*wire]struct{} // nil when closed
+	wg     sync.WaitGroup
 }
 
-var _ dcpb.MuxServer = (*MuxServer)(nil)
-
-// NewMuxServer serves the unary methods of services. Every call passes admit, with the stream's context, as it would pass the interceptors of a
-// gRPC server; so the stream itself needs no admission.
+// NewMuxServer serves the unary methods of services. Every call passes admit, with a context that names the peer, as it would pass the interceptors of a
+// gRPC server.
 func NewMuxServer(services *Local, admit grpc.UnaryServerInterceptor) *MuxServer {
-	return &MuxServer{services: services, admit: admit}
+	return &MuxServer{services: services, admit: admit, wires: map[*wire]struct{}{}}
 }
 
-// Carry serves one stream. It ends when the stream does, and then waits for the calls under way, whose contexts have ended.
-func (s *MuxServer) Carry(st dcpb.Mux_CarryServer) error {
-	ctx, stop := context.WithCancel(st.Context())
-	r := &muxRoad{
-		server: s, ctx: ctx, work: make(chan muxCall), send: func(b []byte) error { return st.Send(&dcpb.MuxFrames{Frames: b}) }, stop: stop,
-		calls: map[uint64]context.CancelFunc{}, idle: make(chan struct{}, muxIdle),
+// Credentials are those of the gRPC server that shares its port with s: TLS with these settings, after whose handshake wires go to s.
+func (s *MuxServer) Credentials(settings *tls.Config) credentials.TransportCredentials {
+	settings = settings.Clone()
+	settings.NextProtos = []string{wireProtocol, "h2"}
+	return sharedPort{credentials.NewTLS(settings), settings, s}
+}
+
+type sharedPort struct {
+	credentials.TransportCredentials
+	settings *tls.Config
+	server   *MuxServer
+}
+
+func (p sharedPort) Clone() credentials.TransportCredentials { return p }
+
+// ServerHandshake has the deadline that gRPC has set on raw.
+func (p sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	under := &watchedConn{Conn: raw}
+	conn := tls.Server(under, p.settings)
+	if err := conn.Handshake(); err != nil {
+		return nil, nil, err
 	}
+	info := credentials.TLSInfo{State: conn.ConnectionState(), CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}}
+	switch {
+	case info.State.NegotiatedProtocol != wireProtocol:
+		return conn, info, nil
+	case len(info.State.PeerCertificates) == 0:
+		return nil, nil, errors.New("a stranger gets no connection for small calls")
+	}
+	under.watch()
+	p.server.take(&wire{conn: conn}, &peer.Peer{Addr: raw.RemoteAddr(), LocalAddr: raw.LocalAddr(), AuthInfo: info})
+	return nil, nil, credentials.ErrConnDispatched
+}
+
+// take serves a wire in a goroutine of its own.
+func (s *MuxServer) take(w *wire, from *peer.Peer) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.wires == nil {
+		w.close()
+		return
+	}
+	s.wires[w] = struct{}{}
+	s.wg.Go(func() {
+		s.carry(peer.NewContext(context.Background(), from), w)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.wires, w)
+	})
+}
+
+// Close ends all wires and waits for the calls under way, whose contexts end.
+func (s *MuxServer) Close() {
+	s.mu.Lock()
+	for w := range s.wires {
+		w.close()
+	}
+	s.wires = nil
+	s.mu.Unlock()
+	s.wg.Wait()
+}
+
+// carry serves a wire until it breaks, and then waits for the calls under way, whose contexts have ended.
+func (s *MuxServer) carry(ctx context.Context, w *wire) {
+	address, err := w.receive(dc.MaxNameBytes)
+	if len(address) > 0 {
+		ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(AddressKey, string(address)))
+	}
+	ctx, stop := context.WithCancel(ctx)
+	r := &muxRoad{server: s, ctx: ctx, work: make(chan muxCall), send: w.send, calls: map[uint64]context.CancelFunc{}, idle: make(chan struct{}, muxIdle)}
 	r.room.L = &r.mu
-	defer r.wg.Wait()
-	defer r.close()
-	defer stop()
-	for {
-		msg, err := st.Recv()
-		if err != nil {
-			return err
-		}
-		if err := r.read(msg.Frames); err != nil {
-			return status.Error(codes.InvalidArgument, err.Error())
+	for err == nil {
+		var frames []byte
+		if frames, err = w.receive(wireCallBytes); err == nil {
+			err = r.read(frames)
 		}
 	}
+	w.close()
+	stop()
+	r.close()
+	r.wg.Wait()
 }
 
-// A muxRoad is one stream at the server.
+// A muxRoad is one wire at the server.
 type muxRoad struct {
 	server *MuxServer
 	ctx    context.Context
@@ -67,7 +135,6 @@ type muxRoad struct {
 	work   chan muxCall
 	idle   chan struct{}      // tokens of waiting goroutines
 	send   func([]byte) error // one at a time: by whom has set sending
-	stop   context.CancelFunc
 
 	methods []localUnary // by number; only the reader uses it
 	names   []string
@@ -76,9 +143,10 @@ type muxRoad struct {
 	calls map[uint64]context.CancelFunc
 	out   []byte
 	spare []byte // for the next
-	// sending: a call's goroutine sends its answer, and then those that have gathered. One that the flow control stops is no loss: it has answered.
+	// sending: a call's goroutine sends its answer, and then those that have gathered. One that a full socket stops is no loss: it has answered.
 	sending bool
 	room    sync.Cond // signalled when out is taken, and at the end
+	pong bool // a ping is to be answered
 	over    bool
 }
 
@@ -100,6 +168,9 @@ func (r *muxRoad) close() {
 
 // read starts the calls of one message.
 func (r *muxRoad) read(frames []byte) error {
+	if len(frames) == 0 {
+		r.pinged()
+	}
 	d := muxReader{b: frames}
 	for len(d.b) > 0 {
 		switch kind, id := d.number(), d.number(); kind {
@@ -129,6 +200,16 @@ func (r *muxRoad) read(frames []byte) error {
 		}
 	}
 	return nil
+}
+
+// pinged has a ping answered, but not by the reader, which must not wait for the socket.
+func (r *muxRoad) pinged() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.pong = true; !r.sending {
+		r.sending = true
+		r.wg.Go(r.flush)
+	}
 }
 
 // begin hands a call to a goroutine.
@@ -216,19 +297,24 @@ func (r *muxRoad) reply(id uint64, msg proto.Message, err error) {
 func (r *muxRoad) flush() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for len(r.out) > 0 && !r.over {
-		b := r.out
-		r.out, r.spare = r.spare, nil
+	if len(r.calls) >= muxCrowd {
+		r.mu.Unlock()
+		runtime.Gosched()
+		r.mu.Lock()
+	}
+	for (len(r.out) > 0 || r.pong) && !r.over {
+		b := r.out // any message is a sign of life
+		r.out, r.spare, r.pong = r.spare, nil, false
 		r.room.Broadcast()
 		r.mu.Unlock()
 		err := r.send(b)
 		r.mu.Lock()
-		if cap(b) <= 2*muxCallBytes {
+		if cap(b) <= wireKeptBytes {
 			r.spare = b[:0]
 		}
 		if err != nil {
-			r.stop()
-			break
+			r.over = true // the wire is closed; the reader may be waiting for room
+			r.room.Broadcast()
 		}
 	}
 	r.sending = false

@@ -90,7 +90,9 @@ type conn struct {
 	net.Conn
 	net      *network
 	from, to int
-	closed   bool // guarded by net.mu
+	// Guarded by net.mu.
+	closed   bool
+	held     []byte // written during a stall, and not yet passed on
 }
 
 // pass waits while either end is stalled.
@@ -114,11 +116,41 @@ func (c *conn) Read(b []byte) (int, error) {
 	return n, err
 }
 
+// socketBytes is what a socket takes when the other end reads nothing.
+const socketBytes = 64 << 10
+
 func (c *conn) Write(b []byte) (int, error) {
-	if err := c.pass(); err != nil {
-		return 0, err
+	n := c.net
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for !c.closed && (len(c.held) > 0 || n.stalled[c.from] || n.stalled[c.to]) {
+		if len(c.held) < socketBytes {
+			if len(c.held) == 0 {
+				go c.release()
+			}
+			c.held = append(c.held, b...)
+			return len(b), nil
+		}
+		n.changed.Wait()
 	}
+	n.mu.Unlock()
+	defer n.mu.Lock()
 	return c.Conn.Write(b)
+}
+
+// release passes on what is held when the stall is over. It ends with the connection at the latest.
+func (c *conn) release() {
+	for more := true; more && c.pass() == nil; {
+		c.net.mu.Lock()
+		b := c.held
+		c.net.mu.Unlock()
+		_, _ = c.Conn.Write(b) // a connection that has failed fails its next write too
+		c.net.mu.Lock()
+		c.held = c.held[len(b):]
+		more = len(c.held) > 0
+		c.net.changed.Broadcast()
+		c.net.mu.Unlock()
+	}
 }
 
 func (c *conn) Close() error {

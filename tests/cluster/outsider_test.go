@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"net"
 	"sync"
 
 	"google.golang.org/grpc"
@@ -88,7 +89,8 @@ func (o *outsider) Conn(n dc.NodeID) (grpc.ClientConnInterface, error) {
 			if err != nil {
 				return nil, err
 			}
-			o.under, o.conns[n] = append(o.under, cc), rpc.NewMux(cc)
+			dial := func(ctx context.Context) (net.Conn, error) { return new(net.Dialer).DialContext(ctx, "tcp", node.Address) }
+			o.under, o.conns[n] = append(o.under, cc), rpc.NewMux(cc, rpc.MuxConfig{Dial: dial, TLS: o.id.Client(n)})
 			return o.conns[n], nil
 		}
 	}
