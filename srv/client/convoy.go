@@ -2,10 +2,12 @@ package client
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 
 	"missingos/srv/dc"
+	"missingos/srv/rpc"
 )
 
 // Most of what a get or a put costs is its way: the call, the confirmation of the leader, the entry of the log, the stored answer. So a node has only
@@ -151,4 +153,20 @@ func (c *convoys[Q, A]) drive(ctx context.Context, key convoyKey, v *convoy[Q, A
 		defer c.mu.Unlock()
 		return slices.Clone(v.questions)
 	})
+}
+
+// A novelty follows the attempts at a convoy of changes that a leader may not know of, or may not allow yet. Its callers then go alone; but they
+// must not if an earlier attempt, at another leader, may have been applied.
+type novelty struct{ unsure bool }
+
+// ended gives what an attempt's error is to count as.
+func (n *novelty) ended(err error) error {
+	switch err = rpc.FromStatus(err); {
+	case err == nil, errors.Is(err, dc.NotLeader):
+	case !errors.Is(err, dc.Unsupported):
+		n.unsure = true
+	case n.unsure:
+		return dc.Errorf(dc.Unavailable, "", "", "%v", err)
+	}
+	return err
 }

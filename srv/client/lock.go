@@ -11,6 +11,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/storage/command"
 )
 
 // LockGroup is the name of the group that holds /dc/lock.
@@ -32,6 +33,7 @@ type Lock struct {
 	wg   sync.WaitGroup
 
 	stats convoys[[]byte, dcpb.LockStatReply]
+	changes convoys[*command.LockChange, command.LockOutcome]
 
 	opening chan struct{} // holds a token while nobody opens a session
 
@@ -56,6 +58,7 @@ func NewLockAt(c *Client, now func() time.Duration) *Lock {
 	l := &Lock{c: c, now: now, base: base, stop: stop, opening: make(chan struct{}, 1)}
 	l.opening <- struct{}{}
 	l.stats.send = l.sendStats
+	l.changes.send, l.changes.changes = l.sendChanges, true
 	return l
 }
 
@@ -226,20 +229,36 @@ func (l *Lock) Put(ctx context.Context, path string, p LockPut) (LockFile, error
 	if p.Mode == 0 {
 		p.Mode = 0o666
 	}
-	var guard *dcpb.LockGuard
+	who, _ := dc.PrincipalOf(ctx)
+	put := &command.LockPut{
+		Path: path, Value: p.Value, Append: p.Append, MustExist: p.MustExist, IfVersion: uint64(p.IfVersion), IfCreated: uint64(p.IfCreated),
+		Mode: p.Mode, Uid: who.UID, Gid: who.GID,
+	}
 	if p.Guard != nil {
 		if err := p.Guard.Err(); err != nil {
 			return LockFile{}, err
 		}
-		guard = &dcpb.LockGuard{Path: p.Guard.path, Session: p.Guard.session.id, Owner: p.Guard.owner}
+		put.Guard = &command.LockGuard{Path: p.Guard.path, Session: p.Guard.session.id, Owner: p.Guard.owner}
+	}
+	o, err := l.change(ctx, &command.LockChange{Put: put}, func() (*command.LockOutcome, error) { return l.putAlone(ctx, put) })
+	if err != nil {
+		return LockFile{}, err
+	}
+	return LockFile{Path: path, Created: dc.Revision(o.Created), Version: dc.Revision(o.Version), Size: int64(o.Size)}, nil
+}
+
+func (l *Lock) putAlone(ctx context.Context, p *command.LockPut) (*command.LockOutcome, error) {
+	var guard *dcpb.LockGuard
+	if g := p.Guard; g != nil {
+		guard = &dcpb.LockGuard{Path: g.Path, Session: g.Session, Owner: g.Owner}
 	}
 	out, err := lockCall(ctx, l, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockChangeReply, error) {
 		return c.Put(ctx, &dcpb.LockPutRequest{
-			Header: h, Path: path, Value: p.Value, Append: p.Append, MustExist: p.MustExist, IfVersion: uint64(p.IfVersion),
-			IfCreated: uint64(p.IfCreated), Guard: guard, Mode: p.Mode,
+			Header: h, Path: p.Path, Value: p.Value, Append: p.Append, MustExist: p.MustExist, IfVersion: p.IfVersion, IfCreated: p.IfCreated, Guard: guard, Mode: p.Mode,
 		})
 	})
-	return lockFile(out.GetFile()), err
+	f := out.GetFile()
+	return &command.LockOutcome{Version: f.GetVersion(), Created: f.GetCreated(), Size: f.GetSize()}, err
 }
 
 // Remove removes a file, or with dir an empty directory.

@@ -7,6 +7,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/storage/command"
 )
 
 // A LockLease is a lock (or an ephemeral file) held by this node under its session.
@@ -181,12 +182,8 @@ func (x *LockLease) drop() {
 func (x *LockLease) acquire(ctx context.Context, patience time.Time, exclusive, wait bool) (queued bool, err error) {
 	var fence dc.Revision
 	err = x.settle(ctx, patience, func(ctx context.Context) error {
-		r, err := lockCall(ctx, x.lock, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockAcquireReply, error) {
-			return c.Acquire(ctx, &dcpb.LockAcquireRequest{
-				Header: h, Path: x.path, Session: x.session.id, Owner: x.owner, Exclusive: exclusive, Wait: wait,
-			})
-		})
-		fence = dc.Revision(r.GetFence())
+		o, err := x.sendAcquire(ctx, exclusive, wait)
+		fence = dc.Revision(o.GetFence())
 		return err
 	})
 	if err != nil {
@@ -202,6 +199,19 @@ func (x *LockLease) acquire(ctx context.Context, patience time.Time, exclusive, 
 	x.fence = fence
 	x.mu.Unlock()
 	return queued, x.Err()
+}
+
+func (x *LockLease) sendAcquire(ctx context.Context, exclusive, wait bool) (*command.LockOutcome, error) {
+	p, _ := dc.PrincipalOf(ctx)
+	change := &command.LockChange{Acquire: &command.LockAcquire{
+		Path: x.path, Session: x.session.id, Owner: x.owner, Exclusive: exclusive, Wait: wait, Node: uint64(x.lock.c.Node()), Pid: p.PID, Command: p.Command,
+	}}
+	return x.lock.change(ctx, change, func() (*command.LockOutcome, error) {
+		r, err := lockCall(ctx, x.lock, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockAcquireReply, error) {
+			return c.Acquire(ctx, &dcpb.LockAcquireRequest{Header: h, Path: x.path, Session: x.session.id, Owner: x.owner, Exclusive: exclusive, Wait: wait})
+		})
+		return &command.LockOutcome{Fence: r.GetFence()}, err
+	})
 }
 
 // await waits in the queue. Every round asks the leader of that moment; the queue is replicated, so nothing is lost with a leader.
@@ -283,10 +293,7 @@ func (x *LockLease) release(ctx context.Context) {
 			under, cancel := x.under(ctx)
 			defer cancel()
 			for x.session.ctx.Err() == nil {
-				_, err := lockCall(under, x.lock, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockChangeReply, error) {
-					return c.Release(ctx, &dcpb.LockReleaseRequest{Header: h, Path: x.path, Session: x.session.id, Owner: x.owner, Ephemeral: x.keep})
-				})
-				if err == nil || !retriable(err) {
+				if err := x.sendRelease(under); err == nil || !retriable(err) {
 					return
 				}
 			}
@@ -295,6 +302,17 @@ func (x *LockLease) release(ctx context.Context) {
 			done()
 		}
 	})
+}
+
+func (x *LockLease) sendRelease(ctx context.Context) error {
+	change := &command.LockChange{Release: &command.LockRelease{Path: x.path, Session: x.session.id, Owner: x.owner, Ephemeral: x.keep}}
+	_, err := x.lock.change(ctx, change, func() (*command.LockOutcome, error) {
+		_, err := lockCall(ctx, x.lock, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockChangeReply, error) {
+			return c.Release(ctx, &dcpb.LockReleaseRequest{Header: h, Path: x.path, Session: x.session.id, Owner: x.owner, Ephemeral: x.keep})
+		})
+		return &command.LockOutcome{}, err
+	})
+	return err
 }
 
 // Abandon starts giving the lease up and does not wait for it.

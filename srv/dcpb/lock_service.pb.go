@@ -11,6 +11,7 @@ package dcpb
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	command "missingos/storage/command"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -81,7 +82,7 @@ func (x LockTxnOperation_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LockTxnOperation_Kind.Descriptor instead.
 func (LockTxnOperation_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{16, 0}
+	return file_lock_service_proto_rawDescGZIP(), []int{17, 0}
 }
 
 type LockWatchEvent_Kind int32
@@ -145,7 +146,7 @@ func (x LockWatchEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LockWatchEvent_Kind.Descriptor instead.
 func (LockWatchEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{39, 0}
+	return file_lock_service_proto_rawDescGZIP(), []int{40, 0}
 }
 
 type LockFileInfo struct {
@@ -925,6 +926,58 @@ func (x *LockPutRequest) GetMode() uint32 {
 	return 0
 }
 
+type LockBatchRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Batch         *command.LockBatch     `protobuf:"bytes,2,opt,name=batch,proto3" json:"batch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockBatchRequest) Reset() {
+	*x = LockBatchRequest{}
+	mi := &file_lock_service_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockBatchRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockBatchRequest) ProtoMessage() {}
+
+func (x *LockBatchRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_lock_service_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockBatchRequest.ProtoReflect.Descriptor instead.
+func (*LockBatchRequest) Descriptor() ([]byte, []int) {
+	return file_lock_service_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *LockBatchRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *LockBatchRequest) GetBatch() *command.LockBatch {
+	if x != nil {
+		return x.Batch
+	}
+	return nil
+}
+
 type LockRemoveRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -938,7 +991,7 @@ type LockRemoveRequest struct {
 
 func (x *LockRemoveRequest) Reset() {
 	*x = LockRemoveRequest{}
-	mi := &file_lock_service_proto_msgTypes[10]
+	mi := &file_lock_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -950,7 +1003,7 @@ func (x *LockRemoveRequest) String() string {
 func (*LockRemoveRequest) ProtoMessage() {}
 
 func (x *LockRemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[10]
+	mi := &file_lock_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -963,7 +1016,7 @@ func (x *LockRemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRemoveRequest.ProtoReflect.Descriptor instead.
 func (*LockRemoveRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{10}
+	return file_lock_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *LockRemoveRequest) GetHeader() *Header {
@@ -1013,7 +1066,7 @@ type LockRenameRequest struct {
 
 func (x *LockRenameRequest) Reset() {
 	*x = LockRenameRequest{}
-	mi := &file_lock_service_proto_msgTypes[11]
+	mi := &file_lock_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1025,7 +1078,7 @@ func (x *LockRenameRequest) String() string {
 func (*LockRenameRequest) ProtoMessage() {}
 
 func (x *LockRenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[11]
+	mi := &file_lock_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1038,7 +1091,7 @@ func (x *LockRenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRenameRequest.ProtoReflect.Descriptor instead.
 func (*LockRenameRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{11}
+	return file_lock_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *LockRenameRequest) GetHeader() *Header {
@@ -1084,7 +1137,7 @@ type LockSetAttrRequest struct {
 
 func (x *LockSetAttrRequest) Reset() {
 	*x = LockSetAttrRequest{}
-	mi := &file_lock_service_proto_msgTypes[12]
+	mi := &file_lock_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1096,7 +1149,7 @@ func (x *LockSetAttrRequest) String() string {
 func (*LockSetAttrRequest) ProtoMessage() {}
 
 func (x *LockSetAttrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[12]
+	mi := &file_lock_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1109,7 +1162,7 @@ func (x *LockSetAttrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSetAttrRequest.ProtoReflect.Descriptor instead.
 func (*LockSetAttrRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{12}
+	return file_lock_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *LockSetAttrRequest) GetHeader() *Header {
@@ -1173,7 +1226,7 @@ type LockChangeReply struct {
 
 func (x *LockChangeReply) Reset() {
 	*x = LockChangeReply{}
-	mi := &file_lock_service_proto_msgTypes[13]
+	mi := &file_lock_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1185,7 +1238,7 @@ func (x *LockChangeReply) String() string {
 func (*LockChangeReply) ProtoMessage() {}
 
 func (x *LockChangeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[13]
+	mi := &file_lock_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1198,7 +1251,7 @@ func (x *LockChangeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockChangeReply.ProtoReflect.Descriptor instead.
 func (*LockChangeReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{13}
+	return file_lock_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *LockChangeReply) GetRevision() uint64 {
@@ -1241,7 +1294,7 @@ type LockTxnRequest struct {
 
 func (x *LockTxnRequest) Reset() {
 	*x = LockTxnRequest{}
-	mi := &file_lock_service_proto_msgTypes[14]
+	mi := &file_lock_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1253,7 +1306,7 @@ func (x *LockTxnRequest) String() string {
 func (*LockTxnRequest) ProtoMessage() {}
 
 func (x *LockTxnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[14]
+	mi := &file_lock_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1266,7 +1319,7 @@ func (x *LockTxnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnRequest.ProtoReflect.Descriptor instead.
 func (*LockTxnRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{14}
+	return file_lock_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *LockTxnRequest) GetHeader() *Header {
@@ -1312,7 +1365,7 @@ type LockTxnCondition struct {
 
 func (x *LockTxnCondition) Reset() {
 	*x = LockTxnCondition{}
-	mi := &file_lock_service_proto_msgTypes[15]
+	mi := &file_lock_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1324,7 +1377,7 @@ func (x *LockTxnCondition) String() string {
 func (*LockTxnCondition) ProtoMessage() {}
 
 func (x *LockTxnCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[15]
+	mi := &file_lock_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1337,7 +1390,7 @@ func (x *LockTxnCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnCondition.ProtoReflect.Descriptor instead.
 func (*LockTxnCondition) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{15}
+	return file_lock_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *LockTxnCondition) GetPath() string {
@@ -1402,7 +1455,7 @@ type LockTxnOperation struct {
 
 func (x *LockTxnOperation) Reset() {
 	*x = LockTxnOperation{}
-	mi := &file_lock_service_proto_msgTypes[16]
+	mi := &file_lock_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1414,7 +1467,7 @@ func (x *LockTxnOperation) String() string {
 func (*LockTxnOperation) ProtoMessage() {}
 
 func (x *LockTxnOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[16]
+	mi := &file_lock_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1427,7 +1480,7 @@ func (x *LockTxnOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnOperation.ProtoReflect.Descriptor instead.
 func (*LockTxnOperation) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{16}
+	return file_lock_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *LockTxnOperation) GetKind() LockTxnOperation_Kind {
@@ -1476,7 +1529,7 @@ type LockTxnReply struct {
 
 func (x *LockTxnReply) Reset() {
 	*x = LockTxnReply{}
-	mi := &file_lock_service_proto_msgTypes[17]
+	mi := &file_lock_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1488,7 +1541,7 @@ func (x *LockTxnReply) String() string {
 func (*LockTxnReply) ProtoMessage() {}
 
 func (x *LockTxnReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[17]
+	mi := &file_lock_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1501,7 +1554,7 @@ func (x *LockTxnReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnReply.ProtoReflect.Descriptor instead.
 func (*LockTxnReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{17}
+	return file_lock_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *LockTxnReply) GetThen() bool {
@@ -1539,7 +1592,7 @@ type LockAcquireRequest struct {
 
 func (x *LockAcquireRequest) Reset() {
 	*x = LockAcquireRequest{}
-	mi := &file_lock_service_proto_msgTypes[18]
+	mi := &file_lock_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1551,7 +1604,7 @@ func (x *LockAcquireRequest) String() string {
 func (*LockAcquireRequest) ProtoMessage() {}
 
 func (x *LockAcquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[18]
+	mi := &file_lock_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1564,7 +1617,7 @@ func (x *LockAcquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAcquireRequest.ProtoReflect.Descriptor instead.
 func (*LockAcquireRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{18}
+	return file_lock_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *LockAcquireRequest) GetHeader() *Header {
@@ -1618,7 +1671,7 @@ type LockAcquireReply struct {
 
 func (x *LockAcquireReply) Reset() {
 	*x = LockAcquireReply{}
-	mi := &file_lock_service_proto_msgTypes[19]
+	mi := &file_lock_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1630,7 +1683,7 @@ func (x *LockAcquireReply) String() string {
 func (*LockAcquireReply) ProtoMessage() {}
 
 func (x *LockAcquireReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[19]
+	mi := &file_lock_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1643,7 +1696,7 @@ func (x *LockAcquireReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAcquireReply.ProtoReflect.Descriptor instead.
 func (*LockAcquireReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{19}
+	return file_lock_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *LockAcquireReply) GetFence() uint64 {
@@ -1665,7 +1718,7 @@ type LockAwaitRequest struct {
 
 func (x *LockAwaitRequest) Reset() {
 	*x = LockAwaitRequest{}
-	mi := &file_lock_service_proto_msgTypes[20]
+	mi := &file_lock_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1677,7 +1730,7 @@ func (x *LockAwaitRequest) String() string {
 func (*LockAwaitRequest) ProtoMessage() {}
 
 func (x *LockAwaitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[20]
+	mi := &file_lock_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1690,7 +1743,7 @@ func (x *LockAwaitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAwaitRequest.ProtoReflect.Descriptor instead.
 func (*LockAwaitRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{20}
+	return file_lock_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *LockAwaitRequest) GetHeader() *Header {
@@ -1734,7 +1787,7 @@ type LockReleaseRequest struct {
 
 func (x *LockReleaseRequest) Reset() {
 	*x = LockReleaseRequest{}
-	mi := &file_lock_service_proto_msgTypes[21]
+	mi := &file_lock_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1746,7 +1799,7 @@ func (x *LockReleaseRequest) String() string {
 func (*LockReleaseRequest) ProtoMessage() {}
 
 func (x *LockReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[21]
+	mi := &file_lock_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1759,7 +1812,7 @@ func (x *LockReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockReleaseRequest.ProtoReflect.Descriptor instead.
 func (*LockReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{21}
+	return file_lock_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *LockReleaseRequest) GetHeader() *Header {
@@ -1807,7 +1860,7 @@ type LockGenerationRequest struct {
 
 func (x *LockGenerationRequest) Reset() {
 	*x = LockGenerationRequest{}
-	mi := &file_lock_service_proto_msgTypes[22]
+	mi := &file_lock_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1819,7 +1872,7 @@ func (x *LockGenerationRequest) String() string {
 func (*LockGenerationRequest) ProtoMessage() {}
 
 func (x *LockGenerationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[22]
+	mi := &file_lock_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1832,7 +1885,7 @@ func (x *LockGenerationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockGenerationRequest.ProtoReflect.Descriptor instead.
 func (*LockGenerationRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{22}
+	return file_lock_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LockGenerationRequest) GetHeader() *Header {
@@ -1858,7 +1911,7 @@ type LockGenerationReply struct {
 
 func (x *LockGenerationReply) Reset() {
 	*x = LockGenerationReply{}
-	mi := &file_lock_service_proto_msgTypes[23]
+	mi := &file_lock_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1870,7 +1923,7 @@ func (x *LockGenerationReply) String() string {
 func (*LockGenerationReply) ProtoMessage() {}
 
 func (x *LockGenerationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[23]
+	mi := &file_lock_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1883,7 +1936,7 @@ func (x *LockGenerationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockGenerationReply.ProtoReflect.Descriptor instead.
 func (*LockGenerationReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{23}
+	return file_lock_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LockGenerationReply) GetGeneration() uint64 {
@@ -1905,7 +1958,7 @@ type LockOpenSessionRequest struct {
 
 func (x *LockOpenSessionRequest) Reset() {
 	*x = LockOpenSessionRequest{}
-	mi := &file_lock_service_proto_msgTypes[24]
+	mi := &file_lock_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1917,7 +1970,7 @@ func (x *LockOpenSessionRequest) String() string {
 func (*LockOpenSessionRequest) ProtoMessage() {}
 
 func (x *LockOpenSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[24]
+	mi := &file_lock_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1930,7 +1983,7 @@ func (x *LockOpenSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockOpenSessionRequest.ProtoReflect.Descriptor instead.
 func (*LockOpenSessionRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{24}
+	return file_lock_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LockOpenSessionRequest) GetHeader() *Header {
@@ -1971,7 +2024,7 @@ type LockOpenSessionReply struct {
 
 func (x *LockOpenSessionReply) Reset() {
 	*x = LockOpenSessionReply{}
-	mi := &file_lock_service_proto_msgTypes[25]
+	mi := &file_lock_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1983,7 +2036,7 @@ func (x *LockOpenSessionReply) String() string {
 func (*LockOpenSessionReply) ProtoMessage() {}
 
 func (x *LockOpenSessionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[25]
+	mi := &file_lock_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1996,7 +2049,7 @@ func (x *LockOpenSessionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockOpenSessionReply.ProtoReflect.Descriptor instead.
 func (*LockOpenSessionReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{25}
+	return file_lock_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LockOpenSessionReply) GetSession() uint64 {
@@ -2023,7 +2076,7 @@ type LockKeepAliveRequest struct {
 
 func (x *LockKeepAliveRequest) Reset() {
 	*x = LockKeepAliveRequest{}
-	mi := &file_lock_service_proto_msgTypes[26]
+	mi := &file_lock_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2035,7 +2088,7 @@ func (x *LockKeepAliveRequest) String() string {
 func (*LockKeepAliveRequest) ProtoMessage() {}
 
 func (x *LockKeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[26]
+	mi := &file_lock_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2048,7 +2101,7 @@ func (x *LockKeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockKeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*LockKeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{26}
+	return file_lock_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LockKeepAliveRequest) GetHeader() *Header {
@@ -2075,7 +2128,7 @@ type LockKeepAliveReply struct {
 
 func (x *LockKeepAliveReply) Reset() {
 	*x = LockKeepAliveReply{}
-	mi := &file_lock_service_proto_msgTypes[27]
+	mi := &file_lock_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2087,7 +2140,7 @@ func (x *LockKeepAliveReply) String() string {
 func (*LockKeepAliveReply) ProtoMessage() {}
 
 func (x *LockKeepAliveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[27]
+	mi := &file_lock_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2100,7 +2153,7 @@ func (x *LockKeepAliveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockKeepAliveReply.ProtoReflect.Descriptor instead.
 func (*LockKeepAliveReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{27}
+	return file_lock_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *LockKeepAliveReply) GetTtlMs() uint32 {
@@ -2121,7 +2174,7 @@ type LockEndSessionRequest struct {
 
 func (x *LockEndSessionRequest) Reset() {
 	*x = LockEndSessionRequest{}
-	mi := &file_lock_service_proto_msgTypes[28]
+	mi := &file_lock_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2133,7 +2186,7 @@ func (x *LockEndSessionRequest) String() string {
 func (*LockEndSessionRequest) ProtoMessage() {}
 
 func (x *LockEndSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[28]
+	mi := &file_lock_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2146,7 +2199,7 @@ func (x *LockEndSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockEndSessionRequest.ProtoReflect.Descriptor instead.
 func (*LockEndSessionRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{28}
+	return file_lock_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LockEndSessionRequest) GetHeader() *Header {
@@ -2182,7 +2235,7 @@ type LockHoldsRequest struct {
 
 func (x *LockHoldsRequest) Reset() {
 	*x = LockHoldsRequest{}
-	mi := &file_lock_service_proto_msgTypes[29]
+	mi := &file_lock_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2194,7 +2247,7 @@ func (x *LockHoldsRequest) String() string {
 func (*LockHoldsRequest) ProtoMessage() {}
 
 func (x *LockHoldsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[29]
+	mi := &file_lock_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2207,7 +2260,7 @@ func (x *LockHoldsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHoldsRequest.ProtoReflect.Descriptor instead.
 func (*LockHoldsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{29}
+	return file_lock_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *LockHoldsRequest) GetHeader() *Header {
@@ -2255,7 +2308,7 @@ type LockHoldInfo struct {
 
 func (x *LockHoldInfo) Reset() {
 	*x = LockHoldInfo{}
-	mi := &file_lock_service_proto_msgTypes[30]
+	mi := &file_lock_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2267,7 +2320,7 @@ func (x *LockHoldInfo) String() string {
 func (*LockHoldInfo) ProtoMessage() {}
 
 func (x *LockHoldInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[30]
+	mi := &file_lock_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2280,7 +2333,7 @@ func (x *LockHoldInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHoldInfo.ProtoReflect.Descriptor instead.
 func (*LockHoldInfo) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{30}
+	return file_lock_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *LockHoldInfo) GetPath() string {
@@ -2356,7 +2409,7 @@ type LockHoldsReply struct {
 
 func (x *LockHoldsReply) Reset() {
 	*x = LockHoldsReply{}
-	mi := &file_lock_service_proto_msgTypes[31]
+	mi := &file_lock_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2368,7 +2421,7 @@ func (x *LockHoldsReply) String() string {
 func (*LockHoldsReply) ProtoMessage() {}
 
 func (x *LockHoldsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[31]
+	mi := &file_lock_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2381,7 +2434,7 @@ func (x *LockHoldsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHoldsReply.ProtoReflect.Descriptor instead.
 func (*LockHoldsReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{31}
+	return file_lock_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LockHoldsReply) GetHolds() []*LockHoldInfo {
@@ -2408,7 +2461,7 @@ type LockSessionsRequest struct {
 
 func (x *LockSessionsRequest) Reset() {
 	*x = LockSessionsRequest{}
-	mi := &file_lock_service_proto_msgTypes[32]
+	mi := &file_lock_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2420,7 +2473,7 @@ func (x *LockSessionsRequest) String() string {
 func (*LockSessionsRequest) ProtoMessage() {}
 
 func (x *LockSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[32]
+	mi := &file_lock_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2433,7 +2486,7 @@ func (x *LockSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSessionsRequest.ProtoReflect.Descriptor instead.
 func (*LockSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{32}
+	return file_lock_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *LockSessionsRequest) GetHeader() *Header {
@@ -2465,7 +2518,7 @@ type LockSessionInfo struct {
 
 func (x *LockSessionInfo) Reset() {
 	*x = LockSessionInfo{}
-	mi := &file_lock_service_proto_msgTypes[33]
+	mi := &file_lock_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2477,7 +2530,7 @@ func (x *LockSessionInfo) String() string {
 func (*LockSessionInfo) ProtoMessage() {}
 
 func (x *LockSessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[33]
+	mi := &file_lock_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2490,7 +2543,7 @@ func (x *LockSessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSessionInfo.ProtoReflect.Descriptor instead.
 func (*LockSessionInfo) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{33}
+	return file_lock_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *LockSessionInfo) GetSession() uint64 {
@@ -2551,7 +2604,7 @@ type LockSessionsReply struct {
 
 func (x *LockSessionsReply) Reset() {
 	*x = LockSessionsReply{}
-	mi := &file_lock_service_proto_msgTypes[34]
+	mi := &file_lock_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2563,7 +2616,7 @@ func (x *LockSessionsReply) String() string {
 func (*LockSessionsReply) ProtoMessage() {}
 
 func (x *LockSessionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[34]
+	mi := &file_lock_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2576,7 +2629,7 @@ func (x *LockSessionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSessionsReply.ProtoReflect.Descriptor instead.
 func (*LockSessionsReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{34}
+	return file_lock_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *LockSessionsReply) GetSessions() []*LockSessionInfo {
@@ -2595,7 +2648,7 @@ type LockTotalsRequest struct {
 
 func (x *LockTotalsRequest) Reset() {
 	*x = LockTotalsRequest{}
-	mi := &file_lock_service_proto_msgTypes[35]
+	mi := &file_lock_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2607,7 +2660,7 @@ func (x *LockTotalsRequest) String() string {
 func (*LockTotalsRequest) ProtoMessage() {}
 
 func (x *LockTotalsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[35]
+	mi := &file_lock_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2620,7 +2673,7 @@ func (x *LockTotalsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTotalsRequest.ProtoReflect.Descriptor instead.
 func (*LockTotalsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{35}
+	return file_lock_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *LockTotalsRequest) GetHeader() *Header {
@@ -2648,7 +2701,7 @@ type LockTotalsReply struct {
 
 func (x *LockTotalsReply) Reset() {
 	*x = LockTotalsReply{}
-	mi := &file_lock_service_proto_msgTypes[36]
+	mi := &file_lock_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2660,7 +2713,7 @@ func (x *LockTotalsReply) String() string {
 func (*LockTotalsReply) ProtoMessage() {}
 
 func (x *LockTotalsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[36]
+	mi := &file_lock_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2673,7 +2726,7 @@ func (x *LockTotalsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTotalsReply.ProtoReflect.Descriptor instead.
 func (*LockTotalsReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{36}
+	return file_lock_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *LockTotalsReply) GetRevision() uint64 {
@@ -2759,7 +2812,7 @@ type LockWatchRequest struct {
 
 func (x *LockWatchRequest) Reset() {
 	*x = LockWatchRequest{}
-	mi := &file_lock_service_proto_msgTypes[37]
+	mi := &file_lock_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2771,7 +2824,7 @@ func (x *LockWatchRequest) String() string {
 func (*LockWatchRequest) ProtoMessage() {}
 
 func (x *LockWatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[37]
+	mi := &file_lock_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2784,7 +2837,7 @@ func (x *LockWatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockWatchRequest.ProtoReflect.Descriptor instead.
 func (*LockWatchRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{37}
+	return file_lock_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *LockWatchRequest) GetHeader() *Header {
@@ -2835,7 +2888,7 @@ type LockWatchReply struct {
 
 func (x *LockWatchReply) Reset() {
 	*x = LockWatchReply{}
-	mi := &file_lock_service_proto_msgTypes[38]
+	mi := &file_lock_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2847,7 +2900,7 @@ func (x *LockWatchReply) String() string {
 func (*LockWatchReply) ProtoMessage() {}
 
 func (x *LockWatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[38]
+	mi := &file_lock_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2860,7 +2913,7 @@ func (x *LockWatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockWatchReply.ProtoReflect.Descriptor instead.
 func (*LockWatchReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{38}
+	return file_lock_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *LockWatchReply) GetRevision() uint64 {
@@ -2905,7 +2958,7 @@ type LockWatchEvent struct {
 
 func (x *LockWatchEvent) Reset() {
 	*x = LockWatchEvent{}
-	mi := &file_lock_service_proto_msgTypes[39]
+	mi := &file_lock_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2917,7 +2970,7 @@ func (x *LockWatchEvent) String() string {
 func (*LockWatchEvent) ProtoMessage() {}
 
 func (x *LockWatchEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[39]
+	mi := &file_lock_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2930,7 +2983,7 @@ func (x *LockWatchEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockWatchEvent.ProtoReflect.Descriptor instead.
 func (*LockWatchEvent) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{39}
+	return file_lock_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *LockWatchEvent) GetKind() LockWatchEvent_Kind {
@@ -2985,7 +3038,7 @@ type LockCompactRequest struct {
 
 func (x *LockCompactRequest) Reset() {
 	*x = LockCompactRequest{}
-	mi := &file_lock_service_proto_msgTypes[40]
+	mi := &file_lock_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2997,7 +3050,7 @@ func (x *LockCompactRequest) String() string {
 func (*LockCompactRequest) ProtoMessage() {}
 
 func (x *LockCompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[40]
+	mi := &file_lock_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3010,7 +3063,7 @@ func (x *LockCompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCompactRequest.ProtoReflect.Descriptor instead.
 func (*LockCompactRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{40}
+	return file_lock_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *LockCompactRequest) GetHeader() *Header {
@@ -3040,7 +3093,7 @@ type LockSettingsRequest struct {
 
 func (x *LockSettingsRequest) Reset() {
 	*x = LockSettingsRequest{}
-	mi := &file_lock_service_proto_msgTypes[41]
+	mi := &file_lock_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3052,7 +3105,7 @@ func (x *LockSettingsRequest) String() string {
 func (*LockSettingsRequest) ProtoMessage() {}
 
 func (x *LockSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[41]
+	mi := &file_lock_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3065,7 +3118,7 @@ func (x *LockSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSettingsRequest.ProtoReflect.Descriptor instead.
 func (*LockSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{41}
+	return file_lock_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *LockSettingsRequest) GetHeader() *Header {
@@ -3107,7 +3160,8 @@ var File_lock_service_proto protoreflect.FileDescriptor
 
 const file_lock_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12lock_service.proto\x12\x05dc.v1\x1a\trpc.proto\"\xb5\x02\n" +
+	"\x12lock_service.proto\x12\x05dc.v1\x1a\n" +
+	"lock.proto\x1a\trpc.proto\"\xb5\x02\n" +
 	"\fLockFileInfo\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\bR\x03dir\x12\x18\n" +
@@ -3173,7 +3227,10 @@ const file_lock_service_proto_rawDesc = "" +
 	"\n" +
 	"if_created\x18\a \x01(\x04R\tifCreated\x12&\n" +
 	"\x05guard\x18\b \x01(\v2\x10.dc.v1.LockGuardR\x05guard\x12\x12\n" +
-	"\x04mode\x18\t \x01(\rR\x04mode\"\xa7\x01\n" +
+	"\x04mode\x18\t \x01(\rR\x04mode\"i\n" +
+	"\x10LockBatchRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12.\n" +
+	"\x05batch\x18\x02 \x01(\v2\x18.dc.command.v1.LockBatchR\x05batch\"\xa7\x01\n" +
 	"\x11LockRemoveRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x10\n" +
@@ -3380,8 +3437,7 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x0e_lock_delay_msB\x11\n" +
 	"\x0f_history_age_msB\x10\n" +
 	"\x0e_history_bytesB\x14\n" +
-	"\x12_history_revisions2\xca\n" +
-	"\n" +
+	"\x12_history_revisions2\x87\v\n" +
 	"\x04Lock\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.LockStatRequest\x1a\x14.dc.v1.LockStatReply\x127\n" +
 	"\x05Stats\x12\x17.dc.v1.LockStatsRequest\x1a\x15.dc.v1.LockStatsReply\x124\n" +
@@ -3394,7 +3450,8 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x03Txn\x12\x15.dc.v1.LockTxnRequest\x1a\x13.dc.v1.LockTxnReply\x12=\n" +
 	"\aAcquire\x12\x19.dc.v1.LockAcquireRequest\x1a\x17.dc.v1.LockAcquireReply\x129\n" +
 	"\x05Await\x12\x17.dc.v1.LockAwaitRequest\x1a\x17.dc.v1.LockAcquireReply\x12<\n" +
-	"\aRelease\x12\x19.dc.v1.LockReleaseRequest\x1a\x16.dc.v1.LockChangeReply\x12F\n" +
+	"\aRelease\x12\x19.dc.v1.LockReleaseRequest\x1a\x16.dc.v1.LockChangeReply\x12;\n" +
+	"\x05Batch\x12\x17.dc.v1.LockBatchRequest\x1a\x19.dc.command.v1.LockResult\x12F\n" +
 	"\n" +
 	"Generation\x12\x1c.dc.v1.LockGenerationRequest\x1a\x1a.dc.v1.LockGenerationReply\x12I\n" +
 	"\vOpenSession\x12\x1d.dc.v1.LockOpenSessionRequest\x1a\x1b.dc.v1.LockOpenSessionReply\x12C\n" +
@@ -3421,7 +3478,7 @@ func file_lock_service_proto_rawDescGZIP() []byte {
 }
 
 var file_lock_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_lock_service_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_lock_service_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_lock_service_proto_goTypes = []any{
 	(LockTxnOperation_Kind)(0),     // 0: dc.v1.LockTxnOperation.Kind
 	(LockWatchEvent_Kind)(0),       // 1: dc.v1.LockWatchEvent.Kind
@@ -3435,130 +3492,137 @@ var file_lock_service_proto_goTypes = []any{
 	(*LockCreateRequest)(nil),      // 9: dc.v1.LockCreateRequest
 	(*LockGuard)(nil),              // 10: dc.v1.LockGuard
 	(*LockPutRequest)(nil),         // 11: dc.v1.LockPutRequest
-	(*LockRemoveRequest)(nil),      // 12: dc.v1.LockRemoveRequest
-	(*LockRenameRequest)(nil),      // 13: dc.v1.LockRenameRequest
-	(*LockSetAttrRequest)(nil),     // 14: dc.v1.LockSetAttrRequest
-	(*LockChangeReply)(nil),        // 15: dc.v1.LockChangeReply
-	(*LockTxnRequest)(nil),         // 16: dc.v1.LockTxnRequest
-	(*LockTxnCondition)(nil),       // 17: dc.v1.LockTxnCondition
-	(*LockTxnOperation)(nil),       // 18: dc.v1.LockTxnOperation
-	(*LockTxnReply)(nil),           // 19: dc.v1.LockTxnReply
-	(*LockAcquireRequest)(nil),     // 20: dc.v1.LockAcquireRequest
-	(*LockAcquireReply)(nil),       // 21: dc.v1.LockAcquireReply
-	(*LockAwaitRequest)(nil),       // 22: dc.v1.LockAwaitRequest
-	(*LockReleaseRequest)(nil),     // 23: dc.v1.LockReleaseRequest
-	(*LockGenerationRequest)(nil),  // 24: dc.v1.LockGenerationRequest
-	(*LockGenerationReply)(nil),    // 25: dc.v1.LockGenerationReply
-	(*LockOpenSessionRequest)(nil), // 26: dc.v1.LockOpenSessionRequest
-	(*LockOpenSessionReply)(nil),   // 27: dc.v1.LockOpenSessionReply
-	(*LockKeepAliveRequest)(nil),   // 28: dc.v1.LockKeepAliveRequest
-	(*LockKeepAliveReply)(nil),     // 29: dc.v1.LockKeepAliveReply
-	(*LockEndSessionRequest)(nil),  // 30: dc.v1.LockEndSessionRequest
-	(*LockHoldsRequest)(nil),       // 31: dc.v1.LockHoldsRequest
-	(*LockHoldInfo)(nil),           // 32: dc.v1.LockHoldInfo
-	(*LockHoldsReply)(nil),         // 33: dc.v1.LockHoldsReply
-	(*LockSessionsRequest)(nil),    // 34: dc.v1.LockSessionsRequest
-	(*LockSessionInfo)(nil),        // 35: dc.v1.LockSessionInfo
-	(*LockSessionsReply)(nil),      // 36: dc.v1.LockSessionsReply
-	(*LockTotalsRequest)(nil),      // 37: dc.v1.LockTotalsRequest
-	(*LockTotalsReply)(nil),        // 38: dc.v1.LockTotalsReply
-	(*LockWatchRequest)(nil),       // 39: dc.v1.LockWatchRequest
-	(*LockWatchReply)(nil),         // 40: dc.v1.LockWatchReply
-	(*LockWatchEvent)(nil),         // 41: dc.v1.LockWatchEvent
-	(*LockCompactRequest)(nil),     // 42: dc.v1.LockCompactRequest
-	(*LockSettingsRequest)(nil),    // 43: dc.v1.LockSettingsRequest
-	(*Header)(nil),                 // 44: dc.v1.Header
+	(*LockBatchRequest)(nil),       // 12: dc.v1.LockBatchRequest
+	(*LockRemoveRequest)(nil),      // 13: dc.v1.LockRemoveRequest
+	(*LockRenameRequest)(nil),      // 14: dc.v1.LockRenameRequest
+	(*LockSetAttrRequest)(nil),     // 15: dc.v1.LockSetAttrRequest
+	(*LockChangeReply)(nil),        // 16: dc.v1.LockChangeReply
+	(*LockTxnRequest)(nil),         // 17: dc.v1.LockTxnRequest
+	(*LockTxnCondition)(nil),       // 18: dc.v1.LockTxnCondition
+	(*LockTxnOperation)(nil),       // 19: dc.v1.LockTxnOperation
+	(*LockTxnReply)(nil),           // 20: dc.v1.LockTxnReply
+	(*LockAcquireRequest)(nil),     // 21: dc.v1.LockAcquireRequest
+	(*LockAcquireReply)(nil),       // 22: dc.v1.LockAcquireReply
+	(*LockAwaitRequest)(nil),       // 23: dc.v1.LockAwaitRequest
+	(*LockReleaseRequest)(nil),     // 24: dc.v1.LockReleaseRequest
+	(*LockGenerationRequest)(nil),  // 25: dc.v1.LockGenerationRequest
+	(*LockGenerationReply)(nil),    // 26: dc.v1.LockGenerationReply
+	(*LockOpenSessionRequest)(nil), // 27: dc.v1.LockOpenSessionRequest
+	(*LockOpenSessionReply)(nil),   // 28: dc.v1.LockOpenSessionReply
+	(*LockKeepAliveRequest)(nil),   // 29: dc.v1.LockKeepAliveRequest
+	(*LockKeepAliveReply)(nil),     // 30: dc.v1.LockKeepAliveReply
+	(*LockEndSessionRequest)(nil),  // 31: dc.v1.LockEndSessionRequest
+	(*LockHoldsRequest)(nil),       // 32: dc.v1.LockHoldsRequest
+	(*LockHoldInfo)(nil),           // 33: dc.v1.LockHoldInfo
+	(*LockHoldsReply)(nil),         // 34: dc.v1.LockHoldsReply
+	(*LockSessionsRequest)(nil),    // 35: dc.v1.LockSessionsRequest
+	(*LockSessionInfo)(nil),        // 36: dc.v1.LockSessionInfo
+	(*LockSessionsReply)(nil),      // 37: dc.v1.LockSessionsReply
+	(*LockTotalsRequest)(nil),      // 38: dc.v1.LockTotalsRequest
+	(*LockTotalsReply)(nil),        // 39: dc.v1.LockTotalsReply
+	(*LockWatchRequest)(nil),       // 40: dc.v1.LockWatchRequest
+	(*LockWatchReply)(nil),         // 41: dc.v1.LockWatchReply
+	(*LockWatchEvent)(nil),         // 42: dc.v1.LockWatchEvent
+	(*LockCompactRequest)(nil),     // 43: dc.v1.LockCompactRequest
+	(*LockSettingsRequest)(nil),    // 44: dc.v1.LockSettingsRequest
+	(*Header)(nil),                 // 45: dc.v1.Header
+	(*command.LockBatch)(nil),      // 46: dc.command.v1.LockBatch
+	(*command.LockResult)(nil),     // 47: dc.command.v1.LockResult
 }
 var file_lock_service_proto_depIdxs = []int32{
-	44, // 0: dc.v1.LockStatRequest.header:type_name -> dc.v1.Header
+	45, // 0: dc.v1.LockStatRequest.header:type_name -> dc.v1.Header
 	2,  // 1: dc.v1.LockStatReply.file:type_name -> dc.v1.LockFileInfo
-	44, // 2: dc.v1.LockStatsRequest.header:type_name -> dc.v1.Header
+	45, // 2: dc.v1.LockStatsRequest.header:type_name -> dc.v1.Header
 	4,  // 3: dc.v1.LockStatsReply.files:type_name -> dc.v1.LockStatReply
-	44, // 4: dc.v1.LockListRequest.header:type_name -> dc.v1.Header
+	45, // 4: dc.v1.LockListRequest.header:type_name -> dc.v1.Header
 	2,  // 5: dc.v1.LockListReply.files:type_name -> dc.v1.LockFileInfo
-	44, // 6: dc.v1.LockCreateRequest.header:type_name -> dc.v1.Header
-	44, // 7: dc.v1.LockPutRequest.header:type_name -> dc.v1.Header
+	45, // 6: dc.v1.LockCreateRequest.header:type_name -> dc.v1.Header
+	45, // 7: dc.v1.LockPutRequest.header:type_name -> dc.v1.Header
 	10, // 8: dc.v1.LockPutRequest.guard:type_name -> dc.v1.LockGuard
-	44, // 9: dc.v1.LockRemoveRequest.header:type_name -> dc.v1.Header
-	10, // 10: dc.v1.LockRemoveRequest.guard:type_name -> dc.v1.LockGuard
-	44, // 11: dc.v1.LockRenameRequest.header:type_name -> dc.v1.Header
-	44, // 12: dc.v1.LockSetAttrRequest.header:type_name -> dc.v1.Header
-	2,  // 13: dc.v1.LockChangeReply.file:type_name -> dc.v1.LockFileInfo
-	44, // 14: dc.v1.LockTxnRequest.header:type_name -> dc.v1.Header
-	17, // 15: dc.v1.LockTxnRequest.conditions:type_name -> dc.v1.LockTxnCondition
-	18, // 16: dc.v1.LockTxnRequest.then:type_name -> dc.v1.LockTxnOperation
-	18, // 17: dc.v1.LockTxnRequest.otherwise:type_name -> dc.v1.LockTxnOperation
-	0,  // 18: dc.v1.LockTxnOperation.kind:type_name -> dc.v1.LockTxnOperation.Kind
-	2,  // 19: dc.v1.LockTxnReply.reads:type_name -> dc.v1.LockFileInfo
-	44, // 20: dc.v1.LockAcquireRequest.header:type_name -> dc.v1.Header
-	44, // 21: dc.v1.LockAwaitRequest.header:type_name -> dc.v1.Header
-	44, // 22: dc.v1.LockReleaseRequest.header:type_name -> dc.v1.Header
-	44, // 23: dc.v1.LockGenerationRequest.header:type_name -> dc.v1.Header
-	44, // 24: dc.v1.LockOpenSessionRequest.header:type_name -> dc.v1.Header
-	44, // 25: dc.v1.LockKeepAliveRequest.header:type_name -> dc.v1.Header
-	44, // 26: dc.v1.LockEndSessionRequest.header:type_name -> dc.v1.Header
-	44, // 27: dc.v1.LockHoldsRequest.header:type_name -> dc.v1.Header
-	32, // 28: dc.v1.LockHoldsReply.holds:type_name -> dc.v1.LockHoldInfo
-	44, // 29: dc.v1.LockSessionsRequest.header:type_name -> dc.v1.Header
-	35, // 30: dc.v1.LockSessionsReply.sessions:type_name -> dc.v1.LockSessionInfo
-	44, // 31: dc.v1.LockTotalsRequest.header:type_name -> dc.v1.Header
-	44, // 32: dc.v1.LockWatchRequest.header:type_name -> dc.v1.Header
-	41, // 33: dc.v1.LockWatchReply.events:type_name -> dc.v1.LockWatchEvent
-	1,  // 34: dc.v1.LockWatchEvent.kind:type_name -> dc.v1.LockWatchEvent.Kind
-	2,  // 35: dc.v1.LockWatchEvent.file:type_name -> dc.v1.LockFileInfo
-	32, // 36: dc.v1.LockWatchEvent.hold:type_name -> dc.v1.LockHoldInfo
-	2,  // 37: dc.v1.LockWatchEvent.before:type_name -> dc.v1.LockFileInfo
-	44, // 38: dc.v1.LockCompactRequest.header:type_name -> dc.v1.Header
-	44, // 39: dc.v1.LockSettingsRequest.header:type_name -> dc.v1.Header
-	3,  // 40: dc.v1.Lock.Stat:input_type -> dc.v1.LockStatRequest
-	5,  // 41: dc.v1.Lock.Stats:input_type -> dc.v1.LockStatsRequest
-	7,  // 42: dc.v1.Lock.List:input_type -> dc.v1.LockListRequest
-	9,  // 43: dc.v1.Lock.Create:input_type -> dc.v1.LockCreateRequest
-	11, // 44: dc.v1.Lock.Put:input_type -> dc.v1.LockPutRequest
-	12, // 45: dc.v1.Lock.Remove:input_type -> dc.v1.LockRemoveRequest
-	13, // 46: dc.v1.Lock.Rename:input_type -> dc.v1.LockRenameRequest
-	14, // 47: dc.v1.Lock.SetAttr:input_type -> dc.v1.LockSetAttrRequest
-	16, // 48: dc.v1.Lock.Txn:input_type -> dc.v1.LockTxnRequest
-	20, // 49: dc.v1.Lock.Acquire:input_type -> dc.v1.LockAcquireRequest
-	22, // 50: dc.v1.Lock.Await:input_type -> dc.v1.LockAwaitRequest
-	23, // 51: dc.v1.Lock.Release:input_type -> dc.v1.LockReleaseRequest
-	24, // 52: dc.v1.Lock.Generation:input_type -> dc.v1.LockGenerationRequest
-	26, // 53: dc.v1.Lock.OpenSession:input_type -> dc.v1.LockOpenSessionRequest
-	28, // 54: dc.v1.Lock.KeepAlive:input_type -> dc.v1.LockKeepAliveRequest
-	30, // 55: dc.v1.Lock.EndSession:input_type -> dc.v1.LockEndSessionRequest
-	31, // 56: dc.v1.Lock.Holds:input_type -> dc.v1.LockHoldsRequest
-	34, // 57: dc.v1.Lock.Sessions:input_type -> dc.v1.LockSessionsRequest
-	37, // 58: dc.v1.Lock.Totals:input_type -> dc.v1.LockTotalsRequest
-	39, // 59: dc.v1.Lock.Watch:input_type -> dc.v1.LockWatchRequest
-	42, // 60: dc.v1.Lock.Compact:input_type -> dc.v1.LockCompactRequest
-	43, // 61: dc.v1.Lock.Settings:input_type -> dc.v1.LockSettingsRequest
-	4,  // 62: dc.v1.Lock.Stat:output_type -> dc.v1.LockStatReply
-	6,  // 63: dc.v1.Lock.Stats:output_type -> dc.v1.LockStatsReply
-	8,  // 64: dc.v1.Lock.List:output_type -> dc.v1.LockListReply
-	15, // 65: dc.v1.Lock.Create:output_type -> dc.v1.LockChangeReply
-	15, // 66: dc.v1.Lock.Put:output_type -> dc.v1.LockChangeReply
-	15, // 67: dc.v1.Lock.Remove:output_type -> dc.v1.LockChangeReply
-	15, // 68: dc.v1.Lock.Rename:output_type -> dc.v1.LockChangeReply
-	15, // 69: dc.v1.Lock.SetAttr:output_type -> dc.v1.LockChangeReply
-	19, // 70: dc.v1.Lock.Txn:output_type -> dc.v1.LockTxnReply
-	21, // 71: dc.v1.Lock.Acquire:output_type -> dc.v1.LockAcquireReply
-	21, // 72: dc.v1.Lock.Await:output_type -> dc.v1.LockAcquireReply
-	15, // 73: dc.v1.Lock.Release:output_type -> dc.v1.LockChangeReply
-	25, // 74: dc.v1.Lock.Generation:output_type -> dc.v1.LockGenerationReply
-	27, // 75: dc.v1.Lock.OpenSession:output_type -> dc.v1.LockOpenSessionReply
-	29, // 76: dc.v1.Lock.KeepAlive:output_type -> dc.v1.LockKeepAliveReply
-	15, // 77: dc.v1.Lock.EndSession:output_type -> dc.v1.LockChangeReply
-	33, // 78: dc.v1.Lock.Holds:output_type -> dc.v1.LockHoldsReply
-	36, // 79: dc.v1.Lock.Sessions:output_type -> dc.v1.LockSessionsReply
-	38, // 80: dc.v1.Lock.Totals:output_type -> dc.v1.LockTotalsReply
-	40, // 81: dc.v1.Lock.Watch:output_type -> dc.v1.LockWatchReply
-	15, // 82: dc.v1.Lock.Compact:output_type -> dc.v1.LockChangeReply
-	15, // 83: dc.v1.Lock.Settings:output_type -> dc.v1.LockChangeReply
-	62, // [62:84] is the sub-list for method output_type
-	40, // [40:62] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	45, // 9: dc.v1.LockBatchRequest.header:type_name -> dc.v1.Header
+	46, // 10: dc.v1.LockBatchRequest.batch:type_name -> dc.command.v1.LockBatch
+	45, // 11: dc.v1.LockRemoveRequest.header:type_name -> dc.v1.Header
+	10, // 12: dc.v1.LockRemoveRequest.guard:type_name -> dc.v1.LockGuard
+	45, // 13: dc.v1.LockRenameRequest.header:type_name -> dc.v1.Header
+	45, // 14: dc.v1.LockSetAttrRequest.header:type_name -> dc.v1.Header
+	2,  // 15: dc.v1.LockChangeReply.file:type_name -> dc.v1.LockFileInfo
+	45, // 16: dc.v1.LockTxnRequest.header:type_name -> dc.v1.Header
+	18, // 17: dc.v1.LockTxnRequest.conditions:type_name -> dc.v1.LockTxnCondition
+	19, // 18: dc.v1.LockTxnRequest.then:type_name -> dc.v1.LockTxnOperation
+	19, // 19: dc.v1.LockTxnRequest.otherwise:type_name -> dc.v1.LockTxnOperation
+	0,  // 20: dc.v1.LockTxnOperation.kind:type_name -> dc.v1.LockTxnOperation.Kind
+	2,  // 21: dc.v1.LockTxnReply.reads:type_name -> dc.v1.LockFileInfo
+	45, // 22: dc.v1.LockAcquireRequest.header:type_name -> dc.v1.Header
+	45, // 23: dc.v1.LockAwaitRequest.header:type_name -> dc.v1.Header
+	45, // 24: dc.v1.LockReleaseRequest.header:type_name -> dc.v1.Header
+	45, // 25: dc.v1.LockGenerationRequest.header:type_name -> dc.v1.Header
+	45, // 26: dc.v1.LockOpenSessionRequest.header:type_name -> dc.v1.Header
+	45, // 27: dc.v1.LockKeepAliveRequest.header:type_name -> dc.v1.Header
+	45, // 28: dc.v1.LockEndSessionRequest.header:type_name -> dc.v1.Header
+	45, // 29: dc.v1.LockHoldsRequest.header:type_name -> dc.v1.Header
+	33, // 30: dc.v1.LockHoldsReply.holds:type_name -> dc.v1.LockHoldInfo
+	45, // 31: dc.v1.LockSessionsRequest.header:type_name -> dc.v1.Header
+	36, // 32: dc.v1.LockSessionsReply.sessions:type_name -> dc.v1.LockSessionInfo
+	45, // 33: dc.v1.LockTotalsRequest.header:type_name -> dc.v1.Header
+	45, // 34: dc.v1.LockWatchRequest.header:type_name -> dc.v1.Header
+	42, // 35: dc.v1.LockWatchReply.events:type_name -> dc.v1.LockWatchEvent
+	1,  // 36: dc.v1.LockWatchEvent.kind:type_name -> dc.v1.LockWatchEvent.Kind
+	2,  // 37: dc.v1.LockWatchEvent.file:type_name -> dc.v1.LockFileInfo
+	33, // 38: dc.v1.LockWatchEvent.hold:type_name -> dc.v1.LockHoldInfo
+	2,  // 39: dc.v1.LockWatchEvent.before:type_name -> dc.v1.LockFileInfo
+	45, // 40: dc.v1.LockCompactRequest.header:type_name -> dc.v1.Header
+	45, // 41: dc.v1.LockSettingsRequest.header:type_name -> dc.v1.Header
+	3,  // 42: dc.v1.Lock.Stat:input_type -> dc.v1.LockStatRequest
+	5,  // 43: dc.v1.Lock.Stats:input_type -> dc.v1.LockStatsRequest
+	7,  // 44: dc.v1.Lock.List:input_type -> dc.v1.LockListRequest
+	9,  // 45: dc.v1.Lock.Create:input_type -> dc.v1.LockCreateRequest
+	11, // 46: dc.v1.Lock.Put:input_type -> dc.v1.LockPutRequest
+	13, // 47: dc.v1.Lock.Remove:input_type -> dc.v1.LockRemoveRequest
+	14, // 48: dc.v1.Lock.Rename:input_type -> dc.v1.LockRenameRequest
+	15, // 49: dc.v1.Lock.SetAttr:input_type -> dc.v1.LockSetAttrRequest
+	17, // 50: dc.v1.Lock.Txn:input_type -> dc.v1.LockTxnRequest
+	21, // 51: dc.v1.Lock.Acquire:input_type -> dc.v1.LockAcquireRequest
+	23, // 52: dc.v1.Lock.Await:input_type -> dc.v1.LockAwaitRequest
+	24, // 53: dc.v1.Lock.Release:input_type -> dc.v1.LockReleaseRequest
+	12, // 54: dc.v1.Lock.Batch:input_type -> dc.v1.LockBatchRequest
+	25, // 55: dc.v1.Lock.Generation:input_type -> dc.v1.LockGenerationRequest
+	27, // 56: dc.v1.Lock.OpenSession:input_type -> dc.v1.LockOpenSessionRequest
+	29, // 57: dc.v1.Lock.KeepAlive:input_type -> dc.v1.LockKeepAliveRequest
+	31, // 58: dc.v1.Lock.EndSession:input_type -> dc.v1.LockEndSessionRequest
+	32, // 59: dc.v1.Lock.Holds:input_type -> dc.v1.LockHoldsRequest
+	35, // 60: dc.v1.Lock.Sessions:input_type -> dc.v1.LockSessionsRequest
+	38, // 61: dc.v1.Lock.Totals:input_type -> dc.v1.LockTotalsRequest
+	40, // 62: dc.v1.Lock.Watch:input_type -> dc.v1.LockWatchRequest
+	43, // 63: dc.v1.Lock.Compact:input_type -> dc.v1.LockCompactRequest
+	44, // 64: dc.v1.Lock.Settings:input_type -> dc.v1.LockSettingsRequest
+	4,  // 65: dc.v1.Lock.Stat:output_type -> dc.v1.LockStatReply
+	6,  // 66: dc.v1.Lock.Stats:output_type -> dc.v1.LockStatsReply
+	8,  // 67: dc.v1.Lock.List:output_type -> dc.v1.LockListReply
+	16, // 68: dc.v1.Lock.Create:output_type -> dc.v1.LockChangeReply
+	16, // 69: dc.v1.Lock.Put:output_type -> dc.v1.LockChangeReply
+	16, // 70: dc.v1.Lock.Remove:output_type -> dc.v1.LockChangeReply
+	16, // 71: dc.v1.Lock.Rename:output_type -> dc.v1.LockChangeReply
+	16, // 72: dc.v1.Lock.SetAttr:output_type -> dc.v1.LockChangeReply
+	20, // 73: dc.v1.Lock.Txn:output_type -> dc.v1.LockTxnReply
+	22, // 74: dc.v1.Lock.Acquire:output_type -> dc.v1.LockAcquireReply
+	22, // 75: dc.v1.Lock.Await:output_type -> dc.v1.LockAcquireReply
+	16, // 76: dc.v1.Lock.Release:output_type -> dc.v1.LockChangeReply
+	47, // 77: dc.v1.Lock.Batch:output_type -> dc.command.v1.LockResult
+	26, // 78: dc.v1.Lock.Generation:output_type -> dc.v1.LockGenerationReply
+	28, // 79: dc.v1.Lock.OpenSession:output_type -> dc.v1.LockOpenSessionReply
+	30, // 80: dc.v1.Lock.KeepAlive:output_type -> dc.v1.LockKeepAliveReply
+	16, // 81: dc.v1.Lock.EndSession:output_type -> dc.v1.LockChangeReply
+	34, // 82: dc.v1.Lock.Holds:output_type -> dc.v1.LockHoldsReply
+	37, // 83: dc.v1.Lock.Sessions:output_type -> dc.v1.LockSessionsReply
+	39, // 84: dc.v1.Lock.Totals:output_type -> dc.v1.LockTotalsReply
+	41, // 85: dc.v1.Lock.Watch:output_type -> dc.v1.LockWatchReply
+	16, // 86: dc.v1.Lock.Compact:output_type -> dc.v1.LockChangeReply
+	16, // 87: dc.v1.Lock.Settings:output_type -> dc.v1.LockChangeReply
+	65, // [65:88] is the sub-list for method output_type
+	42, // [42:65] is the sub-list for method input_type
+	42, // [42:42] is the sub-list for extension type_name
+	42, // [42:42] is the sub-list for extension extendee
+	0,  // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_lock_service_proto_init() }
@@ -3567,16 +3631,16 @@ func file_lock_service_proto_init() {
 		return
 	}
 	file_rpc_proto_init()
-	file_lock_service_proto_msgTypes[12].OneofWrappers = []any{}
-	file_lock_service_proto_msgTypes[15].OneofWrappers = []any{}
-	file_lock_service_proto_msgTypes[41].OneofWrappers = []any{}
+	file_lock_service_proto_msgTypes[13].OneofWrappers = []any{}
+	file_lock_service_proto_msgTypes[16].OneofWrappers = []any{}
+	file_lock_service_proto_msgTypes[42].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_lock_service_proto_rawDesc), len(file_lock_service_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   42,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

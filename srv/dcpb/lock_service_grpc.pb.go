@@ -13,6 +13,7 @@ import (
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
+	command "missingos/storage/command"
 )
 
 // This is a compile-time assertion to ensure that this generated file
@@ -33,6 +34,7 @@ const (
 	Lock_Acquire_FullMethodName     = "/dc.v1.Lock/Acquire"
 	Lock_Await_FullMethodName       = "/dc.v1.Lock/Await"
 	Lock_Release_FullMethodName     = "/dc.v1.Lock/Release"
+	Lock_Batch_FullMethodName       = "/dc.v1.Lock/Batch"
 	Lock_Generation_FullMethodName  = "/dc.v1.Lock/Generation"
 	Lock_OpenSession_FullMethodName = "/dc.v1.Lock/OpenSession"
 	Lock_KeepAlive_FullMethodName   = "/dc.v1.Lock/KeepAlive"
@@ -64,6 +66,8 @@ type LockClient interface {
 	Acquire(ctx context.Context, in *LockAcquireRequest, opts ...grpc.CallOption) (*LockAcquireReply, error)
 	Await(ctx context.Context, in *LockAwaitRequest, opts ...grpc.CallOption) (*LockAcquireReply, error)
 	Release(ctx context.Context, in *LockReleaseRequest, opts ...grpc.CallOption) (*LockChangeReply, error)
+	// Batch is puts, acquisitions and releases of several callers in one command. Since 0.8.0.
+	Batch(ctx context.Context, in *LockBatchRequest, opts ...grpc.CallOption) (*command.LockResult, error)
 	// Sessions.
 	Generation(ctx context.Context, in *LockGenerationRequest, opts ...grpc.CallOption) (*LockGenerationReply, error)
 	OpenSession(ctx context.Context, in *LockOpenSessionRequest, opts ...grpc.CallOption) (*LockOpenSessionReply, error)
@@ -206,6 +210,16 @@ func (c *lockClient) Release(ctx context.Context, in *LockReleaseRequest, opts .
 	return out, nil
 }
 
+func (c *lockClient) Batch(ctx context.Context, in *LockBatchRequest, opts ...grpc.CallOption) (*command.LockResult, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(command.LockResult)
+	err := c.cc.Invoke(ctx, Lock_Batch_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *lockClient) Generation(ctx context.Context, in *LockGenerationRequest, opts ...grpc.CallOption) (*LockGenerationReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LockGenerationReply)
@@ -334,6 +348,8 @@ type LockServer interface {
 	Acquire(context.Context, *LockAcquireRequest) (*LockAcquireReply, error)
 	Await(context.Context, *LockAwaitRequest) (*LockAcquireReply, error)
 	Release(context.Context, *LockReleaseRequest) (*LockChangeReply, error)
+	// Batch is puts, acquisitions and releases of several callers in one command. Since 0.8.0.
+	Batch(context.Context, *LockBatchRequest) (*command.LockResult, error)
 	// Sessions.
 	Generation(context.Context, *LockGenerationRequest) (*LockGenerationReply, error)
 	OpenSession(context.Context, *LockOpenSessionRequest) (*LockOpenSessionReply, error)
@@ -391,6 +407,9 @@ func (UnimplementedLockServer) Await(context.Context, *LockAwaitRequest) (*LockA
 }
 func (UnimplementedLockServer) Release(context.Context, *LockReleaseRequest) (*LockChangeReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Release not implemented")
+}
+func (UnimplementedLockServer) Batch(context.Context, *LockBatchRequest) (*command.LockResult, error) {
+	return nil, status.Error(codes.Unimplemented, "method Batch not implemented")
 }
 func (UnimplementedLockServer) Generation(context.Context, *LockGenerationRequest) (*LockGenerationReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Generation not implemented")
@@ -659,6 +678,24 @@ func _Lock_Release_Handler(srv interface{}, ctx context.Context, dec func(interf
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Lock_Batch_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LockBatchRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServer).Batch(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Lock_Batch_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServer).Batch(ctx, req.(*LockBatchRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Lock_Generation_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(LockGenerationRequest)
 	if err := dec(in); err != nil {
@@ -886,6 +923,10 @@ var Lock_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Release",
 			Handler:    _Lock_Release_Handler,
+		},
+		{
+			MethodName: "Batch",
+			Handler:    _Lock_Batch_Handler,
 		},
 		{
 			MethodName: "Generation",

@@ -20,6 +20,8 @@ import (
 // Config is what the service needs.
 type Config struct {
 	Log *slog.Logger // default: discard
+	// Batches, if set, says dc.Unsupported while a node runs a version that does not know them.
+	Batches func() error
 }
 
 // cacheBytes: there is one lock group, and it is read and written a row at a time.
@@ -29,6 +31,7 @@ const cacheBytes = 16 * dc.MiB
 type Service struct {
 	dcpb.UnimplementedLockServer
 	log *slog.Logger
+	batches func() error
 
 	mu     sync.Mutex
 	hubs   map[dc.GroupID]*hub
@@ -43,7 +46,10 @@ func New(cfg Config) *Service {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	return &Service{log: cfg.Log, hubs: map[dc.GroupID]*hub{}, terms: map[dc.GroupID]*term{}, copies: map[dc.GroupID]replica.Replica{}}
+	if cfg.Batches == nil {
+		cfg.Batches = func() error { return nil }
+	}
+	return &Service{log: cfg.Log, batches: cfg.Batches, hubs: map[dc.GroupID]*hub{}, terms: map[dc.GroupID]*term{}, copies: map[dc.GroupID]replica.Replica{}}
 }
 
 // Kind says how a node runs lock groups.

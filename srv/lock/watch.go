@@ -114,11 +114,12 @@ func (w *watch) stored() (revs []*command.LockHistory, err error) {
 			return err
 		}
 		left := watchBytes
-		lock.History(rd, dc.Revision(w.next), func(h *command.LockHistory) bool {
+		for h := range lock.History(rd, dc.Revision(w.next)) {
 			revs = append(revs, h)
-			left -= size(h)
-			return len(revs) < watchBatch && left > 0
-		})
+			if left -= size(h); len(revs) == watchBatch || left <= 0 {
+				break
+			}
+		}
 		return nil
 	})
 	return revs, err

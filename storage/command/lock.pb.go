@@ -81,7 +81,7 @@ func (x LockTxnOp_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LockTxnOp_Kind.Descriptor instead.
 func (LockTxnOp_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{9, 0}
+	return file_lock_proto_rawDescGZIP(), []int{12, 0}
 }
 
 type LockEvent_Kind int32
@@ -145,7 +145,7 @@ func (x LockEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LockEvent_Kind.Descriptor instead.
 func (LockEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{27, 0}
+	return file_lock_proto_rawDescGZIP(), []int{30, 0}
 }
 
 // LockCommand is one replicated command. Paths are relative to /dc/lock, without slashes at either end; "" is its root.
@@ -169,6 +169,7 @@ type LockCommand struct {
 	//	*LockCommand_TakeOver
 	//	*LockCommand_Compact
 	//	*LockCommand_Settings
+	//	*LockCommand_Batch
 	Op            isLockCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -353,6 +354,15 @@ func (x *LockCommand) GetSettings() *LockSettings {
 	return nil
 }
 
+func (x *LockCommand) GetBatch() *LockBatch {
+	if x != nil {
+		if x, ok := x.Op.(*LockCommand_Batch); ok {
+			return x.Batch
+		}
+	}
+	return nil
+}
+
 type isLockCommand_Op interface {
 	isLockCommand_Op()
 }
@@ -417,6 +427,10 @@ type LockCommand_Settings struct {
 	Settings *LockSettings `protobuf:"bytes,16,opt,name=settings,proto3,oneof"`
 }
 
+type LockCommand_Batch struct {
+	Batch *LockBatch `protobuf:"bytes,17,opt,name=batch,proto3,oneof"` // since 0.8.0
+}
+
 func (*LockCommand_Create) isLockCommand_Op() {}
 
 func (*LockCommand_Put) isLockCommand_Op() {}
@@ -447,6 +461,191 @@ func (*LockCommand_Compact) isLockCommand_Op() {}
 
 func (*LockCommand_Settings) isLockCommand_Op() {}
 
+func (*LockCommand_Batch) isLockCommand_Op() {}
+
+// LockBatch is changes of several callers, each with an outcome of its own.
+type LockBatch struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Changes       []*LockChange          `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockBatch) Reset() {
+	*x = LockBatch{}
+	mi := &file_lock_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockBatch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockBatch) ProtoMessage() {}
+
+func (x *LockBatch) ProtoReflect() protoreflect.Message {
+	mi := &file_lock_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockBatch.ProtoReflect.Descriptor instead.
+func (*LockBatch) Descriptor() ([]byte, []int) {
+	return file_lock_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *LockBatch) GetChanges() []*LockChange {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+// LockChange has one of its fields, or none: then nothing is done.
+type LockChange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Put           *LockPut               `protobuf:"bytes,1,opt,name=put,proto3" json:"put,omitempty"`
+	Acquire       *LockAcquire           `protobuf:"bytes,2,opt,name=acquire,proto3" json:"acquire,omitempty"`
+	Release       *LockRelease           `protobuf:"bytes,3,opt,name=release,proto3" json:"release,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockChange) Reset() {
+	*x = LockChange{}
+	mi := &file_lock_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockChange) ProtoMessage() {}
+
+func (x *LockChange) ProtoReflect() protoreflect.Message {
+	mi := &file_lock_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockChange.ProtoReflect.Descriptor instead.
+func (*LockChange) Descriptor() ([]byte, []int) {
+	return file_lock_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *LockChange) GetPut() *LockPut {
+	if x != nil {
+		return x.Put
+	}
+	return nil
+}
+
+func (x *LockChange) GetAcquire() *LockAcquire {
+	if x != nil {
+		return x.Acquire
+	}
+	return nil
+}
+
+func (x *LockChange) GetRelease() *LockRelease {
+	if x != nil {
+		return x.Release
+	}
+	return nil
+}
+
+// LockOutcome is what came of a LockChange.
+type LockOutcome struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Done          bool                   `protobuf:"varint,1,opt,name=done,proto3" json:"done,omitempty"`       // else it was refused and has changed nothing
+	Version       uint64                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"` // of a put's file, as the next two
+	Created       uint64                 `protobuf:"varint,3,opt,name=created,proto3" json:"created,omitempty"`
+	Size          uint64                 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
+	Fence         uint64                 `protobuf:"varint,5,opt,name=fence,proto3" json:"fence,omitempty"` // of an acquisition; 0: queued
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockOutcome) Reset() {
+	*x = LockOutcome{}
+	mi := &file_lock_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockOutcome) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockOutcome) ProtoMessage() {}
+
+func (x *LockOutcome) ProtoReflect() protoreflect.Message {
+	mi := &file_lock_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockOutcome.ProtoReflect.Descriptor instead.
+func (*LockOutcome) Descriptor() ([]byte, []int) {
+	return file_lock_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *LockOutcome) GetDone() bool {
+	if x != nil {
+		return x.Done
+	}
+	return false
+}
+
+func (x *LockOutcome) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *LockOutcome) GetCreated() uint64 {
+	if x != nil {
+		return x.Created
+	}
+	return 0
+}
+
+func (x *LockOutcome) GetSize() uint64 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
+func (x *LockOutcome) GetFence() uint64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
+}
+
 // LockCreate makes a file or directory.
 type LockCreate struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -465,7 +664,7 @@ type LockCreate struct {
 
 func (x *LockCreate) Reset() {
 	*x = LockCreate{}
-	mi := &file_lock_proto_msgTypes[1]
+	mi := &file_lock_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -477,7 +676,7 @@ func (x *LockCreate) String() string {
 func (*LockCreate) ProtoMessage() {}
 
 func (x *LockCreate) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[1]
+	mi := &file_lock_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -490,7 +689,7 @@ func (x *LockCreate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCreate.ProtoReflect.Descriptor instead.
 func (*LockCreate) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{1}
+	return file_lock_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *LockCreate) GetPath() string {
@@ -561,7 +760,7 @@ type LockGuard struct {
 
 func (x *LockGuard) Reset() {
 	*x = LockGuard{}
-	mi := &file_lock_proto_msgTypes[2]
+	mi := &file_lock_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -573,7 +772,7 @@ func (x *LockGuard) String() string {
 func (*LockGuard) ProtoMessage() {}
 
 func (x *LockGuard) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[2]
+	mi := &file_lock_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -586,7 +785,7 @@ func (x *LockGuard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockGuard.ProtoReflect.Descriptor instead.
 func (*LockGuard) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{2}
+	return file_lock_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *LockGuard) GetPath() string {
@@ -629,7 +828,7 @@ type LockPut struct {
 
 func (x *LockPut) Reset() {
 	*x = LockPut{}
-	mi := &file_lock_proto_msgTypes[3]
+	mi := &file_lock_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -641,7 +840,7 @@ func (x *LockPut) String() string {
 func (*LockPut) ProtoMessage() {}
 
 func (x *LockPut) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[3]
+	mi := &file_lock_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -654,7 +853,7 @@ func (x *LockPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockPut.ProtoReflect.Descriptor instead.
 func (*LockPut) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{3}
+	return file_lock_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *LockPut) GetPath() string {
@@ -739,7 +938,7 @@ type LockRemove struct {
 
 func (x *LockRemove) Reset() {
 	*x = LockRemove{}
-	mi := &file_lock_proto_msgTypes[4]
+	mi := &file_lock_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -751,7 +950,7 @@ func (x *LockRemove) String() string {
 func (*LockRemove) ProtoMessage() {}
 
 func (x *LockRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[4]
+	mi := &file_lock_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -764,7 +963,7 @@ func (x *LockRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRemove.ProtoReflect.Descriptor instead.
 func (*LockRemove) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{4}
+	return file_lock_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *LockRemove) GetPath() string {
@@ -807,7 +1006,7 @@ type LockRename struct {
 
 func (x *LockRename) Reset() {
 	*x = LockRename{}
-	mi := &file_lock_proto_msgTypes[5]
+	mi := &file_lock_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -819,7 +1018,7 @@ func (x *LockRename) String() string {
 func (*LockRename) ProtoMessage() {}
 
 func (x *LockRename) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[5]
+	mi := &file_lock_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -832,7 +1031,7 @@ func (x *LockRename) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRename.ProtoReflect.Descriptor instead.
 func (*LockRename) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{5}
+	return file_lock_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *LockRename) GetFrom() string {
@@ -870,7 +1069,7 @@ type LockSetAttr struct {
 
 func (x *LockSetAttr) Reset() {
 	*x = LockSetAttr{}
-	mi := &file_lock_proto_msgTypes[6]
+	mi := &file_lock_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -882,7 +1081,7 @@ func (x *LockSetAttr) String() string {
 func (*LockSetAttr) ProtoMessage() {}
 
 func (x *LockSetAttr) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[6]
+	mi := &file_lock_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -895,7 +1094,7 @@ func (x *LockSetAttr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSetAttr.ProtoReflect.Descriptor instead.
 func (*LockSetAttr) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{6}
+	return file_lock_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *LockSetAttr) GetPath() string {
@@ -954,7 +1153,7 @@ type LockTxn struct {
 
 func (x *LockTxn) Reset() {
 	*x = LockTxn{}
-	mi := &file_lock_proto_msgTypes[7]
+	mi := &file_lock_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -966,7 +1165,7 @@ func (x *LockTxn) String() string {
 func (*LockTxn) ProtoMessage() {}
 
 func (x *LockTxn) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[7]
+	mi := &file_lock_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -979,7 +1178,7 @@ func (x *LockTxn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxn.ProtoReflect.Descriptor instead.
 func (*LockTxn) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{7}
+	return file_lock_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *LockTxn) GetConditions() []*LockCondition {
@@ -1032,7 +1231,7 @@ type LockCondition struct {
 
 func (x *LockCondition) Reset() {
 	*x = LockCondition{}
-	mi := &file_lock_proto_msgTypes[8]
+	mi := &file_lock_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1044,7 +1243,7 @@ func (x *LockCondition) String() string {
 func (*LockCondition) ProtoMessage() {}
 
 func (x *LockCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[8]
+	mi := &file_lock_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1057,7 +1256,7 @@ func (x *LockCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCondition.ProtoReflect.Descriptor instead.
 func (*LockCondition) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{8}
+	return file_lock_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *LockCondition) GetPath() string {
@@ -1122,7 +1321,7 @@ type LockTxnOp struct {
 
 func (x *LockTxnOp) Reset() {
 	*x = LockTxnOp{}
-	mi := &file_lock_proto_msgTypes[9]
+	mi := &file_lock_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1134,7 +1333,7 @@ func (x *LockTxnOp) String() string {
 func (*LockTxnOp) ProtoMessage() {}
 
 func (x *LockTxnOp) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[9]
+	mi := &file_lock_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1147,7 +1346,7 @@ func (x *LockTxnOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnOp.ProtoReflect.Descriptor instead.
 func (*LockTxnOp) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{9}
+	return file_lock_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *LockTxnOp) GetKind() LockTxnOp_Kind {
@@ -1202,7 +1401,7 @@ type LockAcquire struct {
 
 func (x *LockAcquire) Reset() {
 	*x = LockAcquire{}
-	mi := &file_lock_proto_msgTypes[10]
+	mi := &file_lock_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1214,7 +1413,7 @@ func (x *LockAcquire) String() string {
 func (*LockAcquire) ProtoMessage() {}
 
 func (x *LockAcquire) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[10]
+	mi := &file_lock_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1227,7 +1426,7 @@ func (x *LockAcquire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAcquire.ProtoReflect.Descriptor instead.
 func (*LockAcquire) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{10}
+	return file_lock_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *LockAcquire) GetPath() string {
@@ -1299,7 +1498,7 @@ type LockRelease struct {
 
 func (x *LockRelease) Reset() {
 	*x = LockRelease{}
-	mi := &file_lock_proto_msgTypes[11]
+	mi := &file_lock_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1311,7 +1510,7 @@ func (x *LockRelease) String() string {
 func (*LockRelease) ProtoMessage() {}
 
 func (x *LockRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[11]
+	mi := &file_lock_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1324,7 +1523,7 @@ func (x *LockRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRelease.ProtoReflect.Descriptor instead.
 func (*LockRelease) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{11}
+	return file_lock_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *LockRelease) GetPath() string {
@@ -1365,7 +1564,7 @@ type LockAdvance struct {
 
 func (x *LockAdvance) Reset() {
 	*x = LockAdvance{}
-	mi := &file_lock_proto_msgTypes[12]
+	mi := &file_lock_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1377,7 +1576,7 @@ func (x *LockAdvance) String() string {
 func (*LockAdvance) ProtoMessage() {}
 
 func (x *LockAdvance) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[12]
+	mi := &file_lock_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1390,7 +1589,7 @@ func (x *LockAdvance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAdvance.ProtoReflect.Descriptor instead.
 func (*LockAdvance) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{12}
+	return file_lock_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *LockAdvance) GetPath() string {
@@ -1413,7 +1612,7 @@ type LockOpenSession struct {
 
 func (x *LockOpenSession) Reset() {
 	*x = LockOpenSession{}
-	mi := &file_lock_proto_msgTypes[13]
+	mi := &file_lock_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1425,7 +1624,7 @@ func (x *LockOpenSession) String() string {
 func (*LockOpenSession) ProtoMessage() {}
 
 func (x *LockOpenSession) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[13]
+	mi := &file_lock_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1438,7 +1637,7 @@ func (x *LockOpenSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockOpenSession.ProtoReflect.Descriptor instead.
 func (*LockOpenSession) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{13}
+	return file_lock_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *LockOpenSession) GetNode() uint64 {
@@ -1474,7 +1673,7 @@ type LockEndSession struct {
 
 func (x *LockEndSession) Reset() {
 	*x = LockEndSession{}
-	mi := &file_lock_proto_msgTypes[14]
+	mi := &file_lock_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1486,7 +1685,7 @@ func (x *LockEndSession) String() string {
 func (*LockEndSession) ProtoMessage() {}
 
 func (x *LockEndSession) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[14]
+	mi := &file_lock_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1499,7 +1698,7 @@ func (x *LockEndSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockEndSession.ProtoReflect.Descriptor instead.
 func (*LockEndSession) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{14}
+	return file_lock_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *LockEndSession) GetSession() uint64 {
@@ -1533,7 +1732,7 @@ type LockReap struct {
 
 func (x *LockReap) Reset() {
 	*x = LockReap{}
-	mi := &file_lock_proto_msgTypes[15]
+	mi := &file_lock_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1545,7 +1744,7 @@ func (x *LockReap) String() string {
 func (*LockReap) ProtoMessage() {}
 
 func (x *LockReap) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[15]
+	mi := &file_lock_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1558,7 +1757,7 @@ func (x *LockReap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockReap.ProtoReflect.Descriptor instead.
 func (*LockReap) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{15}
+	return file_lock_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *LockReap) GetSession() uint64 {
@@ -1577,7 +1776,7 @@ type LockTakeOver struct {
 
 func (x *LockTakeOver) Reset() {
 	*x = LockTakeOver{}
-	mi := &file_lock_proto_msgTypes[16]
+	mi := &file_lock_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1589,7 +1788,7 @@ func (x *LockTakeOver) String() string {
 func (*LockTakeOver) ProtoMessage() {}
 
 func (x *LockTakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[16]
+	mi := &file_lock_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1602,7 +1801,7 @@ func (x *LockTakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTakeOver.ProtoReflect.Descriptor instead.
 func (*LockTakeOver) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{16}
+	return file_lock_proto_rawDescGZIP(), []int{19}
 }
 
 // LockCompact forgets history up to and including through, and removes a bounded part of it.
@@ -1615,7 +1814,7 @@ type LockCompact struct {
 
 func (x *LockCompact) Reset() {
 	*x = LockCompact{}
-	mi := &file_lock_proto_msgTypes[17]
+	mi := &file_lock_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1627,7 +1826,7 @@ func (x *LockCompact) String() string {
 func (*LockCompact) ProtoMessage() {}
 
 func (x *LockCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[17]
+	mi := &file_lock_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1640,7 +1839,7 @@ func (x *LockCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCompact.ProtoReflect.Descriptor instead.
 func (*LockCompact) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{17}
+	return file_lock_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *LockCompact) GetThrough() uint64 {
@@ -1663,7 +1862,7 @@ type LockSettings struct {
 
 func (x *LockSettings) Reset() {
 	*x = LockSettings{}
-	mi := &file_lock_proto_msgTypes[18]
+	mi := &file_lock_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1675,7 +1874,7 @@ func (x *LockSettings) String() string {
 func (*LockSettings) ProtoMessage() {}
 
 func (x *LockSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[18]
+	mi := &file_lock_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1688,7 +1887,7 @@ func (x *LockSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSettings.ProtoReflect.Descriptor instead.
 func (*LockSettings) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{18}
+	return file_lock_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *LockSettings) GetLockDelayMs() uint32 {
@@ -1728,17 +1927,18 @@ type LockResult struct {
 	Queued        bool                   `protobuf:"varint,4,opt,name=queued,proto3" json:"queued,omitempty"`
 	Session       uint64                 `protobuf:"varint,5,opt,name=session,proto3" json:"session,omitempty"`
 	Epoch         uint64                 `protobuf:"varint,6,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	Then          bool                   `protobuf:"varint,7,opt,name=then,proto3" json:"then,omitempty"`  // a txn's conditions held
-	Reads         []*LockFile            `protobuf:"bytes,8,rep,name=reads,proto3" json:"reads,omitempty"` // a txn's reads, in order
-	More          bool                   `protobuf:"varint,9,opt,name=more,proto3" json:"more,omitempty"`  // work is left: send the command again
-	File          *LockFile              `protobuf:"bytes,10,opt,name=file,proto3" json:"file,omitempty"`  // created or opened
+	Then          bool                   `protobuf:"varint,7,opt,name=then,proto3" json:"then,omitempty"`         // a txn's conditions held
+	Reads         []*LockFile            `protobuf:"bytes,8,rep,name=reads,proto3" json:"reads,omitempty"`        // a txn's reads, in order
+	More          bool                   `protobuf:"varint,9,opt,name=more,proto3" json:"more,omitempty"`         // work is left: send the command again
+	File          *LockFile              `protobuf:"bytes,10,opt,name=file,proto3" json:"file,omitempty"`         // created or opened
+	Outcomes      []*LockOutcome         `protobuf:"bytes,11,rep,name=outcomes,proto3" json:"outcomes,omitempty"` // of a batch, in order
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LockResult) Reset() {
 	*x = LockResult{}
-	mi := &file_lock_proto_msgTypes[19]
+	mi := &file_lock_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1750,7 +1950,7 @@ func (x *LockResult) String() string {
 func (*LockResult) ProtoMessage() {}
 
 func (x *LockResult) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[19]
+	mi := &file_lock_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1763,7 +1963,7 @@ func (x *LockResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockResult.ProtoReflect.Descriptor instead.
 func (*LockResult) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{19}
+	return file_lock_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *LockResult) GetRevision() uint64 {
@@ -1836,6 +2036,13 @@ func (x *LockResult) GetFile() *LockFile {
 	return nil
 }
 
+func (x *LockResult) GetOutcomes() []*LockOutcome {
+	if x != nil {
+		return x.Outcomes
+	}
+	return nil
+}
+
 // LockFile is a file or directory. As a stored record path and value are empty: the key and a row of its own have them.
 type LockFile struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1859,7 +2066,7 @@ type LockFile struct {
 
 func (x *LockFile) Reset() {
 	*x = LockFile{}
-	mi := &file_lock_proto_msgTypes[20]
+	mi := &file_lock_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1871,7 +2078,7 @@ func (x *LockFile) String() string {
 func (*LockFile) ProtoMessage() {}
 
 func (x *LockFile) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[20]
+	mi := &file_lock_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1884,7 +2091,7 @@ func (x *LockFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockFile.ProtoReflect.Descriptor instead.
 func (*LockFile) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{20}
+	return file_lock_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LockFile) GetPath() string {
@@ -2008,7 +2215,7 @@ type LockState struct {
 
 func (x *LockState) Reset() {
 	*x = LockState{}
-	mi := &file_lock_proto_msgTypes[21]
+	mi := &file_lock_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2020,7 +2227,7 @@ func (x *LockState) String() string {
 func (*LockState) ProtoMessage() {}
 
 func (x *LockState) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[21]
+	mi := &file_lock_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2033,7 +2240,7 @@ func (x *LockState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockState.ProtoReflect.Descriptor instead.
 func (*LockState) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{21}
+	return file_lock_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LockState) GetRevision() uint64 {
@@ -2148,7 +2355,7 @@ type LockQueue struct {
 
 func (x *LockQueue) Reset() {
 	*x = LockQueue{}
-	mi := &file_lock_proto_msgTypes[22]
+	mi := &file_lock_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2160,7 +2367,7 @@ func (x *LockQueue) String() string {
 func (*LockQueue) ProtoMessage() {}
 
 func (x *LockQueue) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[22]
+	mi := &file_lock_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2173,7 +2380,7 @@ func (x *LockQueue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockQueue.ProtoReflect.Descriptor instead.
 func (*LockQueue) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{22}
+	return file_lock_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LockQueue) GetHolders() uint32 {
@@ -2230,7 +2437,7 @@ type LockHold struct {
 
 func (x *LockHold) Reset() {
 	*x = LockHold{}
-	mi := &file_lock_proto_msgTypes[23]
+	mi := &file_lock_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2242,7 +2449,7 @@ func (x *LockHold) String() string {
 func (*LockHold) ProtoMessage() {}
 
 func (x *LockHold) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[23]
+	mi := &file_lock_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2255,7 +2462,7 @@ func (x *LockHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHold.ProtoReflect.Descriptor instead.
 func (*LockHold) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{23}
+	return file_lock_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LockHold) GetPath() string {
@@ -2344,7 +2551,7 @@ type LockSession struct {
 
 func (x *LockSession) Reset() {
 	*x = LockSession{}
-	mi := &file_lock_proto_msgTypes[24]
+	mi := &file_lock_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2356,7 +2563,7 @@ func (x *LockSession) String() string {
 func (*LockSession) ProtoMessage() {}
 
 func (x *LockSession) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[24]
+	mi := &file_lock_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2369,7 +2576,7 @@ func (x *LockSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSession.ProtoReflect.Descriptor instead.
 func (*LockSession) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{24}
+	return file_lock_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LockSession) GetSession() uint64 {
@@ -2432,7 +2639,7 @@ type LockNode struct {
 
 func (x *LockNode) Reset() {
 	*x = LockNode{}
-	mi := &file_lock_proto_msgTypes[25]
+	mi := &file_lock_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2444,7 +2651,7 @@ func (x *LockNode) String() string {
 func (*LockNode) ProtoMessage() {}
 
 func (x *LockNode) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[25]
+	mi := &file_lock_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2457,7 +2664,7 @@ func (x *LockNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockNode.ProtoReflect.Descriptor instead.
 func (*LockNode) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{25}
+	return file_lock_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *LockNode) GetGeneration() uint64 {
@@ -2486,7 +2693,7 @@ type LockHistory struct {
 
 func (x *LockHistory) Reset() {
 	*x = LockHistory{}
-	mi := &file_lock_proto_msgTypes[26]
+	mi := &file_lock_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2498,7 +2705,7 @@ func (x *LockHistory) String() string {
 func (*LockHistory) ProtoMessage() {}
 
 func (x *LockHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[26]
+	mi := &file_lock_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2511,7 +2718,7 @@ func (x *LockHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHistory.ProtoReflect.Descriptor instead.
 func (*LockHistory) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{26}
+	return file_lock_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LockHistory) GetRevision() uint64 {
@@ -2549,7 +2756,7 @@ type LockEvent struct {
 
 func (x *LockEvent) Reset() {
 	*x = LockEvent{}
-	mi := &file_lock_proto_msgTypes[27]
+	mi := &file_lock_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2561,7 +2768,7 @@ func (x *LockEvent) String() string {
 func (*LockEvent) ProtoMessage() {}
 
 func (x *LockEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[27]
+	mi := &file_lock_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2574,7 +2781,7 @@ func (x *LockEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockEvent.ProtoReflect.Descriptor instead.
 func (*LockEvent) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{27}
+	return file_lock_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *LockEvent) GetKind() LockEvent_Kind {
@@ -2624,7 +2831,7 @@ var File_lock_proto protoreflect.FileDescriptor
 const file_lock_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"lock.proto\x12\rdc.command.v1\"\xea\x06\n" +
+	"lock.proto\x12\rdc.command.v1\"\x9c\a\n" +
 	"\vLockCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x123\n" +
 	"\x06create\x18\x02 \x01(\v2\x19.dc.command.v1.LockCreateH\x00R\x06create\x12*\n" +
@@ -2643,8 +2850,22 @@ const file_lock_proto_rawDesc = "" +
 	"\x04reap\x18\r \x01(\v2\x17.dc.command.v1.LockReapH\x00R\x04reap\x12:\n" +
 	"\ttake_over\x18\x0e \x01(\v2\x1b.dc.command.v1.LockTakeOverH\x00R\btakeOver\x126\n" +
 	"\acompact\x18\x0f \x01(\v2\x1a.dc.command.v1.LockCompactH\x00R\acompact\x129\n" +
-	"\bsettings\x18\x10 \x01(\v2\x1b.dc.command.v1.LockSettingsH\x00R\bsettingsB\x04\n" +
-	"\x02op\"\xb8\x01\n" +
+	"\bsettings\x18\x10 \x01(\v2\x1b.dc.command.v1.LockSettingsH\x00R\bsettings\x120\n" +
+	"\x05batch\x18\x11 \x01(\v2\x18.dc.command.v1.LockBatchH\x00R\x05batchB\x04\n" +
+	"\x02op\"@\n" +
+	"\tLockBatch\x123\n" +
+	"\achanges\x18\x01 \x03(\v2\x19.dc.command.v1.LockChangeR\achanges\"\xa2\x01\n" +
+	"\n" +
+	"LockChange\x12(\n" +
+	"\x03put\x18\x01 \x01(\v2\x16.dc.command.v1.LockPutR\x03put\x124\n" +
+	"\aacquire\x18\x02 \x01(\v2\x1a.dc.command.v1.LockAcquireR\aacquire\x124\n" +
+	"\arelease\x18\x03 \x01(\v2\x1a.dc.command.v1.LockReleaseR\arelease\"\x7f\n" +
+	"\vLockOutcome\x12\x12\n" +
+	"\x04done\x18\x01 \x01(\bR\x04done\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x18\n" +
+	"\acreated\x18\x03 \x01(\x04R\acreated\x12\x12\n" +
+	"\x04size\x18\x04 \x01(\x04R\x04size\x12\x14\n" +
+	"\x05fence\x18\x05 \x01(\x04R\x05fence\"\xb8\x01\n" +
 	"\n" +
 	"LockCreate\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
@@ -2776,7 +2997,7 @@ const file_lock_proto_rawDesc = "" +
 	"\x0e_lock_delay_msB\x11\n" +
 	"\x0f_history_age_msB\x10\n" +
 	"\x0e_history_bytesB\x14\n" +
-	"\x12_history_revisions\"\xa4\x02\n" +
+	"\x12_history_revisions\"\xdc\x02\n" +
 	"\n" +
 	"LockResult\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x18\n" +
@@ -2789,7 +3010,8 @@ const file_lock_proto_rawDesc = "" +
 	"\x05reads\x18\b \x03(\v2\x17.dc.command.v1.LockFileR\x05reads\x12\x12\n" +
 	"\x04more\x18\t \x01(\bR\x04more\x12+\n" +
 	"\x04file\x18\n" +
-	" \x01(\v2\x17.dc.command.v1.LockFileR\x04file\"\xc7\x02\n" +
+	" \x01(\v2\x17.dc.command.v1.LockFileR\x04file\x126\n" +
+	"\boutcomes\x18\v \x03(\v2\x1a.dc.command.v1.LockOutcomeR\boutcomes\"\xc7\x02\n" +
 	"\bLockFile\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\bR\x03dir\x12\x18\n" +
@@ -2892,73 +3114,82 @@ func file_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_lock_proto_goTypes = []any{
 	(LockTxnOp_Kind)(0),     // 0: dc.command.v1.LockTxnOp.Kind
 	(LockEvent_Kind)(0),     // 1: dc.command.v1.LockEvent.Kind
 	(*LockCommand)(nil),     // 2: dc.command.v1.LockCommand
-	(*LockCreate)(nil),      // 3: dc.command.v1.LockCreate
-	(*LockGuard)(nil),       // 4: dc.command.v1.LockGuard
-	(*LockPut)(nil),         // 5: dc.command.v1.LockPut
-	(*LockRemove)(nil),      // 6: dc.command.v1.LockRemove
-	(*LockRename)(nil),      // 7: dc.command.v1.LockRename
-	(*LockSetAttr)(nil),     // 8: dc.command.v1.LockSetAttr
-	(*LockTxn)(nil),         // 9: dc.command.v1.LockTxn
-	(*LockCondition)(nil),   // 10: dc.command.v1.LockCondition
-	(*LockTxnOp)(nil),       // 11: dc.command.v1.LockTxnOp
-	(*LockAcquire)(nil),     // 12: dc.command.v1.LockAcquire
-	(*LockRelease)(nil),     // 13: dc.command.v1.LockRelease
-	(*LockAdvance)(nil),     // 14: dc.command.v1.LockAdvance
-	(*LockOpenSession)(nil), // 15: dc.command.v1.LockOpenSession
-	(*LockEndSession)(nil),  // 16: dc.command.v1.LockEndSession
-	(*LockReap)(nil),        // 17: dc.command.v1.LockReap
-	(*LockTakeOver)(nil),    // 18: dc.command.v1.LockTakeOver
-	(*LockCompact)(nil),     // 19: dc.command.v1.LockCompact
-	(*LockSettings)(nil),    // 20: dc.command.v1.LockSettings
-	(*LockResult)(nil),      // 21: dc.command.v1.LockResult
-	(*LockFile)(nil),        // 22: dc.command.v1.LockFile
-	(*LockState)(nil),       // 23: dc.command.v1.LockState
-	(*LockQueue)(nil),       // 24: dc.command.v1.LockQueue
-	(*LockHold)(nil),        // 25: dc.command.v1.LockHold
-	(*LockSession)(nil),     // 26: dc.command.v1.LockSession
-	(*LockNode)(nil),        // 27: dc.command.v1.LockNode
-	(*LockHistory)(nil),     // 28: dc.command.v1.LockHistory
-	(*LockEvent)(nil),       // 29: dc.command.v1.LockEvent
+	(*LockBatch)(nil),       // 3: dc.command.v1.LockBatch
+	(*LockChange)(nil),      // 4: dc.command.v1.LockChange
+	(*LockOutcome)(nil),     // 5: dc.command.v1.LockOutcome
+	(*LockCreate)(nil),      // 6: dc.command.v1.LockCreate
+	(*LockGuard)(nil),       // 7: dc.command.v1.LockGuard
+	(*LockPut)(nil),         // 8: dc.command.v1.LockPut
+	(*LockRemove)(nil),      // 9: dc.command.v1.LockRemove
+	(*LockRename)(nil),      // 10: dc.command.v1.LockRename
+	(*LockSetAttr)(nil),     // 11: dc.command.v1.LockSetAttr
+	(*LockTxn)(nil),         // 12: dc.command.v1.LockTxn
+	(*LockCondition)(nil),   // 13: dc.command.v1.LockCondition
+	(*LockTxnOp)(nil),       // 14: dc.command.v1.LockTxnOp
+	(*LockAcquire)(nil),     // 15: dc.command.v1.LockAcquire
+	(*LockRelease)(nil),     // 16: dc.command.v1.LockRelease
+	(*LockAdvance)(nil),     // 17: dc.command.v1.LockAdvance
+	(*LockOpenSession)(nil), // 18: dc.command.v1.LockOpenSession
+	(*LockEndSession)(nil),  // 19: dc.command.v1.LockEndSession
+	(*LockReap)(nil),        // 20: dc.command.v1.LockReap
+	(*LockTakeOver)(nil),    // 21: dc.command.v1.LockTakeOver
+	(*LockCompact)(nil),     // 22: dc.command.v1.LockCompact
+	(*LockSettings)(nil),    // 23: dc.command.v1.LockSettings
+	(*LockResult)(nil),      // 24: dc.command.v1.LockResult
+	(*LockFile)(nil),        // 25: dc.command.v1.LockFile
+	(*LockState)(nil),       // 26: dc.command.v1.LockState
+	(*LockQueue)(nil),       // 27: dc.command.v1.LockQueue
+	(*LockHold)(nil),        // 28: dc.command.v1.LockHold
+	(*LockSession)(nil),     // 29: dc.command.v1.LockSession
+	(*LockNode)(nil),        // 30: dc.command.v1.LockNode
+	(*LockHistory)(nil),     // 31: dc.command.v1.LockHistory
+	(*LockEvent)(nil),       // 32: dc.command.v1.LockEvent
 }
 var file_lock_proto_depIdxs = []int32{
-	3,  // 0: dc.command.v1.LockCommand.create:type_name -> dc.command.v1.LockCreate
-	5,  // 1: dc.command.v1.LockCommand.put:type_name -> dc.command.v1.LockPut
-	6,  // 2: dc.command.v1.LockCommand.remove:type_name -> dc.command.v1.LockRemove
-	7,  // 3: dc.command.v1.LockCommand.rename:type_name -> dc.command.v1.LockRename
-	8,  // 4: dc.command.v1.LockCommand.set_attr:type_name -> dc.command.v1.LockSetAttr
-	9,  // 5: dc.command.v1.LockCommand.txn:type_name -> dc.command.v1.LockTxn
-	12, // 6: dc.command.v1.LockCommand.acquire:type_name -> dc.command.v1.LockAcquire
-	13, // 7: dc.command.v1.LockCommand.release:type_name -> dc.command.v1.LockRelease
-	14, // 8: dc.command.v1.LockCommand.advance:type_name -> dc.command.v1.LockAdvance
-	15, // 9: dc.command.v1.LockCommand.open_session:type_name -> dc.command.v1.LockOpenSession
-	16, // 10: dc.command.v1.LockCommand.end_session:type_name -> dc.command.v1.LockEndSession
-	17, // 11: dc.command.v1.LockCommand.reap:type_name -> dc.command.v1.LockReap
-	18, // 12: dc.command.v1.LockCommand.take_over:type_name -> dc.command.v1.LockTakeOver
-	19, // 13: dc.command.v1.LockCommand.compact:type_name -> dc.command.v1.LockCompact
-	20, // 14: dc.command.v1.LockCommand.settings:type_name -> dc.command.v1.LockSettings
-	4,  // 15: dc.command.v1.LockPut.guard:type_name -> dc.command.v1.LockGuard
-	4,  // 16: dc.command.v1.LockRemove.guard:type_name -> dc.command.v1.LockGuard
-	10, // 17: dc.command.v1.LockTxn.conditions:type_name -> dc.command.v1.LockCondition
-	11, // 18: dc.command.v1.LockTxn.then:type_name -> dc.command.v1.LockTxnOp
-	11, // 19: dc.command.v1.LockTxn.otherwise:type_name -> dc.command.v1.LockTxnOp
-	0,  // 20: dc.command.v1.LockTxnOp.kind:type_name -> dc.command.v1.LockTxnOp.Kind
-	22, // 21: dc.command.v1.LockResult.reads:type_name -> dc.command.v1.LockFile
-	22, // 22: dc.command.v1.LockResult.file:type_name -> dc.command.v1.LockFile
-	29, // 23: dc.command.v1.LockHistory.events:type_name -> dc.command.v1.LockEvent
-	1,  // 24: dc.command.v1.LockEvent.kind:type_name -> dc.command.v1.LockEvent.Kind
-	22, // 25: dc.command.v1.LockEvent.file:type_name -> dc.command.v1.LockFile
-	25, // 26: dc.command.v1.LockEvent.hold:type_name -> dc.command.v1.LockHold
-	22, // 27: dc.command.v1.LockEvent.before:type_name -> dc.command.v1.LockFile
-	28, // [28:28] is the sub-list for method output_type
-	28, // [28:28] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	6,  // 0: dc.command.v1.LockCommand.create:type_name -> dc.command.v1.LockCreate
+	8,  // 1: dc.command.v1.LockCommand.put:type_name -> dc.command.v1.LockPut
+	9,  // 2: dc.command.v1.LockCommand.remove:type_name -> dc.command.v1.LockRemove
+	10, // 3: dc.command.v1.LockCommand.rename:type_name -> dc.command.v1.LockRename
+	11, // 4: dc.command.v1.LockCommand.set_attr:type_name -> dc.command.v1.LockSetAttr
+	12, // 5: dc.command.v1.LockCommand.txn:type_name -> dc.command.v1.LockTxn
+	15, // 6: dc.command.v1.LockCommand.acquire:type_name -> dc.command.v1.LockAcquire
+	16, // 7: dc.command.v1.LockCommand.release:type_name -> dc.command.v1.LockRelease
+	17, // 8: dc.command.v1.LockCommand.advance:type_name -> dc.command.v1.LockAdvance
+	18, // 9: dc.command.v1.LockCommand.open_session:type_name -> dc.command.v1.LockOpenSession
+	19, // 10: dc.command.v1.LockCommand.end_session:type_name -> dc.command.v1.LockEndSession
+	20, // 11: dc.command.v1.LockCommand.reap:type_name -> dc.command.v1.LockReap
+	21, // 12: dc.command.v1.LockCommand.take_over:type_name -> dc.command.v1.LockTakeOver
+	22, // 13: dc.command.v1.LockCommand.compact:type_name -> dc.command.v1.LockCompact
+	23, // 14: dc.command.v1.LockCommand.settings:type_name -> dc.command.v1.LockSettings
+	3,  // 15: dc.command.v1.LockCommand.batch:type_name -> dc.command.v1.LockBatch
+	4,  // 16: dc.command.v1.LockBatch.changes:type_name -> dc.command.v1.LockChange
+	8,  // 17: dc.command.v1.LockChange.put:type_name -> dc.command.v1.LockPut
+	15, // 18: dc.command.v1.LockChange.acquire:type_name -> dc.command.v1.LockAcquire
+	16, // 19: dc.command.v1.LockChange.release:type_name -> dc.command.v1.LockRelease
+	7,  // 20: dc.command.v1.LockPut.guard:type_name -> dc.command.v1.LockGuard
+	7,  // 21: dc.command.v1.LockRemove.guard:type_name -> dc.command.v1.LockGuard
+	13, // 22: dc.command.v1.LockTxn.conditions:type_name -> dc.command.v1.LockCondition
+	14, // 23: dc.command.v1.LockTxn.then:type_name -> dc.command.v1.LockTxnOp
+	14, // 24: dc.command.v1.LockTxn.otherwise:type_name -> dc.command.v1.LockTxnOp
+	0,  // 25: dc.command.v1.LockTxnOp.kind:type_name -> dc.command.v1.LockTxnOp.Kind
+	25, // 26: dc.command.v1.LockResult.reads:type_name -> dc.command.v1.LockFile
+	25, // 27: dc.command.v1.LockResult.file:type_name -> dc.command.v1.LockFile
+	5,  // 28: dc.command.v1.LockResult.outcomes:type_name -> dc.command.v1.LockOutcome
+	32, // 29: dc.command.v1.LockHistory.events:type_name -> dc.command.v1.LockEvent
+	1,  // 30: dc.command.v1.LockEvent.kind:type_name -> dc.command.v1.LockEvent.Kind
+	25, // 31: dc.command.v1.LockEvent.file:type_name -> dc.command.v1.LockFile
+	28, // 32: dc.command.v1.LockEvent.hold:type_name -> dc.command.v1.LockHold
+	25, // 33: dc.command.v1.LockEvent.before:type_name -> dc.command.v1.LockFile
+	34, // [34:34] is the sub-list for method output_type
+	34, // [34:34] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_lock_proto_init() }
@@ -2982,17 +3213,18 @@ func file_lock_proto_init() {
 		(*LockCommand_TakeOver)(nil),
 		(*LockCommand_Compact)(nil),
 		(*LockCommand_Settings)(nil),
+		(*LockCommand_Batch)(nil),
 	}
-	file_lock_proto_msgTypes[6].OneofWrappers = []any{}
-	file_lock_proto_msgTypes[8].OneofWrappers = []any{}
-	file_lock_proto_msgTypes[18].OneofWrappers = []any{}
+	file_lock_proto_msgTypes[9].OneofWrappers = []any{}
+	file_lock_proto_msgTypes[11].OneofWrappers = []any{}
+	file_lock_proto_msgTypes[21].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_lock_proto_rawDesc), len(file_lock_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   28,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -20,7 +20,7 @@ import (
 //	o<session><kind><owner><path>  what a session has: kind h, w (value: ticket) or e
 //	d<path>                  when the queue must be looked at again (cluster clock)
 //	s<session>  n<node>      LockSession, LockNode
-//	v<revision>              LockHistory
+//	v<revision>              LockHistory, or several up to that one (history.go)
 //	p<dir>\0<name>\0<revision>  empty: this revision has an event of the path
 const (
 	rowState   = 'r'
@@ -57,17 +57,18 @@ func join(dir, name string) string {
 
 func fileKey(path string) []byte {
 	dir, name := split(path)
-	return append(childPrefix(dir), name...)
+	k := make([]byte, 0, len(path)+11) // with room for a key of the past
+	return append(append(append(append(k, rowFile), dir...), 0), name...)
 }
 
 func childPrefix(dir string) []byte {
-	k := make([]byte, 0, len(dir)+2+dc.MaxNameBytes)
-	k = append(k, rowFile)
-	k = append(k, dir...)
-	return append(k, 0)
+	return ofLock(rowFile, dir)
 }
 
-func pathKey(row byte, path string) []byte { return append([]byte{row}, path...) }
+// pathKey leaves room for the longest key that begins so.
+func pathKey(row byte, path string) []byte {
+	return append(append(make([]byte, 0, len(path)+18), row), path...)
+}
 
 // ofLock is the prefix of the rows that a path has many of.
 func ofLock(row byte, path string) []byte { return append(pathKey(row, path), 0) }
@@ -80,10 +81,11 @@ func waiterKey(path string, ticket uint64) []byte {
 	return binary.BigEndian.AppendUint64(ofLock(rowWait, path), ticket)
 }
 
-func numberKey(row byte, n uint64) []byte { return binary.BigEndian.AppendUint64([]byte{row}, n) }
+func numberKey(row byte, n uint64) []byte { return binary.BigEndian.AppendUint64(append(make([]byte, 0, 9), row), n) }
 
 func ownedKey(session uint64, kind byte, owner uint64, path string) []byte {
-	k := append(numberKey(rowOwned, session), kind)
+	k := append(make([]byte, 0, len(path)+18), rowOwned)
+	k = append(binary.BigEndian.AppendUint64(k, session), kind)
 	return append(binary.BigEndian.AppendUint64(k, owner), path...)
 }
 

@@ -98,6 +98,8 @@ func (s *stage) apply(c *command.LockCommand) (*command.LockResult, error) {
 		return s.compact(op.Compact)
 	case *command.LockCommand_Settings:
 		return s.settings(op.Settings)
+	case *command.LockCommand_Batch:
+		return s.batch(op.Batch), nil
 	}
 	panic(fmt.Sprintf("lock: unknown command %T", c.Op))
 }
@@ -127,38 +129,6 @@ func (s *stage) settings(c *command.LockSettings) (*command.LockResult, error) {
 		}
 		s.state.MaxHistoryRevisions = *c.HistoryRevisions
 	}
-	return &command.LockResult{}, nil
-}
-
-// sweepRows bounds the rows of history that one command removes.
-const sweepRows = 256
-
-// compact forgets history up to c.Through. Readers see the new bound at once; rows go in bounded steps.
-func (s *stage) compact(c *command.LockCompact) (*command.LockResult, error) {
-	if c.Through > s.state.Revision {
-		return nil, dc.Errorf(dc.Invalid, "lock.compact", "", "revision %d is in the future: the store is at %d", c.Through, s.state.Revision)
-	}
-	s.state.Compacted = max(s.state.Compacted, c.Through)
-	span := storage.Span{Start: numberKey(rowHistory, s.state.Swept+1), End: numberKey(rowHistory, s.state.Compacted+1)}
-	n := 0
-	for k, v := range s.Scan(span) {
-		if n >= sweepRows {
-			return &command.LockResult{More: true}, nil
-		}
-		n++
-		s.state.Swept = number(k[1:])
-		s.state.HistoryBytes -= uint64(len(v))
-		s.delete(k)
-		h := &command.LockHistory{}
-		decode(v, h)
-		for _, ev := range h.Events {
-			if ev.Before != nil {
-				s.delete(pastKey(ev.Path, h.Revision))
-				n++
-			}
-		}
-	}
-	s.state.Swept = s.state.Compacted
 	return &command.LockResult{}, nil
 }
 
@@ -196,6 +166,8 @@ func Command(op any) *command.LockCommand {
 		c.Op = &command.LockCommand_Compact{Compact: op}
 	case *command.LockSettings:
 		c.Op = &command.LockCommand_Settings{Settings: op}
+	case *command.LockBatch:
+		c.Op = &command.LockCommand_Batch{Batch: op}
 	default:
 		panic(fmt.Sprintf("lock: no command for %T", op))
 	}

@@ -392,7 +392,7 @@ func TestCompactionForgetsAPrefixOnly(t *testing.T) {
 		t.Fatalf("after compaction %v", st)
 	}
 	var kept []*command.LockHistory
-	History(m, 1, func(h *command.LockHistory) bool { kept = append(kept, h); return true })
+	kept = slices.AppendSeq(kept, History(m, 1))
 	// The deletion at the first retained revision is still told (etcd #18089, #19179).
 	if len(kept) != 1 || kept[0].Revision != last || kept[0].Events[0].Kind != command.LockEvent_KIND_DELETE {
 		t.Fatalf("retained history %v", kept)
@@ -415,13 +415,12 @@ func TestEveryRevisionHasOneRowOfHistory(t *testing.T) {
 	m.must(t, &command.LockSetAttr{Path: "e", Mode: proto.Uint32(0o700)})
 	m.must(t, &command.LockEndSession{Session: s})
 	next := uint64(1)
-	History(m, 1, func(h *command.LockHistory) bool {
+	for h := range History(m, 1) {
 		if h.Revision != next || len(h.Events) == 0 {
 			t.Fatalf("history %v, want revision %d", h, next)
 		}
 		next++
-		return true
-	})
+	}
 	if st := Totals(m); next != st.Revision+1 {
 		t.Fatalf("history ends at %d, the store is at %d", next-1, st.Revision)
 	}

@@ -300,13 +300,12 @@ func (h *history) check() {
 			h.checkLock(r, path)
 		}
 		next := uint64(1)
-		lock.History(r, 1, func(x *command.LockHistory) bool {
+		for x := range lock.History(r, 1) {
 			if x.Revision != next {
 				h.t.Fatalf("history goes on with %d after %d", x.Revision, next-1)
 			}
 			next++
-			return true
-		})
+		}
 		if rev := lock.Totals(r).Revision; rev != next-1 {
 			h.t.Fatalf("the store is at revision %d, its history at %d", rev, next-1)
 		}

@@ -114,13 +114,7 @@ func At(r storage.Reader, path string, rev dc.Revision) *command.LockFile {
 
 // before gives what a path was before the events of a revision; nil if there was nothing.
 func before(r storage.Reader, path string, rev uint64) *command.LockFile {
-	b, ok := r.Get(numberKey(rowHistory, rev))
-	if !ok {
-		return nil // compacted: not after Past
-	}
-	h := &command.LockHistory{}
-	decode(b, h)
-	for _, ev := range h.Events {
+	for _, ev := range revision(r, rev).GetEvents() {
 		if ev.Path == path && ev.Before != nil {
 			if ev.Before.Absent {
 				return nil

@@ -29,6 +29,8 @@ type stage struct {
 	noted   map[string]*command.LockFile // what files are after their last event of this command
 	events  []any
 	steps   int // left of promoteSteps
+	packer *packer // of a batch
+	scratch []byte
 }
 
 func newStage(tx storage.Tx) *stage {
@@ -42,8 +44,10 @@ func newStage(tx storage.Tx) *stage {
 	return s
 }
 
-func encode(m proto.Message) []byte {
-	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+func encode(m proto.Message) []byte { return appendEncoded([]byte{}, m) }
+
+func appendEncoded(b []byte, m proto.Message) []byte {
+	b, err := proto.MarshalOptions{Deterministic: true}.MarshalAppend(b, m)
 	if err != nil {
 		panic("lock: " + err.Error())
 	}
@@ -129,14 +133,21 @@ func (s *stage) emit(ev any) { s.events = append(s.events, ev) }
 
 // flush writes everything; after it the command has happened.
 func (s *stage) flush() {
-	for _, h := range s.history {
-		b := encode(h)
-		s.state.HistoryBytes += uint64(len(b))
-		s.tx.Set(numberKey(rowHistory, h.Revision), b)
-		s.index(h)
-	}
+	s.commit()
 	if b := encode(s.state); s.before == nil || !bytes.Equal(b, s.before) {
 		s.tx.Set(stateKey, b)
+	}
+}
+
+// commit writes all but the totals.
+func (s *stage) commit() {
+	for _, h := range s.history {
+		if s.scratch = appendEncoded(s.scratch[:0], h); s.packer != nil {
+			s.packer.add(s, h.Revision, s.scratch)
+		} else {
+			s.keepHistory(h.Revision, s.scratch)
+		}
+		s.index(h)
 	}
 	for _, k := range s.order {
 		if v := s.rows[k]; v != nil {
@@ -151,6 +162,13 @@ func (s *stage) flush() {
 	for _, ev := range s.events {
 		s.tx.Emit(ev)
 	}
+}
+
+// reset forgets what is staged, but for the totals.
+func (s *stage) reset() {
+	clear(s.rows)
+	clear(s.noted)
+	s.order, s.history, s.events, s.open = s.order[:0], s.history[:0], s.events[:0], false
 }
 
 func prefixed(prefix []byte) storage.Span { return storage.Span{Start: prefix, End: after(prefix)} }

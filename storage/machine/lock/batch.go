@@ -1,0 +1,55 @@
+package lock
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	"missingos/srv/dc"
+	"missingos/storage/command"
+)
+
+// batchHistoryBytes bounds the work of a batch: a small put over a large value writes that into history. Changes beyond it are refused.
+const batchHistoryBytes = 1 * dc.MiB
+
+// batch does changes that have nothing to do with each other, each as a command of its own would: under its own revisions, and refused without a trace.
+// What they share is the reading and writing of the totals, and rows of history.
+func (s *stage) batch(c *command.LockBatch) *command.LockResult {
+	s.packer = &packer{}
+	outcomes := make([]*command.LockOutcome, len(c.Changes))
+	var totals []byte
+	full := s.state.HistoryBytes + batchHistoryBytes
+	for i, change := range c.Changes {
+		if s.state.HistoryBytes >= full {
+			outcomes[i] = &command.LockOutcome{}
+			continue
+		}
+		s.steps = max(s.steps, 1) // a release hands its lock on, however many did before it
+		totals = appendEncoded(totals[:0], s.state)
+		if outcomes[i] = s.one(change); outcomes[i].Done {
+			s.commit()
+		} else {
+			proto.Reset(s.state)
+			decode(totals, s.state)
+		}
+		s.reset()
+	}
+	s.packer.flush(s)
+	return &command.LockResult{Outcomes: outcomes}
+}
+
+// one stages a change of a batch. Why it is refused is not kept: its caller asks again, alone, and hears that.
+func (s *stage) one(c *command.LockChange) *command.LockOutcome {
+	var res *command.LockResult
+	var err error
+	switch {
+	case c.Put != nil:
+		res, err = s.putFile(c.Put)
+	case c.Acquire != nil:
+		res, err = s.acquire(c.Acquire)
+	case c.Release != nil:
+		res, err = s.release(c.Release)
+	}
+	if res == nil || err != nil {
+		return &command.LockOutcome{}
+	}
+	return &command.LockOutcome{Done: true, Version: res.Version, Created: res.File.GetCreated(), Size: res.File.GetSize(), Fence: res.Fence}
+}
