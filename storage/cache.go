@@ -102,16 +102,17 @@ func (c *cache) advance(rows *rowMap, at dc.Index) {
 	})
 }
 
-// A cachedReader reads a generation at one version, by way of its cache. Badger is asked only for what that lacks.
+// A cachedReader reads a generation's state after one entry, by way of its cache and its recent rows. Badger is asked only for what those lack.
 type cachedReader struct {
 	g    *generation
 	at   dc.Index
+	recent *recent // of that state; nil if Badger has all of it
 	disk reader // its transaction is begun when it is needed
 }
 
 func (r *cachedReader) badger() reader {
 	if r.disk.txn == nil {
-		r.disk = r.g.reader(r.at)
+		r.disk = r.g.reader(r.recent.version(r.at))
 	}
 	return r.disk
 }
@@ -126,9 +127,21 @@ func (r *cachedReader) Get(key []byte) ([]byte, bool) {
 	if row, ok := r.g.cache.get(key, r.at); ok {
 		return bytes.Clone(row.value), row.there
 	}
+	if r.recent != nil {
+		if row, ok := r.recent.rows.lookup(key); ok {
+			r.g.cache.fill(key, row.value, !row.dropped, r.at)
+			return bytes.Clone(row.value), !row.dropped
+		}
+	}
 	value, there := r.badger().Get(key)
 	r.g.cache.fill(key, bytes.Clone(value), there, r.at)
 	return value, there
 }
 
-func (r *cachedReader) Scan(s Span) iter.Seq2[[]byte, []byte] { return r.badger().Scan(s) }
+func (r *cachedReader) Scan(s Span) iter.Seq2[[]byte, []byte] {
+	if r.recent == nil {
+		return r.badger().Scan(s)
+	}
+	both := &overlay{base: r.badger(), rows: r.recent.rows}
+	return func(yield func(key, value []byte) bool) { both.scan(s, yield) }
+}

@@ -40,9 +40,14 @@ func (r checkpointRecord) mark() Mark { return Mark{r.Index, r.Term} }
 // Badger's own Sync covers only the log of the active memtable; those of full memtables that wait to be written as tables would
 // be lost. So every *.mem file is synced through a descriptor of our own (fsync writes what was dirtied through the memory map, too).
 // A log that vanishes meanwhile has become a table, which Badger has synced.
-func (s *Shard) Checkpoint() error { return s.checkpointWith(false) }
+func (s *Shard) Checkpoint() error {
+	if err := s.writeRecent(); err != nil {
+		return err
+	}
+	return s.checkpointWith(false)
+}
 
-// checkpointWith is Checkpoint; with clock, CHECKPOINT is also written if it lacks only the clock.
+// checkpointWith is Checkpoint of what Badger has; with clock, CHECKPOINT is also written if it lacks only the clock.
 func (s *Shard) checkpointWith(clock bool) error {
 	s.checkpoint.Lock()
 	defer s.checkpoint.Unlock()
@@ -55,7 +60,7 @@ func (s *Shard) checkpointWith(clock bool) error {
 	if err != nil || done {
 		return err
 	}
-	p, err := s.Pin()
+	p, err := s.pinWritten()
 	if err != nil {
 		return err
 	}

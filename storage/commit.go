@@ -8,11 +8,11 @@ import (
 	"missingos/srv/dc"
 )
 
-// Apply applies committed entries in order and returns the results by entry and command. It blocks until they are in Badger, not
+// Apply applies committed entries in order and returns the results by entry and command. It blocks until views show them, not
 // until they are on stable storage: that is what the log is for, and [Shard.Checkpoint].
 //
 // Outline: entries are run into one overlay over the state they started from; when it is large enough, or the entries are
-// through, it is written at the index of its last entry and the applied index moves. An entry with no commands (a no-op of
+// through, it is written at the index of its last entry, or kept for that (recent.go), and the applied index moves. An entry with no commands (a no-op of
 // the log) moves the index only, and ends what is written together. An entry at or below the applied index is not applied; its commands get an error.
 //
 // A machine that panics or returns an error after writing, and a disk that fails, are the end: Config.Fatal.
@@ -86,16 +86,21 @@ const groupStep = 64
 // the bytes they wrote.
 func (s *Shard) group(entries []Entry, limit int, results *[][]Result) (n, bytes int, err error) {
 	g := s.gen
-	base := &cachedReader{g: g, at: s.ledger.applied}
+	base := &cachedReader{g: g, at: s.ledger.applied, recent: g.recent}
 	defer base.close()
 	over := &overlay{base: base}
 	before := s.ledger.applied
+	if g.recent != nil {
+		limit -= g.recent.bytes
+	}
 	var events [][]any
+	due := s.cfg.WriteAfter <= 0
 	for _, e := range entries {
 		r, ev := s.ledger.entry(over, e)
 		*results = append(*results, r)
 		events = append(events, ev)
 		if over.bytes+over.frameBytes >= limit || e.Index%groupStep == 0 || len(e.Commands) == 0 { // see Held, and Digest
+			due = true
 			break
 		}
 	}
@@ -108,14 +113,14 @@ func (s *Shard) group(entries []Entry, limit int, results *[][]Result) (n, bytes
 	}
 	if l := s.ledger; l.applied > before {
 		m := Mark{l.applied, l.term}
-		if err := g.write(over, m, l.clock, s.cfg.BootID); err != nil {
+		if err := g.writeSegments(over, m.Index); err != nil {
 			return 0, 0, &Fault{err}
 		}
-		g.cache.advance(&over.rows, m.Index)
-		s.mu.Lock()
-		s.applied, s.clock = m, l.clock
-		s.wakeLocked()
-		s.mu.Unlock()
+		if due || !s.gather(over, m, l.clock) {
+			if err := s.write(over, m, l.clock); err != nil {
+				return 0, 0, err
+			}
+		}
 		if len(over.droppedSegments) > 0 {
 			s.reapSoon(g)
 		}

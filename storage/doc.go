@@ -7,12 +7,12 @@
 //
 // What follows what, from a command to the disk: [Shard.Apply] (commit.go) runs entries through the ledger (apply.go), which
 // asks the table of answers whether a command is a repetition (dedupe.go) and else the machine, over an overlay of unwritten
-// rows (overlay.go, rows.go); the generation (generation.go) writes the overlay to Badger at version "index"; [Shard.Checkpoint]
+// rows (overlay.go, rows.go); the generation (generation.go) writes the overlay to Badger at version "index" (writer.go), at once or with those of the next entries (recent.go); [Shard.Checkpoint]
 // (checkpoint.go) makes it durable; snapshot.go and restore.go carry a whole state to another replica. Bulk that is only appended
 // to lies in files beside Badger (segments.go).
 //
 // What holds: a view shows the state after some entry and nothing of a later one; a process that is killed goes on from its last
-// entry; after a power cut the shard opens at its last checkpoint, and replaying the log from there gives the same state,
+// entry that was written; after a power cut the shard opens at its last checkpoint, and replaying the log from there gives the same state,
 // whatever of the unsynced writes survived. See [Shard] for why.
 //
 // Lock order of a Shard: apply, checkpoint, mu. No lock but apply and checkpoint is held over I/O; observers run under apply.

@@ -39,6 +39,7 @@ type generation struct {
 	open *sync.WaitGroup // of the shard: one for each generation that is in use
 
 	// The rest is guarded by the shard's mu.
+	recent *recent // nil if Badger has all; changed under the shard's apply, too
 	discarded uint64 // versions before this may be gone
 	refs      int    // readers, plus one while it is current
 	pins      map[dc.Index]int
@@ -272,96 +273,6 @@ func (g *generation) unrefLocked() {
 		}
 		g.open.Done()
 	}()
-}
-
-// write commits the rows of over at one version, in as many Badger transactions as it takes; the applied mark comes with
-// the last one. Until the shard moves its applied index nothing of it is seen.
-func (g *generation) write(over *overlay, m Mark, clock int64, boot string) error {
-	if err := g.writeSegments(over, m.Index); err != nil {
-		return err
-	}
-	w := writer{db: g.db, version: uint64(m.Index)}
-	over.rows.all(func(r row) bool {
-		g.writeRow(&w, r)
-		return w.err == nil
-	})
-	w.set([]byte(appliedKey), encodeApplied(m, clock, boot), 0)
-	w.commit()
-	return w.err
-}
-
-func (g *generation) writeRow(w *writer, r row) {
-	had := g.large[string(r.key)]
-	chunks := 0
-	switch {
-	case r.dropped:
-		w.remove(r.key)
-	case len(r.value) <= chunkBytes:
-		w.set(r.key, r.value, 0)
-	default:
-		for rest := r.value; len(rest) > 0; chunks++ {
-			n := min(len(rest), chunkBytes)
-			w.set(chunkKey(r.key, chunks), rest[:n], 0)
-			rest = rest[n:]
-		}
-		w.set(r.key, binary.BigEndian.AppendUint32(nil, uint32(chunks)), largeValue)
-	}
-	for i := chunks; i < had; i++ {
-		w.remove(chunkKey(r.key, i))
-	}
-	if chunks > 0 {
-		g.large[string(r.key)] = chunks
-	} else if had > 0 {
-		delete(g.large, string(r.key))
-	}
-}
-
-func chunkKey(key []byte, number int) []byte {
-	b := make([]byte, 0, len(chunkPrefix)+len(key)+4)
-	b = append(append(b, chunkPrefix...), key...)
-	return binary.BigEndian.AppendUint32(b, uint32(number))
-}
-
-// A writer puts rows into Badger transactions of one version, a new one whenever the last is full.
-type writer struct {
-	db      *badger.DB
-	version uint64
-	txn     *badger.Txn
-	err     error
-}
-
-func (w *writer) set(key, value []byte, meta byte) {
-	w.do(func() error { return w.txn.SetEntry(&badger.Entry{Key: key, Value: value, UserMeta: meta}) })
-}
-
-func (w *writer) remove(key []byte) { w.do(func() error { return w.txn.Delete(key) }) }
-
-func (w *writer) do(op func() error) {
-	if w.err != nil {
-		return
-	}
-	if w.txn == nil {
-		w.txn = w.db.NewTransactionAt(w.version, true)
-	}
-	w.err = op()
-	if errors.Is(w.err, badger.ErrTxnTooBig) {
-		if w.commit(); w.err == nil {
-			w.txn = w.db.NewTransactionAt(w.version, true)
-			w.err = op()
-		}
-	}
-}
-
-// commit ends the transaction at hand.
-func (w *writer) commit() {
-	if w.txn == nil {
-		return
-	}
-	if w.err == nil || errors.Is(w.err, badger.ErrTxnTooBig) {
-		w.err = w.txn.CommitAt(w.version, nil)
-	}
-	w.txn.Discard()
-	w.txn = nil
 }
 
 // removeEmptyLogs takes away logs without a byte, which Badger refuses to open: a power cut leaves them, and so does a kill between

@@ -35,23 +35,27 @@ type Held struct {
 // those states exist on every replica, and what one replica held another can hold: they are preferred. With dc.Stale the state asked for does not
 // exist here, or not any more.
 func (s *Shard) Hold(at, atLeast dc.Index) (*Held, error) {
+	if err := s.writeRecent(); err != nil {
+		return nil, err
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := s.filesLocked(true); err != nil {
 		return nil, err
 	}
-	h := &Held{Mark: s.applied, Clock: s.clock, shard: s, gen: s.gen}
+	written, clock := s.writtenLocked()
+	h := &Held{Mark: written, Clock: clock, shard: s, gen: s.gen}
 	var err error
 	if at == 0 {
-		common := s.applied.Index / groupStep * groupStep
-		if common < s.applied.Index && common >= atLeast && atLeast > 0 {
+		common := written.Index / groupStep * groupStep
+		if common < written.Index && common >= atLeast && atLeast > 0 {
 			if m, clock, err := s.gen.stateAtLocked(common, s.cfg.BootID); err == nil {
 				h.Mark, h.Clock = m, clock
 			}
 		}
-	} else if at > s.applied.Index {
+	} else if at > written.Index {
 		err = dc.Errorf(dc.Stale, "", "", "entry %d is not applied yet", at)
-	} else if at < s.applied.Index {
+	} else if at < written.Index {
 		h.Mark, h.Clock, err = s.gen.stateAtLocked(at, s.cfg.BootID)
 	}
 	if err != nil {

@@ -148,6 +148,9 @@ func (s *Shard) ask(ctx context.Context, in *incoming, fetch Fetch) (got bool, e
 func (s *Shard) install(ctx context.Context, in *incoming) error {
 	s.apply.Lock()
 	defer s.apply.Unlock()
+	if err := s.writeRecentApplying(); err != nil {
+		return err
+	}
 	s.checkpoint.Lock()
 	defer s.checkpoint.Unlock()
 	s.mu.Lock()

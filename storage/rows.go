@@ -13,7 +13,7 @@ type row struct {
 }
 
 // chunkRows is how many rows a chunk of a rowMap holds at most: an insertion moves that many at worst.
-const chunkRows = 256
+const chunkRows = 64
 
 // A rowMap holds rows in key order: sorted chunks in a sorted list. It is what a transaction has written so far, and the whole
 // state of a [Volatile]. A step of an iteration is a search for the key after the last, so rows may come and go meanwhile.
@@ -78,17 +78,17 @@ func (m *rowMap) below(key []byte) (row, bool) {
 	return m.chunks[c][at-1], true
 }
 
-// put sets a row; the map keeps its slices.
-func (m *rowMap) put(r row) {
+// put sets a row; the map keeps its slices. It gives the row that was there, or the zero row.
+func (m *rowMap) put(r row) (old row) {
 	if len(m.chunks) == 0 {
 		m.chunks = append(m.chunks, []row{r})
 		m.rows++
-		return
+		return old
 	}
 	c, at, same := m.find(r.key)
 	if same {
-		m.chunks[c][at] = r
-		return
+		old, m.chunks[c][at] = m.chunks[c][at], r
+		return old
 	}
 	m.chunks[c] = slices.Insert(m.chunks[c], at, r)
 	m.rows++
@@ -98,6 +98,7 @@ func (m *rowMap) put(r row) {
 		m.chunks[c] = full[:chunkRows/2]
 		m.chunks = slices.Insert(m.chunks, c+1, upper)
 	}
+	return old
 }
 
 // remove takes a row out.

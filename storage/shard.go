@@ -20,6 +20,9 @@ type Config struct {
 	MemTableBytes int64
 	// CacheBytes is what hot rows may take in memory, about. Default 1 MiB.
 	CacheBytes int
+	// WriteAfter is how long the rows of applied entries may stay in memory before they go to Badger; see recent.go. A process that is killed goes on from
+	// what was written. Default: not at all.
+	WriteAfter time.Duration
 	// ShelveAfter is how long a shard keeps its files open with nobody reading or writing, to twice that; see shelf.go. Default 1 min;
 	// a shard with less than zero is open from Open to Close.
 	ShelveAfter time.Duration
@@ -136,6 +139,7 @@ type Shard struct {
 	shelf     alarm
 	queued    atomic.Bool // waits for a shelf slot
 	reaper    alarm
+	writer alarm // of the recent rows
 	reaping   atomic.Bool // reaper is set
 
 	receiving sync.Mutex // one Restore at a time; taken before apply
@@ -334,6 +338,7 @@ type Pinned struct {
 	Clock int64
 	shard *Shard
 	gen   *generation
+	recent *recent
 	once  sync.Once
 }
 
@@ -348,10 +353,16 @@ func (s *Shard) pinLocked() (*Pinned, error) {
 	if err := s.filesLocked(true); err != nil {
 		return nil, err
 	}
-	p := &Pinned{Mark: s.applied, Clock: s.clock, shard: s, gen: s.gen}
-	p.gen.refs++
-	p.gen.pins[p.Index]++
-	return p, nil
+	return s.pinAtLocked(s.applied, s.clock, s.gen.recent), nil
+}
+
+func (s *Shard) pinAtLocked(m Mark, clock int64, r *recent) *Pinned {
+	if r != nil {
+		r.readers++
+	}
+	s.gen.refs++
+	s.gen.pins[r.version(m.Index)]++
+	return &Pinned{Mark: m, Clock: clock, shard: s, gen: s.gen, recent: r}
 }
 
 // View runs fn on the pinned state.
@@ -361,7 +372,7 @@ func (p *Pinned) View(fn func(Reader) error) error {
 
 // read is View with the shard's own rows.
 func (p *Pinned) read(fn func(Reader) error) (err error) {
-	r := &cachedReader{g: p.gen, at: p.Index}
+	r := &cachedReader{g: p.gen, at: p.Index, recent: p.recent}
 	defer r.close()
 	defer func() {
 		switch f := recover().(type) {
@@ -380,7 +391,10 @@ func (p *Pinned) Release() {
 	p.once.Do(func() {
 		p.shard.mu.Lock()
 		defer p.shard.mu.Unlock()
-		p.gen.unpinLocked(p.Index)
+		if p.recent != nil {
+			p.recent.readers--
+		}
+		p.gen.unpinLocked(p.recent.version(p.Index))
 		p.gen.unrefLocked()
 		p.shard.free.Broadcast()
 	})
@@ -402,6 +416,7 @@ func (s *Shard) Close() error {
 	s.sleeper.stop()
 	s.shelf.stop()
 	s.reaper.stop()
+	s.writer.stop()
 	s.apply.Lock()
 	defer s.apply.Unlock()
 	s.mu.Lock()
@@ -416,7 +431,7 @@ func (s *Shard) Close() error {
 	}
 	var err error
 	if !broken {
-		err = s.checkpointWith(true)
+		err = errors.Join(s.writeRecentApplying(), s.checkpointWith(true))
 	}
 	s.mu.Lock()
 	for s.paused {

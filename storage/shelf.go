@@ -215,7 +215,7 @@ func giveBack(bytes int64) {
 // putAway checkpoints and closes the files; done says whether no reader was in the way. Called under apply.
 func (s *Shard) putAway() (done bool, err error) {
 	g := s.gen
-	if err := s.checkpointWith(true); err != nil {
+	if err := errors.Join(s.writeRecentApplying(), s.checkpointWith(true)); err != nil {
 		return false, err
 	}
 	s.checkpoint.Lock()

@@ -106,7 +106,10 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // Hash is a fingerprint of the state: replicas that have applied the same entries have the same, however they came by it.
 func (s *Shard) Hash() ([sha256.Size]byte, error) {
 	var sum [sha256.Size]byte
-	p, err := s.Pin()
+	if err := s.writeRecent(); err != nil {
+		return sum, err
+	}
+	p, err := s.pinWritten()
 	if err != nil {
 		return sum, err
 	}

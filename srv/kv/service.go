@@ -92,6 +92,7 @@ func (s *Service) Kind() replica.Kind {
 		Applied:    s.applied,
 		Load:       s.load,
 		CacheBytes: cacheBytes,
+		WriteAfter: replica.WriteSoon,
 		Register:   func(r grpc.ServiceRegistrar) { dcpb.RegisterKVServer(r, s) },
 	}
 }

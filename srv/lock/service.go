@@ -58,6 +58,7 @@ func (s *Service) Kind() replica.Kind {
 		Name:       dc.KindLock,
 		Machine:    lock.New,
 		CacheBytes: cacheBytes,
+		WriteAfter: replica.WriteSoon,
 		Opened:     s.opened,
 		Lead:       s.lead,
 		Applied:    s.applied,

@@ -5,6 +5,7 @@ package replica
 
 import (
 	"context"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -38,12 +39,17 @@ type Replicas interface {
 	Leading(g dc.GroupID) (Replica, error)
 }
 
+// WriteSoon is the Kind.WriteAfter of groups that take many small writes.
+const WriteSoon = 200 * time.Millisecond
+
 // A Kind is what srv/node needs of one kind of group: how to apply commands, and what to do beside that.
 type Kind struct {
 	Name    string                 // dc.KindKV, ...
 	Machine func() storage.Machine // a fresh machine for a shard
 	// CacheBytes is what the hot rows of one group may take in memory; 0: storage's default.
 	CacheBytes int
+	// WriteAfter is how long applied rows may stay in memory only; after a kill the log brings them back. 0: not at all.
+	WriteAfter time.Duration
 	// Opened, if set, is called with every replica that this node opens, before it can lead. Only its Group and Local may be used
 	// beside Lead; Local fails once the replica is closed.
 	Opened func(r Replica)

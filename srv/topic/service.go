@@ -64,6 +64,7 @@ func (s *Service) Kind() replica.Kind {
 		Name:       dc.KindTopic,
 		Machine:    topic.New,
 		CacheBytes: 4 * dc.MiB,
+		WriteAfter: replica.WriteSoon,
 		Lead:       s.lead,
 		Applied: func(g dc.GroupID, _ dc.Index, events []any) {
 			if t := s.term(g); t != nil {
