@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"sync"
 	"time"
 
 	"missingos/srv/dc"
@@ -48,6 +49,9 @@ type appended struct {
 	frames []byte
 }
 
+// framePool has those that were written: growing a buffer anew for each group of entries cost more than writing it.
+var framePool = sync.Pool{New: func() any { return &appended{} }}
+
 func (t *tx) Append(id segment.ID, parts ...[]byte) (lengthBytes uint64) {
 	t.wrote = true
 	o, key := t.over, segmentKey(id)
@@ -56,7 +60,8 @@ func (t *tx) Append(id segment.ID, parts ...[]byte) (lengthBytes uint64) {
 		if o.appended == nil {
 			o.appended = map[segment.ID]*appended{}
 		}
-		a = &appended{at: segmentLength(o.get(key))}
+		a = framePool.Get().(*appended)
+		a.at = segmentLength(o.get(key))
 		o.appended[id] = a
 	}
 	before := len(a.frames)
@@ -90,7 +95,10 @@ func (g *generation) writeSegments(over *overlay, by dc.Index) error {
 		if err := g.segments.Write(id, a.at, a.frames); err != nil {
 			return err
 		}
+		a.frames = a.frames[:0]
+		framePool.Put(a)
 	}
+	over.appended = nil
 	for _, id := range over.droppedSegments {
 		g.segments.Drop(id, by)
 	}

@@ -141,8 +141,10 @@ func (g *group) StoreLogs(logs []*raft.Log) error {
 		return nil
 	}
 	records := make([]record, len(logs))
+	room := rooms.Get().(*room)
+	defer room.giveBack()
 	for i, l := range logs {
-		records[i] = encodeEntry(g.id, l)
+		records[i] = room.encodeEntry(g.id, l)
 		if int64(records[i].size()) > g.shared.cfg.SegmentBytes/4 {
 			return dc.Errorf(dc.TooLarge, "append", g.id.String(), "an entry of %d bytes exceeds the limit of %d", records[i].size(), g.shared.cfg.SegmentBytes/4)
 		}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"sync"
 
 	"github.com/hashicorp/raft"
 	"github.com/klauspost/compress/s2"
@@ -126,20 +127,33 @@ func parseHeader(b []byte, seq uint64) (bool, error) {
 	return binary.BigEndian.Uint64(b[12:]) == seq, nil
 }
 
+// A room is where records are made before they are copied into a batch. Fresh memory for each would cost more than the copy.
+type room struct{ payloads, packed []byte }
+
+var rooms = sync.Pool{New: func() any { return &room{} }}
+
+// giveBack ends the records that were made in it.
+func (m *room) giveBack() {
+	if m.payloads = m.payloads[:0]; cap(m.payloads)+cap(m.packed) <= 4*keptBytes {
+		rooms.Put(m)
+	}
+}
+
 // encodeEntry makes a record of one of Raft's entries.
-func encodeEntry(g dc.GroupID, l *raft.Log) record {
-	b := make([]byte, 0, 8+1+binary.MaxVarintLen32+len(l.Extensions)+len(l.Data))
-	b = binary.BigEndian.AppendUint64(b, l.Term)
+func (m *room) encodeEntry(g dc.GroupID, l *raft.Log) record {
+	begin := len(m.payloads)
+	b := binary.BigEndian.AppendUint64(m.payloads, l.Term)
 	b = append(b, byte(l.Type))
 	b = binary.AppendUvarint(b, uint64(len(l.Extensions)))
 	b = append(b, l.Extensions...)
 	b = append(b, l.Data...)
-	r := record{kind: kindEntry, group: g, index: l.Index, payload: b}
-	if len(b) > compressAbove {
-		if c := s2.Encode(nil, b); len(c) < len(b)*7/8 {
-			r.payload, r.flags = c, flagCompressed
+	r := record{kind: kindEntry, group: g, index: l.Index}
+	if plain := b[begin:]; len(plain) > compressAbove {
+		if m.packed = s2.Encode(m.packed[:cap(m.packed)], plain); len(m.packed) < len(plain)*7/8 {
+			b, r.flags = append(b[:begin], m.packed...), flagCompressed
 		}
 	}
+	m.payloads, r.payload = b, b[begin:len(b):len(b)]
 	return r
 }
 

@@ -30,19 +30,22 @@ const (
 	defaultSegmentBytes = 16 * dc.MiB
 	defaultCacheBytes   = 16 * dc.MiB
 	growBytes           = 1 * dc.MiB // a new file is filled with zeros so far ahead: writing over them costs one seek, growing two
+	keptBytes = 1 * dc.MiB // a larger buffer is not used again
 	maxSpares           = 2          // files kept for reuse
 	// Segments before the last keepSegments are emptied when little of them is needed: what is needed moves to the end.
 	keepSegments = 2
 )
 
 // Shared is a node's one write-ahead log: the entries, votes and truncations of all groups in the order they came, in segment files. One goroutine
-// writes: what comes while it waits for the disk goes out together next, in one write and one fsync for all groups.
+// at a time is the writer: what comes while it waits for the disk goes out together next, in one write and one fsync for all groups. Who finds the disk
+// free writes itself, which saves it waking another thread and being woken; what has gathered is left to the log's own goroutine.
 //
 // Lock order: mu only, and no I/O under it but closing, renaming and removing of files that are not needed.
 type Shared struct {
 	cfg  SharedConfig
 	wake chan struct{}
-	done chan struct{} // closed when the writer has ended
+	done chan struct{} // closed when the log's goroutine has ended
+	callers sync.WaitGroup // who writes itself
 
 	began atomic.Int64 // start of the write under way, Unix nanoseconds; zero if none
 
@@ -53,6 +56,8 @@ type Shared struct {
 	segments []*part // by sequence number; the last is written
 	spares   []string
 	next     *batch // gathers
+	writing bool // somebody is the writer
+	buf []byte // for the batch after next
 	cache    cache
 
 	// The writer's own.
@@ -187,27 +192,22 @@ var (
 	errDropped = errors.New("the group was dropped from the log")
 )
 
-// addLocked adds a record to the next batch.
+// addLocked adds a record to the next batch. The caller waits for that, or is the writer.
 func (s *Shared) addLocked(r record, o op) *batch {
 	if s.next == nil {
-		s.next = &batch{done: make(chan struct{})}
-		s.next.buf = record{kind: kindBatch}.append(s.next.buf)
+		s.next = &batch{done: make(chan struct{}), buf: record{kind: kindBatch}.append(s.buf)}
+		s.buf = nil
 	}
 	b := s.next
 	o.off, o.size = len(b.buf), recordBytes+len(r.payload)
 	b.buf = r.append(b.buf)
 	b.ops = append(b.ops, o)
-	if !s.closed {
-		select {
-		case s.wake <- struct{}{}:
-		default:
-		}
-	}
 	return b
 }
 
 // wait returns when a batch is durable.
 func (s *Shared) wait(b *batch) error {
+	s.writeOwn(b)
 	select {
 	case <-b.done:
 		return b.err
@@ -221,36 +221,51 @@ func (s *Shared) wait(b *batch) error {
 	}
 }
 
-// run writes batches until the log closes or the disk fails.
-func (s *Shared) run() {
-	defer close(s.done)
-	for range s.wake {
-		for {
-			s.mu.Lock()
-			b := s.next
-			s.next = nil
-			failed := s.err
-			s.mu.Unlock()
-			if b == nil {
-				break
-			}
-			if failed == nil {
-				failed = s.write(b)
-			}
-			s.publish(b, failed)
-			s.move()
+// writeOwn writes b if it is next and nobody else writes.
+func (s *Shared) writeOwn(b *batch) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.writing || s.closed || s.next != b {
+		return
+	}
+	s.callers.Add(1)
+	defer s.callers.Done()
+	if s.writeNextLocked(); s.next != nil && !s.closed {
+		select {
+		case s.wake <- struct{}{}:
+		default:
 		}
 	}
-	s.mu.Lock()
-	b := s.next
-	s.next = nil
-	s.mu.Unlock()
-	if b != nil {
-		err := s.err
-		if err == nil { // nothing is written to a disk that failed
-			err = s.write(b)
+}
+
+// run writes the batches that callers leave, until the log closes.
+func (s *Shared) run() {
+	defer close(s.done)
+	for open := true; open; {
+		if _, open = <-s.wake; !open {
+			s.callers.Wait()
 		}
-		s.publish(b, err)
+		s.mu.Lock()
+		for s.next != nil && !s.writing {
+			s.writeNextLocked()
+		}
+		s.mu.Unlock()
+	}
+}
+
+// writeNextLocked is the writer for one batch. It gives mu up meanwhile.
+func (s *Shared) writeNextLocked() {
+	b, err := s.next, s.err
+	s.next, s.writing = nil, true
+	s.mu.Unlock()
+	if err == nil { // nothing is written to a disk that failed
+		err = s.write(b)
+	}
+	s.publish(b, err)
+	s.move()
+	s.mu.Lock()
+	if s.writing = false; cap(b.buf) <= keptBytes {
+		s.buf = b.buf[:0]
 	}
 }
 
@@ -264,7 +279,7 @@ func (s *Shared) write(b *batch) error {
 			return err
 		}
 	}
-	seg := s.segments[len(s.segments)-1] // only this goroutine changes the list
+	seg := s.segments[len(s.segments)-1] // only the writer changes the list
 	crc := salt(seg.seq)
 	for off := 0; off < len(b.buf); {
 		off += sealRecord(b.buf[off:], crc)
