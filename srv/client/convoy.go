@@ -11,20 +11,20 @@ import (
 )
 
 // Most of what a get or a put costs is its way: the call, the confirmation of the leader, the entry of the log, the stored answer. So a node has only
-// a few calls of a kind under way to a group, and what comes meanwhile travels together in the next. One caller waits for nobody; many share the cost.
-const (
-	convoysUnderWay = 2
-	// convoyPutBytes is the largest put that travels with others.
-	convoyPutBytes = 32 * dc.KiB
-)
+// one call of a kind under way to a group, and what comes meanwhile travels together in the next. One caller waits for nobody; many share the cost.
+// A second call would gain little: the leader has one message under way to each follower, too.
+
+// convoyPutBytes is the largest change that travels with others.
+const convoyPutBytes = 32 * dc.KiB
 
 // A convoyKey is what those that travel together have in common.
 type convoyKey struct {
-	table    uint64 // 0 in /dc/lock
+	table    uint64 // or topic; 0 in /dc/lock
 	group    dc.GroupID
 	uid, gid uint32
 	job      string
 	values   bool // of gets
+	version uint64 // of the settings, of publishes
 }
 
 func convoyKeyOf(ctx context.Context, table uint64, g dc.GroupID) convoyKey {
@@ -43,8 +43,8 @@ type convoys[Q, A any] struct {
 	roads map[convoyKey]*road[Q, A]
 }
 
+// A road is there while a call is under way on it.
 type road[Q, A any] struct {
-	underWay int
 	waiting  []*convoy[Q, A] // only the last has room
 }
 
@@ -60,7 +60,7 @@ type convoy[Q, A any] struct {
 	err     error
 }
 
-// ask gets a question answered, with others if calls are under way, else by alone.
+// ask gets a question answered, with others if a call is under way, else by alone.
 func (c *convoys[Q, A]) ask(ctx context.Context, cl *Client, key convoyKey, q Q, bytes int, alone func() (*A, error)) (*A, error) {
 	v, seat := c.board(key, q, bytes)
 	if v == nil {
@@ -94,11 +94,7 @@ func (c *convoys[Q, A]) board(key convoyKey, q Q, bytes int) (v *convoy[Q, A], s
 		if c.roads == nil {
 			c.roads = map[convoyKey]*road[Q, A]{}
 		}
-		r = &road[Q, A]{}
-		c.roads[key] = r
-	}
-	if r.underWay < convoysUnderWay {
-		r.underWay++
+		c.roads[key] = &road[Q, A]{}
 		return nil, 0
 	}
 	if n := len(r.waiting); n > 0 && len(r.waiting[n-1].questions) < dc.MaxConvoy && r.waiting[n-1].bytes+bytes <= dc.MaxBatchBytes {
@@ -141,9 +137,7 @@ func (c *convoys[Q, A]) next(key convoyKey) {
 			return
 		}
 	}
-	if r.underWay--; r.underWay == 0 {
-		delete(c.roads, key)
-	}
+	delete(c.roads, key)
 }
 
 func (c *convoys[Q, A]) drive(ctx context.Context, key convoyKey, v *convoy[Q, A]) {

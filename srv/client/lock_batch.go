@@ -9,7 +9,7 @@ import (
 	"missingos/storage/command"
 )
 
-// change has c done: with the changes of other callers if calls are under way, else by alone, which is also how a refusal gets its reason.
+// change has c done: with the changes of other callers if a call is under way, else by alone, which is also how a refusal gets its reason.
 func (l *Lock) change(ctx context.Context, c *command.LockChange, alone func() (*command.LockOutcome, error)) (*command.LockOutcome, error) {
 	g, err := l.c.Group(LockGroup)
 	if err != nil {

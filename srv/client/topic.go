@@ -33,6 +33,7 @@ type Topics struct {
 	c       *Client
 	meta    TopicDescriptors
 	pending *semaphore.Weighted // bytes being published
+	publishes convoys[*command.TopicPart, int64]
 
 	mu      sync.Mutex
 	layouts map[uint64]*layout
@@ -58,7 +59,9 @@ func (l *layout) groupOf(partition uint32) dc.GroupID {
 
 // NewTopics makes the front.
 func NewTopics(c *Client, meta TopicDescriptors) *Topics {
-	return &Topics{c: c, meta: meta, pending: semaphore.NewWeighted(dc.MaxTopicPendingBytes), layouts: map[uint64]*layout{}}
+	t := &Topics{c: c, meta: meta, pending: semaphore.NewWeighted(dc.MaxTopicPendingBytes), layouts: map[uint64]*layout{}}
+	t.publishes.send, t.publishes.changes = t.sendPublishes, true
+	return t
 }
 
 // Create makes a topic; dc.Exists if the name is taken.
@@ -123,9 +126,9 @@ func (t *Topics) change(ctx context.Context, g dc.GroupID, c *command.TopicComma
 		lost = lost || answerLost(err)
 		return result, err
 	})
-	// After EINTR and ENOSPC programs write again; and a full disk refuses an attempt before it is known for a repetition.
+	// A full disk refuses an attempt before it is known for a repetition.
 	if errors.Is(err, dc.Interrupted) || lost && errors.Is(err, dc.NoSpace) {
-		return nil, dc.Errorf(dc.Unavailable, "", "", "it may have taken effect: %v", err)
+		return nil, mayHaveHappened(err)
 	}
 	if err != nil {
 		return nil, err
@@ -256,4 +259,9 @@ func firstOf(ctx context.Context, n int, fn func(ctx context.Context, i int) err
 		return nil
 	})
 	return first
+}
+
+// mayHaveHappened is the error of a change in the place of EINTR and ENOSPC, after which programs write again.
+func mayHaveHappened(err error) error {
+	return dc.Errorf(dc.Unavailable, "", "", "it may have taken effect: %v", err)
 }

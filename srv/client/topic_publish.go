@@ -104,6 +104,13 @@ func (t *Topics) publish(ctx context.Context, d Descriptor, messages []Outgoing,
 		if err := t.pack(ctx, p, messages); err != nil {
 			return err
 		}
+		if p.travels() {
+			offset, err := t.publishWithOthers(ctx, p)
+			if err == nil {
+				p.tell(messages, []int64{offset}, nil)
+			}
+			return err
+		}
 		via := dc.GroupID(p.parts[0].Group)
 		if p.viaHome {
 			via = d.Group
@@ -131,6 +138,7 @@ type packing struct {
 	builders []batch.Builder // by part
 	open     map[lane]int    // the last part of each partition
 	places   []packed        // by message
+	bytes int // of the batches, not compressed
 }
 
 type lane struct {
@@ -163,6 +171,7 @@ func (t *Topics) pack(ctx context.Context, p *packing, messages []Outgoing) erro
 		p.builders[n].Add(&m)
 	}
 	for n, part := range p.parts {
+		p.bytes += p.builders[n].Bytes()
 		part.Batch = p.builders[n].Finish(true)
 	}
 	return topic.CheckParts(p.parts)

@@ -51,6 +51,9 @@ func (b *Builder) Add(m *message.Message) {
 	b.gap = 0
 }
 
+// Bytes is the size of the messages so far, not compressed.
+func (b *Builder) Bytes() int { return len(b.body) }
+
 // Full tells that further messages belong into another batch: a reader of one message opens all of it.
 func (b *Builder) Full() bool { return len(b.body) >= fullBytes }
 
