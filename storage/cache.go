@@ -104,10 +104,10 @@ func (c *cache) advance(rows *rowMap, at dc.Index) {
 
 // A cachedReader reads a generation's state after one entry, by way of its cache and its recent rows. Badger is asked only for what those lack.
 type cachedReader struct {
-	g    *generation
-	at   dc.Index
+	g      *generation
+	at     dc.Index
 	recent *recent // of that state; nil if Badger has all of it
-	disk reader // its transaction is begun when it is needed
+	disk   reader  // its transaction is begun when it is needed
 }
 
 func (r *cachedReader) badger() reader {

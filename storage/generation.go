@@ -39,9 +39,9 @@ type generation struct {
 	open *sync.WaitGroup // of the shard: one for each generation that is in use
 
 	// The rest is guarded by the shard's mu.
-	recent *recent // nil if Badger has all; changed under the shard's apply, too
-	discarded uint64 // versions before this may be gone
-	refs      int    // readers, plus one while it is current
+	recent    *recent // nil if Badger has all; changed under the shard's apply, too
+	discarded uint64  // versions before this may be gone
+	refs      int     // readers, plus one while it is current
 	pins      map[dc.Index]int
 	remove    bool   // the directory is to go too
 	keep      string // it is not removed but becomes this

@@ -101,7 +101,7 @@ func surviveCuts(t *testing.T, seed uint64, syncLogs func(*disk) func(string) er
 		cfg := testConfig(t)
 		d := &disk{synced: map[string][]byte{}}
 		cfg.BootID = fmt.Sprint("boot-", boot)
-		cfg.ShelveAfter = time.Hour
+		cfg.ShelveAfter, cfg.WriteAfter = time.Hour, time.Duration(seed%2)*time.Hour
 		cfg.hooks.syncLogs = syncLogs(d)
 		s, err := Open(dir, toy{}, cfg)
 		return s, d, err

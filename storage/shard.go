@@ -139,7 +139,7 @@ type Shard struct {
 	shelf     alarm
 	queued    atomic.Bool // waits for a shelf slot
 	reaper    alarm
-	writer alarm // of the recent rows
+	writer    alarm       // of the recent rows
 	reaping   atomic.Bool // reaper is set
 
 	receiving sync.Mutex // one Restore at a time; taken before apply
@@ -335,11 +335,11 @@ func (s *Shard) View(fn func(Reader) error) error {
 // as long as it is held: release it within minutes.
 type Pinned struct {
 	Mark
-	Clock int64
-	shard *Shard
-	gen   *generation
+	Clock  int64
+	shard  *Shard
+	gen    *generation
 	recent *recent
-	once  sync.Once
+	once   sync.Once
 }
 
 // Pin holds the state as it is. The caller must Release it.

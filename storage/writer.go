@@ -135,4 +135,3 @@ func (w *writer) commit() {
 	w.txn.Discard()
 	w.txn = nil
 }
-

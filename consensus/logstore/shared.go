@@ -30,7 +30,7 @@ const (
 	defaultSegmentBytes = 16 * dc.MiB
 	defaultCacheBytes   = 16 * dc.MiB
 	growBytes           = 1 * dc.MiB // a new file is filled with zeros so far ahead: writing over them costs one seek, growing two
-	keptBytes = 1 * dc.MiB // a larger buffer is not used again
+	keptBytes           = 1 * dc.MiB // a larger buffer is not used again
 	maxSpares           = 2          // files kept for reuse
 	// Segments before the last keepSegments are emptied when little of them is needed: what is needed moves to the end.
 	keepSegments = 2
@@ -42,9 +42,9 @@ const (
 //
 // Lock order: mu only, and no I/O under it but closing, renaming and removing of files that are not needed.
 type Shared struct {
-	cfg  SharedConfig
-	wake chan struct{}
-	done chan struct{} // closed when the log's goroutine has ended
+	cfg     SharedConfig
+	wake    chan struct{}
+	done    chan struct{}  // closed when the log's goroutine has ended
 	callers sync.WaitGroup // who writes itself
 
 	began atomic.Int64 // start of the write under way, Unix nanoseconds; zero if none
@@ -56,8 +56,8 @@ type Shared struct {
 	segments []*part // by sequence number; the last is written
 	spares   []string
 	next     *batch // gathers
-	writing bool // somebody is the writer
-	buf []byte // for the batch after next
+	writing  bool   // somebody is the writer
+	buf      []byte // for the batch after next
 	cache    cache
 
 	// The writer's own.

@@ -23,8 +23,8 @@ type convoyKey struct {
 	group    dc.GroupID
 	uid, gid uint32
 	job      string
-	values   bool // of gets
-	version uint64 // of the settings, of publishes
+	values   bool   // of gets
+	version  uint64 // of the settings, of publishes
 }
 
 func convoyKeyOf(ctx context.Context, table uint64, g dc.GroupID) convoyKey {
@@ -45,7 +45,7 @@ type convoys[Q, A any] struct {
 
 // A road is there while a call is under way on it.
 type road[Q, A any] struct {
-	waiting  []*convoy[Q, A] // only the last has room
+	waiting []*convoy[Q, A] // only the last has room
 }
 
 type convoy[Q, A any] struct {

@@ -32,7 +32,7 @@ type Lock struct {
 	stop context.CancelFunc
 	wg   sync.WaitGroup
 
-	stats convoys[[]byte, dcpb.LockStatReply]
+	stats   convoys[[]byte, dcpb.LockStatReply]
 	changes convoys[*command.LockChange, command.LockOutcome]
 
 	opening chan struct{} // holds a token while nobody opens a session

@@ -30,9 +30,9 @@ var _ TopicDescriptors = (*Meta)(nil)
 
 // Topics is the front of /dc/topics: logs of messages and their consumer groups. It is safe for concurrent use.
 type Topics struct {
-	c       *Client
-	meta    TopicDescriptors
-	pending *semaphore.Weighted // bytes being published
+	c         *Client
+	meta      TopicDescriptors
+	pending   *semaphore.Weighted // bytes being published
 	publishes convoys[*command.TopicPart, int64]
 
 	mu      sync.Mutex

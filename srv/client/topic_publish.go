@@ -138,7 +138,7 @@ type packing struct {
 	builders []batch.Builder // by part
 	open     map[lane]int    // the last part of each partition
 	places   []packed        // by message
-	bytes int // of the batches, not compressed
+	bytes    int             // of the batches, not compressed
 }
 
 type lane struct {

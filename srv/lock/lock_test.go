@@ -26,15 +26,22 @@ const group dc.GroupID = 2
 
 // A cluster is the lock service over one replica in memory, as nodes reach it through wires that can fail.
 type cluster struct {
-	t     *testing.T
-	svc   *lock.Service
-	rep   *replica.Memory
-	local *rpc.Local
-	start time.Time
+	t       *testing.T
+	svc     *lock.Service
+	rep     *replica.Memory
+	local   *rpc.Local
+	start   time.Time
+	oldNode atomic.Bool // one is of a version without batches
 }
 
 func newCluster(t *testing.T) *cluster {
-	c := &cluster{t: t, svc: lock.New(lock.Config{}), local: rpc.NewLocal(), start: time.Now()}
+	c := &cluster{t: t, local: rpc.NewLocal(), start: time.Now()}
+	c.svc = lock.New(lock.Config{Batches: func() error {
+		if c.oldNode.Load() {
+			return dc.Unsupported
+		}
+		return nil
+	}})
 	kind := c.svc.Kind()
 	kind.Register(c.local)
 	c.rep = replica.NewMemory(group, kind)

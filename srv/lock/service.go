@@ -30,7 +30,7 @@ const cacheBytes = 16 * dc.MiB
 // Service serves the lock groups that this node leads.
 type Service struct {
 	dcpb.UnimplementedLockServer
-	log *slog.Logger
+	log     *slog.Logger
 	batches func() error
 
 	mu     sync.Mutex

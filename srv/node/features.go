@@ -12,7 +12,7 @@ type feature struct {
 }
 
 var (
-	lockBatches = feature{"changes of /dc/lock that travel together", dc.Version{0, 8, 0}}
+	lockBatches   = feature{"changes of /dc/lock that travel together", dc.Version{0, 8, 0}}
 	fencedWrites  = feature{"writes under a fencing token", dc.Version{0, 2, 0}}
 	movedBlocks   = feature{"moves of blocks", dc.Version{0, 3, 0}}
 	fullFiles     = feature{"access control lists, clones and files without names in /dc/data", dc.Version{0, 3, 0}}

@@ -42,7 +42,7 @@ type Node struct {
 	local     *rpc.Local
 	conns     *conns
 	server    *grpc.Server
-	small *rpc.MuxServer
+	small     *rpc.MuxServer
 	admin     *grpc.Server
 	replicas  *replicas
 	blocks    *block.Store

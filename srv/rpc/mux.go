@@ -3,12 +3,12 @@ package rpc
 import (
 	"context"
 	"crypto/tls"
-	"net"
-	"runtime"
 	"encoding/binary"
 	"errors"
 	"io"
 	"math"
+	"net"
+	"runtime"
 	"sync"
 	"time"
 
@@ -41,9 +41,9 @@ const (
 	muxCallBytes  = 128 * dc.KiB // a larger call would hold up those behind it
 	muxQueueBytes = 1 * dc.MiB   // waiting to be sent; calls beyond it go beneath
 	muxDirect     = 16 * dc.KiB  // a caller sends itself while no more than this may be unread: less than a socket takes without blocking
-	muxCrowd = 3 // with so many calls under way more are likely to be ready, and a sender lets them get aboard first
+	muxCrowd      = 3            // with so many calls under way more are likely to be ready, and a sender lets them get aboard first
 	muxRetry      = time.Second  // between attempts to open a wire after one has failed
-	muxRetryPlain = time.Minute // and after the node had none: it may be upgraded
+	muxRetryPlain = time.Minute  // and after the node had none: it may be upgraded
 )
 
 // MuxConfig says how to reach a node.
@@ -60,7 +60,7 @@ const AddressKey = "dc-address"
 // A Mux is a connection to one node whose small calls share a wire. It must be closed.
 type Mux struct {
 	cc   grpc.ClientConnInterface
-	cfg MuxConfig
+	cfg  MuxConfig
 	ctx  context.Context // of wires; ends with Close
 	stop context.CancelFunc
 	wg   sync.WaitGroup
@@ -68,7 +68,7 @@ type Mux struct {
 	mu      sync.Mutex
 	link    *link // nil: none is open
 	opening bool
-	closed bool
+	closed  bool
 	retry   time.Time // not before
 }
 
@@ -182,7 +182,7 @@ type muxAnswer struct {
 // A muxWait is a call under way.
 type muxWait struct {
 	answer chan muxAnswer
-	end uint64 // the link's queued, with its frame
+	end    uint64 // the link's queued, with its frame
 }
 
 // A link is an open wire with the calls under way on it. One goroutine at a time sends: a caller, its own frame and those that have gathered, for
@@ -191,17 +191,17 @@ type link struct {
 	wake chan struct{}
 	send func([]byte) error // one at a time: by whom has set sending
 
-	mu         sync.Mutex
-	out        []byte // frames to send
-	spare      []byte // for the next
-	sending    bool
-	methods    map[string]uint64
-	calls      map[uint64]muxWait
-	queued uint64 // bytes of frames so far
-	read uint64 // those of them that the node is known to have read, as it has answered the last
-	ping bool // one is due
-	last       uint64 // call number
-	over       bool
+	mu      sync.Mutex
+	out     []byte // frames to send
+	spare   []byte // for the next
+	sending bool
+	methods map[string]uint64
+	calls   map[uint64]muxWait
+	queued  uint64 // bytes of frames so far
+	read    uint64 // those of them that the node is known to have read, as it has answered the last
+	ping    bool   // one is due
+	last    uint64 // call number
+	over    bool
 }
 
 // run sends what callers leave to it, and pings.

@@ -3,10 +3,10 @@ package rpc
 import (
 	"context"
 	"crypto/tls"
+	"encoding/binary"
 	"errors"
 	"net"
 	"runtime"
-	"encoding/binary"
 	"sync"
 	"time"
 
@@ -33,9 +33,9 @@ type MuxServer struct {
 	services *Local
 	admit    grpc.UnaryServerInterceptor
 
-	mu     sync.Mutex
-	wires  map[*wire]struct{} // nil when closed
-	wg     sync.WaitGroup
+	mu    sync.Mutex
+	wires map[*wire]struct{} // nil when closed
+	wg    sync.WaitGroup
 }
 
 // NewMuxServer serves the unary methods of services. Every call passes admit, with a context that names the peer, as it would pass the interceptors of a
@@ -146,7 +146,7 @@ type muxRoad struct {
 	// sending: a call's goroutine sends its answer, and then those that have gathered. One that a full socket stops is no loss: it has answered.
 	sending bool
 	room    sync.Cond // signalled when out is taken, and at the end
-	pong bool // a ping is to be answered
+	pong    bool      // a ping is to be answered
 	over    bool
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"net"
 	"testing"
 	"time"
 
@@ -148,26 +147,11 @@ func (beat) Watch(r *health.HealthCheckRequest, s grpc.ServerStreamingServer[hea
 // conns gives the same service in process and over a socket: both must behave the same.
 func conns(t *testing.T) map[string]grpc.ClientConnInterface {
 	t.Helper()
-	local := NewLocal()
-	health.RegisterHealthServer(local, beat{})
-	admit := &Admit{Open: map[string]bool{"/grpc.health.v1.Health/Check": true, "/grpc.health.v1.Health/Watch": true, dcpb.Mux_Carry_FullMethodName: true}}
-	srv := grpc.NewServer(grpc.UnaryInterceptor(admit.Unary), grpc.StreamInterceptor(admit.Stream))
-	health.RegisterHealthServer(srv, beat{})
-	dcpb.RegisterMuxServer(srv, NewMuxServer(local, admit.Unary))
-	lis, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	done := make(chan struct{})
-	go func() { defer close(done); _ = srv.Serve(lis) }()
-	remote, err := grpc.NewClient(lis.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	shared := NewMux(remote)
+	admit := &Admit{Open: map[string]bool{"/grpc.health.v1.Health/Check": true, "/grpc.health.v1.Health/Watch": true}}
+	p := servePort(t, admit.Unary, true, grpc.UnaryInterceptor(admit.Unary), grpc.StreamInterceptor(admit.Stream))
+	shared := p.mux(t, p.client)
 	waitLink(t, shared)
-	t.Cleanup(func() { shared.Close(); remote.Close(); srv.Stop(); <-done })
-	return map[string]grpc.ClientConnInterface{"local": local, "socket": remote, "shared stream": shared}
+	return map[string]grpc.ClientConnInterface{"local": p.local, "socket": shared.cc, "wire": shared}
 }
 
 func TestCallsInProcessBehaveLikeCallsOverASocket(t *testing.T) {

@@ -97,7 +97,7 @@ func (w *wire) close() { _ = w.conn.NetConn().Close() }
 // line counts as many signs of life.
 type watchedConn struct {
 	net.Conn
-	watched         bool
+	watched       bool
 	read, written time.Time // when each deadline was last moved
 }
 

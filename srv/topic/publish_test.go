@@ -4,8 +4,11 @@ import (
 	"crypto/rand"
 	"encoding/base64"
 	"errors"
+	"fmt"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -140,5 +143,34 @@ func TestAFullGroupStopsPublishesAndNothingElse(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		w.publish("e f")
 		w.equal(w.logs(), "e|f")
+	})
+}
+
+func TestPublishesThatTravelTogetherKnowTheirOffsets(t *testing.T) {
+	inWorld(t, 4, func(w *world) {
+		var changes atomic.Int64
+		w.LoseAnswer.Store(new(func(method string) bool {
+			time.Sleep(time.Millisecond)
+			return strings.HasSuffix(method, "Change") && changes.Add(1)%3 == 0
+		}))
+		sent := make([][]client.Outgoing, 60)
+		var wg sync.WaitGroup
+		for i := range sent {
+			sent[i] = messages(fmt.Sprintf("k%d=a k%d=b", i, i), nil)
+			wg.Go(func() {
+				if err := w.Publish(w.t.Context(), w.d, sent[i]); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		wg.Wait()
+		var logs [][]string
+		for log := range strings.SplitSeq(w.logs(), "|") {
+			logs = append(logs, strings.Fields(log))
+		}
+		for _, m := range slices.Concat(sent...) {
+			w.equal(logs[m.Partition][m.Offset], string(m.Value))
+		}
+		w.equal([]any{len(slices.Concat(logs...)), changes.Load() < 20}, []any{120, true})
 	})
 }

@@ -91,8 +91,8 @@ type conn struct {
 	net      *network
 	from, to int
 	// Guarded by net.mu.
-	closed   bool
-	held     []byte // written during a stall, and not yet passed on
+	closed bool
+	held   []byte // written during a stall, and not yet passed on
 }
 
 // pass waits while either end is stalled.

@@ -89,7 +89,9 @@ func (o *outsider) Conn(n dc.NodeID) (grpc.ClientConnInterface, error) {
 			if err != nil {
 				return nil, err
 			}
-			dial := func(ctx context.Context) (net.Conn, error) { return new(net.Dialer).DialContext(ctx, "tcp", node.Address) }
+			dial := func(ctx context.Context) (net.Conn, error) {
+				return new(net.Dialer).DialContext(ctx, "tcp", node.Address)
+			}
 			o.under, o.conns[n] = append(o.under, cc), rpc.NewMux(cc, rpc.MuxConfig{Dial: dial, TLS: o.id.Client(n)})
 			return o.conns[n], nil
 		}

@@ -81,7 +81,9 @@ func waiterKey(path string, ticket uint64) []byte {
 	return binary.BigEndian.AppendUint64(ofLock(rowWait, path), ticket)
 }
 
-func numberKey(row byte, n uint64) []byte { return binary.BigEndian.AppendUint64(append(make([]byte, 0, 9), row), n) }
+func numberKey(row byte, n uint64) []byte {
+	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 9), row), n)
+}
 
 func ownedKey(session uint64, kind byte, owner uint64, path string) []byte {
 	k := append(make([]byte, 0, len(path)+18), rowOwned)

@@ -179,4 +179,3 @@ func Dues(r storage.Reader, limit int) []Due {
 	}
 	return out
 }
-

@@ -28,8 +28,8 @@ type stage struct {
 	past    bool                         // the command's version notes what files were before
 	noted   map[string]*command.LockFile // what files are after their last event of this command
 	events  []any
-	steps   int // left of promoteSteps
-	packer *packer // of a batch
+	steps   int     // left of promoteSteps
+	packer  *packer // of a batch
 	scratch []byte
 }
 

@@ -161,7 +161,9 @@ func (r *remote) Conn(n dc.NodeID) (grpc.ClientConnInterface, error) {
 			if err != nil {
 				return nil, err
 			}
-			dial := func(ctx context.Context) (net.Conn, error) { return new(net.Dialer).DialContext(ctx, "tcp", node.Address) }
+			dial := func(ctx context.Context) (net.Conn, error) {
+				return new(net.Dialer).DialContext(ctx, "tcp", node.Address)
+			}
 			r.conns[n] = connection{cc, rpc.NewMux(cc, rpc.MuxConfig{Dial: dial, TLS: r.id.Client(n)})}
 			return r.conns[n], nil
 		}
