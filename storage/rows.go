@@ -25,10 +25,13 @@ type rowMap struct {
 // find gives the place of the first row whose key is >= key, and whether that row has the key. The place may be one
 // past the end of the last chunk.
 func (m *rowMap) find(key []byte) (chunk, at int, same bool) {
-	chunk = max(0, sort.Search(len(m.chunks), func(i int) bool { return bytes.Compare(m.chunks[i][0].key, key) > 0 })-1)
 	if len(m.chunks) == 0 {
 		return 0, 0, false
 	}
+	if c := m.chunks[len(m.chunks)-1]; bytes.Compare(c[len(c)-1].key, key) < 0 { // as keys of a load are
+		return len(m.chunks) - 1, len(c), false
+	}
+	chunk = max(0, sort.Search(len(m.chunks), func(i int) bool { return bytes.Compare(m.chunks[i][0].key, key) > 0 })-1)
 	c := m.chunks[chunk]
 	at = sort.Search(len(c), func(i int) bool { return bytes.Compare(c[i].key, key) >= 0 })
 	return chunk, at, at < len(c) && bytes.Equal(c[at].key, key)
@@ -93,9 +96,10 @@ func (m *rowMap) put(r row) (old row) {
 	m.chunks[c] = slices.Insert(m.chunks[c], at, r)
 	m.rows++
 	if full := m.chunks[c]; len(full) > chunkRows {
-		upper := append(make([]row, 0, chunkRows+1), full[chunkRows/2:]...)
-		clear(full[chunkRows/2:])
-		m.chunks[c] = full[:chunkRows/2]
+		keep := max(chunkRows/2, at) // rows that come in order leave full chunks behind
+		upper := append(make([]row, 0, chunkRows+1), full[keep:]...)
+		clear(full[keep:])
+		m.chunks[c] = full[:keep]
 		m.chunks = slices.Insert(m.chunks, c+1, upper)
 	}
 	return old

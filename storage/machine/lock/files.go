@@ -133,6 +133,7 @@ func (s *stage) putFile(c *command.LockPut) (*command.LockResult, error) {
 			return nil, dc.Errorf(dc.NotFound, op, c.Path, "")
 		}
 	}
+	s.noteRead(c.Path, f)
 	f, err := s.write(op, c.Path, f, c.Value, c.Append, &command.LockFile{Mode: c.Mode, Uid: c.Uid, Gid: c.Gid})
 	if err != nil {
 		return nil, err

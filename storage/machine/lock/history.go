@@ -5,6 +5,8 @@ import (
 	"iter"
 	"sort"
 
+	"google.golang.org/protobuf/encoding/protowire"
+
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -102,8 +104,11 @@ func RevisionBefore(r storage.Reader, st *command.LockState, clockMs int64) uint
 	return st.Compacted + uint64(n)
 }
 
-// sweepRows is about how many rows one command removes.
-const sweepRows = 256
+const (
+	sweepRows = 256 // about so many rows one command removes
+	// So many revisions of a pack count as one row: batches make history faster than single commands, and the sweep must keep up.
+	sweepPacked = 4
+)
 
 // compact forgets history up to c.Through. Readers see the new bound at once; rows go in bounded steps, a pack with its last revision.
 func (s *stage) compact(c *command.LockCompact) (*command.LockResult, error) {
@@ -121,17 +126,53 @@ func (s *stage) compact(c *command.LockCompact) (*command.LockResult, error) {
 		s.state.Swept = number(k[1:])
 		s.state.HistoryBytes -= uint64(len(row))
 		s.delete(k)
-		for _, b := range unpack(row) {
-			h := &command.LockHistory{}
-			decode(b, h)
-			for _, ev := range h.Events {
-				if ev.Before != nil {
-					s.delete(pastKey(ev.Path, h.Revision))
-					n++
-				}
+		revisions, paths := unpack(row), 0
+		for i, b := range revisions {
+			for path := range indexedPaths(b) {
+				s.delete(pastKey(string(path), s.state.Swept-uint64(len(revisions)-1-i)))
+				paths++
 			}
+		}
+		if n += paths; row[0] == packMark {
+			n += len(revisions)/sweepPacked - paths
 		}
 	}
 	s.state.Swept = s.state.Compacted
 	return &command.LockResult{}, nil
+}
+
+// indexedPaths yields the paths of an encoded revision's events that note what was before. Decoding all of it would cost as much as making it did.
+func indexedPaths(revision []byte) iter.Seq[[]byte] {
+	const eventsField, pathField, beforeField = 3, 2, 6
+	return func(yield func([]byte) bool) {
+		for field, event := range longFields(revision) {
+			if field != eventsField {
+				continue
+			}
+			var path []byte
+			for field, value := range longFields(event) {
+				if field == pathField {
+					path = value
+				} else if field == beforeField && !yield(path) { // fields are encoded in the order of their numbers
+					return
+				}
+			}
+		}
+	}
+}
+
+// longFields yields those of an encoded message that are bytes, text or messages.
+func longFields(b []byte) iter.Seq2[protowire.Number, []byte] {
+	return func(yield func(protowire.Number, []byte) bool) {
+		for len(b) > 0 {
+			field, kind, n := protowire.ConsumeField(b)
+			if n < 0 {
+				panic("lock: a stored revision does not decode")
+			}
+			value, _ := protowire.ConsumeBytes(b[protowire.SizeTag(field):n])
+			if b = b[n:]; kind == protowire.BytesType && !yield(field, value) {
+				return
+			}
+		}
+	}
 }

@@ -52,10 +52,17 @@ func (s *stage) note(ev *command.LockEvent) {
 		now = clone(ev.File)
 		now.Value = before.Value
 	}
-	if s.noted == nil {
-		s.noted = map[string]*command.LockFile{}
-	}
 	s.noted[ev.Path] = now
+}
+
+// noteRead saves note a second reading of a file that is about to be changed for the first time. f is its record, or nil.
+func (s *stage) noteRead(path string, f *command.LockFile) {
+	before := &command.LockFile{Absent: true}
+	if f != nil {
+		before = clone(f)
+		before.Value = Value(s, path)
+	}
+	s.noted[path] = before
 }
 
 // whole reads a file with its value, without its path; absent if there is none.

@@ -34,7 +34,7 @@ type stage struct {
 }
 
 func newStage(tx storage.Tx) *stage {
-	s := &stage{tx: tx, rows: map[string][]byte{}, state: &command.LockState{}, steps: promoteSteps}
+	s := &stage{tx: tx, rows: map[string][]byte{}, noted: map[string]*command.LockFile{}, state: &command.LockState{}, steps: promoteSteps}
 	if b, ok := tx.Get(stateKey); ok {
 		decode(b, s.state)
 		s.before = append([]byte{}, b...) // not nil, even if empty
