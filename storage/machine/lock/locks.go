@@ -14,20 +14,10 @@ func (s *stage) acquire(c *command.LockAcquire) (*command.LockResult, error) {
 	if s.session(c.Session) == nil {
 		return nil, sessionEnded(op, c.Path, c.Session)
 	}
-	if h := Holder(s, c.Path, c.Session, c.Owner); h != nil {
-		if h.Exclusive == c.Exclusive {
-			return &command.LockResult{Fence: h.Fence}, nil
-		}
-		if res, err := s.convert(op, h, c); res != nil || err != nil {
+	if Queue(s, c.Path) != nil { // else nobody has anything of it; looking for rows that never were is the dearest read
+		if res, err := s.again(op, c); res != nil || err != nil {
 			return res, err
 		}
-	}
-	if w := Waiter(s, c.Path, c.Session, c.Owner); w != nil {
-		if c.Wait && w.Exclusive == c.Exclusive {
-			return &command.LockResult{Queued: true}, nil
-		}
-		s.dequeue(w)
-		s.promote(c.Path)
 	}
 	h := &command.LockHold{
 		Path: c.Path, Session: c.Session, Owner: c.Owner, Exclusive: c.Exclusive, SinceMs: s.tx.Clock(),
@@ -51,6 +41,26 @@ func (s *stage) acquire(c *command.LockAcquire) (*command.LockResult, error) {
 	q.Waiters++
 	s.storeQueue(c.Path, q)
 	return &command.LockResult{Queued: true}, nil
+}
+
+// again answers a caller that holds the lock or waits for it already. It returns nothing if the caller is to be treated as a new one.
+func (s *stage) again(op string, c *command.LockAcquire) (*command.LockResult, error) {
+	if h := Holder(s, c.Path, c.Session, c.Owner); h != nil {
+		if h.Exclusive == c.Exclusive {
+			return &command.LockResult{Fence: h.Fence}, nil
+		}
+		if res, err := s.convert(op, h, c); res != nil || err != nil {
+			return res, err
+		}
+	}
+	if w := Waiter(s, c.Path, c.Session, c.Owner); w != nil {
+		if c.Wait && w.Exclusive == c.Exclusive {
+			return &command.LockResult{Queued: true}, nil
+		}
+		s.dequeue(w)
+		s.promote(c.Path)
+	}
+	return nil, nil
 }
 
 // convert changes the mode of a lock that the caller holds. It returns nothing if the caller must queue again, its hold then being given up
