@@ -96,7 +96,10 @@ func (m *rowMap) put(r row) (old row) {
 	m.chunks[c] = slices.Insert(m.chunks[c], at, r)
 	m.rows++
 	if full := m.chunks[c]; len(full) > chunkRows {
-		keep := max(chunkRows/2, at) // rows that come in order leave full chunks behind
+		keep := chunkRows / 2
+		if c == len(m.chunks)-1 {
+			keep = max(keep, at) // rows that come in order leave full chunks behind
+		}
 		upper := append(make([]row, 0, chunkRows+1), full[keep:]...)
 		clear(full[keep:])
 		m.chunks[c] = full[:keep]

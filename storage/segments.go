@@ -18,6 +18,7 @@ const (
 	segmentPrefix   = "!s"
 	segmentKeyBytes = len(segmentPrefix) + 16
 	segmentPiece    = 2           // the user meta byte of such a row
+	framePoolBytes  = dc.MiB      // a larger buffer of frames is not used again
 	reapAfter       = time.Second // from the drop of a segment to the checkpoint that lets its file go
 )
 
@@ -95,8 +96,9 @@ func (g *generation) writeSegments(over *overlay, by dc.Index) error {
 		if err := g.segments.Write(id, a.at, a.frames); err != nil {
 			return err
 		}
-		a.frames = a.frames[:0]
-		framePool.Put(a)
+		if a.frames = a.frames[:0]; cap(a.frames) <= framePoolBytes {
+			framePool.Put(a)
+		}
 	}
 	over.appended = nil
 	for _, id := range over.droppedSegments {

@@ -49,6 +49,8 @@ type Config struct {
 	AttemptTimeout time.Duration
 	// Fences, if set, says dc.Unsupported while a node of the cluster runs a version that would write without looking at a dc.Fence.
 	Fences func() error
+	// LockBatches, if set, says the same while one does not know of changes of /dc/lock that travel together.
+	LockBatches func() error
 }
 
 const (
@@ -78,6 +80,9 @@ func New(cfg Config) *Client {
 	}
 	if cfg.Fences == nil {
 		cfg.Fences = func() error { return nil }
+	}
+	if cfg.LockBatches == nil {
+		cfg.LockBatches = func() error { return nil }
 	}
 	return &Client{cfg: cfg, window: newWindow(randomID(), dc.MaxInFlightPerClient), leaders: map[dc.GroupID]dc.NodeID{}}
 }

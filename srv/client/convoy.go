@@ -150,7 +150,8 @@ func (c *convoys[Q, A]) drive(ctx context.Context, key convoyKey, v *convoy[Q, A
 }
 
 // A novelty follows the attempts at a convoy of changes that a leader may not know of, or may not allow yet. Its callers then go alone; but they
-// must not if an earlier attempt, at another leader, may have been applied.
+// must not if an earlier attempt, at another leader, may have been applied. It is tried until a leader allows it, then:
+// so it must only be sent when this node knows that all are upgraded, which the leader is about to hear.
 type novelty struct{ unsure bool }
 
 // ended gives what an attempt's error is to count as.

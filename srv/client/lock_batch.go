@@ -19,7 +19,7 @@ func (l *Lock) change(ctx context.Context, c *command.LockChange, alone func() (
 	for _, text := range []string{c.Put.GetPath(), c.Put.GetGuard().GetPath(), c.Acquire.GetPath(), c.Acquire.GetCommand(), c.Release.GetPath()} {
 		bytes, encodes = bytes+len(text), encodes && utf8.ValidString(text) // one that does not would fail all that travel with it
 	}
-	if bytes > convoyPutBytes || !encodes || !dc.FenceOf(ctx).IsZero() {
+	if bytes > convoyPutBytes || !encodes || !dc.FenceOf(ctx).IsZero() || l.c.cfg.LockBatches() != nil {
 		return alone()
 	}
 	return l.changes.ask(ctx, l.c, convoyKeyOf(ctx, 0, g), c, bytes, alone)

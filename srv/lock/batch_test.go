@@ -32,19 +32,15 @@ func (n node) crowd(callers int, at func(), call func(i int)) (batches int64) {
 }
 
 func TestChangesThatTravelTogetherHappenOnce(t *testing.T) {
-	loseAnswer := func(n node) {
-		n.wire.cut.Store(true)
-		time.AfterFunc(time.Second, func() { n.wire.cut.Store(false) })
-	}
 	for name, c := range map[string]struct {
 		old bool // a node is, at first
 		at  func(*cluster, node)
 	}{
 		"plainly":                {false, func(*cluster, node) {}},
 		"beside an old node":     {true, func(*cluster, node) {}},
-		"when an answer is lost": {false, func(_ *cluster, n node) { loseAnswer(n) }},
+		"when an answer is lost": {false, func(_ *cluster, n node) { n.loseAnswer() }},
 		"when the next leader takes a node for old": {false, func(c *cluster, n node) {
-			loseAnswer(n)
+			n.loseAnswer()
 			c.oldNode.Store(true)
 			time.AfterFunc(2*time.Second, func() { c.oldNode.Store(false) })
 		}},
@@ -96,4 +92,30 @@ func TestLocksThatTravelTogetherExcludeAndNameTheirHolders(t *testing.T) {
 			t.Error("nothing travelled together")
 		}
 	})
+}
+
+// A batch whose first attempt was lost could neither be applied nor given up until the upgrade has ended.
+func TestLocksAreReleasedInTheMiddleOfAnUpgrade(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		c.oldNode.Store(true)
+		c.knownOld.Store(true)
+		n := c.node(1)
+		var held []*client.LockLease
+		for i := range 5 {
+			held = append(held, n.take(t, fmt.Sprint("l", i), true, false))
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		n.crowd(len(held), n.loseAnswer, func(i int) {
+			if err := held[i].Release(ctx); err != nil {
+				t.Error(err)
+			}
+		})
+	})
+}
+
+func (n node) loseAnswer() {
+	n.wire.cut.Store(true)
+	time.AfterFunc(time.Second, func() { n.wire.cut.Store(false) })
 }

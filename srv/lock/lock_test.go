@@ -26,22 +26,27 @@ const group dc.GroupID = 2
 
 // A cluster is the lock service over one replica in memory, as nodes reach it through wires that can fail.
 type cluster struct {
-	t       *testing.T
-	svc     *lock.Service
-	rep     *replica.Memory
-	local   *rpc.Local
-	start   time.Time
-	oldNode atomic.Bool // one is of a version without batches
+	t        *testing.T
+	svc      *lock.Service
+	rep      *replica.Memory
+	local    *rpc.Local
+	start    time.Time
+	oldNode  atomic.Bool // the leader knows of one of a version without batches
+	knownOld atomic.Bool // the other nodes do
+}
+
+func refusedWhile(old *atomic.Bool) func() error {
+	return func() error {
+		if old.Load() {
+			return dc.Unsupported
+		}
+		return nil
+	}
 }
 
 func newCluster(t *testing.T) *cluster {
 	c := &cluster{t: t, local: rpc.NewLocal(), start: time.Now()}
-	c.svc = lock.New(lock.Config{Batches: func() error {
-		if c.oldNode.Load() {
-			return dc.Unsupported
-		}
-		return nil
-	}})
+	c.svc = lock.New(lock.Config{Batches: refusedWhile(&c.oldNode)})
 	kind := c.svc.Kind()
 	kind.Register(c.local)
 	c.rep = replica.NewMemory(group, kind)
@@ -95,7 +100,7 @@ type node struct {
 
 func (c *cluster) node(id dc.NodeID) node {
 	w := &wire{ClientConnInterface: c.local}
-	l := client.NewLockAt(client.New(client.Config{Node: id, Nodes: w, Directory: w}), func() time.Duration { return time.Since(c.start) })
+	l := client.NewLockAt(client.New(client.Config{Node: id, Nodes: w, Directory: w, LockBatches: refusedWhile(&c.knownOld)}), func() time.Duration { return time.Since(c.start) })
 	c.t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()

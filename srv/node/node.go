@@ -128,7 +128,10 @@ func (n *Node) open() (net.Listener, error) {
 	carried := rpc.NewLocal() // what small calls may ask: the same as of the server, Raft included, which n.local does without
 	n.small = rpc.NewMuxServer(carried, admitted(g, admit))
 	n.server = newServer(n.id, g, admit, n.small)
-	n.client = client.New(client.Config{Node: n.id.Node, Nodes: n.conns, Directory: n.directory, Log: n.log, Fences: func() error { return n.directory.allows(fencedWrites) }})
+	n.client = client.New(client.Config{
+		Node: n.id.Node, Nodes: n.conns, Directory: n.directory, Log: n.log,
+		Fences: func() error { return n.directory.allows(fencedWrites) }, LockBatches: func() error { return n.directory.allows(lockBatches) },
+	})
 	n.meta = client.NewMeta(n.client)
 	host := consensus.NewHost(consensus.HostConfig{
 		Node: n.id.Node, LogDir: filepath.Join(n.cfg.Dir, logDir),

@@ -108,6 +108,8 @@ func (s *MuxServer) Close() {
 
 // carry serves a wire until it breaks, and then waits for the calls under way, whose contexts have ended.
 func (s *MuxServer) carry(ctx context.Context, w *wire) {
+	// gRPC clears the deadlines of a connection that it has let go, perhaps after the first read has set its own.
+	defer time.AfterFunc(wirePing, func() { _ = w.conn.SetReadDeadline(time.Now().Add(wireSilence)) }).Stop()
 	address, err := w.receive(dc.MaxNameBytes)
 	if len(address) > 0 {
 		ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(AddressKey, string(address)))
