@@ -102,10 +102,10 @@ func (c *care) page(ctx context.Context, members map[dc.NodeID]Member, from file
 	err := c.r.Local(func(rd storage.Reader) error {
 		var all []data.Holding
 		if ids == nil {
-			all = data.Holdings(rd, 0, from, limit)
+			all = data.Holdings(rd, from, limit)
 		}
 		for _, id := range ids {
-			if h, ok := data.Held(rd, 0, id); ok {
+			if h, ok := data.Held(rd, id); ok {
 				all = append(all, h)
 			}
 		}
@@ -113,7 +113,7 @@ func (c *care) page(ctx context.Context, members map[dc.NodeID]Member, from file
 			x := held{Holding: h}
 			if len(h.Nodes) != file.Replicas || slices.ContainsFunc(h.Nodes, func(n dc.NodeID) bool { return !members[n].open() }) {
 				for n := range members {
-					if data.AwaitsDeletion(rd, 0, h.Block.Bytes(), n) {
+					if data.AwaitsDeletion(rd, h.Block.Bytes(), n) {
 						x.pending = append(x.pending, n)
 					}
 				}
@@ -161,7 +161,7 @@ func (c *care) markDeleted(page []held) error {
 			if len(h.bad) == 0 {
 				continue
 			}
-			if _, ok := data.Held(rd, 0, h.Block); !ok {
+			if _, ok := data.Held(rd, h.Block); !ok {
 				page[i] = held{Holding: h.Holding, deleted: true}
 			}
 		}

@@ -27,7 +27,7 @@ func (s *Service) Locate(ctx context.Context, q *dcpb.DataLocateRequest) (*dcpb.
 			if err != nil {
 				return err
 			}
-			h, _ := data.Held(rd, 0, id)
+			h, _ := data.Held(rd, id)
 			out.Places = append(out.Places, &dcpb.DataPlace{Nodes: numbers(h.Nodes)})
 		}
 		return nil

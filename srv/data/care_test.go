@@ -33,7 +33,7 @@ func holders(t *testing.T, c *datatest.Cluster, id file.BlockID) []dc.NodeID {
 	t.Helper()
 	var nodes []dc.NodeID
 	if err := c.Meta.Local(func(rd storage.Reader) error {
-		h, _ := data.Held(rd, 0, id)
+		h, _ := data.Held(rd, id)
 		nodes = h.Nodes
 		return nil
 	}); err != nil {

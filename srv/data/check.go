@@ -68,14 +68,14 @@ func (s *Service) checkRows(ctx context.Context, r replica.Replica, q *dcpb.Data
 		switch q.Part {
 		case checkInodes:
 			var next file.Ino
-			if next, n, found = data.CheckInodes(rd, 0, file.Ino(from), checkPage); next != 0 {
+			if next, n, found = data.CheckInodes(rd, file.Ino(from), checkPage); next != 0 {
 				out.Next = binary.BigEndian.AppendUint64(nil, uint64(next))
 			}
 		case checkEntries:
-			out.Next, n, found = data.CheckEntries(rd, 0, q.From, checkPage)
+			out.Next, n, found = data.CheckEntries(rd, q.From, checkPage)
 		case checkReferences:
-			parts := data.BlockCount(rd, 0)/checkBlocksAtOnce + 1
-			n, found = data.CheckReferences(rd, 0, int(from), parts)
+			parts := data.BlockCount(rd)/checkBlocksAtOnce + 1
+			n, found = data.CheckReferences(rd, int(from), parts)
 			if int(from)+1 < parts {
 				out.Next = binary.BigEndian.AppendUint64(nil, from+1)
 			}

@@ -164,9 +164,9 @@ func (s *Service) Held(ctx context.Context, q *dcpb.DataHeldRequest) (*dcpb.Data
 			if err != nil {
 				return err
 			}
-			h, ok := data.Held(rd, 0, id)
+			h, ok := data.Held(rd, id)
 			here := ok && slices.Contains(h.Nodes, node)
-			out.Ordered = append(out.Ordered, !here && data.AwaitsDeletion(rd, 0, b, node))
+			out.Ordered = append(out.Ordered, !here && data.AwaitsDeletion(rd, b, node))
 			out.Held, out.Elsewhere = append(out.Held, here), append(out.Elsewhere, ok && !here)
 		}
 		return nil

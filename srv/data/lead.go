@@ -128,8 +128,8 @@ func (s *Service) prune(ctx context.Context, r replica.Replica, t *term) (clean 
 	for began := time.Now(); time.Since(began) < sweepEvery; {
 		var next []file.Ino
 		err := r.Local(func(rd storage.Reader) error {
-			if next = data.Removals(rd, 0, t.pruned, 1); len(next) == 0 {
-				next = data.Removals(rd, 0, 0, 1)
+			if next = data.Removals(rd, t.pruned, 1); len(next) == 0 {
+				next = data.Removals(rd, 0, 1)
 			}
 			return nil
 		})
@@ -176,7 +176,7 @@ func (s *Service) purge(ctx context.Context, r replica.Replica, t *term) (clean 
 	for from := file.Ino(0); ctx.Err() == nil; {
 		var page []file.Ino
 		err := r.Local(func(rd storage.Reader) error {
-			page = data.Orphans(rd, 0, from, sweepPage)
+			page = data.Orphans(rd, from, sweepPage)
 			return nil
 		})
 		if err != nil || len(page) == 0 {
@@ -227,7 +227,7 @@ func (s *Service) collect(ctx context.Context, r replica.Replica, t *term) (clea
 		return true, nil
 	}
 	var nodes []dc.NodeID
-	if err := r.Local(func(rd storage.Reader) error { nodes = data.GarbageNodes(rd, 0); return nil }); err != nil {
+	if err := r.Local(func(rd storage.Reader) error { nodes = data.GarbageNodes(rd); return nil }); err != nil {
 		return false, err
 	}
 	clean = true
@@ -252,7 +252,7 @@ func (s *Service) collect(ctx context.Context, r replica.Replica, t *term) (clea
 func (s *Service) collectAt(ctx context.Context, r replica.Replica, n dc.NodeID, removed bool) error {
 	for ctx.Err() == nil {
 		var ids []file.BlockID
-		if err := r.Local(func(rd storage.Reader) error { ids = data.Garbage(rd, 0, n, sweepPage); return nil }); err != nil {
+		if err := r.Local(func(rd storage.Reader) error { ids = data.Garbage(rd, n, sweepPage); return nil }); err != nil {
 			return err
 		}
 		if len(ids) == 0 {

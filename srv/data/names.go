@@ -110,7 +110,7 @@ func (s *Service) ListXattr(ctx context.Context, q *dcpb.DataStatRequest) (out *
 // Space tells what the files take.
 func (s *Service) Space(ctx context.Context, q *dcpb.DataSpaceRequest) (out *dcpb.DataSpaceReply, err error) {
 	_, err = s.view(ctx, "statfs", q.Header, func(rd storage.Reader, _ *command.DataCaller, _ *look) error {
-		inodes, used := data.Usage(rd, 0)
+		inodes, used := data.Usage(rd)
 		out = &dcpb.DataSpaceReply{Used: used, Inodes: inodes}
 		return nil
 	})

@@ -31,10 +31,10 @@ func (c *checker) find(what, where, format string, args ...any) {
 }
 
 // CheckInodes checks up to limit inodes after one: their names, link counts and extents. next is the last one looked at, 0 when there is no more.
-func CheckInodes(rd storage.Reader, slot uint16, from file.Ino, limit int) (next file.Ino, n int, found []Finding) {
+func CheckInodes(rd storage.Reader, from file.Ino, limit int) (next file.Ino, n int, found []Finding) {
 	c := &checker{rd: rd}
 	var page []*command.DataInode
-	for k, v := range rd.Scan(after(key(slot, kindInode, 0), inoKeyIn(slot, kindInode, from))) {
+	for k, v := range rd.Scan(after(key(kindInode, 0), inoKey(kindInode, from, 0))) {
 		if len(page) == limit {
 			break
 		}
@@ -177,7 +177,7 @@ func (c *checker) content(in *command.DataInode) {
 		}
 		end = e.end()
 		held += e.len
-		row, ok := loadBlock(c.rd, ino.Slot(), e.block)
+		row, ok := loadBlock(c.rd, e.block)
 		switch {
 		case !ok:
 			c.find("extents", ino.String(), "the extent at %d lies in block %x, of which nothing is known", e.off, e.block)
@@ -192,8 +192,8 @@ func (c *checker) content(in *command.DataInode) {
 
 // CheckEntries checks up to limit directory entries after one: that what they name is there, of the type that they say, and knows of them. next is the last one looked at, nil when there
 // is no more.
-func CheckEntries(rd storage.Reader, slot uint16, from []byte, limit int) (next []byte, n int, found []Finding) {
-	p := key(slot, kindDentry, 0)
+func CheckEntries(rd storage.Reader, from []byte, limit int) (next []byte, n int, found []Finding) {
+	p := key(kindDentry, 0)
 	type row struct {
 		key []byte
 		d   *command.DataDentry
@@ -236,17 +236,17 @@ func checkEntry(rd storage.Reader, l link, d *command.DataDentry) []Finding {
 
 // CheckReferences checks, for one of a number of parts of all blocks, that each counts the extents that lie in it, and, in the first, that the sums over all inodes are right. It
 // reads all extents; memory is some 50 bytes for each block of the part.
-func CheckReferences(rd storage.Reader, slot uint16, part, parts int) (n int, found []Finding) {
+func CheckReferences(rd storage.Reader, part, parts int) (n int, found []Finding) {
 	c := &checker{rd: rd}
 	counted := map[file.BlockID]uint32{}
-	for _, v := range rd.Scan(prefix(key(slot, kindExtent, 0))) {
+	for _, v := range rd.Scan(prefix(key(kindExtent, 0))) {
 		var e command.DataExtent
 		decode("extent", v, &e)
 		if id, err := file.ParseBlockID(e.Block); err == nil && int(id.Seq%uint64(parts)) == part {
 			counted[id]++
 		}
 	}
-	p := key(slot, kindBlock, 0)
+	p := key(kindBlock, 0)
 	for k, v := range rd.Scan(prefix(p)) {
 		id, err := file.ParseBlockID(k[len(p):])
 		if err != nil || int(id.Seq%uint64(parts)) != part {
@@ -260,15 +260,15 @@ func CheckReferences(rd storage.Reader, slot uint16, part, parts int) (n int, fo
 		n++
 	}
 	if part == 0 {
-		c.usage(slot)
+		c.usage()
 	}
 	return n, c.found
 }
 
-func (c *checker) usage(slot uint16) {
-	u := loadUsage(c.rd, slot)
+func (c *checker) usage() {
+	u := loadUsage(c.rd)
 	var inodes, size int64
-	for _, v := range c.rd.Scan(prefix(key(slot, kindInode, 0))) {
+	for _, v := range c.rd.Scan(prefix(key(kindInode, 0))) {
 		var in command.DataInode
 		decode("inode", v, &in)
 		if inoOf(&in) != file.Root {
@@ -277,17 +277,17 @@ func (c *checker) usage(slot uint16) {
 		size += in.Allocated
 	}
 	c.mend = &command.DataRepair{Was: u, Is: &command.DataUsage{Inodes: inodes, Bytes: size}}
-	if last := lastSeq(c.rd, slot); u.Seq < last {
-		c.find("usage", fmt.Sprintf("slot %d", slot), "it would give out numbers from %d on, and %d is in use", u.Seq+1, last)
+	if last := lastSeq(c.rd); u.Seq < last {
+		c.find("usage", "the sums", "it would give out numbers from %d on, and %d is in use", u.Seq+1, last)
 	}
 	if u.Inodes != inodes || u.Bytes != size {
-		c.find("usage", fmt.Sprintf("slot %d", slot), "it counts %d files and %d bytes, there are %d and %d", u.Inodes, u.Bytes, inodes, size)
+		c.find("usage", "the sums", "it counts %d files and %d bytes, there are %d and %d", u.Inodes, u.Bytes, inodes, size)
 	}
 }
 
 // lastSeq gives the highest sequence number among a slot's inodes.
-func lastSeq(rd storage.Reader, slot uint16) uint64 {
-	span := prefix(key(slot, kindInode, 0))
+func lastSeq(rd storage.Reader) uint64 {
+	span := prefix(key(kindInode, 0))
 	span.Reverse, span.KeysOnly = true, true
 	for k := range rd.Scan(span) {
 		return uint64(inoIn(k)) & (1<<file.SeqBits - 1)

@@ -19,7 +19,7 @@ func everything(rd storage.Reader) []Finding {
 
 func allInodes(rd storage.Reader) (all []Finding) {
 	for from := file.Ino(0); ; {
-		next, _, found := CheckInodes(rd, 0, from, 3)
+		next, _, found := CheckInodes(rd, from, 3)
 		all = append(all, found...)
 		if from = next; next == 0 {
 			return all
@@ -29,7 +29,7 @@ func allInodes(rd storage.Reader) (all []Finding) {
 
 func allEntries(rd storage.Reader) (all []Finding) {
 	for from := []byte(nil); ; {
-		next, _, found := CheckEntries(rd, 0, from, 3)
+		next, _, found := CheckEntries(rd, from, 3)
 		all = append(all, found...)
 		if from = next; next == nil {
 			return all
@@ -39,7 +39,7 @@ func allEntries(rd storage.Reader) (all []Finding) {
 
 func allReferences(rd storage.Reader) (all []Finding) {
 	for part := range 3 {
-		_, found := CheckReferences(rd, 0, part, 3)
+		_, found := CheckReferences(rd, part, 3)
 		all = append(all, found...)
 	}
 	return all
@@ -118,9 +118,9 @@ func TestChecksFindWhatIsWrong(t *testing.T) {
 			{"another type", "entry", inodeKey(ino), wrong(func(in *command.DataInode) { in.Mode = file.Fifo | 0o644 })},
 			{"too few extents", "extents", inodeKey(ino), wrong(func(in *command.DataInode) { in.Extents = 0 })},
 			{"other bytes", "usage", inodeKey(ino), wrong(func(in *command.DataInode) { in.Allocated++ })},
-			{"the block's row is lost", "extents", blockKey(0, id.Bytes()), nil},
-			{"the block is too short", "extents", blockKey(0, id.Bytes()), encode(&command.DataBlock{Refs: 1, Size: 5, Nodes: []uint64{1}})},
-			{"the block counts more", "references", blockKey(0, id.Bytes()), encode(&command.DataBlock{Refs: 2, Size: 10, Nodes: []uint64{1}})},
+			{"the block's row is lost", "extents", blockKey(id.Bytes()), nil},
+			{"the block is too short", "extents", blockKey(id.Bytes()), encode(&command.DataBlock{Refs: 1, Size: 5, Nodes: []uint64{1}})},
+			{"the block counts more", "references", blockKey(id.Bytes()), encode(&command.DataBlock{Refs: 2, Size: 10, Nodes: []uint64{1}})},
 			{"the extent is lost", "references", extentKey(ino, 0), nil},
 		} {
 			found := false

@@ -32,7 +32,7 @@ func TestABlockStaysUntilTheLastFileThatSharesItIsGone(t *testing.T) {
 	held := func() (yes bool) {
 		_ = w.run.View(func(rd storage.Reader) error {
 			id, _ := file.ParseBlockID(l.Block)
-			yes = HeldAt(rd, 0, id, 2)
+			yes = HeldAt(rd, id, 2)
 			return nil
 		})
 		return yes
@@ -134,7 +134,7 @@ func TestAFileWithoutANameGoesUnlessItIsLinked(t *testing.T) {
 		if _, err := Inode(rd, file.Ino(b)); err == nil {
 			t.Error("the file without a name is still there")
 		}
-		if in, err := Inode(rd, file.Ino(a)); err != nil || in.Nlink != 1 || len(Orphans(rd, 0, 0, 10)) != 0 {
+		if in, err := Inode(rd, file.Ino(a)); err != nil || in.Nlink != 1 || len(Orphans(rd, 0, 10)) != 0 {
 			t.Errorf("%v, %v", in, err)
 		}
 		return nil

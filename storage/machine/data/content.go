@@ -158,14 +158,14 @@ func (e extent) end() int64 { return e.off + e.len }
 
 func (o *operation) setExtent(in *command.DataInode, e extent) {
 	o.tx.Set(extentKey(inoOf(in), e.off), encode(&command.DataExtent{Len: e.len, Block: e.block, BlockOff: e.blockOff}))
-	o.blocks.count(o.tx, inoOf(in).Slot(), e.block, 1)
+	o.blocks.count(o.tx, e.block, 1)
 	in.Extents++
 	o.grow(in, e.len)
 }
 
 func (o *operation) dropExtent(in *command.DataInode, e extent) {
 	o.tx.Delete(extentKey(inoOf(in), e.off))
-	o.blocks.count(o.tx, inoOf(in).Slot(), e.block, -1)
+	o.blocks.count(o.tx, e.block, -1)
 	in.Extents--
 	o.grow(in, -e.len)
 }
@@ -176,7 +176,7 @@ func (o *operation) grow(in *command.DataInode, by int64) {
 		return
 	}
 	in.Allocated += by
-	o.space(inoOf(in).Slot()).Bytes += by
+	o.space().Bytes += by
 }
 
 // punch removes what extents hold of [from, to).
@@ -301,7 +301,6 @@ type blockRows struct {
 }
 
 type blockRow struct {
-	slot   uint16
 	stored bool
 	row    *command.DataBlock
 }
@@ -316,11 +315,11 @@ func (b *blockRows) learn(ls []*command.DataLocation) {
 	}
 }
 
-func (b *blockRows) count(rd storage.Reader, slot uint16, id []byte, by int32) {
+func (b *blockRows) count(rd storage.Reader, id []byte, by int32) {
 	r, ok := b.rows[string(id)]
 	if !ok {
-		r = &blockRow{slot: slot}
-		if r.row, r.stored = loadBlock(rd, slot, id); !r.stored {
+		r = &blockRow{}
+		if r.row, r.stored = loadBlock(rd, id); !r.stored {
 			r.row = &command.DataBlock{}
 			if l := b.new[string(id)]; l != nil {
 				r.row.Size, r.row.Nodes = l.Size, l.Nodes
@@ -340,16 +339,16 @@ func (b *blockRows) write(tx storage.Tx) {
 	for _, id := range b.order {
 		r := b.rows[id]
 		if r.row.Refs > 0 {
-			tx.Set(blockKey(r.slot, []byte(id)), encode(r.row))
+			tx.Set(blockKey([]byte(id)), encode(r.row))
 			continue
 		}
 		if r.stored {
-			tx.Delete(blockKey(r.slot, []byte(id)))
+			tx.Delete(blockKey([]byte(id)))
 		}
 		nodes := slices.Clone(r.row.Nodes)
 		slices.Sort(nodes)
 		for _, n := range nodes {
-			tx.Set(garbageKey(r.slot, dc.NodeID(n), []byte(id)), nil)
+			tx.Set(garbageKey(dc.NodeID(n), []byte(id)), nil)
 		}
 	}
 }

@@ -12,7 +12,7 @@
 //   - a removal is a tree that has lost its name and is pruned, a bounded number of names a command, with the rights of the one who asked for it
 //     (docs/design/0045).
 //
-// Keys start with the two bytes of the inode's slot, so that a slot is one contiguous range that can move between groups. All times are the
+// Rows of an inode are keyed by its number, which begins with its slot; blocks, garbage and sums are the whole group's. All times are the
 // caller's, carried in the command. Permissions are checked here, in the command that needs them, so that the check and the change are one.
 //
 // It does not know sessions, open files, block stores or FUSE.

@@ -27,20 +27,20 @@ const (
 
 const prefixBytes = 3
 
-func key(slot uint16, kind byte, size int) []byte {
-	k := make([]byte, 0, prefixBytes+size)
-	return append(binary.BigEndian.AppendUint16(k, slot), kind)
+// key begins a key: two zeros and the kind. An inode's number begins with its slot, so a slot is one range of each kind.
+func key(kind byte, size int) []byte {
+	return append(make([]byte, 0, prefixBytes+size), 0, 0, kind)
 }
 
 func inoKey(kind byte, ino file.Ino, size int) []byte {
-	return binary.BigEndian.AppendUint64(key(ino.Slot(), kind, 8+size), uint64(ino))
+	return binary.BigEndian.AppendUint64(key(kind, 8+size), uint64(ino))
 }
 
 func inodeKey(ino file.Ino) []byte   { return inoKey(kindInode, ino, 0) }
 func orphanKey(ino file.Ino) []byte  { return inoKey(kindOrphan, ino, 0) }
 func removalKey(ino file.Ino) []byte { return inoKey(kindRemoval, ino, 0) }
-func epochKey() []byte               { return key(0, kindEpoch, 0) }
-func usageKey(slot uint16) []byte    { return key(slot, kindUsage, 0) }
+func epochKey() []byte               { return key(kindEpoch, 0) }
+func usageKey() []byte    { return key(kindUsage, 0) }
 
 func dentryKey(dir file.Ino, name []byte) []byte {
 	return append(inoKey(kindDentry, dir, len(name)), name...)
@@ -61,12 +61,12 @@ func extentKey(ino file.Ino, off int64) []byte {
 
 func extentOffset(k []byte) int64 { return int64(binary.BigEndian.Uint64(k[prefixBytes+8:])) }
 
-func blockKey(slot uint16, id []byte) []byte {
-	return append(key(slot, kindBlock, len(id)), id...)
+func blockKey(id []byte) []byte {
+	return append(key(kindBlock, len(id)), id...)
 }
 
-func garbageKey(slot uint16, node dc.NodeID, id []byte) []byte {
-	k := binary.BigEndian.AppendUint64(key(slot, kindGarbage, 8+len(id)), uint64(node))
+func garbageKey(node dc.NodeID, id []byte) []byte {
+	k := binary.BigEndian.AppendUint64(key(kindGarbage, 8+len(id)), uint64(node))
 	return append(k, id...)
 }
 

@@ -31,7 +31,7 @@ func (o *operation) lockSession(c *command.DataLockSession) (*command.DataResult
 // LockSessions gives the registered sessions, in the order of their numbers, and the nodes whose mounts they are of.
 func LockSessions(rd storage.Reader) []*command.DataLockSession {
 	var all []*command.DataLockSession
-	for _, raw := range rd.Scan(prefix(key(0, kindSession, 0))) {
+	for _, raw := range rd.Scan(prefix(key(kindSession, 0))) {
 		s := &command.DataLockSession{}
 		decode("lock session", raw, s)
 		all = append(all, s)
@@ -51,5 +51,5 @@ func LockSession(rd storage.Reader, session uint64) (*command.DataLockSession, b
 }
 
 func sessionKey(session uint64) []byte {
-	return binary.BigEndian.AppendUint64(key(0, kindSession, 8), session)
+	return binary.BigEndian.AppendUint64(key(kindSession, 8), session)
 }

@@ -131,10 +131,10 @@ func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
 	panic(fmt.Sprintf("data: unknown command %T", c.Op))
 }
 
-// space gives the slot's usage, to be changed in place.
-func (o *operation) space(slot uint16) *command.DataUsage {
+// space gives the group's usage, to be changed in place.
+func (o *operation) space() *command.DataUsage {
 	if o.usage == nil {
-		o.usage = loadUsage(o.tx, slot)
+		o.usage = loadUsage(o.tx)
 		o.before = command.DataUsage{Inodes: o.usage.Inodes, Bytes: o.usage.Bytes, Seq: o.usage.Seq}
 	}
 	return o.usage
@@ -143,7 +143,7 @@ func (o *operation) space(slot uint16) *command.DataUsage {
 func (o *operation) finish() {
 	o.blocks.write(o.tx)
 	if u := o.usage; u != nil && (u.Inodes != o.before.Inodes || u.Bytes != o.before.Bytes || u.Seq != o.before.Seq) {
-		o.tx.Set(usageKey(0), encode(u))
+		o.tx.Set(usageKey(), encode(u))
 	}
 }
 

@@ -2,7 +2,6 @@ package data
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
@@ -329,7 +328,7 @@ func (w *world) truncate(t *rapid.T) {
 func (w *world) purge(t *rapid.T) {
 	var inos []uint64
 	_ = w.run.View(func(rd storage.Reader) error {
-		for _, i := range Orphans(rd, 0, 0, 100) {
+		for _, i := range Orphans(rd, 0, 100) {
 			inos = append(inos, uint64(i))
 		}
 		return nil
@@ -364,7 +363,7 @@ func (w *world) check(t *rapid.T) {
 			w.checkDir(t, rd, dir, names)
 		}
 		w.checkBlocks(t, rd, refs)
-		if _, got := Usage(rd, 0); got != held {
+		if _, got := Usage(rd); got != held {
 			t.Fatalf("usage says %d bytes, the files hold %d", got, held)
 		}
 		return nil
@@ -436,7 +435,7 @@ func (w *world) checkDir(t *rapid.T, rd storage.Reader, dir file.Ino, names map[
 }
 
 func (w *world) checkBlocks(t *rapid.T, rd storage.Reader, refs map[file.BlockID]int) {
-	p := key(0, kindBlock, 0)
+	p := key(kindBlock, 0)
 	for k, v := range rd.Scan(prefix(p)) {
 		id, _ := file.ParseBlockID(k[len(p):])
 		var row command.DataBlock
@@ -449,9 +448,9 @@ func (w *world) checkBlocks(t *rapid.T, rd storage.Reader, refs map[file.BlockID
 	if len(refs) > 0 {
 		t.Fatalf("blocks without a row: %v", refs)
 	}
-	for _, n := range GarbageNodes(rd, 0) {
-		for _, id := range Garbage(rd, 0, n, 1<<20) {
-			if HeldAt(rd, 0, id, n) {
+	for _, n := range GarbageNodes(rd) {
+		for _, id := range Garbage(rd, n, 1<<20) {
+			if HeldAt(rd, id, n) {
 				t.Fatalf("block %s is garbage and in use", id)
 			}
 		}
@@ -510,7 +509,7 @@ func TestRetriedCommitOfTheSameBlocksKeepsThem(t *testing.T) {
 		}
 	}
 	_ = w.run.View(func(rd storage.Reader) error {
-		if id, _ := file.ParseBlockID(l.Block); !HeldAt(rd, 0, id, 2) || len(GarbageNodes(rd, 0)) != 0 {
+		if id, _ := file.ParseBlockID(l.Block); !HeldAt(rd, id, 2) || len(GarbageNodes(rd)) != 0 {
 			t.Fatalf("the block became garbage:\n%s", w.run.Dump())
 		}
 		return nil
@@ -574,8 +573,8 @@ func TestPermissions(t *testing.T) {
 func TestKeysOfADirectoryAreItsOwn(t *testing.T) {
 	for _, ino := range []file.Ino{2, 0xff, 0x1ff, 1<<52 | 7, 0xfff<<52 | 1<<52 - 1} {
 		k := dentryKey(ino, []byte("n"))
-		if got := binary.BigEndian.Uint16(k); got != ino.Slot() || inoIn(k) != ino {
-			t.Errorf("%v: slot %d, inode %v", ino, got, inoIn(k))
+		if got, ok := ownerOf(k); !ok || got != ino {
+			t.Errorf("%v: the key is of %v", ino, got)
 		}
 		if end := afterPrefix(inoKey(kindDentry, ino, 0)); bytes.Compare(k, end) >= 0 || bytes.Compare(dentryKey(ino+1, nil), end) < 0 {
 			t.Errorf("%v: %s", ino, fmt.Sprintf("range ends at %x", end))

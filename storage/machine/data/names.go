@@ -51,11 +51,11 @@ func (o *operation) makeFile(c *command.DataMake) (*command.DataResult, error) {
 
 // newInode makes the inode of a file in dir, which has a name yet to be entered.
 func (o *operation) newInode(dir *command.DataInode, c *command.DataMake) *command.DataInode {
-	u := o.space(dirSlot(dir))
+	u := o.space()
 	u.Seq++
 	u.Inodes++
 	in := &command.DataInode{
-		Ino: uint64(dirSlot(dir))<<file.SeqBits | u.Seq, Mode: c.Mode & (file.TypeMask | modePerm), Nlink: 1,
+		Ino: uint64(inoOf(dir).Slot())<<file.SeqBits | u.Seq, Mode: c.Mode & (file.TypeMask | modePerm), Nlink: 1,
 		Uid: o.who.GetUid(), Gid: o.who.GetGid(), Rdev: c.Rdev, Target: c.Target, Size: int64(len(c.Target)),
 		Atime: o.now, Mtime: o.now, Ctime: o.now, Btime: o.now, Parent: dir.Ino, Name: c.Name, Version: 1,
 	}
@@ -107,8 +107,6 @@ func (o *operation) mayMake(op string, dir *command.DataInode, c *command.DataMa
 	}
 	return nil
 }
-
-func dirSlot(dir *command.DataInode) uint16 { return inoOf(dir).Slot() }
 
 // enter writes the directory entry.
 func (o *operation) enter(dir *command.DataInode, name []byte, in *command.DataInode) {

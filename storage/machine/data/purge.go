@@ -59,26 +59,26 @@ func (o *operation) purgeOne(in *command.DataInode, left *int) bool {
 	o.tx.Delete(inodeKey(ino))
 	o.touched = append(o.touched, ino)
 	o.tx.Delete(orphanKey(ino))
-	o.space(ino.Slot()).Inodes--
+	o.space().Inodes--
 	*left--
 	return true
 }
 
 func (o *operation) forget(c *command.DataForget) (*command.DataResult, error) {
 	for _, g := range c.Blocks {
-		o.tx.Delete(garbageKey(0, dc.NodeID(g.Node), g.Block))
+		o.tx.Delete(garbageKey(dc.NodeID(g.Node), g.Block))
 	}
 	return &command.DataResult{}, nil
 }
 
 // Orphans lists up to limit inodes without names, after an inode.
-func Orphans(rd storage.Reader, slot uint16, from file.Ino, limit int) []file.Ino {
-	return inosOf(rd, slot, kindOrphan, from, limit)
+func Orphans(rd storage.Reader, from file.Ino, limit int) []file.Ino {
+	return inosOf(rd, kindOrphan, from, limit)
 }
 
 // inosOf lists up to limit inodes that have a row of a kind, after an inode.
-func inosOf(rd storage.Reader, slot uint16, kind byte, from file.Ino, limit int) []file.Ino {
-	span := after(key(slot, kind, 0), inoKeyIn(slot, kind, from))
+func inosOf(rd storage.Reader, kind byte, from file.Ino, limit int) []file.Ino {
+	span := after(key(kind, 0), inoKey(kind, from, 0))
 	span.KeysOnly = true
 	var all []file.Ino
 	for k := range rd.Scan(span) {
@@ -91,8 +91,8 @@ func inosOf(rd storage.Reader, slot uint16, kind byte, from file.Ino, limit int)
 }
 
 // Garbage lists up to limit blocks that node should delete.
-func Garbage(rd storage.Reader, slot uint16, node dc.NodeID, limit int) []file.BlockID {
-	p := garbageKey(slot, node, nil)
+func Garbage(rd storage.Reader, node dc.NodeID, limit int) []file.BlockID {
+	p := garbageKey(node, nil)
 	span := prefix(p)
 	span.KeysOnly = true
 	var all []file.BlockID
@@ -108,9 +108,9 @@ func Garbage(rd storage.Reader, slot uint16, node dc.NodeID, limit int) []file.B
 }
 
 // GarbageNodes lists the nodes that have blocks to delete.
-func GarbageNodes(rd storage.Reader, slot uint16) []dc.NodeID {
+func GarbageNodes(rd storage.Reader) []dc.NodeID {
 	var all []dc.NodeID
-	p := key(slot, kindGarbage, 0)
+	p := key(kindGarbage, 0)
 	for next := p; ; {
 		found := dc.NodeID(0)
 		for k := range rd.Scan(storage.Span{Start: next, End: afterPrefix(p), KeysOnly: true}) {
@@ -121,13 +121,13 @@ func GarbageNodes(rd storage.Reader, slot uint16) []dc.NodeID {
 			return all
 		}
 		all = append(all, found)
-		next = garbageKey(slot, found+1, nil)
+		next = garbageKey(found+1, nil)
 	}
 }
 
 // HeldAt tells whether the block is referenced and node is among those that should hold it.
-func HeldAt(rd storage.Reader, slot uint16, id file.BlockID, node dc.NodeID) bool {
-	row, ok := loadBlock(rd, slot, id.Bytes())
+func HeldAt(rd storage.Reader, id file.BlockID, node dc.NodeID) bool {
+	row, ok := loadBlock(rd, id.Bytes())
 	if !ok {
 		return false
 	}

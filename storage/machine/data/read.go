@@ -10,10 +10,6 @@ import (
 	"missingos/storage/command"
 )
 
-func inoKeyIn(slot uint16, kind byte, ino file.Ino) []byte {
-	return binary.BigEndian.AppendUint64(key(slot, kind, 8), uint64(ino))
-}
-
 // inoIn reads the eight bytes after the prefix of a key.
 func inoIn(k []byte) file.Ino { return file.Ino(binary.BigEndian.Uint64(k[prefixBytes:])) }
 
@@ -122,7 +118,7 @@ func Extents(rd storage.Reader, ino file.Ino, from int64, limit int) (all []file
 		}
 		ns, ok := nodes[string(e.block)]
 		if !ok {
-			if row, found := loadBlock(rd, ino.Slot(), e.block); found {
+			if row, found := loadBlock(rd, e.block); found {
 				for _, n := range row.Nodes {
 					ns = append(ns, dc.NodeID(n))
 				}
@@ -189,8 +185,8 @@ func Xattrs(rd storage.Reader, who *command.DataCaller, ino file.Ino) ([]string,
 	return names, nil
 }
 
-// Usage gives what a slot holds.
-func Usage(rd storage.Reader, slot uint16) (inodes, size int64) {
-	u := loadUsage(rd, slot)
+// Usage gives what a group holds.
+func Usage(rd storage.Reader) (inodes, size int64) {
+	u := loadUsage(rd)
 	return u.Inodes + 1, u.Bytes
 }

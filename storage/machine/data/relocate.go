@@ -24,22 +24,22 @@ func (o *operation) relocate(c *command.DataRelocate) (*command.DataResult, erro
 }
 
 func (o *operation) move(m *command.DataMove) bool {
-	row, ok := loadBlock(o.tx, 0, m.Block)
+	row, ok := loadBlock(o.tx, m.Block)
 	if !ok || len(m.Now) == 0 || !slices.Equal(row.Nodes, m.Was) {
 		return false
 	}
 	for _, n := range m.Now {
-		if !slices.Contains(m.Was, n) && AwaitsDeletion(o.tx, 0, m.Block, dc.NodeID(n)) {
+		if !slices.Contains(m.Was, n) && AwaitsDeletion(o.tx, m.Block, dc.NodeID(n)) {
 			return false
 		}
 	}
 	for _, n := range m.Was {
 		if !slices.Contains(m.Now, n) && !slices.Contains(m.Gone, n) {
-			o.tx.Set(garbageKey(0, dc.NodeID(n), m.Block), nil)
+			o.tx.Set(garbageKey(dc.NodeID(n), m.Block), nil)
 		}
 	}
 	row.Nodes = m.Now
-	o.tx.Set(blockKey(0, m.Block), encode(row))
+	o.tx.Set(blockKey(m.Block), encode(row))
 	return true
 }
 
@@ -48,17 +48,17 @@ func (o *operation) disown(m *command.DataMove) {
 	if len(m.Block) != file.BlockIDBytes {
 		return
 	}
-	row, ok := loadBlock(o.tx, 0, m.Block)
+	row, ok := loadBlock(o.tx, m.Block)
 	for _, n := range m.Now {
 		if !slices.Contains(m.Was, n) && (!ok || !slices.Contains(row.Nodes, n)) {
-			o.tx.Set(garbageKey(0, dc.NodeID(n), m.Block), nil)
+			o.tx.Set(garbageKey(dc.NodeID(n), m.Block), nil)
 		}
 	}
 }
 
 // AwaitsDeletion tells whether node has yet to delete a copy of a block that does not count any more.
-func AwaitsDeletion(rd storage.Reader, slot uint16, id []byte, node dc.NodeID) bool {
-	_, ok := rd.Get(garbageKey(slot, node, id))
+func AwaitsDeletion(rd storage.Reader, id []byte, node dc.NodeID) bool {
+	_, ok := rd.Get(garbageKey(node, id))
 	return ok
 }
 
@@ -69,11 +69,11 @@ type Holding struct {
 }
 
 // Holdings lists up to limit blocks after one, in order of their ids; the zero id is before all.
-func Holdings(rd storage.Reader, slot uint16, from file.BlockID, limit int) []Holding {
-	p := key(slot, kindBlock, 0)
+func Holdings(rd storage.Reader, from file.BlockID, limit int) []Holding {
+	p := key(kindBlock, 0)
 	span := prefix(p)
 	if !from.IsZero() {
-		span = after(p, blockKey(slot, from.Bytes()))
+		span = after(p, blockKey(from.Bytes()))
 	}
 	all := make([]Holding, 0, min(limit, 1024))
 	for k, v := range rd.Scan(span) {
@@ -92,8 +92,8 @@ func Holdings(rd storage.Reader, slot uint16, from file.BlockID, limit int) []Ho
 }
 
 // BlockCount counts the blocks that files reference.
-func BlockCount(rd storage.Reader, slot uint16) (n int) {
-	span := prefix(key(slot, kindBlock, 0))
+func BlockCount(rd storage.Reader) (n int) {
+	span := prefix(key(kindBlock, 0))
 	span.KeysOnly = true
 	for range rd.Scan(span) {
 		n++
@@ -102,8 +102,8 @@ func BlockCount(rd storage.Reader, slot uint16) (n int) {
 }
 
 // Held finds where a block should be; false if no file references it.
-func Held(rd storage.Reader, slot uint16, id file.BlockID) (Holding, bool) {
-	row, ok := loadBlock(rd, slot, id.Bytes())
+func Held(rd storage.Reader, id file.BlockID) (Holding, bool) {
+	row, ok := loadBlock(rd, id.Bytes())
 	if !ok {
 		return Holding{}, false
 	}

@@ -44,10 +44,10 @@ func (w *world) relocate(t *testing.T, until int64, m *command.DataMove) bool {
 func (w *world) state(t *testing.T, id file.BlockID) (nodes, pending []dc.NodeID) {
 	t.Helper()
 	if err := w.run.View(func(rd storage.Reader) error {
-		h, _ := Held(rd, 0, id)
+		h, _ := Held(rd, id)
 		nodes = h.Nodes
 		for n := range dc.NodeID(10) {
-			if AwaitsDeletion(rd, 0, id.Bytes(), n) {
+			if AwaitsDeletion(rd, id.Bytes(), n) {
 				pending = append(pending, n)
 			}
 		}

@@ -107,13 +107,13 @@ func TestRepairs(t *testing.T) {
 		"a wrong parent":               {func(p *patient) { p.change(p.a, func(in *command.DataInode) { in.Parent = uint64(p.b) }) }, whole},
 		"a lost back link":             {func(p *patient) { p.drop(linkKey(p.g, p.b, []byte("g2"))) }, whole},
 		"a lost directory":             {func(p *patient) { p.drop(inodeKey(p.b)) }, whole},
-		"lost sums":                    {func(p *patient) { p.drop(usageKey(0)) }, whole},
+		"lost sums":                    {func(p *patient) { p.drop(usageKey()) }, whole},
 		"a name that is not counted":   {func(p *patient) { p.name(p.c, "x", p.f, file.Regular) }, append(whole[:6:6], "c/x")},
 		"a lost file":                  {func(p *patient) { p.drop(inodeKey(p.g)) }, []string{"a", "a/b", "a/b/f", "c"}},
 		"one of two names is lost":     {func(p *patient) { p.drop(dentryKey(p.a, []byte("g"))) }, []string{"a", "a/b", "a/b/f", "a/b/g2", "c"}},
 		"an orphan that is not queued": {func(p *patient) { p.must(p.removeTree(file.Root, "c")); p.drop(orphanKey(p.c)) }, whole[:5]},
 		"the only name is lost, and the sums": {
-			func(p *patient) { p.drop(dentryKey(p.b, []byte("f"))); p.drop(usageKey(0)) },
+			func(p *patient) { p.drop(dentryKey(p.b, []byte("f"))); p.drop(usageKey()) },
 			[]string{"a", "a/b", "a/b/g2", "a/g", "c", "lost+found", "lost+found/f"},
 		},
 		"a loop": {

@@ -59,9 +59,9 @@ func inoOf(in *command.DataInode) file.Ino { return file.Ino(in.Ino) }
 func isDir(in *command.DataInode) bool     { return in.Mode&file.TypeMask == file.Dir }
 func isRegular(in *command.DataInode) bool { return in.Mode&file.TypeMask == file.Regular }
 
-func loadUsage(rd storage.Reader, slot uint16) *command.DataUsage {
+func loadUsage(rd storage.Reader) *command.DataUsage {
 	u := &command.DataUsage{Seq: uint64(file.Root)}
-	if b, ok := rd.Get(usageKey(slot)); ok {
+	if b, ok := rd.Get(usageKey()); ok {
 		decode("usage", b, u)
 	}
 	return u
@@ -77,8 +77,8 @@ func loadDentry(rd storage.Reader, dir file.Ino, name []byte) (*command.DataDent
 	return d, true
 }
 
-func loadBlock(rd storage.Reader, slot uint16, id []byte) (*command.DataBlock, bool) {
-	b, ok := rd.Get(blockKey(slot, id))
+func loadBlock(rd storage.Reader, id []byte) (*command.DataBlock, bool) {
+	b, ok := rd.Get(blockKey(id))
 	if !ok {
 		return nil, false
 	}

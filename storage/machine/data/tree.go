@@ -225,6 +225,6 @@ func (o *operation) lostAndFound() *command.DataInode {
 }
 
 // Removals lists the tops of up to limit trees that are being removed, after one.
-func Removals(rd storage.Reader, slot uint16, from file.Ino, limit int) []file.Ino {
-	return inosOf(rd, slot, kindRemoval, from, limit)
+func Removals(rd storage.Reader, from file.Ino, limit int) []file.Ino {
+	return inosOf(rd, kindRemoval, from, limit)
 }

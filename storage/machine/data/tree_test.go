@@ -74,7 +74,7 @@ func (u user) view(fn func(storage.Reader)) {
 // step prunes the first tree of the queue once, as the leader does; false if there is none.
 func (u user) step() bool {
 	var tops []file.Ino
-	u.view(func(rd storage.Reader) { tops = Removals(rd, 0, 0, 1) })
+	u.view(func(rd storage.Reader) { tops = Removals(rd, 0, 1) })
 	if len(tops) > 0 {
 		u.must(u.do(&command.DataCommand{Op: &command.DataCommand_Prune{Prune: &command.DataPrune{Top: uint64(tops[0])}}}))
 	}
@@ -130,7 +130,7 @@ func (u user) wantPaths(want ...string) {
 func (u user) live(dirsOnly bool) []file.Ino {
 	all := []file.Ino{file.Root}
 	u.view(func(rd storage.Reader) {
-		for _, ino := range inosOf(rd, 0, kindInode, file.Root, 1<<20) {
+		for _, ino := range inosOf(rd, kindInode, file.Root, 1<<20) {
 			if in, _ := loadInode(rd, ino); in.Nlink > 0 && (isDir(in) || !dirsOnly) {
 				all = append(all, ino)
 			}
@@ -330,7 +330,7 @@ func TestAPurgeThatEndsWithAFileCountsItOnce(t *testing.T) {
 		u.finish()
 		purge := &command.DataPurge{}
 		u.view(func(rd storage.Reader) {
-			for _, ino := range Orphans(rd, 0, 0, 2*rowsPerStep) {
+			for _, ino := range Orphans(rd, 0, 2*rowsPerStep) {
 				purge.Inos = append(purge.Inos, uint64(ino))
 			}
 		})
@@ -339,7 +339,7 @@ func TestAPurgeThatEndsWithAFileCountsItOnce(t *testing.T) {
 			u.must(nil, err)
 		}
 		u.view(func(rd storage.Reader) {
-			if got, _ := Usage(rd, 0); got != want {
+			if got, _ := Usage(rd); got != want {
 				t.Errorf("version %d: %d inodes are counted, want %d", version, got, want)
 			}
 		})
