@@ -297,7 +297,9 @@ func (s *Service) Locks(ctx context.Context, q *dcpb.DataLocksRequest) (*dcpb.Da
 		room := listedPathBytes
 		for _, m := range slices.Concat(out.Held, out.Waiting) {
 			if room > 0 {
-				m.Path = []byte(data.Path(rd, who, file.Ino(m.Ino)))
+				if path, from := data.Path(rd, who, file.Ino(m.Ino), ""); from == 0 { // else the caller asks the groups on the way
+					m.Path = []byte(path)
+				}
 				room -= len(m.Path)
 			}
 		}

@@ -24,15 +24,128 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type DataLeave_Step int32
+
+const (
+	DataLeave_STEP_UNSPECIFIED DataLeave_Step = 0
+	DataLeave_STEP_BEGIN       DataLeave_Step = 1 // the result has the epoch
+	DataLeave_STEP_FREEZE      DataLeave_Step = 2
+	DataLeave_STEP_RELEASE     DataLeave_Step = 3 // decides
+	DataLeave_STEP_CANCEL      DataLeave_Step = 4
+	DataLeave_STEP_END         DataLeave_Step = 5 // deletes the rows of a slot that was released; again while the result says more
+)
+
+// Enum value maps for DataLeave_Step.
+var (
+	DataLeave_Step_name = map[int32]string{
+		0: "STEP_UNSPECIFIED",
+		1: "STEP_BEGIN",
+		2: "STEP_FREEZE",
+		3: "STEP_RELEASE",
+		4: "STEP_CANCEL",
+		5: "STEP_END",
+	}
+	DataLeave_Step_value = map[string]int32{
+		"STEP_UNSPECIFIED": 0,
+		"STEP_BEGIN":       1,
+		"STEP_FREEZE":      2,
+		"STEP_RELEASE":     3,
+		"STEP_CANCEL":      4,
+		"STEP_END":         5,
+	}
+)
+
+func (x DataLeave_Step) Enum() *DataLeave_Step {
+	p := new(DataLeave_Step)
+	*p = x
+	return p
+}
+
+func (x DataLeave_Step) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DataLeave_Step) Descriptor() protoreflect.EnumDescriptor {
+	return file_data_proto_enumTypes[0].Descriptor()
+}
+
+func (DataLeave_Step) Type() protoreflect.EnumType {
+	return &file_data_proto_enumTypes[0]
+}
+
+func (x DataLeave_Step) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DataLeave_Step.Descriptor instead.
+func (DataLeave_Step) EnumDescriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{33, 0}
+}
+
+type DataArrive_Step int32
+
+const (
+	DataArrive_STEP_UNSPECIFIED DataArrive_Step = 0
+	DataArrive_STEP_ROWS        DataArrive_Step = 1
+	DataArrive_STEP_TAKE        DataArrive_Step = 2
+	DataArrive_STEP_DROP        DataArrive_Step = 3 // again while the result says more
+)
+
+// Enum value maps for DataArrive_Step.
+var (
+	DataArrive_Step_name = map[int32]string{
+		0: "STEP_UNSPECIFIED",
+		1: "STEP_ROWS",
+		2: "STEP_TAKE",
+		3: "STEP_DROP",
+	}
+	DataArrive_Step_value = map[string]int32{
+		"STEP_UNSPECIFIED": 0,
+		"STEP_ROWS":        1,
+		"STEP_TAKE":        2,
+		"STEP_DROP":        3,
+	}
+)
+
+func (x DataArrive_Step) Enum() *DataArrive_Step {
+	p := new(DataArrive_Step)
+	*p = x
+	return p
+}
+
+func (x DataArrive_Step) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DataArrive_Step) Descriptor() protoreflect.EnumDescriptor {
+	return file_data_proto_enumTypes[1].Descriptor()
+}
+
+func (DataArrive_Step) Type() protoreflect.EnumType {
+	return &file_data_proto_enumTypes[1]
+}
+
+func (x DataArrive_Step) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DataArrive_Step.Descriptor instead.
+func (DataArrive_Step) EnumDescriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{34, 0}
+}
+
 type DataCommand struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1, or 4: removal of trees, repairs, and purges that count right, or 3: locks of files, or 2: access control lists, files without names, clones, security attributes, and set-id bits of files that are not regular.
+	// 1, or 5: several groups, or 4: removal of trees, repairs, and purges that count right, or 3: locks of files, or 2: access control lists, files without names, clones, security attributes, and set-id bits of files that are not regular.
 	Version uint32 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	// Who asks; the machine checks permissions at apply.
 	Caller *DataCaller `protobuf:"bytes,2,opt,name=caller,proto3" json:"caller,omitempty"`
 	Now    int64       `protobuf:"fixed64,3,opt,name=now,proto3" json:"now,omitempty"`
 	// Which request to the leader brought the command, for its leases on files; the state does not depend on it.
 	Request uint64 `protobuf:"fixed64,4,opt,name=request,proto3" json:"request,omitempty"`
+	// Version 5: what other groups have lent for this command, and the round of this group in which they were asked.
+	Loans []*DataLoan `protobuf:"bytes,5,rep,name=loans,proto3" json:"loans,omitempty"`
+	Round uint64      `protobuf:"varint,6,opt,name=round,proto3" json:"round,omitempty"`
 	// Types that are valid to be assigned to Op:
 	//
 	//	*DataCommand_Make
@@ -52,6 +165,13 @@ type DataCommand struct {
 	//	*DataCommand_LockSession
 	//	*DataCommand_Prune
 	//	*DataCommand_Repair
+	//	*DataCommand_Spread
+	//	*DataCommand_Lend
+	//	*DataCommand_Settle
+	//	*DataCommand_Recall
+	//	*DataCommand_Settled
+	//	*DataCommand_Leave
+	//	*DataCommand_Arrive
 	Op            isDataCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -111,6 +231,20 @@ func (x *DataCommand) GetNow() int64 {
 func (x *DataCommand) GetRequest() uint64 {
 	if x != nil {
 		return x.Request
+	}
+	return 0
+}
+
+func (x *DataCommand) GetLoans() []*DataLoan {
+	if x != nil {
+		return x.Loans
+	}
+	return nil
+}
+
+func (x *DataCommand) GetRound() uint64 {
+	if x != nil {
+		return x.Round
 	}
 	return 0
 }
@@ -275,6 +409,69 @@ func (x *DataCommand) GetRepair() *DataRepair {
 	return nil
 }
 
+func (x *DataCommand) GetSpread() *DataSpread {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Spread); ok {
+			return x.Spread
+		}
+	}
+	return nil
+}
+
+func (x *DataCommand) GetLend() *DataLend {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Lend); ok {
+			return x.Lend
+		}
+	}
+	return nil
+}
+
+func (x *DataCommand) GetSettle() *DataSettle {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Settle); ok {
+			return x.Settle
+		}
+	}
+	return nil
+}
+
+func (x *DataCommand) GetRecall() *DataRecall {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Recall); ok {
+			return x.Recall
+		}
+	}
+	return nil
+}
+
+func (x *DataCommand) GetSettled() *DataSettled {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Settled); ok {
+			return x.Settled
+		}
+	}
+	return nil
+}
+
+func (x *DataCommand) GetLeave() *DataLeave {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Leave); ok {
+			return x.Leave
+		}
+	}
+	return nil
+}
+
+func (x *DataCommand) GetArrive() *DataArrive {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Arrive); ok {
+			return x.Arrive
+		}
+	}
+	return nil
+}
+
 type isDataCommand_Op interface {
 	isDataCommand_Op()
 }
@@ -347,6 +544,35 @@ type DataCommand_Repair struct {
 	Repair *DataRepair `protobuf:"bytes,61,opt,name=repair,proto3,oneof"` // version 4
 }
 
+type DataCommand_Spread struct {
+	// Version 5 from here.
+	Spread *DataSpread `protobuf:"bytes,70,opt,name=spread,proto3,oneof"`
+}
+
+type DataCommand_Lend struct {
+	Lend *DataLend `protobuf:"bytes,71,opt,name=lend,proto3,oneof"`
+}
+
+type DataCommand_Settle struct {
+	Settle *DataSettle `protobuf:"bytes,72,opt,name=settle,proto3,oneof"`
+}
+
+type DataCommand_Recall struct {
+	Recall *DataRecall `protobuf:"bytes,73,opt,name=recall,proto3,oneof"`
+}
+
+type DataCommand_Settled struct {
+	Settled *DataSettled `protobuf:"bytes,74,opt,name=settled,proto3,oneof"`
+}
+
+type DataCommand_Leave struct {
+	Leave *DataLeave `protobuf:"bytes,75,opt,name=leave,proto3,oneof"`
+}
+
+type DataCommand_Arrive struct {
+	Arrive *DataArrive `protobuf:"bytes,76,opt,name=arrive,proto3,oneof"`
+}
+
 func (*DataCommand_Make) isDataCommand_Op() {}
 
 func (*DataCommand_Link) isDataCommand_Op() {}
@@ -380,6 +606,20 @@ func (*DataCommand_LockSession) isDataCommand_Op() {}
 func (*DataCommand_Prune) isDataCommand_Op() {}
 
 func (*DataCommand_Repair) isDataCommand_Op() {}
+
+func (*DataCommand_Spread) isDataCommand_Op() {}
+
+func (*DataCommand_Lend) isDataCommand_Op() {}
+
+func (*DataCommand_Settle) isDataCommand_Op() {}
+
+func (*DataCommand_Recall) isDataCommand_Op() {}
+
+func (*DataCommand_Settled) isDataCommand_Op() {}
+
+func (*DataCommand_Leave) isDataCommand_Op() {}
+
+func (*DataCommand_Arrive) isDataCommand_Op() {}
 
 type DataCaller struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -454,6 +694,7 @@ type DataMake struct {
 	FullMode      *uint32 `protobuf:"varint,7,opt,name=full_mode,json=fullMode,proto3,oneof" json:"full_mode,omitempty"`
 	Nameless      bool    `protobuf:"varint,8,opt,name=nameless,proto3" json:"nameless,omitempty"` // O_TMPFILE: no entry; name is empty
 	Linkable      bool    `protobuf:"varint,9,opt,name=linkable,proto3" json:"linkable,omitempty"` // a nameless file that may be given a name
+	Slot          *uint32 `protobuf:"varint,10,opt,name=slot,proto3,oneof" json:"slot,omitempty"`  // version 5: of the new inode; default: its directory's
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -549,6 +790,13 @@ func (x *DataMake) GetLinkable() bool {
 		return x.Linkable
 	}
 	return false
+}
+
+func (x *DataMake) GetSlot() uint32 {
+	if x != nil && x.Slot != nil {
+		return *x.Slot
+	}
+	return 0
 }
 
 type DataLink struct {
@@ -681,8 +929,11 @@ func (x *DataUnlink) GetTree() bool {
 
 // DataPrune removes a bounded number of names from a tree that has lost its own. If the result has an inode, that is the top, which has a name again: not all could be removed.
 type DataPrune struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Top           uint64                 `protobuf:"varint,1,opt,name=top,proto3" json:"top,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Top   uint64                 `protobuf:"varint,1,opt,name=top,proto3" json:"top,omitempty"`
+	// Version 5. With part, top is a directory in a tree that another group removes: it is only emptied, and the progress is not stored.
+	Part          *DataRemoval `protobuf:"bytes,2,opt,name=part,proto3" json:"part,omitempty"`
+	Refused       *DataName    `protobuf:"bytes,3,opt,name=refused,proto3" json:"refused,omitempty"` // the last result's beyond, which could not be removed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -724,6 +975,89 @@ func (x *DataPrune) GetTop() uint64 {
 	return 0
 }
 
+func (x *DataPrune) GetPart() *DataRemoval {
+	if x != nil {
+		return x.Part
+	}
+	return nil
+}
+
+func (x *DataPrune) GetRefused() *DataName {
+	if x != nil {
+		return x.Refused
+	}
+	return nil
+}
+
+// DataName is an entry of a directory.
+type DataName struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Dir           uint64                 `protobuf:"varint,1,opt,name=dir,proto3" json:"dir,omitempty"`
+	Name          []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Ino           uint64                 `protobuf:"varint,3,opt,name=ino,proto3" json:"ino,omitempty"`
+	Type          uint32                 `protobuf:"varint,4,opt,name=type,proto3" json:"type,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataName) Reset() {
+	*x = DataName{}
+	mi := &file_data_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataName) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataName) ProtoMessage() {}
+
+func (x *DataName) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataName.ProtoReflect.Descriptor instead.
+func (*DataName) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *DataName) GetDir() uint64 {
+	if x != nil {
+		return x.Dir
+	}
+	return 0
+}
+
+func (x *DataName) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *DataName) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataName) GetType() uint32 {
+	if x != nil {
+		return x.Type
+	}
+	return 0
+}
+
 type DataRename struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Parent        uint64                 `protobuf:"varint,1,opt,name=parent,proto3" json:"parent,omitempty"`
@@ -737,7 +1071,7 @@ type DataRename struct {
 
 func (x *DataRename) Reset() {
 	*x = DataRename{}
-	mi := &file_data_proto_msgTypes[6]
+	mi := &file_data_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -749,7 +1083,7 @@ func (x *DataRename) String() string {
 func (*DataRename) ProtoMessage() {}
 
 func (x *DataRename) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[6]
+	mi := &file_data_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -762,7 +1096,7 @@ func (x *DataRename) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRename.ProtoReflect.Descriptor instead.
 func (*DataRename) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{6}
+	return file_data_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DataRename) GetParent() uint64 {
@@ -817,7 +1151,7 @@ type DataSetAttr struct {
 
 func (x *DataSetAttr) Reset() {
 	*x = DataSetAttr{}
-	mi := &file_data_proto_msgTypes[7]
+	mi := &file_data_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -829,7 +1163,7 @@ func (x *DataSetAttr) String() string {
 func (*DataSetAttr) ProtoMessage() {}
 
 func (x *DataSetAttr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[7]
+	mi := &file_data_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -842,7 +1176,7 @@ func (x *DataSetAttr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttr.ProtoReflect.Descriptor instead.
 func (*DataSetAttr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{7}
+	return file_data_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DataSetAttr) GetIno() uint64 {
@@ -919,7 +1253,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_proto_msgTypes[8]
+	mi := &file_data_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -931,7 +1265,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[8]
+	mi := &file_data_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -944,7 +1278,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{8}
+	return file_data_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -980,7 +1314,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_proto_msgTypes[9]
+	mi := &file_data_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -992,7 +1326,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[9]
+	mi := &file_data_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1005,7 +1339,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{9}
+	return file_data_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -1053,7 +1387,7 @@ type DataCommit struct {
 
 func (x *DataCommit) Reset() {
 	*x = DataCommit{}
-	mi := &file_data_proto_msgTypes[10]
+	mi := &file_data_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1065,7 +1399,7 @@ func (x *DataCommit) String() string {
 func (*DataCommit) ProtoMessage() {}
 
 func (x *DataCommit) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[10]
+	mi := &file_data_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1078,7 +1412,7 @@ func (x *DataCommit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommit.ProtoReflect.Descriptor instead.
 func (*DataCommit) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{10}
+	return file_data_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DataCommit) GetIno() uint64 {
@@ -1157,7 +1491,7 @@ type DataAppend struct {
 
 func (x *DataAppend) Reset() {
 	*x = DataAppend{}
-	mi := &file_data_proto_msgTypes[11]
+	mi := &file_data_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1169,7 +1503,7 @@ func (x *DataAppend) String() string {
 func (*DataAppend) ProtoMessage() {}
 
 func (x *DataAppend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[11]
+	mi := &file_data_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1182,7 +1516,7 @@ func (x *DataAppend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppend.ProtoReflect.Descriptor instead.
 func (*DataAppend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{11}
+	return file_data_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DataAppend) GetIno() uint64 {
@@ -1232,7 +1566,7 @@ type DataSetXattr struct {
 
 func (x *DataSetXattr) Reset() {
 	*x = DataSetXattr{}
-	mi := &file_data_proto_msgTypes[12]
+	mi := &file_data_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1244,7 +1578,7 @@ func (x *DataSetXattr) String() string {
 func (*DataSetXattr) ProtoMessage() {}
 
 func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[12]
+	mi := &file_data_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1257,7 +1591,7 @@ func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetXattr.ProtoReflect.Descriptor instead.
 func (*DataSetXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{12}
+	return file_data_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DataSetXattr) GetIno() uint64 {
@@ -1298,7 +1632,7 @@ type DataRemoveXattr struct {
 
 func (x *DataRemoveXattr) Reset() {
 	*x = DataRemoveXattr{}
-	mi := &file_data_proto_msgTypes[13]
+	mi := &file_data_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1310,7 +1644,7 @@ func (x *DataRemoveXattr) String() string {
 func (*DataRemoveXattr) ProtoMessage() {}
 
 func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[13]
+	mi := &file_data_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1323,7 +1657,7 @@ func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoveXattr.ProtoReflect.Descriptor instead.
 func (*DataRemoveXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{13}
+	return file_data_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DataRemoveXattr) GetIno() uint64 {
@@ -1350,7 +1684,7 @@ type DataPurge struct {
 
 func (x *DataPurge) Reset() {
 	*x = DataPurge{}
-	mi := &file_data_proto_msgTypes[14]
+	mi := &file_data_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1362,7 +1696,7 @@ func (x *DataPurge) String() string {
 func (*DataPurge) ProtoMessage() {}
 
 func (x *DataPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[14]
+	mi := &file_data_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1375,7 +1709,7 @@ func (x *DataPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPurge.ProtoReflect.Descriptor instead.
 func (*DataPurge) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{14}
+	return file_data_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DataPurge) GetInos() []uint64 {
@@ -1402,7 +1736,7 @@ type DataRepair struct {
 
 func (x *DataRepair) Reset() {
 	*x = DataRepair{}
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1414,7 +1748,7 @@ func (x *DataRepair) String() string {
 func (*DataRepair) ProtoMessage() {}
 
 func (x *DataRepair) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1427,7 +1761,7 @@ func (x *DataRepair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRepair.ProtoReflect.Descriptor instead.
 func (*DataRepair) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{15}
+	return file_data_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DataRepair) GetIno() uint64 {
@@ -1482,7 +1816,7 @@ type DataForget struct {
 
 func (x *DataForget) Reset() {
 	*x = DataForget{}
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1494,7 +1828,7 @@ func (x *DataForget) String() string {
 func (*DataForget) ProtoMessage() {}
 
 func (x *DataForget) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1507,7 +1841,7 @@ func (x *DataForget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataForget.ProtoReflect.Descriptor instead.
 func (*DataForget) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{16}
+	return file_data_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DataForget) GetBlocks() []*DataGarbage {
@@ -1527,7 +1861,7 @@ type DataGarbage struct {
 
 func (x *DataGarbage) Reset() {
 	*x = DataGarbage{}
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1539,7 +1873,7 @@ func (x *DataGarbage) String() string {
 func (*DataGarbage) ProtoMessage() {}
 
 func (x *DataGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1552,7 +1886,7 @@ func (x *DataGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataGarbage.ProtoReflect.Descriptor instead.
 func (*DataGarbage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{17}
+	return file_data_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DataGarbage) GetNode() uint64 {
@@ -1581,7 +1915,7 @@ type DataRelocate struct {
 
 func (x *DataRelocate) Reset() {
 	*x = DataRelocate{}
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1593,7 +1927,7 @@ func (x *DataRelocate) String() string {
 func (*DataRelocate) ProtoMessage() {}
 
 func (x *DataRelocate) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1606,7 +1940,7 @@ func (x *DataRelocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRelocate.ProtoReflect.Descriptor instead.
 func (*DataRelocate) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{18}
+	return file_data_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DataRelocate) GetMoves() []*DataMove {
@@ -1635,7 +1969,7 @@ type DataMove struct {
 
 func (x *DataMove) Reset() {
 	*x = DataMove{}
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1647,7 +1981,7 @@ func (x *DataMove) String() string {
 func (*DataMove) ProtoMessage() {}
 
 func (x *DataMove) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1660,7 +1994,7 @@ func (x *DataMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMove.ProtoReflect.Descriptor instead.
 func (*DataMove) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{19}
+	return file_data_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DataMove) GetBlock() []byte {
@@ -1706,7 +2040,7 @@ type DataClone struct {
 
 func (x *DataClone) Reset() {
 	*x = DataClone{}
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1718,7 +2052,7 @@ func (x *DataClone) String() string {
 func (*DataClone) ProtoMessage() {}
 
 func (x *DataClone) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1731,7 +2065,7 @@ func (x *DataClone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataClone.ProtoReflect.Descriptor instead.
 func (*DataClone) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{20}
+	return file_data_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DataClone) GetFrom() uint64 {
@@ -1778,7 +2112,7 @@ type DataLockEpoch struct {
 
 func (x *DataLockEpoch) Reset() {
 	*x = DataLockEpoch{}
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1790,7 +2124,7 @@ func (x *DataLockEpoch) String() string {
 func (*DataLockEpoch) ProtoMessage() {}
 
 func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1803,7 +2137,7 @@ func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockEpoch.ProtoReflect.Descriptor instead.
 func (*DataLockEpoch) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{21}
+	return file_data_proto_rawDescGZIP(), []int{22}
 }
 
 // DataLockSession registers a mount's session, or drops it.
@@ -1818,7 +2152,7 @@ type DataLockSession struct {
 
 func (x *DataLockSession) Reset() {
 	*x = DataLockSession{}
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1830,7 +2164,7 @@ func (x *DataLockSession) String() string {
 func (*DataLockSession) ProtoMessage() {}
 
 func (x *DataLockSession) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1843,7 +2177,7 @@ func (x *DataLockSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockSession.ProtoReflect.Descriptor instead.
 func (*DataLockSession) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{22}
+	return file_data_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DataLockSession) GetSession() uint64 {
@@ -1867,6 +2201,864 @@ func (x *DataLockSession) GetDrop() bool {
 	return false
 }
 
+// DataSpread tells a group which one it is, and where new directories go.
+type DataSpread struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Number        uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	Groups        uint32                 `protobuf:"varint,2,opt,name=groups,proto3" json:"groups,omitempty"` // never lowered; 0 leaves it, and dirs, as they are
+	Dirs          string                 `protobuf:"bytes,3,opt,name=dirs,proto3" json:"dirs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataSpread) Reset() {
+	*x = DataSpread{}
+	mi := &file_data_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataSpread) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataSpread) ProtoMessage() {}
+
+func (x *DataSpread) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataSpread.ProtoReflect.Descriptor instead.
+func (*DataSpread) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *DataSpread) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *DataSpread) GetGroups() uint32 {
+	if x != nil {
+		return x.Groups
+	}
+	return 0
+}
+
+func (x *DataSpread) GetDirs() string {
+	if x != nil {
+		return x.Dirs
+	}
+	return ""
+}
+
+// DataLend lends an inode to a command of another group, or with slot a new inode number. Until the loan is settled nobody reads or changes what it holds.
+type DataLend struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	Home          uint32                 `protobuf:"varint,2,opt,name=home,proto3" json:"home,omitempty"`   // the group that decides
+	Round         uint64                 `protobuf:"varint,3,opt,name=round,proto3" json:"round,omitempty"` // of that group
+	Ino           uint64                 `protobuf:"varint,4,opt,name=ino,proto3" json:"ino,omitempty"`
+	Names         [][]byte               `protobuf:"bytes,5,rep,name=names,proto3" json:"names,omitempty"`  // entries to tell of; what they name is lent too if it is free
+	Above         uint32                 `protobuf:"varint,6,opt,name=above,proto3" json:"above,omitempty"` // so many of its ancestors are lent too, as far as they are free
+	Slot          *uint32                `protobuf:"varint,7,opt,name=slot,proto3,oneof" json:"slot,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataLend) Reset() {
+	*x = DataLend{}
+	mi := &file_data_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataLend) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataLend) ProtoMessage() {}
+
+func (x *DataLend) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataLend.ProtoReflect.Descriptor instead.
+func (*DataLend) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *DataLend) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *DataLend) GetHome() uint32 {
+	if x != nil {
+		return x.Home
+	}
+	return 0
+}
+
+func (x *DataLend) GetRound() uint64 {
+	if x != nil {
+		return x.Round
+	}
+	return 0
+}
+
+func (x *DataLend) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataLend) GetNames() [][]byte {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *DataLend) GetAbove() uint32 {
+	if x != nil {
+		return x.Above
+	}
+	return 0
+}
+
+func (x *DataLend) GetSlot() uint32 {
+	if x != nil && x.Slot != nil {
+		return *x.Slot
+	}
+	return 0
+}
+
+// DataLoan is what was lent. The lender stores it without names and rows.
+type DataLoan struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	Home          uint32                 `protobuf:"varint,2,opt,name=home,proto3" json:"home,omitempty"`
+	Round         uint64                 `protobuf:"varint,3,opt,name=round,proto3" json:"round,omitempty"`
+	Inos          []uint64               `protobuf:"varint,4,rep,packed,name=inos,proto3" json:"inos,omitempty"`
+	Fresh         bool                   `protobuf:"varint,5,opt,name=fresh,proto3" json:"fresh,omitempty"` // its one inode is yet to be made
+	Names         [][]byte               `protobuf:"bytes,6,rep,name=names,proto3" json:"names,omitempty"`
+	Rows          []*DataRow             `protobuf:"bytes,7,rep,name=rows,proto3" json:"rows,omitempty"`
+	Lender        uint32                 `protobuf:"varint,8,opt,name=lender,proto3" json:"lender,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataLoan) Reset() {
+	*x = DataLoan{}
+	mi := &file_data_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataLoan) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataLoan) ProtoMessage() {}
+
+func (x *DataLoan) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataLoan.ProtoReflect.Descriptor instead.
+func (*DataLoan) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *DataLoan) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *DataLoan) GetHome() uint32 {
+	if x != nil {
+		return x.Home
+	}
+	return 0
+}
+
+func (x *DataLoan) GetRound() uint64 {
+	if x != nil {
+		return x.Round
+	}
+	return 0
+}
+
+func (x *DataLoan) GetInos() []uint64 {
+	if x != nil {
+		return x.Inos
+	}
+	return nil
+}
+
+func (x *DataLoan) GetFresh() bool {
+	if x != nil {
+		return x.Fresh
+	}
+	return false
+}
+
+func (x *DataLoan) GetNames() [][]byte {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *DataLoan) GetRows() []*DataRow {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
+func (x *DataLoan) GetLender() uint32 {
+	if x != nil {
+		return x.Lender
+	}
+	return 0
+}
+
+type DataRow struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	Deleted       bool                   `protobuf:"varint,3,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataRow) Reset() {
+	*x = DataRow{}
+	mi := &file_data_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataRow) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataRow) ProtoMessage() {}
+
+func (x *DataRow) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataRow.ProtoReflect.Descriptor instead.
+func (*DataRow) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *DataRow) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *DataRow) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *DataRow) GetDeleted() bool {
+	if x != nil {
+		return x.Deleted
+	}
+	return false
+}
+
+// DataSettle ends a loan with what the command wrote; without rows nothing has happened. The group that decided stores it until the lender has it.
+type DataSettle struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	Lender        uint32                 `protobuf:"varint,2,opt,name=lender,proto3" json:"lender,omitempty"`
+	Rows          []*DataRow             `protobuf:"bytes,3,rep,name=rows,proto3" json:"rows,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataSettle) Reset() {
+	*x = DataSettle{}
+	mi := &file_data_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataSettle) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataSettle) ProtoMessage() {}
+
+func (x *DataSettle) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataSettle.ProtoReflect.Descriptor instead.
+func (*DataSettle) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *DataSettle) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *DataSettle) GetLender() uint32 {
+	if x != nil {
+		return x.Lender
+	}
+	return 0
+}
+
+func (x *DataSettle) GetRows() []*DataRow {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
+// DataRecall asks the deciding group about a loan. If the result does not name it as decided, no command will ever use it.
+type DataRecall struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	Round         uint64                 `protobuf:"varint,2,opt,name=round,proto3" json:"round,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataRecall) Reset() {
+	*x = DataRecall{}
+	mi := &file_data_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataRecall) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataRecall) ProtoMessage() {}
+
+func (x *DataRecall) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataRecall.ProtoReflect.Descriptor instead.
+func (*DataRecall) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *DataRecall) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *DataRecall) GetRound() uint64 {
+	if x != nil {
+		return x.Round
+	}
+	return 0
+}
+
+// DataSettled says that lenders have what was decided.
+type DataSettled struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ids           []uint64               `protobuf:"fixed64,1,rep,packed,name=ids,proto3" json:"ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataSettled) Reset() {
+	*x = DataSettled{}
+	mi := &file_data_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataSettled) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataSettled) ProtoMessage() {}
+
+func (x *DataSettled) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataSettled.ProtoReflect.Descriptor instead.
+func (*DataSettled) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *DataSettled) GetIds() []uint64 {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
+// DataShare is what a group stores of being one of several.
+type DataShare struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Number        uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	Groups        uint32                 `protobuf:"varint,2,opt,name=groups,proto3" json:"groups,omitempty"`
+	Dirs          string                 `protobuf:"bytes,3,opt,name=dirs,proto3" json:"dirs,omitempty"`
+	Round         uint64                 `protobuf:"varint,4,opt,name=round,proto3" json:"round,omitempty"`       // commands with loans of an earlier one are refused
+	Loans         []*DataLoan            `protobuf:"bytes,5,rep,name=loans,proto3" json:"loans,omitempty"`        // that it has given
+	Places        []*DataPlace           `protobuf:"bytes,6,rep,name=places,proto3" json:"places,omitempty"`      // of slots that have left, come, or tried to; in their order
+	Leaving       *DataLeave             `protobuf:"bytes,7,opt,name=leaving,proto3" json:"leaving,omitempty"`    // the last step of the slot that is leaving
+	Released      uint64                 `protobuf:"varint,8,opt,name=released,proto3" json:"released,omitempty"` // how many slots have left
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataShare) Reset() {
+	*x = DataShare{}
+	mi := &file_data_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataShare) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataShare) ProtoMessage() {}
+
+func (x *DataShare) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataShare.ProtoReflect.Descriptor instead.
+func (*DataShare) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *DataShare) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *DataShare) GetGroups() uint32 {
+	if x != nil {
+		return x.Groups
+	}
+	return 0
+}
+
+func (x *DataShare) GetDirs() string {
+	if x != nil {
+		return x.Dirs
+	}
+	return ""
+}
+
+func (x *DataShare) GetRound() uint64 {
+	if x != nil {
+		return x.Round
+	}
+	return 0
+}
+
+func (x *DataShare) GetLoans() []*DataLoan {
+	if x != nil {
+		return x.Loans
+	}
+	return nil
+}
+
+func (x *DataShare) GetPlaces() []*DataPlace {
+	if x != nil {
+		return x.Places
+	}
+	return nil
+}
+
+func (x *DataShare) GetLeaving() *DataLeave {
+	if x != nil {
+		return x.Leaving
+	}
+	return nil
+}
+
+func (x *DataShare) GetReleased() uint64 {
+	if x != nil {
+		return x.Released
+	}
+	return 0
+}
+
+// DataPlace says which group has a slot. Of two, that of the greater epoch is right.
+type DataPlace struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Slot          uint32                 `protobuf:"varint,1,opt,name=slot,proto3" json:"slot,omitempty"`
+	Group         uint32                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
+	Epoch         uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataPlace) Reset() {
+	*x = DataPlace{}
+	mi := &file_data_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataPlace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataPlace) ProtoMessage() {}
+
+func (x *DataPlace) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
+func (*DataPlace) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *DataPlace) GetSlot() uint32 {
+	if x != nil {
+		return x.Slot
+	}
+	return 0
+}
+
+func (x *DataPlace) GetGroup() uint32 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *DataPlace) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+// DataLeave is a step of a slot's move, in the group that it leaves.
+type DataLeave struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Step          DataLeave_Step         `protobuf:"varint,1,opt,name=step,proto3,enum=dc.command.v1.DataLeave_Step" json:"step,omitempty"`
+	Slot          uint32                 `protobuf:"varint,2,opt,name=slot,proto3" json:"slot,omitempty"`
+	To            uint32                 `protobuf:"varint,3,opt,name=to,proto3" json:"to,omitempty"`
+	Epoch         uint64                 `protobuf:"varint,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataLeave) Reset() {
+	*x = DataLeave{}
+	mi := &file_data_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataLeave) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataLeave) ProtoMessage() {}
+
+func (x *DataLeave) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataLeave.ProtoReflect.Descriptor instead.
+func (*DataLeave) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *DataLeave) GetStep() DataLeave_Step {
+	if x != nil {
+		return x.Step
+	}
+	return DataLeave_STEP_UNSPECIFIED
+}
+
+func (x *DataLeave) GetSlot() uint32 {
+	if x != nil {
+		return x.Slot
+	}
+	return 0
+}
+
+func (x *DataLeave) GetTo() uint32 {
+	if x != nil {
+		return x.To
+	}
+	return 0
+}
+
+func (x *DataLeave) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+// DataArrive is a step of a slot's move, in the group that it comes to.
+type DataArrive struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Step          DataArrive_Step        `protobuf:"varint,1,opt,name=step,proto3,enum=dc.command.v1.DataArrive_Step" json:"step,omitempty"`
+	Slot          uint32                 `protobuf:"varint,2,opt,name=slot,proto3" json:"slot,omitempty"`
+	From          uint32                 `protobuf:"varint,3,opt,name=from,proto3" json:"from,omitempty"`
+	Epoch         uint64                 `protobuf:"varint,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Rows          []*DataRow             `protobuf:"bytes,5,rep,name=rows,proto3" json:"rows,omitempty"`
+	Blocks        []*DataLocation        `protobuf:"bytes,6,rep,name=blocks,proto3" json:"blocks,omitempty"` // of the extents among the rows, and others that have been relocated
+	Seq           uint64                 `protobuf:"varint,7,opt,name=seq,proto3" json:"seq,omitempty"`      // the last inode sequence that from has given out
+	Fences        []*DataFence           `protobuf:"bytes,8,rep,name=fences,proto3" json:"fences,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataArrive) Reset() {
+	*x = DataArrive{}
+	mi := &file_data_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataArrive) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataArrive) ProtoMessage() {}
+
+func (x *DataArrive) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataArrive.ProtoReflect.Descriptor instead.
+func (*DataArrive) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *DataArrive) GetStep() DataArrive_Step {
+	if x != nil {
+		return x.Step
+	}
+	return DataArrive_STEP_UNSPECIFIED
+}
+
+func (x *DataArrive) GetSlot() uint32 {
+	if x != nil {
+		return x.Slot
+	}
+	return 0
+}
+
+func (x *DataArrive) GetFrom() uint32 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *DataArrive) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *DataArrive) GetRows() []*DataRow {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
+func (x *DataArrive) GetBlocks() []*DataLocation {
+	if x != nil {
+		return x.Blocks
+	}
+	return nil
+}
+
+func (x *DataArrive) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
+func (x *DataArrive) GetFences() []*DataFence {
+	if x != nil {
+		return x.Fences
+	}
+	return nil
+}
+
+type DataFence struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Lock          string                 `protobuf:"bytes,1,opt,name=lock,proto3" json:"lock,omitempty"`
+	Token         uint64                 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataFence) Reset() {
+	*x = DataFence{}
+	mi := &file_data_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataFence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataFence) ProtoMessage() {}
+
+func (x *DataFence) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataFence.ProtoReflect.Descriptor instead.
+func (*DataFence) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *DataFence) GetLock() string {
+	if x != nil {
+		return x.Lock
+	}
+	return ""
+}
+
+func (x *DataFence) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
 // DataResult is what every command answers.
 type DataResult struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1876,15 +3068,19 @@ type DataResult struct {
 	More          bool                   `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`           // a truncate, purge or prune is not done yet: ask again
 	Gone          uint64                 `protobuf:"varint,5,opt,name=gone,proto3" json:"gone,omitempty"`           // the inode whose last name was removed, if any
 	Moved         []bool                 `protobuf:"varint,20,rep,packed,name=moved,proto3" json:"moved,omitempty"` // of a relocation: which moves took place
-	Epoch         uint64                 `protobuf:"varint,21,opt,name=epoch,proto3" json:"epoch,omitempty"`        // of locks, as of DataLockEpoch
+	Epoch         uint64                 `protobuf:"varint,21,opt,name=epoch,proto3" json:"epoch,omitempty"`        // of locks, as of DataLockEpoch; of a move
 	Mended        bool                   `protobuf:"varint,22,opt,name=mended,proto3" json:"mended,omitempty"`      // of a repair; if not, things have changed since the check
+	Loan          *DataLoan              `protobuf:"bytes,23,opt,name=loan,proto3" json:"loan,omitempty"`
+	Decided       []uint64               `protobuf:"fixed64,24,rep,packed,name=decided,proto3" json:"decided,omitempty"` // loans for which there is a DataSettle
+	Beyond        *DataName              `protobuf:"bytes,25,opt,name=beyond,proto3" json:"beyond,omitempty"`            // a prune stands before this entry, whose inode another group has
+	Removal       *DataRemoval           `protobuf:"bytes,26,opt,name=removal,proto3" json:"removal,omitempty"`          // with beyond, or of a part: the progress
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataResult) Reset() {
 	*x = DataResult{}
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1896,7 +3092,7 @@ func (x *DataResult) String() string {
 func (*DataResult) ProtoMessage() {}
 
 func (x *DataResult) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1909,7 +3105,7 @@ func (x *DataResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataResult.ProtoReflect.Descriptor instead.
 func (*DataResult) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{23}
+	return file_data_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DataResult) GetInode() *DataInode {
@@ -1968,6 +3164,34 @@ func (x *DataResult) GetMended() bool {
 	return false
 }
 
+func (x *DataResult) GetLoan() *DataLoan {
+	if x != nil {
+		return x.Loan
+	}
+	return nil
+}
+
+func (x *DataResult) GetDecided() []uint64 {
+	if x != nil {
+		return x.Decided
+	}
+	return nil
+}
+
+func (x *DataResult) GetBeyond() *DataName {
+	if x != nil {
+		return x.Beyond
+	}
+	return nil
+}
+
+func (x *DataResult) GetRemoval() *DataRemoval {
+	if x != nil {
+		return x.Removal
+	}
+	return nil
+}
+
 // DataInode is the stored inode.
 type DataInode struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
@@ -2003,7 +3227,7 @@ type DataInode struct {
 
 func (x *DataInode) Reset() {
 	*x = DataInode{}
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2015,7 +3239,7 @@ func (x *DataInode) String() string {
 func (*DataInode) ProtoMessage() {}
 
 func (x *DataInode) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2028,7 +3252,7 @@ func (x *DataInode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataInode.ProtoReflect.Descriptor instead.
 func (*DataInode) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{24}
+	return file_data_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DataInode) GetIno() uint64 {
@@ -2216,7 +3440,7 @@ type DataDentry struct {
 
 func (x *DataDentry) Reset() {
 	*x = DataDentry{}
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2228,7 +3452,7 @@ func (x *DataDentry) String() string {
 func (*DataDentry) ProtoMessage() {}
 
 func (x *DataDentry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2241,7 +3465,7 @@ func (x *DataDentry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDentry.ProtoReflect.Descriptor instead.
 func (*DataDentry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{25}
+	return file_data_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DataDentry) GetIno() uint64 {
@@ -2272,7 +3496,7 @@ type DataRemoval struct {
 
 func (x *DataRemoval) Reset() {
 	*x = DataRemoval{}
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2284,7 +3508,7 @@ func (x *DataRemoval) String() string {
 func (*DataRemoval) ProtoMessage() {}
 
 func (x *DataRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2297,7 +3521,7 @@ func (x *DataRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoval.ProtoReflect.Descriptor instead.
 func (*DataRemoval) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{26}
+	return file_data_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataRemoval) GetCaller() *DataCaller {
@@ -2346,7 +3570,7 @@ type DataExtent struct {
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2358,7 +3582,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2371,7 +3595,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{27}
+	return file_data_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DataExtent) GetLen() int64 {
@@ -2406,7 +3630,7 @@ type DataBlock struct {
 
 func (x *DataBlock) Reset() {
 	*x = DataBlock{}
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2418,7 +3642,7 @@ func (x *DataBlock) String() string {
 func (*DataBlock) ProtoMessage() {}
 
 func (x *DataBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2431,7 +3655,7 @@ func (x *DataBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBlock.ProtoReflect.Descriptor instead.
 func (*DataBlock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{28}
+	return file_data_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataBlock) GetRefs() uint32 {
@@ -2465,7 +3689,7 @@ type DataLocks struct {
 
 func (x *DataLocks) Reset() {
 	*x = DataLocks{}
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2477,7 +3701,7 @@ func (x *DataLocks) String() string {
 func (*DataLocks) ProtoMessage() {}
 
 func (x *DataLocks) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2490,7 +3714,7 @@ func (x *DataLocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocks.ProtoReflect.Descriptor instead.
 func (*DataLocks) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{29}
+	return file_data_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataLocks) GetEpoch() uint64 {
@@ -2504,14 +3728,14 @@ type DataUsage struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Inodes        int64                  `protobuf:"varint,1,opt,name=inodes,proto3" json:"inodes,omitempty"`
 	Bytes         int64                  `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	Seq           uint64                 `protobuf:"varint,3,opt,name=seq,proto3" json:"seq,omitempty"` // the last inode sequence given out in the slot
+	Seq           uint64                 `protobuf:"varint,3,opt,name=seq,proto3" json:"seq,omitempty"` // the last inode sequence given out in the group
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataUsage) Reset() {
 	*x = DataUsage{}
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2523,7 +3747,7 @@ func (x *DataUsage) String() string {
 func (*DataUsage) ProtoMessage() {}
 
 func (x *DataUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2536,7 +3760,7 @@ func (x *DataUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUsage.ProtoReflect.Descriptor instead.
 func (*DataUsage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{30}
+	return file_data_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DataUsage) GetInodes() int64 {
@@ -2565,12 +3789,14 @@ var File_data_proto protoreflect.FileDescriptor
 const file_data_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"data.proto\x12\rdc.command.v1\"\xb7\b\n" +
+	"data.proto\x12\rdc.command.v1\"\xe9\v\n" +
 	"\vDataCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x121\n" +
 	"\x06caller\x18\x02 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x10\n" +
 	"\x03now\x18\x03 \x01(\x10R\x03now\x12\x18\n" +
 	"\arequest\x18\x04 \x01(\x06R\arequest\x12-\n" +
+	"\x05loans\x18\x05 \x03(\v2\x17.dc.command.v1.DataLoanR\x05loans\x12\x14\n" +
+	"\x05round\x18\x06 \x01(\x04R\x05round\x12-\n" +
 	"\x04make\x18\n" +
 	" \x01(\v2\x17.dc.command.v1.DataMakeH\x00R\x04make\x12-\n" +
 	"\x04link\x18\v \x01(\v2\x17.dc.command.v1.DataLinkH\x00R\x04link\x123\n" +
@@ -2589,13 +3815,20 @@ const file_data_proto_rawDesc = "" +
 	"lock_epoch\x182 \x01(\v2\x1c.dc.command.v1.DataLockEpochH\x00R\tlockEpoch\x12C\n" +
 	"\flock_session\x183 \x01(\v2\x1e.dc.command.v1.DataLockSessionH\x00R\vlockSession\x120\n" +
 	"\x05prune\x18< \x01(\v2\x18.dc.command.v1.DataPruneH\x00R\x05prune\x123\n" +
-	"\x06repair\x18= \x01(\v2\x19.dc.command.v1.DataRepairH\x00R\x06repairB\x04\n" +
+	"\x06repair\x18= \x01(\v2\x19.dc.command.v1.DataRepairH\x00R\x06repair\x123\n" +
+	"\x06spread\x18F \x01(\v2\x19.dc.command.v1.DataSpreadH\x00R\x06spread\x12-\n" +
+	"\x04lend\x18G \x01(\v2\x17.dc.command.v1.DataLendH\x00R\x04lend\x123\n" +
+	"\x06settle\x18H \x01(\v2\x19.dc.command.v1.DataSettleH\x00R\x06settle\x123\n" +
+	"\x06recall\x18I \x01(\v2\x19.dc.command.v1.DataRecallH\x00R\x06recall\x126\n" +
+	"\asettled\x18J \x01(\v2\x1a.dc.command.v1.DataSettledH\x00R\asettled\x120\n" +
+	"\x05leave\x18K \x01(\v2\x18.dc.command.v1.DataLeaveH\x00R\x05leave\x123\n" +
+	"\x06arrive\x18L \x01(\v2\x19.dc.command.v1.DataArriveH\x00R\x06arriveB\x04\n" +
 	"\x02op\"H\n" +
 	"\n" +
 	"DataCaller\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
-	"\x06groups\x18\x03 \x03(\rR\x06groups\"\xfc\x01\n" +
+	"\x06groups\x18\x03 \x03(\rR\x06groups\"\x9e\x02\n" +
 	"\bDataMake\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\x04R\x06parent\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +
@@ -2605,9 +3838,12 @@ const file_data_proto_rawDesc = "" +
 	"\texclusive\x18\x06 \x01(\bR\texclusive\x12 \n" +
 	"\tfull_mode\x18\a \x01(\rH\x00R\bfullMode\x88\x01\x01\x12\x1a\n" +
 	"\bnameless\x18\b \x01(\bR\bnameless\x12\x1a\n" +
-	"\blinkable\x18\t \x01(\bR\blinkableB\f\n" +
+	"\blinkable\x18\t \x01(\bR\blinkable\x12\x17\n" +
+	"\x04slot\x18\n" +
+	" \x01(\rH\x01R\x04slot\x88\x01\x01B\f\n" +
 	"\n" +
-	"_full_mode\"H\n" +
+	"_full_modeB\a\n" +
+	"\x05_slot\"H\n" +
 	"\bDataLink\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x12\n" +
@@ -2617,9 +3853,16 @@ const file_data_proto_rawDesc = "" +
 	"\x06parent\x18\x01 \x01(\x04R\x06parent\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x10\n" +
 	"\x03dir\x18\x03 \x01(\bR\x03dir\x12\x12\n" +
-	"\x04tree\x18\x04 \x01(\bR\x04tree\"\x1d\n" +
+	"\x04tree\x18\x04 \x01(\bR\x04tree\"\x80\x01\n" +
 	"\tDataPrune\x12\x10\n" +
-	"\x03top\x18\x01 \x01(\x04R\x03top\"\x88\x01\n" +
+	"\x03top\x18\x01 \x01(\x04R\x03top\x12.\n" +
+	"\x04part\x18\x02 \x01(\v2\x1a.dc.command.v1.DataRemovalR\x04part\x121\n" +
+	"\arefused\x18\x03 \x01(\v2\x17.dc.command.v1.DataNameR\arefused\"V\n" +
+	"\bDataName\x12\x10\n" +
+	"\x03dir\x18\x01 \x01(\x04R\x03dir\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\fR\x04name\x12\x10\n" +
+	"\x03ino\x18\x03 \x01(\x04R\x03ino\x12\x12\n" +
+	"\x04type\x18\x04 \x01(\rR\x04type\"\x88\x01\n" +
 	"\n" +
 	"DataRename\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\x04R\x06parent\x12\x12\n" +
@@ -2716,7 +3959,89 @@ const file_data_proto_rawDesc = "" +
 	"\x0fDataLockSession\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x04R\asession\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x12\n" +
-	"\x04drop\x18\x03 \x01(\bR\x04drop\"\xda\x01\n" +
+	"\x04drop\x18\x03 \x01(\bR\x04drop\"P\n" +
+	"\n" +
+	"DataSpread\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\rR\x06number\x12\x16\n" +
+	"\x06groups\x18\x02 \x01(\rR\x06groups\x12\x12\n" +
+	"\x04dirs\x18\x03 \x01(\tR\x04dirs\"\xa4\x01\n" +
+	"\bDataLend\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
+	"\x04home\x18\x02 \x01(\rR\x04home\x12\x14\n" +
+	"\x05round\x18\x03 \x01(\x04R\x05round\x12\x10\n" +
+	"\x03ino\x18\x04 \x01(\x04R\x03ino\x12\x14\n" +
+	"\x05names\x18\x05 \x03(\fR\x05names\x12\x14\n" +
+	"\x05above\x18\x06 \x01(\rR\x05above\x12\x17\n" +
+	"\x04slot\x18\a \x01(\rH\x00R\x04slot\x88\x01\x01B\a\n" +
+	"\x05_slot\"\xc8\x01\n" +
+	"\bDataLoan\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
+	"\x04home\x18\x02 \x01(\rR\x04home\x12\x14\n" +
+	"\x05round\x18\x03 \x01(\x04R\x05round\x12\x12\n" +
+	"\x04inos\x18\x04 \x03(\x04R\x04inos\x12\x14\n" +
+	"\x05fresh\x18\x05 \x01(\bR\x05fresh\x12\x14\n" +
+	"\x05names\x18\x06 \x03(\fR\x05names\x12*\n" +
+	"\x04rows\x18\a \x03(\v2\x16.dc.command.v1.DataRowR\x04rows\x12\x16\n" +
+	"\x06lender\x18\b \x01(\rR\x06lender\"K\n" +
+	"\aDataRow\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\x12\x18\n" +
+	"\adeleted\x18\x03 \x01(\bR\adeleted\"`\n" +
+	"\n" +
+	"DataSettle\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x16\n" +
+	"\x06lender\x18\x02 \x01(\rR\x06lender\x12*\n" +
+	"\x04rows\x18\x03 \x03(\v2\x16.dc.command.v1.DataRowR\x04rows\"2\n" +
+	"\n" +
+	"DataRecall\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x14\n" +
+	"\x05round\x18\x02 \x01(\x04R\x05round\"\x1f\n" +
+	"\vDataSettled\x12\x10\n" +
+	"\x03ids\x18\x01 \x03(\x06R\x03ids\"\x96\x02\n" +
+	"\tDataShare\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\rR\x06number\x12\x16\n" +
+	"\x06groups\x18\x02 \x01(\rR\x06groups\x12\x12\n" +
+	"\x04dirs\x18\x03 \x01(\tR\x04dirs\x12\x14\n" +
+	"\x05round\x18\x04 \x01(\x04R\x05round\x12-\n" +
+	"\x05loans\x18\x05 \x03(\v2\x17.dc.command.v1.DataLoanR\x05loans\x120\n" +
+	"\x06places\x18\x06 \x03(\v2\x18.dc.command.v1.DataPlaceR\x06places\x122\n" +
+	"\aleaving\x18\a \x01(\v2\x18.dc.command.v1.DataLeaveR\aleaving\x12\x1a\n" +
+	"\breleased\x18\b \x01(\x04R\breleased\"K\n" +
+	"\tDataPlace\x12\x12\n" +
+	"\x04slot\x18\x01 \x01(\rR\x04slot\x12\x14\n" +
+	"\x05group\x18\x02 \x01(\rR\x05group\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"\xe8\x01\n" +
+	"\tDataLeave\x121\n" +
+	"\x04step\x18\x01 \x01(\x0e2\x1d.dc.command.v1.DataLeave.StepR\x04step\x12\x12\n" +
+	"\x04slot\x18\x02 \x01(\rR\x04slot\x12\x0e\n" +
+	"\x02to\x18\x03 \x01(\rR\x02to\x12\x14\n" +
+	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\"n\n" +
+	"\x04Step\x12\x14\n" +
+	"\x10STEP_UNSPECIFIED\x10\x00\x12\x0e\n" +
+	"\n" +
+	"STEP_BEGIN\x10\x01\x12\x0f\n" +
+	"\vSTEP_FREEZE\x10\x02\x12\x10\n" +
+	"\fSTEP_RELEASE\x10\x03\x12\x0f\n" +
+	"\vSTEP_CANCEL\x10\x04\x12\f\n" +
+	"\bSTEP_END\x10\x05\"\xee\x02\n" +
+	"\n" +
+	"DataArrive\x122\n" +
+	"\x04step\x18\x01 \x01(\x0e2\x1e.dc.command.v1.DataArrive.StepR\x04step\x12\x12\n" +
+	"\x04slot\x18\x02 \x01(\rR\x04slot\x12\x12\n" +
+	"\x04from\x18\x03 \x01(\rR\x04from\x12\x14\n" +
+	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\x12*\n" +
+	"\x04rows\x18\x05 \x03(\v2\x16.dc.command.v1.DataRowR\x04rows\x123\n" +
+	"\x06blocks\x18\x06 \x03(\v2\x1b.dc.command.v1.DataLocationR\x06blocks\x12\x10\n" +
+	"\x03seq\x18\a \x01(\x04R\x03seq\x120\n" +
+	"\x06fences\x18\b \x03(\v2\x18.dc.command.v1.DataFenceR\x06fences\"I\n" +
+	"\x04Step\x12\x14\n" +
+	"\x10STEP_UNSPECIFIED\x10\x00\x12\r\n" +
+	"\tSTEP_ROWS\x10\x01\x12\r\n" +
+	"\tSTEP_TAKE\x10\x02\x12\r\n" +
+	"\tSTEP_DROP\x10\x03\"5\n" +
+	"\tDataFence\x12\x12\n" +
+	"\x04lock\x18\x01 \x01(\tR\x04lock\x12\x14\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\"\x88\x03\n" +
 	"\n" +
 	"DataResult\x12.\n" +
 	"\x05inode\x18\x01 \x01(\v2\x18.dc.command.v1.DataInodeR\x05inode\x12\x18\n" +
@@ -2726,7 +4051,11 @@ const file_data_proto_rawDesc = "" +
 	"\x04gone\x18\x05 \x01(\x04R\x04gone\x12\x14\n" +
 	"\x05moved\x18\x14 \x03(\bR\x05moved\x12\x14\n" +
 	"\x05epoch\x18\x15 \x01(\x04R\x05epoch\x12\x16\n" +
-	"\x06mended\x18\x16 \x01(\bR\x06mended\"\xe0\x04\n" +
+	"\x06mended\x18\x16 \x01(\bR\x06mended\x12+\n" +
+	"\x04loan\x18\x17 \x01(\v2\x17.dc.command.v1.DataLoanR\x04loan\x12\x18\n" +
+	"\adecided\x18\x18 \x03(\x06R\adecided\x12/\n" +
+	"\x06beyond\x18\x19 \x01(\v2\x17.dc.command.v1.DataNameR\x06beyond\x124\n" +
+	"\aremoval\x18\x1a \x01(\v2\x1a.dc.command.v1.DataRemovalR\aremoval\"\xe0\x04\n" +
 	"\tDataInode\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -2797,73 +4126,112 @@ func file_data_proto_rawDescGZIP() []byte {
 	return file_data_proto_rawDescData
 }
 
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_data_proto_goTypes = []any{
-	(*DataCommand)(nil),     // 0: dc.command.v1.DataCommand
-	(*DataCaller)(nil),      // 1: dc.command.v1.DataCaller
-	(*DataMake)(nil),        // 2: dc.command.v1.DataMake
-	(*DataLink)(nil),        // 3: dc.command.v1.DataLink
-	(*DataUnlink)(nil),      // 4: dc.command.v1.DataUnlink
-	(*DataPrune)(nil),       // 5: dc.command.v1.DataPrune
-	(*DataRename)(nil),      // 6: dc.command.v1.DataRename
-	(*DataSetAttr)(nil),     // 7: dc.command.v1.DataSetAttr
-	(*DataLocation)(nil),    // 8: dc.command.v1.DataLocation
-	(*DataPiece)(nil),       // 9: dc.command.v1.DataPiece
-	(*DataCommit)(nil),      // 10: dc.command.v1.DataCommit
-	(*DataAppend)(nil),      // 11: dc.command.v1.DataAppend
-	(*DataSetXattr)(nil),    // 12: dc.command.v1.DataSetXattr
-	(*DataRemoveXattr)(nil), // 13: dc.command.v1.DataRemoveXattr
-	(*DataPurge)(nil),       // 14: dc.command.v1.DataPurge
-	(*DataRepair)(nil),      // 15: dc.command.v1.DataRepair
-	(*DataForget)(nil),      // 16: dc.command.v1.DataForget
-	(*DataGarbage)(nil),     // 17: dc.command.v1.DataGarbage
-	(*DataRelocate)(nil),    // 18: dc.command.v1.DataRelocate
-	(*DataMove)(nil),        // 19: dc.command.v1.DataMove
-	(*DataClone)(nil),       // 20: dc.command.v1.DataClone
-	(*DataLockEpoch)(nil),   // 21: dc.command.v1.DataLockEpoch
-	(*DataLockSession)(nil), // 22: dc.command.v1.DataLockSession
-	(*DataResult)(nil),      // 23: dc.command.v1.DataResult
-	(*DataInode)(nil),       // 24: dc.command.v1.DataInode
-	(*DataDentry)(nil),      // 25: dc.command.v1.DataDentry
-	(*DataRemoval)(nil),     // 26: dc.command.v1.DataRemoval
-	(*DataExtent)(nil),      // 27: dc.command.v1.DataExtent
-	(*DataBlock)(nil),       // 28: dc.command.v1.DataBlock
-	(*DataLocks)(nil),       // 29: dc.command.v1.DataLocks
-	(*DataUsage)(nil),       // 30: dc.command.v1.DataUsage
+	(DataLeave_Step)(0),     // 0: dc.command.v1.DataLeave.Step
+	(DataArrive_Step)(0),    // 1: dc.command.v1.DataArrive.Step
+	(*DataCommand)(nil),     // 2: dc.command.v1.DataCommand
+	(*DataCaller)(nil),      // 3: dc.command.v1.DataCaller
+	(*DataMake)(nil),        // 4: dc.command.v1.DataMake
+	(*DataLink)(nil),        // 5: dc.command.v1.DataLink
+	(*DataUnlink)(nil),      // 6: dc.command.v1.DataUnlink
+	(*DataPrune)(nil),       // 7: dc.command.v1.DataPrune
+	(*DataName)(nil),        // 8: dc.command.v1.DataName
+	(*DataRename)(nil),      // 9: dc.command.v1.DataRename
+	(*DataSetAttr)(nil),     // 10: dc.command.v1.DataSetAttr
+	(*DataLocation)(nil),    // 11: dc.command.v1.DataLocation
+	(*DataPiece)(nil),       // 12: dc.command.v1.DataPiece
+	(*DataCommit)(nil),      // 13: dc.command.v1.DataCommit
+	(*DataAppend)(nil),      // 14: dc.command.v1.DataAppend
+	(*DataSetXattr)(nil),    // 15: dc.command.v1.DataSetXattr
+	(*DataRemoveXattr)(nil), // 16: dc.command.v1.DataRemoveXattr
+	(*DataPurge)(nil),       // 17: dc.command.v1.DataPurge
+	(*DataRepair)(nil),      // 18: dc.command.v1.DataRepair
+	(*DataForget)(nil),      // 19: dc.command.v1.DataForget
+	(*DataGarbage)(nil),     // 20: dc.command.v1.DataGarbage
+	(*DataRelocate)(nil),    // 21: dc.command.v1.DataRelocate
+	(*DataMove)(nil),        // 22: dc.command.v1.DataMove
+	(*DataClone)(nil),       // 23: dc.command.v1.DataClone
+	(*DataLockEpoch)(nil),   // 24: dc.command.v1.DataLockEpoch
+	(*DataLockSession)(nil), // 25: dc.command.v1.DataLockSession
+	(*DataSpread)(nil),      // 26: dc.command.v1.DataSpread
+	(*DataLend)(nil),        // 27: dc.command.v1.DataLend
+	(*DataLoan)(nil),        // 28: dc.command.v1.DataLoan
+	(*DataRow)(nil),         // 29: dc.command.v1.DataRow
+	(*DataSettle)(nil),      // 30: dc.command.v1.DataSettle
+	(*DataRecall)(nil),      // 31: dc.command.v1.DataRecall
+	(*DataSettled)(nil),     // 32: dc.command.v1.DataSettled
+	(*DataShare)(nil),       // 33: dc.command.v1.DataShare
+	(*DataPlace)(nil),       // 34: dc.command.v1.DataPlace
+	(*DataLeave)(nil),       // 35: dc.command.v1.DataLeave
+	(*DataArrive)(nil),      // 36: dc.command.v1.DataArrive
+	(*DataFence)(nil),       // 37: dc.command.v1.DataFence
+	(*DataResult)(nil),      // 38: dc.command.v1.DataResult
+	(*DataInode)(nil),       // 39: dc.command.v1.DataInode
+	(*DataDentry)(nil),      // 40: dc.command.v1.DataDentry
+	(*DataRemoval)(nil),     // 41: dc.command.v1.DataRemoval
+	(*DataExtent)(nil),      // 42: dc.command.v1.DataExtent
+	(*DataBlock)(nil),       // 43: dc.command.v1.DataBlock
+	(*DataLocks)(nil),       // 44: dc.command.v1.DataLocks
+	(*DataUsage)(nil),       // 45: dc.command.v1.DataUsage
 }
 var file_data_proto_depIdxs = []int32{
-	1,  // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
-	2,  // 1: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
-	3,  // 2: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
-	4,  // 3: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
-	6,  // 4: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
-	7,  // 5: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
-	10, // 6: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
-	11, // 7: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
-	12, // 8: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
-	13, // 9: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
-	14, // 10: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
-	16, // 11: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
-	18, // 12: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
-	20, // 13: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
-	21, // 14: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
-	22, // 15: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
-	5,  // 16: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
-	15, // 17: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
-	8,  // 18: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
-	9,  // 19: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
-	8,  // 20: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	30, // 21: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
-	30, // 22: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
-	17, // 23: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
-	19, // 24: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	24, // 25: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	1,  // 26: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	27, // [27:27] is the sub-list for method output_type
-	27, // [27:27] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	3,  // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
+	28, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
+	4,  // 2: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
+	5,  // 3: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
+	6,  // 4: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
+	9,  // 5: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
+	10, // 6: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
+	13, // 7: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
+	14, // 8: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
+	15, // 9: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
+	16, // 10: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
+	17, // 11: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
+	19, // 12: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
+	21, // 13: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
+	23, // 14: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
+	24, // 15: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
+	25, // 16: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
+	7,  // 17: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
+	18, // 18: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
+	26, // 19: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
+	27, // 20: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
+	30, // 21: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
+	31, // 22: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
+	32, // 23: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
+	35, // 24: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
+	36, // 25: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
+	41, // 26: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
+	8,  // 27: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
+	11, // 28: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
+	12, // 29: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
+	11, // 30: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
+	45, // 31: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
+	45, // 32: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
+	20, // 33: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
+	22, // 34: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
+	29, // 35: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
+	29, // 36: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
+	28, // 37: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
+	34, // 38: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
+	35, // 39: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
+	0,  // 40: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
+	1,  // 41: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
+	29, // 42: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
+	11, // 43: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
+	37, // 44: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
+	39, // 45: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	28, // 46: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
+	8,  // 47: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
+	41, // 48: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
+	3,  // 49: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	50, // [50:50] is the sub-list for method output_type
+	50, // [50:50] is the sub-list for method input_type
+	50, // [50:50] is the sub-list for extension type_name
+	50, // [50:50] is the sub-list for extension extendee
+	0,  // [0:50] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -2889,21 +4257,30 @@ func file_data_proto_init() {
 		(*DataCommand_LockSession)(nil),
 		(*DataCommand_Prune)(nil),
 		(*DataCommand_Repair)(nil),
+		(*DataCommand_Spread)(nil),
+		(*DataCommand_Lend)(nil),
+		(*DataCommand_Settle)(nil),
+		(*DataCommand_Recall)(nil),
+		(*DataCommand_Settled)(nil),
+		(*DataCommand_Leave)(nil),
+		(*DataCommand_Arrive)(nil),
 	}
 	file_data_proto_msgTypes[2].OneofWrappers = []any{}
-	file_data_proto_msgTypes[7].OneofWrappers = []any{}
+	file_data_proto_msgTypes[8].OneofWrappers = []any{}
+	file_data_proto_msgTypes[25].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   31,
+			NumEnums:      2,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_data_proto_goTypes,
 		DependencyIndexes: file_data_proto_depIdxs,
+		EnumInfos:         file_data_proto_enumTypes,
 		MessageInfos:      file_data_proto_msgTypes,
 	}.Build()
 	File_data_proto = out.File

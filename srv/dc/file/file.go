@@ -26,6 +26,31 @@ const SeqBits = 52
 // Slot is the part of the namespace that i was allocated in.
 func (i Ino) Slot() uint16 { return uint16(i >> SeqBits) }
 
+// Slots is how many slots there are below 1<<63.
+const Slots = 1 << (63 - SeqBits)
+
+// MaxGroups is over how many groups the slots can be spread. The groups are data/0, data/1 and so on, and are known by these numbers.
+const MaxGroups = 64
+
+// FirstGroup is the group that has a slot until it is moved.
+func FirstGroup(slot uint16) int { return int(slot) % MaxGroups }
+
+// Which new directories get a slot of their own choice; all else is made in its directory's.
+const (
+	SpreadTop  = "top" // those of the first two levels, and those in a directory that has SpreadWide already
+	SpreadAll  = "all"
+	SpreadNone = "none"
+)
+
+// SpreadWide is how many subdirectories make a directory one whose new ones are spread.
+const SpreadWide = 512
+
+// Bounds of changes across groups.
+const (
+	MaxLoans      = 256  // that a group has given; more wait
+	MaxLentInodes = 1024 // by one loan
+)
+
 // String gives the decimal form that stat(1) shows.
 func (i Ino) String() string { return fmt.Sprintf("inode %d", uint64(i)) }
 

@@ -17,22 +17,55 @@ type Finding struct {
 	Where string
 	Text  string
 	Mend  *command.DataRepair // what puts it right; nil: nothing can. Findings in a row may share one.
+	// Unless is set if that is so only in case another group does not have its half of a name; see [Knows].
+	Unless *Half
+}
+
+// A Half is what one group has of a name whose directory and inode lie in two.
+type Half struct {
+	Name  *command.DataName
+	Entry bool // the directory's half, not the inode's
+}
+
+// Holder is the inode whose group has it.
+func (h Half) Holder() file.Ino {
+	if h.Entry {
+		return file.Ino(h.Name.Dir)
+	}
+	return file.Ino(h.Name.Ino)
+}
+
+// Knows tells whether a half is there.
+func Knows(rd storage.Reader, h Half) bool {
+	n := h.Name
+	if h.Entry {
+		d, ok := loadDentry(rd, file.Ino(n.Dir), n.Name)
+		return ok && d.Ino == n.Ino && d.Type == n.Type
+	}
+	in, ok := loadInode(rd, file.Ino(n.Ino))
+	return ok && in.Mode&file.TypeMask == n.Type && knowsName(rd, in, file.Ino(n.Dir), n.Name)
 }
 
 // A checker gathers findings.
 type checker struct {
 	rd    storage.Reader
+	share Share
 	mend  *command.DataRepair // of what is being looked at
 	found []Finding
 }
 
 func (c *checker) find(what, where, format string, args ...any) {
-	c.found = append(c.found, Finding{what, where, fmt.Sprintf(format, args...), c.mend})
+	c.found = append(c.found, Finding{What: what, Where: where, Text: fmt.Sprintf(format, args...), Mend: c.mend})
+}
+
+// doubt notes a finding that depends on another group. Nothing mends it: no command sees both halves as they are.
+func (c *checker) doubt(unless Half, where, format string, args ...any) {
+	c.found = append(c.found, Finding{What: "entry", Where: where, Text: fmt.Sprintf(format, args...), Unless: &unless})
 }
 
 // CheckInodes checks up to limit inodes after one: their names, link counts and extents. next is the last one looked at, 0 when there is no more.
 func CheckInodes(rd storage.Reader, from file.Ino, limit int) (next file.Ino, n int, found []Finding) {
-	c := &checker{rd: rd}
+	c := &checker{rd: rd, share: LoadShare(rd)}
 	var page []*command.DataInode
 	for k, v := range rd.Scan(after(key(kindInode, 0), inoKey(kindInode, from, 0))) {
 		if len(page) == limit {
@@ -43,8 +76,10 @@ func CheckInodes(rd storage.Reader, from file.Ino, limit int) (next file.Ino, n 
 		page = append(page, in)
 	}
 	for _, in := range page {
-		c.names(in)
-		c.content(in)
+		if c.share.Has(inoOf(in).Slot()) {
+			c.names(in)
+			c.content(in)
+		}
 	}
 	if len(page) == limit {
 		next = inoOf(page[limit-1])
@@ -122,7 +157,7 @@ func (c *checker) dirNames(dir *command.DataInode) {
 		return
 	}
 	c.named(dir, linkOf(dir))
-	if inLoop(c.rd, dir) {
+	if inLoop(ownRows{c.rd, c.share}, dir) {
 		c.find("entry", ino.String(), "the directory lies in itself")
 	}
 }
@@ -144,7 +179,10 @@ func (c *checker) fileNames(in *command.DataInode) {
 }
 
 func (c *checker) named(in *command.DataInode, l link) {
-	if !l.names(c.rd, in) {
+	if !c.share.Has(l.dir.Slot()) {
+		name := &command.DataName{Dir: uint64(l.dir), Name: l.name, Ino: in.Ino, Type: in.Mode & file.TypeMask}
+		c.doubt(Half{Name: name, Entry: true}, inoOf(in).String(), "%s, of another group, has no entry %q for it", l.dir, l.name)
+	} else if !l.names(c.rd, in) {
 		c.find("entry", inoOf(in).String(), "%s has no entry %q for it", l.dir, l.name)
 	}
 }
@@ -207,8 +245,11 @@ func CheckEntries(rd storage.Reader, from []byte, limit int) (next []byte, n int
 		decode("directory entry", bytes.Clone(v), d)
 		page = append(page, row{bytes.Clone(k), d})
 	}
+	share := LoadShare(rd)
 	for _, r := range page {
-		found = append(found, checkEntry(rd, link{inoIn(r.key), r.key[prefixBytes+8:]}, r.d)...)
+		if share.Has(inoIn(r.key).Slot()) {
+			found = append(found, checkEntry(rd, share, link{inoIn(r.key), r.key[prefixBytes+8:]}, r.d)...)
+		}
 	}
 	if len(page) == limit {
 		next = page[limit-1].key[prefixBytes:]
@@ -216,11 +257,14 @@ func CheckEntries(rd storage.Reader, from []byte, limit int) (next []byte, n int
 	return next, len(page), found
 }
 
-func checkEntry(rd storage.Reader, l link, d *command.DataDentry) []Finding {
+func checkEntry(rd storage.Reader, share Share, l link, d *command.DataDentry) []Finding {
 	c := &checker{rd: rd, mend: &command.DataRepair{Ino: uint64(l.dir), Name: l.name}}
 	where, ino := fmt.Sprintf("%s, %q", l.dir, l.name), file.Ino(d.Ino)
-	in, ok := loadInode(rd, ino)
+	in, ok := loadInode(ownRows{rd, share}, ino)
 	switch {
+	case !share.Has(ino.Slot()):
+		name := &command.DataName{Dir: uint64(l.dir), Name: l.name, Ino: d.Ino, Type: d.Type}
+		c.doubt(Half{Name: name}, where, "%s, of another group, is not there or does not count it among its names", ino)
 	case !ok:
 		c.find("entry", where, "it names %s, which is not there", ino)
 	case in.Mode&file.TypeMask != d.Type:
@@ -285,12 +329,27 @@ func (c *checker) usage() {
 	}
 }
 
-// lastSeq gives the highest sequence number among a slot's inodes.
-func lastSeq(rd storage.Reader) uint64 {
+// lastSeq gives the highest sequence number among the inodes.
+func lastSeq(rd storage.Reader) (last uint64) {
+	for _, ino := range lastOfSlots(rd) {
+		last = max(last, uint64(ino)&(1<<file.SeqBits-1))
+	}
+	return last
+}
+
+// lastOfSlots gives the last inode of each slot that has one, from the last slot down.
+func lastOfSlots(rd storage.Reader) (all []file.Ino) {
 	span := prefix(key(kindInode, 0))
 	span.Reverse, span.KeysOnly = true, true
-	for k := range rd.Scan(span) {
-		return uint64(inoIn(k)) & (1<<file.SeqBits - 1)
+	for n := -1; n < len(all); {
+		n = len(all)
+		for k := range rd.Scan(span) {
+			all = append(all, inoIn(k))
+			break
+		}
+		if n < len(all) {
+			span.End = slotSpan(kindInode, all[n].Slot()).Start
+		}
 	}
-	return 0
+	return all
 }

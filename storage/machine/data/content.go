@@ -298,6 +298,7 @@ type blockRows struct {
 	order []string
 	rows  map[string]*blockRow
 	new   map[string]*command.DataLocation
+	moved bool // the extents are of a slot that another group has: what loses the last is no garbage
 }
 
 type blockRow struct {
@@ -344,6 +345,9 @@ func (b *blockRows) write(tx storage.Tx) {
 		}
 		if r.stored {
 			tx.Delete(blockKey([]byte(id)))
+		}
+		if b.moved {
+			continue
 		}
 		nodes := slices.Clone(r.row.Nodes)
 		slices.Sort(nodes)

@@ -21,6 +21,8 @@ const (
 	kindOrphan  = 'P' // inode -> time it lost its last name
 	kindRemoval = 'R' // top of a tree without a name -> DataRemoval
 	kindSession = 'S' // session -> DataLockSession
+	kindDecided = 'T' // loan -> DataSettle, until its lender has it
+	kindShare   = 'M' // -> DataShare; only where there are several groups
 	kindUsage   = 'U' // -> DataUsage
 	kindXattr   = 'X' // inode, name -> value
 )
@@ -40,7 +42,27 @@ func inodeKey(ino file.Ino) []byte   { return inoKey(kindInode, ino, 0) }
 func orphanKey(ino file.Ino) []byte  { return inoKey(kindOrphan, ino, 0) }
 func removalKey(ino file.Ino) []byte { return inoKey(kindRemoval, ino, 0) }
 func epochKey() []byte               { return key(kindEpoch, 0) }
-func usageKey() []byte    { return key(kindUsage, 0) }
+func usageKey() []byte               { return key(kindUsage, 0) }
+
+func shareKey() []byte { return key(kindShare, 0) }
+
+func decidedKey(loan uint64) []byte { return binary.BigEndian.AppendUint64(key(kindDecided, 8), loan) }
+
+// inodeKinds are the kinds of rows that belong to an inode, in their order.
+var inodeKinds = []byte{kindExtent, kindDentry, kindInode, kindLink, kindOrphan, kindRemoval, kindXattr}
+
+// ownerOf gives the inode that a key, or all keys that begin so, belong to.
+func ownerOf(k []byte) (_ file.Ino, ok bool) {
+	if len(k) < prefixBytes+8 || bytes.IndexByte(inodeKinds, k[prefixBytes-1]) < 0 {
+		return 0, false
+	}
+	return inoIn(k), true
+}
+
+// slotSpan selects a slot's rows of a kind.
+func slotSpan(kind byte, slot uint16) storage.Span {
+	return storage.Span{Start: inoKey(kind, file.Ino(slot)<<file.SeqBits, 0), End: inoKey(kind, file.Ino(slot+1)<<file.SeqBits, 0)}
+}
 
 func dentryKey(dir file.Ino, name []byte) []byte {
 	return append(inoKey(kindDentry, dir, len(name)), name...)

@@ -11,18 +11,25 @@ import (
 )
 
 // Commands of [FirstVersion] keep their meaning for ever. [Version] is what commands about files are proposed in; [LockVersion] is for what keeps account of
-// locks, [TreeVersion] for the removal of trees, repairs and purges.
+// locks, [TreeVersion] for the removal of trees, repairs and purges, [SpreadVersion] for all that is between groups.
 const (
-	FirstVersion = 1
-	Version      = 2
-	LockVersion  = 3
-	TreeVersion  = 4
-	newest       = TreeVersion
+	FirstVersion  = 1
+	Version       = 2
+	LockVersion   = 3
+	TreeVersion   = 4
+	SpreadVersion = 5
+	newest        = SpreadVersion
 )
 
 // Needs is the lowest version that c means the same in.
 func Needs(c *command.DataCommand) uint32 {
+	if len(c.Loans) > 0 {
+		return SpreadVersion
+	}
 	switch op := c.Op.(type) {
+	case *command.DataCommand_Spread, *command.DataCommand_Lend, *command.DataCommand_Settle, *command.DataCommand_Recall, *command.DataCommand_Settled,
+		*command.DataCommand_Leave, *command.DataCommand_Arrive:
+		return SpreadVersion
 	case *command.DataCommand_LockEpoch, *command.DataCommand_LockSession:
 		return LockVersion
 	case *command.DataCommand_Prune, *command.DataCommand_Repair:
@@ -34,6 +41,9 @@ func Needs(c *command.DataCommand) uint32 {
 	case *command.DataCommand_Clone:
 		return 2
 	case *command.DataCommand_Make:
+		if op.Make.Slot != nil {
+			return SpreadVersion
+		}
 		if op.Make.Nameless {
 			return 2
 		}
@@ -67,12 +77,15 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	if c.Version < FirstVersion || c.Version > newest {
 		panic(fmt.Sprintf("data: command of version %d, this build knows %d", c.Version, newest))
 	}
-	o := &operation{tx: tx, version: c.Version, who: c.GetCaller(), now: c.GetNow()}
-	res, err := o.run(c)
+	o := newOperation(tx, c)
+	run := o.whole
+	if o.share.Spread() {
+		run = o.among
+	}
+	res, err := run(c)
 	if err != nil {
 		return nil, err
 	}
-	o.finish()
 	if len(o.touched) > 0 {
 		tx.Emit(Touched{c.Request, o.touched})
 	}
@@ -89,6 +102,21 @@ type operation struct {
 	before  command.DataUsage
 	blocks  blockRows
 	touched []file.Ino
+	share   Share
+	draft   *draft // tx, if the command may reach into other groups
+}
+
+func newOperation(tx storage.Tx, c *command.DataCommand) *operation {
+	return &operation{tx: tx, version: c.Version, who: c.GetCaller(), now: c.GetNow(), share: LoadShare(tx)}
+}
+
+// whole runs c and writes what was gathered.
+func (o *operation) whole(c *command.DataCommand) (*command.DataResult, error) {
+	res, err := o.run(c)
+	if err == nil {
+		o.finish()
+	}
+	return res, err
 }
 
 func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
@@ -127,6 +155,20 @@ func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
 		return o.lockEpoch()
 	case *command.DataCommand_LockSession:
 		return o.lockSession(op.LockSession)
+	case *command.DataCommand_Spread:
+		return o.spread(op.Spread)
+	case *command.DataCommand_Lend:
+		return o.lend(op.Lend)
+	case *command.DataCommand_Settle:
+		return o.settle(op.Settle)
+	case *command.DataCommand_Recall:
+		return o.recall(op.Recall)
+	case *command.DataCommand_Settled:
+		return o.settled(op.Settled)
+	case *command.DataCommand_Leave:
+		return o.leave(op.Leave)
+	case *command.DataCommand_Arrive:
+		return o.arrive(op.Arrive)
 	}
 	panic(fmt.Sprintf("data: unknown command %T", c.Op))
 }

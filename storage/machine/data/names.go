@@ -26,8 +26,11 @@ func (o *operation) makeFile(c *command.DataMake) (*command.DataResult, error) {
 		return nil, err
 	}
 	if d, ok := loadDentry(o.tx, inoOf(dir), c.Name); ok {
-		in, _ := loadInode(o.tx, file.Ino(d.Ino))
-		if c.Exclusive || c.Mode&file.TypeMask != file.Regular || in == nil {
+		var in *command.DataInode
+		if !c.Exclusive && c.Mode&file.TypeMask == file.Regular {
+			in, _ = loadInode(o.tx, file.Ino(d.Ino))
+		}
+		if in == nil {
 			return nil, dc.Errorf(dc.Exists, op, string(c.Name), "")
 		}
 		res := answer(in)
@@ -51,17 +54,31 @@ func (o *operation) makeFile(c *command.DataMake) (*command.DataResult, error) {
 
 // newInode makes the inode of a file in dir, which has a name yet to be entered.
 func (o *operation) newInode(dir *command.DataInode, c *command.DataMake) *command.DataInode {
-	u := o.space()
-	u.Seq++
-	u.Inodes++
+	slot := inoOf(dir).Slot()
+	if c.Slot != nil {
+		slot = uint16(*c.Slot % file.Slots)
+	}
+	var ino file.Ino
+	if o.share.Serves(slot) {
+		ino = o.nextIno(slot)
+		o.space().Inodes++
+	} else {
+		ino = o.draft.fresh(slot)
+	}
 	in := &command.DataInode{
-		Ino: uint64(inoOf(dir).Slot())<<file.SeqBits | u.Seq, Mode: c.Mode & (file.TypeMask | modePerm), Nlink: 1,
+		Ino: uint64(ino), Mode: c.Mode & (file.TypeMask | modePerm), Nlink: 1,
 		Uid: o.who.GetUid(), Gid: o.who.GetGid(), Rdev: c.Rdev, Target: c.Target, Size: int64(len(c.Target)),
 		Atime: o.now, Mtime: o.now, Ctime: o.now, Btime: o.now, Parent: dir.Ino, Name: c.Name, Version: 1,
 	}
 	inheritACL(in, dir, c)
 	inherit(in, dir, o.who, o.version)
 	return in
+}
+
+func (o *operation) nextIno(slot uint16) file.Ino {
+	u := o.space()
+	u.Seq++
+	return file.Ino(uint64(slot)<<file.SeqBits | u.Seq)
 }
 
 // makeNameless makes a regular file that no directory has an entry of (O_TMPFILE): an orphan, which goes when nobody has it open.

@@ -14,6 +14,9 @@ func (o *operation) purge(c *command.DataPurge) (*command.DataResult, error) {
 	left := rowsPerStep
 	for _, n := range c.Inos {
 		ino := file.Ino(n)
+		if !o.share.Free(ino) { // a link may be giving it a name
+			continue
+		}
 		in, ok := loadInode(o.tx, ino)
 		if !ok || in.Nlink > 0 {
 			o.tx.Delete(orphanKey(ino))
@@ -81,11 +84,14 @@ func inosOf(rd storage.Reader, kind byte, from file.Ino, limit int) []file.Ino {
 	span := after(key(kind, 0), inoKey(kind, from, 0))
 	span.KeysOnly = true
 	var all []file.Ino
+	share := LoadShare(rd)
 	for k := range rd.Scan(span) {
 		if len(all) == limit {
 			break
 		}
-		all = append(all, inoIn(k))
+		if share.Has(inoIn(k).Slot()) {
+			all = append(all, inoIn(k))
+		}
 	}
 	return all
 }

@@ -13,7 +13,7 @@ import (
 // inoIn reads the eight bytes after the prefix of a key.
 func inoIn(k []byte) file.Ino { return file.Ino(binary.BigEndian.Uint64(k[prefixBytes:])) }
 
-// Lookup finds what a name in a directory names. dc.NotFound, dc.NotDir, dc.Denied.
+// Lookup finds what a name in a directory names. dc.NotFound, dc.NotDir, dc.Denied. Of an inode that is not [Share.Free] it gives only the number.
 func Lookup(rd storage.Reader, who *command.DataCaller, dir file.Ino, name []byte) (*command.DataInode, error) {
 	const op = "lookup"
 	if len(name) > dc.MaxNameBytes {
@@ -25,6 +25,11 @@ func Lookup(rd storage.Reader, who *command.DataCaller, dir file.Ino, name []byt
 	}
 	if err := need(op, d, who, WantExec, "enter the directory"); err != nil {
 		return nil, err
+	}
+	if share := LoadShare(rd); share.Spread() {
+		if e, ok := loadDentry(rd, dir, name); ok && !share.Free(file.Ino(e.Ino)) {
+			return &command.DataInode{Ino: e.Ino}, nil
+		}
 	}
 	return named(rd, op, dir, name)
 }
@@ -66,7 +71,7 @@ func Open(rd storage.Reader, who *command.DataCaller, ino file.Ino, want uint32)
 	return in, nil
 }
 
-// An Entry is a name and what it names.
+// An Entry is a name and what it names; if that is not [Share.Free], only its number.
 type Entry struct {
 	Name  []byte
 	Inode *command.DataInode
@@ -100,8 +105,11 @@ func List(rd storage.Reader, dir file.Ino, from []byte, limit int) ([]Entry, err
 		rows = append(rows, row{bytes.Clone(k[len(p):]), file.Ino(d.Ino)})
 	}
 	entries := make([]Entry, 0, len(rows))
+	share := LoadShare(rd)
 	for _, r := range rows {
-		if in, ok := loadInode(rd, r.ino); ok {
+		if !share.Free(r.ino) {
+			entries = append(entries, Entry{r.name, &command.DataInode{Ino: uint64(r.ino)}})
+		} else if in, ok := loadInode(rd, r.ino); ok {
 			entries = append(entries, Entry{r.name, in})
 		}
 	}
@@ -188,5 +196,8 @@ func Xattrs(rd storage.Reader, who *command.DataCaller, ino file.Ino) ([]string,
 // Usage gives what a group holds.
 func Usage(rd storage.Reader) (inodes, size int64) {
 	u := loadUsage(rd)
-	return u.Inodes + 1, u.Bytes
+	if LoadShare(rd).Has(file.Root.Slot()) {
+		u.Inodes++
+	}
+	return u.Inodes, u.Bytes
 }

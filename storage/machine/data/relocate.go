@@ -13,7 +13,7 @@ import (
 // deletion would take the new one), or if it comes too late; the copies that it made are garbage then.
 func (o *operation) relocate(c *command.DataRelocate) (*command.DataResult, error) {
 	res := &command.DataResult{}
-	late := o.tx.Clock() > c.UntilMs
+	late := o.tx.Clock() > c.UntilMs || o.share.frozen() // the group that takes the slot would not hear of it
 	for _, m := range c.Moves {
 		res.Moved = append(res.Moved, !late && o.move(m))
 		if !res.Moved[len(res.Moved)-1] {

@@ -130,6 +130,10 @@ func (o *operation) mayLeave(op string, in, from, to *command.DataInode) error {
 		if at.Ino == in.Ino {
 			return dc.Errorf(dc.Invalid, op, inoOf(in).String(), "a directory cannot move into itself")
 		}
+		// What is known to lie above in need not be borrowed.
+		if o.share.Spread() && (at.Ino == from.Ino || at.Parent == from.Parent || file.Ino(at.Parent) == file.Root) {
+			break
+		}
 	}
 	return nil
 }

@@ -32,7 +32,7 @@ func (o *operation) repair(c *command.DataRepair) (*command.DataResult, error) {
 // mendEntry makes an inode agree with an entry that names it, or else removes the entry. The link counts of directories are left to mendInode.
 func (o *operation) mendEntry(l link) {
 	d, ok := loadDentry(o.tx, l.dir, l.name)
-	if !ok || len(checkEntry(o.tx, l, d)) == 0 {
+	if !ok || len(checkEntry(o.tx, o.share, l, d)) == 0 {
 		return
 	}
 	dir, hasDir := o.revived(l.dir)

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/storage"
@@ -17,7 +19,7 @@ const noParent = 0
 // mayEmpty refuses at once what the steps would be refused later, as far as left names reach. It is a courtesy: no command can look at a tree of any size.
 // The error has only the name that is refused, which for dir is name: it is stored with the answer, and a path may be of any length.
 func (o *operation) mayEmpty(name []byte, dir *command.DataInode, left *int) error {
-	if o.who.GetUid() == 0 || !isDir(dir) || *left == 0 {
+	if o.who.GetUid() == 0 || !isDir(dir) || *left == 0 || !o.share.Has(inoOf(dir).Slot()) {
 		return nil
 	}
 	entries, err := List(o.tx, inoOf(dir), nil, *left)
@@ -29,6 +31,9 @@ func (o *operation) mayEmpty(name []byte, dir *command.DataInode, left *int) err
 		return dc.Wrap(err, "", string(name))
 	}
 	for _, e := range entries {
+		if e.Inode.Mode == 0 { // of another group
+			continue
+		}
 		if err := mayRemove("", dir, e.Inode, o.who); err != nil {
 			return dc.Wrap(err, "", string(e.Name))
 		}
@@ -54,27 +59,52 @@ type pruner struct {
 	row *command.DataRemoval
 	top file.Ino
 	dir *command.DataInode // where it is
+
+	part    bool              // top has a name in a tree that another group removes, and is only to be emptied
+	refused *command.DataName // an entry that leads to another group and has to stay
 }
 
 // prune takes the next file.PruneNames steps of a removal.
 func (o *operation) prune(c *command.DataPrune) (*command.DataResult, error) {
-	p := &pruner{operation: o, top: file.Ino(c.Top), row: &command.DataRemoval{}}
+	p := &pruner{operation: o, top: file.Ino(c.Top), row: &command.DataRemoval{}, part: c.Part != nil, refused: c.Refused}
+	if p.part {
+		return p.emptyPart(c.Part), nil
+	}
 	b, ok := o.tx.Get(removalKey(p.top))
 	if !ok {
 		return &command.DataResult{}, nil
 	}
 	decode("removal", b, p.row)
 	o.who = p.row.Caller
-	res := p.walk()
+	res := p.step()
 	if res.More {
-		p.row.At = p.dir.Ino
 		o.tx.Set(removalKey(p.top), encode(p.row))
 	} else {
 		o.tx.Delete(removalKey(p.top))
 	}
-	slices.Sort(o.touched)
-	o.touched = slices.Compact(o.touched) // a directory was stored for each of its names
 	return res, nil
+}
+
+// emptyPart goes on from where the caller says, unless the directory has left the place where it was met.
+func (p *pruner) emptyPart(from *command.DataRemoval) *command.DataResult {
+	if top, err := liveDir(p.tx, "", p.top); err != nil || top.Parent != from.Parent {
+		return &command.DataResult{}
+	}
+	p.row, p.who = proto.CloneOf(from), from.Caller
+	return p.step()
+}
+
+func (p *pruner) step() *command.DataResult {
+	res := p.walk()
+	if res.More {
+		p.row.At = p.dir.Ino
+	}
+	if res.More && p.part || res.Beyond != nil {
+		res.Removal = p.row
+	}
+	slices.Sort(p.touched)
+	p.touched = slices.Compact(p.touched) // a directory was stored for each of its names
+	return res
 }
 
 func (p *pruner) walk() *command.DataResult {
@@ -82,12 +112,18 @@ func (p *pruner) walk() *command.DataResult {
 		return &command.DataResult{}
 	}
 	for range file.PruneNames {
-		name, ino, ok := p.next()
+		e := p.next()
 		switch {
-		case ok:
-			p.visit(name, ino)
+		case e != nil && p.share.Has(file.Ino(e.Ino).Slot()):
+			p.visit(e.Name, file.Ino(e.Ino))
+		case e != nil && proto.Equal(e, p.refused):
+			p.row.After, p.row.Refused = e.Name, true
+		case e != nil:
+			return &command.DataResult{More: true, Beyond: e}
 		case inoOf(p.dir) != p.top:
 			p.leave()
+		case p.part && (p.row.Refused || empty(p.tx, p.top)):
+			return &command.DataResult{}
 		case empty(p.tx, p.top):
 			p.dir.Nlink = 0
 			p.orphan(p.dir)
@@ -106,13 +142,20 @@ func (p *pruner) walk() *command.DataResult {
 // resume finds the directory where the last step ended. Those who are in the tree may have moved it out, or to where the caller cannot go: then the walk
 // begins anew. It is false if there is nothing to walk.
 func (p *pruner) resume() (ok bool) {
-	if p.dir, ok = loadInode(p.tx, file.Ino(p.row.At)); ok && p.dir.Nlink > 0 {
+	at := file.Ino(p.row.At)
+	if !p.share.Has(at.Slot()) { // its slot has moved
+		at, p.row.After = p.top, nil
+	}
+	if p.dir, ok = loadInode(p.tx, at); ok && p.dir.Nlink > 0 {
 		for up := range climb(p.tx, p.dir) {
 			if up != p.dir && !may(up, p.who, WantRead|WantExec) {
 				break
 			}
 			if inoOf(up) == p.top {
 				return true
+			}
+			if !p.share.Has(file.Ino(up.Parent).Slot()) {
+				break
 			}
 		}
 	}
@@ -122,7 +165,7 @@ func (p *pruner) resume() (ok bool) {
 }
 
 // next gives the entry after the last that was dealt with, if there is one and the caller may see it.
-func (p *pruner) next() (name []byte, _ file.Ino, ok bool) {
+func (p *pruner) next() *command.DataName {
 	all := inoKey(kindDentry, inoOf(p.dir), 0)
 	for k, v := range p.tx.Scan(after(all, dentryKey(inoOf(p.dir), p.row.After))) {
 		if !may(p.dir, p.who, WantRead|WantExec) {
@@ -131,9 +174,9 @@ func (p *pruner) next() (name []byte, _ file.Ino, ok bool) {
 		}
 		var d command.DataDentry
 		decode("directory entry", v, &d)
-		return bytes.Clone(k[len(all):]), file.Ino(d.Ino), true
+		return &command.DataName{Dir: p.dir.Ino, Name: bytes.Clone(k[len(all):]), Ino: d.Ino, Type: d.Type}
 	}
-	return nil, 0, false
+	return nil
 }
 
 // visit removes a file or enters a directory.
