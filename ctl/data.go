@@ -11,7 +11,7 @@ import (
 )
 
 func dataCommands() []*Command {
-	return []*Command{
+	return append([]*Command{
 		{
 			Noun: "data", Verb: "status", Short: "how the blocks of /dc/data are, and what is being done for them",
 			Long: "Blocks by the number of good copies left, what is queued, how fast it goes and how long it will take, and what each node's store holds. The leader of the data\n" +
@@ -21,7 +21,7 @@ func dataCommands() []*Command {
 			Run:     runDataStatus,
 		},
 		dataCheckCommand(),
-	}
+	}, dataGroupCommands()...)
 }
 
 func runDataStatus(ctx context.Context, env *Env, _ any, args []string) error {

@@ -2,10 +2,12 @@ package client
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
@@ -33,7 +35,7 @@ type DataConfig struct {
 	Clock func() time.Duration
 }
 
-// Data is the client of /dc/data: metadata on the leader of the data group, blocks on the nodes. Close waits for writes to slow replicas.
+// Data is the client of /dc/data: metadata on the leaders of the data groups, blocks on the nodes. Close waits for writes to slow replicas.
 // Methods take the principal from ctx and return *dc.Error.
 type Data struct {
 	c       *Client
@@ -42,9 +44,11 @@ type Data struct {
 	suspect suspects
 	moved   movedBlocks
 	bad     badCopies
-	cache   *fileCache
-	leases  leaseKeeper
 	locks   fileLocks
+	groups  [file.MaxGroups]dataGroup
+	places  slotPlaces
+	// leaders is for what leaders ask of each other. They do so in the middle of requests of c, whose window may be full until those are answered.
+	leaders *Client
 
 	mu     sync.Mutex
 	number uint64          // of the last open
@@ -61,9 +65,11 @@ func NewData(c *Client, cfg DataConfig) *Data {
 		cfg.Clock = bootTime
 	}
 	d := &Data{c: c, cfg: cfg, session: randomID(), open: map[file.Ino]int{}, making: map[uint64]bool{}}
-	d.leases.init(d)
+	d.leaders = New(c.cfg)
+	for i := range d.groups {
+		d.groups[i].init(d, i)
+	}
 	d.locks.d, d.locks.lost = d, map[file.Ino]bool{}
-	d.cache = newFileCache(cfg.Clock, d.leases.want)
 	d.reported.Store(true)
 	return d
 }
@@ -71,46 +77,63 @@ func NewData(c *Client, cfg DataConfig) *Data {
 // Close gives up this node's locks and leases and waits until writes that nobody waits for any more have ended; each is bounded by a few seconds.
 func (d *Data) Close() {
 	d.locks.close()
-	d.leases.close()
+	for i := range d.groups {
+		d.groups[i].leases.close()
+	}
 	d.writes.Wait()
 }
-
-// group is the group that has the slot of ino. There is one data group so far, which has them all.
-func (d *Data) group(file.Ino) (dc.GroupID, error) { return d.c.Group(dc.KindData + "/0") }
 
 // now is the time that a change carries.
 func (d *Data) now() int64 { return max(time.Now().UnixNano(), d.c.clock.Load()*1e6) }
 
+// A dataCall is one attempt of a read, a dataChange one of a mutation.
+type (
+	dataCall   func(context.Context, dcpb.DataClient, *dcpb.Header) error
+	dataChange func(context.Context, dcpb.DataClient, *dcpb.Header) (*dcpb.DataAttrReply, error)
+)
+
 // query runs a read on the leader of ino's group.
-func (d *Data) query(ctx context.Context, ino file.Ino, call func(context.Context, dcpb.DataClient, *dcpb.Header) error) error {
-	g, err := d.group(ino)
-	if err != nil {
-		return err
-	}
-	return d.c.Query(ctx, g, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-		return call(ctx, dcpb.NewDataClient(cc), h)
-	})
+func (d *Data) query(ctx context.Context, ino file.Ino, call dataCall) error {
+	return d.follow(ctx, ino.Slot(), func(ctx context.Context, g *dataGroup) error { return g.query(ctx, call) })
 }
 
-// change runs a mutation on the leader of the group of own's inodes and gives what it answers with. The caller ends own.
-func (d *Data) change(ctx context.Context, own *ownChange, call func(context.Context, dcpb.DataClient, *dcpb.Header) (*dcpb.DataAttrReply, error)) (*dcpb.DataAttrReply, error) {
-	g, err := d.group(own.inos[0])
-	if err != nil {
-		return nil, err
-	}
-	var out *dcpb.DataAttrReply
-	hold := own.hold()
-	err = d.c.Mutate(ctx, g, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-		ctx, cancel, err := whileLocked(ctx)
+// ask is query for an answer that may be kept: in that cache, by that ticket.
+func (d *Data) ask(ctx context.Context, ino file.Ino, call dataCall) (cache *fileCache, t ticket, err error) {
+	err = d.follow(ctx, ino.Slot(), func(ctx context.Context, g *dataGroup) error {
+		cache, t = g.cache, g.cache.ask(ino)
+		return g.query(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) error {
+			h.Hold = t.hold()
+			return call(ctx, s, h)
+		})
+	})
+	return cache, t, err
+}
+
+// change runs a mutation about inos on the leader of the first one's group and gives what it answers with. The caller ends own, whatever the error.
+// Of inodes in other groups this node hears as any other does.
+func (d *Data) change(ctx context.Context, inos []file.Ino, call dataChange) (own *ownChange, out *dcpb.DataAttrReply, err error) {
+	err = d.follow(ctx, inos[0].Slot(), func(ctx context.Context, g *dataGroup) error {
+		if own != nil {
+			own.end(nil, dc.WrongEpoch, nil)
+		}
+		own = g.cache.begin(inos...)
+		id, err := g.find(ctx)
 		if err != nil {
 			return err
 		}
-		defer cancel()
-		h.Hold = hold
-		out, err = call(ctx, dcpb.NewDataClient(cc), h)
-		return err
+		hold := own.hold()
+		return d.c.Mutate(ctx, id, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+			ctx, cancel, err := whileLocked(ctx)
+			if err != nil {
+				return err
+			}
+			defer cancel()
+			h.Hold = hold
+			out, err = call(ctx, dcpb.NewDataClient(cc), h)
+			return err
+		})
 	})
-	return out, err
+	return own, out, err
 }
 
 func attrOf(a *dcpb.DataAttr) file.Attr {
@@ -124,15 +147,32 @@ func attrOf(a *dcpb.DataAttr) file.Attr {
 // Lookup finds what a name in a directory names. Like Stat, Open, List and Readlink it answers from memory under a lease, then
 // without a check of permissions: the kernel has made it.
 func (d *Data) Lookup(ctx context.Context, dir file.Ino, name string) (file.Attr, error) {
-	if a, absent, known := d.cache.lookup(dir, name); absent {
+	for left := lookAgain; ; left-- {
+		a, err := d.lookup(ctx, dir, name)
+		if err != nil || !bare(a) {
+			return a, err
+		}
+		a, err = d.Stat(ctx, a.Ino, 0)
+		if lost := dc.KindOf(err) == dc.Stale || err == nil && a.Nlink == 0; !lost || left == 0 {
+			return a, err
+		}
+	}
+}
+
+// lookAgain is how often a name is looked up anew whose inode has lost it before its group was asked.
+const lookAgain = 8
+
+// bare tells that only the inode's number is known: the directory's group could not say more.
+func bare(a file.Attr) bool { return a.Mode == 0 }
+
+func (d *Data) lookup(ctx context.Context, dir file.Ino, name string) (file.Attr, error) {
+	if a, absent, known := d.cacheOf(dir).lookup(dir, name); absent {
 		return a, dc.Errorf(dc.NotFound, "lookup", name, "")
 	} else if known {
 		return a, nil
 	}
-	t := d.cache.ask(dir)
 	var out *dcpb.DataAttrReply
-	err := d.query(ctx, dir, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
-		h.Hold = t.hold()
+	cache, t, err := d.ask(ctx, dir, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
 		out, err = s.Lookup(ctx, &dcpb.DataLookupRequest{Header: h, Parent: uint64(dir), Name: []byte(name)})
 		return err
 	})
@@ -140,25 +180,23 @@ func (d *Data) Lookup(ctx context.Context, dir file.Ino, name string) (file.Attr
 		return file.Attr{}, err
 	}
 	if out.Absent {
-		d.cache.found(t, out.Grant, dir, name, nil)
+		cache.found(t, out.Grant, dir, name, nil)
 		return file.Attr{}, dc.Errorf(dc.NotFound, "lookup", name, "")
 	}
 	a := attrOf(out.Attr)
-	d.cache.found(t, out.Grant, dir, name, &a)
+	cache.found(t, out.Grant, dir, name, &a)
 	return a, nil
 }
 
 // Stat reads the attributes of an inode; dc.Stale if it is gone. If access is not 0, it checks those bits of access(2) first.
 func (d *Data) Stat(ctx context.Context, ino file.Ino, access uint32) (file.Attr, error) {
 	if access == 0 {
-		if a, known := d.cache.stat(ino); known {
+		if a, known := d.cacheOf(ino).stat(ino); known {
 			return a, nil
 		}
 	}
-	t := d.cache.ask(ino)
 	var out *dcpb.DataAttrReply
-	err := d.query(ctx, ino, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
-		h.Hold = t.hold()
+	cache, t, err := d.ask(ctx, ino, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
 		out, err = s.Stat(ctx, &dcpb.DataStatRequest{Header: h, Ino: uint64(ino), Access: access})
 		return err
 	})
@@ -166,19 +204,57 @@ func (d *Data) Stat(ctx context.Context, ino file.Ino, access uint32) (file.Attr
 		return file.Attr{}, err
 	}
 	a := attrOf(out.Attr)
-	d.cache.heard(t, out.Grant, a, nil)
+	cache.heard(t, out.Grant, a, nil)
 	return a, nil
 }
 
 // List reads up to limit entries of a directory whose names come after a name ("" for the start); fewer than limit are the last.
 func (d *Data) List(ctx context.Context, dir file.Ino, after string, limit int) ([]file.Entry, error) {
-	if page, known := d.cache.list(dir, after, limit); known {
+	page, err := d.list(ctx, dir, after, limit)
+	if err != nil || !slices.ContainsFunc(page, func(e file.Entry) bool { return bare(e.Attr) }) {
+		return page, err
+	}
+	if err := d.complete(ctx, dir, page); err != nil {
+		return nil, err
+	}
+	full, last := len(page) == limit, page[len(page)-1].Name
+	if page = slices.DeleteFunc(page, func(e file.Entry) bool { return bare(e.Attr) }); !full || len(page) == limit {
 		return page, nil
 	}
-	t := d.cache.ask(dir)
+	rest, err := d.List(ctx, dir, last, limit-len(page))
+	return append(page, rest...), err
+}
+
+// statsAtOnce is how many inodes of a page other groups are asked about at a time.
+const statsAtOnce = 16
+
+// complete asks for the attributes that a page lacks. An entry that is gone by now stays bare.
+func (d *Data) complete(ctx context.Context, dir file.Ino, page []file.Entry) error {
+	var g errgroup.Group
+	g.SetLimit(statsAtOnce)
+	for i, e := range page {
+		if !bare(e.Attr) {
+			continue
+		}
+		g.Go(func() (err error) {
+			if page[i].Attr, err = d.Stat(ctx, e.Attr.Ino, 0); dc.KindOf(err) == dc.Stale {
+				page[i].Attr, err = d.Lookup(ctx, dir, e.Name)
+			}
+			if dc.KindOf(err) == dc.NotFound || dc.KindOf(err) == dc.Stale {
+				return nil
+			}
+			return err
+		})
+	}
+	return g.Wait()
+}
+
+func (d *Data) list(ctx context.Context, dir file.Ino, after string, limit int) ([]file.Entry, error) {
+	if page, known := d.cacheOf(dir).list(dir, after, limit); known {
+		return page, nil
+	}
 	var out *dcpb.DataListReply
-	err := d.query(ctx, dir, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
-		h.Hold = t.hold()
+	cache, t, err := d.ask(ctx, dir, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
 		out, err = s.List(ctx, &dcpb.DataListRequest{Header: h, Ino: uint64(dir), After: []byte(after), Limit: uint32(limit)})
 		return err
 	})
@@ -189,26 +265,24 @@ func (d *Data) List(ctx context.Context, dir file.Ino, after string, limit int) 
 	for _, e := range out.Entries {
 		entries = append(entries, file.Entry{Name: string(e.Name), Attr: attrOf(e.Attr)})
 	}
-	d.cache.listed(t, out.Grant, dir, after, entries, len(entries) < limit)
+	cache.listed(t, out.Grant, dir, after, entries, len(entries) < limit)
 	return entries, nil
 }
 
 // Readlink reads a symbolic link.
 func (d *Data) Readlink(ctx context.Context, ino file.Ino) ([]byte, error) {
-	if target, known := d.cache.readlink(ino); known {
+	if target, known := d.cacheOf(ino).readlink(ino); known {
 		return target, nil
 	}
-	t := d.cache.ask(ino)
 	var out *dcpb.DataReadlinkReply
-	err := d.query(ctx, ino, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
-		h.Hold = t.hold()
+	cache, t, err := d.ask(ctx, ino, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
 		out, err = s.Readlink(ctx, &dcpb.DataStatRequest{Header: h, Ino: uint64(ino)})
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
-	d.cache.heardTarget(t, out.Grant, ino, out.Target)
+	cache.heardTarget(t, out.Grant, ino, out.Target)
 	return out.Target, nil
 }
 
@@ -223,8 +297,7 @@ func (d *Data) Make(ctx context.Context, m file.Make) (a file.Attr, existed bool
 		q.Session, q.Opened = d.session, d.beginMake()
 		defer d.endMake(q.Opened)
 	}
-	own := d.cache.begin(m.Dir)
-	out, err := d.change(ctx, own, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
+	own, out, err := d.change(ctx, []file.Ino{m.Dir}, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		q.Header = h
 		return s.Make(ctx, q)
 	})
@@ -240,14 +313,19 @@ func (d *Data) Make(ctx context.Context, m file.Make) (a file.Attr, existed bool
 	} else {
 		own.end(out, nil, nil, named{dir: m.Dir, name: m.Name, ino: file.Ino(out.Attr.Ino)})
 	}
-	return attrOf(out.Attr), out.Existed, nil
+	if a = attrOf(out.Attr); m.Open && out.Existed && d.cacheOf(a.Ino) != own.cache { // its own group must know that it is open
+		defer d.Closed(a.Ino)
+		if _, err := d.Open(ctx, a.Ino, 0); err != nil {
+			return file.Attr{}, false, err
+		}
+	}
+	return a, out.Existed, nil
 }
 
 // Link gives a file another name.
 func (d *Data) Link(ctx context.Context, ino, dir file.Ino, name string) (file.Attr, error) {
 	q := &dcpb.DataLinkRequest{Ino: uint64(ino), Parent: uint64(dir), Name: []byte(name), Now: d.now()}
-	own := d.cache.begin(dir, ino)
-	out, err := d.change(ctx, own, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
+	own, out, err := d.change(ctx, []file.Ino{dir, ino}, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		q.Header = h
 		return s.Link(ctx, q)
 	})
@@ -257,21 +335,24 @@ func (d *Data) Link(ctx context.Context, ino, dir file.Ino, name string) (file.A
 
 // Unlink removes a name, or with rmdir an empty directory. gone is the inode whose last name it was, or 0.
 func (d *Data) Unlink(ctx context.Context, dir file.Ino, name string, rmdir bool) (gone file.Ino, err error) {
-	return d.remove(ctx, dcpb.DataClient.Unlink, dir, name, rmdir)
+	return d.remove(ctx, dcpb.DataClient.Unlink, []file.Ino{dir, d.cacheOf(dir).named(dir, name)}, dir, name, rmdir)
 }
 
 // RemoveTree removes a name of any kind; what is below it the leader removes afterwards, as far as the caller may. gone is as of [Data.Unlink].
 func (d *Data) RemoveTree(ctx context.Context, dir file.Ino, name string) (gone file.Ino, err error) {
-	return d.remove(ctx, dcpb.DataClient.RemoveTree, dir, name, false)
+	inos := []file.Ino{dir}
+	if top, err := d.lookup(ctx, dir, name); err == nil { // its group is asked: only that can look into it, and refuse at once
+		inos = []file.Ino{top.Ino, dir}
+	}
+	return d.remove(ctx, dcpb.DataClient.RemoveTree, inos, dir, name, false)
 }
 
 // A removal is a call that takes a name away.
 type removal func(dcpb.DataClient, context.Context, *dcpb.DataUnlinkRequest, ...grpc.CallOption) (*dcpb.DataAttrReply, error)
 
-func (d *Data) remove(ctx context.Context, call removal, dir file.Ino, name string, rmdir bool) (gone file.Ino, err error) {
+func (d *Data) remove(ctx context.Context, call removal, inos []file.Ino, dir file.Ino, name string, rmdir bool) (gone file.Ino, err error) {
 	q := &dcpb.DataUnlinkRequest{Parent: uint64(dir), Name: []byte(name), Dir: rmdir, Now: d.now()}
-	own := d.cache.begin(dir, d.cache.named(dir, name))
-	out, err := d.change(ctx, own, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
+	own, out, err := d.change(ctx, inos, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		q.Header = h
 		return call(s, ctx, q)
 	})
@@ -284,13 +365,16 @@ func (d *Data) Rename(ctx context.Context, dir file.Ino, name string, newDir fil
 	q := &dcpb.DataRenameRequest{
 		Parent: uint64(dir), Name: []byte(name), NewParent: uint64(newDir), NewName: []byte(newName), Flags: flags, Now: d.now(),
 	}
-	moved, replaced := d.cache.named(dir, name), d.cache.named(newDir, newName)
-	own := d.cache.begin(dir, newDir, moved, replaced)
-	out, err := d.change(ctx, own, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
+	moved, replaced := d.cacheOf(dir).named(dir, name), d.cacheOf(newDir).named(newDir, newName)
+	inos := []file.Ino{dir, newDir, moved, replaced}
+	if d.GroupOf(newDir.Slot()) < d.GroupOf(dir.Slot()) { // renames in both directions take turns in one group, and do not refuse each other in two
+		inos[0], inos[1] = newDir, dir
+	}
+	own, out, err := d.change(ctx, inos, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		q.Header = h
 		return s.Rename(ctx, q)
 	})
-	own.end(out, err, nil, d.cache.moves(q, file.Ino(out.GetAttr().GetIno()), replaced)...)
+	own.end(out, err, nil, own.cache.moves(q, file.Ino(out.GetAttr().GetIno()), replaced)...)
 	return file.Ino(out.GetGone()), err
 }
 
@@ -299,8 +383,7 @@ func (d *Data) SetAttr(ctx context.Context, ino file.Ino, a file.SetAttr) (file.
 	q := &dcpb.DataSetAttrRequest{
 		Ino: uint64(ino), Mode: a.Mode, Uid: a.UID, Gid: a.GID, Size: a.Size, Atime: a.Atime, Mtime: a.Mtime, TimesNow: a.Now, Open: a.Open, Now: d.now(),
 	}
-	own := d.cache.begin(ino)
-	out, err := d.change(ctx, own, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
+	own, out, err := d.change(ctx, []file.Ino{ino}, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		q.Header = h
 		return s.SetAttr(ctx, q)
 	})
@@ -330,8 +413,7 @@ func (d *Data) Xattrs(ctx context.Context, ino file.Ino) ([]string, error) {
 
 // SetXattr sets an extended attribute; flags are setxattr(2)'s.
 func (d *Data) SetXattr(ctx context.Context, ino file.Ino, name string, value []byte, flags uint32) error {
-	own := d.cache.begin(ino)
-	out, err := d.change(ctx, own, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
+	own, out, err := d.change(ctx, []file.Ino{ino}, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		return s.SetXattr(ctx, &dcpb.DataSetXattrRequest{Header: h, Ino: uint64(ino), Name: []byte(name), Value: value, Flags: flags})
 	})
 	own.end(out, err, nil)
@@ -340,8 +422,7 @@ func (d *Data) SetXattr(ctx context.Context, ino file.Ino, name string, value []
 
 // RemoveXattr removes an extended attribute.
 func (d *Data) RemoveXattr(ctx context.Context, ino file.Ino, name string) error {
-	own := d.cache.begin(ino)
-	out, err := d.change(ctx, own, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
+	own, out, err := d.change(ctx, []file.Ino{ino}, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		return s.RemoveXattr(ctx, &dcpb.DataXattrRequest{Header: h, Ino: uint64(ino), Name: []byte(name)})
 	})
 	own.end(out, err, nil)

@@ -85,7 +85,7 @@ func (d *Data) nodes() []dc.NodeID {
 			return nodes
 		}
 	}
-	g, err := d.group(file.Root)
+	g, err := d.c.Group(d.first().name)
 	if err != nil {
 		return nil
 	}

@@ -22,12 +22,13 @@ const (
 	unlimitedOffset = int64(1) << 62
 )
 
-// fileCache keeps what this node holds leases of. See docs/design/0030-leases-on-files.md for when it may answer. There is one lock; nothing under it blocks.
+// fileCache keeps what this node holds leases of, from one group. See docs/design/0030-leases-on-files.md for when it may answer. There is one lock; nothing under it blocks.
 type fileCache struct {
 	now   func() time.Duration // bootTime; tests have others
 	until atomic.Int64         // of now: it may answer before that
 	used  atomic.Int64         // of now: when it was last asked
 	want  func()               // called when it was asked and has no lease; must not block
+	apart func(file.Ino) bool  // tells an inode of another group than the one whose leases these are; must not block
 
 	mu      sync.Mutex
 	conn    uint64 // of the leases; 0: none
@@ -63,8 +64,8 @@ type busyFile struct {
 	unknown    bool // a change did not bring the attributes
 }
 
-func newFileCache(now func() time.Duration, want func()) *fileCache {
-	c := &fileCache{now: now, want: want, busy: map[file.Ino]*busyFile{}, order: list.New()}
+func newFileCache(now func() time.Duration, want func(), apart func(file.Ino) bool) *fileCache {
+	c := &fileCache{now: now, want: want, apart: apart, busy: map[file.Ino]*busyFile{}, order: list.New()}
 	c.resetLocked()
 	return c
 }
@@ -298,6 +299,8 @@ func (c *fileCache) lookup(dir file.Ino, name string) (a file.Attr, absent, know
 		return a, false, false
 	case ino == 0:
 		return a, true, true
+	case c.apart(ino):
+		return file.Attr{Ino: ino}, false, true
 	}
 	f := c.knownLocked(ino)
 	if f == nil || f.attr == nil {
@@ -383,6 +386,10 @@ func (c *fileCache) list(dir file.Ino, after string, limit int) (page []file.Ent
 	rest = rest[:min(len(rest), limit)]
 	page = make([]file.Entry, 0, len(rest))
 	for _, name := range rest {
+		if ino := d.names[name]; c.apart(ino) {
+			page = append(page, file.Entry{Name: name, Attr: file.Attr{Ino: ino}})
+			continue
+		}
 		f := c.knownLocked(d.names[name])
 		if f == nil || f.attr == nil {
 			return nil, false
@@ -395,7 +402,7 @@ func (c *fileCache) list(dir file.Ino, after string, limit int) (page []file.Ent
 // found keeps the answer to a lookup; a nil attribute: there is no such name.
 func (c *fileCache) found(t ticket, g *dcpb.DataGrant, dir file.Ino, name string, a *file.Attr) {
 	c.keep(t, g, func(ok func(file.Ino) bool) {
-		if a != nil && ok(a.Ino) {
+		if a != nil && !bare(*a) && ok(a.Ino) {
 			c.setAttrLocked(*a)
 		}
 		if ok(dir) {
@@ -436,7 +443,7 @@ func (c *fileCache) heardTarget(t ticket, g *dcpb.DataGrant, ino file.Ino, targe
 func (c *fileCache) listed(t ticket, g *dcpb.DataGrant, dir file.Ino, after string, page []file.Entry, whole bool) {
 	c.keep(t, g, func(ok func(file.Ino) bool) {
 		for _, e := range page {
-			if ok(e.Attr.Ino) {
+			if !bare(e.Attr) && ok(e.Attr.Ino) {
 				c.setAttrLocked(e.Attr)
 			}
 		}

@@ -1,7 +1,9 @@
 package client
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -80,38 +82,42 @@ func (d *Data) suspectCopies(bad []file.BadCopy) {
 	})
 }
 
-// ReportBad tells the leader of copies that are damaged or missing, file.MaxBad at most.
+// ReportBad tells the leaders of copies that are damaged or missing, file.MaxBad at most. Each looks at those of its own blocks.
 func (d *Data) ReportBad(ctx context.Context, bad []file.BadCopy) error {
-	q := &dcpb.DataBadRequest{}
+	var told []*dcpb.DataBad
 	for _, b := range bad[:min(len(bad), file.MaxBad)] {
-		q.Bad = append(q.Bad, &dcpb.DataBad{Block: b.Block.Bytes(), Node: uint64(b.Node)})
+		told = append(told, &dcpb.DataBad{Block: b.Block.Bytes(), Node: uint64(b.Node)})
 	}
-	return d.query(ctx, file.Root, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) error {
-		q.Header = h
-		_, err := s.Bad(ctx, q)
+	if _, err := d.first().state(ctx, false); err != nil { // it tells how many there are
 		return err
+	}
+	return d.each(0, d.places.count(), func(g *dataGroup) error {
+		return g.query(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) error {
+			_, err := s.Bad(ctx, &dcpb.DataBadRequest{Header: h, Bad: told})
+			return err
+		})
 	})
 }
 
 // Locate tells where blocks are now; no nodes for one that no file references.
 func (d *Data) Locate(ctx context.Context, ids []file.BlockID) ([][]dc.NodeID, error) {
-	q := &dcpb.DataLocateRequest{Blocks: blockBytes(ids)}
-	var out *dcpb.DataLocateReply
-	err := d.query(ctx, file.Root, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
-		q.Header = h
-		out, err = s.Locate(ctx, q)
-		return err
+	answers, err := askEveryGroup(ctx, d, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataLocateReply, error) {
+		return s.Locate(ctx, &dcpb.DataLocateRequest{Header: h, Blocks: blockBytes(ids)})
 	})
 	if err != nil {
 		return nil, err
 	}
-	if len(out.Places) != len(ids) {
-		return nil, dc.Errorf(dc.Internal, "locate", "", "%d answers for %d blocks", len(out.Places), len(ids))
-	}
 	places := make([][]dc.NodeID, len(ids))
-	for i, p := range out.Places {
-		for _, n := range p.Nodes {
-			places[i] = append(places[i], dc.NodeID(n))
+	for _, out := range answers {
+		if len(out.Places) != len(ids) {
+			return nil, dc.Errorf(dc.Internal, "locate", "", "%d answers for %d blocks", len(out.Places), len(ids))
+		}
+		for i, p := range out.Places {
+			for _, n := range p.Nodes {
+				if !slices.Contains(places[i], dc.NodeID(n)) {
+					places[i] = append(places[i], dc.NodeID(n))
+				}
+			}
 		}
 	}
 	return places, nil
@@ -210,18 +216,51 @@ func blockBytes(ids []file.BlockID) [][]byte {
 	return all
 }
 
-// Care tells how the blocks of files are and what is done for them.
-func (d *Data) Care(ctx context.Context) (out *dcpb.DataCareReply, err error) {
-	err = d.query(ctx, file.Root, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
-		out, err = s.Care(ctx, &dcpb.DataCareRequest{Header: h})
-		return err
+// Care tells how the blocks of files are and what is done for them, by all groups together.
+func (d *Data) Care(ctx context.Context) (*dcpb.DataCareReply, error) {
+	if _, err := d.first().state(ctx, false); err != nil {
+		return nil, err
+	}
+	all := make([]*dcpb.DataCareReply, d.places.count())
+	err := d.each(0, len(all), func(g *dataGroup) error {
+		return g.query(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
+			all[g.number], err = s.Care(ctx, &dcpb.DataCareRequest{Header: h})
+			return err
+		})
 	})
-	return out, err
+	if err != nil {
+		return nil, err
+	}
+	for _, more := range all[1:] {
+		addCare(all[0], more)
+	}
+	return all[0], nil
 }
 
-// Check checks a page of one part of the metadata or of the blocks on the leader; from is what the last answer's Next was.
-func (d *Data) Check(ctx context.Context, q *dcpb.DataCheckRequest) (out *dcpb.DataCheckReply, err error) {
-	g, err := d.group(file.Root)
+// addCare adds one group's care to a sum, which is as old as its oldest count.
+func addCare(sum, c *dcpb.DataCareReply) {
+	sum.Blocks, sum.Bytes, sum.Lost, sum.Short = sum.Blocks+c.Blocks, sum.Bytes+c.Bytes, sum.Lost+c.Lost, sum.Short+c.Short
+	sum.Queued, sum.QueuedBytes, sum.Moving, sum.Rate = sum.Queued+c.Queued, sum.QueuedBytes+c.QueuedBytes, sum.Moving+c.Moving, sum.Rate+c.Rate
+	sum.Done, sum.DoneBytes, sum.Failed = sum.Done+c.Done, sum.DoneBytes+c.DoneBytes, sum.Failed+c.Failed
+	sum.CountedMs, sum.Wanted = min(sum.CountedMs, c.CountedMs), max(sum.Wanted, c.Wanted)
+	sum.Doing, sum.LastError = cmp.Or(sum.Doing, c.Doing), cmp.Or(sum.LastError, c.LastError)
+	sum.LostBlocks = append(sum.LostBlocks, c.LostBlocks...)
+	if c.RateLimit > 0 {
+		sum.RateLimit += c.RateLimit
+	}
+	for _, n := range c.Copies {
+		i, found := slices.BinarySearchFunc(sum.Copies, n, func(a, b *dcpb.DataCopies) int { return cmp.Compare(a.Copies, b.Copies) })
+		if found {
+			sum.Copies[i].Blocks += n.Blocks
+		} else {
+			sum.Copies = slices.Insert(sum.Copies, i, n)
+		}
+	}
+}
+
+// Check checks a page of one part of the metadata or of the blocks on the leader of a group; from is what the last answer's Next was.
+func (d *Data) Check(ctx context.Context, group int, q *dcpb.DataCheckRequest) (out *dcpb.DataCheckReply, err error) {
+	g, err := d.groups[group].find(ctx)
 	if err != nil {
 		return nil, err
 	}

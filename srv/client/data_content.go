@@ -2,6 +2,8 @@ package client
 
 import (
 	"context"
+	"errors"
+	"slices"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -12,13 +14,11 @@ import (
 // the beginning of its content.
 func (d *Data) Open(ctx context.Context, ino file.Ino, access uint32) (file.Content, error) {
 	number, again := d.nextOpen(ino) // before it is known from memory: a revocation tells the leader of it
-	if c, known := d.cache.read(ino); known {
+	if c, known := d.cacheOf(ino).read(ino); known {
 		return c, nil
 	}
-	t := d.cache.ask(ino)
 	var out *dcpb.DataContentReply
-	err := d.query(ctx, ino, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
-		h.Hold = t.hold()
+	cache, t, err := d.ask(ctx, ino, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
 		out, err = s.Open(ctx, &dcpb.DataOpenRequest{Header: h, Ino: uint64(ino), Access: access, Session: d.session, Opened: number, Again: again})
 		return err
 	})
@@ -26,7 +26,7 @@ func (d *Data) Open(ctx context.Context, ino file.Ino, access uint32) (file.Cont
 		d.Closed(ino)
 		return file.Content{}, err
 	}
-	return d.keepContent(t, out)
+	return keepContent(cache, t, out)
 }
 
 // beginMake gives the number of an open whose inode is about to be made; endMake must follow, after the inode was noted.
@@ -64,7 +64,7 @@ func (d *Data) Closed(ino file.Ino) {
 	}
 }
 
-// Report tells the leader what is open on this node, so that it does not purge it when it is unlinked. It must be called every
+// Report tells the leaders what is open on this node, so that they do not purge it when it is unlinked. It must be called every
 // file.OpenReport, and soon after an unlinked file was closed. It does nothing while nothing is open.
 func (d *Data) Report(ctx context.Context) error {
 	d.mu.Lock()
@@ -82,36 +82,45 @@ func (d *Data) Report(ctx context.Context) error {
 	if len(q.Inos) == 0 {
 		d.reported.Store(true)
 	}
-	err := d.query(ctx, file.Root, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) error {
-		q.Header = h
-		_, err := s.Report(ctx, q)
-		return err
-	})
+	err := d.report(ctx, q)
 	if err != nil {
 		d.reported.Store(false)
 	}
 	return err
 }
 
+// report tells every group all of it: a slot may have gone to any, and this node need not have heard of that.
+func (d *Data) report(ctx context.Context, q *dcpb.DataReportRequest) error {
+	var errs []error
+	for from, to := 0, d.places.count(); from < to; from, to = to, d.places.count() {
+		errs = append(errs, d.each(from, to, func(g *dataGroup) error {
+			return g.query(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) error {
+				out, err := s.Report(ctx, &dcpb.DataReportRequest{Header: h, Session: q.Session, Opened: q.Opened, Inos: q.Inos})
+				d.places.atLeast(int(out.GetGroups()))
+				return err
+			})
+		}))
+	}
+	return errors.Join(errs...)
+}
+
 // Content gives the content of ino from an offset on, a page of extents. It always asks: the caller knows no content, or has found that it is old.
 func (d *Data) Content(ctx context.Context, ino file.Ino, from int64) (file.Content, error) {
-	t := d.cache.ask(ino)
 	var out *dcpb.DataContentReply
-	err := d.query(ctx, ino, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
-		h.Hold = t.hold()
+	cache, t, err := d.ask(ctx, ino, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
 		out, err = s.Content(ctx, &dcpb.DataContentRequest{Header: h, Ino: uint64(ino), From: from})
 		return err
 	})
 	if err != nil {
 		return file.Content{}, err
 	}
-	return d.keepContent(t, out)
+	return keepContent(cache, t, out)
 }
 
-func (d *Data) keepContent(t ticket, out *dcpb.DataContentReply) (file.Content, error) {
+func keepContent(cache *fileCache, t ticket, out *dcpb.DataContentReply) (file.Content, error) {
 	c, err := contentOf(out)
 	if err == nil {
-		d.cache.heard(t, out.Grant, c.Attr, &c)
+		cache.heard(t, out.Grant, c.Attr, &c)
 	}
 	return c, err
 }
@@ -149,8 +158,7 @@ func (d *Data) Commit(ctx context.Context, c file.Commit) (file.Attr, error) {
 		}
 		q.Pieces = append(q.Pieces, m)
 	}
-	own := d.cache.begin(c.Ino)
-	out, err := d.change(ctx, own, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
+	own, out, err := d.change(ctx, []file.Ino{c.Ino}, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		q.Header = h
 		return s.Commit(ctx, q)
 	})
@@ -166,8 +174,7 @@ func (d *Data) Append(ctx context.Context, a file.Append) (at file.Attr, off int
 	if !a.Block.Block.IsZero() {
 		q.Block = locationMessage(a.Block)
 	}
-	own := d.cache.begin(a.Ino)
-	out, err := d.change(ctx, own, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
+	own, out, err := d.change(ctx, []file.Ino{a.Ino}, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		q.Header = h
 		return s.Append(ctx, q)
 	})
@@ -183,19 +190,34 @@ func locationMessage(l file.Location) *dcpb.DataLocation {
 	return m
 }
 
-// HeldBlocks tells what the metadata know of blocks on this node.
+// HeldBlocks tells what the metadata know of blocks on this node. Any group may have them, and two while a slot moves: no answer of one is no answer.
 func (d *Data) HeldBlocks(ctx context.Context, ids []file.BlockID) ([]file.Hold, error) {
-	q := &dcpb.DataHeldRequest{Blocks: blockBytes(ids)}
 	ctx = dc.WithPrincipal(ctx, dc.System(d.c.Node())) // whoever's order made this node ask
-	var out *dcpb.DataHeldReply
-	err := d.query(ctx, file.Root, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
-		q.Header = h
-		out, err = s.Held(ctx, q)
-		return err
+	answers, err := askEveryGroup(ctx, d, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataHeldReply, error) {
+		return s.Held(ctx, &dcpb.DataHeldRequest{Header: h, Blocks: blockBytes(ids)})
 	})
 	if err != nil {
 		return nil, err
 	}
+	all := make([]file.Hold, len(ids))
+	for _, out := range answers {
+		holds, err := holdsOf(out, ids)
+		if err != nil {
+			return nil, err
+		}
+		for i, h := range holds {
+			if slices.Index(byCaution, h) > slices.Index(byCaution, all[i]) {
+				all[i] = h
+			}
+		}
+	}
+	return all, nil
+}
+
+// byCaution orders what groups say of a copy; the last counts. One group's order to delete it does not keep another from naming it.
+var byCaution = []file.Hold{file.Ordered, file.Elsewhere, file.Here}
+
+func holdsOf(out *dcpb.DataHeldReply, ids []file.BlockID) ([]file.Hold, error) {
 	if len(out.Held) != len(ids) {
 		return nil, dc.Errorf(dc.Internal, "held", "", "%d answers for %d blocks", len(out.Held), len(ids))
 	}
@@ -215,10 +237,13 @@ func (d *Data) HeldBlocks(ctx context.Context, ids []file.BlockID) ([]file.Hold,
 
 // Clone makes a part of one file share the blocks of a part of another and tells how many bytes it did that with, and the attributes of c.To then. It stops early
 // at the end of c.From, before bytes that lie in no block (0 if those come first: copy them), or after a bounded number of extents.
+// dc.Unsupported for files of two slots, which may come to be in two groups: copy them.
 func (d *Data) Clone(ctx context.Context, c file.Clone) (n int64, to file.Attr, err error) {
+	if c.From.Slot() != c.To.Slot() {
+		return 0, to, dc.Errorf(dc.Unsupported, "clone", c.To.String(), "the files are kept apart")
+	}
 	q := &dcpb.DataCloneRequest{From: uint64(c.From), FromOff: c.FromOff, To: uint64(c.To), ToOff: c.ToOff, Len: c.Len, Mtime: c.Mtime}
-	own := d.cache.begin(c.To, c.From)
-	out, err := d.change(ctx, own, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
+	own, out, err := d.change(ctx, []file.Ino{c.To, c.From}, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		q.Header = h
 		return s.Clone(ctx, q)
 	})

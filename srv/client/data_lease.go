@@ -20,9 +20,10 @@ const (
 	renewalsALife = 4
 )
 
-// leaseKeeper keeps this node's connection to the leader of the data group, while there is use for it.
+// leaseKeeper keeps this node's connection to the leader of a data group, while there is use for it.
 type leaseKeeper struct {
 	d     *Data
+	group *dataGroup
 	ctx   context.Context
 	stop  context.CancelFunc
 	kick  chan struct{} // there is use for a connection, or for a renewal
@@ -30,8 +31,8 @@ type leaseKeeper struct {
 	done  sync.WaitGroup
 }
 
-func (k *leaseKeeper) init(d *Data) {
-	k.d, k.kick = d, make(chan struct{}, 1)
+func (k *leaseKeeper) init(d *Data, g *dataGroup) {
+	k.d, k.group, k.kick = d, g, make(chan struct{}, 1)
 	k.ctx, k.stop = context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(d.c.Node())))
 }
 
@@ -39,7 +40,7 @@ func (k *leaseKeeper) close() {
 	k.start.Do(func() {}) // nothing starts from now on
 	k.stop()
 	k.done.Wait()
-	k.d.cache.disconnect()
+	k.group.cache.disconnect()
 }
 
 // want is called when something could have been answered from memory under a lease.
@@ -60,13 +61,13 @@ func (k *leaseKeeper) run() {
 			return
 		case <-k.kick:
 		}
-		g, err := k.d.group(file.Root)
+		g, err := k.group.find(k.ctx)
 		if err == nil {
 			err = k.d.c.Stream(k.ctx, g, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
 				return k.connection(ctx, cc, h, &last)
 			})
 		}
-		k.d.cache.disconnect()
+		k.group.cache.disconnect()
 		wait := leaseBackoff
 		if dc.KindOf(err) == dc.Unsupported {
 			wait = leaseRefused
@@ -99,8 +100,8 @@ func (k *leaseKeeper) connection(ctx context.Context, cc grpc.ClientConnInterfac
 		return dc.Errorf(dc.Unavailable, "lease", "", "the leader answered too late")
 	}
 	*last = hello.Connection
-	c := &leaseConnection{d: k.d, id: hello.Connection, ttl: time.Duration(hello.TtlMs) * time.Millisecond, stream: stream, sent: map[uint64]time.Duration{}}
-	k.d.cache.connected(c.id)
+	c := &leaseConnection{d: k.d, cache: k.group.cache, id: hello.Connection, ttl: time.Duration(hello.TtlMs) * time.Millisecond, stream: stream, sent: map[uint64]time.Duration{}}
+	k.group.cache.connected(c.id)
 	var renewing sync.WaitGroup
 	renewing.Go(func() {
 		defer cancel()
@@ -114,6 +115,7 @@ func (k *leaseKeeper) connection(ctx context.Context, cc grpc.ClientConnInterfac
 // A leaseConnection is one connection that the leader has taken.
 type leaseConnection struct {
 	d      *Data
+	cache  *fileCache
 	id     uint64
 	ttl    time.Duration
 	stream grpc.BidiStreamingClient[dcpb.DataLeasesRequest, dcpb.DataLeasesReply]
@@ -135,7 +137,7 @@ func (c *leaseConnection) send(m *dcpb.DataLeasesRequest) error {
 
 // renew asks for more time while somebody uses the leases. It returns when the connection is of no use any more.
 func (c *leaseConnection) renew(ctx context.Context, kick <-chan struct{}) {
-	cache := c.d.cache
+	cache := c.cache
 	tick := time.NewTicker(c.ttl / renewalsALife)
 	defer tick.Stop()
 	c.mu.Lock()
@@ -159,7 +161,7 @@ func (c *leaseConnection) renew(ctx context.Context, kick <-chan struct{}) {
 
 // pause waits for the next renewal; if nobody uses the leases, until somebody does.
 func (c *leaseConnection) pause(ctx context.Context, tick *time.Ticker, kick <-chan struct{}) bool {
-	cache := c.d.cache
+	cache := c.cache
 	for {
 		select {
 		case <-ctx.Done():
@@ -216,7 +218,7 @@ func (c *leaseConnection) hear() error {
 			c.renewed(m.Renewed)
 		}
 		if m.Revocation > 0 {
-			c.d.cache.revoke(m.Revoked)
+			c.cache.revoke(m.Revoked)
 			if err := c.send(c.d.givenUp(m.Revocation, m.Revoked)); err != nil {
 				return err
 			}
@@ -238,7 +240,7 @@ func (c *leaseConnection) renewed(n uint64) {
 	}
 	c.mu.Unlock()
 	if ok {
-		c.d.cache.renewed(at + c.ttl - c.ttl/8)
+		c.cache.renewed(at + c.ttl - c.ttl/8)
 	}
 }
 

@@ -14,7 +14,8 @@ import (
 // lockFarewell bounds what is said on the way out, of a queue or of a session. The leader finds out without it, only later.
 const lockFarewell = time.Second
 
-// fileLocks is a mount's half of flock and fcntl locks (docs/design/0028). All of it serves one rule: the leader holds for this mount at least what
+// fileLocks is a mount's half of flock and fcntl locks (docs/design/0028). They are all with data/0, whichever group has the file.
+// All of it serves one rule: the leader holds for this mount at least what
 // the mount believes it holds. So a lock is believed only after the leader granted it, and no longer believed before the leader is told. Where
 // an answer stays out the file is in doubt, until the leader has been told what is believed.
 type fileLocks struct {
@@ -85,7 +86,7 @@ func (d *Data) Conflict(ctx context.Context, l file.Lock) (_ file.Lock, found bo
 	}
 	d.locks.mu.Unlock()
 	var out *dcpb.DataLockReply
-	err = d.query(ctx, l.Ino, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) (err error) {
+	err = d.first().query(ctx, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) (err error) {
 		out, err = c.Lock(ctx, &dcpb.DataLockRequest{Header: h, Session: session, Op: dcpb.DataLockOp_DATA_LOCK_OP_ASK, Lock: lockMessage(l)})
 		return err
 	})
@@ -102,7 +103,7 @@ func (d *Data) Conflict(ctx context.Context, l file.Lock) (_ file.Lock, found bo
 // Locks lists who holds and then who waits for locks on any node, up to dc.MaxScanPage of each.
 func (d *Data) Locks(ctx context.Context) ([]file.ListedLock, error) {
 	var out *dcpb.DataLocksReply
-	err := d.query(ctx, file.Root, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) (err error) {
+	err := d.first().query(ctx, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) (err error) {
 		out, err = c.Locks(ctx, &dcpb.DataLocksRequest{Header: h})
 		return err
 	})
@@ -110,10 +111,36 @@ func (d *Data) Locks(ctx context.Context) ([]file.ListedLock, error) {
 		return nil, err
 	}
 	var all []file.ListedLock
+	paths := map[uint64]string{} // that data/0 could not tell
 	for i, m := range slices.Concat(out.Held, out.Waiting) {
+		if len(m.Path) == 0 {
+			if _, asked := paths[m.Ino]; !asked && len(paths) < maxPathsAsked {
+				paths[m.Ino] = d.path(ctx, file.Ino(m.Ino))
+			}
+			m.Path = []byte(paths[m.Ino])
+		}
 		all = append(all, file.ListedLock{Lock: lockOf(m), Node: dc.NodeID(m.Node), Waiting: i >= len(out.Held), Path: string(m.Path)})
 	}
 	return all, nil
+}
+
+const maxPathsAsked = 256
+
+// path climbs from group to group; it is empty if the caller could not find the file, or a group does not answer.
+func (d *Data) path(ctx context.Context, ino file.Ino) string {
+	out := &dcpb.DataPathReply{From: uint64(ino)}
+	for out.From != 0 {
+		q := &dcpb.DataPathRequest{Ino: out.From, Below: out.Path}
+		err := d.query(ctx, file.Ino(q.Ino), func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) (err error) {
+			q.Header = h
+			out, err = c.Path(ctx, q)
+			return err
+		})
+		if err != nil {
+			return ""
+		}
+	}
+	return string(out.Path)
 }
 
 // UnderLocks tells, once, that this mount's locks of a file have been lost. It also gives a ctx under which changes are sent only as long as the

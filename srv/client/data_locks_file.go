@@ -89,7 +89,7 @@ func (f *lockedFile) wait(ctx context.Context, l file.Lock, place uint64) error 
 	out, err := f.take(ctx, dcpb.DataLockOp_DATA_LOCK_OP_WAIT, l, place)
 	for err == nil && !out.Granted {
 		// Whatever ends this, the request after it tells how things stand.
-		_ = s.k.d.query(ctx, f.ino, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) error {
+		_ = s.k.d.first().query(ctx, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) error {
 			_, err := c.AwaitLock(ctx, &dcpb.DataLockRequest{Header: h, Session: s.id, Epoch: out.Epoch, Lock: lockMessage(l), Place: place})
 			return err
 		})
@@ -188,7 +188,7 @@ func (f *lockedFile) request(ctx context.Context, op dcpb.DataLockOp, l file.Loc
 		var out *dcpb.DataLockReply
 		epoch, err := s.await(ctx)
 		if err == nil {
-			err = s.k.d.query(ctx, f.ino, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) (err error) {
+			err = s.k.d.first().query(ctx, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) (err error) {
 				out, err = f.attempt(ctx, c, &dcpb.DataLockRequest{Header: h, Session: s.id, Epoch: epoch, Op: op, Lock: lockMessage(l), Place: place})
 				return err
 			})

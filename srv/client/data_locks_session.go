@@ -87,7 +87,7 @@ func (s *fileSession) resignLocked() {
 	s.k.running.Go(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), lockFarewell)
 		defer cancel()
-		_ = s.k.d.query(ctx, file.Root, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) error {
+		_ = s.k.d.first().query(ctx, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) error {
 			_, err := c.KeepLocks(ctx, &dcpb.DataKeepLocksRequest{Header: h, Session: s.id, End: true})
 			return err
 		})
@@ -127,7 +127,7 @@ func (s *fileSession) keep(ctx context.Context) {
 	for {
 		var out *dcpb.DataKeepLocksReply
 		var sent time.Duration
-		err := s.k.d.query(ctx, file.Root, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) error {
+		err := s.k.d.first().query(ctx, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) error {
 			sent = s.k.d.cfg.Clock()
 			q, err := s.question(h)
 			if err == nil {

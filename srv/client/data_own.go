@@ -18,7 +18,7 @@ type ownChange struct {
 	inos  []file.Ino
 }
 
-// begin begins a change about inos; 0 and repetitions do not count. end must follow.
+// begin begins a change about inos; 0, repetitions and, but for the first, those of other groups do not count. end must follow.
 func (c *fileCache) begin(inos ...file.Ino) *ownChange {
 	c.used.Store(int64(c.now()))
 	c.mu.Lock()
@@ -26,7 +26,7 @@ func (c *fileCache) begin(inos ...file.Ino) *ownChange {
 	o := &ownChange{cache: c, conn: c.conn}
 	c.seq++
 	for _, ino := range inos {
-		if ino == 0 || o.has(ino) {
+		if ino == 0 || o.has(ino) || len(o.inos) > 0 && c.apart(ino) {
 			continue
 		}
 		o.inos = append(o.inos, ino)
@@ -75,7 +75,7 @@ func (c *fileCache) moves(q *dcpb.DataRenameRequest, moved, replaced file.Ino) [
 	switch {
 	case q.Flags&unix.RENAME_EXCHANGE != 0:
 		from.ino = replaced
-		from.unknown = replaced == 0
+		from.unknown = replaced == 0 || from.dir != to.dir // that the other directory has changed meanwhile would not be heard of this one
 	case from.dir == to.dir && from.name == to.name:
 		return nil
 	}

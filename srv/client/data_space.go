@@ -22,15 +22,15 @@ func (d *Data) Space(ctx context.Context) (file.Space, error) {
 	if fresh {
 		return space, nil
 	}
-	var out *dcpb.DataSpaceReply
-	err := d.query(ctx, file.Root, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
-		out, err = s.Space(ctx, &dcpb.DataSpaceRequest{Header: h})
-		return err
-	})
+	groups, err := d.Groups(ctx, false)
 	if err != nil {
 		return file.Space{}, err
 	}
-	space = file.Space{Used: out.Used, Inodes: out.Inodes, Free: d.freeBytes(ctx)}
+	space = file.Space{Free: d.freeBytes(ctx)}
+	for _, g := range groups {
+		space.Used += g.Used
+		space.Inodes += g.Inodes
+	}
 	space.Total = space.Used + space.Free
 	d.suspect.mu.Lock()
 	d.suspect.space, d.suspect.at = space, time.Now()

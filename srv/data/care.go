@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"missingos/srv/dc"
@@ -81,6 +82,8 @@ type care struct {
 	r     replica.Replica
 	kick  chan struct{}
 	queue [classes][]task
+	// groups is how many there are, as of the last page. Each balances its own blocks, as if it had that part of every store.
+	groups atomic.Uint32
 
 	members   map[dc.NodeID]Member
 	spaces    map[dc.NodeID]*space

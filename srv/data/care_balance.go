@@ -45,7 +45,7 @@ func (c *care) balance(ctx context.Context) bool {
 	c.balancing = true
 	// What brings one of the two to the mean of all, at most: nothing moves that would have to move back.
 	part := min(c.share(full)-mean, mean-c.share(empty))
-	room := int64(part * float64(min(c.spaces[full].Used+c.spaces[full].Free, c.spaces[empty].Used+c.spaces[empty].Free)))
+	room := int64(part * float64(min(c.spaces[full].Used+c.spaces[full].Free, c.spaces[empty].Used+c.spaces[empty].Free)) / c.parts())
 	left := min(room, balanceMost)
 	for range balancePages {
 		page, err := c.page(ctx, c.members, c.balanceAt, nil, scanPage)
@@ -83,8 +83,10 @@ func (c *care) share(n dc.NodeID) float64 {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return float64(c.holds[n]) / float64(s.Used+s.Free)
+	return float64(c.holds[n]) * c.parts() / float64(s.Used+s.Free)
 }
+
+func (c *care) parts() float64 { return float64(max(c.groups.Load(), 1)) }
 
 // extremes finds the fullest and the emptiest node of those that are open, and the mean share of all.
 func (c *care) extremes() (full, empty dc.NodeID, mean float64, ok bool) {

@@ -100,6 +100,7 @@ func (c *care) wanted() int {
 func (c *care) page(ctx context.Context, members map[dc.NodeID]Member, from file.BlockID, ids []file.BlockID, limit int) ([]held, error) {
 	var page []held
 	err := c.r.Local(func(rd storage.Reader) error {
+		c.groups.Store(data.LoadShare(rd).GetGroups())
 		var all []data.Holding
 		if ids == nil {
 			all = data.Holdings(rd, from, limit)

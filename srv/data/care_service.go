@@ -22,6 +22,7 @@ func (s *Service) Locate(ctx context.Context, q *dcpb.DataLocateRequest) (*dcpb.
 		return nil, dc.Errorf(dc.Invalid, "locate", "", "%d blocks exceed the limit of %d a request", len(q.Blocks), dc.MaxScanPage)
 	}
 	_, err := s.view(ctx, "locate", q.Header, func(rd storage.Reader, _ *command.DataCaller, _ *look) error {
+		out.Released = data.LoadShare(rd).GetReleased()
 		for _, b := range q.Blocks {
 			id, err := file.ParseBlockID(b)
 			if err != nil {
@@ -76,9 +77,7 @@ func (s *Service) caring(op string, h *dcpb.Header) (*care, error) {
 
 // thin has blocks looked at that were written to fewer nodes than they should be on.
 func (s *Service) thin(g dc.GroupID, blocks ...*dcpb.DataLocation) {
-	s.mu.Lock()
-	t := s.terms[g]
-	s.mu.Unlock()
+	t := s.term(g)
 	if t == nil || t.care == nil {
 		return
 	}

@@ -32,12 +32,14 @@ func noise(seed uint64, n int) []byte {
 func holders(t *testing.T, c *datatest.Cluster, id file.BlockID) []dc.NodeID {
 	t.Helper()
 	var nodes []dc.NodeID
-	if err := c.Meta.Local(func(rd storage.Reader) error {
-		h, _ := data.Held(rd, id)
-		nodes = h.Nodes
-		return nil
-	}); err != nil {
-		t.Fatal(err)
+	for _, g := range c.Groups {
+		if err := g.Local(func(rd storage.Reader) error {
+			h, _ := data.Held(rd, id)
+			nodes = append(nodes, h.Nodes...)
+			return nil
+		}); err != nil {
+			t.Fatal(err)
+		}
 	}
 	return nodes
 }

@@ -3,9 +3,12 @@ package data
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -29,6 +32,9 @@ func CheckParts() []string { return []string{checkEntries, checkInodes, checkRef
 
 const (
 	checkPage = 256
+	// Of names that lie in two groups, so many are asked about at once, and each so often before it counts as wrong.
+	halvesAtOnce = 16
+	halvesAsked  = 4
 	// checkBlocksAtOnce is how many blocks one pass over all extents counts.
 	checkBlocksAtOnce = 1 << 20
 )
@@ -86,6 +92,9 @@ func (s *Service) checkRows(ctx context.Context, r replica.Replica, q *dcpb.Data
 	if err != nil {
 		return nil, err
 	}
+	if found, err = s.confirm(ctx, found); err != nil {
+		return nil, err
+	}
 	for i, f := range found {
 		told := &dcpb.DataFinding{What: f.What, Where: f.Where, Text: f.Text}
 		switch {
@@ -102,6 +111,57 @@ func (s *Service) checkRows(ctx context.Context, r replica.Replica, q *dcpb.Data
 	return out, nil
 }
 
+// confirm leaves out the findings that other groups refute.
+func (s *Service) confirm(ctx context.Context, found []data.Finding) ([]data.Finding, error) {
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(halvesAtOnce)
+	refuted := make([]bool, len(found))
+	for i, f := range found {
+		if f.Unless != nil {
+			g.Go(func() (err error) {
+				refuted[i], err = s.whole(ctx, *f.Unless)
+				return err
+			})
+		}
+	}
+	err := g.Wait()
+	var rest []data.Finding
+	for i, f := range found {
+		if !refuted[i] {
+			rest = append(rest, f)
+		}
+	}
+	return rest, err
+}
+
+// whole tells whether a name has both halves or none. They cannot be read at one moment, and the name may come and go meanwhile: so it is wrong only
+// if it is found so again and again.
+func (s *Service) whole(ctx context.Context, other data.Half) (bool, error) {
+	n := other.Name
+	for i := range 2 * halvesAsked {
+		own := i%2 == 1
+		known, err := s.cfg.Groups.Knows(ctx, &dcpb.DataKnowsRequest{Dir: n.Dir, Name: n.Name, Ino: n.Ino, Type: n.Type, Entry: other.Entry != own})
+		if err != nil || known != own {
+			return true, err
+		}
+	}
+	return false, nil
+}
+
+// Knows tells whether this group's half of a name is there.
+func (s *Service) Knows(ctx context.Context, q *dcpb.DataKnowsRequest) (*dcpb.DataKnowsReply, error) {
+	const op = "data check"
+	if _, err := s.caring(op, q.Header); err != nil {
+		return nil, err
+	}
+	out, half := &dcpb.DataKnowsReply{}, data.Half{Name: &command.DataName{Dir: q.Dir, Name: q.Name, Ino: q.Ino, Type: q.Type}, Entry: q.Entry}
+	_, err := s.viewOf(ctx, op, q.Header, uint64(half.Holder()), func(rd storage.Reader, _ *command.DataCaller, _ *look) error {
+		out.Known = data.Knows(rd, half)
+		return nil
+	})
+	return out, err
+}
+
 // mend proposes a repair, and notes in its finding what came of it. While that may not be done yet the check goes on, for blocks can be mended nevertheless.
 func (s *Service) mend(ctx context.Context, r replica.Replica, m *command.DataRepair, f *dcpb.DataFinding) error {
 	if err := s.cfg.Repairs(); err != nil {
@@ -109,6 +169,10 @@ func (s *Service) mend(ctx context.Context, r replica.Replica, m *command.DataRe
 		return nil
 	}
 	res, err := propose(ctx, r, r.NewID(), &command.DataCommand{Version: data.TreeVersion, Now: time.Now().UnixNano(), Op: &command.DataCommand_Repair{Repair: m}})
+	if errors.Is(err, dc.WrongEpoch) {
+		f.Text += "; to mend it would take another group"
+		return nil
+	}
 	if err != nil {
 		return err
 	}

@@ -102,7 +102,7 @@ func TestAPageOfACheckHasAllOfItsCallersTime(t *testing.T) {
 	}))
 	ctx, cancel := context.WithTimeout(as(t, 1), time.Hour)
 	defer cancel()
-	if _, err := c.Client(1).Check(ctx, &dcpb.DataCheckRequest{Part: "references"}); err != nil || left < time.Minute {
+	if _, err := c.Client(1).Check(ctx, 0, &dcpb.DataCheckRequest{Part: "references"}); err != nil || left < time.Minute {
 		t.Errorf("it had %v: %v", left, err)
 	}
 }

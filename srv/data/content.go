@@ -2,6 +2,7 @@ package data
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"missingos/srv/dc"
@@ -21,8 +22,7 @@ func (s *Service) Open(ctx context.Context, q *dcpb.DataOpenRequest) (out *dcpb.
 	if !s.openFiles(dc.GroupID(q.Header.GetGroup())).opened(q.Session, q.Opened, ino) {
 		return nil, dc.Errorf(dc.Stale, "open", ino.String(), "the file has been removed")
 	}
-	grant, err := s.view(ctx, "open", q.Header, func(rd storage.Reader, who *command.DataCaller, l *look) error {
-		l.about(q.Ino)
+	grant, err := s.viewOf(ctx, "open", q.Header, q.Ino, func(rd storage.Reader, who *command.DataCaller, _ *look) error {
 		in, err := data.Open(rd, who, ino, q.Access)
 		if err == nil {
 			out = content(rd, in, 0)
@@ -37,8 +37,7 @@ func (s *Service) Open(ctx context.Context, q *dcpb.DataOpenRequest) (out *dcpb.
 
 // Content gives the content of an inode from an offset on: the inline run and a page of extents.
 func (s *Service) Content(ctx context.Context, q *dcpb.DataContentRequest) (out *dcpb.DataContentReply, err error) {
-	grant, err := s.view(ctx, "read", q.Header, func(rd storage.Reader, _ *command.DataCaller, l *look) error {
-		l.about(q.Ino)
+	grant, err := s.viewOf(ctx, "read", q.Header, q.Ino, func(rd storage.Reader, _ *command.DataCaller, _ *look) error {
 		in, err := data.Inode(rd, file.Ino(q.Ino))
 		if err == nil {
 			out = content(rd, in, q.From)
@@ -89,16 +88,20 @@ func shrink(ctx context.Context, r replica.Replica, who *command.DataCaller, now
 		Version: data.FirstVersion, Caller: who, Now: now,
 		Op: &command.DataCommand_SetAttr{SetAttr: &command.DataSetAttr{Ino: set.Ino, Size: set.Size, Open: set.Open}},
 	}
-	for {
+	for wait := (backoff{}); ; {
 		many := false
 		err := r.View(ctx, func(rd storage.Reader) error {
-			many = data.ManyBeyond(rd, file.Ino(set.Ino), set.GetSize())
+			many = data.LoadShare(rd).Has(file.Ino(set.Ino).Slot()) && data.ManyBeyond(rd, file.Ino(set.Ino), set.GetSize())
 			return nil
 		})
 		if err != nil || !many {
 			return err
 		}
-		if _, err := propose(ctx, r, r.NewID(), step); err != nil {
+		// Only the last command may tell the caller to go elsewhere: an earlier attempt of the request may have been applied here.
+		if _, err = propose(ctx, r, r.NewID(), step); errors.Is(err, dc.WrongEpoch) {
+			err = wait.pause(ctx, "truncate")
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -144,11 +147,13 @@ func (s *Service) Clone(ctx context.Context, q *dcpb.DataCloneRequest) (*dcpb.Da
 
 // Report notes what a session has open.
 func (s *Service) Report(_ context.Context, q *dcpb.DataReportRequest) (*dcpb.DataReportReply, error) {
-	if _, _, err := s.admit("report", q.Header); err != nil {
+	r, _, err := s.admit("report", q.Header)
+	if err != nil {
 		return nil, err
 	}
 	s.openFiles(dc.GroupID(q.Header.GetGroup())).report(q.Session, q.Opened, q.Inos)
-	return &dcpb.DataReportReply{}, nil
+	share, err := shareOf(r)
+	return &dcpb.DataReportReply{Groups: share.GetGroups()}, err
 }
 
 // Held tells which blocks of the caller's node are referenced and should be there.
@@ -159,6 +164,7 @@ func (s *Service) Held(ctx context.Context, q *dcpb.DataHeldRequest) (*dcpb.Data
 	}
 	node := rpc.Principal(q.Header).Node
 	_, err := s.view(ctx, "held", q.Header, func(rd storage.Reader, _ *command.DataCaller, _ *look) error {
+		out.Released = data.LoadShare(rd).GetReleased()
 		for _, b := range q.Blocks {
 			id, err := file.ParseBlockID(b)
 			if err != nil {

@@ -10,6 +10,8 @@
 //   - Blocks that lost their last reference are garbage rows in the state; the leader tells each node which to delete, a page at a
 //     time, and forgets them when the node has. Blocks that were never referenced (their writer died) are found by
 //     [Blocks.CollectOrphans], by which a node asks the leader about its old blocks.
+//   - There may be several data groups, each with some of the slots. A change that needs inodes of others borrows them, is decided by one command here, and settles
+//     the loans (across.go); leaders finish what others left (loans.go), and move slots (move.go). A node deletes a block only if no group wants it.
 //
 // Nodes trust each other with blocks: a node of the cluster may read and delete any block by its name; who may read a file is decided where
 // its block names are given out.

@@ -34,11 +34,28 @@ type term struct {
 	pruned file.Ino                // the tree that had the last turn
 	care   *care                   // nil: nobody cares for blocks
 	locks  *locks
+
+	purgeFrom atomic.Pointer[time.Time]
+	parts     map[uint64]*command.DataPrune // how far directories are emptied, of trees that reach into other groups
+	told      told
+	unsent    unsent
+	moves     chan move
+	over      <-chan struct{}
 }
+
+// spare has nothing purged for a while: until all mounts have said what they have open.
+func (t *term) spare(grace time.Duration) {
+	from := time.Now().Add(grace)
+	t.purgeFrom.Store(&from)
+}
+
+func (t *term) sparing() bool { return !time.Now().After(*t.purgeFrom.Load()) }
 
 // lead prunes trees, purges orphans and has garbage deleted while this node leads the group.
 func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{kick: make(chan struct{}, 1), quiet: map[dc.NodeID]time.Time{}, seen: map[file.Ino]time.Time{}, locks: newLocks(ctx, r, s.cfg.LockExpiry)}
+	t.parts, t.moves, t.over = map[uint64]*command.DataPrune{}, make(chan move), ctx.Done()
+	t.spare(s.cfg.Grace)
 	t.applied.Store(1) // what earlier leaders left
 	if s.cfg.Care.Stores != nil && s.cfg.Care.Members != nil {
 		t.care = newCare(s.cfg.Care, r, s.cfg.Log)
@@ -50,11 +67,12 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	defer s.setTerm(r.Group(), nil)
 	s.leases(r.Group()).Lead()
 	defer s.leases(r.Group()).Resign()
-	var locking sync.WaitGroup
-	locking.Go(func() { t.locks.run(ctx, s.cfg.Log) })
-	defer locking.Wait()
+	var beside sync.WaitGroup
+	beside.Go(func() { t.locks.run(ctx, s.cfg.Log) })
+	beside.Go(func() { s.tendLoans(ctx, r, t) })
+	beside.Go(func() { s.tendMoves(ctx, r, t) })
+	defer beside.Wait()
 	s.openFiles(r.Group()).endPurge()
-	purgeFrom := time.Now().Add(s.cfg.Grace)
 	tick := time.NewTicker(sweepEvery)
 	defer tick.Stop()
 	for {
@@ -69,12 +87,12 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 			}
 		}
 		s.openFiles(r.Group()).expire()
-		s.sweep(ctx, r, t, time.Now().After(purgeFrom))
+		s.sweep(ctx, r, t)
 	}
 }
 
 // sweep prunes, purges if it may, and collects garbage.
-func (s *Service) sweep(ctx context.Context, r replica.Replica, t *term, mayPurge bool) {
+func (s *Service) sweep(ctx context.Context, r replica.Replica, t *term) {
 	at := t.applied.Load()
 	if at == t.swept {
 		return
@@ -82,7 +100,7 @@ func (s *Service) sweep(ctx context.Context, r replica.Replica, t *term, mayPurg
 	pruned, err := s.prune(ctx, r, t)
 	s.report(ctx, r, "prune", err)
 	purged := false
-	if mayPurge {
+	if !t.sparing() {
 		purged, err = s.purge(ctx, r, t)
 		s.report(ctx, r, "purge", err)
 	}
@@ -105,7 +123,7 @@ func (s *Service) setTerm(g dc.GroupID, t *term) {
 
 // report logs what a sweep could not do; the next one tries again.
 func (s *Service) report(ctx context.Context, r replica.Replica, sweep string, err error) {
-	if err != nil && ctx.Err() == nil {
+	if err != nil && ctx.Err() == nil && !errors.Is(err, dc.WrongEpoch) {
 		s.cfg.Log.Warn("data sweep stopped early", "group", r.Group(), "sweep", sweep, "err", err)
 	}
 }
@@ -134,12 +152,12 @@ func (s *Service) prune(ctx context.Context, r replica.Replica, t *term) (clean 
 			return nil
 		})
 		if err != nil || len(next) == 0 {
+			clear(t.parts)
 			return err == nil, err
 		}
 		t.pruned = next[0]
-		op := &command.DataCommand_Prune{Prune: &command.DataPrune{Top: uint64(t.pruned)}}
 		proposed := time.Now()
-		res, err := propose(ctx, r, r.NewID(), &command.DataCommand{Version: data.TreeVersion, Now: time.Now().UnixNano(), Op: op})
+		res, err := s.pruneStep(ctx, r, t, &command.DataPrune{Top: uint64(t.pruned)})
 		if err != nil {
 			return false, err
 		}
@@ -185,7 +203,8 @@ func (s *Service) purge(ctx context.Context, r replica.Replica, t *term) (clean 
 			}
 			return clean, err
 		}
-		if open.isMaking() { // after the page was read: one that was made by then is noted as open once nothing is being made
+		// After the page was read: one that was made by then is noted as open once nothing is being made, and a slot that had come by then has made the term spare.
+		if open.isMaking() || t.sparing() {
 			return false, nil
 		}
 		from = page[len(page)-1]

@@ -34,8 +34,17 @@ func (s *Service) leases(g dc.GroupID) *lease.Table {
 // applying hears what is about to be committed.
 func (s *Service) applying(g dc.GroupID, events []any) {
 	for _, e := range events {
-		if touched, ok := e.(data.Touched); ok {
-			s.leases(g).Applying(touched.Request, touched.Inos)
+		switch e := e.(type) {
+		case data.Touched:
+			s.leases(g).Applying(e.Request, e.Inos)
+		case data.Wrote:
+			if t := s.term(g); t != nil {
+				t.unsent.hear([]any{e})
+			}
+		case data.Arrived:
+			if t := s.term(g); t != nil {
+				t.spare(s.cfg.Grace)
+			}
 		}
 	}
 }
@@ -67,6 +76,13 @@ func (l *look) about(inos ...uint64) {
 	}
 }
 
+// tells notes that the answer is about in, unless it has only its number.
+func (l *look) tells(in *command.DataInode) {
+	if in.Mode != 0 {
+		l.about(in.Ino)
+	}
+}
+
 // grant gives leases of what the answer is about, to a caller who wants them.
 func (l *look) grant() *dcpb.DataGrant {
 	if l.conn == nil {
@@ -93,8 +109,9 @@ func (s *Service) fresh(ctx context.Context, r replica.Replica, h *dcpb.Header, 
 		l.about(a.Ino)
 	}
 	err := r.Local(func(rd storage.Reader) error {
+		share := data.LoadShare(rd)
 		for _, ino := range l.inos {
-			if in, err := data.Inode(rd, ino); err == nil {
+			if in, err := data.Inode(rd, ino); err == nil && share.Free(ino) {
 				out.Fresh = append(out.Fresh, attr(in))
 			}
 		}
@@ -120,6 +137,9 @@ func (s *Service) settled(ctx context.Context, r replica.Replica, h *dcpb.Header
 	res, err := propose(ctx, r, id, c)
 	if wait := t.SettleRequest(ctx, req); wait != nil && err == nil {
 		err = wait
+	}
+	if err == nil {
+		err = t.Lasts()
 	}
 	return res, err
 }

@@ -15,11 +15,10 @@ import (
 func (s *Service) Lookup(ctx context.Context, q *dcpb.DataLookupRequest) (*dcpb.DataAttrReply, error) {
 	out := &dcpb.DataAttrReply{}
 	var err error
-	out.Grant, err = s.view(ctx, "lookup", q.Header, func(rd storage.Reader, who *command.DataCaller, l *look) error {
-		l.about(q.Parent)
+	out.Grant, err = s.viewOf(ctx, "lookup", q.Header, q.Parent, func(rd storage.Reader, who *command.DataCaller, l *look) error {
 		in, err := data.Lookup(rd, who, file.Ino(q.Parent), q.Name)
 		if err == nil {
-			l.about(in.Ino)
+			l.tells(in)
 			out.Attr = attr(in)
 		}
 		if l.conn != nil && dc.KindOf(err) == dc.NotFound && data.IsDir(rd, file.Ino(q.Parent)) {
@@ -34,8 +33,7 @@ func (s *Service) Lookup(ctx context.Context, q *dcpb.DataLookupRequest) (*dcpb.
 func (s *Service) Stat(ctx context.Context, q *dcpb.DataStatRequest) (*dcpb.DataAttrReply, error) {
 	out := &dcpb.DataAttrReply{}
 	var err error
-	out.Grant, err = s.view(ctx, "stat", q.Header, func(rd storage.Reader, who *command.DataCaller, l *look) error {
-		l.about(q.Ino)
+	out.Grant, err = s.viewOf(ctx, "stat", q.Header, q.Ino, func(rd storage.Reader, who *command.DataCaller, _ *look) error {
 		if q.Access != 0 {
 			if err := data.Access(rd, who, file.Ino(q.Ino), q.Access); err != nil {
 				return err
@@ -54,11 +52,10 @@ func (s *Service) Stat(ctx context.Context, q *dcpb.DataStatRequest) (*dcpb.Data
 func (s *Service) List(ctx context.Context, q *dcpb.DataListRequest) (*dcpb.DataListReply, error) {
 	out := &dcpb.DataListReply{}
 	var err error
-	out.Grant, err = s.view(ctx, "readdir", q.Header, func(rd storage.Reader, _ *command.DataCaller, l *look) error {
-		l.about(q.Ino)
+	out.Grant, err = s.viewOf(ctx, "readdir", q.Header, q.Ino, func(rd storage.Reader, _ *command.DataCaller, l *look) error {
 		entries, err := data.List(rd, file.Ino(q.Ino), q.After, min(int(q.Limit), dc.MaxScanPage))
 		for _, e := range entries {
-			l.about(e.Inode.Ino)
+			l.tells(e.Inode)
 			out.Entries = append(out.Entries, &dcpb.DataEntry{Name: e.Name, Attr: attr(e.Inode)})
 		}
 		return err
@@ -70,8 +67,7 @@ func (s *Service) List(ctx context.Context, q *dcpb.DataListRequest) (*dcpb.Data
 func (s *Service) Readlink(ctx context.Context, q *dcpb.DataStatRequest) (*dcpb.DataReadlinkReply, error) {
 	out := &dcpb.DataReadlinkReply{}
 	var err error
-	out.Grant, err = s.view(ctx, "readlink", q.Header, func(rd storage.Reader, _ *command.DataCaller, l *look) error {
-		l.about(q.Ino)
+	out.Grant, err = s.viewOf(ctx, "readlink", q.Header, q.Ino, func(rd storage.Reader, _ *command.DataCaller, _ *look) error {
 		in, err := data.Inode(rd, file.Ino(q.Ino))
 		if err != nil {
 			return err
@@ -87,8 +83,7 @@ func (s *Service) Readlink(ctx context.Context, q *dcpb.DataStatRequest) (*dcpb.
 
 // GetXattr reads an extended attribute.
 func (s *Service) GetXattr(ctx context.Context, q *dcpb.DataXattrRequest) (out *dcpb.DataXattrReply, err error) {
-	_, err = s.view(ctx, "getxattr", q.Header, func(rd storage.Reader, who *command.DataCaller, l *look) error {
-		l.about(q.Ino)
+	_, err = s.viewOf(ctx, "getxattr", q.Header, q.Ino, func(rd storage.Reader, who *command.DataCaller, _ *look) error {
 		v, err := data.Xattr(rd, who, file.Ino(q.Ino), q.Name)
 		out = &dcpb.DataXattrReply{Value: v}
 		return err
@@ -98,8 +93,7 @@ func (s *Service) GetXattr(ctx context.Context, q *dcpb.DataXattrRequest) (out *
 
 // ListXattr lists the names of extended attributes.
 func (s *Service) ListXattr(ctx context.Context, q *dcpb.DataStatRequest) (out *dcpb.DataListXattrReply, err error) {
-	_, err = s.view(ctx, "listxattr", q.Header, func(rd storage.Reader, who *command.DataCaller, l *look) error {
-		l.about(q.Ino)
+	_, err = s.viewOf(ctx, "listxattr", q.Header, q.Ino, func(rd storage.Reader, who *command.DataCaller, _ *look) error {
 		names, err := data.Xattrs(rd, who, file.Ino(q.Ino))
 		out = &dcpb.DataListXattrReply{Names: names}
 		return err
@@ -107,11 +101,12 @@ func (s *Service) ListXattr(ctx context.Context, q *dcpb.DataStatRequest) (out *
 	return out, err
 }
 
-// Space tells what the files take.
+// Space tells what the files of a group take, and what it knows of the others.
 func (s *Service) Space(ctx context.Context, q *dcpb.DataSpaceRequest) (out *dcpb.DataSpaceReply, err error) {
 	_, err = s.view(ctx, "statfs", q.Header, func(rd storage.Reader, _ *command.DataCaller, _ *look) error {
 		inodes, used := data.Usage(rd)
 		out = &dcpb.DataSpaceReply{Used: used, Inodes: inodes}
+		tellShare(rd, q.Slots, out)
 		return nil
 	})
 	return out, err

@@ -30,6 +30,10 @@ type Deleter interface {
 type Config struct {
 	Replicas replica.Replicas
 	Deleter  Deleter
+	// Groups reaches the other data groups. Without it there must be none.
+	Groups Groups
+	// Spread says dc.Unsupported while some node of the cluster knows only one data group. Default: all know more.
+	Spread func() error
 	// Full says dc.Unsupported while some node of the cluster cannot apply commands of version 2. Default: all can.
 	Full func() error
 	// Locks says dc.Unsupported while some node of the cluster knows no locks across nodes. Default: all do.
@@ -72,6 +76,9 @@ func New(cfg Config) *Service {
 	if cfg.Repairs == nil {
 		cfg.Repairs = func() error { return nil }
 	}
+	if cfg.Spread == nil {
+		cfg.Spread = func() error { return nil }
+	}
 	if cfg.Grace == 0 {
 		cfg.Grace = file.OpenGrace
 	}
@@ -86,6 +93,9 @@ func (s *Service) SetReplicas(r replica.Replicas) { s.cfg.Replicas = r }
 
 // SetDeleter says how nodes are told to delete blocks; see [Service.SetReplicas].
 func (s *Service) SetDeleter(d Deleter) { s.cfg.Deleter = d }
+
+// SetGroups says how other groups are reached; see [Service.SetReplicas].
+func (s *Service) SetGroups(g Groups) { s.cfg.Groups = g }
 
 // SetCare says how blocks are cared for; see [Service.SetReplicas].
 func (s *Service) SetCare(c CareConfig) { s.cfg.Care = c }
@@ -104,13 +114,12 @@ func (s *Service) Kind() replica.Kind {
 
 func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 	s.appliedTo(g, events)
-	s.mu.Lock()
-	t := s.terms[g]
-	s.mu.Unlock()
+	t := s.term(g)
 	if t == nil {
 		return
 	}
 	t.applied.Add(1)
+	t.unsent.hear(events)
 	if !slices.ContainsFunc(events, func(e any) bool { _, ok := e.(data.Orphaned); return ok }) {
 		return
 	}
@@ -118,6 +127,13 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 	case t.kick <- struct{}{}:
 	default:
 	}
+}
+
+// term gives the term of a group; nil unless this node leads it.
+func (s *Service) term(g dc.GroupID) *term {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.terms[g]
 }
 
 // admit finds the replica that a request is for, and who asks. It is the one place where requests to the metadata service are
@@ -155,6 +171,28 @@ func (s *Service) view(ctx context.Context, op string, h *dcpb.Header, fn func(s
 	return l.grant(), nil
 }
 
+// viewOf is view for an answer about an inode. It waits while that is lent: it may have been changed already.
+func (s *Service) viewOf(ctx context.Context, op string, h *dcpb.Header, n uint64, fn func(storage.Reader, *command.DataCaller, *look) error) (*dcpb.DataGrant, error) {
+	ino := file.Ino(n)
+	for wait := (backoff{}); ; {
+		lent := false
+		grant, err := s.view(ctx, op, h, func(rd storage.Reader, who *command.DataCaller, l *look) error {
+			if share := data.LoadShare(rd); !share.Free(ino) {
+				lent = share.Lent(ino)
+				return data.NotFree(ino)
+			}
+			l.about(n)
+			return fn(rd, who, l)
+		})
+		if !lent {
+			return grant, err
+		}
+		if err := wait.pause(ctx, op); err != nil {
+			return nil, err
+		}
+	}
+}
+
 // change admits a mutation, replicates it and answers with what became of the inode.
 func (s *Service) change(ctx context.Context, op string, h *dcpb.Header, now int64, c *command.DataCommand) (*dcpb.DataAttrReply, error) {
 	r, who, err := s.admit(op, h)
@@ -165,7 +203,7 @@ func (s *Service) change(ctx context.Context, op string, h *dcpb.Header, now int
 		return nil, err
 	}
 	c.Caller, c.Now = who, now
-	res, err := s.settled(ctx, r, h, c, rpc.RequestID(h))
+	res, err := s.across(ctx, r, h, c, rpc.RequestID(h))
 	if err != nil {
 		return nil, err
 	}
@@ -196,8 +234,11 @@ func (s *Service) version(c *command.DataCommand) (uint32, error) {
 func frees(c *command.DataCommand) bool {
 	switch op := c.Op.(type) {
 	case *command.DataCommand_Unlink, *command.DataCommand_RemoveXattr, *command.DataCommand_Purge, *command.DataCommand_Forget, *command.DataCommand_Relocate,
-		*command.DataCommand_Prune, *command.DataCommand_LockEpoch, *command.DataCommand_LockSession:
+		*command.DataCommand_Prune, *command.DataCommand_LockEpoch, *command.DataCommand_LockSession,
+		*command.DataCommand_Lend, *command.DataCommand_Settle, *command.DataCommand_Recall, *command.DataCommand_Settled, *command.DataCommand_Leave:
 		return true
+	case *command.DataCommand_Arrive:
+		return op.Arrive.Step != command.DataArrive_STEP_ROWS
 	case *command.DataCommand_SetAttr:
 		return op.SetAttr.Size != nil && *op.SetAttr.Size == 0
 	}

@@ -1288,6 +1288,126 @@ func (x *AdminDataStatusRequest) GetHeader() *Header {
 	return nil
 }
 
+type AdminDataGroupsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Spread        bool                   `protobuf:"varint,2,opt,name=spread,proto3" json:"spread,omitempty"`
+	Groups        uint32                 `protobuf:"varint,3,opt,name=groups,proto3" json:"groups,omitempty"` // 0: as many as there are, or the first time as there are nodes
+	Dirs          string                 `protobuf:"bytes,4,opt,name=dirs,proto3" json:"dirs,omitempty"`      // empty: as before
+	Slots         bool                   `protobuf:"varint,5,opt,name=slots,proto3" json:"slots,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdminDataGroupsRequest) Reset() {
+	*x = AdminDataGroupsRequest{}
+	mi := &file_admin_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdminDataGroupsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdminDataGroupsRequest) ProtoMessage() {}
+
+func (x *AdminDataGroupsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdminDataGroupsRequest.ProtoReflect.Descriptor instead.
+func (*AdminDataGroupsRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *AdminDataGroupsRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *AdminDataGroupsRequest) GetSpread() bool {
+	if x != nil {
+		return x.Spread
+	}
+	return false
+}
+
+func (x *AdminDataGroupsRequest) GetGroups() uint32 {
+	if x != nil {
+		return x.Groups
+	}
+	return 0
+}
+
+func (x *AdminDataGroupsRequest) GetDirs() string {
+	if x != nil {
+		return x.Dirs
+	}
+	return ""
+}
+
+func (x *AdminDataGroupsRequest) GetSlots() bool {
+	if x != nil {
+		return x.Slots
+	}
+	return false
+}
+
+type AdminDataGroupsReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Groups        []*DataSpaceReply      `protobuf:"bytes,1,rep,name=groups,proto3" json:"groups,omitempty"` // data/0 first
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdminDataGroupsReply) Reset() {
+	*x = AdminDataGroupsReply{}
+	mi := &file_admin_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdminDataGroupsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdminDataGroupsReply) ProtoMessage() {}
+
+func (x *AdminDataGroupsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdminDataGroupsReply.ProtoReflect.Descriptor instead.
+func (*AdminDataGroupsReply) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *AdminDataGroupsReply) GetGroups() []*DataSpaceReply {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
 type AdminDataCheckRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1299,7 +1419,7 @@ type AdminDataCheckRequest struct {
 
 func (x *AdminDataCheckRequest) Reset() {
 	*x = AdminDataCheckRequest{}
-	mi := &file_admin_proto_msgTypes[18]
+	mi := &file_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1311,7 +1431,7 @@ func (x *AdminDataCheckRequest) String() string {
 func (*AdminDataCheckRequest) ProtoMessage() {}
 
 func (x *AdminDataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[18]
+	mi := &file_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1324,7 +1444,7 @@ func (x *AdminDataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDataCheckRequest.ProtoReflect.Descriptor instead.
 func (*AdminDataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{18}
+	return file_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AdminDataCheckRequest) GetHeader() *Header {
@@ -1360,7 +1480,7 @@ type AdminDataCheckReply struct {
 
 func (x *AdminDataCheckReply) Reset() {
 	*x = AdminDataCheckReply{}
-	mi := &file_admin_proto_msgTypes[19]
+	mi := &file_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1372,7 +1492,7 @@ func (x *AdminDataCheckReply) String() string {
 func (*AdminDataCheckReply) ProtoMessage() {}
 
 func (x *AdminDataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[19]
+	mi := &file_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1385,7 +1505,7 @@ func (x *AdminDataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDataCheckReply.ProtoReflect.Descriptor instead.
 func (*AdminDataCheckReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{19}
+	return file_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AdminDataCheckReply) GetPart() string {
@@ -1525,7 +1645,15 @@ const file_admin_proto_rawDesc = "" +
 	"\x05force\x18\a \x01(\bR\x05force\"\x15\n" +
 	"\x13AdminMoveGroupReply\"?\n" +
 	"\x16AdminDataStatusRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"j\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\x99\x01\n" +
+	"\x16AdminDataGroupsRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
+	"\x06spread\x18\x02 \x01(\bR\x06spread\x12\x16\n" +
+	"\x06groups\x18\x03 \x01(\rR\x06groups\x12\x12\n" +
+	"\x04dirs\x18\x04 \x01(\tR\x04dirs\x12\x14\n" +
+	"\x05slots\x18\x05 \x01(\bR\x05slots\"E\n" +
+	"\x14AdminDataGroupsReply\x12-\n" +
+	"\x06groups\x18\x01 \x03(\v2\x15.dc.v1.DataSpaceReplyR\x06groups\"j\n" +
 	"\x15AdminDataCheckRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04read\x18\x02 \x01(\bR\x04read\x12\x16\n" +
@@ -1534,7 +1662,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x04part\x18\x01 \x01(\tR\x04part\x12\x18\n" +
 	"\achecked\x18\x02 \x01(\x04R\achecked\x12\x12\n" +
 	"\x04done\x18\x03 \x01(\bR\x04done\x12.\n" +
-	"\bfindings\x18\x04 \x03(\v2\x12.dc.v1.DataFindingR\bfindings2\x9c\x04\n" +
+	"\bfindings\x18\x04 \x03(\v2\x12.dc.v1.DataFindingR\bfindings2\xa0\x05\n" +
 	"\x05Admin\x12<\n" +
 	"\x06Status\x12\x19.dc.v1.AdminStatusRequest\x1a\x17.dc.v1.AdminStatusReply\x129\n" +
 	"\x05Token\x12\x18.dc.v1.AdminTokenRequest\x1a\x16.dc.v1.AdminTokenReply\x129\n" +
@@ -1544,7 +1672,10 @@ const file_admin_proto_rawDesc = "" +
 	"\x06Remove\x12\x19.dc.v1.AdminRemoveRequest\x1a\x17.dc.v1.AdminRemoveReply\x12A\n" +
 	"\n" +
 	"DataStatus\x12\x1d.dc.v1.AdminDataStatusRequest\x1a\x14.dc.v1.DataCareReply\x12G\n" +
-	"\tDataCheck\x12\x1c.dc.v1.AdminDataCheckRequest\x1a\x1a.dc.v1.AdminDataCheckReply0\x01B\x14Z\x12missingos/srv/dcpbb\x06proto3"
+	"\tDataCheck\x12\x1c.dc.v1.AdminDataCheckRequest\x1a\x1a.dc.v1.AdminDataCheckReply0\x01\x12H\n" +
+	"\n" +
+	"DataGroups\x12\x1d.dc.v1.AdminDataGroupsRequest\x1a\x1b.dc.v1.AdminDataGroupsReply\x128\n" +
+	"\bDataMove\x12\x16.dc.v1.DataMoveRequest\x1a\x14.dc.v1.DataMoveReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
 var (
 	file_admin_proto_rawDescOnce sync.Once
@@ -1558,7 +1689,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_admin_proto_goTypes = []any{
 	(*AdminStatusRequest)(nil),       // 0: dc.v1.AdminStatusRequest
 	(*AdminStatusReply)(nil),         // 1: dc.v1.AdminStatusReply
@@ -1578,50 +1709,61 @@ var file_admin_proto_goTypes = []any{
 	(*AdminMoveGroupRequest)(nil),    // 15: dc.v1.AdminMoveGroupRequest
 	(*AdminMoveGroupReply)(nil),      // 16: dc.v1.AdminMoveGroupReply
 	(*AdminDataStatusRequest)(nil),   // 17: dc.v1.AdminDataStatusRequest
-	(*AdminDataCheckRequest)(nil),    // 18: dc.v1.AdminDataCheckRequest
-	(*AdminDataCheckReply)(nil),      // 19: dc.v1.AdminDataCheckReply
-	nil,                              // 20: dc.v1.AdminNode.LabelsEntry
-	(*Header)(nil),                   // 21: dc.v1.Header
-	(*DataFinding)(nil),              // 22: dc.v1.DataFinding
-	(*DataCareReply)(nil),            // 23: dc.v1.DataCareReply
+	(*AdminDataGroupsRequest)(nil),   // 18: dc.v1.AdminDataGroupsRequest
+	(*AdminDataGroupsReply)(nil),     // 19: dc.v1.AdminDataGroupsReply
+	(*AdminDataCheckRequest)(nil),    // 20: dc.v1.AdminDataCheckRequest
+	(*AdminDataCheckReply)(nil),      // 21: dc.v1.AdminDataCheckReply
+	nil,                              // 22: dc.v1.AdminNode.LabelsEntry
+	(*Header)(nil),                   // 23: dc.v1.Header
+	(*DataSpaceReply)(nil),           // 24: dc.v1.DataSpaceReply
+	(*DataFinding)(nil),              // 25: dc.v1.DataFinding
+	(*DataMoveRequest)(nil),          // 26: dc.v1.DataMoveRequest
+	(*DataCareReply)(nil),            // 27: dc.v1.DataCareReply
+	(*DataMoveReply)(nil),            // 28: dc.v1.DataMoveReply
 }
 var file_admin_proto_depIdxs = []int32{
-	21, // 0: dc.v1.AdminStatusRequest.header:type_name -> dc.v1.Header
+	23, // 0: dc.v1.AdminStatusRequest.header:type_name -> dc.v1.Header
 	2,  // 1: dc.v1.AdminStatusReply.nodes:type_name -> dc.v1.AdminNode
 	3,  // 2: dc.v1.AdminStatusReply.groups:type_name -> dc.v1.AdminGroup
-	20, // 3: dc.v1.AdminNode.labels:type_name -> dc.v1.AdminNode.LabelsEntry
+	22, // 3: dc.v1.AdminNode.labels:type_name -> dc.v1.AdminNode.LabelsEntry
 	4,  // 4: dc.v1.AdminGroup.replicas:type_name -> dc.v1.AdminReplica
 	5,  // 5: dc.v1.AdminReplica.receiving:type_name -> dc.v1.Receiving
-	21, // 6: dc.v1.AdminCompareGroupRequest.header:type_name -> dc.v1.Header
+	23, // 6: dc.v1.AdminCompareGroupRequest.header:type_name -> dc.v1.Header
 	8,  // 7: dc.v1.AdminCompareGroupReply.replicas:type_name -> dc.v1.AdminComparedReplica
-	21, // 8: dc.v1.AdminTokenRequest.header:type_name -> dc.v1.Header
-	21, // 9: dc.v1.AdminDrainRequest.header:type_name -> dc.v1.Header
-	21, // 10: dc.v1.AdminRemoveRequest.header:type_name -> dc.v1.Header
-	21, // 11: dc.v1.AdminMoveGroupRequest.header:type_name -> dc.v1.Header
-	21, // 12: dc.v1.AdminDataStatusRequest.header:type_name -> dc.v1.Header
-	21, // 13: dc.v1.AdminDataCheckRequest.header:type_name -> dc.v1.Header
-	22, // 14: dc.v1.AdminDataCheckReply.findings:type_name -> dc.v1.DataFinding
-	0,  // 15: dc.v1.Admin.Status:input_type -> dc.v1.AdminStatusRequest
-	9,  // 16: dc.v1.Admin.Token:input_type -> dc.v1.AdminTokenRequest
-	11, // 17: dc.v1.Admin.Drain:input_type -> dc.v1.AdminDrainRequest
-	15, // 18: dc.v1.Admin.MoveGroup:input_type -> dc.v1.AdminMoveGroupRequest
-	6,  // 19: dc.v1.Admin.CompareGroup:input_type -> dc.v1.AdminCompareGroupRequest
-	13, // 20: dc.v1.Admin.Remove:input_type -> dc.v1.AdminRemoveRequest
-	17, // 21: dc.v1.Admin.DataStatus:input_type -> dc.v1.AdminDataStatusRequest
-	18, // 22: dc.v1.Admin.DataCheck:input_type -> dc.v1.AdminDataCheckRequest
-	1,  // 23: dc.v1.Admin.Status:output_type -> dc.v1.AdminStatusReply
-	10, // 24: dc.v1.Admin.Token:output_type -> dc.v1.AdminTokenReply
-	12, // 25: dc.v1.Admin.Drain:output_type -> dc.v1.AdminDrainReply
-	16, // 26: dc.v1.Admin.MoveGroup:output_type -> dc.v1.AdminMoveGroupReply
-	7,  // 27: dc.v1.Admin.CompareGroup:output_type -> dc.v1.AdminCompareGroupReply
-	14, // 28: dc.v1.Admin.Remove:output_type -> dc.v1.AdminRemoveReply
-	23, // 29: dc.v1.Admin.DataStatus:output_type -> dc.v1.DataCareReply
-	19, // 30: dc.v1.Admin.DataCheck:output_type -> dc.v1.AdminDataCheckReply
-	23, // [23:31] is the sub-list for method output_type
-	15, // [15:23] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	23, // 8: dc.v1.AdminTokenRequest.header:type_name -> dc.v1.Header
+	23, // 9: dc.v1.AdminDrainRequest.header:type_name -> dc.v1.Header
+	23, // 10: dc.v1.AdminRemoveRequest.header:type_name -> dc.v1.Header
+	23, // 11: dc.v1.AdminMoveGroupRequest.header:type_name -> dc.v1.Header
+	23, // 12: dc.v1.AdminDataStatusRequest.header:type_name -> dc.v1.Header
+	23, // 13: dc.v1.AdminDataGroupsRequest.header:type_name -> dc.v1.Header
+	24, // 14: dc.v1.AdminDataGroupsReply.groups:type_name -> dc.v1.DataSpaceReply
+	23, // 15: dc.v1.AdminDataCheckRequest.header:type_name -> dc.v1.Header
+	25, // 16: dc.v1.AdminDataCheckReply.findings:type_name -> dc.v1.DataFinding
+	0,  // 17: dc.v1.Admin.Status:input_type -> dc.v1.AdminStatusRequest
+	9,  // 18: dc.v1.Admin.Token:input_type -> dc.v1.AdminTokenRequest
+	11, // 19: dc.v1.Admin.Drain:input_type -> dc.v1.AdminDrainRequest
+	15, // 20: dc.v1.Admin.MoveGroup:input_type -> dc.v1.AdminMoveGroupRequest
+	6,  // 21: dc.v1.Admin.CompareGroup:input_type -> dc.v1.AdminCompareGroupRequest
+	13, // 22: dc.v1.Admin.Remove:input_type -> dc.v1.AdminRemoveRequest
+	17, // 23: dc.v1.Admin.DataStatus:input_type -> dc.v1.AdminDataStatusRequest
+	20, // 24: dc.v1.Admin.DataCheck:input_type -> dc.v1.AdminDataCheckRequest
+	18, // 25: dc.v1.Admin.DataGroups:input_type -> dc.v1.AdminDataGroupsRequest
+	26, // 26: dc.v1.Admin.DataMove:input_type -> dc.v1.DataMoveRequest
+	1,  // 27: dc.v1.Admin.Status:output_type -> dc.v1.AdminStatusReply
+	10, // 28: dc.v1.Admin.Token:output_type -> dc.v1.AdminTokenReply
+	12, // 29: dc.v1.Admin.Drain:output_type -> dc.v1.AdminDrainReply
+	16, // 30: dc.v1.Admin.MoveGroup:output_type -> dc.v1.AdminMoveGroupReply
+	7,  // 31: dc.v1.Admin.CompareGroup:output_type -> dc.v1.AdminCompareGroupReply
+	14, // 32: dc.v1.Admin.Remove:output_type -> dc.v1.AdminRemoveReply
+	27, // 33: dc.v1.Admin.DataStatus:output_type -> dc.v1.DataCareReply
+	21, // 34: dc.v1.Admin.DataCheck:output_type -> dc.v1.AdminDataCheckReply
+	19, // 35: dc.v1.Admin.DataGroups:output_type -> dc.v1.AdminDataGroupsReply
+	28, // 36: dc.v1.Admin.DataMove:output_type -> dc.v1.DataMoveReply
+	27, // [27:37] is the sub-list for method output_type
+	17, // [17:27] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -1637,7 +1779,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   21,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -29,6 +29,8 @@ const (
 	Admin_Remove_FullMethodName       = "/dc.v1.Admin/Remove"
 	Admin_DataStatus_FullMethodName   = "/dc.v1.Admin/DataStatus"
 	Admin_DataCheck_FullMethodName    = "/dc.v1.Admin/DataCheck"
+	Admin_DataGroups_FullMethodName   = "/dc.v1.Admin/DataGroups"
+	Admin_DataMove_FullMethodName     = "/dc.v1.Admin/DataMove"
 )
 
 // AdminClient is the client API for Admin service.
@@ -51,6 +53,10 @@ type AdminClient interface {
 	DataStatus(ctx context.Context, in *AdminDataStatusRequest, opts ...grpc.CallOption) (*DataCareReply, error)
 	// DataCheck checks files and blocks, and tells what it finds as it goes.
 	DataCheck(ctx context.Context, in *AdminDataCheckRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[AdminDataCheckReply], error)
+	// DataGroups tells what each data group holds, after spreading /dc/data over more of them if that is asked for.
+	DataGroups(ctx context.Context, in *AdminDataGroupsRequest, opts ...grpc.CallOption) (*AdminDataGroupsReply, error)
+	// DataMove moves a slot to another data group.
+	DataMove(ctx context.Context, in *DataMoveRequest, opts ...grpc.CallOption) (*DataMoveReply, error)
 }
 
 type adminClient struct {
@@ -150,6 +156,26 @@ func (c *adminClient) DataCheck(ctx context.Context, in *AdminDataCheckRequest, 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Admin_DataCheckClient = grpc.ServerStreamingClient[AdminDataCheckReply]
 
+func (c *adminClient) DataGroups(ctx context.Context, in *AdminDataGroupsRequest, opts ...grpc.CallOption) (*AdminDataGroupsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AdminDataGroupsReply)
+	err := c.cc.Invoke(ctx, Admin_DataGroups_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) DataMove(ctx context.Context, in *DataMoveRequest, opts ...grpc.CallOption) (*DataMoveReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataMoveReply)
+	err := c.cc.Invoke(ctx, Admin_DataMove_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AdminServer is the server API for Admin service.
 // All implementations must embed UnimplementedAdminServer
 // for forward compatibility.
@@ -170,6 +196,10 @@ type AdminServer interface {
 	DataStatus(context.Context, *AdminDataStatusRequest) (*DataCareReply, error)
 	// DataCheck checks files and blocks, and tells what it finds as it goes.
 	DataCheck(*AdminDataCheckRequest, grpc.ServerStreamingServer[AdminDataCheckReply]) error
+	// DataGroups tells what each data group holds, after spreading /dc/data over more of them if that is asked for.
+	DataGroups(context.Context, *AdminDataGroupsRequest) (*AdminDataGroupsReply, error)
+	// DataMove moves a slot to another data group.
+	DataMove(context.Context, *DataMoveRequest) (*DataMoveReply, error)
 	mustEmbedUnimplementedAdminServer()
 }
 
@@ -203,6 +233,12 @@ func (UnimplementedAdminServer) DataStatus(context.Context, *AdminDataStatusRequ
 }
 func (UnimplementedAdminServer) DataCheck(*AdminDataCheckRequest, grpc.ServerStreamingServer[AdminDataCheckReply]) error {
 	return status.Error(codes.Unimplemented, "method DataCheck not implemented")
+}
+func (UnimplementedAdminServer) DataGroups(context.Context, *AdminDataGroupsRequest) (*AdminDataGroupsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method DataGroups not implemented")
+}
+func (UnimplementedAdminServer) DataMove(context.Context, *DataMoveRequest) (*DataMoveReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method DataMove not implemented")
 }
 func (UnimplementedAdminServer) mustEmbedUnimplementedAdminServer() {}
 func (UnimplementedAdminServer) testEmbeddedByValue()               {}
@@ -362,6 +398,42 @@ func _Admin_DataCheck_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Admin_DataCheckServer = grpc.ServerStreamingServer[AdminDataCheckReply]
 
+func _Admin_DataGroups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AdminDataGroupsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).DataGroups(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_DataGroups_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).DataGroups(ctx, req.(*AdminDataGroupsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_DataMove_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataMoveRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).DataMove(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_DataMove_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).DataMove(ctx, req.(*DataMoveRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Admin_ServiceDesc is the grpc.ServiceDesc for Admin service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -396,6 +468,14 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "DataStatus",
 			Handler:    _Admin_DataStatus_Handler,
+		},
+		{
+			MethodName: "DataGroups",
+			Handler:    _Admin_DataGroups_Handler,
+		},
+		{
+			MethodName: "DataMove",
+			Handler:    _Admin_DataMove_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

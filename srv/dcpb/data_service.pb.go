@@ -88,7 +88,7 @@ func (DataLockOp) EnumDescriptor() ([]byte, []int) {
 type DataAttr struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Ino           uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
-	Mode          uint32                 `protobuf:"varint,2,opt,name=mode,proto3" json:"mode,omitempty"`
+	Mode          uint32                 `protobuf:"varint,2,opt,name=mode,proto3" json:"mode,omitempty"` // 0, from Lookup and List: only ino is told; ask Stat
 	Nlink         uint32                 `protobuf:"varint,3,opt,name=nlink,proto3" json:"nlink,omitempty"`
 	Uid           uint32                 `protobuf:"varint,4,opt,name=uid,proto3" json:"uid,omitempty"`
 	Gid           uint32                 `protobuf:"varint,5,opt,name=gid,proto3" json:"gid,omitempty"`
@@ -1447,6 +1447,7 @@ func (x *DataSetXattrRequest) GetFlags() uint32 {
 type DataSpaceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Slots         bool                   `protobuf:"varint,2,opt,name=slots,proto3" json:"slots,omitempty"` // count the inodes of each slot
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1488,10 +1489,24 @@ func (x *DataSpaceRequest) GetHeader() *Header {
 	return nil
 }
 
+func (x *DataSpaceRequest) GetSlots() bool {
+	if x != nil {
+		return x.Slots
+	}
+	return false
+}
+
 type DataSpaceReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Used          int64                  `protobuf:"varint,1,opt,name=used,proto3" json:"used,omitempty"`
 	Inodes        int64                  `protobuf:"varint,2,opt,name=inodes,proto3" json:"inodes,omitempty"`
+	Groups        uint32                 `protobuf:"varint,3,opt,name=groups,proto3" json:"groups,omitempty"`     // over which it spreads directories; no group knows of more than data/0. 0 means 1
+	Dirs          string                 `protobuf:"bytes,4,opt,name=dirs,proto3" json:"dirs,omitempty"`          // which directories those are
+	Loans         uint32                 `protobuf:"varint,5,opt,name=loans,proto3" json:"loans,omitempty"`       // of its inodes to changes in other groups
+	Places        []*DataSlot            `protobuf:"bytes,6,rep,name=places,proto3" json:"places,omitempty"`      // what it knows of slots that are not, or were not always, where they began
+	Released      uint64                 `protobuf:"varint,7,opt,name=released,proto3" json:"released,omitempty"` // how many slots have left it
+	Moving        string                 `protobuf:"bytes,8,opt,name=moving,proto3" json:"moving,omitempty"`      // what it is doing about one that leaves
+	Slots         []*DataSlotUse         `protobuf:"bytes,9,rep,name=slots,proto3" json:"slots,omitempty"`        // if asked for
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1540,6 +1555,711 @@ func (x *DataSpaceReply) GetInodes() int64 {
 	return 0
 }
 
+func (x *DataSpaceReply) GetGroups() uint32 {
+	if x != nil {
+		return x.Groups
+	}
+	return 0
+}
+
+func (x *DataSpaceReply) GetDirs() string {
+	if x != nil {
+		return x.Dirs
+	}
+	return ""
+}
+
+func (x *DataSpaceReply) GetLoans() uint32 {
+	if x != nil {
+		return x.Loans
+	}
+	return 0
+}
+
+func (x *DataSpaceReply) GetPlaces() []*DataSlot {
+	if x != nil {
+		return x.Places
+	}
+	return nil
+}
+
+func (x *DataSpaceReply) GetReleased() uint64 {
+	if x != nil {
+		return x.Released
+	}
+	return 0
+}
+
+func (x *DataSpaceReply) GetMoving() string {
+	if x != nil {
+		return x.Moving
+	}
+	return ""
+}
+
+func (x *DataSpaceReply) GetSlots() []*DataSlotUse {
+	if x != nil {
+		return x.Slots
+	}
+	return nil
+}
+
+type DataSlot struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Slot          uint32                 `protobuf:"varint,1,opt,name=slot,proto3" json:"slot,omitempty"`
+	Group         uint32                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
+	Epoch         uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataSlot) Reset() {
+	*x = DataSlot{}
+	mi := &file_data_service_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataSlot) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataSlot) ProtoMessage() {}
+
+func (x *DataSlot) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataSlot.ProtoReflect.Descriptor instead.
+func (*DataSlot) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *DataSlot) GetSlot() uint32 {
+	if x != nil {
+		return x.Slot
+	}
+	return 0
+}
+
+func (x *DataSlot) GetGroup() uint32 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *DataSlot) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+type DataSlotUse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Slot          uint32                 `protobuf:"varint,1,opt,name=slot,proto3" json:"slot,omitempty"`
+	Inodes        int64                  `protobuf:"varint,2,opt,name=inodes,proto3" json:"inodes,omitempty"`
+	More          bool                   `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"` // counting has stopped there
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataSlotUse) Reset() {
+	*x = DataSlotUse{}
+	mi := &file_data_service_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataSlotUse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataSlotUse) ProtoMessage() {}
+
+func (x *DataSlotUse) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataSlotUse.ProtoReflect.Descriptor instead.
+func (*DataSlotUse) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *DataSlotUse) GetSlot() uint32 {
+	if x != nil {
+		return x.Slot
+	}
+	return 0
+}
+
+func (x *DataSlotUse) GetInodes() int64 {
+	if x != nil {
+		return x.Inodes
+	}
+	return 0
+}
+
+func (x *DataSlotUse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+type DataMoveRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Slot          uint32                 `protobuf:"varint,2,opt,name=slot,proto3" json:"slot,omitempty"`
+	To            uint32                 `protobuf:"varint,3,opt,name=to,proto3" json:"to,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataMoveRequest) Reset() {
+	*x = DataMoveRequest{}
+	mi := &file_data_service_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataMoveRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataMoveRequest) ProtoMessage() {}
+
+func (x *DataMoveRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataMoveRequest.ProtoReflect.Descriptor instead.
+func (*DataMoveRequest) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *DataMoveRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *DataMoveRequest) GetSlot() uint32 {
+	if x != nil {
+		return x.Slot
+	}
+	return 0
+}
+
+func (x *DataMoveRequest) GetTo() uint32 {
+	if x != nil {
+		return x.To
+	}
+	return 0
+}
+
+type DataMoveReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataMoveReply) Reset() {
+	*x = DataMoveReply{}
+	mi := &file_data_service_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataMoveReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataMoveReply) ProtoMessage() {}
+
+func (x *DataMoveReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataMoveReply.ProtoReflect.Descriptor instead.
+func (*DataMoveReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{24}
+}
+
+type DataCommandRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Command       []byte                 `protobuf:"bytes,2,opt,name=command,proto3" json:"command,omitempty"` // a dc.command.v1.DataCommand
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataCommandRequest) Reset() {
+	*x = DataCommandRequest{}
+	mi := &file_data_service_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataCommandRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataCommandRequest) ProtoMessage() {}
+
+func (x *DataCommandRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataCommandRequest.ProtoReflect.Descriptor instead.
+func (*DataCommandRequest) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *DataCommandRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *DataCommandRequest) GetCommand() []byte {
+	if x != nil {
+		return x.Command
+	}
+	return nil
+}
+
+type DataCommandReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Result        []byte                 `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"` // a dc.command.v1.DataResult
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataCommandReply) Reset() {
+	*x = DataCommandReply{}
+	mi := &file_data_service_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataCommandReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataCommandReply) ProtoMessage() {}
+
+func (x *DataCommandReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataCommandReply.ProtoReflect.Descriptor instead.
+func (*DataCommandReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *DataCommandReply) GetResult() []byte {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
+type DataSpreadRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Number        uint32                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	Groups        uint32                 `protobuf:"varint,3,opt,name=groups,proto3" json:"groups,omitempty"`
+	Dirs          string                 `protobuf:"bytes,4,opt,name=dirs,proto3" json:"dirs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataSpreadRequest) Reset() {
+	*x = DataSpreadRequest{}
+	mi := &file_data_service_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataSpreadRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataSpreadRequest) ProtoMessage() {}
+
+func (x *DataSpreadRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataSpreadRequest.ProtoReflect.Descriptor instead.
+func (*DataSpreadRequest) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *DataSpreadRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *DataSpreadRequest) GetNumber() uint32 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *DataSpreadRequest) GetGroups() uint32 {
+	if x != nil {
+		return x.Groups
+	}
+	return 0
+}
+
+func (x *DataSpreadRequest) GetDirs() string {
+	if x != nil {
+		return x.Dirs
+	}
+	return ""
+}
+
+type DataSpreadReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataSpreadReply) Reset() {
+	*x = DataSpreadReply{}
+	mi := &file_data_service_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataSpreadReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataSpreadReply) ProtoMessage() {}
+
+func (x *DataSpreadReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataSpreadReply.ProtoReflect.Descriptor instead.
+func (*DataSpreadReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{28}
+}
+
+type DataKnowsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Dir           uint64                 `protobuf:"varint,2,opt,name=dir,proto3" json:"dir,omitempty"`
+	Name          []byte                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	Ino           uint64                 `protobuf:"varint,4,opt,name=ino,proto3" json:"ino,omitempty"`
+	Type          uint32                 `protobuf:"varint,5,opt,name=type,proto3" json:"type,omitempty"`
+	Entry         bool                   `protobuf:"varint,6,opt,name=entry,proto3" json:"entry,omitempty"` // the directory is asked, not the inode
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataKnowsRequest) Reset() {
+	*x = DataKnowsRequest{}
+	mi := &file_data_service_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataKnowsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataKnowsRequest) ProtoMessage() {}
+
+func (x *DataKnowsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataKnowsRequest.ProtoReflect.Descriptor instead.
+func (*DataKnowsRequest) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *DataKnowsRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *DataKnowsRequest) GetDir() uint64 {
+	if x != nil {
+		return x.Dir
+	}
+	return 0
+}
+
+func (x *DataKnowsRequest) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *DataKnowsRequest) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataKnowsRequest) GetType() uint32 {
+	if x != nil {
+		return x.Type
+	}
+	return 0
+}
+
+func (x *DataKnowsRequest) GetEntry() bool {
+	if x != nil {
+		return x.Entry
+	}
+	return false
+}
+
+type DataKnowsReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Known         bool                   `protobuf:"varint,1,opt,name=known,proto3" json:"known,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataKnowsReply) Reset() {
+	*x = DataKnowsReply{}
+	mi := &file_data_service_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataKnowsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataKnowsReply) ProtoMessage() {}
+
+func (x *DataKnowsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataKnowsReply.ProtoReflect.Descriptor instead.
+func (*DataKnowsReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *DataKnowsReply) GetKnown() bool {
+	if x != nil {
+		return x.Known
+	}
+	return false
+}
+
+type DataPathRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Ino           uint64                 `protobuf:"varint,2,opt,name=ino,proto3" json:"ino,omitempty"`
+	Below         []byte                 `protobuf:"bytes,3,opt,name=below,proto3" json:"below,omitempty"` // the path from ino down, as far as it is known
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataPathRequest) Reset() {
+	*x = DataPathRequest{}
+	mi := &file_data_service_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataPathRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataPathRequest) ProtoMessage() {}
+
+func (x *DataPathRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataPathRequest.ProtoReflect.Descriptor instead.
+func (*DataPathRequest) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *DataPathRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *DataPathRequest) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataPathRequest) GetBelow() []byte {
+	if x != nil {
+		return x.Below
+	}
+	return nil
+}
+
+type DataPathReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`  // empty: the caller could not find it
+	From          uint64                 `protobuf:"varint,2,opt,name=from,proto3" json:"from,omitempty"` // the directory that path begins in, if another group has that
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataPathReply) Reset() {
+	*x = DataPathReply{}
+	mi := &file_data_service_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataPathReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataPathReply) ProtoMessage() {}
+
+func (x *DataPathReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataPathReply.ProtoReflect.Descriptor instead.
+func (*DataPathReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *DataPathReply) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+func (x *DataPathReply) GetFrom() uint64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
 type DataMakeRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Header    *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1562,7 +2282,7 @@ type DataMakeRequest struct {
 
 func (x *DataMakeRequest) Reset() {
 	*x = DataMakeRequest{}
-	mi := &file_data_service_proto_msgTypes[21]
+	mi := &file_data_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1574,7 +2294,7 @@ func (x *DataMakeRequest) String() string {
 func (*DataMakeRequest) ProtoMessage() {}
 
 func (x *DataMakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[21]
+	mi := &file_data_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1587,7 +2307,7 @@ func (x *DataMakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMakeRequest.ProtoReflect.Descriptor instead.
 func (*DataMakeRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{21}
+	return file_data_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DataMakeRequest) GetHeader() *Header {
@@ -1694,7 +2414,7 @@ type DataLinkRequest struct {
 
 func (x *DataLinkRequest) Reset() {
 	*x = DataLinkRequest{}
-	mi := &file_data_service_proto_msgTypes[22]
+	mi := &file_data_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1706,7 +2426,7 @@ func (x *DataLinkRequest) String() string {
 func (*DataLinkRequest) ProtoMessage() {}
 
 func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[22]
+	mi := &file_data_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1719,7 +2439,7 @@ func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLinkRequest.ProtoReflect.Descriptor instead.
 func (*DataLinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{22}
+	return file_data_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DataLinkRequest) GetHeader() *Header {
@@ -1770,7 +2490,7 @@ type DataUnlinkRequest struct {
 
 func (x *DataUnlinkRequest) Reset() {
 	*x = DataUnlinkRequest{}
-	mi := &file_data_service_proto_msgTypes[23]
+	mi := &file_data_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1782,7 +2502,7 @@ func (x *DataUnlinkRequest) String() string {
 func (*DataUnlinkRequest) ProtoMessage() {}
 
 func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[23]
+	mi := &file_data_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1795,7 +2515,7 @@ func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUnlinkRequest.ProtoReflect.Descriptor instead.
 func (*DataUnlinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{23}
+	return file_data_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DataUnlinkRequest) GetHeader() *Header {
@@ -1848,7 +2568,7 @@ type DataRenameRequest struct {
 
 func (x *DataRenameRequest) Reset() {
 	*x = DataRenameRequest{}
-	mi := &file_data_service_proto_msgTypes[24]
+	mi := &file_data_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1860,7 +2580,7 @@ func (x *DataRenameRequest) String() string {
 func (*DataRenameRequest) ProtoMessage() {}
 
 func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[24]
+	mi := &file_data_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1873,7 +2593,7 @@ func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRenameRequest.ProtoReflect.Descriptor instead.
 func (*DataRenameRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{24}
+	return file_data_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DataRenameRequest) GetHeader() *Header {
@@ -1944,7 +2664,7 @@ type DataSetAttrRequest struct {
 
 func (x *DataSetAttrRequest) Reset() {
 	*x = DataSetAttrRequest{}
-	mi := &file_data_service_proto_msgTypes[25]
+	mi := &file_data_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1956,7 +2676,7 @@ func (x *DataSetAttrRequest) String() string {
 func (*DataSetAttrRequest) ProtoMessage() {}
 
 func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[25]
+	mi := &file_data_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1969,7 +2689,7 @@ func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttrRequest.ProtoReflect.Descriptor instead.
 func (*DataSetAttrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{25}
+	return file_data_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DataSetAttrRequest) GetHeader() *Header {
@@ -2060,7 +2780,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_service_proto_msgTypes[26]
+	mi := &file_data_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2072,7 +2792,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[26]
+	mi := &file_data_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2085,7 +2805,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{26}
+	return file_data_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -2121,7 +2841,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_service_proto_msgTypes[27]
+	mi := &file_data_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2133,7 +2853,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[27]
+	mi := &file_data_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2146,7 +2866,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{27}
+	return file_data_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -2196,7 +2916,7 @@ type DataCommitRequest struct {
 
 func (x *DataCommitRequest) Reset() {
 	*x = DataCommitRequest{}
-	mi := &file_data_service_proto_msgTypes[28]
+	mi := &file_data_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2208,7 +2928,7 @@ func (x *DataCommitRequest) String() string {
 func (*DataCommitRequest) ProtoMessage() {}
 
 func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[28]
+	mi := &file_data_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2221,7 +2941,7 @@ func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommitRequest.ProtoReflect.Descriptor instead.
 func (*DataCommitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{28}
+	return file_data_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DataCommitRequest) GetHeader() *Header {
@@ -2316,7 +3036,7 @@ type DataAppendRequest struct {
 
 func (x *DataAppendRequest) Reset() {
 	*x = DataAppendRequest{}
-	mi := &file_data_service_proto_msgTypes[29]
+	mi := &file_data_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2328,7 +3048,7 @@ func (x *DataAppendRequest) String() string {
 func (*DataAppendRequest) ProtoMessage() {}
 
 func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[29]
+	mi := &file_data_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2341,7 +3061,7 @@ func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppendRequest.ProtoReflect.Descriptor instead.
 func (*DataAppendRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{29}
+	return file_data_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataAppendRequest) GetHeader() *Header {
@@ -2408,7 +3128,7 @@ type DataCloneRequest struct {
 
 func (x *DataCloneRequest) Reset() {
 	*x = DataCloneRequest{}
-	mi := &file_data_service_proto_msgTypes[30]
+	mi := &file_data_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2420,7 +3140,7 @@ func (x *DataCloneRequest) String() string {
 func (*DataCloneRequest) ProtoMessage() {}
 
 func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[30]
+	mi := &file_data_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2433,7 +3153,7 @@ func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneRequest.ProtoReflect.Descriptor instead.
 func (*DataCloneRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{30}
+	return file_data_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataCloneRequest) GetHeader() *Header {
@@ -2497,7 +3217,7 @@ type DataReportRequest struct {
 
 func (x *DataReportRequest) Reset() {
 	*x = DataReportRequest{}
-	mi := &file_data_service_proto_msgTypes[31]
+	mi := &file_data_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2509,7 +3229,7 @@ func (x *DataReportRequest) String() string {
 func (*DataReportRequest) ProtoMessage() {}
 
 func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[31]
+	mi := &file_data_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2522,7 +3242,7 @@ func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportRequest.ProtoReflect.Descriptor instead.
 func (*DataReportRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{31}
+	return file_data_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DataReportRequest) GetHeader() *Header {
@@ -2555,13 +3275,14 @@ func (x *DataReportRequest) GetInos() []uint64 {
 
 type DataReportReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Groups        uint32                 `protobuf:"varint,1,opt,name=groups,proto3" json:"groups,omitempty"` // as in DataSpaceReply
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataReportReply) Reset() {
 	*x = DataReportReply{}
-	mi := &file_data_service_proto_msgTypes[32]
+	mi := &file_data_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2573,7 +3294,7 @@ func (x *DataReportReply) String() string {
 func (*DataReportReply) ProtoMessage() {}
 
 func (x *DataReportReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[32]
+	mi := &file_data_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2586,7 +3307,14 @@ func (x *DataReportReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportReply.ProtoReflect.Descriptor instead.
 func (*DataReportReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{32}
+	return file_data_service_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *DataReportReply) GetGroups() uint32 {
+	if x != nil {
+		return x.Groups
+	}
+	return 0
 }
 
 type DataHeldRequest struct {
@@ -2599,7 +3327,7 @@ type DataHeldRequest struct {
 
 func (x *DataHeldRequest) Reset() {
 	*x = DataHeldRequest{}
-	mi := &file_data_service_proto_msgTypes[33]
+	mi := &file_data_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2611,7 +3339,7 @@ func (x *DataHeldRequest) String() string {
 func (*DataHeldRequest) ProtoMessage() {}
 
 func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[33]
+	mi := &file_data_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2624,7 +3352,7 @@ func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldRequest.ProtoReflect.Descriptor instead.
 func (*DataHeldRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{33}
+	return file_data_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DataHeldRequest) GetHeader() *Header {
@@ -2646,13 +3374,14 @@ type DataHeldReply struct {
 	Held          []bool                 `protobuf:"varint,1,rep,packed,name=held,proto3" json:"held,omitempty"`
 	Elsewhere     []bool                 `protobuf:"varint,2,rep,packed,name=elsewhere,proto3" json:"elsewhere,omitempty"` // not held on the node, but referenced: the copy is surplus
 	Ordered       []bool                 `protobuf:"varint,3,rep,packed,name=ordered,proto3" json:"ordered,omitempty"`     // the node has been told to delete it and has not said yet that it has: until then no copy on it can come to count
+	Released      uint64                 `protobuf:"varint,4,opt,name=released,proto3" json:"released,omitempty"`          // as in DataSpaceReply
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataHeldReply) Reset() {
 	*x = DataHeldReply{}
-	mi := &file_data_service_proto_msgTypes[34]
+	mi := &file_data_service_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2664,7 +3393,7 @@ func (x *DataHeldReply) String() string {
 func (*DataHeldReply) ProtoMessage() {}
 
 func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[34]
+	mi := &file_data_service_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2677,7 +3406,7 @@ func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldReply.ProtoReflect.Descriptor instead.
 func (*DataHeldReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{34}
+	return file_data_service_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DataHeldReply) GetHeld() []bool {
@@ -2701,6 +3430,13 @@ func (x *DataHeldReply) GetOrdered() []bool {
 	return nil
 }
 
+func (x *DataHeldReply) GetReleased() uint64 {
+	if x != nil {
+		return x.Released
+	}
+	return 0
+}
+
 type DataLocateRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -2711,7 +3447,7 @@ type DataLocateRequest struct {
 
 func (x *DataLocateRequest) Reset() {
 	*x = DataLocateRequest{}
-	mi := &file_data_service_proto_msgTypes[35]
+	mi := &file_data_service_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2723,7 +3459,7 @@ func (x *DataLocateRequest) String() string {
 func (*DataLocateRequest) ProtoMessage() {}
 
 func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[35]
+	mi := &file_data_service_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2736,7 +3472,7 @@ func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateRequest.ProtoReflect.Descriptor instead.
 func (*DataLocateRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{35}
+	return file_data_service_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DataLocateRequest) GetHeader() *Header {
@@ -2755,14 +3491,15 @@ func (x *DataLocateRequest) GetBlocks() [][]byte {
 
 type DataLocateReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Places        []*DataPlace           `protobuf:"bytes,1,rep,name=places,proto3" json:"places,omitempty"` // one a block; without nodes: no file references it
+	Places        []*DataPlace           `protobuf:"bytes,1,rep,name=places,proto3" json:"places,omitempty"`      // one a block; without nodes: no file references it
+	Released      uint64                 `protobuf:"varint,2,opt,name=released,proto3" json:"released,omitempty"` // as in DataSpaceReply
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataLocateReply) Reset() {
 	*x = DataLocateReply{}
-	mi := &file_data_service_proto_msgTypes[36]
+	mi := &file_data_service_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2774,7 +3511,7 @@ func (x *DataLocateReply) String() string {
 func (*DataLocateReply) ProtoMessage() {}
 
 func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[36]
+	mi := &file_data_service_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2787,7 +3524,7 @@ func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateReply.ProtoReflect.Descriptor instead.
 func (*DataLocateReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{36}
+	return file_data_service_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DataLocateReply) GetPlaces() []*DataPlace {
@@ -2795,6 +3532,13 @@ func (x *DataLocateReply) GetPlaces() []*DataPlace {
 		return x.Places
 	}
 	return nil
+}
+
+func (x *DataLocateReply) GetReleased() uint64 {
+	if x != nil {
+		return x.Released
+	}
+	return 0
 }
 
 type DataPlace struct {
@@ -2806,7 +3550,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_service_proto_msgTypes[37]
+	mi := &file_data_service_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2818,7 +3562,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[37]
+	mi := &file_data_service_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2831,7 +3575,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{37}
+	return file_data_service_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DataPlace) GetNodes() []uint64 {
@@ -2851,7 +3595,7 @@ type DataBadRequest struct {
 
 func (x *DataBadRequest) Reset() {
 	*x = DataBadRequest{}
-	mi := &file_data_service_proto_msgTypes[38]
+	mi := &file_data_service_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2863,7 +3607,7 @@ func (x *DataBadRequest) String() string {
 func (*DataBadRequest) ProtoMessage() {}
 
 func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[38]
+	mi := &file_data_service_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2876,7 +3620,7 @@ func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadRequest.ProtoReflect.Descriptor instead.
 func (*DataBadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{38}
+	return file_data_service_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataBadRequest) GetHeader() *Header {
@@ -2903,7 +3647,7 @@ type DataBad struct {
 
 func (x *DataBad) Reset() {
 	*x = DataBad{}
-	mi := &file_data_service_proto_msgTypes[39]
+	mi := &file_data_service_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2915,7 +3659,7 @@ func (x *DataBad) String() string {
 func (*DataBad) ProtoMessage() {}
 
 func (x *DataBad) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[39]
+	mi := &file_data_service_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2928,7 +3672,7 @@ func (x *DataBad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBad.ProtoReflect.Descriptor instead.
 func (*DataBad) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{39}
+	return file_data_service_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataBad) GetBlock() []byte {
@@ -2953,7 +3697,7 @@ type DataBadReply struct {
 
 func (x *DataBadReply) Reset() {
 	*x = DataBadReply{}
-	mi := &file_data_service_proto_msgTypes[40]
+	mi := &file_data_service_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2965,7 +3709,7 @@ func (x *DataBadReply) String() string {
 func (*DataBadReply) ProtoMessage() {}
 
 func (x *DataBadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[40]
+	mi := &file_data_service_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2978,7 +3722,7 @@ func (x *DataBadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadReply.ProtoReflect.Descriptor instead.
 func (*DataBadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{40}
+	return file_data_service_proto_rawDescGZIP(), []int{52}
 }
 
 type DataCareRequest struct {
@@ -2990,7 +3734,7 @@ type DataCareRequest struct {
 
 func (x *DataCareRequest) Reset() {
 	*x = DataCareRequest{}
-	mi := &file_data_service_proto_msgTypes[41]
+	mi := &file_data_service_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3002,7 +3746,7 @@ func (x *DataCareRequest) String() string {
 func (*DataCareRequest) ProtoMessage() {}
 
 func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[41]
+	mi := &file_data_service_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3015,7 +3759,7 @@ func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareRequest.ProtoReflect.Descriptor instead.
 func (*DataCareRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{41}
+	return file_data_service_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataCareRequest) GetHeader() *Header {
@@ -3053,7 +3797,7 @@ type DataCareReply struct {
 
 func (x *DataCareReply) Reset() {
 	*x = DataCareReply{}
-	mi := &file_data_service_proto_msgTypes[42]
+	mi := &file_data_service_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3065,7 +3809,7 @@ func (x *DataCareReply) String() string {
 func (*DataCareReply) ProtoMessage() {}
 
 func (x *DataCareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[42]
+	mi := &file_data_service_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3078,7 +3822,7 @@ func (x *DataCareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareReply.ProtoReflect.Descriptor instead.
 func (*DataCareReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{42}
+	return file_data_service_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataCareReply) GetBlocks() uint64 {
@@ -3231,7 +3975,7 @@ type DataCopies struct {
 
 func (x *DataCopies) Reset() {
 	*x = DataCopies{}
-	mi := &file_data_service_proto_msgTypes[43]
+	mi := &file_data_service_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3243,7 +3987,7 @@ func (x *DataCopies) String() string {
 func (*DataCopies) ProtoMessage() {}
 
 func (x *DataCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[43]
+	mi := &file_data_service_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3256,7 +4000,7 @@ func (x *DataCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCopies.ProtoReflect.Descriptor instead.
 func (*DataCopies) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{43}
+	return file_data_service_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataCopies) GetCopies() uint32 {
@@ -3288,7 +4032,7 @@ type DataStore struct {
 
 func (x *DataStore) Reset() {
 	*x = DataStore{}
-	mi := &file_data_service_proto_msgTypes[44]
+	mi := &file_data_service_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3300,7 +4044,7 @@ func (x *DataStore) String() string {
 func (*DataStore) ProtoMessage() {}
 
 func (x *DataStore) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[44]
+	mi := &file_data_service_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3313,7 +4057,7 @@ func (x *DataStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStore.ProtoReflect.Descriptor instead.
 func (*DataStore) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{44}
+	return file_data_service_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DataStore) GetNode() uint64 {
@@ -3378,7 +4122,7 @@ type DataCheckRequest struct {
 
 func (x *DataCheckRequest) Reset() {
 	*x = DataCheckRequest{}
-	mi := &file_data_service_proto_msgTypes[45]
+	mi := &file_data_service_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3390,7 +4134,7 @@ func (x *DataCheckRequest) String() string {
 func (*DataCheckRequest) ProtoMessage() {}
 
 func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[45]
+	mi := &file_data_service_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3403,7 +4147,7 @@ func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckRequest.ProtoReflect.Descriptor instead.
 func (*DataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{45}
+	return file_data_service_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataCheckRequest) GetHeader() *Header {
@@ -3452,7 +4196,7 @@ type DataCheckReply struct {
 
 func (x *DataCheckReply) Reset() {
 	*x = DataCheckReply{}
-	mi := &file_data_service_proto_msgTypes[46]
+	mi := &file_data_service_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3464,7 +4208,7 @@ func (x *DataCheckReply) String() string {
 func (*DataCheckReply) ProtoMessage() {}
 
 func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[46]
+	mi := &file_data_service_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3477,7 +4221,7 @@ func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckReply.ProtoReflect.Descriptor instead.
 func (*DataCheckReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{46}
+	return file_data_service_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataCheckReply) GetNext() []byte {
@@ -3513,7 +4257,7 @@ type DataFinding struct {
 
 func (x *DataFinding) Reset() {
 	*x = DataFinding{}
-	mi := &file_data_service_proto_msgTypes[47]
+	mi := &file_data_service_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3525,7 +4269,7 @@ func (x *DataFinding) String() string {
 func (*DataFinding) ProtoMessage() {}
 
 func (x *DataFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[47]
+	mi := &file_data_service_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3538,7 +4282,7 @@ func (x *DataFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFinding.ProtoReflect.Descriptor instead.
 func (*DataFinding) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{47}
+	return file_data_service_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DataFinding) GetWhat() string {
@@ -3587,7 +4331,7 @@ type DataFileLock struct {
 
 func (x *DataFileLock) Reset() {
 	*x = DataFileLock{}
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3599,7 +4343,7 @@ func (x *DataFileLock) String() string {
 func (*DataFileLock) ProtoMessage() {}
 
 func (x *DataFileLock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3612,7 +4356,7 @@ func (x *DataFileLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFileLock.ProtoReflect.Descriptor instead.
 func (*DataFileLock) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{48}
+	return file_data_service_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DataFileLock) GetIno() uint64 {
@@ -3703,7 +4447,7 @@ type DataLockRequest struct {
 
 func (x *DataLockRequest) Reset() {
 	*x = DataLockRequest{}
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3715,7 +4459,7 @@ func (x *DataLockRequest) String() string {
 func (*DataLockRequest) ProtoMessage() {}
 
 func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3728,7 +4472,7 @@ func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockRequest.ProtoReflect.Descriptor instead.
 func (*DataLockRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{49}
+	return file_data_service_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataLockRequest) GetHeader() *Header {
@@ -3814,7 +4558,7 @@ type DataLockReply struct {
 
 func (x *DataLockReply) Reset() {
 	*x = DataLockReply{}
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3826,7 +4570,7 @@ func (x *DataLockReply) String() string {
 func (*DataLockReply) ProtoMessage() {}
 
 func (x *DataLockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3839,7 +4583,7 @@ func (x *DataLockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockReply.ProtoReflect.Descriptor instead.
 func (*DataLockReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{50}
+	return file_data_service_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DataLockReply) GetUnknown() bool {
@@ -3894,7 +4638,7 @@ type DataKeepLocksRequest struct {
 
 func (x *DataKeepLocksRequest) Reset() {
 	*x = DataKeepLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3906,7 +4650,7 @@ func (x *DataKeepLocksRequest) String() string {
 func (*DataKeepLocksRequest) ProtoMessage() {}
 
 func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3919,7 +4663,7 @@ func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{51}
+	return file_data_service_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DataKeepLocksRequest) GetHeader() *Header {
@@ -3996,7 +4740,7 @@ type DataKeepLocksReply struct {
 
 func (x *DataKeepLocksReply) Reset() {
 	*x = DataKeepLocksReply{}
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4008,7 +4752,7 @@ func (x *DataKeepLocksReply) String() string {
 func (*DataKeepLocksReply) ProtoMessage() {}
 
 func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4021,7 +4765,7 @@ func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksReply.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{52}
+	return file_data_service_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataKeepLocksReply) GetEpoch() uint64 {
@@ -4055,7 +4799,7 @@ type DataLocksRequest struct {
 
 func (x *DataLocksRequest) Reset() {
 	*x = DataLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4067,7 +4811,7 @@ func (x *DataLocksRequest) String() string {
 func (*DataLocksRequest) ProtoMessage() {}
 
 func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4080,7 +4824,7 @@ func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{53}
+	return file_data_service_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataLocksRequest) GetHeader() *Header {
@@ -4109,7 +4853,7 @@ type DataLocksReply struct {
 
 func (x *DataLocksReply) Reset() {
 	*x = DataLocksReply{}
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4121,7 +4865,7 @@ func (x *DataLocksReply) String() string {
 func (*DataLocksReply) ProtoMessage() {}
 
 func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4134,7 +4878,7 @@ func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksReply.ProtoReflect.Descriptor instead.
 func (*DataLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{54}
+	return file_data_service_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataLocksReply) GetHeld() []*DataFileLock {
@@ -4178,7 +4922,7 @@ type BlockPutRequest struct {
 
 func (x *BlockPutRequest) Reset() {
 	*x = BlockPutRequest{}
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4190,7 +4934,7 @@ func (x *BlockPutRequest) String() string {
 func (*BlockPutRequest) ProtoMessage() {}
 
 func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4203,7 +4947,7 @@ func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutRequest.ProtoReflect.Descriptor instead.
 func (*BlockPutRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{55}
+	return file_data_service_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *BlockPutRequest) GetHeader() *Header {
@@ -4249,7 +4993,7 @@ type BlockPutReply struct {
 
 func (x *BlockPutReply) Reset() {
 	*x = BlockPutReply{}
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4261,7 +5005,7 @@ func (x *BlockPutReply) String() string {
 func (*BlockPutReply) ProtoMessage() {}
 
 func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4274,7 +5018,7 @@ func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutReply.ProtoReflect.Descriptor instead.
 func (*BlockPutReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{56}
+	return file_data_service_proto_rawDescGZIP(), []int{68}
 }
 
 type BlockReadRequest struct {
@@ -4289,7 +5033,7 @@ type BlockReadRequest struct {
 
 func (x *BlockReadRequest) Reset() {
 	*x = BlockReadRequest{}
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4301,7 +5045,7 @@ func (x *BlockReadRequest) String() string {
 func (*BlockReadRequest) ProtoMessage() {}
 
 func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4314,7 +5058,7 @@ func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadRequest.ProtoReflect.Descriptor instead.
 func (*BlockReadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{57}
+	return file_data_service_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *BlockReadRequest) GetHeader() *Header {
@@ -4354,7 +5098,7 @@ type BlockReadReply struct {
 
 func (x *BlockReadReply) Reset() {
 	*x = BlockReadReply{}
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4366,7 +5110,7 @@ func (x *BlockReadReply) String() string {
 func (*BlockReadReply) ProtoMessage() {}
 
 func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4379,7 +5123,7 @@ func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadReply.ProtoReflect.Descriptor instead.
 func (*BlockReadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{58}
+	return file_data_service_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *BlockReadReply) GetData() []byte {
@@ -4399,7 +5143,7 @@ type BlockDeleteRequest struct {
 
 func (x *BlockDeleteRequest) Reset() {
 	*x = BlockDeleteRequest{}
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4411,7 +5155,7 @@ func (x *BlockDeleteRequest) String() string {
 func (*BlockDeleteRequest) ProtoMessage() {}
 
 func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4424,7 +5168,7 @@ func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteRequest.ProtoReflect.Descriptor instead.
 func (*BlockDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{59}
+	return file_data_service_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *BlockDeleteRequest) GetHeader() *Header {
@@ -4449,7 +5193,7 @@ type BlockDeleteReply struct {
 
 func (x *BlockDeleteReply) Reset() {
 	*x = BlockDeleteReply{}
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4461,7 +5205,7 @@ func (x *BlockDeleteReply) String() string {
 func (*BlockDeleteReply) ProtoMessage() {}
 
 func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4474,7 +5218,7 @@ func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteReply.ProtoReflect.Descriptor instead.
 func (*BlockDeleteReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{60}
+	return file_data_service_proto_rawDescGZIP(), []int{72}
 }
 
 type BlockSyncRequest struct {
@@ -4486,7 +5230,7 @@ type BlockSyncRequest struct {
 
 func (x *BlockSyncRequest) Reset() {
 	*x = BlockSyncRequest{}
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4498,7 +5242,7 @@ func (x *BlockSyncRequest) String() string {
 func (*BlockSyncRequest) ProtoMessage() {}
 
 func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4511,7 +5255,7 @@ func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncRequest.ProtoReflect.Descriptor instead.
 func (*BlockSyncRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{61}
+	return file_data_service_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *BlockSyncRequest) GetHeader() *Header {
@@ -4529,7 +5273,7 @@ type BlockSyncReply struct {
 
 func (x *BlockSyncReply) Reset() {
 	*x = BlockSyncReply{}
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4541,7 +5285,7 @@ func (x *BlockSyncReply) String() string {
 func (*BlockSyncReply) ProtoMessage() {}
 
 func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4554,7 +5298,7 @@ func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncReply.ProtoReflect.Descriptor instead.
 func (*BlockSyncReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{62}
+	return file_data_service_proto_rawDescGZIP(), []int{74}
 }
 
 type BlockSpaceRequest struct {
@@ -4566,7 +5310,7 @@ type BlockSpaceRequest struct {
 
 func (x *BlockSpaceRequest) Reset() {
 	*x = BlockSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4578,7 +5322,7 @@ func (x *BlockSpaceRequest) String() string {
 func (*BlockSpaceRequest) ProtoMessage() {}
 
 func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4591,7 +5335,7 @@ func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceRequest.ProtoReflect.Descriptor instead.
 func (*BlockSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{63}
+	return file_data_service_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *BlockSpaceRequest) GetHeader() *Header {
@@ -4613,7 +5357,7 @@ type BlockSpaceReply struct {
 
 func (x *BlockSpaceReply) Reset() {
 	*x = BlockSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4625,7 +5369,7 @@ func (x *BlockSpaceReply) String() string {
 func (*BlockSpaceReply) ProtoMessage() {}
 
 func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4638,7 +5382,7 @@ func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceReply.ProtoReflect.Descriptor instead.
 func (*BlockSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{64}
+	return file_data_service_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *BlockSpaceReply) GetFree() int64 {
@@ -4679,7 +5423,7 @@ type BlockHaveRequest struct {
 
 func (x *BlockHaveRequest) Reset() {
 	*x = BlockHaveRequest{}
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4691,7 +5435,7 @@ func (x *BlockHaveRequest) String() string {
 func (*BlockHaveRequest) ProtoMessage() {}
 
 func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4704,7 +5448,7 @@ func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveRequest.ProtoReflect.Descriptor instead.
 func (*BlockHaveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{65}
+	return file_data_service_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *BlockHaveRequest) GetHeader() *Header {
@@ -4730,7 +5474,7 @@ type BlockHaveReply struct {
 
 func (x *BlockHaveReply) Reset() {
 	*x = BlockHaveReply{}
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4742,7 +5486,7 @@ func (x *BlockHaveReply) String() string {
 func (*BlockHaveReply) ProtoMessage() {}
 
 func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4755,7 +5499,7 @@ func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveReply.ProtoReflect.Descriptor instead.
 func (*BlockHaveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{66}
+	return file_data_service_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *BlockHaveReply) GetSizes() []uint32 {
@@ -4775,7 +5519,7 @@ type BlockFetchRequest struct {
 
 func (x *BlockFetchRequest) Reset() {
 	*x = BlockFetchRequest{}
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4787,7 +5531,7 @@ func (x *BlockFetchRequest) String() string {
 func (*BlockFetchRequest) ProtoMessage() {}
 
 func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4800,7 +5544,7 @@ func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchRequest.ProtoReflect.Descriptor instead.
 func (*BlockFetchRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{67}
+	return file_data_service_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *BlockFetchRequest) GetHeader() *Header {
@@ -4828,7 +5572,7 @@ type BlockFetch struct {
 
 func (x *BlockFetch) Reset() {
 	*x = BlockFetch{}
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4840,7 +5584,7 @@ func (x *BlockFetch) String() string {
 func (*BlockFetch) ProtoMessage() {}
 
 func (x *BlockFetch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4853,7 +5597,7 @@ func (x *BlockFetch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetch.ProtoReflect.Descriptor instead.
 func (*BlockFetch) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{68}
+	return file_data_service_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *BlockFetch) GetBlock() []byte {
@@ -4886,7 +5630,7 @@ type BlockFetchReply struct {
 
 func (x *BlockFetchReply) Reset() {
 	*x = BlockFetchReply{}
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4898,7 +5642,7 @@ func (x *BlockFetchReply) String() string {
 func (*BlockFetchReply) ProtoMessage() {}
 
 func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4911,7 +5655,7 @@ func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchReply.ProtoReflect.Descriptor instead.
 func (*BlockFetchReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{69}
+	return file_data_service_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *BlockFetchReply) GetBlocks() []*BlockFetched {
@@ -4931,7 +5675,7 @@ type BlockFetched struct {
 
 func (x *BlockFetched) Reset() {
 	*x = BlockFetched{}
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4943,7 +5687,7 @@ func (x *BlockFetched) String() string {
 func (*BlockFetched) ProtoMessage() {}
 
 func (x *BlockFetched) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4956,7 +5700,7 @@ func (x *BlockFetched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetched.ProtoReflect.Descriptor instead.
 func (*BlockFetched) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{70}
+	return file_data_service_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *BlockFetched) GetKind() int32 {
@@ -4983,7 +5727,7 @@ type BlockVerifyRequest struct {
 
 func (x *BlockVerifyRequest) Reset() {
 	*x = BlockVerifyRequest{}
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4995,7 +5739,7 @@ func (x *BlockVerifyRequest) String() string {
 func (*BlockVerifyRequest) ProtoMessage() {}
 
 func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5008,7 +5752,7 @@ func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyRequest.ProtoReflect.Descriptor instead.
 func (*BlockVerifyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{71}
+	return file_data_service_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *BlockVerifyRequest) GetHeader() *Header {
@@ -5034,7 +5778,7 @@ type BlockVerifyReply struct {
 
 func (x *BlockVerifyReply) Reset() {
 	*x = BlockVerifyReply{}
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5046,7 +5790,7 @@ func (x *BlockVerifyReply) String() string {
 func (*BlockVerifyReply) ProtoMessage() {}
 
 func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5059,7 +5803,7 @@ func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyReply.ProtoReflect.Descriptor instead.
 func (*BlockVerifyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{72}
+	return file_data_service_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *BlockVerifyReply) GetKinds() []int32 {
@@ -5080,7 +5824,7 @@ type BlockListRequest struct {
 
 func (x *BlockListRequest) Reset() {
 	*x = BlockListRequest{}
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5092,7 +5836,7 @@ func (x *BlockListRequest) String() string {
 func (*BlockListRequest) ProtoMessage() {}
 
 func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5105,7 +5849,7 @@ func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListRequest.ProtoReflect.Descriptor instead.
 func (*BlockListRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{73}
+	return file_data_service_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *BlockListRequest) GetHeader() *Header {
@@ -5139,7 +5883,7 @@ type BlockListReply struct {
 
 func (x *BlockListReply) Reset() {
 	*x = BlockListReply{}
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5151,7 +5895,7 @@ func (x *BlockListReply) String() string {
 func (*BlockListReply) ProtoMessage() {}
 
 func (x *BlockListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5164,7 +5908,7 @@ func (x *BlockListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListReply.ProtoReflect.Descriptor instead.
 func (*BlockListReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{74}
+	return file_data_service_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *BlockListReply) GetBlocks() [][]byte {
@@ -5190,7 +5934,7 @@ type BlockCollectRequest struct {
 
 func (x *BlockCollectRequest) Reset() {
 	*x = BlockCollectRequest{}
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5202,7 +5946,7 @@ func (x *BlockCollectRequest) String() string {
 func (*BlockCollectRequest) ProtoMessage() {}
 
 func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5215,7 +5959,7 @@ func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectRequest.ProtoReflect.Descriptor instead.
 func (*BlockCollectRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{75}
+	return file_data_service_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *BlockCollectRequest) GetHeader() *Header {
@@ -5234,7 +5978,7 @@ type BlockCollectReply struct {
 
 func (x *BlockCollectReply) Reset() {
 	*x = BlockCollectReply{}
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5246,7 +5990,7 @@ func (x *BlockCollectReply) String() string {
 func (*BlockCollectReply) ProtoMessage() {}
 
 func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5259,7 +6003,7 @@ func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectReply.ProtoReflect.Descriptor instead.
 func (*BlockCollectReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{76}
+	return file_data_service_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *BlockCollectReply) GetDeleted() int64 {
@@ -5385,12 +6129,60 @@ const file_data_service_proto_rawDesc = "" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\fR\x04name\x12\x14\n" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12\x14\n" +
-	"\x05flags\x18\x05 \x01(\rR\x05flags\"9\n" +
+	"\x05flags\x18\x05 \x01(\rR\x05flags\"O\n" +
 	"\x10DataSpaceRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"<\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
+	"\x05slots\x18\x02 \x01(\bR\x05slots\"\x85\x02\n" +
 	"\x0eDataSpaceReply\x12\x12\n" +
 	"\x04used\x18\x01 \x01(\x03R\x04used\x12\x16\n" +
-	"\x06inodes\x18\x02 \x01(\x03R\x06inodes\"\xee\x02\n" +
+	"\x06inodes\x18\x02 \x01(\x03R\x06inodes\x12\x16\n" +
+	"\x06groups\x18\x03 \x01(\rR\x06groups\x12\x12\n" +
+	"\x04dirs\x18\x04 \x01(\tR\x04dirs\x12\x14\n" +
+	"\x05loans\x18\x05 \x01(\rR\x05loans\x12'\n" +
+	"\x06places\x18\x06 \x03(\v2\x0f.dc.v1.DataSlotR\x06places\x12\x1a\n" +
+	"\breleased\x18\a \x01(\x04R\breleased\x12\x16\n" +
+	"\x06moving\x18\b \x01(\tR\x06moving\x12(\n" +
+	"\x05slots\x18\t \x03(\v2\x12.dc.v1.DataSlotUseR\x05slots\"J\n" +
+	"\bDataSlot\x12\x12\n" +
+	"\x04slot\x18\x01 \x01(\rR\x04slot\x12\x14\n" +
+	"\x05group\x18\x02 \x01(\rR\x05group\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"M\n" +
+	"\vDataSlotUse\x12\x12\n" +
+	"\x04slot\x18\x01 \x01(\rR\x04slot\x12\x16\n" +
+	"\x06inodes\x18\x02 \x01(\x03R\x06inodes\x12\x12\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\\\n" +
+	"\x0fDataMoveRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
+	"\x04slot\x18\x02 \x01(\rR\x04slot\x12\x0e\n" +
+	"\x02to\x18\x03 \x01(\rR\x02to\"\x0f\n" +
+	"\rDataMoveReply\"U\n" +
+	"\x12DataCommandRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
+	"\acommand\x18\x02 \x01(\fR\acommand\"*\n" +
+	"\x10DataCommandReply\x12\x16\n" +
+	"\x06result\x18\x01 \x01(\fR\x06result\"~\n" +
+	"\x11DataSpreadRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
+	"\x06number\x18\x02 \x01(\rR\x06number\x12\x16\n" +
+	"\x06groups\x18\x03 \x01(\rR\x06groups\x12\x12\n" +
+	"\x04dirs\x18\x04 \x01(\tR\x04dirs\"\x11\n" +
+	"\x0fDataSpreadReply\"\x9b\x01\n" +
+	"\x10DataKnowsRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
+	"\x03dir\x18\x02 \x01(\x04R\x03dir\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\fR\x04name\x12\x10\n" +
+	"\x03ino\x18\x04 \x01(\x04R\x03ino\x12\x12\n" +
+	"\x04type\x18\x05 \x01(\rR\x04type\x12\x14\n" +
+	"\x05entry\x18\x06 \x01(\bR\x05entry\"&\n" +
+	"\x0eDataKnowsReply\x12\x14\n" +
+	"\x05known\x18\x01 \x01(\bR\x05known\"`\n" +
+	"\x0fDataPathRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
+	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x14\n" +
+	"\x05below\x18\x03 \x01(\fR\x05below\"7\n" +
+	"\rDataPathReply\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\fR\x04path\x12\x12\n" +
+	"\x04from\x18\x02 \x01(\x04R\x04from\"\xee\x02\n" +
 	"\x0fDataMakeRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x12\n" +
@@ -5492,20 +6284,23 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x16\n" +
 	"\x06opened\x18\x03 \x01(\x04R\x06opened\x12\x12\n" +
-	"\x04inos\x18\x04 \x03(\x04R\x04inos\"\x11\n" +
-	"\x0fDataReportReply\"P\n" +
+	"\x04inos\x18\x04 \x03(\x04R\x04inos\")\n" +
+	"\x0fDataReportReply\x12\x16\n" +
+	"\x06groups\x18\x01 \x01(\rR\x06groups\"P\n" +
 	"\x0fDataHeldRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
-	"\x06blocks\x18\x02 \x03(\fR\x06blocks\"[\n" +
+	"\x06blocks\x18\x02 \x03(\fR\x06blocks\"w\n" +
 	"\rDataHeldReply\x12\x12\n" +
 	"\x04held\x18\x01 \x03(\bR\x04held\x12\x1c\n" +
 	"\telsewhere\x18\x02 \x03(\bR\telsewhere\x12\x18\n" +
-	"\aordered\x18\x03 \x03(\bR\aordered\"R\n" +
+	"\aordered\x18\x03 \x03(\bR\aordered\x12\x1a\n" +
+	"\breleased\x18\x04 \x01(\x04R\breleased\"R\n" +
 	"\x11DataLocateRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
-	"\x06blocks\x18\x02 \x03(\fR\x06blocks\";\n" +
+	"\x06blocks\x18\x02 \x03(\fR\x06blocks\"W\n" +
 	"\x0fDataLocateReply\x12(\n" +
-	"\x06places\x18\x01 \x03(\v2\x10.dc.v1.DataPlaceR\x06places\"!\n" +
+	"\x06places\x18\x01 \x03(\v2\x10.dc.v1.DataPlaceR\x06places\x12\x1a\n" +
+	"\breleased\x18\x02 \x01(\x04R\breleased\"!\n" +
 	"\tDataPlace\x12\x14\n" +
 	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"Y\n" +
 	"\x0eDataBadRequest\x12%\n" +
@@ -5693,7 +6488,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\x98\x0e\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\xb8\x10\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
@@ -5726,7 +6521,12 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04Lock\x12\x16.dc.v1.DataLockRequest\x1a\x14.dc.v1.DataLockReply\x129\n" +
 	"\tAwaitLock\x12\x16.dc.v1.DataLockRequest\x1a\x14.dc.v1.DataLockReply\x12C\n" +
 	"\tKeepLocks\x12\x1b.dc.v1.DataKeepLocksRequest\x1a\x19.dc.v1.DataKeepLocksReply\x127\n" +
-	"\x05Locks\x12\x17.dc.v1.DataLocksRequest\x1a\x15.dc.v1.DataLocksReply2\xd1\x04\n" +
+	"\x05Locks\x12\x17.dc.v1.DataLocksRequest\x1a\x15.dc.v1.DataLocksReply\x12=\n" +
+	"\aCommand\x12\x19.dc.v1.DataCommandRequest\x1a\x17.dc.v1.DataCommandReply\x12:\n" +
+	"\x06Spread\x12\x18.dc.v1.DataSpreadRequest\x1a\x16.dc.v1.DataSpreadReply\x124\n" +
+	"\x04Move\x12\x16.dc.v1.DataMoveRequest\x1a\x14.dc.v1.DataMoveReply\x127\n" +
+	"\x05Knows\x12\x17.dc.v1.DataKnowsRequest\x1a\x15.dc.v1.DataKnowsReply\x124\n" +
+	"\x04Path\x12\x16.dc.v1.DataPathRequest\x1a\x14.dc.v1.DataPathReply2\xd1\x04\n" +
 	"\x05Block\x125\n" +
 	"\x03Put\x12\x16.dc.v1.BlockPutRequest\x1a\x14.dc.v1.BlockPutReply(\x01\x126\n" +
 	"\x04Read\x12\x17.dc.v1.BlockReadRequest\x1a\x15.dc.v1.BlockReadReply\x12<\n" +
@@ -5752,7 +6552,7 @@ func file_data_service_proto_rawDescGZIP() []byte {
 }
 
 var file_data_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
+var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 89)
 var file_data_service_proto_goTypes = []any{
 	(DataLockOp)(0),              // 0: dc.v1.DataLockOp
 	(*DataAttr)(nil),             // 1: dc.v1.DataAttr
@@ -5776,215 +6576,244 @@ var file_data_service_proto_goTypes = []any{
 	(*DataSetXattrRequest)(nil),  // 19: dc.v1.DataSetXattrRequest
 	(*DataSpaceRequest)(nil),     // 20: dc.v1.DataSpaceRequest
 	(*DataSpaceReply)(nil),       // 21: dc.v1.DataSpaceReply
-	(*DataMakeRequest)(nil),      // 22: dc.v1.DataMakeRequest
-	(*DataLinkRequest)(nil),      // 23: dc.v1.DataLinkRequest
-	(*DataUnlinkRequest)(nil),    // 24: dc.v1.DataUnlinkRequest
-	(*DataRenameRequest)(nil),    // 25: dc.v1.DataRenameRequest
-	(*DataSetAttrRequest)(nil),   // 26: dc.v1.DataSetAttrRequest
-	(*DataLocation)(nil),         // 27: dc.v1.DataLocation
-	(*DataPiece)(nil),            // 28: dc.v1.DataPiece
-	(*DataCommitRequest)(nil),    // 29: dc.v1.DataCommitRequest
-	(*DataAppendRequest)(nil),    // 30: dc.v1.DataAppendRequest
-	(*DataCloneRequest)(nil),     // 31: dc.v1.DataCloneRequest
-	(*DataReportRequest)(nil),    // 32: dc.v1.DataReportRequest
-	(*DataReportReply)(nil),      // 33: dc.v1.DataReportReply
-	(*DataHeldRequest)(nil),      // 34: dc.v1.DataHeldRequest
-	(*DataHeldReply)(nil),        // 35: dc.v1.DataHeldReply
-	(*DataLocateRequest)(nil),    // 36: dc.v1.DataLocateRequest
-	(*DataLocateReply)(nil),      // 37: dc.v1.DataLocateReply
-	(*DataPlace)(nil),            // 38: dc.v1.DataPlace
-	(*DataBadRequest)(nil),       // 39: dc.v1.DataBadRequest
-	(*DataBad)(nil),              // 40: dc.v1.DataBad
-	(*DataBadReply)(nil),         // 41: dc.v1.DataBadReply
-	(*DataCareRequest)(nil),      // 42: dc.v1.DataCareRequest
-	(*DataCareReply)(nil),        // 43: dc.v1.DataCareReply
-	(*DataCopies)(nil),           // 44: dc.v1.DataCopies
-	(*DataStore)(nil),            // 45: dc.v1.DataStore
-	(*DataCheckRequest)(nil),     // 46: dc.v1.DataCheckRequest
-	(*DataCheckReply)(nil),       // 47: dc.v1.DataCheckReply
-	(*DataFinding)(nil),          // 48: dc.v1.DataFinding
-	(*DataFileLock)(nil),         // 49: dc.v1.DataFileLock
-	(*DataLockRequest)(nil),      // 50: dc.v1.DataLockRequest
-	(*DataLockReply)(nil),        // 51: dc.v1.DataLockReply
-	(*DataKeepLocksRequest)(nil), // 52: dc.v1.DataKeepLocksRequest
-	(*DataKeepLocksReply)(nil),   // 53: dc.v1.DataKeepLocksReply
-	(*DataLocksRequest)(nil),     // 54: dc.v1.DataLocksRequest
-	(*DataLocksReply)(nil),       // 55: dc.v1.DataLocksReply
-	(*BlockPutRequest)(nil),      // 56: dc.v1.BlockPutRequest
-	(*BlockPutReply)(nil),        // 57: dc.v1.BlockPutReply
-	(*BlockReadRequest)(nil),     // 58: dc.v1.BlockReadRequest
-	(*BlockReadReply)(nil),       // 59: dc.v1.BlockReadReply
-	(*BlockDeleteRequest)(nil),   // 60: dc.v1.BlockDeleteRequest
-	(*BlockDeleteReply)(nil),     // 61: dc.v1.BlockDeleteReply
-	(*BlockSyncRequest)(nil),     // 62: dc.v1.BlockSyncRequest
-	(*BlockSyncReply)(nil),       // 63: dc.v1.BlockSyncReply
-	(*BlockSpaceRequest)(nil),    // 64: dc.v1.BlockSpaceRequest
-	(*BlockSpaceReply)(nil),      // 65: dc.v1.BlockSpaceReply
-	(*BlockHaveRequest)(nil),     // 66: dc.v1.BlockHaveRequest
-	(*BlockHaveReply)(nil),       // 67: dc.v1.BlockHaveReply
-	(*BlockFetchRequest)(nil),    // 68: dc.v1.BlockFetchRequest
-	(*BlockFetch)(nil),           // 69: dc.v1.BlockFetch
-	(*BlockFetchReply)(nil),      // 70: dc.v1.BlockFetchReply
-	(*BlockFetched)(nil),         // 71: dc.v1.BlockFetched
-	(*BlockVerifyRequest)(nil),   // 72: dc.v1.BlockVerifyRequest
-	(*BlockVerifyReply)(nil),     // 73: dc.v1.BlockVerifyReply
-	(*BlockListRequest)(nil),     // 74: dc.v1.BlockListRequest
-	(*BlockListReply)(nil),       // 75: dc.v1.BlockListReply
-	(*BlockCollectRequest)(nil),  // 76: dc.v1.BlockCollectRequest
-	(*BlockCollectReply)(nil),    // 77: dc.v1.BlockCollectReply
-	(*Header)(nil),               // 78: dc.v1.Header
+	(*DataSlot)(nil),             // 22: dc.v1.DataSlot
+	(*DataSlotUse)(nil),          // 23: dc.v1.DataSlotUse
+	(*DataMoveRequest)(nil),      // 24: dc.v1.DataMoveRequest
+	(*DataMoveReply)(nil),        // 25: dc.v1.DataMoveReply
+	(*DataCommandRequest)(nil),   // 26: dc.v1.DataCommandRequest
+	(*DataCommandReply)(nil),     // 27: dc.v1.DataCommandReply
+	(*DataSpreadRequest)(nil),    // 28: dc.v1.DataSpreadRequest
+	(*DataSpreadReply)(nil),      // 29: dc.v1.DataSpreadReply
+	(*DataKnowsRequest)(nil),     // 30: dc.v1.DataKnowsRequest
+	(*DataKnowsReply)(nil),       // 31: dc.v1.DataKnowsReply
+	(*DataPathRequest)(nil),      // 32: dc.v1.DataPathRequest
+	(*DataPathReply)(nil),        // 33: dc.v1.DataPathReply
+	(*DataMakeRequest)(nil),      // 34: dc.v1.DataMakeRequest
+	(*DataLinkRequest)(nil),      // 35: dc.v1.DataLinkRequest
+	(*DataUnlinkRequest)(nil),    // 36: dc.v1.DataUnlinkRequest
+	(*DataRenameRequest)(nil),    // 37: dc.v1.DataRenameRequest
+	(*DataSetAttrRequest)(nil),   // 38: dc.v1.DataSetAttrRequest
+	(*DataLocation)(nil),         // 39: dc.v1.DataLocation
+	(*DataPiece)(nil),            // 40: dc.v1.DataPiece
+	(*DataCommitRequest)(nil),    // 41: dc.v1.DataCommitRequest
+	(*DataAppendRequest)(nil),    // 42: dc.v1.DataAppendRequest
+	(*DataCloneRequest)(nil),     // 43: dc.v1.DataCloneRequest
+	(*DataReportRequest)(nil),    // 44: dc.v1.DataReportRequest
+	(*DataReportReply)(nil),      // 45: dc.v1.DataReportReply
+	(*DataHeldRequest)(nil),      // 46: dc.v1.DataHeldRequest
+	(*DataHeldReply)(nil),        // 47: dc.v1.DataHeldReply
+	(*DataLocateRequest)(nil),    // 48: dc.v1.DataLocateRequest
+	(*DataLocateReply)(nil),      // 49: dc.v1.DataLocateReply
+	(*DataPlace)(nil),            // 50: dc.v1.DataPlace
+	(*DataBadRequest)(nil),       // 51: dc.v1.DataBadRequest
+	(*DataBad)(nil),              // 52: dc.v1.DataBad
+	(*DataBadReply)(nil),         // 53: dc.v1.DataBadReply
+	(*DataCareRequest)(nil),      // 54: dc.v1.DataCareRequest
+	(*DataCareReply)(nil),        // 55: dc.v1.DataCareReply
+	(*DataCopies)(nil),           // 56: dc.v1.DataCopies
+	(*DataStore)(nil),            // 57: dc.v1.DataStore
+	(*DataCheckRequest)(nil),     // 58: dc.v1.DataCheckRequest
+	(*DataCheckReply)(nil),       // 59: dc.v1.DataCheckReply
+	(*DataFinding)(nil),          // 60: dc.v1.DataFinding
+	(*DataFileLock)(nil),         // 61: dc.v1.DataFileLock
+	(*DataLockRequest)(nil),      // 62: dc.v1.DataLockRequest
+	(*DataLockReply)(nil),        // 63: dc.v1.DataLockReply
+	(*DataKeepLocksRequest)(nil), // 64: dc.v1.DataKeepLocksRequest
+	(*DataKeepLocksReply)(nil),   // 65: dc.v1.DataKeepLocksReply
+	(*DataLocksRequest)(nil),     // 66: dc.v1.DataLocksRequest
+	(*DataLocksReply)(nil),       // 67: dc.v1.DataLocksReply
+	(*BlockPutRequest)(nil),      // 68: dc.v1.BlockPutRequest
+	(*BlockPutReply)(nil),        // 69: dc.v1.BlockPutReply
+	(*BlockReadRequest)(nil),     // 70: dc.v1.BlockReadRequest
+	(*BlockReadReply)(nil),       // 71: dc.v1.BlockReadReply
+	(*BlockDeleteRequest)(nil),   // 72: dc.v1.BlockDeleteRequest
+	(*BlockDeleteReply)(nil),     // 73: dc.v1.BlockDeleteReply
+	(*BlockSyncRequest)(nil),     // 74: dc.v1.BlockSyncRequest
+	(*BlockSyncReply)(nil),       // 75: dc.v1.BlockSyncReply
+	(*BlockSpaceRequest)(nil),    // 76: dc.v1.BlockSpaceRequest
+	(*BlockSpaceReply)(nil),      // 77: dc.v1.BlockSpaceReply
+	(*BlockHaveRequest)(nil),     // 78: dc.v1.BlockHaveRequest
+	(*BlockHaveReply)(nil),       // 79: dc.v1.BlockHaveReply
+	(*BlockFetchRequest)(nil),    // 80: dc.v1.BlockFetchRequest
+	(*BlockFetch)(nil),           // 81: dc.v1.BlockFetch
+	(*BlockFetchReply)(nil),      // 82: dc.v1.BlockFetchReply
+	(*BlockFetched)(nil),         // 83: dc.v1.BlockFetched
+	(*BlockVerifyRequest)(nil),   // 84: dc.v1.BlockVerifyRequest
+	(*BlockVerifyReply)(nil),     // 85: dc.v1.BlockVerifyReply
+	(*BlockListRequest)(nil),     // 86: dc.v1.BlockListRequest
+	(*BlockListReply)(nil),       // 87: dc.v1.BlockListReply
+	(*BlockCollectRequest)(nil),  // 88: dc.v1.BlockCollectRequest
+	(*BlockCollectReply)(nil),    // 89: dc.v1.BlockCollectReply
+	(*Header)(nil),               // 90: dc.v1.Header
 }
 var file_data_service_proto_depIdxs = []int32{
 	1,   // 0: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
 	3,   // 1: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
 	1,   // 2: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
-	78,  // 3: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
-	78,  // 4: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
-	78,  // 5: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
-	78,  // 6: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
-	78,  // 7: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
+	90,  // 3: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
+	90,  // 4: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
+	90,  // 5: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
+	90,  // 6: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
+	90,  // 7: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
 	1,   // 8: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
 	9,   // 9: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
 	3,   // 10: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
-	78,  // 11: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	90,  // 11: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
 	1,   // 12: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
 	13,  // 13: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
 	3,   // 14: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
 	3,   // 15: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	78,  // 16: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	78,  // 17: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	78,  // 18: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
-	78,  // 19: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
-	78,  // 20: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	78,  // 21: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
-	78,  // 22: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
-	78,  // 23: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	78,  // 24: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
-	27,  // 25: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
-	28,  // 26: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	78,  // 27: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
-	27,  // 28: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	78,  // 29: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	78,  // 30: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	78,  // 31: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	78,  // 32: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
-	38,  // 33: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	78,  // 34: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
-	40,  // 35: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	78,  // 36: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
-	44,  // 37: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
-	45,  // 38: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
-	78,  // 39: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
-	48,  // 40: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	78,  // 41: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
-	0,   // 42: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
-	49,  // 43: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
-	49,  // 44: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
-	49,  // 45: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	78,  // 46: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
-	49,  // 47: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	78,  // 48: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
-	49,  // 49: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
-	49,  // 50: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	78,  // 51: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	78,  // 52: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	78,  // 53: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	78,  // 54: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	78,  // 55: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	78,  // 56: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	78,  // 57: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
-	69,  // 58: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
-	71,  // 59: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	78,  // 60: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	78,  // 61: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	78,  // 62: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	6,   // 63: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	7,   // 64: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	8,   // 65: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	10,  // 66: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	12,  // 67: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	7,   // 68: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	16,  // 69: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	7,   // 70: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	20,  // 71: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	22,  // 72: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	23,  // 73: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	24,  // 74: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	24,  // 75: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	25,  // 76: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	26,  // 77: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	29,  // 78: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	30,  // 79: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	31,  // 80: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	19,  // 81: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	16,  // 82: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	32,  // 83: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	34,  // 84: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	36,  // 85: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	39,  // 86: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	42,  // 87: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 88: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	46,  // 89: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	50,  // 90: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	50,  // 91: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	52,  // 92: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	54,  // 93: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	56,  // 94: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	58,  // 95: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	60,  // 96: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	62,  // 97: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	64,  // 98: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	66,  // 99: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	68,  // 100: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	72,  // 101: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	74,  // 102: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	76,  // 103: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 104: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 105: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	11,  // 106: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	11,  // 107: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	14,  // 108: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	15,  // 109: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	17,  // 110: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	18,  // 111: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	21,  // 112: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 113: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 114: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 115: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 116: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 117: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 118: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 119: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 120: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 121: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	2,   // 122: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 123: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	33,  // 124: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	35,  // 125: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	37,  // 126: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	41,  // 127: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	43,  // 128: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	5,   // 129: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	47,  // 130: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	51,  // 131: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	51,  // 132: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	53,  // 133: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	55,  // 134: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	57,  // 135: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	59,  // 136: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	61,  // 137: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	63,  // 138: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	65,  // 139: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	67,  // 140: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	70,  // 141: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	73,  // 142: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	75,  // 143: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	77,  // 144: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	104, // [104:145] is the sub-list for method output_type
-	63,  // [63:104] is the sub-list for method input_type
-	63,  // [63:63] is the sub-list for extension type_name
-	63,  // [63:63] is the sub-list for extension extendee
-	0,   // [0:63] is the sub-list for field type_name
+	90,  // 16: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	90,  // 17: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	90,  // 18: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	22,  // 19: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
+	23,  // 20: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
+	90,  // 21: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	90,  // 22: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	90,  // 23: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	90,  // 24: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	90,  // 25: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	90,  // 26: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	90,  // 27: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	90,  // 28: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	90,  // 29: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	90,  // 30: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	90,  // 31: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	39,  // 32: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
+	40,  // 33: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
+	90,  // 34: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	39,  // 35: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
+	90,  // 36: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	90,  // 37: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	90,  // 38: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	90,  // 39: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	50,  // 40: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
+	90,  // 41: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	52,  // 42: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
+	90,  // 43: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	56,  // 44: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
+	57,  // 45: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
+	90,  // 46: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	60,  // 47: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
+	90,  // 48: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	0,   // 49: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
+	61,  // 50: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
+	61,  // 51: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
+	61,  // 52: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
+	90,  // 53: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	61,  // 54: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
+	90,  // 55: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	61,  // 56: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
+	61,  // 57: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
+	90,  // 58: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	90,  // 59: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	90,  // 60: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	90,  // 61: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	90,  // 62: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	90,  // 63: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	90,  // 64: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	81,  // 65: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
+	83,  // 66: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
+	90,  // 67: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	90,  // 68: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	90,  // 69: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	6,   // 70: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	7,   // 71: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	8,   // 72: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	10,  // 73: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	12,  // 74: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	7,   // 75: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	16,  // 76: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	7,   // 77: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	20,  // 78: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	34,  // 79: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	35,  // 80: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	36,  // 81: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	36,  // 82: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	37,  // 83: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	38,  // 84: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	41,  // 85: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	42,  // 86: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	43,  // 87: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	19,  // 88: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	16,  // 89: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	44,  // 90: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	46,  // 91: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	48,  // 92: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	51,  // 93: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	54,  // 94: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	4,   // 95: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	58,  // 96: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	62,  // 97: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	62,  // 98: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	64,  // 99: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	66,  // 100: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	26,  // 101: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	28,  // 102: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	24,  // 103: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	30,  // 104: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	32,  // 105: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	68,  // 106: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	70,  // 107: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	72,  // 108: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	74,  // 109: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	76,  // 110: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	78,  // 111: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	80,  // 112: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	84,  // 113: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	86,  // 114: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	88,  // 115: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 116: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 117: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	11,  // 118: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	11,  // 119: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	14,  // 120: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	15,  // 121: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	17,  // 122: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	18,  // 123: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	21,  // 124: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 125: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 126: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 127: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 128: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 129: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 130: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 131: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 132: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 133: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	2,   // 134: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 135: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	45,  // 136: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	47,  // 137: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	49,  // 138: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	53,  // 139: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	55,  // 140: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	5,   // 141: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	59,  // 142: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	63,  // 143: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	63,  // 144: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	65,  // 145: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	67,  // 146: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	27,  // 147: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	29,  // 148: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	25,  // 149: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	31,  // 150: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	33,  // 151: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	69,  // 152: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	71,  // 153: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	73,  // 154: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	75,  // 155: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	77,  // 156: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	79,  // 157: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	82,  // 158: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	85,  // 159: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	87,  // 160: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	89,  // 161: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	116, // [116:162] is the sub-list for method output_type
+	70,  // [70:116] is the sub-list for method input_type
+	70,  // [70:70] is the sub-list for extension type_name
+	70,  // [70:70] is the sub-list for extension extendee
+	0,   // [0:70] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
@@ -5993,15 +6822,15 @@ func file_data_service_proto_init() {
 		return
 	}
 	file_rpc_proto_init()
-	file_data_service_proto_msgTypes[21].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[25].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[33].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[37].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_service_proto_rawDesc), len(file_data_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   77,
+			NumMessages:   89,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -53,6 +53,11 @@ const (
 	Data_AwaitLock_FullMethodName   = "/dc.v1.Data/AwaitLock"
 	Data_KeepLocks_FullMethodName   = "/dc.v1.Data/KeepLocks"
 	Data_Locks_FullMethodName       = "/dc.v1.Data/Locks"
+	Data_Command_FullMethodName     = "/dc.v1.Data/Command"
+	Data_Spread_FullMethodName      = "/dc.v1.Data/Spread"
+	Data_Move_FullMethodName        = "/dc.v1.Data/Move"
+	Data_Knows_FullMethodName       = "/dc.v1.Data/Knows"
+	Data_Path_FullMethodName        = "/dc.v1.Data/Path"
 )
 
 // DataClient is the client API for Data service.
@@ -102,6 +107,16 @@ type DataClient interface {
 	KeepLocks(ctx context.Context, in *DataKeepLocksRequest, opts ...grpc.CallOption) (*DataKeepLocksReply, error)
 	// Locks tells who holds and waits for what.
 	Locks(ctx context.Context, in *DataLocksRequest, opts ...grpc.CallOption) (*DataLocksReply, error)
+	// Command has a group apply a command of another group's leader.
+	Command(ctx context.Context, in *DataCommandRequest, opts ...grpc.CallOption) (*DataCommandReply, error)
+	// Spread tells a group which one it is, and where new directories go.
+	Spread(ctx context.Context, in *DataSpreadRequest, opts ...grpc.CallOption) (*DataSpreadReply, error)
+	// Move has a slot leave for another group, and answers when that serves it.
+	Move(ctx context.Context, in *DataMoveRequest, opts ...grpc.CallOption) (*DataMoveReply, error)
+	// Knows tells whether a group's half of a name is there, whose directory and inode lie in different groups.
+	Knows(ctx context.Context, in *DataKnowsRequest, opts ...grpc.CallOption) (*DataKnowsReply, error)
+	// Path climbs from an inode towards the root, as far as the group reaches.
+	Path(ctx context.Context, in *DataPathRequest, opts ...grpc.CallOption) (*DataPathReply, error)
 }
 
 type dataClient struct {
@@ -425,6 +440,56 @@ func (c *dataClient) Locks(ctx context.Context, in *DataLocksRequest, opts ...gr
 	return out, nil
 }
 
+func (c *dataClient) Command(ctx context.Context, in *DataCommandRequest, opts ...grpc.CallOption) (*DataCommandReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataCommandReply)
+	err := c.cc.Invoke(ctx, Data_Command_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) Spread(ctx context.Context, in *DataSpreadRequest, opts ...grpc.CallOption) (*DataSpreadReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataSpreadReply)
+	err := c.cc.Invoke(ctx, Data_Spread_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) Move(ctx context.Context, in *DataMoveRequest, opts ...grpc.CallOption) (*DataMoveReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataMoveReply)
+	err := c.cc.Invoke(ctx, Data_Move_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) Knows(ctx context.Context, in *DataKnowsRequest, opts ...grpc.CallOption) (*DataKnowsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataKnowsReply)
+	err := c.cc.Invoke(ctx, Data_Knows_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) Path(ctx context.Context, in *DataPathRequest, opts ...grpc.CallOption) (*DataPathReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataPathReply)
+	err := c.cc.Invoke(ctx, Data_Path_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // DataServer is the server API for Data service.
 // All implementations must embed UnimplementedDataServer
 // for forward compatibility.
@@ -472,6 +537,16 @@ type DataServer interface {
 	KeepLocks(context.Context, *DataKeepLocksRequest) (*DataKeepLocksReply, error)
 	// Locks tells who holds and waits for what.
 	Locks(context.Context, *DataLocksRequest) (*DataLocksReply, error)
+	// Command has a group apply a command of another group's leader.
+	Command(context.Context, *DataCommandRequest) (*DataCommandReply, error)
+	// Spread tells a group which one it is, and where new directories go.
+	Spread(context.Context, *DataSpreadRequest) (*DataSpreadReply, error)
+	// Move has a slot leave for another group, and answers when that serves it.
+	Move(context.Context, *DataMoveRequest) (*DataMoveReply, error)
+	// Knows tells whether a group's half of a name is there, whose directory and inode lie in different groups.
+	Knows(context.Context, *DataKnowsRequest) (*DataKnowsReply, error)
+	// Path climbs from an inode towards the root, as far as the group reaches.
+	Path(context.Context, *DataPathRequest) (*DataPathReply, error)
 	mustEmbedUnimplementedDataServer()
 }
 
@@ -574,6 +649,21 @@ func (UnimplementedDataServer) KeepLocks(context.Context, *DataKeepLocksRequest)
 }
 func (UnimplementedDataServer) Locks(context.Context, *DataLocksRequest) (*DataLocksReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Locks not implemented")
+}
+func (UnimplementedDataServer) Command(context.Context, *DataCommandRequest) (*DataCommandReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Command not implemented")
+}
+func (UnimplementedDataServer) Spread(context.Context, *DataSpreadRequest) (*DataSpreadReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Spread not implemented")
+}
+func (UnimplementedDataServer) Move(context.Context, *DataMoveRequest) (*DataMoveReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Move not implemented")
+}
+func (UnimplementedDataServer) Knows(context.Context, *DataKnowsRequest) (*DataKnowsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Knows not implemented")
+}
+func (UnimplementedDataServer) Path(context.Context, *DataPathRequest) (*DataPathReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Path not implemented")
 }
 func (UnimplementedDataServer) mustEmbedUnimplementedDataServer() {}
 func (UnimplementedDataServer) testEmbeddedByValue()              {}
@@ -1143,6 +1233,96 @@ func _Data_Locks_Handler(srv interface{}, ctx context.Context, dec func(interfac
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Data_Command_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataCommandRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Command(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Command_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Command(ctx, req.(*DataCommandRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_Spread_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataSpreadRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Spread(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Spread_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Spread(ctx, req.(*DataSpreadRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_Move_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataMoveRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Move(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Move_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Move(ctx, req.(*DataMoveRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_Knows_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataKnowsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Knows(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Knows_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Knows(ctx, req.(*DataKnowsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_Path_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataPathRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Path(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Path_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Path(ctx, req.(*DataPathRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Data_ServiceDesc is the grpc.ServiceDesc for Data service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1269,6 +1449,26 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Locks",
 			Handler:    _Data_Locks_Handler,
+		},
+		{
+			MethodName: "Command",
+			Handler:    _Data_Command_Handler,
+		},
+		{
+			MethodName: "Spread",
+			Handler:    _Data_Spread_Handler,
+		},
+		{
+			MethodName: "Move",
+			Handler:    _Data_Move_Handler,
+		},
+		{
+			MethodName: "Knows",
+			Handler:    _Data_Knows_Handler,
+		},
+		{
+			MethodName: "Path",
+			Handler:    _Data_Path_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

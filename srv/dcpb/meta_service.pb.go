@@ -2697,7 +2697,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x0fMetaGroupsReply\x12\x16\n" +
 	"\x06groups\x18\x01 \x03(\x04R\x06groups\x12\x16\n" +
 	"\x06coming\x18\x02 \x01(\bR\x06coming\x12\x14\n" +
-	"\x05nodes\x18\x03 \x01(\rR\x05nodes2\x8e\t\n" +
+	"\x05nodes\x18\x03 \x01(\rR\x05nodes2\xce\t\n" +
 	"\x04Meta\x12@\n" +
 	"\bRegister\x12\x1a.dc.v1.MetaRegisterRequest\x1a\x18.dc.v1.MetaRegisterReply\x12C\n" +
 	"\tHeartbeat\x12\x1b.dc.v1.MetaHeartbeatRequest\x1a\x19.dc.v1.MetaHeartbeatReply\x129\n" +
@@ -2711,7 +2711,9 @@ const file_meta_service_proto_rawDesc = "" +
 	"\tMoveGroup\x12\x1b.dc.v1.MetaMoveGroupRequest\x1a\x19.dc.v1.MetaMoveGroupReply\x12L\n" +
 	"\fGroupStarted\x12\x1e.dc.v1.MetaGroupStartedRequest\x1a\x1c.dc.v1.MetaGroupStartedReply\x12?\n" +
 	"\vTopicGroups\x12\x18.dc.v1.MetaGroupsRequest\x1a\x16.dc.v1.MetaGroupsReply\x12<\n" +
-	"\bKVGroups\x12\x18.dc.v1.MetaGroupsRequest\x1a\x16.dc.v1.MetaGroupsReply\x12R\n" +
+	"\bKVGroups\x12\x18.dc.v1.MetaGroupsRequest\x1a\x16.dc.v1.MetaGroupsReply\x12>\n" +
+	"\n" +
+	"DataGroups\x12\x18.dc.v1.MetaGroupsRequest\x1a\x16.dc.v1.MetaGroupsReply\x12R\n" +
 	"\x10CreateDescriptor\x12\".dc.v1.MetaCreateDescriptorRequest\x1a\x1a.dc.v1.MetaDescriptorReply\x12F\n" +
 	"\n" +
 	"Descriptor\x12\x1c.dc.v1.MetaDescriptorRequest\x1a\x1a.dc.v1.MetaDescriptorReply\x12U\n" +
@@ -2827,32 +2829,34 @@ var file_meta_service_proto_depIdxs = []int32{
 	26, // 42: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
 	36, // 43: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
 	36, // 44: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
-	29, // 45: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
-	30, // 46: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
-	32, // 47: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
-	34, // 48: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
-	34, // 49: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
-	0,  // 50: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
-	6,  // 51: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
-	10, // 52: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
-	13, // 53: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
-	15, // 54: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
-	17, // 55: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
-	19, // 56: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
-	21, // 57: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
-	23, // 58: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
-	25, // 59: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
-	27, // 60: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
-	37, // 61: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
-	37, // 62: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
-	31, // 63: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
-	31, // 64: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
-	33, // 65: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
-	35, // 66: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
-	35, // 67: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
-	1,  // 68: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
-	51, // [51:69] is the sub-list for method output_type
-	33, // [33:51] is the sub-list for method input_type
+	36, // 45: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
+	29, // 46: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
+	30, // 47: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
+	32, // 48: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
+	34, // 49: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
+	34, // 50: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
+	0,  // 51: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
+	6,  // 52: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
+	10, // 53: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
+	13, // 54: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
+	15, // 55: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
+	17, // 56: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
+	19, // 57: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
+	21, // 58: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
+	23, // 59: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
+	25, // 60: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
+	27, // 61: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
+	37, // 62: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
+	37, // 63: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
+	37, // 64: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
+	31, // 65: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
+	31, // 66: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
+	33, // 67: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
+	35, // 68: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
+	35, // 69: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
+	1,  // 70: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
+	52, // [52:71] is the sub-list for method output_type
+	33, // [33:52] is the sub-list for method input_type
 	33, // [33:33] is the sub-list for extension type_name
 	33, // [33:33] is the sub-list for extension extendee
 	0,  // [0:33] is the sub-list for field type_name

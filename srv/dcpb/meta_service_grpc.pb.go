@@ -33,6 +33,7 @@ const (
 	Meta_GroupStarted_FullMethodName     = "/dc.v1.Meta/GroupStarted"
 	Meta_TopicGroups_FullMethodName      = "/dc.v1.Meta/TopicGroups"
 	Meta_KVGroups_FullMethodName         = "/dc.v1.Meta/KVGroups"
+	Meta_DataGroups_FullMethodName       = "/dc.v1.Meta/DataGroups"
 	Meta_CreateDescriptor_FullMethodName = "/dc.v1.Meta/CreateDescriptor"
 	Meta_Descriptor_FullMethodName       = "/dc.v1.Meta/Descriptor"
 	Meta_ListDescriptors_FullMethodName  = "/dc.v1.Meta/ListDescriptors"
@@ -66,6 +67,8 @@ type MetaClient interface {
 	TopicGroups(ctx context.Context, in *MetaGroupsRequest, opts ...grpc.CallOption) (*MetaGroupsReply, error)
 	// KVGroups is the same for ranges of tables.
 	KVGroups(ctx context.Context, in *MetaGroupsRequest, opts ...grpc.CallOption) (*MetaGroupsReply, error)
+	// DataGroups is the same for the metadata of files.
+	DataGroups(ctx context.Context, in *MetaGroupsRequest, opts ...grpc.CallOption) (*MetaGroupsReply, error)
 	CreateDescriptor(ctx context.Context, in *MetaCreateDescriptorRequest, opts ...grpc.CallOption) (*MetaDescriptorReply, error)
 	Descriptor(ctx context.Context, in *MetaDescriptorRequest, opts ...grpc.CallOption) (*MetaDescriptorReply, error)
 	ListDescriptors(ctx context.Context, in *MetaListDescriptorsRequest, opts ...grpc.CallOption) (*MetaListDescriptorsReply, error)
@@ -210,6 +213,16 @@ func (c *metaClient) KVGroups(ctx context.Context, in *MetaGroupsRequest, opts .
 	return out, nil
 }
 
+func (c *metaClient) DataGroups(ctx context.Context, in *MetaGroupsRequest, opts ...grpc.CallOption) (*MetaGroupsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MetaGroupsReply)
+	err := c.cc.Invoke(ctx, Meta_DataGroups_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *metaClient) CreateDescriptor(ctx context.Context, in *MetaCreateDescriptorRequest, opts ...grpc.CallOption) (*MetaDescriptorReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(MetaDescriptorReply)
@@ -286,6 +299,8 @@ type MetaServer interface {
 	TopicGroups(context.Context, *MetaGroupsRequest) (*MetaGroupsReply, error)
 	// KVGroups is the same for ranges of tables.
 	KVGroups(context.Context, *MetaGroupsRequest) (*MetaGroupsReply, error)
+	// DataGroups is the same for the metadata of files.
+	DataGroups(context.Context, *MetaGroupsRequest) (*MetaGroupsReply, error)
 	CreateDescriptor(context.Context, *MetaCreateDescriptorRequest) (*MetaDescriptorReply, error)
 	Descriptor(context.Context, *MetaDescriptorRequest) (*MetaDescriptorReply, error)
 	ListDescriptors(context.Context, *MetaListDescriptorsRequest) (*MetaListDescriptorsReply, error)
@@ -336,6 +351,9 @@ func (UnimplementedMetaServer) TopicGroups(context.Context, *MetaGroupsRequest) 
 }
 func (UnimplementedMetaServer) KVGroups(context.Context, *MetaGroupsRequest) (*MetaGroupsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method KVGroups not implemented")
+}
+func (UnimplementedMetaServer) DataGroups(context.Context, *MetaGroupsRequest) (*MetaGroupsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method DataGroups not implemented")
 }
 func (UnimplementedMetaServer) CreateDescriptor(context.Context, *MetaCreateDescriptorRequest) (*MetaDescriptorReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateDescriptor not implemented")
@@ -582,6 +600,24 @@ func _Meta_KVGroups_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Meta_DataGroups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MetaGroupsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).DataGroups(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_DataGroups_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).DataGroups(ctx, req.(*MetaGroupsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Meta_CreateDescriptor_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(MetaCreateDescriptorRequest)
 	if err := dec(in); err != nil {
@@ -722,6 +758,10 @@ var Meta_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "KVGroups",
 			Handler:    _Meta_KVGroups_Handler,
+		},
+		{
+			MethodName: "DataGroups",
+			Handler:    _Meta_DataGroups_Handler,
 		},
 		{
 			MethodName: "CreateDescriptor",

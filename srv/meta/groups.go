@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
 	"missingos/storage/command"
 	"missingos/storage/machine/meta"
@@ -21,6 +22,11 @@ func (s *Service) TopicGroups(ctx context.Context, req *dcpb.MetaGroupsRequest) 
 // KVGroups is the same for the ranges of tables.
 func (s *Service) KVGroups(ctx context.Context, req *dcpb.MetaGroupsRequest) (*dcpb.MetaGroupsReply, error) {
 	return s.groupsOf(ctx, dc.KindKV, req.Header, min(int(req.Want), dc.MaxKVGroups), s.cfg.KVGroups)
+}
+
+// DataGroups is the same for the metadata of files.
+func (s *Service) DataGroups(ctx context.Context, req *dcpb.MetaGroupsRequest) (*dcpb.MetaGroupsReply, error) {
+	return s.groupsOf(ctx, dc.KindData, req.Header, min(int(req.Want), file.MaxGroups), s.cfg.DataGroups)
 }
 
 func (s *Service) groupsOf(ctx context.Context, kind string, h *dcpb.Header, want int, allowed func() error) (*dcpb.MetaGroupsReply, error) {

@@ -28,9 +28,9 @@ type Config struct {
 	DeadAfter time.Duration
 	// TopicGroups says why no further topic groups can be made yet. Default: they can.
 	TopicGroups func() error
-	// KVGroups says the same of kv groups.
-	KVGroups func() error
-	Log      *slog.Logger // default: discard
+	// KVGroups and DataGroups say the same of kv and data groups.
+	KVGroups, DataGroups func() error
+	Log                  *slog.Logger // default: discard
 }
 
 const (

@@ -25,11 +25,32 @@ func (a *adminServer) DataStatus(ctx context.Context, _ *dcpb.AdminDataStatusReq
 	return a.n.files.Care(dc.WithPrincipal(ctx, dc.System(a.n.id.Node)))
 }
 
+// DataGroups tells what each data group holds, after spreading files over more if that is asked for.
+func (a *adminServer) DataGroups(ctx context.Context, req *dcpb.AdminDataGroupsRequest) (*dcpb.AdminDataGroupsReply, error) {
+	ctx = dc.WithPrincipal(ctx, dc.System(a.n.id.Node))
+	if req.Spread {
+		if err := a.n.files.Spread(ctx, int(req.Groups), req.Dirs); err != nil {
+			return nil, err
+		}
+	}
+	groups, err := a.n.files.Groups(ctx, req.Slots)
+	return &dcpb.AdminDataGroupsReply{Groups: groups}, err
+}
+
+// DataMove moves a slot to another data group.
+func (a *adminServer) DataMove(ctx context.Context, req *dcpb.DataMoveRequest) (*dcpb.DataMoveReply, error) {
+	return &dcpb.DataMoveReply{}, a.n.files.Move(dc.WithPrincipal(ctx, dc.System(a.n.id.Node)), int(req.Slot), int(req.To))
+}
+
 // DataCheck checks files and blocks part by part.
 func (a *adminServer) DataCheck(req *dcpb.AdminDataCheckRequest, out grpc.ServerStreamingServer[dcpb.AdminDataCheckReply]) error {
 	ctx := dc.WithPrincipal(out.Context(), dc.System(a.n.id.Node))
+	groups, err := a.n.files.Groups(ctx, false)
+	if err != nil {
+		return err
+	}
 	for _, part := range data.CheckParts() {
-		if err := a.checkPart(ctx, part, req, out); err != nil {
+		if err := a.checkPart(ctx, len(groups), part, req, out); err != nil {
 			return err
 		}
 	}
@@ -45,18 +66,21 @@ func (a *adminServer) DataCheck(req *dcpb.AdminDataCheckRequest, out grpc.Server
 	return nil
 }
 
-func (a *adminServer) checkPart(ctx context.Context, part string, req *dcpb.AdminDataCheckRequest, out grpc.ServerStreamingServer[dcpb.AdminDataCheckReply]) error {
+func (a *adminServer) checkPart(ctx context.Context, groups int, part string, req *dcpb.AdminDataCheckRequest, out grpc.ServerStreamingServer[dcpb.AdminDataCheckReply]) error {
 	q := &dcpb.DataCheckRequest{Part: part, Read: req.Read, Repair: req.Repair}
 	checked := uint64(0)
-	for {
+	for group := 0; ; {
 		page, cancel := context.WithTimeout(ctx, checkPageTimeout)
-		r, err := a.n.files.Check(page, q)
+		r, err := a.n.files.Check(page, group, q)
 		cancel()
 		if err != nil {
 			return err
 		}
 		checked += r.Checked
-		done := len(r.Next) == 0
+		if len(r.Next) == 0 {
+			group++
+		}
+		done := group == groups
 		if done || len(r.Findings) > 0 {
 			if err := out.Send(&dcpb.AdminDataCheckReply{Part: part, Checked: checked, Done: done, Findings: r.Findings}); err != nil {
 				return err

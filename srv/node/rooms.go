@@ -61,6 +61,7 @@ func (n *Node) openMeta(r *rooms) {
 		Known: n.directory.snapshot, DeadAfter: n.cfg.DeadAfter, Log: n.log,
 		TopicGroups: func() error { return n.directory.allows(topicSegments) },
 		KVGroups:    func() error { return n.directory.allows(kvSpread) },
+		DataGroups:  func() error { return n.directory.allows(dataSpread) },
 	})
 	r.kinds[dc.KindMeta] = service.Kind()
 	r.mount.Rooms["nodes"] = nodefs.New(n.meta)

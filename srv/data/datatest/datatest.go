@@ -1,4 +1,4 @@
-// Package datatest runs /dc/data's services in one process for tests: one metadata replica in memory and a real block store
+// Package datatest runs /dc/data's services in one process for tests: one metadata replica of each group in memory and a real block store
 // on each of several nodes, which can be cut off.
 //
 //	c := datatest.New(t, 3)
@@ -10,8 +10,10 @@ package datatest
 
 import (
 	"context"
+	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -23,6 +25,7 @@ import (
 	"missingos/srv/data"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
 	"missingos/storage/block"
@@ -34,8 +37,11 @@ const LockExpiry = 2 * time.Second
 // lease is how long leases on files last.
 const lease = 200 * time.Millisecond
 
-// Group is the id of the one data group.
+// Group is the id of data/0; the others follow.
 const Group dc.GroupID = 4
+
+// groupsVariable names a number of groups, over which every new directory of every test is then spread.
+const groupsVariable = "DC_TEST_GROUPS"
 
 // grace is what a mount that reports every file.OpenReport just meets.
 const grace = file.OpenReport + time.Second
@@ -43,12 +49,13 @@ const grace = file.OpenReport + time.Second
 // A Cluster is the running services.
 type Cluster struct {
 	t       testing.TB
-	Meta    *replica.Memory
+	Meta    *replica.Memory // data/0
+	Groups  []*replica.Memory
 	Service *data.Service
 	dir     string
 	between Between
 	nodes   []*node
-	ready   atomic.Bool // Meta is set
+	ready   atomic.Bool // Groups is set
 
 	mu    sync.Mutex
 	cut   map[dc.NodeID]bool
@@ -75,11 +82,15 @@ type options struct {
 	between Between
 	bytes   int64
 	only    map[dc.NodeID]int64
+	groups  int
 	rate    int64 // of the care for blocks; 0: none
 }
 
 // Grace sets data.Config.Grace, by default a second more than a mount takes between reports.
 func Grace(d time.Duration) Option { return func(o *options) { o.grace = d } }
+
+// Groups has every new directory spread over n data groups.
+func Groups(n int) Option { return func(o *options) { o.groups = n } }
 
 // ShortLocks has the leader drop sessions after LockExpiry, for tests that speak to it without a client: that counts on file.LockExpiry.
 func ShortLocks() Option { return func(o *options) { o.locks = LockExpiry } }
@@ -110,6 +121,7 @@ func Care(rate int64) Option { return func(o *options) { o.rate = rate } }
 func New(t testing.TB, n int, opts ...Option) *Cluster {
 	t.Helper()
 	o := options{grace: grace}
+	o.groups, _ = strconv.Atoi(os.Getenv(groupsVariable))
 	for _, opt := range opts {
 		opt(&o)
 	}
@@ -144,17 +156,48 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 	kind := c.Service.Kind()
 	c.Service.SetReplicas(leading{c})
 	kind.Register(c.nodes[0].local)
-	c.Meta = replica.NewMemory(Group, kind)
-	c.ready.Store(true)
-	t.Cleanup(c.close)
+	c.Service.SetGroups(c.nodes[0].client)
+	c.start(kind, o.groups)
 	return c
+}
+
+func (c *Cluster) start(kind replica.Kind, groups int) {
+	dcpb.RegisterMetaServer(c.nodes[0].local, meta{c: c})
+	for i := range max(groups, 1) {
+		c.Groups = append(c.Groups, replica.NewMemory(Group+dc.GroupID(i), kind))
+	}
+	c.Meta = c.Groups[0]
+	c.ready.Store(true)
+	c.t.Cleanup(c.close)
+	if groups > 1 {
+		if err := c.Client(1).Spread(context.Background(), groups, file.SpreadAll); err != nil {
+			c.t.Fatal(err)
+		}
+	}
+}
+
+// meta is as much of the meta service as spreading takes.
+type meta struct {
+	dcpb.UnimplementedMetaServer
+	c *Cluster
+}
+
+// DataGroups tells of the groups that the cluster began with.
+func (m meta) DataGroups(context.Context, *dcpb.MetaGroupsRequest) (*dcpb.MetaGroupsReply, error) {
+	out := &dcpb.MetaGroupsReply{Nodes: uint32(len(m.c.Groups))}
+	for _, g := range m.c.Groups {
+		out.Groups = append(out.Groups, uint64(g.Group()))
+	}
+	return out, nil
 }
 
 func (c *Cluster) close() {
 	for _, x := range c.nodes {
 		x.client.Close() // first, as a node does: it takes leave of the leader
 	}
-	c.Meta.Close()
+	for _, g := range c.Groups {
+		g.Close()
+	}
 	for _, x := range c.nodes {
 		if err := x.store.Close(); err != nil {
 			c.t.Errorf("close the store of %s: %v", x.id, err)
@@ -174,14 +217,14 @@ func (c *Cluster) Dir(n dc.NodeID) string { return filepath.Join(c.dir, strconv.
 // Blocks is node n's block service.
 func (c *Cluster) Blocks(n dc.NodeID) *data.Blocks { return c.nodes[n-1].blocks }
 
-// leading finds Meta once it is there.
+// leading finds the groups once they are there.
 type leading struct{ c *Cluster }
 
 func (l leading) Leading(g dc.GroupID) (replica.Replica, error) {
 	if !l.c.ready.Load() {
 		return nil, dc.Errorf(dc.NotLeader, "", "", "the group is being made")
 	}
-	return l.c.Meta.Leading(g)
+	return l.c.Groups[g-Group].Leading(g)
 }
 
 // Say has the care for blocks believe something else of node n than that it is up unless it is cut off.
@@ -261,7 +304,10 @@ func (x caller) Conn(n dc.NodeID) (grpc.ClientConnInterface, error) {
 }
 
 // Group implements client.Directory.
-func (c *Cluster) Group(string) (dc.GroupID, error) { return Group, nil }
+func (c *Cluster) Group(name string) (dc.GroupID, error) {
+	n, _ := strconv.Atoi(strings.TrimPrefix(name, dc.KindData+"/"))
+	return Group + dc.GroupID(n), nil
+}
 
 // Replicas implements client.Directory.
 func (c *Cluster) Replicas(dc.GroupID) []dc.NodeID { return []dc.NodeID{1} }

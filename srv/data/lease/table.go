@@ -237,6 +237,52 @@ func (t *Table) Replaced() {
 	t.changed.prevFrom, t.changed.curFrom = t.seq, t.seq
 }
 
+// Revoke takes back the leases of all inodes that which selects, and waits until nobody has one. The caller has seen to it that reads which begin from now on ask for none.
+func (t *Table) Revoke(ctx context.Context, which func(file.Ino) bool) error {
+	t.mu.Lock()
+	t.seq++
+	t.changed.prevFrom, t.changed.curFrom = t.seq, t.seq // reads that are under way get none
+	c := &change{done: make(chan struct{})}
+	for ino := range t.held {
+		if which(ino) {
+			c.inos = append(c.inos, ino)
+		}
+	}
+	t.markLocked(c)
+	for _, ino := range c.inos {
+		for len(t.held[ino]) > 0 {
+			t.held[ino][0].revokeLocked(ino, c)
+		}
+	}
+	if t.heir != nil {
+		t.heir.waitLocked(c)
+	}
+	if c.holders == 0 {
+		t.settleLocked(c)
+	}
+	t.mu.Unlock()
+	if err := await(ctx, []*change{c}); err != nil {
+		return err
+	}
+	return t.SettleAll(ctx)
+}
+
+// SettleAll waits until all that has been applied can be seen. The end of the term is an error: the wait ends with it, but leases do not.
+func (t *Table) SettleAll(ctx context.Context) error {
+	if err := t.SettleRequest(ctx, &Request{}); err != nil {
+		return err
+	}
+	return t.Lasts()
+}
+
+// Lasts says dc.Unavailable if the term has ended: then a wait may have ended before the leases that it was for.
+func (t *Table) Lasts() error {
+	if !t.Leading() {
+		return dc.Errorf(dc.Unavailable, "lease", "", "this node has ceased to lead while a change waited for nodes to give up what they hold of it")
+	}
+	return nil
+}
+
 // settleLocked lets a change be seen.
 func (t *Table) settleLocked(c *change) {
 	for _, ino := range c.inos {

@@ -1,0 +1,179 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
+)
+
+// A dataGroup is what this node has of one data group. One that is never asked costs a few empty maps.
+type dataGroup struct {
+	d      *Data
+	number int
+	name   string
+	cache  *fileCache
+	leases leaseKeeper
+}
+
+func (g *dataGroup) init(d *Data, number int) {
+	g.d, g.number, g.name = d, number, dc.KindData+"/"+strconv.Itoa(number)
+	g.leases.init(d, g)
+	g.cache = newFileCache(d.cfg.Clock, g.leases.want, func(ino file.Ino) bool { return d.GroupOf(ino.Slot()) != number })
+}
+
+// find gives the group's id. Whoever has its number has that from another group, so it exists, and this node is about to hear of it.
+func (g *dataGroup) find(ctx context.Context) (dc.GroupID, error) {
+	g.d.places.atLeast(g.number + 1)
+	for {
+		id, err := g.d.c.Group(g.name)
+		if dc.KindOf(err) != dc.NotFound {
+			return id, err
+		}
+		if sleep(ctx, maxBackoff) != nil {
+			return 0, dc.Errorf(dc.KindOf(ctx.Err()), "find group", g.name, "this node has not heard of it yet")
+		}
+	}
+}
+
+// query runs a read on the group's leader.
+func (g *dataGroup) query(ctx context.Context, call dataCall) error {
+	ctx, cancel := withDefaultDeadline(ctx)
+	defer cancel()
+	id, err := g.find(ctx)
+	if err != nil {
+		return err
+	}
+	return g.d.c.Query(ctx, id, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+		return call(ctx, dcpb.NewDataClient(cc), h)
+	})
+}
+
+// state asks the group what it holds, and takes in what it knows of the others.
+func (g *dataGroup) state(ctx context.Context, slots bool) (out *dcpb.DataSpaceReply, err error) {
+	err = g.query(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
+		out, err = s.Space(ctx, &dcpb.DataSpaceRequest{Header: h, Slots: slots})
+		return err
+	})
+	if err == nil {
+		g.d.places.atLeast(int(out.Groups))
+		g.d.places.learn(out.Places)
+	}
+	return out, err
+}
+
+// slotPlaces is what this node has heard of where slots are. It may be behind: a group refuses what it has not, and knows where that went.
+type slotPlaces struct {
+	groups atomic.Int32 // there are at least so many
+
+	mu    sync.Mutex // of replacing moved
+	moved atomic.Pointer[map[uint16]*dcpb.DataSlot]
+}
+
+func (p *slotPlaces) count() int { return max(int(p.groups.Load()), 1) }
+
+func (p *slotPlaces) atLeast(groups int) {
+	for was := p.groups.Load(); int(was) < groups && !p.groups.CompareAndSwap(was, int32(groups)); was = p.groups.Load() {
+	}
+}
+
+func (p *slotPlaces) learn(places []*dcpb.DataSlot) {
+	if len(places) == 0 {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	moved := map[uint16]*dcpb.DataSlot{}
+	if was := p.moved.Load(); was != nil {
+		moved = maps.Clone(*was)
+	}
+	for _, s := range places {
+		if s.Epoch > moved[uint16(s.Slot)].GetEpoch() {
+			moved[uint16(s.Slot)] = s
+		}
+	}
+	p.moved.Store(&moved)
+}
+
+// GroupOf gives the number of the group that has a slot, as far as this node knows. It does not block.
+func (d *Data) GroupOf(slot uint16) int {
+	if moved := d.places.moved.Load(); moved != nil {
+		if s := (*moved)[slot]; s != nil {
+			return int(s.Group)
+		}
+	}
+	return file.FirstGroup(slot)
+}
+
+// first is data/0, which knows how many groups there are, and has the locks of all files.
+func (d *Data) first() *dataGroup { return &d.groups[0] }
+
+func (d *Data) cacheOf(ino file.Ino) *fileCache { return d.groups[d.GroupOf(ino.Slot())].cache }
+
+// follow runs call, at least once, on the group that has a slot, and again as long as that answers dc.WrongEpoch: then nothing was done, nor will be under that request id.
+func (d *Data) follow(ctx context.Context, slot uint16, call func(context.Context, *dataGroup) error) error {
+	ctx, cancel := withDefaultDeadline(ctx)
+	defer cancel()
+	for wait := time.Millisecond; ; wait = min(2*wait, maxBackoff/4) {
+		g := &d.groups[d.GroupOf(slot)]
+		err := call(ctx, g)
+		if dc.KindOf(err) != dc.WrongEpoch {
+			return err
+		}
+		if _, err := g.state(ctx, false); err != nil {
+			return err
+		}
+		if d.GroupOf(slot) == g.number && sleep(ctx, wait) != nil {
+			return dc.Errorf(dc.KindOf(ctx.Err()), "", "", "%s: %v; does another data group lack a leader? see dcctl status", g.name, err)
+		}
+	}
+}
+
+// each runs fn for the groups from one up to another, all at once.
+func (d *Data) each(from, to int, fn func(*dataGroup) error) error {
+	errs := make([]error, to)
+	var wg sync.WaitGroup
+	for i := from; i < to; i++ {
+		wg.Go(func() { errs[i] = fn(&d.groups[i]) })
+	}
+	wg.Wait()
+	return errors.Join(errs...)
+}
+
+// A blockAnswer says how many slots had left the group that gave it.
+type blockAnswer interface{ GetReleased() uint64 }
+
+// askEveryGroup asks every group about blocks. A slot could leave one that is asked late for one that was asked early, and its blocks would seem to be nobody's: so
+// answers count only if no slot has left any group since a moment before the first.
+func askEveryGroup[A blockAnswer](ctx context.Context, d *Data, call func(context.Context, dcpb.DataClient, *dcpb.Header) (A, error)) ([]A, error) {
+	ctx, cancel := withDefaultDeadline(ctx)
+	defer cancel()
+	for {
+		before, err := d.Groups(ctx, false)
+		if err != nil {
+			return nil, err
+		}
+		answers := make([]A, len(before))
+		var moved atomic.Bool
+		err = d.each(0, len(before), func(g *dataGroup) error {
+			return g.query(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
+				if answers[g.number], err = call(ctx, s, h); err == nil && answers[g.number].GetReleased() != before[g.number].Released {
+					moved.Store(true)
+				}
+				return err
+			})
+		})
+		if err != nil || !moved.Load() {
+			return answers, err
+		}
+	}
+}
