@@ -100,8 +100,12 @@ func (d *Data) makeGroups(ctx context.Context, want int) (int, error) {
 
 // Move moves a slot to a group, and returns when that serves it. ctx must allow for copying it; when ctx ends the move is called off, unless it has been decided.
 func (d *Data) Move(ctx context.Context, slot, to int) error {
-	if slot < 0 || slot >= file.Slots || to < 0 {
-		return dc.Errorf(dc.Invalid, "data move", "", "slots are 0 to %d", file.Slots-1)
+	now, err := d.first().state(ctx, false)
+	if err != nil {
+		return err
+	}
+	if slot < 0 || slot >= file.Slots || file.FirstGroup(uint16(slot)) >= max(int(now.Groups), 1) {
+		return dc.Errorf(dc.Invalid, "data move", "", "there is no slot %d; see dcctl data slots", slot)
 	}
 	return d.follow(ctx, uint16(slot), func(ctx context.Context, g *dataGroup) error {
 		id, err := g.find(ctx)

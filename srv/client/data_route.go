@@ -33,9 +33,11 @@ func (g *dataGroup) init(d *Data, number int) {
 
 // find gives the group's id. Whoever has its number has that from another group, so it exists, and this node is about to hear of it.
 func (g *dataGroup) find(ctx context.Context) (dc.GroupID, error) {
-	g.d.places.atLeast(g.number + 1)
 	for {
 		id, err := g.d.c.Group(g.name)
+		if err == nil {
+			g.d.places.atLeast(g.number + 1)
+		}
 		if dc.KindOf(err) != dc.NotFound {
 			return id, err
 		}

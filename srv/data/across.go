@@ -103,7 +103,7 @@ var errTaken = errors.New("an inode is taken")
 // attempt borrows, proposes and settles. A caller's interrupt does not end it, for others would wait until its loans are recalled.
 func (x *crossing) attempt(ctx context.Context) (*command.DataResult, error) {
 	x.c.Loans = nil
-	lack, err := x.lack()
+	lack, err := x.lack(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -115,7 +115,7 @@ func (x *crossing) attempt(ctx context.Context) (*command.DataResult, error) {
 	var refusal error
 	for lack != nil && err == nil && refusal == nil {
 		if err = x.borrow(ctx, lack); err == nil {
-			lack, err = x.lack()
+			lack, err = x.lack(ctx)
 		} else if !errors.Is(err, errTaken) && !unknown(err) {
 			refusal, err = err, nil
 		}
@@ -134,15 +134,20 @@ func (x *crossing) attempt(ctx context.Context) (*command.DataResult, error) {
 	return res, err
 }
 
-// lack tries the command with the loans that it has.
-func (x *crossing) lack() (lack *data.Lack, err error) {
-	err = x.r.Local(func(rd storage.Reader) error {
+// lack tries the command with the loans that it has. The state must be as new as those: to a deposed leader an entry that was lent would name nothing.
+func (x *crossing) lack(ctx context.Context) (lack *data.Lack, err error) {
+	try := func(rd storage.Reader) error {
 		if len(x.c.Loans) == 0 {
 			x.c.Round = data.LoadShare(rd).Round
 		}
 		lack = data.Lacks(rd, x.c)
 		return nil
-	})
+	}
+	if len(x.c.Loans) == 0 {
+		err = x.r.Local(try)
+	} else {
+		err = x.r.View(ctx, try)
+	}
 	return lack, err
 }
 

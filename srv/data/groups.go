@@ -88,6 +88,14 @@ func (s *Service) Command(ctx context.Context, q *dcpb.DataCommandRequest) (*dcp
 	default:
 		err = dc.Errorf(dc.Invalid, op, "", "%T is not asked of another group", c.Op)
 	}
+	if l := c.GetLend(); l != nil && err == nil {
+		err = r.Local(func(rd storage.Reader) error {
+			if res.Loan = data.Loan(rd, l); res.Loan == nil { // it was recalled meanwhile
+				return data.NotFree(file.Ino(l.Ino))
+			}
+			return nil
+		})
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -3064,13 +3064,13 @@ type DataResult struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Inode         *DataInode             `protobuf:"bytes,1,opt,name=inode,proto3" json:"inode,omitempty"`
 	Existed       bool                   `protobuf:"varint,2,opt,name=existed,proto3" json:"existed,omitempty"`
-	Offset        int64                  `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"`       // of an append; bytes cloned
-	More          bool                   `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`           // a truncate, purge or prune is not done yet: ask again
-	Gone          uint64                 `protobuf:"varint,5,opt,name=gone,proto3" json:"gone,omitempty"`           // the inode whose last name was removed, if any
-	Moved         []bool                 `protobuf:"varint,20,rep,packed,name=moved,proto3" json:"moved,omitempty"` // of a relocation: which moves took place
-	Epoch         uint64                 `protobuf:"varint,21,opt,name=epoch,proto3" json:"epoch,omitempty"`        // of locks, as of DataLockEpoch; of a move
-	Mended        bool                   `protobuf:"varint,22,opt,name=mended,proto3" json:"mended,omitempty"`      // of a repair; if not, things have changed since the check
-	Loan          *DataLoan              `protobuf:"bytes,23,opt,name=loan,proto3" json:"loan,omitempty"`
+	Offset        int64                  `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"`            // of an append; bytes cloned
+	More          bool                   `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`                // a truncate, purge or prune is not done yet: ask again
+	Gone          uint64                 `protobuf:"varint,5,opt,name=gone,proto3" json:"gone,omitempty"`                // the inode whose last name was removed, if any
+	Moved         []bool                 `protobuf:"varint,20,rep,packed,name=moved,proto3" json:"moved,omitempty"`      // of a relocation: which moves took place
+	Epoch         uint64                 `protobuf:"varint,21,opt,name=epoch,proto3" json:"epoch,omitempty"`             // of locks, as of DataLockEpoch; of a move
+	Mended        bool                   `protobuf:"varint,22,opt,name=mended,proto3" json:"mended,omitempty"`           // of a repair; if not, things have changed since the check
+	Loan          *DataLoan              `protobuf:"bytes,23,opt,name=loan,proto3" json:"loan,omitempty"`                // added by the lender's leader
 	Decided       []uint64               `protobuf:"fixed64,24,rep,packed,name=decided,proto3" json:"decided,omitempty"` // loans for which there is a DataSettle
 	Beyond        *DataName              `protobuf:"bytes,25,opt,name=beyond,proto3" json:"beyond,omitempty"`            // a prune stands before this entry, whose inode another group has
 	Removal       *DataRemoval           `protobuf:"bytes,26,opt,name=removal,proto3" json:"removal,omitempty"`          // with beyond, or of a part: the progress

@@ -48,7 +48,7 @@ const SpreadWide = 512
 // Bounds of changes across groups.
 const (
 	MaxLoans      = 256  // that a group has given; more wait
-	MaxLentInodes = 1024 // by one loan
+	MaxLentInodes = 4096 // by all of them; beyond that a loan is of one
 )
 
 // String gives the decimal form that stat(1) shows.

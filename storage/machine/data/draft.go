@@ -39,10 +39,8 @@ type Lack struct {
 // Lacks tries c on a state and tells what it would be refused for lack of; nil if it would succeed, or fail for a reason of its own.
 func Lacks(rd storage.Reader, c *command.DataCommand) *Lack {
 	o := newOperation(readOnly{rd: rd}, c)
-	for _, ino := range anchors(c) {
-		if !o.share.Has(file.Ino(ino).Slot()) {
-			return nil
-		}
+	if o.recalled(c) || slices.ContainsFunc(anchors(c), func(ino uint64) bool { return !o.share.Has(file.Ino(ino).Slot()) }) {
+		return nil
 	}
 	_, lack, _ := o.try(c)
 	return lack
@@ -59,7 +57,7 @@ func (r readOnly) Scan(s storage.Span) iter.Seq2[[]byte, []byte] { return r.rd.S
 
 // decide applies c if it has all that it needs. That is the moment of a change across groups: what it wrote of other groups' inodes is stored for them to get.
 func (o *operation) decide(c *command.DataCommand) (*command.DataResult, error) {
-	if len(c.Loans) > 0 && c.Round != o.share.Round {
+	if o.recalled(c) {
 		return nil, dc.Errorf(dc.WrongEpoch, "", "", "what other groups had lent for the change has been recalled")
 	}
 	tx := o.tx
@@ -94,6 +92,11 @@ func (o *operation) decide(c *command.DataCommand) (*command.DataResult, error) 
 		tx.Emit(e)
 	}
 	return res, nil
+}
+
+// recalled tells that the rows which c has borrowed may have changed.
+func (o *operation) recalled(c *command.DataCommand) bool {
+	return len(c.Loans) > 0 && c.Round != o.share.Round
 }
 
 func writeRow(tx storage.Tx, r *command.DataRow) {

@@ -10,7 +10,7 @@ import (
 	"missingos/storage/command"
 )
 
-// lend holds inodes for a command of another group and answers with their rows. It never waits, so no two commands wait for each other.
+// lend holds inodes for a command of another group. It never waits, so no two commands wait for each other.
 func (o *operation) lend(c *command.DataLend) (*command.DataResult, error) {
 	ino := file.Ino(c.Ino)
 	if c.Slot != nil {
@@ -21,28 +21,32 @@ func (o *operation) lend(c *command.DataLend) (*command.DataResult, error) {
 	}
 	l := &command.DataLoan{Id: c.Id, Home: c.Home, Round: c.Round, Lender: o.share.Number, Fresh: c.Slot != nil}
 	o.share.Loans = append(o.share.Loans, l)
-	var rows []*command.DataRow
 	if l.Fresh {
 		l.Inos = []uint64{uint64(o.nextIno(ino.Slot()))}
 	} else {
-		rows = o.lendAround(l, ino, c)
+		l.Inos = []uint64{uint64(ino)}
+		o.lendAround(l, ino, c)
+		for _, ino := range l.Inos { // their leases end now: the change will be made where this group does not see it
+			o.touched = append(o.touched, file.Ino(ino))
+		}
 	}
 	o.putShare()
-	l.Names, l.Rows = c.Names, rows
-	return &command.DataResult{Loan: l}, nil
+	return &command.DataResult{}, nil
 }
 
-// lendAround adds ino to l, and what the command is likely to ask for next. Leases of them end now: the change will be made where this group does not see it.
-func (o *operation) lendAround(l *command.DataLoan, ino file.Ino, c *command.DataLend) (rows []*command.DataRow) {
+// lendAround adds to a loan of ino what the command is likely to ask for next.
+func (o *operation) lendAround(l *command.DataLoan, ino file.Ino, c *command.DataLend) {
+	room := file.MaxLentInodes
+	for _, l := range o.share.Loans {
+		room -= len(l.Inos)
+	}
 	add := func(ino file.Ino) bool {
-		if !o.share.Free(ino) || len(l.Inos) >= file.MaxLentInodes {
+		if room--; room < 0 || !o.share.Free(ino) {
 			return false
 		}
-		l.Inos, o.touched = append(l.Inos, uint64(ino)), append(o.touched, ino)
-		rows = append(rows, lentRows(o.tx, ino, c.Names)...)
+		l.Inos = append(l.Inos, uint64(ino))
 		return true
 	}
-	add(ino)
 	if c.Above == 0 {
 		for _, name := range c.Names {
 			if d, ok := loadDentry(o.tx, ino, name); ok {
@@ -57,7 +61,21 @@ func (o *operation) lendAround(l *command.DataLoan, ino file.Ino, c *command.Dat
 		}
 		ino = file.Ino(in.Parent)
 	}
-	return rows
+}
+
+// Loan gives what c has lent, with the rows, which stay as they are while it lasts; nil if it has ended. They are no part of c's result, for results are stored.
+func Loan(rd storage.Reader, c *command.DataLend) *command.DataLoan {
+	for _, l := range LoadShare(rd).GetLoans() {
+		if l.Id != c.Id {
+			continue
+		}
+		l.Names = c.Names
+		for _, ino := range l.Inos {
+			l.Rows = append(l.Rows, lentRows(rd, file.Ino(ino), c.Names)...)
+		}
+		return l
+	}
+	return nil
 }
 
 // lentRows gives what commands about names read of an inode: itself, the entries of those names, its first entry for [empty], and its first two back links for [operation.dropLink].
