@@ -47,6 +47,8 @@ race: ## the tests of the core packages under the race detector
 
 test-long: build ## chaos with real processes, long histories, more simulation, programs that people run (an hour)
 	DC_LONG=1 $(GO) test -count=1 -tags long -timeout 120m ./tests/...
+	DC_LONG=1 $(GO) test -count=1 -timeout 30m ./srv/data ./storage/machine/data
+	DC_TEST_GROUPS=3 $(GO) test -count=1 ./fs/datafs
 	tests/software/run bin
 
 lint: ## gofumpt, vet, staticcheck, and the rules of the house
