@@ -235,18 +235,15 @@ func TestAnOpenFileOutlivesItsNameInAnyGroup(t *testing.T) {
 	spread(t, func(x tree) {
 		y := treeOf(x.t, x.c, 3)
 		opened := y.ino("1/f")
+		time.Sleep(time.Minute) // no leader is new
 		_, err := y.d.Open(y.ctx(), opened, 4)
 		x.must(err)
 		found, _, err := y.d.Make(y.ctx(), file.Make{Dir: y.ino("0"), Name: "g", Mode: file.Regular | 0o644, Open: true})
 		x.must(err)
-		time.Sleep(time.Minute) // no leader is new
-		x.must(y.d.Report(y.ctx()))
 		x.run("rename 2/f 1/f", "unlink 0/g")
-		for i := range 8 {
-			if time.Sleep(file.OpenReport); i == 2 {
-				x.must(x.d.Move(x.ctx(), int(opened.Slot()), 0))
-				time.Sleep(file.OpenReport / 8)
-			}
+		x.must(x.d.Move(x.ctx(), int(opened.Slot()), 0)) // before any report
+		for range 8 {
+			time.Sleep(file.OpenReport)
 			x.must(y.d.Report(y.ctx()))
 		}
 		for _, ino := range []file.Ino{opened, found.Ino} {
@@ -308,6 +305,24 @@ func TestWhatIsMovedOutOfATreeInTimeStays(t *testing.T) {
 	}, datatest.Through(func(ctx context.Context, request any, deliver func(context.Context) error) error {
 		if c := commandOf(request); held.Load() && c.GetPrune() != nil && file.FirstGroup(file.Ino(c.GetPrune().Top).Slot()) == 0 {
 			return errLost
+		}
+		return deliver(ctx)
+	}))
+}
+
+func TestALoanThatWasRecalledIsNotUsed(t *testing.T) {
+	var lends atomic.Int64
+	spread(t, func(x tree) {
+		time.Sleep(time.Minute)
+		lends.Store(2)
+		x.run("rename 0/g 2/new") // the directory's loan grows old while the file's is on its way
+		x.ino("2/new")
+		if x.rest(); lends.Load() >= 0 {
+			x.t.Error("nothing was borrowed anew")
+		}
+	}, datatest.Through(func(ctx context.Context, request any, deliver func(context.Context) error) error {
+		if commandOf(request).GetLend() != nil && lends.Add(-1) == 0 {
+			time.Sleep(2900 * time.Millisecond)
 		}
 		return deliver(ctx)
 	}))
