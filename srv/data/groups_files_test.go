@@ -408,4 +408,3 @@ func TestNothingIsSpreadWhileANodeIsOld(t *testing.T) {
 	_, err = s.Move(t.Context(), &dcpb.DataMoveRequest{Header: h, To: 1})
 	is(t, err, dc.Unsupported)
 }
-

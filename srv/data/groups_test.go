@@ -309,7 +309,7 @@ func (w *weather) start(x tree) (stop func()) {
 
 func rounds(n int) int {
 	if os.Getenv("DC_LONG") != "" {
-		return 50 * n
+		return 100 * n
 	}
 	return n
 }
@@ -330,7 +330,7 @@ func anyName(names []string) string {
 // The one group is tested against a model of POSIX in the machine's package; here it is the model.
 func TestSeveralGroupsDoWhatOneDoes(t *testing.T) {
 	ops := strings.Fields("mkdir mkdir mkdir mkdir create create create link link rename rename rename noreplace exchange exchange unlink rmdir append sticky close")
-	for range rounds(4) {
+	for range rounds(2) {
 		synctest.Test(t, func(t *testing.T) {
 			var w weather
 			one, many := datatest.New(t, 2, datatest.Groups(1)), datatest.New(t, 3, datatest.Groups(groups), datatest.Through(w.between))
@@ -380,7 +380,7 @@ func untilPruned(c *datatest.Cluster) {
 }
 
 func TestDirectoriesThatMoveAtOnceFormNoLoop(t *testing.T) {
-	for round := range rounds(4) {
+	for round := range rounds(2) {
 		synctest.Test(t, func(t *testing.T) {
 			var w weather
 			c := datatest.New(t, 3, datatest.Groups(groups), datatest.Through(w.between))
