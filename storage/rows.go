@@ -13,7 +13,7 @@ type row struct {
 }
 
 // chunkRows is how many rows a chunk of a rowMap holds at most: an insertion moves that many at worst.
-const chunkRows = 256
+const chunkRows = 64
 
 // A rowMap holds rows in key order: sorted chunks in a sorted list. It is what a transaction has written so far, and the whole
 // state of a [Volatile]. A step of an iteration is a search for the key after the last, so rows may come and go meanwhile.
@@ -25,10 +25,13 @@ type rowMap struct {
 // find gives the place of the first row whose key is >= key, and whether that row has the key. The place may be one
 // past the end of the last chunk.
 func (m *rowMap) find(key []byte) (chunk, at int, same bool) {
-	chunk = max(0, sort.Search(len(m.chunks), func(i int) bool { return bytes.Compare(m.chunks[i][0].key, key) > 0 })-1)
 	if len(m.chunks) == 0 {
 		return 0, 0, false
 	}
+	if c := m.chunks[len(m.chunks)-1]; bytes.Compare(c[len(c)-1].key, key) < 0 { // as keys of a load are
+		return len(m.chunks) - 1, len(c), false
+	}
+	chunk = max(0, sort.Search(len(m.chunks), func(i int) bool { return bytes.Compare(m.chunks[i][0].key, key) > 0 })-1)
 	c := m.chunks[chunk]
 	at = sort.Search(len(c), func(i int) bool { return bytes.Compare(c[i].key, key) >= 0 })
 	return chunk, at, at < len(c) && bytes.Equal(c[at].key, key)
@@ -78,26 +81,28 @@ func (m *rowMap) below(key []byte) (row, bool) {
 	return m.chunks[c][at-1], true
 }
 
-// put sets a row; the map keeps its slices.
-func (m *rowMap) put(r row) {
+// put sets a row; the map keeps its slices. It gives the row that was there, or the zero row.
+func (m *rowMap) put(r row) (old row) {
 	if len(m.chunks) == 0 {
 		m.chunks = append(m.chunks, []row{r})
 		m.rows++
-		return
+		return old
 	}
 	c, at, same := m.find(r.key)
 	if same {
-		m.chunks[c][at] = r
-		return
+		old, m.chunks[c][at] = m.chunks[c][at], r
+		return old
 	}
 	m.chunks[c] = slices.Insert(m.chunks[c], at, r)
 	m.rows++
 	if full := m.chunks[c]; len(full) > chunkRows {
-		upper := append(make([]row, 0, chunkRows+1), full[chunkRows/2:]...)
-		clear(full[chunkRows/2:])
-		m.chunks[c] = full[:chunkRows/2]
+		keep := max(chunkRows/2, at) // rows that come in order leave full chunks behind
+		upper := append(make([]row, 0, chunkRows+1), full[keep:]...)
+		clear(full[keep:])
+		m.chunks[c] = full[:keep]
 		m.chunks = slices.Insert(m.chunks, c+1, upper)
 	}
+	return old
 }
 
 // remove takes a row out.

@@ -20,6 +20,8 @@ import (
 // Config is what the service needs.
 type Config struct {
 	Log *slog.Logger // default: discard
+	// Batches, if set, says dc.Unsupported while a node runs a version that does not know them.
+	Batches func() error
 }
 
 // cacheBytes: there is one lock group, and it is read and written a row at a time.
@@ -28,7 +30,8 @@ const cacheBytes = 16 * dc.MiB
 // Service serves the lock groups that this node leads.
 type Service struct {
 	dcpb.UnimplementedLockServer
-	log *slog.Logger
+	log     *slog.Logger
+	batches func() error
 
 	mu     sync.Mutex
 	hubs   map[dc.GroupID]*hub
@@ -43,7 +46,10 @@ func New(cfg Config) *Service {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	return &Service{log: cfg.Log, hubs: map[dc.GroupID]*hub{}, terms: map[dc.GroupID]*term{}, copies: map[dc.GroupID]replica.Replica{}}
+	if cfg.Batches == nil {
+		cfg.Batches = func() error { return nil }
+	}
+	return &Service{log: cfg.Log, batches: cfg.Batches, hubs: map[dc.GroupID]*hub{}, terms: map[dc.GroupID]*term{}, copies: map[dc.GroupID]replica.Replica{}}
 }
 
 // Kind says how a node runs lock groups.
@@ -52,6 +58,7 @@ func (s *Service) Kind() replica.Kind {
 		Name:       dc.KindLock,
 		Machine:    lock.New,
 		CacheBytes: cacheBytes,
+		WriteAfter: replica.WriteSoon,
 		Opened:     s.opened,
 		Lead:       s.lead,
 		Applied:    s.applied,

@@ -52,10 +52,17 @@ func (s *stage) note(ev *command.LockEvent) {
 		now = clone(ev.File)
 		now.Value = before.Value
 	}
-	if s.noted == nil {
-		s.noted = map[string]*command.LockFile{}
-	}
 	s.noted[ev.Path] = now
+}
+
+// noteRead saves note a second reading of a file that is about to be changed for the first time. f is its record, or nil.
+func (s *stage) noteRead(path string, f *command.LockFile) {
+	before := &command.LockFile{Absent: true}
+	if f != nil {
+		before = clone(f)
+		before.Value = Value(s, path)
+	}
+	s.noted[path] = before
 }
 
 // whole reads a file with its value, without its path; absent if there is none.
@@ -114,13 +121,7 @@ func At(r storage.Reader, path string, rev dc.Revision) *command.LockFile {
 
 // before gives what a path was before the events of a revision; nil if there was nothing.
 func before(r storage.Reader, path string, rev uint64) *command.LockFile {
-	b, ok := r.Get(numberKey(rowHistory, rev))
-	if !ok {
-		return nil // compacted: not after Past
-	}
-	h := &command.LockHistory{}
-	decode(b, h)
-	for _, ev := range h.Events {
+	for _, ev := range revision(r, rev).GetEvents() {
 		if ev.Path == path && ev.Before != nil {
 			if ev.Before.Absent {
 				return nil
