@@ -45,6 +45,7 @@ type Data struct {
 	cache   *fileCache
 	leases  leaseKeeper
 	locks   fileLocks
+	keeper  atomic.Pointer[file.Keeper]
 
 	mu     sync.Mutex
 	number uint64          // of the last open
@@ -98,6 +99,7 @@ func (d *Data) change(ctx context.Context, own *ownChange, call func(context.Con
 	if err != nil {
 		return nil, err
 	}
+	d.tell(func(k file.Keeper) { k.Changing(ctx, own.inos) })
 	var out *dcpb.DataAttrReply
 	hold := own.hold()
 	err = d.c.Mutate(ctx, g, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {

@@ -67,6 +67,7 @@ func (k *leaseKeeper) run() {
 			})
 		}
 		k.d.cache.disconnect()
+		k.d.tell(file.Keeper.RevokedAll)
 		wait := leaseBackoff
 		if dc.KindOf(err) == dc.Unsupported {
 			wait = leaseRefused
@@ -217,6 +218,7 @@ func (c *leaseConnection) hear() error {
 		}
 		if m.Revocation > 0 {
 			c.d.cache.revoke(m.Revoked)
+			c.d.tellRevoked(m.Revoked)
 			if err := c.send(c.d.givenUp(m.Revocation, m.Revoked)); err != nil {
 				return err
 			}

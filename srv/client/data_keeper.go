@@ -1,0 +1,46 @@
+package client
+
+import (
+	"time"
+
+	"missingos/srv/dc/file"
+)
+
+// SetKeeper has k told whenever leases end early. There is one keeper.
+func (d *Data) SetKeeper(k file.Keeper) { d.keeper.Store(&k) }
+
+// Leased gives the attributes of ino from memory, and for how long they hold unless the keeper is told; not above 0 if they are not known.
+func (d *Data) Leased(ino file.Ino) (file.Attr, time.Duration) {
+	a, known := d.cache.stat(ino)
+	if !known {
+		return a, 0
+	}
+	return a, d.cache.left()
+}
+
+// LeasedName is Leased for a name: it holds while both the directory and what it names are leased.
+func (d *Data) LeasedName(dir file.Ino, name string) (file.Ino, time.Duration) {
+	a, absent, known := d.cache.lookup(dir, name)
+	if absent || !known {
+		return 0, 0
+	}
+	return a.Ino, d.cache.left()
+}
+
+// left is for how long the cache may still answer.
+func (c *fileCache) left() time.Duration { return time.Duration(c.until.Load()) - c.now() }
+
+// tell calls fn with the keeper, if there is one. The caller holds no lock.
+func (d *Data) tell(fn func(file.Keeper)) {
+	if k := d.keeper.Load(); k != nil {
+		fn(*k)
+	}
+}
+
+func (d *Data) tellRevoked(numbers []uint64) {
+	inos := make([]file.Ino, len(numbers))
+	for i, n := range numbers {
+		inos[i] = file.Ino(n)
+	}
+	d.tell(func(k file.Keeper) { k.Revoked(inos) })
+}
