@@ -25,6 +25,7 @@ type dispatch struct {
 	data    fuse.RawFileSystem         // nil: there is no /dc/data
 	control func(dir uint64) synth.Dir // nil: its directories have no .dc
 	failed  failures
+	rootTTL time.Duration // for which the kernel may keep the attributes of the root and the name of data, which never change
 }
 
 var _ fuse.RawFileSystem = (*dispatch)(nil)
@@ -91,6 +92,7 @@ func (d *dispatch) lookup(cancel <-chan struct{}, h *fuse.InHeader, name string,
 		return instead(st, fuse.EIO)
 	}
 	*out = fuse.EntryOut{NodeId: DataRoot, Attr: attr.Attr}
+	out.SetEntryTimeout(d.rootTTL)
 	return fuse.OK
 }
 
@@ -132,6 +134,9 @@ func (f *failures) add(parent uint64, name string) {
 func (d *dispatch) Forget(id, n uint64) { d.of(id).Forget(id, n) }
 
 func (d *dispatch) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
+	if in.NodeId == synth.RootID {
+		out.SetTimeout(d.rootTTL)
+	}
 	return instead(d.of(in.NodeId).GetAttr(cancel, in, out), fuse.EIO)
 }
 

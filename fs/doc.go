@@ -9,7 +9,7 @@
 //     it within a deadline, cutting the connection if somebody will not let go.
 //
 // The kernel checks permission bits (default_permissions) with the groups of the caller, which FUSE does not tell a server; who may do what
-// beyond that is decided in srv. Nothing is cached by the kernel: what one node has committed, all see at their next call.
+// beyond that is decided in srv. The kernel keeps only the root's attributes and what fs/datafs can take back: what one node has committed, all see at their next call.
 //
 // A process that serves a mount must not start another with its working directory or its program inside that mount: between
 // fork and exec the child shares its memory and stops it from collecting garbage, while it waits for the answer that the

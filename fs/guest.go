@@ -39,7 +39,6 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 		tree = newGrants(d, g, state.Writable)
 	}
 	options := mountOptions(m.cfg, m.log)
-	options.DisableReadDirPlus = true // every node is to come through Lookup
 	t := &ties{RawFileSystem: tree, synth: d.synth, tie: tie, held: map[tied]bool{}}
 	c, err := connect(device, fuse.NewProtocolServer(t, options), m.server.KernelSettings())
 	if err != nil {

@@ -46,7 +46,8 @@ type Config struct {
 const (
 	maxWriteBytes = 1 * dc.MiB
 	maxBackground = 64
-	typeName      = "dc" // mounts show as type fuse.dc
+	rootTTL       = 100 * time.Millisecond // short: for so long stat(2) takes the mount of a killed daemon for alive
+	typeName      = "dc"                   // mounts show as type fuse.dc
 )
 
 // Mounted is an attached tree.
@@ -75,7 +76,7 @@ func Mount(cfg Config) (*Mounted, error) {
 		door = synth.NewDoor(cfg.Node, log)
 	}
 	files := synth.NewServer(door, newRoot(cfg, door))
-	server, err := fuse.NewServer(&dispatch{synth: files, data: cfg.Data, control: cfg.DataControl}, path, mountOptions(cfg, log))
+	server, err := fuse.NewServer(&dispatch{synth: files, data: cfg.Data, control: cfg.DataControl, rootTTL: rootTTL}, path, mountOptions(cfg, log))
 	if err != nil {
 		return nil, dc.Errorf(dc.Unavailable, "mount", path, "%w (ordinary users need fusermount3, from the package fuse3, and a mount point of their own)", err)
 	}
@@ -121,14 +122,15 @@ func keepFromChildren() error {
 func mountOptions(cfg Config, log *slog.Logger) *fuse.MountOptions {
 	asRoot := os.Geteuid() == 0
 	o := &fuse.MountOptions{
-		AllowOther:    asRoot, // others need user_allow_other in /etc/fuse.conf
-		DirectMount:   asRoot,
-		Options:       []string{"default_permissions"},
-		FsName:        typeName,
-		Name:          typeName,
-		MaxWrite:      maxWriteBytes,
-		MaxBackground: maxBackground,
-		EnableLocks:   true,
+		AllowOther:         asRoot, // others need user_allow_other in /etc/fuse.conf
+		DirectMount:        asRoot,
+		Options:            []string{"default_permissions"},
+		FsName:             typeName,
+		Name:               typeName,
+		MaxWrite:           maxWriteBytes,
+		MaxBackground:      maxBackground,
+		EnableLocks:        true,
+		DisableReadDirPlus: true, // names are promised by Lookup alone, and a task's grants see every node there
 		// A handle learns from its Open that it replaces its file, instead of from a later call that names no handle.
 		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC | fuse.CAP_DONT_MASK | fuse.CAP_DIRECT_IO_ALLOW_MMAP,
 		EnableAcl:         true, // with modes to which the umask has not been applied, see dispatch
@@ -266,8 +268,8 @@ func emptyDir(path string) error {
 func alive(path string) bool {
 	answer := make(chan error, 1)
 	go func() {
-		var st unix.Stat_t
-		answer <- unix.Stat(path, &st)
+		var st unix.Statx_t
+		answer <- unix.Statx(unix.AT_FDCWD, path, unix.AT_STATX_FORCE_SYNC, unix.STATX_MODE, &st)
 	}()
 	timer := time.NewTimer(probeTimeout)
 	defer timer.Stop()

@@ -9,36 +9,53 @@ import (
 	"missingos/srv/dc/file"
 )
 
-// GetAttr implements fuse.RawFileSystem.
+// GetAttr implements fuse.RawFileSystem. The dispatcher calls it, too, when the name of the root directory is looked up.
 func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
+	*out = fuse.AttrOut{}
+	ino, keeps := file.Ino(in.NodeId), f.keeps.Load()
+	if keeps {
+		f.kernel.heard(&in.InHeader)
+		f.kernel.enter(ino)
+	} else if a, known := f.recent.take(in.Pid, ino); known && in.Opcode != opLookup && f.open(ino) == nil {
+		fillAttr(&out.Attr, &a)
+		return fuse.OK
+	}
+	a, st := f.stat(cancel, in)
+	if st != fuse.OK {
+		return st
+	}
+	fillAttr(&out.Attr, &a)
+	switch {
+	case keeps: // the dispatcher passes no time to live on
+		out.SetTimeout(f.kernel.promiseAttr(in.Pid, a, func(ino file.Ino) bool { return in.Opcode != opLookup && f.still(ino) }))
+	case in.Opcode == opLookup:
+		f.recent.put(in.Pid, a)
+	default:
+		f.recent.answered(in.Pid, a)
+	}
+	return fuse.OK
+}
+
+func (f *FS) stat(cancel <-chan struct{}, in *fuse.GetAttrIn) (file.Attr, fuse.Status) {
 	ino := file.Ino(in.NodeId)
 	n := f.open(ino)
-	a, known := f.recent.take(in.Pid, ino)
-	if !known || n != nil || in.Opcode == opLookup { // the dispatcher asks for the root directory when its name is looked up
-		ctx, stop := f.context(cancel, &in.InHeader, f.patience())
-		defer stop()
-		var err error
-		if h := f.handle(in.Fh()); h != nil { // all that is heard of a read from the kernel's cache
-			if _, err = h.guard(ctx); err != nil {
-				return f.status(ctx, err)
-			}
-		}
-		if a, err = f.cfg.Service.Stat(ctx, ino, 0); err == nil && n != nil {
-			a, err = n.settled(ctx, a)
-		}
-		if err != nil {
-			return f.status(ctx, err)
-		}
-		f.failed.Store(0)
-		if in.Opcode == opLookup {
-			f.recent.put(in.Pid, a)
-		} else {
-			f.recent.answered(in.Pid, a)
+	if n == nil {
+		if a, left := f.cfg.Service.Leased(ino); left > 0 {
+			return a, fuse.OK
 		}
 	}
-	*out = fuse.AttrOut{}
-	fillAttr(&out.Attr, &a)
-	return fuse.OK
+	ctx, stop := f.context(cancel, &in.InHeader, f.patience())
+	defer stop()
+	if h := f.handle(in.Fh()); h != nil { // all that is heard of a read from the kernel's cache
+		if _, err := h.guard(ctx); err != nil {
+			return file.Attr{}, f.status(ctx, err)
+		}
+	}
+	a, err := f.cfg.Service.Stat(ctx, ino, 0)
+	if err == nil && n != nil {
+		a, err = n.settled(ctx, a)
+	}
+	return a, f.status(ctx, err)
 }
 
 // SetAttr implements fuse.RawFileSystem. What was written before is published before, so that it cannot undo a new size or time.

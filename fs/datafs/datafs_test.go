@@ -40,6 +40,13 @@ func mount(t *testing.T, c *datatest.Cluster, n dc.NodeID) string {
 // mountOf is mount with a service of the test's own.
 func mountOf(t *testing.T, service datafs.Service, n dc.NodeID) string {
 	t.Helper()
+	dir, _ := mountRoom(t, service, n)
+	return dir
+}
+
+// mountRoom is mountOf, and gives the room too.
+func mountRoom(t *testing.T, service datafs.Service, n dc.NodeID) (string, *datafs.FS) {
+	t.Helper()
 	if _, err := os.Stat("/dev/fuse"); err != nil {
 		t.Skip("no FUSE here")
 	}
@@ -63,18 +70,21 @@ func mountOf(t *testing.T, service datafs.Service, n dc.NodeID) string {
 			t.Error(err)
 		}
 	})
-	return filepath.Join(m.Path(), "data")
+	return filepath.Join(m.Path(), "data"), data
 }
 
 // clusterMounts names the /dc of two nodes of a running cluster (colon between), to run these tests on instead of services in this process.
 const clusterMounts = "DC_TEST_MOUNTS"
 
 // two gives the data directories of two nodes: a fresh one of a running cluster, or of services in this process.
-func two(t *testing.T) (a, b string) {
+func two(t *testing.T, opts ...datatest.Option) (a, b string) {
 	t.Helper()
 	given := os.Getenv(clusterMounts)
 	if given == "" {
-		c := datatest.New(t, 3)
+		if os.Getenv("DC_LONG") != "" {
+			opts = append(opts, datatest.LongLeases())
+		}
+		c := datatest.New(t, 3, opts...)
 		return mount(t, c, 1), mount(t, c, 2)
 	}
 	first, second, _ := strings.Cut(given, ":")

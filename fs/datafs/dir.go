@@ -59,21 +59,6 @@ func (f *FS) FsyncDir(<-chan struct{}, *fuse.FsyncIn) fuse.Status { return fuse.
 
 // ReadDir implements fuse.RawFileSystem.
 func (f *FS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
-	return f.readDir(cancel, in, func(e fuse.DirEntry, _ *file.Attr) bool { return out.AddDirEntry(e) })
-}
-
-// ReadDirPlus implements fuse.RawFileSystem.
-func (f *FS) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
-	return f.readDir(cancel, in, func(e fuse.DirEntry, a *file.Attr) bool {
-		entry := out.AddDirLookupEntry(e)
-		if entry != nil && a != nil {
-			fillEntry(entry, f.saw(*a))
-		}
-		return entry != nil
-	})
-}
-
-func (f *FS) readDir(cancel <-chan struct{}, in *fuse.ReadIn, add func(fuse.DirEntry, *file.Attr) bool) fuse.Status {
 	f.mu.Lock()
 	d := f.dirs[in.Fh]
 	f.mu.Unlock()
@@ -87,13 +72,13 @@ func (f *FS) readDir(cancel <-chan struct{}, in *fuse.ReadIn, add func(fuse.DirE
 	off := in.Offset
 	if off == 0 {
 		d.starts, d.page, d.held = []string{""}, -1, nil // rewinddir(3) sees the directory as it is now
-		if !add(fuse.DirEntry{Name: ".", Ino: uint64(d.ino), Mode: file.Dir, Off: 1}, nil) {
+		if !out.AddDirEntry(fuse.DirEntry{Name: ".", Ino: uint64(d.ino), Mode: file.Dir, Off: 1}) {
 			return fuse.OK
 		}
 		off = 1
 	}
 	if off == 1 {
-		if !add(fuse.DirEntry{Name: "..", Ino: uint64(max(d.parent, 1)), Mode: file.Dir, Off: firstOff}, nil) {
+		if !out.AddDirEntry(fuse.DirEntry{Name: "..", Ino: uint64(max(d.parent, 1)), Mode: file.Dir, Off: firstOff}) {
 			return fuse.OK
 		}
 		off = firstOff
@@ -106,7 +91,7 @@ func (f *FS) readDir(cancel <-chan struct{}, in *fuse.ReadIn, add func(fuse.DirE
 		if e != nil && d.ino == file.Root && e.Name == file.JobsDir {
 			continue
 		}
-		if e == nil || !add(fuse.DirEntry{Name: e.Name, Ino: uint64(e.Attr.Ino), Mode: e.Attr.Mode, Off: off + 1}, &e.Attr) {
+		if e == nil || !out.AddDirEntry(fuse.DirEntry{Name: e.Name, Ino: uint64(e.Attr.Ino), Mode: e.Attr.Mode, Off: off + 1}) {
 			return fuse.OK
 		}
 	}

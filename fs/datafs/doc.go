@@ -12,8 +12,9 @@
 //   - Data written to an O_APPEND handle waits apart, as the pending tail; where it goes is decided when its command is applied. Each
 //     write(2) stays whole (up to 1 MiB), whoever else appends.
 //
-// Coherence: the kernel caches no names and no attributes (TTL 0) and checks a file's mtime and size before each cached read, so each
-// call sees what other nodes had published when it began. The one answer that is given without asking is to a GETATTR right
+// Coherence: each call sees what other nodes had published when it began. The kernel is promised names and attributes for a moment, under
+// the service's leases, and loses them before a change returns (kernel.go, docs/design/0050); it checks a file's mtime and size before each cached read.
+// The connections of tasks are promised nothing. There one answer is given without asking, to a GETATTR right
 // behind the LOOKUP of the same inode by the same thread: the kernel's own permission check within one system call.
 //
 // Errors of a flush are given to the close, fsync or write that caused it. The data stays until a later flush succeeds or the file is
@@ -25,5 +26,5 @@
 //
 // mmap works, except, before Linux 6.6, MAP_SHARED on an O_APPEND descriptor.
 //
-// Lock order: an inode's locking turn, its flush turn, then FS.mu or inode.mu, which are never held together and never across an RPC.
+// Lock order: an inode's locking turn, its flush turn, kernelCache.mu, then FS.mu or inode.mu, which are never held together and never across an RPC.
 package datafs

@@ -82,7 +82,7 @@ func access(flags uint32) uint32 {
 	return fuse.R_OK | fuse.W_OK
 }
 
-// Open implements fuse.RawFileSystem. The kernel drops what it has cached of the file, and goes on to cache what it reads, checking
+// Open implements fuse.RawFileSystem. The kernel drops what it has cached of the file unless that is known to be right, and goes on to cache what it reads, checking
 // attributes before each use. Appending handles bypass its cache: it cannot know where appended data ends up. So do handles that only read: the kernel
 // raises the size of a file that has grown before it drops the last page, and who reads that page just then finds zeros. A read is one request either way.
 func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
@@ -97,6 +97,9 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 		return f.status(ctx, err)
 	}
 	f.openHandle(&in.InHeader, in.Flags, &c, out)
+	if !f.guest && f.kernel.keepsPages(c.Attr, f.still) {
+		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
+	}
 	return fuse.OK
 }
 

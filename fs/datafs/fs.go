@@ -16,7 +16,11 @@ import (
 )
 
 const (
-	opLookup = 1 // FUSE_LOOKUP, in a header's Opcode
+	// In a header's Opcode, from linux/fuse.h.
+	opLookup  = 1
+	opRead    = 15
+	opWrite   = 16
+	opRelease = 18
 
 	flushAfter   = 2 * time.Second        // how long written data stays on this node only
 	flushLook    = 500 * time.Millisecond // how often that is looked for
@@ -44,6 +48,7 @@ type FS struct {
 	*shared
 	door  *synth.Door
 	guest bool
+	keeps atomic.Bool // its kernel is made promises
 
 	handles map[uint64]*handle // under mu, as dirs
 	dirs    map[uint64]*dirHandle
@@ -57,6 +62,7 @@ type shared struct {
 	cfg        Config
 	pages      pageDropper
 	recent     recentLookups
+	kernel     *kernelCache
 	blocks     *blockCache
 	mapsDirect atomic.Bool // the kernel lets a descriptor that bypasses its cache be mapped
 	dirtyBytes atomic.Int64
@@ -83,6 +89,9 @@ func New(cfg Config) *FS {
 	ctx, stop := context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(cfg.Node)))
 	f := (&shared{cfg: cfg, stop: stop, inodes: map[file.Ino]*inode{}, last: synth.FirstNumber()}).view(cfg.Door)
 	f.blocks = newBlockCache(cfg.Service, cfg.Node)
+	f.kernel = newKernelCache(cfg.Service)
+	cfg.Service.SetKeeper(f.kernel)
+	f.done.Go(func() { f.kernel.notify(ctx) })
 	f.done.Go(func() { f.background(ctx) })
 	ready := make(chan struct{})
 	f.pages.drops = make(chan pageDrop)
@@ -102,6 +111,7 @@ func (f *FS) Close(ctx context.Context) error {
 // Init implements fuse.RawFileSystem.
 func (f *FS) Init(s *fuse.Server) {
 	f.mapsDirect.Store(s.KernelSettings().Flags64()&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0)
+	f.keeps.Store(!f.guest && f.kernel.attach(s))
 }
 
 func (f *FS) String() string { return "datafs" }
@@ -186,6 +196,10 @@ func (f *FS) patience() time.Duration {
 
 func (f *FS) context(cancel <-chan struct{}, h *fuse.InHeader, timeout time.Duration) (context.Context, context.CancelFunc) {
 	ctx, stop := f.door.Context(cancel, h, timeout)
+	if f.keeps.Load() {
+		f.kernel.heard(h)
+		ctx = context.WithValue(ctx, byKernel{}, true)
+	}
 	if h.Uid != 0 && !f.guest {
 		p := f.door.Principal(h)
 		p.Groups = f.recent.groups(h.Pid, h.Uid, h.Gid)
@@ -217,6 +231,12 @@ func (f *FS) open(ino file.Ino) *inode {
 	return f.inodes[ino]
 }
 
+// still tells that ino changes only in ways that leases tell of: nobody writes or locks it here.
+func (f *FS) still(ino file.Ino) bool {
+	n := f.open(ino)
+	return n == nil || !n.stirred.Load()
+}
+
 // saw corrects an attribute just heard by what this node knows better, and lets the inode's state know.
 func (f *FS) saw(a file.Attr) file.Attr {
 	if n := f.open(a.Ino); n != nil {
@@ -238,7 +258,7 @@ func fillAttr(out *fuse.Attr, a *file.Attr) {
 	out.Ctime, out.Ctimensec = uint64(a.Ctime/1e9), uint32(a.Ctime%1e9)
 }
 
-// fillEntry answers a request that found or made a. Nothing may be cached, so the times to live stay 0.
+// fillEntry answers a request that found or made a. It promises nothing: the times to live are 0.
 func fillEntry(out *fuse.EntryOut, a file.Attr) {
 	*out = fuse.EntryOut{NodeId: uint64(a.Ino), Generation: 1}
 	fillAttr(&out.Attr, &a)

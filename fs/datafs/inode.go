@@ -26,7 +26,9 @@ type inode struct {
 	refs int           // handles; under fs.mu
 	turn chan struct{} // holds a token while somebody publishes or truncates
 
-	bypassed atomic.Bool           // a task has opened it for writing, of which the pages of the node's own mount know nothing
+	bypassed atomic.Bool // a task has opened it for writing, of which the pages of the node's own mount know nothing
+	stirred  atomic.Bool // see stir
+	stirring sync.Once
 	locked   atomic.Bool           // a lock has been asked for
 	locking  chan struct{}         // holds a token while somebody uses owners
 	owners   map[file.Lock]*handle // through which each owner (see allOf) locked last
@@ -84,6 +86,14 @@ func (f *FS) release(n *inode) (last bool) {
 		n.dropLocked()
 	}
 	return last
+}
+
+// stir comes before a write or a lock: from then on, while the file is open here, the kernel asks for its attributes each time.
+func (n *inode) stir() {
+	n.stirring.Do(func() {
+		n.stirred.Store(true)
+		n.fs.kernel.stir(n.ino)
+	})
 }
 
 // dropLocked gives up what is not published. The caller has the turn.
@@ -222,6 +232,7 @@ func (n *inode) told(f dc.Fence, err error) error {
 
 // write takes p, which is copied. An append goes to the end of the file, wherever that is when it is published.
 func (n *inode) write(ctx context.Context, who dc.Principal, h *handle, appending bool, off int64, p []byte) error {
+	n.stir()
 	fence := h.condition()
 	for {
 		if _, err := h.guard(ctx); err != nil {

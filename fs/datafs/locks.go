@@ -83,6 +83,7 @@ func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) f
 	ctx, stop := f.context(cancel, &in.InHeader, timeout)
 	defer stop()
 	l, n := lockOf(in), h.inode
+	n.stir()
 	n.locked.Store(true)
 	n.locking <- struct{}{}
 	n.owners[n.allOf(l.Owner, l.Flock)] = h

@@ -14,12 +14,14 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/srv/data/datatest"
 )
 
 // TestMatrix makes every change beside every state that an observer on another node may be in, and wants the observer's first call after the change to tell what it
 // tells on a disk of this machine, where one kernel sees both.
 func TestMatrix(t *testing.T) {
-	a, b := two(t)
+	a, b := two(t, datatest.LongLeases())
 	plain := t.TempDir()
 	for _, c := range changes {
 		for _, o := range observers {

@@ -2,8 +2,10 @@ package datafs
 
 import (
 	"errors"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -27,12 +29,18 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 		return f.status(ctx, err)
 	}
 	f.failed.Store(0)
-	if n := f.open(a.Ino); n == nil {
-		f.recent.put(h.Pid, a)
-	} else if a, err = n.settled(ctx, a); err != nil {
-		return f.status(ctx, err)
+	n := f.open(a.Ino)
+	if n != nil {
+		if a, err = n.settled(ctx, a); err != nil {
+			return f.status(ctx, err)
+		}
 	}
 	fillEntry(out, a)
+	if f.keeps.Load() {
+		out.SetEntryTimeout(f.kernel.promiseName(h.Pid, file.Ino(h.NodeId), name, a))
+	} else if n == nil {
+		f.recent.put(h.Pid, a)
+	}
 	return fuse.OK
 }
 
@@ -140,7 +148,14 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 			}
 		}
 	}
-	gone, err := f.cfg.Service.Rename(ctx, dir, name, file.Ino(in.Newdir), newName, in.Flags)
+	newDir, began := file.Ino(in.Newdir), time.Now()
+	gone, err := f.cfg.Service.Rename(ctx, dir, name, newDir, newName, in.Flags)
+	if err == nil && f.keeps.Load() {
+		f.kernel.moved(dir, newDir, began)
+		if in.Flags&unix.RENAME_EXCHANGE != 0 {
+			f.kernel.moved(newDir, dir, began)
+		}
+	}
 	f.lostName(gone)
 	return f.status(ctx, err)
 }

@@ -18,7 +18,7 @@ const (
 // check permissions with attributes it may not cache; answering that from the LOOKUP halves the questions a path costs. The entry is used
 // once, by the thread's very next request, so nothing that an application can tell apart from one call is ever stale. The questions for access control lists that
 // follow are answered likewise where there are none.
-// It also keeps the supplementary groups of processes, for a second.
+// That is for kernels that are promised nothing, and so ask in every call. It also keeps the supplementary groups of processes, for a second.
 type recentLookups struct {
 	slots [recentSlots]recentSlot
 }

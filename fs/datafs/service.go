@@ -2,6 +2,7 @@ package datafs
 
 import (
 	"context"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -51,9 +52,17 @@ type Locker interface {
 	Locks(ctx context.Context) ([]file.ListedLock, error)
 }
 
-// Service is all three.
+// Leases tells what may be kept outside the service, without asking anybody. client.Data is one.
+type Leases interface {
+	Leased(ino file.Ino) (a file.Attr, left time.Duration)
+	LeasedName(dir file.Ino, name string) (ino file.Ino, left time.Duration)
+	SetKeeper(k file.Keeper)
+}
+
+// Service is all four.
 type Service interface {
 	Names
 	Content
 	Locker
+	Leases
 }

@@ -12,8 +12,8 @@ import (
 
 const systemACL = "system.posix_acl_" // and access, or default
 
-// unasked answers what need not be asked: the namespaces that are not kept, and what the kernel asks while it checks permissions, of a file that was found to have
-// none of it within the same call.
+// unasked answers what need not be asked: the namespaces that are not kept, and what the kernel asks while it checks permissions, of a file that has
+// none of it: under a lease, or as was found within the same call.
 func (f *FS) unasked(h *fuse.InHeader, name string) (fuse.Status, bool) {
 	acl := strings.HasPrefix(name, systemACL)
 	if !acl && strings.HasPrefix(name, "system.") {
@@ -22,7 +22,13 @@ func (f *FS) unasked(h *fuse.InHeader, name string) (fuse.Status, bool) {
 	if !acl && !strings.HasPrefix(name, "security.") {
 		return fuse.OK, false
 	}
-	noACL, noXattr := f.recent.plain(h.Pid, file.Ino(h.NodeId))
+	var noACL, noXattr bool
+	if !f.keeps.Load() { // else the thread may have had calls that nobody heard of
+		noACL, noXattr = f.recent.plain(h.Pid, file.Ino(h.NodeId))
+	}
+	if a, left := f.cfg.Service.Leased(file.Ino(h.NodeId)); left > 0 {
+		noACL, noXattr = !a.ACL, !a.Xattrs
+	}
 	return fuse.ENODATA, acl && noACL || !acl && noXattr
 }
 

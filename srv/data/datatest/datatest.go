@@ -71,6 +71,7 @@ type Option func(*options)
 
 type options struct {
 	grace   time.Duration
+	lease   time.Duration
 	locks   time.Duration
 	between Between
 	bytes   int64
@@ -80,6 +81,9 @@ type options struct {
 
 // Grace sets data.Config.Grace, by default a second more than a mount takes between reports.
 func Grace(d time.Duration) Option { return func(o *options) { o.grace = d } }
+
+// LongLeases has leases last a second, which is enough for the kernel to be promised something. The first change waits as long.
+func LongLeases() Option { return func(o *options) { o.lease = time.Second } }
 
 // ShortLocks has the leader drop sessions after LockExpiry, for tests that speak to it without a client: that counts on file.LockExpiry.
 func ShortLocks() Option { return func(o *options) { o.locks = LockExpiry } }
@@ -109,11 +113,11 @@ func Care(rate int64) Option { return func(o *options) { o.rate = rate } }
 // New starts the services of n nodes; they end with the test.
 func New(t testing.TB, n int, opts ...Option) *Cluster {
 	t.Helper()
-	o := options{grace: grace}
+	o := options{grace: grace, lease: lease}
 	for _, opt := range opts {
 		opt(&o)
 	}
-	c := &Cluster{t: t, cut: map[dc.NodeID]bool{}, stall: map[dc.NodeID]bool{}, as: map[dc.NodeID]data.Member{}, deaf: map[dc.NodeID]bool{}, Service: data.New(data.Config{Grace: o.grace, Lease: lease, LockExpiry: o.locks})}
+	c := &Cluster{t: t, cut: map[dc.NodeID]bool{}, stall: map[dc.NodeID]bool{}, as: map[dc.NodeID]data.Member{}, deaf: map[dc.NodeID]bool{}, Service: data.New(data.Config{Grace: o.grace, Lease: o.lease, LockExpiry: o.locks})}
 	c.dir, c.between = t.TempDir(), o.between
 	began := time.Now()
 	for i := range n {

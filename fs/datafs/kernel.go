@@ -1,0 +1,409 @@
+package datafs
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+const (
+	keptFor  = 100 * time.Millisecond // the time to live of a promise
+	tickLag  = 20 * time.Millisecond  // the kernel rounds it up by two ticks at most
+	wakeLag  = 400 * time.Millisecond // and counts it from when the caller wakes, which is taken to be within this
+	keptMost = keptFor + tickLag + wakeLag
+	shutRest = 10 * time.Second // a directory that was shut promises no names for so long
+	shutLook = 2 * time.Millisecond
+	maxKept  = 131_072 // inodes; beyond it nothing new is promised
+
+	keptPagesFrom = 128 * dc.KiB // a smaller file is read again in one request, and is not worth remembering
+	notifyMinor   = 32           // of the protocol (Linux 5.10): from here on a notification makes the kernel discard attributes that are in flight
+)
+
+// A kernelCache knows what the kernel may keep of the node's own mount, and takes it back. See docs/design/0050-what-the-kernel-keeps.md.
+// Its lock is taken before FS.mu and the service's, and nothing blocks under it.
+type kernelCache struct {
+	leases Leases
+	kick   chan struct{} // there is something in the queue
+
+	mu      sync.Mutex
+	server  *fuse.Server // nil: nothing is promised
+	inodes  map[file.Ino]*keptInode
+	answers map[uint32]answer // by thread, the last, unless the kernel is known to have taken it in
+	swept   time.Time
+	queue   []file.Ino    // whose attributes are to be taken back; each is there once
+	sent    chan struct{} // closed when all that was queued so far is; nil if it is
+}
+
+// A keptInode is an inode that the kernel was told of lately.
+type keptInode struct {
+	used      time.Time
+	has       file.Attr  // what the kernel is known to have taken in
+	promised  time.Time  // its attributes, last; zero once they are taken back
+	disturbed time.Time  // when it last changed, or may have
+	names     []keptName // where it was promised under a name
+
+	paged   uint64 // no page is older than this version, once the open at pagedAt has dropped them
+	pagedAt time.Time
+
+	// Of a directory.
+	named    time.Time // when a name in it was last promised
+	namesEnd time.Time // when those of them run out that the kernel has taken in
+	lost     time.Time // when its lease last ended: names promised before rest on the leases of their inodes alone
+	alone    time.Time // until when there may be names that rest on its lease alone
+	shut     bool      // a name that the kernel keeps may be wrong
+	shutAt   time.Time
+}
+
+type keptName struct {
+	dir file.Ino
+	at  time.Time
+}
+
+// An answer is on its way into the kernel's cache.
+type answer struct {
+	attr file.Attr
+	dir  file.Ino // in which it promises a name; 0: none
+	at   time.Time
+}
+
+var _ file.Keeper = (*kernelCache)(nil)
+
+func newKernelCache(leases Leases) *kernelCache {
+	return &kernelCache{leases: leases, kick: make(chan struct{}, 1), inodes: map[file.Ino]*keptInode{}, answers: map[uint32]answer{}}
+}
+
+// attach begins to make promises, if the kernel can be relied on.
+func (k *kernelCache) attach(s *fuse.Server) bool {
+	if s.KernelSettings().Minor < notifyMinor {
+		return false
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.server = s
+	return true
+}
+
+// inodeLocked gives what is known of ino; nil if too many are known.
+func (k *kernelCache) inodeLocked(ino file.Ino, now time.Time) *keptInode {
+	n := k.inodes[ino]
+	if n == nil {
+		if len(k.inodes) >= maxKept {
+			return nil
+		}
+		n = &keptInode{}
+		k.inodes[ino] = n
+	}
+	n.used = now
+	return n
+}
+
+// sweepLocked forgets, once a second, what has no bearing any more.
+func (k *kernelCache) sweepLocked(now time.Time) {
+	if now.Sub(k.swept) < time.Second {
+		return
+	}
+	k.swept = now
+	maps.DeleteFunc(k.answers, func(_ uint32, a answer) bool { return now.Sub(a.at) > keptMost })
+	maps.DeleteFunc(k.inodes, func(_ file.Ino, n *keptInode) bool {
+		if n.shutAt.IsZero() && n.paged == 0 {
+			return now.Sub(n.used) > 2*keptMost
+		}
+		return now.Sub(n.used) > shutRest
+	})
+}
+
+// heard notes a request: its thread has taken in the answer to the one before. Requests that the kernel sends in the background tell nothing.
+func (k *kernelCache) heard(h *fuse.InHeader) {
+	switch h.Opcode {
+	case opRead, opWrite, opRelease:
+		return
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.takenLocked(h.Pid)
+}
+
+func (k *kernelCache) takenLocked(thread uint32) {
+	a, ok := k.answers[thread]
+	if !ok {
+		return
+	}
+	delete(k.answers, thread)
+	if n := k.inodes[a.attr.Ino]; n != nil && a.at.After(n.disturbed) {
+		n.has = a.attr
+	}
+	if d := k.inodes[a.dir]; d != nil {
+		d.namesEnd = later(d.namesEnd, a.at.Add(min(time.Since(a.at), wakeLag)+keptFor+tickLag))
+	}
+}
+
+func later(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}
+
+// answerLocked notes that a thread is answered with a. It gives nil if nothing may be promised. Threads of other pid namespaces are all 0, and cannot be told apart.
+func (k *kernelCache) answerLocked(thread uint32, a file.Attr, now time.Time) *keptInode {
+	if k.server == nil || thread == 0 {
+		return nil
+	}
+	k.takenLocked(thread)
+	k.sweepLocked(now)
+	k.answers[thread] = answer{attr: a, at: now}
+	return k.inodeLocked(a.Ino, now)
+}
+
+// promiseName gives the time to live of a name that a LOOKUP has found.
+func (k *kernelCache) promiseName(thread uint32, dir file.Ino, name string, a file.Attr) time.Duration {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	now := time.Now()
+	n := k.answerLocked(thread, a, now)
+	if n == nil {
+		return 0
+	}
+	d := k.inodeLocked(dir, now)
+	if d == nil || now.Sub(d.shutAt) < shutRest {
+		return 0
+	}
+	if ino, left := k.leases.LeasedName(dir, name); ino != a.Ino || left < keptMost {
+		return 0
+	}
+	n.names = slices.DeleteFunc(n.names, func(o keptName) bool { return now.Sub(o.at) > keptMost })
+	n.names = append(n.names, keptName{dir, now})
+	d.named = now
+	k.answers[thread] = answer{a, dir, now}
+	return keptFor
+}
+
+// promiseAttr gives the time to live of what a GETATTR has found. still, which is called under the lock, tells whether the leases are all that can change it.
+func (k *kernelCache) promiseAttr(thread uint32, a file.Attr, still func(file.Ino) bool) time.Duration {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	now := time.Now()
+	n := k.answerLocked(thread, a, now)
+	if n == nil || n.shut || n.has != a || now.Sub(n.disturbed) < keptFor || !still(a.Ino) {
+		return 0
+	}
+	if leased, left := k.leases.Leased(a.Ino); leased != a || left < keptMost {
+		return 0
+	}
+	n.promised = now
+	return keptFor
+}
+
+// keepsPages tells whether an open that found a may leave the kernel its pages. still is as for promiseAttr.
+func (k *kernelCache) keepsPages(a file.Attr, still func(file.Ino) bool) bool {
+	if a.Size < keptPagesFrom {
+		return false
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	now := time.Now()
+	k.sweepLocked(now)
+	n := k.inodeLocked(a.Ino, now)
+	if n == nil || !still(a.Ino) {
+		return false
+	}
+	if n.paged != a.Version {
+		n.paged, n.pagedAt = a.Version, now
+	}
+	return now.Sub(n.pagedAt) > wakeLag
+}
+
+// enter blocks while ino is a directory that is shut, for keptMost at most.
+func (k *kernelCache) enter(ino file.Ino) {
+	for {
+		k.mu.Lock()
+		d := k.inodes[ino]
+		if d != nil && d.shut {
+			d.shut = time.Now().Before(k.namesEndLocked(ino, d))
+		}
+		shut := d != nil && d.shut
+		k.mu.Unlock()
+		if !shut {
+			return
+		}
+		time.Sleep(shutLook)
+	}
+}
+
+// namesEndLocked is when the kernel keeps no name of a directory any more.
+func (k *kernelCache) namesEndLocked(dir file.Ino, d *keptInode) time.Time {
+	end := d.namesEnd
+	for _, a := range k.answers {
+		if a.dir == dir {
+			end = later(end, a.at.Add(keptMost))
+		}
+	}
+	return end
+}
+
+// moved notes that the kernel, which asked for it at began, is about to move a name to another directory, with what is left of its promise.
+func (k *kernelCache) moved(from, to file.Ino, began time.Time) {
+	k.withdraw(func(now time.Time) {
+		src := k.inodes[from]
+		if from == to || src == nil || now.Sub(src.named) > keptMost {
+			return
+		}
+		dst := k.inodes[to]
+		if dst == nil {
+			dst = &keptInode{lost: now} // whether it was is not known
+			k.inodes[to] = dst
+		}
+		end := k.namesEndLocked(from, src)
+		dst.used, dst.named = now, later(dst.named, src.named)
+		dst.namesEnd, dst.alone = later(dst.namesEnd, end), later(dst.alone, end)
+		_, srcLeft := k.leases.Leased(from)
+		_, dstLeft := k.leases.Leased(to)
+		if min(srcLeft, dstLeft) < keptMost || src.shut || now.Sub(src.lost) < keptMost || dst.lost.After(began) {
+			k.shutLocked(to, dst, now)
+			src.shutAt = now // or each name that follows this one would shut it again
+		}
+	})
+}
+
+// Revoked implements file.Keeper.
+func (k *kernelCache) Revoked(inos []file.Ino) {
+	k.withdraw(func(now time.Time) {
+		for _, ino := range inos {
+			if n := k.inodes[ino]; n != nil {
+				k.loseLocked(ino, n, now)
+			}
+		}
+	})
+}
+
+// RevokedAll implements file.Keeper.
+func (k *kernelCache) RevokedAll() {
+	k.withdraw(func(now time.Time) {
+		for ino, n := range k.inodes {
+			k.loseLocked(ino, n, now)
+		}
+	})
+}
+
+// byKernel is the key of a ctx of a request of the node's own mount.
+type byKernel struct{}
+
+// Changing implements file.Keeper. The kernel knows what its own requests do to names.
+func (k *kernelCache) Changing(ctx context.Context, inos []file.Ino) {
+	if ctx.Value(byKernel{}) == nil {
+		k.Revoked(inos)
+		return
+	}
+	k.withdraw(func(now time.Time) {
+		for _, ino := range inos {
+			if n := k.inodes[ino]; n != nil {
+				k.disturbLocked(ino, n, now)
+			}
+		}
+	})
+}
+
+// stir takes back attributes and pages of a file that is about to change in ways that leases do not tell of.
+func (k *kernelCache) stir(ino file.Ino) {
+	k.withdraw(func(now time.Time) {
+		if n := k.inodes[ino]; n != nil {
+			n.paged = 0
+			k.disturbLocked(ino, n, now)
+		}
+	})
+}
+
+// loseLocked takes back what rests on the lease of an inode.
+func (k *kernelCache) loseLocked(ino file.Ino, n *keptInode, now time.Time) {
+	k.disturbLocked(ino, n, now)
+	if n.lost = now; now.Before(n.alone) {
+		k.shutLocked(ino, n, now)
+	}
+	for _, name := range n.names {
+		switch d, end := k.inodes[name.dir], name.at.Add(keptMost); {
+		case d == nil || now.After(end):
+		case d.lost.Before(name.at):
+			d.alone = later(d.alone, end)
+		default:
+			k.shutLocked(name.dir, d, now)
+		}
+	}
+	n.names = nil
+}
+
+func (k *kernelCache) shutLocked(dir file.Ino, d *keptInode, now time.Time) {
+	d.shut, d.shutAt, d.used = true, now, now
+	k.disturbLocked(dir, d, now)
+}
+
+// disturbLocked has the attributes taken back, if they are promised.
+func (k *kernelCache) disturbLocked(ino file.Ino, n *keptInode, now time.Time) {
+	if now.Sub(n.promised) < keptMost {
+		if len(k.queue) == 0 {
+			k.sent = make(chan struct{})
+		}
+		k.queue = append(k.queue, ino)
+	}
+	n.has, n.promised, n.disturbed = file.Attr{}, time.Time{}, now
+}
+
+// withdraw runs fn under the lock, and blocks until the kernel has heard all that is queued, also by others; or else until that has run out.
+func (k *kernelCache) withdraw(fn func(now time.Time)) {
+	k.mu.Lock()
+	fn(time.Now())
+	sent := k.sent
+	k.mu.Unlock()
+	if sent == nil {
+		return
+	}
+	select {
+	case k.kick <- struct{}{}:
+	default:
+	}
+	select {
+	case <-sent:
+	case <-time.After(keptMost):
+	}
+}
+
+// notify works off the queue until ctx ends.
+func (k *kernelCache) notify(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-k.kick:
+		}
+		k.mu.Lock()
+		inos, sent, server := k.queue, k.sent, k.server
+		k.queue = nil
+		k.mu.Unlock()
+		if len(inos) == 0 {
+			continue
+		}
+		failed := false
+		for _, ino := range inos {
+			st := server.InodeNotify(uint64(ino), -1, 0) // no pages: dropping them waits for reads
+			failed = failed || st != fuse.OK && st != fuse.ENOENT
+		}
+		if failed {
+			select {
+			case <-ctx.Done():
+			case <-time.After(keptMost):
+			}
+		}
+		k.mu.Lock()
+		if k.sent == sent {
+			k.sent = nil
+		}
+		k.mu.Unlock()
+		close(sent)
+	}
+}
