@@ -11,7 +11,6 @@ import (
 
 	"missingos/fs/datafs"
 	"missingos/srv/data/datatest"
-	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
@@ -149,12 +148,34 @@ func TestARefusedDescriptorStaysRefused(t *testing.T) {
 // syncs counts what is asked to become durable.
 type syncs struct {
 	datafs.Service
-	blocks atomic.Int64
+	blocks, whole atomic.Int64
 }
 
-func (s *syncs) SyncBlocks(ctx context.Context, ino file.Ino, placed [][]dc.NodeID) error {
-	s.blocks.Add(int64(len(placed)))
-	return s.Service.SyncBlocks(ctx, ino, placed)
+func (s *syncs) SyncBlocks(ctx context.Context, ino file.Ino, blocks []file.Location) error {
+	s.blocks.Add(int64(len(blocks)))
+	if len(blocks) == 0 {
+		s.whole.Add(1)
+	}
+	return s.Service.SyncBlocks(ctx, ino, blocks)
+}
+
+func TestFsyncNamesEachNewBlockOnceOrAsksForAll(t *testing.T) {
+	s := &syncs{Service: datatest.New(t, 1).Client(1)}
+	fd := open(t, mountOf(t, s, 1)+"/f", unix.O_CREAT|unix.O_WRONLY, 0o644)
+	check(t, unix.Fsync(fd))
+	piece, at := pattern(9000), int64(0)
+	for _, tt := range []struct{ written, named, whole int64 }{{3, 3, 0}, {0, 0, 0}, {1025, 0, 1}, {2, 2, 0}} {
+		for range tt.written {
+			check(t, pwrite(fd, piece, at))
+			at += int64(len(piece))
+			other, err := unix.Dup(fd)
+			check(t, errors.Join(err, unix.Close(other))) // publishes a block
+		}
+		check(t, unix.Fsync(fd))
+		if named, whole := s.blocks.Swap(0), s.whole.Swap(0); named != tt.named || whole != tt.whole {
+			t.Errorf("after %d blocks: %d named and %d times all, want %d and %d", tt.written, named, whole, tt.named, tt.whole)
+		}
+	}
 }
 
 func TestFsyncIsDoneWhenAnothersWriteIsRefused(t *testing.T) {

@@ -2,6 +2,7 @@ package datafs
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,6 +17,7 @@ const (
 	maxInodeDirty = 16 * dc.MiB  // written and not published, of one file; a writer waits for the flush beyond it
 	flushFrom     = 8 * dc.MiB   // from here on a flush is started in the background
 	maxTail       = 1 * dc.MiB   // pending appends
+	maxUnsynced   = 1024         // blocks that an fsync names; with more it goes through the whole file
 	maxDirty      = 256 * dc.MiB // of all files of the mount; beyond it every writer publishes its own
 )
 
@@ -46,8 +48,9 @@ type inode struct {
 	writer             dc.Principal
 	fence              dc.Fence           // what all that is not published is conditioned on
 	lost               map[dc.Fence]error // data that is gone, by its condition, not yet told to its writers
-	unsynced           map[string][]dc.NodeID
-	fresh              bool // opened soon after a change, by when its blocks may not be on disk
+	unsynced           []file.Location    // the last blocks committed, of those that may not be on disk
+	commits, synced    int                // how many blocks have been committed, and how many of those are on disk
+	fresh              bool               // opened soon after a change, by when its blocks may not be on disk
 	nameless           bool
 	paged              uint64 // the version of which the kernel's pages are sure to have every change
 	losses             int    // how often its locks were lost
@@ -59,7 +62,7 @@ func (f *FS) acquire(c *file.Content) *inode {
 	f.mu.Lock()
 	n := f.inodes[c.Attr.Ino]
 	if n == nil {
-		n = &inode{fs: f, ino: c.Attr.Ino, turn: make(chan struct{}, 1), unsynced: map[string][]dc.NodeID{}}
+		n = &inode{fs: f, ino: c.Attr.Ino, turn: make(chan struct{}, 1)}
 		n.locking, n.owners, n.paged = make(chan struct{}, 1), map[file.Lock]*handle{}, c.Attr.Version
 		n.fresh = time.Since(time.Unix(0, c.Attr.Ctime)) < time.Minute
 		f.inodes[n.ino] = n
@@ -347,26 +350,33 @@ func (n *inode) sync(ctx context.Context) error {
 		return refused
 	}
 	n.mu.Lock()
-	var keys []string
-	var placed [][]dc.NodeID
-	for k, nodes := range n.unsynced {
-		keys, placed = append(keys, k), append(placed, nodes)
-	}
-	if n.fresh && n.content != nil {
-		placed = n.content.Places(placed)
+	blocks, upTo := slices.Clone(n.unsynced), n.commits
+	all := n.commits-n.synced > len(n.unsynced)
+	if c := n.content; n.fresh && (c == nil || c.From > 0 || c.To < c.Attr.Size) {
+		all = true
+	} else if n.fresh { // the content tells of all its blocks, this node's among them
+		blocks = nil
+		for _, e := range c.Extents {
+			blocks = append(blocks, file.Location{Block: e.Block, Nodes: e.Nodes})
+		}
 	}
 	n.mu.Unlock()
-	if len(placed) == 0 {
+	if all {
+		blocks = nil
+	} else if len(blocks) == 0 {
 		return refused
 	}
-	if err := n.fs.cfg.Service.SyncBlocks(ctx, n.ino, placed); err != nil {
+	if err := n.fs.cfg.Service.SyncBlocks(ctx, n.ino, blocks); err != nil {
 		return err
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, k := range keys {
-		delete(n.unsynced, k)
-	}
-	n.fresh = false
+	n.synced, n.fresh = max(n.synced, upTo), false
+	n.keepUnsyncedLocked()
 	return refused
+}
+
+// keepUnsyncedLocked forgets blocks that are on disk, and the oldest of too many.
+func (n *inode) keepUnsyncedLocked() {
+	n.unsynced = n.unsynced[max(0, len(n.unsynced)-min(n.commits-n.synced, maxUnsynced)):]
 }

@@ -3,7 +3,6 @@ package datafs
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 
 	"golang.org/x/sync/errgroup"
@@ -180,9 +179,8 @@ func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 	if attr.Version >= n.last.Version {
 		n.last = attr
 	}
-	for _, l := range commit.Blocks {
-		n.unsynced[fmt.Sprint(l.Nodes)] = l.Nodes
-	}
+	n.unsynced, n.commits = append(n.unsynced, commit.Blocks...), n.commits+len(commit.Blocks)
+	n.keepUnsyncedLocked()
 	if len(n.dirty.runs)+len(n.tail) > 0 {
 		n.since = timeOf(n.mtime)
 	}

@@ -39,7 +39,7 @@ type Content interface {
 	WriteBlock(ctx context.Context, ino file.Ino, data []byte) (file.Location, error)
 	DiscardBlocks(ctx context.Context, blocks []file.Location)
 	ReadBlock(ctx context.Context, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (int, error)
-	SyncBlocks(ctx context.Context, ino file.Ino, placed [][]dc.NodeID) error
+	SyncBlocks(ctx context.Context, ino file.Ino, blocks []file.Location) error
 }
 
 // Locker is flock and fcntl locks across nodes. client.Data is one.

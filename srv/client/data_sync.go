@@ -12,18 +12,20 @@ import (
 	"missingos/srv/dcpb"
 )
 
-// SyncBlocks makes blocks of a file durable that were committed before: each element of placed is the nodes that hold some of them, and
-// two of those (or the one there is) must have it on disk. If too few answer it goes by the file's blocks as they are then, until ctx ends: one that was
-// written to two nodes, of which one has died, soon has another copy, and a node that is back may have lost power and the block with it.
-func (d *Data) SyncBlocks(ctx context.Context, ino file.Ino, placed [][]dc.NodeID) error {
+// SyncBlocks makes blocks of a file durable that were committed before, or all that it has if none is named: two of the nodes of each (or the one there is) must
+// have it on disk, and say so of the very block, as a node may have lost power and the block with it. If too few do it goes by the file's blocks as they are then,
+// until ctx ends: one may have been overwritten, and one that was written to two nodes, of which one has died, soon has another copy.
+func (d *Data) SyncBlocks(ctx context.Context, ino file.Ino, blocks []file.Location) error {
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
-	unnamed := make([]file.Extent, len(placed))
-	for i, nodes := range placed {
-		unnamed[i].Nodes = nodes
-	}
-	if err := d.syncExtents(ctx, unnamed); err == nil || ctx.Err() != nil {
-		return err
+	if len(blocks) > 0 {
+		named := make([]file.Extent, len(blocks))
+		for i, l := range blocks {
+			named[i] = file.Extent{Block: l.Block, Nodes: l.Nodes}
+		}
+		if err := d.syncExtents(ctx, named); err == nil || ctx.Err() != nil {
+			return err
+		}
 	}
 	var from int64
 	return persist(ctx, func(ctx context.Context) error {
@@ -40,7 +42,7 @@ func (d *Data) SyncBlocks(ctx context.Context, ino file.Ino, placed [][]dc.NodeI
 	})
 }
 
-// syncExtents asks each node of the extents once, and returns when each extent is on enough disks. One that names no block is believed to be on its nodes.
+// syncExtents asks each node of the extents once, and returns when each extent is on enough disks.
 func (d *Data) syncExtents(ctx context.Context, extents []file.Extent) error {
 	type outcome struct {
 		node    dc.NodeID
@@ -50,11 +52,9 @@ func (d *Data) syncExtents(ctx context.Context, extents []file.Extent) error {
 	held := map[dc.NodeID][]file.BlockID{}
 	for _, e := range extents {
 		for _, n := range e.Nodes {
-			ids := held[n]
-			if e.Block != (file.BlockID{}) && !slices.Contains(ids, e.Block) {
-				ids = append(ids, e.Block)
+			if !slices.Contains(held[n], e.Block) {
+				held[n] = append(held[n], e.Block)
 			}
-			held[n] = ids
 		}
 	}
 	outcomes := make(chan outcome, len(held))
@@ -63,7 +63,7 @@ func (d *Data) syncExtents(ctx context.Context, extents []file.Extent) error {
 			attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), putTimeout)
 			defer cancel()
 			o := outcome{node: n, err: d.syncAt(attempt, n)}
-			if o.err == nil && len(ids) > 0 { // in this order: power may fail between the two
+			if o.err == nil { // in this order: power may fail between the two
 				o.missing, o.err = d.missingAt(attempt, n, ids)
 			}
 			outcomes <- o

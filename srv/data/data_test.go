@@ -89,7 +89,7 @@ func TestBlocksAreOnThreeNodesAndReadableFromAll(t *testing.T) {
 		if got, err := read(t, c, n, a.Ino); err != nil || !bytes.Equal(got, p) {
 			t.Fatalf("from %s: %d bytes, %v", n, len(got), err)
 		}
-		if err := c.Client(n).SyncBlocks(as(t, n), a.Ino, [][]dc.NodeID{l.Nodes}); err != nil {
+		if err := c.Client(n).SyncBlocks(as(t, n), a.Ino, []file.Location{l}); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -42,7 +42,7 @@ func TestBlocksWaitForANodeThatIsBackWhenAnotherDies(t *testing.T) {
 			}
 			return err
 		},
-		"sync": func(ctx context.Context) error { return d.SyncBlocks(ctx, a.Ino, [][]dc.NodeID{old.Nodes}) },
+		"sync": func(ctx context.Context) error { return d.SyncBlocks(ctx, a.Ino, []file.Location{old}) },
 		"read": func(ctx context.Context) error {
 			if err := c.Store(1).Delete([]file.BlockID{other.Block}); err != nil {
 				return err
@@ -65,7 +65,7 @@ func TestFsyncCountsTheCopyThatReplacesADeadNodes(t *testing.T) {
 	l := write(t, c, 1, a.Ino, 0, []byte("on 1 and 3"))
 	c.Cut(3, true)
 	c.Cut(2, false)
-	if err := c.Client(1).SyncBlocks(as(t, 1), a.Ino, [][]dc.NodeID{l.Nodes}); err != nil {
+	if err := c.Client(1).SyncBlocks(as(t, 1), a.Ino, []file.Location{l}); err != nil {
 		t.Fatal(err)
 	}
 	if err := c.Store(2).Verify(l.Block); err != nil {
@@ -89,11 +89,31 @@ func TestFsyncDoesNotCountANodeThatIsBackWithoutTheBlock(t *testing.T) {
 				defer cancel()
 			}
 			redial(t, c, 2)
-			err := c.Client(1).SyncBlocks(ctx, a.Ino, [][]dc.NodeID{l.Nodes})
+			err := c.Client(1).SyncBlocks(ctx, a.Ino, []file.Location{l})
 			if lost := c.Store(2).Verify(l.Block); (err == nil) != (lost == nil) || (err == nil) != (care != nil) {
 				t.Errorf("fsync: %v; the second copy: %v", err, lost)
 			}
 		})
+	}
+}
+
+func TestFsyncDoesNotCountANodeThatAnswersAtOnceWithoutTheBlock(t *testing.T) {
+	c := datatest.New(t, 2)
+	a := create(t, c, "f")
+	l := write(t, c, 1, a.Ino, 0, []byte("on 1 and 2"))
+	if err := c.Store(2).Delete([]file.BlockID{l.Block}); err != nil { // it has lost power, and is back
+		t.Fatal(err)
+	}
+	for _, blocks := range [][]file.Location{{l}, nil} {
+		ctx, cancel := context.WithTimeout(as(t, 1), 200*time.Millisecond)
+		defer cancel()
+		if err := c.Client(1).SyncBlocks(ctx, a.Ino, blocks); err == nil {
+			t.Errorf("fsync of %v returned with one copy", blocks)
+		}
+	}
+	write(t, c, 1, a.Ino, 0, []byte("written over"))
+	if err := c.Client(1).SyncBlocks(as(t, 1), a.Ino, []file.Location{l}); err != nil {
+		t.Errorf("the file has the block no more: %v", err)
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"fmt"
-	"slices"
 	"time"
 
 	"missingos/srv/dc"
@@ -160,16 +159,6 @@ type Content struct {
 	Inline    []byte
 	Extents   []Extent // by offset, not overlapping
 	From, To  int64
-}
-
-// Places adds to placed the sets of nodes that hold c's extents and are not in it yet.
-func (c *Content) Places(placed [][]dc.NodeID) [][]dc.NodeID {
-	for _, e := range c.Extents {
-		if !slices.ContainsFunc(placed, func(p []dc.NodeID) bool { return slices.Equal(p, e.Nodes) }) {
-			placed = append(placed, e.Nodes)
-		}
-	}
-	return placed
 }
 
 // A Piece of a write: file bytes [Off, Off+Len) are block bytes from BlockOff on. A zero Block makes a hole.
