@@ -46,18 +46,70 @@ func NewDoor(node dc.NodeID, log *slog.Logger) *Door {
 func (d *Door) Context(cancel <-chan struct{}, h *fuse.InHeader, timeout time.Duration) (context.Context, context.CancelFunc) {
 	ctx := context.WithValue(context.Background(), visitKey{}, visit{door: d, uid: h.Uid, pid: h.Pid})
 	ctx = dc.WithPrincipal(ctx, d.Principal(h))
-	var stop context.CancelFunc
-	grace := InterruptGrace
+	o := &operation{Context: ctx, interrupt: cancel}
 	if timeout > 0 {
-		ctx, stop = context.WithTimeout(ctx, timeout)
-	} else {
-		ctx, stop = context.WithCancel(ctx)
-		grace = 0
+		o.deadline = time.Now().Add(timeout)
 	}
-	if cancel != nil {
-		go watchInterrupt(ctx, stop, cancel, grace)
+	return o, o.end
+}
+
+// An operation is a ctx that gets its timer, and the goroutine that listens for an interrupt, only when somebody asks whether it has ended.
+// Most are answered from memory, in less time than those take.
+type operation struct {
+	context.Context
+	interrupt <-chan struct{}
+	deadline  time.Time // zero: none
+
+	arming sync.Once
+	armed  atomic.Pointer[context.Context]
+	stop   context.CancelFunc
+}
+
+// ended stands for an operation that ended before anybody asked.
+var ended = func() context.Context {
+	ctx, stop := context.WithCancel(context.Background())
+	stop()
+	return ctx
+}()
+
+func (o *operation) arm() context.Context {
+	o.arming.Do(func() {
+		var ctx context.Context
+		grace := InterruptGrace
+		if o.deadline.IsZero() {
+			ctx, o.stop = context.WithCancel(o.Context)
+			grace = 0
+		} else {
+			ctx, o.stop = context.WithDeadline(o.Context, o.deadline)
+		}
+		if o.interrupt != nil {
+			go watchInterrupt(ctx, o.stop, o.interrupt, grace)
+		}
+		o.armed.Store(&ctx)
+	})
+	if ctx := o.armed.Load(); ctx != nil {
+		return *ctx
 	}
-	return ctx, stop
+	return ended
+}
+
+func (o *operation) Done() <-chan struct{}       { return o.arm().Done() }
+func (o *operation) Err() error                  { return o.arm().Err() }
+func (o *operation) Deadline() (time.Time, bool) { return o.deadline, !o.deadline.IsZero() }
+
+// Value lets package context find the armed ctx: one that is derived from it needs no goroutine then.
+func (o *operation) Value(key any) any {
+	if ctx := o.armed.Load(); ctx != nil {
+		return (*ctx).Value(key)
+	}
+	return o.Context.Value(key)
+}
+
+func (o *operation) end() {
+	o.arming.Do(func() {})
+	if o.stop != nil {
+		o.stop()
+	}
 }
 
 // watchInterrupt lives as long as its operation.
