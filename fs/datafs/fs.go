@@ -63,6 +63,7 @@ type shared struct {
 	pages      pageDropper
 	recent     recentLookups
 	kernel     *kernelCache
+	misses     missedNames
 	blocks     *blockCache
 	mapsDirect atomic.Bool // the kernel lets a descriptor that bypasses its cache be mapped
 	dirtyBytes atomic.Int64

@@ -20,6 +20,7 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 	if ino, ok := f.pages.wanted(h.Pid, name); ok {
 		a, err = f.cfg.Service.Stat(ctx, ino, 0)
 	} else {
+		f.listAhead(ctx, file.Ino(h.NodeId), name)
 		a, err = f.cfg.Service.Lookup(ctx, file.Ino(h.NodeId), name)
 	}
 	if name == file.JobsDir && file.Ino(h.NodeId) == file.Root && errors.Is(err, dc.NotFound) { // so nobody can make it

@@ -18,10 +18,10 @@ func (d *Data) Leased(ino file.Ino) (file.Attr, time.Duration) {
 	return a, d.cache.left()
 }
 
-// LeasedName is Leased for a name: it holds while both the directory and what it names are leased.
+// LeasedName is Leased for a name: it holds while both the directory and what it names are leased. 0 is a name that does not exist.
 func (d *Data) LeasedName(dir file.Ino, name string) (file.Ino, time.Duration) {
-	a, absent, known := d.cache.lookup(dir, name)
-	if absent || !known {
+	a, _, known := d.cache.lookup(dir, name)
+	if !known {
 		return 0, 0
 	}
 	return a.Ino, d.cache.left()
