@@ -81,7 +81,11 @@ func (b *buffer) extend(i int, off int64, p []byte) {
 	}
 	for len(p) > 0 {
 		n := min(len(p), dc.MaxBlockBytes)
-		b.runs = append(b.runs, run{off, slices.Clone(p[:n])})
+		room := n
+		if last := b.runs[len(b.runs)-1]; last.end() == off { // who has filled one block will fill the next
+			room = dc.MaxBlockBytes
+		}
+		b.runs = append(b.runs, run{off, append(make([]byte, 0, room), p[:n]...)})
 		p, off = p[n:], off+int64(n)
 	}
 }
