@@ -21,6 +21,7 @@ import (
 // TestMatrix makes every change beside every state that an observer on another node may be in, and wants the observer's first call after the change to tell what it
 // tells on a disk of this machine, where one kernel sees both.
 func TestMatrix(t *testing.T) {
+	t.Parallel() // it waits for directories that are shut
 	a, b := two(t, datatest.LongLeases())
 	plain := t.TempDir()
 	for _, c := range changes {
