@@ -74,7 +74,7 @@ bench-groups: ## what a thousand idle groups cost: time to all leaders, processo
 	bin/bench-groups $(BENCHFLAGS)
 
 # Both clients register a file "rpc.proto"; nothing here looks files up by name.
-bench-peers: build ## the same load on three dcd and on etcd, Redis, NATS, Slurm and Nomad in one run, and the ratios
+bench-peers: build ## the same load on three dcd and on etcd, Redis, NATS, GlusterFS, Slurm and Nomad in one run, and the ratios
 	@tests/tools/deps peers
 	cd tests/bench/peers && $(GO) build -ldflags '-X google.golang.org/protobuf/reflect/protoregistry.conflictPolicy=ignore' -o $(CURDIR)/bin/bench-peers .
 	bin/bench-peers -bin bin $(BENCHFLAGS)

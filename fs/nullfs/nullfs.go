@@ -42,7 +42,7 @@ func New(root uint64, ttl time.Duration) *FS {
 // Mount mounts an empty one at path and gives what takes it away again.
 func Mount(path string, ttl time.Duration) (unmount func() error, err error) {
 	s, err := fuse.NewServer(New(fuse.FUSE_ROOT_ID, ttl), path, &fuse.MountOptions{
-		FsName: "null", Name: "null", MaxWrite: 1 << 20, MaxBackground: 64, DirectMount: true, DisableXAttrs: true,
+		FsName: "null", Name: "null", MaxWrite: 1 << 20, MaxBackground: 64, DirectMount: true, DisableXAttrs: true, DisableSplice: true,
 	})
 	if err != nil {
 		return nil, err

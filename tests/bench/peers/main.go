@@ -52,7 +52,7 @@ func run() (err error) {
 	flag.StringVar(&profile, "profile", "", "write a processor profile of this process, the clients, to this file")
 	flag.StringVar(&args, "args", "", "more arguments of dcd run")
 	flag.StringVar(&only, "only", "", "sections, with commas between: "+strings.Join(names(), ","))
-	flag.StringVar(&b.match, "match", "", "of the sections topics and tables, only the lines with this in them")
+	flag.StringVar(&b.match, "match", "", "of the sections topics and tables, only the lines with this in them; of files, these loads, with commas between")
 	flag.Parse()
 	var want []string
 	if only != "" {
@@ -130,6 +130,7 @@ type section struct {
 // The last ones hurt: keys stay, leaders are killed.
 var sections = []section{
 	{"jobs", jobs},
+	{"files", files},
 	{"topics", topics},
 	{"shell", topicsByShell},
 	{"tables", tables},
