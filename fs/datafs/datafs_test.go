@@ -93,6 +93,7 @@ func two(t *testing.T, opts ...datatest.Option) (a, b string) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(top) })
+	check(t, os.Chmod(top, 0o755)) // so that tests can be other users
 	return top, filepath.Join(second, "data", filepath.Base(top))
 }
 
