@@ -45,6 +45,7 @@ type Data struct {
 	moved   movedBlocks
 	bad     badCopies
 	locks   fileLocks
+	keeper  atomic.Pointer[file.Keeper]
 	groups  [file.MaxGroups]dataGroup
 	places  slotPlaces
 	// leaders is for what leaders ask of each other. They do so in the middle of requests of c, whose window may be full until those are answered.
@@ -117,6 +118,7 @@ func (d *Data) change(ctx context.Context, inos []file.Ino, call dataChange) (ow
 			own.end(nil, dc.WrongEpoch, nil)
 		}
 		own = g.cache.begin(inos...)
+		d.tell(func(k file.Keeper) { k.Changing(ctx, own.inos) })
 		id, err := g.find(ctx)
 		if err != nil {
 			return err
