@@ -47,6 +47,8 @@ race: ## the tests of the core packages under the race detector
 
 test-long: build ## chaos with real processes, long histories, more simulation, programs that people run (an hour)
 	DC_LONG=1 $(GO) test -count=1 -tags long -timeout 120m ./tests/...
+	DC_LONG=1 $(GO) test -count=1 -timeout 30m ./srv/data ./storage/machine/data
+	DC_TEST_GROUPS=3 $(GO) test -count=1 ./fs/datafs
 	tests/software/run bin
 
 lint: ## gofumpt, vet, staticcheck, and the rules of the house
@@ -74,7 +76,7 @@ bench-groups: ## what a thousand idle groups cost: time to all leaders, processo
 	bin/bench-groups $(BENCHFLAGS)
 
 # Both clients register a file "rpc.proto"; nothing here looks files up by name.
-bench-peers: build ## the same load on three dcd and on etcd, Redis, NATS, Slurm and Nomad in one run, and the ratios
+bench-peers: build ## the same load on three dcd and on etcd, Redis, NATS, GlusterFS, Slurm and Nomad in one run, and the ratios
 	@tests/tools/deps peers
 	cd tests/bench/peers && $(GO) build -ldflags '-X google.golang.org/protobuf/reflect/protoregistry.conflictPolicy=ignore' -o $(CURDIR)/bin/bench-peers .
 	bin/bench-peers -bin bin $(BENCHFLAGS)

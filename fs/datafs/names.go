@@ -2,8 +2,10 @@ package datafs
 
 import (
 	"errors"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -18,6 +20,7 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 	if ino, ok := f.pages.wanted(h.Pid, name); ok {
 		a, err = f.cfg.Service.Stat(ctx, ino, 0)
 	} else {
+		f.listAhead(ctx, file.Ino(h.NodeId), name)
 		a, err = f.cfg.Service.Lookup(ctx, file.Ino(h.NodeId), name)
 	}
 	if name == file.JobsDir && file.Ino(h.NodeId) == file.Root && errors.Is(err, dc.NotFound) { // so nobody can make it
@@ -27,12 +30,18 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 		return f.status(ctx, err)
 	}
 	f.failed.Store(0)
-	if n := f.open(a.Ino); n == nil {
-		f.recent.put(h.Pid, a)
-	} else if a, err = n.settled(ctx, a); err != nil {
-		return f.status(ctx, err)
+	n := f.open(a.Ino)
+	if n != nil {
+		if a, err = n.settled(ctx, a); err != nil {
+			return f.status(ctx, err)
+		}
 	}
 	fillEntry(out, a)
+	if f.keeps.Load() {
+		out.SetEntryTimeout(f.kernel.promiseName(h.Pid, file.Ino(h.NodeId), name, a))
+	} else if n == nil {
+		f.recent.put(h.Pid, a)
+	}
 	return fuse.OK
 }
 
@@ -140,7 +149,14 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 			}
 		}
 	}
-	gone, err := f.cfg.Service.Rename(ctx, dir, name, file.Ino(in.Newdir), newName, in.Flags)
+	newDir, began := file.Ino(in.Newdir), time.Now()
+	gone, err := f.cfg.Service.Rename(ctx, dir, name, newDir, newName, in.Flags)
+	if err == nil && f.keeps.Load() {
+		f.kernel.moved(dir, newDir, began)
+		if in.Flags&unix.RENAME_EXCHANGE != 0 {
+			f.kernel.moved(newDir, dir, began)
+		}
+	}
 	f.lostName(gone)
 	return f.status(ctx, err)
 }

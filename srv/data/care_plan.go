@@ -100,12 +100,13 @@ func (c *care) wanted() int {
 func (c *care) page(ctx context.Context, members map[dc.NodeID]Member, from file.BlockID, ids []file.BlockID, limit int) ([]held, error) {
 	var page []held
 	err := c.r.Local(func(rd storage.Reader) error {
+		c.groups.Store(data.LoadShare(rd).GetGroups())
 		var all []data.Holding
 		if ids == nil {
-			all = data.Holdings(rd, 0, from, limit)
+			all = data.Holdings(rd, from, limit)
 		}
 		for _, id := range ids {
-			if h, ok := data.Held(rd, 0, id); ok {
+			if h, ok := data.Held(rd, id); ok {
 				all = append(all, h)
 			}
 		}
@@ -113,7 +114,7 @@ func (c *care) page(ctx context.Context, members map[dc.NodeID]Member, from file
 			x := held{Holding: h}
 			if len(h.Nodes) != file.Replicas || slices.ContainsFunc(h.Nodes, func(n dc.NodeID) bool { return !members[n].open() }) {
 				for n := range members {
-					if data.AwaitsDeletion(rd, 0, h.Block.Bytes(), n) {
+					if data.AwaitsDeletion(rd, h.Block.Bytes(), n) {
 						x.pending = append(x.pending, n)
 					}
 				}
@@ -161,7 +162,7 @@ func (c *care) markDeleted(page []held) error {
 			if len(h.bad) == 0 {
 				continue
 			}
-			if _, ok := data.Held(rd, 0, h.Block); !ok {
+			if _, ok := data.Held(rd, h.Block); !ok {
 				page[i] = held{Holding: h.Holding, deleted: true}
 			}
 		}
