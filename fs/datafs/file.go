@@ -97,6 +97,7 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 		return f.status(ctx, err)
 	}
 	f.openHandle(&in.InHeader, in.Flags, &c, out)
+	f.kernel.opened(c.Attr)
 	if !f.guest && f.kernel.keepsPages(c.Attr, f.still) {
 		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
 	}

@@ -105,6 +105,7 @@ func New(cfg Config) *FS {
 func (f *FS) Close(ctx context.Context) error {
 	f.stop()
 	f.done.Wait()
+	f.kernel.detach()
 	defer f.blocks.close()
 	return f.flushAll(dc.WithPrincipal(ctx, dc.System(f.cfg.Node)), 0)
 }

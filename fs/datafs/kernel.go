@@ -90,6 +90,14 @@ func (k *kernelCache) attach(s *fuse.Server) bool {
 	return true
 }
 
+// detach forgets all promises, as the mount is gone and notify has ended: nobody is to wait for it.
+func (k *kernelCache) detach() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.server, k.queue, k.sent = nil, nil, nil
+	clear(k.inodes)
+}
+
 // inodeLocked gives what is known of ino; nil if too many are known.
 func (k *kernelCache) inodeLocked(ino file.Ino, now time.Time) *keptInode {
 	n := k.inodes[ino]
@@ -199,6 +207,13 @@ func (k *kernelCache) promiseAttr(thread uint32, a file.Attr, still func(file.In
 	}
 	n.promised = now
 	return keptFor
+}
+
+// opened notes that an open found a. If that was on its way for long, later attributes may be promised, under which the kernel would read its content without asking.
+func (k *kernelCache) opened(a file.Attr) {
+	if leased, left := k.leases.Leased(a.Ino); left <= 0 || leased.Version != a.Version {
+		k.stir(a.Ino)
+	}
 }
 
 // keepsPages tells whether an open that found a may leave the kernel its pages. still is as for promiseAttr.

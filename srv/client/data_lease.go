@@ -67,8 +67,6 @@ func (k *leaseKeeper) run() {
 				return k.connection(ctx, cc, h, &last)
 			})
 		}
-		k.group.cache.disconnect()
-		k.d.tell(file.Keeper.RevokedAll)
 		wait := leaseBackoff
 		if dc.KindOf(err) == dc.Unsupported {
 			wait = leaseRefused
@@ -81,6 +79,7 @@ func (k *leaseKeeper) run() {
 
 // connection runs one connection until it breaks. last is the number of the one before, and then its own.
 func (k *leaseKeeper) connection(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header, last *uint64) error {
+	defer k.giveUp() // before Stream tries again: the next connection replaces this one, and the leader then waits for none of its leases
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	late := time.AfterFunc(leaseHello, cancel)
@@ -111,6 +110,12 @@ func (k *leaseKeeper) connection(ctx context.Context, cc grpc.ClientConnInterfac
 	defer renewing.Wait()
 	defer cancel()
 	return c.hear()
+}
+
+// giveUp ends all leases, here and with who was promised something under them.
+func (k *leaseKeeper) giveUp() {
+	k.group.cache.disconnect()
+	k.d.tell(file.Keeper.RevokedAll)
 }
 
 // A leaseConnection is one connection that the leader has taken.

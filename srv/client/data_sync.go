@@ -14,7 +14,8 @@ import (
 
 // SyncBlocks makes blocks of a file durable that were committed before, or all that it has if none is named: two of the nodes of each (or the one there is) must
 // have it on disk, and say so of the very block, as a node may have lost power and the block with it. If too few do it goes by the file's blocks as they are then,
-// until ctx ends: one may have been overwritten, and one that was written to two nodes, of which one has died, soon has another copy.
+// until ctx ends: one may have been overwritten, and one that was written to two nodes, of which one has died, soon has another copy. Each further page
+// of extents has dc.OpTimeout of its own, beyond ctx's deadline: else a file with millions could never be synced.
 func (d *Data) SyncBlocks(ctx context.Context, ino file.Ino, blocks []file.Location) error {
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
@@ -27,19 +28,29 @@ func (d *Data) SyncBlocks(ctx context.Context, ino file.Ino, blocks []file.Locat
 			return err
 		}
 	}
-	var from int64
-	return persist(ctx, func(ctx context.Context) error {
-		for {
-			c, err := d.Content(ctx, ino, from)
-			if err == nil {
-				err = d.syncExtents(ctx, c.Extents)
-			}
-			if err != nil || c.To >= c.Attr.Size {
-				return err
-			}
-			from = c.To
+	from, more, err := d.syncPage(ctx, ino, 0)
+	for more && err == nil {
+		if errors.Is(ctx.Err(), context.Canceled) {
+			return dc.Wrap(ctx.Err(), "fsync", "")
 		}
+		page, cancel := context.WithTimeout(context.WithoutCancel(ctx), dc.OpTimeout)
+		from, more, err = d.syncPage(page, ino, from)
+		cancel()
+	}
+	return err
+}
+
+// syncPage makes the extents durable that one answer has from an offset on.
+func (d *Data) syncPage(ctx context.Context, ino file.Ino, from int64) (to int64, more bool, err error) {
+	err = persist(ctx, func(ctx context.Context) error {
+		c, err := d.Content(ctx, ino, from)
+		if err != nil {
+			return err
+		}
+		to, more = c.To, c.To < c.Attr.Size
+		return d.syncExtents(ctx, c.Extents)
 	})
+	return to, more, err
 }
 
 // syncExtents asks each node of the extents once, and returns when each extent is on enough disks.
