@@ -132,6 +132,7 @@ func TestAReplicaThatDiffersIsRebuilt(t *testing.T) {
 	for i := range 10 {
 		c.put(t, i%3+1, fmt.Sprint("row", i))
 	}
+	c.compare(t, 1, dc.MetaGroup) // so that every replica has applied the rows
 	for _, leads := range []bool{false, true} {
 		victim := int(c.group(t, "meta").Leader)
 		if !leads {
