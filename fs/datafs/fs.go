@@ -94,6 +94,7 @@ func New(cfg Config) *FS {
 	cfg.Service.SetKeeper(f.kernel)
 	f.done.Go(func() { f.kernel.notify(ctx) })
 	f.done.Go(func() { f.background(ctx) })
+	f.done.Go(func() { f.reportOpens(ctx) })
 	ready := make(chan struct{})
 	f.pages.drops = make(chan pageDrop)
 	f.done.Go(func() { f.dropPages(ctx, ready) })
@@ -150,11 +151,10 @@ func (f *FS) flushAll(ctx context.Context, age time.Duration) error {
 	return first
 }
 
-// background publishes data that its writer keeps to itself, and tells the leader what is open.
+// background publishes data that its writer keeps to itself.
 func (f *FS) background(ctx context.Context) {
 	tick := time.NewTicker(flushLook)
 	defer tick.Stop()
-	reported := time.Now()
 	for {
 		select {
 		case <-ctx.Done():
@@ -166,8 +166,18 @@ func (f *FS) background(ctx context.Context) {
 				f.cfg.Log.Warn("written data could not be published yet", "err", err)
 			}
 		}
-		if time.Since(reported) >= file.OpenReport {
-			reported = time.Now()
+	}
+}
+
+// reportOpens has a goroutine of its own: a group without a leader keeps a report waiting, and the files of the others must be published meanwhile.
+func (f *FS) reportOpens(ctx context.Context) {
+	tick := time.NewTicker(file.OpenReport)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
 			f.report(ctx)
 		}
 	}

@@ -310,6 +310,44 @@ func TestWhatIsMovedOutOfATreeInTimeStays(t *testing.T) {
 	}))
 }
 
+// The step for the other group is on its way when a directory above its part is moved out.
+func TestAStepThatIsLateTakesNothingFromWhatWasMovedOut(t *testing.T) {
+	for name, late := range map[string]func(*command.DataCommand) bool{
+		"the emptying": func(c *command.DataCommand) bool { return c.GetPrune().GetPart() != nil },
+		"the name":     func(c *command.DataCommand) bool { return c.GetUnlink() != nil },
+	} {
+		t.Run(name, func(t *testing.T) {
+			var rescue atomic.Pointer[func()]
+			spread(t, func(x tree) {
+				x.dirIn(1, "0/top")
+				x.dirIn(1, "0/top/p")
+				x.dirIn(2, "0/top/p/d")
+				kept := "saved/d"
+				if name == "the emptying" {
+					x.run("create 0/top/p/d/f")
+					kept += "/f"
+				}
+				top := x.ino("0/top")
+				rescue.Store(new(func() {
+					if _, err := x.d.Rename(x.ctx(), top, "p", file.Root, "saved", 0); err != nil {
+						x.t.Error(err)
+					}
+				}))
+				x.run("remove-tree 0/top")
+				x.rest()
+				x.ino(kept)
+			}, datatest.Through(func(ctx context.Context, request any, deliver func(context.Context) error) error {
+				if late(commandOf(request)) {
+					if now := rescue.Swap(nil); now != nil {
+						(*now)()
+					}
+				}
+				return deliver(ctx)
+			}))
+		})
+	}
+}
+
 func TestALoanThatWasRecalledIsNotUsed(t *testing.T) {
 	var lends atomic.Int64
 	spread(t, func(x tree) {

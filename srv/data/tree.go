@@ -1,6 +1,7 @@
 package data
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -14,10 +15,10 @@ import (
 )
 
 // pruneStep takes one step of a tree's removal, or of the emptying of a part of it. Where the tree goes on in another group, that takes a step of its part, and the
-// name of what is empty, or is no directory, is removed like any other. Every step begins at the top, so that what has been moved out is left alone. How far
+// name of what is empty, or is no directory, is removed like any other. Every command climbs to the top, borrowing what lies between, so that what has been moved out is left alone. How far
 // parts are emptied only this term knows; the next one looks at what is left of them.
 func (s *Service) pruneStep(ctx context.Context, r replica.Replica, t *term, q *command.DataPrune) (*command.DataResult, error) {
-	if was := t.parts[q.Top]; was != nil && was.Part.GetParent() == q.Part.GetParent() && proto.Equal(was.Part.GetCaller(), q.Part.GetCaller()) {
+	if was := t.parts[q.Top]; was != nil && was.Within == q.Within && was.Part.GetParent() == q.Part.GetParent() && proto.Equal(was.Part.GetCaller(), q.Part.GetCaller()) {
 		q = was
 	}
 	res, err := s.pruneAt(ctx, r, q)
@@ -32,17 +33,17 @@ func (s *Service) pruneStep(ctx context.Context, r replica.Replica, t *term, q *
 	if name == nil {
 		return res, nil
 	}
-	who, isDir := res.Removal.Caller, name.Type == file.Dir
+	who, isDir, within := res.Removal.Caller, name.Type == file.Dir, cmp.Or(q.Within, q.Top)
 	if isDir {
-		part, err := s.pruneStep(ctx, r, t, &command.DataPrune{Top: name.Ino, Part: &command.DataRemoval{Caller: who, Parent: name.Dir, At: name.Ino}})
+		part, err := s.pruneStep(ctx, r, t, &command.DataPrune{Top: name.Ino, Within: within, Part: &command.DataRemoval{Caller: who, Parent: name.Dir, At: name.Ino}})
 		if err != nil || part.More {
 			return res, err
 		}
 	}
-	op := &command.DataCommand_Unlink{Unlink: &command.DataUnlink{Parent: name.Dir, Name: name.Name, Dir: isDir}}
+	op := &command.DataCommand_Unlink{Unlink: &command.DataUnlink{Parent: name.Dir, Name: name.Name, Dir: isDir, Ino: name.Ino, Within: within}}
 	_, err = s.ask(ctx, s.cfg.Groups.GroupOf(file.Ino(name.Dir).Slot()), &command.DataCommand{Caller: who, Now: time.Now().UnixNano(), Op: op})
 	switch dc.KindOf(err) {
-	case dc.NotEmpty, dc.Denied, dc.NotOwner, dc.IsDir, dc.NotDir:
+	case dc.NotEmpty, dc.Denied, dc.NotOwner, dc.IsDir, dc.NotDir, dc.Corrupt:
 		q.Refused = name
 	case dc.NotFound:
 	default:

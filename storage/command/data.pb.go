@@ -860,11 +860,14 @@ func (x *DataLink) GetName() []byte {
 }
 
 type DataUnlink struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Parent        uint64                 `protobuf:"varint,1,opt,name=parent,proto3" json:"parent,omitempty"`
-	Name          []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Dir           bool                   `protobuf:"varint,3,opt,name=dir,proto3" json:"dir,omitempty"`   // rmdir
-	Tree          bool                   `protobuf:"varint,4,opt,name=tree,proto3" json:"tree,omitempty"` // version 4: whatever the name names; a directory that is not empty is left to DataPrune
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Parent uint64                 `protobuf:"varint,1,opt,name=parent,proto3" json:"parent,omitempty"`
+	Name   []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Dir    bool                   `protobuf:"varint,3,opt,name=dir,proto3" json:"dir,omitempty"`   // rmdir
+	Tree   bool                   `protobuf:"varint,4,opt,name=tree,proto3" json:"tree,omitempty"` // version 4: whatever the name names; a directory that is not empty is left to DataPrune
+	// Version 5, of a step of a removal: the name must still be of this inode, and in the tree with this top.
+	Ino           uint64 `protobuf:"varint,5,opt,name=ino,proto3" json:"ino,omitempty"`
+	Within        uint64 `protobuf:"varint,6,opt,name=within,proto3" json:"within,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -927,6 +930,20 @@ func (x *DataUnlink) GetTree() bool {
 	return false
 }
 
+func (x *DataUnlink) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataUnlink) GetWithin() uint64 {
+	if x != nil {
+		return x.Within
+	}
+	return 0
+}
+
 // DataPrune removes a bounded number of names from a tree that has lost its own. If the result has an inode, that is the top, which has a name again: not all could be removed.
 type DataPrune struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -934,6 +951,7 @@ type DataPrune struct {
 	// Version 5. With part, top is a directory in a tree that another group removes: it is only emptied, and the progress is not stored.
 	Part          *DataRemoval `protobuf:"bytes,2,opt,name=part,proto3" json:"part,omitempty"`
 	Refused       *DataName    `protobuf:"bytes,3,opt,name=refused,proto3" json:"refused,omitempty"` // the last result's beyond, which could not be removed
+	Within        uint64       `protobuf:"varint,4,opt,name=within,proto3" json:"within,omitempty"`  // with part: the top of the tree, in which it must still be
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -987,6 +1005,13 @@ func (x *DataPrune) GetRefused() *DataName {
 		return x.Refused
 	}
 	return nil
+}
+
+func (x *DataPrune) GetWithin() uint64 {
+	if x != nil {
+		return x.Within
+	}
+	return 0
 }
 
 // DataName is an entry of a directory.
@@ -3847,17 +3872,20 @@ const file_data_proto_rawDesc = "" +
 	"\bDataLink\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\fR\x04name\"^\n" +
+	"\x04name\x18\x03 \x01(\fR\x04name\"\x88\x01\n" +
 	"\n" +
 	"DataUnlink\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\x04R\x06parent\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x10\n" +
 	"\x03dir\x18\x03 \x01(\bR\x03dir\x12\x12\n" +
-	"\x04tree\x18\x04 \x01(\bR\x04tree\"\x80\x01\n" +
+	"\x04tree\x18\x04 \x01(\bR\x04tree\x12\x10\n" +
+	"\x03ino\x18\x05 \x01(\x04R\x03ino\x12\x16\n" +
+	"\x06within\x18\x06 \x01(\x04R\x06within\"\x98\x01\n" +
 	"\tDataPrune\x12\x10\n" +
 	"\x03top\x18\x01 \x01(\x04R\x03top\x12.\n" +
 	"\x04part\x18\x02 \x01(\v2\x1a.dc.command.v1.DataRemovalR\x04part\x121\n" +
-	"\arefused\x18\x03 \x01(\v2\x17.dc.command.v1.DataNameR\arefused\"V\n" +
+	"\arefused\x18\x03 \x01(\v2\x17.dc.command.v1.DataNameR\arefused\x12\x16\n" +
+	"\x06within\x18\x04 \x01(\x04R\x06within\"V\n" +
 	"\bDataName\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\x04R\x03dir\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x10\n" +

@@ -117,6 +117,9 @@ func (o *operation) arrive(c *command.DataArrive) (*command.DataResult, error) {
 		if l := o.share.Leaving; known > c.Epoch || o.share.Has(slot) || l != nil && l.Slot == c.Slot {
 			return nil, moveOver(c.Slot)
 		}
+		if l := o.share.Leaving; l.GetStep() == command.DataLeave_STEP_BEGIN || o.share.frozen() { // two groups would overwrite each other's places of blocks
+			return nil, dc.Errorf(dc.Busy, "data move", "", "data/%d is giving slot %d away; try again when that is done", o.share.Number, l.Slot)
+		}
 		o.share.setPlace(&command.DataPlace{Slot: c.Slot, Group: c.From, Epoch: c.Epoch})
 		o.takeRows(c)
 	case command.DataArrive_STEP_TAKE:

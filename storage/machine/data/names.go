@@ -191,6 +191,11 @@ func (o *operation) unlink(c *command.DataUnlink) (*command.DataResult, error) {
 	if err := need(op, dir, o.who, WantExec, "enter the directory"); err != nil {
 		return nil, err
 	}
+	if c.Within != 0 {
+		if err := o.stillInTree(dir, c); err != nil {
+			return nil, err
+		}
+	}
 	in, err := named(o.tx, op, inoOf(dir), c.Name)
 	if err != nil {
 		return nil, err

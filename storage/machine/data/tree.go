@@ -68,7 +68,7 @@ type pruner struct {
 func (o *operation) prune(c *command.DataPrune) (*command.DataResult, error) {
 	p := &pruner{operation: o, top: file.Ino(c.Top), row: &command.DataRemoval{}, part: c.Part != nil, refused: c.Refused}
 	if p.part {
-		return p.emptyPart(c.Part), nil
+		return p.emptyPart(c.Part, c.Within), nil
 	}
 	b, ok := o.tx.Get(removalKey(p.top))
 	if !ok {
@@ -85,13 +85,26 @@ func (o *operation) prune(c *command.DataPrune) (*command.DataResult, error) {
 	return res, nil
 }
 
-// emptyPart goes on from where the caller says, unless the directory has left the place where it was met.
-func (p *pruner) emptyPart(from *command.DataRemoval) *command.DataResult {
-	if top, err := liveDir(p.tx, "", p.top); err != nil || top.Parent != from.Parent {
+// emptyPart goes on from where the caller says, unless the directory has left the place where it was met, or that has left the tree.
+func (p *pruner) emptyPart(from *command.DataRemoval, within uint64) *command.DataResult {
+	if top, err := liveDir(p.tx, "", p.top); err != nil || top.Parent != from.Parent || topOf(p.tx, top).Ino != within {
 		return &command.DataResult{}
 	}
 	p.row, p.who = proto.CloneOf(from), from.Caller
 	return p.step()
+}
+
+// stillInTree refuses the step of a removal that takes a name of another group's inode, if things are not as they were when the name was met: dc.NotFound; or
+// if the inode does not know of the name, so that it may be the only copy of what has a name elsewhere: dc.Corrupt.
+func (o *operation) stillInTree(dir *command.DataInode, c *command.DataUnlink) error {
+	if d, ok := loadDentry(o.tx, inoOf(dir), c.Name); !ok || d.Ino != c.Ino || topOf(o.tx, dir).Ino != c.Within {
+		return dc.Errorf(dc.NotFound, "remove-tree", string(c.Name), "it has left the tree")
+	}
+	in, ok := loadInode(o.tx, file.Ino(c.Ino))
+	if !ok || (isDir(in) || in.Nlink <= 1) && !knowsName(o.tx, in, inoOf(dir), c.Name) { // of many names not all are lent
+		return dc.Errorf(dc.Corrupt, "remove-tree", string(c.Name), "inode %d does not know of this name", c.Ino)
+	}
+	return nil
 }
 
 func (p *pruner) step() *command.DataResult {
