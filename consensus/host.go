@@ -129,7 +129,8 @@ func NewHost(cfg HostConfig) *Host {
 	return &Host{
 		sending: throttle{rate: float64(cfg.SnapshotRate)}, receiving: throttle{rate: float64(cfg.SnapshotRate)}, cfg: cfg, groups: map[dc.GroupID]*Group{}, began: time.Now(), closing: make(chan struct{}),
 		transport: transport.New(transport.Config{
-			Node: cfg.Node, Dial: cfg.Dial, Peer: cfg.Peer, Gather: cfg.Timing.Heartbeat / 20, Pulse: cfg.Timing.Heartbeat / 4, Rest: cfg.Timing.Rest,
+			Node: cfg.Node, Dial: cfg.Dial, Peer: cfg.Peer, Gather: cfg.Timing.Heartbeat / 20, Pulse: cfg.Timing.Heartbeat / 4,
+			Rest: cfg.Timing.Rest, Canvass: cfg.Timing.Election / 2,
 		}),
 	}
 }

@@ -22,6 +22,7 @@ type Lane struct {
 	consumer chan raft.RPC
 	turn     chan struct{} // full while a message that may change the log is with Raft
 	silent   atomic.Bool   // the watchdog found this replica's disk stalled: it must not keep leading
+	yielded  atomic.Uint64 // pre-votes that this replica has granted
 	ctx      context.Context
 	cancel   context.CancelFunc
 	closing  sync.Once
@@ -275,19 +276,6 @@ func (l *Lane) RequestVote(_ raft.ServerID, target raft.ServerAddress, args *raf
 		})
 		if err == nil {
 			*resp = raft.RequestVoteResponse{RPCHeader: headerOf(target), Term: reply.Term, Granted: reply.Granted}
-		}
-		return err
-	})
-}
-
-// RequestPreVote asks whether a vote would be given.
-func (l *Lane) RequestPreVote(_ raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	return l.call(target, voteTimeout, func(ctx context.Context, c RaftClient) error {
-		reply, err := c.Vote(ctx, &VoteRequest{
-			From: l.from(), Group: uint64(l.group), Term: args.Term, LastIndex: args.LastLogIndex, LastTerm: args.LastLogTerm, Pre: true,
-		})
-		if err == nil {
-			*resp = raft.RequestPreVoteResponse{RPCHeader: headerOf(target), Term: reply.Term, Granted: reply.Granted}
 		}
 		return err
 	})

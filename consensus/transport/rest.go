@@ -1,10 +1,6 @@
 package transport
 
-import (
-	"time"
-
-	"missingos/srv/dc"
-)
+import "missingos/srv/dc"
 
 // A commit needs a majority, and every further copy costs as much as those that count: a message each way, a write, an fsync. So a follower
 // whose acknowledgement comes when a majority has the entries already rests for Config.Rest, and then gets all that has come meanwhile in one
@@ -47,13 +43,7 @@ func (l *Lane) rest(n dc.NodeID, r *AppendRequest) {
 	for _, e := range r.Entries {
 		size += len(e.Data)
 	}
-	if size >= restBytes {
-		return
-	}
-	t := time.NewTimer(l.t.cfg.Rest)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-l.ctx.Done():
+	if size < restBytes {
+		l.sleep(l.t.cfg.Rest)
 	}
 }

@@ -98,6 +98,9 @@ func (s service) Vote(ctx context.Context, r *VoteRequest) (*VoteReply, error) {
 	case *raft.RequestVoteResponse:
 		return &VoteReply{Term: v.Term, Granted: v.Granted}, nil
 	case *raft.RequestPreVoteResponse:
+		if v.Granted {
+			l.yielded.Add(1)
+		}
 		return &VoteReply{Term: v.Term, Granted: v.Granted}, nil
 	}
 	return nil, fmt.Errorf("unexpected response %T", resp)

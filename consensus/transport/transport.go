@@ -46,6 +46,8 @@ type Config struct {
 	Gather, Pulse time.Duration
 	// Rest is how long a follower that a commit did not need is left alone; see rest.go. Zero: not at all.
 	Rest time.Duration
+	// Canvass is how long a voter that still has a leader is asked again for its pre-vote; see prevote.go. Zero: not at all.
+	Canvass time.Duration
 }
 
 // A Replica is what the transport asks of a group on this node besides Raft's own messages.

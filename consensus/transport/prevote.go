@@ -1,0 +1,49 @@
+package transport
+
+import (
+	"context"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// Followers find their leader silent one after the other, and one that has not yet refuses a pre-vote. With equal logs the later of two is then elected. But
+// if the earlier has the longer log, as it has whenever the other was resting, each refuses the other, and Raft waits a whole timeout for the next round.
+// So a voter that still has a leader is asked again, so many times within Config.Canvass. A pre-vote changes nothing where it is answered.
+const canvassTimes = 8
+
+// RequestPreVote asks whether a vote would be given.
+func (l *Lane) RequestPreVote(_ raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	r := &VoteRequest{From: l.from(), Group: uint64(l.group), Term: args.Term, LastIndex: args.LastLogIndex, LastTerm: args.LastLogTerm, Pre: true}
+	yielded := l.yielded.Load()
+	for again := 0; ; again++ {
+		var reply *VoteReply
+		err := l.call(target, voteTimeout, func(ctx context.Context, c RaftClient) (err error) {
+			reply, err = c.Vote(ctx, r)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		*resp = raft.RequestPreVoteResponse{RPCHeader: headerOf(target), Term: reply.Term, Granted: reply.Granted}
+		hasLeader := !reply.Granted && reply.Term < r.Term // Raft answers with the term that was asked for when it has compared the logs
+		if !hasLeader || again == canvassTimes || l.t.cfg.Canvass <= 0 {
+			return nil
+		}
+		if !l.sleep(l.t.cfg.Canvass/canvassTimes) || l.yielded.Load() != yielded { // beside one that this replica would vote for, it could only split the votes
+			return nil
+		}
+	}
+}
+
+// sleep is false if the lane was closed meanwhile.
+func (l *Lane) sleep(d time.Duration) bool {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-t.C:
+		return true
+	case <-l.ctx.Done():
+		return false
+	}
+}
