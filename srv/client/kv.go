@@ -314,7 +314,7 @@ func (k *KV) Load(ctx context.Context, t Descriptor, rows []KVPair) (left []int,
 			byGroup[g] = append(byGroup[g], i)
 		}
 		refused, err := askAll(slices.Collect(maps.Keys(byGroup)), func(g dc.GroupID) ([]int, error) {
-			if err := k.load(ctx, t, g, rows, byGroup[g]); err != nil {
+			if err := k.load(ctx, g, l.loadOf(t, rows, byGroup[g])); err != nil {
 				return byGroup[g], err
 			}
 			return nil, nil
@@ -326,15 +326,30 @@ func (k *KV) Load(ctx context.Context, t Descriptor, rows []KVPair) (left []int,
 	return left, err
 }
 
-func (k *KV) load(ctx context.Context, t Descriptor, g dc.GroupID, rows []KVPair, which []int) error {
-	pairs, out := make([]dcpb.KVPair, len(which)), make([]*dcpb.KVPair, len(which))
-	for n, i := range which {
-		pairs[n].Key, pairs[n].Value, out[n] = []byte(rows[i].Key), rows[i].Value, &pairs[n]
-	}
+func (k *KV) load(ctx context.Context, g dc.GroupID, r *dcpb.KVLoadRequest) error {
 	_, err := kvCall(ctx, k.c.Mutate, g, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-		return c.Load(ctx, &dcpb.KVLoadRequest{Header: h, Table: t.ID, Rows: out})
+		return c.Load(ctx, &dcpb.KVLoadRequest{Header: h, Table: r.Table, Rows: r.Rows, Pairs: r.Pairs})
 	})
 	return err
+}
+
+// loadOf gives the request for some of the rows, in the form that all nodes know.
+func (l *kvLayout) loadOf(t Descriptor, rows []KVPair, which []int) *dcpb.KVLoadRequest {
+	r, size := &dcpb.KVLoadRequest{Table: t.ID}, 0
+	if !l.pairs {
+		for _, i := range which {
+			r.Rows = append(r.Rows, &dcpb.KVPair{Key: []byte(rows[i].Key), Value: rows[i].Value})
+		}
+		return r
+	}
+	for _, i := range which {
+		size += len(rows[i].Key) + len(rows[i].Value) + 4
+	}
+	r.Pairs = make([]byte, 0, size)
+	for _, i := range which {
+		r.Pairs = command.AppendPair(r.Pairs, rows[i].Key, rows[i].Value)
+	}
+	return r
 }
 
 // Txn runs a transaction.

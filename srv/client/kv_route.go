@@ -38,6 +38,7 @@ type kvRoutes struct {
 type kvLayout struct {
 	hashed  bool
 	modern  bool // all nodes run 0.7 or later
+	pairs   bool // and 0.9 or later
 	members []dc.GroupID
 	runs    []kvRun // in order, without gaps
 }
@@ -98,7 +99,7 @@ func sharesOf(runs []kvRun) (shares []kvShare) {
 // with gives the layout after what groups have said; the newer epoch counts where two claim a route. What nobody claims stays as it was.
 func (l kvLayout) with(home dc.GroupID, said map[dc.GroupID]*dcpb.KVStatReply) *kvLayout {
 	if r := said[home]; r != nil {
-		l.hashed, l.modern, l.members = r.Hashed, r.Settings != nil, membersOf(r)
+		l.hashed, l.modern, l.pairs, l.members = r.Hashed, r.Settings != nil, r.Pairs, membersOf(r)
 	}
 	claims := claimsOf(home, said)
 	slices.SortFunc(claims, func(a, b *dcpb.KVRangeInfo) int { return cmp.Compare(a.Epoch, b.Epoch) })

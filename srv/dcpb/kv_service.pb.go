@@ -1871,6 +1871,7 @@ type KVLoadRequest struct {
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
 	Rows          []*KVPair              `protobuf:"bytes,3,rep,name=rows,proto3" json:"rows,omitempty"`
+	Pairs         []byte                 `protobuf:"bytes,4,opt,name=pairs,proto3" json:"pairs,omitempty"` // in their place, if KVStatReply.pairs has been seen: as in the command
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1922,6 +1923,13 @@ func (x *KVLoadRequest) GetTable() uint64 {
 func (x *KVLoadRequest) GetRows() []*KVPair {
 	if x != nil {
 		return x.Rows
+	}
+	return nil
+}
+
+func (x *KVLoadRequest) GetPairs() []byte {
+	if x != nil {
+		return x.Pairs
 	}
 	return nil
 }
@@ -2395,6 +2403,7 @@ type KVStatReply struct {
 	Settings      *command.KVSetTable    `protobuf:"bytes,9,opt,name=settings,proto3" json:"settings,omitempty"` // since 0.7.0
 	Hashed        bool                   `protobuf:"varint,10,opt,name=hashed,proto3" json:"hashed,omitempty"`
 	Members       []uint64               `protobuf:"varint,11,rep,packed,name=members,proto3" json:"members,omitempty"` // at the home
+	Pairs         bool                   `protobuf:"varint,12,opt,name=pairs,proto3" json:"pairs,omitempty"`            // all nodes run 0.9.0 or later
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2504,6 +2513,13 @@ func (x *KVStatReply) GetMembers() []uint64 {
 		return x.Members
 	}
 	return nil
+}
+
+func (x *KVStatReply) GetPairs() bool {
+	if x != nil {
+		return x.Pairs
+	}
+	return false
 }
 
 type KVRangeInfo struct {
@@ -2907,11 +2923,12 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x18\n" +
-	"\adeleted\x18\x04 \x01(\bR\adeleted\"o\n" +
+	"\adeleted\x18\x04 \x01(\bR\adeleted\"\x85\x01\n" +
 	"\rKVLoadRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12!\n" +
-	"\x04rows\x18\x03 \x03(\v2\r.dc.v1.KVPairR\x04rows\"\xb6\x02\n" +
+	"\x04rows\x18\x03 \x03(\v2\r.dc.v1.KVPairR\x04rows\x12\x14\n" +
+	"\x05pairs\x18\x04 \x01(\fR\x05pairs\"\xb6\x02\n" +
 	"\rKVScanRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x12\n" +
@@ -2948,7 +2965,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\rKVStatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x16\n" +
-	"\x06member\x18\x03 \x01(\bR\x06member\"\xe5\x02\n" +
+	"\x06member\x18\x03 \x01(\bR\x06member\"\xfb\x02\n" +
 	"\vKVStatReply\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x1a\n" +
@@ -2962,7 +2979,8 @@ const file_kv_service_proto_rawDesc = "" +
 	"\bsettings\x18\t \x01(\v2\x19.dc.command.v1.KVSetTableR\bsettings\x12\x16\n" +
 	"\x06hashed\x18\n" +
 	" \x01(\bR\x06hashed\x12\x18\n" +
-	"\amembers\x18\v \x03(\x04R\amembersB\r\n" +
+	"\amembers\x18\v \x03(\x04R\amembers\x12\x14\n" +
+	"\x05pairs\x18\f \x01(\bR\x05pairsB\r\n" +
 	"\v_history_ms\"\xfc\x01\n" +
 	"\vKVRangeInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +

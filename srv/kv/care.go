@@ -39,7 +39,7 @@ func (t *term) plan(ctx context.Context, table uint64) (againMs int64, err error
 	err = t.local(table, func(_ storage.Reader, open *kv.Table) {
 		record, v.settings, v.ranges = open.Record, kv.Settings(open.Record), rangeInfos(t.r.Group(), open, t.traffic.of(table).last)
 	})
-	if err != nil || !record.GetAuto() || t.spread.allowed() != nil {
+	if err != nil || !record.GetAuto() || t.cfg.Spread() != nil {
 		return againMs, err
 	}
 	if did, err := t.splitLarge(ctx, table, v, record.Hashed); did || err != nil {

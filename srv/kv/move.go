@@ -68,7 +68,7 @@ type trail struct {
 func (s *Service) Move(ctx context.Context, r *dcpb.KVMoveRequest) (*dcpb.KVChangeReply, error) {
 	const op = "kv.move"
 	rep, _, err := s.admit(op, r.Header)
-	if err = cmp.Or(err, s.spread.allowed()); err != nil {
+	if err = cmp.Or(err, s.cfg.Spread()); err != nil {
 		return nil, err
 	}
 	t := s.termOf(rep.Group())

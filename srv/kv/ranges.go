@@ -24,7 +24,7 @@ const (
 // Split divides the range that a route is in. What each part holds is counted first, so that only the division itself is in the log.
 func (s *Service) Split(ctx context.Context, r *dcpb.KVSplitRequest) (*dcpb.KVChangeReply, error) {
 	const op = "kv.split"
-	if err := s.ranges.allowed(); err != nil {
+	if err := s.cfg.Ranges(); err != nil {
 		return nil, err
 	}
 	c := &command.KVSplit{Table: r.Table, Key: r.Key}
@@ -58,7 +58,7 @@ func (s *Service) Split(ctx context.Context, r *dcpb.KVSplitRequest) (*dcpb.KVCh
 
 // Merge joins the range that begins at a route to the one before.
 func (s *Service) Merge(ctx context.Context, r *dcpb.KVSplitRequest) (*dcpb.KVChangeReply, error) {
-	if err := s.history.allowed(); err != nil {
+	if err := s.cfg.History(); err != nil {
 		return nil, err
 	}
 	return s.change(ctx, "kv.merge", r.Header, &command.KVMerge{Table: r.Table, Key: r.Key})
@@ -91,10 +91,10 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.KVStatRequest) (*dcpb.KVStat
 		t, rev := kv.Totals(rd, r.Table)
 		reply.Rows, reply.Bytes, reply.MtimeMs, reply.Revision, reply.TtlMs = t.Rows, t.Bytes, t.MtimeMs, uint64(rev), t.TtlMs
 		reply.Hashed, reply.Members, reply.Ranges = t.Hashed, t.Members, rangeInfos(g, open, last)
-		if s.history.allowed() == nil {
+		if s.cfg.History() == nil {
 			reply.HistoryMs, reply.Oldest = &t.HistoryMs, t.Oldest
 		}
-		if s.spread.allowed() == nil {
+		if reply.Pairs = s.cfg.Packs() == nil; s.cfg.Spread() == nil {
 			reply.Settings = kv.Settings(t)
 			*reply.Settings.Auto = t.Auto || !open.Known // as it will be from its first change on
 		}
@@ -121,7 +121,7 @@ func rangeInfos(group dc.GroupID, t *kv.Table, w window) (out []*dcpb.KVRangeInf
 
 // SetTable changes a table's time to live.
 func (s *Service) SetTable(ctx context.Context, r *dcpb.KVSetTableRequest) (*dcpb.KVChangeReply, error) {
-	if err := s.expiry.allowed(); err != nil {
+	if err := s.cfg.Expiry(); err != nil {
 		return nil, err
 	}
 	return s.changeTable(ctx, "kv.ctl", r.Header, r.Table, &command.KVSetTable{Table: r.Table, TtlMs: r.TtlMs})
@@ -129,7 +129,7 @@ func (s *Service) SetTable(ctx context.Context, r *dcpb.KVSetTableRequest) (*dcp
 
 // SetHistory says for how long a table keeps what it was. That may be the way to make room.
 func (s *Service) SetHistory(ctx context.Context, r *dcpb.KVSetHistoryRequest) (*dcpb.KVChangeReply, error) {
-	if err := s.history.allowed(); err != nil {
+	if err := s.cfg.History(); err != nil {
 		return nil, err
 	}
 	return s.changeTable(replica.Freeing(ctx), "kv.ctl", r.Header, r.Table, &command.KVSetTable{Table: r.Table, HistoryMs: &r.Ms})
@@ -137,7 +137,7 @@ func (s *Service) SetHistory(ctx context.Context, r *dcpb.KVSetHistoryRequest) (
 
 // Configure changes any of a table's settings.
 func (s *Service) Configure(ctx context.Context, r *dcpb.KVConfigureRequest) (*dcpb.KVChangeReply, error) {
-	if err := s.spread.allowed(); err != nil {
+	if err := s.cfg.Spread(); err != nil {
 		return nil, err
 	}
 	c := cmp.Or(r.Settings, &command.KVSetTable{})

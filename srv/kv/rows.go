@@ -185,7 +185,7 @@ func (s *Service) Rename(ctx context.Context, r *dcpb.KVRenameRequest) (*dcpb.KV
 // SetAttr changes owner, mode and time.
 func (s *Service) SetAttr(ctx context.Context, r *dcpb.KVSetAttrRequest) (*dcpb.KVChangeReply, error) {
 	if r.TtlMs != nil {
-		if err := s.expiry.allowed(); err != nil {
+		if err := s.cfg.Expiry(); err != nil {
 			return nil, err
 		}
 	}
@@ -196,7 +196,7 @@ func (s *Service) SetAttr(ctx context.Context, r *dcpb.KVSetAttrRequest) (*dcpb.
 
 // Load puts many rows in one command.
 func (s *Service) Load(ctx context.Context, r *dcpb.KVLoadRequest) (*dcpb.KVChangeReply, error) {
-	return s.change(ctx, "kv.load", r.Header, &command.KVLoad{Table: r.Table, Rows: pairs(r.Rows), Owner: owner(rpc.Principal(r.Header), 0o644)})
+	return s.change(ctx, "kv.load", r.Header, &command.KVLoad{Table: r.Table, Rows: pairs(r.Rows), Pairs: r.Pairs, Owner: owner(rpc.Principal(r.Header), 0o644)})
 }
 
 func pairs(in []*dcpb.KVPair) []*command.KVPair {

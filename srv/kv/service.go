@@ -4,7 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"sync"
-	"sync/atomic"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
@@ -38,14 +37,15 @@ type Config struct {
 	History func() error
 	// Spread says why commands of version 2, and all that they bring, cannot be used yet; default: they can.
 	Spread func() error
-	Log    *slog.Logger
+	// Packs says why loads cannot pack rows yet; default: they can.
+	Packs func() error
+	Log   *slog.Logger
 }
 
 // Service serves the kv groups that this node leads.
 type Service struct {
 	dcpb.UnimplementedKVServer
-	cfg                             Config
-	expiry, ranges, history, spread gate
+	cfg Config
 
 	mu    sync.Mutex
 	terms map[dc.GroupID]*term     // of the groups that this node leads
@@ -59,25 +59,12 @@ func New(cfg Config) *Service {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	return &Service{
-		cfg: cfg, expiry: gate{ask: cfg.Expiry}, ranges: gate{ask: cfg.Ranges}, history: gate{ask: cfg.History}, spread: gate{ask: cfg.Spread},
-		terms: map[dc.GroupID]*term{}, news: map[uint64]chan struct{}{},
-	}
-}
-
-// A gate asks whether a feature is allowed until it is, for that stays so, and every request comes by.
-type gate struct {
-	ask  func() error
-	open atomic.Bool
-}
-
-func (g *gate) allowed() (err error) {
-	if g.ask != nil && !g.open.Load() {
-		if err = g.ask(); err == nil {
-			g.open.Store(true)
+	for _, allowed := range []*func() error{&cfg.Expiry, &cfg.Ranges, &cfg.History, &cfg.Spread, &cfg.Packs} {
+		if *allowed == nil {
+			*allowed = func() error { return nil }
 		}
 	}
-	return err
+	return &Service{cfg: cfg, terms: map[dc.GroupID]*term{}, news: map[uint64]chan struct{}{}}
 }
 
 // cacheBytes is for the hot rows of a group; with less than 8 MiB the bounds of a table with many ranges would not be kept.
@@ -149,6 +136,9 @@ func keysOf(op proto.Message) (table uint64, keys [][]byte) {
 		if len(op.Rows) > 0 {
 			return op.Table, [][]byte{op.Rows[0].Key}
 		}
+		if first, _, ok := command.TakePair(op.Pairs); ok {
+			return op.Table, [][]byte{first.Key}
+		}
 	case *command.KVRename:
 		return op.Table, [][]byte{op.To}
 	case interface {
@@ -172,16 +162,20 @@ func frees(op proto.Message) bool {
 	return false
 }
 
-// version gives that of a command: 1 while a node may not know 2. What only 2 has is asked for only by who has seen that all nodes do.
+// version gives that of a command: the latest that all nodes know and that means something for it. What only 2 or 3 has is asked for only by who has seen that all do.
 func (s *Service) version(op proto.Message) uint32 {
-	switch op.(type) {
+	switch op := op.(type) {
 	case *command.KVPuts, *command.KVAdvance, *command.KVJoin, *command.KVTell, *command.KVTold, *command.KVMoveStep, *command.KVPurge, *command.KVLend, *command.KVLand, *command.KVSettle:
-	default:
-		if s.spread.allowed() != nil {
-			return 1
+		return 2
+	case *command.KVLoad:
+		if len(op.Pairs) > 0 {
+			return 3
 		}
 	}
-	return kv.Version
+	if s.cfg.Spread() != nil {
+		return 1
+	}
+	return 2
 }
 
 func (s *Service) propose(ctx context.Context, r replica.Replica, id dc.RequestID, op proto.Message) (*command.KVResult, error) {
@@ -221,7 +215,7 @@ func (s *Service) view(ctx context.Context, name string, h *dcpb.Header, table u
 		if err != nil {
 			return err
 		}
-		return fn(rd, t)
+		return fn(kv.Unpacked(rd), t)
 	})
 }
 

@@ -206,7 +206,7 @@ func (t *term) do(ctx context.Context, op proto.Message) (*command.KVResult, err
 func (t *term) local(table uint64, fn func(storage.Reader, *kv.Table)) error {
 	return t.r.Local(func(rd storage.Reader) error {
 		if open, err := kv.Open(rd, "", table); err == nil {
-			fn(rd, open)
+			fn(kv.Unpacked(rd), open)
 		}
 		return nil
 	})

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -52,6 +53,8 @@ type directory struct {
 	dir  string
 	log  *slog.Logger
 
+	oldest atomic.Pointer[release] // of nodes; stored under mu
+
 	mu        sync.Mutex
 	version   uint64
 	nodes     map[dc.NodeID]*dcpb.MetaMapNode
@@ -83,6 +86,9 @@ func (d *directory) mergeLocked(m *dcpb.MetaMap, before map[dc.NodeID]*dcpb.Meta
 			delete(d.heard, id)
 		}
 		d.nodes[id] = n
+	}
+	if len(m.Nodes) > 0 {
+		d.oldest.Store(oldestOf(d.nodes))
 	}
 	for _, g := range m.Groups {
 		d.groups[dc.GroupID(g.Id)] = g

@@ -1,6 +1,9 @@
 package node
 
-import "missingos/srv/dc"
+import (
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+)
 
 // A feature puts something into logs or states that earlier versions do not know. Until every node of the cluster runs a version that does, it is refused: a
 // replica that meets what it does not know stops. Nodes say at each start what they run, so this can be told of nodes that are down, too, and
@@ -12,6 +15,7 @@ type feature struct {
 }
 
 var (
+	kvPacks       = feature{"packed rows of tables", dc.Version{0, 9, 0}}
 	lockBatches   = feature{"changes of /dc/lock that travel together", dc.Version{0, 8, 0}}
 	fencedWrites  = feature{"writes under a fencing token", dc.Version{0, 2, 0}}
 	movedBlocks   = feature{"moves of blocks", dc.Version{0, 3, 0}}
@@ -29,14 +33,26 @@ var (
 	dataSpread    = feature{"/dc/data in several groups", dc.Version{0, 8, 0}}
 )
 
-// allows says dc.Unsupported while some node of the cluster runs a version that does not know f.
+// allows says dc.Unsupported while some node of the cluster runs a version that does not know f. Every small write asks: it takes no lock.
 func (d *directory) allows(f feature) error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for _, n := range d.nodes {
-		if v, ok := dc.ParseVersion(n.Version); !n.Removed && ok && v.Before(f.since) {
-			return dc.Errorf(dc.Unsupported, f.name, "", "node %s runs version %s, which does not know that; all nodes must run %s or later", n.Name, n.Version, f.since)
-		}
+	if n := d.oldest.Load(); n != nil && n.version.Before(f.since) {
+		return dc.Errorf(dc.Unsupported, f.name, "", "node %s runs version %s, which does not know that; all nodes must run %s or later", n.name, n.version, f.since)
 	}
 	return nil
+}
+
+// A release is the version that a node runs.
+type release struct {
+	name    string
+	version dc.Version
+}
+
+// oldestOf finds a member with the earliest version; nil if none says which it runs.
+func oldestOf(nodes map[dc.NodeID]*dcpb.MetaMapNode) (oldest *release) {
+	for _, n := range nodes {
+		if v, ok := dc.ParseVersion(n.Version); ok && !n.Removed && (oldest == nil || v.Before(oldest.version)) {
+			oldest = &release{n.Name, v}
+		}
+	}
+	return oldest
 }

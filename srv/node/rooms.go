@@ -81,6 +81,7 @@ func (n *Node) openKV(r *rooms) {
 		Replicas: n.replicas, Descriptors: tables, Peers: tables, Log: n.log,
 		Expiry: func() error { return n.directory.allows(rowsExpire) }, Ranges: func() error { return n.directory.allows(kvRanges) },
 		History: func() error { return n.directory.allows(kvHistory) }, Spread: func() error { return n.directory.allows(kvSpread) },
+		Packs: func() error { return n.directory.allows(kvPacks) },
 	}).Kind()
 	r.mount.Rooms["kv"] = kvfs.New(tables)
 }

@@ -1614,6 +1614,7 @@ type KVLoad struct {
 	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
 	Rows          []*KVPair              `protobuf:"bytes,2,rep,name=rows,proto3" json:"rows,omitempty"`
 	Owner         *KVOwner               `protobuf:"bytes,3,opt,name=owner,proto3" json:"owner,omitempty"`
+	Pairs         []byte                 `protobuf:"bytes,4,opt,name=pairs,proto3" json:"pairs,omitempty"` // more rows, as AppendPair writes them; since version 3
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1665,6 +1666,13 @@ func (x *KVLoad) GetRows() []*KVPair {
 func (x *KVLoad) GetOwner() *KVOwner {
 	if x != nil {
 		return x.Owner
+	}
+	return nil
+}
+
+func (x *KVLoad) GetPairs() []byte {
+	if x != nil {
+		return x.Pairs
 	}
 	return nil
 }
@@ -3600,11 +3608,12 @@ const file_kv_proto_rawDesc = "" +
 	"\x05owner\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05owner\"0\n" +
 	"\x06KVPair\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"w\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"\x8d\x01\n" +
 	"\x06KVLoad\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12)\n" +
 	"\x04rows\x18\x02 \x03(\v2\x15.dc.command.v1.KVPairR\x04rows\x12,\n" +
-	"\x05owner\x18\x03 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05owner\"B\n" +
+	"\x05owner\x18\x03 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05owner\x12\x14\n" +
+	"\x05pairs\x18\x04 \x01(\fR\x05pairs\"B\n" +
 	"\x06KVDrop\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\"\n" +
 	"\ronly_if_empty\x18\x02 \x01(\bR\vonlyIfEmpty\"\x1f\n" +

@@ -47,7 +47,7 @@ func BenchmarkLoadInOrder(b *testing.B) {
 		c := &command.KVLoad{Table: table}
 		for range 1000 {
 			n++
-			c.Rows = append(c.Rows, &command.KVPair{Key: fmt.Appendf(nil, "%020d", n), Value: make([]byte, 80)})
+			c.Pairs = command.AppendPair(c.Pairs, fmt.Sprintf("%020d", n), make([]byte, 80))
 		}
 		return c
 	})

@@ -67,10 +67,16 @@ func decodeRow(b []byte) *command.KVRow {
 }
 
 // appendRow appends what encode makes of a row.
-func appendRow(b []byte, r *command.KVRow) []byte {
-	if len(r.Value) > 0 {
-		b = protowire.AppendBytes(protowire.AppendTag(b, 1, protowire.BytesType), r.Value)
+func appendRow(b []byte, r *command.KVRow) []byte { return appendNumbers(appendValue(b, r.Value), r) }
+
+func appendValue(b, value []byte) []byte {
+	if len(value) == 0 {
+		return b
 	}
+	return protowire.AppendBytes(protowire.AppendTag(b, 1, protowire.BytesType), value)
+}
+
+func appendNumbers(b []byte, r *command.KVRow) []byte {
 	numbers := [...]uint64{r.Revision, r.Created, uint64(r.MtimeMs), uint64(r.Mode), uint64(r.Uid), uint64(r.Gid), protowire.EncodeBool(r.Dir), r.Size, uint64(r.ExpiresMs)}
 	for i, n := range numbers {
 		if n != 0 {

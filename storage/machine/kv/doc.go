@@ -8,7 +8,7 @@
 // leave.go and arrive.go, settings go from a table's home to its members (settings.go), and a rename between groups is in lend.go (docs/design/0039, 0040).
 //
 // A table may keep its history: what each change replaced (history.go), through which it is read as it was (past.go; docs/design/0038). It may keep
-// the last values of each row (versions.go).
+// the last values of each row (versions.go). Small rows that were loaded in order lie in packs (pack.go), which nothing above unpack.go sees (docs/design/0056).
 //
 // A table needs no creation here: any id is a table until it carries a tombstone (KVDrop), after which every command and read of
 // it answers not found and its rows are removed by KVSweep in bounded steps. Who may do what is srv/kv's part.

@@ -46,12 +46,13 @@ func (a applier) sweep(c *command.KVSweep) (*command.KVResult, error) {
 		return nil, dc.Errorf(dc.Invalid, "kv.sweep", "", "table %d was not dropped", c.Table)
 	}
 	var spans []storage.Span
-	for _, kind := range []byte{rowRow, rowUndo, rowMark, rowVersion, rowLent} {
+	for _, kind := range []byte{rowRow, rowUndo, rowMark, rowVersion, rowLent, rowPack} {
 		spans = append(spans, keysUnder(retag(kind, tablePrefix(c.Table))))
 	}
 	var keys [][]byte
 	more := false
-	for k := range walk(a.tx, spans, t.Cursor) {
+	stored := a.tx.Tx // packs go as wholes
+	for k := range walk(stored, spans, t.Cursor) {
 		if more = len(keys) == sweepRows; more {
 			break
 		}
@@ -61,13 +62,13 @@ func (a applier) sweep(c *command.KVSweep) (*command.KVResult, error) {
 		for k := range a.tx.Scan(keysUnder(rangeKey(c.Table, nil))) {
 			keys = append(keys, bytes.Clone(k))
 		}
-		keys = append(keys, boundsKey(c.Table))
+		keys = append(keys, boundsKey(c.Table), extentKey(tablePrefix(c.Table)))
 		t.Rows, t.Bytes, t.Ranges, t.Cursor, t.Swept = 0, 0, 0, nil, true
 	} else if a.version > 1 { // or each command would pass over all that those before it have deleted
 		t.Cursor = keys[len(keys)-1]
 	}
 	for _, k := range keys {
-		a.tx.Delete(k)
+		stored.Delete(k)
 	}
 	a.tx.Set(tableKey(c.Table), encode(t))
 	return &command.KVResult{More: more}, nil

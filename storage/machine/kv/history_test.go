@@ -17,7 +17,7 @@ import (
 func history(ms int64) *command.KVSetTable { return &command.KVSetTable{Table: table, HistoryMs: &ms} }
 
 func look(run *storagetest.Run, fn func(storage.Reader)) {
-	_ = run.View(func(r storage.Reader) error { fn(r); return nil })
+	_ = run.View(func(r storage.Reader) error { fn(Unpacked(r)); return nil })
 }
 
 var trickyKeys = []string{"a", "a/b", "a/\x00", "a/b/c", "a\x00", "a-b", "b", "b/a", "\xff"}

@@ -2,6 +2,7 @@ package kv
 
 import (
 	"bytes"
+	"iter"
 
 	"missingos/srv/dc"
 	"missingos/storage"
@@ -11,6 +12,8 @@ import (
 // Rows by first byte:
 //
 //	r<table><segment>...   KVRow; segments end by themselves, so keys sort as paths: all below "a" before "a-b"
+//	p<table><segment>...   a pack of rows, under the key of the last
+//	e<table>               the extent of those
 //	t<table>               KVTable
 //	g<table><segment>      KVRange; the segment is its start, none that of the first
 //	b<table>               the starts of those: see bounds
@@ -26,6 +29,8 @@ import (
 //	q<group><id>           KVReceipt of an intent of that group
 const (
 	rowRow       = 'r'
+	rowPack      = 'p'
+	rowExtent    = 'e'
 	rowTable     = 't'
 	rowExpiry    = 'x'
 	rowRange     = 'g'
@@ -47,6 +52,9 @@ func boundsKey(table uint64) []byte    { return tuple.AppendUint([]byte{rowBound
 func concludedKey(group uint64) []byte { return tuple.AppendUint([]byte{rowConcluded}, group) }
 func intentKey(id uint64) []byte       { return tuple.AppendUint([]byte{rowIntent}, id) }
 
+// extentKey is that of the table of a stored key.
+func extentKey(stored []byte) []byte { return retag(rowExtent, stored[:tableBytes]) }
+
 func lentKey(table uint64, row []byte) []byte { return retag(rowLent, rowKey(table, row)) }
 
 // rangeKey is where the range that starts at a route is kept; nil is the first one's start, and the prefix of all.
@@ -61,11 +69,30 @@ func tablePrefix(table uint64) []byte { return tuple.AppendUint([]byte{rowRow}, 
 
 // rowKey is the key of a row, and the prefix of everything below it.
 func rowKey(table uint64, key []byte) []byte {
-	b := tuple.AppendUint(append(make([]byte, 0, tableBytes+len(key)+8), rowRow), table)
-	for segment := range bytes.SplitSeq(key, []byte{'/'}) {
-		b = tuple.AppendString(b, segment)
+	return appendRowKey(make([]byte, 0, tableBytes+len(key)+keySlack), table, key)
+}
+
+// keySlack is by how much most keys grow when they are stored.
+const keySlack = 8
+
+func appendRowKey(b []byte, table uint64, key []byte) []byte {
+	b = tuple.AppendUint(append(b, rowRow), table)
+	for i := bytes.IndexByte(key, '/'); i >= 0; i = bytes.IndexByte(key, '/') {
+		b, key = tuple.AppendString(b, key[:i]), key[i+1:]
 	}
-	return b
+	return tuple.AppendString(b, key)
+}
+
+// parentsOf yields the directories on the way to a key, from the top.
+func parentsOf(key []byte) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		for at := 0; ; at++ {
+			i := bytes.IndexByte(key[at:], '/')
+			if at += i; i < 0 || !yield(key[:at]) {
+				return
+			}
+		}
+	}
 }
 
 // partialKey is the prefix of all keys whose text begins with prefix.

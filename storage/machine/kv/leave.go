@@ -156,7 +156,7 @@ func Covers(m *command.KVMove, stored []byte) bool { return partOf(m).holds(stor
 // Records gives records of a moving range after a stored key, up to about limitBytes, and the key to go on after; nil at the end.
 func Records(r storage.Reader, m *command.KVMove, after []byte, limitBytes int) (records []*command.KVRecord, next []byte) {
 	p := partOf(m)
-	for k, v := range walk(r, p.records(), after) {
+	for k, v := range walk(Unpacked(r), p.records(), after) {
 		if limitBytes -= len(k); !p.hashed || p.holds(k) {
 			records, limitBytes = append(records, record(r, bytes.Clone(k), bytes.Clone(v))), limitBytes-len(v)
 		}
@@ -169,7 +169,7 @@ func Records(r storage.Reader, m *command.KVMove, after []byte, limitBytes int) 
 
 // Record gives what has become of a key of a Touched event.
 func Record(r storage.Reader, stored []byte) *command.KVRecord {
-	if v, ok := r.Get(stored); ok {
+	if v, ok := Unpacked(r).Get(stored); ok {
 		return record(r, stored, v)
 	}
 	return &command.KVRecord{Key: stored, Gone: true}

@@ -14,8 +14,8 @@ import (
 
 // Version is the newest version of commands that this machine understands. Those of version 2 (since 0.7.0) keep the bounds of ranges in one record, note
 // which rows transactions join, and make the tables that they are the first to touch grow by themselves. Those of version 1 must not: old logs, and
-// replicas of an earlier program beside this one, have to come to the same state.
-const Version = 2
+// replicas of an earlier program beside this one, have to come to the same state. Version 3 (since 0.9.0) differs in loads only, which pack rows.
+const Version = 3
 
 // Machine is the state machine. It has no state of its own.
 type Machine struct{}
@@ -34,7 +34,7 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	if c.Version < 1 || c.Version > Version {
 		panic(fmt.Sprintf("kv: command version %d, this program knows %d", c.Version, Version))
 	}
-	res, err := applier{tx, c.Version}.apply(&c)
+	res, err := applier{&unpackingTx{tx, unpacked{stored: tx}}, c.Version}.apply(&c)
 	if err != nil {
 		return nil, err
 	}
@@ -43,7 +43,7 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 
 // An applier applies one command.
 type applier struct {
-	tx      storage.Tx
+	tx      *unpackingTx
 	version uint32
 }
 
@@ -295,28 +295,6 @@ func (s *stage) setAttr(c *command.KVSetAttr) (*command.KVResult, error) {
 	s.nextRevision() // the group's; the row's version is that of its value
 	s.set(c.Key, r)
 	return &command.KVResult{Row: without(r)}, nil
-}
-
-func (s *stage) load(c *command.KVLoad) (*command.KVResult, error) {
-	if len(c.Rows) > dc.MaxKVLoadRows {
-		return nil, dc.Errorf(dc.TooLarge, "kv.load", "", "%d rows in one command exceed the limit of %d (MaxKVLoadRows)", len(c.Rows), dc.MaxKVLoadRows)
-	}
-	s.survey(c.Rows)
-	s.rows.all = make([]stagedRow, 0, len(c.Rows))
-	for _, p := range c.Rows {
-		if err := s.writable("kv.load", p.Key); err != nil {
-			return nil, err
-		}
-		old, err := s.place("kv.load", p.Key)
-		if err != nil {
-			return nil, err
-		}
-		if err := CheckValue("kv.load", p.Key, uint64(len(p.Value))); err != nil {
-			return nil, err
-		}
-		s.write(p.Key, p.Value, old, true, c.Owner)
-	}
-	return &command.KVResult{}, nil
 }
 
 // Command wraps one operation, a message that command.KVCommand can hold, into a command of a version.

@@ -23,8 +23,10 @@ import (
 const table = 7
 
 // do applies one operation.
-func do(run *storagetest.Run, op any) (*command.KVResult, error) {
-	body, err := proto.Marshal(Command(Version, op.(proto.Message)))
+func do(run *storagetest.Run, op any) (*command.KVResult, error) { return doAs(run, Version, op) }
+
+func doAs(run *storagetest.Run, version uint32, op any) (*command.KVResult, error) {
+	body, err := proto.Marshal(Command(version, op.(proto.Message)))
 	if err != nil {
 		panic(err)
 	}

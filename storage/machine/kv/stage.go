@@ -25,6 +25,7 @@ type stage struct {
 	written   bool // rows were: the table's time moves
 	amended   bool // the table's record, or the group's, has changed otherwise
 	rebound   bool // bounds have
+	packing   bool // staged rows that are small, and in blank, go into packs
 	undoBytes int
 	rows      stagedRows
 	lastKey   []byte    // that was read or staged: a row is looked at before it is written
@@ -34,6 +35,8 @@ type stage struct {
 	blank     storage.Span   // in which the shard is known to have no row
 	touched   [][]byte
 	scratch   []byte
+	keys      []byte          // room for stored keys
+	spare     []command.KVRow // and for rows
 }
 
 // stage opens a table; dc.NotFound if it was dropped.
@@ -66,13 +69,23 @@ func (s *stage) row(key []byte) *command.KVRow {
 	if s.lastKey != nil && bytes.Equal(key, s.lastKey) {
 		return s.lastRow.row
 	}
-	s.lastKey, s.lastRow = key, stagedRow{stored: rowKey(s.id, key)}
+	s.lastKey, s.lastRow = key, stagedRow{stored: s.storedKey(key)}
 	if staged := s.rows.find(s.lastRow.stored); staged != nil {
 		s.lastRow.row = staged.row
 	} else if value, ok := s.stored(s.lastRow.stored); ok {
 		s.lastRow.row = decodeRow(value)
 	}
 	return s.lastRow.row
+}
+
+// storedKey is rowKey, in the room that was reserved if that is enough.
+func (s *stage) storedKey(key []byte) []byte {
+	if cap(s.keys) < tableBytes+len(key)+keySlack {
+		return rowKey(s.id, key)
+	}
+	stored := appendRowKey(s.keys, s.id, key)
+	s.keys = stored[len(stored):]
+	return slices.Clip(stored)
 }
 
 // stored reads a row as it was before the command.
@@ -85,30 +98,6 @@ func (s *stage) stored(key []byte) ([]byte, bool) {
 
 func (s *stage) isBlank(key []byte) bool {
 	return bytes.Compare(key, s.blank.End) < 0 && bytes.Compare(s.blank.Start, key) <= 0
-}
-
-// survey finds out how far from the least key of a load there is no row. Keys that come in order mostly fall into that gap, and need no look of their own.
-func (s *stage) survey(rows []*command.KVPair) {
-	var least, greatest []byte
-	for _, p := range rows {
-		if len(p.Key) > dc.MaxKeyBytes {
-			return
-		}
-		if dc.CompareKeys(p.Key, greatest) > 0 {
-			greatest = p.Key
-		}
-		if least == nil || dc.CompareKeys(p.Key, least) < 0 {
-			least = p.Key
-		}
-	}
-	if len(rows) < 2 {
-		return
-	}
-	s.blank = storage.Span{Start: rowKey(s.id, least), End: under(rowKey(s.id, greatest)).End, KeysOnly: true}
-	for k := range s.tx.Scan(s.blank) {
-		s.blank.End = bytes.Clone(k)
-		break
-	}
 }
 
 // nextRevision is the revision of this command's changes.
@@ -145,11 +134,9 @@ func (s *stage) set(key []byte, r *command.KVRow) {
 }
 
 func (s *stage) countBelow(key []byte, n int) {
-	for i, c := range key {
-		if c == '/' {
-			s.parents[string(key[:i])] += n
-			s.Record.Flat = false
-		}
+	for parent := range parentsOf(key) {
+		s.parents[string(parent)] += n
+		s.Record.Flat = false
 	}
 }
 
@@ -188,31 +175,41 @@ func (s *stage) flushRows() {
 	if s.Record.HistoryMs > 0 {
 		s.remember()
 	}
+	packed := s.rows.all[:0]
 	for _, staged := range s.rows.all {
 		stored, r := staged.stored, staged.row
 		if s.Record.Versions > 0 {
 			s.keepVersion(stored, r)
 		}
-		if r != nil {
+		switch {
+		case r == nil:
+			s.erase(stored)
+		case s.packing && staged.bytes() <= packedRowBytes && s.isBlank(stored):
+			packed = append(packed, staged)
+			s.touch(stored)
+		default:
 			s.scratch = appendRow(s.scratch[:0], r)
 			s.store(stored, s.scratch)
-		} else {
-			s.erase(stored)
 		}
 	}
+	s.tx.storePacked(packed)
 	clear(s.parents)
 	s.rows, s.changed, s.written = stagedRows{all: s.rows.all[:0]}, false, true
 }
 
 // store writes a record that goes with its range when that moves; erase removes one. Both keep the key.
 func (s *stage) store(key, value []byte) {
-	if s.tx.Set(key, value); s.Record.Leaving {
-		s.touched = append(s.touched, key)
-	}
+	s.tx.Set(key, value)
+	s.touch(key)
 }
 
 func (s *stage) erase(key []byte) {
-	if s.tx.Delete(key); s.Record.Leaving {
+	s.tx.Delete(key)
+	s.touch(key)
+}
+
+func (s *stage) touch(key []byte) {
+	if s.Record.Leaving {
 		s.touched = append(s.touched, key)
 	}
 }
@@ -250,12 +247,9 @@ func (s *stage) isDir(key []byte) bool {
 
 // checkParents makes sure that nothing on the way to key is a row.
 func (s *stage) checkParents(op string, key []byte) error {
-	for i, c := range key {
-		if c != '/' {
-			continue
-		}
-		if r := s.row(key[:i]); r != nil && !r.Dir {
-			return dc.Errorf(dc.NotDir, op, shorten(key), "%s is a row, so nothing can be below it", shorten(key[:i]))
+	for parent := range parentsOf(key) {
+		if r := s.row(parent); r != nil && !r.Dir {
+			return dc.Errorf(dc.NotDir, op, shorten(key), "%s is a row, so nothing can be below it", shorten(parent))
 		}
 	}
 	return nil
@@ -279,7 +273,12 @@ func (s *stage) place(op string, key []byte) (*command.KVRow, error) {
 // write stages a value for key on top of old. One that replaces the old value lives as long as the table says; a part of it that changes leaves its
 // row's end as it is.
 func (s *stage) write(key, value []byte, old *command.KVRow, replaces bool, owner *command.KVOwner) *command.KVRow {
-	r := &command.KVRow{Value: value, Revision: s.nextRevision(), MtimeMs: s.tx.Clock()}
+	if len(s.spare) == 0 {
+		s.spare = make([]command.KVRow, 1)
+	}
+	r := &s.spare[0]
+	s.spare = s.spare[1:]
+	r.Value, r.Revision, r.MtimeMs = value, s.nextRevision(), s.tx.Clock()
 	if old != nil {
 		r.Created, r.Mode, r.Uid, r.Gid = old.Created, old.Mode, old.Uid, old.Gid
 	} else {

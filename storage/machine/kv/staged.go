@@ -13,6 +13,9 @@ type stagedRow struct {
 	row    *command.KVRow
 }
 
+// bytes is about what the row takes in a pack.
+func (r stagedRow) bytes() int { return len(r.stored) - tableBytes + len(r.row.Value) }
+
 // stagedRows are those of a command, in the order of their first change. Mostly that is the order of their keys, and no map is needed.
 type stagedRows struct {
 	all    []stagedRow
