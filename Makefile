@@ -59,8 +59,10 @@ lint: ## gofumpt, vet, staticcheck, and the rules of the house
 
 gen: build ## regenerate protobuf code, man pages and the schema of jobs
 	@mkdir -p bin/tools && GOBIN=$(CURDIR)/bin/tools $(GO) install -modfile=tests/tools/go.mod \
-		google.golang.org/protobuf/cmd/protoc-gen-go google.golang.org/grpc/cmd/protoc-gen-go-grpc github.com/bufbuild/buf/cmd/buf
+		google.golang.org/protobuf/cmd/protoc-gen-go google.golang.org/grpc/cmd/protoc-gen-go-grpc github.com/bufbuild/buf/cmd/buf \
+		github.com/planetscale/vtprotobuf/cmd/protoc-gen-go-vtproto
 	PATH="$(CURDIR)/bin/tools:$$PATH" buf generate
+	PATH="$(CURDIR)/bin/tools:$$PATH" buf generate --template buf.gen.fast.yaml
 	bin/dcctl help --man docs/man
 	$(GO) test ./scheduler/jobspec -run Schema -update
 

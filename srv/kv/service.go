@@ -191,7 +191,7 @@ func (s *Service) propose(ctx context.Context, r replica.Replica, id dc.RequestI
 		return nil, err
 	}
 	res := &command.KVResult{}
-	if err := proto.Unmarshal(out, res); err != nil {
+	if err := res.UnmarshalVT(out); err != nil {
 		return nil, dc.Errorf(dc.Internal, "kv", "", "decode result of %T: %w", op, err)
 	}
 	return res, nil

@@ -18,10 +18,10 @@ type hub struct {
 	mu    sync.Mutex
 	ring  []*command.LockHistory // consecutive revisions
 	bytes int
-	grown chan struct{} // closed and replaced when ring grows
+	grown chan struct{} // closed when ring grows; nil while nobody has asked for it
 }
 
-func newHub() *hub { return &hub{grown: make(chan struct{})} }
+func newHub() *hub { return &hub{} }
 
 // append adds the next revision. After a gap (the replica was brought up to date by a snapshot) it starts afresh.
 func (h *hub) append(rev *command.LockHistory) {
@@ -40,8 +40,10 @@ func (h *hub) append(rev *command.LockHistory) {
 		h.ring[0] = nil
 		h.ring = h.ring[1:]
 	}
-	close(h.grown)
-	h.grown = make(chan struct{})
+	if h.grown != nil {
+		close(h.grown)
+		h.grown = nil
+	}
 }
 
 // size estimates what a revision takes.
@@ -58,6 +60,9 @@ func size(rev *command.LockHistory) int {
 func (h *hub) since(next uint64, limit int) (revs []*command.LockHistory, behind bool, grown <-chan struct{}) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	if h.grown == nil {
+		h.grown = make(chan struct{})
+	}
 	if len(h.ring) == 0 || next < h.ring[0].Revision {
 		return nil, true, h.grown
 	}

@@ -2,7 +2,6 @@ package kv
 
 import (
 	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/proto"
 
 	"missingos/storage"
 	"missingos/storage/command"
@@ -20,7 +19,7 @@ func loadState(r storage.Reader) *command.KVState {
 	return st
 }
 
-func load(r storage.Reader, key []byte, m proto.Message) bool {
+func load(r storage.Reader, key []byte, m command.Message) bool {
 	value, ok := r.Get(key)
 	if ok {
 		decode(value, m)
@@ -28,19 +27,13 @@ func load(r storage.Reader, key []byte, m proto.Message) bool {
 	return ok
 }
 
-func decode(value []byte, m proto.Message) {
-	if err := proto.Unmarshal(value, m); err != nil {
+func decode(value []byte, m command.Message) {
+	if err := m.UnmarshalVT(value); err != nil {
 		panic("kv: record does not decode: " + err.Error())
 	}
 }
 
-func encode(m proto.Message) []byte {
-	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
-	if err != nil {
-		panic("kv: record does not encode: " + err.Error())
-	}
-	return b
-}
+func encode(m command.Message) []byte { return command.Append(nil, m) }
 
 // Rows are encoded and decoded by hand: each replica does both for every row that is written.
 

@@ -28,7 +28,7 @@ func New() storage.Machine { return Machine{} }
 // Apply executes one encoded command.KVCommand; the result is an encoded command.KVResult.
 func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	var c command.KVCommand
-	if err := proto.Unmarshal(body, &c); err != nil {
+	if err := c.UnmarshalVT(body); err != nil {
 		panic("kv: command does not decode: " + err.Error())
 	}
 	if c.Version < 1 || c.Version > Version {

@@ -1,8 +1,6 @@
 package lock
 
 import (
-	"google.golang.org/protobuf/proto"
-
 	"missingos/srv/dc"
 	"missingos/storage/command"
 )
@@ -13,7 +11,7 @@ const batchHistoryBytes = 1 * dc.MiB
 // batch does changes that have nothing to do with each other, each as a command of its own would: under its own revisions, and refused without a trace.
 // What they share is the reading and writing of the totals, and rows of history.
 func (s *stage) batch(c *command.LockBatch) *command.LockResult {
-	s.packer = &packer{}
+	s.packer = &packer{row: make([]byte, 0, min(len(c.Changes)*dc.KiB/2, packBytes+dc.KiB))}
 	outcomes := make([]*command.LockOutcome, len(c.Changes))
 	var totals []byte
 	full := s.state.HistoryBytes + batchHistoryBytes
@@ -23,11 +21,11 @@ func (s *stage) batch(c *command.LockBatch) *command.LockResult {
 			continue
 		}
 		s.steps = max(s.steps, 1) // a release hands its lock on, however many did before it
-		totals = appendEncoded(totals[:0], s.state)
+		totals = command.Append(totals[:0], s.state)
 		if outcomes[i] = s.one(change); outcomes[i].Done {
 			s.commit()
 		} else {
-			proto.Reset(s.state)
+			s.state.Reset()
 			decode(totals, s.state)
 		}
 		s.reset()

@@ -44,11 +44,10 @@ func (s *stage) note(ev *command.LockEvent) {
 		before = whole(s.tx, ev.Path)
 	}
 	ev.Before = before
-	now := &command.LockFile{Absent: true}
-	if ev.File != nil {
-		now = ev.File
-	}
-	if ev.Kind == command.LockEvent_KIND_ATTR {
+	now := ev.File
+	if now == nil {
+		now = &command.LockFile{Absent: true}
+	} else if ev.Kind == command.LockEvent_KIND_ATTR {
 		now = clone(ev.File)
 		now.Value = before.Value
 	}
@@ -57,11 +56,12 @@ func (s *stage) note(ev *command.LockEvent) {
 
 // noteRead saves note a second reading of a file that is about to be changed for the first time. f is its record, or nil.
 func (s *stage) noteRead(path string, f *command.LockFile) {
-	before := &command.LockFile{Absent: true}
-	if f != nil {
-		before = clone(f)
-		before.Value = Value(s, path)
+	if f == nil {
+		s.noted[path] = &command.LockFile{Absent: true}
+		return
 	}
+	before := clone(f)
+	before.Value = Value(s, path)
 	s.noted[path] = before
 }
 

@@ -5,8 +5,6 @@ import (
 	"encoding/binary"
 	"iter"
 
-	"google.golang.org/protobuf/proto"
-
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -44,18 +42,10 @@ func newStage(tx storage.Tx) *stage {
 	return s
 }
 
-func encode(m proto.Message) []byte { return appendEncoded([]byte{}, m) }
+func encode(m command.Message) []byte { return command.Append([]byte{}, m) }
 
-func appendEncoded(b []byte, m proto.Message) []byte {
-	b, err := proto.MarshalOptions{Deterministic: true}.MarshalAppend(b, m)
-	if err != nil {
-		panic("lock: " + err.Error())
-	}
-	return b
-}
-
-func decode(b []byte, m proto.Message) {
-	if err := proto.Unmarshal(b, m); err != nil {
+func decode(b []byte, m command.Message) {
+	if err := m.UnmarshalVT(b); err != nil {
 		panic("lock: stored record: " + err.Error())
 	}
 }
@@ -96,7 +86,7 @@ func (s *stage) set(key, value []byte) {
 	s.rows[k] = value
 }
 
-func (s *stage) put(key []byte, m proto.Message) { s.set(key, encode(m)) }
+func (s *stage) put(key []byte, m command.Message) { s.set(key, encode(m)) }
 
 func (s *stage) delete(key []byte) {
 	s.set(key, nil)
@@ -142,7 +132,7 @@ func (s *stage) flush() {
 // commit writes all but the totals.
 func (s *stage) commit() {
 	for _, h := range s.history {
-		if s.scratch = appendEncoded(s.scratch[:0], h); s.packer != nil {
+		if s.scratch = command.Append(s.scratch[:0], h); s.packer != nil {
 			s.packer.add(s, h.Revision, s.scratch)
 		} else {
 			s.keepHistory(h.Revision, s.scratch)

@@ -1,0 +1,9 @@
+# Encoders without reflection, for the commands and records that every replica handles at every small write (storage/command/codec.go).
+version: v2
+inputs:
+  - directory: storage/command
+    paths: [storage/command/kv.proto, storage/command/lock.proto]
+plugins:
+  - local: protoc-gen-go-vtproto
+    out: .
+    opt: [module=missingos, features=marshal+unmarshal+size]

@@ -1,0 +1,21 @@
+package command
+
+import "slices"
+
+// A Message is one of kv.proto or lock.proto. These have generated encoders (buf.gen.fast.yaml) that give the same bytes as package proto does, in
+// a third of its time; they do not check that strings are UTF-8.
+type Message interface {
+	SizeVT() int
+	MarshalToSizedBufferVT([]byte) (int, error)
+	UnmarshalVT([]byte) error
+}
+
+// Append appends the encoding of m.
+func Append(b []byte, m Message) []byte {
+	size := m.SizeVT()
+	b = slices.Grow(b, size)[:len(b)+size]
+	if _, err := m.MarshalToSizedBufferVT(b); err != nil {
+		panic("command: " + err.Error()) // only a message without a generated encoder, inside one with, can fail
+	}
+	return b
+}
