@@ -23,60 +23,68 @@ type cache struct {
 
 	mu         sync.Mutex
 	through    dc.Index
-	young, old map[string]cachedRow
+	young, old map[string]*cachedRow
 	bytes      int // of young
 }
 
 type cachedRow struct {
+	key   string
 	value []byte // immutable
 	there bool
 	since dc.Index
 }
 
-const cachedRowBytes = 96 // about what a row costs beside its key and value
+// bytes is about what the row costs.
+func (r *cachedRow) bytes() int { return len(r.key) + len(r.value) + 112 }
 
 func newCache(limit int, at dc.Index) *cache {
-	return &cache{limit: limit / 2, through: at, young: map[string]cachedRow{}}
+	return &cache{limit: limit / 2, through: at, young: map[string]*cachedRow{}}
 }
 
 // get finds a row as of version at.
-func (c *cache) get(key []byte, at dc.Index) (row cachedRow, ok bool) {
+func (c *cache) get(key []byte, at dc.Index) (cachedRow, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	row, ok = c.young[string(key)]
-	if !ok {
-		if row, ok = c.old[string(key)]; !ok {
-			return row, false
-		}
-		delete(c.old, string(key))
-		c.keepLocked(string(key), row)
+	row := c.findLocked(key)
+	if row == nil {
+		return cachedRow{}, false
 	}
-	return row, row.since <= at
+	c.ageLocked()
+	return *row, row.since <= at
 }
+
+// findLocked gives the row of a key, which is young then; nil if none is kept.
+func (c *cache) findLocked(key []byte) *cachedRow {
+	row := c.young[string(key)]
+	if row == nil {
+		if row = c.old[string(key)]; row != nil {
+			delete(c.old, row.key)
+			c.young[row.key], c.bytes = row, c.bytes+row.bytes()
+		}
+	}
+	return row
+}
+
+func (c *cache) ageLocked() {
+	if c.bytes > c.limit {
+		c.old, c.young, c.bytes = c.young, map[string]*cachedRow{}, 0
+	}
+}
+
+func (c *cache) fits(key, value []byte) bool { return len(key)+len(value) <= c.limit/16 }
 
 // fill keeps what Badger said of a row as of version at, unless something was written since. value must not change any more.
 func (c *cache) fill(key, value []byte, there bool, at dc.Index) {
-	if key[0] == shardKeys && !bytes.HasPrefix(key, []byte(segmentPrefix)) || len(key)+len(value) > c.limit/16 {
+	if key[0] == shardKeys && !bytes.HasPrefix(key, []byte(segmentPrefix)) || !c.fits(key, value) {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if at == c.through {
-		c.keepLocked(string(key), cachedRow{value: value, there: there, since: at})
+	if at == c.through && c.findLocked(key) == nil {
+		row := &cachedRow{key: string(key), value: value, there: there, since: at}
+		c.young[row.key], c.bytes = row, c.bytes+row.bytes()
 	}
-}
-
-func (c *cache) keepLocked(key string, row cachedRow) {
-	if was, ok := c.young[key]; ok {
-		c.bytes -= len(was.value)
-	} else {
-		c.bytes += len(key) + cachedRowBytes
-	}
-	c.bytes += len(row.value)
-	c.young[key] = row
-	if c.bytes > c.limit {
-		c.old, c.young, c.bytes = c.young, map[string]cachedRow{}, 0
-	}
+	c.ageLocked()
 }
 
 // advance takes over what was written up to version at.
@@ -84,22 +92,18 @@ func (c *cache) advance(rows *rowMap, at dc.Index) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.through = at
-	rows.all(func(r row) bool {
-		_, young := c.young[string(r.key)]
-		if _, old := c.old[string(r.key)]; !young && !old {
-			return true
+	for r := range rows.all {
+		switch row := c.findLocked(r.key); {
+		case row == nil:
+		case c.fits(r.key, r.value):
+			c.bytes += len(r.value) - len(row.value)
+			row.value, row.there, row.since = r.value, !r.dropped, at
+		default:
+			c.bytes -= row.bytes()
+			delete(c.young, row.key)
 		}
-		delete(c.old, string(r.key))
-		if len(r.key)+len(r.value) > c.limit/16 {
-			if was, ok := c.young[string(r.key)]; ok {
-				c.bytes -= len(r.key) + len(was.value) + cachedRowBytes
-				delete(c.young, string(r.key))
-			}
-			return true
-		}
-		c.keepLocked(string(r.key), cachedRow{value: r.value, there: !r.dropped, since: at})
-		return true
-	})
+		c.ageLocked()
+	}
 }
 
 // A cachedReader reads a generation's state after one entry, by way of its cache and its recent rows. Badger is asked only for what those lack.

@@ -111,7 +111,7 @@ func TestAViewNeverCachesWhatIsOverwritten(t *testing.T) {
 		s.Apply([]Entry{entry(i+2, "add n 1")})
 		if i%64 == 0 { // so that it is read from the disk again
 			s.gen.cache.mu.Lock()
-			s.gen.cache.young, s.gen.cache.old, s.gen.cache.bytes = map[string]cachedRow{}, nil, 0
+			s.gen.cache.young, s.gen.cache.old, s.gen.cache.bytes = map[string]*cachedRow{}, nil, 0
 			s.gen.cache.mu.Unlock()
 		}
 	}

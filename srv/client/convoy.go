@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/rpc"
@@ -16,6 +17,9 @@ import (
 
 // convoyPutBytes is the largest change that travels with others.
 const convoyPutBytes = 32 * dc.KiB
+
+// convoyLate is after how long a caller without a deadline gets the default one: a timer for each would cost as much as the rest of its wait.
+const convoyLate = 20 * time.Millisecond
 
 // A convoyKey is what those that travel together have in common.
 type convoyKey struct {
@@ -55,6 +59,8 @@ type convoy[Q, A any] struct {
 	aboard    int                // callers that have not left
 	stop      context.CancelFunc // of its call, once that is under way
 
+	late    chan struct{} // closed after convoyLate
+	timer   *time.Timer   // of that
 	done    chan struct{} // closed when the rest is set
 	answers []*A
 	err     error
@@ -67,14 +73,9 @@ func (c *convoys[Q, A]) ask(ctx context.Context, cl *Client, key convoyKey, q Q,
 		defer c.next(key)
 		return alone()
 	}
-	ctx, cancel := withDefaultDeadline(ctx)
-	defer cancel()
-	select {
-	case <-v.done:
-		c.leave(key, v, seat)
-	case <-ctx.Done():
-		c.leave(key, v, seat)
-		return nil, cl.gaveUp(ctx, key.group, c.changes, nil, ctx.Err())
+	ended := v.wait(ctx)
+	if c.leave(key, v, seat); ended != nil {
+		return nil, cl.gaveUp(ended, key.group, c.changes, nil, ended.Err())
 	}
 	if v.err != nil {
 		return nil, v.err
@@ -83,6 +84,25 @@ func (c *convoys[Q, A]) ask(ctx context.Context, cl *Client, key convoyKey, q Q,
 		return v.answers[seat], nil
 	}
 	return alone()
+}
+
+// wait returns nil when the answers are there, and else the context that has ended.
+func (v *convoy[Q, A]) wait(ctx context.Context) (ended context.Context) {
+	select {
+	case <-v.done:
+		return nil
+	case <-ctx.Done():
+		return ctx
+	case <-v.late:
+	}
+	ctx, cancel := withDefaultDeadline(ctx)
+	defer cancel()
+	select {
+	case <-v.done:
+		return nil
+	case <-ctx.Done():
+		return ctx
+	}
 }
 
 // board gives no convoy if the road is free.
@@ -100,7 +120,8 @@ func (c *convoys[Q, A]) board(key convoyKey, q Q, bytes int) (v *convoy[Q, A], s
 	if n := len(r.waiting); n > 0 && len(r.waiting[n-1].questions) < dc.MaxConvoy && r.waiting[n-1].bytes+bytes <= dc.MaxBatchBytes {
 		v = r.waiting[n-1]
 	} else {
-		v = &convoy[Q, A]{done: make(chan struct{})}
+		v = &convoy[Q, A]{late: make(chan struct{}), done: make(chan struct{})}
+		v.timer = time.AfterFunc(convoyLate, func() { close(v.late) })
 		r.waiting = append(r.waiting, v)
 	}
 	v.questions, v.bytes, v.aboard = append(v.questions, q), v.bytes+bytes, v.aboard+1
@@ -141,6 +162,7 @@ func (c *convoys[Q, A]) next(key convoyKey) {
 }
 
 func (c *convoys[Q, A]) drive(ctx context.Context, key convoyKey, v *convoy[Q, A]) {
+	defer v.timer.Stop()
 	defer close(v.done)
 	v.answers, v.err = c.send(ctx, key, func() []Q {
 		c.mu.Lock()

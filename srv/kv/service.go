@@ -182,11 +182,7 @@ func (s *Service) propose(ctx context.Context, r replica.Replica, id dc.RequestI
 	if frees(op) {
 		ctx = replica.Freeing(ctx)
 	}
-	body, err := proto.Marshal(kv.Command(s.version(op), op))
-	if err != nil {
-		return nil, dc.Errorf(dc.Internal, "kv", "", "encode %T: %w", op, err)
-	}
-	out, err := r.Propose(ctx, id, body)
+	out, err := r.Propose(ctx, id, command.Append(nil, kv.Command(s.version(op), op)))
 	if err != nil {
 		return nil, err
 	}

@@ -50,7 +50,10 @@ type applier struct {
 func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
 	switch op := c.Op.(type) {
 	case *command.KVCommand_Put:
-		return a.staged("kv.put", op.Put.Table, func(s *stage) (*command.KVResult, error) { return s.put(op.Put) })
+		return a.staged("kv.put", op.Put.Table, func(s *stage) (*command.KVResult, error) {
+			row, err := s.put(op.Put)
+			return &command.KVResult{Row: row}, err
+		})
 	case *command.KVCommand_Puts:
 		return a.staged("kv.put", op.Puts.Table, func(s *stage) (*command.KVResult, error) { return s.puts(op.Puts), nil })
 	case *command.KVCommand_Remove:
@@ -132,7 +135,8 @@ func without(r *command.KVRow) *command.KVRow {
 	}
 }
 
-func (s *stage) put(c *command.KVPut) (*command.KVResult, error) {
+// put gives the row as results carry it.
+func (s *stage) put(c *command.KVPut) (*command.KVRow, error) {
 	const op = "kv.put"
 	if err := s.writable(op, c.Key); err != nil {
 		return nil, err
@@ -148,26 +152,27 @@ func (s *stage) put(c *command.KVPut) (*command.KVResult, error) {
 	case old == nil && c.MustExist:
 		return nil, dc.Errorf(dc.NotFound, op, shorten(c.Key), "")
 	case c.How == command.KVHow_KV_HOW_TOUCH && old != nil:
-		return &command.KVResult{Row: without(old)}, nil
+		return without(old), nil
 	}
 	value, err := newValue(c, old.GetValue())
 	if err != nil {
 		return nil, err
 	}
-	return &command.KVResult{Row: without(s.write(c.Key, value, old, c.How == command.KVHow_KV_HOW_REPLACE, c.Owner))}, nil
+	return without(s.write(c.Key, value, old, c.How == command.KVHow_KV_HOW_REPLACE, c.Owner)), nil
 }
 
 // puts does each put as if it were a command of its own. Why one is refused is not told, for answers are stored and must stay small: its client asks
 // again, alone. So it does for those that come after the command has written or replaced as much as one may.
 func (s *stage) puts(c *command.KVPuts) *command.KVResult {
 	res := &command.KVResult{Rows: make([]*command.KVRow, len(c.Puts))}
-	written := 0
+	written, refused := 0, &command.KVRow{}
+	s.spare = make([]command.KVRow, len(c.Puts))
 	for i, p := range c.Puts {
-		if res.Rows[i] = (&command.KVRow{}); max(s.undoBytes, written)+dc.MaxValueBytes > dc.MaxKVUndoBytes {
+		if res.Rows[i] = refused; max(s.undoBytes, written)+dc.MaxValueBytes > dc.MaxKVUndoBytes {
 			continue
 		}
-		if one, err := s.put(p); err == nil {
-			res.Rows[i], written = one.Row, written+int(one.Row.Size)
+		if row, err := s.put(p); err == nil {
+			res.Rows[i], written = row, written+int(row.Size)
 			s.flushRows()
 		}
 	}
