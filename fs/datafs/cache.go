@@ -50,15 +50,15 @@ func (c *blockCache) close() {
 	c.ahead.Wait()
 }
 
-// read reads bytes of e's block from off on into dst, all of them.
-func (c *blockCache) read(ctx context.Context, e file.Extent, off int64, dst []byte) error {
+// read reads bytes of the block of e, an extent of ino, from off on into dst, all of them.
+func (c *blockCache) read(ctx context.Context, ino file.Ino, e file.Extent, off int64, dst []byte) error {
 	if slices.Contains(e.Nodes, c.node) {
-		n, err := c.blocks.ReadBlock(ctx, e.Block, e.Nodes, off, dst)
+		n, err := c.blocks.ReadBlock(ctx, ino, e.Block, e.Nodes, off, dst)
 		return whole(e, n, len(dst), err)
 	}
 	for len(dst) > 0 {
 		k := chunkKey{e.Block, off / chunkBytes}
-		ch := c.get(k, e)
+		ch := c.get(k, ino, e)
 		select {
 		case <-ch.ready:
 		case <-ctx.Done():
@@ -74,7 +74,7 @@ func (c *blockCache) read(ctx context.Context, e file.Extent, off int64, dst []b
 		n := copy(dst, ch.data[at:])
 		dst, off = dst[n:], off+int64(n)
 		if next := (k.index + 1) * chunkBytes; next < e.BlockOff+e.Len && at+int64(n) > chunkBytes/2 {
-			c.get(chunkKey{e.Block, k.index + 1}, e)
+			c.get(chunkKey{e.Block, k.index + 1}, ino, e)
 		}
 	}
 	return nil
@@ -88,7 +88,7 @@ func whole(e file.Extent, got, want int, err error) error {
 }
 
 // get finds a chunk or begins to fetch it.
-func (c *blockCache) get(k chunkKey, e file.Extent) *chunk {
+func (c *blockCache) get(k chunkKey, ino file.Ino, e file.Extent) *chunk {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if ch := c.chunks[k]; ch != nil {
@@ -105,7 +105,7 @@ func (c *blockCache) get(k chunkKey, e file.Extent) *chunk {
 		ctx, cancel := context.WithTimeout(c.ctx, dc.OpTimeout)
 		defer cancel()
 		buf := make([]byte, chunkBytes)
-		n, err := c.blocks.ReadBlock(ctx, e.Block, e.Nodes, k.index*chunkBytes, buf)
+		n, err := c.blocks.ReadBlock(ctx, ino, e.Block, e.Nodes, k.index*chunkBytes, buf)
 		ch.data, ch.err = buf[:n], err
 		close(ch.ready)
 		if err != nil { // the next reader tries again

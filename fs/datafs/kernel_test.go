@@ -39,9 +39,9 @@ func (s *asked) Leased(ino file.Ino) (file.Attr, time.Duration) {
 	return s.Service.Leased(ino)
 }
 
-func (s *asked) ReadBlock(ctx context.Context, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (int, error) {
+func (s *asked) ReadBlock(ctx context.Context, ino file.Ino, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (int, error) {
 	s.blocks.Add(1)
-	return s.Service.ReadBlock(ctx, id, nodes, off, dst)
+	return s.Service.ReadBlock(ctx, ino, id, nodes, off, dst)
 }
 
 // kept returns when the kernel has just answered lstat(2) of path by itself.

@@ -137,7 +137,7 @@ func (n *inode) readCommitted(ctx context.Context, c *file.Content, off int64, d
 		if from >= to {
 			continue
 		}
-		if err := n.fs.blocks.read(ctx, e, e.BlockOff+from-e.Off, dst[from-off:to-off]); err != nil {
+		if err := n.fs.blocks.read(ctx, n.ino, e, e.BlockOff+from-e.Off, dst[from-off:to-off]); err != nil {
 			return dc.Wrap(err, "read", n.ino.String())
 		}
 	}

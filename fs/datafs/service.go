@@ -38,7 +38,7 @@ type Content interface {
 	Clone(ctx context.Context, c file.Clone) (n int64, to file.Attr, err error)
 	WriteBlock(ctx context.Context, ino file.Ino, data []byte) (file.Location, error)
 	DiscardBlocks(ctx context.Context, blocks []file.Location)
-	ReadBlock(ctx context.Context, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (int, error)
+	ReadBlock(ctx context.Context, ino file.Ino, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (int, error)
 	SyncBlocks(ctx context.Context, ino file.Ino, blocks []file.Location) error
 }
 

@@ -289,18 +289,18 @@ func (d *Data) put(ctx context.Context, n dc.NodeID, id file.BlockID, ino file.I
 	})
 }
 
-// ReadBlock reads bytes of a block from off on into dst from one of the nodes, trying each: this one first. If none gives it, it asks where the block
+// ReadBlock reads bytes of a block of ino from off on into dst from one of the nodes, trying each: this one first. If none gives it, it asks ino's group where the block
 // is now. It gives less than dst holds only at the block's end. dc.NotFound if no node has it any more: the file has changed, or it is lost.
 // Copies that are damaged or missing are reported; nodes that do not answer are tried until ctx ends.
-func (d *Data) ReadBlock(ctx context.Context, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (n int, err error) {
+func (d *Data) ReadBlock(ctx context.Context, ino file.Ino, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (n int, err error) {
 	err = persist(ctx, func(ctx context.Context) (err error) {
-		n, err = d.readWherever(ctx, id, nodes, off, dst)
+		n, err = d.readWherever(ctx, ino, id, nodes, off, dst)
 		return err
 	})
 	return n, err
 }
 
-func (d *Data) readWherever(ctx context.Context, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (int, error) {
+func (d *Data) readWherever(ctx context.Context, ino file.Ino, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (int, error) {
 	if now, ok := d.moved.where(id); ok {
 		nodes = now
 	}
@@ -308,15 +308,15 @@ func (d *Data) readWherever(ctx context.Context, id file.BlockID, nodes []dc.Nod
 	if err == nil || ctx.Err() != nil {
 		return n, err
 	}
-	places, lerr := d.Locate(ctx, []file.BlockID{id})
+	now, lerr := d.locateIn(ctx, ino, id)
 	switch {
-	case lerr != nil || slices.Equal(places[0], nodes):
+	case lerr != nil || slices.Equal(now, nodes):
 		return n, err
-	case len(places[0]) == 0: // so a node that is down is not worth waiting for
+	case len(now) == 0: // so a node that is down is not worth waiting for
 		return n, dc.Errorf(dc.NotFound, "block.read", id.String(), "no file has it any more")
 	}
-	d.moved.note(id, places[0])
-	return d.readOneOf(ctx, id, places[0], off, dst)
+	d.moved.note(id, now)
+	return d.readOneOf(ctx, id, now, off, dst)
 }
 
 func (d *Data) readOneOf(ctx context.Context, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (int, error) {

@@ -99,7 +99,22 @@ func (d *Data) ReportBad(ctx context.Context, bad []file.BadCopy) error {
 	})
 }
 
-// Locate tells where blocks are now; no nodes for one that no file references.
+// locateIn tells where a block of ino is now; no nodes if no file of its group references it. The other groups are not asked, for they may have no leader.
+func (d *Data) locateIn(ctx context.Context, ino file.Ino, id file.BlockID) (nodes []dc.NodeID, err error) {
+	var out *dcpb.DataLocateReply
+	err = d.query(ctx, ino, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
+		out, err = s.Locate(ctx, &dcpb.DataLocateRequest{Header: h, Blocks: [][]byte{id.Bytes()}, Ino: uint64(ino)})
+		return err
+	})
+	for _, p := range out.GetPlaces() {
+		for _, n := range p.Nodes {
+			nodes = append(nodes, dc.NodeID(n))
+		}
+	}
+	return nodes, err
+}
+
+// Locate tells where blocks of whichever files are now; no nodes for one that no file references. It needs every group.
 func (d *Data) Locate(ctx context.Context, ids []file.BlockID) ([][]dc.NodeID, error) {
 	answers, err := askEveryGroup(ctx, d, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataLocateReply, error) {
 		return s.Locate(ctx, &dcpb.DataLocateRequest{Header: h, Blocks: blockBytes(ids)})

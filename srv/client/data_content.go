@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"errors"
 	"slices"
 
 	"missingos/srv/dc"
@@ -91,17 +90,13 @@ func (d *Data) Report(ctx context.Context) error {
 
 // report tells every group all of it: a slot may have gone to any, and this node need not have heard of that.
 func (d *Data) report(ctx context.Context, q *dcpb.DataReportRequest) error {
-	var errs []error
-	for from, to := 0, d.places.count(); from < to; from, to = to, d.places.count() {
-		errs = append(errs, d.each(from, to, func(g *dataGroup) error {
-			return g.query(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) error {
-				out, err := s.Report(ctx, &dcpb.DataReportRequest{Header: h, Session: q.Session, Opened: q.Opened, Inos: q.Inos})
-				d.places.atLeast(int(out.GetGroups()))
-				return err
-			})
-		}))
-	}
-	return errors.Join(errs...)
+	return d.eachKnown(func(g *dataGroup) error {
+		return g.query(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) error {
+			out, err := s.Report(ctx, &dcpb.DataReportRequest{Header: h, Session: q.Session, Opened: q.Opened, Inos: q.Inos})
+			d.places.atLeast(int(out.GetGroups()))
+			return err
+		})
+	})
 }
 
 // Content gives the content of ino from an offset on, a page of extents. It always asks: the caller knows no content, or has found that it is old.

@@ -23,6 +23,8 @@ type dataGroup struct {
 	name   string
 	cache  *fileCache
 	leases leaseKeeper
+
+	used, inodes atomic.Int64 // as it last told
 }
 
 func (g *dataGroup) init(d *Data, number int) {
@@ -69,6 +71,8 @@ func (g *dataGroup) state(ctx context.Context, slots bool) (out *dcpb.DataSpaceR
 	if err == nil {
 		g.d.places.atLeast(int(out.Groups))
 		g.d.places.learn(out.Places)
+		g.used.Store(out.Used)
+		g.inodes.Store(out.Inodes)
 	}
 	return out, err
 }
@@ -148,6 +152,15 @@ func (d *Data) each(from, to int, fn func(*dataGroup) error) error {
 		wg.Go(func() { errs[i] = fn(&d.groups[i]) })
 	}
 	wg.Wait()
+	return errors.Join(errs...)
+}
+
+// eachKnown runs fn for the groups that this node knows of, and then for those that it has heard of meanwhile.
+func (d *Data) eachKnown(fn func(*dataGroup) error) error {
+	var errs []error
+	for from, to := 0, d.places.count(); from < to; from, to = to, d.places.count() {
+		errs = append(errs, d.each(from, to, fn))
+	}
 	return errors.Join(errs...)
 }
 

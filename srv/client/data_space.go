@@ -5,16 +5,18 @@ import (
 	"math"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
 
+	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
 )
 
-// Space tells what the files take and how much more there is room for, three times over on different nodes.
-// The stores are asked every few seconds at most; those that do not answer count nothing.
+// Space tells what the files take and how much more there is room for, three times over on different nodes. Groups and stores are asked every few seconds
+// at most. A store that does not answer soon counts nothing, and a group what it last told this node. It fails only when ctx ends.
 func (d *Data) Space(ctx context.Context) (file.Space, error) {
 	d.suspect.mu.Lock()
 	space, fresh := d.suspect.space, time.Since(d.suspect.at) < spaceFreshFor
@@ -22,20 +24,37 @@ func (d *Data) Space(ctx context.Context) (file.Space, error) {
 	if fresh {
 		return space, nil
 	}
-	groups, err := d.Groups(ctx, false)
-	if err != nil {
-		return file.Space{}, err
-	}
-	space = file.Space{Free: d.freeBytes(ctx)}
-	for _, g := range groups {
-		space.Used += g.Used
-		space.Inodes += g.Inodes
+	free := make(chan int64, 1)
+	go func() { free <- d.freeBytes(ctx) }() // a node that hangs is waited for once, not as a leader and again as a store
+	space = d.usage(ctx)
+	space.Free = <-free
+	if err := ctx.Err(); err != nil {
+		return file.Space{}, dc.Wrap(err, "statfs", "")
 	}
 	space.Total = space.Used + space.Free
 	d.suspect.mu.Lock()
 	d.suspect.space, d.suspect.at = space, time.Now()
 	d.suspect.mu.Unlock()
 	return space, nil
+}
+
+// usage adds up what the groups hold.
+func (d *Data) usage(ctx context.Context) (sum file.Space) {
+	var silent atomic.Int32
+	_ = d.eachKnown(func(g *dataGroup) error {
+		attempt, cancel := context.WithTimeout(ctx, spaceTimeout)
+		defer cancel()
+		if _, err := g.state(attempt, false); err != nil {
+			silent.Add(1)
+		}
+		return nil
+	})
+	sum.Groups, sum.Silent = d.places.count(), int(silent.Load())
+	for i := range sum.Groups {
+		sum.Used += d.groups[i].used.Load()
+		sum.Inodes += d.groups[i].inodes.Load()
+	}
+	return sum
 }
 
 const maxSpaceAsked = 32 // nodes; of more, a sample is asked

@@ -22,7 +22,11 @@ func (s *Service) Locate(ctx context.Context, q *dcpb.DataLocateRequest) (*dcpb.
 		return nil, dc.Errorf(dc.Invalid, "locate", "", "%d blocks exceed the limit of %d a request", len(q.Blocks), dc.MaxScanPage)
 	}
 	_, err := s.view(ctx, "locate", q.Header, func(rd storage.Reader, _ *command.DataCaller, _ *look) error {
-		out.Released = data.LoadShare(rd).GetReleased()
+		share := data.LoadShare(rd)
+		if ino := file.Ino(q.Ino); ino != 0 && !share.Has(ino.Slot()) { // a loan or a freeze changes no block's places
+			return data.NotFree(ino)
+		}
+		out.Released = share.GetReleased()
 		for _, b := range q.Blocks {
 			id, err := file.ParseBlockID(b)
 			if err != nil {

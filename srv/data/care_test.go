@@ -230,7 +230,7 @@ func TestADrainingNodeIsEmptiedAndOldLocationsAreFollowed(t *testing.T) {
 	}
 	for _, n := range c.Nodes() {
 		got := make([]byte, len(want))
-		if k, err := c.Client(n).ReadBlock(as(t, n), l.Block, l.Nodes, 0, got); err != nil || !bytes.Equal(got[:k], want) {
+		if k, err := c.Client(n).ReadBlock(as(t, n), a.Ino, l.Block, l.Nodes, 0, got); err != nil || !bytes.Equal(got[:k], want) {
 			t.Fatalf("from %s by its old places %v: %d bytes, %v", n, l.Nodes, k, err)
 		}
 	}

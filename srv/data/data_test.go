@@ -61,7 +61,7 @@ func read(t *testing.T, c *datatest.Cluster, node dc.NodeID, ino file.Ino) ([]by
 	p := make([]byte, content.Attr.Size)
 	copy(p[min(content.InlineOff, content.Attr.Size):], content.Inline)
 	for _, e := range content.Extents {
-		if _, err := d.ReadBlock(as(t, node), e.Block, e.Nodes, e.BlockOff, p[e.Off:e.End()]); err != nil {
+		if _, err := d.ReadBlock(as(t, node), ino, e.Block, e.Nodes, e.BlockOff, p[e.Off:e.End()]); err != nil {
 			return nil, err
 		}
 	}

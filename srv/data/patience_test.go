@@ -32,7 +32,8 @@ func TestBlocksWaitForANodeThatIsBackWhenAnotherDies(t *testing.T) {
 	c := datatest.New(t, 3)
 	a, d, ctx := create(t, c, "f"), c.Client(1), as(t, 1)
 	old := writeThrice(t, c, a.Ino, []byte("old"))
-	other := writeThrice(t, c, create(t, c, "g").Ino, []byte("other")) // the read takes a copy away, which the sync must not miss
+	g := create(t, c, "g")
+	other := writeThrice(t, c, g.Ino, []byte("other")) // the read takes a copy away, which the sync must not miss
 	c.Cut(3, true)
 	for name, call := range map[string]func(context.Context) error{
 		"write": func(ctx context.Context) error {
@@ -47,7 +48,7 @@ func TestBlocksWaitForANodeThatIsBackWhenAnotherDies(t *testing.T) {
 			if err := c.Store(1).Delete([]file.BlockID{other.Block}); err != nil {
 				return err
 			}
-			_, err := d.ReadBlock(ctx, other.Block, other.Nodes, 0, make([]byte, 3))
+			_, err := d.ReadBlock(ctx, g.Ino, other.Block, other.Nodes, 0, make([]byte, 3))
 			return err
 		},
 	} {
@@ -120,15 +121,16 @@ func TestFsyncDoesNotCountANodeThatAnswersAtOnceWithoutTheBlock(t *testing.T) {
 func TestAReadWaitsForTheGoodCopyWhenAnotherIsDamaged(t *testing.T) {
 	c := datatest.New(t, 2)
 	p := bytes.Repeat([]byte("0123456789"), 100)
-	l := write(t, c, 1, create(t, c, "f").Ino, 0, p)
+	a := create(t, c, "f")
+	l := write(t, c, 1, a.Ino, 0, p)
 	flip(t, c, 1, p)
 	redial(t, c, 2)
 	got := make([]byte, len(p))
-	if _, err := c.Client(1).ReadBlock(as(t, 1), l.Block, l.Nodes, 0, got); err != nil || !bytes.Equal(got, p) {
+	if _, err := c.Client(1).ReadBlock(as(t, 1), a.Ino, l.Block, l.Nodes, 0, got); err != nil || !bytes.Equal(got, p) {
 		t.Errorf("%.20q, %v", got, err)
 	}
 	flip(t, c, 2, p)
-	if _, err := c.Client(1).ReadBlock(as(t, 1), l.Block, l.Nodes, 0, got); dc.KindOf(err) != dc.Corrupt {
+	if _, err := c.Client(1).ReadBlock(as(t, 1), a.Ino, l.Block, l.Nodes, 0, got); dc.KindOf(err) != dc.Corrupt {
 		t.Errorf("with no good copy: got %v, want %v", err, dc.Corrupt)
 	}
 }
@@ -140,7 +142,7 @@ func TestAReaderOfAnOverwrittenBlockDoesNotWaitForADeadNode(t *testing.T) {
 	c.Cut(3, true)
 	write(t, c, 1, a.Ino, 0, []byte("new"))
 	wait(t, "the block is deleted", func() bool { return c.Store(1).Verify(old.Block) != nil && c.Store(2).Verify(old.Block) != nil })
-	if _, err := c.Client(1).ReadBlock(as(t, 1), old.Block, old.Nodes, 0, make([]byte, 3)); dc.KindOf(err) != dc.NotFound {
+	if _, err := c.Client(1).ReadBlock(as(t, 1), a.Ino, old.Block, old.Nodes, 0, make([]byte, 3)); dc.KindOf(err) != dc.NotFound {
 		t.Errorf("got %v, want %v, upon which a reader looks at the file again", err, dc.NotFound)
 	}
 }

@@ -3441,6 +3441,7 @@ type DataLocateRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Blocks        [][]byte               `protobuf:"bytes,2,rep,name=blocks,proto3" json:"blocks,omitempty"`
+	Ino           uint64                 `protobuf:"varint,3,opt,name=ino,proto3" json:"ino,omitempty"` // the file that they are of, if that is known: a group that has not its slot refuses
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3487,6 +3488,13 @@ func (x *DataLocateRequest) GetBlocks() [][]byte {
 		return x.Blocks
 	}
 	return nil
+}
+
+func (x *DataLocateRequest) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
 }
 
 type DataLocateReply struct {
@@ -6294,10 +6302,11 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04held\x18\x01 \x03(\bR\x04held\x12\x1c\n" +
 	"\telsewhere\x18\x02 \x03(\bR\telsewhere\x12\x18\n" +
 	"\aordered\x18\x03 \x03(\bR\aordered\x12\x1a\n" +
-	"\breleased\x18\x04 \x01(\x04R\breleased\"R\n" +
+	"\breleased\x18\x04 \x01(\x04R\breleased\"d\n" +
 	"\x11DataLocateRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
-	"\x06blocks\x18\x02 \x03(\fR\x06blocks\"W\n" +
+	"\x06blocks\x18\x02 \x03(\fR\x06blocks\x12\x10\n" +
+	"\x03ino\x18\x03 \x01(\x04R\x03ino\"W\n" +
 	"\x0fDataLocateReply\x12(\n" +
 	"\x06places\x18\x01 \x03(\v2\x10.dc.v1.DataPlaceR\x06places\x12\x1a\n" +
 	"\breleased\x18\x02 \x01(\x04R\breleased\"!\n" +

@@ -241,6 +241,8 @@ type Space struct {
 	Total, Free int64 // bytes
 	Used        int64 // bytes of files
 	Inodes      int64
+	// Of the data groups, Silent did not answer: Used and Inodes have their last figures, if any.
+	Groups, Silent int
 }
 
 // Limits of /dc/data.
