@@ -80,6 +80,7 @@ type care struct {
 	cfg   CareConfig
 	log   *slog.Logger
 	r     replica.Replica
+	began time.Time
 	kick  chan struct{}
 	queue [classes][]task
 	// groups is how many there are, as of the last page. Each balances its own blocks, as if it had that part of every store.
@@ -142,7 +143,7 @@ func newCare(cfg CareConfig, r replica.Replica, log *slog.Logger) *care {
 		cfg.Allowed = func() error { return nil }
 	}
 	return &care{
-		cfg: cfg, r: r, log: log.With("group", r.Group().String()), kick: make(chan struct{}, 1), due: true, dueAt: time.Now().Add(roundEvery),
+		cfg: cfg, r: r, began: time.Now(), log: log.With("group", r.Group().String()), kick: make(chan struct{}, 1), due: true, dueAt: time.Now().Add(roundEvery),
 		members: map[dc.NodeID]Member{}, spaces: map[dc.NodeID]*space{}, noted: map[file.BlockID]map[dc.NodeID]bool{}, bad: map[file.BadCopy]bool{},
 		retry: retryFirst, status: counts{copies: map[int]uint64{}, recentAt: time.Now()},
 	}

@@ -37,6 +37,8 @@ const (
 	halvesAsked  = 4
 	// checkBlocksAtOnce is how many blocks one pass over all extents counts.
 	checkBlocksAtOnce = 1 << 20
+	// hearWithin is how long after it began a leader expects nodes to be heard from.
+	hearWithin = 15 * time.Second
 )
 
 // Check checks a page of a part. Each page is of one moment, so what changes meanwhile is not taken for wrong.
@@ -190,14 +192,11 @@ func (c *care) check(ctx context.Context, q *dcpb.DataCheckRequest) (*dcpb.DataC
 			return nil, err
 		}
 	}
-	c.mu.Lock()
-	members := c.known
-	c.mu.Unlock()
 	limit := scanPage
 	if q.Read {
 		limit = file.MaxFetch // so many are read within one answer's time
 	}
-	page, err := c.page(ctx, members, from, nil, limit)
+	members, page, err := c.heardPage(ctx, from, limit)
 	if err != nil {
 		return nil, err
 	}
@@ -224,6 +223,32 @@ func (c *care) check(ctx context.Context, q *dcpb.DataCheckRequest) (*dcpb.DataC
 		}
 	}
 	return out, nil
+}
+
+// heardPage is page for a check. A new leader waits a while for nodes that it has not heard from: all may just have started. It does so once in its term and not
+// for each page, as they may also be down.
+func (c *care) heardPage(ctx context.Context, from file.BlockID, limit int) (map[dc.NodeID]Member, []held, error) {
+	for {
+		c.mu.Lock()
+		members := c.known
+		c.mu.Unlock()
+		page, err := c.page(ctx, members, from, nil, limit)
+		doubt := members == nil || slices.ContainsFunc(page, func(h held) bool { return len(h.up) == 0 && len(unheard(members, h)) > 0 })
+		if err != nil || !doubt || time.Since(c.began) > hearWithin {
+			return members, page, err
+		}
+		if !pause(ctx, c.cfg.Every/4) {
+			return nil, nil, dc.Wrap(ctx.Err(), "data check", "")
+		}
+	}
+}
+
+// unheard gives the nodes that may have a good copy, and have not said so.
+func unheard(members map[dc.NodeID]Member, h held) []dc.NodeID {
+	if h.deleted {
+		return nil
+	}
+	return slices.DeleteFunc(keep(members, h), func(n dc.NodeID) bool { return slices.Contains(h.up, n) })
 }
 
 // readAll has the nodes read the blocks of a page.
@@ -276,9 +301,11 @@ func findings(members map[dc.NodeID]Member, h held, corrupt map[file.BadCopy]boo
 			staying++
 		}
 	}
-	switch {
+	switch silent := unheard(members, h); {
+	case len(h.up) == 0 && len(silent) > 0:
+		find("unasked", "there is no telling whether it has a good copy: %d of its nodes, such as %s, have not been heard from", len(silent), name(silent[0]))
 	case len(h.up) == 0:
-		find("lost", "no node that is up has a good copy")
+		find("lost", "no node has a good copy, unless one that is dead or removed")
 	case len(keep) < min(staying, file.Replicas) && len(h.bad) == 0:
 		find("few", "it has %d copies, %d would be right", len(keep), min(staying, file.Replicas))
 	case len(h.Nodes) > file.Replicas && !slices.ContainsFunc(h.Nodes, func(n dc.NodeID) bool { return !members[n].Up }):

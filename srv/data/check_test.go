@@ -3,8 +3,10 @@ package data_test
 import (
 	"bytes"
 	"context"
+	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"missingos/srv/data"
@@ -127,5 +129,58 @@ func TestABlockThatIsDeletedWhileItIsCheckedIsNotLost(t *testing.T) {
 	out, err := c.Service.Check(context.WithValue(t.Context(), checking{}, true), &dcpb.DataCheckRequest{Header: h, Part: "blocks"})
 	if err != nil || out.Checked != 1 || len(out.Findings) > 0 {
 		t.Errorf("got %v, %v", out, err)
+	}
+}
+
+// After a start of all nodes, a leader of files may be there before meta's has heard of anybody, and before connections are.
+func TestABlockIsNotLostWhileItsNodesAreNotHeardFrom(t *testing.T) {
+	for _, tc := range []struct {
+		name string
+		said data.Member
+		cut  bool
+		over time.Duration // when they are back
+		want []string
+	}{
+		{name: "down for a moment", over: 3 * time.Second},
+		{name: "up, and not reached for a moment", said: data.Member{Up: true}, cut: true, over: time.Second},
+		{name: "down for long", over: time.Minute, want: []string{"unasked"}},
+		{name: "dead", said: data.Member{Dead: true}, over: time.Minute, want: []string{"lost"}},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := datatest.New(t, 4, datatest.Groups(1), datatest.Care(-1))
+				l, err := c.Client(2).WriteBlock(as(t, 2), file.Root, []byte("x"))
+				if err != nil {
+					t.Fatal(err)
+				}
+				l.Nodes = besides(l) // node 1 has to answer the check
+				commit := file.Commit{Ino: create(t, c, "f").Ino, Mtime: 1, Blocks: []file.Location{l}, Pieces: []file.Piece{{Len: 1, Block: l.Block}}}
+				all := func(m data.Member, cut bool) {
+					for _, n := range l.Nodes {
+						c.Say(n, m)
+						c.Cut(n, cut)
+					}
+				}
+				all(tc.said, tc.cut)
+				time.Sleep(time.Second)
+				if _, err := c.Client(1).Commit(as(t, 1), commit); err != nil {
+					t.Fatal(err)
+				}
+				newLeaders(c)
+				defer time.AfterFunc(tc.over, func() { all(data.Member{Up: true}, false) }).Stop()
+				x := treeOf(t, c, 1)
+				out, err := x.d.Check(x.ctx(), 0, &dcpb.DataCheckRequest{Part: "blocks"})
+				x.must(err)
+				var got []string
+				for _, f := range out.Findings {
+					if f.What != "few" {
+						got = append(got, f.What)
+					}
+				}
+				if out.Checked != 1 || !slices.Equal(got, tc.want) {
+					t.Errorf("got %v, want %q", out, tc.want)
+				}
+			})
+		})
 	}
 }

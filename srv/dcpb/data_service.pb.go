@@ -4255,7 +4255,7 @@ func (x *DataCheckReply) GetFindings() []*DataFinding {
 
 type DataFinding struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	What          string                 `protobuf:"bytes,1,opt,name=what,proto3" json:"what,omitempty"` // missing, corrupt, unknown, few, surplus, orphan, entry, links, extents, references
+	What          string                 `protobuf:"bytes,1,opt,name=what,proto3" json:"what,omitempty"` // missing, corrupt, lost, unasked, few, surplus, orphan, entry, links, extents, references
 	Where         string                 `protobuf:"bytes,2,opt,name=where,proto3" json:"where,omitempty"`
 	Text          string                 `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`
 	Mended        bool                   `protobuf:"varint,4,opt,name=mended,proto3" json:"mended,omitempty"`
