@@ -24,7 +24,7 @@ func (s *Service) KVGroups(ctx context.Context, req *dcpb.MetaGroupsRequest) (*d
 	return s.groupsOf(ctx, dc.KindKV, req.Header, min(int(req.Want), dc.MaxKVGroups), s.cfg.KVGroups)
 }
 
-// DataGroups is the same for the metadata of files.
+// DataGroups is the same for the metadata of files. Its callers choose a number of groups by the nodes, so a new leader is dc.Unavailable until it knows which are up.
 func (s *Service) DataGroups(ctx context.Context, req *dcpb.MetaGroupsRequest) (*dcpb.MetaGroupsReply, error) {
 	return s.groupsOf(ctx, dc.KindData, req.Header, min(int(req.Want), file.MaxGroups), s.cfg.DataGroups)
 }
@@ -43,7 +43,11 @@ func (s *Service) groupsOf(ctx context.Context, kind string, h *dcpb.Header, wan
 	}
 	t.mu.Lock()
 	v := s.viewLocked(t, rec)
+	unheard := slices.ContainsFunc(v.nodes, func(n viewNode) bool { return !n.up && !n.removed && t.silentLocked(n.id) < downAfter })
 	t.mu.Unlock()
+	if unheard && kind == dc.KindData {
+		return nil, dc.Errorf(dc.Unavailable, "find data groups", "", "meta's leader is new, and has not heard from all nodes yet")
+	}
 	founders := slices.DeleteFunc(slices.Clone(v.nodes), func(n viewNode) bool { return !n.up || n.removed || n.drain || n.full })
 	want = min(want, len(founders))
 	for i := range want {
