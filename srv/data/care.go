@@ -62,6 +62,7 @@ const (
 	countFresh   = 30 * time.Second
 	rateOver     = 10 * time.Second
 	balanceEvery = 30
+	hearWithin   = 15 * time.Second // after it began, a leader expects nodes to be heard from
 	lookTimeout  = 5 * time.Second
 	careBatches  = 4 // copied at the same time
 	classes      = 6

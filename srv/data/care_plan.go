@@ -45,7 +45,7 @@ func (c *care) round(ctx context.Context) error {
 		c.queue[i] = nil
 	}
 	n, began := counts{copies: map[int]uint64{}, wanted: c.wanted()}, time.Now()
-	holds := map[dc.NodeID]int64{}
+	holds, doubt := map[dc.NodeID]int64{}, false
 	c.unmet()
 	for from := (file.BlockID{}); ; {
 		page, err := c.page(ctx, c.members, from, nil, scanPage)
@@ -59,6 +59,7 @@ func (c *care) round(ctx context.Context) error {
 		for _, h := range page {
 			from = h.Block
 			c.count(&n, h)
+			doubt = doubt || inDoubt(c.members, h)
 			for _, node := range h.Nodes {
 				holds[node] += int64(h.Bytes)
 			}
@@ -71,18 +72,27 @@ func (c *care) round(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
+	if doubt && time.Since(c.began) < hearWithin { // nobody is to be alarmed by nodes that are only starting
+		c.dueAfter(retryFirst)
+	} else {
+		c.publish(n, holds, time.Since(began))
+	}
+	c.doing("")
+	return nil
+}
+
+// publish makes a round's counts those that status tells.
+func (c *care) publish(n counts, holds map[dc.NodeID]int64, took time.Duration) {
 	c.mu.Lock()
 	c.holds = holds
 	s := &c.status
 	s.blocks, s.bytes, s.copies, s.lost, s.lostBlocks, s.short, s.wanted = n.blocks, n.bytes, n.copies, n.lost, n.lostBlocks, n.short, n.wanted
-	s.counted, s.countTook = time.Now(), time.Since(began)
+	s.counted, s.countTook = time.Now(), took
 	c.mu.Unlock()
 	c.forgetUnmet()
 	if n.lost > 0 {
 		c.log.Error("blocks of files have no copy on a node that is up", "blocks", n.lost, "first", n.lostBlocks[0].String())
 	}
-	c.doing("")
-	return nil
 }
 
 // wanted is how many copies a block should have: three, or as many as there are nodes that are to stay.

@@ -37,8 +37,6 @@ const (
 	halvesAsked  = 4
 	// checkBlocksAtOnce is how many blocks one pass over all extents counts.
 	checkBlocksAtOnce = 1 << 20
-	// hearWithin is how long after it began a leader expects nodes to be heard from.
-	hearWithin = 15 * time.Second
 )
 
 // Check checks a page of a part. Each page is of one moment, so what changes meanwhile is not taken for wrong.
@@ -233,7 +231,7 @@ func (c *care) heardPage(ctx context.Context, from file.BlockID, limit int) (map
 		members := c.known
 		c.mu.Unlock()
 		page, err := c.page(ctx, members, from, nil, limit)
-		doubt := members == nil || slices.ContainsFunc(page, func(h held) bool { return len(h.up) == 0 && len(unheard(members, h)) > 0 })
+		doubt := members == nil || slices.ContainsFunc(page, func(h held) bool { return inDoubt(members, h) })
 		if err != nil || !doubt || time.Since(c.began) > hearWithin {
 			return members, page, err
 		}
@@ -243,12 +241,9 @@ func (c *care) heardPage(ctx context.Context, from file.BlockID, limit int) (map
 	}
 }
 
-// unheard gives the nodes that may have a good copy, and have not said so.
-func unheard(members map[dc.NodeID]Member, h held) []dc.NodeID {
-	if h.deleted {
-		return nil
-	}
-	return slices.DeleteFunc(keep(members, h), func(n dc.NodeID) bool { return slices.Contains(h.up, n) })
+// inDoubt tells whether no node has said that it has a good copy of a block, and one that may have has not been heard from.
+func inDoubt(members map[dc.NodeID]Member, h held) bool {
+	return !h.deleted && len(h.up) == 0 && len(keep(members, h)) > 0
 }
 
 // readAll has the nodes read the blocks of a page.
@@ -301,9 +296,9 @@ func findings(members map[dc.NodeID]Member, h held, corrupt map[file.BadCopy]boo
 			staying++
 		}
 	}
-	switch silent := unheard(members, h); {
-	case len(h.up) == 0 && len(silent) > 0:
-		find("unasked", "there is no telling whether it has a good copy: %d of its nodes, such as %s, have not been heard from", len(silent), name(silent[0]))
+	switch {
+	case inDoubt(members, h):
+		find("unasked", "there is no telling whether it has a good copy: %d of its nodes, such as %s, have not been heard from", len(keep), name(keep[0]))
 	case len(h.up) == 0:
 		find("lost", "no node has a good copy, unless one that is dead or removed")
 	case len(keep) < min(staying, file.Replicas) && len(h.bad) == 0:

@@ -169,6 +169,10 @@ func TestABlockIsNotLostWhileItsNodesAreNotHeardFrom(t *testing.T) {
 				newLeaders(c)
 				defer time.AfterFunc(tc.over, func() { all(data.Member{Up: true}, false) }).Stop()
 				x := treeOf(t, c, 1)
+				time.Sleep(time.Second / 2)
+				if st, err := x.d.Care(x.ctx()); err != nil || (st.Lost > 0) != tc.said.Dead {
+					t.Errorf("the status is %v, %v", st, err)
+				}
 				out, err := x.d.Check(x.ctx(), 0, &dcpb.DataCheckRequest{Part: "blocks"})
 				x.must(err)
 				var got []string
@@ -179,6 +183,10 @@ func TestABlockIsNotLostWhileItsNodesAreNotHeardFrom(t *testing.T) {
 				}
 				if out.Checked != 1 || !slices.Equal(got, tc.want) {
 					t.Errorf("got %v, want %q", out, tc.want)
+				}
+				time.Sleep(5 * time.Second)
+				if st, err := x.d.Care(x.ctx()); err != nil || st.Blocks != 1 || int(st.Lost) != len(tc.want) {
+					t.Errorf("later the status is %v, %v", st, err)
 				}
 			})
 		})
