@@ -246,7 +246,8 @@ func (c *care) count(n *counts, h held) {
 func (c *care) enqueue(h held) {
 	t, ok := c.plan(h)
 	if !ok {
-		if len(h.bad) > 0 {
+		// A node that has yet to delete a copy may be the only one that could take it.
+		if len(h.bad) > 0 || slices.ContainsFunc(h.pending, func(n dc.NodeID) bool { return c.members[n].open() }) {
 			c.dueAfter(retryMost)
 		}
 		return

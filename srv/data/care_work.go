@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/data"
 )
@@ -214,7 +215,9 @@ func (c *care) do(ctx context.Context, b *batch) error {
 			if i < len(res.Moved) && res.Moved[i] {
 				done = append(done, t)
 				c.held(t)
-			} // else the row has changed meanwhile: the block is gone, or the next round looks again
+			} else if t.class < classBalance && c.stillHeld(t.block) { // a slot was frozen, or the row has changed
+				c.dueAfter(retryFirst)
+			}
 		}
 	}
 	for _, t := range done { // there may be more to do for it
@@ -224,6 +227,11 @@ func (c *care) do(ctx context.Context, b *batch) error {
 	}
 	c.tally(done, len(errs))
 	return errors.Join(errs[:min(len(errs), 3)]...)
+}
+
+func (c *care) stillHeld(id file.BlockID) (held bool) {
+	err := c.r.Local(func(rd storage.Reader) error { _, held = data.Held(rd, id); return nil })
+	return held || err != nil
 }
 
 // held notes who should hold a block now.

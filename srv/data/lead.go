@@ -49,6 +49,13 @@ func (t *term) spare(grace time.Duration) {
 	t.purgeFrom.Store(&from)
 }
 
+// recount has the care for blocks make a round soon.
+func (t *term) recount() {
+	if t.care != nil {
+		t.care.recheck()
+	}
+}
+
 func (t *term) sparing() bool { return !time.Now().After(*t.purgeFrom.Load()) }
 
 // lead prunes trees, purges orphans and has garbage deleted while this node leads the group.

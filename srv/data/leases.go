@@ -44,6 +44,7 @@ func (s *Service) applying(g dc.GroupID, events []any) {
 		case data.Arrived:
 			if t := s.term(g); t != nil {
 				t.spare(s.cfg.Grace)
+				t.recount() // its blocks may be on nodes that died or drain, and came after the round for that
 			}
 		}
 	}
