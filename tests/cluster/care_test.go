@@ -3,6 +3,7 @@ package cluster
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -11,6 +12,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
 	"missingos/srv/node"
 )
@@ -134,6 +136,17 @@ func TestADecommissionedNodeLeavesItsBlocksBehind(t *testing.T) {
 	if err := os.WriteFile(path(2), want, 0o644); err != nil {
 		t.Fatal(err)
 	}
+	c.decommissionSecond(t)
+	for _, i := range []int{1, 3, 4} {
+		if got, err := os.ReadFile(path(i)); err != nil || !bytes.Equal(got, want) {
+			t.Fatalf("on node %d: %d bytes, %v", i, len(got), err)
+		}
+	}
+}
+
+// decommissionSecond returns when node 2 is removed and every block has three copies.
+func (c *Cluster) decommissionSecond(t *testing.T) {
+	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	if err := c.Meta(1).Decommission(ctx, "node2"); err != nil {
@@ -148,9 +161,33 @@ func TestADecommissionedNodeLeavesItsBlocksBehind(t *testing.T) {
 		return ""
 	})
 	c.waitCare("three copies of all", whole)
-	for _, i := range []int{1, 3, 4} {
-		if got, err := os.ReadFile(path(i)); err != nil || !bytes.Equal(got, want) {
-			t.Fatalf("on node %d: %d bytes, %v", i, len(got), err)
+}
+
+func TestANodeIsDecommissionedFromUnderMoreDataGroupsThanNodesStay(t *testing.T) {
+	t.Parallel()
+	const nodes = 5
+	option, data := mounted(t)
+	mount := Cluster{cfg: func(*node.Config) {}}
+	option(&mount)
+	c := Start(t, nodes, Configure(func(cfg *node.Config) { mount.cfg(cfg); careful(-1)(cfg) }))
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	d := client.NewData(c.Client(1), client.DataConfig{})
+	if err := d.Spread(ctx, nodes, file.SpreadAll); err != nil {
+		t.Fatal(err)
+	}
+	files := map[string][]byte{}
+	for i := range 30 {
+		name := fmt.Sprint(i, "/f")
+		files[name] = bytes.Repeat([]byte(name), 10_000)
+		path := filepath.Join(data(2), name)
+		if err := errors.Join(os.Mkdir(filepath.Dir(path), 0o755), os.WriteFile(path, files[name], 0o644)); err != nil {
+			t.Fatal(err)
 		}
+	}
+	c.decommissionSecond(t)
+	sameTree(t, data(nodes), files)
+	if groups, err := d.Groups(ctx, false); err != nil || len(groups) != nodes {
+		t.Errorf("the groups are %v, %v", groups, err)
 	}
 }
