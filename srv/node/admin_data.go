@@ -99,8 +99,8 @@ func (a *adminServer) checkStore(ctx context.Context, s *dcpb.DataStore, repair 
 	find := func(what, where, format string, args ...any) {
 		reply.Findings = append(reply.Findings, &dcpb.DataFinding{What: what, Where: where, Text: fmt.Sprintf(format, args...)})
 	}
-	if s.State == "down" || s.State == "dead" {
-		find("unasked", "node "+s.Name, "it is %s: nobody has looked at what it stores", s.State)
+	if s.State == "dead" { // one that is said to be down may have started since, and is tried
+		find("unasked", "node "+s.Name, "it is dead: nobody has looked at what it stores")
 		return out.Send(reply)
 	}
 	wrong := 0
