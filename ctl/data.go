@@ -15,7 +15,7 @@ func dataCommands() []*Command {
 		{
 			Noun: "data", Verb: "status", Short: "how the blocks of /dc/data are, and what is being done for them",
 			Long: "Blocks by the number of good copies left, what is queued, how fast it goes and how long it will take, and what each node's store holds. The leader of the data\n" +
-				"group counts when a node joins, dies, drains or comes back, and once an hour; `counted` says when that was.",
+				"group counts when a node joins, dies, drains or comes back, and once an hour; `counted` says when that was. For the planner see `dcctl data planner`.",
 			Example: "dcctl data status\nwatch dcctl data status",
 			Exits:   ", 3 blocks have fewer copies than they should, 4 blocks have no copy on a node that is up",
 			Run:     runDataStatus,
@@ -99,6 +99,9 @@ func writeDataStatus(w io.Writer, st *dcpb.DataCareReply) error {
 	fmt.Fprintf(t, "copied\t%d blocks, %s, %d failed\n", st.Done, sizeText(float64(st.DoneBytes)), st.Failed)
 	if st.LastError != "" {
 		fmt.Fprintf(t, "last error\t%s\n", st.LastError)
+	}
+	if st.Planner != nil {
+		writePlanner(t, st.Planner)
 	}
 	if err := t.Flush(); err != nil {
 		return err

@@ -24,7 +24,7 @@ func dataGroupCommands() []*Command {
 		{
 			Noun: "data", Verb: "groups", Short: "the groups that hold the names and inodes of /dc/data",
 			Long: "One line a group: its files, their bytes, how many of its loans to changes in other groups are open (for more than a few seconds only while such a group\n" +
-				"has no leader), and the slot that is leaving it. `dcctl status` tells where the groups are.",
+				"has no leader), its load in calls a second over 15 s, and the slot that is leaving it. `dcctl status` tells where the groups are.",
 			Example: "dcctl data groups",
 			Run: func(ctx context.Context, env *Env, _ any, args []string) error {
 				return showDataGroups(ctx, env, args, &dcpb.AdminDataGroupsRequest{})
@@ -32,8 +32,8 @@ func dataGroupCommands() []*Command {
 		},
 		{
 			Noun: "data", Verb: "slots", Short: "the slots of /dc/data that have files, and their groups",
-			Long: "A file is for ever in the slot of the directory that it was made in: its inode number divided by 2^52. One line a slot: its group and its files, which are\n" +
-				"counted up to 100,000 (then with a +).",
+			Long: "A file is for ever in the slot of the directory that it was made in: its inode number divided by 2^52. One line a slot: its group, its files, which are\n" +
+				"counted up to 100,000 (then with a +), and its load in calls a second.",
 			Example: "dcctl data slots\necho $(( $(stat -c %i /dc/data/home) >> 52 ))",
 			Run: func(ctx context.Context, env *Env, _ any, args []string) error {
 				return showDataGroups(ctx, env, args, &dcpb.AdminDataGroupsRequest{Slots: true})
@@ -43,7 +43,8 @@ func dataGroupCommands() []*Command {
 			Noun: "data", Verb: "spread", Short: "spread new directories of /dc/data over several groups",
 			Long: "One group is bounded by one leader and three disks. This makes more, and from then on new directories go to any of them, with all that is made in them: those of\n" +
 				"the first two levels and those in a directory with 512 subdirectories (top), every one (all), or none. Files that there are stay; see `dcctl data move`.\n" +
-				"Changes between groups are atomic like all others, and take three commands for one. Groups never become fewer.",
+				"Changes between groups are atomic like all others, and take three commands for one. Groups never become fewer.\n" +
+				"From six nodes on the planner does this by itself; see `dcctl data planner`.",
 			Example: "dcctl data spread\ndcctl data spread --groups 5\ndcctl data spread --dirs none",
 			Flags: func(fs *flag.FlagSet) any {
 				o := &spreadOptions{}
@@ -62,13 +63,14 @@ func dataGroupCommands() []*Command {
 		{
 			Noun: "data", Verb: "move", Args: "SLOT GROUP", Short: "move a slot of /dc/data to another group, while it is used",
 			Long: "Its names and inodes are copied; blocks stay where they are. Only at the end calls wait, for a moment. It returns when the group serves the slot. If it is\n" +
-				"interrupted the slot is in one group or the other, whole.",
+				"interrupted the slot is in one group or the other, whole. The planner may move it again, unless that is off.",
 			Example: "dcctl data move 65 data/2",
 			Flags: func(fs *flag.FlagSet) any {
 				return fs.Duration("timeout", time.Hour, "how long it may take")
 			},
 			Run: runDataMove,
 		},
+		dataPlannerCommand(),
 	}
 }
 
@@ -90,21 +92,21 @@ func showDataGroups(ctx context.Context, env *Env, args []string, q *dcpb.AdminD
 	}
 	w := tabwriter.NewWriter(env.Stdout, 0, 0, 2, ' ', 0)
 	if q.Slots {
-		fmt.Fprintln(w, "SLOT\tGROUP\tFILES")
+		fmt.Fprintln(w, "SLOT\tGROUP\tFILES\tLOAD")
 		for i, g := range out.Groups {
 			for _, s := range g.Slots {
 				more := ""
 				if s.More {
 					more = "+"
 				}
-				fmt.Fprintf(w, "%d\tdata/%d\t%d%s\n", s.Slot, i, s.Inodes, more)
+				fmt.Fprintf(w, "%d\tdata/%d\t%d%s\t%.0f\n", s.Slot, i, s.Inodes, more, s.Load)
 			}
 		}
 		return w.Flush()
 	}
-	fmt.Fprintln(w, "GROUP\tFILES\tBYTES\tLOANS\tSPREADS\tMOVING")
+	fmt.Fprintln(w, "GROUP\tFILES\tBYTES\tLOANS\tSPREADS\tLOAD\tMOVING")
 	for i, g := range out.Groups {
-		fmt.Fprintf(w, "data/%d\t%d\t%d\t%d\t%s\t%s\n", i, g.Inodes, g.Used, g.Loans, cmp.Or(g.Dirs, "none"), cmp.Or(g.Moving, "-"))
+		fmt.Fprintf(w, "data/%d\t%d\t%d\t%d\t%s\t%.0f\t%s\n", i, g.Inodes, g.Used, g.Loans, cmp.Or(g.Dirs, "none"), g.Load, cmp.Or(g.Moving, "-"))
 	}
 	return w.Flush()
 }

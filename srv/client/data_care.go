@@ -275,16 +275,10 @@ func addCare(sum, c *dcpb.DataCareReply) {
 
 // Check checks a page of one part of the metadata or of the blocks on the leader of a group; from is what the last answer's Next was.
 func (d *Data) Check(ctx context.Context, group int, q *dcpb.DataCheckRequest) (out *dcpb.DataCheckReply, err error) {
-	g, err := d.groups[group].find(ctx)
-	if err != nil {
-		return nil, err
-	}
-	err = persist(ctx, func(ctx context.Context) error { // not a query: that would begin a long page anew every few seconds, and never end it
-		return d.c.Stream(ctx, g, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-			q.Header = h
-			out, err = dcpb.NewDataClient(cc).Check(ctx, q)
-			return err
-		})
+	err = d.groups[group].patiently(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
+		q.Header = h
+		out, err = s.Check(ctx, q)
+		return err
 	})
 	return out, err
 }

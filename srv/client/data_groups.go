@@ -72,30 +72,38 @@ func (d *Data) Spread(ctx context.Context, groups int, dirs string) error {
 // makeGroups waits until the first want groups are whole; 0 is one for each node. It tells how many that is.
 func (d *Data) makeGroups(ctx context.Context, want int) (int, error) {
 	for ask := 0; ; ask = want { // at first nothing is made
-		var out *dcpb.MetaGroupsReply
-		err := d.c.Query(ctx, dc.MetaGroup, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-			out, err = dcpb.NewMetaClient(cc).DataGroups(ctx, &dcpb.MetaGroupsRequest{Header: h, Want: uint32(ask)})
-			return err
-		})
+		nodes, whole, err := d.wholeGroups(ctx, ask)
 		if err != nil {
 			return 0, err
 		}
-		if want = cmp.Or(want, min(int(out.Nodes), file.MaxGroups)); want == 0 || want > int(out.Nodes) {
-			return 0, dc.Errorf(dc.Invalid, "data spread", "", "%d nodes are up and have room: there cannot be more groups than that", out.Nodes)
+		if want = cmp.Or(want, min(nodes, file.MaxGroups)); want == 0 || want > nodes {
+			return 0, dc.Errorf(dc.Invalid, "data spread", "", "%d nodes are up and have room: there cannot be more groups than that", nodes)
 		}
-		whole := 0
-		for i := range want {
-			if id, err := d.c.Group(d.groups[i].name); err == nil && slices.Contains(out.Groups, uint64(id)) {
-				whole++
-			}
-		}
-		if whole == want {
+		if whole >= want {
 			return want, nil
 		}
 		if sleep(ctx, maxBackoff) != nil {
 			return 0, dc.Errorf(dc.KindOf(ctx.Err()), "data spread", "", "%d of %d groups have all their replicas; see dcctl status, and ask again", whole, want)
 		}
 	}
+}
+
+// wholeGroups is [Data.Room], after meta has made the first want groups.
+func (d *Data) wholeGroups(ctx context.Context, want int) (nodes, whole int, err error) {
+	var out *dcpb.MetaGroupsReply
+	err = d.c.Query(ctx, dc.MetaGroup, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
+		out, err = dcpb.NewMetaClient(cc).DataGroups(ctx, &dcpb.MetaGroupsRequest{Header: h, Want: uint32(want)})
+		return err
+	})
+	if err != nil {
+		return 0, 0, err
+	}
+	for ; whole < file.MaxGroups; whole++ {
+		if id, err := d.c.Group(d.groups[whole].name); err != nil || !slices.Contains(out.Groups, uint64(id)) {
+			break
+		}
+	}
+	return int(out.Nodes), whole, nil
 }
 
 // Move moves a slot to a group, and returns when that serves it. ctx must allow for copying it; when ctx ends the move is called off, unless it has been decided.
@@ -108,15 +116,9 @@ func (d *Data) Move(ctx context.Context, slot, to int) error {
 		return dc.Errorf(dc.Invalid, "data move", "", "there is no slot %d; see dcctl data slots", slot)
 	}
 	return d.follow(ctx, uint16(slot), func(ctx context.Context, g *dataGroup) error {
-		id, err := g.find(ctx)
-		if err != nil {
+		return g.patiently(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) error {
+			_, err := s.Move(ctx, &dcpb.DataMoveRequest{Header: h, Slot: uint32(slot), To: uint32(to)})
 			return err
-		}
-		return persist(ctx, func(ctx context.Context) error { // not a query, whose attempts are short
-			return d.c.Stream(ctx, id, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-				_, err := dcpb.NewDataClient(cc).Move(ctx, &dcpb.DataMoveRequest{Header: h, Slot: uint32(slot), To: uint32(to)})
-				return err
-			})
 		})
 	})
 }

@@ -62,6 +62,19 @@ func (g *dataGroup) query(ctx context.Context, call dataCall) error {
 	})
 }
 
+// patiently is query for a call that may take all of ctx's time: query would begin it anew every few seconds, and never end it.
+func (g *dataGroup) patiently(ctx context.Context, call dataCall) error {
+	id, err := g.find(ctx)
+	if err != nil {
+		return err
+	}
+	return persist(ctx, func(ctx context.Context) error {
+		return g.d.c.Stream(ctx, id, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+			return call(ctx, dcpb.NewDataClient(cc), h)
+		})
+	})
+}
+
 // state asks the group what it holds, and takes in what it knows of the others.
 func (g *dataGroup) state(ctx context.Context, slots bool) (out *dcpb.DataSpaceReply, err error) {
 	err = g.query(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {

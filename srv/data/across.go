@@ -44,6 +44,7 @@ func (s *Service) across(ctx context.Context, r replica.Replica, h *dcpb.Header,
 			return nil, err
 		}
 	}
+	s.served(h, subject(c, share))
 	if !share.Spread() {
 		return s.settled(ctx, r, h, c, id)
 	}

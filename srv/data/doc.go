@@ -12,6 +12,7 @@
 //     [Blocks.CollectOrphans], by which a node asks the leader about its old blocks.
 //   - There may be several data groups, each with some of the slots. A change that needs inodes of others borrows them, is decided by one command here, and settles
 //     the loans (across.go); leaders finish what others left (loans.go), and move slots (move.go). A node deletes a block only if no group wants it.
+//   - Leaders count their calls by slot (load.go). That of data/0 runs the planner, which makes groups and has slots moved (planner.go, plan.go).
 //
 // Nodes trust each other with blocks: a node of the cluster may read and delete any block by its name; who may read a file is decided where
 // its block names are given out.

@@ -28,12 +28,14 @@ type term struct {
 	applied atomic.Uint64 // entries applied in this term
 	// swept is applied as it was before a sweep that left nothing to do. Until more is applied there is nothing to look for; an empty look is not
 	// cheap, as it passes over the remains of all that was purged lately.
-	swept  uint64
-	seen   map[file.Ino]time.Time  // when orphans were first seen that wait for their purge
-	quiet  map[dc.NodeID]time.Time // nodes that did not answer, left alone until then
-	pruned file.Ino                // the tree that had the last turn
-	care   *care                   // nil: nobody cares for blocks
-	locks  *locks
+	swept   uint64
+	seen    map[file.Ino]time.Time  // when orphans were first seen that wait for their purge
+	quiet   map[dc.NodeID]time.Time // nodes that did not answer, left alone until then
+	pruned  file.Ino                // the tree that had the last turn
+	care    *care                   // nil: nobody cares for blocks
+	locks   *locks
+	planner *planner // nil: nobody plans
+	load    load
 
 	purgeFrom atomic.Pointer[time.Time]
 	parts     map[uint64]*command.DataPrune // how far directories are emptied, of trees that reach into other groups
@@ -70,6 +72,9 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		caring.Go(func() { t.care.run(ctx) })
 		defer caring.Wait()
 	}
+	if t.load.began = time.Now(); s.cfg.Planner.Fleet != nil {
+		t.planner = newPlanner(s.cfg.Planner, r, t, s.cfg.Log)
+	}
 	s.setTerm(r.Group(), t)
 	defer s.setTerm(r.Group(), nil)
 	s.leases(r.Group()).Lead()
@@ -78,6 +83,9 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	beside.Go(func() { t.locks.run(ctx, s.cfg.Log) })
 	beside.Go(func() { s.tendLoans(ctx, r, t) })
 	beside.Go(func() { s.tendMoves(ctx, r, t) })
+	if t.planner != nil {
+		beside.Go(func() { t.planner.run(ctx) })
+	}
 	defer beside.Wait()
 	s.openFiles(r.Group()).endPurge()
 	tick := time.NewTicker(sweepEvery)

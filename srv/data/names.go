@@ -105,8 +105,9 @@ func (s *Service) ListXattr(ctx context.Context, q *dcpb.DataStatRequest) (out *
 func (s *Service) Space(ctx context.Context, q *dcpb.DataSpaceRequest) (out *dcpb.DataSpaceReply, err error) {
 	_, err = s.view(ctx, "statfs", q.Header, func(rd storage.Reader, _ *command.DataCaller, _ *look) error {
 		inodes, used := data.Usage(rd)
-		out = &dcpb.DataSpaceReply{Used: used, Inodes: inodes}
+		out = &dcpb.DataSpaceReply{Used: used, Inodes: inodes, PlannerOff: data.PlannerOff(rd)}
 		tellShare(rd, q.Slots, out)
+		s.tellLoad(q.Header, out)
 		return nil
 	})
 	return out, err

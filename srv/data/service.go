@@ -47,9 +47,10 @@ type Config struct {
 	// Lease is how long leases on files last unless they are renewed. Default lease.TTL.
 	Lease time.Duration
 	// Leases says dc.Unsupported while some node of the cluster would not respect leases as a leader. Default: all do.
-	Leases func() error
-	Care   CareConfig
-	Log    *slog.Logger // default: discard
+	Leases  func() error
+	Care    CareConfig
+	Planner PlannerConfig
+	Log     *slog.Logger // default: discard
 }
 
 // Service serves the data groups that this node leads.
@@ -99,6 +100,9 @@ func (s *Service) SetGroups(g Groups) { s.cfg.Groups = g }
 
 // SetCare says how blocks are cared for; see [Service.SetReplicas].
 func (s *Service) SetCare(c CareConfig) { s.cfg.Care = c }
+
+// SetPlanner says how groups are made and slots moved; see [Service.SetReplicas].
+func (s *Service) SetPlanner(c PlannerConfig) { s.cfg.Planner = c }
 
 // Kind says how a node runs data groups.
 func (s *Service) Kind() replica.Kind {
@@ -181,6 +185,7 @@ func (s *Service) viewOf(ctx context.Context, op string, h *dcpb.Header, n uint6
 				lent = share.Lent(ino)
 				return data.NotFree(ino)
 			}
+			s.served(h, ino)
 			l.about(n)
 			return fn(rd, who, l)
 		})
@@ -235,7 +240,8 @@ func frees(c *command.DataCommand) bool {
 	switch op := c.Op.(type) {
 	case *command.DataCommand_Unlink, *command.DataCommand_RemoveXattr, *command.DataCommand_Purge, *command.DataCommand_Forget, *command.DataCommand_Relocate,
 		*command.DataCommand_Prune, *command.DataCommand_LockEpoch, *command.DataCommand_LockSession,
-		*command.DataCommand_Lend, *command.DataCommand_Settle, *command.DataCommand_Recall, *command.DataCommand_Settled, *command.DataCommand_Leave:
+		*command.DataCommand_Lend, *command.DataCommand_Settle, *command.DataCommand_Recall, *command.DataCommand_Settled, *command.DataCommand_Leave,
+		*command.DataCommand_Planner:
 		return true
 	case *command.DataCommand_Arrive:
 		return op.Arrive.Step != command.DataArrive_STEP_ROWS

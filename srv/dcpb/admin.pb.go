@@ -1662,7 +1662,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x04part\x18\x01 \x01(\tR\x04part\x12\x18\n" +
 	"\achecked\x18\x02 \x01(\x04R\achecked\x12\x12\n" +
 	"\x04done\x18\x03 \x01(\bR\x04done\x12.\n" +
-	"\bfindings\x18\x04 \x03(\v2\x12.dc.v1.DataFindingR\bfindings2\xa0\x05\n" +
+	"\bfindings\x18\x04 \x03(\v2\x12.dc.v1.DataFindingR\bfindings2\xe3\x05\n" +
 	"\x05Admin\x12<\n" +
 	"\x06Status\x12\x19.dc.v1.AdminStatusRequest\x1a\x17.dc.v1.AdminStatusReply\x129\n" +
 	"\x05Token\x12\x18.dc.v1.AdminTokenRequest\x1a\x16.dc.v1.AdminTokenReply\x129\n" +
@@ -1675,7 +1675,8 @@ const file_admin_proto_rawDesc = "" +
 	"\tDataCheck\x12\x1c.dc.v1.AdminDataCheckRequest\x1a\x1a.dc.v1.AdminDataCheckReply0\x01\x12H\n" +
 	"\n" +
 	"DataGroups\x12\x1d.dc.v1.AdminDataGroupsRequest\x1a\x1b.dc.v1.AdminDataGroupsReply\x128\n" +
-	"\bDataMove\x12\x16.dc.v1.DataMoveRequest\x1a\x14.dc.v1.DataMoveReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
+	"\bDataMove\x12\x16.dc.v1.DataMoveRequest\x1a\x14.dc.v1.DataMoveReply\x12A\n" +
+	"\vDataPlanner\x12\x19.dc.v1.DataPlannerRequest\x1a\x17.dc.v1.DataPlannerReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
 var (
 	file_admin_proto_rawDescOnce sync.Once
@@ -1718,8 +1719,10 @@ var file_admin_proto_goTypes = []any{
 	(*DataSpaceReply)(nil),           // 24: dc.v1.DataSpaceReply
 	(*DataFinding)(nil),              // 25: dc.v1.DataFinding
 	(*DataMoveRequest)(nil),          // 26: dc.v1.DataMoveRequest
-	(*DataCareReply)(nil),            // 27: dc.v1.DataCareReply
-	(*DataMoveReply)(nil),            // 28: dc.v1.DataMoveReply
+	(*DataPlannerRequest)(nil),       // 27: dc.v1.DataPlannerRequest
+	(*DataCareReply)(nil),            // 28: dc.v1.DataCareReply
+	(*DataMoveReply)(nil),            // 29: dc.v1.DataMoveReply
+	(*DataPlannerReply)(nil),         // 30: dc.v1.DataPlannerReply
 }
 var file_admin_proto_depIdxs = []int32{
 	23, // 0: dc.v1.AdminStatusRequest.header:type_name -> dc.v1.Header
@@ -1749,18 +1752,20 @@ var file_admin_proto_depIdxs = []int32{
 	20, // 24: dc.v1.Admin.DataCheck:input_type -> dc.v1.AdminDataCheckRequest
 	18, // 25: dc.v1.Admin.DataGroups:input_type -> dc.v1.AdminDataGroupsRequest
 	26, // 26: dc.v1.Admin.DataMove:input_type -> dc.v1.DataMoveRequest
-	1,  // 27: dc.v1.Admin.Status:output_type -> dc.v1.AdminStatusReply
-	10, // 28: dc.v1.Admin.Token:output_type -> dc.v1.AdminTokenReply
-	12, // 29: dc.v1.Admin.Drain:output_type -> dc.v1.AdminDrainReply
-	16, // 30: dc.v1.Admin.MoveGroup:output_type -> dc.v1.AdminMoveGroupReply
-	7,  // 31: dc.v1.Admin.CompareGroup:output_type -> dc.v1.AdminCompareGroupReply
-	14, // 32: dc.v1.Admin.Remove:output_type -> dc.v1.AdminRemoveReply
-	27, // 33: dc.v1.Admin.DataStatus:output_type -> dc.v1.DataCareReply
-	21, // 34: dc.v1.Admin.DataCheck:output_type -> dc.v1.AdminDataCheckReply
-	19, // 35: dc.v1.Admin.DataGroups:output_type -> dc.v1.AdminDataGroupsReply
-	28, // 36: dc.v1.Admin.DataMove:output_type -> dc.v1.DataMoveReply
-	27, // [27:37] is the sub-list for method output_type
-	17, // [17:27] is the sub-list for method input_type
+	27, // 27: dc.v1.Admin.DataPlanner:input_type -> dc.v1.DataPlannerRequest
+	1,  // 28: dc.v1.Admin.Status:output_type -> dc.v1.AdminStatusReply
+	10, // 29: dc.v1.Admin.Token:output_type -> dc.v1.AdminTokenReply
+	12, // 30: dc.v1.Admin.Drain:output_type -> dc.v1.AdminDrainReply
+	16, // 31: dc.v1.Admin.MoveGroup:output_type -> dc.v1.AdminMoveGroupReply
+	7,  // 32: dc.v1.Admin.CompareGroup:output_type -> dc.v1.AdminCompareGroupReply
+	14, // 33: dc.v1.Admin.Remove:output_type -> dc.v1.AdminRemoveReply
+	28, // 34: dc.v1.Admin.DataStatus:output_type -> dc.v1.DataCareReply
+	21, // 35: dc.v1.Admin.DataCheck:output_type -> dc.v1.AdminDataCheckReply
+	19, // 36: dc.v1.Admin.DataGroups:output_type -> dc.v1.AdminDataGroupsReply
+	29, // 37: dc.v1.Admin.DataMove:output_type -> dc.v1.DataMoveReply
+	30, // 38: dc.v1.Admin.DataPlanner:output_type -> dc.v1.DataPlannerReply
+	28, // [28:39] is the sub-list for method output_type
+	17, // [17:28] is the sub-list for method input_type
 	17, // [17:17] is the sub-list for extension type_name
 	17, // [17:17] is the sub-list for extension extendee
 	0,  // [0:17] is the sub-list for field type_name

@@ -31,6 +31,7 @@ const (
 	Admin_DataCheck_FullMethodName    = "/dc.v1.Admin/DataCheck"
 	Admin_DataGroups_FullMethodName   = "/dc.v1.Admin/DataGroups"
 	Admin_DataMove_FullMethodName     = "/dc.v1.Admin/DataMove"
+	Admin_DataPlanner_FullMethodName  = "/dc.v1.Admin/DataPlanner"
 )
 
 // AdminClient is the client API for Admin service.
@@ -57,6 +58,8 @@ type AdminClient interface {
 	DataGroups(ctx context.Context, in *AdminDataGroupsRequest, opts ...grpc.CallOption) (*AdminDataGroupsReply, error)
 	// DataMove moves a slot to another data group.
 	DataMove(ctx context.Context, in *DataMoveRequest, opts ...grpc.CallOption) (*DataMoveReply, error)
+	// DataPlanner tells what is done by itself about data groups and slots, after turning that off or on if that is asked for.
+	DataPlanner(ctx context.Context, in *DataPlannerRequest, opts ...grpc.CallOption) (*DataPlannerReply, error)
 }
 
 type adminClient struct {
@@ -176,6 +179,16 @@ func (c *adminClient) DataMove(ctx context.Context, in *DataMoveRequest, opts ..
 	return out, nil
 }
 
+func (c *adminClient) DataPlanner(ctx context.Context, in *DataPlannerRequest, opts ...grpc.CallOption) (*DataPlannerReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataPlannerReply)
+	err := c.cc.Invoke(ctx, Admin_DataPlanner_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AdminServer is the server API for Admin service.
 // All implementations must embed UnimplementedAdminServer
 // for forward compatibility.
@@ -200,6 +213,8 @@ type AdminServer interface {
 	DataGroups(context.Context, *AdminDataGroupsRequest) (*AdminDataGroupsReply, error)
 	// DataMove moves a slot to another data group.
 	DataMove(context.Context, *DataMoveRequest) (*DataMoveReply, error)
+	// DataPlanner tells what is done by itself about data groups and slots, after turning that off or on if that is asked for.
+	DataPlanner(context.Context, *DataPlannerRequest) (*DataPlannerReply, error)
 	mustEmbedUnimplementedAdminServer()
 }
 
@@ -239,6 +254,9 @@ func (UnimplementedAdminServer) DataGroups(context.Context, *AdminDataGroupsRequ
 }
 func (UnimplementedAdminServer) DataMove(context.Context, *DataMoveRequest) (*DataMoveReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method DataMove not implemented")
+}
+func (UnimplementedAdminServer) DataPlanner(context.Context, *DataPlannerRequest) (*DataPlannerReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method DataPlanner not implemented")
 }
 func (UnimplementedAdminServer) mustEmbedUnimplementedAdminServer() {}
 func (UnimplementedAdminServer) testEmbeddedByValue()               {}
@@ -434,6 +452,24 @@ func _Admin_DataMove_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_DataPlanner_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataPlannerRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).DataPlanner(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_DataPlanner_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).DataPlanner(ctx, req.(*DataPlannerRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Admin_ServiceDesc is the grpc.ServiceDesc for Admin service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -476,6 +512,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "DataMove",
 			Handler:    _Admin_DataMove_Handler,
+		},
+		{
+			MethodName: "DataPlanner",
+			Handler:    _Admin_DataPlanner_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

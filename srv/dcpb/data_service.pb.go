@@ -1500,13 +1500,15 @@ type DataSpaceReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Used          int64                  `protobuf:"varint,1,opt,name=used,proto3" json:"used,omitempty"`
 	Inodes        int64                  `protobuf:"varint,2,opt,name=inodes,proto3" json:"inodes,omitempty"`
-	Groups        uint32                 `protobuf:"varint,3,opt,name=groups,proto3" json:"groups,omitempty"`     // over which it spreads directories; no group knows of more than data/0. 0 means 1
-	Dirs          string                 `protobuf:"bytes,4,opt,name=dirs,proto3" json:"dirs,omitempty"`          // which directories those are
-	Loans         uint32                 `protobuf:"varint,5,opt,name=loans,proto3" json:"loans,omitempty"`       // of its inodes to changes in other groups
-	Places        []*DataSlot            `protobuf:"bytes,6,rep,name=places,proto3" json:"places,omitempty"`      // what it knows of slots that are not, or were not always, where they began
-	Released      uint64                 `protobuf:"varint,7,opt,name=released,proto3" json:"released,omitempty"` // how many slots have left it
-	Moving        string                 `protobuf:"bytes,8,opt,name=moving,proto3" json:"moving,omitempty"`      // what it is doing about one that leaves
-	Slots         []*DataSlotUse         `protobuf:"bytes,9,rep,name=slots,proto3" json:"slots,omitempty"`        // if asked for
+	Groups        uint32                 `protobuf:"varint,3,opt,name=groups,proto3" json:"groups,omitempty"`                            // over which it spreads directories; no group knows of more than data/0. 0 means 1
+	Dirs          string                 `protobuf:"bytes,4,opt,name=dirs,proto3" json:"dirs,omitempty"`                                 // which directories those are
+	Loans         uint32                 `protobuf:"varint,5,opt,name=loans,proto3" json:"loans,omitempty"`                              // of its inodes to changes in other groups
+	Places        []*DataSlot            `protobuf:"bytes,6,rep,name=places,proto3" json:"places,omitempty"`                             // what it knows of slots that are not, or were not always, where they began
+	Released      uint64                 `protobuf:"varint,7,opt,name=released,proto3" json:"released,omitempty"`                        // how many slots have left it
+	Moving        string                 `protobuf:"bytes,8,opt,name=moving,proto3" json:"moving,omitempty"`                             // what it is doing about one that leaves
+	Slots         []*DataSlotUse         `protobuf:"bytes,9,rep,name=slots,proto3" json:"slots,omitempty"`                               // if asked for
+	Load          float64                `protobuf:"fixed64,10,opt,name=load,proto3" json:"load,omitempty"`                              // calls a second, lately
+	PlannerOff    bool                   `protobuf:"varint,11,opt,name=planner_off,json=plannerOff,proto3" json:"planner_off,omitempty"` // of data/0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1604,6 +1606,20 @@ func (x *DataSpaceReply) GetSlots() []*DataSlotUse {
 	return nil
 }
 
+func (x *DataSpaceReply) GetLoad() float64 {
+	if x != nil {
+		return x.Load
+	}
+	return 0
+}
+
+func (x *DataSpaceReply) GetPlannerOff() bool {
+	if x != nil {
+		return x.PlannerOff
+	}
+	return false
+}
+
 type DataSlot struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Slot          uint32                 `protobuf:"varint,1,opt,name=slot,proto3" json:"slot,omitempty"`
@@ -1668,7 +1684,8 @@ type DataSlotUse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Slot          uint32                 `protobuf:"varint,1,opt,name=slot,proto3" json:"slot,omitempty"`
 	Inodes        int64                  `protobuf:"varint,2,opt,name=inodes,proto3" json:"inodes,omitempty"`
-	More          bool                   `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"` // counting has stopped there
+	More          bool                   `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`  // counting has stopped there
+	Load          float64                `protobuf:"fixed64,4,opt,name=load,proto3" json:"load,omitempty"` // calls a second, lately
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1724,6 +1741,237 @@ func (x *DataSlotUse) GetMore() bool {
 	return false
 }
 
+func (x *DataSlotUse) GetLoad() float64 {
+	if x != nil {
+		return x.Load
+	}
+	return 0
+}
+
+type DataWeighRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Inodes        bool                   `protobuf:"varint,2,opt,name=inodes,proto3" json:"inodes,omitempty"` // count those of all slots but 0, instead of telling the load
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataWeighRequest) Reset() {
+	*x = DataWeighRequest{}
+	mi := &file_data_service_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataWeighRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataWeighRequest) ProtoMessage() {}
+
+func (x *DataWeighRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataWeighRequest.ProtoReflect.Descriptor instead.
+func (*DataWeighRequest) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *DataWeighRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *DataWeighRequest) GetInodes() bool {
+	if x != nil {
+		return x.Inodes
+	}
+	return false
+}
+
+type DataWeighReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Measured      bool                   `protobuf:"varint,1,opt,name=measured,proto3" json:"measured,omitempty"` // the leader has been that for long enough
+	Slots         []*DataSlotUse         `protobuf:"bytes,2,rep,name=slots,proto3" json:"slots,omitempty"`        // those that have any
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataWeighReply) Reset() {
+	*x = DataWeighReply{}
+	mi := &file_data_service_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataWeighReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataWeighReply) ProtoMessage() {}
+
+func (x *DataWeighReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataWeighReply.ProtoReflect.Descriptor instead.
+func (*DataWeighReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *DataWeighReply) GetMeasured() bool {
+	if x != nil {
+		return x.Measured
+	}
+	return false
+}
+
+func (x *DataWeighReply) GetSlots() []*DataSlotUse {
+	if x != nil {
+		return x.Slots
+	}
+	return nil
+}
+
+type DataPlannerRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Off           *bool                  `protobuf:"varint,2,opt,name=off,proto3,oneof" json:"off,omitempty"` // absent: as it is
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataPlannerRequest) Reset() {
+	*x = DataPlannerRequest{}
+	mi := &file_data_service_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataPlannerRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataPlannerRequest) ProtoMessage() {}
+
+func (x *DataPlannerRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataPlannerRequest.ProtoReflect.Descriptor instead.
+func (*DataPlannerRequest) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *DataPlannerRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *DataPlannerRequest) GetOff() bool {
+	if x != nil && x.Off != nil {
+		return *x.Off
+	}
+	return false
+}
+
+type DataPlannerReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Off           bool                   `protobuf:"varint,1,opt,name=off,proto3" json:"off,omitempty"`
+	Groups        uint32                 `protobuf:"varint,2,opt,name=groups,proto3" json:"groups,omitempty"`
+	Doing         string                 `protobuf:"bytes,3,opt,name=doing,proto3" json:"doing,omitempty"`
+	Last          string                 `protobuf:"bytes,4,opt,name=last,proto3" json:"last,omitempty"` // the last change by this leader: when, what, and what became of it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataPlannerReply) Reset() {
+	*x = DataPlannerReply{}
+	mi := &file_data_service_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataPlannerReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataPlannerReply) ProtoMessage() {}
+
+func (x *DataPlannerReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataPlannerReply.ProtoReflect.Descriptor instead.
+func (*DataPlannerReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *DataPlannerReply) GetOff() bool {
+	if x != nil {
+		return x.Off
+	}
+	return false
+}
+
+func (x *DataPlannerReply) GetGroups() uint32 {
+	if x != nil {
+		return x.Groups
+	}
+	return 0
+}
+
+func (x *DataPlannerReply) GetDoing() string {
+	if x != nil {
+		return x.Doing
+	}
+	return ""
+}
+
+func (x *DataPlannerReply) GetLast() string {
+	if x != nil {
+		return x.Last
+	}
+	return ""
+}
+
 type DataMoveRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1735,7 +1983,7 @@ type DataMoveRequest struct {
 
 func (x *DataMoveRequest) Reset() {
 	*x = DataMoveRequest{}
-	mi := &file_data_service_proto_msgTypes[23]
+	mi := &file_data_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1747,7 +1995,7 @@ func (x *DataMoveRequest) String() string {
 func (*DataMoveRequest) ProtoMessage() {}
 
 func (x *DataMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[23]
+	mi := &file_data_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1760,7 +2008,7 @@ func (x *DataMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMoveRequest.ProtoReflect.Descriptor instead.
 func (*DataMoveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{23}
+	return file_data_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DataMoveRequest) GetHeader() *Header {
@@ -1792,7 +2040,7 @@ type DataMoveReply struct {
 
 func (x *DataMoveReply) Reset() {
 	*x = DataMoveReply{}
-	mi := &file_data_service_proto_msgTypes[24]
+	mi := &file_data_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1804,7 +2052,7 @@ func (x *DataMoveReply) String() string {
 func (*DataMoveReply) ProtoMessage() {}
 
 func (x *DataMoveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[24]
+	mi := &file_data_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1817,7 +2065,7 @@ func (x *DataMoveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMoveReply.ProtoReflect.Descriptor instead.
 func (*DataMoveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{24}
+	return file_data_service_proto_rawDescGZIP(), []int{28}
 }
 
 type DataCommandRequest struct {
@@ -1830,7 +2078,7 @@ type DataCommandRequest struct {
 
 func (x *DataCommandRequest) Reset() {
 	*x = DataCommandRequest{}
-	mi := &file_data_service_proto_msgTypes[25]
+	mi := &file_data_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1842,7 +2090,7 @@ func (x *DataCommandRequest) String() string {
 func (*DataCommandRequest) ProtoMessage() {}
 
 func (x *DataCommandRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[25]
+	mi := &file_data_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1855,7 +2103,7 @@ func (x *DataCommandRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommandRequest.ProtoReflect.Descriptor instead.
 func (*DataCommandRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{25}
+	return file_data_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DataCommandRequest) GetHeader() *Header {
@@ -1881,7 +2129,7 @@ type DataCommandReply struct {
 
 func (x *DataCommandReply) Reset() {
 	*x = DataCommandReply{}
-	mi := &file_data_service_proto_msgTypes[26]
+	mi := &file_data_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1893,7 +2141,7 @@ func (x *DataCommandReply) String() string {
 func (*DataCommandReply) ProtoMessage() {}
 
 func (x *DataCommandReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[26]
+	mi := &file_data_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1906,7 +2154,7 @@ func (x *DataCommandReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommandReply.ProtoReflect.Descriptor instead.
 func (*DataCommandReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{26}
+	return file_data_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DataCommandReply) GetResult() []byte {
@@ -1928,7 +2176,7 @@ type DataSpreadRequest struct {
 
 func (x *DataSpreadRequest) Reset() {
 	*x = DataSpreadRequest{}
-	mi := &file_data_service_proto_msgTypes[27]
+	mi := &file_data_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1940,7 +2188,7 @@ func (x *DataSpreadRequest) String() string {
 func (*DataSpreadRequest) ProtoMessage() {}
 
 func (x *DataSpreadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[27]
+	mi := &file_data_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1953,7 +2201,7 @@ func (x *DataSpreadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpreadRequest.ProtoReflect.Descriptor instead.
 func (*DataSpreadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{27}
+	return file_data_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DataSpreadRequest) GetHeader() *Header {
@@ -1992,7 +2240,7 @@ type DataSpreadReply struct {
 
 func (x *DataSpreadReply) Reset() {
 	*x = DataSpreadReply{}
-	mi := &file_data_service_proto_msgTypes[28]
+	mi := &file_data_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2004,7 +2252,7 @@ func (x *DataSpreadReply) String() string {
 func (*DataSpreadReply) ProtoMessage() {}
 
 func (x *DataSpreadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[28]
+	mi := &file_data_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2017,7 +2265,7 @@ func (x *DataSpreadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpreadReply.ProtoReflect.Descriptor instead.
 func (*DataSpreadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{28}
+	return file_data_service_proto_rawDescGZIP(), []int{32}
 }
 
 type DataKnowsRequest struct {
@@ -2034,7 +2282,7 @@ type DataKnowsRequest struct {
 
 func (x *DataKnowsRequest) Reset() {
 	*x = DataKnowsRequest{}
-	mi := &file_data_service_proto_msgTypes[29]
+	mi := &file_data_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2046,7 +2294,7 @@ func (x *DataKnowsRequest) String() string {
 func (*DataKnowsRequest) ProtoMessage() {}
 
 func (x *DataKnowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[29]
+	mi := &file_data_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2059,7 +2307,7 @@ func (x *DataKnowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKnowsRequest.ProtoReflect.Descriptor instead.
 func (*DataKnowsRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{29}
+	return file_data_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DataKnowsRequest) GetHeader() *Header {
@@ -2113,7 +2361,7 @@ type DataKnowsReply struct {
 
 func (x *DataKnowsReply) Reset() {
 	*x = DataKnowsReply{}
-	mi := &file_data_service_proto_msgTypes[30]
+	mi := &file_data_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2125,7 +2373,7 @@ func (x *DataKnowsReply) String() string {
 func (*DataKnowsReply) ProtoMessage() {}
 
 func (x *DataKnowsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[30]
+	mi := &file_data_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2138,7 +2386,7 @@ func (x *DataKnowsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKnowsReply.ProtoReflect.Descriptor instead.
 func (*DataKnowsReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{30}
+	return file_data_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DataKnowsReply) GetKnown() bool {
@@ -2159,7 +2407,7 @@ type DataPathRequest struct {
 
 func (x *DataPathRequest) Reset() {
 	*x = DataPathRequest{}
-	mi := &file_data_service_proto_msgTypes[31]
+	mi := &file_data_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2171,7 +2419,7 @@ func (x *DataPathRequest) String() string {
 func (*DataPathRequest) ProtoMessage() {}
 
 func (x *DataPathRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[31]
+	mi := &file_data_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2184,7 +2432,7 @@ func (x *DataPathRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPathRequest.ProtoReflect.Descriptor instead.
 func (*DataPathRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{31}
+	return file_data_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DataPathRequest) GetHeader() *Header {
@@ -2218,7 +2466,7 @@ type DataPathReply struct {
 
 func (x *DataPathReply) Reset() {
 	*x = DataPathReply{}
-	mi := &file_data_service_proto_msgTypes[32]
+	mi := &file_data_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2230,7 +2478,7 @@ func (x *DataPathReply) String() string {
 func (*DataPathReply) ProtoMessage() {}
 
 func (x *DataPathReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[32]
+	mi := &file_data_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2243,7 +2491,7 @@ func (x *DataPathReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPathReply.ProtoReflect.Descriptor instead.
 func (*DataPathReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{32}
+	return file_data_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DataPathReply) GetPath() []byte {
@@ -2282,7 +2530,7 @@ type DataMakeRequest struct {
 
 func (x *DataMakeRequest) Reset() {
 	*x = DataMakeRequest{}
-	mi := &file_data_service_proto_msgTypes[33]
+	mi := &file_data_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2294,7 +2542,7 @@ func (x *DataMakeRequest) String() string {
 func (*DataMakeRequest) ProtoMessage() {}
 
 func (x *DataMakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[33]
+	mi := &file_data_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2307,7 +2555,7 @@ func (x *DataMakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMakeRequest.ProtoReflect.Descriptor instead.
 func (*DataMakeRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{33}
+	return file_data_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DataMakeRequest) GetHeader() *Header {
@@ -2414,7 +2662,7 @@ type DataLinkRequest struct {
 
 func (x *DataLinkRequest) Reset() {
 	*x = DataLinkRequest{}
-	mi := &file_data_service_proto_msgTypes[34]
+	mi := &file_data_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2426,7 +2674,7 @@ func (x *DataLinkRequest) String() string {
 func (*DataLinkRequest) ProtoMessage() {}
 
 func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[34]
+	mi := &file_data_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2439,7 +2687,7 @@ func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLinkRequest.ProtoReflect.Descriptor instead.
 func (*DataLinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{34}
+	return file_data_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DataLinkRequest) GetHeader() *Header {
@@ -2490,7 +2738,7 @@ type DataUnlinkRequest struct {
 
 func (x *DataUnlinkRequest) Reset() {
 	*x = DataUnlinkRequest{}
-	mi := &file_data_service_proto_msgTypes[35]
+	mi := &file_data_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2502,7 +2750,7 @@ func (x *DataUnlinkRequest) String() string {
 func (*DataUnlinkRequest) ProtoMessage() {}
 
 func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[35]
+	mi := &file_data_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2515,7 +2763,7 @@ func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUnlinkRequest.ProtoReflect.Descriptor instead.
 func (*DataUnlinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{35}
+	return file_data_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataUnlinkRequest) GetHeader() *Header {
@@ -2568,7 +2816,7 @@ type DataRenameRequest struct {
 
 func (x *DataRenameRequest) Reset() {
 	*x = DataRenameRequest{}
-	mi := &file_data_service_proto_msgTypes[36]
+	mi := &file_data_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2580,7 +2828,7 @@ func (x *DataRenameRequest) String() string {
 func (*DataRenameRequest) ProtoMessage() {}
 
 func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[36]
+	mi := &file_data_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2593,7 +2841,7 @@ func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRenameRequest.ProtoReflect.Descriptor instead.
 func (*DataRenameRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{36}
+	return file_data_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DataRenameRequest) GetHeader() *Header {
@@ -2664,7 +2912,7 @@ type DataSetAttrRequest struct {
 
 func (x *DataSetAttrRequest) Reset() {
 	*x = DataSetAttrRequest{}
-	mi := &file_data_service_proto_msgTypes[37]
+	mi := &file_data_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2676,7 +2924,7 @@ func (x *DataSetAttrRequest) String() string {
 func (*DataSetAttrRequest) ProtoMessage() {}
 
 func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[37]
+	mi := &file_data_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2689,7 +2937,7 @@ func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttrRequest.ProtoReflect.Descriptor instead.
 func (*DataSetAttrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{37}
+	return file_data_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataSetAttrRequest) GetHeader() *Header {
@@ -2780,7 +3028,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_service_proto_msgTypes[38]
+	mi := &file_data_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2792,7 +3040,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[38]
+	mi := &file_data_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2805,7 +3053,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{38}
+	return file_data_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -2841,7 +3089,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_service_proto_msgTypes[39]
+	mi := &file_data_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2853,7 +3101,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[39]
+	mi := &file_data_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2866,7 +3114,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{39}
+	return file_data_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -2916,7 +3164,7 @@ type DataCommitRequest struct {
 
 func (x *DataCommitRequest) Reset() {
 	*x = DataCommitRequest{}
-	mi := &file_data_service_proto_msgTypes[40]
+	mi := &file_data_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2928,7 +3176,7 @@ func (x *DataCommitRequest) String() string {
 func (*DataCommitRequest) ProtoMessage() {}
 
 func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[40]
+	mi := &file_data_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2941,7 +3189,7 @@ func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommitRequest.ProtoReflect.Descriptor instead.
 func (*DataCommitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{40}
+	return file_data_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DataCommitRequest) GetHeader() *Header {
@@ -3036,7 +3284,7 @@ type DataAppendRequest struct {
 
 func (x *DataAppendRequest) Reset() {
 	*x = DataAppendRequest{}
-	mi := &file_data_service_proto_msgTypes[41]
+	mi := &file_data_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3048,7 +3296,7 @@ func (x *DataAppendRequest) String() string {
 func (*DataAppendRequest) ProtoMessage() {}
 
 func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[41]
+	mi := &file_data_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3061,7 +3309,7 @@ func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppendRequest.ProtoReflect.Descriptor instead.
 func (*DataAppendRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{41}
+	return file_data_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DataAppendRequest) GetHeader() *Header {
@@ -3128,7 +3376,7 @@ type DataCloneRequest struct {
 
 func (x *DataCloneRequest) Reset() {
 	*x = DataCloneRequest{}
-	mi := &file_data_service_proto_msgTypes[42]
+	mi := &file_data_service_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3140,7 +3388,7 @@ func (x *DataCloneRequest) String() string {
 func (*DataCloneRequest) ProtoMessage() {}
 
 func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[42]
+	mi := &file_data_service_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3153,7 +3401,7 @@ func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneRequest.ProtoReflect.Descriptor instead.
 func (*DataCloneRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{42}
+	return file_data_service_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DataCloneRequest) GetHeader() *Header {
@@ -3217,7 +3465,7 @@ type DataReportRequest struct {
 
 func (x *DataReportRequest) Reset() {
 	*x = DataReportRequest{}
-	mi := &file_data_service_proto_msgTypes[43]
+	mi := &file_data_service_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3229,7 +3477,7 @@ func (x *DataReportRequest) String() string {
 func (*DataReportRequest) ProtoMessage() {}
 
 func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[43]
+	mi := &file_data_service_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3242,7 +3490,7 @@ func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportRequest.ProtoReflect.Descriptor instead.
 func (*DataReportRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{43}
+	return file_data_service_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DataReportRequest) GetHeader() *Header {
@@ -3282,7 +3530,7 @@ type DataReportReply struct {
 
 func (x *DataReportReply) Reset() {
 	*x = DataReportReply{}
-	mi := &file_data_service_proto_msgTypes[44]
+	mi := &file_data_service_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3294,7 +3542,7 @@ func (x *DataReportReply) String() string {
 func (*DataReportReply) ProtoMessage() {}
 
 func (x *DataReportReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[44]
+	mi := &file_data_service_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3307,7 +3555,7 @@ func (x *DataReportReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportReply.ProtoReflect.Descriptor instead.
 func (*DataReportReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{44}
+	return file_data_service_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DataReportReply) GetGroups() uint32 {
@@ -3327,7 +3575,7 @@ type DataHeldRequest struct {
 
 func (x *DataHeldRequest) Reset() {
 	*x = DataHeldRequest{}
-	mi := &file_data_service_proto_msgTypes[45]
+	mi := &file_data_service_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3339,7 +3587,7 @@ func (x *DataHeldRequest) String() string {
 func (*DataHeldRequest) ProtoMessage() {}
 
 func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[45]
+	mi := &file_data_service_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3352,7 +3600,7 @@ func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldRequest.ProtoReflect.Descriptor instead.
 func (*DataHeldRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{45}
+	return file_data_service_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DataHeldRequest) GetHeader() *Header {
@@ -3381,7 +3629,7 @@ type DataHeldReply struct {
 
 func (x *DataHeldReply) Reset() {
 	*x = DataHeldReply{}
-	mi := &file_data_service_proto_msgTypes[46]
+	mi := &file_data_service_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3393,7 +3641,7 @@ func (x *DataHeldReply) String() string {
 func (*DataHeldReply) ProtoMessage() {}
 
 func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[46]
+	mi := &file_data_service_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3406,7 +3654,7 @@ func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldReply.ProtoReflect.Descriptor instead.
 func (*DataHeldReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{46}
+	return file_data_service_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataHeldReply) GetHeld() []bool {
@@ -3448,7 +3696,7 @@ type DataLocateRequest struct {
 
 func (x *DataLocateRequest) Reset() {
 	*x = DataLocateRequest{}
-	mi := &file_data_service_proto_msgTypes[47]
+	mi := &file_data_service_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3460,7 +3708,7 @@ func (x *DataLocateRequest) String() string {
 func (*DataLocateRequest) ProtoMessage() {}
 
 func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[47]
+	mi := &file_data_service_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3473,7 +3721,7 @@ func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateRequest.ProtoReflect.Descriptor instead.
 func (*DataLocateRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{47}
+	return file_data_service_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataLocateRequest) GetHeader() *Header {
@@ -3507,7 +3755,7 @@ type DataLocateReply struct {
 
 func (x *DataLocateReply) Reset() {
 	*x = DataLocateReply{}
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3519,7 +3767,7 @@ func (x *DataLocateReply) String() string {
 func (*DataLocateReply) ProtoMessage() {}
 
 func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3532,7 +3780,7 @@ func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateReply.ProtoReflect.Descriptor instead.
 func (*DataLocateReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{48}
+	return file_data_service_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DataLocateReply) GetPlaces() []*DataPlace {
@@ -3558,7 +3806,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3570,7 +3818,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3583,7 +3831,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{49}
+	return file_data_service_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataPlace) GetNodes() []uint64 {
@@ -3603,7 +3851,7 @@ type DataBadRequest struct {
 
 func (x *DataBadRequest) Reset() {
 	*x = DataBadRequest{}
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3615,7 +3863,7 @@ func (x *DataBadRequest) String() string {
 func (*DataBadRequest) ProtoMessage() {}
 
 func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3628,7 +3876,7 @@ func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadRequest.ProtoReflect.Descriptor instead.
 func (*DataBadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{50}
+	return file_data_service_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataBadRequest) GetHeader() *Header {
@@ -3655,7 +3903,7 @@ type DataBad struct {
 
 func (x *DataBad) Reset() {
 	*x = DataBad{}
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3667,7 +3915,7 @@ func (x *DataBad) String() string {
 func (*DataBad) ProtoMessage() {}
 
 func (x *DataBad) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3680,7 +3928,7 @@ func (x *DataBad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBad.ProtoReflect.Descriptor instead.
 func (*DataBad) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{51}
+	return file_data_service_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataBad) GetBlock() []byte {
@@ -3705,7 +3953,7 @@ type DataBadReply struct {
 
 func (x *DataBadReply) Reset() {
 	*x = DataBadReply{}
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3717,7 +3965,7 @@ func (x *DataBadReply) String() string {
 func (*DataBadReply) ProtoMessage() {}
 
 func (x *DataBadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3730,7 +3978,7 @@ func (x *DataBadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadReply.ProtoReflect.Descriptor instead.
 func (*DataBadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{52}
+	return file_data_service_proto_rawDescGZIP(), []int{56}
 }
 
 type DataCareRequest struct {
@@ -3742,7 +3990,7 @@ type DataCareRequest struct {
 
 func (x *DataCareRequest) Reset() {
 	*x = DataCareRequest{}
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3754,7 +4002,7 @@ func (x *DataCareRequest) String() string {
 func (*DataCareRequest) ProtoMessage() {}
 
 func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3767,7 +4015,7 @@ func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareRequest.ProtoReflect.Descriptor instead.
 func (*DataCareRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{53}
+	return file_data_service_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataCareRequest) GetHeader() *Header {
@@ -3799,13 +4047,14 @@ type DataCareReply struct {
 	LostBlocks    []string               `protobuf:"bytes,18,rep,name=lost_blocks,json=lostBlocks,proto3" json:"lost_blocks,omitempty"` // some of them
 	Wanted        uint64                 `protobuf:"varint,19,opt,name=wanted,proto3" json:"wanted,omitempty"`                          // copies that a block should have
 	RateLimit     int64                  `protobuf:"varint,20,opt,name=rate_limit,json=rateLimit,proto3" json:"rate_limit,omitempty"`
+	Planner       *DataPlannerReply      `protobuf:"bytes,21,opt,name=planner,proto3" json:"planner,omitempty"` // only in the sum that a daemon tells dcctl
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataCareReply) Reset() {
 	*x = DataCareReply{}
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3817,7 +4066,7 @@ func (x *DataCareReply) String() string {
 func (*DataCareReply) ProtoMessage() {}
 
 func (x *DataCareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3830,7 +4079,7 @@ func (x *DataCareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareReply.ProtoReflect.Descriptor instead.
 func (*DataCareReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{54}
+	return file_data_service_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataCareReply) GetBlocks() uint64 {
@@ -3973,6 +4222,13 @@ func (x *DataCareReply) GetRateLimit() int64 {
 	return 0
 }
 
+func (x *DataCareReply) GetPlanner() *DataPlannerReply {
+	if x != nil {
+		return x.Planner
+	}
+	return nil
+}
+
 type DataCopies struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Copies        uint32                 `protobuf:"varint,1,opt,name=copies,proto3" json:"copies,omitempty"`
@@ -3983,7 +4239,7 @@ type DataCopies struct {
 
 func (x *DataCopies) Reset() {
 	*x = DataCopies{}
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3995,7 +4251,7 @@ func (x *DataCopies) String() string {
 func (*DataCopies) ProtoMessage() {}
 
 func (x *DataCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4008,7 +4264,7 @@ func (x *DataCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCopies.ProtoReflect.Descriptor instead.
 func (*DataCopies) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{55}
+	return file_data_service_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DataCopies) GetCopies() uint32 {
@@ -4040,7 +4296,7 @@ type DataStore struct {
 
 func (x *DataStore) Reset() {
 	*x = DataStore{}
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4052,7 +4308,7 @@ func (x *DataStore) String() string {
 func (*DataStore) ProtoMessage() {}
 
 func (x *DataStore) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4065,7 +4321,7 @@ func (x *DataStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStore.ProtoReflect.Descriptor instead.
 func (*DataStore) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{56}
+	return file_data_service_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DataStore) GetNode() uint64 {
@@ -4130,7 +4386,7 @@ type DataCheckRequest struct {
 
 func (x *DataCheckRequest) Reset() {
 	*x = DataCheckRequest{}
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4142,7 +4398,7 @@ func (x *DataCheckRequest) String() string {
 func (*DataCheckRequest) ProtoMessage() {}
 
 func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4155,7 +4411,7 @@ func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckRequest.ProtoReflect.Descriptor instead.
 func (*DataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{57}
+	return file_data_service_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataCheckRequest) GetHeader() *Header {
@@ -4204,7 +4460,7 @@ type DataCheckReply struct {
 
 func (x *DataCheckReply) Reset() {
 	*x = DataCheckReply{}
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4216,7 +4472,7 @@ func (x *DataCheckReply) String() string {
 func (*DataCheckReply) ProtoMessage() {}
 
 func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4229,7 +4485,7 @@ func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckReply.ProtoReflect.Descriptor instead.
 func (*DataCheckReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{58}
+	return file_data_service_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DataCheckReply) GetNext() []byte {
@@ -4265,7 +4521,7 @@ type DataFinding struct {
 
 func (x *DataFinding) Reset() {
 	*x = DataFinding{}
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4277,7 +4533,7 @@ func (x *DataFinding) String() string {
 func (*DataFinding) ProtoMessage() {}
 
 func (x *DataFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4290,7 +4546,7 @@ func (x *DataFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFinding.ProtoReflect.Descriptor instead.
 func (*DataFinding) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{59}
+	return file_data_service_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DataFinding) GetWhat() string {
@@ -4339,7 +4595,7 @@ type DataFileLock struct {
 
 func (x *DataFileLock) Reset() {
 	*x = DataFileLock{}
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4351,7 +4607,7 @@ func (x *DataFileLock) String() string {
 func (*DataFileLock) ProtoMessage() {}
 
 func (x *DataFileLock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4364,7 +4620,7 @@ func (x *DataFileLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFileLock.ProtoReflect.Descriptor instead.
 func (*DataFileLock) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{60}
+	return file_data_service_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataFileLock) GetIno() uint64 {
@@ -4455,7 +4711,7 @@ type DataLockRequest struct {
 
 func (x *DataLockRequest) Reset() {
 	*x = DataLockRequest{}
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4467,7 +4723,7 @@ func (x *DataLockRequest) String() string {
 func (*DataLockRequest) ProtoMessage() {}
 
 func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4480,7 +4736,7 @@ func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockRequest.ProtoReflect.Descriptor instead.
 func (*DataLockRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{61}
+	return file_data_service_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataLockRequest) GetHeader() *Header {
@@ -4566,7 +4822,7 @@ type DataLockReply struct {
 
 func (x *DataLockReply) Reset() {
 	*x = DataLockReply{}
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4578,7 +4834,7 @@ func (x *DataLockReply) String() string {
 func (*DataLockReply) ProtoMessage() {}
 
 func (x *DataLockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4591,7 +4847,7 @@ func (x *DataLockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockReply.ProtoReflect.Descriptor instead.
 func (*DataLockReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{62}
+	return file_data_service_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataLockReply) GetUnknown() bool {
@@ -4646,7 +4902,7 @@ type DataKeepLocksRequest struct {
 
 func (x *DataKeepLocksRequest) Reset() {
 	*x = DataKeepLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4658,7 +4914,7 @@ func (x *DataKeepLocksRequest) String() string {
 func (*DataKeepLocksRequest) ProtoMessage() {}
 
 func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4671,7 +4927,7 @@ func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{63}
+	return file_data_service_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DataKeepLocksRequest) GetHeader() *Header {
@@ -4748,7 +5004,7 @@ type DataKeepLocksReply struct {
 
 func (x *DataKeepLocksReply) Reset() {
 	*x = DataKeepLocksReply{}
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4760,7 +5016,7 @@ func (x *DataKeepLocksReply) String() string {
 func (*DataKeepLocksReply) ProtoMessage() {}
 
 func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4773,7 +5029,7 @@ func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksReply.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{64}
+	return file_data_service_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DataKeepLocksReply) GetEpoch() uint64 {
@@ -4807,7 +5063,7 @@ type DataLocksRequest struct {
 
 func (x *DataLocksRequest) Reset() {
 	*x = DataLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4819,7 +5075,7 @@ func (x *DataLocksRequest) String() string {
 func (*DataLocksRequest) ProtoMessage() {}
 
 func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4832,7 +5088,7 @@ func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{65}
+	return file_data_service_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DataLocksRequest) GetHeader() *Header {
@@ -4861,7 +5117,7 @@ type DataLocksReply struct {
 
 func (x *DataLocksReply) Reset() {
 	*x = DataLocksReply{}
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4873,7 +5129,7 @@ func (x *DataLocksReply) String() string {
 func (*DataLocksReply) ProtoMessage() {}
 
 func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4886,7 +5142,7 @@ func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksReply.ProtoReflect.Descriptor instead.
 func (*DataLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{66}
+	return file_data_service_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DataLocksReply) GetHeld() []*DataFileLock {
@@ -4930,7 +5186,7 @@ type BlockPutRequest struct {
 
 func (x *BlockPutRequest) Reset() {
 	*x = BlockPutRequest{}
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4942,7 +5198,7 @@ func (x *BlockPutRequest) String() string {
 func (*BlockPutRequest) ProtoMessage() {}
 
 func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4955,7 +5211,7 @@ func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutRequest.ProtoReflect.Descriptor instead.
 func (*BlockPutRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{67}
+	return file_data_service_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *BlockPutRequest) GetHeader() *Header {
@@ -5001,7 +5257,7 @@ type BlockPutReply struct {
 
 func (x *BlockPutReply) Reset() {
 	*x = BlockPutReply{}
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5013,7 +5269,7 @@ func (x *BlockPutReply) String() string {
 func (*BlockPutReply) ProtoMessage() {}
 
 func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5026,7 +5282,7 @@ func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutReply.ProtoReflect.Descriptor instead.
 func (*BlockPutReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{68}
+	return file_data_service_proto_rawDescGZIP(), []int{72}
 }
 
 type BlockReadRequest struct {
@@ -5041,7 +5297,7 @@ type BlockReadRequest struct {
 
 func (x *BlockReadRequest) Reset() {
 	*x = BlockReadRequest{}
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5053,7 +5309,7 @@ func (x *BlockReadRequest) String() string {
 func (*BlockReadRequest) ProtoMessage() {}
 
 func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5066,7 +5322,7 @@ func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadRequest.ProtoReflect.Descriptor instead.
 func (*BlockReadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{69}
+	return file_data_service_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *BlockReadRequest) GetHeader() *Header {
@@ -5106,7 +5362,7 @@ type BlockReadReply struct {
 
 func (x *BlockReadReply) Reset() {
 	*x = BlockReadReply{}
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5118,7 +5374,7 @@ func (x *BlockReadReply) String() string {
 func (*BlockReadReply) ProtoMessage() {}
 
 func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5131,7 +5387,7 @@ func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadReply.ProtoReflect.Descriptor instead.
 func (*BlockReadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{70}
+	return file_data_service_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *BlockReadReply) GetData() []byte {
@@ -5151,7 +5407,7 @@ type BlockDeleteRequest struct {
 
 func (x *BlockDeleteRequest) Reset() {
 	*x = BlockDeleteRequest{}
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5163,7 +5419,7 @@ func (x *BlockDeleteRequest) String() string {
 func (*BlockDeleteRequest) ProtoMessage() {}
 
 func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5176,7 +5432,7 @@ func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteRequest.ProtoReflect.Descriptor instead.
 func (*BlockDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{71}
+	return file_data_service_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *BlockDeleteRequest) GetHeader() *Header {
@@ -5201,7 +5457,7 @@ type BlockDeleteReply struct {
 
 func (x *BlockDeleteReply) Reset() {
 	*x = BlockDeleteReply{}
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5213,7 +5469,7 @@ func (x *BlockDeleteReply) String() string {
 func (*BlockDeleteReply) ProtoMessage() {}
 
 func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5226,7 +5482,7 @@ func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteReply.ProtoReflect.Descriptor instead.
 func (*BlockDeleteReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{72}
+	return file_data_service_proto_rawDescGZIP(), []int{76}
 }
 
 type BlockSyncRequest struct {
@@ -5238,7 +5494,7 @@ type BlockSyncRequest struct {
 
 func (x *BlockSyncRequest) Reset() {
 	*x = BlockSyncRequest{}
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5250,7 +5506,7 @@ func (x *BlockSyncRequest) String() string {
 func (*BlockSyncRequest) ProtoMessage() {}
 
 func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5263,7 +5519,7 @@ func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncRequest.ProtoReflect.Descriptor instead.
 func (*BlockSyncRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{73}
+	return file_data_service_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *BlockSyncRequest) GetHeader() *Header {
@@ -5281,7 +5537,7 @@ type BlockSyncReply struct {
 
 func (x *BlockSyncReply) Reset() {
 	*x = BlockSyncReply{}
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5293,7 +5549,7 @@ func (x *BlockSyncReply) String() string {
 func (*BlockSyncReply) ProtoMessage() {}
 
 func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5306,7 +5562,7 @@ func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncReply.ProtoReflect.Descriptor instead.
 func (*BlockSyncReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{74}
+	return file_data_service_proto_rawDescGZIP(), []int{78}
 }
 
 type BlockSpaceRequest struct {
@@ -5318,7 +5574,7 @@ type BlockSpaceRequest struct {
 
 func (x *BlockSpaceRequest) Reset() {
 	*x = BlockSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5330,7 +5586,7 @@ func (x *BlockSpaceRequest) String() string {
 func (*BlockSpaceRequest) ProtoMessage() {}
 
 func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5343,7 +5599,7 @@ func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceRequest.ProtoReflect.Descriptor instead.
 func (*BlockSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{75}
+	return file_data_service_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *BlockSpaceRequest) GetHeader() *Header {
@@ -5365,7 +5621,7 @@ type BlockSpaceReply struct {
 
 func (x *BlockSpaceReply) Reset() {
 	*x = BlockSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5377,7 +5633,7 @@ func (x *BlockSpaceReply) String() string {
 func (*BlockSpaceReply) ProtoMessage() {}
 
 func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5390,7 +5646,7 @@ func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceReply.ProtoReflect.Descriptor instead.
 func (*BlockSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{76}
+	return file_data_service_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *BlockSpaceReply) GetFree() int64 {
@@ -5431,7 +5687,7 @@ type BlockHaveRequest struct {
 
 func (x *BlockHaveRequest) Reset() {
 	*x = BlockHaveRequest{}
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5443,7 +5699,7 @@ func (x *BlockHaveRequest) String() string {
 func (*BlockHaveRequest) ProtoMessage() {}
 
 func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5456,7 +5712,7 @@ func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveRequest.ProtoReflect.Descriptor instead.
 func (*BlockHaveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{77}
+	return file_data_service_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *BlockHaveRequest) GetHeader() *Header {
@@ -5482,7 +5738,7 @@ type BlockHaveReply struct {
 
 func (x *BlockHaveReply) Reset() {
 	*x = BlockHaveReply{}
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5494,7 +5750,7 @@ func (x *BlockHaveReply) String() string {
 func (*BlockHaveReply) ProtoMessage() {}
 
 func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5507,7 +5763,7 @@ func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveReply.ProtoReflect.Descriptor instead.
 func (*BlockHaveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{78}
+	return file_data_service_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *BlockHaveReply) GetSizes() []uint32 {
@@ -5527,7 +5783,7 @@ type BlockFetchRequest struct {
 
 func (x *BlockFetchRequest) Reset() {
 	*x = BlockFetchRequest{}
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5539,7 +5795,7 @@ func (x *BlockFetchRequest) String() string {
 func (*BlockFetchRequest) ProtoMessage() {}
 
 func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5552,7 +5808,7 @@ func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchRequest.ProtoReflect.Descriptor instead.
 func (*BlockFetchRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{79}
+	return file_data_service_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *BlockFetchRequest) GetHeader() *Header {
@@ -5580,7 +5836,7 @@ type BlockFetch struct {
 
 func (x *BlockFetch) Reset() {
 	*x = BlockFetch{}
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5592,7 +5848,7 @@ func (x *BlockFetch) String() string {
 func (*BlockFetch) ProtoMessage() {}
 
 func (x *BlockFetch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5605,7 +5861,7 @@ func (x *BlockFetch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetch.ProtoReflect.Descriptor instead.
 func (*BlockFetch) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{80}
+	return file_data_service_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *BlockFetch) GetBlock() []byte {
@@ -5638,7 +5894,7 @@ type BlockFetchReply struct {
 
 func (x *BlockFetchReply) Reset() {
 	*x = BlockFetchReply{}
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5650,7 +5906,7 @@ func (x *BlockFetchReply) String() string {
 func (*BlockFetchReply) ProtoMessage() {}
 
 func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5663,7 +5919,7 @@ func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchReply.ProtoReflect.Descriptor instead.
 func (*BlockFetchReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{81}
+	return file_data_service_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *BlockFetchReply) GetBlocks() []*BlockFetched {
@@ -5683,7 +5939,7 @@ type BlockFetched struct {
 
 func (x *BlockFetched) Reset() {
 	*x = BlockFetched{}
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5695,7 +5951,7 @@ func (x *BlockFetched) String() string {
 func (*BlockFetched) ProtoMessage() {}
 
 func (x *BlockFetched) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5708,7 +5964,7 @@ func (x *BlockFetched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetched.ProtoReflect.Descriptor instead.
 func (*BlockFetched) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{82}
+	return file_data_service_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *BlockFetched) GetKind() int32 {
@@ -5735,7 +5991,7 @@ type BlockVerifyRequest struct {
 
 func (x *BlockVerifyRequest) Reset() {
 	*x = BlockVerifyRequest{}
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5747,7 +6003,7 @@ func (x *BlockVerifyRequest) String() string {
 func (*BlockVerifyRequest) ProtoMessage() {}
 
 func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5760,7 +6016,7 @@ func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyRequest.ProtoReflect.Descriptor instead.
 func (*BlockVerifyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{83}
+	return file_data_service_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *BlockVerifyRequest) GetHeader() *Header {
@@ -5786,7 +6042,7 @@ type BlockVerifyReply struct {
 
 func (x *BlockVerifyReply) Reset() {
 	*x = BlockVerifyReply{}
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5798,7 +6054,7 @@ func (x *BlockVerifyReply) String() string {
 func (*BlockVerifyReply) ProtoMessage() {}
 
 func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5811,7 +6067,7 @@ func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyReply.ProtoReflect.Descriptor instead.
 func (*BlockVerifyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{84}
+	return file_data_service_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *BlockVerifyReply) GetKinds() []int32 {
@@ -5832,7 +6088,7 @@ type BlockListRequest struct {
 
 func (x *BlockListRequest) Reset() {
 	*x = BlockListRequest{}
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5844,7 +6100,7 @@ func (x *BlockListRequest) String() string {
 func (*BlockListRequest) ProtoMessage() {}
 
 func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5857,7 +6113,7 @@ func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListRequest.ProtoReflect.Descriptor instead.
 func (*BlockListRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{85}
+	return file_data_service_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *BlockListRequest) GetHeader() *Header {
@@ -5891,7 +6147,7 @@ type BlockListReply struct {
 
 func (x *BlockListReply) Reset() {
 	*x = BlockListReply{}
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5903,7 +6159,7 @@ func (x *BlockListReply) String() string {
 func (*BlockListReply) ProtoMessage() {}
 
 func (x *BlockListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5916,7 +6172,7 @@ func (x *BlockListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListReply.ProtoReflect.Descriptor instead.
 func (*BlockListReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{86}
+	return file_data_service_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *BlockListReply) GetBlocks() [][]byte {
@@ -5942,7 +6198,7 @@ type BlockCollectRequest struct {
 
 func (x *BlockCollectRequest) Reset() {
 	*x = BlockCollectRequest{}
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5954,7 +6210,7 @@ func (x *BlockCollectRequest) String() string {
 func (*BlockCollectRequest) ProtoMessage() {}
 
 func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5967,7 +6223,7 @@ func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectRequest.ProtoReflect.Descriptor instead.
 func (*BlockCollectRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{87}
+	return file_data_service_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *BlockCollectRequest) GetHeader() *Header {
@@ -5986,7 +6242,7 @@ type BlockCollectReply struct {
 
 func (x *BlockCollectReply) Reset() {
 	*x = BlockCollectReply{}
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5998,7 +6254,7 @@ func (x *BlockCollectReply) String() string {
 func (*BlockCollectReply) ProtoMessage() {}
 
 func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6011,7 +6267,7 @@ func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectReply.ProtoReflect.Descriptor instead.
 func (*BlockCollectReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{88}
+	return file_data_service_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *BlockCollectReply) GetDeleted() int64 {
@@ -6140,7 +6396,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05flags\x18\x05 \x01(\rR\x05flags\"O\n" +
 	"\x10DataSpaceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05slots\x18\x02 \x01(\bR\x05slots\"\x85\x02\n" +
+	"\x05slots\x18\x02 \x01(\bR\x05slots\"\xba\x02\n" +
 	"\x0eDataSpaceReply\x12\x12\n" +
 	"\x04used\x18\x01 \x01(\x03R\x04used\x12\x16\n" +
 	"\x06inodes\x18\x02 \x01(\x03R\x06inodes\x12\x16\n" +
@@ -6150,15 +6406,35 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06places\x18\x06 \x03(\v2\x0f.dc.v1.DataSlotR\x06places\x12\x1a\n" +
 	"\breleased\x18\a \x01(\x04R\breleased\x12\x16\n" +
 	"\x06moving\x18\b \x01(\tR\x06moving\x12(\n" +
-	"\x05slots\x18\t \x03(\v2\x12.dc.v1.DataSlotUseR\x05slots\"J\n" +
+	"\x05slots\x18\t \x03(\v2\x12.dc.v1.DataSlotUseR\x05slots\x12\x12\n" +
+	"\x04load\x18\n" +
+	" \x01(\x01R\x04load\x12\x1f\n" +
+	"\vplanner_off\x18\v \x01(\bR\n" +
+	"plannerOff\"J\n" +
 	"\bDataSlot\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\rR\x04slot\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\rR\x05group\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"M\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"a\n" +
 	"\vDataSlotUse\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\rR\x04slot\x12\x16\n" +
 	"\x06inodes\x18\x02 \x01(\x03R\x06inodes\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\\\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\x12\x12\n" +
+	"\x04load\x18\x04 \x01(\x01R\x04load\"Q\n" +
+	"\x10DataWeighRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
+	"\x06inodes\x18\x02 \x01(\bR\x06inodes\"V\n" +
+	"\x0eDataWeighReply\x12\x1a\n" +
+	"\bmeasured\x18\x01 \x01(\bR\bmeasured\x12(\n" +
+	"\x05slots\x18\x02 \x03(\v2\x12.dc.v1.DataSlotUseR\x05slots\"Z\n" +
+	"\x12DataPlannerRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x15\n" +
+	"\x03off\x18\x02 \x01(\bH\x00R\x03off\x88\x01\x01B\x06\n" +
+	"\x04_off\"f\n" +
+	"\x10DataPlannerReply\x12\x10\n" +
+	"\x03off\x18\x01 \x01(\bR\x03off\x12\x16\n" +
+	"\x06groups\x18\x02 \x01(\rR\x06groups\x12\x14\n" +
+	"\x05doing\x18\x03 \x01(\tR\x05doing\x12\x12\n" +
+	"\x04last\x18\x04 \x01(\tR\x04last\"\\\n" +
 	"\x0fDataMoveRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\rR\x04slot\x12\x0e\n" +
@@ -6320,7 +6596,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\"\x0e\n" +
 	"\fDataBadReply\"8\n" +
 	"\x0fDataCareRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xb2\x04\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xe5\x04\n" +
 	"\rDataCareReply\x12\x16\n" +
 	"\x06blocks\x18\x01 \x01(\x04R\x06blocks\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12)\n" +
@@ -6347,7 +6623,8 @@ const file_data_service_proto_rawDesc = "" +
 	"lostBlocks\x12\x16\n" +
 	"\x06wanted\x18\x13 \x01(\x04R\x06wanted\x12\x1d\n" +
 	"\n" +
-	"rate_limit\x18\x14 \x01(\x03R\trateLimit\"<\n" +
+	"rate_limit\x18\x14 \x01(\x03R\trateLimit\x121\n" +
+	"\aplanner\x18\x15 \x01(\v2\x17.dc.v1.DataPlannerReplyR\aplanner\"<\n" +
 	"\n" +
 	"DataCopies\x12\x16\n" +
 	"\x06copies\x18\x01 \x01(\rR\x06copies\x12\x16\n" +
@@ -6497,7 +6774,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\xb8\x10\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\xb0\x11\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
@@ -6534,6 +6811,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\aCommand\x12\x19.dc.v1.DataCommandRequest\x1a\x17.dc.v1.DataCommandReply\x12:\n" +
 	"\x06Spread\x12\x18.dc.v1.DataSpreadRequest\x1a\x16.dc.v1.DataSpreadReply\x124\n" +
 	"\x04Move\x12\x16.dc.v1.DataMoveRequest\x1a\x14.dc.v1.DataMoveReply\x127\n" +
+	"\x05Weigh\x12\x17.dc.v1.DataWeighRequest\x1a\x15.dc.v1.DataWeighReply\x12=\n" +
+	"\aPlanner\x12\x19.dc.v1.DataPlannerRequest\x1a\x17.dc.v1.DataPlannerReply\x127\n" +
 	"\x05Knows\x12\x17.dc.v1.DataKnowsRequest\x1a\x15.dc.v1.DataKnowsReply\x124\n" +
 	"\x04Path\x12\x16.dc.v1.DataPathRequest\x1a\x14.dc.v1.DataPathReply2\xd1\x04\n" +
 	"\x05Block\x125\n" +
@@ -6561,7 +6840,7 @@ func file_data_service_proto_rawDescGZIP() []byte {
 }
 
 var file_data_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 89)
+var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 93)
 var file_data_service_proto_goTypes = []any{
 	(DataLockOp)(0),              // 0: dc.v1.DataLockOp
 	(*DataAttr)(nil),             // 1: dc.v1.DataAttr
@@ -6587,242 +6866,254 @@ var file_data_service_proto_goTypes = []any{
 	(*DataSpaceReply)(nil),       // 21: dc.v1.DataSpaceReply
 	(*DataSlot)(nil),             // 22: dc.v1.DataSlot
 	(*DataSlotUse)(nil),          // 23: dc.v1.DataSlotUse
-	(*DataMoveRequest)(nil),      // 24: dc.v1.DataMoveRequest
-	(*DataMoveReply)(nil),        // 25: dc.v1.DataMoveReply
-	(*DataCommandRequest)(nil),   // 26: dc.v1.DataCommandRequest
-	(*DataCommandReply)(nil),     // 27: dc.v1.DataCommandReply
-	(*DataSpreadRequest)(nil),    // 28: dc.v1.DataSpreadRequest
-	(*DataSpreadReply)(nil),      // 29: dc.v1.DataSpreadReply
-	(*DataKnowsRequest)(nil),     // 30: dc.v1.DataKnowsRequest
-	(*DataKnowsReply)(nil),       // 31: dc.v1.DataKnowsReply
-	(*DataPathRequest)(nil),      // 32: dc.v1.DataPathRequest
-	(*DataPathReply)(nil),        // 33: dc.v1.DataPathReply
-	(*DataMakeRequest)(nil),      // 34: dc.v1.DataMakeRequest
-	(*DataLinkRequest)(nil),      // 35: dc.v1.DataLinkRequest
-	(*DataUnlinkRequest)(nil),    // 36: dc.v1.DataUnlinkRequest
-	(*DataRenameRequest)(nil),    // 37: dc.v1.DataRenameRequest
-	(*DataSetAttrRequest)(nil),   // 38: dc.v1.DataSetAttrRequest
-	(*DataLocation)(nil),         // 39: dc.v1.DataLocation
-	(*DataPiece)(nil),            // 40: dc.v1.DataPiece
-	(*DataCommitRequest)(nil),    // 41: dc.v1.DataCommitRequest
-	(*DataAppendRequest)(nil),    // 42: dc.v1.DataAppendRequest
-	(*DataCloneRequest)(nil),     // 43: dc.v1.DataCloneRequest
-	(*DataReportRequest)(nil),    // 44: dc.v1.DataReportRequest
-	(*DataReportReply)(nil),      // 45: dc.v1.DataReportReply
-	(*DataHeldRequest)(nil),      // 46: dc.v1.DataHeldRequest
-	(*DataHeldReply)(nil),        // 47: dc.v1.DataHeldReply
-	(*DataLocateRequest)(nil),    // 48: dc.v1.DataLocateRequest
-	(*DataLocateReply)(nil),      // 49: dc.v1.DataLocateReply
-	(*DataPlace)(nil),            // 50: dc.v1.DataPlace
-	(*DataBadRequest)(nil),       // 51: dc.v1.DataBadRequest
-	(*DataBad)(nil),              // 52: dc.v1.DataBad
-	(*DataBadReply)(nil),         // 53: dc.v1.DataBadReply
-	(*DataCareRequest)(nil),      // 54: dc.v1.DataCareRequest
-	(*DataCareReply)(nil),        // 55: dc.v1.DataCareReply
-	(*DataCopies)(nil),           // 56: dc.v1.DataCopies
-	(*DataStore)(nil),            // 57: dc.v1.DataStore
-	(*DataCheckRequest)(nil),     // 58: dc.v1.DataCheckRequest
-	(*DataCheckReply)(nil),       // 59: dc.v1.DataCheckReply
-	(*DataFinding)(nil),          // 60: dc.v1.DataFinding
-	(*DataFileLock)(nil),         // 61: dc.v1.DataFileLock
-	(*DataLockRequest)(nil),      // 62: dc.v1.DataLockRequest
-	(*DataLockReply)(nil),        // 63: dc.v1.DataLockReply
-	(*DataKeepLocksRequest)(nil), // 64: dc.v1.DataKeepLocksRequest
-	(*DataKeepLocksReply)(nil),   // 65: dc.v1.DataKeepLocksReply
-	(*DataLocksRequest)(nil),     // 66: dc.v1.DataLocksRequest
-	(*DataLocksReply)(nil),       // 67: dc.v1.DataLocksReply
-	(*BlockPutRequest)(nil),      // 68: dc.v1.BlockPutRequest
-	(*BlockPutReply)(nil),        // 69: dc.v1.BlockPutReply
-	(*BlockReadRequest)(nil),     // 70: dc.v1.BlockReadRequest
-	(*BlockReadReply)(nil),       // 71: dc.v1.BlockReadReply
-	(*BlockDeleteRequest)(nil),   // 72: dc.v1.BlockDeleteRequest
-	(*BlockDeleteReply)(nil),     // 73: dc.v1.BlockDeleteReply
-	(*BlockSyncRequest)(nil),     // 74: dc.v1.BlockSyncRequest
-	(*BlockSyncReply)(nil),       // 75: dc.v1.BlockSyncReply
-	(*BlockSpaceRequest)(nil),    // 76: dc.v1.BlockSpaceRequest
-	(*BlockSpaceReply)(nil),      // 77: dc.v1.BlockSpaceReply
-	(*BlockHaveRequest)(nil),     // 78: dc.v1.BlockHaveRequest
-	(*BlockHaveReply)(nil),       // 79: dc.v1.BlockHaveReply
-	(*BlockFetchRequest)(nil),    // 80: dc.v1.BlockFetchRequest
-	(*BlockFetch)(nil),           // 81: dc.v1.BlockFetch
-	(*BlockFetchReply)(nil),      // 82: dc.v1.BlockFetchReply
-	(*BlockFetched)(nil),         // 83: dc.v1.BlockFetched
-	(*BlockVerifyRequest)(nil),   // 84: dc.v1.BlockVerifyRequest
-	(*BlockVerifyReply)(nil),     // 85: dc.v1.BlockVerifyReply
-	(*BlockListRequest)(nil),     // 86: dc.v1.BlockListRequest
-	(*BlockListReply)(nil),       // 87: dc.v1.BlockListReply
-	(*BlockCollectRequest)(nil),  // 88: dc.v1.BlockCollectRequest
-	(*BlockCollectReply)(nil),    // 89: dc.v1.BlockCollectReply
-	(*Header)(nil),               // 90: dc.v1.Header
+	(*DataWeighRequest)(nil),     // 24: dc.v1.DataWeighRequest
+	(*DataWeighReply)(nil),       // 25: dc.v1.DataWeighReply
+	(*DataPlannerRequest)(nil),   // 26: dc.v1.DataPlannerRequest
+	(*DataPlannerReply)(nil),     // 27: dc.v1.DataPlannerReply
+	(*DataMoveRequest)(nil),      // 28: dc.v1.DataMoveRequest
+	(*DataMoveReply)(nil),        // 29: dc.v1.DataMoveReply
+	(*DataCommandRequest)(nil),   // 30: dc.v1.DataCommandRequest
+	(*DataCommandReply)(nil),     // 31: dc.v1.DataCommandReply
+	(*DataSpreadRequest)(nil),    // 32: dc.v1.DataSpreadRequest
+	(*DataSpreadReply)(nil),      // 33: dc.v1.DataSpreadReply
+	(*DataKnowsRequest)(nil),     // 34: dc.v1.DataKnowsRequest
+	(*DataKnowsReply)(nil),       // 35: dc.v1.DataKnowsReply
+	(*DataPathRequest)(nil),      // 36: dc.v1.DataPathRequest
+	(*DataPathReply)(nil),        // 37: dc.v1.DataPathReply
+	(*DataMakeRequest)(nil),      // 38: dc.v1.DataMakeRequest
+	(*DataLinkRequest)(nil),      // 39: dc.v1.DataLinkRequest
+	(*DataUnlinkRequest)(nil),    // 40: dc.v1.DataUnlinkRequest
+	(*DataRenameRequest)(nil),    // 41: dc.v1.DataRenameRequest
+	(*DataSetAttrRequest)(nil),   // 42: dc.v1.DataSetAttrRequest
+	(*DataLocation)(nil),         // 43: dc.v1.DataLocation
+	(*DataPiece)(nil),            // 44: dc.v1.DataPiece
+	(*DataCommitRequest)(nil),    // 45: dc.v1.DataCommitRequest
+	(*DataAppendRequest)(nil),    // 46: dc.v1.DataAppendRequest
+	(*DataCloneRequest)(nil),     // 47: dc.v1.DataCloneRequest
+	(*DataReportRequest)(nil),    // 48: dc.v1.DataReportRequest
+	(*DataReportReply)(nil),      // 49: dc.v1.DataReportReply
+	(*DataHeldRequest)(nil),      // 50: dc.v1.DataHeldRequest
+	(*DataHeldReply)(nil),        // 51: dc.v1.DataHeldReply
+	(*DataLocateRequest)(nil),    // 52: dc.v1.DataLocateRequest
+	(*DataLocateReply)(nil),      // 53: dc.v1.DataLocateReply
+	(*DataPlace)(nil),            // 54: dc.v1.DataPlace
+	(*DataBadRequest)(nil),       // 55: dc.v1.DataBadRequest
+	(*DataBad)(nil),              // 56: dc.v1.DataBad
+	(*DataBadReply)(nil),         // 57: dc.v1.DataBadReply
+	(*DataCareRequest)(nil),      // 58: dc.v1.DataCareRequest
+	(*DataCareReply)(nil),        // 59: dc.v1.DataCareReply
+	(*DataCopies)(nil),           // 60: dc.v1.DataCopies
+	(*DataStore)(nil),            // 61: dc.v1.DataStore
+	(*DataCheckRequest)(nil),     // 62: dc.v1.DataCheckRequest
+	(*DataCheckReply)(nil),       // 63: dc.v1.DataCheckReply
+	(*DataFinding)(nil),          // 64: dc.v1.DataFinding
+	(*DataFileLock)(nil),         // 65: dc.v1.DataFileLock
+	(*DataLockRequest)(nil),      // 66: dc.v1.DataLockRequest
+	(*DataLockReply)(nil),        // 67: dc.v1.DataLockReply
+	(*DataKeepLocksRequest)(nil), // 68: dc.v1.DataKeepLocksRequest
+	(*DataKeepLocksReply)(nil),   // 69: dc.v1.DataKeepLocksReply
+	(*DataLocksRequest)(nil),     // 70: dc.v1.DataLocksRequest
+	(*DataLocksReply)(nil),       // 71: dc.v1.DataLocksReply
+	(*BlockPutRequest)(nil),      // 72: dc.v1.BlockPutRequest
+	(*BlockPutReply)(nil),        // 73: dc.v1.BlockPutReply
+	(*BlockReadRequest)(nil),     // 74: dc.v1.BlockReadRequest
+	(*BlockReadReply)(nil),       // 75: dc.v1.BlockReadReply
+	(*BlockDeleteRequest)(nil),   // 76: dc.v1.BlockDeleteRequest
+	(*BlockDeleteReply)(nil),     // 77: dc.v1.BlockDeleteReply
+	(*BlockSyncRequest)(nil),     // 78: dc.v1.BlockSyncRequest
+	(*BlockSyncReply)(nil),       // 79: dc.v1.BlockSyncReply
+	(*BlockSpaceRequest)(nil),    // 80: dc.v1.BlockSpaceRequest
+	(*BlockSpaceReply)(nil),      // 81: dc.v1.BlockSpaceReply
+	(*BlockHaveRequest)(nil),     // 82: dc.v1.BlockHaveRequest
+	(*BlockHaveReply)(nil),       // 83: dc.v1.BlockHaveReply
+	(*BlockFetchRequest)(nil),    // 84: dc.v1.BlockFetchRequest
+	(*BlockFetch)(nil),           // 85: dc.v1.BlockFetch
+	(*BlockFetchReply)(nil),      // 86: dc.v1.BlockFetchReply
+	(*BlockFetched)(nil),         // 87: dc.v1.BlockFetched
+	(*BlockVerifyRequest)(nil),   // 88: dc.v1.BlockVerifyRequest
+	(*BlockVerifyReply)(nil),     // 89: dc.v1.BlockVerifyReply
+	(*BlockListRequest)(nil),     // 90: dc.v1.BlockListRequest
+	(*BlockListReply)(nil),       // 91: dc.v1.BlockListReply
+	(*BlockCollectRequest)(nil),  // 92: dc.v1.BlockCollectRequest
+	(*BlockCollectReply)(nil),    // 93: dc.v1.BlockCollectReply
+	(*Header)(nil),               // 94: dc.v1.Header
 }
 var file_data_service_proto_depIdxs = []int32{
 	1,   // 0: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
 	3,   // 1: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
 	1,   // 2: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
-	90,  // 3: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
-	90,  // 4: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
-	90,  // 5: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
-	90,  // 6: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
-	90,  // 7: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
+	94,  // 3: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
+	94,  // 4: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
+	94,  // 5: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
+	94,  // 6: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
+	94,  // 7: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
 	1,   // 8: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
 	9,   // 9: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
 	3,   // 10: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
-	90,  // 11: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	94,  // 11: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
 	1,   // 12: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
 	13,  // 13: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
 	3,   // 14: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
 	3,   // 15: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	90,  // 16: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	90,  // 17: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	90,  // 18: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	94,  // 16: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	94,  // 17: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	94,  // 18: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
 	22,  // 19: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
 	23,  // 20: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
-	90,  // 21: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
-	90,  // 22: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
-	90,  // 23: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
-	90,  // 24: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
-	90,  // 25: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
-	90,  // 26: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
-	90,  // 27: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	90,  // 28: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
-	90,  // 29: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
-	90,  // 30: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	90,  // 31: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
-	39,  // 32: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
-	40,  // 33: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	90,  // 34: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
-	39,  // 35: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	90,  // 36: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	90,  // 37: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	90,  // 38: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	90,  // 39: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
-	50,  // 40: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	90,  // 41: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
-	52,  // 42: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	90,  // 43: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
-	56,  // 44: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
-	57,  // 45: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
-	90,  // 46: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
-	60,  // 47: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	90,  // 48: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
-	0,   // 49: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
-	61,  // 50: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
-	61,  // 51: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
-	61,  // 52: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	90,  // 53: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
-	61,  // 54: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	90,  // 55: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
-	61,  // 56: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
-	61,  // 57: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	90,  // 58: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	90,  // 59: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	90,  // 60: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	90,  // 61: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	90,  // 62: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	90,  // 63: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	90,  // 64: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
-	81,  // 65: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
-	83,  // 66: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	90,  // 67: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	90,  // 68: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	90,  // 69: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	6,   // 70: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	7,   // 71: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	8,   // 72: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	10,  // 73: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	12,  // 74: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	7,   // 75: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	16,  // 76: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	7,   // 77: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	20,  // 78: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	34,  // 79: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	35,  // 80: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	36,  // 81: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	36,  // 82: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	37,  // 83: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	38,  // 84: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	41,  // 85: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	42,  // 86: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	43,  // 87: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	19,  // 88: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	16,  // 89: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	44,  // 90: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	46,  // 91: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	48,  // 92: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	51,  // 93: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	54,  // 94: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 95: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	58,  // 96: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	62,  // 97: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	62,  // 98: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	64,  // 99: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	66,  // 100: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	26,  // 101: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	28,  // 102: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	24,  // 103: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	30,  // 104: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	32,  // 105: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	68,  // 106: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	70,  // 107: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	72,  // 108: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	74,  // 109: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	76,  // 110: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	78,  // 111: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	80,  // 112: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	84,  // 113: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	86,  // 114: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	88,  // 115: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 116: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 117: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	11,  // 118: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	11,  // 119: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	14,  // 120: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	15,  // 121: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	17,  // 122: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	18,  // 123: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	21,  // 124: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 125: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 126: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 127: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 128: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 129: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 130: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 131: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 132: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 133: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	2,   // 134: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 135: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	45,  // 136: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	47,  // 137: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	49,  // 138: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	53,  // 139: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	55,  // 140: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	5,   // 141: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	59,  // 142: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	63,  // 143: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	63,  // 144: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	65,  // 145: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	67,  // 146: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	27,  // 147: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	29,  // 148: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	25,  // 149: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	31,  // 150: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	33,  // 151: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	69,  // 152: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	71,  // 153: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	73,  // 154: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	75,  // 155: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	77,  // 156: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	79,  // 157: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	82,  // 158: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	85,  // 159: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	87,  // 160: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	89,  // 161: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	116, // [116:162] is the sub-list for method output_type
-	70,  // [70:116] is the sub-list for method input_type
-	70,  // [70:70] is the sub-list for extension type_name
-	70,  // [70:70] is the sub-list for extension extendee
-	0,   // [0:70] is the sub-list for field type_name
+	94,  // 21: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
+	23,  // 22: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
+	94,  // 23: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
+	94,  // 24: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	94,  // 25: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	94,  // 26: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	94,  // 27: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	94,  // 28: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	94,  // 29: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	94,  // 30: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	94,  // 31: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	94,  // 32: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	94,  // 33: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	94,  // 34: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	43,  // 35: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
+	44,  // 36: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
+	94,  // 37: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	43,  // 38: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
+	94,  // 39: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	94,  // 40: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	94,  // 41: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	94,  // 42: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	54,  // 43: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
+	94,  // 44: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	56,  // 45: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
+	94,  // 46: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	60,  // 47: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
+	61,  // 48: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
+	27,  // 49: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
+	94,  // 50: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	64,  // 51: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
+	94,  // 52: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	0,   // 53: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
+	65,  // 54: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
+	65,  // 55: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
+	65,  // 56: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
+	94,  // 57: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	65,  // 58: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
+	94,  // 59: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	65,  // 60: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
+	65,  // 61: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
+	94,  // 62: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	94,  // 63: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	94,  // 64: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	94,  // 65: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	94,  // 66: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	94,  // 67: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	94,  // 68: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	85,  // 69: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
+	87,  // 70: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
+	94,  // 71: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	94,  // 72: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	94,  // 73: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	6,   // 74: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	7,   // 75: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	8,   // 76: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	10,  // 77: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	12,  // 78: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	7,   // 79: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	16,  // 80: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	7,   // 81: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	20,  // 82: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	38,  // 83: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	39,  // 84: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	40,  // 85: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	40,  // 86: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	41,  // 87: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	42,  // 88: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	45,  // 89: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	46,  // 90: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	47,  // 91: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	19,  // 92: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	16,  // 93: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	48,  // 94: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	50,  // 95: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	52,  // 96: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	55,  // 97: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	58,  // 98: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	4,   // 99: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	62,  // 100: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	66,  // 101: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	66,  // 102: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	68,  // 103: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	70,  // 104: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	30,  // 105: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	32,  // 106: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	28,  // 107: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	24,  // 108: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	26,  // 109: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	34,  // 110: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	36,  // 111: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	72,  // 112: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	74,  // 113: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	76,  // 114: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	78,  // 115: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	80,  // 116: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	82,  // 117: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	84,  // 118: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	88,  // 119: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	90,  // 120: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	92,  // 121: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 122: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 123: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	11,  // 124: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	11,  // 125: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	14,  // 126: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	15,  // 127: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	17,  // 128: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	18,  // 129: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	21,  // 130: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 131: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 132: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 133: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 134: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 135: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 136: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 137: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 138: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 139: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	2,   // 140: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 141: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	49,  // 142: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	51,  // 143: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	53,  // 144: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	57,  // 145: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	59,  // 146: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	5,   // 147: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	63,  // 148: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	67,  // 149: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	67,  // 150: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	69,  // 151: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	71,  // 152: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	31,  // 153: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	33,  // 154: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	29,  // 155: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	25,  // 156: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	27,  // 157: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	35,  // 158: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	37,  // 159: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	73,  // 160: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	75,  // 161: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	77,  // 162: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	79,  // 163: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	81,  // 164: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	83,  // 165: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	86,  // 166: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	89,  // 167: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	91,  // 168: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	93,  // 169: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	122, // [122:170] is the sub-list for method output_type
+	74,  // [74:122] is the sub-list for method input_type
+	74,  // [74:74] is the sub-list for extension type_name
+	74,  // [74:74] is the sub-list for extension extendee
+	0,   // [0:74] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
@@ -6831,15 +7122,16 @@ func file_data_service_proto_init() {
 		return
 	}
 	file_rpc_proto_init()
-	file_data_service_proto_msgTypes[33].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[25].OneofWrappers = []any{}
 	file_data_service_proto_msgTypes[37].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[41].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_service_proto_rawDesc), len(file_data_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   89,
+			NumMessages:   93,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

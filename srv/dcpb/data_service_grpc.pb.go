@@ -56,6 +56,8 @@ const (
 	Data_Command_FullMethodName     = "/dc.v1.Data/Command"
 	Data_Spread_FullMethodName      = "/dc.v1.Data/Spread"
 	Data_Move_FullMethodName        = "/dc.v1.Data/Move"
+	Data_Weigh_FullMethodName       = "/dc.v1.Data/Weigh"
+	Data_Planner_FullMethodName     = "/dc.v1.Data/Planner"
 	Data_Knows_FullMethodName       = "/dc.v1.Data/Knows"
 	Data_Path_FullMethodName        = "/dc.v1.Data/Path"
 )
@@ -113,6 +115,10 @@ type DataClient interface {
 	Spread(ctx context.Context, in *DataSpreadRequest, opts ...grpc.CallOption) (*DataSpreadReply, error)
 	// Move has a slot leave for another group, and answers when that serves it.
 	Move(ctx context.Context, in *DataMoveRequest, opts ...grpc.CallOption) (*DataMoveReply, error)
+	// Weigh tells how busy or how large a group's slots are.
+	Weigh(ctx context.Context, in *DataWeighRequest, opts ...grpc.CallOption) (*DataWeighReply, error)
+	// Planner tells what data/0's leader does about groups and slots, and turns that off or on.
+	Planner(ctx context.Context, in *DataPlannerRequest, opts ...grpc.CallOption) (*DataPlannerReply, error)
 	// Knows tells whether a group's half of a name is there, whose directory and inode lie in different groups.
 	Knows(ctx context.Context, in *DataKnowsRequest, opts ...grpc.CallOption) (*DataKnowsReply, error)
 	// Path climbs from an inode towards the root, as far as the group reaches.
@@ -470,6 +476,26 @@ func (c *dataClient) Move(ctx context.Context, in *DataMoveRequest, opts ...grpc
 	return out, nil
 }
 
+func (c *dataClient) Weigh(ctx context.Context, in *DataWeighRequest, opts ...grpc.CallOption) (*DataWeighReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataWeighReply)
+	err := c.cc.Invoke(ctx, Data_Weigh_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) Planner(ctx context.Context, in *DataPlannerRequest, opts ...grpc.CallOption) (*DataPlannerReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataPlannerReply)
+	err := c.cc.Invoke(ctx, Data_Planner_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *dataClient) Knows(ctx context.Context, in *DataKnowsRequest, opts ...grpc.CallOption) (*DataKnowsReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DataKnowsReply)
@@ -543,6 +569,10 @@ type DataServer interface {
 	Spread(context.Context, *DataSpreadRequest) (*DataSpreadReply, error)
 	// Move has a slot leave for another group, and answers when that serves it.
 	Move(context.Context, *DataMoveRequest) (*DataMoveReply, error)
+	// Weigh tells how busy or how large a group's slots are.
+	Weigh(context.Context, *DataWeighRequest) (*DataWeighReply, error)
+	// Planner tells what data/0's leader does about groups and slots, and turns that off or on.
+	Planner(context.Context, *DataPlannerRequest) (*DataPlannerReply, error)
 	// Knows tells whether a group's half of a name is there, whose directory and inode lie in different groups.
 	Knows(context.Context, *DataKnowsRequest) (*DataKnowsReply, error)
 	// Path climbs from an inode towards the root, as far as the group reaches.
@@ -658,6 +688,12 @@ func (UnimplementedDataServer) Spread(context.Context, *DataSpreadRequest) (*Dat
 }
 func (UnimplementedDataServer) Move(context.Context, *DataMoveRequest) (*DataMoveReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Move not implemented")
+}
+func (UnimplementedDataServer) Weigh(context.Context, *DataWeighRequest) (*DataWeighReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Weigh not implemented")
+}
+func (UnimplementedDataServer) Planner(context.Context, *DataPlannerRequest) (*DataPlannerReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Planner not implemented")
 }
 func (UnimplementedDataServer) Knows(context.Context, *DataKnowsRequest) (*DataKnowsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Knows not implemented")
@@ -1287,6 +1323,42 @@ func _Data_Move_Handler(srv interface{}, ctx context.Context, dec func(interface
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Data_Weigh_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataWeighRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Weigh(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Weigh_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Weigh(ctx, req.(*DataWeighRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_Planner_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataPlannerRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Planner(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Planner_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Planner(ctx, req.(*DataPlannerRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Data_Knows_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DataKnowsRequest)
 	if err := dec(in); err != nil {
@@ -1461,6 +1533,14 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Move",
 			Handler:    _Data_Move_Handler,
+		},
+		{
+			MethodName: "Weigh",
+			Handler:    _Data_Weigh_Handler,
+		},
+		{
+			MethodName: "Planner",
+			Handler:    _Data_Planner_Handler,
 		},
 		{
 			MethodName: "Knows",

@@ -20,9 +20,27 @@ const (
 	checkListed      = 512 // blocks of a node's store that are looked up at a time
 )
 
-// DataStatus tells how the blocks of files are.
+// DataStatus tells how the blocks of files are, and what the planner does.
 func (a *adminServer) DataStatus(ctx context.Context, _ *dcpb.AdminDataStatusRequest) (*dcpb.DataCareReply, error) {
-	return a.n.files.Care(dc.WithPrincipal(ctx, dc.System(a.n.id.Node)))
+	ctx = dc.WithPrincipal(ctx, dc.System(a.n.id.Node))
+	st, err := a.n.files.Care(ctx)
+	if err == nil && a.n.directory.allows(dataPlanner) == nil { // an earlier leader would not know the call
+		st.Planner, err = a.n.files.Planner(ctx)
+	}
+	return st, err
+}
+
+// DataPlanner tells what the planner does, after turning it off or on if that is asked for.
+func (a *adminServer) DataPlanner(ctx context.Context, req *dcpb.DataPlannerRequest) (*dcpb.DataPlannerReply, error) {
+	ctx = dc.WithPrincipal(ctx, dc.System(a.n.id.Node))
+	err := a.n.directory.allows(dataPlanner)
+	if err == nil && req.Off != nil {
+		err = a.n.files.SetPlanner(ctx, *req.Off)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return a.n.files.Planner(ctx)
 }
 
 // DataGroups tells what each data group holds, after spreading files over more if that is asked for.

@@ -79,7 +79,7 @@ func (x DataLeave_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataLeave_Step.Descriptor instead.
 func (DataLeave_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{33, 0}
+	return file_data_proto_rawDescGZIP(), []int{34, 0}
 }
 
 type DataArrive_Step int32
@@ -131,12 +131,12 @@ func (x DataArrive_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataArrive_Step.Descriptor instead.
 func (DataArrive_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{34, 0}
+	return file_data_proto_rawDescGZIP(), []int{35, 0}
 }
 
 type DataCommand struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1, or 5: several groups, or 4: removal of trees, repairs, and purges that count right, or 3: locks of files, or 2: access control lists, files without names, clones, security attributes, and set-id bits of files that are not regular.
+	// 1, or 6: the planner's switch, or 5: several groups, or 4: removal of trees, repairs, and purges that count right, or 3: locks of files, or 2: access control lists, files without names, clones, security attributes, and set-id bits of files that are not regular.
 	Version uint32 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	// Who asks; the machine checks permissions at apply.
 	Caller *DataCaller `protobuf:"bytes,2,opt,name=caller,proto3" json:"caller,omitempty"`
@@ -172,6 +172,7 @@ type DataCommand struct {
 	//	*DataCommand_Settled
 	//	*DataCommand_Leave
 	//	*DataCommand_Arrive
+	//	*DataCommand_Planner
 	Op            isDataCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -472,6 +473,15 @@ func (x *DataCommand) GetArrive() *DataArrive {
 	return nil
 }
 
+func (x *DataCommand) GetPlanner() *DataPlanner {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Planner); ok {
+			return x.Planner
+		}
+	}
+	return nil
+}
+
 type isDataCommand_Op interface {
 	isDataCommand_Op()
 }
@@ -573,6 +583,10 @@ type DataCommand_Arrive struct {
 	Arrive *DataArrive `protobuf:"bytes,76,opt,name=arrive,proto3,oneof"`
 }
 
+type DataCommand_Planner struct {
+	Planner *DataPlanner `protobuf:"bytes,80,opt,name=planner,proto3,oneof"` // version 6
+}
+
 func (*DataCommand_Make) isDataCommand_Op() {}
 
 func (*DataCommand_Link) isDataCommand_Op() {}
@@ -620,6 +634,8 @@ func (*DataCommand_Settled) isDataCommand_Op() {}
 func (*DataCommand_Leave) isDataCommand_Op() {}
 
 func (*DataCommand_Arrive) isDataCommand_Op() {}
+
+func (*DataCommand_Planner) isDataCommand_Op() {}
 
 type DataCaller struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2287,6 +2303,51 @@ func (x *DataSpread) GetDirs() string {
 	return ""
 }
 
+// DataPlanner says, in data/0, whether groups are made and slots moved only by operators.
+type DataPlanner struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Off           bool                   `protobuf:"varint,1,opt,name=off,proto3" json:"off,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataPlanner) Reset() {
+	*x = DataPlanner{}
+	mi := &file_data_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataPlanner) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataPlanner) ProtoMessage() {}
+
+func (x *DataPlanner) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataPlanner.ProtoReflect.Descriptor instead.
+func (*DataPlanner) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *DataPlanner) GetOff() bool {
+	if x != nil {
+		return x.Off
+	}
+	return false
+}
+
 // DataLend lends an inode to a command of another group, or with slot a new inode number. Until the loan is settled nobody reads or changes what it holds.
 type DataLend struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2303,7 +2364,7 @@ type DataLend struct {
 
 func (x *DataLend) Reset() {
 	*x = DataLend{}
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2315,7 +2376,7 @@ func (x *DataLend) String() string {
 func (*DataLend) ProtoMessage() {}
 
 func (x *DataLend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2328,7 +2389,7 @@ func (x *DataLend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLend.ProtoReflect.Descriptor instead.
 func (*DataLend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{25}
+	return file_data_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DataLend) GetId() uint64 {
@@ -2397,7 +2458,7 @@ type DataLoan struct {
 
 func (x *DataLoan) Reset() {
 	*x = DataLoan{}
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2409,7 +2470,7 @@ func (x *DataLoan) String() string {
 func (*DataLoan) ProtoMessage() {}
 
 func (x *DataLoan) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2422,7 +2483,7 @@ func (x *DataLoan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLoan.ProtoReflect.Descriptor instead.
 func (*DataLoan) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{26}
+	return file_data_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DataLoan) GetId() uint64 {
@@ -2492,7 +2553,7 @@ type DataRow struct {
 
 func (x *DataRow) Reset() {
 	*x = DataRow{}
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2504,7 +2565,7 @@ func (x *DataRow) String() string {
 func (*DataRow) ProtoMessage() {}
 
 func (x *DataRow) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2517,7 +2578,7 @@ func (x *DataRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRow.ProtoReflect.Descriptor instead.
 func (*DataRow) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{27}
+	return file_data_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DataRow) GetKey() []byte {
@@ -2553,7 +2614,7 @@ type DataSettle struct {
 
 func (x *DataSettle) Reset() {
 	*x = DataSettle{}
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2565,7 +2626,7 @@ func (x *DataSettle) String() string {
 func (*DataSettle) ProtoMessage() {}
 
 func (x *DataSettle) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2578,7 +2639,7 @@ func (x *DataSettle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettle.ProtoReflect.Descriptor instead.
 func (*DataSettle) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{28}
+	return file_data_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DataSettle) GetId() uint64 {
@@ -2613,7 +2674,7 @@ type DataRecall struct {
 
 func (x *DataRecall) Reset() {
 	*x = DataRecall{}
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2625,7 +2686,7 @@ func (x *DataRecall) String() string {
 func (*DataRecall) ProtoMessage() {}
 
 func (x *DataRecall) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2638,7 +2699,7 @@ func (x *DataRecall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRecall.ProtoReflect.Descriptor instead.
 func (*DataRecall) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{29}
+	return file_data_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DataRecall) GetId() uint64 {
@@ -2665,7 +2726,7 @@ type DataSettled struct {
 
 func (x *DataSettled) Reset() {
 	*x = DataSettled{}
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2677,7 +2738,7 @@ func (x *DataSettled) String() string {
 func (*DataSettled) ProtoMessage() {}
 
 func (x *DataSettled) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2690,7 +2751,7 @@ func (x *DataSettled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettled.ProtoReflect.Descriptor instead.
 func (*DataSettled) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{30}
+	return file_data_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DataSettled) GetIds() []uint64 {
@@ -2717,7 +2778,7 @@ type DataShare struct {
 
 func (x *DataShare) Reset() {
 	*x = DataShare{}
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2729,7 +2790,7 @@ func (x *DataShare) String() string {
 func (*DataShare) ProtoMessage() {}
 
 func (x *DataShare) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2742,7 +2803,7 @@ func (x *DataShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataShare.ProtoReflect.Descriptor instead.
 func (*DataShare) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{31}
+	return file_data_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DataShare) GetNumber() uint32 {
@@ -2813,7 +2874,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2825,7 +2886,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2838,7 +2899,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{32}
+	return file_data_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DataPlace) GetSlot() uint32 {
@@ -2875,7 +2936,7 @@ type DataLeave struct {
 
 func (x *DataLeave) Reset() {
 	*x = DataLeave{}
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2887,7 +2948,7 @@ func (x *DataLeave) String() string {
 func (*DataLeave) ProtoMessage() {}
 
 func (x *DataLeave) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2900,7 +2961,7 @@ func (x *DataLeave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLeave.ProtoReflect.Descriptor instead.
 func (*DataLeave) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{33}
+	return file_data_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DataLeave) GetStep() DataLeave_Step {
@@ -2948,7 +3009,7 @@ type DataArrive struct {
 
 func (x *DataArrive) Reset() {
 	*x = DataArrive{}
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2960,7 +3021,7 @@ func (x *DataArrive) String() string {
 func (*DataArrive) ProtoMessage() {}
 
 func (x *DataArrive) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2973,7 +3034,7 @@ func (x *DataArrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataArrive.ProtoReflect.Descriptor instead.
 func (*DataArrive) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{34}
+	return file_data_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DataArrive) GetStep() DataArrive_Step {
@@ -3042,7 +3103,7 @@ type DataFence struct {
 
 func (x *DataFence) Reset() {
 	*x = DataFence{}
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3054,7 +3115,7 @@ func (x *DataFence) String() string {
 func (*DataFence) ProtoMessage() {}
 
 func (x *DataFence) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3067,7 +3128,7 @@ func (x *DataFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFence.ProtoReflect.Descriptor instead.
 func (*DataFence) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{35}
+	return file_data_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DataFence) GetLock() string {
@@ -3105,7 +3166,7 @@ type DataResult struct {
 
 func (x *DataResult) Reset() {
 	*x = DataResult{}
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3117,7 +3178,7 @@ func (x *DataResult) String() string {
 func (*DataResult) ProtoMessage() {}
 
 func (x *DataResult) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3130,7 +3191,7 @@ func (x *DataResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataResult.ProtoReflect.Descriptor instead.
 func (*DataResult) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{36}
+	return file_data_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DataResult) GetInode() *DataInode {
@@ -3252,7 +3313,7 @@ type DataInode struct {
 
 func (x *DataInode) Reset() {
 	*x = DataInode{}
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3264,7 +3325,7 @@ func (x *DataInode) String() string {
 func (*DataInode) ProtoMessage() {}
 
 func (x *DataInode) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3277,7 +3338,7 @@ func (x *DataInode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataInode.ProtoReflect.Descriptor instead.
 func (*DataInode) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{37}
+	return file_data_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DataInode) GetIno() uint64 {
@@ -3465,7 +3526,7 @@ type DataDentry struct {
 
 func (x *DataDentry) Reset() {
 	*x = DataDentry{}
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3477,7 +3538,7 @@ func (x *DataDentry) String() string {
 func (*DataDentry) ProtoMessage() {}
 
 func (x *DataDentry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3490,7 +3551,7 @@ func (x *DataDentry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDentry.ProtoReflect.Descriptor instead.
 func (*DataDentry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{38}
+	return file_data_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataDentry) GetIno() uint64 {
@@ -3521,7 +3582,7 @@ type DataRemoval struct {
 
 func (x *DataRemoval) Reset() {
 	*x = DataRemoval{}
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3533,7 +3594,7 @@ func (x *DataRemoval) String() string {
 func (*DataRemoval) ProtoMessage() {}
 
 func (x *DataRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3546,7 +3607,7 @@ func (x *DataRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoval.ProtoReflect.Descriptor instead.
 func (*DataRemoval) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{39}
+	return file_data_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DataRemoval) GetCaller() *DataCaller {
@@ -3595,7 +3656,7 @@ type DataExtent struct {
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3607,7 +3668,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3620,7 +3681,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{40}
+	return file_data_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataExtent) GetLen() int64 {
@@ -3655,7 +3716,7 @@ type DataBlock struct {
 
 func (x *DataBlock) Reset() {
 	*x = DataBlock{}
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3667,7 +3728,7 @@ func (x *DataBlock) String() string {
 func (*DataBlock) ProtoMessage() {}
 
 func (x *DataBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3680,7 +3741,7 @@ func (x *DataBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBlock.ProtoReflect.Descriptor instead.
 func (*DataBlock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{41}
+	return file_data_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataBlock) GetRefs() uint32 {
@@ -3714,7 +3775,7 @@ type DataLocks struct {
 
 func (x *DataLocks) Reset() {
 	*x = DataLocks{}
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3726,7 +3787,7 @@ func (x *DataLocks) String() string {
 func (*DataLocks) ProtoMessage() {}
 
 func (x *DataLocks) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3739,7 +3800,7 @@ func (x *DataLocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocks.ProtoReflect.Descriptor instead.
 func (*DataLocks) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{42}
+	return file_data_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DataLocks) GetEpoch() uint64 {
@@ -3760,7 +3821,7 @@ type DataUsage struct {
 
 func (x *DataUsage) Reset() {
 	*x = DataUsage{}
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3772,7 +3833,7 @@ func (x *DataUsage) String() string {
 func (*DataUsage) ProtoMessage() {}
 
 func (x *DataUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3785,7 +3846,7 @@ func (x *DataUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUsage.ProtoReflect.Descriptor instead.
 func (*DataUsage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{43}
+	return file_data_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DataUsage) GetInodes() int64 {
@@ -3814,7 +3875,7 @@ var File_data_proto protoreflect.FileDescriptor
 const file_data_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"data.proto\x12\rdc.command.v1\"\xe9\v\n" +
+	"data.proto\x12\rdc.command.v1\"\xa1\f\n" +
 	"\vDataCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x121\n" +
 	"\x06caller\x18\x02 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x10\n" +
@@ -3847,7 +3908,8 @@ const file_data_proto_rawDesc = "" +
 	"\x06recall\x18I \x01(\v2\x19.dc.command.v1.DataRecallH\x00R\x06recall\x126\n" +
 	"\asettled\x18J \x01(\v2\x1a.dc.command.v1.DataSettledH\x00R\asettled\x120\n" +
 	"\x05leave\x18K \x01(\v2\x18.dc.command.v1.DataLeaveH\x00R\x05leave\x123\n" +
-	"\x06arrive\x18L \x01(\v2\x19.dc.command.v1.DataArriveH\x00R\x06arriveB\x04\n" +
+	"\x06arrive\x18L \x01(\v2\x19.dc.command.v1.DataArriveH\x00R\x06arrive\x126\n" +
+	"\aplanner\x18P \x01(\v2\x1a.dc.command.v1.DataPlannerH\x00R\aplannerB\x04\n" +
 	"\x02op\"H\n" +
 	"\n" +
 	"DataCaller\x12\x10\n" +
@@ -3992,7 +4054,9 @@ const file_data_proto_rawDesc = "" +
 	"DataSpread\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x16\n" +
 	"\x06groups\x18\x02 \x01(\rR\x06groups\x12\x12\n" +
-	"\x04dirs\x18\x03 \x01(\tR\x04dirs\"\xa4\x01\n" +
+	"\x04dirs\x18\x03 \x01(\tR\x04dirs\"\x1f\n" +
+	"\vDataPlanner\x12\x10\n" +
+	"\x03off\x18\x01 \x01(\bR\x03off\"\xa4\x01\n" +
 	"\bDataLend\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04home\x18\x02 \x01(\rR\x04home\x12\x14\n" +
@@ -4155,7 +4219,7 @@ func file_data_proto_rawDescGZIP() []byte {
 }
 
 var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_data_proto_goTypes = []any{
 	(DataLeave_Step)(0),     // 0: dc.command.v1.DataLeave.Step
 	(DataArrive_Step)(0),    // 1: dc.command.v1.DataArrive.Step
@@ -4184,29 +4248,30 @@ var file_data_proto_goTypes = []any{
 	(*DataLockEpoch)(nil),   // 24: dc.command.v1.DataLockEpoch
 	(*DataLockSession)(nil), // 25: dc.command.v1.DataLockSession
 	(*DataSpread)(nil),      // 26: dc.command.v1.DataSpread
-	(*DataLend)(nil),        // 27: dc.command.v1.DataLend
-	(*DataLoan)(nil),        // 28: dc.command.v1.DataLoan
-	(*DataRow)(nil),         // 29: dc.command.v1.DataRow
-	(*DataSettle)(nil),      // 30: dc.command.v1.DataSettle
-	(*DataRecall)(nil),      // 31: dc.command.v1.DataRecall
-	(*DataSettled)(nil),     // 32: dc.command.v1.DataSettled
-	(*DataShare)(nil),       // 33: dc.command.v1.DataShare
-	(*DataPlace)(nil),       // 34: dc.command.v1.DataPlace
-	(*DataLeave)(nil),       // 35: dc.command.v1.DataLeave
-	(*DataArrive)(nil),      // 36: dc.command.v1.DataArrive
-	(*DataFence)(nil),       // 37: dc.command.v1.DataFence
-	(*DataResult)(nil),      // 38: dc.command.v1.DataResult
-	(*DataInode)(nil),       // 39: dc.command.v1.DataInode
-	(*DataDentry)(nil),      // 40: dc.command.v1.DataDentry
-	(*DataRemoval)(nil),     // 41: dc.command.v1.DataRemoval
-	(*DataExtent)(nil),      // 42: dc.command.v1.DataExtent
-	(*DataBlock)(nil),       // 43: dc.command.v1.DataBlock
-	(*DataLocks)(nil),       // 44: dc.command.v1.DataLocks
-	(*DataUsage)(nil),       // 45: dc.command.v1.DataUsage
+	(*DataPlanner)(nil),     // 27: dc.command.v1.DataPlanner
+	(*DataLend)(nil),        // 28: dc.command.v1.DataLend
+	(*DataLoan)(nil),        // 29: dc.command.v1.DataLoan
+	(*DataRow)(nil),         // 30: dc.command.v1.DataRow
+	(*DataSettle)(nil),      // 31: dc.command.v1.DataSettle
+	(*DataRecall)(nil),      // 32: dc.command.v1.DataRecall
+	(*DataSettled)(nil),     // 33: dc.command.v1.DataSettled
+	(*DataShare)(nil),       // 34: dc.command.v1.DataShare
+	(*DataPlace)(nil),       // 35: dc.command.v1.DataPlace
+	(*DataLeave)(nil),       // 36: dc.command.v1.DataLeave
+	(*DataArrive)(nil),      // 37: dc.command.v1.DataArrive
+	(*DataFence)(nil),       // 38: dc.command.v1.DataFence
+	(*DataResult)(nil),      // 39: dc.command.v1.DataResult
+	(*DataInode)(nil),       // 40: dc.command.v1.DataInode
+	(*DataDentry)(nil),      // 41: dc.command.v1.DataDentry
+	(*DataRemoval)(nil),     // 42: dc.command.v1.DataRemoval
+	(*DataExtent)(nil),      // 43: dc.command.v1.DataExtent
+	(*DataBlock)(nil),       // 44: dc.command.v1.DataBlock
+	(*DataLocks)(nil),       // 45: dc.command.v1.DataLocks
+	(*DataUsage)(nil),       // 46: dc.command.v1.DataUsage
 }
 var file_data_proto_depIdxs = []int32{
 	3,  // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
-	28, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
+	29, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
 	4,  // 2: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
 	5,  // 3: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
 	6,  // 4: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
@@ -4225,41 +4290,42 @@ var file_data_proto_depIdxs = []int32{
 	7,  // 17: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
 	18, // 18: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
 	26, // 19: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
-	27, // 20: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
-	30, // 21: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
-	31, // 22: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
-	32, // 23: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
-	35, // 24: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
-	36, // 25: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
-	41, // 26: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
-	8,  // 27: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
-	11, // 28: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
-	12, // 29: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
-	11, // 30: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	45, // 31: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
-	45, // 32: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
-	20, // 33: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
-	22, // 34: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	29, // 35: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
-	29, // 36: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
-	28, // 37: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
-	34, // 38: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
-	35, // 39: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
-	0,  // 40: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
-	1,  // 41: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
-	29, // 42: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
-	11, // 43: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
-	37, // 44: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
-	39, // 45: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	28, // 46: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
-	8,  // 47: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
-	41, // 48: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
-	3,  // 49: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	50, // [50:50] is the sub-list for method output_type
-	50, // [50:50] is the sub-list for method input_type
-	50, // [50:50] is the sub-list for extension type_name
-	50, // [50:50] is the sub-list for extension extendee
-	0,  // [0:50] is the sub-list for field type_name
+	28, // 20: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
+	31, // 21: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
+	32, // 22: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
+	33, // 23: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
+	36, // 24: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
+	37, // 25: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
+	27, // 26: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
+	42, // 27: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
+	8,  // 28: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
+	11, // 29: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
+	12, // 30: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
+	11, // 31: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
+	46, // 32: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
+	46, // 33: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
+	20, // 34: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
+	22, // 35: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
+	30, // 36: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
+	30, // 37: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
+	29, // 38: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
+	35, // 39: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
+	36, // 40: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
+	0,  // 41: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
+	1,  // 42: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
+	30, // 43: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
+	11, // 44: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
+	38, // 45: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
+	40, // 46: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	29, // 47: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
+	8,  // 48: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
+	42, // 49: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
+	3,  // 50: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	51, // [51:51] is the sub-list for method output_type
+	51, // [51:51] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -4292,17 +4358,18 @@ func file_data_proto_init() {
 		(*DataCommand_Settled)(nil),
 		(*DataCommand_Leave)(nil),
 		(*DataCommand_Arrive)(nil),
+		(*DataCommand_Planner)(nil),
 	}
 	file_data_proto_msgTypes[2].OneofWrappers = []any{}
 	file_data_proto_msgTypes[8].OneofWrappers = []any{}
-	file_data_proto_msgTypes[25].OneofWrappers = []any{}
+	file_data_proto_msgTypes[26].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   44,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

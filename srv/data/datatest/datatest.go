@@ -56,6 +56,7 @@ type Cluster struct {
 	between Between
 	nodes   []*node
 	ready   atomic.Bool // Groups is set
+	room    atomic.Uint32
 
 	mu    sync.Mutex
 	cut   map[dc.NodeID]bool
@@ -84,6 +85,7 @@ type options struct {
 	bytes   int64
 	only    map[dc.NodeID]int64
 	groups  int
+	planner *data.PlannerConfig
 	rate    int64 // of the care for blocks; 0: none
 }
 
@@ -92,6 +94,9 @@ func Grace(d time.Duration) Option { return func(o *options) { o.grace = d } }
 
 // Groups has every new directory spread over n data groups.
 func Groups(n int) Option { return func(o *options) { o.groups = n } }
+
+// Planner runs the planner, with the thresholds of cfg. The groups of [Groups] are then there to be had, and nothing is spread over them; see [Cluster.SayRoom].
+func Planner(cfg data.PlannerConfig) Option { return func(o *options) { o.planner = &cfg } }
 
 // LongLeases has leases last a second, which is enough for the kernel to be promised something. The first change waits as long.
 func LongLeases() Option { return func(o *options) { o.lease = time.Second } }
@@ -161,11 +166,15 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 	c.Service.SetReplicas(leading{c})
 	kind.Register(c.nodes[0].local)
 	c.Service.SetGroups(c.nodes[0].client)
-	c.start(kind, o.groups)
+	if c.SayRoom(max(o.groups, 1)); o.planner != nil {
+		o.planner.Fleet = c.nodes[0].client
+		c.Service.SetPlanner(*o.planner)
+	}
+	c.start(kind, o.groups, o.planner == nil)
 	return c
 }
 
-func (c *Cluster) start(kind replica.Kind, groups int) {
+func (c *Cluster) start(kind replica.Kind, groups int, spread bool) {
 	dcpb.RegisterMetaServer(c.nodes[0].local, meta{c: c})
 	for i := range max(groups, 1) {
 		c.Groups = append(c.Groups, replica.NewMemory(Group+dc.GroupID(i), kind))
@@ -173,7 +182,7 @@ func (c *Cluster) start(kind replica.Kind, groups int) {
 	c.Meta = c.Groups[0]
 	c.ready.Store(true)
 	c.t.Cleanup(c.close)
-	if groups > 1 {
+	if groups > 1 && spread {
 		if err := c.Client(1).Spread(context.Background(), groups, file.SpreadAll); err != nil {
 			c.t.Fatal(err)
 		}
@@ -188,7 +197,7 @@ type meta struct {
 
 // DataGroups tells of the groups that the cluster began with.
 func (m meta) DataGroups(context.Context, *dcpb.MetaGroupsRequest) (*dcpb.MetaGroupsReply, error) {
-	out := &dcpb.MetaGroupsReply{Nodes: uint32(len(m.c.Groups))}
+	out := &dcpb.MetaGroupsReply{Nodes: m.c.room.Load()}
 	for _, g := range m.c.Groups {
 		out.Groups = append(out.Groups, uint64(g.Group()))
 	}
@@ -238,6 +247,9 @@ func (c *Cluster) Say(n dc.NodeID, m data.Member) {
 	m.Node = n
 	c.as[n] = m
 }
+
+// SayRoom has meta say that so many nodes could take a group; at first that is as many as there are groups.
+func (c *Cluster) SayRoom(nodes int) { c.room.Store(uint32(nodes)) }
 
 func (c *Cluster) members(context.Context) ([]data.Member, error) {
 	c.mu.Lock()

@@ -44,6 +44,12 @@ const (
 // SpreadWide is how many subdirectories make a directory one whose new ones are spread.
 const SpreadWide = 512
 
+// A group gives slots to others from BusyGroup calls a second on, or when it has LargeGroup inodes more than they.
+const (
+	BusyGroup  = 1000
+	LargeGroup = 100_000
+)
+
 // Bounds of changes across groups.
 const (
 	MaxLoans      = 256  // that a group has given; more wait

@@ -18,6 +18,7 @@ const (
 	kindInode   = 'I' // inode -> DataInode
 	kindEpoch   = 'K' // -> DataLocks
 	kindLink    = 'L' // inode, directory, name -> nothing; only while an inode has several names
+	kindPlanner = 'N' // -> nothing; only while the planner is off
 	kindOrphan  = 'P' // inode -> time it lost its last name
 	kindRemoval = 'R' // top of a tree without a name -> DataRemoval
 	kindSession = 'S' // session -> DataLockSession
@@ -44,7 +45,8 @@ func removalKey(ino file.Ino) []byte { return inoKey(kindRemoval, ino, 0) }
 func epochKey() []byte               { return key(kindEpoch, 0) }
 func usageKey() []byte               { return key(kindUsage, 0) }
 
-func shareKey() []byte { return key(kindShare, 0) }
+func shareKey() []byte   { return key(kindShare, 0) }
+func plannerKey() []byte { return key(kindPlanner, 0) }
 
 func decidedKey(loan uint64) []byte { return binary.BigEndian.AppendUint64(key(kindDecided, 8), loan) }
 

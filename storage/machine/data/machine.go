@@ -11,14 +11,15 @@ import (
 )
 
 // Commands of [FirstVersion] keep their meaning for ever. [Version] is what commands about files are proposed in; [LockVersion] is for what keeps account of
-// locks, [TreeVersion] for the removal of trees, repairs and purges, [SpreadVersion] for all that is between groups.
+// locks, [TreeVersion] for the removal of trees, repairs and purges, [SpreadVersion] for all that is between groups, [PlannerVersion] for the planner's switch.
 const (
-	FirstVersion  = 1
-	Version       = 2
-	LockVersion   = 3
-	TreeVersion   = 4
-	SpreadVersion = 5
-	newest        = SpreadVersion
+	FirstVersion   = 1
+	Version        = 2
+	LockVersion    = 3
+	TreeVersion    = 4
+	SpreadVersion  = 5
+	PlannerVersion = 6
+	newest         = PlannerVersion
 )
 
 // Needs is the lowest version that c means the same in.
@@ -30,6 +31,8 @@ func Needs(c *command.DataCommand) uint32 {
 	case *command.DataCommand_Spread, *command.DataCommand_Lend, *command.DataCommand_Settle, *command.DataCommand_Recall, *command.DataCommand_Settled,
 		*command.DataCommand_Leave, *command.DataCommand_Arrive:
 		return SpreadVersion
+	case *command.DataCommand_Planner:
+		return PlannerVersion
 	case *command.DataCommand_LockEpoch, *command.DataCommand_LockSession:
 		return LockVersion
 	case *command.DataCommand_Prune, *command.DataCommand_Repair:
@@ -169,6 +172,8 @@ func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
 		return o.leave(op.Leave)
 	case *command.DataCommand_Arrive:
 		return o.arrive(op.Arrive)
+	case *command.DataCommand_Planner:
+		return o.planner(op.Planner)
 	}
 	panic(fmt.Sprintf("data: unknown command %T", c.Op))
 }

@@ -181,3 +181,15 @@ func SlotUses(rd storage.Reader, most int) (all []SlotUse) {
 	}
 	return all
 }
+
+// CountInodes counts up to most inodes of a slot, from a number on, and tells where to go on.
+func CountInodes(rd storage.Reader, from file.Ino, most int) (n int, next file.Ino) {
+	span := slotSpan(kindInode, from.Slot())
+	span.Start, span.KeysOnly = inodeKey(from), true
+	for k := range rd.Scan(span) {
+		if n, next = n+1, inoIn(k)+1; n == most {
+			break
+		}
+	}
+	return n, next
+}

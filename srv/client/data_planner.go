@@ -1,0 +1,53 @@
+package client
+
+import (
+	"context"
+
+	"google.golang.org/grpc"
+
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+)
+
+// Planner tells what the planner of groups and slots does.
+func (d *Data) Planner(ctx context.Context) (out *dcpb.DataPlannerReply, err error) {
+	err = d.first().query(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
+		out, err = s.Planner(ctx, &dcpb.DataPlannerRequest{Header: h})
+		return err
+	})
+	return out, err
+}
+
+// SetPlanner turns the planner off, or on again.
+func (d *Data) SetPlanner(ctx context.Context, off bool) error {
+	ctx, cancel := withDefaultDeadline(ctx)
+	defer cancel()
+	id, err := d.first().find(ctx)
+	if err != nil {
+		return err
+	}
+	return d.c.Mutate(ctx, id, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+		_, err := dcpb.NewDataClient(cc).Planner(ctx, &dcpb.DataPlannerRequest{Header: h, Off: &off})
+		return err
+	})
+}
+
+// IsFirst tells whether g is known to be data/0. It does not block.
+func (d *Data) IsFirst(g dc.GroupID) bool {
+	id, err := d.c.Group(d.first().name)
+	return err == nil && id == g
+}
+
+// Room tells how many nodes could take a new data group, and how many groups, from data/0 on, have all their replicas.
+func (d *Data) Room(ctx context.Context) (nodes, whole int, err error) {
+	return d.wholeGroups(ctx, 0)
+}
+
+// Weigh asks a group for the load of its slots, or for their inodes: then ctx must allow for reading them all.
+func (d *Data) Weigh(ctx context.Context, group int, inodes bool) (out *dcpb.DataWeighReply, err error) {
+	err = d.groups[group].patiently(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
+		out, err = s.Weigh(ctx, &dcpb.DataWeighRequest{Header: h, Inodes: inodes})
+		return err
+	})
+	return out, err
+}

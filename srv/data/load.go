@@ -1,0 +1,143 @@
+package data
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
+	"missingos/srv/replica"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/machine/data"
+)
+
+const (
+	// loadWindow is over how long calls are counted.
+	loadWindow = 15 * time.Second
+	// countPage is how many inodes are counted in one state.
+	countPage = 8192
+)
+
+// load counts the calls that a leader has served, by slot. Windows end when somebody looks, so that it costs nothing while nobody calls.
+type load struct {
+	mu        sync.Mutex
+	began     time.Time // of the window
+	now, last map[uint16]int
+	measured  bool // a window has ended
+}
+
+// served counts a call about ino. What leaders do for each other or by themselves has no header, and does not count.
+func (s *Service) served(h *dcpb.Header, ino file.Ino) {
+	t := s.term(dc.GroupID(h.GetGroup()))
+	if t == nil {
+		return
+	}
+	l := &t.load
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.rollLocked(); l.now == nil {
+		l.now = map[uint16]int{}
+	}
+	l.now[ino.Slot()]++
+}
+
+// subject gives the inode by which a caller has sent a change to this group.
+func subject(c *command.DataCommand, share data.Share) file.Ino {
+	if r := c.GetRename(); r != nil && !share.Has(file.Ino(r.Parent).Slot()) {
+		return file.Ino(r.NewParent)
+	}
+	return file.Ino(cmp.Or(
+		c.GetMake().GetParent(), c.GetLink().GetParent(), c.GetUnlink().GetParent(), c.GetRename().GetParent(), c.GetSetAttr().GetIno(),
+		c.GetCommit().GetIno(), c.GetAppend().GetIno(), c.GetClone().GetTo(), c.GetSetXattr().GetIno(), c.GetRemoveXattr().GetIno(),
+	))
+}
+
+func (l *load) rollLocked() {
+	ended := time.Since(l.began) / loadWindow
+	if ended == 0 {
+		return
+	}
+	l.last, l.now, l.began, l.measured = l.now, nil, l.began.Add(ended*loadWindow), true
+	if ended > 1 {
+		l.last = nil
+	}
+}
+
+// rates gives calls a second in the last window.
+func (l *load) rates() (bySlot map[uint16]float64, measured bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.rollLocked()
+	bySlot = make(map[uint16]float64, len(l.last))
+	for slot, calls := range l.last {
+		bySlot[slot] = float64(calls) / loadWindow.Seconds()
+	}
+	return bySlot, l.measured
+}
+
+// tellLoad adds the load of a group, and of the slots that are listed.
+func (s *Service) tellLoad(h *dcpb.Header, out *dcpb.DataSpaceReply) {
+	t := s.term(dc.GroupID(h.GetGroup()))
+	if t == nil {
+		return
+	}
+	rates, _ := t.load.rates()
+	out.Load = total(rates)
+	for _, u := range out.Slots {
+		u.Load = rates[uint16(u.Slot)]
+	}
+}
+
+// Weigh tells the planner of slots' load, from memory; or of their inodes, for which it reads them all.
+func (s *Service) Weigh(ctx context.Context, q *dcpb.DataWeighRequest) (*dcpb.DataWeighReply, error) {
+	const op = "weigh slots"
+	r, err := s.admitDaemon(op, q.Header)
+	if err != nil {
+		return nil, err
+	}
+	if q.Inodes {
+		return countInodes(ctx, r)
+	}
+	t := s.term(r.Group())
+	if t == nil {
+		return nil, dc.Errorf(dc.Unavailable, op, "", "this node has ceased to lead the group")
+	}
+	rates, measured := t.load.rates()
+	out := &dcpb.DataWeighReply{Measured: measured}
+	for _, slot := range slices.Sorted(maps.Keys(rates)) {
+		out.Slots = append(out.Slots, &dcpb.DataSlotUse{Slot: uint32(slot), Load: rates[slot]})
+	}
+	return out, nil
+}
+
+// countInodes counts those of the slots that could move. After each page it pauses for as long as that took.
+func countInodes(ctx context.Context, r replica.Replica) (*dcpb.DataWeighReply, error) {
+	var slots []data.SlotUse
+	if err := r.Local(func(rd storage.Reader) error { slots = data.SlotUses(rd, 0); return nil }); err != nil {
+		return nil, err
+	}
+	out := &dcpb.DataWeighReply{Measured: true}
+	for _, u := range slots {
+		if u.Slot == file.Root.Slot() {
+			continue
+		}
+		use := &dcpb.DataSlotUse{Slot: uint32(u.Slot)}
+		for from, n := file.Ino(u.Slot)<<file.SeqBits, countPage; n == countPage; use.Inodes += int64(n) {
+			began := time.Now()
+			if err := r.Local(func(rd storage.Reader) error { n, from = data.CountInodes(rd, from, countPage); return nil }); err != nil {
+				return nil, err
+			}
+			if !pause(ctx, time.Since(began)) {
+				return nil, dc.Wrap(ctx.Err(), "weigh slots", "")
+			}
+		}
+		out.Slots = append(out.Slots, use)
+	}
+	return out, nil
+}

@@ -1,0 +1,326 @@
+package data
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
+	"missingos/srv/replica"
+	"missingos/srv/rpc"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/machine/data"
+)
+
+// Fleet is the data groups as the planner sees and changes them. client.Data is one.
+type Fleet interface {
+	// IsFirst tells data/0 from a new group, whose state is as empty.
+	IsFirst(g dc.GroupID) bool
+	// Room tells how many nodes could take a new group, and how many groups, from data/0 on, have all their replicas.
+	Room(ctx context.Context) (nodes, whole int, err error)
+	Groups(ctx context.Context, slots bool) ([]*dcpb.DataSpaceReply, error)
+	Weigh(ctx context.Context, group int, inodes bool) (*dcpb.DataWeighReply, error)
+	Spread(ctx context.Context, groups int, dirs string) error
+	Move(ctx context.Context, slot, to int) error
+}
+
+// PlannerConfig says how groups are made and slots moved without an operator (docs/design/0055). Without Fleet they are not.
+type PlannerConfig struct {
+	Fleet Fleet
+	// Allowed says dc.Unsupported while some node of the cluster knows no planner. Default: all do.
+	Allowed func() error
+	// Busy is the calls a second from which a group gives slots away. Default file.BusyGroup.
+	Busy float64
+	// Large is how many inodes more than another make it do so. Default file.LargeGroup.
+	Large int64
+}
+
+func (c PlannerConfig) allowed() error {
+	if c.Allowed == nil {
+		return nil
+	}
+	return c.Allowed()
+}
+
+const (
+	sizesEvery    = 15 * time.Minute
+	rest          = 30 * time.Minute // of a slot that was moved or tried, and after groups could not be made
+	spreadTimeout = 2 * time.Minute
+	countTimeout  = 10 * time.Minute // of one group's inodes
+	moveTimeout   = time.Hour
+)
+
+// A planner is one term's. Only run's goroutine uses what is not under mu.
+type planner struct {
+	cfg     PlannerConfig
+	log     *slog.Logger
+	r       replica.Replica
+	applied func() uint64 // grows when the state may have changed
+
+	read     uint64 // applied when off and share were read: a read would keep an idle shard open
+	off      bool
+	share    data.Share
+	glances  []glance
+	moved    map[uint16]time.Time
+	thwarted time.Time // when groups could not be made; trying at once again would leave no time for moves
+	used     bool      // there have been calls since sized
+	sized    time.Time // when sizes were last found to need nothing
+
+	mu          sync.Mutex
+	doing, last string
+}
+
+const gathering = "watches load and nodes"
+
+func newPlanner(cfg PlannerConfig, r replica.Replica, t *term, log *slog.Logger) *planner {
+	cfg.Busy, cfg.Large = cmp.Or(cfg.Busy, file.BusyGroup), cmp.Or(cfg.Large, file.LargeGroup)
+	return &planner{cfg: cfg, log: log, r: r, applied: t.applied.Load, moved: map[uint16]time.Time{}, used: true, doing: gathering}
+}
+
+// run plans until ctx ends, which calls off a move that is not decided.
+func (p *planner) run(ctx context.Context) {
+	for pause(ctx, loadWindow) {
+		if !p.cfg.Fleet.IsFirst(p.r.Group()) {
+			continue
+		}
+		if err := p.step(ctx); err != nil {
+			p.glances = nil
+			p.say("waits: " + err.Error())
+		}
+	}
+}
+
+// step looks once, and makes the one change that is called for, if any.
+func (p *planner) step(ctx context.Context) error {
+	if err := p.look(ctx); err != nil {
+		return err
+	}
+	if len(p.glances) < planLooks {
+		p.say(gathering)
+		return nil
+	}
+	p.say("nothing to do")
+	maps.DeleteFunc(p.moved, func(_ uint16, at time.Time) bool { return time.Since(at) >= rest })
+	v := &survey{glances: p.glances, busy: p.cfg.Busy, large: p.cfg.Large, resting: slices.Collect(maps.Keys(p.moved))}
+	if want := v.groupsWanted(); want > p.groups() && p.share.GetDirs() != file.SpreadNone && time.Since(p.thwarted) >= rest {
+		return p.spread(ctx, want)
+	}
+	if p.groups() == 1 {
+		return nil
+	}
+	return p.even(ctx, v)
+}
+
+// even moves a slot for load, or else for size.
+func (p *planner) even(ctx context.Context, v *survey) error {
+	m, busy := v.shedLoad()
+	if !busy && (!p.used || time.Since(p.sized) < sizesEvery) {
+		return nil
+	}
+	all, err := p.calm(ctx)
+	switch {
+	case err != nil:
+		return err
+	case slices.ContainsFunc(all, func(g *dcpb.DataSpaceReply) bool { return int(g.Groups) < len(all) }):
+		return p.spread(ctx, len(all)) // one was cut short, and a group gives nothing to those that it has not been told of
+	case busy:
+		return p.move(ctx, m)
+	}
+	return p.evenSizes(ctx, v, all)
+}
+
+func (p *planner) groups() int { return max(int(p.share.GetGroups()), 1) }
+
+var errPlannerOff = errors.New("it was off a moment ago")
+
+// look adds a glance, or tells why nothing can be planned now.
+func (p *planner) look(ctx context.Context) error {
+	if at := p.applied(); at != p.read {
+		if err := p.r.Local(func(rd storage.Reader) error { p.off, p.share = data.PlannerOff(rd), data.LoadShare(rd); return nil }); err != nil {
+			return err
+		}
+		p.read = at
+	}
+	if p.off {
+		return errPlannerOff
+	}
+	if err := p.cfg.allowed(); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+	defer cancel()
+	nodes, whole, err := p.cfg.Fleet.Room(ctx)
+	if err != nil {
+		return err
+	}
+	if whole < p.groups() {
+		return fmt.Errorf("data/%d has not all its replicas in their places", whole)
+	}
+	loads, err := p.loads(ctx)
+	if err != nil {
+		return err
+	}
+	p.used = p.used || slices.ContainsFunc(loads, func(l map[uint16]float64) bool { return len(l) > 0 })
+	p.glances = slices.DeleteFunc(p.glances, func(g glance) bool { return len(g.loads) != len(loads) })
+	p.glances = append(p.glances[max(len(p.glances)+1-planLooks, 0):], glance{nodes, loads})
+	return nil
+}
+
+// loads asks all groups, unless there is only this one.
+func (p *planner) loads(ctx context.Context) ([]map[uint16]float64, error) {
+	loads := make([]map[uint16]float64, p.groups())
+	if len(loads) == 1 {
+		return loads, nil
+	}
+	var all errgroup.Group
+	for i := range loads {
+		all.Go(func() error {
+			out, err := p.cfg.Fleet.Weigh(ctx, i, false)
+			if err != nil {
+				return err
+			}
+			if !out.Measured {
+				return fmt.Errorf("the leader of data/%d is new, and does not know its load yet", i)
+			}
+			loads[i] = map[uint16]float64{}
+			for _, u := range out.Slots {
+				loads[i][uint16(u.Slot)] = u.Load
+			}
+			return nil
+		})
+	}
+	return loads, all.Wait()
+}
+
+// calm reads the groups' states, and fails if those forbid a change. It comes right before each.
+func (p *planner) calm(ctx context.Context) ([]*dcpb.DataSpaceReply, error) {
+	all, err := p.cfg.Fleet.Groups(ctx, false)
+	switch {
+	case err != nil:
+		return nil, err
+	case all[0].PlannerOff:
+		return nil, errPlannerOff
+	case len(all) != p.groups():
+		return nil, errors.New("groups have just been added")
+	}
+	for i, g := range all {
+		if g.Moving != "" {
+			return nil, fmt.Errorf("data/%d moves %s", i, g.Moving)
+		}
+	}
+	return all, nil
+}
+
+func (p *planner) spread(ctx context.Context, groups int) error {
+	return p.change(ctx, fmt.Sprintf("spread new directories over %d groups", groups), spreadTimeout, func(ctx context.Context) error {
+		err := p.cfg.Fleet.Spread(ctx, groups, "")
+		if err != nil {
+			p.thwarted = time.Now()
+		}
+		return err
+	})
+}
+
+func (p *planner) move(ctx context.Context, m shift) error {
+	return p.change(ctx, fmt.Sprintf("move slot %d from data/%d to data/%d, for its %s", m.slot, m.from, m.to, m.why), moveTimeout, func(ctx context.Context) error {
+		defer func() { p.moved[m.slot] = time.Now() }()
+		return p.cfg.Fleet.Move(ctx, int(m.slot), m.to)
+	})
+}
+
+// change makes one. What was seen before it says nothing about afterwards, whatever became of it.
+func (p *planner) change(ctx context.Context, what string, limit time.Duration, do func(context.Context) error) error {
+	if _, err := p.calm(ctx); err != nil {
+		return err
+	}
+	p.say("under way: " + what)
+	attempt, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	began, outcome := time.Now(), "done"
+	if err := do(attempt); err == nil {
+		p.log.Info("the planner of files has made a change", "what", what, "took", time.Since(began))
+	} else if outcome = err.Error(); ctx.Err() == nil {
+		p.log.Warn("the planner of files could not make a change", "what", what, "err", err)
+	}
+	p.glances, p.used, p.sized = nil, true, time.Time{}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.doing, p.last = gathering, fmt.Sprintf("%s: %s: %s", time.Now().UTC().Format(time.RFC3339), what, outcome)
+	return nil
+}
+
+// evenSizes moves a slot of the largest group that has one to spare.
+func (p *planner) evenSizes(ctx context.Context, v *survey, all []*dcpb.DataSpaceReply) error {
+	inodes := make([]int64, len(all))
+	for i, g := range all {
+		inodes[i] = g.Inodes
+	}
+	p.used, p.sized = false, time.Now()
+	heavy, to := v.heavy(inodes)
+	for _, from := range heavy {
+		slots, err := p.count(ctx, from)
+		if err != nil {
+			p.used = true
+			return err
+		}
+		if m, ok := v.shedSize(from, to, inodes[from]-inodes[to], slots); ok {
+			return p.move(ctx, m)
+		}
+	}
+	return nil
+}
+
+func (p *planner) count(ctx context.Context, group int) (map[uint16]int64, error) {
+	ctx, cancel := context.WithTimeout(ctx, countTimeout)
+	defer cancel()
+	out, err := p.cfg.Fleet.Weigh(ctx, group, true)
+	inodes := map[uint16]int64{}
+	for _, u := range out.GetSlots() {
+		inodes[uint16(u.Slot)] = u.Inodes
+	}
+	return inodes, err
+}
+
+func (p *planner) say(doing string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.doing = doing
+}
+
+// Planner tells what the planner does, after turning it on or off if that is asked for. A change that is under way goes on.
+func (s *Service) Planner(ctx context.Context, q *dcpb.DataPlannerRequest) (*dcpb.DataPlannerReply, error) {
+	r, err := s.admitDaemon("data planner", q.Header)
+	if err != nil {
+		return nil, err
+	}
+	if q.Off != nil {
+		if err := s.cfg.Planner.allowed(); err != nil {
+			return nil, err
+		}
+		op := &command.DataCommand_Planner{Planner: &command.DataPlanner{Off: *q.Off}}
+		if _, err := propose(ctx, r, rpc.RequestID(q.Header), &command.DataCommand{Version: data.PlannerVersion, Op: op}); err != nil {
+			return nil, err
+		}
+	}
+	out := &dcpb.DataPlannerReply{}
+	if t := s.term(r.Group()); t != nil && t.planner != nil {
+		t.planner.mu.Lock()
+		out.Doing, out.Last = t.planner.doing, t.planner.last
+		t.planner.mu.Unlock()
+	}
+	return out, r.View(ctx, func(rd storage.Reader) error {
+		out.Off, out.Groups = data.PlannerOff(rd), max(data.LoadShare(rd).GetGroups(), 1)
+		return nil
+	})
+}
