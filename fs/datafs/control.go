@@ -25,6 +25,7 @@ func (f *FS) Control(node uint64) synth.Dir {
 	}
 	if dir == file.Root {
 		children = append(children, synth.Named{Name: "locks", Node: synth.Value("data/.dc/locks", synth.ValueSpec{Read: f.listLocks})})
+		children = append(children, synth.StatusFiles("stat", "data/.dc/stat", f.sums)...)
 	}
 	return synth.Static(key, children...)
 }
@@ -74,6 +75,18 @@ func (f *FS) removeTree(ctx context.Context, dir file.Ino, args []string) error 
 	gone, err := f.cfg.Service.RemoveTree(ctx, dir, name)
 	f.lostName(gone)
 	return err
+}
+
+// sums tells of all groups together what statfs does, and whether that is as of now.
+func (f *FS) sums(ctx context.Context) ([]synth.Pair, error) {
+	sp, err := f.cfg.Service.Space(ctx)
+	return []synth.Pair{
+		{Key: "files", Value: sp.Inodes},
+		{Key: "bytes", Value: sp.Used},
+		{Key: "free_bytes", Value: sp.Free},
+		{Key: "groups", Value: sp.Groups},
+		{Key: "groups_silent", Value: sp.Silent},
+	}, err
 }
 
 var oneColumn = strings.NewReplacer("\t", "%09", "\n", "%0A")

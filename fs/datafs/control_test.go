@@ -34,6 +34,18 @@ func TestEveryDirectoryHasAControlDirectoryThatIsNotListed(t *testing.T) {
 	check(t, os.Remove(a+"/d/e"))
 }
 
+func TestStatSumsOverAllGroups(t *testing.T) {
+	a := mount(t, datatest.New(t, 1, datatest.Groups(3)), 1)
+	for _, name := range strings.Fields("a b c d e f g h") {
+		check(t, os.Mkdir(a+"/"+name, 0o755))
+	}
+	got, err := os.ReadFile(a + "/.dc/stat")
+	check(t, err)
+	if !strings.HasPrefix(string(got), "files 9\nbytes 0\nfree_bytes ") || !strings.HasSuffix(string(got), "\ngroups 3\ngroups_silent 0\n") {
+		t.Errorf("got %q", got)
+	}
+}
+
 func TestRemoveTree(t *testing.T) {
 	a, b := two(t)
 	check(t, os.MkdirAll(a+"/my tree/sub", 0o755))

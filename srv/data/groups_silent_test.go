@@ -66,7 +66,7 @@ func TestSpaceIsToldWithTheLastFiguresOfASilentGroup(t *testing.T) {
 			x.c.Groups[silent].Resign()
 			_, _, err := x.d.Make(x.ctx(), file.Make{Dir: dir, Name: "new", Mode: file.Regular | 0o644})
 			x.must(err)
-			if got := space(); got.Inodes != before.Inodes+1 || got.Free == 0 {
+			if got := space(); got.Inodes != before.Inodes+1 || got.Free == 0 || got.Silent != 1 {
 				x.t.Errorf("without data/%d: %+v; before one more file: %+v", silent, got, before)
 			}
 		})
