@@ -403,6 +403,18 @@ func TestLocksOfFilesInAnyGroupExcludeAndHavePaths(t *testing.T) {
 
 // lose deletes the rows of an inode that pick selects, as only a faulty version could.
 func (x tree) lose(ino file.Ino, name string, pick func(key []byte) bool) {
+	x.forge(ino, name, func(rows []*command.DataRow) (lost []*command.DataRow) {
+		for _, r := range rows {
+			if pick(r.Key) {
+				lost = append(lost, &command.DataRow{Key: r.Key, Deleted: true})
+			}
+		}
+		return lost
+	})
+}
+
+// forge borrows the rows of an inode and of one of its entries, and has those written that change gives.
+func (x tree) forge(ino file.Ino, name string, change func([]*command.DataRow) []*command.DataRow) {
 	ask := func(c *command.DataCommand) *command.DataResult {
 		c.Version = machine.SpreadVersion
 		body, err := proto.Marshal(c)
@@ -413,12 +425,7 @@ func (x tree) lose(ino file.Ino, name string, pick func(key []byte) bool) {
 		return res
 	}
 	l := ask(&command.DataCommand{Op: &command.DataCommand_Lend{Lend: &command.DataLend{Id: rand.Uint64(), Ino: uint64(ino), Names: [][]byte{[]byte(name)}}}}).Loan
-	s := &command.DataSettle{Id: l.Id}
-	for _, r := range l.Rows {
-		if pick(r.Key) {
-			s.Rows = append(s.Rows, &command.DataRow{Key: r.Key, Deleted: true})
-		}
-	}
+	s := &command.DataSettle{Id: l.Id, Rows: change(l.Rows)}
 	ask(&command.DataCommand{Op: &command.DataCommand_Settle{Settle: s}})
 }
 
@@ -436,6 +443,57 @@ func TestTheCheckFindsANameThatHasOnlyOneHalfAndLeavesIt(t *testing.T) {
 		_, err := x.d.Stat(x.ctx(), unnamed, 0)
 		x.must(err)
 	})
+}
+
+func TestATreeTakesNoFileOfAnotherGroupThatHasItsOnlyNameElsewhere(t *testing.T) {
+	spread(t, func(x tree) {
+		time.Sleep(time.Minute)
+		dir, kept := x.ino("1"), x.ino("1/g")
+		var entry []*command.DataRow
+		x.forge(dir, "g", func(rows []*command.DataRow) []*command.DataRow {
+			entry = slices.DeleteFunc(rows, func(r *command.DataRow) bool { return !strings.HasSuffix(string(r.Key), "g") || len(r.Key) != 12 })
+			return nil
+		})
+		x.run("rename 1/g saved")
+		x.forge(dir, "g", func([]*command.DataRow) []*command.DataRow { return entry })
+		x.run("remove-tree 1")
+		time.Sleep(time.Minute)
+		if a, err := x.find("saved"); len(entry) != 1 || err != nil || a.Ino != kept || a.Nlink != 1 {
+			x.t.Errorf("with %d forged entries the file is %+v, %v", len(entry), a, err)
+		}
+	})
+}
+
+// Each would pass the places of its blocks on to the other, and could undo a relocation there.
+func TestTwoGroupsThatGiveEachOtherASlotTakeTurns(t *testing.T) {
+	var sent, taken atomic.Int64
+	spread(t, func(x tree) {
+		var movers sync.WaitGroup
+		for from, to := range map[string]int{"1": 2, "2": 1} {
+			slot := x.ino(from).Slot()
+			movers.Go(func() {
+				err := x.d.Move(x.ctx(), int(slot), to)
+				if x.groups(); err != nil || x.d.GroupOf(slot) != to { // from the groups the node learns where slots are
+					x.t.Errorf("slot %d is in data/%d: %v", slot, x.d.GroupOf(slot), err)
+				}
+			})
+		}
+		if movers.Wait(); taken.Load() > 0 {
+			x.t.Errorf("%d groups took rows while they gave a slot away", taken.Load())
+		}
+		x.rest()
+	}, datatest.Through(func(ctx context.Context, request any, deliver func(context.Context) error) error {
+		if commandOf(request).GetArrive() == nil || sent.Add(1) > 2 {
+			return deliver(ctx)
+		}
+		time.Sleep(time.Second) // until both have begun
+		err := deliver(ctx)
+		if err == nil {
+			taken.Add(1)
+		}
+		time.Sleep(time.Second) // and neither ends before the other's rows have come
+		return err
+	}))
 }
 
 func TestNothingIsSpreadWhileANodeIsOld(t *testing.T) {
