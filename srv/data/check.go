@@ -190,14 +190,11 @@ func (c *care) check(ctx context.Context, q *dcpb.DataCheckRequest) (*dcpb.DataC
 			return nil, err
 		}
 	}
-	c.mu.Lock()
-	members := c.known
-	c.mu.Unlock()
 	limit := scanPage
 	if q.Read {
 		limit = file.MaxFetch // so many are read within one answer's time
 	}
-	page, err := c.page(ctx, members, from, nil, limit)
+	members, page, err := c.heardPage(ctx, from, limit)
 	if err != nil {
 		return nil, err
 	}
@@ -224,6 +221,29 @@ func (c *care) check(ctx context.Context, q *dcpb.DataCheckRequest) (*dcpb.DataC
 		}
 	}
 	return out, nil
+}
+
+// heardPage is page for a check. A new leader waits a while for nodes that it has not heard from: all may just have started. It does so once in its term and not
+// for each page, as they may also be down.
+func (c *care) heardPage(ctx context.Context, from file.BlockID, limit int) (map[dc.NodeID]Member, []held, error) {
+	for {
+		c.mu.Lock()
+		members := c.known
+		c.mu.Unlock()
+		page, err := c.page(ctx, members, from, nil, limit)
+		doubt := members == nil || slices.ContainsFunc(page, func(h held) bool { return inDoubt(members, h) })
+		if err != nil || !doubt || time.Since(c.began) > hearWithin {
+			return members, page, err
+		}
+		if !pause(ctx, c.cfg.Every/4) {
+			return nil, nil, dc.Wrap(ctx.Err(), "data check", "")
+		}
+	}
+}
+
+// inDoubt tells whether no node has said that it has a good copy of a block, and one that may have has not been heard from.
+func inDoubt(members map[dc.NodeID]Member, h held) bool {
+	return !h.deleted && len(h.up) == 0 && len(keep(members, h)) > 0
 }
 
 // readAll has the nodes read the blocks of a page.
@@ -277,8 +297,10 @@ func findings(members map[dc.NodeID]Member, h held, corrupt map[file.BadCopy]boo
 		}
 	}
 	switch {
+	case inDoubt(members, h):
+		find("unasked", "there is no telling whether it has a good copy: %d of its nodes, such as %s, have not been heard from", len(keep), name(keep[0]))
 	case len(h.up) == 0:
-		find("lost", "no node that is up has a good copy")
+		find("lost", "no node has a good copy, unless one that is dead or removed")
 	case len(keep) < min(staying, file.Replicas) && len(h.bad) == 0:
 		find("few", "it has %d copies, %d would be right", len(keep), min(staying, file.Replicas))
 	case len(h.Nodes) > file.Replicas && !slices.ContainsFunc(h.Nodes, func(n dc.NodeID) bool { return !members[n].Up }):
