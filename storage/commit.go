@@ -79,6 +79,9 @@ func (s *Shard) run(entries []Entry, results *[][]Result) (err error) {
 	return nil
 }
 
+// recentGroups: the recent rows are written when they are as many bytes as so many of the largest groups.
+const recentGroups = 4
+
 // groupStep: every multiple of it ends a group, on every replica. See [Shard.Hold].
 const groupStep = 64
 
@@ -91,7 +94,7 @@ func (s *Shard) group(entries []Entry, limit int, results *[][]Result) (n, bytes
 	over := &overlay{base: base}
 	before := s.ledger.applied
 	if g.recent != nil {
-		limit -= g.recent.bytes
+		limit = min(limit, recentGroups*limit-g.recent.bytes)
 	}
 	var events [][]any
 	due := s.cfg.WriteAfter <= 0
