@@ -13,7 +13,6 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
-	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
 )
@@ -36,7 +35,7 @@ func (t *term) plan(ctx context.Context, table uint64) (againMs int64, err error
 	}
 	var record *command.KVTable
 	v := &survey{self: uint64(t.r.Group()), nowMs: t.r.Clock()}
-	err = t.local(table, func(_ storage.Reader, open *kv.Table) {
+	err = t.local(table, func(_ kv.Rows, open *kv.Table) {
 		record, v.settings, v.ranges = open.Record, kv.Settings(open.Record), rangeInfos(t.r.Group(), open, t.traffic.of(table).last)
 	})
 	if err != nil || !record.GetAuto() || t.cfg.Spread() != nil {
@@ -139,7 +138,7 @@ func (t *term) splitLarge(ctx context.Context, table uint64, v *survey, hashed b
 // splitBusy splits a range where that parts its load.
 func (t *term) splitBusy(ctx context.Context, table uint64, start []byte) (did bool, err error) {
 	var at []byte
-	err = t.local(table, func(_ storage.Reader, open *kv.Table) {
+	err = t.local(table, func(_ kv.Rows, open *kv.Table) {
 		if !open.Record.Hashed {
 			at = evenSplit(open.RangeAt(start), t.traffic.of(table))
 		}
@@ -157,7 +156,7 @@ func (t *term) split(ctx context.Context, table uint64, start []byte, here func(
 	var last []byte
 	for more := true; more && err == nil && ctx.Err() == nil; pause(ctx, countPause) {
 		more = false
-		err = t.local(table, func(rd storage.Reader, open *kv.Table) {
+		err = t.local(table, func(rd kv.Rows, open *kv.Table) {
 			in, size := open.RangeAt(start), 0
 			for e := range kv.Scan(rd, table, kv.ScanSpec{From: start, To: in.End, After: last}) {
 				if row := open.Route(e.Key); last != nil && !bytes.Equal(row, open.Route(last)) && here(in, row, c.Bytes) {

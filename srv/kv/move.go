@@ -193,7 +193,7 @@ func (t *term) step(ctx context.Context, step command.KVMoveStep_Step, m *comman
 func (t *term) move(ctx context.Context, asked *move) error {
 	began, self := time.Now(), uint64(t.r.Group())
 	home := self
-	if err := t.local(asked.table, func(_ storage.Reader, open *kv.Table) { home = cmp.Or(open.Record.Home, self) }); err != nil {
+	if err := t.local(asked.table, func(_ kv.Rows, open *kv.Table) { home = cmp.Or(open.Record.Home, self) }); err != nil {
 		return err
 	}
 	if asked.target != home {

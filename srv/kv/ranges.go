@@ -10,7 +10,6 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
-	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
 )
@@ -28,7 +27,7 @@ func (s *Service) Split(ctx context.Context, r *dcpb.KVSplitRequest) (*dcpb.KVCh
 		return nil, err
 	}
 	c := &command.KVSplit{Table: r.Table, Key: r.Key}
-	err := s.view(ctx, op, r.Header, r.Table, func(rd storage.Reader, t *kv.Table) error {
+	err := s.view(ctx, op, r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
 		if err := t.CheckBoundary(op, r.Key); err != nil {
 			return err
 		}
@@ -71,7 +70,7 @@ func (s *Service) Advance(ctx context.Context, r *dcpb.KVAdvanceRequest) (*dcpb.
 	if err != nil {
 		return nil, err
 	}
-	return reply, s.view(ctx, op, r.Header, r.Table, func(_ storage.Reader, t *kv.Table) error {
+	return reply, s.view(ctx, op, r.Header, r.Table, func(_ kv.Rows, t *kv.Table) error {
 		_, err := partOf(t, op, r.Spans)
 		return err
 	})
@@ -84,7 +83,7 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.KVStatRequest) (*dcpb.KVStat
 	if t := s.termOf(g); t != nil {
 		last = t.traffic.of(r.Table).last
 	}
-	return reply, s.view(ctx, "kv.stat", r.Header, r.Table, func(rd storage.Reader, open *kv.Table) error {
+	return reply, s.view(ctx, "kv.stat", r.Header, r.Table, func(rd kv.Rows, open *kv.Table) error {
 		if r.Member && !open.Known { // it has not been told yet
 			return nil
 		}

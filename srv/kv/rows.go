@@ -7,7 +7,6 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
-	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
 )
@@ -16,7 +15,7 @@ import (
 func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetReply, error) {
 	const op = "kv.get"
 	reply := &dcpb.KVGetReply{}
-	return reply, s.viewKey(ctx, op, r, func(rd storage.Reader, t *kv.Table) error {
+	return reply, s.viewKey(ctx, op, r, func(rd kv.Rows, t *kv.Table) error {
 		var row *command.KVRow
 		then, err := kv.At(rd, op, r.Table, r.At)
 		if err == nil {
@@ -35,12 +34,12 @@ func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetRep
 }
 
 // viewKey is view for a request about one key.
-func (s *Service) viewKey(ctx context.Context, op string, r *dcpb.KVGetRequest, fn func(storage.Reader, *kv.Table) error) error {
+func (s *Service) viewKey(ctx context.Context, op string, r *dcpb.KVGetRequest, fn func(kv.Rows, *kv.Table) error) error {
 	if err := kv.CheckKey(op, r.Key); err != nil {
 		return err
 	}
 	s.note(dc.GroupID(r.Header.GetGroup()), r.Table, r.Key)
-	return s.view(ctx, op, r.Header, r.Table, func(rd storage.Reader, t *kv.Table) error {
+	return s.view(ctx, op, r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
 		if err := t.Readable(op, r.Key); err != nil {
 			return err
 		}
@@ -53,7 +52,7 @@ func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGets
 	const op = "kv.get"
 	reply := &dcpb.KVGetsReply{}
 	s.note(dc.GroupID(r.Header.GetGroup()), r.Table, r.Keys...)
-	return reply, s.view(ctx, op, r.Header, r.Table, func(rd storage.Reader, t *kv.Table) error {
+	return reply, s.view(ctx, op, r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
 		for size, i := 0, 0; size < dc.MaxValueBytes && i < min(len(r.Keys), dc.MaxConvoy); i++ {
 			one := &dcpb.KVGetReply{}
 			if reply.Rows = append(reply.Rows, one); kv.CheckKey(op, r.Keys[i]) != nil || t.Readable(op, r.Keys[i]) != nil {
@@ -74,7 +73,7 @@ func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGets
 // Versions tells at which revisions the values of a row that are kept can be read.
 func (s *Service) Versions(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVVersionsReply, error) {
 	reply := &dcpb.KVVersionsReply{}
-	return reply, s.viewKey(ctx, "kv.versions", r, func(rd storage.Reader, _ *kv.Table) error {
+	return reply, s.viewKey(ctx, "kv.versions", r, func(rd kv.Rows, _ *kv.Table) error {
 		reply.Revisions = kv.Versions(rd, r.Table, r.Key)
 		return nil
 	})
@@ -88,7 +87,7 @@ func (s *Service) List(ctx context.Context, r *dcpb.KVListRequest) (*dcpb.KVList
 		limit = dc.MaxScanPage
 	}
 	reply := &dcpb.KVListReply{}
-	return reply, s.view(ctx, op, r.Header, r.Table, func(rd storage.Reader, t *kv.Table) error {
+	return reply, s.view(ctx, op, r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
 		rd, err := listed(rd, t, r)
 		if err != nil {
 			return err
@@ -101,7 +100,7 @@ func (s *Service) List(ctx context.Context, r *dcpb.KVListRequest) (*dcpb.KVList
 }
 
 // listed gives the rows that a listing is of.
-func listed(rd storage.Reader, t *kv.Table, r *dcpb.KVListRequest) (storage.Reader, error) {
+func listed(rd kv.Rows, t *kv.Table, r *dcpb.KVListRequest) (kv.Rows, error) {
 	const op = "kv.list"
 	rd, past := kv.At(rd, op, r.Table, r.At)
 	if len(r.Dir) == 0 {
@@ -196,6 +195,9 @@ func (s *Service) SetAttr(ctx context.Context, r *dcpb.KVSetAttrRequest) (*dcpb.
 
 // Load puts many rows in one command.
 func (s *Service) Load(ctx context.Context, r *dcpb.KVLoadRequest) (*dcpb.KVChangeReply, error) {
+	if err := s.cfg.Packs(); err != nil && len(r.Pairs) > 0 { // the client has it from a node whose map is newer, and tries again
+		return nil, dc.Errorf(dc.Unavailable, "kv.load", "", "%v", err)
+	}
 	return s.change(ctx, "kv.load", r.Header, &command.KVLoad{Table: r.Table, Rows: pairs(r.Rows), Pairs: r.Pairs, Owner: owner(rpc.Principal(r.Header), 0o644)})
 }
 

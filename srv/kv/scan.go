@@ -11,7 +11,6 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
-	"missingos/storage"
 	"missingos/storage/machine/kv"
 )
 
@@ -29,7 +28,7 @@ func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcp
 	if err != nil || len(r.Match) > dc.MaxKeyBytes {
 		return dc.Errorf(dc.Invalid, op, "", "match: a regular expression of up to %d bytes: %.200v", dc.MaxKeyBytes, err)
 	}
-	return s.view(out.Context(), op, r.Header, r.Table, func(rd storage.Reader, open *kv.Table) error {
+	return s.view(out.Context(), op, r.Header, r.Table, func(rd kv.Rows, open *kv.Table) error {
 		part, err := partOf(open, op, r.Spans)
 		if err != nil {
 			return err
@@ -86,7 +85,7 @@ func (s *Service) Changes(ctx context.Context, r *dcpb.KVChangesRequest) (*dcpb.
 }
 
 func (s *Service) changes(ctx context.Context, r *dcpb.KVChangesRequest) (reply *dcpb.KVChangesReply, more bool, err error) {
-	err = s.view(ctx, "kv.watch", r.Header, r.Table, func(rd storage.Reader, t *kv.Table) error {
+	err = s.view(ctx, "kv.watch", r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
 		part, err := partOf(t, "kv.watch", r.Spans)
 		if err != nil {
 			return err

@@ -187,7 +187,7 @@ func (s *Service) propose(ctx context.Context, r replica.Replica, id dc.RequestI
 		return nil, err
 	}
 	res := &command.KVResult{}
-	if err := res.UnmarshalVT(out); err != nil {
+	if err := command.Unmarshal(out, res); err != nil {
 		return nil, dc.Errorf(dc.Internal, "kv", "", "decode result of %T: %w", op, err)
 	}
 	return res, nil
@@ -201,7 +201,7 @@ func (s *Service) proposeOwn(ctx context.Context, r replica.Replica, op proto.Me
 }
 
 // view admits a request and runs fn on a linearizable view of a table that was not dropped.
-func (s *Service) view(ctx context.Context, name string, h *dcpb.Header, table uint64, fn func(storage.Reader, *kv.Table) error) error {
+func (s *Service) view(ctx context.Context, name string, h *dcpb.Header, table uint64, fn func(kv.Rows, *kv.Table) error) error {
 	r, _, err := s.admit(name, h)
 	if err != nil {
 		return err

@@ -87,7 +87,7 @@ func TestADroppedTableIsSweptAtOnceAndItsDescriptorForgotten(t *testing.T) {
 		}
 		rows := 0
 		err := s.rep.Local(func(r storage.Reader) error {
-			for range machine.Scan(r, 3, machine.ScanSpec{}) {
+			for range machine.Scan(machine.Unpacked(r), 3, machine.ScanSpec{}) {
 				rows++
 			}
 			return nil

@@ -398,3 +398,21 @@ func TestAMergeThatIsRefusedMovesNothing(t *testing.T) {
 		}
 	})
 }
+
+func TestARenameBetweenGroupsTakesPackedRows(t *testing.T) {
+	inWorld(t, 2, func(s spread) {
+		s.must(s.Split(s.ctx, s.table, "m"), s.Move(s.ctx, s.table, "m", home+1))
+		s.stat()
+		var batch []client.KVPair
+		for i := range 100 {
+			batch = append(batch, client.KVPair{Key: fmt.Sprintf("d/%03d", i), Value: []byte("v")})
+		}
+		if _, err := s.Load(s.ctx, s.table, batch); err != nil || len(s.w.Records("p")) == 0 {
+			t.Fatal("nothing is packed", err)
+		}
+		s.must(s.Rename(s.ctx, s.table, "d/001", "y", false), s.put("d/000", "changed"), s.Rename(s.ctx, s.table, "d", "z", false))
+		if got := fmt.Sprintf("%d %s %s %s", s.stat().Rows, s.get("y", 0), s.get("z/000", 0), s.get("z/050", 0)); got != "100 v changed v" {
+			t.Error(got)
+		}
+	})
+}

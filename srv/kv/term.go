@@ -203,7 +203,7 @@ func (t *term) do(ctx context.Context, op proto.Message) (*command.KVResult, err
 }
 
 // local runs fn on a table as this replica has it; not at all if that was dropped.
-func (t *term) local(table uint64, fn func(storage.Reader, *kv.Table)) error {
+func (t *term) local(table uint64, fn func(kv.Rows, *kv.Table)) error {
 	return t.r.Local(func(rd storage.Reader) error {
 		if open, err := kv.Open(rd, "", table); err == nil {
 			fn(kv.Unpacked(rd), open)
@@ -250,7 +250,7 @@ func (t *term) sweep(ctx context.Context, table uint64) (int64, error) {
 // purge removes some records of a range that has left.
 func (t *term) purge(ctx context.Context, table uint64) (int64, error) {
 	c, left := &command.KVPurge{Table: table}, false
-	if err := t.local(table, func(_ storage.Reader, open *kv.Table) { c.Start, left = open.Left() }); err != nil || !left {
+	if err := t.local(table, func(_ kv.Rows, open *kv.Table) { c.Start, left = open.Left() }); err != nil || !left {
 		return 0, err
 	}
 	_, err := t.do(ctx, c)

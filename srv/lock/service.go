@@ -135,7 +135,7 @@ func (t *term) do(ctx context.Context, id dc.RequestID, op any) (*command.LockRe
 		return nil, err
 	}
 	res := &command.LockResult{}
-	if err := res.UnmarshalVT(out); err != nil {
+	if err := command.Unmarshal(out, res); err != nil {
 		return nil, dc.Errorf(dc.Internal, "lock", "", "decode result of %T: %w", op, err)
 	}
 	return res, nil

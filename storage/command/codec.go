@@ -1,10 +1,15 @@
 package command
 
-import "slices"
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+)
 
 // A Message is one of kv.proto or lock.proto. These have generated encoders (buf.gen.fast.yaml) that give the same bytes as package proto does, in
 // a third of its time; they do not check that strings are UTF-8.
 type Message interface {
+	proto.Message
 	SizeVT() int
 	MarshalToSizedBufferVT([]byte) (int, error)
 	UnmarshalVT([]byte) error
@@ -18,4 +23,13 @@ func Append(b []byte, m Message) []byte {
 		panic("command: " + err.Error()) // only a message without a generated encoder, inside one with, can fail
 	}
 	return b
+}
+
+// Unmarshal decodes b into m, which must be new. The generated decoder refuses a field of the wrong wire type, which package proto keeps as an unknown
+// one; so a leader may have logged it, and replicas of earlier versions apply it.
+func Unmarshal(b []byte, m Message) error {
+	if m.UnmarshalVT(b) == nil {
+		return nil
+	}
+	return proto.Unmarshal(b, m)
 }

@@ -30,6 +30,15 @@ func TestGeneratedEncodersAgreeWithProto(t *testing.T) {
 	}
 }
 
+func TestAFieldOfTheWrongWireTypeIsUnknown(t *testing.T) {
+	put, got := &KVPut{Key: []byte("a")}, &KVPuts{}
+	put.ProtoReflect().SetUnknown([]byte{0x0d, 1, 2, 3, 4}) // the table, as four bytes
+	want := &KVPuts{Table: 1, Puts: []*KVPut{{}, put}}
+	if err := Unmarshal(Append(nil, want), got); err != nil || !proto.Equal(got, want) {
+		t.Errorf("got %v, want %v, %v", got, want, err)
+	}
+}
+
 func fill(t *rapid.T, m protoreflect.Message, depth int) {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {

@@ -39,7 +39,7 @@ type restless struct {
 	scans   map[dc.Revision]map[string]string
 }
 
-const banks, accounts, fortune = 4, 3, 300
+const banks, accounts, fortune, smallRows = 4, 3, 300, 78
 
 // account is a row of its own, or in a hashed table, where rows have nothing to do with each other, a column.
 func (r *restless) account(bank, n int) string {
@@ -69,6 +69,12 @@ func (r *restless) prepare(ctx context.Context) {
 	st, err := kv.TableStat(ctx, r.table)
 	r.must(err)
 	r.watch.From, r.scans = st.Revision+1, map[dc.Revision]map[string]string{}
+	var small []client.KVPair // in order, so they are packed; the others go between them
+	for i := range smallRows {
+		small = append(small, client.KVPair{Key: fmt.Sprintf("%csmall%03d", 'a'+i*26/smallRows, i), Value: make([]byte, 200)})
+	}
+	_, err = kv.Load(ctx, r.table, small)
+	r.must(err)
 	rows := []client.KVPair{{Key: tokenName(0) + "/column", Value: []byte("token")}}
 	for i := range banks * accounts {
 		rows = append(rows, client.KVPair{Key: r.account(i/accounts, i%accounts), Value: []byte(strconv.Itoa(fortune / accounts))})
@@ -182,14 +188,14 @@ func (r *restless) list(ctx context.Context, kv *client.KV) {
 			if row.Key <= after {
 				r.t.Errorf("a listing gives %s after %s", row.Key, after)
 			}
-			after, filled = row.Key, filled+strings.Count(row.Key, "fill")
+			after, filled = row.Key, filled+strings.Count(row.Key, "fill")+strings.Count(row.Key, "small")
 		}
 		if len(rows) < 40 {
 			break
 		}
 	}
-	if filled != 150 {
-		r.t.Errorf("a listing has %d of 150 rows", filled)
+	if filled != 150+smallRows {
+		r.t.Errorf("a listing has %d of %d rows", filled, 150+smallRows)
 	}
 	pause(ctx, 5*r.pause)
 }

@@ -28,7 +28,7 @@ func load(r storage.Reader, key []byte, m command.Message) bool {
 }
 
 func decode(value []byte, m command.Message) {
-	if err := m.UnmarshalVT(value); err != nil {
+	if err := command.Unmarshal(value, m); err != nil {
 		panic("kv: record does not decode: " + err.Error())
 	}
 }

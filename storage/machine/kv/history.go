@@ -122,7 +122,7 @@ type Position struct {
 
 // Changes gives what has happened to the keys that are wanted, by revision and key, up to about limitBytes, and where to go on; more is false if that is the
 // present. dc.Stale if the position is not kept.
-func Changes(r storage.Reader, table uint64, from Position, wanted func(key []byte) bool, limitBytes int) (changes []Change, next Position, more bool, err error) {
+func Changes(r Rows, table uint64, from Position, wanted func(key []byte) bool, limitBytes int) (changes []Change, next Position, more bool, err error) {
 	if err := kept(r, "kv.watch", table, from.Revision-1); err != nil {
 		return nil, from, false, err
 	}

@@ -16,14 +16,14 @@ import (
 
 func history(ms int64) *command.KVSetTable { return &command.KVSetTable{Table: table, HistoryMs: &ms} }
 
-func look(run *storagetest.Run, fn func(storage.Reader)) {
+func look(run *storagetest.Run, fn func(Rows)) {
 	_ = run.View(func(r storage.Reader) error { fn(Unpacked(r)); return nil })
 }
 
 var trickyKeys = []string{"a", "a/b", "a/\x00", "a/b/c", "a\x00", "a-b", "b", "b/a", "\xff"}
 
 // picture is all that can be read of the table.
-func picture(r storage.Reader) (lines []string) {
+func picture(r Rows) (lines []string) {
 	for _, key := range append([]string{""}, trickyKeys...) {
 		k := []byte(key)
 		lines = append(lines, fmt.Sprint(key, Row(r, table, k), List(r, table, k, nil, 9), List(r, table, nil, k, 2)))
@@ -63,11 +63,11 @@ func TestThePastIsAsItWasAndChangesLeadToThePresent(t *testing.T) {
 		for range 30 {
 			run.SetClock(run.Clock() + 1000)
 			_, _ = do(run, anyChange(rt))
-			look(run, func(r storage.Reader) {
+			look(run, func(r Rows) {
 				pictures[loadState(r).Revision], at = picture(r), follow(rt, r, at, mirror)
 			})
 		}
-		look(run, func(r storage.Reader) {
+		look(run, func(r Rows) {
 			for revision, want := range pictures {
 				if then, err := At(r, "", table, revision); err != nil {
 					if revision >= loadTable(r, table).Oldest {
@@ -82,7 +82,7 @@ func TestThePastIsAsItWasAndChangesLeadToThePresent(t *testing.T) {
 }
 
 // follow brings a mirror up to date, a change a page, and compares it with the table.
-func follow(t *rapid.T, r storage.Reader, at Position, mirror map[string]string) Position {
+func follow(t *rapid.T, r Rows, at Position, mirror map[string]string) Position {
 	for more := true; more; {
 		changes, next, cut, err := Changes(r, table, at, func([]byte) bool { return true }, 1)
 		if at, more = next, cut; err != nil {
@@ -119,7 +119,7 @@ func TestHistoryLeavesNothingBehind(t *testing.T) {
 		}
 		for must(t, run, &command.KVExpire{}).More || name == "drop" && must(t, run, &command.KVSweep{Table: table}).More {
 		}
-		look(run, func(r storage.Reader) {
+		look(run, func(r Rows) {
 			for _, row := range []byte{rowUndo, rowMark, rowExpiry} {
 				for k := range r.Scan(under([]byte{row})) {
 					t.Fatalf("%s: %q is left", name, k)

@@ -27,6 +27,7 @@ import (
 //	n<id>                  KVLend, an intent
 //	l<table><segment>      that row has one (empty)
 //	q<group><id>           KVReceipt of an intent of that group
+//	i, j                   reserved for transactions over ranges: their intents as i<table><segment>..., which move as rows do, and their records
 const (
 	rowRow       = 'r'
 	rowPack      = 'p'

@@ -84,7 +84,7 @@ func (s *stage) reserve(rows []command.Pair) {
 	s.rows.all, s.keys, s.spare = make([]stagedRow, 0, len(rows)), make([]byte, 0, size+keySlack), make([]command.KVRow, len(rows))
 }
 
-// packable tells whether the staged rows that are in the blank span can go into packs: they are in order, and that span is not inside a pack.
+// packable tells whether the staged rows that are in the blank span can go into packs: they are in order, and that span meets no pack.
 func (s *stage) packable() bool {
 	if s.rows.places != nil || s.blank.Start == nil {
 		return false
@@ -96,5 +96,5 @@ func (s *stage) packable() bool {
 	for first := range p.rows() {
 		return bytes.Compare(p.appendKey(nil, first), s.blank.Start) > 0
 	}
-	return true
+	return bytes.Compare(p.key[1:], s.rows.all[len(s.rows.all)-1].stored[1:]) > 0 // an empty one among the new ones would be found in their place
 }

@@ -28,7 +28,7 @@ func New() storage.Machine { return Machine{} }
 // Apply executes one encoded command.KVCommand; the result is an encoded command.KVResult.
 func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	var c command.KVCommand
-	if err := c.UnmarshalVT(body); err != nil {
+	if err := command.Unmarshal(body, &c); err != nil {
 		panic("kv: command does not decode: " + err.Error())
 	}
 	if c.Version < 1 || c.Version > Version {

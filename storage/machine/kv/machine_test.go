@@ -58,7 +58,7 @@ func must(t *testing.T, run *storagetest.Run, ops ...any) *command.KVResult {
 func value(t *testing.T, run *storagetest.Run, key string) (got string, ok bool) {
 	t.Helper()
 	err := run.View(func(r storage.Reader) error {
-		if row := Row(r, table, []byte(key)); row != nil && !row.Dir {
+		if row := Row(Unpacked(r), table, []byte(key)); row != nil && !row.Dir {
 			got, ok = string(row.Value), true
 		}
 		return nil
@@ -74,7 +74,7 @@ func names(t *testing.T, run *storagetest.Run, dir string, page int) (out []stri
 	err := run.View(func(r storage.Reader) error {
 		after := []byte(nil)
 		for {
-			entries := List(r, table, []byte(dir), after, page)
+			entries := List(Unpacked(r), table, []byte(dir), after, page)
 			for _, e := range entries {
 				name := string(e.Key)
 				if e.Row.Dir {
@@ -196,7 +196,7 @@ func TestKeysSortAsPaths(t *testing.T) {
 	}
 	var keys []string
 	_ = run.View(func(r storage.Reader) error {
-		for e := range Scan(r, table, ScanSpec{Prefix: []byte("a")}) {
+		for e := range Scan(Unpacked(r), table, ScanSpec{Prefix: []byte("a")}) {
 			keys = append(keys, string(e.Key))
 		}
 		return nil
@@ -286,7 +286,7 @@ func TestADroppedTableAnswersNotFoundAndIsSwept(t *testing.T) {
 		if !loadTable(r, table).Swept {
 			t.Error("the table does not count as swept")
 		}
-		if Row(r, 8, []byte("other")) == nil {
+		if Row(Unpacked(r), 8, []byte("other")) == nil {
 			t.Error("the sweep took a row of another table")
 		}
 		return nil
@@ -426,7 +426,7 @@ func compare(t *rapid.T, run *storagetest.Run, model map[string]string) {
 	var order []string
 	bytes := uint64(0)
 	_ = run.View(func(r storage.Reader) error {
-		for e := range Scan(r, table, ScanSpec{}) {
+		for e := range Scan(Unpacked(r), table, ScanSpec{}) {
 			got[string(e.Key)] = string(e.Row.Value)
 			order = append(order, string(e.Key))
 			bytes += uint64(len(e.Key) + len(e.Row.Value))

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"missingos/srv/dc"
-	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/storagetest"
 )
@@ -22,7 +21,7 @@ func newTwoGroups(t *testing.T) *twoGroups {
 	g := &twoGroups{T: t, source: storagetest.New(New()), target: storagetest.New(New()), move: &command.KVMove{Table: table, Start: []byte("m"), Source: 1, Target: 2}}
 	must(t, g.source, put("a", "1"), put("z", "1"), splitAt("m", 1), &command.KVJoin{Table: table, Group: 2})
 	var tell *command.KVTell
-	look(g.source, func(r storage.Reader) { tell, _ = Telling(r, 1, table) })
+	look(g.source, func(r Rows) { tell, _ = Telling(r, 1, table) })
 	must(t, g.target, tell)
 	return g
 }
@@ -33,7 +32,7 @@ func (g *twoGroups) step(step command.KVMoveStep_Step) error {
 		run = g.source
 	}
 	if step == command.KVMoveStep_FILL {
-		look(g.source, func(r storage.Reader) { c.Records, _ = Records(r, g.move, nil, dc.MiB) })
+		look(g.source, func(r Rows) { c.Records, _ = Records(r, g.move, nil, dc.MiB) })
 	}
 	res, err := do(run, c)
 	if err == nil && run == g.source {
@@ -47,7 +46,7 @@ func (g *twoGroups) rights() string {
 	var both []string
 	for _, run := range []*storagetest.Run{g.source, g.target} {
 		rights := ""
-		look(run, func(r storage.Reader) {
+		look(run, func(r Rows) {
 			if open, _ := Open(r, "", table); open.Readable("", []byte("z")) == nil {
 				rights = "r"
 			}

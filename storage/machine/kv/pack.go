@@ -2,6 +2,7 @@ package kv
 
 import (
 	"bytes"
+	"hash/crc32"
 	"iter"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -14,6 +15,7 @@ import (
 const (
 	packBytes      = 2 * dc.KiB    // a pack is closed when it has so many; that is what the first change of one of its rows writes
 	packedRowBytes = packBytes / 4 // of a row's key and value, above which it is stored by itself
+	packsToStay    = 16            // one of so many stays when it is empty
 	packRows       = 64            // fewer are no bulk: such loads are batches of puts, whose rows are likely to be read and written again
 )
 
@@ -77,13 +79,16 @@ func (p pack) appendRow(b []byte, r packedRow) []byte {
 	return append(appendValue(b, r.value), common...)
 }
 
-// without gives the value of the pack less a row; nil if that was its last.
-func (p pack) without(r packedRow) []byte {
-	if _, first := p.common(); r.from == first && r.to == len(p.value) {
-		return nil
-	}
-	return append(p.value[:r.from:r.from], p.value[r.to:]...)
+// without gives the value of the pack less a row.
+func (p pack) without(r packedRow) []byte { return append(p.value[:r.from:r.from], p.value[r.to:]...) }
+
+func (p pack) empty() bool {
+	_, first := p.common()
+	return first == len(p.value)
 }
+
+// stays tells whether the pack is kept when it is empty. A search passes the tombstones of all that were deleted, until Badger compacts them: these few end it.
+func (p pack) stays() bool { return crc32.ChecksumIEEE(p.key)%packsToStay == 0 }
 
 // An extent bounds the stored keys of all rows that a table ever had in packs; both are in it. Without packs both are nil.
 type extent struct{ least, greatest []byte }

@@ -67,7 +67,7 @@ func anyBulkChange(t *rapid.T, key func() []byte) any {
 }
 
 // seen is all records of a state but packs, and what is read around some keys.
-func seen(r storage.Reader, keys ...[]byte) (lines []string) {
+func seen(r Rows, keys ...[]byte) (lines []string) {
 	for _, s := range []storage.Span{{End: []byte{rowExtent}}, {Start: []byte{rowExtent + 1}, End: []byte{rowPack}}, under(tablePrefix(table)), {Start: []byte{rowRow + 1}}} {
 		for k, v := range r.Scan(s) {
 			lines = append(lines, string(k)+"="+string(v))
@@ -100,7 +100,7 @@ func TestNobodySeesPacks(t *testing.T) {
 			for version, run := range runs {
 				run.SetClock(run.Clock() + 1000)
 				res, err := doAs(run, version, op)
-				look(run, func(r storage.Reader) { lines[version] = append(seen(r, keys...), fmt.Sprint(res, err)) })
+				look(run, func(r Rows) { lines[version] = append(seen(r, keys...), fmt.Sprint(res, err)) })
 			}
 			if !slices.Equal(lines[3], lines[2]) {
 				t.Fatal(cmp.Diff(lines[3], lines[2]))
@@ -117,10 +117,36 @@ func TestPacksLeaveNothingBehind(t *testing.T) {
 		if must(t, run, load); count(run, rowRow) > 0 || count(run, rowPack) > rows*110/packBytes+1 {
 			t.Fatalf("%d packs, and %d rows beside them", count(run, rowPack), count(run, rowRow))
 		}
-		if must(t, run, end...); count(run, rowPack) > 0 || name == "dropped" && count(run, rowExtent) > 0 {
+		if must(t, run, end...); count(run, rowPack) > 2*rows*110/packBytes/packsToStay || name == "dropped" && count(run, rowPack)+count(run, rowExtent) > 0 {
 			t.Errorf("%s: %d packs are left, %d extents", name, count(run, rowPack), count(run, rowExtent))
 		}
 	}
+}
+
+func TestEmptiedPacksAreNotAllSearched(t *testing.T) {
+	run := storagetest.New(New())
+	must(t, run, loadOf(0, 4000, 1, 200))
+	before := count(run, rowPack)
+	if must(t, run, loadOf(0, 4000, 1, 0)); count(run, rowPack) < before/packsToStay/2 {
+		t.Errorf("%d of %d packs stay to end a search", count(run, rowPack), before)
+	}
+	for from := 0; from < 4000; from += 500 { // and rows can be loaded around them
+		x := &command.KVTxn{Table: table}
+		for i := range 500 {
+			x.Then = append(x.Then, &command.KVAction{Key: numbered(from + i), Act: &command.KVAction_Delete{}})
+		}
+		must(t, run, x)
+	}
+	for from := 0; from < 4000; from += packRows {
+		must(t, run, loadOf(from, packRows, 1, 10))
+	}
+	look(run, func(r Rows) {
+		for i := range 4000 {
+			if Row(r, table, numbered(i)) == nil {
+				t.Fatalf("%q is not there", numbered(i))
+			}
+		}
+	})
 }
 
 // The pack in the middle has rows of both ranges.
@@ -128,7 +154,7 @@ func TestARangeTakesItsRowsOutOfPacks(t *testing.T) {
 	source, target := storagetest.New(New()), storagetest.New(New())
 	must(t, source, loadOf(0, 200, 1, 100), splitAt("0100", 100), &command.KVJoin{Table: table, Group: 2})
 	var tell *command.KVTell
-	look(source, func(r storage.Reader) { tell, _ = Telling(r, 1, table) })
+	look(source, func(r Rows) { tell, _ = Telling(r, 1, table) })
 	m := must(t, source, &command.KVMoveStep{Step: command.KVMoveStep_LEAVE, Move: &command.KVMove{Table: table, Start: []byte("0100"), Source: 1, Target: 2}}).Move
 	step := func(s command.KVMoveStep_Step) *command.KVMoveStep { return &command.KVMoveStep{Step: s, Move: m} }
 	fill := step(command.KVMoveStep_FILL)
@@ -150,7 +176,7 @@ func TestARangeTakesItsRowsOutOfPacks(t *testing.T) {
 }
 
 func rowsOf(run *storagetest.Run) (rows []string) {
-	look(run, func(r storage.Reader) {
+	look(run, func(r Rows) {
 		for e := range Scan(r, table, ScanSpec{}) {
 			rows = append(rows, fmt.Sprint(e))
 		}

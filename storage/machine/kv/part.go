@@ -71,7 +71,7 @@ func (p Part) stored(kind byte) []storage.Span {
 }
 
 // Of hides from scans of rows, as [List] and [Scan] make them, those that are not in the part.
-func (p Part) Of(r storage.Reader) storage.Reader {
+func (p Part) Of(r Rows) Rows {
 	if p.whole() {
 		return r
 	}
@@ -79,7 +79,7 @@ func (p Part) Of(r storage.Reader) storage.Reader {
 }
 
 type partReader struct {
-	storage.Reader
+	Rows
 	part  Part
 	spans []storage.Span
 }
@@ -94,7 +94,7 @@ func (r partReader) Scan(want storage.Span) iter.Seq2[[]byte, []byte] {
 			if !narrow(&span, r.spans[i]) {
 				continue
 			}
-			for k, v := range r.Reader.Scan(span) {
+			for k, v := range r.Rows.Scan(span) {
 				if (!r.part.hashed || r.part.holds(k)) && !yield(k, v) {
 					return
 				}

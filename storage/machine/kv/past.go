@@ -10,7 +10,7 @@ import (
 )
 
 // At gives the rows of a table as they were at a revision, for [Row], [List] and [Scan]; for 0 as they are. dc.Stale if that is not kept, dc.Invalid if it has not come.
-func At(r storage.Reader, op string, table, revision uint64) (storage.Reader, error) {
+func At(r Rows, op string, table, revision uint64) (Rows, error) {
 	if revision == 0 {
 		return r, nil
 	}
@@ -31,9 +31,11 @@ func kept(r storage.Reader, op string, table, revision uint64) error {
 
 // past reads rows of one table through its undo records (docs/design/0038). An empty record says that there was no row.
 type past struct {
-	now      storage.Reader
+	now      Rows
 	revision uint64
 }
+
+func (past) unpacks() {}
 
 func (p past) Get(stored []byte) ([]byte, bool) {
 	for _, before := range p.now.Scan(storage.Span{Start: undoKey(stored, p.revision+1), End: undoKey(stored, math.MaxUint64)}) {

@@ -17,7 +17,7 @@ type Entry struct {
 }
 
 // Row reads a row or directory; nil if there is none. A directory that exists only by the rows below it has no owner and no times.
-func Row(r storage.Reader, table uint64, key []byte) *command.KVRow {
+func Row(r Rows, table uint64, key []byte) *command.KVRow {
 	if stored, ok := r.Get(rowKey(table, key)); ok {
 		row := decodeRow(stored)
 		row.Size = uint64(len(row.Value))
@@ -32,7 +32,7 @@ func Row(r storage.Reader, table uint64, key []byte) *command.KVRow {
 func impliedDir() *command.KVRow { return &command.KVRow{Dir: true, Mode: 0o755} }
 
 // List gives up to limit children of a directory ("" for the table) in name order, strictly after a name; values are left out.
-func List(r storage.Reader, table uint64, dir, after []byte, limit int) []Entry {
+func List(r Rows, table uint64, dir, after []byte, limit int) []Entry {
 	prefix := dirKey(table, dir)
 	start := prefix
 	if len(after) > 0 {
@@ -48,7 +48,7 @@ func List(r storage.Reader, table uint64, dir, after []byte, limit int) []Entry 
 }
 
 // children appends those from start on, up to the first directory, and tells where to go on past all that is below that; nil at the end.
-func children(r storage.Reader, prefix, start []byte, out []Entry, limit int) (_ []Entry, next []byte) {
+func children(r Rows, prefix, start []byte, out []Entry, limit int) (_ []Entry, next []byte) {
 	for k, v := range r.Scan(storage.Span{Start: start, End: tuple.PrefixEnd(prefix)}) {
 		name, rest, fine := tuple.TakeString(k[len(prefix):])
 		if !fine {
@@ -74,7 +74,7 @@ type ScanSpec struct {
 }
 
 // Scan yields the rows (not directories) of a table in key order.
-func Scan(r storage.Reader, table uint64, s ScanSpec) iter.Seq[Entry] {
+func Scan(r Rows, table uint64, s ScanSpec) iter.Seq[Entry] {
 	span := under(partialKey(table, s.Prefix))
 	span.Reverse = s.Reverse
 	if len(s.From) > 0 {

@@ -4,7 +4,6 @@ import (
 	"bytes"
 
 	"missingos/srv/dc"
-	"missingos/storage"
 	"missingos/storage/command"
 )
 
@@ -99,7 +98,7 @@ func (s *stage) freeForDir(c *command.KVRename) error {
 }
 
 // subtree reads a row, or a directory's mark and all that is below it, up to the limits of a rename.
-func subtree(r storage.Reader, table uint64, dir []byte, limitBytes int) ([]Entry, error) {
+func subtree(r Rows, table uint64, dir []byte, limitBytes int) ([]Entry, error) {
 	var out []Entry
 	for k, v := range r.Scan(under(rowKey(table, dir))) {
 		if limitBytes -= len(k) + len(v); len(out) == dc.MaxKVMove || limitBytes < 0 {

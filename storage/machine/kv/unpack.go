@@ -9,9 +9,15 @@ import (
 	"missingos/storage/tuple"
 )
 
-// Unpacked gives a state in which the rows that lie in packs are as all others: [Row], [List], [Scan], [At], [Versions] and [Changes] must be given one.
-// It is not for concurrent use.
-func Unpacked(stored storage.Reader) storage.Reader { return &unpacked{stored: stored} }
+// Rows is a state in which the rows that lie in packs are as all others. Whatever reads rows takes this type, so that a shard's own reader, which lacks
+// them, cannot be passed by mistake.
+type Rows interface {
+	storage.Reader
+	unpacks()
+}
+
+// Unpacked gives the rows of a shard's state. They are not for concurrent use.
+func Unpacked(stored storage.Reader) Rows { return &unpacked{stored: stored} }
 
 type unpacked struct {
 	stored storage.Reader
@@ -23,6 +29,8 @@ type unpacked struct {
 	found pack
 	alone []byte // the last row within the extent that was found by itself: it is read before it is written
 }
+
+func (*unpacked) unpacks() {}
 
 func (u *unpacked) Get(key []byte) ([]byte, bool) {
 	v, ok := u.stored.Get(key)
@@ -117,10 +125,17 @@ type merger struct {
 
 // before yields those that come before a key; before nil, all that are left.
 func (m *merger) before(key []byte, yield func(k, v []byte) bool) bool {
-	for ; len(m.left) > 0 || m.nextPack(); m.left = m.left[1:] {
-		m.key = m.pack.appendKey(m.key[:0], m.left[0])
-		if key != nil && bytes.Compare(m.key, key) > 0 != m.span.Reverse {
-			break
+	past := func(k []byte) bool {
+		return key != nil && k != nil && bytes.Compare(k[1:], key[1:]) > 0 != m.span.Reverse
+	}
+	for ; ; m.left = m.left[1:] {
+		for len(m.left) == 0 {
+			if past(m.pack.key) || !m.nextPack() {
+				return true
+			}
+		}
+		if m.key = m.pack.appendKey(m.key[:0], m.left[0]); past(m.key) {
+			return true
 		}
 		if bytes.Compare(m.key, m.span.Start) < 0 || bytes.Compare(m.key, m.span.End) >= 0 {
 			continue
@@ -132,7 +147,6 @@ func (m *merger) before(key []byte, yield func(k, v []byte) bool) bool {
 			return false
 		}
 	}
-	return true
 }
 
 func (m *merger) nextPack() (ok bool) {
@@ -151,6 +165,7 @@ type unpackingTx struct {
 	unpacked unpacked
 }
 
+func (*unpackingTx) unpacks()                                        {}
 func (t *unpackingTx) Get(key []byte) ([]byte, bool)                 { return t.unpacked.Get(key) }
 func (t *unpackingTx) Scan(s storage.Span) iter.Seq2[[]byte, []byte] { return t.unpacked.Scan(s) }
 
@@ -185,7 +200,7 @@ func (t *unpackingTx) takeOut(key []byte) bool {
 	if !ok {
 		return false
 	}
-	if u.found.value = p.without(r); u.found.value != nil {
+	if u.found.value = p.without(r); !u.found.empty() || p.stays() {
 		t.Tx.Set(p.key, u.found.value)
 	} else {
 		t.Tx.Delete(p.key)

@@ -52,7 +52,7 @@ func (s *stage) keepVersion(stored []byte, r *command.KVRow) {
 }
 
 // VersionAt gives what a row was at a revision that its table's history does not reach, if that value is kept; a directory is as it is now. Else nil.
-func VersionAt(r storage.Reader, table uint64, key []byte, at uint64) *command.KVRow {
+func VersionAt(r Rows, table uint64, key []byte, at uint64) *command.KVRow {
 	row, stored := Row(r, table, key), rowKey(table, key)
 	for _, replaced := range keptVersions(r, stored) {
 		if replaced > at {
@@ -69,7 +69,7 @@ func VersionAt(r storage.Reader, table uint64, key []byte, at uint64) *command.K
 }
 
 // Versions gives a revision for each value of a row that can be read, by [At] or [VersionAt], the newest first.
-func Versions(r storage.Reader, table uint64, key []byte) (revisions []uint64) {
+func Versions(r Rows, table uint64, key []byte) (revisions []uint64) {
 	t, stored := loadTable(r, table), rowKey(table, key)
 	note := func(v []byte) {
 		if row := decodeRow(v); len(v) > 0 && !row.Dir {

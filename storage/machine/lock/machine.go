@@ -44,7 +44,7 @@ func New() storage.Machine { return Machine{} }
 // Apply executes one encoded command.LockCommand; the result is an encoded command.LockResult.
 func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	var c command.LockCommand
-	if err := c.UnmarshalVT(body); err != nil {
+	if err := command.Unmarshal(body, &c); err != nil {
 		panic("lock: command does not decode: " + err.Error())
 	}
 	if c.Version < 1 || c.Version > Version {

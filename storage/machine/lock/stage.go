@@ -45,7 +45,7 @@ func newStage(tx storage.Tx) *stage {
 func encode(m command.Message) []byte { return command.Append([]byte{}, m) }
 
 func decode(b []byte, m command.Message) {
-	if err := m.UnmarshalVT(b); err != nil {
+	if err := command.Unmarshal(b, m); err != nil {
 		panic("lock: stored record: " + err.Error())
 	}
 }
