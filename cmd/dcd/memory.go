@@ -7,9 +7,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// gcPercent is the collector's room, unless GOGC says otherwise. Most of a node's heap is Badger's buffers, which hold no pointers and are cheap to collect.
+const gcPercent = 60
+
 // limitMemory gives the collector a soft limit of half the machine's memory, unless GOMEMLIMIT says otherwise. Without one the arenas of many shards, which
 // are mostly empty, make the collector wait for twice their size before it runs.
 func limitMemory() {
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(gcPercent)
+	}
 	if os.Getenv("GOMEMLIMIT") != "" {
 		return
 	}

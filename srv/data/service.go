@@ -107,12 +107,13 @@ func (s *Service) SetPlanner(c PlannerConfig) { s.cfg.Planner = c }
 // Kind says how a node runs data groups.
 func (s *Service) Kind() replica.Kind {
 	return replica.Kind{
-		Name:     dc.KindData,
-		Machine:  data.New,
-		Lead:     s.lead,
-		Applied:  s.applied,
-		Applying: s.applying,
-		Register: func(r grpc.ServiceRegistrar) { dcpb.RegisterDataServer(r, s) },
+		Name:       dc.KindData,
+		Machine:    data.New,
+		Lead:       s.lead,
+		Applied:    s.applied,
+		Applying:   s.applying,
+		WriteAfter: replica.WriteSoon,
+		Register:   func(r grpc.ServiceRegistrar) { dcpb.RegisterDataServer(r, s) },
 	}
 }
 

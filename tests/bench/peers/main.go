@@ -134,6 +134,7 @@ var sections = []section{
 	{"topics", topics},
 	{"shell", topicsByShell},
 	{"tables", tables},
+	{"floor", floor},
 	{"put", puts},
 	{"get", gets},
 	{"lock", locks},
