@@ -159,15 +159,10 @@ func (k *KV) GetAt(ctx context.Context, t Descriptor, key string, at dc.Revision
 // Gets reads many rows, each linearizably, and gives those that there are in the order of their keys' mention. Directories are left out.
 func (k *KV) Gets(ctx context.Context, t Descriptor, keys []string, values bool, fn func(KVPair) error) error {
 	for some := range slices.Chunk(keys, getsAtOnce) {
-		rows, err := askAll(some, func(key string) (*KVPair, error) { // they travel together
-			row, value, err := k.GetAt(ctx, t, key, 0, values)
-			if e, ok := errors.AsType[*dc.Error](err); ok && e.Kind == dc.NotFound && e.Err == nil || err == nil && row.Dir {
-				return nil, nil
-			}
-			return &KVPair{Key: key, Value: value, Revision: row.Revision}, err
-		})
-		for _, p := range rows {
-			if err == nil && p != nil {
+		replies, err := k.getTogether(ctx, t, some, values)
+		for i := 0; err == nil && i < len(some); i++ {
+			var p *KVPair
+			if p, err = k.pairOf(ctx, t, some[i], values, replies[i]); p != nil {
 				err = fn(*p)
 			}
 		}
@@ -176,6 +171,42 @@ func (k *KV) Gets(ctx context.Context, t Descriptor, keys []string, values bool,
 		}
 	}
 	return nil
+}
+
+// getTogether asks each group once for its keys. A reply is nil where that key must be asked for alone.
+func (k *KV) getTogether(ctx context.Context, t Descriptor, keys []string, values bool) ([]*dcpb.KVGetReply, error) {
+	replies := make([]*dcpb.KVGetReply, len(keys))
+	return replies, k.routed(ctx, t, func(l *kvLayout) error {
+		places, asked := map[dc.GroupID][]int{}, map[dc.GroupID][][]byte{}
+		for i, key := range keys {
+			if g := l.groupOf(key); l.modern && len(key) <= dc.MaxKeyBytes {
+				places[g], asked[g] = append(places[g], i), append(asked[g], []byte(key))
+			}
+		}
+		_, err := askAll(slices.Collect(maps.Keys(places)), func(g dc.GroupID) ([]*dcpb.KVGetReply, error) {
+			rows, err := k.sendGets(ctx, convoyKey{table: t.ID, group: g, values: values}, func() [][]byte { return asked[g] })
+			for n, r := range rows[:min(len(rows), len(places[g]))] {
+				replies[places[g][n]] = r
+			}
+			return nil, err
+		})
+		return err
+	})
+}
+
+// pairOf gives the row of a reply, for which it asks if that is nil; nil if there is none, or a directory.
+func (k *KV) pairOf(ctx context.Context, t Descriptor, key string, values bool, r *dcpb.KVGetReply) (*KVPair, error) {
+	row, value, err := kvRow(r.GetRow()), r.GetValue(), error(nil)
+	if r == nil {
+		row, value, err = k.GetAt(ctx, t, key, 0, values)
+	}
+	if e, ok := errors.AsType[*dc.Error](err); ok && e.Kind == dc.NotFound && e.Err == nil || r.GetAbsent() || row.Dir {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &KVPair{Key: key, Value: value, Revision: row.Revision}, nil
 }
 
 // getsAtOnce bounds the values that Gets holds.

@@ -65,7 +65,7 @@ func (s *stage) survey(rows []command.Pair) {
 			least = p.Key
 		}
 	}
-	if len(rows) < 2 {
+	if len(rows) < 2 || s.row(least) != nil { // then there is no gap, and a look is cheaper than a scan
 		return
 	}
 	s.blank = storage.Span{Start: rowKey(s.id, least), End: under(rowKey(s.id, greatest)).End, KeysOnly: true}

@@ -9,6 +9,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/storage"
+	"missingos/storage/tuple"
 )
 
 // Sizes of packs. They decide what is stored: to change one takes a new Version.
@@ -91,18 +92,27 @@ func (p pack) empty() bool {
 func (p pack) stays() bool { return crc32.ChecksumIEEE(p.key)%packsToStay == 0 }
 
 // An extent bounds the stored keys of all rows that a table ever had in packs; both are in it. Without packs both are nil.
-type extent struct{ least, greatest []byte }
+type extent struct {
+	rows            uint64 // that are in packs now
+	least, greatest []byte
+}
 
 func loadExtent(r storage.Reader, stored []byte) (e extent) {
 	if v, ok := r.Get(extentKey(stored)); ok {
+		e.rows, v, _ = tuple.TakeUint(v)
 		least, end := takeBytes(v, 0)
-		e = extent{least, v[end:]}
+		e.least, e.greatest = least, v[end:]
 	}
 	return e
 }
 
+func (e extent) store(tx storage.Tx) {
+	tx.Set(extentKey(e.least), append(protowire.AppendBytes(tuple.AppendUint(nil, e.rows), e.least), e.greatest...))
+}
+
+// meets tells whether there may be packed rows from one key to another.
 func (e extent) meets(least, greatest []byte) bool {
-	return bytes.Compare(least, e.greatest) <= 0 && bytes.Compare(e.least, greatest) <= 0
+	return e.rows > 0 && bytes.Compare(least, e.greatest) <= 0 && bytes.Compare(e.least, greatest) <= 0
 }
 
 // storePacked writes new rows, which are in order and differ in key and value only, to where no pack is.
@@ -117,7 +127,8 @@ func (t *unpackingTx) storePacked(rows []stagedRow) {
 	if last := rows[len(rows)-1].stored; bytes.Compare(last, e.greatest) > 0 {
 		e.greatest = last
 	}
-	t.Tx.Set(extentKey(e.least), append(protowire.AppendBytes(nil, e.least), e.greatest...))
+	e.rows += uint64(len(rows))
+	e.store(t.Tx)
 	t.unpacked = unpacked{stored: t.Tx} // what it knew is past
 
 	value := protowire.AppendBytes(make([]byte, 0, packBytes+2*packedRowBytes), appendNumbers(nil, rows[0].row))

@@ -200,6 +200,8 @@ func (t *unpackingTx) takeOut(key []byte) bool {
 	if !ok {
 		return false
 	}
+	u.extent.rows--
+	u.extent.store(t.Tx)
 	if u.found.value = p.without(r); !u.found.empty() || p.stays() {
 		t.Tx.Set(p.key, u.found.value)
 	} else {
