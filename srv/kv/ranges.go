@@ -17,7 +17,7 @@ import (
 // How much of a range is counted before a person splits it: rows, bytes. A rest that is longer is taken to be half of the range at least.
 const (
 	splitCounts = 1 << 20
-	splitReads  = 256 * dc.MiB
+	splitReads  = 128 * dc.MiB
 )
 
 // Split divides the range that a route is in. What each part holds is counted first, so that only the division itself is in the log.
@@ -36,10 +36,14 @@ func (s *Service) Split(ctx context.Context, r *dcpb.KVSplitRequest) (*dcpb.KVCh
 		if err != nil { // the command is to say that: an earlier attempt may have been applied
 			return nil
 		}
+		rested := uint64(0)
 		for e := range kv.Scan(right.Of(rd), r.Table, kv.ScanSpec{}) {
 			c.Rows++
-			c.Bytes += uint64(len(e.Key) + len(e.Row.Value))
-			if c.Rows%1024 == 0 && ctx.Err() != nil {
+			if c.Bytes += uint64(len(e.Key) + len(e.Row.Value)); c.Bytes >= rested+countBytes { // others get the processor, as when a range splits by itself
+				pause(ctx, countPause)
+				rested = c.Bytes
+			}
+			if ctx.Err() != nil {
 				return dc.Errorf(dc.KindOf(ctx.Err()), op, string(r.Key), "while its rows were counted; nothing was changed")
 			}
 			if c.Rows == splitCounts || c.Bytes > splitReads {
