@@ -7,6 +7,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/rpc"
 )
 
 // Planner tells what the planner of groups and slots does.
@@ -50,4 +51,15 @@ func (d *Data) Weigh(ctx context.Context, group int, inodes bool) (out *dcpb.Dat
 		return err
 	})
 	return out, err
+}
+
+// TryMove is one attempt of [Data.Move], as each may freeze the slot for seconds. It asks again only after a node has said that it does not lead.
+func (d *Data) TryMove(ctx context.Context, slot, from, to int) error {
+	return d.groups[from].patiently(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) error {
+		_, err := s.Move(ctx, &dcpb.DataMoveRequest{Header: h, Slot: uint32(slot), To: uint32(to)})
+		if err = rpc.FromStatus(err); dc.KindOf(err) == dc.Unavailable {
+			return dc.Errorf(dc.Again, "", "", "%v", err)
+		}
+		return err
+	})
 }

@@ -66,7 +66,7 @@ func (s *Service) tendMoves(ctx context.Context, r replica.Replica, t *term) {
 		case <-ctx.Done():
 		case m := <-t.moves:
 			err := s.move(ctx, r, t, m)
-			if err != nil && (ctx.Err() != nil || errors.Is(err, dc.Busy)) {
+			if err != nil && (ctx.Err() != nil || errors.Is(err, dc.Busy) || errors.Is(err, dc.NotLeader)) {
 				err = dc.Errorf(dc.Unavailable, "", "", "%v", err) // worth another attempt
 			}
 			m.done <- err

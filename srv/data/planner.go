@@ -32,7 +32,7 @@ type Fleet interface {
 	Groups(ctx context.Context, slots bool) ([]*dcpb.DataSpaceReply, error)
 	Weigh(ctx context.Context, group int, inodes bool) (*dcpb.DataWeighReply, error)
 	Spread(ctx context.Context, groups int, dirs string) error
-	Move(ctx context.Context, slot, to int) error
+	TryMove(ctx context.Context, slot, from, to int) error
 }
 
 // PlannerConfig says how groups are made and slots moved without an operator (docs/design/0055). Without Fleet they are not.
@@ -79,6 +79,7 @@ type planner struct {
 
 	mu          sync.Mutex
 	doing, last string
+	cancel      context.CancelFunc // of the latest change
 }
 
 const gathering = "watches load and nodes"
@@ -225,7 +226,7 @@ func (p *planner) calm(ctx context.Context) ([]*dcpb.DataSpaceReply, error) {
 func (p *planner) spread(ctx context.Context, groups int) error {
 	return p.change(ctx, fmt.Sprintf("spread new directories over %d groups", groups), spreadTimeout, func(ctx context.Context) error {
 		err := p.cfg.Fleet.Spread(ctx, groups, "")
-		if err != nil {
+		if err != nil && !errors.Is(ctx.Err(), context.Canceled) {
 			p.thwarted = time.Now()
 		}
 		return err
@@ -235,22 +236,25 @@ func (p *planner) spread(ctx context.Context, groups int) error {
 func (p *planner) move(ctx context.Context, m shift) error {
 	return p.change(ctx, fmt.Sprintf("move slot %d from data/%d to data/%d, for its %s", m.slot, m.from, m.to, m.why), moveTimeout, func(ctx context.Context) error {
 		defer func() { p.moved[m.slot] = time.Now() }()
-		return p.cfg.Fleet.Move(ctx, int(m.slot), m.to)
+		return p.cfg.Fleet.TryMove(ctx, int(m.slot), m.from, m.to)
 	})
 }
 
 // change makes one. What was seen before it says nothing about afterwards, whatever became of it.
 func (p *planner) change(ctx context.Context, what string, limit time.Duration, do func(context.Context) error) error {
-	if _, err := p.calm(ctx); err != nil {
+	attempt, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	p.mu.Lock()
+	p.cancel = cancel // before calm: what turns the planner off is either seen there, or finds this
+	p.mu.Unlock()
+	if _, err := p.calm(attempt); err != nil {
 		return err
 	}
 	p.say("under way: " + what)
-	attempt, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
 	began, outcome := time.Now(), "done"
 	if err := do(attempt); err == nil {
 		p.log.Info("the planner of files has made a change", "what", what, "took", time.Since(began))
-	} else if outcome = err.Error(); ctx.Err() == nil {
+	} else if outcome = err.Error(); !errors.Is(attempt.Err(), context.Canceled) {
 		p.log.Warn("the planner of files could not make a change", "what", what, "err", err)
 	}
 	p.glances, p.used, p.sized = nil, true, time.Time{}
@@ -298,7 +302,16 @@ func (p *planner) say(doing string) {
 	p.doing = doing
 }
 
-// Planner tells what the planner does, after turning it on or off if that is asked for. A change that is under way goes on.
+// callOff ends the change that is under way, if any.
+func (p *planner) callOff() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.cancel != nil {
+		p.cancel()
+	}
+}
+
+// Planner tells what the planner does, after turning it on or off if that is asked for. Off calls off a change that is not decided.
 func (s *Service) Planner(ctx context.Context, q *dcpb.DataPlannerRequest) (*dcpb.DataPlannerReply, error) {
 	r, err := s.admitDaemon("data planner", q.Header)
 	if err != nil {
@@ -309,7 +322,11 @@ func (s *Service) Planner(ctx context.Context, q *dcpb.DataPlannerRequest) (*dcp
 			return nil, err
 		}
 		op := &command.DataCommand_Planner{Planner: &command.DataPlanner{Off: *q.Off}}
-		if _, err := propose(ctx, r, rpc.RequestID(q.Header), &command.DataCommand{Version: data.PlannerVersion, Op: op}); err != nil {
+		_, err := propose(ctx, r, rpc.RequestID(q.Header), &command.DataCommand{Version: data.PlannerVersion, Op: op})
+		if t := s.term(r.Group()); *q.Off && t != nil && t.planner != nil { // also if the outcome is unknown
+			t.planner.callOff()
+		}
+		if err != nil {
 			return nil, err
 		}
 	}

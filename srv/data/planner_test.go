@@ -16,6 +16,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/storage/command"
 )
 
 // planned runs a test in a bubble, with a planner to which 3 calls a second and 50 inodes are much. Meta tells of three nodes.
@@ -274,4 +275,52 @@ func TestThePlannerEvensLoadOutInBadWeather(t *testing.T) {
 			return w.between(ctx, request, deliver)
 		}))
 	}
+}
+
+// startMove has the planner begin a move of a slot of data/1, and then ends the load.
+func (x tree) startMove() {
+	x.t.Helper()
+	defer x.use(x.crowd(6, 1))()
+	for began := time.Now(); !strings.HasPrefix(x.planner().Doing, "under way"); time.Sleep(time.Second / 4) {
+		if time.Since(began) > 3*time.Minute {
+			x.t.Fatalf("the planner: %v", x.planner())
+		}
+	}
+}
+
+func TestAPlannedMoveIsTriedOnce(t *testing.T) {
+	var attempts atomic.Int64
+	planned(t, func(x tree) {
+		x.startMove()
+		x.wantMovesAfter(5*time.Minute, 0, "while rows are lost")
+		if p := x.planner(); attempts.Load() != 1 || p.Last == "" {
+			x.t.Errorf("there were %d attempts; the planner: %v", attempts.Load(), p)
+		}
+	}, datatest.Through(func(ctx context.Context, request any, deliver func(context.Context) error) error {
+		if _, ok := request.(*dcpb.DataMoveRequest); ok {
+			attempts.Add(1)
+		}
+		if a := commandOf(request).GetArrive(); a != nil && a.Step == command.DataArrive_STEP_ROWS {
+			return errLost
+		}
+		return deliver(ctx)
+	}))
+}
+
+func TestTurningThePlannerOffCallsItsMoveOff(t *testing.T) {
+	var off atomic.Bool
+	planned(t, func(x tree) {
+		x.startMove()
+		x.must(x.d.SetPlanner(x.ctx(), true))
+		off.Store(true)
+		x.wantMovesAfter(time.Minute, 0, "after it was turned off")
+		if moving := x.groups()[1].Moving; moving != "" {
+			x.t.Errorf("data/1 moves %s", moving)
+		}
+	}, datatest.Through(func(ctx context.Context, request any, deliver func(context.Context) error) error {
+		for commandOf(request).GetArrive() != nil && !off.Load() && ctx.Err() == nil {
+			time.Sleep(time.Second / 4)
+		}
+		return deliver(ctx)
+	}))
 }
