@@ -35,6 +35,10 @@ func (d *Data) Groups(ctx context.Context, slots bool) ([]*dcpb.DataSpaceReply, 
 // Spread has new directories spread over a number of groups, which are made if need be, and waits until each has all its replicas. groups 0 is as many as there are, or
 // the first time as there are nodes. dirs is file.SpreadTop or its like; empty: as before. It can be repeated, whatever became of it.
 func (d *Data) Spread(ctx context.Context, groups int, dirs string) error {
+	return d.spreadDirs(ctx, groups, dirs, false)
+}
+
+func (d *Data) spreadDirs(ctx context.Context, groups int, dirs string, planned bool) error {
 	const op = "data spread"
 	now, err := d.first().state(ctx, false)
 	if err != nil {
@@ -51,22 +55,26 @@ func (d *Data) Spread(ctx context.Context, groups int, dirs string) error {
 			return err
 		}
 	}
-	tell := func(from, to, groups int) error {
+	tell := func(from, to, groups int, dirs string) error {
 		return d.each(from, to, func(g *dataGroup) error {
 			return g.query(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) error {
-				_, err := s.Spread(ctx, &dcpb.DataSpreadRequest{Header: h, Number: uint32(g.number), Groups: uint32(groups), Dirs: dirs})
+				_, err := s.Spread(ctx, &dcpb.DataSpreadRequest{Header: h, Number: uint32(g.number), Groups: uint32(groups), Dirs: dirs, Planned: planned})
 				return err
 			})
 		})
 	}
 	// Each knows its number before it is used, and data/0 knows of each before it can have a block.
-	if err := tell(1, groups, 0); err != nil {
+	if err := tell(1, groups, 0, dirs); err != nil {
 		return err
 	}
-	if err := tell(0, 1, groups); err != nil {
+	if err := tell(0, 1, groups, dirs); err != nil {
 		return err
 	}
-	return tell(1, groups, groups)
+	// The others are told what data/0 has now: the planner and an operator may both be at it.
+	if now, err = d.first().state(ctx, false); err != nil {
+		return err
+	}
+	return tell(1, int(now.Groups), int(now.Groups), now.Dirs)
 }
 
 // makeGroups waits until the first want groups are whole; 0 is one for each node. It tells how many that is.

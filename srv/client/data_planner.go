@@ -53,6 +53,11 @@ func (d *Data) Weigh(ctx context.Context, group int, inodes bool) (out *dcpb.Dat
 	return out, err
 }
 
+// Grow is [Data.Spread] for the planner. It leaves which directories are spread as it is, and adds no group if by then that is none or the planner is off: dc.Conflict.
+func (d *Data) Grow(ctx context.Context, groups int) error {
+	return d.spreadDirs(ctx, groups, "", true)
+}
+
 // TryMove is one attempt of [Data.Move], as each may freeze the slot for seconds. It asks again only after a node has said that it does not lead.
 func (d *Data) TryMove(ctx context.Context, slot, from, to int) error {
 	return d.groups[from].patiently(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) error {

@@ -106,11 +106,15 @@ func (s *Service) Command(ctx context.Context, q *dcpb.DataCommandRequest) (*dcp
 // Spread tells a group which one it is, and where new directories go.
 func (s *Service) Spread(ctx context.Context, q *dcpb.DataSpreadRequest) (*dcpb.DataSpreadReply, error) {
 	r, err := s.admitDaemon("data spread", q.Header)
+	if err == nil && q.Planned {
+		err = s.cfg.Planner.allowed()
+	}
 	if err != nil {
 		return nil, err
 	}
-	op := &command.DataCommand_Spread{Spread: &command.DataSpread{Number: q.Number, Groups: q.Groups, Dirs: q.Dirs}}
-	_, err = propose(ctx, r, r.NewID(), &command.DataCommand{Version: data.SpreadVersion, Op: op})
+	c := &command.DataCommand{Op: &command.DataCommand_Spread{Spread: &command.DataSpread{Number: q.Number, Groups: q.Groups, Dirs: q.Dirs, Planned: q.Planned}}}
+	c.Version = data.Needs(c)
+	_, err = propose(ctx, r, r.NewID(), c)
 	return &dcpb.DataSpreadReply{}, err
 }
 

@@ -31,7 +31,7 @@ type Fleet interface {
 	Room(ctx context.Context) (nodes, whole int, err error)
 	Groups(ctx context.Context, slots bool) ([]*dcpb.DataSpaceReply, error)
 	Weigh(ctx context.Context, group int, inodes bool) (*dcpb.DataWeighReply, error)
-	Spread(ctx context.Context, groups int, dirs string) error
+	Grow(ctx context.Context, groups int) error
 	TryMove(ctx context.Context, slot, from, to int) error
 }
 
@@ -225,7 +225,7 @@ func (p *planner) calm(ctx context.Context) ([]*dcpb.DataSpaceReply, error) {
 
 func (p *planner) spread(ctx context.Context, groups int) error {
 	return p.change(ctx, fmt.Sprintf("spread new directories over %d groups", groups), spreadTimeout, func(ctx context.Context) error {
-		err := p.cfg.Fleet.Spread(ctx, groups, "")
+		err := p.cfg.Fleet.Grow(ctx, groups)
 		if err != nil && !errors.Is(ctx.Err(), context.Canceled) {
 			p.thwarted = time.Now()
 		}

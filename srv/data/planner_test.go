@@ -324,3 +324,47 @@ func TestTurningThePlannerOffCallsItsMoveOff(t *testing.T) {
 		return deliver(ctx)
 	}))
 }
+
+// A call of the planner is held up, and arrives even if the planner has given up.
+func TestAPlannedSpreadingYieldsToAnOperator(t *testing.T) {
+	none := func(x tree) error { return x.d.Spread(x.ctx(), len(x.groups()), file.SpreadNone) }
+	for _, tc := range []struct {
+		name           string
+		number, groups uint32 // of the call
+		operator       func(x tree) error
+		want           []string // what each group spreads
+	}{
+		{"none", 1, 0, none, []string{"none"}},
+		{"off", 0, 2, func(x tree) error { return x.d.SetPlanner(x.ctx(), true) }, []string{""}},
+		{"all", 1, 0, func(x tree) error { return x.d.Spread(x.ctx(), 1, file.SpreadAll) }, []string{"all", "all"}},
+		{"none, when only the first group knows", 1, 2, none, []string{"none", "none"}},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			var held, free atomic.Bool
+			planned(t, func(x tree) {
+				x.c.SayRoom(6)
+				for began := time.Now(); !held.Load() && time.Since(began) < 3*time.Minute; {
+					time.Sleep(time.Second / 4)
+				}
+				x.must(tc.operator(x))
+				free.Store(true)
+				time.Sleep(10 * time.Second)
+				var got []string
+				for _, g := range x.groups() {
+					got = append(got, g.Dirs)
+				}
+				if !held.Load() || !slices.Equal(got, tc.want) {
+					x.t.Errorf("the groups spread %q, want %q; the planner: %v", got, tc.want, x.planner())
+				}
+			}, datatest.Through(func(ctx context.Context, request any, deliver func(context.Context) error) error {
+				if q, ok := request.(*dcpb.DataSpreadRequest); ok && q.Number == tc.number && q.Groups == tc.groups && !held.Swap(true) {
+					for !free.Load() {
+						time.Sleep(time.Second / 4)
+					}
+					return deliver(context.WithoutCancel(ctx))
+				}
+				return deliver(ctx)
+			}))
+		})
+	}
+}

@@ -2170,6 +2170,7 @@ type DataSpreadRequest struct {
 	Number        uint32                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
 	Groups        uint32                 `protobuf:"varint,3,opt,name=groups,proto3" json:"groups,omitempty"`
 	Dirs          string                 `protobuf:"bytes,4,opt,name=dirs,proto3" json:"dirs,omitempty"`
+	Planned       bool                   `protobuf:"varint,5,opt,name=planned,proto3" json:"planned,omitempty"` // it yields to what operators have said
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2230,6 +2231,13 @@ func (x *DataSpreadRequest) GetDirs() string {
 		return x.Dirs
 	}
 	return ""
+}
+
+func (x *DataSpreadRequest) GetPlanned() bool {
+	if x != nil {
+		return x.Planned
+	}
+	return false
 }
 
 type DataSpreadReply struct {
@@ -6444,12 +6452,13 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
 	"\acommand\x18\x02 \x01(\fR\acommand\"*\n" +
 	"\x10DataCommandReply\x12\x16\n" +
-	"\x06result\x18\x01 \x01(\fR\x06result\"~\n" +
+	"\x06result\x18\x01 \x01(\fR\x06result\"\x98\x01\n" +
 	"\x11DataSpreadRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\rR\x06number\x12\x16\n" +
 	"\x06groups\x18\x03 \x01(\rR\x06groups\x12\x12\n" +
-	"\x04dirs\x18\x04 \x01(\tR\x04dirs\"\x11\n" +
+	"\x04dirs\x18\x04 \x01(\tR\x04dirs\x12\x18\n" +
+	"\aplanned\x18\x05 \x01(\bR\aplanned\"\x11\n" +
 	"\x0fDataSpreadReply\"\x9b\x01\n" +
 	"\x10DataKnowsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +

@@ -136,7 +136,7 @@ func (DataArrive_Step) EnumDescriptor() ([]byte, []int) {
 
 type DataCommand struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1, or 6: the planner's switch, or 5: several groups, or 4: removal of trees, repairs, and purges that count right, or 3: locks of files, or 2: access control lists, files without names, clones, security attributes, and set-id bits of files that are not regular.
+	// 1, or 6: the planner, or 5: several groups, or 4: removal of trees, repairs, and purges that count right, or 3: locks of files, or 2: access control lists, files without names, clones, security attributes, and set-id bits of files that are not regular.
 	Version uint32 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	// Who asks; the machine checks permissions at apply.
 	Caller *DataCaller `protobuf:"bytes,2,opt,name=caller,proto3" json:"caller,omitempty"`
@@ -2248,6 +2248,7 @@ type DataSpread struct {
 	Number        uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
 	Groups        uint32                 `protobuf:"varint,2,opt,name=groups,proto3" json:"groups,omitempty"` // never lowered; 0 leaves it, and dirs, as they are
 	Dirs          string                 `protobuf:"bytes,3,opt,name=dirs,proto3" json:"dirs,omitempty"`
+	Planned       bool                   `protobuf:"varint,4,opt,name=planned,proto3" json:"planned,omitempty"` // version 6: it yields to what operators have said
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2301,6 +2302,13 @@ func (x *DataSpread) GetDirs() string {
 		return x.Dirs
 	}
 	return ""
+}
+
+func (x *DataSpread) GetPlanned() bool {
+	if x != nil {
+		return x.Planned
+	}
+	return false
 }
 
 // DataPlanner says, in data/0, whether groups are made and slots moved only by operators.
@@ -4049,12 +4057,13 @@ const file_data_proto_rawDesc = "" +
 	"\x0fDataLockSession\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x04R\asession\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x12\n" +
-	"\x04drop\x18\x03 \x01(\bR\x04drop\"P\n" +
+	"\x04drop\x18\x03 \x01(\bR\x04drop\"j\n" +
 	"\n" +
 	"DataSpread\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x16\n" +
 	"\x06groups\x18\x02 \x01(\rR\x06groups\x12\x12\n" +
-	"\x04dirs\x18\x03 \x01(\tR\x04dirs\"\x1f\n" +
+	"\x04dirs\x18\x03 \x01(\tR\x04dirs\x12\x18\n" +
+	"\aplanned\x18\x04 \x01(\bR\aplanned\"\x1f\n" +
 	"\vDataPlanner\x12\x10\n" +
 	"\x03off\x18\x01 \x01(\bR\x03off\"\xa4\x01\n" +
 	"\bDataLend\x12\x0e\n" +

@@ -11,7 +11,7 @@ import (
 )
 
 // Commands of [FirstVersion] keep their meaning for ever. [Version] is what commands about files are proposed in; [LockVersion] is for what keeps account of
-// locks, [TreeVersion] for the removal of trees, repairs and purges, [SpreadVersion] for all that is between groups, [PlannerVersion] for the planner's switch.
+// locks, [TreeVersion] for the removal of trees, repairs and purges, [SpreadVersion] for all that is between groups, [PlannerVersion] for the planner's switch and spreading.
 const (
 	FirstVersion   = 1
 	Version        = 2
@@ -28,7 +28,12 @@ func Needs(c *command.DataCommand) uint32 {
 		return SpreadVersion
 	}
 	switch op := c.Op.(type) {
-	case *command.DataCommand_Spread, *command.DataCommand_Lend, *command.DataCommand_Settle, *command.DataCommand_Recall, *command.DataCommand_Settled,
+	case *command.DataCommand_Spread:
+		if op.Spread.Planned {
+			return PlannerVersion
+		}
+		return SpreadVersion
+	case *command.DataCommand_Lend, *command.DataCommand_Settle, *command.DataCommand_Recall, *command.DataCommand_Settled,
 		*command.DataCommand_Leave, *command.DataCommand_Arrive:
 		return SpreadVersion
 	case *command.DataCommand_Planner:

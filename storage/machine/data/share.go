@@ -95,12 +95,15 @@ func (o *operation) spread(c *command.DataSpread) (*command.DataResult, error) {
 		return nil, dc.Errorf(dc.Invalid, op, c.Dirs, "the directories to spread are %s, %s or %s", file.SpreadTop, file.SpreadAll, file.SpreadNone)
 	case o.share.Spread() && o.share.Number != c.Number, !o.share.Spread() && c.Number != 0 && len(lastOfSlots(o.tx)) > 0:
 		return nil, dc.Errorf(dc.Invalid, op, "", "this is data/%d, not data/%d", o.share.GetNumber(), c.Number)
+	case c.Planned && c.Number == 0 && c.Groups > o.share.GetGroups() && (PlannerOff(o.tx) || o.share.GetDirs() == file.SpreadNone):
+		return nil, dc.Errorf(dc.Conflict, op, "", "meanwhile the planner was turned off, or no directories are to be spread")
 	case !o.share.Spread():
 		o.share = Share{&command.DataShare{Number: c.Number}}
 	}
-	if c.Groups > 0 {
-		o.share.Groups, o.share.Dirs = max(o.share.Groups, c.Groups), c.Dirs
+	if c.Groups > 0 && (!c.Planned || o.share.Dirs == "") {
+		o.share.Dirs = c.Dirs
 	}
+	o.share.Groups = max(o.share.Groups, c.Groups)
 	o.putShare()
 	return &command.DataResult{}, nil
 }
