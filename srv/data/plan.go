@@ -20,13 +20,14 @@ type glance struct {
 
 // A survey is what the planner decides by (docs/design/0055). Its methods are pure.
 //
-// Nothing undoes what another did: a move leaves two groups more even than they were, one for load takes a slot that has some, and one for size a slot that has
-// less than any such.
+// While loads and sizes stay, moves come to an end: each leaves two groups more even than they were, one for load takes a slot that has some, and one for size a
+// slot that has less than any such. Load that comes and goes would have the two rules undo each other, were it not for warm.
 type survey struct {
 	glances []glance // planLooks of them, of the same groups
 	busy    float64  // see PlannerConfig
 	large   int64
 	resting []uint16 // slots that stay where they are
+	warm    []uint16 // slots that were in use not long ago, and do not move for size
 }
 
 // A shift is a move that is called for.
@@ -41,6 +42,9 @@ const uneven = 3
 
 // A slot moves if it has at most mostShed of the difference, for more would only turn that round; and at least a part that makes it pay.
 const mostShed, leastLoad, leastSize = 0.7, 0.1, 0.01
+
+// quiet is the part of busy that the least slot has which moves for load.
+const quiet = leastLoad / uneven
 
 // nodes is how many there have been throughout.
 func (v *survey) nodes() int {
@@ -73,6 +77,18 @@ func (v *survey) peak(group int) float64   { _, most := v.span(group, total); re
 
 func (v *survey) slotSpan(group int, slot uint16) (least, most float64) {
 	return v.span(group, func(loads map[uint16]float64) float64 { return loads[slot] })
+}
+
+// inUse lists the slots that have had enough load throughout to be moved for it.
+func (v *survey) inUse() (slots []uint16) {
+	for group, loads := range v.glances[0].loads {
+		for _, slot := range slices.Sorted(maps.Keys(loads)) {
+			if least, _ := v.slotSpan(group, slot); least >= v.busy*quiet {
+				slots = append(slots, slot)
+			}
+		}
+	}
+	return slots
 }
 
 // fittest finds the slot that has nearest to half of a difference between two groups, and at least a part of it.
@@ -137,10 +153,9 @@ func (v *survey) heavy(inodes []int64) (from []int, to int) {
 
 // shedSize finds the quiet slot that best evens out the sizes of two groups.
 func (v *survey) shedSize(from, to int, gap int64, inodes map[uint16]int64) (shift, bool) {
-	const quiet = leastLoad / uneven // of busy: what the least slot has that moves for load
 	slots := map[uint16]float64{}
 	for slot, n := range inodes {
-		if _, load := v.slotSpan(from, slot); load < v.busy*quiet {
+		if _, load := v.slotSpan(from, slot); load < v.busy*quiet && !slices.Contains(v.warm, slot) {
 			slots[slot] = float64(n)
 		}
 	}

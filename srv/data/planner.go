@@ -56,6 +56,7 @@ func (c PlannerConfig) allowed() error {
 const (
 	sizesEvery    = 15 * time.Minute
 	rest          = 30 * time.Minute // of a slot that was moved or tried, and after groups could not be made
+	warmFor       = 26 * time.Hour   // after a slot was in use: until a daily job has run again
 	spreadTimeout = 2 * time.Minute
 	countTimeout  = 10 * time.Minute // of one group's inodes
 	moveTimeout   = time.Hour
@@ -73,9 +74,10 @@ type planner struct {
 	share    data.Share
 	glances  []glance
 	moved    map[uint16]time.Time
-	thwarted time.Time // when groups could not be made; trying at once again would leave no time for moves
-	used     bool      // there have been calls since sized
-	sized    time.Time // when sizes were last found to need nothing
+	warm     map[uint16]time.Time // when slots were last in use
+	thwarted time.Time            // when groups could not be made; trying at once again would leave no time for moves
+	used     bool                 // there have been calls since sized
+	sized    time.Time            // when sizes were last found to need nothing
 
 	mu          sync.Mutex
 	doing, last string
@@ -86,7 +88,7 @@ const gathering = "watches load and nodes"
 
 func newPlanner(cfg PlannerConfig, r replica.Replica, t *term, log *slog.Logger) *planner {
 	cfg.Busy, cfg.Large = cmp.Or(cfg.Busy, file.BusyGroup), cmp.Or(cfg.Large, file.LargeGroup)
-	return &planner{cfg: cfg, log: log, r: r, applied: t.applied.Load, moved: map[uint16]time.Time{}, used: true, doing: gathering}
+	return &planner{cfg: cfg, log: log, r: r, applied: t.applied.Load, moved: map[uint16]time.Time{}, warm: map[uint16]time.Time{}, used: true, doing: gathering}
 }
 
 // run plans until ctx ends, which calls off a move that is not decided.
@@ -112,8 +114,10 @@ func (p *planner) step(ctx context.Context) error {
 		return nil
 	}
 	p.say("nothing to do")
-	maps.DeleteFunc(p.moved, func(_ uint16, at time.Time) bool { return time.Since(at) >= rest })
-	v := &survey{glances: p.glances, busy: p.cfg.Busy, large: p.cfg.Large, resting: slices.Collect(maps.Keys(p.moved))}
+	v := &survey{glances: p.glances, busy: p.cfg.Busy, large: p.cfg.Large, resting: within(p.moved, rest), warm: within(p.warm, warmFor)}
+	for _, slot := range v.inUse() {
+		p.warm[slot] = time.Now()
+	}
 	if want := v.groupsWanted(); want > p.groups() && p.share.GetDirs() != file.SpreadNone && time.Since(p.thwarted) >= rest {
 		return p.spread(ctx, want)
 	}
@@ -121,6 +125,12 @@ func (p *planner) step(ctx context.Context) error {
 		return nil
 	}
 	return p.even(ctx, v)
+}
+
+// within forgets the slots whose time is longer ago than d, and lists the others.
+func within(slots map[uint16]time.Time, d time.Duration) []uint16 {
+	maps.DeleteFunc(slots, func(_ uint16, at time.Time) bool { return time.Since(at) >= d })
+	return slices.Collect(maps.Keys(slots))
 }
 
 // even moves a slot for load, or else for size.

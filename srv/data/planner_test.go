@@ -62,7 +62,7 @@ func (x tree) wantMovesAfter(d time.Duration, want uint64, when string) {
 
 // crowd spreads the files, and makes n directories in as many slots of data/1, each with some files.
 func (x tree) crowd(n, files int) (dirs []string) {
-	x.must(x.d.Spread(x.ctx(), groups, file.SpreadTop))
+	x.must(x.d.Spread(x.ctx(), len(x.c.Groups), file.SpreadTop))
 	var slots []uint16
 	for i := 0; len(dirs) < n; i++ {
 		dir := fmt.Sprint("d", i, ".")
@@ -367,4 +367,21 @@ func TestAPlannedSpreadingYieldsToAnOperator(t *testing.T) {
 			}))
 		})
 	}
+}
+
+// Sizes are even while the job's two slots are together, and loads while they are apart.
+func TestAPeriodicJobMovesNoSlotToAndFro(t *testing.T) {
+	planned(t, func(x tree) {
+		dirs := x.crowd(2, 40)
+		for f := range 80 {
+			x.run(fmt.Sprint("create ", f))
+		}
+		stop := x.use(dirs)
+		x.c.SayRoom(4)
+		x.wantMovesAfter(3*time.Minute, 1, "while the job runs")
+		stop()
+		time.Sleep(30 * time.Minute)
+		x.run("create used")
+		x.wantMovesAfter(17*time.Minute, 1, "before it runs again")
+	}, datatest.Groups(2), datatest.Planner(data.PlannerConfig{Busy: 1.5, Large: 50}))
 }
