@@ -48,7 +48,7 @@ func dataGroupCommands() []*Command {
 			Example: "dcctl data spread\ndcctl data spread --groups 5\ndcctl data spread --dirs none",
 			Flags: func(fs *flag.FlagSet) any {
 				o := &spreadOptions{}
-				fs.UintVar(&o.groups, "groups", 0, "how many, at most one a node (default: as before, at first one a node)")
+				fs.UintVar(&o.groups, "groups", 0, "how many, at most one a node (default: as before, at first one a node unless --dirs is none)")
 				fs.StringVar(&o.dirs, "dirs", "", "which new directories: top, all or none (default: as before, at first top)")
 				fs.DurationVar(&o.timeout, "timeout", 2*time.Minute, "how long to wait for new groups")
 				return o

@@ -33,7 +33,7 @@ func (d *Data) Groups(ctx context.Context, slots bool) ([]*dcpb.DataSpaceReply, 
 }
 
 // Spread has new directories spread over a number of groups, which are made if need be, and waits until each has all its replicas. groups 0 is as many as there are, or
-// the first time as there are nodes. dirs is file.SpreadTop or its like; empty: as before. It can be repeated, whatever became of it.
+// the first time as there are nodes, unless none are spread. dirs is file.SpreadTop or its like; empty: as before. It can be repeated, whatever became of it.
 func (d *Data) Spread(ctx context.Context, groups int, dirs string) error {
 	return d.spreadDirs(ctx, groups, dirs, false)
 }
@@ -45,6 +45,9 @@ func (d *Data) spreadDirs(ctx context.Context, groups int, dirs string, planned 
 		return err
 	}
 	groups, dirs = cmp.Or(groups, int(now.Groups)), cmp.Or(dirs, now.Dirs, file.SpreadTop)
+	if dirs == file.SpreadNone {
+		groups = cmp.Or(groups, 1)
+	}
 	switch {
 	case !slices.Contains([]string{file.SpreadTop, file.SpreadAll, file.SpreadNone}, dirs):
 		return dc.Errorf(dc.Invalid, op, dirs, "the directories to spread are %s, %s or %s", file.SpreadTop, file.SpreadAll, file.SpreadNone)

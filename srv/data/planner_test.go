@@ -127,10 +127,10 @@ func TestGroupsAreMadeForEveryThreeNodesThatStay(t *testing.T) {
 	})
 }
 
-// That is how a cluster that has no planner yet is kept from being spread when it gets one.
 func TestOneGroupThatSpreadsNoDirectoriesStaysAlone(t *testing.T) {
 	planned(t, func(x tree) {
-		x.must(x.d.Spread(x.ctx(), 1, file.SpreadNone))
+		x.must(x.d.Spread(x.ctx(), 0, file.SpreadNone))
+		x.wantGroupsAfter(0, 1, "at once")
 		x.c.SayRoom(9)
 		x.wantGroupsAfter(5*time.Minute, 1, "with nine nodes")
 	})
