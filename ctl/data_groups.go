@@ -44,7 +44,7 @@ func dataGroupCommands() []*Command {
 			Long: "One group is bounded by one leader and three disks. This makes more, and from then on new directories go to any of them, with all that is made in them: those of\n" +
 				"the first two levels and those in a directory with 512 subdirectories (top), every one (all), or none. Files that there are stay; see `dcctl data move`.\n" +
 				"Changes between groups are atomic like all others, and take three commands for one. Groups never become fewer.\n" +
-				"From six nodes on the planner does this by itself; see `dcctl data planner`.",
+				"From six nodes on the planner does this by itself, if it is on; see `dcctl data planner`.",
 			Example: "dcctl data spread\ndcctl data spread --groups 5\ndcctl data spread --dirs none",
 			Flags: func(fs *flag.FlagSet) any {
 				o := &spreadOptions{}

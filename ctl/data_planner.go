@@ -14,7 +14,7 @@ func dataPlannerCommand() *Command {
 		Noun: "data", Verb: "planner", Args: "[on|off]", Short: "what is done by itself about groups and slots of /dc/data; turn that off or on",
 		Long: "The planner spreads new directories over one group for every three nodes, so from six nodes on; that cannot be undone. Where there are several groups it moves slots,\n" +
 			"one at a time, from those that have been busy for a minute, or are large, to those that are not. While it is off only `dcctl data spread` and `move` do such\n" +
-			"things; a change that is under way is called off, unless it has been decided.",
+			"things; a change that is under way is called off, unless it has been decided. It is on in a new cluster, and off in one that was made before 0.9.0.",
 		Example: "dcctl data planner\ndcctl data planner off",
 		Run:     runDataPlanner,
 	}

@@ -19,8 +19,15 @@ func (d *Data) Planner(ctx context.Context) (out *dcpb.DataPlannerReply, err err
 	return out, err
 }
 
-// SetPlanner turns the planner off, or on again.
+// SetPlanner turns the planner off, or on.
 func (d *Data) SetPlanner(ctx context.Context, off bool) error {
+	return d.switchPlanner(ctx, off, false)
+}
+
+// StartPlanner turns the planner of a new cluster on, unless an operator has been quicker and turned it off.
+func (d *Data) StartPlanner(ctx context.Context) error { return d.switchPlanner(ctx, false, true) }
+
+func (d *Data) switchPlanner(ctx context.Context, off, founding bool) error {
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
 	id, err := d.first().find(ctx)
@@ -28,7 +35,7 @@ func (d *Data) SetPlanner(ctx context.Context, off bool) error {
 		return err
 	}
 	return d.c.Mutate(ctx, id, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-		_, err := dcpb.NewDataClient(cc).Planner(ctx, &dcpb.DataPlannerRequest{Header: h, Off: &off})
+		_, err := dcpb.NewDataClient(cc).Planner(ctx, &dcpb.DataPlannerRequest{Header: h, Off: &off, Founding: founding})
 		return err
 	})
 }

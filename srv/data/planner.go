@@ -331,7 +331,7 @@ func (s *Service) Planner(ctx context.Context, q *dcpb.DataPlannerRequest) (*dcp
 		if err := s.cfg.Planner.allowed(); err != nil {
 			return nil, err
 		}
-		op := &command.DataCommand_Planner{Planner: &command.DataPlanner{Off: *q.Off}}
+		op := &command.DataCommand_Planner{Planner: &command.DataPlanner{Off: *q.Off, Founding: q.Founding}}
 		_, err := propose(ctx, r, rpc.RequestID(q.Header), &command.DataCommand{Version: data.PlannerVersion, Op: op})
 		if t := s.term(r.Group()); *q.Off && t != nil && t.planner != nil { // also if the outcome is unknown
 			t.planner.callOff()

@@ -385,3 +385,28 @@ func TestAPeriodicJobMovesNoSlotToAndFro(t *testing.T) {
 		x.wantMovesAfter(17*time.Minute, 1, "before it runs again")
 	}, datatest.Groups(2), datatest.Planner(data.PlannerConfig{Busy: 1.5, Large: 50}))
 }
+
+func TestAnUpgradedClusterIsNotSpreadUntilItIsAskedTo(t *testing.T) {
+	var upgraded atomic.Bool
+	planned(t, func(x tree) {
+		x.c.SayRoom(9)
+		upgraded.Store(true)
+		x.wantGroupsAfter(5*time.Minute, 1, "after the upgrade")
+		x.must(x.d.SetPlanner(x.ctx(), false))
+		x.wantGroupsAfter(90*time.Second, 3, "with the planner on")
+	}, datatest.Planner(data.PlannerConfig{Allowed: func() error {
+		if upgraded.Load() {
+			return nil
+		}
+		return dc.Errorf(dc.Unsupported, "", "", "")
+	}}))
+}
+
+func TestFoundingDoesNotTurnOnWhatAnOperatorTurnedOff(t *testing.T) {
+	planned(t, func(x tree) {
+		x.must(x.d.SetPlanner(x.ctx(), true))
+		if x.must(x.d.StartPlanner(x.ctx())); !x.planner().Off {
+			x.t.Error("the planner is on")
+		}
+	})
+}

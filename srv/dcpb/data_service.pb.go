@@ -1855,7 +1855,8 @@ func (x *DataWeighReply) GetSlots() []*DataSlotUse {
 type DataPlannerRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Off           *bool                  `protobuf:"varint,2,opt,name=off,proto3,oneof" json:"off,omitempty"` // absent: as it is
+	Off           *bool                  `protobuf:"varint,2,opt,name=off,proto3,oneof" json:"off,omitempty"`     // absent: as it is
+	Founding      bool                   `protobuf:"varint,3,opt,name=founding,proto3" json:"founding,omitempty"` // off counts only if nothing has been said before
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1900,6 +1901,13 @@ func (x *DataPlannerRequest) GetHeader() *Header {
 func (x *DataPlannerRequest) GetOff() bool {
 	if x != nil && x.Off != nil {
 		return *x.Off
+	}
+	return false
+}
+
+func (x *DataPlannerRequest) GetFounding() bool {
+	if x != nil {
+		return x.Founding
 	}
 	return false
 }
@@ -6433,10 +6441,11 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06inodes\x18\x02 \x01(\bR\x06inodes\"V\n" +
 	"\x0eDataWeighReply\x12\x1a\n" +
 	"\bmeasured\x18\x01 \x01(\bR\bmeasured\x12(\n" +
-	"\x05slots\x18\x02 \x03(\v2\x12.dc.v1.DataSlotUseR\x05slots\"Z\n" +
+	"\x05slots\x18\x02 \x03(\v2\x12.dc.v1.DataSlotUseR\x05slots\"v\n" +
 	"\x12DataPlannerRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x15\n" +
-	"\x03off\x18\x02 \x01(\bH\x00R\x03off\x88\x01\x01B\x06\n" +
+	"\x03off\x18\x02 \x01(\bH\x00R\x03off\x88\x01\x01\x12\x1a\n" +
+	"\bfounding\x18\x03 \x01(\bR\bfoundingB\x06\n" +
 	"\x04_off\"f\n" +
 	"\x10DataPlannerReply\x12\x10\n" +
 	"\x03off\x18\x01 \x01(\bR\x03off\x12\x16\n" +

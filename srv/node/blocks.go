@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"path/filepath"
@@ -61,6 +62,23 @@ func (n *Node) openData(r *rooms) error {
 	}).Kind()
 	r.run = append(r.run, func(ctx context.Context) { n.collect(ctx, blocks, files) }, func(ctx context.Context) { n.scrub(ctx, blocks) })
 	return nil
+}
+
+// startPlanner turns the planner of a new cluster on. Nothing waits for that, and whatever goes wrong leaves it off.
+func (n *Node) startPlanner(ctx context.Context) {
+	attempt, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	// Until some node has said what it runs, all is allowed and an older one could join.
+	for _, release := dc.ParseVersion(Version); release && n.directory.oldest.Load() == nil && attempt.Err() == nil; {
+		time.Sleep(20 * time.Millisecond)
+	}
+	err := cmp.Or(attempt.Err(), n.directory.allows(dataPlanner))
+	if err == nil {
+		err = n.files.StartPlanner(attempt)
+	}
+	if err != nil && dc.KindOf(err) != dc.Unsupported {
+		n.log.Warn("the planner of files may be off; see dcctl data planner", "err", err)
+	}
 }
 
 // collect deletes blocks that no file references now and then, and often while the node is to be emptied.

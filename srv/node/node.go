@@ -259,15 +259,19 @@ func (n *Node) found(ctx context.Context) {
 		n.end(dc.Errorf(dc.Corrupt, "make cluster", path, "%w", err))
 		return
 	}
-	for ctx.Err() == nil {
+	for founding := false; ctx.Err() == nil; {
 		if m, ok := n.replicas.member(dc.MetaGroup); ok {
 			if n.founded(m) {
 				if err := os.Remove(path); err != nil {
 					n.log.Warn("the first command of the cluster is not removed; it holds the authority's key", "path", path, "err", err)
 				}
+				if founding { // and not a cluster of long ago whose file was left
+					n.startPlanner(ctx)
+				}
 				return
 			}
 			if m.group.IsLeader() {
+				founding = true
 				attempt, cancel := context.WithTimeout(ctx, registerTimeout)
 				if err := meta.Bootstrap(attempt, m, init); err != nil {
 					n.log.Warn("the cluster is not made yet", "err", err)

@@ -177,6 +177,19 @@ func TestTheAuthoritysKeyLeavesTheFirstNodesDirectory(t *testing.T) {
 	}
 }
 
+func TestANewClusterHasItsPlannerOn(t *testing.T) {
+	n := startOne(t)
+	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(20 * time.Millisecond) {
+		p, err := n.files.Planner(t.Context())
+		if err == nil && !p.Off {
+			return
+		}
+		if time.Now().After(deadline) {
+			t.Fatalf("the planner: %v, %v", p, err)
+		}
+	}
+}
+
 // The labels of a node's start reach the scheduler also before meta's record has them; an empty one removes what the record has.
 func TestTheOfferHasTheLabelsOfTheStart(t *testing.T) {
 	d := newDirectory(1, t.TempDir(), &dcpb.MetaMap{Nodes: []*dcpb.MetaMapNode{{Id: 1, Labels: map[string]string{"zone": "old", "gpu": "yes", "rack": "r1"}}}}, slog.New(slog.DiscardHandler))

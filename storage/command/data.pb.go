@@ -2311,10 +2311,11 @@ func (x *DataSpread) GetPlanned() bool {
 	return false
 }
 
-// DataPlanner says, in data/0, whether groups are made and slots moved only by operators.
+// DataPlanner says, in data/0, whether groups are made and slots moved only by operators. Until one has, they are.
 type DataPlanner struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Off           bool                   `protobuf:"varint,1,opt,name=off,proto3" json:"off,omitempty"`
+	Founding      bool                   `protobuf:"varint,2,opt,name=founding,proto3" json:"founding,omitempty"` // only if nothing has been said before
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2352,6 +2353,13 @@ func (*DataPlanner) Descriptor() ([]byte, []int) {
 func (x *DataPlanner) GetOff() bool {
 	if x != nil {
 		return x.Off
+	}
+	return false
+}
+
+func (x *DataPlanner) GetFounding() bool {
+	if x != nil {
+		return x.Founding
 	}
 	return false
 }
@@ -4063,9 +4071,10 @@ const file_data_proto_rawDesc = "" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x16\n" +
 	"\x06groups\x18\x02 \x01(\rR\x06groups\x12\x12\n" +
 	"\x04dirs\x18\x03 \x01(\tR\x04dirs\x12\x18\n" +
-	"\aplanned\x18\x04 \x01(\bR\aplanned\"\x1f\n" +
+	"\aplanned\x18\x04 \x01(\bR\aplanned\";\n" +
 	"\vDataPlanner\x12\x10\n" +
-	"\x03off\x18\x01 \x01(\bR\x03off\"\xa4\x01\n" +
+	"\x03off\x18\x01 \x01(\bR\x03off\x12\x1a\n" +
+	"\bfounding\x18\x02 \x01(\bR\bfounding\"\xa4\x01\n" +
 	"\bDataLend\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04home\x18\x02 \x01(\rR\x04home\x12\x14\n" +

@@ -95,7 +95,7 @@ func Grace(d time.Duration) Option { return func(o *options) { o.grace = d } }
 // Groups has every new directory spread over n data groups.
 func Groups(n int) Option { return func(o *options) { o.groups = n } }
 
-// Planner runs the planner, with the thresholds of cfg. The groups of [Groups] are then there to be had, and nothing is spread over them; see [Cluster.SayRoom].
+// Planner runs the planner, with the thresholds of cfg; it is on if cfg allows that at the start. The groups of [Groups] are then there to be had, and nothing is spread over them; see [Cluster.SayRoom].
 func Planner(cfg data.PlannerConfig) Option { return func(o *options) { o.planner = &cfg } }
 
 // LongLeases has leases last a second, which is enough for the kernel to be promised something. The first change waits as long.
@@ -171,6 +171,11 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 		c.Service.SetPlanner(*o.planner)
 	}
 	c.start(kind, o.groups, o.planner == nil)
+	if o.planner != nil {
+		if err := c.Client(1).StartPlanner(context.Background()); err != nil && dc.KindOf(err) != dc.Unsupported {
+			t.Fatal(err)
+		}
+	}
 	return c
 }
 

@@ -18,7 +18,7 @@ const (
 	kindInode   = 'I' // inode -> DataInode
 	kindEpoch   = 'K' // -> DataLocks
 	kindLink    = 'L' // inode, directory, name -> nothing; only while an inode has several names
-	kindPlanner = 'N' // -> nothing; only while the planner is off
+	kindPlanner = 'N' // -> "on" or "off"; without it the planner is off
 	kindOrphan  = 'P' // inode -> time it lost its last name
 	kindRemoval = 'R' // top of a tree without a name -> DataRemoval
 	kindSession = 'S' // session -> DataLockSession

@@ -5,18 +5,23 @@ import (
 	"missingos/storage/command"
 )
 
-// PlannerOff tells whether groups are made, and slots moved, only by operators (docs/design/0055). It is data/0 that knows.
+const plannerOn, plannerOff = "on", "off"
+
+// PlannerOff tells whether groups are made, and slots moved, only by operators (docs/design/0055). It is data/0 that knows. A cluster that is older than
+// the planner has no row, and must not be spread for having been upgraded.
 func PlannerOff(rd storage.Reader) bool {
-	_, off := rd.Get(plannerKey())
-	return off
+	row, _ := rd.Get(plannerKey())
+	return string(row) != plannerOn
 }
 
 // planner keeps the switch in a row of its own: a group that has a Share is one of several, and this one may be meant never to be.
 func (o *operation) planner(c *command.DataPlanner) (*command.DataResult, error) {
+	row := plannerOn
 	if c.Off {
-		o.tx.Set(plannerKey(), nil)
-	} else {
-		o.tx.Delete(plannerKey())
+		row = plannerOff
+	}
+	if _, said := o.tx.Get(plannerKey()); !said || !c.Founding {
+		o.tx.Set(plannerKey(), []byte(row))
 	}
 	return &command.DataResult{}, nil
 }
