@@ -72,7 +72,7 @@ func (c *care) round(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
-	if doubt && time.Since(c.began) < hearWithin { // nobody is to be alarmed by nodes that are only starting
+	if doubt && began.Sub(c.began) < hearWithin { // nobody is to be alarmed by nodes that were only starting when members were looked at
 		c.dueAfter(retryFirst)
 	} else {
 		c.publish(n, holds, time.Since(began))

@@ -228,11 +228,11 @@ func (c *care) check(ctx context.Context, q *dcpb.DataCheckRequest) (*dcpb.DataC
 func (c *care) heardPage(ctx context.Context, from file.BlockID, limit int) (map[dc.NodeID]Member, []held, error) {
 	for {
 		c.mu.Lock()
-		members := c.known
+		members, late := c.known, time.Since(c.began) > hearWithin
 		c.mu.Unlock()
 		page, err := c.page(ctx, members, from, nil, limit)
 		doubt := members == nil || slices.ContainsFunc(page, func(h held) bool { return inDoubt(members, h) })
-		if err != nil || !doubt || time.Since(c.began) > hearWithin {
+		if err != nil || !doubt || late {
 			return members, page, err
 		}
 		if !pause(ctx, c.cfg.Every/4) {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -191,4 +192,25 @@ func TestABlockIsNotLostWhileItsNodesAreNotHeardFrom(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestALongFirstRoundCountsNothingAsLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var slow atomic.Bool
+		c := datatest.New(t, 1, datatest.Groups(1), datatest.Care(-1), datatest.Through(func(ctx context.Context, request any, deliver func(context.Context) error) error {
+			if _, ok := request.(*dcpb.BlockHaveRequest); ok && slow.Swap(false) {
+				time.Sleep(20 * time.Second)
+				return errLost
+			}
+			return deliver(ctx)
+		}))
+		write(t, c, 1, create(t, c, "f").Ino, 0, []byte("x"))
+		time.Sleep(time.Second)
+		slow.Store(true)
+		newLeaders(c)
+		time.Sleep(25 * time.Second)
+		if st, err := c.Client(1).Care(as(t, 1)); err != nil || st.Blocks != 1 || st.Lost > 0 {
+			t.Errorf("the status is %v, %v", st, err)
+		}
+	})
 }
