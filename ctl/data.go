@@ -70,19 +70,20 @@ func writeDataStatus(w io.Writer, st *dcpb.DataCareReply) error {
 	} else {
 		ago := time.Since(time.UnixMilli(st.CountedMs)).Round(time.Second)
 		fmt.Fprintf(t, "blocks\t%d, %s, counted %s ago\n", st.Blocks, sizeText(float64(st.Bytes)), max(ago, 0))
-		for _, c := range st.Copies {
-			mark := ""
-			if uint64(c.Copies) < st.Wanted {
-				mark = ", too few"
-			}
-			fmt.Fprintf(t, "with %d copies\t%d%s\n", c.Copies, c.Blocks, mark)
+	}
+	// What is wrong in the groups that have counted is told while others have not.
+	for _, c := range st.Copies {
+		if uint64(c.Copies) < st.Wanted {
+			fmt.Fprintf(t, "with %d copies\t%d, too few\n", c.Copies, c.Blocks)
+		} else if st.CountedMs != 0 {
+			fmt.Fprintf(t, "with %d copies\t%d\n", c.Copies, c.Blocks)
 		}
-		if st.Short > 0 {
-			fmt.Fprintf(t, "wait for a node\t%d: none that is up has room and not a copy already\n", st.Short)
-		}
-		if st.Lost > 0 {
-			fmt.Fprintf(t, "no copy up\t%d, such as %s\n", st.Lost, st.LostBlocks[0])
-		}
+	}
+	if st.Short > 0 {
+		fmt.Fprintf(t, "wait for a node\t%d: none that is up has room and not a copy already\n", st.Short)
+	}
+	if st.Lost > 0 {
+		fmt.Fprintf(t, "no copy up\t%d, such as %s\n", st.Lost, st.LostBlocks[0])
 	}
 	doing := st.Doing
 	if doing == "" {
