@@ -3,6 +3,7 @@ package data
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -32,6 +33,7 @@ type held struct {
 	up      []dc.NodeID // nodes that are up and have it
 	bad     []dc.NodeID // nodes that are up and have not, or not as it should be
 	pending []dc.NodeID // nodes that have yet to delete a copy
+	unasked error       // why a node that is up has not said whether it has it
 	deleted bool        // while its nodes were asked: what they said means nothing
 }
 
@@ -46,6 +48,7 @@ func (c *care) round(ctx context.Context) error {
 	}
 	n, began := counts{copies: map[int]uint64{}, wanted: c.wanted()}, time.Now()
 	holds, doubt := map[dc.NodeID]int64{}, false
+	var unasked error
 	c.unmet()
 	for from := (file.BlockID{}); ; {
 		page, err := c.page(ctx, c.members, from, nil, scanPage)
@@ -59,7 +62,7 @@ func (c *care) round(ctx context.Context) error {
 		for _, h := range page {
 			from = h.Block
 			c.count(&n, h)
-			doubt = doubt || inDoubt(c.members, h)
+			doubt, unasked = doubt || inDoubt(c.members, h), cmp.Or(unasked, h.unasked)
 			for _, node := range h.Nodes {
 				holds[node] += int64(h.Bytes)
 			}
@@ -76,6 +79,9 @@ func (c *care) round(ctx context.Context) error {
 		c.dueAfter(retryFirst)
 	} else {
 		c.publish(n, holds, time.Since(began))
+		if unasked != nil {
+			c.say(unasked.Error())
+		}
 	}
 	c.doing("")
 	return nil
@@ -152,7 +158,11 @@ func (c *care) page(ctx context.Context, members map[dc.NodeID]Member, from file
 		}
 		sizes, err := c.cfg.Stores.HaveBlocks(ctx, n, blocks)
 		if err != nil {
-			continue // down, it seems: neither good nor bad
+			err = fmt.Errorf("%s is up, and did not say which blocks it has: %w", cmp.Or(members[n].Name, n.String()), err)
+			for _, at := range which { // neither good nor bad
+				page[at].unasked = err
+			}
+			continue
 		}
 		for i, at := range which {
 			if h := &page[at]; int(sizes[i]) == h.Bytes && !c.isBad(h.Block, n) {

@@ -297,6 +297,8 @@ func findings(members map[dc.NodeID]Member, h held, corrupt map[file.BadCopy]boo
 		}
 	}
 	switch {
+	case inDoubt(members, h) && h.unasked != nil:
+		find("unasked", "there is no telling whether it has a good copy: %v", h.unasked)
 	case inDoubt(members, h):
 		find("unasked", "there is no telling whether it has a good copy: %d of its nodes, such as %s, have not been heard from", len(keep), name(keep[0]))
 	case len(h.up) == 0:

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -211,6 +212,28 @@ func TestALongFirstRoundCountsNothingAsLost(t *testing.T) {
 		time.Sleep(25 * time.Second)
 		if st, err := c.Client(1).Care(as(t, 1)); err != nil || st.Blocks != 1 || st.Lost > 0 {
 			t.Errorf("the status is %v, %v", st, err)
+		}
+	})
+}
+
+func TestWhyANodeThatIsUpDoesNotAnswerIsTold(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const why = "the disk is on fire"
+		c := datatest.New(t, 1, datatest.Groups(1), datatest.Care(-1), datatest.Through(func(ctx context.Context, request any, deliver func(context.Context) error) error {
+			if _, ok := request.(*dcpb.BlockHaveRequest); ok {
+				return dc.Errorf(dc.Internal, "", "", why)
+			}
+			return deliver(ctx)
+		}))
+		write(t, c, 1, create(t, c, "f").Ino, 0, []byte("x"))
+		newLeaders(c)
+		time.Sleep(20 * time.Second)
+		if st, err := c.Client(1).Care(as(t, 1)); err != nil || !strings.Contains(st.LastError, why) {
+			t.Errorf("the status is %v, %v", st, err)
+		}
+		out, err := c.Client(1).Check(as(t, 1), 0, &dcpb.DataCheckRequest{Part: "blocks"})
+		if err != nil || len(out.Findings) != 1 || !strings.Contains(out.Findings[0].Text, why) {
+			t.Errorf("the check finds %v, %v", out, err)
 		}
 	})
 }
