@@ -68,9 +68,10 @@ func (c *care) foundBad(id file.BlockID, n dc.NodeID) {
 
 // A batch is what one node does at a time.
 type batch struct {
-	target dc.NodeID
-	tasks  []task
-	bytes  int
+	target  dc.NodeID
+	tasks   []task
+	bytes   int
+	refused bool // some block was not relocated, and still needs that
 }
 
 // next takes a few batches of the most urgent class that has tasks, together what the rate lets through in a second, one block at least.
@@ -143,6 +144,7 @@ func (c *care) work(ctx context.Context) {
 			err := c.do(ctx, b)
 			mu.Lock()
 			defer mu.Unlock()
+			failed = failed || b.refused
 			if err != nil && ctx.Err() == nil {
 				failed = true
 				c.say(err.Error())
@@ -216,7 +218,7 @@ func (c *care) do(ctx context.Context, b *batch) error {
 				done = append(done, t)
 				c.held(t)
 			} else if t.class < classBalance && c.stillHeld(t.block) { // a slot was frozen, or the row has changed
-				c.dueAfter(retryFirst)
+				b.refused = true
 			}
 		}
 	}
