@@ -62,7 +62,7 @@ gen: build ## regenerate protobuf code, man pages and the schema of jobs
 		google.golang.org/protobuf/cmd/protoc-gen-go google.golang.org/grpc/cmd/protoc-gen-go-grpc github.com/bufbuild/buf/cmd/buf \
 		github.com/planetscale/vtprotobuf/cmd/protoc-gen-go-vtproto
 	PATH="$(CURDIR)/bin/tools:$$PATH" buf generate
-	PATH="$(CURDIR)/bin/tools:$$PATH" buf generate --template buf.gen.fast.yaml
+	PATH="$(CURDIR)/bin/tools:$$PATH" buf generate --template storage/command/buf.gen.yaml
 	bin/dcctl help --man docs/man
 	$(GO) test ./scheduler/jobspec -run Schema -update
 

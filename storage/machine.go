@@ -51,7 +51,7 @@ type Tx interface {
 // Apply executes one command. An error (a *dc.Error) is the command's result and is replicated as such; a command
 // must check everything first and write after: returning an error after Set, Delete or Emit is a broken invariant and panics.
 // A body that does not decode, or of an unknown version, must panic: divergence is worse than a crash.
-// A command's work is bounded (a few hundred writes, 2 MiB); long work is split into commands by the service.
+// A command's work is bounded (a few thousand writes, a few MiB); long work is split into commands by the service.
 type Machine interface {
 	Apply(tx Tx, body []byte) (result []byte, err error)
 }

@@ -1,4 +1,4 @@
-# Encoders without reflection, for the commands and records that every replica handles at every small write (storage/command/codec.go).
+# Encoders without reflection, for the commands and records that every replica handles at every small write (codec.go). Paths are from the top.
 version: v2
 inputs:
   - directory: storage/command
