@@ -17,7 +17,7 @@ import (
 // How much of a range is counted before a person splits it: rows, bytes. A rest that is longer is taken to be half of the range at least.
 const (
 	splitCounts = 1 << 20
-	splitReads  = 128 * dc.MiB
+	splitReads  = 64 * dc.MiB
 )
 
 // Split divides the range that a route is in. What each part holds is counted first, so that only the division itself is in the log.
@@ -27,36 +27,44 @@ func (s *Service) Split(ctx context.Context, r *dcpb.KVSplitRequest) (*dcpb.KVCh
 		return nil, err
 	}
 	c := &command.KVSplit{Table: r.Table, Key: r.Key}
-	err := s.view(ctx, op, r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
-		if err := t.CheckBoundary(op, r.Key); err != nil {
-			return err
-		}
-		in := t.RangeAt(r.Key)
-		right, err := t.Part(op, []kv.Span{{Start: r.Key, End: in.End}})
-		if err != nil { // the command is to say that: an earlier attempt may have been applied
+	for after := []byte(nil); ; pause(ctx, countPause) { // in pages, as when a range splits by itself
+		err := s.view(ctx, op, r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
+			if err := t.CheckBoundary(op, r.Key); err != nil {
+				return err
+			}
+			after = countRight(rd, t, c, after)
 			return nil
+		})
+		switch {
+		case ctx.Err() != nil:
+			return nil, dc.Errorf(dc.KindOf(ctx.Err()), op, string(r.Key), "while its rows were counted; nothing was changed")
+		case err != nil:
+			return nil, err
+		case after == nil:
+			return s.change(ctx, op, r.Header, c)
 		}
-		rested := uint64(0)
-		for e := range kv.Scan(right.Of(rd), r.Table, kv.ScanSpec{}) {
-			c.Rows++
-			if c.Bytes += uint64(len(e.Key) + len(e.Row.Value)); c.Bytes >= rested+countBytes { // others get the processor, as when a range splits by itself
-				pause(ctx, countPause)
-				rested = c.Bytes
-			}
-			if ctx.Err() != nil {
-				return dc.Errorf(dc.KindOf(ctx.Err()), op, string(r.Key), "while its rows were counted; nothing was changed")
-			}
-			if c.Rows == splitCounts || c.Bytes > splitReads {
-				c.Rows, c.Bytes = max(c.Rows, uint64(max(in.Rows, 0))/2), max(c.Bytes, uint64(max(in.Bytes, 0))/2)
-				break
-			}
-		}
-		return nil
-	})
-	if err != nil {
-		return nil, err
 	}
-	return s.change(ctx, op, r.Header, c)
+}
+
+// countRight adds a page of the rows that a split leaves on its right, after a key, to its totals. It gives the key to go on after; nil at the end.
+func countRight(rd kv.Rows, t *kv.Table, c *command.KVSplit, after []byte) []byte {
+	in, pageEnd := t.RangeAt(c.Key), c.Bytes+countBytes
+	right, err := t.Part("", []kv.Span{{Start: c.Key, End: in.End}})
+	if err != nil { // the command is to say that: an earlier attempt may have been applied
+		return nil
+	}
+	for e := range kv.Scan(right.Of(rd), c.Table, kv.ScanSpec{After: after}) {
+		c.Rows++
+		c.Bytes += uint64(len(e.Key) + len(e.Row.Value))
+		if c.Rows == splitCounts || c.Bytes > splitReads {
+			c.Rows, c.Bytes = max(c.Rows, uint64(max(in.Rows, 0))/2), max(c.Bytes, uint64(max(in.Bytes, 0))/2)
+			break
+		}
+		if c.Bytes >= pageEnd {
+			return e.Key
+		}
+	}
+	return nil
 }
 
 // Merge joins the range that begins at a route to the one before.
