@@ -1,9 +1,11 @@
 package datafs
 
 import (
+	"context"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -77,7 +79,9 @@ func (f *FS) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrO
 		}
 	}
 	n := f.open(ino)
-	if n != nil && (set.Size != nil || set.Mtime != nil || set.UID != nil || set.GID != nil || set.Mode != nil) {
+	if same, ok := f.justSo(ctx, ino, set); ok {
+		a = same
+	} else if n != nil && (set.Size != nil || set.Mtime != nil || set.UID != nil || set.GID != nil || set.Mode != nil) {
 		a, err = n.setAttr(ctx, set)
 	} else {
 		a, err = f.cfg.Service.SetAttr(ctx, ino, set)
@@ -89,6 +93,23 @@ func (f *FS) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrO
 	*out = fuse.AttrOut{}
 	fillAttr(&out.Attr, &a)
 	return fuse.OK
+}
+
+// ctimeTick is the grain of ctime for changes that change nothing else, as a tick of the kernel's clock is on a disk.
+const ctimeTick = 4 * time.Millisecond
+
+// justSo tells that ino has the owner and mode that its owner, or root, gives it, and got its ctime just now: archivers set both for each file that they have made.
+// Set-id bits, capabilities and access control lists would change all the same.
+func (f *FS) justSo(ctx context.Context, ino file.Ino, set file.SetAttr) (file.Attr, bool) {
+	if set.Size != nil || set.Atime != nil || set.Mtime != nil || f.guest || !dc.FenceOf(ctx).IsZero() {
+		return file.Attr{}, false
+	}
+	a, left := f.cfg.Service.Leased(ino)
+	who, _ := dc.PrincipalOf(ctx)
+	is := func(want *uint32, has uint32) bool { return want == nil || *want == has }
+	age := time.Since(timeOf(a.Ctime))
+	return a, left > 0 && age >= 0 && age < ctimeTick && (who.UID == 0 || who.UID == a.UID) &&
+		a.Mode&(unix.S_ISUID|unix.S_ISGID) == 0 && !a.ACL && !a.Xattrs && is(set.UID, a.UID) && is(set.GID, a.GID) && is(set.Mode, a.Mode&0o7777)
 }
 
 func setAttrOf(in *fuse.SetAttrIn) file.SetAttr {

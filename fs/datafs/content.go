@@ -1,6 +1,8 @@
 package datafs
 
 import (
+	"context"
+
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -28,4 +30,24 @@ func foldable(c *file.Content, off int64) []byte {
 		}
 	}
 	return c.Inline
+}
+
+// fetch asks for the extents at off: all, unless the file is known to have more than a page; then the next page for who reads on, and a few for who jumps.
+func (n *inode) fetch(ctx context.Context, off int64) (err error) {
+	n.mu.Lock()
+	pageEnd := n.pageEnd
+	n.mu.Unlock()
+	var c file.Content
+	switch pageEnd {
+	case 0:
+		c, err = n.fs.cfg.Service.Content(ctx, n.ino, 0)
+	case off:
+		c, err = n.fs.cfg.Service.Content(ctx, n.ino, off)
+	default:
+		c, err = n.fs.cfg.Service.Near(ctx, n.ino, off)
+	}
+	if err == nil {
+		n.learn(&c)
+	}
+	return err
 }

@@ -34,10 +34,12 @@ type inode struct {
 	locked   atomic.Bool           // a lock has been asked for
 	locking  chan struct{}         // holds a token while somebody uses owners
 	owners   map[file.Lock]*handle // through which each owner (see allOf) locked last
+	times    *lastTimes            // to be set with the last commit; of who has the turn
 
 	mu       sync.Mutex
 	last     file.Attr     // of the highest version heard of
 	content  *file.Content // nil: unknown. Never changed, only replaced
+	pageEnd  int64         // where the extents end that were heard of last; 0 if one page has all
 	dirty    buffer        // written, not being published
 	flushing buffer        // being published; runs do not change
 	// tail and flushingTail are the same for appends, which have no place yet. Appends and other writes do not wait at the same time.
@@ -113,7 +115,10 @@ func (n *inode) learn(c *file.Content) {
 	if c.Attr.Version < n.last.Version {
 		return
 	}
-	n.last, n.content = c.Attr, c
+	n.last, n.content, n.pageEnd = c.Attr, c, c.To
+	if c.From == 0 && c.To >= c.Attr.Size || c.From > 0 && c.Few {
+		n.pageEnd = 0
+	}
 }
 
 // saw takes in attributes just heard and gives them as this node's processes must see them: with what is written and not published.
@@ -311,8 +316,8 @@ func (n *inode) setAttr(ctx context.Context, set file.SetAttr) (file.Attr, error
 	}
 	defer n.end()
 	if set.Size != nil || set.Mtime != nil {
-		if err := n.concerns(dc.FenceOf(ctx), n.publish(ctx)); err != nil {
-			return file.Attr{}, err
+		if a, done, err := n.publishBefore(ctx, set); done || err != nil {
+			return a, err
 		}
 	}
 	a, err := n.fs.cfg.Service.SetAttr(ctx, n.ino, set)

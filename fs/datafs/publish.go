@@ -73,9 +73,10 @@ func (n *inode) publishRuns(ctx context.Context) error {
 	runs := n.flushing.runs[:min(len(n.flushing.runs), piecesCommit)]
 	c, mtime := n.known()
 	commit := &file.Commit{Ino: n.ino, Mtime: mtime}
+	last := len(runs) == len(n.flushing.runs)
 	if r := runs[0]; len(runs) == 1 && len(r.data) <= dc.InlineFileBytes && (c == nil || fitsInline(c, r.off, len(r.data))) {
 		commit.InlineOff, commit.Inline = r.off, r.data
-		attr, err := n.fs.cfg.Service.Commit(ctx, *commit)
+		attr, err := n.commit(ctx, commit, last)
 		if err == nil {
 			n.committed(commit, attr, len(runs))
 			return nil
@@ -94,12 +95,48 @@ func (n *inode) publishRuns(ctx context.Context) error {
 	if err := n.upload(ctx, blocks, commit); err != nil {
 		return err
 	}
-	attr, err := n.fs.cfg.Service.Commit(ctx, *commit)
+	attr, err := n.commit(ctx, commit, last)
 	if err != nil {
 		return err
 	}
 	n.committed(commit, attr, len(runs))
 	return nil
+}
+
+// lastTimes is a change of times that follows what is being published.
+type lastTimes struct {
+	set   file.SetAttr
+	uid   uint32
+	fence dc.Fence
+	done  *file.Attr
+}
+
+// publishBefore publishes, for a change of attributes. One of times alone, with which tar and cp -p end each file, goes into the last commit if it can: then it is done.
+func (n *inode) publishBefore(ctx context.Context, set file.SetAttr) (a file.Attr, done bool, err error) {
+	who, _ := dc.PrincipalOf(ctx)
+	times := &lastTimes{set: set, uid: who.UID, fence: dc.FenceOf(ctx)}
+	if set.Size == nil && set.Mode == nil && set.UID == nil && set.GID == nil {
+		n.times = times
+		defer func() { n.times = nil }()
+	}
+	if err := n.concerns(times.fence, n.publish(ctx)); err != nil || times.done == nil {
+		return a, false, err
+	}
+	return *times.done, true, nil
+}
+
+// commit sends c, as ctx's writer. If nothing is to follow it, times that wait go with it, provided that they are the same user's, under the same fence.
+func (n *inode) commit(ctx context.Context, c *file.Commit, last bool) (file.Attr, error) {
+	writer, _ := dc.PrincipalOf(ctx)
+	t := n.times
+	if t == nil || !last || len(n.flushingTail) > 0 || t.uid != writer.UID || t.fence != dc.FenceOf(ctx) {
+		return n.fs.cfg.Service.Commit(ctx, *c)
+	}
+	a, set, err := n.fs.cfg.Service.CommitTimes(ctx, *c, t.set)
+	if set {
+		t.done = &a
+	}
+	return a, err
 }
 
 // pack cuts runs into blocks and notes in commit which piece lies where; a piece's block is for now its number, from 1.

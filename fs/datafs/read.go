@@ -44,11 +44,9 @@ func (n *inode) look(ctx context.Context, off, end int64) (*view, error) {
 			}
 			n.end()
 		}
-		c, err := n.fs.cfg.Service.Content(ctx, n.ino, off)
-		if err != nil {
+		if err := n.fetch(ctx, off); err != nil {
 			return nil, err
 		}
-		n.learn(&c)
 	}
 }
 

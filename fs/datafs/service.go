@@ -33,7 +33,9 @@ type Content interface {
 	Closed(ino file.Ino)
 	Report(ctx context.Context) error
 	Content(ctx context.Context, ino file.Ino, from int64) (file.Content, error)
+	Near(ctx context.Context, ino file.Ino, from int64) (file.Content, error)
 	Commit(ctx context.Context, c file.Commit) (file.Attr, error)
+	CommitTimes(ctx context.Context, c file.Commit, a file.SetAttr) (_ file.Attr, set bool, err error)
 	Append(ctx context.Context, a file.Append) (at file.Attr, off int64, err error)
 	Clone(ctx context.Context, c file.Clone) (n int64, to file.Attr, err error)
 	WriteBlock(ctx context.Context, ino file.Ino, data []byte) (file.Location, error)

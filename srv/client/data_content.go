@@ -101,9 +101,21 @@ func (d *Data) report(ctx context.Context, q *dcpb.DataReportRequest) error {
 
 // Content gives the content of ino from an offset on, a page of extents. It always asks: the caller knows no content, or has found that it is old.
 func (d *Data) Content(ctx context.Context, ino file.Ino, from int64) (file.Content, error) {
+	return d.content(ctx, ino, from, 0)
+}
+
+// nearExtents are enough for most reads, and cost the leader a fiftieth of a page.
+const nearExtents = 16
+
+// Near is [Data.Content] with a few extents only, for who reads here and there in a file of many.
+func (d *Data) Near(ctx context.Context, ino file.Ino, from int64) (file.Content, error) {
+	return d.content(ctx, ino, from, nearExtents)
+}
+
+func (d *Data) content(ctx context.Context, ino file.Ino, from int64, limit uint32) (file.Content, error) {
 	var out *dcpb.DataContentReply
 	cache, t, err := d.ask(ctx, ino, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
-		out, err = s.Content(ctx, &dcpb.DataContentRequest{Header: h, Ino: uint64(ino), From: from})
+		out, err = s.Content(ctx, &dcpb.DataContentRequest{Header: h, Ino: uint64(ino), From: from, Limit: limit})
 		return err
 	})
 	if err != nil {
@@ -121,7 +133,7 @@ func keepContent(cache *fileCache, t ticket, out *dcpb.DataContentReply) (file.C
 }
 
 func contentOf(out *dcpb.DataContentReply) (file.Content, error) {
-	c := file.Content{Attr: attrOf(out.Attr), InlineOff: out.InlineOff, Inline: out.Inline, From: out.From, To: out.To}
+	c := file.Content{Attr: attrOf(out.Attr), InlineOff: out.InlineOff, Inline: out.Inline, From: out.From, To: out.To, Few: out.Few}
 	for _, e := range out.Extents {
 		id, err := file.ParseBlockID(e.Block)
 		if err != nil {
@@ -139,6 +151,19 @@ func contentOf(out *dcpb.DataContentReply) (file.Content, error) {
 // Commit publishes written data. dc.Conflict if inline data does not fit the inode and must go into a block. After dc.Unavailable the
 // outcome is unknown: the same change may be made again, with new blocks.
 func (d *Data) Commit(ctx context.Context, c file.Commit) (file.Attr, error) {
+	out, err := d.commit(ctx, c, commitRequest(c))
+	return attrOf(out.GetAttr()), err
+}
+
+// CommitTimes is [Data.Commit], and sets the times of a as well, of which Mtime must be given, if that can be done in one command: set tells.
+func (d *Data) CommitTimes(ctx context.Context, c file.Commit, a file.SetAttr) (_ file.Attr, set bool, err error) {
+	q := commitRequest(c)
+	q.Mtime, q.SetAtime, q.SetMtime = d.now(), a.Atime, a.Mtime
+	out, err := d.commit(ctx, c, q)
+	return attrOf(out.GetAttr()), out.GetTimesSet(), err
+}
+
+func commitRequest(c file.Commit) *dcpb.DataCommitRequest {
 	q := &dcpb.DataCommitRequest{
 		Ino: uint64(c.Ino), HasInline: c.Inline != nil, InlineOff: c.InlineOff, Inline: c.Inline, Fold: c.Fold, FoldLen: c.FoldLen,
 		Size: c.Size, Mtime: c.Mtime,
@@ -153,13 +178,17 @@ func (d *Data) Commit(ctx context.Context, c file.Commit) (file.Attr, error) {
 		}
 		q.Pieces = append(q.Pieces, m)
 	}
+	return q
+}
+
+func (d *Data) commit(ctx context.Context, c file.Commit, q *dcpb.DataCommitRequest) (*dcpb.DataAttrReply, error) {
 	own, out, err := d.change(ctx, []file.Ino{c.Ino}, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		q.Header = h
 		return s.Commit(ctx, q)
 	})
 	a := attrOf(out.GetAttr())
 	own.end(out, err, func(before *file.Content) *file.Content { return before.After(&c, a) })
-	return a, err
+	return out, err
 }
 
 // Append adds data at the end of a file and tells where that was. dc.Conflict as for Commit. After dc.Unavailable the outcome is unknown, and

@@ -127,11 +127,15 @@ func (d *Data) Move(ctx context.Context, slot, to int) error {
 		return dc.Errorf(dc.Invalid, "data move", "", "there is no slot %d; see dcctl data slots", slot)
 	}
 	return d.follow(ctx, uint16(slot), func(ctx context.Context, g *dataGroup) error {
-		return g.patiently(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) error {
-			_, err := s.Move(ctx, &dcpb.DataMoveRequest{Header: h, Slot: uint32(slot), To: uint32(to)})
-			return err
-		})
+		return g.patiently(ctx, moveCall(slot, to))
 	})
+}
+
+func moveCall(slot, to int) dataCall {
+	return func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) error {
+		_, err := s.Move(ctx, &dcpb.DataMoveRequest{Header: h, Slot: uint32(slot), To: uint32(to)})
+		return err
+	}
 }
 
 // Command has a group apply a command, once, for the leader of another. After dc.WrongEpoch [Data.GroupOf] knows what that group knows.

@@ -68,8 +68,8 @@ func (d *Data) Grow(ctx context.Context, groups int) error {
 // TryMove is one attempt of [Data.Move], as each may freeze the slot for seconds. It asks again only after a node has said that it does not lead.
 func (d *Data) TryMove(ctx context.Context, slot, from, to int) error {
 	return d.groups[from].patiently(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) error {
-		_, err := s.Move(ctx, &dcpb.DataMoveRequest{Header: h, Slot: uint32(slot), To: uint32(to)})
-		if err = rpc.FromStatus(err); dc.KindOf(err) == dc.Unavailable {
+		err := rpc.FromStatus(moveCall(slot, to)(ctx, s, h))
+		if dc.KindOf(err) == dc.Unavailable {
 			return dc.Errorf(dc.Again, "", "", "%v", err)
 		}
 		return err

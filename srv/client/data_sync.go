@@ -40,6 +40,18 @@ func (d *Data) SyncBlocks(ctx context.Context, ino file.Ino, blocks []file.Locat
 	return err
 }
 
+// WriteDurable is [Data.WriteBlock] for a block that is to replace others: it returns when two nodes have it on disk. After an error nothing is left to discard.
+func (d *Data) WriteDurable(ctx context.Context, ino file.Ino, data []byte) (file.Location, error) {
+	l, err := d.WriteBlock(ctx, ino, data)
+	if err == nil {
+		err = d.syncExtents(ctx, []file.Extent{{Block: l.Block, Nodes: l.Nodes}})
+	}
+	if err != nil {
+		d.DiscardBlocks(ctx, []file.Location{l})
+	}
+	return l, err
+}
+
 // syncPage makes the extents durable that one answer has from an offset on.
 func (d *Data) syncPage(ctx context.Context, ino file.Ino, from int64) (to int64, more bool, err error) {
 	err = persist(ctx, func(ctx context.Context) error {

@@ -48,7 +48,7 @@ func (s *Service) across(ctx context.Context, r replica.Replica, h *dcpb.Header,
 	if !share.Spread() {
 		return s.settled(ctx, r, h, c, id)
 	}
-	c.Version = data.SpreadVersion
+	c.Version = max(c.Version, data.SpreadVersion)
 	x := &crossing{s: s, r: r, h: h, c: c, id: id, home: share.Number, names: namesOf(c)}
 	for wait := (backoff{}); ; {
 		if res, err := x.attempt(ctx); !errors.Is(err, errTaken) {

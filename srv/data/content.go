@@ -1,6 +1,7 @@
 package data
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -25,7 +26,7 @@ func (s *Service) Open(ctx context.Context, q *dcpb.DataOpenRequest) (out *dcpb.
 	grant, err := s.viewOf(ctx, "open", q.Header, q.Ino, func(rd storage.Reader, who *command.DataCaller, _ *look) error {
 		in, err := data.Open(rd, who, ino, q.Access)
 		if err == nil {
-			out = content(rd, in, 0)
+			out = content(rd, in, 0, 0)
 		}
 		return err
 	})
@@ -40,7 +41,7 @@ func (s *Service) Content(ctx context.Context, q *dcpb.DataContentRequest) (out 
 	grant, err := s.viewOf(ctx, "read", q.Header, q.Ino, func(rd storage.Reader, _ *command.DataCaller, _ *look) error {
 		in, err := data.Inode(rd, file.Ino(q.Ino))
 		if err == nil {
-			out = content(rd, in, q.From)
+			out = content(rd, in, q.From, q.Limit)
 		}
 		return err
 	})
@@ -50,9 +51,9 @@ func (s *Service) Content(ctx context.Context, q *dcpb.DataContentRequest) (out 
 	return out, err
 }
 
-func content(rd storage.Reader, in *command.DataInode, from int64) *dcpb.DataContentReply {
-	out := &dcpb.DataContentReply{Attr: attr(in), InlineOff: in.InlineOff, Inline: in.Inline, From: from}
-	extents, to := data.Extents(rd, file.Ino(in.Ino), from, file.MaxExtentsPage)
+func content(rd storage.Reader, in *command.DataInode, from int64, limit uint32) *dcpb.DataContentReply {
+	out := &dcpb.DataContentReply{Attr: attr(in), InlineOff: in.InlineOff, Inline: in.Inline, From: from, Few: in.Extents <= file.MaxExtentsPage}
+	extents, to := data.Extents(rd, file.Ino(in.Ino), from, int(min(cmp.Or(limit, file.MaxExtentsPage), file.MaxExtentsPage)))
 	out.To = to
 	for _, e := range extents {
 		w := &dcpb.DataExtent{Off: e.Off, Len: e.Len, Block: e.Block.Bytes(), BlockOff: e.BlockOff}
@@ -118,9 +119,15 @@ func (s *Service) Commit(ctx context.Context, q *dcpb.DataCommitRequest) (*dcpb.
 	for _, p := range q.Pieces {
 		c.Pieces = append(c.Pieces, &command.DataPiece{Off: p.Off, Len: p.Len, Block: p.Block, BlockOff: p.BlockOff})
 	}
+	if q.SetMtime != nil && s.cfg.Compact.allowed() == nil {
+		c.Times = &command.DataTimes{Atime: q.SetAtime, Mtime: *q.SetMtime}
+	}
+	g := dc.GroupID(q.Header.GetGroup())
+	s.slowDown(ctx, g, file.Ino(q.Ino), q.Blocks)
 	out, err := s.change(ctx, "write", q.Header, q.Mtime, &command.DataCommand{Op: &command.DataCommand_Commit{Commit: c}})
 	if err == nil {
-		s.thin(dc.GroupID(q.Header.GetGroup()), q.Blocks...)
+		s.thin(g, q.Blocks...)
+		s.wear(g, out.Attr, len(q.Pieces), q.Blocks...)
 	}
 	return out, err
 }
@@ -133,7 +140,9 @@ func (s *Service) Append(ctx context.Context, q *dcpb.DataAppendRequest) (*dcpb.
 	}
 	out, err := s.change(ctx, "append", q.Header, q.Mtime, &command.DataCommand{Op: &command.DataCommand_Append{Append: c}})
 	if err == nil && q.Block != nil {
-		s.thin(dc.GroupID(q.Header.GetGroup()), q.Block)
+		g := dc.GroupID(q.Header.GetGroup())
+		s.thin(g, q.Block)
+		s.wear(g, out.Attr, 1, q.Block)
 	}
 	return out, err
 }

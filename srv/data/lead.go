@@ -36,6 +36,7 @@ type term struct {
 	locks   *locks
 	planner *planner // nil: nobody plans
 	load    load
+	worn    wornFiles
 
 	purgeFrom atomic.Pointer[time.Time]
 	parts     map[uint64]*command.DataPrune // how far directories are emptied, of trees that reach into other groups
@@ -64,6 +65,7 @@ func (t *term) sparing() bool { return !time.Now().After(*t.purgeFrom.Load()) }
 func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{kick: make(chan struct{}, 1), quiet: map[dc.NodeID]time.Time{}, seen: map[file.Ino]time.Time{}, locks: newLocks(ctx, r, s.cfg.LockExpiry)}
 	t.parts, t.moves, t.over = map[uint64]*command.DataPrune{}, make(chan move), ctx.Done()
+	t.worn.init()
 	t.spare(s.cfg.Grace)
 	t.applied.Store(1) // what earlier leaders left
 	if s.cfg.Care.Stores != nil && s.cfg.Care.Members != nil {
@@ -83,6 +85,9 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	beside.Go(func() { t.locks.run(ctx, s.cfg.Log) })
 	beside.Go(func() { s.tendLoans(ctx, r, t) })
 	beside.Go(func() { s.tendMoves(ctx, r, t) })
+	if s.cfg.Compact.Blocks != nil {
+		beside.Go(func() { s.tendExtents(ctx, r, t) })
+	}
 	if t.planner != nil {
 		beside.Go(func() { t.planner.run(ctx) })
 	}

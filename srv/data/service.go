@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/data/lease"
 	"missingos/srv/dc"
@@ -49,6 +48,7 @@ type Config struct {
 	// Leases says dc.Unsupported while some node of the cluster would not respect leases as a leader. Default: all do.
 	Leases  func() error
 	Care    CareConfig
+	Compact CompactConfig
 	Planner PlannerConfig
 	Log     *slog.Logger // default: discard
 }
@@ -100,6 +100,9 @@ func (s *Service) SetGroups(g Groups) { s.cfg.Groups = g }
 
 // SetCare says how blocks are cared for; see [Service.SetReplicas].
 func (s *Service) SetCare(c CareConfig) { s.cfg.Care = c }
+
+// SetCompact says how files are compacted; see [Service.SetReplicas].
+func (s *Service) SetCompact(c CompactConfig) { s.cfg.Compact = c }
 
 // SetPlanner says how groups are made and slots moved; see [Service.SetReplicas].
 func (s *Service) SetPlanner(c PlannerConfig) { s.cfg.Planner = c }
@@ -220,8 +223,11 @@ func (s *Service) change(ctx context.Context, op string, h *dcpb.Header, now int
 
 // version is the version to propose c with: the newest that all nodes of the cluster know, or an error if c needs a newer one.
 func (s *Service) version(c *command.DataCommand) (uint32, error) {
-	if data.Needs(c) == data.TreeVersion {
+	switch data.Needs(c) {
+	case data.TreeVersion:
 		return data.TreeVersion, s.cfg.Trees()
+	case data.CompactVersion:
+		return data.CompactVersion, s.cfg.Compact.allowed()
 	}
 	if s.cfg.Full == nil {
 		return data.Version, nil
@@ -256,10 +262,7 @@ func propose(ctx context.Context, r replica.Replica, id dc.RequestID, c *command
 	if frees(c) {
 		ctx = replica.Freeing(ctx)
 	}
-	body, err := proto.Marshal(c)
-	if err != nil {
-		return nil, dc.Errorf(dc.Internal, "data", "", "encode %T: %w", c.Op, err)
-	}
+	body := command.Append(nil, c)
 	if len(body) > dc.MaxCommandBytes {
 		return nil, dc.Errorf(dc.TooLarge, "data", "", "a command of %d bytes exceeds the limit of %d", len(body), dc.MaxCommandBytes)
 	}
@@ -268,14 +271,14 @@ func propose(ctx context.Context, r replica.Replica, id dc.RequestID, c *command
 		return nil, err
 	}
 	res := &command.DataResult{}
-	if err := proto.Unmarshal(out, res); err != nil {
+	if err := command.Unmarshal(out, res); err != nil {
 		return nil, dc.Errorf(dc.Internal, "data", "", "decode result of %T: %w", c.Op, err)
 	}
 	return res, nil
 }
 
 func reply(res *command.DataResult) *dcpb.DataAttrReply {
-	return &dcpb.DataAttrReply{Attr: attr(res.Inode), Existed: res.Existed, Offset: res.Offset, Gone: res.Gone}
+	return &dcpb.DataAttrReply{Attr: attr(res.Inode), Existed: res.Existed, Offset: res.Offset, Gone: res.Gone, TimesSet: res.TimesSet}
 }
 
 func attr(in *command.DataInode) *dcpb.DataAttr {

@@ -256,8 +256,9 @@ type DataAttrReply struct {
 	Offset        int64                  `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"`   // where Append put the data; how many bytes Clone cloned
 	Gone          uint64                 `protobuf:"varint,4,opt,name=gone,proto3" json:"gone,omitempty"`       // the inode that lost its last name
 	Grant         *DataGrant             `protobuf:"bytes,5,opt,name=grant,proto3" json:"grant,omitempty"`
-	Absent        bool                   `protobuf:"varint,6,opt,name=absent,proto3" json:"absent,omitempty"` // Lookup, of a caller with a connection: the name does not exist, which is granted with the directory
-	Fresh         []*DataAttr            `protobuf:"bytes,7,rep,name=fresh,proto3" json:"fresh,omitempty"`    // after a change, of a caller with a connection: inodes concerned as they are now, granted
+	Absent        bool                   `protobuf:"varint,6,opt,name=absent,proto3" json:"absent,omitempty"`                     // Lookup, of a caller with a connection: the name does not exist, which is granted with the directory
+	Fresh         []*DataAttr            `protobuf:"bytes,7,rep,name=fresh,proto3" json:"fresh,omitempty"`                        // after a change, of a caller with a connection: inodes concerned as they are now, granted
+	TimesSet      bool                   `protobuf:"varint,8,opt,name=times_set,json=timesSet,proto3" json:"times_set,omitempty"` // of a commit
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -339,6 +340,13 @@ func (x *DataAttrReply) GetFresh() []*DataAttr {
 		return x.Fresh
 	}
 	return nil
+}
+
+func (x *DataAttrReply) GetTimesSet() bool {
+	if x != nil {
+		return x.TimesSet
+	}
+	return false
 }
 
 // DataGrant says that the caller has leases of what an answer is about. Absent: it has none.
@@ -849,6 +857,7 @@ type DataContentRequest struct {
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Ino           uint64                 `protobuf:"varint,2,opt,name=ino,proto3" json:"ino,omitempty"`
 	From          int64                  `protobuf:"varint,3,opt,name=from,proto3" json:"from,omitempty"`
+	Limit         uint32                 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"` // of extents; 0: a page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -904,6 +913,13 @@ func (x *DataContentRequest) GetFrom() int64 {
 	return 0
 }
 
+func (x *DataContentRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
 type DataContentReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Attr          *DataAttr              `protobuf:"bytes,1,opt,name=attr,proto3" json:"attr,omitempty"`
@@ -913,6 +929,7 @@ type DataContentReply struct {
 	From          int64                  `protobuf:"varint,5,opt,name=from,proto3" json:"from,omitempty"`
 	To            int64                  `protobuf:"varint,6,opt,name=to,proto3" json:"to,omitempty"` // extents are complete for offsets in [from, to)
 	Grant         *DataGrant             `protobuf:"bytes,7,opt,name=grant,proto3" json:"grant,omitempty"`
+	Few           bool                   `protobuf:"varint,8,opt,name=few,proto3" json:"few,omitempty"` // all of the file's fit one page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -994,6 +1011,13 @@ func (x *DataContentReply) GetGrant() *DataGrant {
 		return x.Grant
 	}
 	return nil
+}
+
+func (x *DataContentReply) GetFew() bool {
+	if x != nil {
+		return x.Few
+	}
+	return false
 }
 
 type DataListRequest struct {
@@ -3173,7 +3197,9 @@ type DataCommitRequest struct {
 	Fold          uint64                 `protobuf:"varint,8,opt,name=fold,proto3" json:"fold,omitempty"`
 	FoldLen       int64                  `protobuf:"varint,9,opt,name=fold_len,json=foldLen,proto3" json:"fold_len,omitempty"`
 	Size          int64                  `protobuf:"varint,10,opt,name=size,proto3" json:"size,omitempty"`
-	Mtime         int64                  `protobuf:"fixed64,11,opt,name=mtime,proto3" json:"mtime,omitempty"`
+	Mtime         int64                  `protobuf:"fixed64,11,opt,name=mtime,proto3" json:"mtime,omitempty"`                             // with set_mtime the time of that change
+	SetMtime      *int64                 `protobuf:"fixed64,12,opt,name=set_mtime,json=setMtime,proto3,oneof" json:"set_mtime,omitempty"` // and set_atime: to be set afterwards; the reply says whether they were
+	SetAtime      *int64                 `protobuf:"fixed64,13,opt,name=set_atime,json=setAtime,proto3,oneof" json:"set_atime,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3281,6 +3307,20 @@ func (x *DataCommitRequest) GetSize() int64 {
 func (x *DataCommitRequest) GetMtime() int64 {
 	if x != nil {
 		return x.Mtime
+	}
+	return 0
+}
+
+func (x *DataCommitRequest) GetSetMtime() int64 {
+	if x != nil && x.SetMtime != nil {
+		return *x.SetMtime
+	}
+	return 0
+}
+
+func (x *DataCommitRequest) GetSetAtime() int64 {
+	if x != nil && x.SetAtime != nil {
+		return *x.SetAtime
 	}
 	return 0
 }
@@ -6315,7 +6355,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06parent\x18\r \x01(\x04R\x06parent\x12\x18\n" +
 	"\aversion\x18\x0e \x01(\x04R\aversion\x12\x10\n" +
 	"\x03acl\x18\x0f \x01(\bR\x03acl\x12\x16\n" +
-	"\x06xattrs\x18\x10 \x01(\bR\x06xattrs\"\xe1\x01\n" +
+	"\x06xattrs\x18\x10 \x01(\bR\x06xattrs\"\xfe\x01\n" +
 	"\rDataAttrReply\x12#\n" +
 	"\x04attr\x18\x01 \x01(\v2\x0f.dc.v1.DataAttrR\x04attr\x12\x18\n" +
 	"\aexisted\x18\x02 \x01(\bR\aexisted\x12\x16\n" +
@@ -6323,7 +6363,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04gone\x18\x04 \x01(\x04R\x04gone\x12&\n" +
 	"\x05grant\x18\x05 \x01(\v2\x10.dc.v1.DataGrantR\x05grant\x12\x16\n" +
 	"\x06absent\x18\x06 \x01(\bR\x06absent\x12%\n" +
-	"\x05fresh\x18\a \x03(\v2\x0f.dc.v1.DataAttrR\x05fresh\"E\n" +
+	"\x05fresh\x18\a \x03(\v2\x0f.dc.v1.DataAttrR\x05fresh\x12\x1b\n" +
+	"\ttimes_set\x18\b \x01(\bR\btimesSet\"E\n" +
 	"\tDataGrant\x12\x1e\n" +
 	"\n" +
 	"connection\x18\x01 \x01(\x06R\n" +
@@ -6368,11 +6409,12 @@ const file_data_service_proto_rawDesc = "" +
 	"\x03len\x18\x02 \x01(\x03R\x03len\x12\x14\n" +
 	"\x05block\x18\x03 \x01(\fR\x05block\x12\x1b\n" +
 	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\x12\x14\n" +
-	"\x05nodes\x18\x05 \x03(\x04R\x05nodes\"a\n" +
+	"\x05nodes\x18\x05 \x03(\x04R\x05nodes\"w\n" +
 	"\x12DataContentRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x12\n" +
-	"\x04from\x18\x03 \x01(\x03R\x04from\"\xe7\x01\n" +
+	"\x04from\x18\x03 \x01(\x03R\x04from\x12\x14\n" +
+	"\x05limit\x18\x04 \x01(\rR\x05limit\"\xf9\x01\n" +
 	"\x10DataContentReply\x12#\n" +
 	"\x04attr\x18\x01 \x01(\v2\x0f.dc.v1.DataAttrR\x04attr\x12\x1d\n" +
 	"\n" +
@@ -6381,7 +6423,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\aextents\x18\x04 \x03(\v2\x11.dc.v1.DataExtentR\aextents\x12\x12\n" +
 	"\x04from\x18\x05 \x01(\x03R\x04from\x12\x0e\n" +
 	"\x02to\x18\x06 \x01(\x03R\x02to\x12&\n" +
-	"\x05grant\x18\a \x01(\v2\x10.dc.v1.DataGrantR\x05grant\"v\n" +
+	"\x05grant\x18\a \x01(\v2\x10.dc.v1.DataGrantR\x05grant\x12\x10\n" +
+	"\x03few\x18\b \x01(\bR\x03few\"v\n" +
 	"\x0fDataListRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x14\n" +
@@ -6550,7 +6593,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x03off\x18\x01 \x01(\x03R\x03off\x12\x10\n" +
 	"\x03len\x18\x02 \x01(\x03R\x03len\x12\x14\n" +
 	"\x05block\x18\x03 \x01(\fR\x05block\x12\x1b\n" +
-	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\"\xd2\x02\n" +
+	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\"\xb2\x03\n" +
 	"\x11DataCommitRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12+\n" +
@@ -6565,7 +6608,13 @@ const file_data_service_proto_rawDesc = "" +
 	"\bfold_len\x18\t \x01(\x03R\afoldLen\x12\x12\n" +
 	"\x04size\x18\n" +
 	" \x01(\x03R\x04size\x12\x14\n" +
-	"\x05mtime\x18\v \x01(\x10R\x05mtime\"\xd4\x01\n" +
+	"\x05mtime\x18\v \x01(\x10R\x05mtime\x12 \n" +
+	"\tset_mtime\x18\f \x01(\x10H\x00R\bsetMtime\x88\x01\x01\x12 \n" +
+	"\tset_atime\x18\r \x01(\x10H\x01R\bsetAtime\x88\x01\x01B\f\n" +
+	"\n" +
+	"_set_mtimeB\f\n" +
+	"\n" +
+	"_set_atime\"\xd4\x01\n" +
 	"\x11DataAppendRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x16\n" +
@@ -7143,6 +7192,7 @@ func file_data_service_proto_init() {
 	file_data_service_proto_msgTypes[25].OneofWrappers = []any{}
 	file_data_service_proto_msgTypes[37].OneofWrappers = []any{}
 	file_data_service_proto_msgTypes[41].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[44].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

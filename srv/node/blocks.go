@@ -57,6 +57,7 @@ func (n *Node) openData(r *rooms) error {
 		Leases:  func() error { return n.directory.allows(fileLeases) },
 		Trees:   func() error { return n.directory.allows(removedTrees) },
 		Repairs: func() error { return n.directory.allows(mendedFiles) },
+		Compact: data.CompactConfig{Blocks: files, Allowed: func() error { return n.directory.allows(compactFiles) }},
 		Planner: data.PlannerConfig{Fleet: files, Allowed: func() error { return n.directory.allows(dataPlanner) }},
 		Care:    data.CareConfig{Stores: files, Members: n.members, Rate: n.cfg.RepairRate, Allowed: func() error { return n.directory.allows(movedBlocks) }},
 	}).Kind()

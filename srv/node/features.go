@@ -32,6 +32,7 @@ var (
 	kvSpread      = feature{"tables in several groups, hashed tables and versions of rows", dc.Version{0, 7, 0}}
 	dataSpread    = feature{"/dc/data in several groups", dc.Version{0, 8, 0}}
 	dataPlanner   = feature{"the planner of groups and slots of /dc/data", dc.Version{0, 9, 0}}
+	compactFiles  = feature{"compaction of files, and times that are set with a commit", dc.Version{0, 10, 0}}
 )
 
 // allows says dc.Unsupported while some node of the cluster runs a version that does not know f. Every small write asks: it takes no lock.

@@ -2,7 +2,7 @@
 version: v2
 inputs:
   - directory: storage/command
-    paths: [storage/command/kv.proto, storage/command/lock.proto]
+    paths: [storage/command/data.proto, storage/command/kv.proto, storage/command/lock.proto]
 plugins:
   - local: protoc-gen-go-vtproto
     out: .

@@ -79,7 +79,7 @@ func (x DataLeave_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataLeave_Step.Descriptor instead.
 func (DataLeave_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{34, 0}
+	return file_data_proto_rawDescGZIP(), []int{36, 0}
 }
 
 type DataArrive_Step int32
@@ -131,12 +131,12 @@ func (x DataArrive_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataArrive_Step.Descriptor instead.
 func (DataArrive_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{35, 0}
+	return file_data_proto_rawDescGZIP(), []int{37, 0}
 }
 
 type DataCommand struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1, or 6: the planner, or 5: several groups, or 4: removal of trees, repairs, and purges that count right, or 3: locks of files, or 2: access control lists, files without names, clones, security attributes, and set-id bits of files that are not regular.
+	// 1, or 7: compaction, and times with a commit, or 6: the planner, or 5: several groups, or 4: removal of trees, repairs, and purges that count right, or 3: locks of files, or 2: access control lists, files without names, clones, security attributes, and set-id bits of files that are not regular.
 	Version uint32 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	// Who asks; the machine checks permissions at apply.
 	Caller *DataCaller `protobuf:"bytes,2,opt,name=caller,proto3" json:"caller,omitempty"`
@@ -173,6 +173,7 @@ type DataCommand struct {
 	//	*DataCommand_Leave
 	//	*DataCommand_Arrive
 	//	*DataCommand_Planner
+	//	*DataCommand_Compact
 	Op            isDataCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -482,6 +483,15 @@ func (x *DataCommand) GetPlanner() *DataPlanner {
 	return nil
 }
 
+func (x *DataCommand) GetCompact() *DataCompact {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Compact); ok {
+			return x.Compact
+		}
+	}
+	return nil
+}
+
 type isDataCommand_Op interface {
 	isDataCommand_Op()
 }
@@ -587,6 +597,10 @@ type DataCommand_Planner struct {
 	Planner *DataPlanner `protobuf:"bytes,80,opt,name=planner,proto3,oneof"` // version 6
 }
 
+type DataCommand_Compact struct {
+	Compact *DataCompact `protobuf:"bytes,90,opt,name=compact,proto3,oneof"` // version 7
+}
+
 func (*DataCommand_Make) isDataCommand_Op() {}
 
 func (*DataCommand_Link) isDataCommand_Op() {}
@@ -636,6 +650,8 @@ func (*DataCommand_Leave) isDataCommand_Op() {}
 func (*DataCommand_Arrive) isDataCommand_Op() {}
 
 func (*DataCommand_Planner) isDataCommand_Op() {}
+
+func (*DataCommand_Compact) isDataCommand_Op() {}
 
 type DataCaller struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1422,6 +1438,7 @@ type DataCommit struct {
 	Fold          uint64                 `protobuf:"varint,7,opt,name=fold,proto3" json:"fold,omitempty"`
 	FoldLen       int64                  `protobuf:"varint,8,opt,name=fold_len,json=foldLen,proto3" json:"fold_len,omitempty"`
 	Size          int64                  `protobuf:"varint,9,opt,name=size,proto3" json:"size,omitempty"`
+	Times         *DataTimes             `protobuf:"bytes,10,opt,name=times,proto3" json:"times,omitempty"` // version 7
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1519,6 +1536,127 @@ func (x *DataCommit) GetSize() int64 {
 	return 0
 }
 
+func (x *DataCommit) GetTimes() *DataTimes {
+	if x != nil {
+		return x.Times
+	}
+	return nil
+}
+
+// DataTimes are set after a commit, as by DataSetAttr, if its caller owns the file.
+type DataTimes struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Atime         *int64                 `protobuf:"fixed64,1,opt,name=atime,proto3,oneof" json:"atime,omitempty"`
+	Mtime         int64                  `protobuf:"fixed64,2,opt,name=mtime,proto3" json:"mtime,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataTimes) Reset() {
+	*x = DataTimes{}
+	mi := &file_data_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataTimes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataTimes) ProtoMessage() {}
+
+func (x *DataTimes) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataTimes.ProtoReflect.Descriptor instead.
+func (*DataTimes) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *DataTimes) GetAtime() int64 {
+	if x != nil && x.Atime != nil {
+		return *x.Atime
+	}
+	return 0
+}
+
+func (x *DataTimes) GetMtime() int64 {
+	if x != nil {
+		return x.Mtime
+	}
+	return 0
+}
+
+// DataCompact lets extents of a file lie in a new block, which holds the bytes of the pieces one after the other. An extent moves if it is still a piece, or a part of one.
+type DataCompact struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ino           uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
+	Block         *DataLocation          `protobuf:"bytes,2,opt,name=block,proto3" json:"block,omitempty"`
+	Pieces        []*DataPiece           `protobuf:"bytes,3,rep,name=pieces,proto3" json:"pieces,omitempty"` // in order; where their bytes were copied from
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataCompact) Reset() {
+	*x = DataCompact{}
+	mi := &file_data_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataCompact) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataCompact) ProtoMessage() {}
+
+func (x *DataCompact) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataCompact.ProtoReflect.Descriptor instead.
+func (*DataCompact) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *DataCompact) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataCompact) GetBlock() *DataLocation {
+	if x != nil {
+		return x.Block
+	}
+	return nil
+}
+
+func (x *DataCompact) GetPieces() []*DataPiece {
+	if x != nil {
+		return x.Pieces
+	}
+	return nil
+}
+
 type DataAppend struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Ino           uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
@@ -1532,7 +1670,7 @@ type DataAppend struct {
 
 func (x *DataAppend) Reset() {
 	*x = DataAppend{}
-	mi := &file_data_proto_msgTypes[12]
+	mi := &file_data_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1544,7 +1682,7 @@ func (x *DataAppend) String() string {
 func (*DataAppend) ProtoMessage() {}
 
 func (x *DataAppend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[12]
+	mi := &file_data_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1557,7 +1695,7 @@ func (x *DataAppend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppend.ProtoReflect.Descriptor instead.
 func (*DataAppend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{12}
+	return file_data_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DataAppend) GetIno() uint64 {
@@ -1607,7 +1745,7 @@ type DataSetXattr struct {
 
 func (x *DataSetXattr) Reset() {
 	*x = DataSetXattr{}
-	mi := &file_data_proto_msgTypes[13]
+	mi := &file_data_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1619,7 +1757,7 @@ func (x *DataSetXattr) String() string {
 func (*DataSetXattr) ProtoMessage() {}
 
 func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[13]
+	mi := &file_data_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1632,7 +1770,7 @@ func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetXattr.ProtoReflect.Descriptor instead.
 func (*DataSetXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{13}
+	return file_data_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DataSetXattr) GetIno() uint64 {
@@ -1673,7 +1811,7 @@ type DataRemoveXattr struct {
 
 func (x *DataRemoveXattr) Reset() {
 	*x = DataRemoveXattr{}
-	mi := &file_data_proto_msgTypes[14]
+	mi := &file_data_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1685,7 +1823,7 @@ func (x *DataRemoveXattr) String() string {
 func (*DataRemoveXattr) ProtoMessage() {}
 
 func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[14]
+	mi := &file_data_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1698,7 +1836,7 @@ func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoveXattr.ProtoReflect.Descriptor instead.
 func (*DataRemoveXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{14}
+	return file_data_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DataRemoveXattr) GetIno() uint64 {
@@ -1725,7 +1863,7 @@ type DataPurge struct {
 
 func (x *DataPurge) Reset() {
 	*x = DataPurge{}
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1737,7 +1875,7 @@ func (x *DataPurge) String() string {
 func (*DataPurge) ProtoMessage() {}
 
 func (x *DataPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1750,7 +1888,7 @@ func (x *DataPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPurge.ProtoReflect.Descriptor instead.
 func (*DataPurge) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{15}
+	return file_data_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DataPurge) GetInos() []uint64 {
@@ -1777,7 +1915,7 @@ type DataRepair struct {
 
 func (x *DataRepair) Reset() {
 	*x = DataRepair{}
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1789,7 +1927,7 @@ func (x *DataRepair) String() string {
 func (*DataRepair) ProtoMessage() {}
 
 func (x *DataRepair) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1802,7 +1940,7 @@ func (x *DataRepair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRepair.ProtoReflect.Descriptor instead.
 func (*DataRepair) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{16}
+	return file_data_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DataRepair) GetIno() uint64 {
@@ -1857,7 +1995,7 @@ type DataForget struct {
 
 func (x *DataForget) Reset() {
 	*x = DataForget{}
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1869,7 +2007,7 @@ func (x *DataForget) String() string {
 func (*DataForget) ProtoMessage() {}
 
 func (x *DataForget) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1882,7 +2020,7 @@ func (x *DataForget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataForget.ProtoReflect.Descriptor instead.
 func (*DataForget) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{17}
+	return file_data_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DataForget) GetBlocks() []*DataGarbage {
@@ -1902,7 +2040,7 @@ type DataGarbage struct {
 
 func (x *DataGarbage) Reset() {
 	*x = DataGarbage{}
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1914,7 +2052,7 @@ func (x *DataGarbage) String() string {
 func (*DataGarbage) ProtoMessage() {}
 
 func (x *DataGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1927,7 +2065,7 @@ func (x *DataGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataGarbage.ProtoReflect.Descriptor instead.
 func (*DataGarbage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{18}
+	return file_data_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DataGarbage) GetNode() uint64 {
@@ -1956,7 +2094,7 @@ type DataRelocate struct {
 
 func (x *DataRelocate) Reset() {
 	*x = DataRelocate{}
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1968,7 +2106,7 @@ func (x *DataRelocate) String() string {
 func (*DataRelocate) ProtoMessage() {}
 
 func (x *DataRelocate) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1981,7 +2119,7 @@ func (x *DataRelocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRelocate.ProtoReflect.Descriptor instead.
 func (*DataRelocate) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{19}
+	return file_data_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DataRelocate) GetMoves() []*DataMove {
@@ -2010,7 +2148,7 @@ type DataMove struct {
 
 func (x *DataMove) Reset() {
 	*x = DataMove{}
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2022,7 +2160,7 @@ func (x *DataMove) String() string {
 func (*DataMove) ProtoMessage() {}
 
 func (x *DataMove) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2035,7 +2173,7 @@ func (x *DataMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMove.ProtoReflect.Descriptor instead.
 func (*DataMove) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{20}
+	return file_data_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DataMove) GetBlock() []byte {
@@ -2081,7 +2219,7 @@ type DataClone struct {
 
 func (x *DataClone) Reset() {
 	*x = DataClone{}
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2093,7 +2231,7 @@ func (x *DataClone) String() string {
 func (*DataClone) ProtoMessage() {}
 
 func (x *DataClone) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2106,7 +2244,7 @@ func (x *DataClone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataClone.ProtoReflect.Descriptor instead.
 func (*DataClone) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{21}
+	return file_data_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DataClone) GetFrom() uint64 {
@@ -2153,7 +2291,7 @@ type DataLockEpoch struct {
 
 func (x *DataLockEpoch) Reset() {
 	*x = DataLockEpoch{}
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2165,7 +2303,7 @@ func (x *DataLockEpoch) String() string {
 func (*DataLockEpoch) ProtoMessage() {}
 
 func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2178,7 +2316,7 @@ func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockEpoch.ProtoReflect.Descriptor instead.
 func (*DataLockEpoch) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{22}
+	return file_data_proto_rawDescGZIP(), []int{24}
 }
 
 // DataLockSession registers a mount's session, or drops it.
@@ -2193,7 +2331,7 @@ type DataLockSession struct {
 
 func (x *DataLockSession) Reset() {
 	*x = DataLockSession{}
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2205,7 +2343,7 @@ func (x *DataLockSession) String() string {
 func (*DataLockSession) ProtoMessage() {}
 
 func (x *DataLockSession) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2218,7 +2356,7 @@ func (x *DataLockSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockSession.ProtoReflect.Descriptor instead.
 func (*DataLockSession) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{23}
+	return file_data_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DataLockSession) GetSession() uint64 {
@@ -2255,7 +2393,7 @@ type DataSpread struct {
 
 func (x *DataSpread) Reset() {
 	*x = DataSpread{}
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2267,7 +2405,7 @@ func (x *DataSpread) String() string {
 func (*DataSpread) ProtoMessage() {}
 
 func (x *DataSpread) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2280,7 +2418,7 @@ func (x *DataSpread) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpread.ProtoReflect.Descriptor instead.
 func (*DataSpread) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{24}
+	return file_data_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DataSpread) GetNumber() uint32 {
@@ -2322,7 +2460,7 @@ type DataPlanner struct {
 
 func (x *DataPlanner) Reset() {
 	*x = DataPlanner{}
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2334,7 +2472,7 @@ func (x *DataPlanner) String() string {
 func (*DataPlanner) ProtoMessage() {}
 
 func (x *DataPlanner) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2347,7 +2485,7 @@ func (x *DataPlanner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlanner.ProtoReflect.Descriptor instead.
 func (*DataPlanner) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{25}
+	return file_data_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DataPlanner) GetOff() bool {
@@ -2380,7 +2518,7 @@ type DataLend struct {
 
 func (x *DataLend) Reset() {
 	*x = DataLend{}
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2392,7 +2530,7 @@ func (x *DataLend) String() string {
 func (*DataLend) ProtoMessage() {}
 
 func (x *DataLend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2405,7 +2543,7 @@ func (x *DataLend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLend.ProtoReflect.Descriptor instead.
 func (*DataLend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{26}
+	return file_data_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DataLend) GetId() uint64 {
@@ -2474,7 +2612,7 @@ type DataLoan struct {
 
 func (x *DataLoan) Reset() {
 	*x = DataLoan{}
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2486,7 +2624,7 @@ func (x *DataLoan) String() string {
 func (*DataLoan) ProtoMessage() {}
 
 func (x *DataLoan) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2499,7 +2637,7 @@ func (x *DataLoan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLoan.ProtoReflect.Descriptor instead.
 func (*DataLoan) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{27}
+	return file_data_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DataLoan) GetId() uint64 {
@@ -2569,7 +2707,7 @@ type DataRow struct {
 
 func (x *DataRow) Reset() {
 	*x = DataRow{}
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2581,7 +2719,7 @@ func (x *DataRow) String() string {
 func (*DataRow) ProtoMessage() {}
 
 func (x *DataRow) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2594,7 +2732,7 @@ func (x *DataRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRow.ProtoReflect.Descriptor instead.
 func (*DataRow) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{28}
+	return file_data_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DataRow) GetKey() []byte {
@@ -2630,7 +2768,7 @@ type DataSettle struct {
 
 func (x *DataSettle) Reset() {
 	*x = DataSettle{}
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2642,7 +2780,7 @@ func (x *DataSettle) String() string {
 func (*DataSettle) ProtoMessage() {}
 
 func (x *DataSettle) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2655,7 +2793,7 @@ func (x *DataSettle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettle.ProtoReflect.Descriptor instead.
 func (*DataSettle) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{29}
+	return file_data_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DataSettle) GetId() uint64 {
@@ -2690,7 +2828,7 @@ type DataRecall struct {
 
 func (x *DataRecall) Reset() {
 	*x = DataRecall{}
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2702,7 +2840,7 @@ func (x *DataRecall) String() string {
 func (*DataRecall) ProtoMessage() {}
 
 func (x *DataRecall) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2715,7 +2853,7 @@ func (x *DataRecall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRecall.ProtoReflect.Descriptor instead.
 func (*DataRecall) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{30}
+	return file_data_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DataRecall) GetId() uint64 {
@@ -2742,7 +2880,7 @@ type DataSettled struct {
 
 func (x *DataSettled) Reset() {
 	*x = DataSettled{}
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2754,7 +2892,7 @@ func (x *DataSettled) String() string {
 func (*DataSettled) ProtoMessage() {}
 
 func (x *DataSettled) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2767,7 +2905,7 @@ func (x *DataSettled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettled.ProtoReflect.Descriptor instead.
 func (*DataSettled) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{31}
+	return file_data_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DataSettled) GetIds() []uint64 {
@@ -2794,7 +2932,7 @@ type DataShare struct {
 
 func (x *DataShare) Reset() {
 	*x = DataShare{}
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2806,7 +2944,7 @@ func (x *DataShare) String() string {
 func (*DataShare) ProtoMessage() {}
 
 func (x *DataShare) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2819,7 +2957,7 @@ func (x *DataShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataShare.ProtoReflect.Descriptor instead.
 func (*DataShare) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{32}
+	return file_data_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DataShare) GetNumber() uint32 {
@@ -2890,7 +3028,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2902,7 +3040,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2915,7 +3053,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{33}
+	return file_data_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DataPlace) GetSlot() uint32 {
@@ -2952,7 +3090,7 @@ type DataLeave struct {
 
 func (x *DataLeave) Reset() {
 	*x = DataLeave{}
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2964,7 +3102,7 @@ func (x *DataLeave) String() string {
 func (*DataLeave) ProtoMessage() {}
 
 func (x *DataLeave) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2977,7 +3115,7 @@ func (x *DataLeave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLeave.ProtoReflect.Descriptor instead.
 func (*DataLeave) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{34}
+	return file_data_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DataLeave) GetStep() DataLeave_Step {
@@ -3025,7 +3163,7 @@ type DataArrive struct {
 
 func (x *DataArrive) Reset() {
 	*x = DataArrive{}
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3037,7 +3175,7 @@ func (x *DataArrive) String() string {
 func (*DataArrive) ProtoMessage() {}
 
 func (x *DataArrive) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3050,7 +3188,7 @@ func (x *DataArrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataArrive.ProtoReflect.Descriptor instead.
 func (*DataArrive) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{35}
+	return file_data_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DataArrive) GetStep() DataArrive_Step {
@@ -3119,7 +3257,7 @@ type DataFence struct {
 
 func (x *DataFence) Reset() {
 	*x = DataFence{}
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3131,7 +3269,7 @@ func (x *DataFence) String() string {
 func (*DataFence) ProtoMessage() {}
 
 func (x *DataFence) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3144,7 +3282,7 @@ func (x *DataFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFence.ProtoReflect.Descriptor instead.
 func (*DataFence) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{36}
+	return file_data_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DataFence) GetLock() string {
@@ -3166,23 +3304,24 @@ type DataResult struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Inode         *DataInode             `protobuf:"bytes,1,opt,name=inode,proto3" json:"inode,omitempty"`
 	Existed       bool                   `protobuf:"varint,2,opt,name=existed,proto3" json:"existed,omitempty"`
-	Offset        int64                  `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"`            // of an append; bytes cloned
-	More          bool                   `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`                // a truncate, purge or prune is not done yet: ask again
-	Gone          uint64                 `protobuf:"varint,5,opt,name=gone,proto3" json:"gone,omitempty"`                // the inode whose last name was removed, if any
-	Moved         []bool                 `protobuf:"varint,20,rep,packed,name=moved,proto3" json:"moved,omitempty"`      // of a relocation: which moves took place
-	Epoch         uint64                 `protobuf:"varint,21,opt,name=epoch,proto3" json:"epoch,omitempty"`             // of locks, as of DataLockEpoch; of a move
-	Mended        bool                   `protobuf:"varint,22,opt,name=mended,proto3" json:"mended,omitempty"`           // of a repair; if not, things have changed since the check
-	Loan          *DataLoan              `protobuf:"bytes,23,opt,name=loan,proto3" json:"loan,omitempty"`                // added by the lender's leader
-	Decided       []uint64               `protobuf:"fixed64,24,rep,packed,name=decided,proto3" json:"decided,omitempty"` // loans for which there is a DataSettle
-	Beyond        *DataName              `protobuf:"bytes,25,opt,name=beyond,proto3" json:"beyond,omitempty"`            // a prune stands before this entry, whose inode another group has
-	Removal       *DataRemoval           `protobuf:"bytes,26,opt,name=removal,proto3" json:"removal,omitempty"`          // with beyond, or of a part: the progress
+	Offset        int64                  `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"`                      // of an append; bytes cloned
+	More          bool                   `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`                          // a truncate, purge or prune is not done yet: ask again
+	Gone          uint64                 `protobuf:"varint,5,opt,name=gone,proto3" json:"gone,omitempty"`                          // the inode whose last name was removed, if any
+	Moved         []bool                 `protobuf:"varint,20,rep,packed,name=moved,proto3" json:"moved,omitempty"`                // of a relocation: which moves took place
+	Epoch         uint64                 `protobuf:"varint,21,opt,name=epoch,proto3" json:"epoch,omitempty"`                       // of locks, as of DataLockEpoch; of a move
+	Mended        bool                   `protobuf:"varint,22,opt,name=mended,proto3" json:"mended,omitempty"`                     // of a repair; if not, things have changed since the check
+	Loan          *DataLoan              `protobuf:"bytes,23,opt,name=loan,proto3" json:"loan,omitempty"`                          // added by the lender's leader
+	Decided       []uint64               `protobuf:"fixed64,24,rep,packed,name=decided,proto3" json:"decided,omitempty"`           // loans for which there is a DataSettle
+	Beyond        *DataName              `protobuf:"bytes,25,opt,name=beyond,proto3" json:"beyond,omitempty"`                      // a prune stands before this entry, whose inode another group has
+	TimesSet      bool                   `protobuf:"varint,27,opt,name=times_set,json=timesSet,proto3" json:"times_set,omitempty"` // of a commit
+	Removal       *DataRemoval           `protobuf:"bytes,26,opt,name=removal,proto3" json:"removal,omitempty"`                    // with beyond, or of a part: the progress
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataResult) Reset() {
 	*x = DataResult{}
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3194,7 +3333,7 @@ func (x *DataResult) String() string {
 func (*DataResult) ProtoMessage() {}
 
 func (x *DataResult) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3207,7 +3346,7 @@ func (x *DataResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataResult.ProtoReflect.Descriptor instead.
 func (*DataResult) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{37}
+	return file_data_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataResult) GetInode() *DataInode {
@@ -3287,6 +3426,13 @@ func (x *DataResult) GetBeyond() *DataName {
 	return nil
 }
 
+func (x *DataResult) GetTimesSet() bool {
+	if x != nil {
+		return x.TimesSet
+	}
+	return false
+}
+
 func (x *DataResult) GetRemoval() *DataRemoval {
 	if x != nil {
 		return x.Removal
@@ -3329,7 +3475,7 @@ type DataInode struct {
 
 func (x *DataInode) Reset() {
 	*x = DataInode{}
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3341,7 +3487,7 @@ func (x *DataInode) String() string {
 func (*DataInode) ProtoMessage() {}
 
 func (x *DataInode) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3354,7 +3500,7 @@ func (x *DataInode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataInode.ProtoReflect.Descriptor instead.
 func (*DataInode) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{38}
+	return file_data_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DataInode) GetIno() uint64 {
@@ -3542,7 +3688,7 @@ type DataDentry struct {
 
 func (x *DataDentry) Reset() {
 	*x = DataDentry{}
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3554,7 +3700,7 @@ func (x *DataDentry) String() string {
 func (*DataDentry) ProtoMessage() {}
 
 func (x *DataDentry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3567,7 +3713,7 @@ func (x *DataDentry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDentry.ProtoReflect.Descriptor instead.
 func (*DataDentry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{39}
+	return file_data_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataDentry) GetIno() uint64 {
@@ -3598,7 +3744,7 @@ type DataRemoval struct {
 
 func (x *DataRemoval) Reset() {
 	*x = DataRemoval{}
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3610,7 +3756,7 @@ func (x *DataRemoval) String() string {
 func (*DataRemoval) ProtoMessage() {}
 
 func (x *DataRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3623,7 +3769,7 @@ func (x *DataRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoval.ProtoReflect.Descriptor instead.
 func (*DataRemoval) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{40}
+	return file_data_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataRemoval) GetCaller() *DataCaller {
@@ -3672,7 +3818,7 @@ type DataExtent struct {
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3684,7 +3830,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3697,7 +3843,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{41}
+	return file_data_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DataExtent) GetLen() int64 {
@@ -3732,7 +3878,7 @@ type DataBlock struct {
 
 func (x *DataBlock) Reset() {
 	*x = DataBlock{}
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3744,7 +3890,7 @@ func (x *DataBlock) String() string {
 func (*DataBlock) ProtoMessage() {}
 
 func (x *DataBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3757,7 +3903,7 @@ func (x *DataBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBlock.ProtoReflect.Descriptor instead.
 func (*DataBlock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{42}
+	return file_data_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DataBlock) GetRefs() uint32 {
@@ -3791,7 +3937,7 @@ type DataLocks struct {
 
 func (x *DataLocks) Reset() {
 	*x = DataLocks{}
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3803,7 +3949,7 @@ func (x *DataLocks) String() string {
 func (*DataLocks) ProtoMessage() {}
 
 func (x *DataLocks) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3816,7 +3962,7 @@ func (x *DataLocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocks.ProtoReflect.Descriptor instead.
 func (*DataLocks) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{43}
+	return file_data_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DataLocks) GetEpoch() uint64 {
@@ -3837,7 +3983,7 @@ type DataUsage struct {
 
 func (x *DataUsage) Reset() {
 	*x = DataUsage{}
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3849,7 +3995,7 @@ func (x *DataUsage) String() string {
 func (*DataUsage) ProtoMessage() {}
 
 func (x *DataUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3862,7 +4008,7 @@ func (x *DataUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUsage.ProtoReflect.Descriptor instead.
 func (*DataUsage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{44}
+	return file_data_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DataUsage) GetInodes() int64 {
@@ -3891,7 +4037,7 @@ var File_data_proto protoreflect.FileDescriptor
 const file_data_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"data.proto\x12\rdc.command.v1\"\xa1\f\n" +
+	"data.proto\x12\rdc.command.v1\"\xd9\f\n" +
 	"\vDataCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x121\n" +
 	"\x06caller\x18\x02 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x10\n" +
@@ -3925,7 +4071,8 @@ const file_data_proto_rawDesc = "" +
 	"\asettled\x18J \x01(\v2\x1a.dc.command.v1.DataSettledH\x00R\asettled\x120\n" +
 	"\x05leave\x18K \x01(\v2\x18.dc.command.v1.DataLeaveH\x00R\x05leave\x123\n" +
 	"\x06arrive\x18L \x01(\v2\x19.dc.command.v1.DataArriveH\x00R\x06arrive\x126\n" +
-	"\aplanner\x18P \x01(\v2\x1a.dc.command.v1.DataPlannerH\x00R\aplannerB\x04\n" +
+	"\aplanner\x18P \x01(\v2\x1a.dc.command.v1.DataPlannerH\x00R\aplanner\x126\n" +
+	"\acompact\x18Z \x01(\v2\x1a.dc.command.v1.DataCompactH\x00R\acompactB\x04\n" +
 	"\x02op\"H\n" +
 	"\n" +
 	"DataCaller\x12\x10\n" +
@@ -4001,7 +4148,7 @@ const file_data_proto_rawDesc = "" +
 	"\x03off\x18\x01 \x01(\x03R\x03off\x12\x10\n" +
 	"\x03len\x18\x02 \x01(\x03R\x03len\x12\x14\n" +
 	"\x05block\x18\x03 \x01(\fR\x05block\x12\x1b\n" +
-	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\"\x9e\x02\n" +
+	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\"\xce\x02\n" +
 	"\n" +
 	"DataCommit\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x123\n" +
@@ -4014,7 +4161,17 @@ const file_data_proto_rawDesc = "" +
 	"\x06inline\x18\x06 \x01(\fR\x06inline\x12\x12\n" +
 	"\x04fold\x18\a \x01(\x04R\x04fold\x12\x19\n" +
 	"\bfold_len\x18\b \x01(\x03R\afoldLen\x12\x12\n" +
-	"\x04size\x18\t \x01(\x03R\x04size\"\x98\x01\n" +
+	"\x04size\x18\t \x01(\x03R\x04size\x12.\n" +
+	"\x05times\x18\n" +
+	" \x01(\v2\x18.dc.command.v1.DataTimesR\x05times\"F\n" +
+	"\tDataTimes\x12\x19\n" +
+	"\x05atime\x18\x01 \x01(\x10H\x00R\x05atime\x88\x01\x01\x12\x14\n" +
+	"\x05mtime\x18\x02 \x01(\x10R\x05mtimeB\b\n" +
+	"\x06_atime\"\x84\x01\n" +
+	"\vDataCompact\x12\x10\n" +
+	"\x03ino\x18\x01 \x01(\x04R\x03ino\x121\n" +
+	"\x05block\x18\x02 \x01(\v2\x1b.dc.command.v1.DataLocationR\x05block\x120\n" +
+	"\x06pieces\x18\x03 \x03(\v2\x18.dc.command.v1.DataPieceR\x06pieces\"\x98\x01\n" +
 	"\n" +
 	"DataAppend\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x16\n" +
@@ -4151,7 +4308,7 @@ const file_data_proto_rawDesc = "" +
 	"\tSTEP_DROP\x10\x03\"5\n" +
 	"\tDataFence\x12\x12\n" +
 	"\x04lock\x18\x01 \x01(\tR\x04lock\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x04R\x05token\"\x88\x03\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\"\xa5\x03\n" +
 	"\n" +
 	"DataResult\x12.\n" +
 	"\x05inode\x18\x01 \x01(\v2\x18.dc.command.v1.DataInodeR\x05inode\x12\x18\n" +
@@ -4164,7 +4321,8 @@ const file_data_proto_rawDesc = "" +
 	"\x06mended\x18\x16 \x01(\bR\x06mended\x12+\n" +
 	"\x04loan\x18\x17 \x01(\v2\x17.dc.command.v1.DataLoanR\x04loan\x12\x18\n" +
 	"\adecided\x18\x18 \x03(\x06R\adecided\x12/\n" +
-	"\x06beyond\x18\x19 \x01(\v2\x17.dc.command.v1.DataNameR\x06beyond\x124\n" +
+	"\x06beyond\x18\x19 \x01(\v2\x17.dc.command.v1.DataNameR\x06beyond\x12\x1b\n" +
+	"\ttimes_set\x18\x1b \x01(\bR\btimesSet\x124\n" +
 	"\aremoval\x18\x1a \x01(\v2\x1a.dc.command.v1.DataRemovalR\aremoval\"\xe0\x04\n" +
 	"\tDataInode\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
@@ -4237,7 +4395,7 @@ func file_data_proto_rawDescGZIP() []byte {
 }
 
 var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_data_proto_goTypes = []any{
 	(DataLeave_Step)(0),     // 0: dc.command.v1.DataLeave.Step
 	(DataArrive_Step)(0),    // 1: dc.command.v1.DataArrive.Step
@@ -4253,97 +4411,103 @@ var file_data_proto_goTypes = []any{
 	(*DataLocation)(nil),    // 11: dc.command.v1.DataLocation
 	(*DataPiece)(nil),       // 12: dc.command.v1.DataPiece
 	(*DataCommit)(nil),      // 13: dc.command.v1.DataCommit
-	(*DataAppend)(nil),      // 14: dc.command.v1.DataAppend
-	(*DataSetXattr)(nil),    // 15: dc.command.v1.DataSetXattr
-	(*DataRemoveXattr)(nil), // 16: dc.command.v1.DataRemoveXattr
-	(*DataPurge)(nil),       // 17: dc.command.v1.DataPurge
-	(*DataRepair)(nil),      // 18: dc.command.v1.DataRepair
-	(*DataForget)(nil),      // 19: dc.command.v1.DataForget
-	(*DataGarbage)(nil),     // 20: dc.command.v1.DataGarbage
-	(*DataRelocate)(nil),    // 21: dc.command.v1.DataRelocate
-	(*DataMove)(nil),        // 22: dc.command.v1.DataMove
-	(*DataClone)(nil),       // 23: dc.command.v1.DataClone
-	(*DataLockEpoch)(nil),   // 24: dc.command.v1.DataLockEpoch
-	(*DataLockSession)(nil), // 25: dc.command.v1.DataLockSession
-	(*DataSpread)(nil),      // 26: dc.command.v1.DataSpread
-	(*DataPlanner)(nil),     // 27: dc.command.v1.DataPlanner
-	(*DataLend)(nil),        // 28: dc.command.v1.DataLend
-	(*DataLoan)(nil),        // 29: dc.command.v1.DataLoan
-	(*DataRow)(nil),         // 30: dc.command.v1.DataRow
-	(*DataSettle)(nil),      // 31: dc.command.v1.DataSettle
-	(*DataRecall)(nil),      // 32: dc.command.v1.DataRecall
-	(*DataSettled)(nil),     // 33: dc.command.v1.DataSettled
-	(*DataShare)(nil),       // 34: dc.command.v1.DataShare
-	(*DataPlace)(nil),       // 35: dc.command.v1.DataPlace
-	(*DataLeave)(nil),       // 36: dc.command.v1.DataLeave
-	(*DataArrive)(nil),      // 37: dc.command.v1.DataArrive
-	(*DataFence)(nil),       // 38: dc.command.v1.DataFence
-	(*DataResult)(nil),      // 39: dc.command.v1.DataResult
-	(*DataInode)(nil),       // 40: dc.command.v1.DataInode
-	(*DataDentry)(nil),      // 41: dc.command.v1.DataDentry
-	(*DataRemoval)(nil),     // 42: dc.command.v1.DataRemoval
-	(*DataExtent)(nil),      // 43: dc.command.v1.DataExtent
-	(*DataBlock)(nil),       // 44: dc.command.v1.DataBlock
-	(*DataLocks)(nil),       // 45: dc.command.v1.DataLocks
-	(*DataUsage)(nil),       // 46: dc.command.v1.DataUsage
+	(*DataTimes)(nil),       // 14: dc.command.v1.DataTimes
+	(*DataCompact)(nil),     // 15: dc.command.v1.DataCompact
+	(*DataAppend)(nil),      // 16: dc.command.v1.DataAppend
+	(*DataSetXattr)(nil),    // 17: dc.command.v1.DataSetXattr
+	(*DataRemoveXattr)(nil), // 18: dc.command.v1.DataRemoveXattr
+	(*DataPurge)(nil),       // 19: dc.command.v1.DataPurge
+	(*DataRepair)(nil),      // 20: dc.command.v1.DataRepair
+	(*DataForget)(nil),      // 21: dc.command.v1.DataForget
+	(*DataGarbage)(nil),     // 22: dc.command.v1.DataGarbage
+	(*DataRelocate)(nil),    // 23: dc.command.v1.DataRelocate
+	(*DataMove)(nil),        // 24: dc.command.v1.DataMove
+	(*DataClone)(nil),       // 25: dc.command.v1.DataClone
+	(*DataLockEpoch)(nil),   // 26: dc.command.v1.DataLockEpoch
+	(*DataLockSession)(nil), // 27: dc.command.v1.DataLockSession
+	(*DataSpread)(nil),      // 28: dc.command.v1.DataSpread
+	(*DataPlanner)(nil),     // 29: dc.command.v1.DataPlanner
+	(*DataLend)(nil),        // 30: dc.command.v1.DataLend
+	(*DataLoan)(nil),        // 31: dc.command.v1.DataLoan
+	(*DataRow)(nil),         // 32: dc.command.v1.DataRow
+	(*DataSettle)(nil),      // 33: dc.command.v1.DataSettle
+	(*DataRecall)(nil),      // 34: dc.command.v1.DataRecall
+	(*DataSettled)(nil),     // 35: dc.command.v1.DataSettled
+	(*DataShare)(nil),       // 36: dc.command.v1.DataShare
+	(*DataPlace)(nil),       // 37: dc.command.v1.DataPlace
+	(*DataLeave)(nil),       // 38: dc.command.v1.DataLeave
+	(*DataArrive)(nil),      // 39: dc.command.v1.DataArrive
+	(*DataFence)(nil),       // 40: dc.command.v1.DataFence
+	(*DataResult)(nil),      // 41: dc.command.v1.DataResult
+	(*DataInode)(nil),       // 42: dc.command.v1.DataInode
+	(*DataDentry)(nil),      // 43: dc.command.v1.DataDentry
+	(*DataRemoval)(nil),     // 44: dc.command.v1.DataRemoval
+	(*DataExtent)(nil),      // 45: dc.command.v1.DataExtent
+	(*DataBlock)(nil),       // 46: dc.command.v1.DataBlock
+	(*DataLocks)(nil),       // 47: dc.command.v1.DataLocks
+	(*DataUsage)(nil),       // 48: dc.command.v1.DataUsage
 }
 var file_data_proto_depIdxs = []int32{
 	3,  // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
-	29, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
+	31, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
 	4,  // 2: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
 	5,  // 3: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
 	6,  // 4: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
 	9,  // 5: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
 	10, // 6: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
 	13, // 7: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
-	14, // 8: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
-	15, // 9: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
-	16, // 10: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
-	17, // 11: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
-	19, // 12: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
-	21, // 13: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
-	23, // 14: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
-	24, // 15: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
-	25, // 16: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
+	16, // 8: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
+	17, // 9: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
+	18, // 10: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
+	19, // 11: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
+	21, // 12: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
+	23, // 13: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
+	25, // 14: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
+	26, // 15: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
+	27, // 16: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
 	7,  // 17: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
-	18, // 18: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
-	26, // 19: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
-	28, // 20: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
-	31, // 21: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
-	32, // 22: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
-	33, // 23: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
-	36, // 24: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
-	37, // 25: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
-	27, // 26: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
-	42, // 27: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
-	8,  // 28: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
-	11, // 29: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
-	12, // 30: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
-	11, // 31: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	46, // 32: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
-	46, // 33: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
-	20, // 34: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
-	22, // 35: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	30, // 36: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
-	30, // 37: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
-	29, // 38: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
-	35, // 39: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
-	36, // 40: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
-	0,  // 41: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
-	1,  // 42: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
-	30, // 43: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
-	11, // 44: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
-	38, // 45: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
-	40, // 46: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	29, // 47: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
-	8,  // 48: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
-	42, // 49: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
-	3,  // 50: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	51, // [51:51] is the sub-list for method output_type
-	51, // [51:51] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	20, // 18: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
+	28, // 19: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
+	30, // 20: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
+	33, // 21: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
+	34, // 22: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
+	35, // 23: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
+	38, // 24: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
+	39, // 25: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
+	29, // 26: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
+	15, // 27: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
+	44, // 28: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
+	8,  // 29: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
+	11, // 30: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
+	12, // 31: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
+	14, // 32: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
+	11, // 33: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
+	12, // 34: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
+	11, // 35: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
+	48, // 36: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
+	48, // 37: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
+	22, // 38: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
+	24, // 39: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
+	32, // 40: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
+	32, // 41: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
+	31, // 42: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
+	37, // 43: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
+	38, // 44: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
+	0,  // 45: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
+	1,  // 46: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
+	32, // 47: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
+	11, // 48: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
+	40, // 49: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
+	42, // 50: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	31, // 51: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
+	8,  // 52: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
+	44, // 53: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
+	3,  // 54: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	55, // [55:55] is the sub-list for method output_type
+	55, // [55:55] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -4377,17 +4541,19 @@ func file_data_proto_init() {
 		(*DataCommand_Leave)(nil),
 		(*DataCommand_Arrive)(nil),
 		(*DataCommand_Planner)(nil),
+		(*DataCommand_Compact)(nil),
 	}
 	file_data_proto_msgTypes[2].OneofWrappers = []any{}
 	file_data_proto_msgTypes[8].OneofWrappers = []any{}
-	file_data_proto_msgTypes[26].OneofWrappers = []any{}
+	file_data_proto_msgTypes[12].OneofWrappers = []any{}
+	file_data_proto_msgTypes[28].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   45,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -159,6 +159,7 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 		x.blocks.SetPeers(x.client)
 	}
 	c.Service.SetDeleter(c.nodes[0].client)
+	c.Service.SetCompact(data.CompactConfig{Blocks: c.nodes[0].client})
 	if o.rate != 0 {
 		c.Service.SetCare(data.CareConfig{Stores: c.nodes[0].client, Members: c.members, Rate: o.rate, Every: 20 * time.Millisecond})
 	}

@@ -2,6 +2,7 @@ package file
 
 import (
 	"slices"
+	"sort"
 
 	"missingos/srv/dc"
 )
@@ -14,9 +15,9 @@ func (c *Content) After(commit *Commit, attr Attr) *Content {
 	if c == nil || attr.Version != c.Attr.Version+1 {
 		return nil
 	}
-	next := &Content{Attr: attr, InlineOff: c.InlineOff, Inline: c.Inline, Extents: c.Extents, From: c.From, To: c.To}
+	next := &Content{Attr: attr, InlineOff: c.InlineOff, Inline: c.Inline, Extents: slices.Clone(c.Extents), From: c.From, To: c.To}
 	if commit.Inline != nil {
-		next.Extents = punch(c.Extents, commit.InlineOff, commit.InlineOff+int64(len(commit.Inline)))
+		next.Extents = replace(next.Extents, Extent{Off: commit.InlineOff, Len: int64(len(commit.Inline))})
 		mergeInline(next, commit.InlineOff, commit.Inline)
 		return next
 	}
@@ -25,15 +26,10 @@ func (c *Content) After(commit *Commit, attr Attr) *Content {
 		nodes[l.Block] = l.Nodes
 	}
 	for _, p := range commit.Pieces {
-		end := p.Off + p.Len
-		next.Extents = punch(next.Extents, p.Off, end)
-		coverInline(next, p.Off, end)
-		if p.Block.IsZero() {
-			continue
+		coverInline(next, p.Off, p.Off+p.Len)
+		if p.Off < c.To && p.Off+p.Len > c.From {
+			next.Extents = replace(next.Extents, Extent{Off: p.Off, Len: p.Len, Block: p.Block, BlockOff: p.BlockOff, Nodes: nodes[p.Block]})
 		}
-		e := Extent{Off: p.Off, Len: p.Len, Block: p.Block, BlockOff: p.BlockOff, Nodes: nodes[p.Block]}
-		i, _ := slices.BinarySearchFunc(next.Extents, e.Off, func(x Extent, off int64) int { return int(min(1, max(-1, x.Off-off))) })
-		next.Extents = slices.Insert(next.Extents, i, e)
 	}
 	if len(next.Extents) > 2*MaxExtentsPage {
 		return nil
@@ -41,26 +37,25 @@ func (c *Content) After(commit *Commit, attr Attr) *Content {
 	return next
 }
 
-// punch gives a copy of extents without [from, to).
-func punch(extents []Extent, from, to int64) []Extent {
-	out := make([]Extent, 0, len(extents)+2)
-	for _, e := range extents {
-		if e.End() <= from || e.Off >= to {
-			out = append(out, e)
-			continue
-		}
-		if e.Off < from {
-			head := e
-			head.Len = from - e.Off
-			out = append(out, head)
-		}
-		if e.End() > to {
-			rest := e
-			rest.Off, rest.Len, rest.BlockOff = to, e.End()-to, e.BlockOff+to-e.Off
-			out = append(out, rest)
-		}
+// replace puts e over extents, in place. Without a block it is a hole.
+func replace(extents []Extent, e Extent) []Extent {
+	i := sort.Search(len(extents), func(i int) bool { return extents[i].End() > e.Off })
+	j := sort.Search(len(extents), func(j int) bool { return extents[j].Off >= e.End() })
+	with := make([]Extent, 0, 3)
+	if i < j && extents[i].Off < e.Off {
+		head := extents[i]
+		head.Len = e.Off - head.Off
+		with = append(with, head)
 	}
-	return out
+	if !e.Block.IsZero() {
+		with = append(with, e)
+	}
+	if i < j && extents[j-1].End() > e.End() {
+		rest := extents[j-1]
+		rest.Off, rest.Len, rest.BlockOff = e.End(), rest.End()-e.End(), rest.BlockOff+e.End()-rest.Off
+		with = append(with, rest)
+	}
+	return slices.Replace(extents, i, j, with...)
 }
 
 func mergeInline(c *Content, off int64, data []byte) {

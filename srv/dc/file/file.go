@@ -190,6 +190,7 @@ type Content struct {
 	Inline    []byte
 	Extents   []Extent // by offset, not overlapping
 	From, To  int64
+	Few       bool // one page from 0 would have all extents
 }
 
 // A Piece of a write: file bytes [Off, Off+Len) are block bytes from BlockOff on. A zero Block makes a hole.

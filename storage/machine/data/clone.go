@@ -56,6 +56,7 @@ func (o *operation) clone(c *command.DataClone) (*command.DataResult, error) {
 		}
 	}
 	o.wrote(to, c.ToOff+n)
+	o.put(to)
 	res := answer(to)
 	res.Offset = n
 	return res, nil

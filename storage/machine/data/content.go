@@ -47,7 +47,17 @@ func (o *operation) commit(c *command.DataCommit) (*command.DataResult, error) {
 		o.place(in, p)
 	}
 	o.wrote(in, end)
-	return answer(in), nil
+	timed := c.Times != nil && owns(in, o.who)
+	if timed {
+		in.Mtime = c.Times.Mtime
+		if c.Times.Atime != nil {
+			in.Atime = *c.Times.Atime
+		}
+	}
+	o.put(in)
+	res := answer(in)
+	res.TimesSet = timed
+	return res, nil
 }
 
 // append adds data at the end of the file, which is known only now.
@@ -80,6 +90,7 @@ func (o *operation) append(c *command.DataAppend) (*command.DataResult, error) {
 		o.place(in, p)
 	}
 	o.wrote(in, at+n)
+	o.put(in)
 	res := answer(in)
 	res.Offset = at
 	return res, nil
@@ -125,7 +136,7 @@ func checkPieces(op string, in *command.DataInode, c *command.DataCommit) error 
 	return nil
 }
 
-// wrote notes that content was written up to end at most.
+// wrote notes that content was written up to end at most. The caller stores the inode.
 func (o *operation) wrote(in *command.DataInode, end int64) {
 	in.Size = max(in.Size, end)
 	in.Version++
@@ -133,7 +144,6 @@ func (o *operation) wrote(in *command.DataInode, end int64) {
 	if o.who.GetUid() != 0 {
 		o.dropPrivileges(in)
 	}
-	o.put(in)
 }
 
 // place puts one piece over whatever is there.
@@ -155,6 +165,14 @@ type extent struct {
 }
 
 func (e extent) end() int64 { return e.off + e.len }
+
+func (e extent) blockID() file.BlockID {
+	id, err := file.ParseBlockID(e.block)
+	if err != nil {
+		panic(&storage.Fault{Err: err})
+	}
+	return id
+}
 
 func (o *operation) setExtent(in *command.DataInode, e extent) {
 	o.tx.Set(extentKey(inoOf(in), e.off), encode(&command.DataExtent{Len: e.len, Block: e.block, BlockOff: e.blockOff}))

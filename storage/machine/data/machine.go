@@ -3,15 +3,14 @@ package data
 import (
 	"fmt"
 
-	"google.golang.org/protobuf/proto"
-
 	"missingos/srv/dc/file"
 	"missingos/storage"
 	"missingos/storage/command"
 )
 
 // Commands of [FirstVersion] keep their meaning for ever. [Version] is what commands about files are proposed in; [LockVersion] is for what keeps account of
-// locks, [TreeVersion] for the removal of trees, repairs and purges, [SpreadVersion] for all that is between groups, [PlannerVersion] for the planner's switch and spreading.
+// locks, [TreeVersion] for the removal of trees, repairs and purges, [SpreadVersion] for all that is between groups, [PlannerVersion] for the planner's switch and spreading,
+// [CompactVersion] for compaction and commits with times.
 const (
 	FirstVersion   = 1
 	Version        = 2
@@ -19,11 +18,15 @@ const (
 	TreeVersion    = 4
 	SpreadVersion  = 5
 	PlannerVersion = 6
-	newest         = PlannerVersion
+	CompactVersion = 7
+	newest         = CompactVersion
 )
 
 // Needs is the lowest version that c means the same in.
 func Needs(c *command.DataCommand) uint32 {
+	if c.GetCompact() != nil || c.GetCommit().GetTimes() != nil {
+		return CompactVersion
+	}
 	if len(c.Loans) > 0 {
 		return SpreadVersion
 	}
@@ -79,7 +82,7 @@ var _ storage.Machine = Machine{}
 // Apply executes one command; its result is a command.DataResult.
 func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	c := &command.DataCommand{}
-	if err := proto.Unmarshal(body, c); err != nil {
+	if err := command.Unmarshal(body, c); err != nil {
 		panic(fmt.Sprintf("data: command does not decode: %v", err))
 	}
 	if c.Version < FirstVersion || c.Version > newest {
@@ -179,6 +182,8 @@ func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
 		return o.arrive(op.Arrive)
 	case *command.DataCommand_Planner:
 		return o.planner(op.Planner)
+	case *command.DataCommand_Compact:
+		return o.compact(op.Compact)
 	}
 	panic(fmt.Sprintf("data: unknown command %T", c.Op))
 }

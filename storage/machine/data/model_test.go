@@ -24,6 +24,7 @@ type world struct {
 	now    int64
 	blocks map[file.BlockID][]byte // what the block stores would hold
 	seq    uint64
+	copies []*command.DataCommand // compactions that are yet to be applied
 
 	dirs  map[file.Ino]map[string]file.Ino
 	up    map[file.Ino]file.Ino
@@ -462,7 +463,7 @@ func TestMachineAgreesWithAPlainFilesystem(t *testing.T) {
 		w := newWorld()
 		t.Repeat(map[string]func(*rapid.T){
 			"": w.check, "make": w.make, "make2": w.make, "link": w.link, "unlink": w.unlink, "rename": w.rename, "rename2": w.rename,
-			"write": w.write, "write2": w.write, "append": w.appendTo, "truncate": w.truncate, "purge": w.purge,
+			"write": w.write, "write2": w.write, "append": w.appendTo, "truncate": w.truncate, "purge": w.purge, "copy": w.copy, "compact": w.compact,
 		})
 	})
 }

@@ -120,20 +120,13 @@ func List(rd storage.Reader, dir file.Ino, from []byte, limit int) ([]Entry, err
 func Extents(rd storage.Reader, ino file.Ino, from int64, limit int) (all []file.Extent, to int64) {
 	nodes := map[string][]dc.NodeID{}
 	add := func(e extent) {
-		id, err := file.ParseBlockID(e.block)
-		if err != nil {
-			panic(&storage.Fault{Err: err})
-		}
 		ns, ok := nodes[string(e.block)]
 		if !ok {
-			if row, found := loadBlock(rd, e.block); found {
-				for _, n := range row.Nodes {
-					ns = append(ns, dc.NodeID(n))
-				}
-			}
+			row, _ := loadBlock(rd, e.block)
+			ns = nodesOf(row)
 			nodes[string(e.block)] = ns
 		}
-		all = append(all, file.Extent{Off: e.off, Len: e.len, Block: id, BlockOff: e.blockOff, Nodes: ns})
+		all = append(all, file.Extent{Off: e.off, Len: e.len, Block: e.blockID(), BlockOff: e.blockOff, Nodes: ns})
 	}
 	head := storage.Span{Start: inoKey(kindExtent, ino, 0), End: extentKey(ino, from), Reverse: true}
 	for k, v := range rd.Scan(head) {

@@ -111,9 +111,12 @@ func Held(rd storage.Reader, id file.BlockID) (Holding, bool) {
 }
 
 func holding(id file.BlockID, row *command.DataBlock) Holding {
-	h := Holding{Location: file.Location{Block: id, Bytes: int(row.Size)}, Refs: int(row.Refs)}
-	for _, n := range row.Nodes {
-		h.Nodes = append(h.Nodes, dc.NodeID(n))
+	return Holding{Location: file.Location{Block: id, Bytes: int(row.Size), Nodes: nodesOf(row)}, Refs: int(row.Refs)}
+}
+
+func nodesOf(row *command.DataBlock) (nodes []dc.NodeID) {
+	for _, n := range row.GetNodes() {
+		nodes = append(nodes, dc.NodeID(n))
 	}
-	return h
+	return nodes
 }

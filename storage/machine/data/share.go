@@ -146,6 +146,8 @@ func anchors(c *command.DataCommand) []uint64 {
 		return []uint64{op.Commit.Ino}
 	case *command.DataCommand_Append:
 		return []uint64{op.Append.Ino}
+	case *command.DataCommand_Compact:
+		return []uint64{op.Compact.Ino}
 	case *command.DataCommand_SetXattr:
 		return []uint64{op.SetXattr.Ino}
 	case *command.DataCommand_RemoveXattr:

@@ -3,8 +3,6 @@ package data
 import (
 	"fmt"
 
-	"google.golang.org/protobuf/proto"
-
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/storage"
@@ -22,20 +20,11 @@ const (
 	controlName = ".dc" // hidden in every directory of the tree
 )
 
-var marshal = proto.MarshalOptions{Deterministic: true}
-
-// encode gives the stored form of a row; the records cannot fail to encode.
-func encode(m proto.Message) []byte {
-	b, err := marshal.Marshal(m)
-	if err != nil {
-		panic(fmt.Sprintf("data: encode %T: %v", m, err))
-	}
-	return b
-}
+func encode(m command.Message) []byte { return command.Append(make([]byte, 0, m.SizeVT()), m) }
 
 // decode reads a row that this machine wrote.
-func decode(what string, b []byte, m proto.Message) {
-	if err := proto.Unmarshal(b, m); err != nil {
+func decode(what string, b []byte, m command.Message) {
+	if err := command.Unmarshal(b, m); err != nil {
 		panic(&storage.Fault{Err: fmt.Errorf("data: row of %s does not decode: %w", what, err)})
 	}
 }

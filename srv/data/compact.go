@@ -1,0 +1,177 @@
+package data
+
+import (
+	"context"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
+	"missingos/srv/replica"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/machine/data"
+)
+
+// Copier reads blocks and writes new ones. client.Data is one.
+type Copier interface {
+	ReadBlock(ctx context.Context, ino file.Ino, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (int, error)
+	WriteDurable(ctx context.Context, ino file.Ino, data []byte) (file.Location, error)
+}
+
+// CompactConfig says how files that are written in small pieces are compacted (docs/design/0063). Without Blocks they are not.
+type CompactConfig struct {
+	Blocks Copier
+	// Allowed says dc.Unsupported while some node of the cluster cannot apply commands of data.CompactVersion. Default: all can.
+	Allowed func() error
+}
+
+func (c CompactConfig) allowed() error {
+	if c.Allowed == nil {
+		return nil
+	}
+	return c.Allowed()
+}
+
+const (
+	// A stretch is copied if that saves so many extents, or frees half of what it holds and at least so many bytes.
+	worthJoints = 128
+	worthDead   = 256 * dc.KiB
+
+	wearShare      = 4   // a file is gone through when one in so many of its extents is new, or of its bytes overwritten: so looking costs a constant a write
+	turnStretches  = 256 // that are looked at before the next file has its turn
+	compactRest    = 3   // times as long as a turn took, unless a writer is ahead
+	compactTimeout = 30 * time.Second
+	compactBackoff = 5 * time.Second
+
+	// A writer that overwrites the whole file, and at least aheadBytes, during one pass is slowed down to aheadRate bytes a second.
+	aheadBytes = 256 * dc.MiB
+	aheadRate  = 16 * dc.MiB
+	aheadPause = 500 * time.Millisecond // of one commit, at most
+)
+
+// wear notes that a file was given pieces, in blocks, and has the attributes a now.
+func (s *Service) wear(g dc.GroupID, a *dcpb.DataAttr, pieces int, blocks ...*dcpb.DataLocation) {
+	if t := s.term(g); t != nil && pieces > 0 && s.cfg.Compact.Blocks != nil && s.cfg.Compact.allowed() == nil {
+		t.worn.note(file.Ino(a.GetIno()), pieces, bytesOf(blocks), a.GetAllocated())
+	}
+}
+
+func bytesOf(blocks []*dcpb.DataLocation) (n int64) {
+	for _, b := range blocks {
+		n += int64(b.GetSize())
+	}
+	return n
+}
+
+// slowDown delays a commit of blocks to a file whose compaction does not keep up: else dead bytes would fill the disks.
+func (s *Service) slowDown(ctx context.Context, g dc.GroupID, ino file.Ino, blocks []*dcpb.DataLocation) {
+	if t := s.term(g); t != nil && len(blocks) > 0 && t.worn.isAhead(ino) {
+		pause(ctx, min(aheadPause, time.Duration(bytesOf(blocks))*time.Second/aheadRate))
+	}
+}
+
+// tendExtents compacts worn files, a stretch of each in turn, until ctx ends.
+func (s *Service) tendExtents(ctx context.Context, r replica.Replica, t *term) {
+	for {
+		p, ok := t.worn.next(ctx)
+		if !ok {
+			return
+		}
+		began := time.Now()
+		err := s.compactTurn(ctx, r, &p)
+		s.report(ctx, r, "compaction", err)
+		p.done = p.done || err != nil // what is in its way is not to hold up writers; their writes bring it here again
+		rest := compactRest * time.Since(began)
+		if hurry := t.worn.turned(p); err != nil {
+			rest = compactBackoff
+		} else if hurry {
+			continue
+		}
+		pause(ctx, rest)
+	}
+}
+
+// compactTurn goes on through a file until it has copied a stretch.
+func (s *Service) compactTurn(ctx context.Context, r replica.Replica, p *pass) error {
+	for range turnStretches {
+		var stretch data.Stretch
+		err := r.Local(func(rd storage.Reader) error {
+			if data.LoadShare(rd).Free(p.ino) {
+				stretch = data.NextStretch(rd, p.ino, p.at)
+			}
+			return nil
+		})
+		n := len(stretch.Extents)
+		if p.done = n == 0; p.done {
+			return err
+		}
+		p.at = stretch.Extents[n-1].End()
+		if stretch.Joints >= worthJoints || stretch.Dead >= max(stretch.Bytes/2, worthDead) {
+			p.extents += n - stretch.Joints
+			return s.compact(ctx, r, p.ino, stretch)
+		}
+		p.extents += n
+	}
+	return nil
+}
+
+// compact copies a stretch into a new block, which is on disk before the old ones can go. If the outcome is unknown that is left to the collection of orphans.
+func (s *Service) compact(ctx context.Context, r replica.Replica, ino file.Ino, stretch data.Stretch) error {
+	ctx, cancel := context.WithTimeout(ctx, compactTimeout)
+	defer cancel()
+	bytes, err := gather(ctx, s.cfg.Compact.Blocks, ino, stretch)
+	if dc.KindOf(err) == dc.NotFound { // overwritten meanwhile, or lost, of which the care for blocks tells
+		return nil
+	} else if err != nil {
+		return err
+	}
+	l, err := s.cfg.Compact.Blocks.WriteDurable(ctx, ino, bytes)
+	if err != nil {
+		return err
+	}
+	c := &command.DataCompact{Ino: uint64(ino), Block: &command.DataLocation{Block: l.Block.Bytes(), Size: uint32(l.Bytes)}}
+	for _, n := range l.Nodes {
+		c.Block.Nodes = append(c.Block.Nodes, uint64(n))
+	}
+	for _, e := range stretch.Extents {
+		c.Pieces = append(c.Pieces, &command.DataPiece{Off: e.Off, Len: e.Len, Block: e.Block.Bytes(), BlockOff: e.BlockOff})
+	}
+	if _, err = propose(ctx, r, r.NewID(), &command.DataCommand{Version: data.CompactVersion, Op: &command.DataCommand_Compact{Compact: c}}); err == nil {
+		s.thin(r.Group(), &dcpb.DataLocation{Block: c.Block.Block, Nodes: c.Block.Nodes})
+	}
+	return err
+}
+
+// gather reads the bytes of a stretch, with one read of each block: a block is verified in units that hold many small extents.
+func gather(ctx context.Context, blocks Copier, ino file.Ino, stretch data.Stretch) ([]byte, error) {
+	type source struct {
+		from, to int64 // in the block
+		extents  []file.Extent
+	}
+	sources, at := map[file.BlockID]*source{}, int64(0)
+	for _, e := range stretch.Extents {
+		src := sources[e.Block]
+		if src == nil {
+			src = &source{from: e.BlockOff}
+			sources[e.Block] = src
+		}
+		e.Off, at = at, at+e.Len // from here on its place in the copy
+		src.from, src.to, src.extents = min(src.from, e.BlockOff), max(src.to, e.BlockOff+e.Len), append(src.extents, e)
+	}
+	out, room := make([]byte, stretch.Bytes), make([]byte, dc.MaxBlockBytes)
+	for id, src := range sources {
+		part := room[:min(src.to-src.from, dc.MaxBlockBytes)]
+		n, err := blocks.ReadBlock(ctx, ino, id, src.extents[0].Nodes, src.from, part)
+		if err != nil {
+			return nil, err
+		}
+		if int64(n) < src.to-src.from {
+			return nil, dc.Errorf(dc.Corrupt, "compact", ino.String(), "block %s is shorter than the extents that lie in it", id)
+		}
+		for _, e := range src.extents {
+			copy(out[e.Off:e.End()], part[e.BlockOff-src.from:])
+		}
+	}
+	return out, nil
+}

@@ -1,0 +1,60 @@
+package data_test
+
+import (
+	"bytes"
+	"context"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"missingos/srv/data/datatest"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
+)
+
+func TestSliversDoNotKeepLargeBlocks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := datatest.New(t, 3)
+		a, want := create(t, c, "f"), noise(0, dc.MiB)
+		write(t, c, 1, a.Ino, 0, want)
+		want = bytes.Clone(want)
+		for i := range 30 { // each leaves a page of the one before
+			p := noise(uint64(i+1), dc.MiB-(i+1)*4096)
+			write(t, c, 2, a.Ino, 0, p)
+			copy(want, p)
+		}
+		wait(t, "dead bytes go", func() bool { return c.Store(3).Stats().Bytes < 3*dc.MiB })
+		time.Sleep(time.Minute)
+		if got, err := read(t, c, 3, a.Ino); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("the file has changed: %v", err)
+		}
+	})
+}
+
+func TestACopyThatIsNotOnTwoDisksReplacesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var refused atomic.Int32
+		c := datatest.New(t, 3, datatest.Through(func(ctx context.Context, request any, deliver func(context.Context) error) error {
+			if _, ok := request.(*dcpb.BlockSyncRequest); ok {
+				refused.Add(1)
+				return dc.Errorf(dc.Unavailable, "", "", "the disk does not answer")
+			}
+			return deliver(ctx)
+		}))
+		a := create(t, c, "f")
+		const extents = 200
+		for i := range int64(extents) {
+			write(t, c, 2, a.Ino, i, []byte{1})
+		}
+		time.Sleep(time.Minute)
+		content, err := c.Client(3).Content(as(t, 3), a.Ino, 0)
+		if err != nil || len(content.Extents) != extents || refused.Load() == 0 || c.Store(1).Stats().Blocks != extents {
+			t.Errorf("%d extents in %d blocks after %d refusals, %v", len(content.Extents), c.Store(1).Stats().Blocks, refused.Load(), err)
+		}
+		if near, err := c.Client(3).Near(as(t, 3), a.Ino, 100); err != nil || near.To >= extents || near.To <= 100 || !near.Few {
+			t.Errorf("near 100 of %d, up to %d, of which a page has %d: %v", extents, near.To, file.MaxExtentsPage, err)
+		}
+	})
+}

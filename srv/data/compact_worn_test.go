@@ -1,0 +1,62 @@
+package data
+
+import (
+	"testing"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+func TestWhenAFileIsDueForAPass(t *testing.T) {
+	for name, c := range map[string]struct {
+		commits, pieces int
+		bytes, grows    int64
+		due             bool
+	}{
+		"few small overwrites":  {worthJoints - 1, 1, 4096, 0, false},
+		"many small overwrites": {worthJoints, 1, 4096, 0, true},
+		"many small appends":    {worthJoints, 1, 4096, 4096, true},
+		"large appends":         {50, 2, 8 * dc.MiB, 8 * dc.MiB, false},
+		"large overwrites":      {5, 2, 8 * dc.MiB, 0, true},
+		"large holes":           {5, 1, 0, -8 * dc.MiB, true},
+	} {
+		var w wornFiles
+		w.init()
+		for i := range int64(c.commits) {
+			w.note(7, c.pieces, c.bytes, 100*dc.MiB+i*c.grows)
+		}
+		if got := len(w.queue) > 0; got != c.due {
+			t.Errorf("%s: due is %v", name, got)
+		}
+	}
+}
+
+func TestAWriterIsAheadUntilItsPassEnds(t *testing.T) {
+	var w wornFiles
+	w.init()
+	for n := 0; !w.isAhead(7); n++ {
+		if w.note(7, 2, 8*dc.MiB, 16*dc.MiB); n > 2*aheadBytes/(8*dc.MiB) {
+			t.Fatal("it never gets ahead")
+		}
+	}
+	p, _ := w.next(t.Context())
+	if !w.turned(p) {
+		t.Error("there is no hurry")
+	}
+	p, _ = w.next(t.Context())
+	if p.done = true; w.turned(p) || w.isAhead(7) || len(w.queue) != 1 {
+		t.Errorf("after the pass: ahead %v, %d passes are due", w.ahead, len(w.queue))
+	}
+}
+
+func TestOfManyWornFilesThoseThatAreDueStay(t *testing.T) {
+	var w wornFiles
+	w.init()
+	w.note(1, worthJoints, 1, 2)
+	for ino := range file.Ino(3 * maxWorn) {
+		w.note(ino+2, 1, 1, 2)
+	}
+	if len(w.files) > maxWorn || w.files[1] == nil {
+		t.Errorf("%d files, the due one is %v", len(w.files), w.files[1])
+	}
+}
