@@ -130,6 +130,7 @@ func mountOptions(cfg Config, log *slog.Logger) *fuse.MountOptions {
 		MaxWrite:           maxWriteBytes,
 		MaxBackground:      maxBackground,
 		EnableLocks:        true,
+		DisableSplice:      true, // all that is read is in memory; go-fuse would fill a pipe with each answer's header before it finds out
 		DisableReadDirPlus: true, // names are promised by Lookup alone, and a task's grants see every node there
 		// A handle learns from its Open that it replaces its file, instead of from a later call that names no handle.
 		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC | fuse.CAP_DONT_MASK | fuse.CAP_DIRECT_IO_ALLOW_MMAP,

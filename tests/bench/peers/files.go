@@ -72,7 +72,7 @@ func files(ctx context.Context, b *bench) (err error) {
 	}
 	defer func() { err = errors.Join(err, unmount()) }()
 	all := []filesystem{{"dcd", cluster.Mount(1) + "/data", cluster.Mount(2) + "/data", false}, {"disk", disk, disk, false}, {nullName, null, null, false}}
-	for _, p := range []struct{ name, needs, function string }{{"GlusterFS", "glusterd", "gluster_fs"}, {"SeaweedFS", "weed", "seaweed_fs"}} {
+	for _, p := range []struct{ name, needs, function string }{{"GlusterFS", "glusterd", "gluster_fs"}, {"SeaweedFS", "weed", "seaweed_fs"}, {"JuiceFS", "juicefs", "juice_fs"}} {
 		if _, err := exec.LookPath(p.needs); err != nil {
 			fmt.Printf("%s: left out, as %s is not in PATH\n", p.name, p.needs)
 			continue

@@ -1,4 +1,4 @@
-# Each function starts a filesystem with three copies of everything, in an empty directory and in namespaces of its own, and mounts it twice: at mnt/1 and mnt/2.
+# Each function starts a filesystem, with three copies of everything unless it says otherwise, in an empty directory and in namespaces of its own, and mounts it twice: at mnt/1 and mnt/2.
 set -euo pipefail
 ip link set lo up
 
@@ -41,6 +41,13 @@ seaweed_fs() {
 	soon curl -sf 127.0.0.1:9331/dir/assign
 	soon curl -sf 127.0.0.1:8888
 	for m in 1 2; do weed mount -filer=127.0.0.1:8888 -dir="$PWD/mnt/$m" -cacheDir="$PWD/cache$m" -localSocket="$PWD/socket$m" >mount$m.log 2>&1 & done
+}
+
+# Metadata in one Redis that syncs each change, and one copy of the data, in a directory: nothing is replicated.
+juice_fs() {
+	redis-server --appendonly yes --appendfsync always --save '' --dir "$PWD" >redis.log 2>&1 &
+	soon juicefs format --storage file --bucket "$PWD/objects" --trash-days 0 redis://127.0.0.1 vol
+	for m in 1 2; do juicefs mount --no-usage-report --cache-dir "$PWD/cache$m" redis://127.0.0.1 "$PWD/mnt/$m" >mount$m.log 2>&1 & done
 }
 
 "$1" >&2
