@@ -19,6 +19,7 @@ const (
 	wakeLag  = 400 * time.Millisecond // and counts it from when the caller wakes, which is taken to be within this
 	keptMost = keptFor + tickLag + wakeLag
 	shutRest = 10 * time.Second // a directory that was shut promises no names for so long
+	knownFor = 30 * time.Second // what the kernel has of an inode is remembered so long, while there is room
 	shutLook = 2 * time.Millisecond
 	maxKept  = 131_072 // inodes; beyond it nothing new is promised
 
@@ -70,7 +71,9 @@ type keptName struct {
 type answer struct {
 	attr file.Attr
 	dir  file.Ino // in which it promises a name; 0: none
-	at   time.Time
+	// makes: it promises attributes with that name. If the kernel has dropped the inode, it makes it anew from them, and until then no notification finds it.
+	makes bool
+	at    time.Time
 }
 
 var _ file.Keeper = (*kernelCache)(nil)
@@ -119,7 +122,11 @@ func (k *kernelCache) sweepLocked(now time.Time) {
 	}
 	k.swept = now
 	maps.DeleteFunc(k.answers, func(_ uint32, a answer) bool { return now.Sub(a.at) > keptMost })
+	room := len(k.inodes) < maxKept/2
 	maps.DeleteFunc(k.inodes, func(_ file.Ino, n *keptInode) bool {
+		if room && n.has.Ino != 0 {
+			return now.Sub(n.used) > knownFor
+		}
 		if n.shutAt.IsZero() && n.paged == 0 {
 			return now.Sub(n.used) > 2*keptMost
 		}
@@ -170,27 +177,28 @@ func (k *kernelCache) answerLocked(thread uint32, a file.Attr, now time.Time) *k
 	return k.inodeLocked(a.Ino, now)
 }
 
-// promiseName gives the time to live of a name that a LOOKUP has found.
-func (k *kernelCache) promiseName(thread uint32, dir file.Ino, name string, a file.Attr) time.Duration {
+// promiseName gives the times to live of a name that a LOOKUP has found, and of its attributes. still is as for promiseAttr.
+func (k *kernelCache) promiseName(thread uint32, dir file.Ino, name string, a file.Attr, still func(file.Ino) bool) (ofName, ofAttr time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	now := time.Now()
 	n := k.answerLocked(thread, a, now)
 	if n == nil {
-		return 0
+		return 0, 0
 	}
 	d := k.inodeLocked(dir, now)
 	if d == nil || now.Sub(d.shutAt) < shutRest {
-		return 0
+		return 0, 0
 	}
 	if ino, left := k.leases.LeasedName(dir, name); ino != a.Ino || left < keptMost {
-		return 0
+		return 0, 0
 	}
 	n.names = slices.DeleteFunc(n.names, func(o keptName) bool { return now.Sub(o.at) > keptMost })
 	n.names = append(n.names, keptName{dir, now})
 	d.named = now
-	k.answers[thread] = answer{a, dir, now}
-	return keptFor
+	ofAttr = k.promiseLocked(n, a, still, now)
+	k.answers[thread] = answer{attr: a, dir: dir, makes: ofAttr > 0, at: now}
+	return keptFor, ofAttr
 }
 
 // promiseAttr gives the time to live of what a GETATTR has found. still, which is called under the lock, tells whether the leases are all that can change it.
@@ -198,7 +206,10 @@ func (k *kernelCache) promiseAttr(thread uint32, a file.Attr, still func(file.In
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	now := time.Now()
-	n := k.answerLocked(thread, a, now)
+	return k.promiseLocked(k.answerLocked(thread, a, now), a, still, now)
+}
+
+func (k *kernelCache) promiseLocked(n *keptInode, a file.Attr, still func(file.Ino) bool, now time.Time) time.Duration {
 	if n == nil || n.shut || n.has != a || now.Sub(n.disturbed) < keptFor || !still(a.Ino) {
 		return 0
 	}
@@ -405,8 +416,9 @@ func (k *kernelCache) notify(ctx context.Context) {
 		}
 		failed := false
 		for _, ino := range inos {
+			coming := k.isComing(ino)
 			st := server.InodeNotify(uint64(ino), -1, 0) // no pages: dropping them waits for reads
-			failed = failed || st != fuse.OK && st != fuse.ENOENT
+			failed = failed || st != fuse.OK && (st != fuse.ENOENT || coming)
 		}
 		if failed {
 			select {
@@ -421,4 +433,16 @@ func (k *kernelCache) notify(ctx context.Context) {
 		k.mu.Unlock()
 		close(sent)
 	}
+}
+
+// isComing tells whether the kernel may yet make an inode from an answer that promises its attributes.
+func (k *kernelCache) isComing(ino file.Ino) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for _, a := range k.answers {
+		if a.makes && a.attr.Ino == ino {
+			return true
+		}
+	}
+	return false
 }

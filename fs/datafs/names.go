@@ -38,7 +38,9 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 	}
 	fillEntry(out, a)
 	if f.keeps.Load() {
-		out.SetEntryTimeout(f.kernel.promiseName(h.Pid, file.Ino(h.NodeId), name, a))
+		ofName, ofAttr := f.kernel.promiseName(h.Pid, file.Ino(h.NodeId), name, a, f.still)
+		out.SetEntryTimeout(ofName)
+		out.SetAttrTimeout(ofAttr)
 	} else if n == nil {
 		f.recent.put(h.Pid, a)
 	}

@@ -315,7 +315,10 @@ func (d *Data) Make(ctx context.Context, m file.Make) (a file.Attr, existed bool
 	} else {
 		own.end(out, nil, nil, named{dir: m.Dir, name: m.Name, ino: file.Ino(out.Attr.Ino)})
 	}
-	if a = attrOf(out.Attr); m.Open && out.Existed && d.cacheOf(a.Ino) != own.cache { // its own group must know that it is open
+	if a = attrOf(out.Attr); a.IsDir() && !out.Existed {
+		own.cache.madeDir(a)
+	}
+	if m.Open && out.Existed && d.cacheOf(a.Ino) != own.cache { // its own group must know that it is open
 		defer d.Closed(a.Ino)
 		if _, err := d.Open(ctx, a.Ino, 0); err != nil {
 			return file.Attr{}, false, err

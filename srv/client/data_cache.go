@@ -54,6 +54,8 @@ type cachedFile struct {
 	upTo    string              // names up to here are all known
 	listed  bool                // all are
 	sorted  []string            // the names there are, made when needed
+	opens   dirOpens
+	ahead   bool // its content came unasked, and has not been opened
 }
 
 // busyFile is an inode about which changes of this node are under way.
@@ -335,6 +337,7 @@ func (c *fileCache) read(ino file.Ino) (content file.Content, known bool) {
 	case f == nil:
 		return content, false
 	case f.content != nil && f.attr != nil:
+		c.usedLocked(f)
 		content = *f.content
 		content.Attr = *f.attr
 		return content, true
@@ -419,15 +422,19 @@ func (c *fileCache) found(t ticket, g *dcpb.DataGrant, dir file.Ino, name string
 // heard keeps attributes, and of files also content and of links the target if they are given.
 func (c *fileCache) heard(t ticket, g *dcpb.DataGrant, a file.Attr, content *file.Content) {
 	c.keep(t, g, func(ok func(file.Ino) bool) {
-		if !ok(a.Ino) {
-			return
-		}
-		f := c.setAttrLocked(a)
-		if content != nil && content.From == 0 && !a.IsDir() && content.Attr.Version == f.attr.Version && contentBytes(content) <= cachedBytes/evictShare {
-			kept := *content
-			c.setContentLocked(f, &kept)
+		if ok(a.Ino) {
+			c.heardLocked(a, content)
 		}
 	})
+}
+
+func (c *fileCache) heardLocked(a file.Attr, content *file.Content) *cachedFile {
+	f := c.setAttrLocked(a)
+	if content != nil && content.From == 0 && !a.IsDir() && content.Attr.Version == f.attr.Version && contentBytes(content) <= cachedBytes/evictShare {
+		kept := *content
+		c.setContentLocked(f, &kept)
+	}
+	return f
 }
 
 // heardTarget keeps the target of a link, which never changes.

@@ -16,15 +16,17 @@ func (d *Data) Open(ctx context.Context, ino file.Ino, access uint32) (file.Cont
 	if c, known := d.cacheOf(ino).read(ino); known {
 		return c, nil
 	}
+	ahead := d.cacheOf(ino).wantsAhead(ino)
 	var out *dcpb.DataContentReply
 	cache, t, err := d.ask(ctx, ino, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
-		out, err = s.Open(ctx, &dcpb.DataOpenRequest{Header: h, Ino: uint64(ino), Access: access, Session: d.session, Opened: number, Again: again})
+		out, err = s.Open(ctx, &dcpb.DataOpenRequest{Header: h, Ino: uint64(ino), Access: access, Session: d.session, Opened: number, Again: again, Ahead: ahead})
 		return err
 	})
 	if err != nil {
 		d.Closed(ino)
 		return file.Content{}, err
 	}
+	cache.heardAhead(t, out)
 	return keepContent(cache, t, out)
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math"
 	"slices"
 
 	"missingos/srv/dc"
@@ -23,17 +24,41 @@ func (s *Service) Open(ctx context.Context, q *dcpb.DataOpenRequest) (out *dcpb.
 	if !s.openFiles(dc.GroupID(q.Header.GetGroup())).opened(q.Session, q.Opened, ino) {
 		return nil, dc.Errorf(dc.Stale, "open", ino.String(), "the file has been removed")
 	}
-	grant, err := s.viewOf(ctx, "open", q.Header, q.Ino, func(rd storage.Reader, who *command.DataCaller, _ *look) error {
+	grant, err := s.viewOf(ctx, "open", q.Header, q.Ino, func(rd storage.Reader, who *command.DataCaller, l *look) error {
 		in, err := data.Open(rd, who, ino, q.Access)
-		if err == nil {
-			out = content(rd, in, 0, 0)
+		if err != nil {
+			return err
 		}
-		return err
+		if out = content(rd, in, 0, 0); q.Ahead && l.conn != nil {
+			out.Ahead = following(rd, in, l)
+		}
+		return nil
 	})
 	if out != nil {
 		out.Grant = grant
 	}
 	return out, err
+}
+
+// What comes ahead with an open: of so many names, the files that have at most so many extents.
+const (
+	aheadNames   = 64
+	aheadExtents = 4
+)
+
+// following gives the content of the small files whose names follow that of in.
+func following(rd storage.Reader, in *command.DataInode, l *look) (all []*dcpb.DataContentReply) {
+	if in.Nlink == 0 || !data.LoadShare(rd).Free(file.Ino(in.Parent)) {
+		return nil
+	}
+	entries, _ := data.List(rd, file.Ino(in.Parent), in.Name, aheadNames) // it is a hint
+	for _, e := range entries {
+		if e.Inode.Mode&file.TypeMask == file.Regular && e.Inode.Extents <= aheadExtents {
+			l.offered = append(l.offered, file.Ino(e.Inode.Ino))
+			all = append(all, content(rd, e.Inode, 0, 0))
+		}
+	}
+	return all
 }
 
 // Content gives the content of an inode from an offset on: the inline run and a page of extents.
@@ -53,6 +78,10 @@ func (s *Service) Content(ctx context.Context, q *dcpb.DataContentRequest) (out 
 
 func content(rd storage.Reader, in *command.DataInode, from int64, limit uint32) *dcpb.DataContentReply {
 	out := &dcpb.DataContentReply{Attr: attr(in), InlineOff: in.InlineOff, Inline: in.Inline, From: from, Few: in.Extents <= file.MaxExtentsPage}
+	if in.Extents == 0 {
+		out.To = math.MaxInt64
+		return out
+	}
 	extents, to := data.Extents(rd, file.Ino(in.Ino), from, int(min(cmp.Or(limit, file.MaxExtentsPage), file.MaxExtentsPage)))
 	out.To = to
 	for _, e := range extents {

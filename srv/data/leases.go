@@ -68,6 +68,8 @@ type look struct {
 	conn  *lease.Conn // nil: nothing is granted
 	since uint64
 	inos  []file.Ino
+	// offered are inodes that the answer brings unasked. It does not wait for their changes: those are refused, and the caller then drops them.
+	offered []file.Ino
 }
 
 // about notes that the answer is about inos.
@@ -89,7 +91,7 @@ func (l *look) grant() *dcpb.DataGrant {
 	if l.conn == nil {
 		return nil
 	}
-	return &dcpb.DataGrant{Connection: l.conn.ID, Refused: l.conn.Grant(l.since, l.inos...)}
+	return &dcpb.DataGrant{Connection: l.conn.ID, Refused: l.conn.Grant(l.since, append(l.offered, l.inos...)...)}
 }
 
 // look begins a read.

@@ -700,6 +700,7 @@ type DataOpenRequest struct {
 	Session       uint64                 `protobuf:"varint,4,opt,name=session,proto3" json:"session,omitempty"` // of the node's mount
 	Opened        uint64                 `protobuf:"varint,5,opt,name=opened,proto3" json:"opened,omitempty"`   // grows with each open of the session
 	Again         bool                   `protobuf:"varint,6,opt,name=again,proto3" json:"again,omitempty"`     // for nodes before 0.3.0: the session has it open already, so it may have lost its name
+	Ahead         bool                   `protobuf:"varint,7,opt,name=ahead,proto3" json:"ahead,omitempty"`     // the files after it in its directory are wanted, too
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -772,6 +773,13 @@ func (x *DataOpenRequest) GetOpened() uint64 {
 func (x *DataOpenRequest) GetAgain() bool {
 	if x != nil {
 		return x.Again
+	}
+	return false
+}
+
+func (x *DataOpenRequest) GetAhead() bool {
+	if x != nil {
+		return x.Ahead
 	}
 	return false
 }
@@ -929,7 +937,8 @@ type DataContentReply struct {
 	From          int64                  `protobuf:"varint,5,opt,name=from,proto3" json:"from,omitempty"`
 	To            int64                  `protobuf:"varint,6,opt,name=to,proto3" json:"to,omitempty"` // extents are complete for offsets in [from, to)
 	Grant         *DataGrant             `protobuf:"bytes,7,opt,name=grant,proto3" json:"grant,omitempty"`
-	Few           bool                   `protobuf:"varint,8,opt,name=few,proto3" json:"few,omitempty"` // all of the file's fit one page
+	Few           bool                   `protobuf:"varint,8,opt,name=few,proto3" json:"few,omitempty"`    // all of the file's fit one page
+	Ahead         []*DataContentReply    `protobuf:"bytes,9,rep,name=ahead,proto3" json:"ahead,omitempty"` // of an open; they may be used only as far as they are granted
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1018,6 +1027,13 @@ func (x *DataContentReply) GetFew() bool {
 		return x.Few
 	}
 	return false
+}
+
+func (x *DataContentReply) GetAhead() []*DataContentReply {
+	if x != nil {
+		return x.Ahead
+	}
+	return nil
 }
 
 type DataListRequest struct {
@@ -6395,14 +6411,15 @@ const file_data_service_proto_rawDesc = "" +
 	"\x0fDataStatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x16\n" +
-	"\x06access\x18\x03 \x01(\rR\x06access\"\xaa\x01\n" +
+	"\x06access\x18\x03 \x01(\rR\x06access\"\xc0\x01\n" +
 	"\x0fDataOpenRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x16\n" +
 	"\x06access\x18\x03 \x01(\rR\x06access\x12\x18\n" +
 	"\asession\x18\x04 \x01(\x04R\asession\x12\x16\n" +
 	"\x06opened\x18\x05 \x01(\x04R\x06opened\x12\x14\n" +
-	"\x05again\x18\x06 \x01(\bR\x05again\"y\n" +
+	"\x05again\x18\x06 \x01(\bR\x05again\x12\x14\n" +
+	"\x05ahead\x18\a \x01(\bR\x05ahead\"y\n" +
 	"\n" +
 	"DataExtent\x12\x10\n" +
 	"\x03off\x18\x01 \x01(\x03R\x03off\x12\x10\n" +
@@ -6414,7 +6431,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04from\x18\x03 \x01(\x03R\x04from\x12\x14\n" +
-	"\x05limit\x18\x04 \x01(\rR\x05limit\"\xf9\x01\n" +
+	"\x05limit\x18\x04 \x01(\rR\x05limit\"\xa8\x02\n" +
 	"\x10DataContentReply\x12#\n" +
 	"\x04attr\x18\x01 \x01(\v2\x0f.dc.v1.DataAttrR\x04attr\x12\x1d\n" +
 	"\n" +
@@ -6424,7 +6441,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04from\x18\x05 \x01(\x03R\x04from\x12\x0e\n" +
 	"\x02to\x18\x06 \x01(\x03R\x02to\x12&\n" +
 	"\x05grant\x18\a \x01(\v2\x10.dc.v1.DataGrantR\x05grant\x12\x10\n" +
-	"\x03few\x18\b \x01(\bR\x03few\"v\n" +
+	"\x03few\x18\b \x01(\bR\x03few\x12-\n" +
+	"\x05ahead\x18\t \x03(\v2\x17.dc.v1.DataContentReplyR\x05ahead\"v\n" +
 	"\x0fDataListRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x14\n" +
@@ -7017,170 +7035,171 @@ var file_data_service_proto_depIdxs = []int32{
 	1,   // 8: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
 	9,   // 9: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
 	3,   // 10: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
-	94,  // 11: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
-	1,   // 12: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
-	13,  // 13: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
-	3,   // 14: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
-	3,   // 15: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	94,  // 16: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	94,  // 17: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	94,  // 18: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
-	22,  // 19: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
-	23,  // 20: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
-	94,  // 21: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
-	23,  // 22: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
-	94,  // 23: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
-	94,  // 24: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
-	94,  // 25: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
-	94,  // 26: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
-	94,  // 27: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
-	94,  // 28: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
-	94,  // 29: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
-	94,  // 30: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	94,  // 31: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
-	94,  // 32: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
-	94,  // 33: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	94,  // 34: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
-	43,  // 35: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
-	44,  // 36: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	94,  // 37: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
-	43,  // 38: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	94,  // 39: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	94,  // 40: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	94,  // 41: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	94,  // 42: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
-	54,  // 43: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	94,  // 44: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
-	56,  // 45: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	94,  // 46: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
-	60,  // 47: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
-	61,  // 48: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
-	27,  // 49: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
-	94,  // 50: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
-	64,  // 51: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	94,  // 52: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
-	0,   // 53: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
-	65,  // 54: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
-	65,  // 55: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
-	65,  // 56: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	94,  // 57: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
-	65,  // 58: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	94,  // 59: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
-	65,  // 60: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
-	65,  // 61: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	94,  // 62: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	94,  // 63: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	94,  // 64: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	94,  // 65: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	94,  // 66: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	94,  // 67: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	94,  // 68: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
-	85,  // 69: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
-	87,  // 70: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	94,  // 71: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	94,  // 72: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	94,  // 73: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	6,   // 74: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	7,   // 75: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	8,   // 76: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	10,  // 77: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	12,  // 78: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	7,   // 79: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	16,  // 80: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	7,   // 81: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	20,  // 82: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	38,  // 83: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	39,  // 84: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	40,  // 85: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	40,  // 86: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	41,  // 87: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	42,  // 88: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	45,  // 89: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	46,  // 90: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	47,  // 91: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	19,  // 92: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	16,  // 93: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	48,  // 94: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	50,  // 95: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	52,  // 96: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	55,  // 97: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	58,  // 98: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 99: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	62,  // 100: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	66,  // 101: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	66,  // 102: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	68,  // 103: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	70,  // 104: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	30,  // 105: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	32,  // 106: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	28,  // 107: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	24,  // 108: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	26,  // 109: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	34,  // 110: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	36,  // 111: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	72,  // 112: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	74,  // 113: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	76,  // 114: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	78,  // 115: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	80,  // 116: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	82,  // 117: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	84,  // 118: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	88,  // 119: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	90,  // 120: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	92,  // 121: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 122: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 123: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	11,  // 124: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	11,  // 125: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	14,  // 126: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	15,  // 127: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	17,  // 128: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	18,  // 129: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	21,  // 130: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 131: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 132: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 133: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 134: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 135: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 136: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 137: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 138: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 139: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	2,   // 140: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 141: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	49,  // 142: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	51,  // 143: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	53,  // 144: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	57,  // 145: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	59,  // 146: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	5,   // 147: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	63,  // 148: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	67,  // 149: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	67,  // 150: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	69,  // 151: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	71,  // 152: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	31,  // 153: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	33,  // 154: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	29,  // 155: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	25,  // 156: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	27,  // 157: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	35,  // 158: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	37,  // 159: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	73,  // 160: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	75,  // 161: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	77,  // 162: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	79,  // 163: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	81,  // 164: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	83,  // 165: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	86,  // 166: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	89,  // 167: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	91,  // 168: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	93,  // 169: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	122, // [122:170] is the sub-list for method output_type
-	74,  // [74:122] is the sub-list for method input_type
-	74,  // [74:74] is the sub-list for extension type_name
-	74,  // [74:74] is the sub-list for extension extendee
-	0,   // [0:74] is the sub-list for field type_name
+	11,  // 11: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
+	94,  // 12: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	1,   // 13: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
+	13,  // 14: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
+	3,   // 15: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
+	3,   // 16: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
+	94,  // 17: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	94,  // 18: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	94,  // 19: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	22,  // 20: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
+	23,  // 21: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
+	94,  // 22: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
+	23,  // 23: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
+	94,  // 24: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
+	94,  // 25: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	94,  // 26: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	94,  // 27: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	94,  // 28: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	94,  // 29: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	94,  // 30: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	94,  // 31: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	94,  // 32: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	94,  // 33: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	94,  // 34: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	94,  // 35: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	43,  // 36: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
+	44,  // 37: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
+	94,  // 38: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	43,  // 39: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
+	94,  // 40: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	94,  // 41: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	94,  // 42: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	94,  // 43: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	54,  // 44: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
+	94,  // 45: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	56,  // 46: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
+	94,  // 47: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	60,  // 48: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
+	61,  // 49: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
+	27,  // 50: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
+	94,  // 51: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	64,  // 52: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
+	94,  // 53: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	0,   // 54: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
+	65,  // 55: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
+	65,  // 56: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
+	65,  // 57: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
+	94,  // 58: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	65,  // 59: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
+	94,  // 60: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	65,  // 61: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
+	65,  // 62: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
+	94,  // 63: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	94,  // 64: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	94,  // 65: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	94,  // 66: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	94,  // 67: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	94,  // 68: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	94,  // 69: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	85,  // 70: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
+	87,  // 71: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
+	94,  // 72: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	94,  // 73: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	94,  // 74: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	6,   // 75: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	7,   // 76: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	8,   // 77: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	10,  // 78: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	12,  // 79: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	7,   // 80: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	16,  // 81: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	7,   // 82: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	20,  // 83: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	38,  // 84: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	39,  // 85: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	40,  // 86: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	40,  // 87: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	41,  // 88: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	42,  // 89: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	45,  // 90: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	46,  // 91: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	47,  // 92: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	19,  // 93: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	16,  // 94: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	48,  // 95: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	50,  // 96: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	52,  // 97: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	55,  // 98: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	58,  // 99: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	4,   // 100: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	62,  // 101: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	66,  // 102: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	66,  // 103: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	68,  // 104: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	70,  // 105: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	30,  // 106: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	32,  // 107: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	28,  // 108: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	24,  // 109: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	26,  // 110: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	34,  // 111: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	36,  // 112: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	72,  // 113: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	74,  // 114: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	76,  // 115: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	78,  // 116: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	80,  // 117: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	82,  // 118: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	84,  // 119: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	88,  // 120: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	90,  // 121: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	92,  // 122: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 123: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 124: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	11,  // 125: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	11,  // 126: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	14,  // 127: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	15,  // 128: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	17,  // 129: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	18,  // 130: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	21,  // 131: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 132: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 133: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 134: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 135: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 136: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 137: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 138: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 139: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 140: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	2,   // 141: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 142: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	49,  // 143: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	51,  // 144: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	53,  // 145: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	57,  // 146: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	59,  // 147: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	5,   // 148: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	63,  // 149: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	67,  // 150: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	67,  // 151: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	69,  // 152: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	71,  // 153: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	31,  // 154: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	33,  // 155: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	29,  // 156: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	25,  // 157: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	27,  // 158: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	35,  // 159: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	37,  // 160: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	73,  // 161: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	75,  // 162: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	77,  // 163: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	79,  // 164: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	81,  // 165: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	83,  // 166: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	86,  // 167: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	89,  // 168: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	91,  // 169: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	93,  // 170: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	123, // [123:171] is the sub-list for method output_type
+	75,  // [75:123] is the sub-list for method input_type
+	75,  // [75:75] is the sub-list for extension type_name
+	75,  // [75:75] is the sub-list for extension extendee
+	0,   // [0:75] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }

@@ -1,0 +1,48 @@
+package datafs
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"missingos/srv/dc/file"
+)
+
+// oneLease holds one file for ever, under every name.
+type oneLease struct{ attr file.Attr }
+
+func (l *oneLease) Leased(file.Ino) (file.Attr, time.Duration) { return l.attr, time.Hour }
+func (l *oneLease) SetKeeper(file.Keeper)                      {}
+
+func (l *oneLease) LeasedName(file.Ino, string) (file.Ino, time.Duration) {
+	return l.attr.Ino, time.Hour
+}
+
+func TestALookUpPromisesOnlyAttributesThatTheKernelHas(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &oneLease{file.Attr{Ino: 7, Size: 1}}
+		k := newKernelCache(l)
+		k.server = &fuse.Server{}
+		look := func(when string, want time.Duration) {
+			t.Helper()
+			if _, got := k.promiseName(1, file.Root, "f", l.attr, func(file.Ino) bool { return true }); got != want {
+				t.Errorf("%s: promised for %v, want %v", when, got, want)
+			}
+			if coming := k.isComing(7); coming != (want > 0) {
+				t.Errorf("%s: the inode is coming: %v", when, coming)
+			}
+			if k.heard(&fuse.InHeader{Caller: fuse.Caller{Pid: 1}}); k.isComing(7) {
+				t.Errorf("%s: the inode is coming after its thread was heard again", when)
+			}
+		}
+		look("at first", 0)
+		time.Sleep(knownFor / 2)
+		look("later", keptFor)
+		l.attr.Size++
+		look("after a change that no lease told of", 0)
+		time.Sleep(2 * knownFor)
+		look("much later", 0)
+	})
+}
