@@ -15,6 +15,9 @@ import (
 func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
 	ctx, stop := f.begin(cancel, h)
 	defer stop()
+	if len(name) > nameMax { // from memory it would be absent
+		return f.status(ctx, dc.Errorf(dc.NameTooLong, "lookup", name, "the name has %d bytes, the limit is %d", len(name), nameMax))
+	}
 	var a file.Attr
 	var err error
 	if ino, ok := f.pages.wanted(h.Pid, name); ok {

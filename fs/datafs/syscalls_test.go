@@ -264,6 +264,10 @@ var tmpfileTests = []syscallTest{
 }
 
 var specialTests = []syscallTest{
+	{name: "a name is too long also where all names are known", run: func(t *testing.T, a, _ string) {
+		list(t, a)
+		wantErr(t, unix.Unlink(a+"/"+strings.Repeat("x", 256)), unix.ENAMETOOLONG)
+	}},
 	{"fifos and sockets", false, func(t *testing.T, a, b string) {
 		check(t, unix.Mkfifo(a+"/fifo", 0o600))
 		check(t, unix.Mknod(a+"/sock", unix.S_IFSOCK|0o600, 0))
