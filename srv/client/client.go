@@ -47,6 +47,8 @@ type Config struct {
 	Log       *slog.Logger
 	// AttemptTimeout bounds one attempt on one node, so that a hung node does not use up the caller's time. Default 3 s.
 	AttemptTimeout time.Duration
+	// Now is the time that requests are issued at. Default time.Now.
+	Now func() time.Time
 	// Fences, if set, says dc.Unsupported while a node of the cluster runs a version that would write without looking at a dc.Fence.
 	Fences func() error
 	// LockBatches, if set, says the same while one does not know of changes of /dc/lock that travel together.
@@ -63,7 +65,6 @@ const (
 type Client struct {
 	cfg    Config
 	window *window
-	clock  atomic.Int64 // the latest cluster time seen, Unix milliseconds
 	trace  atomic.Uint64
 
 	mu      sync.Mutex
@@ -74,6 +75,9 @@ type Client struct {
 func New(cfg Config) *Client {
 	if cfg.AttemptTimeout == 0 {
 		cfg.AttemptTimeout = 3 * time.Second
+	}
+	if cfg.Now == nil {
+		cfg.Now = time.Now
 	}
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
@@ -99,19 +103,8 @@ func (c *Client) Node() dc.NodeID { return c.cfg.Node }
 // Group finds a group by name.
 func (c *Client) Group(name string) (dc.GroupID, error) { return c.cfg.Directory.Group(name) }
 
-// Clock is the cluster time as far as this client knows: never behind its own wall clock, never going back.
-func (c *Client) Clock() int64 {
-	now := time.Now().UnixMilli()
-	for {
-		seen := c.clock.Load()
-		if now <= seen {
-			return seen
-		}
-		if c.clock.CompareAndSwap(seen, now) {
-			return now
-		}
-	}
-}
+// Clock is the cluster's time as far as this node knows it, in Unix milliseconds.
+func (c *Client) Clock() int64 { return c.cfg.Now().UnixMilli() }
 
 // Mutate runs one mutation on the leader of g. All attempts carry one request id, so the mutation takes effect at most once and,
 // when Mutate returns nil, exactly once. dc.Unavailable means that the outcome is unknown. Without a deadline in ctx it takes

@@ -63,7 +63,7 @@ type Data struct {
 // NewData makes the client of /dc/data on top of c.
 func NewData(c *Client, cfg DataConfig) *Data {
 	if cfg.Clock == nil {
-		cfg.Clock = bootTime
+		cfg.Clock = BootTime
 	}
 	d := &Data{c: c, cfg: cfg, session: randomID(), open: map[file.Ino]int{}, making: map[uint64]bool{}}
 	d.leaders = New(c.cfg)
@@ -85,7 +85,7 @@ func (d *Data) Close() {
 }
 
 // now is the time that a change carries.
-func (d *Data) now() int64 { return max(time.Now().UnixNano(), d.c.clock.Load()*1e6) }
+func (d *Data) now() int64 { return time.Now().UnixNano() }
 
 // A dataCall is one attempt of a read, a dataChange one of a mutation.
 type (

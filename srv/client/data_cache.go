@@ -24,7 +24,7 @@ const (
 
 // fileCache keeps what this node holds leases of, from one group. See docs/design/0030-leases-on-files.md for when it may answer. There is one lock; nothing under it blocks.
 type fileCache struct {
-	now   func() time.Duration // bootTime; tests have others
+	now   func() time.Duration // BootTime; tests have others
 	until atomic.Int64         // of now: it may answer before that
 	used  atomic.Int64         // of now: when it was last asked
 	want  func()               // called when it was asked and has no lease; must not block

@@ -43,7 +43,7 @@ type Lock struct {
 }
 
 // NewLock makes the front. It sends nothing yet.
-func NewLock(c *Client) *Lock { return NewLockAt(c, bootTime) }
+func NewLock(c *Client) *Lock { return NewLockAt(c, BootTime) }
 
 // NewLockWithTTL is NewLock with a time to live of its sessions, from dc.MinSessionTTL to dc.MaxSessionTTL. 0 is dc.SessionTTL.
 func NewLockWithTTL(c *Client, ttl time.Duration) *Lock {

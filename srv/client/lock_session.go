@@ -11,8 +11,8 @@ import (
 	"missingos/srv/dcpb"
 )
 
-// bootTime is a clock that also runs while the machine sleeps: a node that was suspended must not believe in its old session.
-func bootTime() time.Duration {
+// BootTime is a clock that also runs while the machine sleeps: a node that was suspended must not believe in its old session.
+func BootTime() time.Duration {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
 		panic("clock_gettime: " + err.Error()) // cannot fail with this clock on Linux

@@ -23,6 +23,94 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type ClockRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClockRequest) Reset() {
+	*x = ClockRequest{}
+	mi := &file_meta_service_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClockRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClockRequest) ProtoMessage() {}
+
+func (x *ClockRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_service_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
+func (*ClockRequest) Descriptor() ([]byte, []int) {
+	return file_meta_service_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *ClockRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+type ClockReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	UnixMs        int64                  `protobuf:"varint,1,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClockReply) Reset() {
+	*x = ClockReply{}
+	mi := &file_meta_service_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClockReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClockReply) ProtoMessage() {}
+
+func (x *ClockReply) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_service_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClockReply.ProtoReflect.Descriptor instead.
+func (*ClockReply) Descriptor() ([]byte, []int) {
+	return file_meta_service_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *ClockReply) GetUnixMs() int64 {
+	if x != nil {
+		return x.UnixMs
+	}
+	return 0
+}
+
 type JoinRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Secret        []byte                 `protobuf:"bytes,1,opt,name=secret,proto3" json:"secret,omitempty"` // of the token
@@ -36,7 +124,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_meta_service_proto_msgTypes[0]
+	mi := &file_meta_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -48,7 +136,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[0]
+	mi := &file_meta_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -61,7 +149,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{0}
+	return file_meta_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *JoinRequest) GetSecret() []byte {
@@ -113,7 +201,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_meta_service_proto_msgTypes[1]
+	mi := &file_meta_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -125,7 +213,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[1]
+	mi := &file_meta_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -138,7 +226,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{1}
+	return file_meta_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *JoinReply) GetCluster() string {
@@ -195,7 +283,7 @@ type MetaMap struct {
 
 func (x *MetaMap) Reset() {
 	*x = MetaMap{}
-	mi := &file_meta_service_proto_msgTypes[2]
+	mi := &file_meta_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -207,7 +295,7 @@ func (x *MetaMap) String() string {
 func (*MetaMap) ProtoMessage() {}
 
 func (x *MetaMap) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[2]
+	mi := &file_meta_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -220,7 +308,7 @@ func (x *MetaMap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMap.ProtoReflect.Descriptor instead.
 func (*MetaMap) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{2}
+	return file_meta_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *MetaMap) GetVersion() uint64 {
@@ -260,7 +348,7 @@ type MetaMapNode struct {
 
 func (x *MetaMapNode) Reset() {
 	*x = MetaMapNode{}
-	mi := &file_meta_service_proto_msgTypes[3]
+	mi := &file_meta_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -272,7 +360,7 @@ func (x *MetaMapNode) String() string {
 func (*MetaMapNode) ProtoMessage() {}
 
 func (x *MetaMapNode) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[3]
+	mi := &file_meta_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -285,7 +373,7 @@ func (x *MetaMapNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMapNode.ProtoReflect.Descriptor instead.
 func (*MetaMapNode) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{3}
+	return file_meta_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *MetaMapNode) GetId() uint64 {
@@ -359,7 +447,7 @@ type MetaMapGroup struct {
 
 func (x *MetaMapGroup) Reset() {
 	*x = MetaMapGroup{}
-	mi := &file_meta_service_proto_msgTypes[4]
+	mi := &file_meta_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -371,7 +459,7 @@ func (x *MetaMapGroup) String() string {
 func (*MetaMapGroup) ProtoMessage() {}
 
 func (x *MetaMapGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[4]
+	mi := &file_meta_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -384,7 +472,7 @@ func (x *MetaMapGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMapGroup.ProtoReflect.Descriptor instead.
 func (*MetaMapGroup) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{4}
+	return file_meta_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *MetaMapGroup) GetId() uint64 {
@@ -448,7 +536,7 @@ type MetaRegisterRequest struct {
 
 func (x *MetaRegisterRequest) Reset() {
 	*x = MetaRegisterRequest{}
-	mi := &file_meta_service_proto_msgTypes[5]
+	mi := &file_meta_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -460,7 +548,7 @@ func (x *MetaRegisterRequest) String() string {
 func (*MetaRegisterRequest) ProtoMessage() {}
 
 func (x *MetaRegisterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[5]
+	mi := &file_meta_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -473,7 +561,7 @@ func (x *MetaRegisterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRegisterRequest.ProtoReflect.Descriptor instead.
 func (*MetaRegisterRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{5}
+	return file_meta_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *MetaRegisterRequest) GetHeader() *Header {
@@ -513,7 +601,7 @@ type MetaRegisterReply struct {
 
 func (x *MetaRegisterReply) Reset() {
 	*x = MetaRegisterReply{}
-	mi := &file_meta_service_proto_msgTypes[6]
+	mi := &file_meta_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -525,7 +613,7 @@ func (x *MetaRegisterReply) String() string {
 func (*MetaRegisterReply) ProtoMessage() {}
 
 func (x *MetaRegisterReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[6]
+	mi := &file_meta_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -538,7 +626,7 @@ func (x *MetaRegisterReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRegisterReply.ProtoReflect.Descriptor instead.
 func (*MetaRegisterReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{6}
+	return file_meta_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *MetaRegisterReply) GetCluster() string {
@@ -566,7 +654,7 @@ type MetaHeartbeatRequest struct {
 
 func (x *MetaHeartbeatRequest) Reset() {
 	*x = MetaHeartbeatRequest{}
-	mi := &file_meta_service_proto_msgTypes[7]
+	mi := &file_meta_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -578,7 +666,7 @@ func (x *MetaHeartbeatRequest) String() string {
 func (*MetaHeartbeatRequest) ProtoMessage() {}
 
 func (x *MetaHeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[7]
+	mi := &file_meta_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -591,7 +679,7 @@ func (x *MetaHeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaHeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*MetaHeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{7}
+	return file_meta_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *MetaHeartbeatRequest) GetHeader() *Header {
@@ -684,7 +772,7 @@ type MetaReplicaState struct {
 
 func (x *MetaReplicaState) Reset() {
 	*x = MetaReplicaState{}
-	mi := &file_meta_service_proto_msgTypes[8]
+	mi := &file_meta_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -696,7 +784,7 @@ func (x *MetaReplicaState) String() string {
 func (*MetaReplicaState) ProtoMessage() {}
 
 func (x *MetaReplicaState) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[8]
+	mi := &file_meta_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -709,7 +797,7 @@ func (x *MetaReplicaState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaReplicaState.ProtoReflect.Descriptor instead.
 func (*MetaReplicaState) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{8}
+	return file_meta_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *MetaReplicaState) GetGroup() uint64 {
@@ -799,7 +887,7 @@ type MetaMember struct {
 
 func (x *MetaMember) Reset() {
 	*x = MetaMember{}
-	mi := &file_meta_service_proto_msgTypes[9]
+	mi := &file_meta_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -811,7 +899,7 @@ func (x *MetaMember) String() string {
 func (*MetaMember) ProtoMessage() {}
 
 func (x *MetaMember) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[9]
+	mi := &file_meta_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -824,7 +912,7 @@ func (x *MetaMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMember.ProtoReflect.Descriptor instead.
 func (*MetaMember) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{9}
+	return file_meta_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *MetaMember) GetNode() uint64 {
@@ -855,7 +943,7 @@ type MetaHeartbeatReply struct {
 
 func (x *MetaHeartbeatReply) Reset() {
 	*x = MetaHeartbeatReply{}
-	mi := &file_meta_service_proto_msgTypes[10]
+	mi := &file_meta_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -867,7 +955,7 @@ func (x *MetaHeartbeatReply) String() string {
 func (*MetaHeartbeatReply) ProtoMessage() {}
 
 func (x *MetaHeartbeatReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[10]
+	mi := &file_meta_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -880,7 +968,7 @@ func (x *MetaHeartbeatReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaHeartbeatReply.ProtoReflect.Descriptor instead.
 func (*MetaHeartbeatReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{10}
+	return file_meta_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MetaHeartbeatReply) GetMapVersion() uint64 {
@@ -935,7 +1023,7 @@ type MetaMove struct {
 
 func (x *MetaMove) Reset() {
 	*x = MetaMove{}
-	mi := &file_meta_service_proto_msgTypes[11]
+	mi := &file_meta_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -947,7 +1035,7 @@ func (x *MetaMove) String() string {
 func (*MetaMove) ProtoMessage() {}
 
 func (x *MetaMove) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[11]
+	mi := &file_meta_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -960,7 +1048,7 @@ func (x *MetaMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMove.ProtoReflect.Descriptor instead.
 func (*MetaMove) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{11}
+	return file_meta_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MetaMove) GetGroup() uint64 {
@@ -986,7 +1074,7 @@ type MetaWatchRequest struct {
 
 func (x *MetaWatchRequest) Reset() {
 	*x = MetaWatchRequest{}
-	mi := &file_meta_service_proto_msgTypes[12]
+	mi := &file_meta_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -998,7 +1086,7 @@ func (x *MetaWatchRequest) String() string {
 func (*MetaWatchRequest) ProtoMessage() {}
 
 func (x *MetaWatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[12]
+	mi := &file_meta_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1011,7 +1099,7 @@ func (x *MetaWatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaWatchRequest.ProtoReflect.Descriptor instead.
 func (*MetaWatchRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{12}
+	return file_meta_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MetaWatchRequest) GetHeader() *Header {
@@ -1032,7 +1120,7 @@ type MetaWatchReply struct {
 
 func (x *MetaWatchReply) Reset() {
 	*x = MetaWatchReply{}
-	mi := &file_meta_service_proto_msgTypes[13]
+	mi := &file_meta_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1044,7 +1132,7 @@ func (x *MetaWatchReply) String() string {
 func (*MetaWatchReply) ProtoMessage() {}
 
 func (x *MetaWatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[13]
+	mi := &file_meta_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1057,7 +1145,7 @@ func (x *MetaWatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaWatchReply.ProtoReflect.Descriptor instead.
 func (*MetaWatchReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{13}
+	return file_meta_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *MetaWatchReply) GetReset_() bool {
@@ -1083,7 +1171,7 @@ type MetaStatusRequest struct {
 
 func (x *MetaStatusRequest) Reset() {
 	*x = MetaStatusRequest{}
-	mi := &file_meta_service_proto_msgTypes[14]
+	mi := &file_meta_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1095,7 +1183,7 @@ func (x *MetaStatusRequest) String() string {
 func (*MetaStatusRequest) ProtoMessage() {}
 
 func (x *MetaStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[14]
+	mi := &file_meta_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1108,7 +1196,7 @@ func (x *MetaStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaStatusRequest.ProtoReflect.Descriptor instead.
 func (*MetaStatusRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{14}
+	return file_meta_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MetaStatusRequest) GetHeader() *Header {
@@ -1129,7 +1217,7 @@ type MetaStatusReply struct {
 
 func (x *MetaStatusReply) Reset() {
 	*x = MetaStatusReply{}
-	mi := &file_meta_service_proto_msgTypes[15]
+	mi := &file_meta_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1141,7 +1229,7 @@ func (x *MetaStatusReply) String() string {
 func (*MetaStatusReply) ProtoMessage() {}
 
 func (x *MetaStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[15]
+	mi := &file_meta_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1154,7 +1242,7 @@ func (x *MetaStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaStatusReply.ProtoReflect.Descriptor instead.
 func (*MetaStatusReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{15}
+	return file_meta_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MetaStatusReply) GetCluster() string {
@@ -1189,7 +1277,7 @@ type MetaMintTokenRequest struct {
 
 func (x *MetaMintTokenRequest) Reset() {
 	*x = MetaMintTokenRequest{}
-	mi := &file_meta_service_proto_msgTypes[16]
+	mi := &file_meta_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1201,7 +1289,7 @@ func (x *MetaMintTokenRequest) String() string {
 func (*MetaMintTokenRequest) ProtoMessage() {}
 
 func (x *MetaMintTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[16]
+	mi := &file_meta_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1214,7 +1302,7 @@ func (x *MetaMintTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMintTokenRequest.ProtoReflect.Descriptor instead.
 func (*MetaMintTokenRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{16}
+	return file_meta_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MetaMintTokenRequest) GetHeader() *Header {
@@ -1248,7 +1336,7 @@ type MetaMintTokenReply struct {
 
 func (x *MetaMintTokenReply) Reset() {
 	*x = MetaMintTokenReply{}
-	mi := &file_meta_service_proto_msgTypes[17]
+	mi := &file_meta_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1260,7 +1348,7 @@ func (x *MetaMintTokenReply) String() string {
 func (*MetaMintTokenReply) ProtoMessage() {}
 
 func (x *MetaMintTokenReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[17]
+	mi := &file_meta_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1273,7 +1361,7 @@ func (x *MetaMintTokenReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMintTokenReply.ProtoReflect.Descriptor instead.
 func (*MetaMintTokenReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{17}
+	return file_meta_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MetaMintTokenReply) GetExpiresMs() int64 {
@@ -1304,7 +1392,7 @@ type MetaAdmitRequest struct {
 
 func (x *MetaAdmitRequest) Reset() {
 	*x = MetaAdmitRequest{}
-	mi := &file_meta_service_proto_msgTypes[18]
+	mi := &file_meta_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1316,7 +1404,7 @@ func (x *MetaAdmitRequest) String() string {
 func (*MetaAdmitRequest) ProtoMessage() {}
 
 func (x *MetaAdmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[18]
+	mi := &file_meta_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1329,7 +1417,7 @@ func (x *MetaAdmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAdmitRequest.ProtoReflect.Descriptor instead.
 func (*MetaAdmitRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{18}
+	return file_meta_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *MetaAdmitRequest) GetHeader() *Header {
@@ -1388,7 +1476,7 @@ type MetaAdmitReply struct {
 
 func (x *MetaAdmitReply) Reset() {
 	*x = MetaAdmitReply{}
-	mi := &file_meta_service_proto_msgTypes[19]
+	mi := &file_meta_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1400,7 +1488,7 @@ func (x *MetaAdmitReply) String() string {
 func (*MetaAdmitReply) ProtoMessage() {}
 
 func (x *MetaAdmitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[19]
+	mi := &file_meta_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1413,7 +1501,7 @@ func (x *MetaAdmitReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAdmitReply.ProtoReflect.Descriptor instead.
 func (*MetaAdmitReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{19}
+	return file_meta_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *MetaAdmitReply) GetCluster() string {
@@ -1471,7 +1559,7 @@ type MetaSetNodeRequest struct {
 
 func (x *MetaSetNodeRequest) Reset() {
 	*x = MetaSetNodeRequest{}
-	mi := &file_meta_service_proto_msgTypes[20]
+	mi := &file_meta_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1483,7 +1571,7 @@ func (x *MetaSetNodeRequest) String() string {
 func (*MetaSetNodeRequest) ProtoMessage() {}
 
 func (x *MetaSetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[20]
+	mi := &file_meta_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1496,7 +1584,7 @@ func (x *MetaSetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSetNodeRequest.ProtoReflect.Descriptor instead.
 func (*MetaSetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{20}
+	return file_meta_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MetaSetNodeRequest) GetHeader() *Header {
@@ -1543,7 +1631,7 @@ type MetaSetNodeReply struct {
 
 func (x *MetaSetNodeReply) Reset() {
 	*x = MetaSetNodeReply{}
-	mi := &file_meta_service_proto_msgTypes[21]
+	mi := &file_meta_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1555,7 +1643,7 @@ func (x *MetaSetNodeReply) String() string {
 func (*MetaSetNodeReply) ProtoMessage() {}
 
 func (x *MetaSetNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[21]
+	mi := &file_meta_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1568,7 +1656,7 @@ func (x *MetaSetNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSetNodeReply.ProtoReflect.Descriptor instead.
 func (*MetaSetNodeReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{21}
+	return file_meta_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *MetaSetNodeReply) GetNode() *MetaMapNode {
@@ -1588,7 +1676,7 @@ type MetaRemoveNodeRequest struct {
 
 func (x *MetaRemoveNodeRequest) Reset() {
 	*x = MetaRemoveNodeRequest{}
-	mi := &file_meta_service_proto_msgTypes[22]
+	mi := &file_meta_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1600,7 +1688,7 @@ func (x *MetaRemoveNodeRequest) String() string {
 func (*MetaRemoveNodeRequest) ProtoMessage() {}
 
 func (x *MetaRemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[22]
+	mi := &file_meta_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1613,7 +1701,7 @@ func (x *MetaRemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*MetaRemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{22}
+	return file_meta_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *MetaRemoveNodeRequest) GetHeader() *Header {
@@ -1639,7 +1727,7 @@ type MetaRemoveNodeReply struct {
 
 func (x *MetaRemoveNodeReply) Reset() {
 	*x = MetaRemoveNodeReply{}
-	mi := &file_meta_service_proto_msgTypes[23]
+	mi := &file_meta_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1651,7 +1739,7 @@ func (x *MetaRemoveNodeReply) String() string {
 func (*MetaRemoveNodeReply) ProtoMessage() {}
 
 func (x *MetaRemoveNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[23]
+	mi := &file_meta_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1664,7 +1752,7 @@ func (x *MetaRemoveNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRemoveNodeReply.ProtoReflect.Descriptor instead.
 func (*MetaRemoveNodeReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{23}
+	return file_meta_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MetaRemoveNodeReply) GetNode() *MetaMapNode {
@@ -1689,7 +1777,7 @@ type MetaMoveGroupRequest struct {
 
 func (x *MetaMoveGroupRequest) Reset() {
 	*x = MetaMoveGroupRequest{}
-	mi := &file_meta_service_proto_msgTypes[24]
+	mi := &file_meta_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1701,7 +1789,7 @@ func (x *MetaMoveGroupRequest) String() string {
 func (*MetaMoveGroupRequest) ProtoMessage() {}
 
 func (x *MetaMoveGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[24]
+	mi := &file_meta_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1714,7 +1802,7 @@ func (x *MetaMoveGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMoveGroupRequest.ProtoReflect.Descriptor instead.
 func (*MetaMoveGroupRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{24}
+	return file_meta_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MetaMoveGroupRequest) GetHeader() *Header {
@@ -1774,7 +1862,7 @@ type MetaMoveGroupReply struct {
 
 func (x *MetaMoveGroupReply) Reset() {
 	*x = MetaMoveGroupReply{}
-	mi := &file_meta_service_proto_msgTypes[25]
+	mi := &file_meta_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1786,7 +1874,7 @@ func (x *MetaMoveGroupReply) String() string {
 func (*MetaMoveGroupReply) ProtoMessage() {}
 
 func (x *MetaMoveGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[25]
+	mi := &file_meta_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1799,7 +1887,7 @@ func (x *MetaMoveGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMoveGroupReply.ProtoReflect.Descriptor instead.
 func (*MetaMoveGroupReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{25}
+	return file_meta_service_proto_rawDescGZIP(), []int{27}
 }
 
 type MetaGroupStartedRequest struct {
@@ -1812,7 +1900,7 @@ type MetaGroupStartedRequest struct {
 
 func (x *MetaGroupStartedRequest) Reset() {
 	*x = MetaGroupStartedRequest{}
-	mi := &file_meta_service_proto_msgTypes[26]
+	mi := &file_meta_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1824,7 +1912,7 @@ func (x *MetaGroupStartedRequest) String() string {
 func (*MetaGroupStartedRequest) ProtoMessage() {}
 
 func (x *MetaGroupStartedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[26]
+	mi := &file_meta_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1837,7 +1925,7 @@ func (x *MetaGroupStartedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroupStartedRequest.ProtoReflect.Descriptor instead.
 func (*MetaGroupStartedRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{26}
+	return file_meta_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *MetaGroupStartedRequest) GetHeader() *Header {
@@ -1862,7 +1950,7 @@ type MetaGroupStartedReply struct {
 
 func (x *MetaGroupStartedReply) Reset() {
 	*x = MetaGroupStartedReply{}
-	mi := &file_meta_service_proto_msgTypes[27]
+	mi := &file_meta_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1874,7 +1962,7 @@ func (x *MetaGroupStartedReply) String() string {
 func (*MetaGroupStartedReply) ProtoMessage() {}
 
 func (x *MetaGroupStartedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[27]
+	mi := &file_meta_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1887,7 +1975,7 @@ func (x *MetaGroupStartedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroupStartedReply.ProtoReflect.Descriptor instead.
 func (*MetaGroupStartedReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{27}
+	return file_meta_service_proto_rawDescGZIP(), []int{29}
 }
 
 type MetaDescriptor struct {
@@ -1907,7 +1995,7 @@ type MetaDescriptor struct {
 
 func (x *MetaDescriptor) Reset() {
 	*x = MetaDescriptor{}
-	mi := &file_meta_service_proto_msgTypes[28]
+	mi := &file_meta_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1919,7 +2007,7 @@ func (x *MetaDescriptor) String() string {
 func (*MetaDescriptor) ProtoMessage() {}
 
 func (x *MetaDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[28]
+	mi := &file_meta_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1932,7 +2020,7 @@ func (x *MetaDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDescriptor.ProtoReflect.Descriptor instead.
 func (*MetaDescriptor) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{28}
+	return file_meta_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *MetaDescriptor) GetKind() string {
@@ -2010,7 +2098,7 @@ type MetaCreateDescriptorRequest struct {
 
 func (x *MetaCreateDescriptorRequest) Reset() {
 	*x = MetaCreateDescriptorRequest{}
-	mi := &file_meta_service_proto_msgTypes[29]
+	mi := &file_meta_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2022,7 +2110,7 @@ func (x *MetaCreateDescriptorRequest) String() string {
 func (*MetaCreateDescriptorRequest) ProtoMessage() {}
 
 func (x *MetaCreateDescriptorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[29]
+	mi := &file_meta_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2035,7 +2123,7 @@ func (x *MetaCreateDescriptorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaCreateDescriptorRequest.ProtoReflect.Descriptor instead.
 func (*MetaCreateDescriptorRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{29}
+	return file_meta_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *MetaCreateDescriptorRequest) GetHeader() *Header {
@@ -2077,7 +2165,7 @@ type MetaDescriptorRequest struct {
 
 func (x *MetaDescriptorRequest) Reset() {
 	*x = MetaDescriptorRequest{}
-	mi := &file_meta_service_proto_msgTypes[30]
+	mi := &file_meta_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2089,7 +2177,7 @@ func (x *MetaDescriptorRequest) String() string {
 func (*MetaDescriptorRequest) ProtoMessage() {}
 
 func (x *MetaDescriptorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[30]
+	mi := &file_meta_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2102,7 +2190,7 @@ func (x *MetaDescriptorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDescriptorRequest.ProtoReflect.Descriptor instead.
 func (*MetaDescriptorRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{30}
+	return file_meta_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *MetaDescriptorRequest) GetHeader() *Header {
@@ -2135,7 +2223,7 @@ type MetaDescriptorReply struct {
 
 func (x *MetaDescriptorReply) Reset() {
 	*x = MetaDescriptorReply{}
-	mi := &file_meta_service_proto_msgTypes[31]
+	mi := &file_meta_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2147,7 +2235,7 @@ func (x *MetaDescriptorReply) String() string {
 func (*MetaDescriptorReply) ProtoMessage() {}
 
 func (x *MetaDescriptorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[31]
+	mi := &file_meta_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2160,7 +2248,7 @@ func (x *MetaDescriptorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDescriptorReply.ProtoReflect.Descriptor instead.
 func (*MetaDescriptorReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{31}
+	return file_meta_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *MetaDescriptorReply) GetDescriptor_() *MetaDescriptor {
@@ -2182,7 +2270,7 @@ type MetaListDescriptorsRequest struct {
 
 func (x *MetaListDescriptorsRequest) Reset() {
 	*x = MetaListDescriptorsRequest{}
-	mi := &file_meta_service_proto_msgTypes[32]
+	mi := &file_meta_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2194,7 +2282,7 @@ func (x *MetaListDescriptorsRequest) String() string {
 func (*MetaListDescriptorsRequest) ProtoMessage() {}
 
 func (x *MetaListDescriptorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[32]
+	mi := &file_meta_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2207,7 +2295,7 @@ func (x *MetaListDescriptorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaListDescriptorsRequest.ProtoReflect.Descriptor instead.
 func (*MetaListDescriptorsRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{32}
+	return file_meta_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MetaListDescriptorsRequest) GetHeader() *Header {
@@ -2247,7 +2335,7 @@ type MetaListDescriptorsReply struct {
 
 func (x *MetaListDescriptorsReply) Reset() {
 	*x = MetaListDescriptorsReply{}
-	mi := &file_meta_service_proto_msgTypes[33]
+	mi := &file_meta_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2259,7 +2347,7 @@ func (x *MetaListDescriptorsReply) String() string {
 func (*MetaListDescriptorsReply) ProtoMessage() {}
 
 func (x *MetaListDescriptorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[33]
+	mi := &file_meta_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2272,7 +2360,7 @@ func (x *MetaListDescriptorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaListDescriptorsReply.ProtoReflect.Descriptor instead.
 func (*MetaListDescriptorsReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{33}
+	return file_meta_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MetaListDescriptorsReply) GetDescriptors() []*MetaDescriptor {
@@ -2293,7 +2381,7 @@ type MetaDropRequest struct {
 
 func (x *MetaDropRequest) Reset() {
 	*x = MetaDropRequest{}
-	mi := &file_meta_service_proto_msgTypes[34]
+	mi := &file_meta_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2305,7 +2393,7 @@ func (x *MetaDropRequest) String() string {
 func (*MetaDropRequest) ProtoMessage() {}
 
 func (x *MetaDropRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[34]
+	mi := &file_meta_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2318,7 +2406,7 @@ func (x *MetaDropRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDropRequest.ProtoReflect.Descriptor instead.
 func (*MetaDropRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{34}
+	return file_meta_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MetaDropRequest) GetHeader() *Header {
@@ -2350,7 +2438,7 @@ type MetaDropReply struct {
 
 func (x *MetaDropReply) Reset() {
 	*x = MetaDropReply{}
-	mi := &file_meta_service_proto_msgTypes[35]
+	mi := &file_meta_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2362,7 +2450,7 @@ func (x *MetaDropReply) String() string {
 func (*MetaDropReply) ProtoMessage() {}
 
 func (x *MetaDropReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[35]
+	mi := &file_meta_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2375,7 +2463,7 @@ func (x *MetaDropReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDropReply.ProtoReflect.Descriptor instead.
 func (*MetaDropReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{35}
+	return file_meta_service_proto_rawDescGZIP(), []int{37}
 }
 
 type MetaGroupsRequest struct {
@@ -2388,7 +2476,7 @@ type MetaGroupsRequest struct {
 
 func (x *MetaGroupsRequest) Reset() {
 	*x = MetaGroupsRequest{}
-	mi := &file_meta_service_proto_msgTypes[36]
+	mi := &file_meta_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2400,7 +2488,7 @@ func (x *MetaGroupsRequest) String() string {
 func (*MetaGroupsRequest) ProtoMessage() {}
 
 func (x *MetaGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[36]
+	mi := &file_meta_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2413,7 +2501,7 @@ func (x *MetaGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroupsRequest.ProtoReflect.Descriptor instead.
 func (*MetaGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{36}
+	return file_meta_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MetaGroupsRequest) GetHeader() *Header {
@@ -2441,7 +2529,7 @@ type MetaGroupsReply struct {
 
 func (x *MetaGroupsReply) Reset() {
 	*x = MetaGroupsReply{}
-	mi := &file_meta_service_proto_msgTypes[37]
+	mi := &file_meta_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2453,7 +2541,7 @@ func (x *MetaGroupsReply) String() string {
 func (*MetaGroupsReply) ProtoMessage() {}
 
 func (x *MetaGroupsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[37]
+	mi := &file_meta_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2466,7 +2554,7 @@ func (x *MetaGroupsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroupsReply.ProtoReflect.Descriptor instead.
 func (*MetaGroupsReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{37}
+	return file_meta_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *MetaGroupsReply) GetGroups() []uint64 {
@@ -2494,7 +2582,12 @@ var File_meta_service_proto protoreflect.FileDescriptor
 
 const file_meta_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12meta_service.proto\x12\x05dc.v1\x1a\vadmin.proto\x1a\trpc.proto\"\x7f\n" +
+	"\x12meta_service.proto\x12\x05dc.v1\x1a\vadmin.proto\x1a\trpc.proto\"5\n" +
+	"\fClockRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"%\n" +
+	"\n" +
+	"ClockReply\x12\x17\n" +
+	"\aunix_ms\x18\x01 \x01(\x03R\x06unixMs\"\x7f\n" +
 	"\vJoinRequest\x12\x16\n" +
 	"\x06secret\x18\x01 \x01(\fR\x06secret\x12\x10\n" +
 	"\x03csr\x18\x02 \x01(\fR\x03csr\x12\x12\n" +
@@ -2719,7 +2812,9 @@ const file_meta_service_proto_rawDesc = "" +
 	"Descriptor\x12\x1c.dc.v1.MetaDescriptorRequest\x1a\x1a.dc.v1.MetaDescriptorReply\x12U\n" +
 	"\x0fListDescriptors\x12!.dc.v1.MetaListDescriptorsRequest\x1a\x1f.dc.v1.MetaListDescriptorsReply\x12<\n" +
 	"\fMarkDropping\x12\x16.dc.v1.MetaDropRequest\x1a\x14.dc.v1.MetaDropReply\x12@\n" +
-	"\x10RemoveDescriptor\x12\x16.dc.v1.MetaDropRequest\x1a\x14.dc.v1.MetaDropReply24\n" +
+	"\x10RemoveDescriptor\x12\x16.dc.v1.MetaDropRequest\x1a\x14.dc.v1.MetaDropReply27\n" +
+	"\x05Clock\x12.\n" +
+	"\x04Wall\x12\x13.dc.v1.ClockRequest\x1a\x11.dc.v1.ClockReply24\n" +
 	"\x04Join\x12,\n" +
 	"\x04Join\x12\x12.dc.v1.JoinRequest\x1a\x10.dc.v1.JoinReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
@@ -2735,131 +2830,136 @@ func file_meta_service_proto_rawDescGZIP() []byte {
 	return file_meta_service_proto_rawDescData
 }
 
-var file_meta_service_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_meta_service_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_meta_service_proto_goTypes = []any{
-	(*JoinRequest)(nil),                 // 0: dc.v1.JoinRequest
-	(*JoinReply)(nil),                   // 1: dc.v1.JoinReply
-	(*MetaMap)(nil),                     // 2: dc.v1.MetaMap
-	(*MetaMapNode)(nil),                 // 3: dc.v1.MetaMapNode
-	(*MetaMapGroup)(nil),                // 4: dc.v1.MetaMapGroup
-	(*MetaRegisterRequest)(nil),         // 5: dc.v1.MetaRegisterRequest
-	(*MetaRegisterReply)(nil),           // 6: dc.v1.MetaRegisterReply
-	(*MetaHeartbeatRequest)(nil),        // 7: dc.v1.MetaHeartbeatRequest
-	(*MetaReplicaState)(nil),            // 8: dc.v1.MetaReplicaState
-	(*MetaMember)(nil),                  // 9: dc.v1.MetaMember
-	(*MetaHeartbeatReply)(nil),          // 10: dc.v1.MetaHeartbeatReply
-	(*MetaMove)(nil),                    // 11: dc.v1.MetaMove
-	(*MetaWatchRequest)(nil),            // 12: dc.v1.MetaWatchRequest
-	(*MetaWatchReply)(nil),              // 13: dc.v1.MetaWatchReply
-	(*MetaStatusRequest)(nil),           // 14: dc.v1.MetaStatusRequest
-	(*MetaStatusReply)(nil),             // 15: dc.v1.MetaStatusReply
-	(*MetaMintTokenRequest)(nil),        // 16: dc.v1.MetaMintTokenRequest
-	(*MetaMintTokenReply)(nil),          // 17: dc.v1.MetaMintTokenReply
-	(*MetaAdmitRequest)(nil),            // 18: dc.v1.MetaAdmitRequest
-	(*MetaAdmitReply)(nil),              // 19: dc.v1.MetaAdmitReply
-	(*MetaSetNodeRequest)(nil),          // 20: dc.v1.MetaSetNodeRequest
-	(*MetaSetNodeReply)(nil),            // 21: dc.v1.MetaSetNodeReply
-	(*MetaRemoveNodeRequest)(nil),       // 22: dc.v1.MetaRemoveNodeRequest
-	(*MetaRemoveNodeReply)(nil),         // 23: dc.v1.MetaRemoveNodeReply
-	(*MetaMoveGroupRequest)(nil),        // 24: dc.v1.MetaMoveGroupRequest
-	(*MetaMoveGroupReply)(nil),          // 25: dc.v1.MetaMoveGroupReply
-	(*MetaGroupStartedRequest)(nil),     // 26: dc.v1.MetaGroupStartedRequest
-	(*MetaGroupStartedReply)(nil),       // 27: dc.v1.MetaGroupStartedReply
-	(*MetaDescriptor)(nil),              // 28: dc.v1.MetaDescriptor
-	(*MetaCreateDescriptorRequest)(nil), // 29: dc.v1.MetaCreateDescriptorRequest
-	(*MetaDescriptorRequest)(nil),       // 30: dc.v1.MetaDescriptorRequest
-	(*MetaDescriptorReply)(nil),         // 31: dc.v1.MetaDescriptorReply
-	(*MetaListDescriptorsRequest)(nil),  // 32: dc.v1.MetaListDescriptorsRequest
-	(*MetaListDescriptorsReply)(nil),    // 33: dc.v1.MetaListDescriptorsReply
-	(*MetaDropRequest)(nil),             // 34: dc.v1.MetaDropRequest
-	(*MetaDropReply)(nil),               // 35: dc.v1.MetaDropReply
-	(*MetaGroupsRequest)(nil),           // 36: dc.v1.MetaGroupsRequest
-	(*MetaGroupsReply)(nil),             // 37: dc.v1.MetaGroupsReply
-	nil,                                 // 38: dc.v1.MetaMapNode.LabelsEntry
-	nil,                                 // 39: dc.v1.MetaRegisterRequest.SetLabelsEntry
-	nil,                                 // 40: dc.v1.MetaSetNodeRequest.SetLabelsEntry
-	(*Header)(nil),                      // 41: dc.v1.Header
-	(*Receiving)(nil),                   // 42: dc.v1.Receiving
-	(*AdminNode)(nil),                   // 43: dc.v1.AdminNode
-	(*AdminGroup)(nil),                  // 44: dc.v1.AdminGroup
+	(*ClockRequest)(nil),                // 0: dc.v1.ClockRequest
+	(*ClockReply)(nil),                  // 1: dc.v1.ClockReply
+	(*JoinRequest)(nil),                 // 2: dc.v1.JoinRequest
+	(*JoinReply)(nil),                   // 3: dc.v1.JoinReply
+	(*MetaMap)(nil),                     // 4: dc.v1.MetaMap
+	(*MetaMapNode)(nil),                 // 5: dc.v1.MetaMapNode
+	(*MetaMapGroup)(nil),                // 6: dc.v1.MetaMapGroup
+	(*MetaRegisterRequest)(nil),         // 7: dc.v1.MetaRegisterRequest
+	(*MetaRegisterReply)(nil),           // 8: dc.v1.MetaRegisterReply
+	(*MetaHeartbeatRequest)(nil),        // 9: dc.v1.MetaHeartbeatRequest
+	(*MetaReplicaState)(nil),            // 10: dc.v1.MetaReplicaState
+	(*MetaMember)(nil),                  // 11: dc.v1.MetaMember
+	(*MetaHeartbeatReply)(nil),          // 12: dc.v1.MetaHeartbeatReply
+	(*MetaMove)(nil),                    // 13: dc.v1.MetaMove
+	(*MetaWatchRequest)(nil),            // 14: dc.v1.MetaWatchRequest
+	(*MetaWatchReply)(nil),              // 15: dc.v1.MetaWatchReply
+	(*MetaStatusRequest)(nil),           // 16: dc.v1.MetaStatusRequest
+	(*MetaStatusReply)(nil),             // 17: dc.v1.MetaStatusReply
+	(*MetaMintTokenRequest)(nil),        // 18: dc.v1.MetaMintTokenRequest
+	(*MetaMintTokenReply)(nil),          // 19: dc.v1.MetaMintTokenReply
+	(*MetaAdmitRequest)(nil),            // 20: dc.v1.MetaAdmitRequest
+	(*MetaAdmitReply)(nil),              // 21: dc.v1.MetaAdmitReply
+	(*MetaSetNodeRequest)(nil),          // 22: dc.v1.MetaSetNodeRequest
+	(*MetaSetNodeReply)(nil),            // 23: dc.v1.MetaSetNodeReply
+	(*MetaRemoveNodeRequest)(nil),       // 24: dc.v1.MetaRemoveNodeRequest
+	(*MetaRemoveNodeReply)(nil),         // 25: dc.v1.MetaRemoveNodeReply
+	(*MetaMoveGroupRequest)(nil),        // 26: dc.v1.MetaMoveGroupRequest
+	(*MetaMoveGroupReply)(nil),          // 27: dc.v1.MetaMoveGroupReply
+	(*MetaGroupStartedRequest)(nil),     // 28: dc.v1.MetaGroupStartedRequest
+	(*MetaGroupStartedReply)(nil),       // 29: dc.v1.MetaGroupStartedReply
+	(*MetaDescriptor)(nil),              // 30: dc.v1.MetaDescriptor
+	(*MetaCreateDescriptorRequest)(nil), // 31: dc.v1.MetaCreateDescriptorRequest
+	(*MetaDescriptorRequest)(nil),       // 32: dc.v1.MetaDescriptorRequest
+	(*MetaDescriptorReply)(nil),         // 33: dc.v1.MetaDescriptorReply
+	(*MetaListDescriptorsRequest)(nil),  // 34: dc.v1.MetaListDescriptorsRequest
+	(*MetaListDescriptorsReply)(nil),    // 35: dc.v1.MetaListDescriptorsReply
+	(*MetaDropRequest)(nil),             // 36: dc.v1.MetaDropRequest
+	(*MetaDropReply)(nil),               // 37: dc.v1.MetaDropReply
+	(*MetaGroupsRequest)(nil),           // 38: dc.v1.MetaGroupsRequest
+	(*MetaGroupsReply)(nil),             // 39: dc.v1.MetaGroupsReply
+	nil,                                 // 40: dc.v1.MetaMapNode.LabelsEntry
+	nil,                                 // 41: dc.v1.MetaRegisterRequest.SetLabelsEntry
+	nil,                                 // 42: dc.v1.MetaSetNodeRequest.SetLabelsEntry
+	(*Header)(nil),                      // 43: dc.v1.Header
+	(*Receiving)(nil),                   // 44: dc.v1.Receiving
+	(*AdminNode)(nil),                   // 45: dc.v1.AdminNode
+	(*AdminGroup)(nil),                  // 46: dc.v1.AdminGroup
 }
 var file_meta_service_proto_depIdxs = []int32{
-	2,  // 0: dc.v1.JoinReply.map:type_name -> dc.v1.MetaMap
-	3,  // 1: dc.v1.MetaMap.nodes:type_name -> dc.v1.MetaMapNode
-	4,  // 2: dc.v1.MetaMap.groups:type_name -> dc.v1.MetaMapGroup
-	38, // 3: dc.v1.MetaMapNode.labels:type_name -> dc.v1.MetaMapNode.LabelsEntry
-	41, // 4: dc.v1.MetaRegisterRequest.header:type_name -> dc.v1.Header
-	39, // 5: dc.v1.MetaRegisterRequest.set_labels:type_name -> dc.v1.MetaRegisterRequest.SetLabelsEntry
-	41, // 6: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
-	8,  // 7: dc.v1.MetaHeartbeatRequest.replicas:type_name -> dc.v1.MetaReplicaState
-	9,  // 8: dc.v1.MetaReplicaState.members:type_name -> dc.v1.MetaMember
-	42, // 9: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
-	11, // 10: dc.v1.MetaHeartbeatReply.moves:type_name -> dc.v1.MetaMove
-	41, // 11: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
-	2,  // 12: dc.v1.MetaWatchReply.map:type_name -> dc.v1.MetaMap
-	41, // 13: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
-	43, // 14: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
-	44, // 15: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
-	41, // 16: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
-	41, // 17: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
-	2,  // 18: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
-	41, // 19: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
-	40, // 20: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
-	3,  // 21: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
-	41, // 22: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
-	3,  // 23: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
-	41, // 24: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
-	41, // 25: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
-	41, // 26: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
-	41, // 27: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
-	28, // 28: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
-	41, // 29: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
-	28, // 30: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
-	41, // 31: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
-	41, // 32: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
-	5,  // 33: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
-	7,  // 34: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
-	12, // 35: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
-	14, // 36: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
-	16, // 37: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
-	18, // 38: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
-	20, // 39: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
-	22, // 40: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
-	24, // 41: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
-	26, // 42: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
-	36, // 43: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
-	36, // 44: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
-	36, // 45: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
-	29, // 46: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
-	30, // 47: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
-	32, // 48: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
-	34, // 49: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
-	34, // 50: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
-	0,  // 51: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
-	6,  // 52: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
-	10, // 53: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
-	13, // 54: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
-	15, // 55: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
-	17, // 56: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
-	19, // 57: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
-	21, // 58: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
-	23, // 59: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
-	25, // 60: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
-	27, // 61: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
-	37, // 62: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
-	37, // 63: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
-	37, // 64: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
-	31, // 65: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
-	31, // 66: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
-	33, // 67: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
-	35, // 68: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
-	35, // 69: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
-	1,  // 70: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
-	52, // [52:71] is the sub-list for method output_type
-	33, // [33:52] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	43, // 0: dc.v1.ClockRequest.header:type_name -> dc.v1.Header
+	4,  // 1: dc.v1.JoinReply.map:type_name -> dc.v1.MetaMap
+	5,  // 2: dc.v1.MetaMap.nodes:type_name -> dc.v1.MetaMapNode
+	6,  // 3: dc.v1.MetaMap.groups:type_name -> dc.v1.MetaMapGroup
+	40, // 4: dc.v1.MetaMapNode.labels:type_name -> dc.v1.MetaMapNode.LabelsEntry
+	43, // 5: dc.v1.MetaRegisterRequest.header:type_name -> dc.v1.Header
+	41, // 6: dc.v1.MetaRegisterRequest.set_labels:type_name -> dc.v1.MetaRegisterRequest.SetLabelsEntry
+	43, // 7: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
+	10, // 8: dc.v1.MetaHeartbeatRequest.replicas:type_name -> dc.v1.MetaReplicaState
+	11, // 9: dc.v1.MetaReplicaState.members:type_name -> dc.v1.MetaMember
+	44, // 10: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
+	13, // 11: dc.v1.MetaHeartbeatReply.moves:type_name -> dc.v1.MetaMove
+	43, // 12: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
+	4,  // 13: dc.v1.MetaWatchReply.map:type_name -> dc.v1.MetaMap
+	43, // 14: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
+	45, // 15: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
+	46, // 16: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
+	43, // 17: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
+	43, // 18: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
+	4,  // 19: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
+	43, // 20: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
+	42, // 21: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
+	5,  // 22: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
+	43, // 23: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
+	5,  // 24: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
+	43, // 25: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
+	43, // 26: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
+	43, // 27: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
+	43, // 28: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
+	30, // 29: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
+	43, // 30: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
+	30, // 31: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
+	43, // 32: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
+	43, // 33: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
+	7,  // 34: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
+	9,  // 35: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
+	14, // 36: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
+	16, // 37: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
+	18, // 38: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
+	20, // 39: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
+	22, // 40: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
+	24, // 41: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
+	26, // 42: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
+	28, // 43: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
+	38, // 44: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
+	38, // 45: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
+	38, // 46: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
+	31, // 47: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
+	32, // 48: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
+	34, // 49: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
+	36, // 50: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
+	36, // 51: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
+	0,  // 52: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
+	2,  // 53: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
+	8,  // 54: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
+	12, // 55: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
+	15, // 56: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
+	17, // 57: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
+	19, // 58: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
+	21, // 59: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
+	23, // 60: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
+	25, // 61: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
+	27, // 62: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
+	29, // 63: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
+	39, // 64: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
+	39, // 65: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
+	39, // 66: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
+	33, // 67: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
+	33, // 68: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
+	35, // 69: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
+	37, // 70: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
+	37, // 71: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
+	1,  // 72: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
+	3,  // 73: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
+	54, // [54:74] is the sub-list for method output_type
+	34, // [34:54] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_meta_service_proto_init() }
@@ -2869,16 +2969,16 @@ func file_meta_service_proto_init() {
 	}
 	file_admin_proto_init()
 	file_rpc_proto_init()
-	file_meta_service_proto_msgTypes[20].OneofWrappers = []any{}
+	file_meta_service_proto_msgTypes[22].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meta_service_proto_rawDesc), len(file_meta_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   41,
+			NumMessages:   43,
 			NumExtensions: 0,
-			NumServices:   2,
+			NumServices:   3,
 		},
 		GoTypes:           file_meta_service_proto_goTypes,
 		DependencyIndexes: file_meta_service_proto_depIdxs,

@@ -62,6 +62,8 @@ type Config struct {
 	Listener net.Listener
 	// Dial, if set, opens connections to other nodes in place of TCP (tests cut them).
 	Dial func(network, address string) (net.Conn, error)
+	// Now, if set, is the machine's wall clock (tests have it jump).
+	Now func() time.Time
 	// Fatal is told of failures after which the process must not go on. It should not return. Default: log, and exit with status 1.
 	Fatal func(error)
 	// StopTimeout bounds a clean end. 0 means 20 seconds.
@@ -150,6 +152,9 @@ func (c *Config) fill() error {
 	}
 	if c.StopTimeout == 0 {
 		c.StopTimeout = 20 * time.Second
+	}
+	if c.Now == nil {
+		c.Now = time.Now
 	}
 	if c.Log == nil {
 		c.Log = slog.New(slog.DiscardHandler)

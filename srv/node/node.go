@@ -39,6 +39,7 @@ type Node struct {
 	lock      *os.File
 	space     *space
 	directory *directory
+	clock     *clock
 	local     *rpc.Local
 	conns     *conns
 	server    *grpc.Server
@@ -128,19 +129,20 @@ func (n *Node) open() (net.Listener, error) {
 	carried := rpc.NewLocal() // what small calls may ask: the same as of the server, Raft included, which n.local does without
 	n.small = rpc.NewMuxServer(carried, admitted(g, admit))
 	n.server = newServer(n.id, g, admit, n.small)
+	n.clock = n.newClock()
 	n.client = client.New(client.Config{
-		Node: n.id.Node, Nodes: n.conns, Directory: n.directory, Log: n.log,
+		Node: n.id.Node, Nodes: n.conns, Directory: n.directory, Now: n.clock.now, Log: n.log,
 		Fences: func() error { return n.directory.allows(fencedWrites) }, LockBatches: func() error { return n.directory.allows(lockBatches) },
 	})
 	n.meta = client.NewMeta(n.client)
 	host := consensus.NewHost(consensus.HostConfig{
 		Node: n.id.Node, LogDir: filepath.Join(n.cfg.Dir, logDir),
 		Dial: func(to dc.NodeID) (grpc.ClientConnInterface, error) { return n.conns.remote(to) },
-		Peer: g.peer, Fatal: n.cfg.Fatal, Space: n.space.check, SnapshotRate: n.cfg.SnapshotRate, Log: n.log,
+		Peer: g.peer, Fatal: n.cfg.Fatal, Space: n.space.check, SnapshotRate: n.cfg.SnapshotRate, Now: n.clock.now, Log: n.log,
 	})
 	care := &membership{self: n.id.Node, directory: n.directory, meta: n.meta, log: n.log}
 	n.replicas = &replicas{
-		self: n.id.Node, dir: filepath.Join(n.cfg.Dir, groupsDir), host: host, lead: care.lead, grow: n.mayGrow, allows: n.directory.allows, fatal: n.cfg.Fatal, log: n.log, open: map[dc.GroupID]*member{},
+		self: n.id.Node, dir: filepath.Join(n.cfg.Dir, groupsDir), host: host, lead: care.lead, timed: n.clock.ready, grow: n.mayGrow, allows: n.directory.allows, fatal: n.cfg.Fatal, log: n.log, open: map[dc.GroupID]*member{},
 	}
 	n.metrics.watch(n)
 	if n.rooms, err = n.openRooms(); err != nil {
@@ -149,6 +151,7 @@ func (n *Node) open() (net.Listener, error) {
 	n.replicas.kinds = n.rooms.kinds
 	both := registrars{n.server, carried, n.local}
 	host.Register(registrars{n.server, carried})
+	dcpb.RegisterClockServer(both, n.clock)
 	dcpb.RegisterJoinServer(n.server, &joiner{meta: n.meta})
 	for _, kind := range n.rooms.kinds {
 		kind.Register(both)
@@ -173,6 +176,7 @@ func (n *Node) serve(ctx context.Context, lis net.Listener) error {
 		return err
 	}
 	n.loops.Go(func() { n.directory.follow(ctx, n.conns) })
+	n.loops.Go(func() { n.clock.run(ctx) })
 	n.loops.Go(func() { n.found(ctx) })
 	n.loops.Go(func() { n.host(ctx) })
 	n.loops.Go(func() { n.register(ctx) })

@@ -26,6 +26,7 @@ type member struct {
 	ready  chan struct{} // closed when group is set: it may lead before Open has returned
 	grow   func() error  // says dc.NoSpace when the state may not grow any more
 	allows func(feature) error
+	timed  func(context.Context) // nil, or clock.ready
 	holds  func(ctx context.Context, f dc.Fence) error
 
 	opened time.Time
@@ -60,6 +61,9 @@ func (m *member) Propose(ctx context.Context, id dc.RequestID, body []byte) ([]b
 	if m.group.IsLeader() {
 		if err := m.shard.Ready(); err != nil {
 			return nil, err
+		}
+		if m.timed != nil {
+			m.timed(ctx)
 		}
 	}
 	res, err := m.group.Propose(ctx, command.Encode(id, body))

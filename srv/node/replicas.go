@@ -31,6 +31,7 @@ type replicas struct {
 	kinds  map[string]replica.Kind
 	lead   func(ctx context.Context, m *member)        // run beside a kind's own Lead
 	grow   func(g dc.GroupID) error                    // says dc.NoSpace when a group's state may not grow any more
+	timed  func(context.Context)                       // comes before each proposal
 	allows func(feature) error                         // says dc.Unsupported while a node runs a version that does not know it
 	holds  func(ctx context.Context, f dc.Fence) error // says dc.Stale when a lock is not held under a fencing token
 	fatal  func(error)
@@ -137,7 +138,7 @@ func (r *replicas) ensure(rec *dcpb.MetaMapGroup, founder bool) error {
 		return dc.Errorf(dc.Unavailable, "open replica", rec.Name, "this node is shutting down")
 	}
 	m := newMember(g, kind, r.path(g))
-	m.holds, m.allows = r.holds, r.allows
+	m.holds, m.allows, m.timed = r.holds, r.allows, r.timed
 	// A destruction that could not be finished must be before the new replica begins: the next start would finish it on that one's log.
 	if _, err := os.Stat(m.dir + goneMark); err == nil {
 		if err := r.remove(g, m.dir+goneMark); err != nil {

@@ -79,9 +79,7 @@ func (c *Cluster) leaderOf(t *testing.T, group string) int {
 func TestBlocksSurviveTheDeathOfSourceTargetAndLeaderDuringRepair(t *testing.T) {
 	t.Parallel()
 	option, data := mounted(t)
-	mount := Cluster{cfg: func(*node.Config) {}}
-	option(&mount)
-	c := Start(t, 5, Configure(func(cfg *node.Config) { mount.cfg(cfg); careful(dc.MiB)(cfg) }))
+	c := Start(t, 5, option, Configure(careful(dc.MiB)))
 	files := tree(t)
 	for name, content := range files {
 		path := filepath.Join(data(1), "tree", name)
@@ -128,9 +126,7 @@ func TestBlocksSurviveTheDeathOfSourceTargetAndLeaderDuringRepair(t *testing.T) 
 func TestADecommissionedNodeLeavesItsBlocksBehind(t *testing.T) {
 	t.Parallel()
 	option, data := mounted(t)
-	mount := Cluster{cfg: func(*node.Config) {}}
-	option(&mount)
-	c := Start(t, 4, Configure(func(cfg *node.Config) { mount.cfg(cfg); careful(-1)(cfg) }))
+	c := Start(t, 4, option, Configure(careful(-1)))
 	want := bytes.Repeat([]byte("what node 2 holds\n"), 400_000)
 	path := func(i int) string { return filepath.Join(data(i), "file") }
 	if err := os.WriteFile(path(2), want, 0o644); err != nil {
@@ -167,9 +163,7 @@ func TestANodeIsDecommissionedFromUnderMoreDataGroupsThanNodesStay(t *testing.T)
 	t.Parallel()
 	const nodes = 5
 	option, data := mounted(t)
-	mount := Cluster{cfg: func(*node.Config) {}}
-	option(&mount)
-	c := Start(t, nodes, Configure(func(cfg *node.Config) { mount.cfg(cfg); careful(-1)(cfg) }))
+	c := Start(t, nodes, option, Configure(careful(-1)))
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	d := client.NewData(c.Client(1), client.DataConfig{})

@@ -41,7 +41,12 @@ type member struct {
 type Option func(*Cluster)
 
 // Configure lets a test change the configuration of every node before it starts.
-func Configure(f func(*node.Config)) Option { return func(c *Cluster) { c.cfg = f } }
+func Configure(f func(*node.Config)) Option {
+	return func(c *Cluster) {
+		before := c.cfg
+		c.cfg = func(cfg *node.Config) { before(cfg); f(cfg) }
+	}
+}
 
 // Start makes a cluster of n nodes and waits until every group has as many voters as it should and n nodes give, all level.
 func Start(t testing.TB, n int, opts ...Option) *Cluster {
