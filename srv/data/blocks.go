@@ -1,9 +1,12 @@
 package data
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
+	"slices"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -18,6 +21,7 @@ const (
 	maxPuts        = 16 // blocks being received at once; more wait
 	maxReadBytes   = 1 * dc.MiB
 	collectPage    = 512
+	maxUnwanted    = 1 << 18               // that one scan remembers; more wait for a later one
 	collectBetween = 20 * time.Millisecond // between pages, so that a collection is no burden
 )
 
@@ -29,6 +33,8 @@ type Blocks struct {
 	opened time.Time
 	peers  Peers // nil until SetPeers
 	kept   kept
+
+	unwanted atomic.Pointer[map[file.BlockID]time.Time] // blocks that the last scan found in no file, and since when scans have
 }
 
 var _ dcpb.BlockServer = (*Blocks)(nil)
@@ -162,43 +168,44 @@ type Holder interface {
 // CollectOrphans goes through the store once and deletes the blocks that are older than age and referenced by no file (what a writer that died
 // left), and surplus copies of whatever age (what a deletion missed while this node was away, or was placed elsewhere meanwhile). No answer means no
 // deletion. It returns how many it deleted. Run it every hour or so, with file.OrphanAge.
-func (b *Blocks) CollectOrphans(ctx context.Context, h Holder, age time.Duration) (int, error) {
-	deleted := 0
-	var page []file.BlockID
-	settle := func() error {
+//
+// A block's age rests on the wall clock, which may have jumped. So unless age is 0 it takes two scans, file.SettledAge apart by a clock that does not:
+// by then its writer's commit has been applied, or never will be.
+func (b *Blocks) CollectOrphans(ctx context.Context, h Holder, age time.Duration) (deleted int, err error) {
+	next := map[file.BlockID]time.Time{}
+	var before map[file.BlockID]time.Time
+	if p := b.unwanted.Load(); p != nil {
+		before = *p
+	}
+	orphan := func(id file.BlockID, asked time.Time) bool {
+		first := cmp.Or(before[id], asked)
+		_, put, ok := b.store.Info(id)
+		if ok && (age == 0 || asked.Sub(first) >= file.SettledAge && time.Since(put) >= age) {
+			return true
+		}
+		if !first.Equal(asked) || len(before)+len(next) < maxUnwanted {
+			next[id] = first
+		}
+		return false
+	}
+	for page := range slices.Chunk(b.store.Blocks(), collectPage) {
+		asked := time.Now()
 		holds, err := h.HeldBlocks(ctx, page)
 		if err != nil {
-			return err
+			return deleted, err
 		}
 		var gone []file.BlockID
 		for i, id := range page {
-			if holds[i] == file.Here {
-				continue
-			}
-			_, put, ok := b.store.Info(id)
 			surplus := holds[i] >= file.Elsewhere && time.Since(b.opened) > file.KeepFetched // what was fetched before is not known
-			if surplus || ok && time.Since(put) >= age {
+			if holds[i] != file.Here && (surplus || orphan(id, asked)) {
 				gone = append(gone, id)
 			}
 		}
-		page = page[:0]
 		n, err := b.kept.remove(gone, nil, time.Time{}, b.store.Delete)
-		deleted += n
-		return err
-	}
-	for _, id := range b.store.Blocks() {
-		if page = append(page, id); len(page) < collectPage {
-			continue
-		}
-		if err := settle(); err != nil {
-			return deleted, err
-		}
-		if !pause(ctx, collectBetween) {
-			return deleted, ctx.Err()
+		if deleted += n; err != nil || len(page) == collectPage && !pause(ctx, collectBetween) {
+			return deleted, cmp.Or(err, ctx.Err())
 		}
 	}
-	if len(page) == 0 {
-		return deleted, nil
-	}
-	return deleted, settle()
+	b.unwanted.Store(&next)
+	return deleted, nil
 }

@@ -48,7 +48,7 @@ func (n *Node) openData(r *rooms) error {
 	tree := datafs.New(datafs.Config{Service: files, Path: filepath.Join(r.mount.Mountpoint, "data"), Door: r.mount.Door, Node: n.id.Node, Log: n.log})
 	r.mount.Data, r.mount.DataControl, r.mount.KillPriv = tree, tree.Control, true
 	r.mount.DataGuest, r.files = tree.Guest, tree.Files()
-	r.closers = append(r.closers, closer{"files", func(context.Context) error { files.Close(); return nil }}, closer{"data", tree.Close})
+	r.closers = append(r.closers, closer{"files", func(context.Context) error { files.Close(); return nil }}, closer{"data", n.unlessAborted(tree.Close)})
 	r.kinds[dc.KindData] = data.New(data.Config{
 		Replicas: n.replicas, Deleter: files, Groups: files, Log: n.log,
 		Spread:  func() error { return n.directory.allows(dataSpread) },
@@ -100,6 +100,11 @@ func (n *Node) collect(ctx context.Context, blocks *data.Blocks, files *client.D
 			n.log.Info("unreferenced blocks collected", "blocks", deleted)
 		}
 	})
+}
+
+// CollectNow deletes all blocks of this node that no file references, also those that are about to be committed; for tests in which nobody writes.
+func (n *Node) CollectNow(ctx context.Context) (deleted int, err error) {
+	return data.NewBlocks(n.blocks).CollectOrphans(ctx, n.files, 0)
 }
 
 // scrub reads all blocks, again and again.

@@ -57,6 +57,7 @@ type Node struct {
 	loops     sync.WaitGroup
 	ended     chan error // why the node cannot go on; holds one
 	closing   sync.Once
+	aborted   bool
 	keepTasks bool     // for the next daemon
 	labelled  bool     // of offer: meta's record has had the labels of the start, and says what holds since
 	closers   []closer // in the order of opening
@@ -353,8 +354,22 @@ func (n *Node) Ended() <-chan error { return n.ended }
 
 // Abort ends the node like Close but hands nothing over, as far as a crash can be had in a living process; for tests.
 func (n *Node) Abort(ctx context.Context) error {
+	n.aborted = true
 	n.replicas.abandon()
 	return n.Close(ctx)
+}
+
+// unlessAborted gives a closer no time to hand anything over if the node is aborted: in a crash that is lost.
+func (n *Node) unlessAborted(closer func(context.Context) error) func(context.Context) error {
+	return func(ctx context.Context) error {
+		if !n.aborted {
+			return closer(ctx)
+		}
+		ctx, cancel := context.WithCancel(ctx)
+		cancel()
+		_ = closer(ctx)
+		return nil
+	}
 }
 
 // Close ends the node: it unmounts, hands over leaderships, and returns when everything has ended, or ctx has.

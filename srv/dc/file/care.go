@@ -45,8 +45,8 @@ const (
 	KeepFetched = 2 * time.Minute
 	// RelocateWithin is how long after the beginning of a fetch the command may take effect that names the copy.
 	RelocateWithin = time.Minute
-	// SettledAge is how old a block that no file references must be before a node that is to be emptied deletes it: well beyond CommitWithin.
-	SettledAge = CommitWithin + time.Minute
+	// SettledAge is the age of a block from which no commit of it can be applied any more, with a minute to spare. A node that is to be emptied waits no longer.
+	SettledAge = CommitWithin + dc.DedupeWindow + time.Minute
 	// MaxFetch is how many blocks a node is asked to fetch at a time, MaxFetchBytes how many bytes, unless it is one block.
 	MaxFetch      = 64
 	MaxFetchBytes = 16 * dc.MiB

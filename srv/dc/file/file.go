@@ -267,7 +267,7 @@ const (
 	MaxCommitPieces = 4096        // pieces of one commit
 
 	// CommitWithin is how old a block may be when it is first referenced: a writer that was slower writes the data anew.
-	CommitWithin = 5 * time.Minute
+	CommitWithin = time.Minute
 	// OrphanAge is how old a block that no file references must be before its node deletes it.
 	OrphanAge = time.Hour
 	// OpenGrace is how long a new leader waits for the nodes to say which files they have open before it purges unlinked ones.
