@@ -5,6 +5,8 @@
 //   - A segment is a file of records; a record is a header, a CRC32C for each 64 KiB of data, and the data. Records start at multiples of
 //     4 KiB, so that a deleted one can be punched out of the file. The newest segment is written to, the others are sealed; a
 //     sealed segment without blocks is removed.
+//   - A record is compressed where that saves an eighth of its room: each unit of 64 KiB by itself (S2), with a table of where they end. Checksums, sizes
+//     and offsets are always those of the block as it was written; only [Stats] tells of it. See docs/design/0062.
 //   - The index is rebuilt at Open: a checkpoint file lists the blocks and how far each segment has been taken in; what lies
 //     beyond is scanned and its data verified. What a crash tore is cut off or skipped.
 //
@@ -12,7 +14,7 @@
 // one fdatasync. A background round syncs once a second, so that a power cut costs little. After a failed fsync nothing
 // can be trusted: the store refuses everything and calls Config.Fatal.
 //
-// Lock order: syncMu before mu. No I/O is done under mu except the creation of a segment.
+// Lock order: syncMu before mu; markMu alone. No I/O is done under mu except the creation of a segment.
 //
 // It does not know files, replicas, or who may read what; which blocks are garbage it is told.
 package block

@@ -21,30 +21,32 @@ func (s *Store) Verify(id file.BlockID) error {
 	if !ok {
 		return dc.Errorf(dc.NotFound, "block.verify", id.String(), "node %s does not hold the block", s.cfg.Node)
 	}
-	_, err := s.Read(id, 0, make([]byte, size))
+	buf := borrow(size)
+	defer scratch.Put(buf)
+	_, err := s.Read(id, 0, *buf)
 	return err
 }
 
 // Replace stores data under id as [Store.Put] does, in the place of a record that is there already, if one is: that one is damaged.
 func (s *Store) Replace(id file.BlockID, ino file.Ino, data []byte) error {
-	return s.put("block.replace", id, ino, data, true)
+	return s.put("block.replace", id, ino, data, file.Sum(0, data), true)
 }
 
 // exchange puts a new record into the index where an old one is.
 func (s *Store) exchange(h *header, seg *segment) error {
-	need := recordBytes(h.bytes)
+	need := h.room()
 	s.mu.Lock()
 	seg.dirty = true
 	seg.live += need
 	old, had := s.index[h.id]
-	s.index[h.id] = place{h.segment, uint32(h.offset / align), h.bytes}
+	s.index[h.id] = h.place()
 	s.written.Add(1)
 	var oldSeg *segment
 	empty := false
 	if had {
 		oldSeg = s.segments[old.segment]
-		s.bytes -= recordBytes(old.bytes)
-		oldSeg.live -= recordBytes(old.bytes)
+		s.bytes -= old.room()
+		oldSeg.live -= old.room()
 		s.freeAt = time.Time{}
 		if empty = oldSeg.live == 0 && oldSeg != s.active && len(oldSeg.writing) == 0; empty {
 			delete(s.segments, old.segment)

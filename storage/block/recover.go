@@ -20,6 +20,10 @@ const (
 	identityMagic  = 0x4449424344 // "DCBID"
 	checkpointName = "INDEX"
 	checkpointMark = 0x58494344 // "DCIX"
+
+	// These take their place in a store that has had a compressed record.
+	identityCompressed   = 0x324449424344 // "DCBID2"
+	checkpointCompressed = 0x32494344     // "DCI2": each block's entry ends with shape.compressed
 )
 
 func putMagic(b []byte, m uint32) { binary.LittleEndian.PutUint32(b, m) }
@@ -75,17 +79,38 @@ func (s *Store) loadIdentity() error {
 		s.salt = binary.LittleEndian.Uint64(salt[:])
 	case err != nil:
 		return err
-	case len(b) != identityBytes || binary.LittleEndian.Uint64(b) != identityMagic || crc32.Checksum(b[:20], castagnoli) != binary.LittleEndian.Uint32(b[20:]):
+	case len(b) != identityBytes || crc32.Checksum(b[:20], castagnoli) != binary.LittleEndian.Uint32(b[20:]):
 		return fmt.Errorf("%s is damaged", path)
+	case binary.LittleEndian.Uint64(b) != identityMagic && binary.LittleEndian.Uint64(b) != identityCompressed:
+		return fmt.Errorf("%s is of a later version: run that", path)
 	default:
 		s.salt, s.boot = binary.LittleEndian.Uint64(b[8:]), binary.LittleEndian.Uint32(b[16:])
+		s.marked.Store(binary.LittleEndian.Uint64(b) == identityCompressed)
 	}
 	s.boot++
-	out := binary.LittleEndian.AppendUint64(nil, identityMagic)
+	if s.marked.Load() {
+		return s.writeIdentity(identityCompressed)
+	}
+	return s.writeIdentity(identityMagic)
+}
+
+// markCompressed tells whether a compressed record may be written. Before the first it changes the identity, so that earlier versions refuse the store:
+// they would take such records for torn ones, and cut them off.
+func (s *Store) markCompressed() bool {
+	s.markMu.Lock()
+	defer s.markMu.Unlock()
+	if !s.marked.Load() {
+		s.marked.Store(s.writeIdentity(identityCompressed) == nil) // else the block is stored as it is
+	}
+	return s.marked.Load()
+}
+
+func (s *Store) writeIdentity(magic uint64) error {
+	out := binary.LittleEndian.AppendUint64(nil, magic)
 	out = binary.LittleEndian.AppendUint64(out, s.salt)
 	out = binary.LittleEndian.AppendUint32(out, s.boot)
 	out = binary.LittleEndian.AppendUint32(out, crc32.Checksum(out, castagnoli))
-	return replaceFile(path, out)
+	return replaceFile(filepath.Join(s.cfg.Dir, identityName), out)
 }
 
 // scan takes in the records from seg.end on, verifying their data, makes them durable, and leaves end after the last of them.
@@ -101,23 +126,22 @@ func (s *Store) scan(seg *segment) error {
 		if err != nil && !errors.Is(err, io.EOF) {
 			return err
 		}
-		h, sums, ok := decodeHeader(head[:n], s.salt, seg.number, at)
+		h, ok := decodeHeader(head[:n], s.salt, seg.number, at)
 		if !ok { // torn, or a write that never happened: the next record starts at some later page
 			at += align
 			continue
 		}
-		next := at + recordBytes(h.bytes)
+		next := at + h.room()
 		if h.magic == magicLive {
-			data := make([]byte, h.bytes)
-			n, err := seg.f.ReadAt(data, at+dataOffset(h.bytes))
-			if err != nil && !errors.Is(err, io.EOF) {
+			whole, err := seg.isWhole(&h)
+			if err != nil {
 				return err
 			}
-			if n < len(data) || !verify(sums, 0, data) {
+			if !whole {
 				at += align
 				continue
 			}
-			s.index[h.id] = place{seg.number, uint32(at / align), h.bytes}
+			s.index[h.id] = h.place()
 		}
 		at, last = next, next
 	}
@@ -135,6 +159,17 @@ func (s *Store) scan(seg *segment) error {
 	return nil
 }
 
+// isWhole tells whether a record has the data that was put; an error is the disk's.
+func (seg *segment) isWhole(h *header) (bool, error) {
+	data := borrow(int(h.bytes))
+	defer scratch.Put(data)
+	err := seg.readVerified(h, 0, *data)
+	if errors.Is(err, io.EOF) || errors.Is(err, errUnit) || errors.Is(err, errSums) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
 // takeStock counts what the index holds and removes sealed segments that hold nothing.
 func (s *Store) takeStock() error {
 	for id, p := range s.index {
@@ -143,8 +178,8 @@ func (s *Store) takeStock() error {
 			delete(s.index, id) // its segment was emptied and removed after the checkpoint
 			continue
 		}
-		seg.live += recordBytes(p.bytes)
-		s.bytes += recordBytes(p.bytes)
+		seg.live += p.room()
+		s.bytes += p.room()
 	}
 	for n, seg := range s.segments {
 		if seg.live > 0 || seg == s.active {
@@ -161,7 +196,11 @@ func (s *Store) takeStock() error {
 // checkpoint writes the index as of now, so that the next Open scans only what comes after. Everything in it is synced first.
 func (s *Store) checkpoint() error {
 	s.mu.Lock()
-	b := binary.LittleEndian.AppendUint32(nil, checkpointMark)
+	mark := uint32(checkpointMark)
+	if s.marked.Load() {
+		mark = checkpointCompressed
+	}
+	b := binary.LittleEndian.AppendUint32(nil, mark)
 	b = binary.LittleEndian.AppendUint64(b, s.salt)
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(s.segments)))
 	for n, seg := range s.segments {
@@ -178,6 +217,9 @@ func (s *Store) checkpoint() error {
 		b = binary.LittleEndian.AppendUint32(b, p.segment)
 		b = binary.LittleEndian.AppendUint32(b, p.page)
 		b = binary.LittleEndian.AppendUint32(b, p.bytes)
+		if mark == checkpointCompressed {
+			b = binary.LittleEndian.AppendUint32(b, p.compressed)
+		}
 	}
 	s.since = 0
 	s.mu.Unlock()
@@ -200,7 +242,8 @@ func (s *Store) loadCheckpoint() (map[uint32]int64, error) {
 	if len(b) < 28 || crc32.Checksum(b[:len(b)-4], castagnoli) != binary.LittleEndian.Uint32(b[len(b)-4:]) {
 		return nil, errors.New("its checksum does not match")
 	}
-	if binary.LittleEndian.Uint32(b) != checkpointMark || binary.LittleEndian.Uint64(b[4:]) != s.salt {
+	mark := binary.LittleEndian.Uint32(b)
+	if mark != checkpointMark && mark != checkpointCompressed || binary.LittleEndian.Uint64(b[4:]) != s.salt {
 		return nil, errors.New("it belongs to another store")
 	}
 	taken := map[uint32]int64{}
@@ -214,8 +257,11 @@ func (s *Store) loadCheckpoint() (map[uint32]int64, error) {
 	b = b[8:]
 	for range blocks {
 		id, _ := file.ParseBlockID(b[:file.BlockIDBytes])
-		s.index[id] = place{binary.LittleEndian.Uint32(b[16:]), binary.LittleEndian.Uint32(b[20:]), binary.LittleEndian.Uint32(b[24:])}
-		b = b[28:]
+		p := place{binary.LittleEndian.Uint32(b[16:]), binary.LittleEndian.Uint32(b[20:]), shape{bytes: binary.LittleEndian.Uint32(b[24:])}}
+		if b = b[28:]; mark == checkpointCompressed {
+			p.compressed, b = binary.LittleEndian.Uint32(b), b[4:]
+		}
+		s.index[id] = p
 	}
 	return taken, nil
 }

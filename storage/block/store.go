@@ -21,6 +21,7 @@ const (
 	maxBlock        = dc.MaxBlockBytes
 	syncEvery       = time.Second
 	checkpointEvery = 256 * dc.MiB
+	writeBackFrom   = 256 * dc.KiB
 	spaceFresh      = 100 * time.Millisecond
 )
 
@@ -34,6 +35,8 @@ type Config struct {
 	MaxBytes int64
 	// ReserveBytes is left free on the disk. Default: 5% of it.
 	ReserveBytes int64
+	// Compress tells whether blocks may be compressed now. Once one is, no version before 0.10.0 opens the store. Default: never.
+	Compress func() bool
 	// Fatal is called once when an fsync or the directory fails. Default: only log.
 	Fatal func(error)
 	Log   *slog.Logger
@@ -59,6 +62,9 @@ type Store struct {
 	stop    context.CancelFunc
 	done    chan struct{}
 
+	markMu sync.Mutex
+	marked atomic.Bool // the identity says that records may be compressed
+
 	syncMu sync.Mutex
 	synced uint64 // puts made durable
 
@@ -77,7 +83,7 @@ type Store struct {
 type place struct {
 	segment uint32
 	page    uint32 // offset / align
-	bytes   uint32
+	shape
 }
 
 func (p place) offset() int64 { return int64(p.page) * align }
@@ -99,6 +105,9 @@ func Open(cfg Config) (*Store, error) {
 	}
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
+	}
+	if cfg.Compress == nil {
+		cfg.Compress = func() bool { return false }
 	}
 	if cfg.Fatal == nil {
 		cfg.Fatal = func(error) {}
@@ -136,31 +145,56 @@ func (s *Store) NewID() file.BlockID {
 // Put stores data, 1 byte to dc.MaxBlockBytes, under id; ino is the inode it is written for. A block that is there already is left as it is.
 // It returns when other calls can read the block; [Store.Sync] makes it durable. dc.NoSpace when the disk or the bound is full.
 func (s *Store) Put(id file.BlockID, ino file.Ino, data []byte) error {
-	return s.put("block.put", id, ino, data, false)
+	return s.put("block.put", id, ino, data, file.Sum(0, data), false)
 }
 
-func (s *Store) put(op string, id file.BlockID, ino file.Ino, data []byte, replace bool) error {
+// PutSummed is [Store.Put] of data that has come a way: sums are its writer's. dc.Corrupt if they do not match.
+func (s *Store) PutSummed(id file.BlockID, ino file.Ino, data []byte, sums file.Sums) error {
+	const op = "block.put"
+	if !sums.Match(0, data) {
+		return dc.Errorf(dc.Corrupt, op, id.String(), "node %s has got other bytes than were sent", s.cfg.Node)
+	}
+	return s.put(op, id, ino, data, sums, false)
+}
+
+func (s *Store) put(op string, id file.BlockID, ino file.Ino, data []byte, sums file.Sums, replace bool) error {
 	if len(data) == 0 || len(data) > maxBlock {
 		return dc.Errorf(dc.Invalid, op, id.String(), "%d bytes, a block has 1 to %d", len(data), maxBlock)
 	}
 	h := header{
-		magic: magicLive, salt: s.salt, bytes: uint32(len(data)), id: id, ino: uint64(ino), stampMS: time.Now().UnixMilli(),
+		magic: magicLive, salt: s.salt, shape: shape{bytes: uint32(len(data))}, id: id, ino: uint64(ino), stampMS: time.Now().UnixMilli(), sums: sums,
+	}
+	if h.room() > align && s.cfg.Compress() && promising(data) {
+		buf := borrow(compressRoom(len(data)))
+		defer scratch.Put(buf)
+		if small, table := compress(data, *buf); table != nil && s.markCompressed() {
+			data, h.table, h.compressed = small, table, uint32(len(small))
+		}
 	}
 	seg, err := s.reserve(op, &h, replace)
 	if err != nil || seg == nil {
 		return err
 	}
-	head := h.encode(data)
-	_, err = seg.f.WriteAt(data, h.offset+int64(len(head)))
-	if err == nil {
-		_, err = seg.f.WriteAt(head, h.offset)
+	return s.settle(op, &h, seg, seg.write(&h, data), replace)
+}
+
+// write writes a record. A large one sets out for the disk at once, which would otherwise rest until the next Sync, and then keep it waiting.
+func (seg *segment) write(h *header, data []byte) error {
+	if _, err := seg.f.WriteAt(data, h.offset+h.dataOffset()); err != nil {
+		return err
 	}
-	return s.settle(op, &h, seg, err, replace)
+	if _, err := seg.f.WriteAt(h.encode(), h.offset); err != nil {
+		return err
+	}
+	if len(data) >= writeBackFrom { // this waits for no outcome, so a failure is still there for fdatasync to tell
+		_ = onFile(seg.f, func(fd int) error { return unix.SyncFileRange(fd, h.offset, h.room(), unix.SYNC_FILE_RANGE_WRITE) })
+	}
+	return nil
 }
 
 // reserve finds room for a record and notes that it is being written; no segment means that the block is there already, and is not to be replaced.
 func (s *Store) reserve(op string, h *header, replace bool) (*segment, error) {
-	need := recordBytes(h.bytes)
+	need := h.room()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.failed != nil {
@@ -189,33 +223,38 @@ func (s *Store) reserve(op string, h *header, replace bool) (*segment, error) {
 
 // settle notes how writing a record went.
 func (s *Store) settle(op string, h *header, seg *segment, err error, replace bool) error {
-	need := recordBytes(h.bytes)
 	if err == nil && replace {
 		if err = s.exchange(h, seg); err != nil {
 			return err
 		}
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		delete(seg.writing, h.offset)
-		return nil
+	} else if err == nil && !s.enter(h, seg) {
+		// Two puts of one block at once, as when a writer passes a slow chain by. Nothing else would ever give the second's room back.
+		_ = s.erase(seg, h.place(), false) // the block is here, whatever comes of that
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(seg.writing, h.offset)
 	if err != nil {
-		s.bytes -= need
+		s.bytes -= h.room()
 		s.freeAt = time.Time{}
 		return dc.Errorf(diskKind(err), op, h.id.String(), "%w", err)
 	}
-	seg.dirty = true
-	if _, twice := s.index[h.id]; twice { // two puts of one block at once: the second record is never found
-		s.bytes -= need
-		return nil
-	}
-	seg.live += need
-	s.index[h.id] = place{h.segment, uint32(h.offset / align), h.bytes}
-	s.written.Add(1)
 	return nil
+}
+
+// enter puts a record that has been written into the index, unless its block is there by now.
+func (s *Store) enter(h *header, seg *segment) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	seg.dirty = true
+	if _, twice := s.index[h.id]; twice {
+		s.bytes -= h.room()
+		return false
+	}
+	seg.live += h.room()
+	s.index[h.id] = h.place()
+	s.written.Add(1)
+	return true
 }
 
 func diskKind(err error) dc.Kind {
@@ -243,68 +282,14 @@ func (s *Store) freeLocked() int64 {
 	return s.free
 }
 
-// Read copies bytes of a block from off on into dst and verifies them. It gives less than len(dst) only at the block's end.
-// dc.NotFound if the block is not here, dc.Corrupt if the disk gave other bytes than were put.
-func (s *Store) Read(id file.BlockID, off int64, dst []byte) (int, error) {
-	p, seg := s.find(id)
-	for {
-		n, err := s.readAt(id, p, seg, off, dst)
-		if err == nil {
-			return n, nil
-		}
-		now, again := s.find(id)
-		if again == nil || now == p {
-			return n, err
-		}
-		p, seg = now, again // it has been replaced meanwhile
-	}
-}
-
-func (s *Store) readAt(id file.BlockID, p place, seg *segment, off int64, dst []byte) (int, error) {
-	const op = "block.read"
-	if seg == nil {
-		return 0, dc.Errorf(dc.NotFound, op, id.String(), "node %s does not hold the block", s.cfg.Node)
-	}
-	if off < 0 || off >= int64(p.bytes) {
-		return 0, nil
-	}
-	n := min(int64(len(dst)), int64(p.bytes)-off)
-	first := off / file.ChecksumBytes
-	from := first * file.ChecksumBytes
-	to := min(int64(p.bytes), (off+n+file.ChecksumBytes-1)/file.ChecksumBytes*file.ChecksumBytes)
-	head, body := make([]byte, dataOffset(p.bytes)), dst
-	if from != off || to-from != n {
-		body = make([]byte, to-from)
-	}
-	body = body[:to-from]
-	_, err := seg.f.ReadAt(head, p.offset())
-	if err == nil {
-		_, err = seg.f.ReadAt(body, p.offset()+int64(len(head))+from)
-	}
-	h, sums, ok := decodeHeader(head, s.salt, p.segment, p.offset())
-	if err != nil || !ok || h.magic != magicLive || h.id != id || !verify(sums, int(first), body) {
-		if ok && h.magic == magicDead { // deleted after the checkpoint that still lists it
-			s.forget(id, p)
-		}
-		if _, seg := s.find(id); seg == nil {
-			return 0, dc.Errorf(dc.NotFound, op, id.String(), "the block was deleted")
-		}
-		return 0, dc.Errorf(dc.Corrupt, op, id.String(), "node %s: the checksum of bytes %d to %d does not match (%v)", s.cfg.Node, from, to, err)
-	}
-	if from != off || to-from != n {
-		copy(dst[:n], body[off-from:])
-	}
-	return int(n), nil
-}
-
 // forget drops a block from the index whose record turned out to be deleted.
 func (s *Store) forget(id file.BlockID, p place) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.index[id] == p {
 		delete(s.index, id)
-		s.bytes -= recordBytes(p.bytes)
-		s.segments[p.segment].live -= recordBytes(p.bytes)
+		s.bytes -= p.room()
+		s.segments[p.segment].live -= p.room()
 	}
 }
 

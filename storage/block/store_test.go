@@ -59,6 +59,9 @@ func mustRead(t *testing.T, s *Store, id file.BlockID, want []byte) {
 	}
 }
 
+func recordBytes(n uint32) int64 { return shape{bytes: n}.room() }
+func dataOffset(n uint32) int64  { return shape{bytes: n}.dataOffset() }
+
 func wantKind(t *testing.T, err error, kind dc.Kind) {
 	t.Helper()
 	if !errors.Is(err, kind) {

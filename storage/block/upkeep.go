@@ -22,8 +22,8 @@ func (s *Store) Delete(ids []file.BlockID) error {
 		seg := s.segments[p.segment]
 		if ok {
 			delete(s.index, id)
-			s.bytes -= recordBytes(p.bytes)
-			seg.live -= recordBytes(p.bytes)
+			s.bytes -= p.room()
+			seg.live -= p.room()
 			s.freeAt = time.Time{}
 		}
 		empty := ok && seg.live == 0 && seg != s.active && len(seg.writing) == 0
@@ -53,7 +53,7 @@ func (s *Store) erase(seg *segment, p place, whole bool) error {
 	} else if err != nil {
 		return err
 	}
-	if room := recordBytes(p.bytes) - align; room > 0 {
+	if room := p.room() - align; room > 0 {
 		err := onFile(seg.f, func(fd int) error {
 			return unix.Fallocate(fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, p.offset()+align, room)
 		})
@@ -153,16 +153,11 @@ func (s *Store) Info(id file.BlockID) (ino file.Ino, put time.Time, ok bool) {
 	if seg == nil {
 		return 0, time.Time{}, false
 	}
-	head := make([]byte, dataOffset(p.bytes))
-	if _, err := seg.f.ReadAt(head, p.offset()); err != nil {
+	h, err := s.header(id, p, seg)
+	if err != nil {
 		return 0, time.Time{}, false
 	}
-	h, _, ok := decodeHeader(head, s.salt, p.segment, p.offset())
-	if ok && h.magic == magicDead { // deleted after the checkpoint that still lists it
-		s.forget(id, p)
-		return 0, time.Time{}, false
-	}
-	return file.Ino(h.ino), time.UnixMilli(h.stampMS), ok
+	return file.Ino(h.ino), time.UnixMilli(h.stampMS), true
 }
 
 func (s *Store) background(ctx context.Context) {
