@@ -18,8 +18,9 @@ import (
 // A BlockStore is this node's own block store.
 type BlockStore interface {
 	NewID() file.BlockID
-	Put(id file.BlockID, ino file.Ino, data []byte) error
+	PutSummed(id file.BlockID, ino file.Ino, data []byte, sums file.Sums) error
 	Read(id file.BlockID, off int64, dst []byte) (int, error)
+	ReadAhead(id file.BlockID, off, n int64)
 	Sync() error
 }
 
@@ -42,6 +43,8 @@ type Data struct {
 	cfg     DataConfig
 	session uint64
 	suspect suspects
+	chains  latency
+	hedges  hedges
 	moved   movedBlocks
 	bad     badCopies
 	locks   fileLocks

@@ -21,12 +21,9 @@ const (
 	enoughNodes   = 2                      // replicas that a write waits for
 	putTimeout    = 4 * time.Second        // for one replica of one block
 	straggle      = 300 * time.Millisecond // how long a write that has enough waits for the rest
-	readTimeout   = 2 * time.Second
 	spaceTimeout  = time.Second
 	suspectFor    = 5 * time.Second // how long a node that failed is asked last
 	fullFor       = 5 * time.Second // how long a node that had no room is given blocks last
-	frameBytes    = 512 * dc.KiB
-	maxBlockRead  = 1 * dc.MiB
 	spaceFreshFor = 3 * time.Second
 )
 
@@ -153,11 +150,6 @@ func (d *Data) rank(n dc.NodeID) int {
 	return rankOther
 }
 
-// order puts this node first and suspects last.
-func (d *Data) order(nodes []dc.NodeID) {
-	slices.SortStableFunc(nodes, func(a, b dc.NodeID) int { return d.rank(a) - d.rank(b) })
-}
-
 // WriteBlock stores data, which nobody may change afterwards, as a new block on three nodes, or as many as there are, and tells where it is.
 // It returns once two have it and the third has, has failed, is slow, or was a moment ago; a node that fails is replaced by another. dc.NoSpace
 // if too few have room, dc.Unavailable if too few answer until ctx ends; then it tells where the block is nevertheless, for [Data.DiscardBlocks].
@@ -166,8 +158,9 @@ func (d *Data) WriteBlock(ctx context.Context, ino file.Ino, data []byte) (l fil
 		return l, dc.Errorf(dc.Unsupported, "block.write", "", "this node has no block store, so it cannot name blocks")
 	}
 	id := d.cfg.Store.NewID() // one for all attempts: a store that has the block already says yes
+	b := &newBlock{id, ino, data, file.Sum(0, data)}
 	err = persist(ctx, func(ctx context.Context) (err error) {
-		l, err = d.place(ctx, id, ino, data)
+		l, err = d.place(ctx, b)
 		return err
 	})
 	return l, err
@@ -190,9 +183,9 @@ func persist(ctx context.Context, attempt func(context.Context) error) error {
 }
 
 // place asks each node once at most to store a block.
-func (d *Data) place(ctx context.Context, id file.BlockID, ino file.Ino, data []byte) (file.Location, error) {
+func (d *Data) place(ctx context.Context, b *newBlock) (file.Location, error) {
 	const op = "block.write"
-	nodes := d.candidates()
+	id, nodes := b.id, d.candidates()
 	enough, want := min(enoughNodes, len(nodes)), min(replicas, len(nodes))
 	if enough == 0 {
 		return file.Location{}, dc.Errorf(dc.Unavailable, op, id.String(), "no node is known that keeps blocks")
@@ -203,22 +196,22 @@ func (d *Data) place(ctx context.Context, id file.BlockID, ino file.Ino, data []
 	}
 	outcomes := make(chan outcome, len(nodes))
 	running := map[dc.NodeID]bool{} // by node: whether it is worth waiting for
+	c := d.chainOf(b, nodes[:want])
 	next := func() {
 		n := nodes[0]
 		nodes = nodes[1:]
 		running[n] = !d.suspect.has(n)
 		d.writes.Go(func() {
-			put, cancel := context.WithTimeout(context.WithoutCancel(ctx), putTimeout)
-			defer cancel()
-			err := d.put(put, n, id, ino, data)
-			d.suspect.note(n, err)
-			outcomes <- outcome{n, err}
+			d.deliver(context.WithoutCancel(ctx), n, b, c, func(err error) {
+				d.suspect.note(n, err)
+				outcomes <- outcome{n, err}
+			})
 		})
 	}
 	for range want {
 		next()
 	}
-	l := file.Location{Block: id, Bytes: len(data)}
+	l := file.Location{Block: id, Bytes: len(b.data)}
 	var errs []error
 	var late <-chan time.Time
 	for len(running) > 0 {
@@ -264,120 +257,6 @@ func worst(errs []error) dc.Kind {
 		}
 	}
 	return dc.Unavailable
-}
-
-func (d *Data) put(ctx context.Context, n dc.NodeID, id file.BlockID, ino file.Ino, data []byte) error {
-	if n == d.c.Node() && d.cfg.Store != nil {
-		return d.cfg.Store.Put(id, ino, data)
-	}
-	return d.c.OnNode(ctx, n, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-		s, err := dcpb.NewBlockClient(cc).Put(ctx)
-		if err != nil {
-			return err
-		}
-		q := &dcpb.BlockPutRequest{Header: h, Block: id.Bytes(), Ino: uint64(ino), Size: uint32(len(data))}
-		for rest := data; len(rest) > 0; {
-			q.Data = rest[:min(len(rest), frameBytes)]
-			rest = rest[len(q.Data):]
-			if s.Send(q) != nil {
-				break // the reason comes with the answer
-			}
-			q = &dcpb.BlockPutRequest{}
-		}
-		_, err = s.CloseAndRecv()
-		return err
-	})
-}
-
-// ReadBlock reads bytes of a block of ino from off on into dst from one of the nodes, trying each: this one first. If none gives it, it asks ino's group where the block
-// is now. It gives less than dst holds only at the block's end. dc.NotFound if no node has it any more: the file has changed, or it is lost.
-// Copies that are damaged or missing are reported; nodes that do not answer are tried until ctx ends.
-func (d *Data) ReadBlock(ctx context.Context, ino file.Ino, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (n int, err error) {
-	err = persist(ctx, func(ctx context.Context) (err error) {
-		n, err = d.readWherever(ctx, ino, id, nodes, off, dst)
-		return err
-	})
-	return n, err
-}
-
-func (d *Data) readWherever(ctx context.Context, ino file.Ino, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (int, error) {
-	if now, ok := d.moved.where(id); ok {
-		nodes = now
-	}
-	n, err := d.readOneOf(ctx, id, nodes, off, dst)
-	if err == nil || ctx.Err() != nil {
-		return n, err
-	}
-	now, lerr := d.locateIn(ctx, ino, id)
-	switch {
-	case lerr != nil || slices.Equal(now, nodes):
-		return n, err
-	case len(now) == 0: // so a node that is down is not worth waiting for
-		return n, dc.Errorf(dc.NotFound, "block.read", id.String(), "no file has it any more")
-	}
-	d.moved.note(id, now)
-	return d.readOneOf(ctx, id, now, off, dst)
-}
-
-func (d *Data) readOneOf(ctx context.Context, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (int, error) {
-	const op = "block.read"
-	nodes = slices.Clone(nodes)
-	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
-	d.order(nodes)
-	var errs []error
-	var bad []file.BadCopy
-	defer func() { d.suspectCopies(bad) }()
-	kind := dc.NotFound
-	for _, n := range nodes {
-		got, err := d.ReadFrom(ctx, n, id, off, dst)
-		if err == nil {
-			return got, nil
-		}
-		errs = append(errs, err)
-		switch k := dc.KindOf(err); {
-		case k == dc.Corrupt:
-			if kind == dc.NotFound {
-				kind = dc.Corrupt
-			}
-			bad = append(bad, file.BadCopy{Block: id, Node: n})
-			d.c.cfg.Log.Error("a replica of a block is damaged", "node", n, "block", id.String(), "err", err)
-		case k == dc.NotFound:
-			bad = append(bad, file.BadCopy{Block: id, Node: n})
-		default:
-			d.suspect.add(n)
-			kind = dc.Unavailable // whatever the others have: its copy may be good
-		}
-		if ctx.Err() != nil {
-			break
-		}
-	}
-	return 0, dc.Errorf(kind, op, id.String(), "none of its %d replicas could be read: %w", len(nodes), errors.Join(errs...))
-}
-
-// ReadFrom reads bytes of a block from one node's store, as [Data.ReadBlock].
-func (d *Data) ReadFrom(ctx context.Context, n dc.NodeID, id file.BlockID, off int64, dst []byte) (int, error) {
-	if n == d.c.Node() && d.cfg.Store != nil {
-		return d.cfg.Store.Read(id, off, dst)
-	}
-	got := 0
-	for got < len(dst) {
-		want := min(len(dst)-got, maxBlockRead)
-		var out *dcpb.BlockReadReply
-		attempt, cancel := context.WithTimeout(ctx, readTimeout)
-		err := d.c.OnNode(attempt, n, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-			out, err = dcpb.NewBlockClient(cc).Read(ctx, &dcpb.BlockReadRequest{Header: h, Block: id.Bytes(), Off: off + int64(got), Len: uint32(want)})
-			return err
-		})
-		cancel()
-		if err != nil {
-			return got, err
-		}
-		got += copy(dst[got:], out.Data)
-		if len(out.Data) < want {
-			break
-		}
-	}
-	return got, nil
 }
 
 // DiscardBlocks gives back the room of blocks that were written and that no commit has named or will: else each try to write to a disk that is nearly

@@ -3,8 +3,6 @@ package data
 import (
 	"cmp"
 	"context"
-	"errors"
-	"io"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -19,6 +17,7 @@ import (
 
 const (
 	maxPuts        = 16 // blocks being received at once; more wait
+	maxPasses      = 16 // blocks being passed on at once; more are left to their writers
 	maxReadBytes   = 1 * dc.MiB
 	collectPage    = 512
 	maxUnwanted    = 1 << 18               // that one scan remembers; more wait for a later one
@@ -30,6 +29,7 @@ type Blocks struct {
 	dcpb.UnimplementedBlockServer
 	store  *block.Store
 	puts   chan struct{}
+	passes chan struct{}
 	opened time.Time
 	peers  Peers // nil until SetPeers
 	kept   kept
@@ -41,7 +41,7 @@ var _ dcpb.BlockServer = (*Blocks)(nil)
 
 // NewBlocks makes the block service of a store, which the caller closes after the node has stopped serving.
 func NewBlocks(store *block.Store) *Blocks {
-	return &Blocks{store: store, puts: make(chan struct{}, maxPuts), opened: time.Now()}
+	return &Blocks{store: store, puts: make(chan struct{}, maxPuts), passes: make(chan struct{}, maxPasses), opened: time.Now()}
 }
 
 // SetPeers says how the service reaches the others. It must be called before the service serves; without, it deletes what it is told to.
@@ -50,61 +50,37 @@ func (b *Blocks) SetPeers(p Peers) { b.peers = p }
 // Register adds the service to a server.
 func (b *Blocks) Register(r grpc.ServiceRegistrar) { dcpb.RegisterBlockServer(r, b) }
 
-// Put receives one block and stores it.
-func (b *Blocks) Put(stream grpc.ClientStreamingServer[dcpb.BlockPutRequest, dcpb.BlockPutReply]) error {
-	const op = "block.put"
-	select {
-	case b.puts <- struct{}{}:
-		defer func() { <-b.puts }()
-	case <-stream.Context().Done():
-		return dc.Errorf(dc.Unavailable, op, "", "the node is receiving %d blocks already: %w", maxPuts, stream.Context().Err())
-	}
-	first, err := stream.Recv()
-	if err != nil {
-		return dc.Wrap(err, op, "")
-	}
-	id, err := file.ParseBlockID(first.Block)
-	if err != nil {
-		return err
-	}
-	if first.Size == 0 || first.Size > dc.MaxBlockBytes {
-		return dc.Errorf(dc.Invalid, op, id.String(), "%d bytes, a block has 1 to %d", first.Size, dc.MaxBlockBytes)
-	}
-	data := append(make([]byte, 0, first.Size), first.Data...)
-	for {
-		more, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err != nil {
-			return dc.Wrap(err, op, id.String())
-		}
-		if len(data)+len(more.Data) > int(first.Size) {
-			return dc.Errorf(dc.Invalid, op, id.String(), "more data than the %d bytes announced", first.Size)
-		}
-		data = append(data, more.Data...)
-	}
-	if len(data) != int(first.Size) {
-		return dc.Errorf(dc.Invalid, op, id.String(), "%d bytes came, %d were announced", len(data), first.Size)
-	}
-	if err := b.store.Put(id, file.Ino(first.Ino), data); err != nil {
-		return err
-	}
-	return stream.SendAndClose(&dcpb.BlockPutReply{})
-}
-
 // Read reads a part of a block, 1 MiB at most.
 func (b *Blocks) Read(_ context.Context, q *dcpb.BlockReadRequest) (*dcpb.BlockReadReply, error) {
 	id, err := file.ParseBlockID(q.Block)
 	if err != nil {
 		return nil, err
 	}
-	dst := make([]byte, min(q.Len, maxReadBytes))
-	n, err := b.store.Read(id, q.Off, dst)
+	size, here := b.store.Size(id)
+	if !here { // it may be in a moment, and an empty answer would say that it ends here
+		size = maxReadBytes
+	}
+	dst := make([]byte, min(q.Len, maxReadBytes, uint32(size)))
+	var n int
+	var sums file.Sums
+	if q.Verifies {
+		n, sums, err = b.store.ReadSummed(id, q.Off, dst)
+	} else {
+		n, err = b.store.Read(id, q.Off, dst)
+	}
 	if err != nil {
 		return nil, err
 	}
-	return &dcpb.BlockReadReply{Data: dst[:n]}, nil
+	return &dcpb.BlockReadReply{Data: dst[:n], Sums: sums}, nil
+}
+
+// ReadLarge is Read as a stream.
+func (b *Blocks) ReadLarge(q *dcpb.BlockReadRequest, stream grpc.ServerStreamingServer[dcpb.BlockReadReply]) error {
+	out, err := b.Read(stream.Context(), q)
+	if err != nil {
+		return err
+	}
+	return stream.Send(out)
 }
 
 // Delete deletes blocks, as the data group's leader orders. The order may be late, so the leader of now is asked whether the blocks should be here.

@@ -17,6 +17,8 @@ type Peers interface {
 	Holder
 	// ReadFrom reads bytes of a block from one node's store.
 	ReadFrom(ctx context.Context, node dc.NodeID, id file.BlockID, off int64, dst []byte) (int, error)
+	// PassBlock sends a block to a node as its frames come, and returns when that has it.
+	PassBlock(ctx context.Context, node dc.NodeID, first *dcpb.BlockPutRequest, frames <-chan []byte) error
 	// ReportBad tells the data group's leader of copies that are damaged or missing.
 	ReportBad(ctx context.Context, bad []file.BadCopy) error
 }

@@ -5252,6 +5252,8 @@ type BlockPutRequest struct {
 	Ino           uint64                 `protobuf:"varint,3,opt,name=ino,proto3" json:"ino,omitempty"`
 	Size          uint32                 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
 	Data          []byte                 `protobuf:"bytes,5,opt,name=data,proto3" json:"data,omitempty"`
+	Sums          []byte                 `protobuf:"bytes,6,opt,name=sums,proto3" json:"sums,omitempty"`  // file.Sums of the whole block; none from a node before 0.10
+	Next          uint64                 `protobuf:"varint,7,opt,name=next,proto3" json:"next,omitempty"` // a node to pass the block on to; nodes before 0.10 do not
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5321,6 +5323,20 @@ func (x *BlockPutRequest) GetData() []byte {
 	return nil
 }
 
+func (x *BlockPutRequest) GetSums() []byte {
+	if x != nil {
+		return x.Sums
+	}
+	return nil
+}
+
+func (x *BlockPutRequest) GetNext() uint64 {
+	if x != nil {
+		return x.Next
+	}
+	return 0
+}
+
 type BlockPutReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -5363,6 +5379,7 @@ type BlockReadRequest struct {
 	Block         []byte                 `protobuf:"bytes,2,opt,name=block,proto3" json:"block,omitempty"`
 	Off           int64                  `protobuf:"varint,3,opt,name=off,proto3" json:"off,omitempty"`
 	Len           uint32                 `protobuf:"varint,4,opt,name=len,proto3" json:"len,omitempty"`
+	Verifies      bool                   `protobuf:"varint,5,opt,name=verifies,proto3" json:"verifies,omitempty"` // the reader will verify by the sums, so the node need not
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5425,9 +5442,17 @@ func (x *BlockReadRequest) GetLen() uint32 {
 	return 0
 }
 
+func (x *BlockReadRequest) GetVerifies() bool {
+	if x != nil {
+		return x.Verifies
+	}
+	return false
+}
+
 type BlockReadReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
+	Sums          []byte                 `protobuf:"bytes,2,opt,name=sums,proto3" json:"sums,omitempty"` // file.Sums of data, if the reader verifies; none from a node before 0.10, which has done that itself
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5465,6 +5490,13 @@ func (*BlockReadReply) Descriptor() ([]byte, []int) {
 func (x *BlockReadReply) GetData() []byte {
 	if x != nil {
 		return x.Data
+	}
+	return nil
+}
+
+func (x *BlockReadReply) GetSums() []byte {
+	if x != nil {
+		return x.Sums
 	}
 	return nil
 }
@@ -6788,21 +6820,25 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04held\x18\x01 \x03(\v2\x13.dc.v1.DataFileLockR\x04held\x12-\n" +
 	"\awaiting\x18\x02 \x03(\v2\x13.dc.v1.DataFileLockR\awaiting\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x18\n" +
-	"\amissing\x18\x04 \x01(\x04R\amissing\"\x88\x01\n" +
+	"\amissing\x18\x04 \x01(\x04R\amissing\"\xb0\x01\n" +
 	"\x0fBlockPutRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05block\x18\x02 \x01(\fR\x05block\x12\x10\n" +
 	"\x03ino\x18\x03 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04size\x18\x04 \x01(\rR\x04size\x12\x12\n" +
-	"\x04data\x18\x05 \x01(\fR\x04data\"\x0f\n" +
-	"\rBlockPutReply\"s\n" +
+	"\x04data\x18\x05 \x01(\fR\x04data\x12\x12\n" +
+	"\x04sums\x18\x06 \x01(\fR\x04sums\x12\x12\n" +
+	"\x04next\x18\a \x01(\x04R\x04next\"\x0f\n" +
+	"\rBlockPutReply\"\x8f\x01\n" +
 	"\x10BlockReadRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05block\x18\x02 \x01(\fR\x05block\x12\x10\n" +
 	"\x03off\x18\x03 \x01(\x03R\x03off\x12\x10\n" +
-	"\x03len\x18\x04 \x01(\rR\x03len\"$\n" +
+	"\x03len\x18\x04 \x01(\rR\x03len\x12\x1a\n" +
+	"\bverifies\x18\x05 \x01(\bR\bverifies\"8\n" +
 	"\x0eBlockReadReply\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"S\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\x12\x12\n" +
+	"\x04sums\x18\x02 \x01(\fR\x04sums\"S\n" +
 	"\x12BlockDeleteRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
 	"\x06blocks\x18\x02 \x03(\fR\x06blocks\"\x12\n" +
@@ -6899,10 +6935,11 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05Weigh\x12\x17.dc.v1.DataWeighRequest\x1a\x15.dc.v1.DataWeighReply\x12=\n" +
 	"\aPlanner\x12\x19.dc.v1.DataPlannerRequest\x1a\x17.dc.v1.DataPlannerReply\x127\n" +
 	"\x05Knows\x12\x17.dc.v1.DataKnowsRequest\x1a\x15.dc.v1.DataKnowsReply\x124\n" +
-	"\x04Path\x12\x16.dc.v1.DataPathRequest\x1a\x14.dc.v1.DataPathReply2\xd1\x04\n" +
-	"\x05Block\x125\n" +
-	"\x03Put\x12\x16.dc.v1.BlockPutRequest\x1a\x14.dc.v1.BlockPutReply(\x01\x126\n" +
-	"\x04Read\x12\x17.dc.v1.BlockReadRequest\x1a\x15.dc.v1.BlockReadReply\x12<\n" +
+	"\x04Path\x12\x16.dc.v1.DataPathRequest\x1a\x14.dc.v1.DataPathReply2\x92\x05\n" +
+	"\x05Block\x127\n" +
+	"\x03Put\x12\x16.dc.v1.BlockPutRequest\x1a\x14.dc.v1.BlockPutReply(\x010\x01\x126\n" +
+	"\x04Read\x12\x17.dc.v1.BlockReadRequest\x1a\x15.dc.v1.BlockReadReply\x12=\n" +
+	"\tReadLarge\x12\x17.dc.v1.BlockReadRequest\x1a\x15.dc.v1.BlockReadReply0\x01\x12<\n" +
 	"\x06Delete\x12\x19.dc.v1.BlockDeleteRequest\x1a\x17.dc.v1.BlockDeleteReply\x126\n" +
 	"\x04Sync\x12\x17.dc.v1.BlockSyncRequest\x1a\x15.dc.v1.BlockSyncReply\x129\n" +
 	"\x05Space\x12\x18.dc.v1.BlockSpaceRequest\x1a\x16.dc.v1.BlockSpaceReply\x126\n" +
@@ -7139,64 +7176,66 @@ var file_data_service_proto_depIdxs = []int32{
 	36,  // 112: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
 	72,  // 113: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
 	74,  // 114: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	76,  // 115: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	78,  // 116: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	80,  // 117: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	82,  // 118: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	84,  // 119: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	88,  // 120: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	90,  // 121: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	92,  // 122: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 123: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 124: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	11,  // 125: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	11,  // 126: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	14,  // 127: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	15,  // 128: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	17,  // 129: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	18,  // 130: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	21,  // 131: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 132: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 133: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 134: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 135: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 136: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 137: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 138: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 139: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 140: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	2,   // 141: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 142: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	49,  // 143: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	51,  // 144: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	53,  // 145: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	57,  // 146: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	59,  // 147: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	5,   // 148: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	63,  // 149: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	67,  // 150: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	67,  // 151: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	69,  // 152: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	71,  // 153: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	31,  // 154: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	33,  // 155: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	29,  // 156: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	25,  // 157: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	27,  // 158: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	35,  // 159: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	37,  // 160: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	73,  // 161: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	75,  // 162: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	77,  // 163: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	79,  // 164: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	81,  // 165: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	83,  // 166: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	86,  // 167: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	89,  // 168: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	91,  // 169: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	93,  // 170: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	123, // [123:171] is the sub-list for method output_type
-	75,  // [75:123] is the sub-list for method input_type
+	74,  // 115: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	76,  // 116: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	78,  // 117: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	80,  // 118: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	82,  // 119: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	84,  // 120: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	88,  // 121: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	90,  // 122: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	92,  // 123: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 124: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 125: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	11,  // 126: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	11,  // 127: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	14,  // 128: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	15,  // 129: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	17,  // 130: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	18,  // 131: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	21,  // 132: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 133: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 134: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 135: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 136: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 137: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 138: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 139: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 140: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 141: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	2,   // 142: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 143: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	49,  // 144: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	51,  // 145: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	53,  // 146: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	57,  // 147: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	59,  // 148: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	5,   // 149: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	63,  // 150: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	67,  // 151: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	67,  // 152: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	69,  // 153: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	71,  // 154: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	31,  // 155: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	33,  // 156: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	29,  // 157: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	25,  // 158: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	27,  // 159: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	35,  // 160: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	37,  // 161: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	73,  // 162: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	75,  // 163: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	75,  // 164: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	77,  // 165: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	79,  // 166: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	81,  // 167: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	83,  // 168: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	86,  // 169: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	89,  // 170: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	91,  // 171: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	93,  // 172: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	124, // [124:173] is the sub-list for method output_type
+	75,  // [75:124] is the sub-list for method input_type
 	75,  // [75:75] is the sub-list for extension type_name
 	75,  // [75:75] is the sub-list for extension extendee
 	0,   // [0:75] is the sub-list for field type_name

@@ -1563,25 +1563,29 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	Block_Put_FullMethodName     = "/dc.v1.Block/Put"
-	Block_Read_FullMethodName    = "/dc.v1.Block/Read"
-	Block_Delete_FullMethodName  = "/dc.v1.Block/Delete"
-	Block_Sync_FullMethodName    = "/dc.v1.Block/Sync"
-	Block_Space_FullMethodName   = "/dc.v1.Block/Space"
-	Block_Have_FullMethodName    = "/dc.v1.Block/Have"
-	Block_Fetch_FullMethodName   = "/dc.v1.Block/Fetch"
-	Block_Verify_FullMethodName  = "/dc.v1.Block/Verify"
-	Block_List_FullMethodName    = "/dc.v1.Block/List"
-	Block_Collect_FullMethodName = "/dc.v1.Block/Collect"
+	Block_Put_FullMethodName       = "/dc.v1.Block/Put"
+	Block_Read_FullMethodName      = "/dc.v1.Block/Read"
+	Block_ReadLarge_FullMethodName = "/dc.v1.Block/ReadLarge"
+	Block_Delete_FullMethodName    = "/dc.v1.Block/Delete"
+	Block_Sync_FullMethodName      = "/dc.v1.Block/Sync"
+	Block_Space_FullMethodName     = "/dc.v1.Block/Space"
+	Block_Have_FullMethodName      = "/dc.v1.Block/Have"
+	Block_Fetch_FullMethodName     = "/dc.v1.Block/Fetch"
+	Block_Verify_FullMethodName    = "/dc.v1.Block/Verify"
+	Block_List_FullMethodName      = "/dc.v1.Block/List"
+	Block_Collect_FullMethodName   = "/dc.v1.Block/Collect"
 )
 
 // BlockClient is the client API for Block service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type BlockClient interface {
-	// Put streams one block: the first message has everything but some of the data.
-	Put(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[BlockPutRequest, BlockPutReply], error)
+	// Put streams one block: the first message has everything but some of the data. The first answer says that the node has it. A second comes only if
+	// the request names a next node, and says that that one has it too.
+	Put(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[BlockPutRequest, BlockPutReply], error)
 	Read(ctx context.Context, in *BlockReadRequest, opts ...grpc.CallOption) (*BlockReadReply, error)
+	// ReadLarge is Read, with one answer. As a stream it stays off the wire of small calls, which it would hold up. Since 0.10.
+	ReadLarge(ctx context.Context, in *BlockReadRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BlockReadReply], error)
 	Delete(ctx context.Context, in *BlockDeleteRequest, opts ...grpc.CallOption) (*BlockDeleteReply, error)
 	Sync(ctx context.Context, in *BlockSyncRequest, opts ...grpc.CallOption) (*BlockSyncReply, error)
 	Space(ctx context.Context, in *BlockSpaceRequest, opts ...grpc.CallOption) (*BlockSpaceReply, error)
@@ -1605,7 +1609,7 @@ func NewBlockClient(cc grpc.ClientConnInterface) BlockClient {
 	return &blockClient{cc}
 }
 
-func (c *blockClient) Put(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[BlockPutRequest, BlockPutReply], error) {
+func (c *blockClient) Put(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[BlockPutRequest, BlockPutReply], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &Block_ServiceDesc.Streams[0], Block_Put_FullMethodName, cOpts...)
 	if err != nil {
@@ -1616,7 +1620,7 @@ func (c *blockClient) Put(ctx context.Context, opts ...grpc.CallOption) (grpc.Cl
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Block_PutClient = grpc.ClientStreamingClient[BlockPutRequest, BlockPutReply]
+type Block_PutClient = grpc.BidiStreamingClient[BlockPutRequest, BlockPutReply]
 
 func (c *blockClient) Read(ctx context.Context, in *BlockReadRequest, opts ...grpc.CallOption) (*BlockReadReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -1627,6 +1631,25 @@ func (c *blockClient) Read(ctx context.Context, in *BlockReadRequest, opts ...gr
 	}
 	return out, nil
 }
+
+func (c *blockClient) ReadLarge(ctx context.Context, in *BlockReadRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BlockReadReply], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Block_ServiceDesc.Streams[1], Block_ReadLarge_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[BlockReadRequest, BlockReadReply]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Block_ReadLargeClient = grpc.ServerStreamingClient[BlockReadReply]
 
 func (c *blockClient) Delete(ctx context.Context, in *BlockDeleteRequest, opts ...grpc.CallOption) (*BlockDeleteReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -1712,9 +1735,12 @@ func (c *blockClient) Collect(ctx context.Context, in *BlockCollectRequest, opts
 // All implementations must embed UnimplementedBlockServer
 // for forward compatibility.
 type BlockServer interface {
-	// Put streams one block: the first message has everything but some of the data.
-	Put(grpc.ClientStreamingServer[BlockPutRequest, BlockPutReply]) error
+	// Put streams one block: the first message has everything but some of the data. The first answer says that the node has it. A second comes only if
+	// the request names a next node, and says that that one has it too.
+	Put(grpc.BidiStreamingServer[BlockPutRequest, BlockPutReply]) error
 	Read(context.Context, *BlockReadRequest) (*BlockReadReply, error)
+	// ReadLarge is Read, with one answer. As a stream it stays off the wire of small calls, which it would hold up. Since 0.10.
+	ReadLarge(*BlockReadRequest, grpc.ServerStreamingServer[BlockReadReply]) error
 	Delete(context.Context, *BlockDeleteRequest) (*BlockDeleteReply, error)
 	Sync(context.Context, *BlockSyncRequest) (*BlockSyncReply, error)
 	Space(context.Context, *BlockSpaceRequest) (*BlockSpaceReply, error)
@@ -1738,11 +1764,14 @@ type BlockServer interface {
 // pointer dereference when methods are called.
 type UnimplementedBlockServer struct{}
 
-func (UnimplementedBlockServer) Put(grpc.ClientStreamingServer[BlockPutRequest, BlockPutReply]) error {
+func (UnimplementedBlockServer) Put(grpc.BidiStreamingServer[BlockPutRequest, BlockPutReply]) error {
 	return status.Error(codes.Unimplemented, "method Put not implemented")
 }
 func (UnimplementedBlockServer) Read(context.Context, *BlockReadRequest) (*BlockReadReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Read not implemented")
+}
+func (UnimplementedBlockServer) ReadLarge(*BlockReadRequest, grpc.ServerStreamingServer[BlockReadReply]) error {
+	return status.Error(codes.Unimplemented, "method ReadLarge not implemented")
 }
 func (UnimplementedBlockServer) Delete(context.Context, *BlockDeleteRequest) (*BlockDeleteReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Delete not implemented")
@@ -1794,7 +1823,7 @@ func _Block_Put_Handler(srv interface{}, stream grpc.ServerStream) error {
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Block_PutServer = grpc.ClientStreamingServer[BlockPutRequest, BlockPutReply]
+type Block_PutServer = grpc.BidiStreamingServer[BlockPutRequest, BlockPutReply]
 
 func _Block_Read_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(BlockReadRequest)
@@ -1813,6 +1842,17 @@ func _Block_Read_Handler(srv interface{}, ctx context.Context, dec func(interfac
 	}
 	return interceptor(ctx, in, info, handler)
 }
+
+func _Block_ReadLarge_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(BlockReadRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(BlockServer).ReadLarge(m, &grpc.GenericServerStream[BlockReadRequest, BlockReadReply]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Block_ReadLargeServer = grpc.ServerStreamingServer[BlockReadReply]
 
 func _Block_Delete_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(BlockDeleteRequest)
@@ -2006,7 +2046,13 @@ var Block_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "Put",
 			Handler:       _Block_Put_Handler,
+			ServerStreams: true,
 			ClientStreams: true,
+		},
+		{
+			StreamName:    "ReadLarge",
+			Handler:       _Block_ReadLarge_Handler,
+			ServerStreams: true,
 		},
 	},
 	Metadata: "data_service.proto",

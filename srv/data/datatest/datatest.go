@@ -54,6 +54,7 @@ type Cluster struct {
 	Service *data.Service
 	dir     string
 	between Between
+	line    Line
 	nodes   []*node
 	ready   atomic.Bool // Groups is set
 	room    atomic.Uint32
@@ -78,15 +79,17 @@ type node struct {
 type Option func(*options)
 
 type options struct {
-	grace   time.Duration
-	lease   time.Duration
-	locks   time.Duration
-	between Between
-	bytes   int64
-	only    map[dc.NodeID]int64
-	groups  int
-	planner *data.PlannerConfig
-	rate    int64 // of the care for blocks; 0: none
+	grace    time.Duration
+	lease    time.Duration
+	locks    time.Duration
+	between  Between
+	line     Line
+	compress bool
+	bytes    int64
+	only     map[dc.NodeID]int64
+	groups   int
+	planner  *data.PlannerConfig
+	rate     int64 // of the care for blocks; 0: none
 }
 
 // Grace sets data.Config.Grace, by default a second more than a mount takes between reports.
@@ -109,6 +112,15 @@ type Between func(ctx context.Context, request any, deliver func(context.Context
 
 // Through has all calls but streams go through b.
 func Through(b Between) Option { return func(o *options) { o.between = b } }
+
+// A Line gives what one node has of its connection to another, streams included.
+type Line func(from, to dc.NodeID, cc grpc.ClientConnInterface) grpc.ClientConnInterface
+
+// Over has all connections be what l makes of them.
+func Over(l Line) Option { return func(o *options) { o.line = l } }
+
+// Compressed lets the stores compress blocks.
+func Compressed() Option { return func(o *options) { o.compress = true } }
 
 // StoreBytes bounds each block store.
 func StoreBytes(n int64) Option { return func(o *options) { o.bytes = n } }
@@ -135,7 +147,7 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 		opt(&o)
 	}
 	c := &Cluster{t: t, cut: map[dc.NodeID]bool{}, stall: map[dc.NodeID]bool{}, as: map[dc.NodeID]data.Member{}, deaf: map[dc.NodeID]bool{}, Service: data.New(data.Config{Grace: o.grace, Lease: o.lease, LockExpiry: o.locks})}
-	c.dir, c.between = t.TempDir(), o.between
+	c.dir, c.between, c.line = t.TempDir(), o.between, o.line
 	began := time.Now()
 	for i := range n {
 		id := dc.NodeID(i + 1)
@@ -144,7 +156,7 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 			most = n
 		}
 		store, err := block.Open(block.Config{
-			Dir: c.Dir(id), Node: id, MaxBytes: most, ReserveBytes: 1,
+			Dir: c.Dir(id), Node: id, MaxBytes: most, ReserveBytes: 1, Compress: func() bool { return o.compress },
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -322,7 +334,11 @@ func (x caller) Conn(n dc.NodeID) (grpc.ClientConnInterface, error) {
 	if n == 0 || int(n) > len(x.c.nodes) {
 		return nil, dc.Errorf(dc.NotFound, "dial", n.String(), "no such node")
 	}
-	return &conn{x.c, x.node, n, x.c.nodes[n-1].local}, nil
+	cc := &conn{x.c, x.node, n, x.c.nodes[n-1].local}
+	if x.c.line != nil {
+		return x.c.line(x.node, n, cc), nil
+	}
+	return cc, nil
 }
 
 // Group implements client.Directory.

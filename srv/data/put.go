@@ -1,0 +1,154 @@
+package data
+
+import (
+	"context"
+	"errors"
+	"io"
+	"sync"
+
+	"google.golang.org/grpc"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
+)
+
+// maxFrames is how many frames may wait to be passed on: more than a writer cuts a block into.
+const maxFrames = 64
+
+type putStream = grpc.BidiStreamingServer[dcpb.BlockPutRequest, dcpb.BlockPutReply]
+
+// received has the buffers in which blocks are put together.
+var received = sync.Pool{New: func() any { return new([]byte) }}
+
+// Put receives one block, verifies and stores it, and answers. If the writer names a next node, it passes the block on while it comes, and answers again
+// when that node has it. Why it has not is not told: the writer then sends it there itself, and sees.
+func (b *Blocks) Put(stream putStream) error {
+	var p passing
+	defer p.end()
+	if err := b.receive(stream, &p); err != nil {
+		return err
+	}
+	if err := stream.Send(&dcpb.BlockPutReply{}); err != nil || !p.arrived() {
+		return err
+	}
+	return stream.Send(&dcpb.BlockPutReply{})
+}
+
+// receive takes one of maxPuts for as long as this node is at work, not while it waits for the next: two nodes could wait for each other.
+func (b *Blocks) receive(stream putStream, p *passing) error {
+	const op = "block.put"
+	select {
+	case b.puts <- struct{}{}:
+		defer func() { <-b.puts }()
+	case <-stream.Context().Done():
+		return dc.Errorf(dc.Unavailable, op, "", "the node is receiving %d blocks already: %w", maxPuts, stream.Context().Err())
+	}
+	first, err := stream.Recv()
+	if err != nil {
+		return dc.Wrap(err, op, "")
+	}
+	id, err := file.ParseBlockID(first.Block)
+	if err != nil {
+		return err
+	}
+	if first.Size == 0 || first.Size > dc.MaxBlockBytes {
+		return dc.Errorf(dc.Invalid, op, id.String(), "%d bytes, a block has 1 to %d", first.Size, dc.MaxBlockBytes)
+	}
+	b.pass(stream.Context(), first, p)
+	buf := received.Get().(*[]byte)
+	defer received.Put(buf)
+	if cap(*buf) < int(first.Size) {
+		*buf = make([]byte, first.Size)
+	}
+	data := (*buf)[:first.Size]
+	if err := readFrames(stream, first, data, p); err != nil {
+		return dc.Wrap(err, op, id.String())
+	}
+	if len(first.Sums) == 0 {
+		return b.store.Put(id, file.Ino(first.Ino), data)
+	}
+	return b.store.PutSummed(id, file.Ino(first.Ino), data, first.Sums)
+}
+
+// readFrames fills data, all of it, with the frames of q and the messages that follow, and hands each to p.
+func readFrames(stream putStream, q *dcpb.BlockPutRequest, data []byte, p *passing) (err error) {
+	defer p.last()
+	got := 0
+	for ; err == nil; q, err = stream.Recv() {
+		if got+len(q.Data) > len(data) {
+			return dc.Errorf(dc.Invalid, "", "", "more data than the %d bytes announced", len(data))
+		}
+		p.add(q.Data)
+		got += copy(data[got:], q.Data)
+	}
+	if !errors.Is(err, io.EOF) {
+		return err
+	}
+	if got != len(data) {
+		return dc.Errorf(dc.Invalid, "", "", "%d bytes came, %d were announced", got, len(data))
+	}
+	return nil
+}
+
+// A passing is a block on its way to the next node, which never holds this one up. The zero value passes nothing.
+type passing struct {
+	frames chan []byte
+	stop   context.CancelFunc
+	done   chan struct{}
+	err    error // set before done is closed
+}
+
+// pass begins p, if the writer asks for that and not too many are under way.
+func (b *Blocks) pass(ctx context.Context, first *dcpb.BlockPutRequest, p *passing) {
+	if first.Next == 0 || b.peers == nil {
+		return
+	}
+	select {
+	case b.passes <- struct{}{}:
+	default:
+		return
+	}
+	ctx, p.stop = context.WithCancel(ctx)
+	p.frames, p.done = make(chan []byte, maxFrames), make(chan struct{})
+	go func() {
+		defer close(p.done)
+		defer func() { <-b.passes }()
+		p.err = b.peers.PassBlock(ctx, dc.NodeID(first.Next), first, p.frames)
+	}()
+}
+
+func (p *passing) add(frame []byte) {
+	if p.frames == nil {
+		return
+	}
+	select {
+	case p.frames <- frame:
+	default: // without this one the block is too short for the next node to take
+		p.stop()
+	}
+}
+
+// last says that no more frames come.
+func (p *passing) last() {
+	if p.frames != nil {
+		close(p.frames)
+	}
+}
+
+// arrived waits for the next node, as long as the writer does, and tells whether it has the block.
+func (p *passing) arrived() bool {
+	if p.done == nil {
+		return false
+	}
+	<-p.done
+	return p.err == nil
+}
+
+// end gives up what is left to do.
+func (p *passing) end() {
+	if p.done != nil {
+		p.stop()
+		<-p.done
+	}
+}
