@@ -34,6 +34,7 @@ func blocksReserve(reserve uint64) int64 { return int64(reserve + min(reserve/4,
 func (n *Node) openData(r *rooms) error {
 	store, err := block.Open(block.Config{
 		Dir: filepath.Join(n.cfg.Dir, blocksDir), Node: n.id.Node, ReserveBytes: blocksReserve(n.space.limit()), MaxBytes: n.cfg.StoreBytes, Fatal: n.cfg.Fatal, Log: n.log,
+		Compress: n.mayCompress,
 	})
 	if err != nil {
 		return err
@@ -63,6 +64,12 @@ func (n *Node) openData(r *rooms) error {
 	}).Kind()
 	r.run = append(r.run, func(ctx context.Context) { n.collect(ctx, blocks, files) }, func(ctx context.Context) { n.scrub(ctx, blocks) })
 	return nil
+}
+
+// mayCompress tells whether all nodes are known to run a version that reads compressed blocks. Until then an upgrade can be taken back.
+func (n *Node) mayCompress() bool {
+	_, release := dc.ParseVersion(Version)
+	return (!release || n.directory.oldest.Load() != nil) && n.directory.allows(compression) == nil
 }
 
 // startPlanner turns the planner of a new cluster on. Nothing waits for that, and whatever goes wrong leaves it off.

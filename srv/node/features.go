@@ -18,6 +18,7 @@ var (
 	kvPacks       = feature{"packed rows of tables", dc.Version{0, 9, 0}}
 	lockBatches   = feature{"changes of /dc/lock that travel together", dc.Version{0, 8, 0}}
 	fencedWrites  = feature{"writes under a fencing token", dc.Version{0, 2, 0}}
+	compression   = feature{"compressed blocks", dc.Version{0, 10, 0}} // in no log, but a node that has one cannot go back
 	movedBlocks   = feature{"moves of blocks", dc.Version{0, 3, 0}}
 	fullFiles     = feature{"access control lists, clones and files without names in /dc/data", dc.Version{0, 3, 0}}
 	rowsExpire    = feature{"rows with a time to live", dc.Version{0, 3, 0}}
