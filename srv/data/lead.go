@@ -3,9 +3,12 @@ package data
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -18,6 +21,7 @@ import (
 const (
 	sweepEvery    = time.Second
 	sweepPage     = 256
+	maxCollecting = 16 // nodes that delete garbage at the same time
 	deleteTimeout = 3 * time.Second
 	deleteBackoff = 5 * time.Second // how long a node that did not answer is left alone
 )
@@ -260,7 +264,8 @@ func (s *Service) purgeVersion() uint32 {
 	return data.TreeVersion
 }
 
-// collect has nodes delete the blocks that nothing references any more. It tells whether none is left.
+// collect has nodes delete the blocks that nothing references any more, all nodes at the same time: in turn, the last would get to delete nothing while garbage
+// comes faster than the first gets rid of it. It tells whether none is left.
 func (s *Service) collect(ctx context.Context, r replica.Replica, t *term) (clean bool, err error) {
 	if s.cfg.Deleter == nil {
 		return true, nil
@@ -269,40 +274,47 @@ func (s *Service) collect(ctx context.Context, r replica.Replica, t *term) (clea
 	if err := r.Local(func(rd storage.Reader) error { nodes = data.GarbageNodes(rd); return nil }); err != nil {
 		return false, err
 	}
-	clean = true
-	var errs []error
-	for _, n := range nodes {
+	done, errs := make([]bool, len(nodes)), make([]error, len(nodes))
+	var all errgroup.Group
+	all.SetLimit(maxCollecting)
+	for i, n := range nodes {
 		if time.Now().Before(t.quiet[n]) {
-			clean = false
 			continue
 		}
-		if err := s.collectAt(ctx, r, n, t.care != nil && t.care.hasRemoved(n)); err != nil {
-			clean = false
+		all.Go(func() error {
+			done[i], errs[i] = s.collectAt(ctx, r, n, t.care != nil && t.care.hasRemoved(n))
+			return nil
+		})
+	}
+	_ = all.Wait()
+	for i, n := range nodes {
+		if errs[i] != nil {
 			t.quiet[n] = time.Now().Add(deleteBackoff)
-			if !errors.Is(err, dc.Busy) { // it keeps what it has just fetched, for a while
-				errs = append(errs, err)
-			}
+		}
+		if errors.Is(errs[i], dc.Busy) { // it keeps what it has just fetched, for a while
+			errs[i] = nil
 		}
 	}
-	return clean, errors.Join(errs...)
+	return !slices.Contains(done, false), errors.Join(errs...)
 }
 
-// collectAt has one node delete its garbage. What is on a removed node is only forgotten.
-func (s *Service) collectAt(ctx context.Context, r replica.Replica, n dc.NodeID, removed bool) error {
-	for ctx.Err() == nil {
+// collectAt has one node delete its garbage, and tells whether none is left. It stops after sweepEvery, so that files are purged meanwhile. What is on a
+// removed node is only forgotten.
+func (s *Service) collectAt(ctx context.Context, r replica.Replica, n dc.NodeID, removed bool) (clean bool, err error) {
+	for began := time.Now(); ctx.Err() == nil && time.Since(began) < sweepEvery; {
 		var ids []file.BlockID
 		if err := r.Local(func(rd storage.Reader) error { ids = data.Garbage(rd, n, sweepPage); return nil }); err != nil {
-			return err
+			return false, err
 		}
 		if len(ids) == 0 {
-			return nil
+			return true, nil
 		}
 		if !removed {
 			attempt, cancel := context.WithTimeout(ctx, deleteTimeout)
 			err := s.cfg.Deleter.DeleteBlocks(attempt, n, ids)
 			cancel()
 			if err != nil && !errors.Is(err, dc.NotFound) { // NotFound: the node is no longer a member, nor are its blocks
-				return err
+				return false, err
 			}
 		}
 		forget := &command.DataForget{}
@@ -311,8 +323,8 @@ func (s *Service) collectAt(ctx context.Context, r replica.Replica, n dc.NodeID,
 		}
 		op := &command.DataCommand_Forget{Forget: forget}
 		if _, err := propose(ctx, r, r.NewID(), &command.DataCommand{Version: data.FirstVersion, Op: op}); err != nil {
-			return err
+			return false, err
 		}
 	}
-	return nil
+	return false, nil
 }
