@@ -1,9 +1,13 @@
 package datafs
 
 import (
+	"bytes"
 	"context"
+	"iter"
 	"slices"
+	"sort"
 	"sync"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -12,20 +16,25 @@ import (
 const (
 	chunkBytes = 1 * dc.MiB
 	maxChunks  = 64 // kept of blocks of other nodes
+	// maxAwaited of those have been fetched ahead and not read yet. They are spared for awaitedFor, so that many readers do not push out each other's.
+	maxAwaited = maxChunks / 2
+	awaitedFor = 2 * time.Second
+	maxFetches = 8 // under way for one read, and as many ahead of all readers together
 )
 
-// blockCache reads blocks. Those of this node come straight from its store; of others it fetches aligned chunks, keeps the
-// latest, and fetches the next one ahead. Blocks never change, so nothing in it is ever stale.
+// blockCache reads blocks. Those of this node come straight from its store; of others it fetches aligned chunks, several at a time, and keeps the
+// latest. Blocks never change, so nothing in it is ever stale.
 type blockCache struct {
-	blocks Content
-	node   dc.NodeID
-	ctx    context.Context
-	stop   context.CancelFunc
-	ahead  sync.WaitGroup
+	blocks  Content
+	node    dc.NodeID
+	ctx     context.Context
+	stop    context.CancelFunc
+	running sync.WaitGroup
+	ahead   chan struct{} // a token for each fetch that nobody waits for yet
 
 	mu     sync.Mutex
 	chunks map[chunkKey]*chunk
-	order  []chunkKey // least recently fetched first
+	order  []*chunk // least recently fetched first
 }
 
 type chunkKey struct {
@@ -34,88 +43,223 @@ type chunkKey struct {
 }
 
 type chunk struct {
-	ready chan struct{}
-	data  []byte // set before ready is closed
-	err   error
+	key     chunkKey
+	early   bool      // it was fetched ahead
+	awaited time.Time // until when it is spared; under mu
+	ready   chan struct{}
+	data    []byte // set before ready is closed
+	err     error
 }
 
+// chunkBuffers has those that a short block left nearly empty.
+var chunkBuffers = sync.Pool{New: func() any { return new([chunkBytes]byte) }}
+
 func newBlockCache(blocks Content, node dc.NodeID) *blockCache {
-	c := &blockCache{blocks: blocks, node: node, chunks: map[chunkKey]*chunk{}}
+	c := &blockCache{blocks: blocks, node: node, chunks: map[chunkKey]*chunk{}, ahead: make(chan struct{}, maxFetches)}
 	c.ctx, c.stop = context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(node)))
 	return c
 }
 
 func (c *blockCache) close() {
 	c.stop()
-	c.ahead.Wait()
+	c.running.Wait()
 }
 
-// read reads bytes of the block of e, an extent of ino, from off on into dst, all of them.
-func (c *blockCache) read(ctx context.Context, ino file.Ino, e file.Extent, off int64, dst []byte) error {
-	if slices.Contains(e.Nodes, c.node) {
-		n, err := c.blocks.ReadBlock(ctx, ino, e.Block, e.Nodes, off, dst)
-		return whole(e, n, len(dst), err)
-	}
-	for len(dst) > 0 {
-		k := chunkKey{e.Block, off / chunkBytes}
-		ch := c.get(k, ino, e)
-		select {
-		case <-ch.ready:
-		case <-ctx.Done():
-			return dc.Errorf(dc.KindOf(ctx.Err()), "block.read", e.Block.String(), "%w", ctx.Err())
-		}
-		if ch.err != nil {
-			return ch.err
-		}
-		at := off - k.index*chunkBytes
-		if at >= int64(len(ch.data)) {
-			return whole(e, 0, len(dst), nil)
-		}
-		n := copy(dst, ch.data[at:])
-		dst, off = dst[n:], off+int64(n)
-		if next := (k.index + 1) * chunkBytes; next < e.BlockOff+e.Len && at+int64(n) > chunkBytes/2 {
-			c.get(chunkKey{e.Block, k.index + 1}, ino, e)
-		}
-	}
-	return nil
+// background runs do for dc.OpTimeout at most, and until the room closes.
+func (c *blockCache) background(do func(context.Context)) {
+	c.running.Go(func() {
+		ctx, cancel := context.WithTimeout(c.ctx, dc.OpTimeout)
+		defer cancel()
+		do(ctx)
+	})
 }
 
-func whole(e file.Extent, got, want int, err error) error {
-	if err == nil && got < want {
-		return dc.Errorf(dc.Corrupt, "block.read", e.Block.String(), "the block is shorter than the extent that lies in it")
+// parts cuts what extents have of [from, to) so that each part lies in one chunk.
+func parts(extents []file.Extent, from, to int64) iter.Seq[file.Extent] {
+	return func(yield func(file.Extent) bool) {
+		first := sort.Search(len(extents), func(i int) bool { return extents[i].End() > from })
+		for _, e := range extents[first:] {
+			if e.Off >= to {
+				return
+			}
+			for off, end := max(from, e.Off), min(to, e.End()); off < end; {
+				p := file.Extent{Off: off, Block: e.Block, BlockOff: e.BlockOff + off - e.Off, Nodes: e.Nodes}
+				p.Len = min(end-off, chunkBytes-p.BlockOff%chunkBytes)
+				if off += p.Len; !yield(p) {
+					return
+				}
+			}
+		}
+	}
+}
+
+func keyOf(p file.Extent) chunkKey { return chunkKey{p.Block, p.BlockOff / chunkBytes} }
+
+func (c *blockCache) isLocal(p file.Extent) bool { return slices.Contains(p.Nodes, c.node) }
+
+// read puts what extents of ino have of [off, off+len(dst)) into dst. It calls begun when all that it needs is on its way.
+func (c *blockCache) read(ctx context.Context, ino file.Ino, extents []file.Extent, off int64, dst []byte, begun func()) error {
+	type wanted struct {
+		part  file.Extent
+		chunk *chunk // nil: the part is on this node
+	}
+	var queue []wanted
+	leave := func(most int) error {
+		for ; len(queue) > most; queue = queue[1:] {
+			p := queue[0].part
+			if err := c.readPart(ctx, ino, p, queue[0].chunk, dst[p.Off-off:p.End()-off]); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	for p := range parts(extents, off, off+int64(len(dst))) {
+		if err := leave(maxFetches - 1); err != nil {
+			return err
+		}
+		w := wanted{part: p}
+		if !c.isLocal(p) {
+			w.chunk = c.get(ino, p)
+		}
+		queue = append(queue, w)
+	}
+	begun()
+	return leave(0)
+}
+
+// readPart fills dst with p, from its chunk if it has one.
+func (c *blockCache) readPart(ctx context.Context, ino file.Ino, p file.Extent, ch *chunk, dst []byte) error {
+	if ch == nil {
+		n, err := c.blocks.ReadBlock(ctx, ino, p.Block, p.Nodes, p.BlockOff, dst)
+		return whole(p, n, err)
+	}
+	select {
+	case <-ch.ready:
+	case <-ctx.Done():
+		return dc.Errorf(dc.KindOf(ctx.Err()), "block.read", p.Block.String(), "%w", ctx.Err())
+	}
+	if ch.err != nil && ch.early { // it may have run out of time long before the reader does
+		return c.readPart(ctx, ino, p, c.get(ino, p), dst)
+	}
+	return whole(p, copy(dst, ch.data[min(p.BlockOff%chunkBytes, int64(len(ch.data))):]), ch.err)
+}
+
+func whole(p file.Extent, got int, err error) error {
+	if err == nil && int64(got) < p.Len {
+		return dc.Errorf(dc.Corrupt, "block.read", p.Block.String(), "the block is shorter than the extent that lies in it")
 	}
 	return err
 }
 
-// get finds a chunk or begins to fetch it.
-func (c *blockCache) get(k chunkKey, ino file.Ino, e file.Extent) *chunk {
+// get finds the chunk of p or begins to fetch it.
+func (c *blockCache) get(ino file.Ino, p file.Extent) *chunk {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if ch := c.chunks[k]; ch != nil {
-		return ch
+	ch := c.chunks[keyOf(p)]
+	if ch == nil {
+		ch = c.addLocked(p, false)
+		c.background(func(ctx context.Context) { c.fetch(ctx, ch, ino, p.Nodes) })
 	}
-	ch := &chunk{ready: make(chan struct{})}
-	c.chunks[k] = ch
-	c.order = append(c.order, k)
-	if len(c.order) > maxChunks {
-		delete(c.chunks, c.order[0])
-		c.order = c.order[1:]
-	}
-	c.ahead.Go(func() {
-		ctx, cancel := context.WithTimeout(c.ctx, dc.OpTimeout)
-		defer cancel()
-		buf := make([]byte, chunkBytes)
-		n, err := c.blocks.ReadBlock(ctx, ino, e.Block, e.Nodes, k.index*chunkBytes, buf)
-		ch.data, ch.err = buf[:n], err
-		close(ch.ready)
-		if err != nil { // the next reader tries again
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			if c.chunks[k] == ch {
-				delete(c.chunks, k)
-				c.order = slices.DeleteFunc(c.order, func(o chunkKey) bool { return o == k })
-			}
-		}
-	})
+	ch.awaited = time.Time{}
 	return ch
+}
+
+// readAhead has [from, to) of a file fetched, or read from this node's disk, as far as its content is known and the bounds allow, and tells how far that is.
+func (c *blockCache) readAhead(ino file.Ino, content *file.Content, from, to int64) int64 {
+	to = min(to, content.To)
+	var local []file.Extent
+	count := 0
+	for p := range parts(content.Extents, from, to) {
+		if count++; count > maxAwaited || !c.isLocal(p) && !c.fetchAhead(ino, p) {
+			to = p.Off
+			break
+		}
+		if c.isLocal(p) {
+			local = append(local, p)
+		}
+	}
+	expect := func(context.Context) {
+		for _, p := range local {
+			c.blocks.ExpectRead(p.Block, p.BlockOff, p.Len)
+		}
+	}
+	if len(local) > 0 {
+		if !c.mayGoAhead() {
+			return local[0].Off
+		}
+		c.goAhead(expect)
+	}
+	return to
+}
+
+// fetchAhead tells whether the chunk of p is here or on its way.
+func (c *blockCache) fetchAhead(ino file.Ino, p file.Extent) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.chunks[keyOf(p)] != nil {
+		return true
+	}
+	now, awaited := time.Now(), 0
+	for _, ch := range c.order {
+		if now.Before(ch.awaited) {
+			awaited++
+		}
+	}
+	if awaited >= maxAwaited || !c.mayGoAhead() {
+		return false
+	}
+	ch := c.addLocked(p, true)
+	ch.awaited = now.Add(awaitedFor)
+	c.goAhead(func(ctx context.Context) { c.fetch(ctx, ch, ino, p.Nodes) })
+	return true
+}
+
+// mayGoAhead takes a token if there is one; goAhead gives it back.
+func (c *blockCache) mayGoAhead() bool {
+	select {
+	case c.ahead <- struct{}{}:
+		return true
+	default:
+		return false
+	}
+}
+
+func (c *blockCache) goAhead(do func(context.Context)) {
+	c.background(func(ctx context.Context) {
+		defer func() { <-c.ahead }()
+		do(ctx)
+	})
+}
+
+// addLocked makes the chunk of p, in the place of the oldest that is not awaited if there are too many.
+func (c *blockCache) addLocked(p file.Extent, early bool) *chunk {
+	if len(c.order) >= maxChunks {
+		now := time.Now()
+		c.dropLocked(c.order[slices.IndexFunc(c.order, func(ch *chunk) bool { return !now.Before(ch.awaited) })])
+	}
+	ch := &chunk{key: keyOf(p), early: early, ready: make(chan struct{})}
+	c.chunks[ch.key], c.order = ch, append(c.order, ch)
+	return ch
+}
+
+func (c *blockCache) dropLocked(ch *chunk) {
+	if i := slices.Index(c.order, ch); i >= 0 {
+		delete(c.chunks, ch.key)
+		c.order = slices.Delete(c.order, i, i+1)
+	}
+}
+
+func (c *blockCache) fetch(ctx context.Context, ch *chunk, ino file.Ino, nodes []dc.NodeID) {
+	defer close(ch.ready)
+	buf := chunkBuffers.Get().(*[chunkBytes]byte)
+	n, err := c.blocks.ReadBlock(ctx, ino, ch.key.block, nodes, ch.key.index*chunkBytes, buf[:])
+	if ch.data, ch.err = buf[:n], err; n < chunkBytes/2 {
+		ch.data = bytes.Clone(ch.data)
+		chunkBuffers.Put(buf)
+	}
+	if err != nil { // the next reader tries again
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.dropLocked(ch)
+	}
 }

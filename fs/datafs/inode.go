@@ -28,6 +28,8 @@ type inode struct {
 	refs int           // handles; under fs.mu
 	turn chan struct{} // holds a token while somebody publishes or truncates
 
+	readers readers
+
 	bypassed atomic.Bool // a task has opened it for writing, of which the pages of the node's own mount know nothing
 	stirred  atomic.Bool // see stir
 	stirring sync.Once

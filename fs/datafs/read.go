@@ -130,14 +130,14 @@ func (n *inode) readCommitted(ctx context.Context, c *file.Content, off int64, d
 		from := max(off, c.InlineOff)
 		copy(dst[from-off:], c.Inline[from-c.InlineOff:])
 	}
-	for _, e := range c.Extents {
-		from, to := max(off, e.Off), min(end, e.End())
-		if from >= to {
-			continue
+	w := n.readers.follow(off, end)
+	err := n.fs.blocks.read(ctx, n.ino, c.Extents, off, dst, func() {
+		if w.from < w.to {
+			n.readers.reached(w, n.fs.blocks.readAhead(n.ino, c, w.from, w.to))
 		}
-		if err := n.fs.blocks.read(ctx, n.ino, e, e.BlockOff+from-e.Off, dst[from-off:to-off]); err != nil {
-			return dc.Wrap(err, "read", n.ino.String())
-		}
+	})
+	if err != nil {
+		return dc.Wrap(err, "read", n.ino.String())
 	}
 	return nil
 }

@@ -41,6 +41,7 @@ type Content interface {
 	WriteBlock(ctx context.Context, ino file.Ino, data []byte) (file.Location, error)
 	DiscardBlocks(ctx context.Context, blocks []file.Location)
 	ReadBlock(ctx context.Context, ino file.Ino, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (int, error)
+	ExpectRead(id file.BlockID, off, n int64)
 	SyncBlocks(ctx context.Context, ino file.Ino, blocks []file.Location) error
 }
 
