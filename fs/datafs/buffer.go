@@ -18,6 +18,7 @@ func (r run) end() int64 { return r.off + int64(len(r.data)) }
 type buffer struct {
 	runs  []run
 	bytes int64
+	sent  map[int64]*early // by their offsets, full runs that were sent early; nil for those that have changed since
 }
 
 func (b *buffer) empty() bool { return len(b.runs) == 0 }
@@ -52,7 +53,7 @@ func (b *buffer) write(off int64, p []byte) {
 			i++
 			continue
 		}
-		n := copy(r.data[off-r.off:], p)
+		n := copy(b.own(i)[off-r.off:], p)
 		p, off = p[n:], off+int64(n)
 		i++
 	}
@@ -64,6 +65,15 @@ func (b *buffer) write(off int64, p []byte) {
 		return
 	}
 	b.insert(i, off, p)
+}
+
+// own gives the data of run i to be changed: a copy, if it has been sent.
+func (b *buffer) own(i int) []byte {
+	r := &b.runs[i]
+	if b.sent[r.off] != nil {
+		r.data, b.sent[r.off] = slices.Clone(r.data), nil
+	}
+	return r.data
 }
 
 // extend adds p at off, which is not before the end of run i, the last.

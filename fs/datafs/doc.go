@@ -9,6 +9,8 @@
 //     two seconds.
 //   - A flush publishes everything written so far in one command: small data inline in the inode, else as new blocks, written first. So the
 //     size never covers data that is not there, and another node sees a prefix of what was written.
+//   - A block that is full is sent before a flush asks for it (early.go). Nobody sees it until one has named it.
+//   - Blocks of other nodes are fetched in chunks, and ahead of sequential readers (cache.go, readers.go).
 //   - Data written to an O_APPEND handle waits apart, as the pending tail; where it goes is decided when its command is applied. Each
 //     write(2) stays whole (up to 1 MiB), whoever else appends.
 //

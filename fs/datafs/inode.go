@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	maxInodeDirty = 16 * dc.MiB  // written and not published, of one file; a writer waits for the flush beyond it
+	maxInodeDirty = 32 * dc.MiB  // written and not published, of one file; a writer waits for the flush beyond it
 	flushFrom     = 8 * dc.MiB   // from here on a flush is started in the background
 	maxTail       = 1 * dc.MiB   // pending appends
 	maxUnsynced   = 1024         // blocks that an fsync names; with more it goes through the whole file
@@ -46,6 +46,7 @@ type inode struct {
 	flushing buffer        // being published; runs do not change
 	// tail and flushingTail are the same for appends, which have no place yet. Appends and other writes do not wait at the same time.
 	tail, flushingTail []byte
+	sending            int // early blocks under way
 	counted            int64
 	mtime              int64     // of the last write that is not published
 	since              time.Time // of the first one
@@ -243,7 +244,7 @@ func (n *inode) told(f dc.Fence, err error) error {
 // write takes p, which is copied. An append goes to the end of the file, wherever that is when it is published.
 func (n *inode) write(ctx context.Context, who dc.Principal, h *handle, appending bool, off int64, p []byte) error {
 	n.stir()
-	fence := h.condition()
+	fence, waited := h.condition(), false
 	for {
 		if _, err := h.guard(ctx); err != nil {
 			return err
@@ -254,7 +255,7 @@ func (n *inode) write(ctx context.Context, who dc.Principal, h *handle, appendin
 		if n.take(who, h, fence, appending, off, p) {
 			break
 		}
-		if err := n.flush(ctx); err != nil && dc.KindOf(err) != dc.Stale { // whose data is gone is told by takeLost
+		if err := n.makeRoom(ctx, &waited); err != nil && dc.KindOf(err) != dc.Stale { // whose data is gone is told by takeLost
 			return err
 		}
 	}
@@ -262,6 +263,19 @@ func (n *inode) write(ctx context.Context, who dc.Principal, h *handle, appendin
 		return n.flush(ctx)
 	}
 	return nil
+}
+
+// makeRoom is for a write that was not taken. At first it only waits for the flush under way: a writer that publishes by itself fills no buffer meanwhile.
+func (n *inode) makeRoom(ctx context.Context, waited *bool) error {
+	if err := n.begin(ctx); err != nil {
+		return err
+	}
+	defer n.end()
+	if !*waited {
+		*waited = true
+		return nil
+	}
+	return n.publish(ctx)
 }
 
 // take buffers p, or says no: something must be published first, or h has become stale.
@@ -280,7 +294,10 @@ func (n *inode) take(who dc.Principal, h *handle, fence dc.Fence, appending bool
 		if len(n.tail) > 0 || len(n.flushingTail) > 0 {
 			return false
 		}
-		n.dirty.write(off, p)
+		blocks := n.dirty.bytes / dc.MaxBlockBytes
+		if n.dirty.write(off, p); n.dirty.bytes/dc.MaxBlockBytes > blocks {
+			n.sendEarlyLocked()
+		}
 	}
 	now := time.Now()
 	if n.counted == 0 {

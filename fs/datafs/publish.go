@@ -180,7 +180,7 @@ func (n *inode) upload(ctx context.Context, blocks [][]byte, commit *file.Commit
 	group.SetLimit(uploads)
 	for i, b := range blocks {
 		group.Go(func() (err error) {
-			commit.Blocks[i], err = n.fs.cfg.Service.WriteBlock(ctx, n.ino, b)
+			commit.Blocks[i], err = n.writeBlock(ctx, b)
 			return err
 		})
 	}

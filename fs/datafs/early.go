@@ -1,0 +1,94 @@
+package datafs
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+	"weak"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// An early block is a run that is sent to its nodes as soon as it is full, before any flush asks for it: else nothing would travel while a flush waits for its
+// commit. It is only ever a saving. A flush may claim it once, within dc.OpTimeout; if none does (the run was overwritten, or given up), it discards itself.
+type early struct {
+	// first is the run's first byte, by which it is known: what has been sent is never changed in place (see [buffer.own]). It must not keep the run in memory.
+	first   weak.Pointer[byte]
+	began   time.Time
+	done    chan struct{}
+	where   file.Location // set before done is closed
+	claimed atomic.Bool   // by a flush, or for discarding
+	taken   chan struct{} // closed by the flush that has claimed it
+}
+
+// sendEarlyLocked begins to send dirty runs that are full, each once, a few at a time.
+func (n *inode) sendEarlyLocked() {
+	for _, r := range n.dirty.runs {
+		if n.sending == uploads {
+			return
+		}
+		if _, sent := n.dirty.sent[r.off]; sent || len(r.data) != dc.MaxBlockBytes {
+			continue
+		}
+		if n.dirty.sent == nil {
+			n.dirty.sent = map[int64]*early{}
+		}
+		e := &early{first: weak.Make(&r.data[0]), began: time.Now(), done: make(chan struct{}), taken: make(chan struct{})}
+		n.dirty.sent[r.off] = e
+		n.sending++
+		data := make(chan []byte, 1) // a closure would hold on to it
+		data <- r.data
+		n.fs.blocks.background(func(ctx context.Context) { n.sendEarly(ctx, e, <-data) })
+	}
+}
+
+func (n *inode) sendEarly(ctx context.Context, e *early, data []byte) {
+	var err error
+	discard := func() {
+		if e.claimed.CompareAndSwap(false, true) {
+			n.fs.cfg.Service.DiscardBlocks(context.WithoutCancel(ctx), []file.Location{e.where})
+		}
+	}
+	if e.where, err = n.fs.cfg.Service.WriteBlock(ctx, n.ino, data); err != nil {
+		discard() // the flush tries for itself, and tells why not
+	}
+	close(e.done)
+	n.mu.Lock()
+	if n.sending--; err == nil {
+		n.sendEarlyLocked()
+	}
+	n.mu.Unlock()
+	if err != nil {
+		return
+	}
+	select {
+	case <-e.taken:
+	case <-ctx.Done():
+		discard()
+	}
+}
+
+// writeBlock stores a block of flushing, unless that has been done early. The caller has the turn.
+func (n *inode) writeBlock(ctx context.Context, data []byte) (file.Location, error) {
+	for _, e := range n.flushing.sent {
+		if e != nil && len(data) == dc.MaxBlockBytes && e.first.Value() == &data[0] && e.claim(ctx) {
+			return e.where, nil
+		}
+	}
+	return n.fs.cfg.Service.WriteBlock(ctx, n.ino, data)
+}
+
+// claim waits until the block is written, and tells whether it is the caller's to commit or discard.
+func (e *early) claim(ctx context.Context) bool {
+	select {
+	case <-e.done:
+	case <-ctx.Done():
+		return false
+	}
+	if time.Since(e.began) > dc.OpTimeout || !e.claimed.CompareAndSwap(false, true) {
+		return false
+	}
+	close(e.taken)
+	return true
+}
