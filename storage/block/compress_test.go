@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -104,6 +105,38 @@ func TestAnyPartOfAnyBlockIsReadAsItWasPut(t *testing.T) {
 			t.Fatalf("%+v, %v", s.Stats(), err)
 		}
 	})
+}
+
+func TestSmallReadsOfCompressedBlocksByTurns(t *testing.T) {
+	dir := t.TempDir()
+	s := open(t, Config{Dir: dir, Compress: always})
+	defer s.Close()
+	first := mustPut(t, s, text(0, 150_000))
+	var readers sync.WaitGroup
+	for i := range maxDecoded {
+		data := text(i, 150_000)
+		id := mustPut(t, s, data)
+		readers.Go(func() {
+			dst := make([]byte, 5000)
+			for off := 0; off < len(data); off += len(dst) {
+				if _, err := s.Read(id, int64(off), dst); err != nil || !bytes.Equal(dst, data[off:off+len(dst)]) {
+					t.Errorf("block %d at %d: %v", i, off, err)
+				}
+			}
+			if err := s.Delete([]file.BlockID{id}); err != nil {
+				t.Error(err)
+			}
+			if _, err := s.Read(id, 149_000, dst); !errors.Is(err, dc.NotFound) {
+				t.Errorf("block %d after its deletion: %v", i, err)
+			}
+		})
+	}
+	readers.Wait()
+	spoil(t, dir, 200)
+	for range 2 { // what is damaged is not kept
+		_, err := s.Read(first, 0, make([]byte, 10))
+		wantKind(t, err, dc.Corrupt)
+	}
 }
 
 func TestCompressedBlocksAreFoundAgain(t *testing.T) {

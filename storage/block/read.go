@@ -2,12 +2,16 @@ package block
 
 import (
 	"errors"
+	"slices"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
+
+const maxDecoded = 64 // units kept of compressed records
 
 var (
 	errHeader = errors.New("the header is damaged")
@@ -55,11 +59,14 @@ func (s *Store) readAt(id file.BlockID, p place, seg *segment, off int64, dst []
 	if off < 0 || off >= int64(p.bytes) || len(dst) == 0 {
 		return 0, nil, nil
 	}
+	dst = dst[:min(int64(len(dst)), int64(p.bytes)-off)]
+	if p.compressed > 0 && len(dst) < min(unitBytes, int(p.bytes)) {
+		return len(dst), nil, s.readDecoded(id, p, seg, off, dst)
+	}
 	h, err := s.header(id, p, seg)
 	if err != nil {
 		return 0, nil, err
 	}
-	dst = dst[:min(int64(len(dst)), int64(p.bytes)-off)]
 	from, to := off/unitBytes*unitBytes, min(int64(p.bytes), unitsOf(off+int64(len(dst)))*unitBytes)
 	if to-from == int64(len(dst)) {
 		if !verify {
@@ -73,6 +80,46 @@ func (s *Store) readAt(id file.BlockID, p place, seg *segment, off int64, dst []
 		return 0, nil, err
 	}
 	return copy(dst, (*units)[off-from:]), nil, nil
+}
+
+// A decoded is a unit of a compressed record that was read lately. Programs read a few KiB at a time, and decoding takes longer than all else of such a read.
+type decoded struct {
+	mu   sync.Mutex
+	of   place // which is never given to another record; zero: none
+	from int64
+	data []byte // verified
+}
+
+// readDecoded fills dst from off on by way of the units that are kept.
+func (s *Store) readDecoded(id file.BlockID, p place, seg *segment, off int64, dst []byte) error {
+	for len(dst) > 0 {
+		d, from := &s.decoded[(int64(p.page)*31+off/unitBytes)%maxDecoded], off/unitBytes*unitBytes
+		d.mu.Lock()
+		err := d.loadLocked(s, id, p, seg, from)
+		if err == nil {
+			n := copy(dst, d.data[off-from:])
+			dst, off = dst[n:], off+int64(n)
+		}
+		if d.mu.Unlock(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *decoded) loadLocked(s *Store, id file.BlockID, p place, seg *segment, from int64) error {
+	if d.of == p && d.from == from {
+		return nil
+	}
+	d.of, d.data = place{}, slices.Grow(d.data[:0], unitBytes)[:min(unitBytes, int64(p.bytes)-from)]
+	h, err := s.header(id, p, seg)
+	if err == nil {
+		err = seg.readVerified(&h, from, d.data)
+	}
+	if err == nil {
+		d.of, d.from = p, from
+	}
+	return err
 }
 
 // header reads that of a block's record.

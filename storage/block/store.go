@@ -62,6 +62,8 @@ type Store struct {
 	stop    context.CancelFunc
 	done    chan struct{}
 
+	decoded [maxDecoded]decoded
+
 	markMu sync.Mutex
 	marked atomic.Bool // the identity says that records may be compressed
 
