@@ -158,11 +158,12 @@ func (d *Data) WriteBlock(ctx context.Context, ino file.Ino, data []byte) (l fil
 		return l, dc.Errorf(dc.Unsupported, "block.write", "", "this node has no block store, so it cannot name blocks")
 	}
 	id := d.cfg.Store.NewID() // one for all attempts: a store that has the block already says yes
-	b := &newBlock{id, ino, data, file.Sum(0, data)}
+	b, began := &newBlock{id, ino, data, file.Sum(0, data)}, d.c.Clock()
 	err = persist(ctx, func(ctx context.Context) (err error) {
 		l, err = d.place(ctx, b)
 		return err
 	})
+	l.WrittenMs = began
 	return l, err
 }
 

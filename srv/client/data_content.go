@@ -185,6 +185,11 @@ func commitRequest(c file.Commit) *dcpb.DataCommitRequest {
 
 func (d *Data) commit(ctx context.Context, c file.Commit, q *dcpb.DataCommitRequest) (*dcpb.DataAttrReply, error) {
 	own, out, err := d.change(ctx, []file.Ino{c.Ino}, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
+		for _, l := range c.Blocks {
+			if err := l.Timely(h.IssuedMs); err != nil {
+				return nil, err
+			}
+		}
 		q.Header = h
 		return s.Commit(ctx, q)
 	})
@@ -201,6 +206,9 @@ func (d *Data) Append(ctx context.Context, a file.Append) (at file.Attr, off int
 		q.Block = locationMessage(a.Block)
 	}
 	own, out, err := d.change(ctx, []file.Ino{a.Ino}, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
+		if err := a.Block.Timely(h.IssuedMs); err != nil {
+			return nil, err
+		}
 		q.Header = h
 		return s.Append(ctx, q)
 	})

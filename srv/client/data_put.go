@@ -17,6 +17,7 @@ import (
 
 const (
 	frameBytes = 256*dc.KiB - dc.KiB // with what else a message has, it fits a buffer of 256 KiB
+	smallBlock = 64 * dc.KiB         // up to here a stream costs more than the bytes
 	chainFrom  = 512 * dc.KiB        // a smaller block is there sooner if it is sent twice, and that costs little
 	// A chain that takes unusually long, within these bounds, is passed by.
 	chainLeast = 200 * time.Millisecond
@@ -64,6 +65,12 @@ func (d *Data) deliver(ctx context.Context, n dc.NodeID, b *newBlock, c *chain, 
 	ctx, cancel := context.WithTimeout(ctx, putTimeout)
 	defer cancel()
 	q := &dcpb.BlockPutRequest{Block: b.id.Bytes(), Ino: uint64(b.ino), Size: uint32(len(b.data)), Sums: b.sums}
+	if len(b.data) <= smallBlock {
+		if err := d.putSmall(ctx, n, b); dc.KindOf(err) != dc.Unsupported { // as it is before 0.10
+			tell(err)
+			return
+		}
+	}
 	if n == c.head {
 		q.Next = uint64(c.tail)
 	}
@@ -81,6 +88,14 @@ func (d *Data) deliver(ctx context.Context, n dc.NodeID, b *newBlock, c *chain, 
 	}
 	c.passed <- err == nil
 	_ = finish(s, err)
+}
+
+func (d *Data) putSmall(ctx context.Context, n dc.NodeID, b *newBlock) error {
+	return d.c.OnNode(ctx, n, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+		q := &dcpb.BlockPutRequest{Header: h, Block: b.id.Bytes(), Ino: uint64(b.ino), Size: uint32(len(b.data)), Sums: b.sums, Data: b.data}
+		_, err := dcpb.NewBlockClient(cc).PutSmall(ctx, q)
+		return err
+	})
 }
 
 // passedOn waits for the head to say that the tail has the block. Once the head has it, the write has enough and waits no longer than straggle: half of

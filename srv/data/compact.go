@@ -130,6 +130,10 @@ func (s *Service) compact(ctx context.Context, r replica.Replica, ino file.Ino, 
 	if err != nil {
 		return err
 	}
+	id := r.NewID()
+	if err := l.Timely(id.Issued); err != nil {
+		return err
+	}
 	c := &command.DataCompact{Ino: uint64(ino), Block: &command.DataLocation{Block: l.Block.Bytes(), Size: uint32(l.Bytes)}}
 	for _, n := range l.Nodes {
 		c.Block.Nodes = append(c.Block.Nodes, uint64(n))
@@ -137,7 +141,7 @@ func (s *Service) compact(ctx context.Context, r replica.Replica, ino file.Ino, 
 	for _, e := range stretch.Extents {
 		c.Pieces = append(c.Pieces, &command.DataPiece{Off: e.Off, Len: e.Len, Block: e.Block.Bytes(), BlockOff: e.BlockOff})
 	}
-	if _, err = propose(ctx, r, r.NewID(), &command.DataCommand{Version: data.CompactVersion, Op: &command.DataCommand_Compact{Compact: c}}); err == nil {
+	if _, err = propose(ctx, r, id, &command.DataCommand{Version: data.CompactVersion, Op: &command.DataCommand_Compact{Compact: c}}); err == nil {
 		s.thin(r.Group(), &dcpb.DataLocation{Block: c.Block.Block, Nodes: c.Block.Nodes})
 	}
 	return err

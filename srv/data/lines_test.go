@@ -80,7 +80,7 @@ func (l *line) begin(ctx context.Context, method string) error {
 	switch {
 	case l.f.dead:
 		return errDead
-	case l.f.old && method == dcpb.Block_ReadLarge_FullMethodName:
+	case l.f.old && (method == dcpb.Block_ReadLarge_FullMethodName || method == dcpb.Block_PutSmall_FullMethodName):
 		return dc.Errorf(dc.Unsupported, "call", method, "unknown method")
 	}
 	select {

@@ -6935,9 +6935,10 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05Weigh\x12\x17.dc.v1.DataWeighRequest\x1a\x15.dc.v1.DataWeighReply\x12=\n" +
 	"\aPlanner\x12\x19.dc.v1.DataPlannerRequest\x1a\x17.dc.v1.DataPlannerReply\x127\n" +
 	"\x05Knows\x12\x17.dc.v1.DataKnowsRequest\x1a\x15.dc.v1.DataKnowsReply\x124\n" +
-	"\x04Path\x12\x16.dc.v1.DataPathRequest\x1a\x14.dc.v1.DataPathReply2\x92\x05\n" +
+	"\x04Path\x12\x16.dc.v1.DataPathRequest\x1a\x14.dc.v1.DataPathReply2\xcc\x05\n" +
 	"\x05Block\x127\n" +
-	"\x03Put\x12\x16.dc.v1.BlockPutRequest\x1a\x14.dc.v1.BlockPutReply(\x010\x01\x126\n" +
+	"\x03Put\x12\x16.dc.v1.BlockPutRequest\x1a\x14.dc.v1.BlockPutReply(\x010\x01\x128\n" +
+	"\bPutSmall\x12\x16.dc.v1.BlockPutRequest\x1a\x14.dc.v1.BlockPutReply\x126\n" +
 	"\x04Read\x12\x17.dc.v1.BlockReadRequest\x1a\x15.dc.v1.BlockReadReply\x12=\n" +
 	"\tReadLarge\x12\x17.dc.v1.BlockReadRequest\x1a\x15.dc.v1.BlockReadReply0\x01\x12<\n" +
 	"\x06Delete\x12\x19.dc.v1.BlockDeleteRequest\x1a\x17.dc.v1.BlockDeleteReply\x126\n" +
@@ -7175,67 +7176,69 @@ var file_data_service_proto_depIdxs = []int32{
 	34,  // 111: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
 	36,  // 112: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
 	72,  // 113: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	74,  // 114: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	74,  // 115: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	76,  // 116: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	78,  // 117: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	80,  // 118: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	82,  // 119: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	84,  // 120: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	88,  // 121: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	90,  // 122: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	92,  // 123: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 124: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 125: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	11,  // 126: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	11,  // 127: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	14,  // 128: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	15,  // 129: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	17,  // 130: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	18,  // 131: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	21,  // 132: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 133: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 134: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 135: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 136: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 137: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 138: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 139: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 140: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 141: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	2,   // 142: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 143: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	49,  // 144: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	51,  // 145: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	53,  // 146: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	57,  // 147: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	59,  // 148: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	5,   // 149: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	63,  // 150: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	67,  // 151: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	67,  // 152: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	69,  // 153: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	71,  // 154: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	31,  // 155: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	33,  // 156: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	29,  // 157: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	25,  // 158: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	27,  // 159: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	35,  // 160: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	37,  // 161: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	73,  // 162: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	75,  // 163: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	75,  // 164: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	77,  // 165: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	79,  // 166: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	81,  // 167: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	83,  // 168: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	86,  // 169: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	89,  // 170: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	91,  // 171: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	93,  // 172: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	124, // [124:173] is the sub-list for method output_type
-	75,  // [75:124] is the sub-list for method input_type
+	72,  // 114: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	74,  // 115: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	74,  // 116: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	76,  // 117: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	78,  // 118: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	80,  // 119: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	82,  // 120: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	84,  // 121: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	88,  // 122: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	90,  // 123: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	92,  // 124: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 125: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 126: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	11,  // 127: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	11,  // 128: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	14,  // 129: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	15,  // 130: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	17,  // 131: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	18,  // 132: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	21,  // 133: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 134: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 135: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 136: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 137: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 138: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 139: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 140: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 141: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 142: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	2,   // 143: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 144: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	49,  // 145: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	51,  // 146: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	53,  // 147: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	57,  // 148: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	59,  // 149: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	5,   // 150: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	63,  // 151: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	67,  // 152: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	67,  // 153: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	69,  // 154: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	71,  // 155: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	31,  // 156: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	33,  // 157: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	29,  // 158: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	25,  // 159: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	27,  // 160: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	35,  // 161: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	37,  // 162: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	73,  // 163: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	73,  // 164: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	75,  // 165: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	75,  // 166: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	77,  // 167: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	79,  // 168: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	81,  // 169: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	83,  // 170: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	86,  // 171: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	89,  // 172: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	91,  // 173: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	93,  // 174: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	125, // [125:175] is the sub-list for method output_type
+	75,  // [75:125] is the sub-list for method input_type
 	75,  // [75:75] is the sub-list for extension type_name
 	75,  // [75:75] is the sub-list for extension extendee
 	0,   // [0:75] is the sub-list for field type_name

@@ -1564,6 +1564,7 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 
 const (
 	Block_Put_FullMethodName       = "/dc.v1.Block/Put"
+	Block_PutSmall_FullMethodName  = "/dc.v1.Block/PutSmall"
 	Block_Read_FullMethodName      = "/dc.v1.Block/Read"
 	Block_ReadLarge_FullMethodName = "/dc.v1.Block/ReadLarge"
 	Block_Delete_FullMethodName    = "/dc.v1.Block/Delete"
@@ -1583,6 +1584,8 @@ type BlockClient interface {
 	// Put streams one block: the first message has everything but some of the data. The first answer says that the node has it. A second comes only if
 	// the request names a next node, and says that that one has it too.
 	Put(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[BlockPutRequest, BlockPutReply], error)
+	// PutSmall is Put of a block that is all in one message, and is passed on to nobody. It goes by the wire of small calls. Since 0.10.
+	PutSmall(ctx context.Context, in *BlockPutRequest, opts ...grpc.CallOption) (*BlockPutReply, error)
 	Read(ctx context.Context, in *BlockReadRequest, opts ...grpc.CallOption) (*BlockReadReply, error)
 	// ReadLarge is Read, with one answer. As a stream it stays off the wire of small calls, which it would hold up. Since 0.10.
 	ReadLarge(ctx context.Context, in *BlockReadRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BlockReadReply], error)
@@ -1621,6 +1624,16 @@ func (c *blockClient) Put(ctx context.Context, opts ...grpc.CallOption) (grpc.Bi
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Block_PutClient = grpc.BidiStreamingClient[BlockPutRequest, BlockPutReply]
+
+func (c *blockClient) PutSmall(ctx context.Context, in *BlockPutRequest, opts ...grpc.CallOption) (*BlockPutReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(BlockPutReply)
+	err := c.cc.Invoke(ctx, Block_PutSmall_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
 
 func (c *blockClient) Read(ctx context.Context, in *BlockReadRequest, opts ...grpc.CallOption) (*BlockReadReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -1738,6 +1751,8 @@ type BlockServer interface {
 	// Put streams one block: the first message has everything but some of the data. The first answer says that the node has it. A second comes only if
 	// the request names a next node, and says that that one has it too.
 	Put(grpc.BidiStreamingServer[BlockPutRequest, BlockPutReply]) error
+	// PutSmall is Put of a block that is all in one message, and is passed on to nobody. It goes by the wire of small calls. Since 0.10.
+	PutSmall(context.Context, *BlockPutRequest) (*BlockPutReply, error)
 	Read(context.Context, *BlockReadRequest) (*BlockReadReply, error)
 	// ReadLarge is Read, with one answer. As a stream it stays off the wire of small calls, which it would hold up. Since 0.10.
 	ReadLarge(*BlockReadRequest, grpc.ServerStreamingServer[BlockReadReply]) error
@@ -1766,6 +1781,9 @@ type UnimplementedBlockServer struct{}
 
 func (UnimplementedBlockServer) Put(grpc.BidiStreamingServer[BlockPutRequest, BlockPutReply]) error {
 	return status.Error(codes.Unimplemented, "method Put not implemented")
+}
+func (UnimplementedBlockServer) PutSmall(context.Context, *BlockPutRequest) (*BlockPutReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method PutSmall not implemented")
 }
 func (UnimplementedBlockServer) Read(context.Context, *BlockReadRequest) (*BlockReadReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Read not implemented")
@@ -1824,6 +1842,24 @@ func _Block_Put_Handler(srv interface{}, stream grpc.ServerStream) error {
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Block_PutServer = grpc.BidiStreamingServer[BlockPutRequest, BlockPutReply]
+
+func _Block_PutSmall_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(BlockPutRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BlockServer).PutSmall(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Block_PutSmall_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BlockServer).PutSmall(ctx, req.(*BlockPutRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
 
 func _Block_Read_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(BlockReadRequest)
@@ -2005,6 +2041,10 @@ var Block_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "dc.v1.Block",
 	HandlerType: (*BlockServer)(nil),
 	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "PutSmall",
+			Handler:    _Block_PutSmall_Handler,
+		},
 		{
 			MethodName: "Read",
 			Handler:    _Block_Read_Handler,

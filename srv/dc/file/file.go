@@ -169,6 +169,16 @@ type Location struct {
 	Block BlockID
 	Bytes int // length of the block
 	Nodes []dc.NodeID
+	// WrittenMs is when writing it began, by the cluster's time; only its writer knows.
+	WrittenMs int64
+}
+
+// Timely says dc.Again if a command that is issued at a time must not name the block for the first time: it may be collected before that is applied.
+func (l Location) Timely(issuedMs int64) error {
+	if age := time.Duration(issuedMs-l.WrittenMs) * time.Millisecond; l.WrittenMs != 0 && age > CommitWithin {
+		return dc.Errorf(dc.Again, "write", l.Block.String(), "the block was written %s ago, too long for its commit", age.Round(time.Second))
+	}
+	return nil
 }
 
 // An Extent is a run of a file's bytes [Off, Off+Len) that lies in a block from BlockOff on.
