@@ -35,9 +35,7 @@ func decode(value []byte, m command.Message) {
 
 func encode(m command.Message) []byte { return command.Append(nil, m) }
 
-// Rows are encoded and decoded by hand: each replica does both for every row that is written.
-
-// decodeRow reads what encode makes of a row. Its value is a part of b.
+// decodeRow reads what encode makes of a row. Its value is a part of b, where the generated decoder would copy it.
 func decodeRow(b []byte) *command.KVRow {
 	var value []byte
 	var numbers [11]uint64 // by field
@@ -59,9 +57,7 @@ func decodeRow(b []byte) *command.KVRow {
 	}
 }
 
-// appendRow appends what encode makes of a row.
-func appendRow(b []byte, r *command.KVRow) []byte { return appendNumbers(appendValue(b, r.Value), r) }
-
+// appendValue appends the first field of a row, and encodeNumbers gives all the others.
 func appendValue(b, value []byte) []byte {
 	if len(value) == 0 {
 		return b
@@ -69,12 +65,4 @@ func appendValue(b, value []byte) []byte {
 	return protowire.AppendBytes(protowire.AppendTag(b, 1, protowire.BytesType), value)
 }
 
-func appendNumbers(b []byte, r *command.KVRow) []byte {
-	numbers := [...]uint64{r.Revision, r.Created, uint64(r.MtimeMs), uint64(r.Mode), uint64(r.Uid), uint64(r.Gid), protowire.EncodeBool(r.Dir), r.Size, uint64(r.ExpiresMs)}
-	for i, n := range numbers {
-		if n != 0 {
-			b = protowire.AppendVarint(protowire.AppendTag(b, protowire.Number(i+2), protowire.VarintType), n)
-		}
-	}
-	return b
-}
+func encodeNumbers(r *command.KVRow) []byte { return encode(r)[len(appendValue(nil, r.Value)):] }

@@ -94,7 +94,7 @@ func Landing(r storage.Reader, source dc.GroupID, intent *command.KVLend) *comma
 	rows, _ := subtree(Unpacked(r), intent.Rename.Table, from, dc.MaxCommandBytes) // they were fewer when they were lent, and have not changed
 	for _, e := range rows {
 		c.Dir = c.Dir || e.Row.Dir || len(e.Key) > len(from)
-		c.Rows = append(c.Rows, &command.KVPair{Key: e.Key[len(from):], Value: appendRow(nil, e.Row)})
+		c.Rows = append(c.Rows, &command.KVPair{Key: e.Key[len(from):], Value: encode(e.Row)})
 	}
 	return c
 }

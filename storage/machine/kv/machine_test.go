@@ -477,7 +477,7 @@ func TestManyRowsExpire(t *testing.T) {
 	}
 }
 
-// Every field that a row has, also one that is added, is encoded by hand as protobuf does it.
+// Every field that a row has, also one that is added, is decoded by hand as protobuf does it, and a packed row is put together as it was.
 func TestRowsByHandAreProtobuf(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		row := &command.KVRow{}
@@ -488,8 +488,9 @@ func TestRowsByHandAreProtobuf(t *testing.T) {
 				protoreflect.BytesKind: make([]byte, n%300), protoreflect.BoolKind: n%2 == 1, protoreflect.Uint32Kind: uint32(n), protoreflect.Uint64Kind: n, protoreflect.Int64Kind: -int64(n),
 			}[f.Kind()]))
 		}
-		if b := encode(row); string(appendRow(nil, row)) != string(b) || !proto.Equal(decodeRow(b), row) {
-			t.Fatalf("%v is %x, by hand %x and %v", row, b, appendRow(nil, row), decodeRow(b))
+		joined := append(appendValue(nil, row.Value), encodeNumbers(row)...)
+		if b := encode(row); string(joined) != string(b) || !proto.Equal(decodeRow(b), row) {
+			t.Fatalf("%v is %x, by hand %x and %v", row, b, joined, decodeRow(b))
 		}
 	})
 }

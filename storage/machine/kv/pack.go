@@ -131,7 +131,7 @@ func (t *unpackingTx) storePacked(rows []stagedRow) {
 	e.store(t.Tx)
 	t.unpacked = unpacked{stored: t.Tx} // what it knew is past
 
-	value := protowire.AppendBytes(make([]byte, 0, packBytes+2*packedRowBytes), appendNumbers(nil, rows[0].row))
+	value := protowire.AppendBytes(make([]byte, 0, packBytes+2*packedRowBytes), encodeNumbers(rows[0].row))
 	for len(rows) > 0 {
 		n := 0
 		for size := 0; n < len(rows) && size < packBytes; n++ {

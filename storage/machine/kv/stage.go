@@ -188,7 +188,7 @@ func (s *stage) flushRows() {
 			packed = append(packed, staged)
 			s.touch(stored)
 		default:
-			s.scratch = appendRow(s.scratch[:0], r)
+			s.scratch = command.Append(s.scratch[:0], r)
 			s.store(stored, s.scratch)
 		}
 	}
