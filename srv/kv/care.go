@@ -149,28 +149,23 @@ func (t *term) splitBusy(ctx context.Context, table uint64, start []byte) (did b
 	return t.split(ctx, table, start, func(in *kv.Range, row []byte, _ uint64) bool { return bytes.Compare(row, at) >= 0 && !in.Joins(row) })
 }
 
-// split divides the range that begins at start before the first row, but its first, that here agrees to; before is the bytes up to that. It reads
-// in pages, so that no state is held for long and others get the processor.
+// split divides the range that begins at start before the first row, but its first, that here agrees to; before is the bytes up to that.
 func (t *term) split(ctx context.Context, table uint64, start []byte, here func(in *kv.Range, row []byte, before uint64) bool) (did bool, err error) {
 	c := &command.KVSplit{Table: table, Auto: true}
-	var last []byte
-	for more := true; more && err == nil && ctx.Err() == nil; pause(ctx, countPause) {
-		more = false
-		err = t.local(table, func(rd kv.Rows, open *kv.Table) {
-			in, size := open.RangeAt(start), 0
+	err = count(ctx, c, func(last []byte, add func(kv.Entry) bool) error {
+		return t.local(table, func(rd kv.Rows, open *kv.Table) {
+			in := open.RangeAt(start)
 			for e := range kv.Scan(rd, table, kv.ScanSpec{From: start, To: in.End, After: last}) {
 				if row := open.Route(e.Key); last != nil && !bytes.Equal(row, open.Route(last)) && here(in, row, c.Bytes) {
 					c.Key = row
 					return
 				}
-				n := len(e.Key) + len(e.Row.Value)
-				c.Rows, c.Bytes, last, size = c.Rows+1, c.Bytes+uint64(n), e.Key, size+n
-				if more = size >= countBytes; more {
+				if last = e.Key; !add(e) {
 					return
 				}
 			}
 		})
-	}
+	})
 	if err != nil || c.Key == nil {
 		return false, err
 	}
@@ -185,9 +180,3 @@ func (t *term) reshapeBy(ctx context.Context, what string, table uint64, at []by
 	}
 	return err
 }
-
-// How much is read at a time to find where to split, and the rest between.
-const (
-	countBytes = 64 * dc.KiB
-	countPause = time.Millisecond
-)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -20,6 +21,12 @@ const (
 	splitReads  = 64 * dc.MiB
 )
 
+// How much is counted at a time, and the rest between.
+const (
+	countBytes = 64 * dc.KiB
+	countPause = time.Millisecond
+)
+
 // Split divides the range that a route is in. What each part holds is counted first, so that only the division itself is in the log.
 func (s *Service) Split(ctx context.Context, r *dcpb.KVSplitRequest) (*dcpb.KVChangeReply, error) {
 	const op = "kv.split"
@@ -27,41 +34,49 @@ func (s *Service) Split(ctx context.Context, r *dcpb.KVSplitRequest) (*dcpb.KVCh
 		return nil, err
 	}
 	c := &command.KVSplit{Table: r.Table, Key: r.Key}
-	for after := []byte(nil); ; pause(ctx, countPause) { // in pages, as when a range splits by itself
-		err := s.view(ctx, op, r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
+	err := count(ctx, c, func(after []byte, add func(kv.Entry) bool) error {
+		return s.view(ctx, op, r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
 			if err := t.CheckBoundary(op, r.Key); err != nil {
 				return err
 			}
-			after = countRight(rd, t, c, after)
+			in := t.RangeAt(c.Key)
+			right, err := t.Part("", []kv.Span{{Start: c.Key, End: in.End}})
+			if err != nil { // the command is to say that: an earlier attempt may have been applied
+				return nil
+			}
+			for e := range kv.Scan(right.Of(rd), c.Table, kv.ScanSpec{After: after}) {
+				if c.Rows >= splitCounts || c.Bytes > splitReads {
+					c.Rows, c.Bytes = max(c.Rows, uint64(max(in.Rows, 0))/2), max(c.Bytes, uint64(max(in.Bytes, 0))/2)
+					break
+				}
+				if !add(e) {
+					break
+				}
+			}
 			return nil
 		})
-		switch {
-		case ctx.Err() != nil:
-			return nil, dc.Errorf(dc.KindOf(ctx.Err()), op, string(r.Key), "while its rows were counted; nothing was changed")
-		case err != nil:
-			return nil, err
-		case after == nil:
-			return s.change(ctx, op, r.Header, c)
-		}
+	})
+	switch {
+	case ctx.Err() != nil:
+		return nil, dc.Errorf(dc.KindOf(ctx.Err()), op, string(r.Key), "while its rows were counted; nothing was changed")
+	case err != nil:
+		return nil, err
 	}
+	return s.change(ctx, op, r.Header, c)
 }
 
-// countRight adds a page of the rows that a split leaves on its right, after a key, to its totals. It gives the key to go on after; nil at the end.
-func countRight(rd kv.Rows, t *kv.Table, c *command.KVSplit, after []byte) []byte {
-	in, pageEnd := t.RangeAt(c.Key), c.Bytes+countBytes
-	right, err := t.Part("", []kv.Span{{Start: c.Key, End: in.End}})
-	if err != nil { // the command is to say that: an earlier attempt may have been applied
-		return nil
-	}
-	for e := range kv.Scan(right.Of(rd), c.Table, kv.ScanSpec{After: after}) {
-		c.Rows++
-		c.Bytes += uint64(len(e.Key) + len(e.Row.Value))
-		if c.Rows == splitCounts || c.Bytes > splitReads {
-			c.Rows, c.Bytes = max(c.Rows, uint64(max(in.Rows, 0))/2), max(c.Bytes, uint64(max(in.Bytes, 0))/2)
-			break
-		}
-		if c.Bytes >= pageEnd {
-			return e.Key
+// count adds rows to the totals of a split in pages, so that no state is held for long and others get the processor. page opens a view, and hands
+// add the rows after a key until that says false; if it ends before, so does the count. It also ends with ctx, which is no error here.
+func count(ctx context.Context, c *command.KVSplit, page func(after []byte, add func(kv.Entry) bool) error) error {
+	for last := []byte(nil); ctx.Err() == nil; pause(ctx, countPause) {
+		full, pageEnd := false, c.Bytes+countBytes
+		err := page(last, func(e kv.Entry) bool {
+			c.Rows, c.Bytes, last = c.Rows+1, c.Bytes+uint64(len(e.Key)+len(e.Row.Value)), e.Key
+			full = c.Bytes >= pageEnd
+			return !full
+		})
+		if err != nil || !full {
+			return err
 		}
 	}
 	return nil
