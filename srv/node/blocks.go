@@ -77,8 +77,15 @@ func (n *Node) startPlanner(ctx context.Context) {
 	attempt, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	// Until some node has said what it runs, all is allowed and an older one could join.
-	for _, release := dc.ParseVersion(Version); release && n.directory.oldest.Load() == nil && attempt.Err() == nil; {
-		time.Sleep(20 * time.Millisecond)
+	for _, versioned := dc.ParseVersion(Version); versioned && attempt.Err() == nil; {
+		changed := n.directory.changes()
+		if n.directory.oldest.Load() != nil {
+			break
+		}
+		select {
+		case <-changed:
+		case <-attempt.Done():
+		}
 	}
 	err := cmp.Or(attempt.Err(), n.directory.allows(dataPlanner))
 	if err == nil {
