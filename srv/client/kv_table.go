@@ -62,7 +62,7 @@ func (k *KV) Alive(ctx context.Context, t Descriptor) error {
 	if err := k.ask(ctx, t, []dc.GroupID{t.Group}, said); err != nil {
 		return k.named(ctx, t, err)
 	}
-	if l := r.layout.Load(); l == nil || !l.modern || !l.pairs {
+	if l := r.layout.Load(); l == nil || !l.pairs {
 		r.hear(t.Group, said)
 	}
 	if said[t.Group].Settings != nil { // nodes before 0.7 do not wait when they drop

@@ -15,8 +15,6 @@ type feature struct {
 }
 
 var (
-	kvPacks       = feature{"packed rows of tables", dc.Version{0, 9, 0}}
-	lockBatches   = feature{"changes of /dc/lock that travel together", dc.Version{0, 8, 0}}
 	fencedWrites  = feature{"writes under a fencing token", dc.Version{0, 2, 0}}
 	compression   = feature{"compressed blocks", dc.Version{0, 10, 0}} // in no log, but a node that has one cannot go back
 	movedBlocks   = feature{"moves of blocks", dc.Version{0, 3, 0}}
@@ -31,7 +29,9 @@ var (
 	removedTrees  = feature{"removal of trees in /dc/data", dc.Version{0, 7, 0}}
 	mendedFiles   = feature{"repairs of the metadata of /dc/data", dc.Version{0, 7, 0}}
 	kvSpread      = feature{"tables in several groups, hashed tables and versions of rows", dc.Version{0, 7, 0}}
+	lockBatches   = feature{"changes of /dc/lock that travel together", dc.Version{0, 8, 0}}
 	dataSpread    = feature{"/dc/data in several groups", dc.Version{0, 8, 0}}
+	kvPacks       = feature{"packed rows of tables", dc.Version{0, 9, 0}}
 	dataPlanner   = feature{"the planner of groups and slots of /dc/data", dc.Version{0, 9, 0}}
 	compactFiles  = feature{"compaction of files, and times that are set with a commit", dc.Version{0, 10, 0}}
 )
