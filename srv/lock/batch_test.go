@@ -13,6 +13,8 @@ import (
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/storage"
+	machine "missingos/storage/machine/lock"
 )
 
 // crowd runs callers at once on a node whose calls take a millisecond; at is called as the answer to a batch is on its way.
@@ -118,4 +120,25 @@ func TestLocksAreReleasedInTheMiddleOfAnUpgrade(t *testing.T) {
 func (n node) loseAnswer() {
 	n.wire.cut.Store(true)
 	time.AfterFunc(time.Second, func() { n.wire.cut.Store(false) })
+}
+
+func TestHistoryKeepsItsFormWhileANodeIsOld(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		n := c.node(1)
+		for _, old := range []bool{true, false} {
+			c.oldNode.Store(old)
+			for range 2 {
+				if _, err := n.Put(t.Context(), "f", client.LockPut{}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			_ = c.rep.Local(func(rd storage.Reader) error {
+				if chain := machine.Stat(rd, "f").Chain; (chain == 0) != old {
+					t.Errorf("with an old node: %v; %d puts are chained", old, chain)
+				}
+				return nil
+			})
+		}
+	})
 }

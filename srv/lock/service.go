@@ -22,6 +22,8 @@ type Config struct {
 	Log *slog.Logger // default: discard
 	// Batches, if set, says dc.Unsupported while a node runs a version that does not know them.
 	Batches func() error
+	// LeanHistory says the same of the form that history has since 0.10, which commands then do without.
+	LeanHistory func() error
 }
 
 // cacheBytes: there is one lock group, and it is read and written a row at a time.
@@ -32,6 +34,7 @@ type Service struct {
 	dcpb.UnimplementedLockServer
 	log     *slog.Logger
 	batches func() error
+	lean    func() error
 
 	mu     sync.Mutex
 	hubs   map[dc.GroupID]*hub
@@ -49,7 +52,13 @@ func New(cfg Config) *Service {
 	if cfg.Batches == nil {
 		cfg.Batches = func() error { return nil }
 	}
-	return &Service{log: cfg.Log, batches: cfg.Batches, hubs: map[dc.GroupID]*hub{}, terms: map[dc.GroupID]*term{}, copies: map[dc.GroupID]replica.Replica{}}
+	if cfg.LeanHistory == nil {
+		cfg.LeanHistory = func() error { return nil }
+	}
+	return &Service{
+		log: cfg.Log, batches: cfg.Batches, lean: cfg.LeanHistory,
+		hubs: map[dc.GroupID]*hub{}, terms: map[dc.GroupID]*term{}, copies: map[dc.GroupID]replica.Replica{},
+	}
 }
 
 // Kind says how a node runs lock groups.
@@ -126,7 +135,11 @@ func admitted(op string, p dc.Principal) error {
 
 // do replicates one command and decodes its result.
 func (t *term) do(ctx context.Context, id dc.RequestID, op any) (*command.LockResult, error) {
-	body, err := proto.Marshal(lock.Command(op))
+	c := lock.Command(op)
+	if t.lean() != nil {
+		c.Version = lock.FormerVersion
+	}
+	body, err := proto.Marshal(c)
 	if err != nil {
 		return nil, dc.Errorf(dc.Internal, "lock", "", "encode %T: %w", op, err)
 	}

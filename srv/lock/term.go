@@ -31,6 +31,7 @@ const (
 // A term is this node's time as leader of one lock group.
 type term struct {
 	replica replica.Replica
+	lean    func() error    // see Config
 	over    <-chan struct{} // closed at its end
 	watches atomic.Int64
 
@@ -65,7 +66,7 @@ type waiter struct {
 // lead runs one term.
 func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{
-		replica: r, over: ctx.Done(), leases: map[uint64]*lease{}, reap: map[uint64]bool{}, due: map[string]int64{},
+		replica: r, lean: s.lean, over: ctx.Done(), leases: map[uint64]*lease{}, reap: map[uint64]bool{}, due: map[string]int64{},
 		waiters: map[waiter]chan struct{}{}, woken: make(chan struct{}, 1), crowded: true,
 	}
 	s.mu.Lock()

@@ -34,6 +34,7 @@ var (
 	kvPacks       = feature{"packed rows of tables", dc.Version{0, 9, 0}}
 	dataPlanner   = feature{"the planner of groups and slots of /dc/data", dc.Version{0, 9, 0}}
 	compactFiles  = feature{"compaction of files, and times that are set with a commit", dc.Version{0, 10, 0}}
+	lockLean      = feature{"the history of /dc/lock in chains and segments", dc.Version{0, 10, 0}}
 )
 
 // allows says dc.Unsupported while some node of the cluster runs a version that does not know f. Every small write asks: it takes no lock.

@@ -68,7 +68,9 @@ func (n *Node) openMeta(r *rooms) {
 }
 
 func (n *Node) openLock(r *rooms) {
-	r.kinds[dc.KindLock] = lock.New(lock.Config{Log: n.log, Batches: func() error { return n.directory.allows(lockBatches) }}).Kind()
+	r.kinds[dc.KindLock] = lock.New(lock.Config{
+		Log: n.log, Batches: func() error { return n.directory.allows(lockBatches) }, LeanHistory: func() error { return n.directory.allows(lockLean) },
+	}).Kind()
 	locks := client.NewLockWithTTL(n.client, n.cfg.SessionTTL)
 	r.closers = append(r.closers, closer{"locks", locks.Close})
 	r.mount.Rooms["lock"] = lockfs.New(locks)

@@ -145,7 +145,7 @@ func (x LockEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LockEvent_Kind.Descriptor instead.
 func (LockEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{30, 0}
+	return file_lock_proto_rawDescGZIP(), []int{31, 0}
 }
 
 // LockCommand is one replicated command. Paths are relative to /dc/lock, without slashes at either end; "" is its root.
@@ -2060,6 +2060,7 @@ type LockFile struct {
 	Absent        bool                   `protobuf:"varint,12,opt,name=absent,proto3" json:"absent,omitempty"`       // in answers of a txn: there is no such file
 	Size          uint64                 `protobuf:"varint,13,opt,name=size,proto3" json:"size,omitempty"`           // bytes of value, which has a row of its own
 	Entries       uint32                 `protobuf:"varint,14,opt,name=entries,proto3" json:"entries,omitempty"`     // in answers of a txn: a directory that was listed; so many of its files follow
+	Chain         uint32                 `protobuf:"varint,15,opt,name=chain,proto3" json:"chain,omitempty"`         // how many of its latest puts are chained (commands of version 3 on)
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2192,6 +2193,13 @@ func (x *LockFile) GetEntries() uint32 {
 	return 0
 }
 
+func (x *LockFile) GetChain() uint32 {
+	if x != nil {
+		return x.Chain
+	}
+	return 0
+}
+
 // LockState is the group's one record of totals.
 type LockState struct {
 	state               protoimpl.MessageState `protogen:"open.v1"`
@@ -2209,6 +2217,8 @@ type LockState struct {
 	HistoryAgeMs        int64                  `protobuf:"varint,12,opt,name=history_age_ms,json=historyAgeMs,proto3" json:"history_age_ms,omitempty"` // of LockSettings, as the next two
 	MaxHistoryBytes     uint64                 `protobuf:"varint,13,opt,name=max_history_bytes,json=maxHistoryBytes,proto3" json:"max_history_bytes,omitempty"`
 	MaxHistoryRevisions uint64                 `protobuf:"varint,14,opt,name=max_history_revisions,json=maxHistoryRevisions,proto3" json:"max_history_revisions,omitempty"`
+	Segment             uint64                 `protobuf:"varint,15,opt,name=segment,proto3" json:"segment,omitempty"`                            // that takes the next pack of history; 0: a new one
+	SegmentLast         uint64                 `protobuf:"varint,16,opt,name=segment_last,json=segmentLast,proto3" json:"segment_last,omitempty"` // the last revision in it
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
@@ -2341,6 +2351,105 @@ func (x *LockState) GetMaxHistoryRevisions() uint64 {
 	return 0
 }
 
+func (x *LockState) GetSegment() uint64 {
+	if x != nil {
+		return x.Segment
+	}
+	return 0
+}
+
+func (x *LockState) GetSegmentLast() uint64 {
+	if x != nil {
+		return x.SegmentLast
+	}
+	return 0
+}
+
+// LockFiled says where a pack of history lies (commands of version 3 on).
+type LockFiled struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Segment       uint64                 `protobuf:"varint,1,opt,name=segment,proto3" json:"segment,omitempty"`
+	At            uint64                 `protobuf:"varint,2,opt,name=at,proto3" json:"at,omitempty"` // the byte where its frame begins
+	Bytes         uint64                 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Revisions     uint64                 `protobuf:"varint,4,opt,name=revisions,proto3" json:"revisions,omitempty"`
+	Ends          bool                   `protobuf:"varint,5,opt,name=ends,proto3" json:"ends,omitempty"`                        // the segment takes no more
+	PastKeys      [][]byte               `protobuf:"bytes,6,rep,name=past_keys,json=pastKeys,proto3" json:"past_keys,omitempty"` // of the index rows of its events
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockFiled) Reset() {
+	*x = LockFiled{}
+	mi := &file_lock_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockFiled) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockFiled) ProtoMessage() {}
+
+func (x *LockFiled) ProtoReflect() protoreflect.Message {
+	mi := &file_lock_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockFiled.ProtoReflect.Descriptor instead.
+func (*LockFiled) Descriptor() ([]byte, []int) {
+	return file_lock_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *LockFiled) GetSegment() uint64 {
+	if x != nil {
+		return x.Segment
+	}
+	return 0
+}
+
+func (x *LockFiled) GetAt() uint64 {
+	if x != nil {
+		return x.At
+	}
+	return 0
+}
+
+func (x *LockFiled) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *LockFiled) GetRevisions() uint64 {
+	if x != nil {
+		return x.Revisions
+	}
+	return 0
+}
+
+func (x *LockFiled) GetEnds() bool {
+	if x != nil {
+		return x.Ends
+	}
+	return false
+}
+
+func (x *LockFiled) GetPastKeys() [][]byte {
+	if x != nil {
+		return x.PastKeys
+	}
+	return nil
+}
+
 // LockQueue is the record of a lock that is held, waited for, or within its delay.
 type LockQueue struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2355,7 +2464,7 @@ type LockQueue struct {
 
 func (x *LockQueue) Reset() {
 	*x = LockQueue{}
-	mi := &file_lock_proto_msgTypes[25]
+	mi := &file_lock_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2367,7 +2476,7 @@ func (x *LockQueue) String() string {
 func (*LockQueue) ProtoMessage() {}
 
 func (x *LockQueue) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[25]
+	mi := &file_lock_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2380,7 +2489,7 @@ func (x *LockQueue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockQueue.ProtoReflect.Descriptor instead.
 func (*LockQueue) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{25}
+	return file_lock_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LockQueue) GetHolders() uint32 {
@@ -2437,7 +2546,7 @@ type LockHold struct {
 
 func (x *LockHold) Reset() {
 	*x = LockHold{}
-	mi := &file_lock_proto_msgTypes[26]
+	mi := &file_lock_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2449,7 +2558,7 @@ func (x *LockHold) String() string {
 func (*LockHold) ProtoMessage() {}
 
 func (x *LockHold) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[26]
+	mi := &file_lock_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2462,7 +2571,7 @@ func (x *LockHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHold.ProtoReflect.Descriptor instead.
 func (*LockHold) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{26}
+	return file_lock_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LockHold) GetPath() string {
@@ -2551,7 +2660,7 @@ type LockSession struct {
 
 func (x *LockSession) Reset() {
 	*x = LockSession{}
-	mi := &file_lock_proto_msgTypes[27]
+	mi := &file_lock_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2563,7 +2672,7 @@ func (x *LockSession) String() string {
 func (*LockSession) ProtoMessage() {}
 
 func (x *LockSession) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[27]
+	mi := &file_lock_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2576,7 +2685,7 @@ func (x *LockSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSession.ProtoReflect.Descriptor instead.
 func (*LockSession) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{27}
+	return file_lock_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *LockSession) GetSession() uint64 {
@@ -2639,7 +2748,7 @@ type LockNode struct {
 
 func (x *LockNode) Reset() {
 	*x = LockNode{}
-	mi := &file_lock_proto_msgTypes[28]
+	mi := &file_lock_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2651,7 +2760,7 @@ func (x *LockNode) String() string {
 func (*LockNode) ProtoMessage() {}
 
 func (x *LockNode) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[28]
+	mi := &file_lock_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2664,7 +2773,7 @@ func (x *LockNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockNode.ProtoReflect.Descriptor instead.
 func (*LockNode) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{28}
+	return file_lock_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LockNode) GetGeneration() uint64 {
@@ -2693,7 +2802,7 @@ type LockHistory struct {
 
 func (x *LockHistory) Reset() {
 	*x = LockHistory{}
-	mi := &file_lock_proto_msgTypes[29]
+	mi := &file_lock_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2705,7 +2814,7 @@ func (x *LockHistory) String() string {
 func (*LockHistory) ProtoMessage() {}
 
 func (x *LockHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[29]
+	mi := &file_lock_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2718,7 +2827,7 @@ func (x *LockHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHistory.ProtoReflect.Descriptor instead.
 func (*LockHistory) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{29}
+	return file_lock_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *LockHistory) GetRevision() uint64 {
@@ -2748,15 +2857,16 @@ type LockEvent struct {
 	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	File          *LockFile              `protobuf:"bytes,3,opt,name=file,proto3" json:"file,omitempty"`
 	Hold          *LockHold              `protobuf:"bytes,4,opt,name=hold,proto3" json:"hold,omitempty"`
-	Lost          bool                   `protobuf:"varint,5,opt,name=lost,proto3" json:"lost,omitempty"`    // an unlock by the end of a session
-	Before        *LockFile              `protobuf:"bytes,6,opt,name=before,proto3" json:"before,omitempty"` // of a file's events, with the value; absent if there was none (commands of version 2 on)
+	Lost          bool                   `protobuf:"varint,5,opt,name=lost,proto3" json:"lost,omitempty"`       // an unlock by the end of a session
+	Before        *LockFile              `protobuf:"bytes,6,opt,name=before,proto3" json:"before,omitempty"`    // of a file's events, with the value; absent if there was none (commands of version 2 on)
+	Chained       bool                   `protobuf:"varint,7,opt,name=chained,proto3" json:"chained,omitempty"` // a put that has no row in the index of the past: the version of the file after it finds it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LockEvent) Reset() {
 	*x = LockEvent{}
-	mi := &file_lock_proto_msgTypes[30]
+	mi := &file_lock_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2768,7 +2878,7 @@ func (x *LockEvent) String() string {
 func (*LockEvent) ProtoMessage() {}
 
 func (x *LockEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[30]
+	mi := &file_lock_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2781,7 +2891,7 @@ func (x *LockEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockEvent.ProtoReflect.Descriptor instead.
 func (*LockEvent) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{30}
+	return file_lock_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *LockEvent) GetKind() LockEvent_Kind {
@@ -2824,6 +2934,13 @@ func (x *LockEvent) GetBefore() *LockFile {
 		return x.Before
 	}
 	return nil
+}
+
+func (x *LockEvent) GetChained() bool {
+	if x != nil {
+		return x.Chained
+	}
+	return false
 }
 
 var File_lock_proto protoreflect.FileDescriptor
@@ -3011,7 +3128,7 @@ const file_lock_proto_rawDesc = "" +
 	"\x04more\x18\t \x01(\bR\x04more\x12+\n" +
 	"\x04file\x18\n" +
 	" \x01(\v2\x17.dc.command.v1.LockFileR\x04file\x126\n" +
-	"\boutcomes\x18\v \x03(\v2\x1a.dc.command.v1.LockOutcomeR\boutcomes\"\xc7\x02\n" +
+	"\boutcomes\x18\v \x03(\v2\x1a.dc.command.v1.LockOutcomeR\boutcomes\"\xdd\x02\n" +
 	"\bLockFile\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\bR\x03dir\x12\x18\n" +
@@ -3027,7 +3144,8 @@ const file_lock_proto_rawDesc = "" +
 	"\x05holds\x18\v \x01(\rR\x05holds\x12\x16\n" +
 	"\x06absent\x18\f \x01(\bR\x06absent\x12\x12\n" +
 	"\x04size\x18\r \x01(\x04R\x04size\x12\x18\n" +
-	"\aentries\x18\x0e \x01(\rR\aentries\"\xc4\x03\n" +
+	"\aentries\x18\x0e \x01(\rR\aentries\x12\x14\n" +
+	"\x05chain\x18\x0f \x01(\rR\x05chain\"\x81\x04\n" +
 	"\tLockState\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x1c\n" +
 	"\tcompacted\x18\x02 \x01(\x04R\tcompacted\x12\x14\n" +
@@ -3043,7 +3161,16 @@ const file_lock_proto_rawDesc = "" +
 	"\tpast_from\x18\v \x01(\x04R\bpastFrom\x12$\n" +
 	"\x0ehistory_age_ms\x18\f \x01(\x03R\fhistoryAgeMs\x12*\n" +
 	"\x11max_history_bytes\x18\r \x01(\x04R\x0fmaxHistoryBytes\x122\n" +
-	"\x15max_history_revisions\x18\x0e \x01(\x04R\x13maxHistoryRevisions\"\x91\x01\n" +
+	"\x15max_history_revisions\x18\x0e \x01(\x04R\x13maxHistoryRevisions\x12\x18\n" +
+	"\asegment\x18\x0f \x01(\x04R\asegment\x12!\n" +
+	"\fsegment_last\x18\x10 \x01(\x04R\vsegmentLast\"\x9a\x01\n" +
+	"\tLockFiled\x12\x18\n" +
+	"\asegment\x18\x01 \x01(\x04R\asegment\x12\x0e\n" +
+	"\x02at\x18\x02 \x01(\x04R\x02at\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x1c\n" +
+	"\trevisions\x18\x04 \x01(\x04R\trevisions\x12\x12\n" +
+	"\x04ends\x18\x05 \x01(\bR\x04ends\x12\x1b\n" +
+	"\tpast_keys\x18\x06 \x03(\fR\bpastKeys\"\x91\x01\n" +
 	"\tLockQueue\x12\x18\n" +
 	"\aholders\x18\x01 \x01(\rR\aholders\x12\x1c\n" +
 	"\texclusive\x18\x02 \x01(\bR\texclusive\x12\x18\n" +
@@ -3081,14 +3208,15 @@ const file_lock_proto_rawDesc = "" +
 	"\vLockHistory\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x19\n" +
 	"\bclock_ms\x18\x02 \x01(\x03R\aclockMs\x120\n" +
-	"\x06events\x18\x03 \x03(\v2\x18.dc.command.v1.LockEventR\x06events\"\xfe\x02\n" +
+	"\x06events\x18\x03 \x03(\v2\x18.dc.command.v1.LockEventR\x06events\"\x98\x03\n" +
 	"\tLockEvent\x121\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x1d.dc.command.v1.LockEvent.KindR\x04kind\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12+\n" +
 	"\x04file\x18\x03 \x01(\v2\x17.dc.command.v1.LockFileR\x04file\x12+\n" +
 	"\x04hold\x18\x04 \x01(\v2\x17.dc.command.v1.LockHoldR\x04hold\x12\x12\n" +
 	"\x04lost\x18\x05 \x01(\bR\x04lost\x12/\n" +
-	"\x06before\x18\x06 \x01(\v2\x17.dc.command.v1.LockFileR\x06before\"\x8a\x01\n" +
+	"\x06before\x18\x06 \x01(\v2\x17.dc.command.v1.LockFileR\x06before\x12\x18\n" +
+	"\achained\x18\a \x01(\bR\achained\"\x8a\x01\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\f\n" +
 	"\bKIND_PUT\x10\x01\x12\x0f\n" +
@@ -3114,7 +3242,7 @@ func file_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_lock_proto_goTypes = []any{
 	(LockTxnOp_Kind)(0),     // 0: dc.command.v1.LockTxnOp.Kind
 	(LockEvent_Kind)(0),     // 1: dc.command.v1.LockEvent.Kind
@@ -3143,12 +3271,13 @@ var file_lock_proto_goTypes = []any{
 	(*LockResult)(nil),      // 24: dc.command.v1.LockResult
 	(*LockFile)(nil),        // 25: dc.command.v1.LockFile
 	(*LockState)(nil),       // 26: dc.command.v1.LockState
-	(*LockQueue)(nil),       // 27: dc.command.v1.LockQueue
-	(*LockHold)(nil),        // 28: dc.command.v1.LockHold
-	(*LockSession)(nil),     // 29: dc.command.v1.LockSession
-	(*LockNode)(nil),        // 30: dc.command.v1.LockNode
-	(*LockHistory)(nil),     // 31: dc.command.v1.LockHistory
-	(*LockEvent)(nil),       // 32: dc.command.v1.LockEvent
+	(*LockFiled)(nil),       // 27: dc.command.v1.LockFiled
+	(*LockQueue)(nil),       // 28: dc.command.v1.LockQueue
+	(*LockHold)(nil),        // 29: dc.command.v1.LockHold
+	(*LockSession)(nil),     // 30: dc.command.v1.LockSession
+	(*LockNode)(nil),        // 31: dc.command.v1.LockNode
+	(*LockHistory)(nil),     // 32: dc.command.v1.LockHistory
+	(*LockEvent)(nil),       // 33: dc.command.v1.LockEvent
 }
 var file_lock_proto_depIdxs = []int32{
 	6,  // 0: dc.command.v1.LockCommand.create:type_name -> dc.command.v1.LockCreate
@@ -3180,10 +3309,10 @@ var file_lock_proto_depIdxs = []int32{
 	25, // 26: dc.command.v1.LockResult.reads:type_name -> dc.command.v1.LockFile
 	25, // 27: dc.command.v1.LockResult.file:type_name -> dc.command.v1.LockFile
 	5,  // 28: dc.command.v1.LockResult.outcomes:type_name -> dc.command.v1.LockOutcome
-	32, // 29: dc.command.v1.LockHistory.events:type_name -> dc.command.v1.LockEvent
+	33, // 29: dc.command.v1.LockHistory.events:type_name -> dc.command.v1.LockEvent
 	1,  // 30: dc.command.v1.LockEvent.kind:type_name -> dc.command.v1.LockEvent.Kind
 	25, // 31: dc.command.v1.LockEvent.file:type_name -> dc.command.v1.LockFile
-	28, // 32: dc.command.v1.LockEvent.hold:type_name -> dc.command.v1.LockHold
+	29, // 32: dc.command.v1.LockEvent.hold:type_name -> dc.command.v1.LockHold
 	25, // 33: dc.command.v1.LockEvent.before:type_name -> dc.command.v1.LockFile
 	34, // [34:34] is the sub-list for method output_type
 	34, // [34:34] is the sub-list for method input_type
@@ -3224,7 +3353,7 @@ func file_lock_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_lock_proto_rawDesc), len(file_lock_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   31,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -40,7 +40,9 @@ func (s *stage) one(c *command.LockChange) *command.LockOutcome {
 	var err error
 	switch {
 	case c.Put != nil:
-		res, err = s.putFile(c.Put)
+		if f, err := s.replace(c.Put); err == nil {
+			return &command.LockOutcome{Done: true, Version: f.Version, Created: f.Created, Size: f.Size}
+		}
 	case c.Acquire != nil:
 		res, err = s.acquire(c.Acquire)
 	case c.Release != nil:
@@ -49,5 +51,5 @@ func (s *stage) one(c *command.LockChange) *command.LockOutcome {
 	if res == nil || err != nil {
 		return &command.LockOutcome{}
 	}
-	return &command.LockOutcome{Done: true, Version: res.Version, Created: res.File.GetCreated(), Size: res.File.GetSize(), Fence: res.Fence}
+	return &command.LockOutcome{Done: true, Fence: res.Fence}
 }

@@ -51,6 +51,7 @@ func told(m *memory) string {
 func TestABatchIsItsChangesOneByOne(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		together, alone := newMemory(), newMemory()
+		together.version, alone.version = FormerVersion, FormerVersion // whose packs are rows; lean_test.go compares the later with it
 		session := together.session(t, 1)
 		alone.session(t, 1)
 		for range rapid.IntRange(1, 4).Draw(r, "batches") {

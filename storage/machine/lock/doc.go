@@ -9,7 +9,7 @@
 //   - A session is a node's. It ends when its node says so, when the node's next daemon begins one, or when the leader has heard nothing for
 //     its TTL. What it held is released in bounded steps (reaping); from its end on nothing is granted to it any more. If the end was not the
 //     node's own wish (lost), its locks stay free for the lock-delay, so that writes of the old holder still under way settle.
-//   - History holds all events of each revision; compaction forgets a prefix.
+//   - History holds all events of each revision; compaction forgets a prefix. It is rows and segments, so only views can read it.
 //
 // Every command is staged first and written at its end, so a refused one has written nothing. Deadlines of sessions are not here:
 // the leader counts them (srv/lock) and proposes the end under its epoch, which a later leader's take-over makes void.

@@ -92,7 +92,7 @@ func (s *stage) opened(path string, f *command.LockFile) *command.LockResult {
 func (s *stage) change(kind command.LockEvent_Kind, path string, f *command.LockFile) {
 	f.Version, f.MtimeMs = s.begin(), s.tx.Clock()
 	s.store(path, f)
-	ev := &command.LockEvent{Kind: kind, Path: path, File: clone(f)}
+	ev := &command.LockEvent{Kind: kind, Path: path, File: clone(f), Chained: f.Chain > 0}
 	s.revise(ev)
 }
 
@@ -101,11 +101,20 @@ func (s *stage) change(kind command.LockEvent_Kind, path string, f *command.Lock
 func clone(f *command.LockFile) *command.LockFile {
 	return &command.LockFile{
 		Dir: f.Dir, Created: f.Created, Version: f.Version, Value: f.Value, Mode: f.Mode, Uid: f.Uid, Gid: f.Gid, MtimeMs: f.MtimeMs,
-		Ephemeral: f.Ephemeral, Holds: f.Holds, Absent: f.Absent, Size: f.Size, Entries: f.Entries,
+		Ephemeral: f.Ephemeral, Holds: f.Holds, Absent: f.Absent, Size: f.Size, Entries: f.Entries, Chain: f.Chain,
 	}
 }
 
 func (s *stage) putFile(c *command.LockPut) (*command.LockResult, error) {
+	f, err := s.replace(c)
+	if err != nil {
+		return nil, err
+	}
+	return s.opened(c.Path, &command.LockFile{Created: f.Created, Version: f.Version, Size: f.Size}), nil
+}
+
+// replace does a put and gives the file after it.
+func (s *stage) replace(c *command.LockPut) (*command.LockFile, error) {
 	const op = "lock.put"
 	if err := s.guarded(op, c.Guard); err != nil {
 		return nil, err
@@ -134,12 +143,11 @@ func (s *stage) putFile(c *command.LockPut) (*command.LockResult, error) {
 		}
 	}
 	s.noteRead(c.Path, f)
-	f, err := s.write(op, c.Path, f, c.Value, c.Append, &command.LockFile{Mode: c.Mode, Uid: c.Uid, Gid: c.Gid})
-	if err != nil {
-		return nil, err
-	}
-	return s.opened(c.Path, &command.LockFile{Created: f.Created, Version: f.Version, Size: f.Size}), nil
+	return s.write(op, c.Path, f, c.Value, c.Append, ownership{c.Mode, c.Uid, c.Gid})
 }
+
+// An ownership is what a new file gets of whoever makes it.
+type ownership struct{ mode, uid, gid uint32 }
 
 func (s *stage) fits(op, path string, size int) error {
 	if size > dc.MaxLockBytes {
@@ -149,8 +157,8 @@ func (s *stage) fits(op, path string, size int) error {
 	return nil
 }
 
-// write gives path a value, making it like fresh if f is nil.
-func (s *stage) write(op, path string, f *command.LockFile, value []byte, extend bool, fresh *command.LockFile) (*command.LockFile, error) {
+// write gives path a value, making it with fresh if f is nil.
+func (s *stage) write(op, path string, f *command.LockFile, value []byte, extend bool, fresh ownership) (*command.LockFile, error) {
 	if f == nil {
 		d, err := s.parent(op, path)
 		if err != nil {
@@ -163,8 +171,9 @@ func (s *stage) write(op, path string, f *command.LockFile, value []byte, extend
 			return nil, dc.Errorf(dc.NoSpace, op, path, "/dc/lock holds its limit of %d files (MaxLockFiles); keep bulk data in /dc/kv", dc.MaxLockFiles)
 		}
 		s.state.Files++
-		f = fresh
-		f.Created = s.begin()
+		f = &command.LockFile{Mode: fresh.mode, Uid: fresh.uid, Gid: fresh.gid, Created: s.begin()}
+	} else {
+		s.chain(f)
 	}
 	if extend {
 		old, _ := s.Get(pathKey(rowValue, path))
@@ -316,6 +325,7 @@ func (s *stage) move(from, to string, f *command.LockFile) {
 	}
 	s.revise(&command.LockEvent{Kind: gone, Path: from})
 	mtime := f.MtimeMs
+	f.Chain = 0 // its events so far are of another path
 	s.change(kind, to, f)
 	f.MtimeMs = mtime
 	s.store(to, f)

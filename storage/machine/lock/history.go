@@ -1,7 +1,6 @@
 package lock
 
 import (
-	"encoding/binary"
 	"iter"
 	"sort"
 
@@ -12,64 +11,13 @@ import (
 	"missingos/storage/command"
 )
 
-// A row of history is one encoded command.LockHistory, or a pack of several with consecutive revisions, as a batch makes them: a zero byte, with
-// which no message begins, and each with its length before it. The key has the last revision. So a revision is in the first row at or after its number.
-const (
-	packMark  = 0
-	packBytes = 16 * dc.KiB // a pack ends with the revision that reaches this
-)
-
-// A packer gathers the revisions of a batch.
-type packer struct {
-	row  []byte
-	last uint64
-}
-
-// add takes the next revision, encoded.
-func (p *packer) add(s *stage, revision uint64, encoded []byte) {
-	if len(p.row) == 0 {
-		p.row = append(p.row, packMark)
-	}
-	p.row, p.last = append(binary.AppendUvarint(p.row, uint64(len(encoded))), encoded...), revision
-	if len(p.row) >= packBytes {
-		p.flush(s)
-	}
-}
-
-func (p *packer) flush(s *stage) {
-	if len(p.row) > 0 {
-		s.keepHistory(p.last, p.row)
-		p.row = p.row[:0]
-	}
-}
-
-func (s *stage) keepHistory(last uint64, row []byte) {
-	s.state.HistoryBytes += uint64(len(row))
-	s.tx.Set(numberKey(rowHistory, last), row)
-}
-
-// unpack gives the encoded revisions of a row.
-func unpack(row []byte) (revisions [][]byte) {
-	if len(row) == 0 || row[0] != packMark {
-		return [][]byte{row}
-	}
-	for rest := row[1:]; len(rest) > 0; {
-		size, n := binary.Uvarint(rest)
-		if n <= 0 || size > uint64(len(rest)-n) {
-			panic("lock: a stored pack of history does not decode")
-		}
-		revisions, rest = append(revisions, rest[n:n+int(size)]), rest[n+int(size):]
-	}
-	return revisions
-}
-
-// History yields the changes from revision from on, in order. The caller must have checked from against Totals.
+// History yields the changes from revision from on, in order. r must be a view, and the caller must have checked from against Totals.
 func History(r storage.Reader, from dc.Revision) iter.Seq[*command.LockHistory] {
 	span := prefixed([]byte{rowHistory})
 	span.Start = numberKey(rowHistory, uint64(from))
 	return func(yield func(*command.LockHistory) bool) {
 		for k, row := range r.Scan(span) {
-			revisions := unpack(row)
+			revisions := revisionsOf(r, row)
 			wanted := min(uint64(len(revisions)), number(k[1:])-uint64(from)+1)
 			for _, b := range revisions[len(revisions)-int(wanted):] {
 				h := &command.LockHistory{}
@@ -124,8 +72,13 @@ func (s *stage) compact(c *command.LockCompact) (*command.LockResult, error) {
 		}
 		n++
 		s.state.Swept = number(k[1:])
-		s.state.HistoryBytes -= uint64(len(row))
 		s.delete(k)
+		if f := filed(row); f != nil {
+			s.sweepFiled(s.state.Swept, f)
+			n += int(f.Revisions) / sweepPacked
+			continue
+		}
+		s.state.HistoryBytes -= uint64(len(row))
 		revisions, paths := unpack(row), 0
 		for i, b := range revisions {
 			for path := range indexedPaths(b) {
@@ -141,36 +94,43 @@ func (s *stage) compact(c *command.LockCompact) (*command.LockResult, error) {
 	return &command.LockResult{}, nil
 }
 
-// indexedPaths yields the paths of an encoded revision's events that note what was before. Decoding all of it would cost as much as making it did.
+// indexedPaths yields the paths of an encoded revision's events that have index rows. Decoding all of it would cost as much as making it did.
 func indexedPaths(revision []byte) iter.Seq[[]byte] {
-	const eventsField, pathField, beforeField = 3, 2, 6
+	const eventsField, pathField, beforeField, chainedField = 3, 2, 6, 7
 	return func(yield func([]byte) bool) {
-		for field, event := range longFields(revision) {
+		for field, event := range fields(revision) {
 			if field != eventsField {
 				continue
 			}
 			var path []byte
-			for field, value := range longFields(event) {
+			var last protowire.Number // fields are encoded in the order of their numbers
+			for field, value := range fields(event) {
 				if field == pathField {
 					path = value
-				} else if field == beforeField && !yield(path) { // fields are encoded in the order of their numbers
-					return
+				} else if field == beforeField || field == chainedField {
+					last = field
 				}
+			}
+			if last == beforeField && !yield(path) {
+				return
 			}
 		}
 	}
 }
 
-// longFields yields those of an encoded message that are bytes, text or messages.
-func longFields(b []byte) iter.Seq2[protowire.Number, []byte] {
+// fields yields those of an encoded message, with their values if they are bytes, text or messages.
+func fields(b []byte) iter.Seq2[protowire.Number, []byte] {
 	return func(yield func(protowire.Number, []byte) bool) {
 		for len(b) > 0 {
 			field, kind, n := protowire.ConsumeField(b)
 			if n < 0 {
 				panic("lock: a stored revision does not decode")
 			}
-			value, _ := protowire.ConsumeBytes(b[protowire.SizeTag(field):n])
-			if b = b[n:]; kind == protowire.BytesType && !yield(field, value) {
+			var value []byte
+			if kind == protowire.BytesType {
+				value, _ = protowire.ConsumeBytes(b[protowire.SizeTag(field):n])
+			}
+			if b = b[n:]; !yield(field, value) {
 				return
 			}
 		}

@@ -20,8 +20,8 @@ import (
 //	o<session><kind><owner><path>  what a session has: kind h, w (value: ticket) or e
 //	d<path>                  when the queue must be looked at again (cluster clock)
 //	s<session>  n<node>      LockSession, LockNode
-//	v<revision>              LockHistory, or several up to that one (history.go)
-//	p<dir>\0<name>\0<revision>  empty: this revision has an event of the path
+//	v<revision>              LockHistory, or several up to that one, or where those are filed (packs.go)
+//	p<dir>\0<name>\0<revision>  empty: this revision has an event of the path that is not chained (past.go)
 const (
 	rowState   = 'r'
 	rowFile    = 'f'

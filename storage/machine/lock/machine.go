@@ -8,9 +8,12 @@ import (
 	"missingos/storage/command"
 )
 
-// Version is the version of the commands that this machine makes; it understands all up to that. Those of version 2 note what files were before
-// (see past.go); an old log replays to what it was.
-const Version = 2
+// Version is the version of the commands that this machine makes; it understands all up to that. Those of version 2 note what files were before (past.go).
+// Those of version 3 keep history lean: they chain puts (past.go) and file packs (packs.go). An old log replays to what it was.
+const (
+	Version       = 3
+	FormerVersion = 2 // the latest that nodes before 0.10 understand
+)
 
 // Events that the machine emits beside the *command.LockHistory of every revision.
 type (
@@ -51,7 +54,7 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 		panic(fmt.Sprintf("lock: command version %d, this program knows %d", c.Version, Version))
 	}
 	s := newStage(tx)
-	s.past = c.Version >= 2
+	s.past, s.lean = c.Version >= 2, c.Version >= 3
 	res, err := s.apply(&c)
 	if err != nil {
 		return nil, err

@@ -11,11 +11,13 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/segment"
 )
 
 // memory is a shard in memory: rows in a map, a clock that the test moves, events gathered.
 type memory struct {
-	storage.Tx // nil: this machine has no segments
+	storage.Tx        // nil: what is appended to segments is not kept
+	version    uint32 // of commands
 
 	rows   map[string][]byte
 	clock  int64
@@ -23,7 +25,9 @@ type memory struct {
 	writes int // of the command under way
 }
 
-func newMemory() *memory { return &memory{rows: map[string][]byte{}, clock: 1_000_000} }
+func newMemory() *memory {
+	return &memory{rows: map[string][]byte{}, clock: 1_000_000, version: Version}
+}
 
 func (m *memory) Get(key []byte) ([]byte, bool) {
 	v, ok := m.rows[string(key)]
@@ -49,11 +53,15 @@ func (m *memory) Index() dc.Index { return 1 }
 func (m *memory) Fence(dc.Fence)  {}
 func (m *memory) Emit(ev any)     { m.events = append(m.events, ev) }
 
+func (m *memory) Append(segment.ID, ...[]byte) uint64 { return segmentBytes }
+
 // do runs one command, as a shard would.
 func (m *memory) do(t testing.TB, op any) (*command.LockResult, error) {
 	t.Helper()
 	m.writes = 0
-	body, err := Machine{}.Apply(m, encode(Command(op)))
+	c := Command(op)
+	c.Version = m.version
+	body, err := Machine{}.Apply(m, encode(c))
 	if err != nil {
 		if m.writes > 0 {
 			t.Fatalf("%T was refused (%v) after %d writes", op, err, m.writes)

@@ -14,6 +14,19 @@ import (
 // path. A file at revision R is therefore what the first event of it after R says it was before, or what it is now if there is none. That needs
 // history from R+1 on and nothing older, so compaction just drops rows. Writing old values into history costs their bytes once more; an index of
 // full versions, as etcd has, would need compaction to carry the last one before its edge along for ever.
+//
+// Most events are puts over a file that is there, and most of those get no index row: they are chained. A file's version names its last put, whose
+// event has the version before, and so on. So the index gives the file at some revision after R, and between the two lie only chained puts to go back by.
+
+// chainPuts: of so many puts over a file one is indexed, which bounds the revisions that are read to tell its past.
+const chainPuts = 16
+
+// chain counts a put over f.
+func (s *stage) chain(f *command.LockFile) {
+	if f.Chain++; f.Chain >= chainPuts || !s.lean {
+		f.Chain = 0
+	}
+}
 
 func pastPrefix(path string) []byte {
 	k := fileKey(path)
@@ -81,8 +94,12 @@ func whole(r storage.Reader, path string) *command.LockFile {
 // index writes the rows that find a revision's events by path.
 func (s *stage) index(h *command.LockHistory) {
 	for _, ev := range h.Events {
-		if ev.Before != nil {
-			s.tx.Set(pastKey(ev.Path, h.Revision), nil)
+		if ev.Before == nil || ev.Chained {
+			continue
+		}
+		key := pastKey(ev.Path, h.Revision)
+		if s.tx.Set(key, nil); s.packer != nil {
+			s.packer.pastKeys = append(s.packer.pastKeys, key)
 		}
 	}
 }
@@ -109,13 +126,21 @@ func Past(r storage.Reader, rev dc.Revision) error {
 func At(r storage.Reader, path string, rev dc.Revision) *command.LockFile {
 	prefix := pastPrefix(path)
 	for k := range r.Scan(storage.Span{Start: pastKey(path, uint64(rev)+1), End: after(prefix), KeysOnly: true}) {
-		return before(r, path, number(k[len(prefix):]))
+		return rewind(r, path, before(r, path, number(k[len(prefix):])), rev)
 	}
 	f := whole(r, path)
 	if f.Absent {
 		return nil
 	}
 	f.Path = path
+	return rewind(r, path, f, rev)
+}
+
+// rewind takes f, which may be nil, back to a revision since which it has had only chained puts.
+func rewind(r storage.Reader, path string, f *command.LockFile, rev dc.Revision) *command.LockFile {
+	for f.GetVersion() > uint64(rev) {
+		f = before(r, path, f.Version)
+	}
 	return f
 }
 
@@ -138,7 +163,7 @@ func before(r storage.Reader, path string, rev uint64) *command.LockFile {
 func ListAt(r storage.Reader, dir, after string, limit int, rev dc.Revision) []*command.LockFile {
 	var out []*command.LockFile
 	add := func(name string, f *command.LockFile) bool {
-		if f != nil {
+		if f = rewind(r, join(dir, name), f, rev); f != nil {
 			f.Path, f.Value = name, nil
 			out = append(out, f)
 		}
@@ -199,7 +224,7 @@ func childrenAfter(r storage.Reader, dir, after string) iter.Seq2[int, *command.
 	}
 }
 
-// changedSince yields the names in dir that events after rev concern, in order, each with the first such revision.
+// changedSince yields the names in dir that indexed events after rev concern, in order, each with the first such revision.
 func changedSince(r storage.Reader, dir, after string, rev dc.Revision) iter.Seq2[string, uint64] {
 	return func(yield func(string, uint64) bool) {
 		prefix := childPrefix(dir)

@@ -24,6 +24,7 @@ type stage struct {
 	history []*command.LockHistory       // one a revision of this command
 	open    bool                         // the last of history still takes events
 	past    bool                         // the command's version notes what files were before
+	lean    bool                         // and chains puts and files packs
 	noted   map[string]*command.LockFile // what files are after their last event of this command
 	events  []any
 	steps   int     // left of promoteSteps
@@ -132,18 +133,19 @@ func (s *stage) flush() {
 // commit writes all but the totals.
 func (s *stage) commit() {
 	for _, h := range s.history {
+		s.index(h)
 		if s.scratch = command.Append(s.scratch[:0], h); s.packer != nil {
 			s.packer.add(s, h.Revision, s.scratch)
 		} else {
 			s.keepHistory(h.Revision, s.scratch)
 		}
-		s.index(h)
 	}
 	for _, k := range s.order {
+		s.scratch = append(s.scratch[:0], k...)
 		if v := s.rows[k]; v != nil {
-			s.tx.Set([]byte(k), v)
+			s.tx.Set(s.scratch, v)
 		} else {
-			s.tx.Delete([]byte(k))
+			s.tx.Delete(s.scratch)
 		}
 	}
 	for _, h := range s.history {

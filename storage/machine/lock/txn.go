@@ -89,7 +89,7 @@ func (s *stage) txnOp(op string, c *command.LockTxn, o *command.LockTxnOp, res *
 		if err := s.fits(op, o.Path, len(o.Value)); err != nil {
 			return err
 		}
-		f, err := s.write(op, o.Path, f, o.Value, o.Kind == command.LockTxnOp_KIND_APPEND, &command.LockFile{Mode: 0o644, Uid: c.Uid, Gid: c.Gid})
+		f, err := s.write(op, o.Path, f, o.Value, o.Kind == command.LockTxnOp_KIND_APPEND, ownership{0o644, c.Uid, c.Gid})
 		if err == nil {
 			res.Version = f.Version
 		}
