@@ -102,7 +102,7 @@ type watchedConn struct {
 }
 
 // watch begins that. Until then deadlines are those of the handshake, or gRPC's business.
-func (c *watchedConn) watch() { c.watched = true }
+func (c *watchedConn) watch() { c.Conn, c.watched = newSocket(c.Conn), true }
 
 // due tells whether a deadline is to be moved: doing it for every call would cost more than a small one does.
 func (c *watchedConn) due(moved *time.Time) bool {
