@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -30,6 +31,7 @@ func (r replica) Arriving(ctx context.Context, a *raft.AppendEntriesRequest) err
 	}
 	sent := a.PrevLogEntry + uint64(len(a.Entries))
 	a.LeaderCommitIndex = min(a.LeaderCommitIndex, sent)
+	g.gatherCommits(a, sent)
 	first, err := g.store.FirstIndex()
 	if err != nil {
 		return err
@@ -46,6 +48,18 @@ func (r replica) Arriving(ctx context.Context, a *raft.AppendEntriesRequest) err
 	// which always passes, and compares the entries that come one by one.
 	a.PrevLogEntry, a.PrevLogTerm, err = lastEntry(g.raft)
 	return err
+}
+
+// gatherCommits lets Raft hear of commits once in Timing.Rest while entries keep coming: no caller waits for a follower's apply, and twenty entries together
+// cost little more than a few one by one. It keeps the index back only from a message whose last entry, sent, is not committed yet, for then another must follow.
+func (g *Group) gatherCommits(a *raft.AppendEntriesRequest, sent uint64) {
+	switch {
+	case a.LeaderCommitIndex == sent || a.LeaderCommitIndex <= g.raft.CommitIndex():
+	case time.Since(g.toldCommit) < g.host.cfg.Timing.Rest:
+		a.LeaderCommitIndex = 0
+	default:
+		g.toldCommit = time.Now()
+	}
 }
 
 // lastEntry is what Raft takes for the end of its log.

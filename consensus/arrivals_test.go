@@ -159,6 +159,29 @@ func TestOnlyWhatWasComparedIsCommitted(t *testing.T) {
 	}
 }
 
+func TestAFollowerGathersCommitsWhileEntriesKeepComing(t *testing.T) {
+	a := newAlone(t, fast, 0)
+	a.m.group.host.cfg.Timing.Rest = time.Hour // only now: the leader is gone, whose followers would rest so long
+	a.m.group.toldCommit = time.Time{}
+	for _, step := range []struct {
+		why                string
+		sent, commit, want uint64 // after the log's end at the start
+	}{
+		{"nothing is committed", 1, 0, 0},
+		{"the first commit for a while", 2, 1, 1},
+		{"one soon after it", 3, 2, 1},
+		{"no other message need follow", 4, 4, 4},
+	} {
+		prev := a.last + step.sent - 1
+		if r := a.send(a.term+9, prev, a.entry(prev).Term, a.last+step.commit, noop(prev+1, a.term+9)); !r.Success {
+			t.Fatalf("%s: refused", step.why)
+		}
+		if got := a.m.group.raft.CommitIndex() - a.last; got != step.want {
+			t.Errorf("%s: committed up to %d, want %d", step.why, got, step.want)
+		}
+	}
+}
+
 func TestALogThatDoesNotFitTheSnapshotIsReconciled(t *testing.T) {
 	for _, tc := range []struct {
 		name        string

@@ -56,6 +56,7 @@ type Group struct {
 	tuned              tuning       // what Raft is set to; the host's watch only
 	light              uint64       // the last index at which the log was found to be within its bytes; the same
 	holds              holds
+	toldCommit         time.Time     // see gatherCommits; guarded by the lane's turn
 	pulling            atomic.Uint64 // the node that sends a snapshot, zero if none does
 
 	comparing sync.Mutex

@@ -50,7 +50,7 @@ type Timing struct {
 	Heartbeat, Election time.Duration
 	Lease               time.Duration // a leader without a majority for so long steps down; default Election, which it must not exceed
 	Commit              time.Duration // an idle leader tells the commit index so often; default 3 s
-	Rest                time.Duration // a follower that a commit did not need gets its next entries so much later, together; default 10 ms
+	Rest                time.Duration // a follower that a commit did not need gets its next entries so much later, together, and any follower applies them so; default 10 ms
 	// Snapshots are looked at every SnapshotEvery (default 30 s) and taken after SnapshotEntries (default 8192); TrailingEntries
 	// (default 8192) stay in the log for followers that lag.
 	SnapshotEvery   time.Duration
