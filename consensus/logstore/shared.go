@@ -293,14 +293,24 @@ func (s *Shared) write(b *batch) error {
 	return nil
 }
 
-var zeros [growBytes]byte
+// zeros are written in pieces of this size. The kernel caches a file in folios as large as the writes that made them, and looks at every block of a
+// folio when one is written or synced: in those of a mebibyte that is a tenth of a small sync.
+var zeros [16 * dc.KiB]byte
+
+// writeZeros fills a file from one byte up to another.
+func writeZeros(f File, from, to int64) (err error) {
+	for ; from < to && err == nil; from += int64(len(zeros)) {
+		_, err = f.WriteAt(zeros[:min(to-from, int64(len(zeros)))], from)
+	}
+	return err
+}
 
 // put writes at the end of a segment, filling the file ahead.
 func (s *Shared) put(seg *part, b []byte) error {
 	last := s.end + int64(len(b))
 	if last > s.zeroed {
 		to := max(last, min(s.zeroed+growBytes, s.cfg.SegmentBytes))
-		if _, err := seg.file.WriteAt(zeros[:to-last], last); err != nil {
+		if err := writeZeros(seg.file, last, to); err != nil {
 			return fmt.Errorf("%s: grow to %d bytes: %w", seg.name, to, err)
 		}
 		s.zeroed = to
