@@ -342,12 +342,25 @@ func (g *Group) answer(f raft.Future) error {
 		f = t.Future
 	}
 	if v := reflect.ValueOf(f); v.Kind() == reflect.Pointer && v.Elem().Kind() == reflect.Struct {
-		ch := v.Elem().FieldByName("ShutdownCh")
-		if ch.IsValid() && ch.CanSet() && ch.Type() == reflect.TypeOf(g.stopped) && ch.IsNil() {
+		ch := v.Elem().FieldByIndex(shutdownField(v.Elem().Type()))
+		if ch.CanSet() && ch.Type() == reflect.TypeOf(g.stopped) && ch.IsNil() {
 			ch.Set(reflect.ValueOf(g.stopped))
 		}
 	}
 	return f.Error()
+}
+
+// shutdownFields has what shutdownField has found, by type: the search costs more than all else that the proposer does for an entry.
+var shutdownFields sync.Map
+
+// shutdownField gives the index of a future's field ShutdownCh; an empty one, which selects the future itself, if it has none.
+func shutdownField(future reflect.Type) []int {
+	index, ok := shutdownFields.Load(future)
+	if !ok {
+		f, _ := future.FieldByName("ShutdownCh")
+		index, _ = shutdownFields.LoadOrStore(future, f.Index)
+	}
+	return index.([]int)
 }
 
 // needsOthers tells whether this replica leads, and can commit nothing without another voter. Raft's main loop asks, while it appends: then
