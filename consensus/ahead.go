@@ -28,7 +28,10 @@ import (
 // twice, none of its indexes is used again in that term.
 type aheadLog struct {
 	logstore.Store
-	mayRun func() bool // tells whether Raft appends as a leader that needs another voter's copy
+	mayRun  func() bool   // tells whether Raft appends as a leader that needs another voter's copy
+	again   chan struct{} // to a goroutine that has written and waits for more
+	closing chan struct{}
+	close   func() // of closing, once
 
 	mu      sync.Mutex
 	tail    []*raft.Log   // taken, not yet on disk
@@ -39,7 +42,9 @@ type aheadLog struct {
 }
 
 func newAheadLog(beneath logstore.Store) *aheadLog {
-	return &aheadLog{Store: beneath, mayRun: func() bool { return false }}
+	a := &aheadLog{Store: beneath, mayRun: func() bool { return false }, again: make(chan struct{}), closing: make(chan struct{})}
+	a.close = sync.OnceFunc(func() { close(a.closing) })
+	return a
 }
 
 var (
@@ -76,9 +81,33 @@ func (a *aheadLog) StoreLogs(logs []*raft.Log) error {
 	a.tail = append(a.tail, logs...)
 	if !a.writing {
 		a.writing = true
-		a.wg.Go(a.write)
+		select {
+		case a.again <- struct{}{}:
+		default:
+			a.wg.Go(a.run)
+		}
 	}
 	return nil
+}
+
+// aheadLinger is how long a goroutine that has written waits for more: a new one for each entry would have to grow its stack each time.
+const aheadLinger = 100 * time.Millisecond
+
+// run writes, and again when it is asked to soon.
+func (a *aheadLog) run() {
+	idle := time.NewTimer(aheadLinger)
+	defer idle.Stop()
+	for {
+		a.write()
+		idle.Reset(aheadLinger)
+		select {
+		case <-a.again:
+		case <-a.closing:
+			return
+		case <-idle.C:
+			return
+		}
+	}
 }
 
 // write writes the tail until there is none.
@@ -194,6 +223,7 @@ func (a *aheadLog) Stalled() time.Duration { return a.Store.Stalled() }
 
 // Close waits for the write under way and closes the log.
 func (a *aheadLog) Close() error {
+	a.close()
 	a.wg.Wait()
 	return a.Store.Close()
 }
