@@ -101,7 +101,7 @@ func (m *Mux) Invoke(ctx context.Context, method string, args, reply any, opts .
 	if !ok || !ok2 {
 		return m.cc.Invoke(ctx, method, args, reply, opts...)
 	}
-	size := proto.Size(in)
+	size := sizeOf(in)
 	l := m.open()
 	if l == nil || size > muxCallBytes {
 		return m.cc.Invoke(ctx, method, args, reply, opts...)
@@ -118,7 +118,7 @@ func (m *Mux) Invoke(ctx context.Context, method string, args, reply any, opts .
 		if a.err != nil {
 			return a.err
 		}
-		return proto.Unmarshal(a.body, out)
+		return decode(a.body, out)
 	case <-ctx.Done():
 		l.cancel(id)
 		return status.FromContextError(ctx.Err()).Err()
@@ -291,7 +291,7 @@ func (l *link) queue(method string, in proto.Message, size int, left uint64, ans
 	}
 	b = binary.AppendUvarint(b, left)
 	b = binary.AppendUvarint(b, uint64(size))
-	b, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(b, in)
+	b, err := encode(b, in)
 	if err != nil {
 		l.out = b[:begin]
 		return 0, false, false // the connection beneath says what is wrong

@@ -270,7 +270,7 @@ func (r *muxRoad) one(c muxCall) {
 		if !ok {
 			return status.Errorf(codes.Internal, "%s takes no protobuf message", c.name)
 		}
-		return proto.Unmarshal(c.body, msg)
+		return decode(c.body, msg)
 	}, r.server.admit)
 	c.cancel()
 	r.mu.Lock()
@@ -288,7 +288,7 @@ func (r *muxRoad) reply(id uint64, msg proto.Message, err error) {
 	}
 	size := 0
 	if err == nil {
-		size = proto.Size(msg)
+		size = sizeOf(msg)
 	}
 	if r.queue(id, msg, size, failure, err) {
 		r.flush()
@@ -336,7 +336,7 @@ func (r *muxRoad) queue(id uint64, msg proto.Message, size int, failure []byte, 
 	if err == nil {
 		b := binary.AppendUvarint(append(r.out, frameOK), id)
 		b = binary.AppendUvarint(b, uint64(size))
-		if r.out, err = (proto.MarshalOptions{UseCachedSize: true}).MarshalAppend(b, msg); err != nil {
+		if r.out, err = encode(b, msg); err != nil {
 			r.out, failure = b[:begin], encodeStatus(status.Error(codes.Internal, err.Error()))
 		}
 	}

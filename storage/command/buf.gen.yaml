@@ -1,8 +1,10 @@
-# Encoders without reflection, for the commands and records that every replica handles at every small write (codec.go). Paths are from the top.
+# Encoders without reflection, for the commands, records and messages of Raft that every replica handles at every small write (codec.go). Paths are from the top.
 version: v2
 inputs:
   - directory: storage/command
     paths: [storage/command/data.proto, storage/command/kv.proto, storage/command/lock.proto]
+  - directory: consensus/transport
+    paths: [consensus/transport/raft.proto]
 plugins:
   - local: protoc-gen-go-vtproto
     out: .
