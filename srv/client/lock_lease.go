@@ -129,7 +129,7 @@ func (l *Lock) tryLease(ctx context.Context, patience time.Time, path string, ke
 func (x *LockLease) settle(ctx context.Context, until time.Time, run func(context.Context) error) error {
 	done := make(chan error) // unbuffered: whoever is served first decides
 	left := make(chan struct{})
-	background := x.lock.spawn(func() {
+	background := x.lock.spawn(x.session, func() {
 		under, cancel := x.under(ctx)
 		err := run(under)
 		cancel()
@@ -288,7 +288,7 @@ func (x *LockLease) release(ctx context.Context) {
 			x.session.unuse()
 			close(x.released)
 		}
-		background := x.lock.spawn(func() {
+		background := x.lock.spawn(x.session, func() {
 			defer done()
 			under, cancel := x.under(ctx)
 			defer cancel()

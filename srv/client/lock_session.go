@@ -31,6 +31,9 @@ type lockSession struct {
 	stop context.CancelFunc
 	busy chan struct{} // holds a token when somebody has begun to need the session
 
+	work    chan func()   // to a goroutine that waits
+	waiting chan struct{} // tokens of those
+
 	mu    sync.Mutex
 	until time.Duration
 	dead  error // why it has ended
@@ -168,6 +171,7 @@ func (l *Lock) open(ctx context.Context, seen *lockSession) error {
 func (l *Lock) begin(r *dcpb.LockOpenSessionReply, sent time.Duration) error {
 	ttl := time.Duration(r.TtlMs) * time.Millisecond
 	s := &lockSession{id: r.Session, ttl: ttl, now: l.now, until: sent + ttl - dc.LockSessionMargin, busy: make(chan struct{}, 1)}
+	s.work, s.waiting = make(chan func()), make(chan struct{}, idleWorkers)
 	s.ctx, s.stop = context.WithCancel(l.base)
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -227,15 +231,40 @@ func (l *Lock) renew(s *lockSession) error {
 	return err
 }
 
+// idleWorkers is how many goroutines of a session may wait for work: their stacks have grown already, which costs a new one a third of its call.
+const idleWorkers = 128
+
 // spawn runs fn in the background; Close waits for it. After Close it runs nothing and says false.
-func (l *Lock) spawn(fn func()) bool {
+func (l *Lock) spawn(s *lockSession, fn func()) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
 		return false
 	}
-	l.wg.Go(fn)
+	select {
+	case s.work <- fn:
+	default:
+		l.wg.Go(func() { s.serve(fn) })
+	}
 	return true
+}
+
+// serve runs fn and then the session's further work, until that is over or too many others wait for it.
+func (s *lockSession) serve(fn func()) {
+	for {
+		fn()
+		select {
+		case s.waiting <- struct{}{}:
+		default:
+			return
+		}
+		select {
+		case fn = <-s.work:
+			<-s.waiting
+		case <-s.ctx.Done():
+			return
+		}
+	}
 }
 
 // Close ends the session, as lost if anything is still held under it, and waits for everything in the background. ctx bounds the telling of
