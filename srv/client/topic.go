@@ -33,7 +33,7 @@ type Topics struct {
 	c         *Client
 	meta      TopicDescriptors
 	pending   *semaphore.Weighted // bytes being published
-	publishes convoys[*command.TopicPart, int64]
+	publishes convoys[*packing, int64]
 
 	mu      sync.Mutex
 	layouts map[uint64]*layout

@@ -79,8 +79,12 @@ func (t *Topics) TryPublish(ctx context.Context, d Descriptor, messages []Outgoi
 // Check tells what Publish would find wrong with the messages themselves.
 func (t *Topics) Check(ctx context.Context, d Descriptor, messages []Outgoing) error {
 	l, _, err := t.askHome(ctx, d)
+	p := &packing{own: l, dry: true}
 	if err == nil {
-		err = t.pack(ctx, &packing{own: l, dry: true}, messages)
+		err = t.pack(ctx, p, messages)
+	}
+	if err == nil {
+		err = p.finish()
 	}
 	return wrap(err, "topic.publish", d.Name)
 }
@@ -111,6 +115,9 @@ func (t *Topics) publish(ctx context.Context, d Descriptor, messages []Outgoing,
 			}
 			return err
 		}
+		if err := p.finish(); err != nil {
+			return err
+		}
 		via := dc.GroupID(p.parts[0].Group)
 		if p.viaHome {
 			via = d.Group
@@ -133,12 +140,12 @@ type packing struct {
 	together bool
 	turn     uint32 // the last that was taken, plus one
 	viaHome  bool   // only the home can decide it
+	timed    bool   // a message so far is to be delayed
 
 	parts    []*command.TopicPart
 	builders []batch.Builder // by part
 	open     map[lane]int    // the last part of each partition
 	places   []packed        // by message
-	bytes    int             // of the batches, not compressed
 }
 
 type lane struct {
@@ -167,11 +174,19 @@ func (t *Topics) pack(ctx context.Context, p *packing, messages []Outgoing) erro
 		}
 		messages[i].Partitioned = l.partitions() > 1
 		n := p.partFor(l, m.Partition, h)
-		p.places[i] = packed{int32(n), int32(p.builders[n].Count)}
-		p.builders[n].Add(&m)
+		b := &p.builders[n]
+		if p.timed = p.timed || h.Delay != 0 || !h.Due.IsZero(); b.Count == 0 && !p.timed && !p.viaHome { // with these, parts may be many and small
+			b.Expect((len(messages)-i)/int(l.partitions()), &m)
+		}
+		p.places[i] = packed{int32(n), int32(b.Count)}
+		b.Add(&m)
 	}
+	return nil
+}
+
+// finish gives the parts their batches.
+func (p *packing) finish() error {
 	for n, part := range p.parts {
-		p.bytes += p.builders[n].Bytes()
 		part.Batch = p.builders[n].Finish(true)
 	}
 	return topic.CheckParts(p.parts)

@@ -2,6 +2,7 @@ package batch
 
 import (
 	"encoding/binary"
+	"sync"
 
 	"github.com/klauspost/compress/s2"
 
@@ -14,6 +15,9 @@ const (
 	MaxBytes  = dc.MaxValueBytes + 2*fullBytes
 	fullBytes = 64 * dc.KiB
 	packBytes = 256 // less is not worth an attempt to compress
+	headBytes = 1 + 3*binary.MaxVarintLen64
+	// aroundBytes is about what a message takes beside its key and value.
+	aroundBytes = 4
 
 	framingBits = 3
 	packedBit   = 4
@@ -34,8 +38,23 @@ type Head struct {
 // A Builder makes batches. Set Framing before the first Add.
 type Builder struct {
 	Head
-	body []byte
-	gap  uint64
+	buf []byte // room for the head, and the messages
+	gap uint64
+}
+
+// Expect makes room for n messages like m, as far as they belong into this batch.
+func (b *Builder) Expect(n int, m *message.Message) {
+	each := len(m.Key) + len(m.Value) + aroundBytes
+	b.grow(min(n*each, fullBytes+each))
+}
+
+func (b *Builder) grow(bytes int) {
+	if b.buf == nil {
+		b.buf = make([]byte, headBytes, headBytes+bytes)
+	}
+	if cap(b.buf)-len(b.buf) < bytes { // append would grow by a quarter, and copy four times as much
+		b.buf = append(make([]byte, 0, 2*len(b.buf)+bytes), b.buf...)
+	}
 }
 
 // Skip leaves n offsets out before the next message.
@@ -43,7 +62,8 @@ func (b *Builder) Skip(n uint64) { b.gap += n }
 
 // Add appends a message.
 func (b *Builder) Add(m *message.Message) {
-	b.body = appendMessage(b.body, m, b.gap)
+	b.grow(len(m.Key) + len(m.Value) + aroundBytes)
+	b.buf = appendMessage(b.buf, m, b.gap)
 	b.Count++
 	b.Span += b.gap + 1
 	b.LogBytes += uint64(b.Framing.Size(m))
@@ -51,29 +71,47 @@ func (b *Builder) Add(m *message.Message) {
 	b.gap = 0
 }
 
+// Join appends the messages of another builder of the same framing, which stays as it is.
+func (b *Builder) Join(other *Builder) {
+	b.grow(other.Bytes())
+	b.buf = append(b.buf, other.body()...)
+	b.Count, b.Span, b.LogBytes = b.Count+other.Count, b.Span+other.Span, b.LogBytes+other.LogBytes
+	b.Urgent = b.Urgent || other.Urgent
+}
+
+func (b *Builder) body() []byte { return b.buf[min(headBytes, len(b.buf)):] }
+
 // Bytes is the size of the messages so far, not compressed.
-func (b *Builder) Bytes() int { return len(b.body) }
+func (b *Builder) Bytes() int { return len(b.body()) }
 
 // Full tells that further messages belong into another batch: a reader of one message opens all of it.
-func (b *Builder) Full() bool { return len(b.body) >= fullBytes }
+func (b *Builder) Full() bool { return b.Bytes() >= fullBytes }
+
+// packRooms are where compression is tried: fresh memory for each attempt would cost more than one that fails.
+var packRooms = sync.Pool{New: func() any { return new([]byte) }}
 
 // Finish gives the batch and begins the next. A state machine must not compress: the result may differ by processor.
 func (b *Builder) Finish(compress bool) []byte {
-	flags, body := byte(b.Framing), b.body
+	b.grow(0)
+	flags := byte(b.Framing)
 	if b.Urgent {
 		flags |= urgentBit
 	}
-	if compress && len(body) >= packBytes {
-		if packed := s2.Encode(nil, body); len(packed) < len(body)-len(body)/8 {
-			flags, body = flags|packedBit, packed
+	if size := b.Bytes(); compress && size >= packBytes {
+		room := packRooms.Get().(*[]byte)
+		if *room = s2.Encode((*room)[:cap(*room)], b.body()); len(*room) < size-size/8 {
+			flags, b.buf = flags|packedBit, append(b.buf[:headBytes], *room...)
 		}
+		packRooms.Put(room)
 	}
-	out := append(make([]byte, 0, len(body)+16), flags)
+	head := append(make([]byte, 0, headBytes), flags)
 	for _, n := range []uint64{b.Count, b.Span, b.LogBytes} {
-		out = binary.AppendUvarint(out, n)
+		head = binary.AppendUvarint(head, n)
 	}
-	*b = Builder{Head: Head{Framing: b.Framing}, body: b.body[:0]}
-	return append(out, body...)
+	out := b.buf[headBytes-len(head):]
+	copy(out, head)
+	*b = Builder{Head: Head{Framing: b.Framing}}
+	return out
 }
 
 // ReadHead gives the head of a batch; dc.Invalid if it has none, or is beyond MaxBytes.
