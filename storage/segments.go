@@ -83,11 +83,25 @@ func (t *tx) DropSegment(id segment.ID) {
 // valid after the view. rd must be a view's, not a [Tx]. Damage is a *Fault, as with any Reader.
 func ReadSegment(rd Reader, id segment.ID, at, aboutBytes uint64) segment.Frames {
 	v := rd.(machineView)
+	if _, skims := v.segments.(*segment.Skimmer); skims {
+		aboutBytes = min(aboutBytes, segment.SkimBytes)
+	}
 	frames, err := segment.Read(v.segments, id, at, segmentLength(v.base.Get(segmentKey(id))), aboutBytes)
 	if err != nil {
 		panic(&Fault{err})
 	}
 	return frames
+}
+
+// Skim calls fn with the same view, in which the frames of a [ReadSegment] are valid only until the next, and cost much less.
+func Skim(rd Reader, fn func(Reader) error) error {
+	v := rd.(machineView)
+	if files, ok := v.segments.(*segment.Store); ok {
+		skimmer := files.Skim()
+		defer skimmer.Close()
+		v.segments = skimmer
+	}
+	return fn(v)
 }
 
 // writeSegments comes before the rows of the same overlay are written.

@@ -21,6 +21,11 @@ type turn chan struct{}
 func (t turn) take(ctx context.Context) error {
 	select {
 	case t <- struct{}{}:
+		return nil // without asking ctx, which would cost it a timer and a goroutine
+	default:
+	}
+	select {
+	case t <- struct{}{}:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()

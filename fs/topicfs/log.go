@@ -16,6 +16,9 @@ import (
 // maxExtents bounds what a log of several partitions remembers of how it was put together; beyond it the older half is forgotten.
 const maxExtents = 65_536
 
+// prefetchBytes is what is fetched beside a reader that has gone straight on until it takes so much at a time.
+const prefetchBytes = dc.MiB
+
 // A logFile is the log of a topic or of one partition: reading is by byte, every write appends. It is what the partitions held when it was looked
 // up, one after the other, and then what they have gained each time that it was asked for its size or read at its end: for whoever has it open a byte
 // never changes. Each look-up gives another, and the kernel keeps them apart since it is [synth.Parallel].
@@ -130,6 +133,8 @@ type logHandle struct {
 	reading turn
 	ahead   []byte // what was last fetched
 	aheadAt int64
+	coming  chan []byte        // not nil while what follows it is being fetched; gives nothing if that fails
+	stop    context.CancelFunc // ends that
 }
 
 var (
@@ -160,11 +165,16 @@ func (h *logHandle) Read(ctx context.Context, dst []byte, off int64) (n int, err
 
 // fetch replaces what is read ahead, by more each time while the reader goes straight on. It leaves nothing at the end of the file.
 func (h *logHandle) fetch(ctx context.Context, off int64, want int) error {
-	if off == h.aheadAt+int64(len(h.ahead)) {
+	buf, straight := h.ahead, off == h.aheadAt+int64(len(h.ahead))
+	if straight {
 		want = max(want, 4*len(h.ahead))
 	}
-	buf := h.ahead
 	h.ahead, h.aheadAt = nil, off
+	if next := h.await(ctx, straight); len(next) > 0 {
+		h.ahead = next
+		h.prefetch(ctx, buf)
+		return nil
+	}
 	e, err := h.f.locate(off)
 	if err == nil && e.length == 0 {
 		if _, err = h.f.Attr(ctx); err == nil {
@@ -174,10 +184,58 @@ func (h *logHandle) fetch(ctx context.Context, off int64, want int) error {
 	if err != nil || e.length == 0 {
 		return err
 	}
-	if buf, err = h.f.store.Read(ctx, h.f.d, e.from, int(min(int64(want), e.length)), buf); err == nil {
-		h.ahead = buf[:min(int64(len(buf)), e.length)]
+	if h.ahead, err = h.f.read(ctx, e, want, buf); err == nil && straight && want >= prefetchBytes {
+		h.prefetch(ctx, nil)
 	}
 	return err
+}
+
+// read gives about so many bytes of the beginning of an extent, in buf if that has room.
+func (f *logFile) read(ctx context.Context, e extent, want int, buf []byte) ([]byte, error) {
+	buf, err := f.store.Read(ctx, f.d, e.from, int(min(int64(want), e.length)), buf)
+	if err != nil {
+		return nil, err
+	}
+	return buf[:min(int64(len(buf)), e.length)], nil
+}
+
+// prefetch has what follows ahead fetched into buf while the reader is busy with that, if the file is known to go on.
+func (h *logHandle) prefetch(ctx context.Context, buf []byte) {
+	e, _ := h.f.locate(h.aheadAt + int64(len(h.ahead)))
+	if e.length == 0 {
+		return
+	}
+	coming := make(chan []byte, 1)
+	ctx, h.stop = context.WithTimeout(context.WithoutCancel(ctx), dc.OpTimeout)
+	h.coming = coming
+	go func() {
+		next, _ := h.f.read(ctx, e, prefetchBytes, buf) // fetch meets the error, if the reader comes so far
+		coming <- next
+	}()
+}
+
+// await ends the prefetch, if there is one, and gives what it has brought if that is wanted.
+func (h *logHandle) await(ctx context.Context, wanted bool) []byte {
+	if h.coming == nil {
+		return nil
+	}
+	defer h.stop()
+	defer context.AfterFunc(ctx, h.stop)()
+	if !wanted {
+		h.stop()
+	}
+	next := <-h.coming
+	if h.coming = nil; !wanted {
+		return nil
+	}
+	return next
+}
+
+func (h *logHandle) Release() {
+	ctx := context.Background()
+	_ = h.reading.take(ctx) // fails only when ctx ends
+	defer h.reading.give()
+	h.await(ctx, false)
 }
 
 func (h *logHandle) publishFrames(ctx context.Context, contents [][]byte) (err error) {

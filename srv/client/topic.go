@@ -28,8 +28,17 @@ type TopicDescriptors interface {
 
 var _ TopicDescriptors = (*Meta)(nil)
 
+// TopicReplicas is this node's own replicas; the topic service is one. Skim hands fn the batches that a Fetch of any replica would give, and where
+// each begins in `log`. They are valid only during that call, which is why it is no call of the service's protocol.
+type TopicReplicas interface {
+	Skim(r *dcpb.TopicFetchRequest, fn func(at uint64, batch []byte)) error
+}
+
 // Topics is the front of /dc/topics: logs of messages and their consumer groups. It is safe for concurrent use.
 type Topics struct {
+	// Nearby is asked first by Read, if it is set before the first call.
+	Nearby TopicReplicas
+
 	c         *Client
 	meta      TopicDescriptors
 	pending   *semaphore.Weighted // bytes being published

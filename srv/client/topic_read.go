@@ -31,19 +31,41 @@ type TopicByte struct {
 // Read gives a partition's `log` from a byte on, in buf if that has room: whole batches of about so many bytes, up to a MiB; nothing only at its end.
 // dc.Stale if retention or compaction has taken that byte away.
 func (t *Topics) Read(ctx context.Context, d Descriptor, from TopicByte, aboutBytes int, buf []byte) ([]byte, error) {
-	reply, err := t.fetch(ctx, d, true, &dcpb.TopicFetchRequest{
-		Partition: from.Partition, From: &dcpb.TopicFetchRequest_Byte{Byte: uint64(from.At)}, Compactions: from.Compactions, AboutBytes: uint32(aboutBytes),
-	})
-	buf = buf[:0]
-	for i, r := range reply.GetRecords() {
-		if buf, err = batch.Render(buf, r.Batch); err != nil {
-			break
-		}
-		if i == 0 {
-			buf = append(buf[:0], buf[min(len(buf), int(uint64(from.At)-reply.Byte)):]...)
-		}
+	l, err := t.layoutWith(ctx, d, from.Partition)
+	if err != nil {
+		return nil, wrap(err, "topic.read", d.Name)
 	}
-	return buf, wrap(err, "topic.read", d.Name)
+	r := &dcpb.TopicFetchRequest{
+		Header: t.c.header(ctx, l.groupOf(from.Partition)), Topic: l.ref,
+		Partition: from.Partition, From: &dcpb.TopicFetchRequest_Byte{Byte: uint64(from.At)}, Compactions: from.Compactions, AboutBytes: uint32(aboutBytes),
+	}
+	if p := (page{from: uint64(from.At), text: buf[:0]}); t.Nearby != nil && t.Nearby.Skim(r, p.add) == nil && p.err == nil && len(p.text) > 0 {
+		return p.text, nil
+	}
+	reply, err := t.fetch(ctx, d, false, r)
+	p := page{from: uint64(from.At), text: buf[:0], err: err}
+	for _, rec := range reply.GetRecords() {
+		p.add(reply.Byte, rec.Batch)
+	}
+	return p.text, wrap(p.err, "topic.read", d.Name)
+}
+
+// A page is consecutive batches as they stand in `log`, from a byte of the first on.
+type page struct {
+	from uint64
+	text []byte
+	err  error
+}
+
+// add appends a batch; at is where it begins, and counts only for the first.
+func (p *page) add(at uint64, b []byte) {
+	if p.err != nil {
+		return
+	}
+	first := len(p.text) == 0
+	if p.text, p.err = batch.Render(p.text, b); first && p.from > at {
+		p.text = append(p.text[:0], p.text[min(len(p.text), int(p.from-at)):]...)
+	}
 }
 
 // fetch reads records. What a log has at a place never changes, so with nearby this node's own replica is asked first; that there is nothing,

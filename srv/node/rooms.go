@@ -90,9 +90,10 @@ func (n *Node) openKV(r *rooms) {
 
 func (n *Node) openTopic(r *rooms) {
 	topics := client.NewTopics(n.client, n.meta)
-	r.kinds[dc.KindTopic] = topic.New(topic.Config{
+	service := topic.New(topic.Config{
 		Descriptors: n.meta, Post: topics, Local: n.replicas.local, Log: n.log, Allowed: func() error { return n.directory.allows(topicSegments) },
-	}).Kind()
+	})
+	r.kinds[dc.KindTopic], topics.Nearby = service.Kind(), service
 	r.mount.Rooms["topics"] = topicfs.New(topics)
 }
 

@@ -39,35 +39,58 @@ func (s *Service) Fetch(ctx context.Context, r *dcpb.TopicFetchRequest) (*dcpb.T
 	if !r.AnyReplica {
 		return out, s.view(ctx, r.Header, r.Topic.GetId(), read)
 	}
+	return out, s.nearby(r, read)
+}
+
+// Skim is Fetch of any replica, for this node's own client. It hands fn the batches that Fetch would give, each with the byte of the file `log`
+// that it begins at; a batch is valid only during that call.
+func (s *Service) Skim(r *dcpb.TopicFetchRequest, fn func(at uint64, batch []byte)) error {
+	return s.nearby(r, func(rd storage.Reader, _ *command.TopicState) error {
+		return storage.Skim(rd, func(rd storage.Reader) error {
+			_, err := walk(rd, r, func(rec *topic.Record) { fn(rec.At.Byte, rec.Batch) })
+			return err
+		})
+	})
+}
+
+// nearby is view on what this node's replica has, leader or not.
+func (s *Service) nearby(r *dcpb.TopicFetchRequest, fn func(storage.Reader, *command.TopicState) error) error {
 	if err := authorise(r.Header); err != nil {
-		return nil, err
+		return err
 	}
 	here, ok := s.cfg.Local(dc.GroupID(r.Header.Group))
 	if !ok {
-		return nil, notLeading(dc.GroupID(r.Header.Group))
+		return notLeading(dc.GroupID(r.Header.Group))
 	}
-	return out, here.Local(inTopic(r.Topic.GetId(), read))
+	return here.Local(inTopic(r.Topic.GetId(), fn))
 }
 
-func fetch(rd storage.Reader, r *dcpb.TopicFetchRequest, out *dcpb.TopicFetchReply) error {
-	p := topic.ReadPartition(rd, r.Topic.GetId(), r.Partition)
-	start, err := startOf(p, r)
-	if err != nil {
-		return err
-	}
-	left := int(min(r.AboutBytes, fetchBytes))
-	out.NextOffset = max(p.Next(), r.GetOffset())
-	for rec := range p.Records(rd, start) {
+func fetch(rd storage.Reader, r *dcpb.TopicFetchRequest, out *dcpb.TopicFetchReply) (err error) {
+	out.NextOffset, err = walk(rd, r, func(rec *topic.Record) {
 		if len(out.Records) == 0 {
 			out.Byte = rec.At.Byte
 		}
 		out.Records = append(out.Records, &command.TopicRecord{Offset: rec.Offset, TimeMs: rec.TimeMs, Batch: rec.Batch})
-		if left -= max(len(rec.Batch), int(rec.LogBytes)); left <= 0 || len(out.Records) == fetchRecords {
-			out.NextOffset = rec.Offset + rec.Span
-			break
+	})
+	return err
+}
+
+// walk calls fn for the records of one answer, and gives the offset to go on with.
+func walk(rd storage.Reader, r *dcpb.TopicFetchRequest, fn func(*topic.Record)) (next uint64, err error) {
+	p := topic.ReadPartition(rd, r.Topic.GetId(), r.Partition)
+	start, err := startOf(p, r)
+	if err != nil {
+		return 0, err
+	}
+	left, records := int(min(r.AboutBytes, fetchBytes)), 0
+	for rec := range p.Records(rd, start) {
+		fn(rec)
+		records++
+		if left -= max(len(rec.Batch), int(rec.LogBytes)); left <= 0 || records == fetchRecords {
+			return rec.Offset + rec.Span, nil
 		}
 	}
-	return nil
+	return max(p.Next(), r.GetOffset()), nil
 }
 
 // startOf refuses to read on where something is gone: the reader would miss it without knowing.

@@ -22,9 +22,6 @@ const (
 	// writeBackBytes is how much is appended before the disk is asked to begin with it: a checkpoint that found gigabytes to write would
 	// hold up the fsyncs of the Raft log.
 	writeBackBytes = 4 * dc.MiB
-	// A read of sequentialBytes is taken for one of many, and the kernel is asked for readAheadBytes after it.
-	sequentialBytes = 256 * dc.KiB
-	readAheadBytes  = 8 * dc.MiB
 )
 
 // A Store is the segment files of one directory, which may hold other files too. It is safe for concurrent use.
@@ -35,6 +32,8 @@ type Store struct {
 	writers  map[ID]*writer
 	unsynced map[ID]bool
 	dropped  map[ID]dc.Index // by which entry
+	kept     *os.File        // of keptID, for reading; may be nil
+	keptID   ID
 }
 
 // A writer is a file that was appended to lately.
@@ -127,11 +126,30 @@ func (s *Store) Bytes(id ID, at, n uint64) ([]byte, error) {
 	if b := s.remembered(id, at, n); b != nil {
 		return b, nil
 	}
-	b, err := s.read(id, at, n)
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, io.EOF) || errors.Is(err, unix.EIO) {
-		return nil, dc.Errorf(dc.Corrupt, "read segment", id.String(), "bytes %d to %d are not there: %v", at, at+n, err)
+	f, err := s.open(id)
+	if err != nil {
+		return nil, readError(err, id, at, n)
 	}
-	return b, err
+	defer f.Close()
+	b := make([]byte, n)
+	_, err = f.ReadAt(b, int64(at))
+	return b, readError(err, id, at, n)
+}
+
+// open leaves reading ahead to the kernel, which takes large pages for it. Asked for a range (FADV_WILLNEED) it takes small ones, at three times the cost.
+func (s *Store) open(id ID) (*os.File, error) {
+	f, err := os.Open(s.path(id))
+	if err == nil {
+		_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_SEQUENTIAL) // a hint
+	}
+	return f, err
+}
+
+func readError(err error, id ID, at, n uint64) error {
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, io.EOF) || errors.Is(err, unix.EIO) {
+		return dc.Errorf(dc.Corrupt, "read segment", id.String(), "bytes %d to %d are not there: %v", at, at+n, err)
+	}
+	return err
 }
 
 // Disk is the same files without what is kept of them in memory, for those who look for damage.
@@ -144,20 +162,6 @@ func (s *Store) remembered(id ID, at, n uint64) []byte {
 		return w.tail[at-w.tailAt:][:n:n]
 	}
 	return nil
-}
-
-func (s *Store) read(id ID, at, n uint64) ([]byte, error) {
-	f, err := os.Open(s.path(id))
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	if n >= sequentialBytes {
-		_ = unix.Fadvise(int(f.Fd()), int64(at), readAheadBytes, unix.FADV_WILLNEED) // a hint
-	}
-	b := make([]byte, n)
-	_, err = f.ReadAt(b, int64(at))
-	return b, err
 }
 
 // Unsynced has the next Sync cover a segment that an earlier process wrote.
@@ -204,6 +208,7 @@ func (s *Store) Remove(id ID, upTo dc.Index) error {
 	}
 	delete(s.dropped, id)
 	delete(s.unsynced, id)
+	s.closeKeptLocked() // or its room might not come back
 	return errors.Join(s.closeLocked(id), os.RemoveAll(s.path(id)))
 }
 
@@ -211,6 +216,7 @@ func (s *Store) Remove(id ID, upTo dc.Index) error {
 func (s *Store) Close() (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.closeKeptLocked()
 	for id := range s.writers {
 		err = errors.Join(err, s.closeLocked(id))
 	}

@@ -32,14 +32,15 @@ type World struct {
 	// LoseAnswer, if it is set and says so, has a call fail as if its answer was lost.
 	LoseAnswer atomic.Pointer[func(method string) bool]
 
-	local *rpc.Local
-	names names
+	local   *rpc.Local
+	service *topic.Service
+	names   names
 }
 
 // New makes one whose groups all have leaders.
 func New(t testing.TB) *World {
 	w := &World{Replica: map[dc.GroupID]*replica.Memory{}, local: rpc.NewLocal(), names: names{all: map[string]client.Descriptor{}}}
-	kind := topic.New(topic.Config{
+	w.service = topic.New(topic.Config{
 		Descriptors: &w.names, Post: w.Client(1),
 		Local: func(g dc.GroupID) (replica.Replica, bool) { return w.Replica[g], true },
 		Allowed: func() error {
@@ -48,7 +49,8 @@ func New(t testing.TB) *World {
 			}
 			return nil
 		},
-	}).Kind()
+	})
+	kind := w.service.Kind()
 	kind.Register(w.local)
 	lead := kind.Lead
 	kind.Lead = func(ctx context.Context, r replica.Replica) { lead(ctx, disk{r, w}) }
@@ -61,7 +63,11 @@ func New(t testing.TB) *World {
 
 // Client makes the front of a node.
 func (w *World) Client(n dc.NodeID) *client.Topics {
-	return client.NewTopics(client.New(client.Config{Node: n, Nodes: wire{w.local, w}, Directory: wire{}}), &w.names)
+	t := client.NewTopics(client.New(client.Config{Node: n, Nodes: wire{w.local, w}, Directory: wire{}}), &w.names)
+	if n == 1 && w.service != nil {
+		t.Nearby = w.service
+	}
+	return t
 }
 
 // Elect ends the terms of all leaders and begins new ones.
