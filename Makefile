@@ -63,6 +63,7 @@ gen: build ## regenerate protobuf code, man pages and the schema of jobs
 		github.com/planetscale/vtprotobuf/cmd/protoc-gen-go-vtproto
 	PATH="$(CURDIR)/bin/tools:$$PATH" buf generate
 	PATH="$(CURDIR)/bin/tools:$$PATH" buf generate --template storage/command/buf.gen.yaml
+	PATH="$(CURDIR)/bin/tools:$$PATH" buf generate --template storage/command/buf.gen.topic.yaml
 	bin/dcctl help --man docs/man
 	$(GO) test ./scheduler/jobspec -run Schema -update
 

@@ -18,7 +18,7 @@ const (
 	segmentPrefix   = "!s"
 	segmentKeyBytes = len(segmentPrefix) + 16
 	segmentPiece    = 2           // the user meta byte of such a row
-	framePoolBytes  = dc.MiB      // a larger buffer of frames is not used again
+	framePoolBytes  = 4 * dc.MiB  // a larger buffer of frames is not used again
 	reapAfter       = time.Second // from the drop of a segment to the checkpoint that lets its file go
 )
 

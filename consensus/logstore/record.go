@@ -134,7 +134,7 @@ var rooms = sync.Pool{New: func() any { return &room{} }}
 
 // giveBack ends the records that were made in it.
 func (m *room) giveBack() {
-	if m.payloads = m.payloads[:0]; cap(m.payloads)+cap(m.packed) <= 4*keptBytes {
+	if m.payloads = m.payloads[:0]; cap(m.payloads)+cap(m.packed) <= keptBytes {
 		rooms.Put(m)
 	}
 }

@@ -29,9 +29,10 @@ type SharedConfig struct {
 const (
 	defaultSegmentBytes = 16 * dc.MiB
 	defaultCacheBytes   = 16 * dc.MiB
-	growBytes           = 1 * dc.MiB // a new file is filled with zeros so far ahead: writing over them costs one seek, growing two
-	keptBytes           = 1 * dc.MiB // a larger buffer is not used again
-	maxSpares           = 2          // files kept for reuse
+	growBytes           = 1 * dc.MiB    // a new file is filled with zeros so far ahead: writing over them costs one seek, growing two
+	bulkBytes           = growBytes / 8 // but not after so large a write: the zeros would cost its like more than growing does
+	keptBytes           = 4 * dc.MiB    // a larger buffer is not used again
+	maxSpares           = 2             // files kept for reuse
 	// Segments before the last keepSegments are emptied when little of them is needed: what is needed moves to the end.
 	keepSegments = 2
 )
@@ -310,6 +311,9 @@ func (s *Shared) put(seg *part, b []byte) error {
 	last := s.end + int64(len(b))
 	if last > s.zeroed {
 		to := max(last, min(s.zeroed+growBytes, s.cfg.SegmentBytes))
+		if len(b) >= bulkBytes {
+			to = last
+		}
 		if err := writeZeros(seg.file, last, to); err != nil {
 			return fmt.Errorf("%s: grow to %d bytes: %w", seg.name, to, err)
 		}

@@ -33,3 +33,12 @@ func Unmarshal(b []byte, m Message) error {
 	}
 	return proto.Unmarshal(b, m)
 }
+
+// ViewTopicCommand is Unmarshal for a command of a topic group, whose bytes and strings are then parts of b. That must never change.
+func ViewTopicCommand(b []byte) (*TopicCommand, error) {
+	c := &TopicCommand{}
+	if c.UnmarshalVTUnsafe(b) == nil {
+		return c, nil
+	}
+	return c, proto.Unmarshal(b, c)
+}

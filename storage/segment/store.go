@@ -19,6 +19,8 @@ import (
 const (
 	maxWriters = 64           // files that are kept open for appends
 	tailBytes  = 256 * dc.KiB // of each of them are kept in memory, at most
+	// More than tailFrameBytes at once are not kept: copying them on every replica costs more than reading them back on one.
+	tailFrameBytes = 32 * dc.KiB
 	// writeBackBytes is how much is appended before the disk is asked to begin with it: a checkpoint that found gigabytes to write would
 	// hold up the fsyncs of the Raft log.
 	writeBackBytes = 4 * dc.MiB
@@ -84,13 +86,20 @@ func (s *Store) Write(id ID, at uint64, frames []byte) error {
 	if full := (at + uint64(len(frames))) / writeBackBytes * writeBackBytes; full > at {
 		_ = unix.SyncFileRange(int(w.file.Fd()), 0, int64(full), unix.SYNC_FILE_RANGE_WRITE) // a hint; Sync reports what fails
 	}
-	if at != w.tailAt+uint64(len(w.tail)) || len(w.tail)+len(frames) > tailBytes {
-		w.tail, w.tailAt = nil, at
-	}
-	if len(frames) <= tailBytes {
-		w.tail = append(w.tail, frames...)
-	}
+	w.remember(at, frames)
 	return nil
+}
+
+// remember adds frames to the tail, or begins another. A tail is never moved: each is twice as large as the last, up to tailBytes.
+func (w *writer) remember(at uint64, frames []byte) {
+	if len(frames) > tailFrameBytes {
+		w.tail = nil
+		return
+	}
+	if at != w.tailAt+uint64(len(w.tail)) || len(w.tail)+len(frames) > cap(w.tail) {
+		w.tail, w.tailAt = make([]byte, 0, min(tailBytes, 2*max(cap(w.tail), len(frames)))), at
+	}
+	w.tail = append(w.tail, frames...)
 }
 
 func (s *Store) writerLocked(id ID) (*writer, error) {

@@ -42,8 +42,10 @@ func New() storage.Machine { return Machine{} }
 
 // Apply executes one encoded command.TopicCommand; the result is an encoded command.TopicResult.
 func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
-	c := &command.TopicCommand{}
-	decode(body, c)
+	c, err := command.ViewTopicCommand(body)
+	if err != nil {
+		panic("topic: a command does not decode: " + err.Error())
+	}
 	switch c.Version {
 	case legacy.Version:
 		return legacy.Apply(tx, body)
