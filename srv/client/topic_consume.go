@@ -87,7 +87,7 @@ func (c *Consumer) takeFrom(ctx context.Context, l *layout, g dc.GroupID, count 
 	}
 	reply, err := topicCall(ctx, c.t.c.Query, g, func(ctx context.Context, cc dcpb.TopicsClient, h *dcpb.Header) (*dcpb.TopicTakeReply, error) {
 		reply, err := cc.Take(ctx, &dcpb.TopicTakeRequest{
-			Header: h, Topic: l.ref, Group: c.group, Reader: c.id, Ack: ack, Count: count, Token: c.token, Repeated: c.repeated && count > 0,
+			Header: h, Topic: l.ref, Group: c.group, Reader: c.id, Ack: ack, Count: count, Token: c.token, Repeated: c.repeated && count > 0, Packed: true,
 		})
 		c.repeated = c.repeated || answerLost(err)
 		return reply, err
@@ -96,17 +96,29 @@ func (c *Consumer) takeFrom(ctx context.Context, l *layout, g dc.GroupID, count 
 		return nil, err
 	}
 	c.done = slices.DeleteFunc(c.done, func(id TopicLease) bool { return l.holds(g, id) })
-	if len(reply.Messages) > 0 {
+	got, err := deliveries(reply)
+	if len(got) > 0 {
 		c.token, c.repeated = randomID(), false
 	}
-	got := make([]TopicDelivery, len(reply.Messages))
-	for i, d := range reply.Messages {
+	return got, err
+}
+
+// deliveries reads an answer of either form: a leader before 0.10 does not pack.
+func deliveries(reply *dcpb.TopicTakeReply) ([]TopicDelivery, error) {
+	got := make([]TopicDelivery, 0, min(reply.Count, dc.MaxTopicTake))
+	add := func(d batch.Delivery, m *message.Message) {
+		got = append(got, TopicDelivery{ID: TopicLease{m.Partition, m.Offset, d.Lease}, Deliveries: d.Count, Message: *m})
+	}
+	if err := batch.EachDelivery(reply.Packed, add); err != nil {
+		return nil, err
+	}
+	for _, d := range reply.Messages {
 		m, err := batch.ReadMessage(d.Message)
 		if err != nil {
 			return nil, err
 		}
 		m.Partition, m.Offset, m.TimeMs = d.Id.Partition, d.Id.Offset, int64(d.TimeMs)
-		got[i] = TopicDelivery{ID: TopicLease{m.Partition, m.Offset, d.Id.Lease}, Deliveries: d.Deliveries, Message: m}
+		add(batch.Delivery{Lease: d.Id.Lease, Count: d.Deliveries}, &m)
 	}
 	return got, nil
 }
@@ -119,10 +131,12 @@ func (l *layout) holds(g dc.GroupID, id TopicLease) bool {
 	return id.Partition < l.partitions() && l.groupOf(id.Partition) == g
 }
 
-func (l *layout) leasesIn(g dc.GroupID, ids []TopicLease) (out []*dcpb.TopicLease) {
-	for _, id := range ids {
+func (l *layout) leasesIn(g dc.GroupID, ids []TopicLease) []*dcpb.TopicLease {
+	all, out := make([]dcpb.TopicLease, len(ids)), make([]*dcpb.TopicLease, 0, len(ids))
+	for i, id := range ids {
 		if l.holds(g, id) {
-			out = append(out, &dcpb.TopicLease{Partition: id.Partition, Offset: id.Offset, Lease: id.Lease})
+			all[i].Partition, all[i].Offset, all[i].Lease = id.Partition, id.Offset, id.Lease
+			out = append(out, &all[i])
 		}
 	}
 	return out

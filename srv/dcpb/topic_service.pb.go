@@ -1286,6 +1286,7 @@ type TopicTakeRequest struct {
 	Reader        uint64                 `protobuf:"varint,6,opt,name=reader,proto3" json:"reader,omitempty"`
 	Token         uint64                 `protobuf:"varint,7,opt,name=token,proto3" json:"token,omitempty"`       // random, the same in all attempts
 	Repeated      bool                   `protobuf:"varint,8,opt,name=repeated,proto3" json:"repeated,omitempty"` // an earlier attempt may have leased messages: give those
+	Packed        bool                   `protobuf:"varint,9,opt,name=packed,proto3" json:"packed,omitempty"`     // the caller reads a packed answer; since 0.10
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1376,9 +1377,19 @@ func (x *TopicTakeRequest) GetRepeated() bool {
 	return false
 }
 
+func (x *TopicTakeRequest) GetPacked() bool {
+	if x != nil {
+		return x.Packed
+	}
+	return false
+}
+
+// TopicTakeReply has its messages in one of two forms.
 type TopicTakeReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Messages      []*TopicDelivered      `protobuf:"bytes,1,rep,name=messages,proto3" json:"messages,omitempty"`
+	Packed        []byte                 `protobuf:"bytes,2,opt,name=packed,proto3" json:"packed,omitempty"` // batch.AppendDelivery, for each
+	Count         uint32                 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`  // of those
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1418,6 +1429,20 @@ func (x *TopicTakeReply) GetMessages() []*TopicDelivered {
 		return x.Messages
 	}
 	return nil
+}
+
+func (x *TopicTakeReply) GetPacked() []byte {
+	if x != nil {
+		return x.Packed
+	}
+	return nil
+}
+
+func (x *TopicTakeReply) GetCount() uint32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
 }
 
 type TopicDelivered struct {
@@ -1763,7 +1788,7 @@ const file_topic_service_proto_rawDesc = "" +
 	"TopicLease\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x14\n" +
-	"\x05lease\x18\x03 \x01(\x04R\x05lease\"\xfb\x01\n" +
+	"\x05lease\x18\x03 \x01(\x04R\x05lease\"\x93\x02\n" +
 	"\x10TopicTakeRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12%\n" +
 	"\x05topic\x18\x02 \x01(\v2\x0f.dc.v1.TopicRefR\x05topic\x12\x14\n" +
@@ -1772,9 +1797,12 @@ const file_topic_service_proto_rawDesc = "" +
 	"\x05count\x18\x05 \x01(\rR\x05count\x12\x16\n" +
 	"\x06reader\x18\x06 \x01(\x04R\x06reader\x12\x14\n" +
 	"\x05token\x18\a \x01(\x04R\x05token\x12\x1a\n" +
-	"\brepeated\x18\b \x01(\bR\brepeated\"C\n" +
+	"\brepeated\x18\b \x01(\bR\brepeated\x12\x16\n" +
+	"\x06packed\x18\t \x01(\bR\x06packed\"q\n" +
 	"\x0eTopicTakeReply\x121\n" +
-	"\bmessages\x18\x01 \x03(\v2\x15.dc.v1.TopicDeliveredR\bmessages\"\x86\x01\n" +
+	"\bmessages\x18\x01 \x03(\v2\x15.dc.v1.TopicDeliveredR\bmessages\x12\x16\n" +
+	"\x06packed\x18\x02 \x01(\fR\x06packed\x12\x14\n" +
+	"\x05count\x18\x03 \x01(\rR\x05count\"\x86\x01\n" +
 	"\x0eTopicDelivered\x12!\n" +
 	"\x02id\x18\x01 \x01(\v2\x11.dc.v1.TopicLeaseR\x02id\x12\x1e\n" +
 	"\n" +

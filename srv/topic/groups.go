@@ -5,10 +5,12 @@ import (
 	"context"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/message"
 	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
 	"missingos/srv/topic/queue"
 	"missingos/storage"
+	"missingos/storage/batch"
 	"missingos/storage/command"
 	"missingos/storage/machine/topic"
 )
@@ -71,15 +73,30 @@ func (s *Service) Take(ctx context.Context, r *dcpb.TopicTakeRequest) (*dcpb.Top
 	if err != nil {
 		return nil, err
 	}
-	out, who := &dcpb.TopicTakeReply{}, t.reader(r.Header, r.Reader)
+	var out *dcpb.TopicTakeReply
+	who := t.reader(r.Header, r.Reader)
 	err = t.ask(ctx, r.Topic.GetId(), r.Group, func(round *queue.Round) (err error) {
-		out.Messages, err = round.Take(r, who)
+		out, err = round.Take(r, who)
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
+	if !r.Packed {
+		return unpack(out.Packed)
+	}
 	return out, nil
+}
+
+// unpack gives the answer that nodes before 0.10 read.
+func unpack(packed []byte) (*dcpb.TopicTakeReply, error) {
+	out := &dcpb.TopicTakeReply{}
+	return out, batch.EachDelivery(packed, func(d batch.Delivery, m *message.Message) {
+		out.Messages = append(out.Messages, &dcpb.TopicDelivered{
+			Id:         &dcpb.TopicLease{Partition: m.Partition, Offset: m.Offset, Lease: d.Lease},
+			Deliveries: d.Count, TimeMs: uint64(m.TimeMs), Message: batch.AppendMessage(nil, m),
+		})
+	})
 }
 
 // Settle ends or extends deliveries, all or none.

@@ -129,34 +129,57 @@ func (d *decoder) head() (Head, error) {
 	return h, nil
 }
 
-// Each calls fn for the messages of a batch that begins at an offset, until it returns false. The Message is used again for the next; its
-// slices stay valid. dc.Invalid if the batch does not decode.
-func Each(batch []byte, offset uint64, fn func(*message.Message) bool) error {
+// A Reader gives the messages of a batch one by one. Their slices are parts of the batch, or of memory of their own.
+type Reader struct {
+	d      decoder
+	left   uint64 // messages
+	offset uint64 // after the last one given
+}
+
+// Open begins to read a batch that begins at an offset; dc.Invalid if it does not decode.
+func Open(batch []byte, offset uint64) (Reader, error) {
 	d := decoder{b: batch}
 	h, err := d.head()
 	if err != nil {
-		return err
+		return Reader{}, err
 	}
 	if batch[0]&packedBit != 0 {
 		if n, err := s2.DecodedLen(d.b); err != nil || n > MaxBytes {
-			return errDamaged
+			return Reader{}, errDamaged
 		}
 		if d.b, err = s2.Decode(nil, d.b); err != nil {
-			return errDamaged
+			return Reader{}, errDamaged
 		}
 	}
+	return Reader{d, h.Count, offset}, nil
+}
+
+// More tells whether messages are left.
+func (r *Reader) More() bool { return r.left > 0 }
+
+// Next sets m to the next message, while there are More; dc.Invalid if it does not decode, and then it is the last.
+func (r *Reader) Next(m *message.Message) error {
+	gap := r.d.message(m)
+	if r.d.bad {
+		r.left = 0
+		return errDamaged
+	}
+	m.Offset = r.offset + gap
+	r.left, r.offset = r.left-1, m.Offset+1
+	return nil
+}
+
+// Each calls fn for the messages of a batch that begins at an offset, until it returns false. The Message is used again for the next; its
+// slices stay valid. dc.Invalid if the batch does not decode.
+func Each(batch []byte, offset uint64, fn func(*message.Message) bool) error {
+	r, err := Open(batch, offset)
 	var m message.Message
-	for range h.Count {
-		if offset += d.message(&m); d.bad {
-			return errDamaged
-		}
-		m.Offset = offset
-		offset++
-		if !fn(&m) {
+	for r.More() {
+		if err = r.Next(&m); err != nil || !fn(&m) {
 			break
 		}
 	}
-	return nil
+	return err
 }
 
 // Render appends the messages of a batch as they stand in the file `log`: Head.LogBytes bytes.

@@ -93,6 +93,11 @@ func (d *decoder) message(m *message.Message) (gap uint64) {
 }
 
 func (d *decoder) number() uint64 {
+	if len(d.b) > 0 && d.b[0] < 0x80 {
+		v := d.b[0]
+		d.b = d.b[1:]
+		return uint64(v)
+	}
 	v, n := protowire.ConsumeVarint(d.b)
 	d.consumed(n)
 	return v

@@ -37,22 +37,51 @@ func (r *Round) admit(want int) {
 
 // pass moves a partition's cursor on while more says so.
 func (r *Round) pass(p *partition, more func() bool) {
-	c := p.cursor
-	for rec := range p.Records(r.rd, topic.AtOffset(c.Next)) {
-		r.open(rec, c.Next, func(m *message.Message) bool {
-			if m.Priority > 0 && m.Offset < c.Scout {
-				c.Ahead--
-			} else {
-				r.board(p, m)
-			}
-			p.advance(m.Offset + 1)
-			return more()
-		})
-		if !more() {
+	if b := r.q.begun; b != nil && b.place == (place{p.cursor.Partition, p.cursor.Next}) && b.compactions == p.Compactions {
+		if r.passBatch(p, b, more); !more() {
+			return
+		}
+	}
+	for rec := range p.Records(r.rd, topic.AtOffset(p.cursor.Next)) {
+		rest, err := batch.Open(rec.Batch, rec.Offset)
+		r.passBatch(p, &begun{compactions: p.Compactions, timeMs: int64(rec.TimeMs), rest: rest}, more)
+		if r.count(rec, err); !more() {
 			return
 		}
 	}
 	p.advance(p.Next()) // a compaction may have left nothing of the last offsets
+}
+
+// A begun is the batch in which a cursor was last moved. Finding, reading and checking it anew would cost a reader of single messages more than all else here.
+type begun struct {
+	place              // of the cursor
+	compactions uint64 // of its partition
+	timeMs      int64
+	rest        batch.Reader
+}
+
+// passBatch is pass within one batch.
+func (r *Round) passBatch(p *partition, b *begun, more func() bool) {
+	c := p.cursor
+	var m message.Message
+	for r.q.begun = nil; b.rest.More() && more(); {
+		if err := b.rest.Next(&m); err != nil {
+			r.err = err
+			return
+		}
+		switch m.TimeMs = b.timeMs; {
+		case m.Offset < c.Next:
+			continue
+		case m.Priority > 0 && m.Offset < c.Scout:
+			c.Ahead--
+		default:
+			r.board(p, &m)
+		}
+		p.advance(m.Offset + 1)
+	}
+	if b.rest.More() {
+		b.place, r.q.begun = place{c.Partition, c.Next}, b
+	}
 }
 
 func (p *partition) advance(next uint64) {
@@ -82,16 +111,22 @@ func (r *Round) scout(p *partition) {
 
 // open calls fn for a record's messages from an offset on, until it returns false.
 func (r *Round) open(rec *topic.Record, from uint64, fn func(*message.Message) bool) {
-	r.err = cmp.Or(r.err, batch.Each(rec.Batch, rec.Offset, func(m *message.Message) bool {
+	err := batch.Each(rec.Batch, rec.Offset, func(m *message.Message) bool {
 		m.TimeMs = int64(rec.TimeMs)
 		return m.Offset < from || fn(m)
-	}))
+	})
+	r.count(rec, err)
+}
+
+// count notes a record that was opened, and what came of that.
+func (r *Round) count(rec *topic.Record, err error) {
+	r.err = cmp.Or(r.err, err)
 	r.bytes += max(len(rec.Batch), int(rec.LogBytes))
 }
 
 func (r *Round) board(p *partition, m *message.Message) {
 	n := p.cursor.Partition
-	f := &flight{Flight: topic.Flight{Offset: m.Offset, Phase: topic.Waiting, Priority: uint64(m.Priority)}, partition: n, message: new(*m)}
+	f := &flight{Flight: topic.Flight{Offset: m.Offset, Phase: topic.Waiting, Priority: uint64(m.Priority)}, partition: n, message: r.keep(m)}
 	if len(m.Key) > 0 {
 		// Two keys with one hash wait for each other, no worse. Order is known only among messages of one partition and priority.
 		h := fnv.New64a()
@@ -100,6 +135,15 @@ func (r *Round) board(p *partition, m *message.Message) {
 	}
 	r.q.add(f, r.now)
 	r.note(f)
+}
+
+// keep gives a copy of m for the time of the round.
+func (r *Round) keep(m *message.Message) *message.Message {
+	if len(r.kept) == cap(r.kept) {
+		r.kept = make([]message.Message, 0, 1+2*cap(r.kept))
+	}
+	r.kept = append(r.kept, *m)
+	return &r.kept[len(r.kept)-1]
 }
 
 // content reads a flight's message. If the log has it no longer, it ends the flight and gives nil.

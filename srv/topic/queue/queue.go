@@ -27,6 +27,7 @@ type Queue struct {
 	timed    flightHeap
 	dead     flightHeap
 	changed  []*flight // since the last command
+	begun    *begun    // nil: none
 
 	admitted uint64    // counts flights, for their order
 	turn     int       // among the partitions

@@ -15,8 +15,8 @@ const takeBytes = dc.MiB
 
 var errTooMany = dc.Errorf(dc.TooLarge, "", "", "at most %d messages at a time (MaxTopicTake)", dc.MaxTopicTake)
 
-// Take acknowledges what a reader is done with and leases what it asks for, or less.
-func (r *Round) Take(req *dcpb.TopicTakeRequest, who *Reader) (out []*dcpb.TopicDelivered, err error) {
+// Take acknowledges what a reader is done with and leases what it asks for, or less. The answer is packed.
+func (r *Round) Take(req *dcpb.TopicTakeRequest, who *Reader) (*dcpb.TopicTakeReply, error) {
 	if req.Count > dc.MaxTopicTake || len(req.Ack) > dc.MaxTopicTake {
 		return nil, errTooMany
 	}
@@ -28,13 +28,14 @@ func (r *Round) Take(req *dcpb.TopicTakeRequest, who *Reader) (out []*dcpb.Topic
 			r.ack(f)
 		}
 	}
+	out := &dcpb.TopicTakeReply{}
 	if req.Repeated {
-		if out = r.takeAgain(req.Token, who); len(out) > 0 {
+		if r.takeAgain(out, req.Token, who); out.Count > 0 {
 			return out, nil
 		}
 	}
-	for size := 0; len(out) < int(req.Count) && size < takeBytes && r.bytes < 2*roundBytes && len(r.q.changed) < 2*roundFlights; {
-		if len(out) == 0 {
+	for out.Count < req.Count && len(out.Packed) < takeBytes && r.bytes < 2*roundBytes && len(r.q.changed) < 2*roundFlights {
+		if out.Count == 0 {
 			r.admit(int(req.Count))
 		}
 		f := r.q.ready.top()
@@ -43,35 +44,31 @@ func (r *Round) Take(req *dcpb.TopicTakeRequest, who *Reader) (out []*dcpb.Topic
 		}
 		r.q.progress.LastLease++
 		f.Deliveries, f.Lease, f.Token = f.Deliveries+1, r.q.progress.LastLease, req.Token
-		if d := r.deliver(f, who); d != nil {
-			out, size = append(out, d), size+len(d.Message)
-		}
+		r.deliver(out, f, who, min(int(req.Count), r.q.Ready()))
 	}
 	return out, nil
 }
 
 // takeAgain gives what an attempt has leased whose answer was lost.
-func (r *Round) takeAgain(token uint64, who *Reader) (out []*dcpb.TopicDelivered) {
+func (r *Round) takeAgain(out *dcpb.TopicTakeReply, token uint64, who *Reader) {
 	taken := slices.DeleteFunc(slices.Clone(r.q.timed.all), func(f *flight) bool { return f.Phase != topic.Leased || f.Token != token })
 	slices.SortFunc(taken, func(a, b *flight) int { return cmp.Compare(a.Lease, b.Lease) })
 	for _, f := range taken {
-		if d := r.deliver(f, who); d != nil {
-			out = append(out, d)
-		}
+		r.deliver(out, f, who, len(taken))
 	}
-	return out
 }
 
-func (r *Round) deliver(f *flight, who *Reader) *dcpb.TopicDelivered {
+// deliver leases a flight and adds it to an answer that will have about so many.
+func (r *Round) deliver(out *dcpb.TopicTakeReply, f *flight, who *Reader, about int) {
 	m := r.content(f)
 	if m == nil {
-		return nil
+		return
 	}
-	f.reader = who
+	f.reader, m.Partition = who, f.partition
 	r.move(f, topic.Leased, r.group.Settings.GetVisibilityMs())
-	return &dcpb.TopicDelivered{
-		Id: &dcpb.TopicLease{Partition: f.partition, Offset: f.Offset, Lease: f.Lease}, Deliveries: uint32(f.Deliveries),
-		TimeMs: uint64(m.TimeMs), Message: batch.AppendMessage(make([]byte, 0, len(m.Key)+len(m.Value)+8), m),
+	out.Packed = batch.AppendDelivery(out.Packed, batch.Delivery{Lease: f.Lease, Count: uint32(f.Deliveries)}, m)
+	if out.Count++; out.Count == 1 {
+		out.Packed = slices.Grow(out.Packed, min((about-1)*(len(out.Packed)+4), takeBytes)) // later numbers may be longer
 	}
 }
 

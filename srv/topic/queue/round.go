@@ -28,6 +28,7 @@ type Round struct {
 	local      []uint32
 	partitions map[uint32]*partition
 
+	kept    []message.Message // the last of those that it has admitted
 	scouted bool
 	matters bool // something has changed that could not be found again from the rows
 	bytes   int
