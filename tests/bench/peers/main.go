@@ -132,6 +132,7 @@ var sections = []section{
 	{"jobs", jobs},
 	{"files", files},
 	{"topics", topics},
+	{"topics-floor", topicsFloor},
 	{"shell", topicsByShell},
 	{"tables", tables},
 	{"floor", floor},

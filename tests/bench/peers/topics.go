@@ -18,9 +18,11 @@ import (
 )
 
 const (
-	batchMessages = 500
-	manyProducers = 16
-	topicFormat   = "%-44s %10s %10s %10s %10s %8s %8s\n"
+	batchMessages   = 500
+	manyProducers   = 16
+	latencyMessages = 300
+	latencyApart    = 3 * time.Millisecond
+	topicFormat     = "%-44s %10s %10s %10s %10s %8s %8s\n"
 )
 
 // A broker makes channels: topics with one partition, or streams, with three replicas.
@@ -161,7 +163,7 @@ type reading func(ctx context.Context, c channel, got func(n int) bool) error
 
 // latency is from before a publish until a reader that was waiting has the message.
 func (b *bench) latency(what string, read reading) trial {
-	const messages, apart = 300, 3 * time.Millisecond
+	const messages = latencyMessages
 	return trial{[]string{what + ", p50, µs", what + ", p99, µs"}, func(ctx context.Context, c channel) ([]float64, error) {
 		came, ended, left := make(chan time.Time, messages), make(chan error, 1), messages
 		go func() {
@@ -170,7 +172,7 @@ func (b *bench) latency(what string, read reading) trial {
 		}()
 		var took []float64
 		for range messages {
-			time.Sleep(apart)
+			time.Sleep(latencyApart)
 			start := time.Now()
 			if err := c.publish(ctx, values(100, 1)); err != nil {
 				return nil, err
