@@ -74,7 +74,7 @@ func (p sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInf
 		return nil, nil, errors.New("a stranger gets no connection for small calls")
 	}
 	under.watch()
-	p.server.take(&wire{conn: conn}, &peer.Peer{Addr: raw.RemoteAddr(), LocalAddr: raw.LocalAddr(), AuthInfo: info})
+	p.server.take(&wire{conn: conn, cork: corkOf(raw)}, &peer.Peer{Addr: raw.RemoteAddr(), LocalAddr: raw.LocalAddr(), AuthInfo: info})
 	return nil, nil, credentials.ErrConnDispatched
 }
 

@@ -23,6 +23,7 @@ const (
 	wireCallBytes   = 2 * muxQueueBytes // the largest message to a server
 	wireAnswerBytes = 64 * dc.MiB       // and from one
 	wireKeptBytes   = 2 * muxCallBytes  // a burst's buffer is not kept
+	wireRecordBytes = 16 * dc.KiB       // TLS cuts what is longer into records
 
 	wireHandshake = 3 * time.Second
 	wirePing      = 5 * time.Second
@@ -31,6 +32,7 @@ const (
 
 type wire struct {
 	conn *tls.Conn
+	cork cork
 	head [wireHeadBytes]byte // the reader's
 	out  []byte              // the sender's
 }
@@ -48,7 +50,7 @@ func dialWire(ctx context.Context, cfg MuxConfig) (*wire, error) {
 	settings := cfg.TLS.Clone()
 	settings.NextProtos = []string{wireProtocol, "h2"}
 	under := &watchedConn{Conn: raw}
-	w := &wire{conn: tls.Client(under, settings)}
+	w := &wire{conn: tls.Client(under, settings), cork: corkOf(raw)}
 	if err = w.conn.HandshakeContext(ctx); err == nil && w.conn.ConnectionState().NegotiatedProtocol != wireProtocol {
 		err = errNoWire
 	}
@@ -68,6 +70,10 @@ func (w *wire) send(message []byte) error {
 	b := append(binary.BigEndian.AppendUint32(w.out[:0], uint32(len(message))), message...)
 	if cap(b) <= wireKeptBytes {
 		w.out = b
+	}
+	if len(b) > wireRecordBytes {
+		w.cork.set(true)
+		defer w.cork.set(false)
 	}
 	_, err := w.conn.Write(b)
 	if err != nil {
