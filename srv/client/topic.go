@@ -36,8 +36,9 @@ type TopicReplicas interface {
 
 // Topics is the front of /dc/topics: logs of messages and their consumer groups. It is safe for concurrent use.
 type Topics struct {
-	// Nearby is asked first by Read, if it is set before the first call.
-	Nearby TopicReplicas
+	// These may be set before the first call.
+	Nearby TopicReplicas // is asked first by Read
+	Runs   func() error  // says why deliveries cannot be settled by runs yet; nil: they can
 
 	c         *Client
 	meta      TopicDescriptors

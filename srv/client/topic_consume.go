@@ -81,7 +81,7 @@ func (c *Consumer) Take(ctx context.Context, count int) (got []TopicDelivery, er
 
 // takeFrom asks one Raft group, and acknowledges what is done there.
 func (c *Consumer) takeFrom(ctx context.Context, l *layout, g dc.GroupID, count uint32) ([]TopicDelivery, error) {
-	ack := l.leasesIn(g, c.done)
+	ack := c.t.leasesIn(l, g, c.done)
 	if count == 0 && len(ack) == 0 {
 		return nil, nil
 	}
@@ -131,13 +131,20 @@ func (l *layout) holds(g dc.GroupID, id TopicLease) bool {
 	return id.Partition < l.partitions() && l.groupOf(id.Partition) == g
 }
 
-func (l *layout) leasesIn(g dc.GroupID, ids []TopicLease) []*dcpb.TopicLease {
-	all, out := make([]dcpb.TopicLease, len(ids)), make([]*dcpb.TopicLease, 0, len(ids))
-	for i, id := range ids {
-		if l.holds(g, id) {
-			all[i].Partition, all[i].Offset, all[i].Lease = id.Partition, id.Offset, id.Lease
-			out = append(out, &all[i])
+// leasesIn names those of ids that group g has; consecutive ones as one run, if all nodes know that.
+func (t *Topics) leasesIn(l *layout, g dc.GroupID, ids []TopicLease) (out []*dcpb.TopicLease) {
+	runs := len(ids) > 1 && (t.Runs == nil || t.Runs() == nil)
+	var next TopicLease
+	for _, id := range ids {
+		switch {
+		case !l.holds(g, id):
+			continue
+		case runs && len(out) > 0 && id == next:
+			out[len(out)-1].More++
+		default:
+			out = append(out, &dcpb.TopicLease{Partition: id.Partition, Offset: id.Offset, Lease: id.Lease})
 		}
+		next = TopicLease{id.Partition, id.Offset + 1, id.Lease + 1}
 	}
 	return out
 }
@@ -203,7 +210,7 @@ func (t *Topics) Settle(ctx context.Context, d Descriptor, group string, outcome
 		return wrap(err, "topic.settle", groupPath(d, group))
 	}
 	err = together(len(l.groups), func(i int) error {
-		there, repeated := l.leasesIn(l.groups[i], ids), false
+		there, repeated := t.leasesIn(l, l.groups[i], ids), false
 		if len(there) == 0 {
 			return nil
 		}

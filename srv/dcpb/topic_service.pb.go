@@ -1221,6 +1221,7 @@ type TopicLease struct {
 	Partition     uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
 	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
 	Lease         uint64                 `protobuf:"varint,3,opt,name=lease,proto3" json:"lease,omitempty"`
+	More          uint32                 `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"` // in a request: it names so many further ones, each with the next offset and the next lease. Nodes before 0.10 would pass over those
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1272,6 +1273,13 @@ func (x *TopicLease) GetOffset() uint64 {
 func (x *TopicLease) GetLease() uint64 {
 	if x != nil {
 		return x.Lease
+	}
+	return 0
+}
+
+func (x *TopicLease) GetMore() uint32 {
+	if x != nil {
+		return x.More
 	}
 	return 0
 }
@@ -1783,12 +1791,13 @@ const file_topic_service_proto_rawDesc = "" +
 	"\acommand\x18\x04 \x01(\tR\acommand\x12\x16\n" +
 	"\x06leased\x18\x05 \x01(\rR\x06leased\x12\x18\n" +
 	"\awaiting\x18\x06 \x01(\bR\awaiting\x12\x19\n" +
-	"\bsince_ms\x18\a \x01(\x03R\asinceMs\"X\n" +
+	"\bsince_ms\x18\a \x01(\x03R\asinceMs\"l\n" +
 	"\n" +
 	"TopicLease\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x14\n" +
-	"\x05lease\x18\x03 \x01(\x04R\x05lease\"\x93\x02\n" +
+	"\x05lease\x18\x03 \x01(\x04R\x05lease\x12\x12\n" +
+	"\x04more\x18\x04 \x01(\rR\x04more\"\x93\x02\n" +
 	"\x10TopicTakeRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12%\n" +
 	"\x05topic\x18\x02 \x01(\v2\x0f.dc.v1.TopicRefR\x05topic\x12\x14\n" +

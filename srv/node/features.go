@@ -23,6 +23,7 @@ var (
 	kvRanges      = feature{"tables of more than one range", dc.Version{0, 3, 0}}
 	fileLocks     = feature{"locks of files in /dc/data across nodes", dc.Version{0, 4, 0}}
 	fileLeases    = feature{"leases on files", dc.Version{0, 4, 0}}
+	topicRuns     = feature{"runs of acknowledgements of messages", dc.Version{0, 10, 0}}
 	topicSegments = feature{"topics in segment files", dc.Version{0, 5, 0}}
 	kvHistory     = feature{"the history of tables, and merging their ranges", dc.Version{0, 6, 0}}
 	jobCell       = feature{"jobs as they are since 0.6", dc.Version{0, 6, 0}}

@@ -94,6 +94,7 @@ func (n *Node) openTopic(r *rooms) {
 		Descriptors: n.meta, Post: topics, Local: n.replicas.local, Log: n.log, Allowed: func() error { return n.directory.allows(topicSegments) },
 	})
 	r.kinds[dc.KindTopic], topics.Nearby = service.Kind(), service
+	topics.Runs = func() error { return n.directory.allows(topicRuns) }
 	r.mount.Rooms["topics"] = topicfs.New(topics)
 }
 

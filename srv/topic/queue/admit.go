@@ -28,7 +28,7 @@ func (r *Round) admit(want int) {
 	for i := 0; i < len(r.local) && more(); i++ {
 		q.turn = (q.turn + 1) % len(r.local)
 		n := r.local[q.turn]
-		room := func() bool { return more() && (len(q.flights) < dc.MaxTopicInFlight || q.count[n] < ownFlights) }
+		room := func() bool { return more() && (q.flights.total < dc.MaxTopicInFlight || q.flights.in(n) < ownFlights) }
 		if room() {
 			r.pass(r.partition(n), room)
 		}
@@ -92,7 +92,7 @@ func (p *partition) advance(next uint64) {
 
 // scout goes ahead of the cursor for messages with a priority.
 func (r *Round) scout(p *partition) {
-	more := func() bool { return len(r.q.flights) < 2*dc.MaxTopicInFlight && !r.Full() && r.err == nil }
+	more := func() bool { return r.q.flights.total < 2*dc.MaxTopicInFlight && !r.Full() && r.err == nil }
 	for c := p.cursor; more(); {
 		from := max(c.Scout, c.Next)
 		rec := p.NextUrgent(r.rd, from)

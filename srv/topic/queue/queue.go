@@ -1,7 +1,6 @@
 package queue
 
 import (
-	"container/heap"
 	"time"
 
 	"missingos/srv/dc"
@@ -20,15 +19,15 @@ type Queue struct {
 
 	id       uint64 // of the consumer group; 0: not read
 	progress *command.TopicProgress
-	flights  map[place]*flight
-	count    map[uint32]int     // of them, by partition
+	flights  flightTable
 	youngest map[uint64]*flight // of each key
 	ready    flightHeap
-	timed    flightHeap
+	timed    flightHeap // by the nanoseconds from loaded until their time is over
 	dead     flightHeap
 	changed  []*flight // since the last command
 	begun    *begun    // nil: none
 
+	loaded   time.Time
 	admitted uint64    // counts flights, for their order
 	turn     int       // among the partitions
 	again    time.Time // when what the last round left undone is to be taken up; zero: nothing
@@ -44,13 +43,15 @@ type flight struct {
 	partition      uint32
 	changed        bool
 	order          uint64
-	until          time.Time
 	reader         *Reader          // nil if it took the message from another leader
 	message        *message.Message // during the round that admitted it
 	older, younger *flight          // with the same key
 	in             *flightHeap
 	index          int
 }
+
+// rank orders flights by priority, and then as they were admitted.
+func (f *flight) rank() int64 { return int64(f.order) - int64(f.Priority)<<55 }
 
 // A Reader is who holds messages or waits for some.
 type Reader struct {
@@ -66,13 +67,7 @@ func (r *Reader) Member(leased uint32) *dcpb.TopicMember {
 
 // New makes the queue of a topic's consumer group in Raft group g.
 func New(g dc.GroupID, topic uint64, name string) *Queue {
-	byOrder := func(a, b *flight) bool {
-		return a.Priority > b.Priority || a.Priority == b.Priority && a.order < b.order
-	}
-	return &Queue{
-		group: g, topic: topic, name: name, flights: map[place]*flight{}, count: map[uint32]int{}, youngest: map[uint64]*flight{},
-		ready: flightHeap{less: byOrder}, dead: flightHeap{less: byOrder}, timed: flightHeap{less: func(a, b *flight) bool { return a.until.Before(b.until) }},
-	}
+	return &Queue{group: g, topic: topic, name: name, youngest: map[uint64]*flight{}}
 }
 
 // Forget drops all that is known, after a round that may not have been committed.
@@ -84,16 +79,24 @@ func (q *Queue) Ready() int { return q.ready.Len() }
 // Due tells when a round has something to do without a request; false if never.
 func (q *Queue) Due() (at time.Time, ok bool) {
 	at = q.again
-	if f := q.timed.top(); f != nil && (at.IsZero() || f.until.Before(at)) {
-		at = f.until
+	if f, until := q.nextTimed(); f != nil && (at.IsZero() || until.Before(at)) {
+		at = until
 	}
 	return at, !at.IsZero()
+}
+
+// nextTimed gives the flight whose time is over first, and when; nil if none is timed.
+func (q *Queue) nextTimed() (f *flight, until time.Time) {
+	if q.timed.Len() == 0 {
+		return nil, until
+	}
+	return q.timed.top(), q.loaded.Add(time.Duration(q.timed.all[0].rank))
 }
 
 // load reads the flights; those that are timed get their whole time again.
 func (q *Queue) load(rd storage.Reader, g *command.TopicGroup, now time.Time) {
 	q.Forget()
-	q.id, q.progress = g.Id, g.Progress
+	q.id, q.progress, q.loaded = g.Id, g.Progress, now
 	for _, c := range g.Progress.Cursors {
 		for stored := range topic.Flights(rd, q.topic, g.Id, c) {
 			q.add(&flight{Flight: stored, partition: c.Partition}, now)
@@ -103,9 +106,8 @@ func (q *Queue) load(rd storage.Reader, g *command.TopicGroup, now time.Time) {
 
 func (q *Queue) add(f *flight, now time.Time) {
 	q.admitted++
-	q.count[f.partition]++
 	f.order = q.admitted
-	q.flights[place{f.partition, f.Offset}] = f
+	q.flights.add(f)
 	if f.Key != 0 {
 		if f.older = q.youngest[f.Key]; f.older != nil {
 			f.older.younger = f
@@ -118,26 +120,24 @@ func (q *Queue) add(f *flight, now time.Time) {
 // file puts a flight where its phase says.
 func (q *Queue) file(f *flight, now time.Time) {
 	if f.in != nil {
-		heap.Remove(f.in, f.index)
+		f.in.remove(f)
 	}
 	switch f.Phase {
 	case topic.Waiting:
 		if f.older == nil {
-			heap.Push(&q.ready, f)
+			q.ready.push(f, f.rank())
 		}
 	case topic.Leased, topic.Resting:
-		f.until = now.Add(time.Duration(f.HoldMs) * time.Millisecond)
-		heap.Push(&q.timed, f)
+		q.timed.push(f, int64(now.Sub(q.loaded)+time.Duration(f.HoldMs)*time.Millisecond))
 	case topic.Rejected, topic.TimedOut:
-		heap.Push(&q.dead, f)
+		q.dead.push(f, f.rank())
 	case topic.Done:
 		q.remove(f, now)
 	}
 }
 
 func (q *Queue) remove(f *flight, now time.Time) {
-	delete(q.flights, place{f.partition, f.Offset})
-	q.count[f.partition]--
+	q.flights.remove(f)
 	if f.older != nil {
 		f.older.younger = f.younger
 	}
@@ -152,37 +152,4 @@ func (q *Queue) remove(f *flight, now time.Time) {
 		delete(q.youngest, f.Key)
 	}
 	f.Flight = topic.Flight{Offset: f.Offset}
-}
-
-// A flightHeap implements heap.Interface; its flights know where they are.
-type flightHeap struct {
-	all  []*flight
-	less func(a, b *flight) bool
-}
-
-func (h *flightHeap) top() *flight {
-	if len(h.all) == 0 {
-		return nil
-	}
-	return h.all[0]
-}
-
-func (h *flightHeap) Len() int           { return len(h.all) }
-func (h *flightHeap) Less(i, j int) bool { return h.less(h.all[i], h.all[j]) }
-
-func (h *flightHeap) Swap(i, j int) {
-	h.all[i], h.all[j] = h.all[j], h.all[i]
-	h.all[i].index, h.all[j].index = i, j
-}
-
-func (h *flightHeap) Push(x any) {
-	f := x.(*flight)
-	f.in, f.index, h.all = h, len(h.all), append(h.all, f)
-}
-
-func (h *flightHeap) Pop() any {
-	last := len(h.all) - 1
-	f := h.all[last]
-	f.in, h.all[last], h.all = nil, nil, h.all[:last]
-	return f
 }

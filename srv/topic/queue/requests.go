@@ -2,6 +2,7 @@ package queue
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 
 	"missingos/srv/dc"
@@ -17,13 +18,13 @@ var errTooMany = dc.Errorf(dc.TooLarge, "", "", "at most %d messages at a time (
 
 // Take acknowledges what a reader is done with and leases what it asks for, or less. The answer is packed.
 func (r *Round) Take(req *dcpb.TopicTakeRequest, who *Reader) (*dcpb.TopicTakeReply, error) {
-	if req.Count > dc.MaxTopicTake || len(req.Ack) > dc.MaxTopicTake {
+	if req.Count > dc.MaxTopicTake || tooMany(req.Ack) {
 		return nil, errTooMany
 	}
 	if err := topic.CheckVersion(r.topic, req.Topic.GetVersion()); err != nil {
 		return nil, err
 	}
-	for _, id := range req.Ack {
+	for id := range leases(req.Ack) {
 		if f := r.leased(id); f != nil {
 			r.ack(f)
 		}
@@ -51,10 +52,10 @@ func (r *Round) Take(req *dcpb.TopicTakeRequest, who *Reader) (*dcpb.TopicTakeRe
 
 // takeAgain gives what an attempt has leased whose answer was lost.
 func (r *Round) takeAgain(out *dcpb.TopicTakeReply, token uint64, who *Reader) {
-	taken := slices.DeleteFunc(slices.Clone(r.q.timed.all), func(f *flight) bool { return f.Phase != topic.Leased || f.Token != token })
-	slices.SortFunc(taken, func(a, b *flight) int { return cmp.Compare(a.Lease, b.Lease) })
+	taken := slices.DeleteFunc(slices.Clone(r.q.timed.all), func(f ranked) bool { return f.Phase != topic.Leased || f.Token != token })
+	slices.SortFunc(taken, func(a, b ranked) int { return cmp.Compare(a.Lease, b.Lease) })
 	for _, f := range taken {
-		r.deliver(out, f, who, len(taken))
+		r.deliver(out, f.flight, who, len(taken))
 	}
 }
 
@@ -72,9 +73,36 @@ func (r *Round) deliver(out *dcpb.TopicTakeReply, f *flight, who *Reader, about 
 	}
 }
 
+// A lease names one delivery.
+type lease struct {
+	place
+	number uint64
+}
+
+// leases yields the deliveries of runs.
+func leases(runs []*dcpb.TopicLease) iter.Seq[lease] {
+	return func(yield func(lease) bool) {
+		for _, run := range runs {
+			for i := range uint64(run.More) + 1 {
+				if !yield(lease{place{run.Partition, run.Offset + i}, run.Lease + i}) {
+					return
+				}
+			}
+		}
+	}
+}
+
+func tooMany(runs []*dcpb.TopicLease) bool {
+	n := uint64(len(runs))
+	for _, run := range runs {
+		n += uint64(run.More)
+	}
+	return n > dc.MaxTopicTake
+}
+
 // leased finds the flight of a delivery that has not ended.
-func (r *Round) leased(id *dcpb.TopicLease) *flight {
-	if f := r.q.flights[place{id.Partition, id.Offset}]; f != nil && f.Phase == topic.Leased && f.Lease == id.Lease {
+func (r *Round) leased(id lease) *flight {
+	if f := r.q.flights.find(id.place); f != nil && f.Phase == topic.Leased && f.Lease == id.number {
 		return f
 	}
 	return nil
@@ -90,7 +118,7 @@ func (r *Round) Settle(req *dcpb.TopicSettleRequest) error {
 	if err := r.checkSettle(req); err != nil {
 		return err
 	}
-	for _, id := range req.Ids {
+	for id := range leases(req.Ids) {
 		switch f := r.leased(id); {
 		case f == nil:
 		case req.Outcome == dcpb.TopicSettleRequest_OUTCOME_ACK:
@@ -112,18 +140,18 @@ func (r *Round) Settle(req *dcpb.TopicSettleRequest) error {
 }
 
 func (r *Round) checkSettle(req *dcpb.TopicSettleRequest) error {
-	if len(req.Ids) > dc.MaxTopicTake {
+	if tooMany(req.Ids) {
 		return errTooMany
 	}
 	if req.ForMs > uint64(dc.MaxTopicVisibility.Milliseconds()) {
 		return dc.Errorf(dc.Invalid, "", "", "a message is held for up to %s at a time (MaxTopicVisibility)", dc.MaxTopicVisibility)
 	}
-	for _, id := range req.Ids {
+	for id := range leases(req.Ids) {
 		var excused bool
 		switch req.Outcome {
 		case dcpb.TopicSettleRequest_OUTCOME_ACK:
 			// That it is gone is not enough: it may have been delivered again, and acknowledged by another.
-			excused = req.Repeated && id.Lease > r.q.progress.LastLapsed && r.q.flights[place{id.Partition, id.Offset}] == nil
+			excused = req.Repeated && id.number > r.q.progress.LastLapsed && r.q.flights.find(id.place) == nil
 		case dcpb.TopicSettleRequest_OUTCOME_NACK:
 			excused = req.Repeated
 		case dcpb.TopicSettleRequest_OUTCOME_UNREAD:
@@ -133,7 +161,7 @@ func (r *Round) checkSettle(req *dcpb.TopicSettleRequest) error {
 			return dc.Errorf(dc.Invalid, "", "", "unknown outcome %v", req.Outcome)
 		}
 		if !excused && r.leased(id) == nil {
-			return dc.Errorf(dc.Stale, "", "", "message %d is not leased under %d any more: its visibility timeout has passed, or it was settled before", id.Offset, id.Lease)
+			return dc.Errorf(dc.Stale, "", "", "message %d is not leased under %d any more: its visibility timeout has passed, or it was settled before", id.offset, id.number)
 		}
 	}
 	return nil
@@ -153,7 +181,7 @@ func (r *Round) Stat(req *dcpb.TopicGroupRequest) (*dcpb.TopicGroupReply, error)
 	}
 	out.Acked, out.Dead, out.Expired = r.q.progress.Acked, r.q.progress.Dead, r.q.progress.Expired
 	held, unknown := map[*Reader]uint32{}, &Reader{}
-	for _, f := range r.q.flights {
+	for f := range r.q.flights.all {
 		s := standing[f.partition]
 		switch {
 		case f.Phase == topic.Leased:

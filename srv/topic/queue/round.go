@@ -18,6 +18,9 @@ const (
 	roundBytes   = 16 * dc.MiB // of messages that are opened
 )
 
+// flightBytes is about what a flight takes in a command.
+const flightBytes = 20
+
 // A Round is requests that are committed together. It is valid while its view is.
 type Round struct {
 	q          *Queue
@@ -57,7 +60,7 @@ func (q *Queue) Begin(rd storage.Reader, now time.Time) (*Round, error) {
 	}
 	q.again = time.Time{}
 	r := &Round{q: q, rd: rd, now: now, topic: st.Settings, group: g, local: topic.Local(st.Settings, q.group), partitions: map[uint32]*partition{}}
-	for f := q.timed.top(); f != nil && !f.until.After(now) && len(q.changed) < roundFlights/2; f = q.timed.top() {
+	for f, until := q.nextTimed(); f != nil && !until.After(now) && len(q.changed) < roundFlights/2; f, until = q.nextTimed() {
 		q.progress.LastLapsed = max(q.progress.LastLapsed, f.Lease)
 		if f.Phase == topic.Leased && r.spent(f) {
 			r.move(f, topic.TimedOut, 0)
@@ -91,12 +94,13 @@ func (r *Round) End(waiting int) (*command.TopicDeal, error) {
 	slices.SortFunc(q.changed, func(a, b *flight) int {
 		return cmp.Or(cmp.Compare(a.partition, b.partition), cmp.Compare(a.Offset, b.Offset))
 	})
-	i := 0
+	all, begin, i := make([]byte, 0, flightBytes*len(q.changed)), 0, 0
 	for _, f := range q.changed {
-		for q.progress.Cursors[i].Partition != f.partition {
-			i++
+		for ; q.progress.Cursors[i].Partition != f.partition; i++ {
+			begin = len(all)
 		}
-		deal.Flights[i], f.changed = f.Append(deal.Flights[i]), false
+		all, f.changed = f.Append(all), false
+		deal.Flights[i] = all[begin:]
 	}
 	q.changed = nil
 	return deal, nil
