@@ -144,13 +144,14 @@ func TestEveryDamageOfASegmentIsFoundAndReported(t *testing.T) {
 	for i, b := range damaged {
 		must(t, os.WriteFile(file, b, 0o600))
 		_, digest := s.Digest(t.Context(), 2)
-		read := s.View(func(rd Reader) error {
+		both := func(rd Reader) error {
 			id := segment.ID{Number: 1}
 			ReadSegment(rd, id, uint64(len(ReadSegment(rd, id, 0, 100))), 100)
 			return nil
-		})
-		for _, err := range []error{digest, read, h.WriteSnapshot(t.Context(), Pull{}, io.Discard)} {
-			if !errors.Is(err, dc.Corrupt) || reports != 3*(i+1) {
+		}
+		skimmed := s.View(func(rd Reader) error { return Skim(rd, both) })
+		for _, err := range []error{digest, s.View(both), skimmed, h.WriteSnapshot(t.Context(), Pull{}, io.Discard)} {
+			if !errors.Is(err, dc.Corrupt) || reports != 4*(i+1) {
 				t.Fatalf("damage %d: %v, %d reports", i, err, reports)
 			}
 		}

@@ -108,6 +108,15 @@ func TestALogIsAFileThatEveryNodeAppendsTo(t *testing.T) {
 	b.expect(t, `mkdir orders; cat orders/log; rmdir orders; ls`, ``)
 }
 
+func TestReadersThatAreFetchedAheadOfMayJumpAndLeave(t *testing.T) {
+	all, input := members(t, 2), filepath.Join(t.TempDir(), "input")
+	all[0].expect(t, `seq -f %0200g 40000 > `+input+`; mkdir t; cat `+input+` >> t/log`, ``)
+	for _, m := range all { // the first has the replica
+		m.expect(t, `cmp `+input+` t/log && head -c 3000000 t/log | wc -c`, `3000000`)
+		m.expect(t, `jump() { head -c 3000000; dd bs=1000 skip=2000 status=none; }; cmp <(jump < t/log) <(jump < `+input+`)`, ``)
+	}
+}
+
 func TestLargeInputsAreCutAtLinesOnly(t *testing.T) {
 	m := members(t, 1)[0]
 	// Lines of all lengths, so that pages and kernel writes end in the middle of many.

@@ -30,6 +30,18 @@ func TestGeneratedEncodersAgreeWithProto(t *testing.T) {
 	}
 }
 
+// This also fails if the decoder was not generated anew.
+func TestTopicCommandsAreViewedAsProtoDecodesThem(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		want, got := &TopicCommand{}, &TopicCommand{}
+		fill(t, want.ProtoReflect(), 4)
+		b, _ := proto.Marshal(want)
+		if err := got.UnmarshalVTUnsafe(b); err != nil || !proto.Equal(got, want) {
+			t.Fatalf("got %v, want %v, %v", got, want, err)
+		}
+	})
+}
+
 func TestAFieldOfTheWrongWireTypeIsUnknown(t *testing.T) {
 	put, got := &KVPut{Key: []byte("a")}, &KVPuts{}
 	put.ProtoReflect().SetUnknown([]byte{0x0d, 1, 2, 3, 4}) // the table, as four bytes

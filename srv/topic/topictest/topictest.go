@@ -31,6 +31,8 @@ type World struct {
 	OldNode atomic.Bool
 	// LoseAnswer, if it is set and says so, has a call fail as if its answer was lost.
 	LoseAnswer atomic.Pointer[func(method string) bool]
+	// Tamper, if it is set while nothing is under way, sees each request first and may change it.
+	Tamper func(request any)
 
 	local   *rpc.Local
 	service *topic.Service
@@ -104,6 +106,9 @@ func (wire) Group(string) (dc.GroupID, error)                   { return Groups[
 func (wire) Replicas(dc.GroupID) []dc.NodeID                    { return []dc.NodeID{1} }
 
 func (c wire) Invoke(ctx context.Context, method string, args, reply any, _ ...grpc.CallOption) error {
+	if c.w.Tamper != nil {
+		c.w.Tamper(args)
+	}
 	err := c.Local.Invoke(ctx, method, args, reply)
 	if lose := c.w.LoseAnswer.Load(); lose != nil && (*lose)(method) {
 		return dc.Errorf(dc.Unavailable, "", "", "the answer was lost")
