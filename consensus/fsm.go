@@ -19,6 +19,8 @@ type fsm struct {
 	g     *Group
 	clock atomic.Int64 // of the last applied entry, or the last one stamped here
 	began atomic.Int64 // start of the apply under way, Unix nanoseconds; zero if none
+	// confIndex is the entry of the last applied configuration. Raft's GetConfiguration says zero, which its changes take for "whatever it is".
+	confIndex atomic.Uint64
 
 	mu      sync.Mutex
 	applied uint64
@@ -34,6 +36,7 @@ func newFSM(g *Group) *fsm {
 	f := &fsm{g: g, applied: uint64(g.cfg.Machine.Applied()), moved: make(chan struct{})}
 	if s := g.snaps.current; s != nil {
 		f.applied = max(f.applied, s.Index)
+		f.confIndex.Store(s.ConfigurationIndex)
 	}
 	f.clock.Store(g.cfg.Machine.Clock())
 	return f
@@ -48,6 +51,9 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 	}
 	entries := make([]Entry, 0, len(logs))
 	for _, l := range logs {
+		if l.Type == raft.LogConfiguration {
+			f.confIndex.Store(l.Index)
+		}
 		if l.Type != raft.LogCommand {
 			continue // a configuration: only its index counts
 		}
@@ -105,6 +111,9 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 	}
 	f.stamp(f.g.cfg.Machine.Clock())
 	f.reached(uint64(f.g.cfg.Machine.Applied()))
+	if all, _ := f.g.snaps.List(); len(all) > 0 { // it does not fail
+		f.confIndex.Store(all[0].ConfigurationIndex)
+	}
 	return nil
 }
 

@@ -28,7 +28,7 @@ type Status struct {
 	Applied     dc.Index // by the state machine, not counting no-ops
 	LastIndex   dc.Index
 	Members     []Member
-	ConfIndex   uint64    // index of the configuration, for the change operations
+	ConfIndex   uint64    // index of the last applied configuration, for the change operations
 	Held        int       // states that this replica keeps for others to pull
 	PullingFrom dc.NodeID // who sends this replica a snapshot; zero if nobody does
 	LastSpoken  time.Time // when a follower last heard of its leader
@@ -43,9 +43,9 @@ func (g *Group) Status() Status {
 		Applied: dc.Index(g.fsm.index()), LastIndex: dc.Index(g.raft.LastIndex()), LastSpoken: g.lastHeard(),
 		PullingFrom: dc.NodeID(g.pulling.Load()), Held: g.holds.count(),
 	}
+	s.ConfIndex = g.fsm.confIndex.Load() // first: if the members are later ones, a change that goes by them is refused
 	f := g.raft.GetConfiguration()
 	if f.Error() == nil {
-		s.ConfIndex = f.Index()
 		for _, srv := range f.Configuration().Servers {
 			s.Members = append(s.Members, Member{Node: nodeOf(srv.ID), Voter: srv.Suffrage == raft.Voter})
 		}
@@ -83,6 +83,15 @@ func (g *Group) Lag(ctx context.Context, n dc.NodeID) (uint64, error) {
 		return 0, nil
 	}
 	return commit - p.Applied, nil
+}
+
+// Received is the last entry that node's replica has, applied or not.
+func (g *Group) Received(ctx context.Context, n dc.NodeID) (uint64, error) {
+	p, err := g.host.transport.Progress(ctx, n, g.cfg.ID)
+	if err != nil {
+		return 0, dc.Wrap(err, "progress", n.String())
+	}
+	return p.LastIndex, nil
 }
 
 // AddNonVoter lets node receive the log without voting. confIndex is Status.ConfIndex at the time of the decision: the change is refused

@@ -85,20 +85,30 @@ func (c *membership) step(ctx context.Context, m *member) error {
 	return nil
 }
 
-// promote makes the first candidate a voter that has applied everything up to its own admission and is about level.
+// promote makes the first candidate a voter that has received everything up to its own admission and is about level.
 func (c *membership) promote(ctx context.Context, m *member, st consensus.Status, candidates []dc.NodeID) error {
 	var errs []error
+	var empty dc.NodeID
 	for _, n := range candidates {
 		lag, err := m.group.Lag(ctx, n)
 		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		if lag > promoteLag || uint64(st.Commit) < st.ConfIndex+lag {
+		if lag > promoteLag {
+			continue
+		}
+		if last, err := m.group.Received(ctx, n); err != nil || last < st.ConfIndex {
+			if errs = append(errs, err); err == nil && last == 0 {
+				empty = n
+			}
 			continue
 		}
 		c.log.Info("promoting replica", "group", m.id.String(), "node", n.String(), "lag", lag)
 		return m.group.Promote(ctx, n, st.ConfIndex)
+	}
+	if empty != 0 { // it was opened after Raft's first attempt, and in an idle group the next is seconds away unless there is a new entry
+		return m.group.AddNonVoter(ctx, empty, st.ConfIndex)
 	}
 	return errors.Join(errs...)
 }

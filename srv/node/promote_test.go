@@ -1,0 +1,144 @@
+package node
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"missingos/consensus"
+	"missingos/consensus/logstore"
+	"missingos/consensus/logstore/simdisk"
+	"missingos/consensus/transport"
+	"missingos/srv/dc"
+	"missingos/srv/rpc"
+)
+
+// A laggard is a state machine without a state that, if it has goOn, applies nothing until that is closed.
+type laggard struct {
+	consensus.StateMachine // nobody gets so far behind as to need snapshots
+	applied                atomic.Uint64
+	starved                atomic.Bool // its node tells its progress, and gets nothing
+	goOn                   chan struct{}
+}
+
+func (l *laggard) Apply(entries []consensus.Entry) (out [][]consensus.Result) {
+	for _, e := range entries {
+		if l.goOn != nil {
+			<-l.goOn
+		}
+		l.applied.Store(uint64(e.Index))
+		out = append(out, make([]consensus.Result, len(e.Commands)))
+	}
+	return out
+}
+
+func (l *laggard) Applied() dc.Index { return dc.Index(l.applied.Load()) }
+func (*laggard) Clock() int64        { return 0 }
+func (*laggard) Checkpoint() error   { return nil }
+func (*laggard) Queued() bool        { return true }
+
+// A wire leads to a node.
+type wire struct {
+	*rpc.Local
+	to *laggard
+}
+
+func (w wire) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+	if w.to.starved.Load() && method != transport.Raft_Progress_FullMethodName {
+		return dc.Errorf(dc.Unavailable, "send", "", "the message is lost")
+	}
+	return w.Local.Invoke(ctx, method, args, reply, opts...)
+}
+
+// pair opens a group that node 1 leads alone, and node 2's replica, which waits to be added.
+func pair(t *testing.T, second *laggard) *consensus.Group {
+	wires := map[dc.NodeID]wire{1: {rpc.NewLocal(), &laggard{}}, 2: {rpc.NewLocal(), second}}
+	open := func(n dc.NodeID, bootstrap ...dc.NodeID) *consensus.Group {
+		fatal := func(err error) { t.Errorf("node %s: %v", n, err) }
+		log, err := logstore.OpenShared(logstore.SharedConfig{FS: simdisk.New(), SegmentBytes: 64 * dc.KiB, Fatal: fatal})
+		if err != nil {
+			t.Fatal(err)
+		}
+		host := consensus.NewHost(consensus.HostConfig{
+			Node: n, Fatal: fatal,
+			OpenLog: func(cfg logstore.Config) (logstore.Store, error) { return log.Open(cfg.Group), nil },
+			Dial:    func(to dc.NodeID) (grpc.ClientConnInterface, error) { return wires[to], nil },
+		})
+		host.Register(wires[n].Local)
+		g, err := host.Open(consensus.GroupConfig{ID: 7, Dir: t.TempDir(), Machine: wires[n].to, Bootstrap: bootstrap})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _, _ = host.Close(context.Background()), log.Close() })
+		return g
+	}
+	open(2)
+	g := open(1, 1)
+	time.Sleep(time.Minute)
+	return g
+}
+
+func TestANonVoterThatLagsIsNotPromoted(t *testing.T) {
+	for name, tt := range map[string]struct {
+		entries int
+		starved bool
+	}{
+		"it applies nothing of many entries": {entries: promoteLag + 1},
+		"it receives nothing of a few":       {entries: 1, starved: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				second := &laggard{goOn: make(chan struct{})}
+				catchUp := sync.OnceFunc(func() { second.starved.Store(false); close(second.goOn) })
+				defer catchUp()
+				second.starved.Store(tt.starved)
+				g := pair(t, second)
+				promoted := func() bool {
+					time.Sleep(20 * time.Second)
+					c := &membership{self: 1, log: slog.New(slog.DiscardHandler)}
+					if err := c.promote(t.Context(), &member{group: g}, g.Status(), []dc.NodeID{2}); err != nil {
+						t.Fatal(err)
+					}
+					return slices.Contains(g.Status().Members, consensus.Member{Node: 2, Voter: true})
+				}
+				if err := g.AddNonVoter(t.Context(), 2, g.Status().ConfIndex); err != nil {
+					t.Fatal(err)
+				}
+				for range tt.entries {
+					if _, err := g.Propose(t.Context(), []byte("x")); err != nil {
+						t.Fatal(err)
+					}
+				}
+				if promoted() {
+					t.Fatal("it votes")
+				}
+				if catchUp(); !promoted() {
+					t.Fatal("it has caught up and does not vote")
+				}
+			})
+		})
+	}
+}
+
+func TestAChangeOfMembersIsRefusedAfterAnother(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := pair(t, &laggard{})
+		if err := g.AddNonVoter(t.Context(), 2, g.Status().ConfIndex); err != nil {
+			t.Fatal(err)
+		}
+		seen := g.Status().ConfIndex
+		if err := g.Remove(t.Context(), 2, seen); err != nil {
+			t.Fatal(err)
+		}
+		if err := g.Promote(t.Context(), 2, seen); err == nil {
+			t.Errorf("a node that was removed meanwhile is promoted: %v", g.Status().Members)
+		}
+	})
+}
