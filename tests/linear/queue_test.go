@@ -146,7 +146,8 @@ func TestQueueThroughTheClient(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs a cluster for many seconds")
 	}
-	c := cluster.Start(t, 3)
+	disks := &disks{t: t, mount: t.TempDir()}
+	c := cluster.Start(t, 3, cluster.Configure(disks.configure))
 	var fronts [3]atomic.Pointer[client.Topics]
 	sit := func(i int) { fronts[i-1].Store(client.NewTopics(c.Client(i), c.Meta(i))) }
 	for i := range fronts {
@@ -164,9 +165,22 @@ func TestQueueThroughTheClient(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	if _, err := topics.Create(ctx, "other", 0o755); err != nil {
+		t.Fatal(err)
+	}
 	c.WaitWhole()
 	next := victim(func(group string) int { return leaderAt(c, 1, group) })
-	runQueue(t, func(node int) door { return clientDoor{fronts[node-1].Load(), d} },
+	at := func(node int) door { return countedDoor{clientDoor{fronts[node-1].Load(), d}, disks} }
+	runQueue(t, at,
+		func() {
+			c.WaitWhole()
+			disks.rot(c, max(1, leaderAt(c, 1, "topic/0")), "topic/0", func() { _, _ = at(1).log(t.Context()) }) // it may fail, but not differ
+			c.WaitWhole()
+		},
+		func() {
+			i := next()
+			disks.fill(func() { c.Stop(i); c.Restart(i); sit(i) }, "other", func() bool { return at(i).drained(t.Context()) })
+		},
 		func() { c.Isolate(next()); time.Sleep(faultLasts); c.Heal() },
 		func() { i := next(); c.Cut(i, 1+i%3); time.Sleep(faultLasts); c.Heal() },
 		func() { i := next(); c.Kill(i); time.Sleep(faultLasts); c.Restart(i); sit(i) },
