@@ -29,6 +29,13 @@ type history struct {
 	tried map[string]bool       // all appends
 }
 
+// begun tells whether an append was acknowledged.
+func (h *history) begun() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return len(h.acked) > 0
+}
+
 // action is a register's operation; read is true or value is written. A read's outcome is an int.
 type action struct {
 	register string

@@ -3,8 +3,10 @@ package sim
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
 	"time"
 
+	"missingos/consensus"
 	"missingos/consensus/transport"
 	"missingos/srv/dc"
 )
@@ -66,6 +68,15 @@ var faults = []fault{
 		}
 		return func() {}
 	}},
+	{"leave", func(w *world, _ dc.NodeID) func() {
+		w.change(func(ctx context.Context, leader *process, st consensus.Status) error {
+			if leader.node == w.leaver {
+				return leader.group.Transfer(ctx)
+			}
+			return leader.group.Remove(ctx, w.leaver, st.ConfIndex)
+		})
+		return w.readmit
+	}},
 	{"clock", func(w *world, n dc.NodeID) func() { // ahead or behind, less than commands live
 		w.skews[n].Store(w.rng.Int64N(int64(8*time.Minute)) - int64(4*time.Minute))
 		return func() { w.skews[n].Store(0) }
@@ -103,6 +114,32 @@ func (w *world) down(n dc.NodeID, cut *rand.Rand) (up func()) {
 			w.start(n)
 		}
 	}
+}
+
+// change has whoever believes to lead begin a change of members, and waits for its outcome a little: other faults are to meet it under way.
+func (w *world) change(do func(ctx context.Context, leader *process, st consensus.Status) error) {
+	for _, n := range nodes() {
+		if p := w.process(n); p != nil && p.group.IsLeader() {
+			ctx, cancel := context.WithTimeout(context.Background(), time.Duration(w.rng.Int64N(int64(4*usualDelay))))
+			_ = do(ctx, p, p.group.Status()) // the network may be against it
+			cancel()
+		}
+	}
+}
+
+// readmit takes one step towards all nodes being voters.
+func (w *world) readmit() {
+	w.change(func(ctx context.Context, leader *process, st consensus.Status) error {
+		for _, n := range nodes() {
+			switch {
+			case slices.Contains(st.Members, consensus.Member{Node: n}):
+				return leader.group.Promote(ctx, n, st.ConfIndex)
+			case !slices.Contains(st.Members, consensus.Member{Node: n, Voter: true}):
+				return leader.group.AddNonVoter(ctx, n, st.ConfIndex)
+			}
+		}
+		return nil
+	})
 }
 
 // deposition is the fault that finds reads which believe old answers.
@@ -215,6 +252,7 @@ func (w *world) storm(d time.Duration, kinds []fault) {
 			end()
 		}
 		w.rest(2 * time.Second)
+		w.readmit()
 	}
 	w.heal()
 }

@@ -10,22 +10,44 @@ import (
 )
 
 const (
-	schedules     = 120
-	longSchedules = 1500
-	stormFor      = 20 * time.Second // virtual
-	callers       = 8
+	schedules     = 2000
+	longSchedules = 25_000
+	depositions   = 30
+	// Every seed that is a multiple of stormEvery is a storm, in which a fault meets what those before it have left.
+	stormEvery = 25
 )
 
+// A shape is how long, in virtual time, new faults begin, and how many callers meet them.
+type shape struct {
+	faultsFor time.Duration
+	callers   int
+}
+
+var (
+	storm = shape{20 * time.Second, 8}
+	gust  = shape{time.Nanosecond, 4} // one fault, or two at once
+)
+
+func shapeOf(seed uint64) shape {
+	if seed%stormEvery == 0 {
+		return storm
+	}
+	return gust
+}
+
 // simulate runs one schedule and gives what was wrong with it.
-func simulate(t *testing.T, seed uint64, mut mutation, kinds []fault) error {
+func simulate(t *testing.T, seed uint64, s shape, mut mutation, kinds []fault) error {
 	t.Helper()
 	var bad error
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, seed, mut)
 		h := &history{acked: map[string]int{}, tried: map[string]bool{}}
 		ctx, cancel := context.WithCancel(context.Background())
-		done := w.clients(ctx, callers, h)
-		w.storm(stormFor, kinds)
+		done := w.clients(ctx, s.callers, h)
+		for start := time.Now(); !h.begun() && time.Since(start) < time.Minute; {
+			time.Sleep(100 * time.Millisecond)
+		}
+		w.storm(s.faultsFor, kinds)
 		cancel()
 		done.Wait()
 		list, err := w.converge()
@@ -56,13 +78,13 @@ func TestSchedules(t *testing.T) {
 		first, n = seed, 1
 	}
 	for seed := first; seed < first+uint64(n); seed++ {
-		if err := simulate(t, seed, mutation{}, faults); err != nil {
+		if err := simulate(t, seed, shapeOf(seed), mutation{}, faults); err != nil {
 			t.Errorf("DC_SIM_SEED=%d: %v", seed, err)
 		}
 	}
 }
 
-// The simulation must notice what it is for: each of these faults in the code under test is found within a few schedules.
+// The simulation must notice what it is for: each of these faults in the code under test is found by the short schedules alone.
 func TestTheSimulationBites(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -74,7 +96,7 @@ func TestTheSimulationBites(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			for seed := uint64(1); seed <= schedules; seed++ {
-				if err := simulate(t, seed, c.mut, c.kinds); err != nil {
+				if err := simulate(t, seed, gust, c.mut, c.kinds); err != nil {
 					t.Logf("seed %d: %v", seed, err)
 					return
 				}
@@ -86,8 +108,8 @@ func TestTheSimulationBites(t *testing.T) {
 
 // The counter-example's own schedule finds nothing in the code as it is.
 func TestDepositions(t *testing.T) {
-	for seed := uint64(1); seed <= schedules/4; seed++ {
-		if err := simulate(t, seed, mutation{}, []fault{deposition}); err != nil {
+	for seed := uint64(1); seed <= depositions; seed++ {
+		if err := simulate(t, seed, storm, mutation{}, []fault{deposition}); err != nil {
 			t.Errorf("seed %d: %v", seed, err)
 		}
 	}

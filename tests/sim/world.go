@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -38,6 +39,9 @@ type world struct {
 	rng *rand.Rand
 	net *network
 	mut mutation
+	// leaver is the one node that is removed and added. If two leaders in turn each began to remove the other voter of three, nobody might be elected
+	// ever again: hashicorp/raft gives no vote to a node that is not among the members it knows, even if that change was never committed.
+	leaver dc.NodeID
 
 	disks map[dc.NodeID]*disk
 	skews map[dc.NodeID]*atomic.Int64 // how wrong the nodes' wall clocks are, nanoseconds
@@ -74,6 +78,7 @@ func newWorld(t *testing.T, seed uint64, mut mutation) *world {
 		t: t, dir: t.TempDir(), rng: rand.New(rand.NewPCG(seed, 1)), net: newNetwork(rand.New(rand.NewPCG(seed, 2))), mut: mut,
 		disks: map[dc.NodeID]*disk{}, skews: map[dc.NodeID]*atomic.Int64{}, full: map[dc.NodeID]*atomic.Bool{}, procs: map[dc.NodeID]*process{}, ended: map[dc.NodeID]*process{},
 	}
+	w.leaver = dc.NodeID(w.rng.IntN(replicas) + 1)
 	for _, n := range nodes() {
 		w.disks[n] = newDisk(filepath.Join(w.dir, n.String()))
 		w.skews[n], w.full[n] = &atomic.Int64{}, &atomic.Bool{}
@@ -196,7 +201,7 @@ func (w *world) heal() {
 func (w *world) converge() ([]string, error) {
 	for range 600 {
 		time.Sleep(100 * time.Millisecond)
-		if !w.led() {
+		if w.readmit(); !w.led() {
 			continue // those that have all just started may be equal, and have in their logs what nobody has committed again yet
 		}
 		if list, ok := w.equal(); ok {
@@ -211,11 +216,12 @@ func (w *world) converge() ([]string, error) {
 	return nil, fmt.Errorf("the replicas did not become equal within a minute without faults: %v", told)
 }
 
-// led tells whether there is a leader that has applied all that was ever committed.
+// led tells whether there is a leader of all nodes as voters that has applied all that was ever committed.
 func (w *world) led() bool {
 	for _, n := range nodes() {
 		p := w.process(n)
-		if !p.group.IsLeader() {
+		members := p.group.Status().Members
+		if !p.group.IsLeader() || len(members) < replicas || slices.ContainsFunc(members, func(m consensus.Member) bool { return !m.Voter }) {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
