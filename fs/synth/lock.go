@@ -126,6 +126,10 @@ func (s *Server) setLock(ctx context.Context, in *fuse.LkIn, wait bool) fuse.Sta
 		o.forgetOwner(l.Owner)
 		return s.door.Status(ctx, h.Unlock(ctx, l.Owner))
 	}
+	if p, ok := dc.PrincipalOf(ctx); ok && l.PID != 0 {
+		p.PID = l.PID // a request's header names the thread, its lock the process
+		ctx = dc.WithPrincipal(ctx, p)
+	}
 	if err := h.Lock(ctx, l.Owner, l.Exclusive, wait); err != nil {
 		return s.door.Status(ctx, err)
 	}
