@@ -173,17 +173,18 @@ func TestQueueThroughTheClient(t *testing.T) {
 	at := func(node int) door { return countedDoor{clientDoor{fronts[node-1].Load(), d}, disks} }
 	runQueue(t, at,
 		func() {
-			c.WaitWhole()
-			disks.rot(c, max(1, leaderAt(c, 1, "topic/0")), "topic/0", func() { _, _ = at(1).log(t.Context()) }) // it may fail, but not differ
-			c.WaitWhole()
-		},
-		func() {
 			i := next()
 			disks.fill(func() { c.Stop(i); c.Restart(i); sit(i) }, "other", func() bool { return at(i).drained(t.Context()) })
 		},
 		func() { c.Isolate(next()); time.Sleep(faultLasts); c.Heal() },
 		func() { i := next(); c.Cut(i, 1+i%3); time.Sleep(faultLasts); c.Heal() },
 		func() { i := next(); c.Kill(i); time.Sleep(faultLasts); c.Restart(i); sit(i) },
+		func() { // last, when there are segments that are no longer in memory
+			c.WaitWhole()
+			i := max(1, leaderAt(c, 1, "topic/0"))
+			disks.rot(c, i, "topic/0", func() { _, _ = at(i).log(t.Context()) }) // it may fail, but not differ
+			c.WaitWhole()
+		},
 	)
 }
 
