@@ -163,24 +163,26 @@ func (m *Mounted) Unmount(ctx context.Context) error {
 	}
 	dev, mounted := deviceOf(m.path)
 	if !mounted {
-		return m.wait(ctx, dev)
+		return m.wait(ctx, aborter{})
 	}
+	conn := openAborter(dev)
+	defer conn.close()
 	err := unmount(m.path, false)
 	if err == nil {
-		return m.wait(ctx, dev)
+		return m.wait(ctx, conn)
 	}
 	m.log.Info("mount is in use, cutting it off", "path", m.path, "err", err)
 	if err := unmount(m.path, true); err != nil {
 		return dc.Errorf(dc.Busy, "unmount", m.path, "%w", err)
 	}
-	if err := abort(dev); err != nil {
+	if err := conn.abort(); err != nil {
 		m.log.Warn("connection cannot be aborted, waiting for its users", "path", m.path, "err", err)
 	}
-	return m.wait(ctx, dev)
+	return m.wait(ctx, conn)
 }
 
 // wait waits for the server to end; towards the end of its patience it cuts the connection.
-func (m *Mounted) wait(ctx context.Context, dev string) error {
+func (m *Mounted) wait(ctx context.Context, conn aborter) error {
 	patience := time.NewTimer(abortAfter)
 	defer patience.Stop()
 	for {
@@ -189,7 +191,7 @@ func (m *Mounted) wait(ctx context.Context, dev string) error {
 			m.log.Info("unmounted", "path", m.path)
 			return nil
 		case <-patience.C:
-			if err := abort(dev); err != nil {
+			if err := conn.abort(); err != nil {
 				m.log.Warn("connection cannot be aborted", "path", m.path, "err", err)
 			}
 		case <-ctx.Done():
