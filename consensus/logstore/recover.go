@@ -141,6 +141,7 @@ func (s *Shared) readSegment(p *replay, seq uint64, last bool) (end int64, err e
 	if n, err := f.ReadAt(b, 0); err != nil && (!errors.Is(err, io.EOF) || int64(n) != size) {
 		return 0, err
 	}
+	b = append(b, make([]byte, padded(len(b))-len(b))...) // a file that was cut in a record's padding is sealed behind that
 	ok, err := parseHeader(b, seq)
 	if err != nil {
 		return 0, err
@@ -165,7 +166,7 @@ func (s *Shared) readSegment(p *replay, seq uint64, last bool) (end int64, err e
 		if err := p.apply(r, place{seg, uint32(off), uint32(recordBytes + len(r.payload))}); err != nil {
 			return 0, fmt.Errorf("at %d: %w", off, err)
 		}
-		off = min(off+r.size(), len(b))
+		off += r.size()
 	}
 	if p.sealed {
 		return int64(off), nil

@@ -311,7 +311,7 @@ func (s *Shared) put(seg *part, b []byte) error {
 	last := s.end + int64(len(b))
 	if last > s.zeroed {
 		to := max(last, min(s.zeroed+growBytes, s.cfg.SegmentBytes))
-		if len(b) >= bulkBytes {
+		if int64(len(b)) >= min(bulkBytes, s.cfg.SegmentBytes/8) {
 			to = last
 		}
 		if err := writeZeros(seg.file, last, to); err != nil {
