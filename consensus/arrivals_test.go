@@ -161,7 +161,6 @@ func TestOnlyWhatWasComparedIsCommitted(t *testing.T) {
 
 func TestAFollowerGathersCommitsWhileEntriesKeepComing(t *testing.T) {
 	a := newAlone(t, fast, 0)
-	a.m.group.host.cfg.Timing.Rest = time.Hour // only now: the leader is gone, whose followers would rest so long
 	a.m.group.toldCommit = time.Time{}
 	for _, step := range []struct {
 		why                string
@@ -178,6 +177,9 @@ func TestAFollowerGathersCommitsWhileEntriesKeepComing(t *testing.T) {
 		}
 		if got := a.m.group.raft.CommitIndex() - a.last; got != step.want {
 			t.Errorf("%s: committed up to %d, want %d", step.why, got, step.want)
+		}
+		if told := &a.m.group.toldCommit; !told.IsZero() {
+			*told = time.Now().Add(time.Hour) // however slow this test is, it was a moment ago
 		}
 	}
 }

@@ -89,7 +89,8 @@ func (g *Group) compare(ctx context.Context) (*Compared, error) {
 	through := dc.Index(0)
 	index, err := g.mark(ctx)
 	if err == nil {
-		through, err = g.mark(ctx) // with the second, followers hear at once that the first is committed
+		pause(ctx, g.host.cfg.Timing.Rest) // or they would gather its commit with the one before
+		through, err = g.mark(ctx)         // with the second, followers hear at once that the first is committed
 	}
 	if err != nil {
 		return nil, err
