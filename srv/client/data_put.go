@@ -6,6 +6,7 @@ import (
 	"io"
 	"iter"
 	"slices"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -33,7 +34,7 @@ type newBlock struct {
 }
 
 // A chain is two nodes of a block, of which only the head is sent it, and passes it on to the tail (docs/design/0061). It is only ever a saving: unless the
-// head says in time that the tail has the block, the tail is sent it too, and what is believed of the tail comes from that alone.
+// head says in time that the tail has the block, the tail is sent it too, and only that can make it a suspect.
 type chain struct {
 	head, tail dc.NodeID
 	stored     chan struct{} // closed when the head has the block
@@ -64,6 +65,9 @@ func (d *Data) deliver(ctx context.Context, n dc.NodeID, b *newBlock, c *chain, 
 	}
 	ctx, cancel := context.WithTimeout(ctx, putTimeout)
 	defer cancel()
+	if n == c.tail {
+		tell = c.orPassed(ctx, tell)
+	}
 	q := &dcpb.BlockPutRequest{Block: b.id.Bytes(), Ino: uint64(b.ino), Size: uint32(len(b.data)), Sums: b.sums}
 	if len(b.data) <= smallBlock {
 		if err := d.putSmall(ctx, n, b); dc.KindOf(err) != dc.Unsupported { // as it is before 0.10
@@ -88,6 +92,21 @@ func (d *Data) deliver(ctx context.Context, n dc.NodeID, b *newBlock, c *chain, 
 	}
 	c.passed <- err == nil
 	_ = finish(s, err)
+}
+
+// orPassed gives a tell for the direct send to the tail. If the head says before that ends that the tail has the block after all, that is told instead.
+func (c *chain) orPassed(ctx context.Context, tell func(error)) func(error) {
+	var once sync.Once
+	go func() {
+		select {
+		case ok := <-c.passed:
+			if ok {
+				once.Do(func() { tell(nil) })
+			}
+		case <-ctx.Done():
+		}
+	}()
+	return func(err error) { once.Do(func() { tell(err) }) }
 }
 
 func (d *Data) putSmall(ctx context.Context, n dc.NodeID, b *newBlock) error {

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	maxPuts        = 16 // blocks being received at once; more wait
-	maxPasses      = 16 // blocks being passed on at once; more are left to their writers
+	maxPuts        = 16          // blocks being received at once; more wait
+	maxPasses      = maxPuts / 2 // blocks being passed on at once, so that a head that stops leaves its tail room; more are left to their writers
 	maxReadBytes   = 1 * dc.MiB
 	collectPage    = 512
 	maxUnwanted    = 1 << 18               // that one scan remembers; more wait for a later one

@@ -57,6 +57,7 @@ func TestWhateverAilsANodeOfAChain(t *testing.T) {
 		"stops in the middle":        {fault: fault{frames: 2, stops: true}, within: soon},
 		"too slow":                   {fault: fault{delay: 2 * time.Second}, within: 1300 * time.Millisecond},
 		"slow":                       {fault: fault{delay: 100 * time.Millisecond}, has: true, within: soon},
+		"late by the other":          {fault: fault{delay: 190 * time.Millisecond}, has: true, within: soon},
 		"full":                       {full: true},
 		"gets other bytes":           {fault: fault{spoils: true}},
 		"old":                        {fault: fault{old: true}, has: true},

@@ -19,7 +19,8 @@ func TestAfterAFailedSyncNothingIsDurableOrTaken(t *testing.T) {
 	if err := s.Put(s.NewID(), 1, []byte("first")); err != nil {
 		t.Fatal(err)
 	}
-	if s.Sync() == nil || s.Sync() == nil || s.Put(s.NewID(), 1, []byte("second")) == nil || s.Close() == nil || fatal.Load() != 1 {
+	first := s.Sync()
+	if first == nil || s.Sync() == nil || s.Put(s.NewID(), 1, []byte("second")) == nil || s.Close() == nil || fatal.Load() != 1 {
 		t.Errorf("the store goes on; the daemon was told %d times", fatal.Load())
 	}
 }

@@ -218,7 +218,7 @@ func (s *Store) reserve(op string, h *header, replace bool) (*segment, error) {
 	seg.end += need
 	seg.writing[h.offset] = true
 	s.bytes += need
-	s.since += need
+	s.since += max(need, int64(h.bytes)) // a scan decodes it
 	s.free -= need
 	return seg, nil
 }
