@@ -29,6 +29,7 @@ type clock struct {
 	wall   func() time.Time
 	steady func() time.Duration // never jumps, and runs while the machine sleeps
 	voters func() []dc.NodeID
+	passed func() time.Time // a time that is known to have been reached
 	ask    func(context.Context, dc.NodeID) (time.Time, error)
 	log    *slog.Logger
 	kick   chan struct{} // the machine's clock is off
@@ -43,9 +44,22 @@ type clock struct {
 
 func (n *Node) newClock() *clock {
 	return &clock{
-		wall: n.cfg.Now, steady: client.BootTime, ask: n.askTime, log: n.log, kick: make(chan struct{}, 1), boots: map[dc.NodeID]time.Time{},
+		wall: n.cfg.Now, steady: client.BootTime, passed: n.latestStamp, ask: n.askTime, log: n.log, kick: make(chan struct{}, 1), boots: map[dc.NodeID]time.Time{},
 		voters: func() []dc.NodeID { return n.directory.Replicas(dc.MetaGroup) },
 	}
+}
+
+// latestStamp is the latest time in the logs of this node's replicas. A node without any leads nothing, so its own clock can do no harm.
+func (n *Node) latestStamp() time.Time {
+	all := n.replicas.all()
+	if len(all) == 0 {
+		return n.cfg.Now()
+	}
+	var latest int64
+	for _, m := range all {
+		latest = max(latest, m.shard.Clock())
+	}
+	return time.UnixMilli(latest)
 }
 
 func (n *Node) askTime(ctx context.Context, of dc.NodeID) (at time.Time, err error) {
@@ -134,11 +148,12 @@ func (c *clock) round(ctx context.Context) {
 		})
 	}
 	asking.Wait()
-	c.decide(voters)
+	c.decide(voters, c.passed())
 }
 
-// decide takes the median. Where half say one thing and half another, what was agreed stays; without that the earlier counts, which expires nothing.
-func (c *clock) decide(voters []dc.NodeID) {
+// decide takes the median. Where half say one thing and half another, what was agreed stays; without that the earlier counts, which expires nothing;
+// unless that has passed, for then the logs would refuse all requests.
+func (c *clock) decide(voters []dc.NodeID, passed time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	maps.DeleteFunc(c.boots, func(n dc.NodeID, _ time.Time) bool { return !slices.Contains(voters, n) })
@@ -146,8 +161,12 @@ func (c *clock) decide(voters []dc.NodeID) {
 	if len(votes) <= len(voters)/2 {
 		return
 	}
-	if low, high := votes[(len(votes)-1)/2], votes[len(votes)/2]; c.agreed.IsZero() || high.Sub(low) <= clockTolerance {
+	low, high := votes[(len(votes)-1)/2], votes[len(votes)/2]
+	if c.agreed.IsZero() || high.Sub(low) <= clockTolerance {
 		c.agreed = low
+	}
+	if passed.Sub(c.agreed.Add(c.steady())) > clockTolerance {
+		c.agreed = high
 	}
 	by := c.wall().Sub(c.agreed.Add(c.steady())).Round(time.Second)
 	switch off := by.Abs() > clockTolerance; {

@@ -21,6 +21,7 @@ func TestTheTimeOfANode(t *testing.T) {
 		"it starts wrong":                      {{[3]time.Duration{day, 0, 0}, 0}},
 		"it starts behind":                     {{[3]time.Duration{-day, 0, 0}, 0}},
 		"it starts ahead beside one":           {{[3]time.Duration{day, 0, down}, 0}},
+		"it starts beside one that is behind":  {{[3]time.Duration{0, -day, down}, 0}},
 		"it starts ahead alone, and then not":  {{[3]time.Duration{day, down, down}, day}, {[3]time.Duration{day, 0, down}, 0}},
 		"it jumps to and fro":                  {{}, {[3]time.Duration{day, 0, 0}, 0}, {[3]time.Duration{-day, 0, 0}, 0}, {}},
 		"it jumps while it is cut off":         {{}, {[3]time.Duration{day, down, down}, 0}},
@@ -35,6 +36,7 @@ func TestTheTimeOfANode(t *testing.T) {
 				began := time.Now()
 				c := &clock{
 					wall: func() time.Time { return time.Now().Add(is.clocks[0]) }, steady: func() time.Duration { return time.Since(began) },
+					passed: func() time.Time { return began },
 					voters: func() []dc.NodeID { return []dc.NodeID{1, 2, 3} }, log: slog.New(slog.DiscardHandler), boots: map[dc.NodeID]time.Time{},
 					ask: func(_ context.Context, n dc.NodeID) (time.Time, error) {
 						if is.clocks[n-1] == down {
