@@ -47,7 +47,7 @@ func (d *Data) WriteDurable(ctx context.Context, ino file.Ino, data []byte) (fil
 		err = d.syncExtents(ctx, []file.Extent{{Block: l.Block, Nodes: l.Nodes}})
 	}
 	if err != nil {
-		d.DiscardBlocks(ctx, []file.Location{l})
+		d.DiscardBlocks(context.WithoutCancel(ctx), []file.Location{l})
 	}
 	return l, err
 }

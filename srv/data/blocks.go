@@ -3,6 +3,7 @@ package data
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -153,6 +154,12 @@ func (b *Blocks) CollectOrphans(ctx context.Context, h Holder, age time.Duration
 	if p := b.unwanted.Load(); p != nil {
 		before = *p
 	}
+	defer func() {
+		if err != nil { // of what it has not reached, the scan before knows best
+			maps.Copy(next, before)
+		}
+		b.unwanted.Store(&next)
+	}()
 	orphan := func(id file.BlockID, asked time.Time) bool {
 		first := cmp.Or(before[id], asked)
 		_, put, ok := b.store.Info(id)
@@ -182,6 +189,5 @@ func (b *Blocks) CollectOrphans(ctx context.Context, h Holder, age time.Duration
 			return deleted, cmp.Or(err, ctx.Err())
 		}
 	}
-	b.unwanted.Store(&next)
 	return deleted, nil
 }

@@ -126,11 +126,13 @@ func (s *Service) compact(ctx context.Context, r replica.Replica, ino file.Ino, 
 	} else if err != nil {
 		return err
 	}
+	began := r.Clock()
 	l, err := s.cfg.Compact.Blocks.WriteDurable(ctx, ino, bytes)
 	if err != nil {
 		return err
 	}
 	id := r.NewID()
+	l.WrittenMs = began // by the same clock
 	if err := l.Timely(id.Issued); err != nil {
 		return err
 	}

@@ -144,7 +144,7 @@ func (a *adminServer) checkStore(ctx context.Context, s *dcpb.DataStore, repair 
 				find("surplus", "block "+b.Block.String(), "%s has a copy that does not count", s.Name)
 			case b.Age >= file.OrphanAge:
 				wrong++
-				find("orphan", "block "+b.Block.String(), "%s has had it for %s, and no file references it", s.Name, b.Age.Round(time.Minute))
+				find("orphan", "block "+b.Block.String(), "%s has had it for %s, and no file references it; it goes when two scans or repairs, %s apart, have found that", s.Name, b.Age.Round(time.Minute), file.SettledAge)
 			}
 		}
 		reply.Checked += uint64(len(page))
