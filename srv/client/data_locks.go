@@ -17,7 +17,7 @@ const lockFarewell = time.Second
 // fileLocks is a mount's half of flock and fcntl locks (docs/design/0028). They are all with data/0, whichever group has the file.
 // All of it serves one rule: the leader holds for this mount at least what
 // the mount believes it holds. So a lock is believed only after the leader granted it, and no longer believed before the leader is told. Where
-// an answer stays out the file is in doubt, until the leader has been told what is believed.
+// an answer stays out the file is in doubt, until the leader has been told what is believed. A delegation stands for all locks of its file.
 type fileLocks struct {
 	d       *Data
 	running sync.WaitGroup // goroutines of sessions
@@ -83,6 +83,11 @@ func (d *Data) Conflict(ctx context.Context, l file.Lock) (_ file.Lock, found bo
 	d.locks.mu.Lock()
 	if s := d.locks.session; s != nil {
 		session = s.id
+	}
+	if f := d.locks.fileLocked(l.Ino); f != nil && f.delegatedLocked() {
+		defer d.locks.mu.Unlock()
+		in, found := f.held.Conflict(l)
+		return in, found, nil
 	}
 	d.locks.mu.Unlock()
 	var out *dcpb.DataLockReply

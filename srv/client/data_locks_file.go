@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -21,6 +22,7 @@ type lockedFile struct {
 	held   file.Locks
 	places map[uint64]bool // in the leader's queue
 	doubt  bool            // the leader may know of other locks or places than these
+	used   time.Duration   // when a lock was last taken under its delegation
 }
 
 // leave ends a use of f, and tells whether its session holds something of it, or did at its end.
@@ -31,7 +33,7 @@ func (f *lockedFile) leave() (held bool) {
 	s.used = s.k.d.cfg.Clock()
 	if f.users--; f.doubt {
 		nudge(s.doubts)
-	} else if f.users == 0 && len(f.held) == 0 {
+	} else if f.users == 0 && len(f.held) == 0 && !f.delegatedLocked() {
 		delete(s.files, f.ino)
 	}
 	return len(f.held) > 0
@@ -42,6 +44,9 @@ func (f *lockedFile) lock(ctx context.Context, l file.Lock, wait bool) error {
 	s.k.mu.Lock()
 	has, err := f.held.Holds(l), f.roomLocked()
 	_, busy := f.held.Conflict(l)
+	if !has && err == nil && !busy {
+		has = f.takeDelegatedLocked(l)
+	}
 	s.number++
 	place := s.number
 	s.k.mu.Unlock()
@@ -143,9 +148,13 @@ func (f *lockedFile) yield(ctx context.Context, l file.Lock) {
 	f.s.k.mu.Lock()
 	f.believeLocked(file.Locks.Remove, l)
 	f.doubt = f.doubt || err != nil
+	delegated := f.delegatedLocked()
 	f.s.k.mu.Unlock()
-	if err == nil {
-		defer f.end()
+	if err != nil {
+		return
+	}
+	defer f.end()
+	if !delegated {
 		_, _ = f.request(ctx, dcpb.DataLockOp_DATA_LOCK_OP_UNLOCK, l, 0) // a failure leaves the file in doubt
 	}
 }
@@ -162,9 +171,10 @@ func (f *lockedFile) begin(ctx context.Context) error {
 
 func (f *lockedFile) end() { <-f.turn }
 
-// resolve tells the leader what is believed of a file that is in doubt. The caller has the turn.
+// resolve tells the leader what is believed of a file that is in doubt, or delegated, which ends that. The caller has the turn.
 func (f *lockedFile) resolve(ctx context.Context) error {
 	f.s.k.mu.Lock()
+	f.undelegateLocked()
 	doubt := f.doubt
 	f.doubt = false
 	f.s.k.mu.Unlock()
@@ -179,6 +189,15 @@ func (f *lockedFile) resolve(ctx context.Context) error {
 		return f.s.err
 	}
 	return err
+}
+
+// tell resolves f in its turn, and leaves it. A failure leaves it in doubt, for the session's next round.
+func (f *lockedFile) tell(ctx context.Context) {
+	defer f.leave()
+	if f.begin(ctx) == nil {
+		defer f.end()
+		_ = f.resolve(ctx)
+	}
 }
 
 // request asks until the leader of the session's epoch answers, and believes what that grants. The caller has the turn.
@@ -208,12 +227,14 @@ func (f *lockedFile) attempt(ctx context.Context, c dcpb.DataClient, q *dcpb.Dat
 	if q.Op == dcpb.DataLockOp_DATA_LOCK_OP_STATE {
 		q.Held, q.Waiting = lockMessages(f.held), slices.Collect(maps.Keys(f.places))
 	}
+	q.Delegable = (q.Op == dcpb.DataLockOp_DATA_LOCK_OP_TRY || q.Op == dcpb.DataLockOp_DATA_LOCK_OP_WAIT) && s.wantsDelegationLocked(f.ino)
 	s.k.mu.Unlock()
 	out, err := c.Lock(ctx, q)
 	if err = rpc.FromStatus(err); err != nil && dc.KindOf(err) != dc.Again {
 		s.k.mu.Lock()
 		defer s.k.mu.Unlock()
 		s.settled = max(s.settled, q.Number+1)
+		f.doubt = f.doubt || q.Delegable // it may have been delegated, whatever the next attempt hears
 	}
 	return out, err
 }
@@ -238,6 +259,9 @@ func (f *lockedFile) answered(l file.Lock, epoch uint64, out *dcpb.DataLockReply
 		return true, nil
 	case out.Granted:
 		f.believeLocked(file.Locks.Take, l)
+	}
+	if out.Delegated {
+		f.delegateLocked()
 	}
 	return false, nil
 }

@@ -17,6 +17,7 @@ type fileSession struct {
 	over   <-chan struct{}    // closed by stop
 	wake   chan struct{}      // has keep speak up at once
 	doubts chan struct{}      // has resolve look at the files
+	listen chan struct{}      // has hearRecalls begin
 
 	// Under k.mu; times are of DataConfig.Clock.
 	err     error         // why it has ended
@@ -29,16 +30,20 @@ type fileSession struct {
 	settled uint64        // requests of lower numbers are to be ignored
 	ranges  int           // held, of all files
 	files   map[file.Ino]*lockedFile
+
+	delegated map[file.Ino]*lockedFile
+	takes     [file.MaxDelegations]lockTakes
 }
 
 func newFileSession(k *fileLocks) *fileSession {
 	ctx, stop := context.WithCancel(context.Background())
 	s := &fileSession{
-		k: k, id: randomID(), stop: stop, over: ctx.Done(), wake: make(chan struct{}, 1), doubts: make(chan struct{}, 1),
-		known: make(chan struct{}), files: map[file.Ino]*lockedFile{},
+		k: k, id: randomID(), stop: stop, over: ctx.Done(), wake: make(chan struct{}, 1), doubts: make(chan struct{}, 1), listen: make(chan struct{}, 1),
+		known: make(chan struct{}), files: map[file.Ino]*lockedFile{}, delegated: map[file.Ino]*lockedFile{},
 	}
 	k.running.Go(func() { s.keep(ctx) })
 	k.running.Go(func() { s.resolve(ctx) })
+	k.running.Go(func() { s.hearRecalls(ctx) })
 	return s
 }
 
@@ -154,6 +159,9 @@ func (s *fileSession) question(h *dcpb.Header) (*dcpb.DataKeepLocksRequest, erro
 		s.number++
 		q.Claim, q.Number = true, s.number
 		for _, f := range s.files {
+			if f.undelegateLocked(); f.doubt {
+				nudge(s.doubts)
+			}
 			q.Held = append(q.Held, lockMessages(f.held)...)
 		}
 	}
@@ -195,11 +203,7 @@ func (s *fileSession) resolve(ctx context.Context) {
 		case <-s.doubts:
 		}
 		for _, f := range s.inDoubt() {
-			if f.begin(ctx) == nil {
-				_ = f.resolve(ctx) // a failure leaves it in doubt, for the next round
-				f.end()
-			}
-			f.leave()
+			f.tell(ctx)
 		}
 		_ = sleep(ctx, maxBackoff)
 	}

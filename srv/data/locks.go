@@ -8,6 +8,7 @@ import (
 
 	"missingos/srv/data/filelock"
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -40,6 +41,8 @@ type locks struct {
 type lockSession struct {
 	id   uint64
 	node dc.NodeID
+	// recalls has the files that it is to give back. What does not fit, or is lost on its way, is recalled again by who waits for it.
+	recalls chan file.Ino
 
 	mu      sync.Mutex
 	heard   time.Time
@@ -47,6 +50,10 @@ type lockSession struct {
 	claim   uint64 // the number of its claim
 	settled uint64
 	ending  bool // its end is proposed: nothing is done for it any more
+}
+
+func newLockSession(id uint64, node dc.NodeID) *lockSession {
+	return &lockSession{id: id, node: node, recalls: make(chan file.Ino, file.MaxDelegations), heard: time.Now()}
 }
 
 func newLocks(ctx context.Context, r replica.Replica, expiry time.Duration) *locks {
@@ -79,7 +86,7 @@ func (l *locks) begin(ctx context.Context) (uint64, error) {
 	defer l.mu.Unlock()
 	l.epoch = res.Epoch
 	for _, r := range registered {
-		l.sessions[r.Session] = &lockSession{id: r.Session, node: dc.NodeID(r.Node), heard: time.Now()}
+		l.sessions[r.Session] = newLockSession(r.Session, dc.NodeID(r.Node))
 	}
 	if l.missing = len(registered); l.missing == 0 {
 		close(l.ready)
@@ -143,7 +150,8 @@ func (l *locks) settle(before bool) {
 
 // register makes a session that holds nothing yet.
 func (l *locks) register(ctx context.Context, id uint64, node dc.NodeID) error {
-	s := &lockSession{id: id, node: node, heard: time.Now(), claimed: true}
+	s := newLockSession(id, node)
+	s.claimed = true
 	if err := l.record(ctx, s, false); err != nil {
 		return err
 	}
@@ -228,21 +236,61 @@ func (l *locks) silent(s *lockSession, paused bool) bool {
 	return s.ending || time.Since(s.heard) > l.expiry
 }
 
-// await waits until new locks may be given.
-func (l *locks) await(ctx context.Context) error {
-	select {
-	case <-l.ready:
+// await waits until a session, or with 0 anybody, may be told how things stand with a file: all have claimed their locks, and no other has its delegation.
+func (l *locks) await(ctx context.Context, ino file.Ino, session uint64) error {
+	if !l.soon(ctx, l.ready) {
+		return dc.Errorf(dc.Unavailable, "lock", "", "a new leader waits until every node has said which locks it holds, at most %s", l.expiry)
+	}
+	d, found := l.table.Delegation(ino)
+	if !found || d.Session == session {
 		return nil
+	}
+	if l.recall(d); !l.soon(ctx, d.Ended()) {
+		return dc.Errorf(dc.Unavailable, "lock", ino.String(), "the node that has locked it lately does not say what it holds; it is waited for at most %s", l.expiry)
+	}
+	return nil
+}
+
+// soon tells whether done is closed within lockAwait, while ctx and the term last.
+func (l *locks) soon(ctx context.Context, done <-chan struct{}) bool {
+	select {
+	case <-done:
+		return true
 	default:
 	}
 	timer := time.NewTimer(lockAwait)
 	defer timer.Stop()
 	select {
-	case <-l.ready:
-		return nil
+	case <-done:
+		return true
 	case <-timer.C:
 	case <-ctx.Done():
 	case <-l.over:
 	}
-	return dc.Errorf(dc.Unavailable, "lock", "", "a new leader waits until every node has said which locks it holds, at most %s", l.expiry)
+	return false
+}
+
+// recall asks for a delegation back. It does not block.
+func (l *locks) recall(d filelock.Delegation) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if s := l.sessions[d.Session]; s != nil {
+		select {
+		case s.recalls <- d.Ino:
+		default:
+		}
+	}
+}
+
+// recallAll has the table know all that is held, as far as nodes tell within lockAwait.
+func (l *locks) recallAll(ctx context.Context) {
+	all := l.table.Delegations()
+	for _, d := range all {
+		l.recall(d)
+	}
+	ctx, cancel := context.WithTimeout(ctx, lockAwait)
+	defer cancel()
+	for _, d := range all {
+		l.soon(ctx, d.Ended())
+	}
 }

@@ -115,6 +115,21 @@ func unreliable(late *sync.WaitGroup) datatest.Between {
 }
 
 func TestLocksExcludeWhateverHappensToMessages(t *testing.T) {
+	t.Run("all the time", func(t *testing.T) {
+		locksExclude(t, 10*time.Minute, func() time.Duration { return rand.N(100 * time.Millisecond) }, 200*time.Millisecond)
+	})
+	t.Run("in bursts, which are delegated", func(t *testing.T) {
+		locksExclude(t, 20*time.Minute, func() time.Duration {
+			if rand.N(40) == 0 {
+				return rand.N(8 * time.Second)
+			}
+			return rand.N(5 * time.Millisecond)
+		}, 10*time.Millisecond)
+	})
+}
+
+// locksExclude has processes of three nodes take locks and hold them for up to hold.
+func locksExclude(t *testing.T, lasts time.Duration, pause func() time.Duration, hold time.Duration) {
 	synctest.Test(t, func(t *testing.T) {
 		var late, workers sync.WaitGroup
 		t.Cleanup(late.Wait)
@@ -122,11 +137,11 @@ func TestLocksExcludeWhateverHappensToMessages(t *testing.T) {
 		var inside [2]atomic.Int64 // of each file: one for a reader, writer for a writer
 		var grants atomic.Int64
 		const writer = 100
-		end := time.Now().Add(10 * time.Minute)
+		end := time.Now().Add(lasts)
 		for w := range 6 {
 			d := c.Client(dc.NodeID(w%3 + 1))
 			workers.Go(func() {
-				for ; time.Now().Before(end); time.Sleep(rand.N(100 * time.Millisecond)) {
+				for ; time.Now().Before(end); time.Sleep(pause()) {
 					i := rand.N(len(inside))
 					l := file.Lock{Ino: file.Ino(10 + i), Owner: uint64(w), End: file.LockEnd, Flock: i == 0}
 					for range 1 + rand.N(2) { // the second may be a conversion
@@ -145,7 +160,7 @@ func TestLocksExcludeWhateverHappensToMessages(t *testing.T) {
 						if inside[i].Add(mine) > writer {
 							t.Errorf("%+v is granted beside another", l)
 						}
-						time.Sleep(rand.N(200 * time.Millisecond))
+						time.Sleep(rand.N(hold))
 						inside[i].Add(-mine)
 					}
 					if _, lost := d.UnderLocks(t.Context(), l.Ino); lost {

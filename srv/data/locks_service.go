@@ -160,7 +160,7 @@ func (s *Service) Lock(ctx context.Context, q *dcpb.DataLockRequest) (*dcpb.Data
 		return unknown, nil
 	}
 	if q.Op == dcpb.DataLockOp_DATA_LOCK_OP_TRY || q.Op == dcpb.DataLockOp_DATA_LOCK_OP_WAIT {
-		if err := l.await(ctx); err != nil {
+		if err := l.await(ctx, file.Ino(q.Lock.GetIno()), se.id); err != nil {
 			return nil, err
 		}
 	}
@@ -196,12 +196,12 @@ func (l *locks) change(se *lockSession, q *dcpb.DataLockRequest) (*dcpb.DataLock
 		return nil, dc.Errorf(dc.Invalid, "lock", x.Ino.String(), "the range ends before it starts")
 	}
 	switch q.Op {
-	case dcpb.DataLockOp_DATA_LOCK_OP_TRY:
-		_, err := l.table.Lock(x, 0, false)
-		return &dcpb.DataLockReply{Granted: true}, err
-	case dcpb.DataLockOp_DATA_LOCK_OP_WAIT:
-		w, err := l.table.Lock(x, q.Place, true)
-		return &dcpb.DataLockReply{Granted: w == nil, Queued: w != nil}, err
+	case dcpb.DataLockOp_DATA_LOCK_OP_TRY, dcpb.DataLockOp_DATA_LOCK_OP_WAIT:
+		w, err := l.table.Lock(x, q.Place, q.Op == dcpb.DataLockOp_DATA_LOCK_OP_WAIT)
+		if err != nil {
+			return nil, err
+		}
+		return &dcpb.DataLockReply{Granted: w == nil, Queued: w != nil, Delegated: q.Delegable && l.table.Delegate(x.Ino, se.id)}, nil
 	case dcpb.DataLockOp_DATA_LOCK_OP_UNLOCK:
 		l.table.Unlock(x)
 		return &dcpb.DataLockReply{}, nil
@@ -224,7 +224,7 @@ func (l *locks) change(se *lockSession, q *dcpb.DataLockRequest) (*dcpb.DataLock
 func (l *locks) ask(ctx context.Context, q *dcpb.DataLockRequest) (*dcpb.DataLockReply, error) {
 	epoch, err := l.begin(ctx)
 	if err == nil {
-		err = l.await(ctx)
+		err = l.await(ctx, file.Ino(q.Lock.GetIno()), 0)
 	}
 	if err != nil {
 		return nil, err
@@ -254,17 +254,39 @@ func (s *Service) AwaitLock(ctx context.Context, q *dcpb.DataLockRequest) (*dcpb
 	if w == nil {
 		return &dcpb.DataLockReply{Epoch: epoch}, nil
 	}
-	timer := time.NewTimer(lockAwait)
-	defer timer.Stop()
-	select {
-	case <-w.Done():
+	if l.soon(ctx, w.Done()) {
 		return &dcpb.DataLockReply{Epoch: epoch}, nil
-	case <-timer.C:
-	case <-ctx.Done():
+	}
+	select {
 	case <-l.over:
 		return nil, dc.Errorf(dc.NotLeader, "lock", "", "this node no longer leads")
+	default:
+		return &dcpb.DataLockReply{Epoch: epoch, Queued: true}, nil
 	}
-	return &dcpb.DataLockReply{Epoch: epoch, Queued: true}, nil
+}
+
+// AwaitRecall waits a moment for a file that a session is to give back.
+func (s *Service) AwaitRecall(ctx context.Context, q *dcpb.DataLockRequest) (*dcpb.DataLockReply, error) {
+	l, node, err := s.locksOf(q.Header)
+	if err != nil {
+		return nil, err
+	}
+	out := &dcpb.DataLockReply{Epoch: l.begun()}
+	se, err := l.session(q.Session, node)
+	if err != nil {
+		return nil, err
+	}
+	if out.Unknown = se == nil || out.Epoch != q.Epoch; out.Unknown {
+		return out, nil
+	}
+	select {
+	case ino := <-se.recalls:
+		out.Recalled = uint64(ino)
+	case <-time.After(file.DelegationIdle):
+	case <-ctx.Done():
+	case <-l.over:
+	}
+	return out, nil
 }
 
 // listedPathBytes keeps a list of locks within one message: beyond it paths are left out.
@@ -280,6 +302,7 @@ func (s *Service) Locks(ctx context.Context, q *dcpb.DataLocksRequest) (*dcpb.Da
 	if limit == 0 {
 		limit = dc.MaxScanPage
 	}
+	l.recallAll(ctx)
 	held, waiting := l.table.List(limit)
 	out := &dcpb.DataLocksReply{Epoch: l.begun()}
 	for _, x := range held {

@@ -4776,7 +4776,8 @@ type DataLockRequest struct {
 	Lock          *DataFileLock          `protobuf:"bytes,7,opt,name=lock,proto3" json:"lock,omitempty"`
 	Held          []*DataFileLock        `protobuf:"bytes,8,rep,name=held,proto3" json:"held,omitempty"`
 	Waiting       []uint64               `protobuf:"varint,9,rep,packed,name=waiting,proto3" json:"waiting,omitempty"`
-	Place         uint64                 `protobuf:"varint,10,opt,name=place,proto3" json:"place,omitempty"` // of a wait, in the session: what it is asked about and taken back by
+	Place         uint64                 `protobuf:"varint,10,opt,name=place,proto3" json:"place,omitempty"`         // of a wait, in the session: what it is asked about and taken back by
+	Delegable     bool                   `protobuf:"varint,11,opt,name=delegable,proto3" json:"delegable,omitempty"` // the session would like the file's locks delegated to it, until its next STATE
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4881,6 +4882,13 @@ func (x *DataLockRequest) GetPlace() uint64 {
 	return 0
 }
 
+func (x *DataLockRequest) GetDelegable() bool {
+	if x != nil {
+		return x.Delegable
+	}
+	return false
+}
+
 type DataLockReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Unknown       bool                   `protobuf:"varint,1,opt,name=unknown,proto3" json:"unknown,omitempty"` // the leader does not know the session in this epoch: claim first, then ask again
@@ -4888,6 +4896,8 @@ type DataLockReply struct {
 	Granted       bool                   `protobuf:"varint,3,opt,name=granted,proto3" json:"granted,omitempty"`
 	Queued        bool                   `protobuf:"varint,4,opt,name=queued,proto3" json:"queued,omitempty"`
 	Conflict      *DataFileLock          `protobuf:"bytes,5,opt,name=conflict,proto3" json:"conflict,omitempty"`
+	Delegated     bool                   `protobuf:"varint,6,opt,name=delegated,proto3" json:"delegated,omitempty"`
+	Recalled      uint64                 `protobuf:"varint,7,opt,name=recalled,proto3" json:"recalled,omitempty"` // an inode
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4955,6 +4965,20 @@ func (x *DataLockReply) GetConflict() *DataFileLock {
 		return x.Conflict
 	}
 	return nil
+}
+
+func (x *DataLockReply) GetDelegated() bool {
+	if x != nil {
+		return x.Delegated
+	}
+	return false
+}
+
+func (x *DataLockReply) GetRecalled() uint64 {
+	if x != nil {
+		return x.Recalled
+	}
+	return 0
 }
 
 type DataKeepLocksRequest struct {
@@ -6780,7 +6804,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04node\x18\b \x01(\x04R\x04node\x12\x18\n" +
 	"\asession\x18\t \x01(\x04R\asession\x12\x12\n" +
 	"\x04path\x18\n" +
-	" \x01(\fR\x04path\"\xbf\x02\n" +
+	" \x01(\fR\x04path\"\xdd\x02\n" +
 	"\x0fDataLockRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x14\n" +
@@ -6792,13 +6816,16 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04held\x18\b \x03(\v2\x13.dc.v1.DataFileLockR\x04held\x12\x18\n" +
 	"\awaiting\x18\t \x03(\x04R\awaiting\x12\x14\n" +
 	"\x05place\x18\n" +
-	" \x01(\x04R\x05place\"\xa2\x01\n" +
+	" \x01(\x04R\x05place\x12\x1c\n" +
+	"\tdelegable\x18\v \x01(\bR\tdelegable\"\xdc\x01\n" +
 	"\rDataLockReply\x12\x18\n" +
 	"\aunknown\x18\x01 \x01(\bR\aunknown\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x18\n" +
 	"\agranted\x18\x03 \x01(\bR\agranted\x12\x16\n" +
 	"\x06queued\x18\x04 \x01(\bR\x06queued\x12/\n" +
-	"\bconflict\x18\x05 \x01(\v2\x13.dc.v1.DataFileLockR\bconflict\"\x8c\x02\n" +
+	"\bconflict\x18\x05 \x01(\v2\x13.dc.v1.DataFileLockR\bconflict\x12\x1c\n" +
+	"\tdelegated\x18\x06 \x01(\bR\tdelegated\x12\x1a\n" +
+	"\brecalled\x18\a \x01(\x04R\brecalled\"\x8c\x02\n" +
 	"\x14DataKeepLocksRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x14\n" +
@@ -6895,7 +6922,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\xb0\x11\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\xed\x11\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
@@ -6926,7 +6953,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06Leases\x12\x18.dc.v1.DataLeasesRequest\x1a\x16.dc.v1.DataLeasesReply(\x010\x01\x127\n" +
 	"\x05Check\x12\x17.dc.v1.DataCheckRequest\x1a\x15.dc.v1.DataCheckReply\x124\n" +
 	"\x04Lock\x12\x16.dc.v1.DataLockRequest\x1a\x14.dc.v1.DataLockReply\x129\n" +
-	"\tAwaitLock\x12\x16.dc.v1.DataLockRequest\x1a\x14.dc.v1.DataLockReply\x12C\n" +
+	"\tAwaitLock\x12\x16.dc.v1.DataLockRequest\x1a\x14.dc.v1.DataLockReply\x12;\n" +
+	"\vAwaitRecall\x12\x16.dc.v1.DataLockRequest\x1a\x14.dc.v1.DataLockReply\x12C\n" +
 	"\tKeepLocks\x12\x1b.dc.v1.DataKeepLocksRequest\x1a\x19.dc.v1.DataKeepLocksReply\x127\n" +
 	"\x05Locks\x12\x17.dc.v1.DataLocksRequest\x1a\x15.dc.v1.DataLocksReply\x12=\n" +
 	"\aCommand\x12\x19.dc.v1.DataCommandRequest\x1a\x17.dc.v1.DataCommandReply\x12:\n" +
@@ -7166,79 +7194,81 @@ var file_data_service_proto_depIdxs = []int32{
 	62,  // 101: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
 	66,  // 102: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
 	66,  // 103: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	68,  // 104: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	70,  // 105: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	30,  // 106: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	32,  // 107: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	28,  // 108: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	24,  // 109: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	26,  // 110: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	34,  // 111: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	36,  // 112: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	72,  // 113: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	72,  // 114: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	74,  // 115: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	74,  // 116: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	76,  // 117: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	78,  // 118: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	80,  // 119: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	82,  // 120: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	84,  // 121: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	88,  // 122: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	90,  // 123: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	92,  // 124: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 125: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 126: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	11,  // 127: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	11,  // 128: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	14,  // 129: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	15,  // 130: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	17,  // 131: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	18,  // 132: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	21,  // 133: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 134: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 135: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 136: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 137: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 138: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 139: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 140: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 141: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 142: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	2,   // 143: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 144: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	49,  // 145: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	51,  // 146: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	53,  // 147: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	57,  // 148: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	59,  // 149: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	5,   // 150: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	63,  // 151: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	67,  // 152: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	67,  // 153: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	69,  // 154: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	71,  // 155: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	31,  // 156: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	33,  // 157: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	29,  // 158: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	25,  // 159: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	27,  // 160: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	35,  // 161: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	37,  // 162: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	73,  // 163: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	73,  // 164: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	75,  // 165: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	75,  // 166: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	77,  // 167: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	79,  // 168: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	81,  // 169: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	83,  // 170: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	86,  // 171: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	89,  // 172: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	91,  // 173: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	93,  // 174: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	125, // [125:175] is the sub-list for method output_type
-	75,  // [75:125] is the sub-list for method input_type
+	66,  // 104: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	68,  // 105: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	70,  // 106: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	30,  // 107: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	32,  // 108: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	28,  // 109: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	24,  // 110: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	26,  // 111: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	34,  // 112: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	36,  // 113: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	72,  // 114: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	72,  // 115: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	74,  // 116: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	74,  // 117: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	76,  // 118: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	78,  // 119: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	80,  // 120: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	82,  // 121: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	84,  // 122: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	88,  // 123: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	90,  // 124: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	92,  // 125: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 126: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 127: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	11,  // 128: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	11,  // 129: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	14,  // 130: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	15,  // 131: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	17,  // 132: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	18,  // 133: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	21,  // 134: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 135: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 136: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 137: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 138: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 139: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 140: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 141: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 142: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 143: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	2,   // 144: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 145: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	49,  // 146: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	51,  // 147: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	53,  // 148: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	57,  // 149: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	59,  // 150: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	5,   // 151: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	63,  // 152: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	67,  // 153: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	67,  // 154: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	67,  // 155: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	69,  // 156: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	71,  // 157: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	31,  // 158: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	33,  // 159: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	29,  // 160: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	25,  // 161: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	27,  // 162: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	35,  // 163: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	37,  // 164: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	73,  // 165: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	73,  // 166: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	75,  // 167: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	75,  // 168: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	77,  // 169: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	79,  // 170: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	81,  // 171: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	83,  // 172: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	86,  // 173: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	89,  // 174: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	91,  // 175: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	93,  // 176: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	126, // [126:177] is the sub-list for method output_type
+	75,  // [75:126] is the sub-list for method input_type
 	75,  // [75:75] is the sub-list for extension type_name
 	75,  // [75:75] is the sub-list for extension extendee
 	0,   // [0:75] is the sub-list for field type_name

@@ -51,6 +51,7 @@ const (
 	Data_Check_FullMethodName       = "/dc.v1.Data/Check"
 	Data_Lock_FullMethodName        = "/dc.v1.Data/Lock"
 	Data_AwaitLock_FullMethodName   = "/dc.v1.Data/AwaitLock"
+	Data_AwaitRecall_FullMethodName = "/dc.v1.Data/AwaitRecall"
 	Data_KeepLocks_FullMethodName   = "/dc.v1.Data/KeepLocks"
 	Data_Locks_FullMethodName       = "/dc.v1.Data/Locks"
 	Data_Command_FullMethodName     = "/dc.v1.Data/Command"
@@ -105,6 +106,8 @@ type DataClient interface {
 	Lock(ctx context.Context, in *DataLockRequest, opts ...grpc.CallOption) (*DataLockReply, error)
 	// AwaitLock waits a moment for the outcome of a lock that is queued.
 	AwaitLock(ctx context.Context, in *DataLockRequest, opts ...grpc.CallOption) (*DataLockReply, error)
+	// AwaitRecall waits a moment for a file whose locks are delegated to the session, and are wanted back.
+	AwaitRecall(ctx context.Context, in *DataLockRequest, opts ...grpc.CallOption) (*DataLockReply, error)
 	// KeepLocks says that a mount is alive; it also registers its session, claims all its locks in a new epoch, or ends the session.
 	KeepLocks(ctx context.Context, in *DataKeepLocksRequest, opts ...grpc.CallOption) (*DataKeepLocksReply, error)
 	// Locks tells who holds and waits for what.
@@ -426,6 +429,16 @@ func (c *dataClient) AwaitLock(ctx context.Context, in *DataLockRequest, opts ..
 	return out, nil
 }
 
+func (c *dataClient) AwaitRecall(ctx context.Context, in *DataLockRequest, opts ...grpc.CallOption) (*DataLockReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataLockReply)
+	err := c.cc.Invoke(ctx, Data_AwaitRecall_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *dataClient) KeepLocks(ctx context.Context, in *DataKeepLocksRequest, opts ...grpc.CallOption) (*DataKeepLocksReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DataKeepLocksReply)
@@ -559,6 +572,8 @@ type DataServer interface {
 	Lock(context.Context, *DataLockRequest) (*DataLockReply, error)
 	// AwaitLock waits a moment for the outcome of a lock that is queued.
 	AwaitLock(context.Context, *DataLockRequest) (*DataLockReply, error)
+	// AwaitRecall waits a moment for a file whose locks are delegated to the session, and are wanted back.
+	AwaitRecall(context.Context, *DataLockRequest) (*DataLockReply, error)
 	// KeepLocks says that a mount is alive; it also registers its session, claims all its locks in a new epoch, or ends the session.
 	KeepLocks(context.Context, *DataKeepLocksRequest) (*DataKeepLocksReply, error)
 	// Locks tells who holds and waits for what.
@@ -673,6 +688,9 @@ func (UnimplementedDataServer) Lock(context.Context, *DataLockRequest) (*DataLoc
 }
 func (UnimplementedDataServer) AwaitLock(context.Context, *DataLockRequest) (*DataLockReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method AwaitLock not implemented")
+}
+func (UnimplementedDataServer) AwaitRecall(context.Context, *DataLockRequest) (*DataLockReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method AwaitRecall not implemented")
 }
 func (UnimplementedDataServer) KeepLocks(context.Context, *DataKeepLocksRequest) (*DataKeepLocksReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method KeepLocks not implemented")
@@ -1233,6 +1251,24 @@ func _Data_AwaitLock_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Data_AwaitRecall_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataLockRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).AwaitRecall(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_AwaitRecall_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).AwaitRecall(ctx, req.(*DataLockRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Data_KeepLocks_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DataKeepLocksRequest)
 	if err := dec(in); err != nil {
@@ -1513,6 +1549,10 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "AwaitLock",
 			Handler:    _Data_AwaitLock_Handler,
+		},
+		{
+			MethodName: "AwaitRecall",
+			Handler:    _Data_AwaitRecall_Handler,
 		},
 		{
 			MethodName: "KeepLocks",

@@ -16,10 +16,11 @@ type Table struct {
 	waits    map[*Wait]bool // for fcntl locks
 }
 
-// locked is a file with locks or waiters.
+// locked is a file with locks, waiters or a delegation.
 type locked struct {
-	held  file.Locks
-	queue []*Wait
+	held       file.Locks // under a delegation, as they were when it began
+	queue      []*Wait
+	delegation Delegation
 }
 
 // session is where a session has locks or waits.
@@ -40,7 +41,7 @@ func (w *Wait) Done() <-chan struct{} { return w.done }
 
 // Lock takes l, in place of what its owner held of those bytes. If another holder is in the way it returns dc.Again, or, with wait, a place in the queue under
 // number, unless that would close a circle of waiting owners of fcntl locks: dc.Deadlock. The place of a number that waits already is given again.
-// As in Linux, who waits for a flock has given up the one they had; other waits leave what is held alone.
+// As in Linux, who waits for a flock has given up the one they had; other waits leave what is held alone. A file that is delegated to another session is dc.Unavailable.
 func (t *Table) Lock(l file.Lock, number uint64, wait bool) (*Wait, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -54,6 +55,8 @@ func (t *Table) Lock(l file.Lock, number uint64, wait bool) (*Wait, error) {
 	}
 	holder, conflict := f.held.Conflict(l)
 	switch {
+	case f.delegation.Session != 0 && f.delegation.Session != l.Session:
+		return nil, dc.Errorf(dc.Unavailable, "lock", l.Ino.String(), "its locks have just been delegated to another node")
 	case !conflict:
 		f.held = f.held.Take(l)
 		t.serveLocked(f) // a downgrade may let others in
@@ -121,7 +124,7 @@ func (t *Table) Waiting(ino file.Ino, session, number uint64) *Wait {
 	return nil
 }
 
-// Replace makes what a session holds of a file exactly held, and leaves it of its places in the queue those of waiting. It tells whether that could be:
+// Replace makes what a session holds of a file exactly held, leaves it of its places in the queue those of waiting, and ends its delegation. It tells whether that could be:
 // other holders may be in the way only if the caller has claimed what it was never granted.
 func (t *Table) Replace(ino file.Ino, id uint64, held []file.Lock, waiting []uint64) (ok bool) {
 	t.mu.Lock()
@@ -133,6 +136,7 @@ func (t *Table) replaceLocked(ino file.Ino, id uint64, held []file.Lock, waiting
 	f := t.fileLocked(ino)
 	t.sessionLocked(id).files[ino] = true
 	f.held = slices.DeleteFunc(f.held, func(h file.Lock) bool { return h.Session == id })
+	f.delegation.end(id)
 	ok = true
 	for _, l := range held {
 		l.Ino, l.Session = ino, id
@@ -149,7 +153,7 @@ func (t *Table) replaceLocked(ino file.Ino, id uint64, held []file.Lock, waiting
 	return ok
 }
 
-// Claim makes what a session holds of all files exactly held. Its waits end.
+// Claim makes what a session holds of all files exactly held. Its waits and delegations end.
 func (t *Table) Claim(id uint64, held []file.Lock) (ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -215,7 +219,7 @@ func (t *Table) fileLocked(ino file.Ino) *locked {
 }
 
 func (t *Table) tidyLocked(ino file.Ino, f *locked) {
-	if len(f.held) == 0 && len(f.queue) == 0 {
+	if len(f.held) == 0 && len(f.queue) == 0 && f.delegation.Session == 0 {
 		delete(t.files, ino)
 	}
 }
@@ -235,7 +239,7 @@ func (t *Table) sessionLocked(id uint64) *session {
 // leaveLocked forgets that a session has something of a file, if it has not.
 func (t *Table) leaveLocked(id uint64, ino file.Ino, f *locked) {
 	s := t.sessions[id]
-	if s == nil || slices.ContainsFunc(f.held, func(h file.Lock) bool { return h.Session == id }) ||
+	if s == nil || f.delegation.Session == id || slices.ContainsFunc(f.held, func(h file.Lock) bool { return h.Session == id }) ||
 		slices.ContainsFunc(f.queue, func(w *Wait) bool { return w.Lock.Session == id }) {
 		return
 	}

@@ -28,6 +28,10 @@ const (
 	MaxLocks = 32_768
 	// MaxLockWaits is how many of them may wait.
 	MaxLockWaits = 4096
+	// MaxDelegations is of how many files a mount keeps the locks itself (docs/design/0072).
+	MaxDelegations = 256
+	// DelegationIdle is after how long without a lock it gives one back; at the latest after twice that.
+	DelegationIdle = time.Second
 )
 
 // A Lock is a lock held or wanted on the bytes Start..End (inclusive) of a file.

@@ -1,0 +1,116 @@
+package client
+
+import (
+	"context"
+	"time"
+
+	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
+)
+
+// The locks of a file that this mount keeps taking are delegated to it: it takes them without asking, until the leader recalls them (docs/design/0072).
+// Whenever the leader may believe that a file is delegated, it is so here or in doubt, or a request about it is under way. So the leader is told in the end.
+
+const (
+	delegateFrom = 8               // requests for locks of a file within file.DelegationIdle
+	recalledFor  = 5 * time.Second // after a recall it is not asked for again
+)
+
+// lockTakes counts the requests for locks of a file.
+type lockTakes struct {
+	ino   file.Ino
+	since time.Duration // in the future after a recall
+	count int
+}
+
+// wantsDelegationLocked notes a request for a lock of ino, and tells whether to ask for its delegation.
+func (s *fileSession) wantsDelegationLocked(ino file.Ino) bool {
+	t, now := &s.takes[ino%file.MaxDelegations], s.k.d.cfg.Clock()
+	if t.ino != ino || now-t.since > file.DelegationIdle {
+		*t = lockTakes{ino: ino, since: now}
+	}
+	t.count++
+	return t.count >= delegateFrom && now >= t.since && len(s.delegated) < file.MaxDelegations
+}
+
+func (f *lockedFile) delegatedLocked() bool { return f.s.delegated[f.ino] == f }
+
+// delegateLocked takes in that the leader has delegated f.
+func (f *lockedFile) delegateLocked() {
+	f.s.delegated[f.ino], f.used = f, f.s.k.d.cfg.Clock()
+	nudge(f.s.listen)
+}
+
+// undelegateLocked ends a delegation, if f has one. The leader is yet to be told.
+func (f *lockedFile) undelegateLocked() {
+	if f.delegatedLocked() {
+		delete(f.s.delegated, f.ino)
+		f.doubt = true
+	}
+}
+
+// takeDelegatedLocked takes l, which nothing here is in the way of, if f is delegated.
+func (f *lockedFile) takeDelegatedLocked(l file.Lock) bool {
+	if !f.delegatedLocked() || f.s.checkLocked() != nil {
+		return false
+	}
+	f.believeLocked(file.Locks.Take, l)
+	f.used = f.s.k.d.cfg.Clock()
+	return true
+}
+
+// hearRecalls gives delegations back that are recalled or idle, until the session ends. It asks the leader only while there are some.
+func (s *fileSession) hearRecalls(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-s.listen:
+		}
+		for more := true; more && ctx.Err() == nil; {
+			more = s.giveBack(ctx, s.awaitRecall(ctx))
+		}
+	}
+}
+
+// awaitRecall gives a file that is recalled; 0 if there is none for a while.
+func (s *fileSession) awaitRecall(ctx context.Context) file.Ino {
+	var out *dcpb.DataLockReply
+	epoch, err := s.await(ctx)
+	if err == nil {
+		err = s.k.d.first().query(ctx, func(ctx context.Context, c dcpb.DataClient, h *dcpb.Header) (err error) {
+			out, err = c.AwaitRecall(ctx, &dcpb.DataLockRequest{Header: h, Session: s.id, Epoch: epoch})
+			return err
+		})
+	}
+	if err != nil || out.Unknown { // a new leader is about to be claimed of, which ends all delegations
+		nudge(s.wake)
+		_ = sleep(ctx, maxBackoff)
+		return 0
+	}
+	return file.Ino(out.Recalled)
+}
+
+// giveBack begins to give back a file that is recalled, and those that are idle. It tells whether any are left.
+// Each has a goroutine: the turn of one may be with a request that waits for another node, which may wait for the next.
+func (s *fileSession) giveBack(ctx context.Context, recalled file.Ino) (more bool) {
+	s.k.mu.Lock()
+	defer s.k.mu.Unlock()
+	now := s.k.d.cfg.Clock()
+	back := func(f *lockedFile) {
+		f.undelegateLocked()
+		f.doubt = true // the recall may have overtaken the answer that delegates it
+		f.users++
+		s.k.running.Go(func() { f.tell(ctx) })
+	}
+	if f := s.files[recalled]; f != nil {
+		s.takes[recalled%file.MaxDelegations] = lockTakes{ino: recalled, since: now + recalledFor}
+		back(f)
+	}
+	for _, f := range s.delegated {
+		if now-f.used >= file.DelegationIdle {
+			back(f)
+		}
+	}
+	return len(s.delegated) > 0
+}
