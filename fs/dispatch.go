@@ -24,6 +24,7 @@ type dispatch struct {
 	synth   *synth.Server
 	data    fuse.RawFileSystem         // nil: there is no /dc/data
 	control func(dir uint64) synth.Dir // nil: its directories have no .dc
+	dog     *watchdog
 	failed  failures
 	rootTTL time.Duration // for which the kernel may keep the attributes of the root and the name of data, which never change
 }
@@ -67,6 +68,7 @@ func (d *dispatch) OnUnmount() {
 // Lookup fails once where the kernel would have it fail twice: it takes the failure to look a known name up again as the name's end,
 // and looks it up anew, so that a caller would wait for two deadlines when there is no quorum.
 func (d *dispatch) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
+	defer d.dog.end(d.dog.begin(h))
 	if d.failed.lately(h.NodeId, name) {
 		return fuse.EIO
 	}
@@ -134,6 +136,7 @@ func (f *failures) add(parent uint64, name string) {
 func (d *dispatch) Forget(id, n uint64) { d.of(id).Forget(id, n) }
 
 func (d *dispatch) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	if in.NodeId == synth.RootID {
 		out.SetTimeout(d.rootTTL)
 	}
@@ -141,11 +144,13 @@ func (d *dispatch) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse
 }
 
 func (d *dispatch) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	return instead(d.of(in.NodeId).SetAttr(cancel, in, out), fuse.ENOTSUP)
 }
 
 // Statx passes ENOSYS on: the kernel falls back to GetAttr for good, and only a data room without birth times says it.
 func (d *dispatch) Statx(cancel <-chan struct{}, in *fuse.StatxIn, out *fuse.StatxOut) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	return d.of(in.NodeId).Statx(cancel, in, out)
 }
 
@@ -157,24 +162,29 @@ func (d *dispatch) mask(id uint64, mode *uint32, umask uint32) {
 }
 
 func (d *dispatch) Mknod(cancel <-chan struct{}, in *fuse.MknodIn, name string, out *fuse.EntryOut) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	d.mask(in.NodeId, &in.Mode, in.Umask)
 	return instead(d.of(in.NodeId).Mknod(cancel, in, name, out), fuse.EPERM)
 }
 
 func (d *dispatch) Mkdir(cancel <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	d.mask(in.NodeId, &in.Mode, in.Umask)
 	return instead(d.of(in.NodeId).Mkdir(cancel, in, name, out), fuse.EPERM)
 }
 
 func (d *dispatch) Unlink(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
+	defer d.dog.end(d.dog.begin(h))
 	return instead(d.of(h.NodeId).Unlink(cancel, h, name), fuse.EPERM)
 }
 
 func (d *dispatch) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
+	defer d.dog.end(d.dog.begin(h))
 	return instead(d.of(h.NodeId).Rmdir(cancel, h, name), fuse.EPERM)
 }
 
 func (d *dispatch) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName string) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	from := d.of(in.NodeId)
 	if from != d.of(in.Newdir) {
 		return fuse.EXDEV
@@ -183,6 +193,7 @@ func (d *dispatch) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newNa
 }
 
 func (d *dispatch) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	to := d.of(in.NodeId)
 	if to != d.of(in.Oldnodeid) {
 		return fuse.EXDEV
@@ -191,42 +202,51 @@ func (d *dispatch) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, ou
 }
 
 func (d *dispatch) Symlink(cancel <-chan struct{}, h *fuse.InHeader, target, name string, out *fuse.EntryOut) fuse.Status {
+	defer d.dog.end(d.dog.begin(h))
 	return instead(d.of(h.NodeId).Symlink(cancel, h, target, name, out), fuse.EPERM)
 }
 
 func (d *dispatch) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte, fuse.Status) {
+	defer d.dog.end(d.dog.begin(h))
 	target, st := d.of(h.NodeId).Readlink(cancel, h)
 	return target, instead(st, fuse.EINVAL)
 }
 
 func (d *dispatch) Access(cancel <-chan struct{}, in *fuse.AccessIn) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	return instead(d.of(in.NodeId).Access(cancel, in), fuse.OK)
 }
 
 func (d *dispatch) GetXAttr(cancel <-chan struct{}, h *fuse.InHeader, name string, dst []byte) (uint32, fuse.Status) {
+	defer d.dog.end(d.dog.begin(h))
 	n, st := d.of(h.NodeId).GetXAttr(cancel, h, name, dst)
 	return n, instead(st, fuse.ENODATA)
 }
 
 func (d *dispatch) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dst []byte) (uint32, fuse.Status) {
+	defer d.dog.end(d.dog.begin(h))
 	n, st := d.of(h.NodeId).ListXAttr(cancel, h, dst)
 	return n, instead(st, fuse.OK)
 }
 
 func (d *dispatch) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, name string, value []byte) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	return instead(d.of(in.NodeId).SetXAttr(cancel, in, name, value), fuse.ENOTSUP)
 }
 
 func (d *dispatch) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
+	defer d.dog.end(d.dog.begin(h))
 	return instead(d.of(h.NodeId).RemoveXAttr(cancel, h, name), fuse.ENOTSUP)
 }
 
 func (d *dispatch) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	d.mask(in.NodeId, &in.Mode, in.Umask)
 	return instead(d.of(in.NodeId).Create(cancel, in, name, out), fuse.EPERM)
 }
 
 func (d *dispatch) Tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateOut) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	return instead(d.of(in.NodeId).Tmpfile(cancel, in, out), fuse.ENOTSUP)
 }
 
@@ -238,6 +258,7 @@ type AtomicTruncater interface {
 // Open passes O_TRUNC on (the mount asks for FUSE_ATOMIC_O_TRUNC, so that a handle knows it replaces its file), to a data
 // room that does not heed it as the truncation that the kernel would have sent.
 func (d *dispatch) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	to := d.of(in.NodeId)
 	a, ok := to.(AtomicTruncater)
 	if to == fuse.RawFileSystem(d.synth) || in.Flags&unix.O_TRUNC == 0 || ok && a.AtomicTruncate() {
@@ -260,42 +281,51 @@ func (d *dispatch) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenO
 }
 
 func (d *dispatch) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	r, st := d.of(in.NodeId).Read(cancel, in, buf)
 	return r, instead(st, fuse.EIO)
 }
 
 // Lseek handles SEEK_DATA and SEEK_HOLE; the kernel does the rest.
 func (d *dispatch) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekOut) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	return instead(d.of(in.NodeId).Lseek(cancel, in, out), fuse.EINVAL)
 }
 
 func (d *dispatch) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	return instead(d.of(in.NodeId).GetLk(cancel, in, out), fuse.Status(unix.ENOLCK))
 }
 
 func (d *dispatch) SetLk(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	return instead(d.of(in.NodeId).SetLk(cancel, in), fuse.Status(unix.ENOLCK))
 }
 
 func (d *dispatch) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	return instead(d.of(in.NodeId).SetLkw(cancel, in), fuse.Status(unix.ENOLCK))
 }
 
 func (d *dispatch) Release(cancel <-chan struct{}, in *fuse.ReleaseIn) {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	d.of(in.NodeId).Release(cancel, in)
 }
 
 func (d *dispatch) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	n, st := d.of(in.NodeId).Write(cancel, in, data)
 	return n, instead(st, fuse.EIO)
 }
 
 // Writev answers ENOSYS to go-fuse, not the kernel, where a server has only Write.
 func (d *dispatch) Writev(cancel <-chan struct{}, in *fuse.WriteIn, data [][]byte) (uint32, fuse.Status) {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	return d.of(in.NodeId).Writev(cancel, in, data)
 }
 
 func (d *dispatch) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (uint32, fuse.Status) {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	from := d.of(in.NodeId)
 	if from != d.of(in.NodeIdOut) {
 		return 0, fuse.EXDEV
@@ -305,41 +335,53 @@ func (d *dispatch) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeI
 }
 
 func (d *dispatch) Ioctl(cancel <-chan struct{}, in *fuse.IoctlIn, inbuf []byte, out *fuse.IoctlOut, outbuf []byte) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	return instead(d.of(in.NodeId).Ioctl(cancel, in, inbuf, out, outbuf), fuse.Status(unix.ENOTTY))
 }
 
 func (d *dispatch) Flush(cancel <-chan struct{}, in *fuse.FlushIn) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	return instead(d.of(in.NodeId).Flush(cancel, in), fuse.OK)
 }
 
 func (d *dispatch) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	return instead(d.of(in.NodeId).Fsync(cancel, in), fuse.OK)
 }
 
 func (d *dispatch) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	return instead(d.of(in.NodeId).Fallocate(cancel, in), fuse.ENOTSUP)
 }
 
 func (d *dispatch) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	return instead(d.of(in.NodeId).OpenDir(cancel, in, out), fuse.EIO)
 }
 
 func (d *dispatch) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	return instead(d.of(in.NodeId).ReadDir(cancel, in, out), fuse.EIO)
 }
 
 func (d *dispatch) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	return instead(d.of(in.NodeId).ReadDirPlus(cancel, in, out), fuse.EIO)
 }
 
-func (d *dispatch) ReleaseDir(in *fuse.ReleaseIn) { d.of(in.NodeId).ReleaseDir(in) }
+func (d *dispatch) ReleaseDir(in *fuse.ReleaseIn) {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
+	d.of(in.NodeId).ReleaseDir(in)
+}
 
 func (d *dispatch) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
+	defer d.dog.end(d.dog.begin(&in.InHeader))
 	return instead(d.of(in.NodeId).FsyncDir(cancel, in), fuse.OK)
 }
 
 // StatFs is the cluster filesystem's everywhere, so that `df /dc` tells something.
 func (d *dispatch) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
+	defer d.dog.end(d.dog.begin(h))
 	if d.data == nil {
 		return d.synth.StatFs(cancel, h, out)
 	}

@@ -26,11 +26,12 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 		state = legacy{Writable: map[uint64]uint64{}}
 	}
 	door := synth.NewGuestDoor(m.cfg.Node, m.log, g)
+	door.Waits = m.dog.waits
 	root := newRoot(m.cfg, door)
 	if len(g.Grants) > 0 {
 		root = grantedRoot(door, root, g.Grants)
 	}
-	d, leave := &dispatch{synth: synth.NewServer(door, root), control: m.cfg.DataControl}, func() map[uint64]uint32 { return nil }
+	d, leave := &dispatch{synth: synth.NewServer(door, root), control: m.cfg.DataControl, dog: m.dog}, func() map[uint64]uint32 { return nil }
 	if m.cfg.DataGuest != nil {
 		d.data, leave = m.cfg.DataGuest(door, state.Handles)
 	}

@@ -28,7 +28,11 @@ func init() {
 	if at == "" {
 		return
 	}
-	m, err := fs.Mount(fs.Config{Mountpoint: at, Node: 1, Rooms: map[string]synth.Dir{"t": newMemory("t")}})
+	cfg := fs.Config{Mountpoint: at, Node: 1, Rooms: map[string]synth.Dir{"t": newMemory("t")}}
+	if os.Getenv(watchedEnv) != "" {
+		cfg = watchedDaemon(cfg)
+	}
+	m, err := fs.Mount(cfg)
 	if err != nil {
 		fmt.Println(err)
 		os.Exit(1)

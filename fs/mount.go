@@ -9,6 +9,7 @@ import (
 	"runtime/debug"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -40,6 +41,12 @@ type Config struct {
 	Stat func(ctx context.Context) ([]synth.Pair, error)
 	// Commands are those of /dc/.dc/ctl, beyond forget-errors.
 	Commands []synth.Command
+	// Patience is how long a request may take before it is overdue. Default dc.MountPatience.
+	Patience time.Duration
+	// Overdue is called for each request that is. Optional.
+	Overdue func()
+	// Fatal is told when the mount hangs, after its connection has been cut. Its handlers will never end, so the process should. Optional.
+	Fatal func(error)
 	Log      *slog.Logger // optional
 }
 
@@ -56,6 +63,7 @@ type Mounted struct {
 	path   string
 	server *fuse.Server
 	synth  *synth.Server
+	dog    *watchdog
 	log    *slog.Logger
 	done   chan struct{} // closed when the last request has been served
 }
@@ -75,20 +83,18 @@ func Mount(cfg Config) (*Mounted, error) {
 	if door == nil {
 		door = synth.NewDoor(cfg.Node, log)
 	}
+	dog := newWatchdog(cfg, log)
+	door.Waits = dog.waits
 	files := synth.NewServer(door, newRoot(cfg, door))
-	server, err := fuse.NewServer(&dispatch{synth: files, data: cfg.Data, control: cfg.DataControl, rootTTL: rootTTL}, path, mountOptions(cfg, log))
+	server, err := fuse.NewServer(&dispatch{synth: files, data: cfg.Data, control: cfg.DataControl, dog: dog, rootTTL: rootTTL}, path, mountOptions(cfg, log))
 	if err != nil {
 		return nil, dc.Errorf(dc.Unavailable, "mount", path, "%w (ordinary users need fusermount3, from the package fuse3, and a mount point of their own)", err)
 	}
 	if err := keepFromChildren(); err != nil {
 		log.Warn("child processes inherit the mount's descriptor", "err", err)
 	}
-	m := &Mounted{cfg: cfg, path: path, server: server, synth: files, log: log, done: make(chan struct{})}
-	go func() {
-		defer close(m.done)
-		server.Serve()
-		files.Close()
-	}()
+	m := &Mounted{cfg: cfg, path: path, server: server, synth: files, dog: dog, log: log, done: make(chan struct{})}
+	go m.serve()
 	if err := server.WaitMount(); err != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), dc.OpTimeout)
 		defer cancel()
@@ -96,6 +102,34 @@ func Mount(cfg Config) (*Mounted, error) {
 	}
 	log.Info("mounted", "path", path)
 	return m, nil
+}
+
+// serve answers requests, under the watchdog, until the connection has ended and the last is answered.
+func (m *Mounted) serve() {
+	defer close(m.done)
+	var conn aborter
+	if dev, ok := deviceOf(m.path); ok {
+		conn = openAborter(dev)
+	}
+	defer conn.close()
+	served := make(chan struct{})
+	var watching sync.WaitGroup
+	watching.Go(func() { m.dog.run(served, func() { m.giveUp(conn) }) })
+	m.server.Serve()
+	m.synth.Close()
+	close(served)
+	watching.Wait()
+}
+
+// giveUp frees the callers of a mount that hangs. To end the process would not do: a thread that notifies the kernel may wait there for a
+// lock of one of those callers, and keeps the connection open for as long.
+func (m *Mounted) giveUp(conn aborter) {
+	if err := conn.abort(); err != nil {
+		m.log.Warn("connection cannot be aborted", "path", m.path, "err", err)
+	}
+	if m.cfg.Fatal != nil {
+		m.cfg.Fatal(dc.Errorf(dc.Internal, "serve", m.path, "a request has had no answer for %v: the mount hangs; start the daemon again, and report the stacks in its log", 2*m.dog.patience))
+	}
 }
 
 // keepFromChildren marks the descriptors of /dev/fuse close-on-exec, which go-fuse's direct mount leaves out. A child that

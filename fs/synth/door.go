@@ -23,6 +23,9 @@ const InterruptGrace = time.Second
 // A Door is what all requests of one mount come in through and all errors go out through. It is shared by the
 // synthetic files and datafs. Its methods may be called concurrently.
 type Door struct {
+	// Waits is told of each request that gets no deadline, and of what interrupts it. It is set before the first request. Optional.
+	Waits func(h *fuse.InHeader, interrupt <-chan struct{})
+
 	node    dc.NodeID
 	log     *slog.Logger
 	guest   *Guest // nil: the node's own mount
@@ -49,6 +52,8 @@ func (d *Door) Context(cancel <-chan struct{}, h *fuse.InHeader, timeout time.Du
 	o := &operation{Context: ctx, interrupt: cancel}
 	if timeout > 0 {
 		o.deadline = time.Now().Add(timeout)
+	} else if d.Waits != nil {
+		d.Waits(h, cancel)
 	}
 	return o, o.end
 }

@@ -117,6 +117,8 @@ const (
 
 	// OpTimeout bounds one operation of the mount: with no quorum it fails with EIO after this.
 	OpTimeout = 10 * time.Second
+	// MountPatience is how long a request of the mount may take before it is overdue: longer than all deadlines of one in a row. After as long again the daemon ends.
+	MountPatience = time.Minute
 	// DedupeWindow is how long a command may be retried under its request id, in log time.
 	DedupeWindow = 5 * time.Minute
 	// SessionTTL is how long a silent node keeps its locks, unless it asked for another time, and its tasks.

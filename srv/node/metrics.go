@@ -19,6 +19,7 @@ import (
 type metrics struct {
 	registry *prometheus.Registry
 	requests *prometheus.HistogramVec
+	overdue  prometheus.Counter
 }
 
 func newMetrics() *metrics {
@@ -28,9 +29,11 @@ func newMetrics() *metrics {
 			Name: "dc_requests_seconds", Help: "Requests served to other nodes, by method and kind of error.",
 			Buckets: prometheus.ExponentialBuckets(0.0001, 4, 9),
 		}, []string{"method", "error"}),
+		overdue: prometheus.NewCounter(prometheus.CounterOpts{Name: "dc_mount_overdue_requests_total", Help: "Requests of the mount that had no answer long after their deadline."}),
 	}
 	m.registry.MustRegister(
 		m.requests,
+		m.overdue,
 		collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "dc_build_info", Help: "Always 1.", ConstLabels: prometheus.Labels{"version": Version, "commit": Commit}}, func() float64 { return 1 }),

@@ -43,6 +43,7 @@ func (n *Node) openRooms() (*rooms, error) {
 	door := synth.NewDoor(n.id.Node, n.log)
 	r.mount = fs.Config{
 		Mountpoint: n.cfg.Mount, Node: n.id.Node, Door: door, Rooms: map[string]synth.Dir{}, Stat: n.stat, Log: n.log,
+		Overdue: n.metrics.overdue.Inc, Fatal: n.cfg.Fatal,
 	}
 
 	n.openMeta(r)
