@@ -47,7 +47,7 @@ type Config struct {
 	Overdue func()
 	// Fatal is told when the mount hangs, after its connection has been cut. Its handlers will never end, so the process should. Optional.
 	Fatal func(error)
-	Log      *slog.Logger // optional
+	Log   *slog.Logger // optional
 }
 
 const (

@@ -36,7 +36,7 @@ func (s *Service) across(ctx context.Context, r replica.Replica, h *dcpb.Header,
 	if data.Borrows(c) {
 		err := r.Local(func(rd storage.Reader) error {
 			if share = data.LoadShare(rd); share.Spread() && c.GetMake() != nil {
-				chooseSlot(rd, share, c.GetMake())
+				s.chooseSlot(rd, r.Group(), share, c.GetMake())
 			}
 			return nil
 		})
@@ -61,12 +61,12 @@ func (s *Service) across(ctx context.Context, r replica.Replica, h *dcpb.Header,
 }
 
 // chooseSlot gives a new directory a slot by its name, if it is one of those that are spread.
-func chooseSlot(rd storage.Reader, share data.Share, m *command.DataMake) {
+func (s *Service) chooseSlot(rd storage.Reader, g dc.GroupID, share data.Share, m *command.DataMake) {
 	if m.Mode&file.TypeMask != file.Dir || share.Groups == 0 || share.Dirs == file.SpreadNone {
 		return
 	}
 	dir, err := data.Inode(rd, file.Ino(m.Parent))
-	if err != nil || share.Dirs == file.SpreadTop && file.Ino(dir.Parent) != file.Root && dir.Nlink-2 < file.SpreadWide {
+	if err != nil || share.Dirs == file.SpreadTop && file.Ino(dir.Parent) != file.Root && dir.Nlink-2 < file.SpreadWide && !s.sheds(g, file.Ino(m.Parent).Slot()) {
 		return
 	}
 	sum := sha256.Sum256(append(binary.BigEndian.AppendUint64(nil, m.Parent), m.Name...))

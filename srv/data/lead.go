@@ -78,6 +78,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		caring.Go(func() { t.care.run(ctx) })
 		defer caring.Wait()
 	}
+	t.load.busy = s.cfg.Planner.busy()
 	if t.load.began = time.Now(); s.cfg.Planner.Fleet != nil {
 		t.planner = newPlanner(s.cfg.Planner, r, t, s.cfg.Log)
 	}

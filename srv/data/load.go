@@ -22,6 +22,8 @@ const (
 	loadWindow = 15 * time.Second
 	// countPage is how many inodes are counted in one state.
 	countPage = 8192
+	// callsPerSpread is for how many calls of a hot slot one new directory leaves it: that takes three commands for one, and must not become the load.
+	callsPerSpread = 32
 )
 
 // load counts the calls that a leader has served, by slot. Windows end when somebody looks, so that it costs nothing while nobody calls.
@@ -29,7 +31,17 @@ type load struct {
 	mu        sync.Mutex
 	began     time.Time // of the window
 	now, last map[uint16]int
-	measured  bool // a window has ended
+	measured  bool    // a window has ended
+	busy      float64 // see PlannerConfig
+	heats     map[uint16]heat
+}
+
+// A heat is what is known of a slot that was busy all by itself (docs/design/0070).
+type heat struct {
+	windows int       // in a row, up to the last
+	until   time.Time // it is hot, from planLooks windows on
+	quota   int       // of new directories that leave it in a window
+	spent   int       // in this one
 }
 
 // served counts a call about ino. What leaders do for each other or by themselves has no header, and does not count.
@@ -67,6 +79,42 @@ func (l *load) rollLocked() {
 	if ended > 1 {
 		l.last = nil
 	}
+	heats := map[uint16]heat{}
+	for slot, h := range l.heats {
+		if l.began.Before(h.until) {
+			heats[slot] = heat{until: h.until, quota: h.quota}
+		}
+	}
+	for slot, calls := range l.last {
+		if float64(calls) < l.busy*loadWindow.Seconds() {
+			continue
+		}
+		h := heats[slot]
+		if h.windows = l.heats[slot].windows + 1; h.windows >= planLooks {
+			h.until, h.quota = l.began.Add(rest), calls/callsPerSpread
+		}
+		heats[slot] = h
+	}
+	l.heats = heats
+}
+
+// sheds tells whether a new directory is to leave its parent's slot because that is hot, and counts it if so.
+func (s *Service) sheds(g dc.GroupID, slot uint16) bool {
+	t := s.term(g)
+	if t == nil {
+		return false
+	}
+	l := &t.load
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.rollLocked()
+	h := l.heats[slot]
+	if h.spent >= h.quota {
+		return false
+	}
+	h.spent++
+	l.heats[slot] = h
+	return true
 }
 
 // rates gives calls a second in the last window.

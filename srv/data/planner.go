@@ -40,11 +40,13 @@ type PlannerConfig struct {
 	Fleet Fleet
 	// Allowed says dc.Unsupported while some node of the cluster knows no planner. Default: all do.
 	Allowed func() error
-	// Busy is the calls a second from which a group gives slots away. Default file.BusyGroup.
+	// Busy is the calls a second from which a group gives slots away, and a slot its new directories. Default file.BusyGroup.
 	Busy float64
 	// Large is how many inodes more than another make it do so. Default file.LargeGroup.
 	Large int64
 }
+
+func (c PlannerConfig) busy() float64 { return cmp.Or(c.Busy, file.BusyGroup) }
 
 func (c PlannerConfig) allowed() error {
 	if c.Allowed == nil {
@@ -55,7 +57,7 @@ func (c PlannerConfig) allowed() error {
 
 const (
 	sizesEvery    = 15 * time.Minute
-	rest          = 30 * time.Minute // of a slot that was moved or tried, and after groups could not be made
+	rest          = 30 * time.Minute // of a slot that was moved or tried, of one that was hot, and after groups could not be made
 	warmFor       = 26 * time.Hour   // after a slot was in use: until a daily job has run again
 	spreadTimeout = 2 * time.Minute
 	countTimeout  = 10 * time.Minute // of one group's inodes
@@ -87,7 +89,7 @@ type planner struct {
 const gathering = "watches load and nodes"
 
 func newPlanner(cfg PlannerConfig, r replica.Replica, t *term, log *slog.Logger) *planner {
-	cfg.Busy, cfg.Large = cmp.Or(cfg.Busy, file.BusyGroup), cmp.Or(cfg.Large, file.LargeGroup)
+	cfg.Busy, cfg.Large = cfg.busy(), cmp.Or(cfg.Large, file.LargeGroup)
 	return &planner{cfg: cfg, log: log, r: r, applied: t.applied.Load, moved: map[uint16]time.Time{}, warm: map[uint16]time.Time{}, used: true, doing: gathering}
 }
 

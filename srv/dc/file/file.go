@@ -36,7 +36,7 @@ func FirstGroup(slot uint16) int { return int(slot) % MaxGroups }
 
 // Which new directories get a slot of their own choice; all else is made in its directory's.
 const (
-	SpreadTop  = "top" // those of the first two levels, and those in a directory that has SpreadWide already
+	SpreadTop  = "top" // those of the first two levels, those in a directory that has SpreadWide already, and some in a hot slot
 	SpreadAll  = "all"
 	SpreadNone = "none"
 )
