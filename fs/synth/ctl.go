@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -24,6 +25,8 @@ type CtlSpec struct {
 	Path     string // what errors call the file; "": by its key
 	Attr     Attr   // owner, times and permission bits (0: 0666)
 	Commands []Command
+	// Unbuilt are commands that people will look for here, and that are refused as not built yet rather than as unknown.
+	Unbuilt []string
 	// Settings gives what reading shows, in the form that can be written back; nil shows the commands as comments.
 	Settings func(ctx context.Context) ([]byte, error)
 	// WholeLines is for commands of which a part is another command, and harmful: programs that copy cut their writes anywhere. A write that
@@ -109,6 +112,9 @@ func (f *ctlFile) run(ctx context.Context, line string) error {
 	names := make([]string, len(f.s.Commands))
 	for i, c := range f.s.Commands {
 		names[i] = c.Name
+	}
+	if slices.Contains(f.s.Unbuilt, words[0]) {
+		return dc.Errorf(dc.Unsupported, "", "", "%s is not built yet, and nothing was changed; there are: %s", words[0], strings.Join(names, ", "))
 	}
 	return dc.Errorf(dc.Invalid, "", "", "there is no command %q here; there are: %s", words[0], strings.Join(names, ", "))
 }
