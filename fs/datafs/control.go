@@ -26,6 +26,9 @@ func (f *FS) Control(node uint64) synth.Dir {
 	if dir == file.Root {
 		children = append(children, synth.Named{Name: "locks", Node: synth.Value("data/.dc/locks", synth.ValueSpec{Read: f.listLocks})})
 		children = append(children, synth.StatusFiles("stat", "data/.dc/stat", f.sums)...)
+	} else {
+		children = append(children, synth.Named{Name: "stat", Node: f.tallyFile(key+"/stat", dir, synth.StatusText)})
+		children = append(children, synth.Named{Name: "stat.json", Node: f.tallyFile(key+"/stat.json", dir, synth.StatusJSON)})
 	}
 	return synth.Static(key, children...)
 }
@@ -55,8 +58,10 @@ func (c ctlFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 	return c.fs.ctl(c.Key(), c.dir, who).Open(ctx, flags)
 }
 
+var unbuilt = []string{"clone", "compress", "quota", "replicas", "snapshot"}
+
 func (f *FS) ctl(key string, dir file.Ino, who dc.Principal) synth.File {
-	return synth.Ctl(key, synth.CtlSpec{Path: ".dc/ctl", WholeLines: true, Commands: []synth.Command{{
+	return synth.Ctl(key, synth.CtlSpec{Path: ".dc/ctl", WholeLines: true, Unbuilt: unbuilt, Commands: []synth.Command{{
 		Name: "remove-tree", Usage: "NAME",
 		Do: func(ctx context.Context, args []string) error {
 			return f.removeTree(dc.WithPrincipal(ctx, who), dir, args)

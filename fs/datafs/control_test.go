@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"syscall"
@@ -46,6 +47,43 @@ func TestStatSumsOverAllGroups(t *testing.T) {
 	}
 }
 
+func TestStatOfADirectoryCountsAllBelowIt(t *testing.T) {
+	a, b := two(t, datatest.Groups(3))
+	check(t, os.MkdirAll(a+"/d/e/private", 0o755))
+	write(t, a+"/outside", "not counted")
+	write(t, a+"/d/small", "tiny")
+	write(t, a+"/d/e/private/large", pattern(100_000))
+	check(t, os.Link(a+"/d/small", a+"/d/e/again"))
+	check(t, os.Truncate(a+"/d/e/private/large", 1<<30))
+	check(t, os.Chmod(a+"/d/e/private", 0o711))
+	wantContent(t, b+"/d/.dc/stat", "files 5\nbytes 100004\ndirectories 3\napparent_bytes 1073741828\ndirectories_unlisted 0\nfiles_unsure 0\n")
+	check(t, os.Rename(a+"/d/e/again", a+"/again"))
+	wantContent(t, b+"/d/e/.dc/stat.json", `{"files":3,"bytes":100000,"directories":2,"apparent_bytes":1073741824,"directories_unlisted":0,"files_unsure":0}`+"\n")
+	wantErr(t, os.WriteFile(b+"/d/.dc/stat", nil, 0), unix.EACCES)
+	if os.Geteuid() != 0 {
+		return
+	}
+	const outside = "files 4\nbytes 4\ndirectories 3\napparent_bytes 4\ndirectories_unlisted 1\nfiles_unsure 0\n"
+	var f *os.File
+	check(t, asUser(1001, nil, func() (err error) {
+		f, err = os.Open(b + "/d/.dc/stat")
+		return err
+	}))
+	defer f.Close()
+	if got, err := io.ReadAll(f); err != nil || string(got) != outside {
+		t.Errorf("opened by another user: %q, %v", got, err)
+	}
+	wantErr(t, asUser(1001, nil, func() error { _, err := os.ReadFile(b + "/d/e/private/.dc/stat"); return err }), unix.EACCES)
+	check(t, os.Chown(a+"/d/e/private", 1002, 1002))
+	check(t, asUser(0, nil, func() error {
+		err := unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &new([2]unix.CapUserData)[0])
+		if got, err := os.ReadFile(b + "/d/.dc/stat"); err != nil || string(got) != outside {
+			t.Errorf("root without capabilities: %q, %v", got, err)
+		}
+		return err
+	}))
+}
+
 func TestRemoveTree(t *testing.T) {
 	a, b := two(t)
 	check(t, os.MkdirAll(a+"/my tree/sub", 0o755))
@@ -77,6 +115,16 @@ func TestRemoveTree(t *testing.T) {
 	wantContent(t, b+"/outside", "twice")
 	if got, err := io.ReadAll(f); err != nil || string(got) != "still here" {
 		t.Errorf("the open file: %q, %v", got, err)
+	}
+}
+
+func TestCtlSaysWhatIsNotBuilt(t *testing.T) {
+	a := mount(t, datatest.New(t, 1), 1)
+	wantErr(t, ctl(a, "replicate 3"), unix.EINVAL)
+	wantErr(t, ctl(a, "compress zstd"), unix.EOPNOTSUPP)
+	wantErr(t, ctl(a, "replicas 3"), unix.EOPNOTSUPP)
+	if got, err := os.ReadFile(filepath.Dir(a) + "/.dc/errors"); err != nil || !strings.Contains(string(got), "replicas is not built yet") {
+		t.Errorf("%q, %v", got, err)
 	}
 }
 

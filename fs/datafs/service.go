@@ -25,6 +25,7 @@ type Names interface {
 	SetXattr(ctx context.Context, ino file.Ino, name string, value []byte, flags uint32) error
 	RemoveXattr(ctx context.Context, ino file.Ino, name string) error
 	Space(ctx context.Context) (file.Space, error)
+	Tally(dir file.Ino, plain bool) file.Tallier
 }
 
 // Content is what files hold. client.Data is one.

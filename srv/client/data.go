@@ -51,6 +51,7 @@ type Data struct {
 	keeper  atomic.Pointer[file.Keeper]
 	groups  [file.MaxGroups]dataGroup
 	places  slotPlaces
+	linked  atomic.Int64 // files that tallies remember
 	// leaders is for what leaders ask of each other. They do so in the middle of requests of c, whose window may be full until those are answered.
 	leaders *Client
 

@@ -2452,6 +2452,296 @@ func (x *DataKnowsReply) GetKnown() bool {
 	return false
 }
 
+// DataStop is what a tally has yet to count: an inode with all below it or, with after, what a directory has after that name.
+type DataStop struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ino           uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
+	In            uint64                 `protobuf:"varint,2,opt,name=in,proto3" json:"in,omitempty"` // the directory that named it
+	After         []byte                 `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"`
+	Leaf          bool                   `protobuf:"varint,4,opt,name=leaf,proto3" json:"leaf,omitempty"` // it is no directory
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataStop) Reset() {
+	*x = DataStop{}
+	mi := &file_data_service_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataStop) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataStop) ProtoMessage() {}
+
+func (x *DataStop) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataStop.ProtoReflect.Descriptor instead.
+func (*DataStop) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *DataStop) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataStop) GetIn() uint64 {
+	if x != nil {
+		return x.In
+	}
+	return 0
+}
+
+func (x *DataStop) GetAfter() []byte {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+func (x *DataStop) GetLeaf() bool {
+	if x != nil {
+		return x.Leaf
+	}
+	return false
+}
+
+type DataTallyRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Stops         []*DataStop            `protobuf:"bytes,2,rep,name=stops,proto3" json:"stops,omitempty"`  // the last is the first to be counted
+	Plain         bool                   `protobuf:"varint,3,opt,name=plain,proto3" json:"plain,omitempty"` // modes hold for user 0 too
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataTallyRequest) Reset() {
+	*x = DataTallyRequest{}
+	mi := &file_data_service_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataTallyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataTallyRequest) ProtoMessage() {}
+
+func (x *DataTallyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataTallyRequest.ProtoReflect.Descriptor instead.
+func (*DataTallyRequest) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *DataTallyRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *DataTallyRequest) GetStops() []*DataStop {
+	if x != nil {
+		return x.Stops
+	}
+	return nil
+}
+
+func (x *DataTallyRequest) GetPlain() bool {
+	if x != nil {
+		return x.Plain
+	}
+	return false
+}
+
+// DataLinked is a file with several names, of which one was met.
+type DataLinked struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ino           uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
+	Names         uint32                 `protobuf:"varint,2,opt,name=names,proto3" json:"names,omitempty"`
+	Bytes         int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Size          int64                  `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataLinked) Reset() {
+	*x = DataLinked{}
+	mi := &file_data_service_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataLinked) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataLinked) ProtoMessage() {}
+
+func (x *DataLinked) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataLinked.ProtoReflect.Descriptor instead.
+func (*DataLinked) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *DataLinked) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataLinked) GetNames() uint32 {
+	if x != nil {
+		return x.Names
+	}
+	return 0
+}
+
+func (x *DataLinked) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *DataLinked) GetSize() int64 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
+type DataTallyReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Files         int64                  `protobuf:"varint,1,opt,name=files,proto3" json:"files,omitempty"`
+	Dirs          int64                  `protobuf:"varint,2,opt,name=dirs,proto3" json:"dirs,omitempty"`
+	Bytes         int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Size          int64                  `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
+	Unlisted      int64                  `protobuf:"varint,5,opt,name=unlisted,proto3" json:"unlisted,omitempty"`
+	Linked        []*DataLinked          `protobuf:"bytes,6,rep,name=linked,proto3" json:"linked,omitempty"` // not in the sums
+	Rest          []*DataStop            `protobuf:"bytes,7,rep,name=rest,proto3" json:"rest,omitempty"`     // takes the place of the request's stops
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataTallyReply) Reset() {
+	*x = DataTallyReply{}
+	mi := &file_data_service_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataTallyReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataTallyReply) ProtoMessage() {}
+
+func (x *DataTallyReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataTallyReply.ProtoReflect.Descriptor instead.
+func (*DataTallyReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *DataTallyReply) GetFiles() int64 {
+	if x != nil {
+		return x.Files
+	}
+	return 0
+}
+
+func (x *DataTallyReply) GetDirs() int64 {
+	if x != nil {
+		return x.Dirs
+	}
+	return 0
+}
+
+func (x *DataTallyReply) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *DataTallyReply) GetSize() int64 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
+func (x *DataTallyReply) GetUnlisted() int64 {
+	if x != nil {
+		return x.Unlisted
+	}
+	return 0
+}
+
+func (x *DataTallyReply) GetLinked() []*DataLinked {
+	if x != nil {
+		return x.Linked
+	}
+	return nil
+}
+
+func (x *DataTallyReply) GetRest() []*DataStop {
+	if x != nil {
+		return x.Rest
+	}
+	return nil
+}
+
 type DataPathRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -2463,7 +2753,7 @@ type DataPathRequest struct {
 
 func (x *DataPathRequest) Reset() {
 	*x = DataPathRequest{}
-	mi := &file_data_service_proto_msgTypes[35]
+	mi := &file_data_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2475,7 +2765,7 @@ func (x *DataPathRequest) String() string {
 func (*DataPathRequest) ProtoMessage() {}
 
 func (x *DataPathRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[35]
+	mi := &file_data_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2488,7 +2778,7 @@ func (x *DataPathRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPathRequest.ProtoReflect.Descriptor instead.
 func (*DataPathRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{35}
+	return file_data_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataPathRequest) GetHeader() *Header {
@@ -2522,7 +2812,7 @@ type DataPathReply struct {
 
 func (x *DataPathReply) Reset() {
 	*x = DataPathReply{}
-	mi := &file_data_service_proto_msgTypes[36]
+	mi := &file_data_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2534,7 +2824,7 @@ func (x *DataPathReply) String() string {
 func (*DataPathReply) ProtoMessage() {}
 
 func (x *DataPathReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[36]
+	mi := &file_data_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2547,7 +2837,7 @@ func (x *DataPathReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPathReply.ProtoReflect.Descriptor instead.
 func (*DataPathReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{36}
+	return file_data_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DataPathReply) GetPath() []byte {
@@ -2586,7 +2876,7 @@ type DataMakeRequest struct {
 
 func (x *DataMakeRequest) Reset() {
 	*x = DataMakeRequest{}
-	mi := &file_data_service_proto_msgTypes[37]
+	mi := &file_data_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2598,7 +2888,7 @@ func (x *DataMakeRequest) String() string {
 func (*DataMakeRequest) ProtoMessage() {}
 
 func (x *DataMakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[37]
+	mi := &file_data_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2611,7 +2901,7 @@ func (x *DataMakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMakeRequest.ProtoReflect.Descriptor instead.
 func (*DataMakeRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{37}
+	return file_data_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataMakeRequest) GetHeader() *Header {
@@ -2718,7 +3008,7 @@ type DataLinkRequest struct {
 
 func (x *DataLinkRequest) Reset() {
 	*x = DataLinkRequest{}
-	mi := &file_data_service_proto_msgTypes[38]
+	mi := &file_data_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2730,7 +3020,7 @@ func (x *DataLinkRequest) String() string {
 func (*DataLinkRequest) ProtoMessage() {}
 
 func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[38]
+	mi := &file_data_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2743,7 +3033,7 @@ func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLinkRequest.ProtoReflect.Descriptor instead.
 func (*DataLinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{38}
+	return file_data_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataLinkRequest) GetHeader() *Header {
@@ -2794,7 +3084,7 @@ type DataUnlinkRequest struct {
 
 func (x *DataUnlinkRequest) Reset() {
 	*x = DataUnlinkRequest{}
-	mi := &file_data_service_proto_msgTypes[39]
+	mi := &file_data_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2806,7 +3096,7 @@ func (x *DataUnlinkRequest) String() string {
 func (*DataUnlinkRequest) ProtoMessage() {}
 
 func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[39]
+	mi := &file_data_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2819,7 +3109,7 @@ func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUnlinkRequest.ProtoReflect.Descriptor instead.
 func (*DataUnlinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{39}
+	return file_data_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DataUnlinkRequest) GetHeader() *Header {
@@ -2872,7 +3162,7 @@ type DataRenameRequest struct {
 
 func (x *DataRenameRequest) Reset() {
 	*x = DataRenameRequest{}
-	mi := &file_data_service_proto_msgTypes[40]
+	mi := &file_data_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2884,7 +3174,7 @@ func (x *DataRenameRequest) String() string {
 func (*DataRenameRequest) ProtoMessage() {}
 
 func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[40]
+	mi := &file_data_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2897,7 +3187,7 @@ func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRenameRequest.ProtoReflect.Descriptor instead.
 func (*DataRenameRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{40}
+	return file_data_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DataRenameRequest) GetHeader() *Header {
@@ -2968,7 +3258,7 @@ type DataSetAttrRequest struct {
 
 func (x *DataSetAttrRequest) Reset() {
 	*x = DataSetAttrRequest{}
-	mi := &file_data_service_proto_msgTypes[41]
+	mi := &file_data_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2980,7 +3270,7 @@ func (x *DataSetAttrRequest) String() string {
 func (*DataSetAttrRequest) ProtoMessage() {}
 
 func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[41]
+	mi := &file_data_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2993,7 +3283,7 @@ func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttrRequest.ProtoReflect.Descriptor instead.
 func (*DataSetAttrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{41}
+	return file_data_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DataSetAttrRequest) GetHeader() *Header {
@@ -3084,7 +3374,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_service_proto_msgTypes[42]
+	mi := &file_data_service_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3096,7 +3386,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[42]
+	mi := &file_data_service_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3109,7 +3399,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{42}
+	return file_data_service_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -3145,7 +3435,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_service_proto_msgTypes[43]
+	mi := &file_data_service_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3157,7 +3447,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[43]
+	mi := &file_data_service_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3170,7 +3460,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{43}
+	return file_data_service_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -3222,7 +3512,7 @@ type DataCommitRequest struct {
 
 func (x *DataCommitRequest) Reset() {
 	*x = DataCommitRequest{}
-	mi := &file_data_service_proto_msgTypes[44]
+	mi := &file_data_service_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3234,7 +3524,7 @@ func (x *DataCommitRequest) String() string {
 func (*DataCommitRequest) ProtoMessage() {}
 
 func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[44]
+	mi := &file_data_service_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3247,7 +3537,7 @@ func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommitRequest.ProtoReflect.Descriptor instead.
 func (*DataCommitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{44}
+	return file_data_service_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DataCommitRequest) GetHeader() *Header {
@@ -3356,7 +3646,7 @@ type DataAppendRequest struct {
 
 func (x *DataAppendRequest) Reset() {
 	*x = DataAppendRequest{}
-	mi := &file_data_service_proto_msgTypes[45]
+	mi := &file_data_service_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3368,7 +3658,7 @@ func (x *DataAppendRequest) String() string {
 func (*DataAppendRequest) ProtoMessage() {}
 
 func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[45]
+	mi := &file_data_service_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3381,7 +3671,7 @@ func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppendRequest.ProtoReflect.Descriptor instead.
 func (*DataAppendRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{45}
+	return file_data_service_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DataAppendRequest) GetHeader() *Header {
@@ -3448,7 +3738,7 @@ type DataCloneRequest struct {
 
 func (x *DataCloneRequest) Reset() {
 	*x = DataCloneRequest{}
-	mi := &file_data_service_proto_msgTypes[46]
+	mi := &file_data_service_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3460,7 +3750,7 @@ func (x *DataCloneRequest) String() string {
 func (*DataCloneRequest) ProtoMessage() {}
 
 func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[46]
+	mi := &file_data_service_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3473,7 +3763,7 @@ func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneRequest.ProtoReflect.Descriptor instead.
 func (*DataCloneRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{46}
+	return file_data_service_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataCloneRequest) GetHeader() *Header {
@@ -3537,7 +3827,7 @@ type DataReportRequest struct {
 
 func (x *DataReportRequest) Reset() {
 	*x = DataReportRequest{}
-	mi := &file_data_service_proto_msgTypes[47]
+	mi := &file_data_service_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3549,7 +3839,7 @@ func (x *DataReportRequest) String() string {
 func (*DataReportRequest) ProtoMessage() {}
 
 func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[47]
+	mi := &file_data_service_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3562,7 +3852,7 @@ func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportRequest.ProtoReflect.Descriptor instead.
 func (*DataReportRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{47}
+	return file_data_service_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataReportRequest) GetHeader() *Header {
@@ -3602,7 +3892,7 @@ type DataReportReply struct {
 
 func (x *DataReportReply) Reset() {
 	*x = DataReportReply{}
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3614,7 +3904,7 @@ func (x *DataReportReply) String() string {
 func (*DataReportReply) ProtoMessage() {}
 
 func (x *DataReportReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3627,7 +3917,7 @@ func (x *DataReportReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportReply.ProtoReflect.Descriptor instead.
 func (*DataReportReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{48}
+	return file_data_service_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DataReportReply) GetGroups() uint32 {
@@ -3647,7 +3937,7 @@ type DataHeldRequest struct {
 
 func (x *DataHeldRequest) Reset() {
 	*x = DataHeldRequest{}
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3659,7 +3949,7 @@ func (x *DataHeldRequest) String() string {
 func (*DataHeldRequest) ProtoMessage() {}
 
 func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3672,7 +3962,7 @@ func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldRequest.ProtoReflect.Descriptor instead.
 func (*DataHeldRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{49}
+	return file_data_service_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataHeldRequest) GetHeader() *Header {
@@ -3701,7 +3991,7 @@ type DataHeldReply struct {
 
 func (x *DataHeldReply) Reset() {
 	*x = DataHeldReply{}
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3713,7 +4003,7 @@ func (x *DataHeldReply) String() string {
 func (*DataHeldReply) ProtoMessage() {}
 
 func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3726,7 +4016,7 @@ func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldReply.ProtoReflect.Descriptor instead.
 func (*DataHeldReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{50}
+	return file_data_service_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataHeldReply) GetHeld() []bool {
@@ -3768,7 +4058,7 @@ type DataLocateRequest struct {
 
 func (x *DataLocateRequest) Reset() {
 	*x = DataLocateRequest{}
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3780,7 +4070,7 @@ func (x *DataLocateRequest) String() string {
 func (*DataLocateRequest) ProtoMessage() {}
 
 func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3793,7 +4083,7 @@ func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateRequest.ProtoReflect.Descriptor instead.
 func (*DataLocateRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{51}
+	return file_data_service_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataLocateRequest) GetHeader() *Header {
@@ -3827,7 +4117,7 @@ type DataLocateReply struct {
 
 func (x *DataLocateReply) Reset() {
 	*x = DataLocateReply{}
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3839,7 +4129,7 @@ func (x *DataLocateReply) String() string {
 func (*DataLocateReply) ProtoMessage() {}
 
 func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3852,7 +4142,7 @@ func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateReply.ProtoReflect.Descriptor instead.
 func (*DataLocateReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{52}
+	return file_data_service_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DataLocateReply) GetPlaces() []*DataPlace {
@@ -3878,7 +4168,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3890,7 +4180,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3903,7 +4193,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{53}
+	return file_data_service_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataPlace) GetNodes() []uint64 {
@@ -3923,7 +4213,7 @@ type DataBadRequest struct {
 
 func (x *DataBadRequest) Reset() {
 	*x = DataBadRequest{}
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3935,7 +4225,7 @@ func (x *DataBadRequest) String() string {
 func (*DataBadRequest) ProtoMessage() {}
 
 func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3948,7 +4238,7 @@ func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadRequest.ProtoReflect.Descriptor instead.
 func (*DataBadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{54}
+	return file_data_service_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataBadRequest) GetHeader() *Header {
@@ -3975,7 +4265,7 @@ type DataBad struct {
 
 func (x *DataBad) Reset() {
 	*x = DataBad{}
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3987,7 +4277,7 @@ func (x *DataBad) String() string {
 func (*DataBad) ProtoMessage() {}
 
 func (x *DataBad) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4000,7 +4290,7 @@ func (x *DataBad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBad.ProtoReflect.Descriptor instead.
 func (*DataBad) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{55}
+	return file_data_service_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DataBad) GetBlock() []byte {
@@ -4025,7 +4315,7 @@ type DataBadReply struct {
 
 func (x *DataBadReply) Reset() {
 	*x = DataBadReply{}
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4037,7 +4327,7 @@ func (x *DataBadReply) String() string {
 func (*DataBadReply) ProtoMessage() {}
 
 func (x *DataBadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4050,7 +4340,7 @@ func (x *DataBadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadReply.ProtoReflect.Descriptor instead.
 func (*DataBadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{56}
+	return file_data_service_proto_rawDescGZIP(), []int{60}
 }
 
 type DataCareRequest struct {
@@ -4062,7 +4352,7 @@ type DataCareRequest struct {
 
 func (x *DataCareRequest) Reset() {
 	*x = DataCareRequest{}
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4074,7 +4364,7 @@ func (x *DataCareRequest) String() string {
 func (*DataCareRequest) ProtoMessage() {}
 
 func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4087,7 +4377,7 @@ func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareRequest.ProtoReflect.Descriptor instead.
 func (*DataCareRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{57}
+	return file_data_service_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataCareRequest) GetHeader() *Header {
@@ -4126,7 +4416,7 @@ type DataCareReply struct {
 
 func (x *DataCareReply) Reset() {
 	*x = DataCareReply{}
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4138,7 +4428,7 @@ func (x *DataCareReply) String() string {
 func (*DataCareReply) ProtoMessage() {}
 
 func (x *DataCareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4151,7 +4441,7 @@ func (x *DataCareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareReply.ProtoReflect.Descriptor instead.
 func (*DataCareReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{58}
+	return file_data_service_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DataCareReply) GetBlocks() uint64 {
@@ -4311,7 +4601,7 @@ type DataCopies struct {
 
 func (x *DataCopies) Reset() {
 	*x = DataCopies{}
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4323,7 +4613,7 @@ func (x *DataCopies) String() string {
 func (*DataCopies) ProtoMessage() {}
 
 func (x *DataCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4336,7 +4626,7 @@ func (x *DataCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCopies.ProtoReflect.Descriptor instead.
 func (*DataCopies) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{59}
+	return file_data_service_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DataCopies) GetCopies() uint32 {
@@ -4368,7 +4658,7 @@ type DataStore struct {
 
 func (x *DataStore) Reset() {
 	*x = DataStore{}
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4380,7 +4670,7 @@ func (x *DataStore) String() string {
 func (*DataStore) ProtoMessage() {}
 
 func (x *DataStore) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4393,7 +4683,7 @@ func (x *DataStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStore.ProtoReflect.Descriptor instead.
 func (*DataStore) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{60}
+	return file_data_service_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataStore) GetNode() uint64 {
@@ -4458,7 +4748,7 @@ type DataCheckRequest struct {
 
 func (x *DataCheckRequest) Reset() {
 	*x = DataCheckRequest{}
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4470,7 +4760,7 @@ func (x *DataCheckRequest) String() string {
 func (*DataCheckRequest) ProtoMessage() {}
 
 func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4483,7 +4773,7 @@ func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckRequest.ProtoReflect.Descriptor instead.
 func (*DataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{61}
+	return file_data_service_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataCheckRequest) GetHeader() *Header {
@@ -4532,7 +4822,7 @@ type DataCheckReply struct {
 
 func (x *DataCheckReply) Reset() {
 	*x = DataCheckReply{}
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4544,7 +4834,7 @@ func (x *DataCheckReply) String() string {
 func (*DataCheckReply) ProtoMessage() {}
 
 func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4557,7 +4847,7 @@ func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckReply.ProtoReflect.Descriptor instead.
 func (*DataCheckReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{62}
+	return file_data_service_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataCheckReply) GetNext() []byte {
@@ -4593,7 +4883,7 @@ type DataFinding struct {
 
 func (x *DataFinding) Reset() {
 	*x = DataFinding{}
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4605,7 +4895,7 @@ func (x *DataFinding) String() string {
 func (*DataFinding) ProtoMessage() {}
 
 func (x *DataFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4618,7 +4908,7 @@ func (x *DataFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFinding.ProtoReflect.Descriptor instead.
 func (*DataFinding) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{63}
+	return file_data_service_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DataFinding) GetWhat() string {
@@ -4667,7 +4957,7 @@ type DataFileLock struct {
 
 func (x *DataFileLock) Reset() {
 	*x = DataFileLock{}
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4679,7 +4969,7 @@ func (x *DataFileLock) String() string {
 func (*DataFileLock) ProtoMessage() {}
 
 func (x *DataFileLock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4692,7 +4982,7 @@ func (x *DataFileLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFileLock.ProtoReflect.Descriptor instead.
 func (*DataFileLock) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{64}
+	return file_data_service_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DataFileLock) GetIno() uint64 {
@@ -4783,7 +5073,7 @@ type DataLockRequest struct {
 
 func (x *DataLockRequest) Reset() {
 	*x = DataLockRequest{}
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4795,7 +5085,7 @@ func (x *DataLockRequest) String() string {
 func (*DataLockRequest) ProtoMessage() {}
 
 func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4808,7 +5098,7 @@ func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockRequest.ProtoReflect.Descriptor instead.
 func (*DataLockRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{65}
+	return file_data_service_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DataLockRequest) GetHeader() *Header {
@@ -4894,7 +5184,7 @@ type DataLockReply struct {
 
 func (x *DataLockReply) Reset() {
 	*x = DataLockReply{}
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4906,7 +5196,7 @@ func (x *DataLockReply) String() string {
 func (*DataLockReply) ProtoMessage() {}
 
 func (x *DataLockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4919,7 +5209,7 @@ func (x *DataLockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockReply.ProtoReflect.Descriptor instead.
 func (*DataLockReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{66}
+	return file_data_service_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DataLockReply) GetUnknown() bool {
@@ -4974,7 +5264,7 @@ type DataKeepLocksRequest struct {
 
 func (x *DataKeepLocksRequest) Reset() {
 	*x = DataKeepLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4986,7 +5276,7 @@ func (x *DataKeepLocksRequest) String() string {
 func (*DataKeepLocksRequest) ProtoMessage() {}
 
 func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4999,7 +5289,7 @@ func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{67}
+	return file_data_service_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DataKeepLocksRequest) GetHeader() *Header {
@@ -5076,7 +5366,7 @@ type DataKeepLocksReply struct {
 
 func (x *DataKeepLocksReply) Reset() {
 	*x = DataKeepLocksReply{}
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5088,7 +5378,7 @@ func (x *DataKeepLocksReply) String() string {
 func (*DataKeepLocksReply) ProtoMessage() {}
 
 func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5101,7 +5391,7 @@ func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksReply.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{68}
+	return file_data_service_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DataKeepLocksReply) GetEpoch() uint64 {
@@ -5135,7 +5425,7 @@ type DataLocksRequest struct {
 
 func (x *DataLocksRequest) Reset() {
 	*x = DataLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5147,7 +5437,7 @@ func (x *DataLocksRequest) String() string {
 func (*DataLocksRequest) ProtoMessage() {}
 
 func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5160,7 +5450,7 @@ func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{69}
+	return file_data_service_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DataLocksRequest) GetHeader() *Header {
@@ -5189,7 +5479,7 @@ type DataLocksReply struct {
 
 func (x *DataLocksReply) Reset() {
 	*x = DataLocksReply{}
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5201,7 +5491,7 @@ func (x *DataLocksReply) String() string {
 func (*DataLocksReply) ProtoMessage() {}
 
 func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5214,7 +5504,7 @@ func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksReply.ProtoReflect.Descriptor instead.
 func (*DataLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{70}
+	return file_data_service_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DataLocksReply) GetHeld() []*DataFileLock {
@@ -5260,7 +5550,7 @@ type BlockPutRequest struct {
 
 func (x *BlockPutRequest) Reset() {
 	*x = BlockPutRequest{}
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5272,7 +5562,7 @@ func (x *BlockPutRequest) String() string {
 func (*BlockPutRequest) ProtoMessage() {}
 
 func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5285,7 +5575,7 @@ func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutRequest.ProtoReflect.Descriptor instead.
 func (*BlockPutRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{71}
+	return file_data_service_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *BlockPutRequest) GetHeader() *Header {
@@ -5345,7 +5635,7 @@ type BlockPutReply struct {
 
 func (x *BlockPutReply) Reset() {
 	*x = BlockPutReply{}
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5357,7 +5647,7 @@ func (x *BlockPutReply) String() string {
 func (*BlockPutReply) ProtoMessage() {}
 
 func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5370,7 +5660,7 @@ func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutReply.ProtoReflect.Descriptor instead.
 func (*BlockPutReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{72}
+	return file_data_service_proto_rawDescGZIP(), []int{76}
 }
 
 type BlockReadRequest struct {
@@ -5386,7 +5676,7 @@ type BlockReadRequest struct {
 
 func (x *BlockReadRequest) Reset() {
 	*x = BlockReadRequest{}
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5398,7 +5688,7 @@ func (x *BlockReadRequest) String() string {
 func (*BlockReadRequest) ProtoMessage() {}
 
 func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5411,7 +5701,7 @@ func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadRequest.ProtoReflect.Descriptor instead.
 func (*BlockReadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{73}
+	return file_data_service_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *BlockReadRequest) GetHeader() *Header {
@@ -5459,7 +5749,7 @@ type BlockReadReply struct {
 
 func (x *BlockReadReply) Reset() {
 	*x = BlockReadReply{}
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5471,7 +5761,7 @@ func (x *BlockReadReply) String() string {
 func (*BlockReadReply) ProtoMessage() {}
 
 func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5484,7 +5774,7 @@ func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadReply.ProtoReflect.Descriptor instead.
 func (*BlockReadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{74}
+	return file_data_service_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *BlockReadReply) GetData() []byte {
@@ -5511,7 +5801,7 @@ type BlockDeleteRequest struct {
 
 func (x *BlockDeleteRequest) Reset() {
 	*x = BlockDeleteRequest{}
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5523,7 +5813,7 @@ func (x *BlockDeleteRequest) String() string {
 func (*BlockDeleteRequest) ProtoMessage() {}
 
 func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5536,7 +5826,7 @@ func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteRequest.ProtoReflect.Descriptor instead.
 func (*BlockDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{75}
+	return file_data_service_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *BlockDeleteRequest) GetHeader() *Header {
@@ -5561,7 +5851,7 @@ type BlockDeleteReply struct {
 
 func (x *BlockDeleteReply) Reset() {
 	*x = BlockDeleteReply{}
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5573,7 +5863,7 @@ func (x *BlockDeleteReply) String() string {
 func (*BlockDeleteReply) ProtoMessage() {}
 
 func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5586,7 +5876,7 @@ func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteReply.ProtoReflect.Descriptor instead.
 func (*BlockDeleteReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{76}
+	return file_data_service_proto_rawDescGZIP(), []int{80}
 }
 
 type BlockSyncRequest struct {
@@ -5598,7 +5888,7 @@ type BlockSyncRequest struct {
 
 func (x *BlockSyncRequest) Reset() {
 	*x = BlockSyncRequest{}
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5610,7 +5900,7 @@ func (x *BlockSyncRequest) String() string {
 func (*BlockSyncRequest) ProtoMessage() {}
 
 func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5623,7 +5913,7 @@ func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncRequest.ProtoReflect.Descriptor instead.
 func (*BlockSyncRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{77}
+	return file_data_service_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *BlockSyncRequest) GetHeader() *Header {
@@ -5641,7 +5931,7 @@ type BlockSyncReply struct {
 
 func (x *BlockSyncReply) Reset() {
 	*x = BlockSyncReply{}
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5653,7 +5943,7 @@ func (x *BlockSyncReply) String() string {
 func (*BlockSyncReply) ProtoMessage() {}
 
 func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5666,7 +5956,7 @@ func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncReply.ProtoReflect.Descriptor instead.
 func (*BlockSyncReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{78}
+	return file_data_service_proto_rawDescGZIP(), []int{82}
 }
 
 type BlockSpaceRequest struct {
@@ -5678,7 +5968,7 @@ type BlockSpaceRequest struct {
 
 func (x *BlockSpaceRequest) Reset() {
 	*x = BlockSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5690,7 +5980,7 @@ func (x *BlockSpaceRequest) String() string {
 func (*BlockSpaceRequest) ProtoMessage() {}
 
 func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5703,7 +5993,7 @@ func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceRequest.ProtoReflect.Descriptor instead.
 func (*BlockSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{79}
+	return file_data_service_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *BlockSpaceRequest) GetHeader() *Header {
@@ -5725,7 +6015,7 @@ type BlockSpaceReply struct {
 
 func (x *BlockSpaceReply) Reset() {
 	*x = BlockSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5737,7 +6027,7 @@ func (x *BlockSpaceReply) String() string {
 func (*BlockSpaceReply) ProtoMessage() {}
 
 func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5750,7 +6040,7 @@ func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceReply.ProtoReflect.Descriptor instead.
 func (*BlockSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{80}
+	return file_data_service_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *BlockSpaceReply) GetFree() int64 {
@@ -5791,7 +6081,7 @@ type BlockHaveRequest struct {
 
 func (x *BlockHaveRequest) Reset() {
 	*x = BlockHaveRequest{}
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5803,7 +6093,7 @@ func (x *BlockHaveRequest) String() string {
 func (*BlockHaveRequest) ProtoMessage() {}
 
 func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5816,7 +6106,7 @@ func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveRequest.ProtoReflect.Descriptor instead.
 func (*BlockHaveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{81}
+	return file_data_service_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *BlockHaveRequest) GetHeader() *Header {
@@ -5842,7 +6132,7 @@ type BlockHaveReply struct {
 
 func (x *BlockHaveReply) Reset() {
 	*x = BlockHaveReply{}
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5854,7 +6144,7 @@ func (x *BlockHaveReply) String() string {
 func (*BlockHaveReply) ProtoMessage() {}
 
 func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5867,7 +6157,7 @@ func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveReply.ProtoReflect.Descriptor instead.
 func (*BlockHaveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{82}
+	return file_data_service_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *BlockHaveReply) GetSizes() []uint32 {
@@ -5887,7 +6177,7 @@ type BlockFetchRequest struct {
 
 func (x *BlockFetchRequest) Reset() {
 	*x = BlockFetchRequest{}
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5899,7 +6189,7 @@ func (x *BlockFetchRequest) String() string {
 func (*BlockFetchRequest) ProtoMessage() {}
 
 func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5912,7 +6202,7 @@ func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchRequest.ProtoReflect.Descriptor instead.
 func (*BlockFetchRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{83}
+	return file_data_service_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *BlockFetchRequest) GetHeader() *Header {
@@ -5940,7 +6230,7 @@ type BlockFetch struct {
 
 func (x *BlockFetch) Reset() {
 	*x = BlockFetch{}
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5952,7 +6242,7 @@ func (x *BlockFetch) String() string {
 func (*BlockFetch) ProtoMessage() {}
 
 func (x *BlockFetch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5965,7 +6255,7 @@ func (x *BlockFetch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetch.ProtoReflect.Descriptor instead.
 func (*BlockFetch) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{84}
+	return file_data_service_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *BlockFetch) GetBlock() []byte {
@@ -5998,7 +6288,7 @@ type BlockFetchReply struct {
 
 func (x *BlockFetchReply) Reset() {
 	*x = BlockFetchReply{}
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6010,7 +6300,7 @@ func (x *BlockFetchReply) String() string {
 func (*BlockFetchReply) ProtoMessage() {}
 
 func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6023,7 +6313,7 @@ func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchReply.ProtoReflect.Descriptor instead.
 func (*BlockFetchReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{85}
+	return file_data_service_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *BlockFetchReply) GetBlocks() []*BlockFetched {
@@ -6043,7 +6333,7 @@ type BlockFetched struct {
 
 func (x *BlockFetched) Reset() {
 	*x = BlockFetched{}
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6055,7 +6345,7 @@ func (x *BlockFetched) String() string {
 func (*BlockFetched) ProtoMessage() {}
 
 func (x *BlockFetched) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6068,7 +6358,7 @@ func (x *BlockFetched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetched.ProtoReflect.Descriptor instead.
 func (*BlockFetched) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{86}
+	return file_data_service_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *BlockFetched) GetKind() int32 {
@@ -6095,7 +6385,7 @@ type BlockVerifyRequest struct {
 
 func (x *BlockVerifyRequest) Reset() {
 	*x = BlockVerifyRequest{}
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6107,7 +6397,7 @@ func (x *BlockVerifyRequest) String() string {
 func (*BlockVerifyRequest) ProtoMessage() {}
 
 func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6120,7 +6410,7 @@ func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyRequest.ProtoReflect.Descriptor instead.
 func (*BlockVerifyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{87}
+	return file_data_service_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *BlockVerifyRequest) GetHeader() *Header {
@@ -6146,7 +6436,7 @@ type BlockVerifyReply struct {
 
 func (x *BlockVerifyReply) Reset() {
 	*x = BlockVerifyReply{}
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6158,7 +6448,7 @@ func (x *BlockVerifyReply) String() string {
 func (*BlockVerifyReply) ProtoMessage() {}
 
 func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6171,7 +6461,7 @@ func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyReply.ProtoReflect.Descriptor instead.
 func (*BlockVerifyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{88}
+	return file_data_service_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *BlockVerifyReply) GetKinds() []int32 {
@@ -6192,7 +6482,7 @@ type BlockListRequest struct {
 
 func (x *BlockListRequest) Reset() {
 	*x = BlockListRequest{}
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6204,7 +6494,7 @@ func (x *BlockListRequest) String() string {
 func (*BlockListRequest) ProtoMessage() {}
 
 func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6217,7 +6507,7 @@ func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListRequest.ProtoReflect.Descriptor instead.
 func (*BlockListRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{89}
+	return file_data_service_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *BlockListRequest) GetHeader() *Header {
@@ -6251,7 +6541,7 @@ type BlockListReply struct {
 
 func (x *BlockListReply) Reset() {
 	*x = BlockListReply{}
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6263,7 +6553,7 @@ func (x *BlockListReply) String() string {
 func (*BlockListReply) ProtoMessage() {}
 
 func (x *BlockListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6276,7 +6566,7 @@ func (x *BlockListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListReply.ProtoReflect.Descriptor instead.
 func (*BlockListReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{90}
+	return file_data_service_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *BlockListReply) GetBlocks() [][]byte {
@@ -6302,7 +6592,7 @@ type BlockCollectRequest struct {
 
 func (x *BlockCollectRequest) Reset() {
 	*x = BlockCollectRequest{}
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6314,7 +6604,7 @@ func (x *BlockCollectRequest) String() string {
 func (*BlockCollectRequest) ProtoMessage() {}
 
 func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6327,7 +6617,7 @@ func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectRequest.ProtoReflect.Descriptor instead.
 func (*BlockCollectRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{91}
+	return file_data_service_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *BlockCollectRequest) GetHeader() *Header {
@@ -6346,7 +6636,7 @@ type BlockCollectReply struct {
 
 func (x *BlockCollectReply) Reset() {
 	*x = BlockCollectReply{}
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6358,7 +6648,7 @@ func (x *BlockCollectReply) String() string {
 func (*BlockCollectReply) ProtoMessage() {}
 
 func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6371,7 +6661,7 @@ func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectReply.ProtoReflect.Descriptor instead.
 func (*BlockCollectReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{92}
+	return file_data_service_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *BlockCollectReply) GetDeleted() int64 {
@@ -6570,7 +6860,30 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04type\x18\x05 \x01(\rR\x04type\x12\x14\n" +
 	"\x05entry\x18\x06 \x01(\bR\x05entry\"&\n" +
 	"\x0eDataKnowsReply\x12\x14\n" +
-	"\x05known\x18\x01 \x01(\bR\x05known\"`\n" +
+	"\x05known\x18\x01 \x01(\bR\x05known\"V\n" +
+	"\bDataStop\x12\x10\n" +
+	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x0e\n" +
+	"\x02in\x18\x02 \x01(\x04R\x02in\x12\x14\n" +
+	"\x05after\x18\x03 \x01(\fR\x05after\x12\x12\n" +
+	"\x04leaf\x18\x04 \x01(\bR\x04leaf\"v\n" +
+	"\x10DataTallyRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12%\n" +
+	"\x05stops\x18\x02 \x03(\v2\x0f.dc.v1.DataStopR\x05stops\x12\x14\n" +
+	"\x05plain\x18\x03 \x01(\bR\x05plain\"^\n" +
+	"\n" +
+	"DataLinked\x12\x10\n" +
+	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x14\n" +
+	"\x05names\x18\x02 \x01(\rR\x05names\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x12\x12\n" +
+	"\x04size\x18\x04 \x01(\x03R\x04size\"\xd0\x01\n" +
+	"\x0eDataTallyReply\x12\x14\n" +
+	"\x05files\x18\x01 \x01(\x03R\x05files\x12\x12\n" +
+	"\x04dirs\x18\x02 \x01(\x03R\x04dirs\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x12\x12\n" +
+	"\x04size\x18\x04 \x01(\x03R\x04size\x12\x1a\n" +
+	"\bunlisted\x18\x05 \x01(\x03R\bunlisted\x12)\n" +
+	"\x06linked\x18\x06 \x03(\v2\x11.dc.v1.DataLinkedR\x06linked\x12#\n" +
+	"\x04rest\x18\a \x03(\v2\x0f.dc.v1.DataStopR\x04rest\"`\n" +
 	"\x0fDataPathRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x14\n" +
@@ -6895,13 +7208,14 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\xb0\x11\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\xe9\x11\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
 	"\x04Open\x12\x16.dc.v1.DataOpenRequest\x1a\x17.dc.v1.DataContentReply\x12=\n" +
 	"\aContent\x12\x19.dc.v1.DataContentRequest\x1a\x17.dc.v1.DataContentReply\x124\n" +
-	"\x04List\x12\x16.dc.v1.DataListRequest\x1a\x14.dc.v1.DataListReply\x12<\n" +
+	"\x04List\x12\x16.dc.v1.DataListRequest\x1a\x14.dc.v1.DataListReply\x127\n" +
+	"\x05Tally\x12\x17.dc.v1.DataTallyRequest\x1a\x15.dc.v1.DataTallyReply\x12<\n" +
 	"\bReadlink\x12\x16.dc.v1.DataStatRequest\x1a\x18.dc.v1.DataReadlinkReply\x12:\n" +
 	"\bGetXattr\x12\x17.dc.v1.DataXattrRequest\x1a\x15.dc.v1.DataXattrReply\x12>\n" +
 	"\tListXattr\x12\x16.dc.v1.DataStatRequest\x1a\x19.dc.v1.DataListXattrReply\x127\n" +
@@ -6963,7 +7277,7 @@ func file_data_service_proto_rawDescGZIP() []byte {
 }
 
 var file_data_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 93)
+var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
 var file_data_service_proto_goTypes = []any{
 	(DataLockOp)(0),              // 0: dc.v1.DataLockOp
 	(*DataAttr)(nil),             // 1: dc.v1.DataAttr
@@ -7001,247 +7315,257 @@ var file_data_service_proto_goTypes = []any{
 	(*DataSpreadReply)(nil),      // 33: dc.v1.DataSpreadReply
 	(*DataKnowsRequest)(nil),     // 34: dc.v1.DataKnowsRequest
 	(*DataKnowsReply)(nil),       // 35: dc.v1.DataKnowsReply
-	(*DataPathRequest)(nil),      // 36: dc.v1.DataPathRequest
-	(*DataPathReply)(nil),        // 37: dc.v1.DataPathReply
-	(*DataMakeRequest)(nil),      // 38: dc.v1.DataMakeRequest
-	(*DataLinkRequest)(nil),      // 39: dc.v1.DataLinkRequest
-	(*DataUnlinkRequest)(nil),    // 40: dc.v1.DataUnlinkRequest
-	(*DataRenameRequest)(nil),    // 41: dc.v1.DataRenameRequest
-	(*DataSetAttrRequest)(nil),   // 42: dc.v1.DataSetAttrRequest
-	(*DataLocation)(nil),         // 43: dc.v1.DataLocation
-	(*DataPiece)(nil),            // 44: dc.v1.DataPiece
-	(*DataCommitRequest)(nil),    // 45: dc.v1.DataCommitRequest
-	(*DataAppendRequest)(nil),    // 46: dc.v1.DataAppendRequest
-	(*DataCloneRequest)(nil),     // 47: dc.v1.DataCloneRequest
-	(*DataReportRequest)(nil),    // 48: dc.v1.DataReportRequest
-	(*DataReportReply)(nil),      // 49: dc.v1.DataReportReply
-	(*DataHeldRequest)(nil),      // 50: dc.v1.DataHeldRequest
-	(*DataHeldReply)(nil),        // 51: dc.v1.DataHeldReply
-	(*DataLocateRequest)(nil),    // 52: dc.v1.DataLocateRequest
-	(*DataLocateReply)(nil),      // 53: dc.v1.DataLocateReply
-	(*DataPlace)(nil),            // 54: dc.v1.DataPlace
-	(*DataBadRequest)(nil),       // 55: dc.v1.DataBadRequest
-	(*DataBad)(nil),              // 56: dc.v1.DataBad
-	(*DataBadReply)(nil),         // 57: dc.v1.DataBadReply
-	(*DataCareRequest)(nil),      // 58: dc.v1.DataCareRequest
-	(*DataCareReply)(nil),        // 59: dc.v1.DataCareReply
-	(*DataCopies)(nil),           // 60: dc.v1.DataCopies
-	(*DataStore)(nil),            // 61: dc.v1.DataStore
-	(*DataCheckRequest)(nil),     // 62: dc.v1.DataCheckRequest
-	(*DataCheckReply)(nil),       // 63: dc.v1.DataCheckReply
-	(*DataFinding)(nil),          // 64: dc.v1.DataFinding
-	(*DataFileLock)(nil),         // 65: dc.v1.DataFileLock
-	(*DataLockRequest)(nil),      // 66: dc.v1.DataLockRequest
-	(*DataLockReply)(nil),        // 67: dc.v1.DataLockReply
-	(*DataKeepLocksRequest)(nil), // 68: dc.v1.DataKeepLocksRequest
-	(*DataKeepLocksReply)(nil),   // 69: dc.v1.DataKeepLocksReply
-	(*DataLocksRequest)(nil),     // 70: dc.v1.DataLocksRequest
-	(*DataLocksReply)(nil),       // 71: dc.v1.DataLocksReply
-	(*BlockPutRequest)(nil),      // 72: dc.v1.BlockPutRequest
-	(*BlockPutReply)(nil),        // 73: dc.v1.BlockPutReply
-	(*BlockReadRequest)(nil),     // 74: dc.v1.BlockReadRequest
-	(*BlockReadReply)(nil),       // 75: dc.v1.BlockReadReply
-	(*BlockDeleteRequest)(nil),   // 76: dc.v1.BlockDeleteRequest
-	(*BlockDeleteReply)(nil),     // 77: dc.v1.BlockDeleteReply
-	(*BlockSyncRequest)(nil),     // 78: dc.v1.BlockSyncRequest
-	(*BlockSyncReply)(nil),       // 79: dc.v1.BlockSyncReply
-	(*BlockSpaceRequest)(nil),    // 80: dc.v1.BlockSpaceRequest
-	(*BlockSpaceReply)(nil),      // 81: dc.v1.BlockSpaceReply
-	(*BlockHaveRequest)(nil),     // 82: dc.v1.BlockHaveRequest
-	(*BlockHaveReply)(nil),       // 83: dc.v1.BlockHaveReply
-	(*BlockFetchRequest)(nil),    // 84: dc.v1.BlockFetchRequest
-	(*BlockFetch)(nil),           // 85: dc.v1.BlockFetch
-	(*BlockFetchReply)(nil),      // 86: dc.v1.BlockFetchReply
-	(*BlockFetched)(nil),         // 87: dc.v1.BlockFetched
-	(*BlockVerifyRequest)(nil),   // 88: dc.v1.BlockVerifyRequest
-	(*BlockVerifyReply)(nil),     // 89: dc.v1.BlockVerifyReply
-	(*BlockListRequest)(nil),     // 90: dc.v1.BlockListRequest
-	(*BlockListReply)(nil),       // 91: dc.v1.BlockListReply
-	(*BlockCollectRequest)(nil),  // 92: dc.v1.BlockCollectRequest
-	(*BlockCollectReply)(nil),    // 93: dc.v1.BlockCollectReply
-	(*Header)(nil),               // 94: dc.v1.Header
+	(*DataStop)(nil),             // 36: dc.v1.DataStop
+	(*DataTallyRequest)(nil),     // 37: dc.v1.DataTallyRequest
+	(*DataLinked)(nil),           // 38: dc.v1.DataLinked
+	(*DataTallyReply)(nil),       // 39: dc.v1.DataTallyReply
+	(*DataPathRequest)(nil),      // 40: dc.v1.DataPathRequest
+	(*DataPathReply)(nil),        // 41: dc.v1.DataPathReply
+	(*DataMakeRequest)(nil),      // 42: dc.v1.DataMakeRequest
+	(*DataLinkRequest)(nil),      // 43: dc.v1.DataLinkRequest
+	(*DataUnlinkRequest)(nil),    // 44: dc.v1.DataUnlinkRequest
+	(*DataRenameRequest)(nil),    // 45: dc.v1.DataRenameRequest
+	(*DataSetAttrRequest)(nil),   // 46: dc.v1.DataSetAttrRequest
+	(*DataLocation)(nil),         // 47: dc.v1.DataLocation
+	(*DataPiece)(nil),            // 48: dc.v1.DataPiece
+	(*DataCommitRequest)(nil),    // 49: dc.v1.DataCommitRequest
+	(*DataAppendRequest)(nil),    // 50: dc.v1.DataAppendRequest
+	(*DataCloneRequest)(nil),     // 51: dc.v1.DataCloneRequest
+	(*DataReportRequest)(nil),    // 52: dc.v1.DataReportRequest
+	(*DataReportReply)(nil),      // 53: dc.v1.DataReportReply
+	(*DataHeldRequest)(nil),      // 54: dc.v1.DataHeldRequest
+	(*DataHeldReply)(nil),        // 55: dc.v1.DataHeldReply
+	(*DataLocateRequest)(nil),    // 56: dc.v1.DataLocateRequest
+	(*DataLocateReply)(nil),      // 57: dc.v1.DataLocateReply
+	(*DataPlace)(nil),            // 58: dc.v1.DataPlace
+	(*DataBadRequest)(nil),       // 59: dc.v1.DataBadRequest
+	(*DataBad)(nil),              // 60: dc.v1.DataBad
+	(*DataBadReply)(nil),         // 61: dc.v1.DataBadReply
+	(*DataCareRequest)(nil),      // 62: dc.v1.DataCareRequest
+	(*DataCareReply)(nil),        // 63: dc.v1.DataCareReply
+	(*DataCopies)(nil),           // 64: dc.v1.DataCopies
+	(*DataStore)(nil),            // 65: dc.v1.DataStore
+	(*DataCheckRequest)(nil),     // 66: dc.v1.DataCheckRequest
+	(*DataCheckReply)(nil),       // 67: dc.v1.DataCheckReply
+	(*DataFinding)(nil),          // 68: dc.v1.DataFinding
+	(*DataFileLock)(nil),         // 69: dc.v1.DataFileLock
+	(*DataLockRequest)(nil),      // 70: dc.v1.DataLockRequest
+	(*DataLockReply)(nil),        // 71: dc.v1.DataLockReply
+	(*DataKeepLocksRequest)(nil), // 72: dc.v1.DataKeepLocksRequest
+	(*DataKeepLocksReply)(nil),   // 73: dc.v1.DataKeepLocksReply
+	(*DataLocksRequest)(nil),     // 74: dc.v1.DataLocksRequest
+	(*DataLocksReply)(nil),       // 75: dc.v1.DataLocksReply
+	(*BlockPutRequest)(nil),      // 76: dc.v1.BlockPutRequest
+	(*BlockPutReply)(nil),        // 77: dc.v1.BlockPutReply
+	(*BlockReadRequest)(nil),     // 78: dc.v1.BlockReadRequest
+	(*BlockReadReply)(nil),       // 79: dc.v1.BlockReadReply
+	(*BlockDeleteRequest)(nil),   // 80: dc.v1.BlockDeleteRequest
+	(*BlockDeleteReply)(nil),     // 81: dc.v1.BlockDeleteReply
+	(*BlockSyncRequest)(nil),     // 82: dc.v1.BlockSyncRequest
+	(*BlockSyncReply)(nil),       // 83: dc.v1.BlockSyncReply
+	(*BlockSpaceRequest)(nil),    // 84: dc.v1.BlockSpaceRequest
+	(*BlockSpaceReply)(nil),      // 85: dc.v1.BlockSpaceReply
+	(*BlockHaveRequest)(nil),     // 86: dc.v1.BlockHaveRequest
+	(*BlockHaveReply)(nil),       // 87: dc.v1.BlockHaveReply
+	(*BlockFetchRequest)(nil),    // 88: dc.v1.BlockFetchRequest
+	(*BlockFetch)(nil),           // 89: dc.v1.BlockFetch
+	(*BlockFetchReply)(nil),      // 90: dc.v1.BlockFetchReply
+	(*BlockFetched)(nil),         // 91: dc.v1.BlockFetched
+	(*BlockVerifyRequest)(nil),   // 92: dc.v1.BlockVerifyRequest
+	(*BlockVerifyReply)(nil),     // 93: dc.v1.BlockVerifyReply
+	(*BlockListRequest)(nil),     // 94: dc.v1.BlockListRequest
+	(*BlockListReply)(nil),       // 95: dc.v1.BlockListReply
+	(*BlockCollectRequest)(nil),  // 96: dc.v1.BlockCollectRequest
+	(*BlockCollectReply)(nil),    // 97: dc.v1.BlockCollectReply
+	(*Header)(nil),               // 98: dc.v1.Header
 }
 var file_data_service_proto_depIdxs = []int32{
 	1,   // 0: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
 	3,   // 1: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
 	1,   // 2: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
-	94,  // 3: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
-	94,  // 4: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
-	94,  // 5: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
-	94,  // 6: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
-	94,  // 7: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
+	98,  // 3: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
+	98,  // 4: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
+	98,  // 5: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
+	98,  // 6: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
+	98,  // 7: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
 	1,   // 8: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
 	9,   // 9: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
 	3,   // 10: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
 	11,  // 11: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
-	94,  // 12: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	98,  // 12: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
 	1,   // 13: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
 	13,  // 14: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
 	3,   // 15: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
 	3,   // 16: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	94,  // 17: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	94,  // 18: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	94,  // 19: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	98,  // 17: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	98,  // 18: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	98,  // 19: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
 	22,  // 20: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
 	23,  // 21: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
-	94,  // 22: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
+	98,  // 22: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
 	23,  // 23: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
-	94,  // 24: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
-	94,  // 25: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
-	94,  // 26: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
-	94,  // 27: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
-	94,  // 28: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
-	94,  // 29: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
-	94,  // 30: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
-	94,  // 31: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	94,  // 32: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
-	94,  // 33: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
-	94,  // 34: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	94,  // 35: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
-	43,  // 36: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
-	44,  // 37: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	94,  // 38: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
-	43,  // 39: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	94,  // 40: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	94,  // 41: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	94,  // 42: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	94,  // 43: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
-	54,  // 44: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	94,  // 45: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
-	56,  // 46: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	94,  // 47: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
-	60,  // 48: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
-	61,  // 49: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
-	27,  // 50: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
-	94,  // 51: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
-	64,  // 52: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	94,  // 53: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
-	0,   // 54: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
-	65,  // 55: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
-	65,  // 56: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
-	65,  // 57: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	94,  // 58: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
-	65,  // 59: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	94,  // 60: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
-	65,  // 61: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
-	65,  // 62: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	94,  // 63: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	94,  // 64: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	94,  // 65: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	94,  // 66: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	94,  // 67: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	94,  // 68: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	94,  // 69: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
-	85,  // 70: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
-	87,  // 71: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	94,  // 72: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	94,  // 73: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	94,  // 74: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	6,   // 75: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	7,   // 76: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	8,   // 77: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	10,  // 78: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	12,  // 79: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	7,   // 80: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	16,  // 81: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	7,   // 82: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	20,  // 83: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	38,  // 84: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	39,  // 85: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	40,  // 86: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	40,  // 87: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	41,  // 88: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	42,  // 89: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	45,  // 90: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	46,  // 91: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	47,  // 92: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	19,  // 93: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	16,  // 94: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	48,  // 95: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	50,  // 96: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	52,  // 97: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	55,  // 98: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	58,  // 99: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 100: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	62,  // 101: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	66,  // 102: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	66,  // 103: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	68,  // 104: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	70,  // 105: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	30,  // 106: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	32,  // 107: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	28,  // 108: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	24,  // 109: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	26,  // 110: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	34,  // 111: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	36,  // 112: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	72,  // 113: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	72,  // 114: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	74,  // 115: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	74,  // 116: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	76,  // 117: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	78,  // 118: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	80,  // 119: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	82,  // 120: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	84,  // 121: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	88,  // 122: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	90,  // 123: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	92,  // 124: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 125: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 126: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	11,  // 127: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	11,  // 128: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	14,  // 129: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	15,  // 130: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	17,  // 131: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	18,  // 132: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	21,  // 133: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 134: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 135: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 136: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 137: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 138: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 139: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 140: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 141: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 142: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	2,   // 143: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 144: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	49,  // 145: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	51,  // 146: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	53,  // 147: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	57,  // 148: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	59,  // 149: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	5,   // 150: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	63,  // 151: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	67,  // 152: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	67,  // 153: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	69,  // 154: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	71,  // 155: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	31,  // 156: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	33,  // 157: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	29,  // 158: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	25,  // 159: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	27,  // 160: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	35,  // 161: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	37,  // 162: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	73,  // 163: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	73,  // 164: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	75,  // 165: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	75,  // 166: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	77,  // 167: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	79,  // 168: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	81,  // 169: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	83,  // 170: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	86,  // 171: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	89,  // 172: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	91,  // 173: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	93,  // 174: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	125, // [125:175] is the sub-list for method output_type
-	75,  // [75:125] is the sub-list for method input_type
-	75,  // [75:75] is the sub-list for extension type_name
-	75,  // [75:75] is the sub-list for extension extendee
-	0,   // [0:75] is the sub-list for field type_name
+	98,  // 24: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
+	98,  // 25: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	98,  // 26: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	98,  // 27: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	98,  // 28: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	98,  // 29: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
+	36,  // 30: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
+	38,  // 31: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
+	36,  // 32: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
+	98,  // 33: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	98,  // 34: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	98,  // 35: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	98,  // 36: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	98,  // 37: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	98,  // 38: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	98,  // 39: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	47,  // 40: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
+	48,  // 41: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
+	98,  // 42: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	47,  // 43: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
+	98,  // 44: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	98,  // 45: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	98,  // 46: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	98,  // 47: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	58,  // 48: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
+	98,  // 49: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	60,  // 50: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
+	98,  // 51: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	64,  // 52: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
+	65,  // 53: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
+	27,  // 54: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
+	98,  // 55: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	68,  // 56: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
+	98,  // 57: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	0,   // 58: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
+	69,  // 59: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
+	69,  // 60: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
+	69,  // 61: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
+	98,  // 62: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	69,  // 63: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
+	98,  // 64: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	69,  // 65: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
+	69,  // 66: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
+	98,  // 67: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	98,  // 68: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	98,  // 69: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	98,  // 70: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	98,  // 71: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	98,  // 72: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	98,  // 73: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	89,  // 74: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
+	91,  // 75: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
+	98,  // 76: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	98,  // 77: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	98,  // 78: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	6,   // 79: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	7,   // 80: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	8,   // 81: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	10,  // 82: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	12,  // 83: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	37,  // 84: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
+	7,   // 85: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	16,  // 86: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	7,   // 87: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	20,  // 88: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	42,  // 89: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	43,  // 90: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	44,  // 91: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	44,  // 92: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	45,  // 93: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	46,  // 94: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	49,  // 95: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	50,  // 96: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	51,  // 97: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	19,  // 98: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	16,  // 99: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	52,  // 100: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	54,  // 101: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	56,  // 102: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	59,  // 103: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	62,  // 104: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	4,   // 105: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	66,  // 106: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	70,  // 107: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	70,  // 108: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	72,  // 109: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	74,  // 110: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	30,  // 111: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	32,  // 112: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	28,  // 113: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	24,  // 114: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	26,  // 115: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	34,  // 116: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	40,  // 117: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	76,  // 118: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	76,  // 119: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	78,  // 120: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	78,  // 121: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	80,  // 122: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	82,  // 123: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	84,  // 124: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	86,  // 125: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	88,  // 126: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	92,  // 127: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	94,  // 128: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	96,  // 129: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 130: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 131: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	11,  // 132: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	11,  // 133: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	14,  // 134: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	39,  // 135: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	15,  // 136: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	17,  // 137: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	18,  // 138: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	21,  // 139: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 140: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 141: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 142: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 143: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 144: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 145: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 146: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 147: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 148: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	2,   // 149: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 150: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	53,  // 151: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	55,  // 152: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	57,  // 153: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	61,  // 154: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	63,  // 155: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	5,   // 156: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	67,  // 157: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	71,  // 158: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	71,  // 159: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	73,  // 160: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	75,  // 161: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	31,  // 162: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	33,  // 163: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	29,  // 164: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	25,  // 165: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	27,  // 166: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	35,  // 167: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	41,  // 168: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	77,  // 169: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	77,  // 170: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	79,  // 171: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	79,  // 172: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	81,  // 173: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	83,  // 174: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	85,  // 175: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	87,  // 176: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	90,  // 177: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	93,  // 178: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	95,  // 179: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	97,  // 180: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	130, // [130:181] is the sub-list for method output_type
+	79,  // [79:130] is the sub-list for method input_type
+	79,  // [79:79] is the sub-list for extension type_name
+	79,  // [79:79] is the sub-list for extension extendee
+	0,   // [0:79] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
@@ -7251,16 +7575,16 @@ func file_data_service_proto_init() {
 	}
 	file_rpc_proto_init()
 	file_data_service_proto_msgTypes[25].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[37].OneofWrappers = []any{}
 	file_data_service_proto_msgTypes[41].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[44].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[45].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[48].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_service_proto_rawDesc), len(file_data_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   93,
+			NumMessages:   97,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -27,6 +27,7 @@ const (
 	Data_Open_FullMethodName        = "/dc.v1.Data/Open"
 	Data_Content_FullMethodName     = "/dc.v1.Data/Content"
 	Data_List_FullMethodName        = "/dc.v1.Data/List"
+	Data_Tally_FullMethodName       = "/dc.v1.Data/Tally"
 	Data_Readlink_FullMethodName    = "/dc.v1.Data/Readlink"
 	Data_GetXattr_FullMethodName    = "/dc.v1.Data/GetXattr"
 	Data_ListXattr_FullMethodName   = "/dc.v1.Data/ListXattr"
@@ -71,6 +72,8 @@ type DataClient interface {
 	Open(ctx context.Context, in *DataOpenRequest, opts ...grpc.CallOption) (*DataContentReply, error)
 	Content(ctx context.Context, in *DataContentRequest, opts ...grpc.CallOption) (*DataContentReply, error)
 	List(ctx context.Context, in *DataListRequest, opts ...grpc.CallOption) (*DataListReply, error)
+	// Tally counts a page of a tree. Since 0.11.
+	Tally(ctx context.Context, in *DataTallyRequest, opts ...grpc.CallOption) (*DataTallyReply, error)
 	Readlink(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataReadlinkReply, error)
 	GetXattr(ctx context.Context, in *DataXattrRequest, opts ...grpc.CallOption) (*DataXattrReply, error)
 	ListXattr(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataListXattrReply, error)
@@ -177,6 +180,16 @@ func (c *dataClient) List(ctx context.Context, in *DataListRequest, opts ...grpc
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DataListReply)
 	err := c.cc.Invoke(ctx, Data_List_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) Tally(ctx context.Context, in *DataTallyRequest, opts ...grpc.CallOption) (*DataTallyReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataTallyReply)
+	err := c.cc.Invoke(ctx, Data_Tally_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -525,6 +538,8 @@ type DataServer interface {
 	Open(context.Context, *DataOpenRequest) (*DataContentReply, error)
 	Content(context.Context, *DataContentRequest) (*DataContentReply, error)
 	List(context.Context, *DataListRequest) (*DataListReply, error)
+	// Tally counts a page of a tree. Since 0.11.
+	Tally(context.Context, *DataTallyRequest) (*DataTallyReply, error)
 	Readlink(context.Context, *DataStatRequest) (*DataReadlinkReply, error)
 	GetXattr(context.Context, *DataXattrRequest) (*DataXattrReply, error)
 	ListXattr(context.Context, *DataStatRequest) (*DataListXattrReply, error)
@@ -601,6 +616,9 @@ func (UnimplementedDataServer) Content(context.Context, *DataContentRequest) (*D
 }
 func (UnimplementedDataServer) List(context.Context, *DataListRequest) (*DataListReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method List not implemented")
+}
+func (UnimplementedDataServer) Tally(context.Context, *DataTallyRequest) (*DataTallyReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Tally not implemented")
 }
 func (UnimplementedDataServer) Readlink(context.Context, *DataStatRequest) (*DataReadlinkReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Readlink not implemented")
@@ -808,6 +826,24 @@ func _Data_List_Handler(srv interface{}, ctx context.Context, dec func(interface
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(DataServer).List(ctx, req.(*DataListRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_Tally_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataTallyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Tally(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Tally_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Tally(ctx, req.(*DataTallyRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1421,6 +1457,10 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "List",
 			Handler:    _Data_List_Handler,
+		},
+		{
+			MethodName: "Tally",
+			Handler:    _Data_Tally_Handler,
 		},
 		{
 			MethodName: "Readlink",

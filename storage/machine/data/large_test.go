@@ -76,7 +76,7 @@ func TestALargeDirectoryListsAndLooksUp(t *testing.T) {
 }
 
 // fill makes files in the root, by entries of many commands, as a busy leader's are.
-func fill(t *testing.T, shard *storage.Shard, files int, name func(int) []byte) {
+func fill(t testing.TB, shard *storage.Shard, files int, name func(int) []byte) {
 	const batch = 1000
 	for i := 0; i < files; i += batch {
 		e := storage.Entry{Index: dc.Index(i/batch + 1), Term: 1, Clock: 1}

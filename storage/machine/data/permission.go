@@ -20,6 +20,11 @@ func may(in *command.DataInode, c *command.DataCaller, want uint32) bool {
 	if c.GetUid() == 0 {
 		return want&WantExec == 0 || isDir(in) || in.Mode&0o111 != 0
 	}
+	return modesAllow(in, c, want)
+}
+
+// modesAllow is may without the exception for root.
+func modesAllow(in *command.DataInode, c *command.DataCaller, want uint32) bool {
 	bits := in.Mode
 	switch {
 	case c.GetUid() == in.Uid:

@@ -1,0 +1,53 @@
+package datafs
+
+import (
+	"context"
+	"io"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/fs/synth"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// tallyFile is the .dc/stat of a directory below the root, in one of its two forms. It is a stream: it may take longer than an operation
+// may, and a value would be made for each look at its size. It counts for who opened it.
+func (f *FS) tallyFile(key string, dir file.Ino, form func([]synth.Pair) []byte) synth.File {
+	return synth.Stream(key, synth.StreamSpec{Open: func(ctx context.Context, flags uint32) (synth.Source, error) {
+		if flags&unix.O_ACCMODE != unix.O_RDONLY {
+			return nil, dc.Errorf(dc.Denied, "open", ".dc/stat", "the file is read-only")
+		}
+		who := f.caller(ctx)
+		if _, err := f.cfg.Service.Stat(dc.WithPrincipal(ctx, who), dir, unix.R_OK|unix.X_OK); err != nil {
+			return nil, err
+		}
+		return &tallySource{Tallier: f.cfg.Service.Tally(dir, who.UID == 0 && !synth.Privileged(ctx)), who: who, form: form}, nil
+	}})
+}
+
+type tallySource struct {
+	file.Tallier
+	who  dc.Principal
+	form func([]synth.Pair) []byte
+	told bool
+}
+
+func (s *tallySource) Next(ctx context.Context) ([]byte, error) {
+	if s.told {
+		return nil, io.EOF
+	}
+	t, err := s.Run(dc.WithPrincipal(ctx, s.who))
+	if err != nil {
+		return nil, err
+	}
+	s.told = true
+	return s.form([]synth.Pair{
+		{Key: "files", Value: t.Files},
+		{Key: "bytes", Value: t.Bytes},
+		{Key: "directories", Value: t.Dirs},
+		{Key: "apparent_bytes", Value: t.Size},
+		{Key: "directories_unlisted", Value: t.Unlisted},
+		{Key: "files_unsure", Value: t.Unsure},
+	}), nil
+}
