@@ -36,8 +36,11 @@ func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (ui
 		return 0, f.status(ctx, err)
 	}
 	n, err := to.inode.clone(dc.WithFence(ctx, to.condition()), c)
-	if err == nil && n == 0 || dc.KindOf(err) == dc.Unsupported {
-		n, err = to.inode.copyFrom(ctx, from.inode, to, c)
+	switch {
+	case dc.KindOf(err) == dc.Unsupported: // the next call publishes it, so it had better fill a block
+		n, err = to.inode.copyFrom(ctx, from.inode, to, c, dc.MaxBlockBytes)
+	case err == nil && n == 0:
+		n, err = to.inode.copyFrom(ctx, from.inode, to, c, dc.InlineFileBytes)
 	}
 	if err == nil && to.sync {
 		err = to.told(ctx, to.inode.sync(ctx))
@@ -85,12 +88,12 @@ func (n *inode) replaced(a file.Attr) {
 	}
 }
 
-// copyFrom copies bytes that lie in no block.
-func (n *inode) copyFrom(ctx context.Context, from *inode, to *handle, c file.Clone) (int64, error) {
+// copyFrom copies up to most bytes that cannot be shared: they lie in no block, or the files are in two slots.
+func (n *inode) copyFrom(ctx context.Context, from *inode, to *handle, c file.Clone, most int64) (int64, error) {
 	if err := from.refresh(ctx); err != nil {
 		return 0, err
 	}
-	buf := make([]byte, min(c.Len, dc.InlineFileBytes))
+	buf := make([]byte, min(c.Len, most))
 	m, err := from.read(ctx, c.FromOff, buf)
 	if err != nil || m == 0 {
 		return 0, err
