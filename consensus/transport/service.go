@@ -56,7 +56,10 @@ func (s service) Append(ctx context.Context, r *AppendRequest) (*AppendReply, er
 	case isHeartbeat(r) || l.replica == nil:
 		resp, err = l.deliver(ctx, cmd, nil)
 	default:
-		resp, err = l.inTurn(ctx, cmd, nil, func() (any, error) { return nil, l.replica.Arriving(ctx, cmd) })
+		resp, err = l.inTurn(ctx, cmd, nil, func() (any, error) {
+			l.committed.Store(max(l.committed.Load(), r.Commit))
+			return nil, l.replica.Arriving(ctx, cmd)
+		})
 		if err == nil {
 			err = l.replica.Durable(ctx, math.MaxUint64) // what matched may be in memory only, if this replica has led
 		}
@@ -81,14 +84,9 @@ func (s service) Vote(ctx context.Context, r *VoteRequest) (*VoteReply, error) {
 	if err != nil {
 		return nil, err
 	}
-	var cmd any
-	if r.Pre {
-		cmd = &raft.RequestPreVoteRequest{RPCHeader: header(r.From), Term: r.Term, LastLogIndex: r.LastIndex, LastLogTerm: r.LastTerm}
-	} else {
-		cmd = &raft.RequestVoteRequest{
-			RPCHeader: header(r.From), Term: r.Term,
-			LastLogIndex: r.LastIndex, LastLogTerm: r.LastTerm, LeadershipTransfer: r.Transfer,
-		}
+	cmd := l.ballot(r)
+	if cmd == nil {
+		return &VoteReply{Term: l.replica.CurrentTerm()}, nil
 	}
 	resp, err := l.deliver(ctx, cmd, nil)
 	if err != nil {

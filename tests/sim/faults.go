@@ -68,12 +68,12 @@ var faults = []fault{
 		}
 		return func() {}
 	}},
-	{"leave", func(w *world, _ dc.NodeID) func() {
+	{"leave", func(w *world, n dc.NodeID) func() {
 		w.change(func(ctx context.Context, leader *process, st consensus.Status) error {
-			if leader.node == w.leaver {
+			if leader.node == n {
 				return leader.group.Transfer(ctx)
 			}
-			return leader.group.Remove(ctx, w.leaver, st.ConfIndex)
+			return leader.group.Remove(ctx, n, st.ConfIndex)
 		})
 		return w.readmit
 	}},

@@ -39,9 +39,6 @@ type world struct {
 	rng *rand.Rand
 	net *network
 	mut mutation
-	// leaver is the one node that is removed and added. If two leaders in turn each began to remove the other voter of three, nobody might be elected
-	// ever again: hashicorp/raft gives no vote to a node that is not among the members it knows, even if that change was never committed.
-	leaver dc.NodeID
 
 	disks map[dc.NodeID]*disk
 	skews map[dc.NodeID]*atomic.Int64 // how wrong the nodes' wall clocks are, nanoseconds
@@ -78,7 +75,6 @@ func newWorld(t *testing.T, seed uint64, mut mutation) *world {
 		t: t, dir: t.TempDir(), rng: rand.New(rand.NewPCG(seed, 1)), net: newNetwork(rand.New(rand.NewPCG(seed, 2))), mut: mut,
 		disks: map[dc.NodeID]*disk{}, skews: map[dc.NodeID]*atomic.Int64{}, full: map[dc.NodeID]*atomic.Bool{}, procs: map[dc.NodeID]*process{}, ended: map[dc.NodeID]*process{},
 	}
-	w.leaver = dc.NodeID(w.rng.IntN(replicas) + 1)
 	for _, n := range nodes() {
 		w.disks[n] = newDisk(filepath.Join(w.dir, n.String()))
 		w.skews[n], w.full[n] = &atomic.Int64{}, &atomic.Bool{}

@@ -1,0 +1,243 @@
+package sim
+
+import (
+	"context"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"missingos/consensus"
+	"missingos/consensus/logstore"
+	"missingos/consensus/logstore/simdisk"
+	"missingos/consensus/transport"
+	"missingos/srv/dc"
+	"missingos/srv/rpc"
+	"missingos/storage/command"
+)
+
+// A stage is four nodes, of which node 1 leads at first, and whose messages take no time and are lost by a script.
+type stage struct {
+	t      *testing.T
+	groups map[dc.NodeID]*consensus.Group
+
+	mu    sync.Mutex
+	nodes map[dc.NodeID]*rpc.Local
+	loses func(l link, entries bool) bool
+}
+
+// play runs a script on a group of so many voters.
+func play(t *testing.T, voters dc.NodeID, script func(*stage)) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &stage{t: t, groups: map[dc.NodeID]*consensus.Group{}, nodes: map[dc.NodeID]*rpc.Local{}}
+		s.lose(nothing)
+		s.open(1, 1)
+		s.open(2)
+		s.open(3)
+		s.open(4)
+		time.Sleep(time.Second)
+		for n := dc.NodeID(2); n <= voters; n++ {
+			s.must(s.change(1, (*consensus.Group).Promote, n))
+		}
+		script(s)
+	})
+}
+
+// open gives node n an empty replica.
+func (s *stage) open(n dc.NodeID, bootstrap ...dc.NodeID) {
+	fatal := func(err error) { s.t.Errorf("node %s: %v", n, err) }
+	log, err := logstore.OpenShared(logstore.SharedConfig{FS: simdisk.New(), SegmentBytes: segmentBytes, Fatal: fatal})
+	s.must(err)
+	host := consensus.NewHost(consensus.HostConfig{
+		Node: n, Fatal: fatal,
+		OpenLog: func(cfg logstore.Config) (logstore.Store, error) { return log.Open(cfg.Group), nil },
+		Dial:    func(to dc.NodeID) (grpc.ClientConnInterface, error) { return scripted{s: s, link: link{n, to}}, nil },
+	})
+	local, dir := rpc.NewLocal(), s.t.TempDir()
+	host.Register(local)
+	s.groups[n], err = host.Open(consensus.GroupConfig{ID: group, Dir: dir, Machine: openState(newDisk(dir)), Bootstrap: bootstrap})
+	s.must(err)
+	s.t.Cleanup(func() { _, _ = host.Close(s.t.Context()), log.Close() })
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.nodes[n] = local
+}
+
+type scripted struct {
+	grpc.ClientConnInterface // nobody gets so far behind as to need streams
+	s                        *stage
+	link
+}
+
+func (c scripted) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+	c.s.mu.Lock()
+	to, lost := c.s.nodes[c.to], c.s.loses(c.link, method == transport.Raft_Append_FullMethodName)
+	c.s.mu.Unlock()
+	if lost {
+		return errLost
+	}
+	return to.Invoke(ctx, method, args, reply, opts...)
+}
+
+func (s *stage) lose(which func(l link, entries bool) bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.loses = which
+}
+
+func nothing(link, bool) bool { return false }
+
+func allOf(n dc.NodeID) func(link, bool) bool {
+	return func(l link, _ bool) bool { return l.from == n || l.to == n }
+}
+
+func entriesButTo(n dc.NodeID) func(link, bool) bool {
+	return func(l link, entries bool) bool { return entries && l.to != n }
+}
+
+func (s *stage) must(err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// change has a leader begin a change of members, and gives it a moment.
+func (s *stage) change(leader dc.NodeID, do func(*consensus.Group, context.Context, dc.NodeID, uint64) error, n dc.NodeID) error {
+	defer time.Sleep(100 * time.Millisecond)
+	ctx, cancel := context.WithTimeout(s.t.Context(), 100*time.Millisecond)
+	defer cancel()
+	return do(s.groups[leader], ctx, n, 0)
+}
+
+func (s *stage) write(leader dc.NodeID) error {
+	ctx, cancel := context.WithTimeout(s.t.Context(), 100*time.Millisecond)
+	defer cancel()
+	_, err := s.groups[leader].Propose(ctx, command.Encode(dc.RequestID{}, []byte("append x")))
+	return err
+}
+
+// writer gives the node that takes a write within 20 s; zero if none does.
+func (s *stage) writer() dc.NodeID {
+	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
+		for n := range s.groups {
+			if s.write(n) == nil {
+				return n
+			}
+		}
+	}
+	return 0
+}
+
+func (s *stage) wantLeader() {
+	s.t.Helper()
+	if s.writer() != 0 {
+		return
+	}
+	for n, g := range s.groups {
+		st := g.Status()
+		s.t.Errorf("nobody leads: node %s has %d entries in term %d, and members %v", n, st.LastIndex, st.Term, st.Members)
+	}
+}
+
+func TestTwoLeadersEachBeginToRemoveAVoter(t *testing.T) {
+	play(t, 3, func(s *stage) {
+		s.lose(allOf(1))
+		_ = s.change(1, (*consensus.Group).Remove, 3)
+		if s.writer() == 2 {
+			s.must(s.groups[2].TransferTo(s.t.Context(), 3))
+		}
+		if n := s.writer(); n != 3 {
+			s.t.Fatalf("node %s leads", n)
+		}
+		_ = s.change(3, (*consensus.Group).Remove, 2)
+		time.Sleep(5 * time.Second)
+		s.lose(nothing)
+		s.wantLeader()
+	})
+}
+
+func TestALeaderDiesAfterAPromotionThatAVoterHasMissed(t *testing.T) {
+	play(t, 3, func(s *stage) {
+		s.lose(func(l link, entries bool) bool { return entries && l.to == 3 })
+		s.must(s.change(1, (*consensus.Group).Promote, 4))
+		s.lose(entriesButTo(4))
+		_ = s.write(1) // only node 4 can be elected now, and needs the vote of node 3
+		s.lose(allOf(1))
+		s.wantLeader()
+	})
+}
+
+func TestALeaderDiesAsItRemovesOneOfFour(t *testing.T) {
+	play(t, 4, func(s *stage) {
+		s.lose(entriesButTo(4))
+		_ = s.change(1, (*consensus.Group).Remove, 4)
+		s.lose(allOf(1))
+		s.wantLeader()
+	})
+}
+
+func TestALeaderDoesNotRemoveItself(t *testing.T) {
+	play(t, 2, func(s *stage) {
+		s.lose(allOf(1))
+		_ = s.change(1, (*consensus.Group).Remove, 1)
+		time.Sleep(5 * time.Second)
+		s.lose(nothing)
+		s.wantLeader()
+	})
+}
+
+func TestAReplicaThatIsMadeAnewDoesNotElectOneOfThePast(t *testing.T) {
+	for name, begun := range map[string]bool{"empty": false, "with the beginning of the log": true} {
+		t.Run(name, func(t *testing.T) {
+			play(t, 3, func(s *stage) {
+				for range 2 { // more than one message holds
+					_, err := s.groups[1].Propose(s.t.Context(), command.Encode(dc.RequestID{}, []byte("append "+strings.Repeat("x", 600*dc.KiB))))
+					s.must(err)
+				}
+				time.Sleep(time.Second)
+				s.lose(allOf(3))
+				s.must(s.change(1, (*consensus.Group).Promote, 4))
+				s.must(s.change(1, (*consensus.Group).Remove, 3))
+				s.must(s.change(1, (*consensus.Group).Remove, 2))
+				s.must(s.write(1))
+				s.must(s.groups[2].Close(s.t.Context()))
+				s.open(2)
+				if begun {
+					s.lose(func(l link, _ bool) bool { return l.from == 3 || l == link{1, 2} && s.groups[2].Status().LastIndex > 0 })
+					s.must(s.change(1, (*consensus.Group).AddNonVoter, 2))
+					time.Sleep(5 * time.Second)
+				}
+				s.lose(func(l link, _ bool) bool { return l == link{1, 2} })
+				for range 200 {
+					if time.Sleep(100 * time.Millisecond); s.groups[3].IsLeader() {
+						s.t.Fatal("node 3 leads, without what was committed while it was away")
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestThoseWhoDoNotVoteAreNotElected(t *testing.T) {
+	play(t, 4, func(s *stage) {
+		s.must(s.change(1, (*consensus.Group).Remove, 4))
+		term := s.groups[1].Status().Term
+		time.Sleep(time.Minute)
+		if st := s.groups[1].Status(); st.Term != term || !st.Leading {
+			s.t.Fatalf("a node that was removed has deposed the leader of term %d: %+v", term, st)
+		}
+		s.must(s.change(1, (*consensus.Group).AddNonVoter, 4))
+		s.lose(entriesButTo(4))
+		_ = s.write(1)
+		s.lose(func(l link, _ bool) bool { return l.from != 4 }) // it alone is heard, and has the longest log
+		_, err := transport.NewRaftClient(s.nodes[4]).TimeoutNow(s.t.Context(), &transport.TimeoutNowRequest{From: 1, Group: uint64(group)})
+		s.must(err)
+		if n := s.writer(); n != 0 {
+			s.t.Errorf("node %s leads", n)
+		}
+	})
+}
