@@ -204,7 +204,7 @@ func TestMembershipGrowsMovesAndShrinks(t *testing.T) {
 			t.Fatal(err)
 		}
 		eventually(t, func() bool {
-			lag, err := m.group.Lag(t.Context(), id)
+			lag, _, err := m.group.Lag(t.Context(), id)
 			return err == nil && lag == 0
 		})
 		if err := m.group.Promote(t.Context(), id, m.group.Status().ConfIndex); err != nil {

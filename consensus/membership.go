@@ -72,26 +72,13 @@ func (g *Group) voters() []dc.NodeID {
 	return v
 }
 
-// Lag is how many entries node's replica is behind this leader's commit index.
-func (g *Group) Lag(ctx context.Context, n dc.NodeID) (uint64, error) {
+// Lag is how many entries node's replica has applied less than this leader's commit index, and the last entry that it has, applied or not.
+func (g *Group) Lag(ctx context.Context, n dc.NodeID) (lag, received uint64, err error) {
 	p, err := g.host.transport.Progress(ctx, n, g.cfg.ID)
 	if err != nil {
-		return 0, dc.Wrap(err, "progress", n.String())
+		return 0, 0, dc.Wrap(err, "progress", n.String())
 	}
-	commit := g.raft.CommitIndex()
-	if p.Applied >= commit {
-		return 0, nil
-	}
-	return commit - p.Applied, nil
-}
-
-// Received is the last entry that node's replica has, applied or not.
-func (g *Group) Received(ctx context.Context, n dc.NodeID) (uint64, error) {
-	p, err := g.host.transport.Progress(ctx, n, g.cfg.ID)
-	if err != nil {
-		return 0, dc.Wrap(err, "progress", n.String())
-	}
-	return p.LastIndex, nil
+	return max(g.raft.CommitIndex(), p.Applied) - p.Applied, p.LastIndex, nil
 }
 
 // AddNonVoter lets node receive the log without voting. confIndex is Status.ConfIndex at the time of the decision: the change is refused

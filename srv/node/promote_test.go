@@ -142,3 +142,26 @@ func TestAChangeOfMembersIsRefusedAfterAnother(t *testing.T) {
 		}
 	})
 }
+
+// A replica that pulls a snapshot is empty for as long as that takes.
+func TestANonVoterThatStaysEmptyIsAddedAgainOnlyOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		second := &laggard{}
+		second.starved.Store(true)
+		m := &member{group: pair(t, second)}
+		if err := m.group.AddNonVoter(t.Context(), 2, m.group.Status().ConfIndex); err != nil {
+			t.Fatal(err)
+		}
+		added := m.group.Status().LastIndex
+		c := &membership{self: 1, log: slog.New(slog.DiscardHandler)}
+		for range 10 {
+			time.Sleep(reconcileEvery)
+			if err := c.promote(t.Context(), m, m.group.Status(), []dc.NodeID{2}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := m.group.Status().LastIndex - added; got != 1 {
+			t.Errorf("%d entries more, want 1", got)
+		}
+	})
+}

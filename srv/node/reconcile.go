@@ -47,7 +47,7 @@ func (c *membership) lead(ctx context.Context, m *member) {
 	}
 }
 
-// step makes the one next change, if one is due. Everything it decides by is read anew, so nothing is remembered between steps.
+// step makes the one next change, if one is due. Everything it decides by is read anew, so whoever leads next can go on.
 func (c *membership) step(ctx context.Context, m *member) error {
 	rec, ok := c.directory.group(m.id)
 	if !ok || !c.directory.fresh(mapFreshness) {
@@ -62,6 +62,7 @@ func (c *membership) step(ctx context.Context, m *member) error {
 	}
 	st := m.group.Status()
 	next := plan(st, desiredNodes(rec), c.self)
+	m.woken = slices.DeleteFunc(m.woken, func(n dc.NodeID) bool { return !slices.Contains(st.Members, consensus.Member{Node: n}) })
 	switch next.action {
 	case addNonVoter:
 		c.log.Info("adding replica", "group", m.id.String(), "node", next.node.String())
@@ -90,24 +91,21 @@ func (c *membership) promote(ctx context.Context, m *member, st consensus.Status
 	var errs []error
 	var empty dc.NodeID
 	for _, n := range candidates {
-		lag, err := m.group.Lag(ctx, n)
-		if err != nil {
+		switch lag, received, err := m.group.Lag(ctx, n); {
+		case err != nil:
 			errs = append(errs, err)
-			continue
+		case lag > promoteLag:
+		case received >= st.ConfIndex:
+			c.log.Info("promoting replica", "group", m.id.String(), "node", n.String(), "lag", lag)
+			return m.group.Promote(ctx, n, st.ConfIndex)
+		case received == 0 && !slices.Contains(m.woken, n):
+			empty = n
 		}
-		if lag > promoteLag {
-			continue
-		}
-		if last, err := m.group.Received(ctx, n); err != nil || last < st.ConfIndex {
-			if errs = append(errs, err); err == nil && last == 0 {
-				empty = n
-			}
-			continue
-		}
-		c.log.Info("promoting replica", "group", m.id.String(), "node", n.String(), "lag", lag)
-		return m.group.Promote(ctx, n, st.ConfIndex)
 	}
-	if empty != 0 { // it was opened after Raft's first attempt, and in an idle group the next is seconds away unless there is a new entry
+	// It may have been opened after Raft's first attempt, and in an idle group the next is seconds away unless there is a new entry. One is enough: a
+	// replica that stays empty pulls a snapshot.
+	if empty != 0 {
+		m.woken = append(m.woken, empty)
 		return m.group.AddNonVoter(ctx, empty, st.ConfIndex)
 	}
 	return errors.Join(errs...)
@@ -125,7 +123,7 @@ func (c *membership) safeWithout(ctx context.Context, m *member, st consensus.St
 			level++
 			continue
 		}
-		if lag, err := m.group.Lag(ctx, v.Node); err == nil && lag <= promoteLag {
+		if lag, _, err := m.group.Lag(ctx, v.Node); err == nil && lag <= promoteLag {
 			level++
 		}
 	}

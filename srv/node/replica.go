@@ -30,6 +30,7 @@ type member struct {
 	holds  func(ctx context.Context, f dc.Fence) error
 
 	opened time.Time
+	woken  []dc.NodeID // non-voters that were added a second time; of membership.lead
 
 	client uint64 // of the request ids of the daemon's own commands
 	seq    atomic.Uint64
