@@ -16,14 +16,12 @@ type feature struct {
 
 var (
 	fencedWrites  = feature{"writes under a fencing token", dc.Version{0, 2, 0}}
-	compression   = feature{"compressed blocks", dc.Version{0, 10, 0}} // in no log, but a node that has one cannot go back
 	movedBlocks   = feature{"moves of blocks", dc.Version{0, 3, 0}}
 	fullFiles     = feature{"access control lists, clones and files without names in /dc/data", dc.Version{0, 3, 0}}
 	rowsExpire    = feature{"rows with a time to live", dc.Version{0, 3, 0}}
 	kvRanges      = feature{"tables of more than one range", dc.Version{0, 3, 0}}
 	fileLocks     = feature{"locks of files in /dc/data across nodes", dc.Version{0, 4, 0}}
 	fileLeases    = feature{"leases on files", dc.Version{0, 4, 0}}
-	topicRuns     = feature{"runs of acknowledgements of messages", dc.Version{0, 10, 0}}
 	topicSegments = feature{"topics in segment files", dc.Version{0, 5, 0}}
 	kvHistory     = feature{"the history of tables, and merging their ranges", dc.Version{0, 6, 0}}
 	jobCell       = feature{"jobs as they are since 0.6", dc.Version{0, 6, 0}}
@@ -36,6 +34,8 @@ var (
 	dataPlanner   = feature{"the planner of groups and slots of /dc/data", dc.Version{0, 9, 0}}
 	compactFiles  = feature{"compaction of files, and times that are set with a commit", dc.Version{0, 10, 0}}
 	lockLean      = feature{"the history of /dc/lock in chains and segments", dc.Version{0, 10, 0}}
+	compression   = feature{"compressed blocks", dc.Version{0, 10, 0}} // in no log, but a node that has one cannot go back
+	topicRuns     = feature{"runs of acknowledgements of messages", dc.Version{0, 10, 0}}
 )
 
 // allows says dc.Unsupported while some node of the cluster runs a version that does not know f. Every small write asks: it takes no lock.

@@ -15,10 +15,10 @@ func sizeOf(m proto.Message) int {
 	return proto.Size(m)
 }
 
-// encode appends m, which has not changed since sizeOf.
-func encode(b []byte, m proto.Message) ([]byte, error) {
+// encode appends m, which has not changed since sizeOf gave size.
+func encode(b []byte, m proto.Message, size int) ([]byte, error) {
 	if g, ok := m.(command.Message); ok {
-		return command.Append(b, g), nil
+		return command.AppendSized(b, g, size), nil
 	}
 	return proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(b, m)
 }

@@ -291,7 +291,7 @@ func (l *link) queue(method string, in proto.Message, size int, left uint64, ans
 	}
 	b = binary.AppendUvarint(b, left)
 	b = binary.AppendUvarint(b, uint64(size))
-	b, err := encode(b, in)
+	b, err := encode(b, in, size)
 	if err != nil {
 		l.out = b[:begin]
 		return 0, false, false // the connection beneath says what is wrong

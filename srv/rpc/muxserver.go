@@ -336,7 +336,7 @@ func (r *muxRoad) queue(id uint64, msg proto.Message, size int, failure []byte, 
 	if err == nil {
 		b := binary.AppendUvarint(append(r.out, frameOK), id)
 		b = binary.AppendUvarint(b, uint64(size))
-		if r.out, err = encode(b, msg); err != nil {
+		if r.out, err = encode(b, msg, size); err != nil {
 			r.out, failure = b[:begin], encodeStatus(status.Error(codes.Internal, err.Error()))
 		}
 	}

@@ -16,8 +16,10 @@ type Message interface {
 }
 
 // Append appends the encoding of m.
-func Append(b []byte, m Message) []byte {
-	size := m.SizeVT()
+func Append(b []byte, m Message) []byte { return AppendSized(b, m, m.SizeVT()) }
+
+// AppendSized is Append for those who have asked m for its size.
+func AppendSized(b []byte, m Message, size int) []byte {
 	b = slices.Grow(b, size)[:len(b)+size]
 	if _, err := m.MarshalToSizedBufferVT(b); err != nil {
 		panic("command: " + err.Error()) // only a message without a generated encoder, inside one with, can fail

@@ -20,7 +20,7 @@ const (
 	controlName = ".dc" // hidden in every directory of the tree
 )
 
-func encode(m command.Message) []byte { return command.Append(make([]byte, 0, m.SizeVT()), m) }
+func encode(m command.Message) []byte { return command.Append([]byte{}, m) }
 
 // decode reads a row that this machine wrote.
 func decode(what string, b []byte, m command.Message) {
