@@ -2,6 +2,7 @@ package lockfs_test
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
@@ -64,4 +65,22 @@ func TestWhoIsInTheWayOfALockIsTold(t *testing.T) {
 	if _, err := ask(t, here, unix.F_WRLCK, 10); !errors.Is(err, unix.EOPNOTSUPP) {
 		t.Errorf("a range: got %v, want EOPNOTSUPP", err)
 	}
+}
+
+func TestFcntlLocksExcludeAndWaitAcrossNodes(t *testing.T) {
+	ms := members(t, 2)
+	here, there := ms[0].open(t, "l"), ms[1].open(t, "l")
+	set(t, here, unix.F_WRLCK)
+	if err := unix.FcntlFlock(there.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_RDLCK}); !errors.Is(err, unix.EAGAIN) {
+		t.Errorf("beside a holder: got %v, want EAGAIN", err)
+	}
+	if err := unix.FcntlFlock(there.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_RDLCK, Len: 10}); !errors.Is(err, unix.EOPNOTSUPP) {
+		t.Errorf("a range: got %v, want EOPNOTSUPP", err)
+	}
+	waiter := ms[1].start(t, `exec python3 -c 'import fcntl; fcntl.lockf(open("l", "r+"), fcntl.LOCK_EX)'`)
+	ms[0].until(t, `cut -f 2,4,5 .dc/locks`, fmt.Sprintf("held\tn1\t%d\nwaiting\tn2\t%d", os.Getpid(), waiter.Process.Pid))
+	if err := errors.Join(here.Close(), waiter.Wait()); err != nil {
+		t.Fatal(err)
+	}
+	ms[0].until(t, `cat .dc/locks`, "")
 }

@@ -2,6 +2,7 @@ package batch_test
 
 import (
 	"bytes"
+	"crypto/rand"
 	"encoding/json"
 	"testing"
 
@@ -57,4 +58,20 @@ func TestABatchThatIsCutShortIsRefused(t *testing.T) {
 			t.Fatal("it was read")
 		}
 	})
+}
+
+func TestABatchIsCompressedIfThatIsAskedForAndPays(t *testing.T) {
+	text, noise := bytes.Repeat([]byte("order 17 "), 500), make([]byte, 4500)
+	_, _ = rand.Read(noise) // it never fails
+	stored := func(value []byte, compress bool) []byte {
+		var b batch.Builder
+		b.Add(&message.Message{Value: value})
+		return b.Finish(compress)
+	}
+	if got := len(stored(text, true)); got > len(text)/10 {
+		t.Errorf("%d bytes of text take %d", len(text), got)
+	}
+	if !bytes.HasSuffix(stored(text, false), text) || !bytes.Equal(stored(noise, true), stored(noise, false)) {
+		t.Error("compressed unasked, or in vain")
+	}
 }
