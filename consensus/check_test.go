@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"missingos/srv/dc"
 )
 
@@ -171,5 +173,24 @@ func TestTheMajorityIsRight(t *testing.T) {
 		if c := say(tc.sums...); !slices.Equal(c.Differ, tc.differ) || c.Undecided != tc.undecided {
 			t.Errorf("%q: differ %v undecided %v", tc.sums, c.Differ, c.Undecided)
 		}
+	}
+}
+
+func TestAReplicaThatIsWrongDoesNotLead(t *testing.T) {
+	c := newCluster(t, 3, fast)
+	c.propose("x")
+	id, wrong := c.leader()
+	if err := wrong.group.Rebuild("a test says so", []dc.NodeID{9}); err != nil { // who is not there
+		t.Fatal(err)
+	}
+	eventually(t, func() bool { now, _ := c.leader(); return now != id })
+	eventually(t, func() bool {
+		_, m := c.leader()
+		return m.group.TransferTo(t.Context(), id) == nil
+	})
+	eventually(t, func() bool { return wrong.group.raft.State() == raft.Leader })
+	c.propose("y")
+	if wrong.group.Rebuilding() == "" || wrong.group.IsLeader() {
+		t.Error("it leads, or was rebuilt from nobody")
 	}
 }

@@ -219,6 +219,10 @@ func (g *Group) beginTerm() (end func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
+		if g.wrong.Load() != nil {
+			pause(ctx, rebuildRetry) // or replicas that are all wrong would do nothing but elect
+			g.resign(ctx)
+		}
 		if !g.ready(ctx, term) {
 			return
 		}

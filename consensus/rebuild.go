@@ -6,12 +6,15 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/hashicorp/raft"
 
 	"missingos/consensus/logstore"
 	"missingos/consensus/transport"
@@ -21,7 +24,7 @@ import (
 // A replica whose content is wrong is rebuilt: its log and its votes are right, only what it made of the log is not. So it stays a member, stops
 // answering from its state, hands over the leadership if it has it, sets what it has aside, pulls the state of a replica that is right, and goes on
 // applying the log from there. All of this is done on Raft's apply goroutine, in the place of an entry or a snapshot: nothing is applied meanwhile,
-// and a replica that is elected while it is rebuilt is not ready to lead before it is done.
+// and a replica that is elected while it is rebuilt hands over again. It has to stand, for its log may be the longest.
 
 // An asideSetter is a StateMachine that keeps the state which the next Restore replaces, for people to look at.
 type asideSetter interface {
@@ -83,8 +86,7 @@ func readWrong(dir string) (*wrong, error) {
 // Rebuild has this replica's content fetched anew from nodes that are right (empty: any other member), in the background. It is refused for a group
 // that has no other member.
 func (g *Group) Rebuild(why string, from []dc.NodeID) error {
-	others := slices.DeleteFunc(slices.Clone(g.voters()), func(n dc.NodeID) bool { return n == g.host.cfg.Node })
-	if len(others) == 0 {
+	if len(g.otherVoters()) == 0 {
 		return dc.Errorf(dc.Invalid, "rebuild", g.cfg.ID.String(), "the group has no other replica to be rebuilt from")
 	}
 	w := &wrong{Why: why, From: from}
@@ -113,14 +115,7 @@ func (g *Group) Rebuilding() string {
 
 // seeRebuilt brings Raft's apply goroutine to rebuild, whether or not there is anything to apply.
 func (g *Group) seeRebuilt() {
-	for try := 0; g.ctx.Err() == nil && g.IsLeader() && try < handOverTries; try++ {
-		ctx, cancel := context.WithTimeout(g.ctx, 5*time.Second)
-		if err := g.Transfer(ctx); err != nil {
-			g.log.Warn("a replica that is wrong still leads", "err", err)
-			pause(ctx, rebuildRetry)
-		}
-		cancel()
-	}
+	g.resign(g.ctx)
 	for wait := 200 * time.Millisecond; g.ctx.Err() == nil && g.wrong.Load() != nil; wait = min(2*wait, rebuildMaxRetry) {
 		// Either comes to fsm.rebuild: a snapshot unless nothing was applied since the start, an entry if somebody leads.
 		_ = g.answer(g.raft.Snapshot())
@@ -131,6 +126,26 @@ func (g *Group) seeRebuilt() {
 		}
 		pause(g.ctx, wait)
 	}
+}
+
+// resign hands the leadership over while this replica is wrong and has it. The heir is drawn: the one that is furthest may be wrong too, and hand it back.
+func (g *Group) resign(ctx context.Context) {
+	for try := 0; ctx.Err() == nil && g.wrong.Load() != nil && g.raft.State() == raft.Leader && try < handOverTries; try++ {
+		others := g.otherVoters()
+		if len(others) == 0 {
+			return
+		}
+		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
+		if err := g.TransferTo(attempt, others[rand.N(len(others))]); err != nil && ctx.Err() == nil {
+			g.log.Warn("a replica that is wrong still leads", "err", err)
+			pause(attempt, rebuildRetry)
+		}
+		cancel()
+	}
+}
+
+func (g *Group) otherVoters() []dc.NodeID {
+	return slices.DeleteFunc(g.voters(), func(n dc.NodeID) bool { return n == g.host.cfg.Node })
 }
 
 // rebuild replaces the content if it is wrong. It runs on the apply goroutine and returns false only if the group closes before it is right. The state
