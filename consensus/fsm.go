@@ -19,12 +19,18 @@ type fsm struct {
 	g     *Group
 	clock atomic.Int64 // of the last applied entry, or the last one stamped here
 	began atomic.Int64 // start of the apply under way, Unix nanoseconds; zero if none
-	// confIndex is the entry of the last applied configuration. Raft's GetConfiguration says zero, which its changes take for "whatever it is".
-	confIndex atomic.Uint64
+	// conf is the last applied configuration. Raft's GetConfiguration gives the latest, and zero for its entry, which its changes take for "whatever it is".
+	conf atomic.Pointer[configuration]
 
 	mu      sync.Mutex
 	applied uint64
 	moved   chan struct{} // closed and replaced when applied grows
+}
+
+// A configuration is the members that an entry names.
+type configuration struct {
+	raft.Configuration
+	index uint64
 }
 
 var (
@@ -34,9 +40,10 @@ var (
 
 func newFSM(g *Group) *fsm {
 	f := &fsm{g: g, applied: uint64(g.cfg.Machine.Applied()), moved: make(chan struct{})}
+	f.conf.Store(&configuration{})
 	if s := g.snaps.current; s != nil {
 		f.applied = max(f.applied, s.Index)
-		f.confIndex.Store(s.ConfigurationIndex)
+		f.conf.Store(&configuration{s.Configuration, s.ConfigurationIndex})
 	}
 	f.clock.Store(g.cfg.Machine.Clock())
 	return f
@@ -52,10 +59,10 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 	entries := make([]Entry, 0, len(logs))
 	for _, l := range logs {
 		if l.Type == raft.LogConfiguration {
-			f.confIndex.Store(l.Index)
+			f.conf.Store(&configuration{raft.DecodeConfiguration(l.Data), l.Index})
 		}
 		if l.Type != raft.LogCommand {
-			continue // a configuration: only its index counts
+			continue
 		}
 		clock, commands, err := decodeEntry(l.Data)
 		if err != nil {
@@ -112,7 +119,7 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 	f.stamp(f.g.cfg.Machine.Clock())
 	f.reached(uint64(f.g.cfg.Machine.Applied()))
 	if all, _ := f.g.snaps.List(); len(all) > 0 { // it does not fail
-		f.confIndex.Store(all[0].ConfigurationIndex)
+		f.conf.Store(&configuration{all[0].Configuration, all[0].ConfigurationIndex})
 	}
 	return nil
 }

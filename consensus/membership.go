@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -28,6 +29,7 @@ type Status struct {
 	Applied     dc.Index // by the state machine, not counting no-ops
 	LastIndex   dc.Index
 	Members     []Member
+	Leaving     []Member  // who was a member by the last applied configuration, and is not by the latest
 	ConfIndex   uint64    // index of the last applied configuration, for the change operations
 	Held        int       // states that this replica keeps for others to pull
 	PullingFrom dc.NodeID // who sends this replica a snapshot; zero if nobody does
@@ -43,14 +45,21 @@ func (g *Group) Status() Status {
 		Applied: dc.Index(g.fsm.index()), LastIndex: dc.Index(g.raft.LastIndex()), LastSpoken: g.lastHeard(),
 		PullingFrom: dc.NodeID(g.pulling.Load()), Held: g.holds.count(),
 	}
-	s.ConfIndex = g.fsm.confIndex.Load() // first: if the members are later ones, a change that goes by them is refused
-	f := g.raft.GetConfiguration()
-	if f.Error() == nil {
-		for _, srv := range f.Configuration().Servers {
-			s.Members = append(s.Members, Member{Node: nodeOf(srv.ID), Voter: srv.Suffrage == raft.Voter})
+	applied := g.fsm.conf.Load() // first: if the members are later ones, a change that goes by them is refused
+	s.ConfIndex, s.Members = applied.index, membersOf(g.raft.GetConfiguration().Configuration())
+	for _, m := range membersOf(applied.Configuration) {
+		if !slices.ContainsFunc(s.Members, func(stays Member) bool { return stays.Node == m.Node }) {
+			s.Leaving = append(s.Leaving, m)
 		}
 	}
 	return s
+}
+
+func membersOf(c raft.Configuration) (all []Member) {
+	for _, s := range c.Servers {
+		all = append(all, Member{Node: nodeOf(s.ID), Voter: s.Suffrage == raft.Voter})
+	}
+	return all
 }
 
 // members gives the nodes of the configuration and whether they vote.

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/consensus"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 )
@@ -86,9 +87,7 @@ func (m *member) state() *dcpb.MetaReplicaState {
 		if m.kind.Load != nil {
 			s.Load = m.kind.Load(m.id)
 		}
-		for _, member := range st.Members {
-			s.Members = append(s.Members, &dcpb.MetaMember{Node: uint64(member.Node), Voter: member.Voter})
-		}
+		s.Members = reportedMembers(st)
 		if c := m.group.Compared(); c != nil {
 			s.ComparedMs = c.At.UnixMilli()
 			for _, n := range c.Differ {
@@ -97,6 +96,14 @@ func (m *member) state() *dcpb.MetaReplicaState {
 		}
 	}
 	return s
+}
+
+// reportedMembers include one that is leaving: whoever is not named has its replica destroyed, and the removal may never be committed.
+func reportedMembers(st consensus.Status) (all []*dcpb.MetaMember) {
+	for _, m := range slices.Concat(st.Members, st.Leaving) {
+		all = append(all, &dcpb.MetaMember{Node: uint64(m.Node), Voter: m.Voter})
+	}
+	return all
 }
 
 // handOver moves a leadership as meta's leader asked.

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 	"sync"
@@ -69,7 +70,12 @@ func pair(t *testing.T, second *laggard) *consensus.Group {
 		host := consensus.NewHost(consensus.HostConfig{
 			Node: n, Fatal: fatal,
 			OpenLog: func(cfg logstore.Config) (logstore.Store, error) { return log.Open(cfg.Group), nil },
-			Dial:    func(to dc.NodeID) (grpc.ClientConnInterface, error) { return wires[to], nil },
+			Dial: func(to dc.NodeID) (grpc.ClientConnInterface, error) {
+				if w, ok := wires[to]; ok {
+					return w, nil
+				}
+				return nil, dc.Errorf(dc.Unavailable, "dial", to.String(), "there is no such node")
+			},
 		})
 		host.Register(wires[n].Local)
 		g, err := host.Open(consensus.GroupConfig{ID: 7, Dir: t.TempDir(), Machine: wires[n].to, Bootstrap: bootstrap})
@@ -162,6 +168,31 @@ func TestANonVoterThatStaysEmptyIsAddedAgainOnlyOnce(t *testing.T) {
 		}
 		if got := m.group.Status().LastIndex - added; got != 1 {
 			t.Errorf("%d entries more, want 1", got)
+		}
+	})
+}
+
+// Meta's leader has the replica destroyed that a leader does not name, and the next leader may need its vote.
+func TestANodeIsReportedAsAMemberUntilItsRemovalIsCommitted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		second := &laggard{}
+		g := pair(t, second)
+		if err := errors.Join(g.AddNonVoter(t.Context(), 3, 0), g.Promote(t.Context(), 2, 0)); err != nil {
+			t.Fatal(err)
+		}
+		second.starved.Store(true)
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		if err := g.Remove(ctx, 3, 0); err == nil {
+			t.Fatal("it was committed without a majority")
+		}
+		if got := reportedMembers(g.Status()); len(got) != 3 {
+			t.Errorf("before it is committed: %v", got)
+		}
+		second.starved.Store(false)
+		time.Sleep(10 * time.Second)
+		if got := reportedMembers(g.Status()); len(got) != 2 {
+			t.Errorf("afterwards: %v", got)
 		}
 	})
 }
