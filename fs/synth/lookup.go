@@ -1,6 +1,7 @@
 package synth
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"time"
@@ -70,7 +71,7 @@ func (s *Server) fill(out *fuse.Attr, key string, a Attr) {
 	}
 	sec, nsec := uint64(t.Unix()), uint32(t.Nanosecond())
 	*out = fuse.Attr{
-		Ino: inode(key), Mode: a.Mode & 0o7777, Nlink: a.Nlink, Blksize: preferredIOBytes,
+		Ino: inode(key), Mode: a.Mode & 0o7777, Nlink: a.Nlink, Blksize: cmp.Or(a.IOBytes, preferredIOBytes),
 		Atime: sec, Mtime: sec, Ctime: sec, Atimensec: nsec, Mtimensec: nsec, Ctimensec: nsec,
 	}
 	out.Uid, out.Gid = a.UID, a.GID

@@ -29,6 +29,7 @@ type Attr struct {
 	GID     uint32
 	ModTime time.Time
 	Nlink   uint32 // 0 means 1 (2 for directories)
+	IOBytes uint32 // st_blksize, a power of two; 0 means the usual
 }
 
 // A Dir is a directory.

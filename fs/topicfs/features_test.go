@@ -86,3 +86,8 @@ func TestAWriteOfMoreLinesThanOnePublishTakes(t *testing.T) {
 	m, input := members(t, 1)[0], filepath.Join(t.TempDir(), "input")
 	m.expect(t, `mkdir t; seq 140000 > `+input+`; dd if=`+input+` of=t/log bs=1M status=none; cmp `+input+` t/log`, "")
 }
+
+func TestReadersOfALogAreAskedForLargeReadsAndWritersAreNot(t *testing.T) {
+	m := members(t, 1)[0]
+	m.expect(t, `mkdir t; python3 -c 'import os; print(*(os.fstat(fd).st_blksize for fd in (3, 4)))' 3< t/log 4>> t/log`, "1048576 131072")
+}

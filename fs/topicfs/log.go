@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sort"
 	"sync"
+	"sync/atomic"
+	"syscall"
 
 	"missingos/fs/synth"
 	"missingos/srv/client"
@@ -26,6 +28,8 @@ type logFile struct {
 	topic
 	key  string
 	only *uint32 // the partition; nil: all
+
+	toRead atomic.Bool // it was last opened only for that
 
 	mu      sync.Mutex
 	framing message.Framing
@@ -61,6 +65,9 @@ func (f *logFile) Attr(ctx context.Context) (synth.Attr, error) {
 	}
 	a := f.fileAttr(0o666)
 	a.Size = f.grow(st)
+	if f.toRead.Load() { // cat then needs an eighth of the calls; a writer's stdio would keep so much back
+		a.IOBytes = prefetchBytes
+	}
 	if last := st.Total().Last; !last.IsZero() {
 		a.ModTime = last
 	}
@@ -114,7 +121,8 @@ func (f *logFile) locate(off int64) (extent, error) {
 	return extent{e.from, off, e.length - (off - e.off)}, nil
 }
 
-func (f *logFile) Open(context.Context, uint32) (synth.Handle, error) {
+func (f *logFile) Open(_ context.Context, flags uint32) (synth.Handle, error) {
+	f.toRead.Store(flags&syscall.O_ACCMODE == syscall.O_RDONLY)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	h, most := &logHandle{f: f, reading: make(turn, 1)}, dc.MaxTopicPublish
