@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -28,6 +29,7 @@ type Status struct {
 	Applied     dc.Index // by the state machine, not counting no-ops
 	LastIndex   dc.Index
 	Members     []Member
+	Leaving     []Member  // who was a member by the last applied configuration, and is not by the latest
 	ConfIndex   uint64    // index of the last applied configuration, for the change operations
 	Held        int       // states that this replica keeps for others to pull
 	PullingFrom dc.NodeID // who sends this replica a snapshot; zero if nobody does
@@ -43,14 +45,21 @@ func (g *Group) Status() Status {
 		Applied: dc.Index(g.fsm.index()), LastIndex: dc.Index(g.raft.LastIndex()), LastSpoken: g.lastHeard(),
 		PullingFrom: dc.NodeID(g.pulling.Load()), Held: g.holds.count(),
 	}
-	s.ConfIndex = g.fsm.confIndex.Load() // first: if the members are later ones, a change that goes by them is refused
-	f := g.raft.GetConfiguration()
-	if f.Error() == nil {
-		for _, srv := range f.Configuration().Servers {
-			s.Members = append(s.Members, Member{Node: nodeOf(srv.ID), Voter: srv.Suffrage == raft.Voter})
+	applied := g.fsm.conf.Load() // first: if the members are later ones, a change that goes by them is refused
+	s.ConfIndex, s.Members = applied.index, membersOf(g.raft.GetConfiguration().Configuration())
+	for _, m := range membersOf(applied.Configuration) {
+		if !slices.ContainsFunc(s.Members, func(stays Member) bool { return stays.Node == m.Node }) {
+			s.Leaving = append(s.Leaving, m)
 		}
 	}
 	return s
+}
+
+func membersOf(c raft.Configuration) (all []Member) {
+	for _, s := range c.Servers {
+		all = append(all, Member{Node: nodeOf(s.ID), Voter: s.Suffrage == raft.Voter})
+	}
+	return all
 }
 
 // members gives the nodes of the configuration and whether they vote.
@@ -72,26 +81,13 @@ func (g *Group) voters() []dc.NodeID {
 	return v
 }
 
-// Lag is how many entries node's replica is behind this leader's commit index.
-func (g *Group) Lag(ctx context.Context, n dc.NodeID) (uint64, error) {
+// Lag is how many entries node's replica has applied less than this leader's commit index, and the last entry that it has, applied or not.
+func (g *Group) Lag(ctx context.Context, n dc.NodeID) (lag, received uint64, err error) {
 	p, err := g.host.transport.Progress(ctx, n, g.cfg.ID)
 	if err != nil {
-		return 0, dc.Wrap(err, "progress", n.String())
+		return 0, 0, dc.Wrap(err, "progress", n.String())
 	}
-	commit := g.raft.CommitIndex()
-	if p.Applied >= commit {
-		return 0, nil
-	}
-	return commit - p.Applied, nil
-}
-
-// Received is the last entry that node's replica has, applied or not.
-func (g *Group) Received(ctx context.Context, n dc.NodeID) (uint64, error) {
-	p, err := g.host.transport.Progress(ctx, n, g.cfg.ID)
-	if err != nil {
-		return 0, dc.Wrap(err, "progress", n.String())
-	}
-	return p.LastIndex, nil
+	return max(g.raft.CommitIndex(), p.Applied) - p.Applied, p.LastIndex, nil
 }
 
 // AddNonVoter lets node receive the log without voting. confIndex is Status.ConfIndex at the time of the decision: the change is refused
@@ -105,8 +101,11 @@ func (g *Group) Promote(ctx context.Context, n dc.NodeID, confIndex uint64) erro
 	return g.change(ctx, g.raft.AddVoter(serverID(n), serverAddress(n), confIndex, changeTimeout))
 }
 
-// Remove takes node out of the group.
+// Remove takes node out of the group; it does not hear of that. A leader cannot remove itself (docs/design/0065).
 func (g *Group) Remove(ctx context.Context, n dc.NodeID, confIndex uint64) error {
+	if n == g.host.cfg.Node {
+		return dc.Errorf(dc.Invalid, "change members", g.cfg.ID.String(), "a leader cannot remove itself: hand over first")
+	}
 	return g.change(ctx, g.raft.RemoveServer(serverID(n), confIndex, changeTimeout))
 }
 
