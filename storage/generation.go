@@ -166,11 +166,7 @@ func openBadger(path string, cfg *Config) (db *badger.DB, awake bool, err error)
 
 // load reads what a ledger needs to go on from this generation's state.
 func (g *generation) load(m Machine) (l *ledger, err error) {
-	defer func() {
-		if f, ok := recover().(*Fault); ok {
-			err = f
-		}
-	}()
+	defer catchFault(&err)
 	rec, err := readCheckpoint(g.path)
 	if err != nil {
 		return nil, err

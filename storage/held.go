@@ -8,8 +8,6 @@ import (
 	"io"
 	"sync"
 
-	"github.com/dgraph-io/badger/v4"
-
 	"missingos/srv/dc"
 )
 
@@ -238,25 +236,21 @@ func (h *Held) read(p *piece) (done bool, err error) {
 var errPieceFull = errors.New("the piece is full")
 
 // physical yields the rows of a version as they are stored, those after a key, in key order, but for the applied mark; and the pieces of segments.
-func (g *generation) physical(at dc.Index, after []byte, fn func(key []byte, meta byte, value []byte) error) error {
+func (g *generation) physical(at dc.Index, after []byte, fn func(key []byte, meta byte, value []byte) error) (err error) {
 	r := g.reader(at)
 	defer r.close()
+	defer catchFault(&err)
 	after = bytes.Clone(after) // fn may reuse it
-	err := g.pieces(r, after, fn)
+	err = g.pieces(r, after, fn)
 	if err != nil {
 		return err
 	}
-	r.items(Span{Start: after}, func(item *badger.Item) bool {
-		if string(item.Key()) == appliedKey || after != nil && bytes.Equal(item.Key(), after) {
+	r.stored(Span{Start: after}, func(key []byte, meta byte, value []byte) bool {
+		if string(key) == appliedKey || after != nil && bytes.Equal(key, after) {
 			return true
 		}
-		var inner error
-		err = item.Value(func(value []byte) error { inner = fn(item.Key(), item.UserMeta(), value); return nil })
-		if err == nil {
-			err = inner
-		}
-		if err == nil {
-			err = g.pieces(r, item.Key(), fn)
+		if err = fn(key, meta, value); err == nil {
+			err = g.pieces(r, key, fn)
 		}
 		return err == nil
 	})

@@ -55,7 +55,19 @@ func (o *overlay) drop(key []byte) {
 
 // scan merges the written rows into the base's. A machine may set and delete rows while it scans; what it does beyond the
 // current row is seen, except that rows of the base are those of the version the entries started from.
+//
+// Who scans backwards mostly wants one row. If a written one will do, the base is not asked for its own first, which may lie behind many that are deleted.
 func (o *overlay) scan(s Span, yield func(key, value []byte) bool) {
+	near, far := s, s
+	if s.Reverse && !o.rows.each(s, func(r row) bool { near.Start, far.End = r.key, r.key; return r.dropped }) {
+		_ = o.merge(near, yield) && o.merge(far, yield)
+		return
+	}
+	o.merge(s, yield)
+}
+
+// merge is scan by one scan of the base; it tells whether it got through.
+func (o *overlay) merge(s Span, yield func(key, value []byte) bool) bool {
 	emit := func(r row) bool {
 		switch {
 		case r.dropped:
@@ -75,7 +87,7 @@ func (o *overlay) scan(s Span, yield func(key, value []byte) bool) {
 			gap.End = key
 		}
 		if !o.rows.each(gap, emit) {
-			return
+			return false
 		}
 		more := false
 		if r, ok := o.rows.lookup(key); ok {
@@ -84,7 +96,7 @@ func (o *overlay) scan(s Span, yield func(key, value []byte) bool) {
 			more = yield(key, value)
 		}
 		if !more {
-			return
+			return false
 		}
 		if last = append(last[:0], key...); s.Reverse {
 			gap.End = last
@@ -98,7 +110,7 @@ func (o *overlay) scan(s Span, yield func(key, value []byte) bool) {
 	} else {
 		gap.End = s.End
 	}
-	o.rows.each(gap, emit)
+	return o.rows.each(gap, emit)
 }
 
 // tx is the Tx of one command.

@@ -21,13 +21,29 @@ func (g *generation) reader(at dc.Index) reader {
 
 func (r reader) close() { r.txn.Discard() }
 
-func (r reader) Get(key []byte) ([]byte, bool) {
-	item, err := r.txn.Get(key)
-	if errors.Is(err, badger.ErrKeyNotFound) {
-		return nil, false
+// catchFault, deferred, makes an error of a reader's panic.
+func catchFault(err *error) {
+	switch f := recover().(type) {
+	case nil:
+	case *Fault:
+		*err = f
+	default:
+		panic(f)
 	}
-	if err != nil {
+}
+
+func (r reader) item(key []byte) (_ *badger.Item, there bool) {
+	item, err := r.txn.Get(key)
+	if err != nil && !errors.Is(err, badger.ErrKeyNotFound) {
 		panic(&Fault{fmt.Errorf("read key %q: %w", key, err)})
+	}
+	return item, err == nil
+}
+
+func (r reader) Get(key []byte) ([]byte, bool) {
+	item, there := r.item(key)
+	if !there {
+		return nil, false
 	}
 	value, err := item.ValueCopy(nil)
 	if err != nil {
@@ -59,53 +75,111 @@ func (r reader) assemble(key, head []byte) []byte {
 
 func (r reader) Scan(s Span) iter.Seq2[[]byte, []byte] {
 	return func(yield func([]byte, []byte) bool) {
-		r.items(s, func(item *badger.Item) bool {
-			key := item.Key()
-			if s.KeysOnly {
-				return yield(key, nil)
+		r.stored(s, func(key []byte, meta byte, value []byte) bool {
+			if meta == largeValue && !s.KeysOnly {
+				value = r.assemble(key, value)
 			}
-			more := false
-			err := item.Value(func(value []byte) error {
-				if item.UserMeta() == largeValue {
-					value = r.assemble(key, value)
-				}
-				more = yield(key, value)
-				return nil
-			})
-			if err != nil {
-				panic(&Fault{fmt.Errorf("read value of key %q: %w", key, err)})
-			}
-			return more
+			return yield(key, value)
 		})
 	}
 }
 
-// items yields Badger's items of a span.
-func (r reader) items(s Span, yield func(*badger.Item) bool) {
-	it := r.txn.NewIterator(badger.IteratorOptions{Reverse: s.Reverse, Prefix: sharedPrefix(s)})
+// stepVersions is how many versions of a key a scan steps over before it seeks the next key, which costs about as much.
+const stepVersions = 4
+
+// stored yields the rows of a span as Badger has them.
+//
+// It picks among all versions itself. Badger's iterator would, but it steps through every version of every deleted row until it is two rows ahead,
+// however far beyond the span those are: finding one extent of a file took as long as reading all that was ever written of it (docs/design/0067).
+func (r reader) stored(s Span, yield func(key []byte, meta byte, value []byte) bool) {
+	it := r.txn.NewIterator(badger.IteratorOptions{Reverse: s.Reverse, Prefix: sharedPrefix(s), AllVersions: true})
 	defer it.Close()
-	switch {
-	case !s.Reverse:
-		for it.Seek(s.Start); it.Valid(); it.Next() {
-			if item := it.Item(); s.End != nil && bytes.Compare(item.Key(), s.End) >= 0 || !yield(item) {
+	v, from := version{keysOnly: s.KeysOnly}, s.Start
+	if s.Reverse {
+		from = s.End
+	}
+	for it.Seek(from); it.Valid(); {
+		v.key = it.Item().KeyCopy(v.key)
+		beyond := s.End != nil && bytes.Compare(v.key, s.End) >= 0
+		if s.Reverse {
+			if bytes.Compare(v.key, s.Start) < 0 {
 				return
 			}
-		}
-		return
-	case s.End == nil:
-		it.Rewind()
-	default:
-		it.Seek(s.End)
-	}
-	for ; it.Valid(); it.Next() {
-		item := it.Item()
-		if s.End != nil && bytes.Compare(item.Key(), s.End) >= 0 {
+			more := r.newest(it, &v)
+			if !beyond && !v.deleted && !yield(v.key, v.meta, v.value) || !more {
+				return
+			}
 			continue
 		}
-		if bytes.Compare(item.Key(), s.Start) < 0 || !yield(item) {
+		if beyond {
+			return
+		}
+		if v.take(it.Item()); !v.deleted && !yield(v.key, v.meta, v.value) {
+			return
+		}
+		skipOlder(it, v.key)
+	}
+}
+
+// A version is a copy of one of Badger's items, which last only until the iterator moves.
+type version struct {
+	key, value        []byte
+	meta              byte
+	deleted, keysOnly bool
+}
+
+func (v *version) take(item *badger.Item) {
+	if v.meta, v.deleted = item.UserMeta(), item.IsDeletedOrExpired(); v.deleted || v.keysOnly {
+		return
+	}
+	var err error
+	if v.value, err = item.ValueCopy(v.value); err != nil {
+		panic(&Fault{fmt.Errorf("read value of key %q: %w", v.key, err)})
+	}
+}
+
+func isAt(it *badger.Iterator, key []byte) bool {
+	return it.Valid() && bytes.Equal(it.Item().Key(), key)
+}
+
+// skipOlder moves a forward iterator from the newest version of a key to the next key.
+func skipOlder(it *badger.Iterator, key []byte) {
+	for range stepVersions {
+		if it.Next(); !isAt(it, key) {
 			return
 		}
 	}
+	it.Seek(append(key, 0))
+}
+
+// newest takes the newest version of v's key from a reverse iterator, which is at the oldest, and moves that to the key before. It tells whether there can be one.
+func (r reader) newest(it *badger.Iterator, v *version) (more bool) {
+	for range stepVersions {
+		v.take(it.Item())
+		if it.Next(); !isAt(it, v.key) {
+			return true
+		}
+	}
+	if item, there := r.item(v.key); there {
+		v.take(item)
+	} else {
+		v.deleted = true
+	}
+	before := keyBefore(v.key)
+	it.Seek(before)
+	return len(before) > 0
+}
+
+// keyBefore gives the greatest key that a shard can have below key; it is empty if there is none.
+func keyBefore(key []byte) []byte {
+	last := len(key) - 1
+	if key[last] == 0 {
+		return key[:last]
+	}
+	before := bytes.Repeat([]byte{0xff}, len(chunkPrefix)+MaxRowKeyBytes+4) // as long as a chunk's can be
+	copy(before, key)
+	before[last]--
+	return before
 }
 
 // sharedPrefix is a prefix of all keys of the span, with which Badger leaves out tables that cannot matter. A reverse scan starts at

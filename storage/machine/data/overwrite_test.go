@@ -1,0 +1,108 @@
+package data
+
+import (
+	"encoding/binary"
+	"math/rand/v2"
+	"runtime"
+	"slices"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/storage"
+	"missingos/storage/command"
+)
+
+// A wornFile is a file of 2 MiB on a real shard, whose pages are overwritten at random and which is compacted as a leader would.
+type wornFile struct {
+	t      *testing.T
+	shard  *storage.Shard
+	random *rand.Rand
+	ino    uint64
+	blocks uint64
+}
+
+const wornPage, wornPages = 4096, 512
+
+func newWornFile(t *testing.T) *wornFile {
+	shard, err := storage.Open(t.TempDir(), New(), storage.Config{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := shard.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	w := &wornFile{t: t, shard: shard, random: rand.New(rand.NewPCG(1, 1))}
+	w.ino = w.do(&command.DataCommand{Op: &command.DataCommand_Make{Make: &command.DataMake{Parent: uint64(file.Root), Name: []byte("db"), Mode: file.Regular | 0o644}}}).Inode.Ino
+	w.overwrite(wornPages)
+	return w
+}
+
+func (w *wornFile) do(c *command.DataCommand) *command.DataResult {
+	c.Version, c.Now = CompactVersion, 1
+	e := storage.Entry{Index: w.shard.Applied() + 1, Term: 1, Clock: 1, Commands: [][]byte{command.Encode(dc.RequestID{}, encode(c))}}
+	r, res := w.shard.Apply([]storage.Entry{e})[0][0], &command.DataResult{}
+	if r.Err != nil {
+		w.t.Fatal(r.Err)
+	}
+	decode("result", r.Body, res)
+	return res
+}
+
+func (w *wornFile) block(size int64) *command.DataLocation {
+	w.blocks++
+	return &command.DataLocation{Block: binary.BigEndian.AppendUint64(make([]byte, file.BlockIDBytes-8), w.blocks), Size: uint32(size), Nodes: []uint64{1, 2, 3}}
+}
+
+func (w *wornFile) overwrite(pages int) {
+	c := &command.DataCommit{Ino: w.ino, Blocks: []*command.DataLocation{w.block(int64(pages) * wornPage)}}
+	for i, p := range slices.Sorted(slices.Values(w.random.Perm(wornPages)[:pages])) {
+		c.Pieces = append(c.Pieces, &command.DataPiece{Off: int64(p) * wornPage, Len: wornPage, Block: c.Blocks[0].Block, BlockOff: int64(i) * wornPage})
+	}
+	if w.do(&command.DataCommand{Op: &command.DataCommand_Commit{Commit: c}}).Inode.Extents < 128 {
+		return
+	}
+	var s Stretch
+	if err := w.shard.View(func(rd storage.Reader) error { s = NextStretch(rd, file.Ino(w.ino), 0); return nil }); err != nil {
+		w.t.Fatal(err)
+	}
+	compact := &command.DataCompact{Ino: w.ino, Block: w.block(s.Bytes)}
+	for _, e := range s.Extents {
+		compact.Pieces = append(compact.Pieces, &command.DataPiece{Off: e.Off, Len: e.Len, Block: e.Block.Bytes(), BlockOff: e.BlockOff})
+	}
+	w.do(&command.DataCommand{Op: &command.DataCommand_Compact{Compact: compact}})
+}
+
+// Badger keeps the rows that overwrites and compactions delete, in all their versions, until it compacts. That once made a commit take as long as reading all of them for each
+// of its pieces. Time is the thread's, which other work on the machine leaves alone.
+func TestOverwritesDoNotGetSlower(t *testing.T) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	w := newWornFile(t)
+	spend := func(commits int) time.Duration {
+		before := threadTime(t)
+		for range commits {
+			w.overwrite(40)
+		}
+		return (threadTime(t) - before) / time.Duration(commits)
+	}
+	spend(40) // by then nearly each page has had an extent
+	early := spend(20)
+	spend(240)
+	if late := spend(20); late > 3*early {
+		t.Errorf("a commit takes %v, and took %v", late, early)
+	}
+}
+
+func threadTime(t *testing.T) time.Duration {
+	var ts unix.Timespec
+	if err := unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &ts); err != nil {
+		t.Fatal(err)
+	}
+	return time.Duration(ts.Nano())
+}
