@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -42,6 +43,9 @@ func newFSM(g *Group) *fsm {
 	return f
 }
 
+// applyEntries is how many entries are one apply to the watchdog. A replica that catches up gets 512 at once, and taking long over those is no disk that hangs.
+const applyEntries = 64
+
 // ApplyBatch applies committed entries; it runs on Raft's apply goroutine only.
 func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 	f.began.Store(time.Now().UnixNano())
@@ -66,8 +70,9 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 		f.stamp(clock)
 	}
 	var results [][]Result
-	if len(entries) > 0 {
-		results = f.g.cfg.Machine.Apply(entries)
+	for part := range slices.Chunk(entries, applyEntries) {
+		results = append(results, f.g.cfg.Machine.Apply(part)...)
+		f.began.Store(time.Now().UnixNano())
 	}
 	out, next := make([]any, len(logs)), 0
 	for i, l := range logs {
