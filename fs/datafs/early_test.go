@@ -43,6 +43,16 @@ func (s *oneFile) WriteBlock(_ context.Context, _ file.Ino, data []byte) (file.L
 	return l, nil
 }
 
+func (s *oneFile) Stat(context.Context, file.Ino, uint32) (file.Attr, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return file.Attr{Size: int64(len(s.content))}, nil
+}
+
+func (s *oneFile) MakeDurable(_ context.Context, _ file.Ino, l file.Location, _ []byte) (file.Location, error) {
+	return l, nil
+}
+
 func (s *oneFile) DiscardBlocks(_ context.Context, blocks []file.Location) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -163,7 +163,7 @@ func TestFsyncNamesEachNewBlockOnceOrAsksForAll(t *testing.T) {
 	s := &syncs{Service: datatest.New(t, 1).Client(1)}
 	fd := open(t, mountOf(t, s, 1)+"/f", unix.O_CREAT|unix.O_WRONLY, 0o644)
 	check(t, unix.Fsync(fd))
-	piece, at := pattern(9000), int64(0)
+	piece, at := pattern(3*4096), int64(0) // whole pages: other blocks would go to disk before their commits
 	for _, tt := range []struct{ written, named, whole int64 }{{3, 3, 0}, {0, 0, 0}, {1025, 0, 1}, {2, 2, 0}} {
 		for range tt.written {
 			check(t, pwrite(fd, piece, at))

@@ -55,7 +55,8 @@ type inode struct {
 	lost               map[dc.Fence]error // data that is gone, by its condition, not yet told to its writers
 	unsynced           []file.Location    // the last blocks committed, of those that may not be on disk
 	commits, synced    int                // how many blocks have been committed, and how many of those are on disk
-	fresh              bool               // opened soon after a change, by when its blocks may not be on disk
+	everSynced         bool               // since it was opened here
+	fresh              bool               // opened soon after a change, or cloned into, by when its blocks may not be on disk
 	nameless           bool
 	paged              uint64 // the version of which the kernel's pages are sure to have every change
 	losses             int    // how often its locks were lost
@@ -69,7 +70,7 @@ func (f *FS) acquire(c *file.Content) *inode {
 	if n == nil {
 		n = &inode{fs: f, ino: c.Attr.Ino, turn: make(chan struct{}, 1)}
 		n.locking, n.owners, n.paged = make(chan struct{}, 1), map[file.Lock]*handle{}, c.Attr.Version
-		n.fresh = time.Since(time.Unix(0, c.Attr.Ctime)) < time.Minute
+		n.fresh = isFresh(c.Attr)
 		f.inodes[n.ino] = n
 	}
 	n.refs++
@@ -369,6 +370,9 @@ func (n *inode) flush(ctx context.Context) error {
 
 // sync publishes everything and makes it durable. What was refused for good (dc.Stale) does not keep what was published before from becoming durable.
 func (n *inode) sync(ctx context.Context) error {
+	n.mu.Lock()
+	n.everSynced = true
+	n.mu.Unlock()
 	refused := n.flush(ctx)
 	if refused != nil && dc.KindOf(refused) != dc.Stale {
 		return refused

@@ -138,7 +138,7 @@ func (f *FS) lostName(gone file.Ino) {
 }
 
 // Rename implements fuse.RawFileSystem. What was written to a file is published before its new name is: the habit of writing
-// a temporary file and renaming it over the old one never shows an empty file.
+// a temporary file and renaming it over the old one never shows an empty file, nor after a power cut one that is lost.
 func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName string) fuse.Status {
 	ctx, stop := f.begin(cancel, &in.InHeader)
 	defer stop()
@@ -154,7 +154,15 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 			}
 		}
 	}
-	newDir, began := file.Ino(in.Newdir), time.Now()
+	newDir := file.Ino(in.Newdir)
+	err := f.syncReplacing(ctx, dir, name, newDir, newName)
+	if err == nil && in.Flags&unix.RENAME_EXCHANGE != 0 {
+		err = f.syncReplacing(ctx, newDir, newName, dir, name)
+	}
+	if err != nil {
+		return f.status(ctx, err)
+	}
+	began := time.Now()
 	gone, err := f.cfg.Service.Rename(ctx, dir, name, newDir, newName, in.Flags)
 	if err == nil && f.keeps.Load() {
 		f.kernel.moved(dir, newDir, began)

@@ -91,8 +91,11 @@ func (n *inode) publishRuns(ctx context.Context) error {
 		runs[0] = run{c.InlineOff, slices.Concat(fold, runs[0].data)}
 		commit.Fold, commit.FoldLen = c.Attr.Version, int64(len(fold))
 	}
-	blocks := pack(runs, commit)
-	if err := n.upload(ctx, blocks, commit); err != nil {
+	durable, err := n.endangers(ctx, runs[0].off)
+	if err != nil {
+		return err
+	}
+	if err := n.upload(ctx, pack(runs, commit), commit, durable); err != nil {
 		return err
 	}
 	attr, err := n.commit(ctx, commit, last)
@@ -173,14 +176,16 @@ func pack(runs []run, commit *file.Commit) [][]byte {
 	return blocks
 }
 
-// upload writes the blocks and puts their names into the commit.
-func (n *inode) upload(ctx context.Context, blocks [][]byte, commit *file.Commit) error {
+// upload writes the blocks, to disk if durable, and puts their names into the commit.
+func (n *inode) upload(ctx context.Context, blocks [][]byte, commit *file.Commit, durable bool) error {
 	commit.Blocks = make([]file.Location, len(blocks))
 	var group errgroup.Group // one that fails does not stop the others: where they got to must be known
 	group.SetLimit(uploads)
 	for i, b := range blocks {
 		group.Go(func() (err error) {
-			commit.Blocks[i], err = n.writeBlock(ctx, b)
+			if commit.Blocks[i], err = n.writeBlock(ctx, b); err == nil && durable {
+				commit.Blocks[i], err = n.fs.cfg.Service.MakeDurable(ctx, n.ino, commit.Blocks[i], b)
+			}
 			return err
 		})
 	}
@@ -216,7 +221,11 @@ func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 	if attr.Version >= n.last.Version {
 		n.last = attr
 	}
-	n.unsynced, n.commits = append(n.unsynced, commit.Blocks...), n.commits+len(commit.Blocks)
+	for _, l := range commit.Blocks {
+		if !l.Durable {
+			n.unsynced, n.commits = append(n.unsynced, l), n.commits+1
+		}
+	}
 	n.keepUnsyncedLocked()
 	if len(n.dirty.runs)+len(n.tail) > 0 {
 		n.since = timeOf(n.mtime)
@@ -249,6 +258,9 @@ func (n *inode) publishTail(ctx context.Context) error {
 		add.Fold, add.FoldLen = c.Attr.Version, int64(len(fold))
 	}
 	l, err := n.fs.cfg.Service.WriteBlock(ctx, n.ino, data)
+	if err == nil { // whose page it will share is not known
+		l, err = n.fs.cfg.Service.MakeDurable(ctx, n.ino, l, data)
+	}
 	if err != nil {
 		n.fs.cfg.Service.DiscardBlocks(ctx, []file.Location{l})
 		return err

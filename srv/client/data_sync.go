@@ -27,6 +27,8 @@ func (d *Data) SyncBlocks(ctx context.Context, ino file.Ino, blocks []file.Locat
 		if err := d.syncExtents(ctx, named); err == nil || ctx.Err() != nil {
 			return err
 		}
+	} else if c, known := d.cacheOf(ino).read(ino); known && len(c.Extents) == 0 && c.From == 0 && c.To >= c.Attr.Size {
+		return nil // all of it is in the inode
 	}
 	from, more, err := d.syncPage(ctx, ino, 0)
 	for more && err == nil {
@@ -44,11 +46,27 @@ func (d *Data) SyncBlocks(ctx context.Context, ino file.Ino, blocks []file.Locat
 func (d *Data) WriteDurable(ctx context.Context, ino file.Ino, data []byte) (file.Location, error) {
 	l, err := d.WriteBlock(ctx, ino, data)
 	if err == nil {
-		err = d.syncExtents(ctx, []file.Extent{{Block: l.Block, Nodes: l.Nodes}})
+		l, err = d.MakeDurable(ctx, ino, l, data)
 	}
 	if err != nil {
 		d.DiscardBlocks(context.WithoutCancel(ctx), []file.Location{l})
 	}
+	return l, err
+}
+
+// MakeDurable returns when two nodes have a block on disk that was written with data and is not committed yet. If too few of its nodes do that, it is placed
+// again, until ctx ends. It tells where the block is, also after an error.
+func (d *Data) MakeDurable(ctx context.Context, ino file.Ino, l file.Location, data []byte) (file.Location, error) {
+	err := persist(ctx, func(ctx context.Context) error {
+		err := d.syncExtents(ctx, []file.Extent{{Block: l.Block, Nodes: l.Nodes}})
+		if err != nil && ctx.Err() == nil {
+			if again, failed := d.place(ctx, &newBlock{l.Block, ino, data, file.Sum(0, data)}); failed == nil {
+				l.Nodes = again.Nodes
+			}
+		}
+		return err
+	})
+	l.Durable = err == nil
 	return l, err
 }
 

@@ -3,6 +3,7 @@ package data_test
 import (
 	"bytes"
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -71,6 +72,22 @@ func TestFsyncCountsTheCopyThatReplacesADeadNodes(t *testing.T) {
 	}
 	if err := c.Store(2).Verify(l.Block); err != nil {
 		t.Errorf("fsync returned with one copy: %v", err)
+	}
+}
+
+func TestABlockThatMustBeOnDiskFirstGoesElsewhereWhenOneOfItsTwoNodesDies(t *testing.T) {
+	c := datatest.New(t, 3)
+	a, d, ctx, p := create(t, c, "f"), c.Client(1), as(t, 1), []byte("on 1 and 3")
+	c.Cut(2, true)
+	l, err := d.WriteBlock(ctx, a.Ino, p)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Cut(3, true)
+	c.Cut(2, false)
+	l, err = d.MakeDurable(ctx, a.Ino, l, p)
+	if lost := c.Store(2).Verify(l.Block); err != nil || lost != nil || !l.Durable || !slices.Contains(l.Nodes, 2) {
+		t.Errorf("%+v, %v; the second copy: %v", l, err, lost)
 	}
 }
 

@@ -6,6 +6,8 @@
 // Counters are also incremented under flock(2), through the descriptor that holds the lock: no two acknowledged increments may have
 // written the same number, whatever happened to the holders' nodes.
 //
+// Another test cuts the power of all three nodes at once while files are written; it takes root, for a loop device and a mount namespace.
+//
 // Build tag long (`make test-long`). DC_CHAOS_TIME says for how long (default 2m), DC_CHAOS_SEED repeats a schedule of faults (not the
 // interleaving), DC_CHAOS_TREES names the trees (default all: kv lock topics data).
 package chaos

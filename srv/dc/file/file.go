@@ -171,6 +171,7 @@ type Location struct {
 	Nodes []dc.NodeID
 	// WrittenMs is when writing it began, by the cluster's time; only its writer knows.
 	WrittenMs int64
+	Durable   bool // its writer has seen to it that it is on disk
 }
 
 // Timely says dc.Again if a command that is issued at a time must not name the block for the first time: it may be collected before that is applied.

@@ -1,0 +1,315 @@
+//go:build long
+
+package chaos
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	pageBytes = 4096
+	dbPages   = 256
+	powerCuts = 16
+)
+
+// All nodes have their directories on one ext4 in a file, which is shut down under them without its journal or its page cache being written.
+func TestWhatWasSyncedOutlivesAPowerCutOfAllNodes(t *testing.T) {
+	if !inOwnMounts(t) {
+		return
+	}
+	d := newDisk(t)
+	t.Setenv("TMPDIR", d.dir)
+	c := newCluster(t)
+	var users []*user
+	for n := 1; n <= nodes; n++ {
+		u := &user{name: fmt.Sprint("data/chaos/", n), logs: map[string]int{}}
+		dir := filepath.Join(c.mount(n), u.name)
+		must(t, os.MkdirAll(dir, 0o755))
+		must(t, write(dir+"/db", os.O_CREATE, true, func(f *os.File) error { _, err := f.Write(bytes.Repeat(stamped(0, pageBytes), dbPages)); return err }))
+		must(t, write(dir+"/current", os.O_CREATE, true, func(f *os.File) error { _, err := f.Write(stamped(0, lengthOf(0))); return err }))
+		users = append(users, u)
+	}
+	d.sync(t) // the programs are there too
+	for cut := range powerCuts {
+		for i, u := range users {
+			must(t, u.beginLogs(filepath.Join(c.mount(i+1), u.name)))
+		}
+		// One habit at a time, but for every fourth cut: whoever syncs a store does so for all.
+		var writing sync.WaitGroup
+		var off atomic.Bool
+		var done atomic.Int64
+		for i, u := range users {
+			for k, habit := range []func(dir string) error{u.overwrite, u.replace, u.log} {
+				if cut%4 != k && cut%4 != 3 {
+					continue
+				}
+				writing.Go(func() {
+					for !off.Load() {
+						if habit(filepath.Join(c.mount(i+1), u.name)) == nil {
+							done.Add(1)
+						}
+					}
+				})
+			}
+		}
+		for deadline := time.Now().Add(time.Minute); done.Load() < 30 && time.Now().Before(deadline); {
+			time.Sleep(10 * time.Millisecond)
+		}
+		time.Sleep(rand.N(1500 * time.Millisecond))
+		c.cutPower(t, d, func() { off.Store(true); writing.Wait() })
+		t.Logf("cut %d, after %d changes", cut, done.Load())
+		c.healed(t, []string{"data"})
+		for i, u := range users {
+			for _, err := range u.check(filepath.Join(c.mount((i+1)%nodes+1), u.name)) {
+				t.Errorf("cut %d: %v", cut, err)
+			}
+		}
+		if t.Failed() || done.Load() < 30 {
+			t.Fatal(c.state())
+		}
+	}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// cutPower ends the disk and the daemons, calls ended, and boots.
+func (c *cluster) cutPower(t *testing.T, d *disk, ended func()) {
+	var pids [nodes]int
+	for i := range pids {
+		text, err := os.ReadFile(filepath.Join(c.dir, fmt.Sprint("n", i+1), "dcd.pid"))
+		must(t, err)
+		_, err = fmt.Sscan(string(text), &pids[i])
+		must(t, err)
+	}
+	d.shutDown(t)
+	for _, pid := range pids {
+		_ = unix.Kill(pid, unix.SIGKILL) // it may have ended by itself
+	}
+	ended()
+	detachFUSE(t)
+	d.unmount(t)
+	d.boot(t)
+	if out, err := c.dcctl("local", "up"); err != nil {
+		t.Fatalf("local up: %v\n%s\n%s", err, out, c.state())
+	}
+}
+
+// stamped gives n bytes that begin with a number and follow from it.
+func stamped(number uint64, n int) []byte {
+	b := make([]byte, n)
+	_, _ = rand.NewChaCha8([32]byte{byte(number), byte(number >> 8), byte(number >> 16)}).Read(b)
+	binary.BigEndian.PutUint64(b, number)
+	return b
+}
+
+func lengthOf(number uint64) int { return []int{20_000, 100, 60_000, 9_000, 1 << 20}[number%5] }
+
+// A user has three habits, and knows of each what must be left: what was synced, or something later.
+type user struct {
+	name   string
+	number atomic.Uint64 // of the last write
+
+	pages    [dbPages]uint64
+	replaced uint64
+	logs     map[string]int // bytes
+	begun    []string       // logs that have no more than that
+}
+
+func write(path string, flags int, synced bool, fill func(*os.File) error) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|flags, 0o644)
+	if err != nil {
+		return err
+	}
+	if err = fill(f); err == nil && synced {
+		err = f.Sync()
+	}
+	return errors.Join(err, f.Close())
+}
+
+func (u *user) overwrite(dir string) error {
+	number, pages, synced := u.number.Add(1), rand.Perm(dbPages)[:5], rand.N(8) == 0
+	err := write(dir+"/db", 0, synced, func(f *os.File) (err error) {
+		for _, p := range pages {
+			_, failed := f.WriteAt(stamped(number, pageBytes), int64(p)*pageBytes)
+			err = errors.Join(err, failed)
+		}
+		return err
+	})
+	if err == nil && synced {
+		for _, p := range pages {
+			u.pages[p] = number
+		}
+	}
+	return err
+}
+
+// replace never syncs.
+func (u *user) replace(dir string) error {
+	number := u.number.Add(1)
+	temp := fmt.Sprint(dir, "/temp", number)
+	err := os.WriteFile(temp, stamped(number, lengthOf(number)), 0o644)
+	if err == nil {
+		err = os.Rename(temp, dir+"/current")
+	}
+	if err == nil {
+		u.replaced = number
+	}
+	return err
+}
+
+// beginLogs makes files and syncs them; some lie in their inodes.
+func (u *user) beginLogs(dir string) error {
+	for len(u.begun) < 40 {
+		name, head := fmt.Sprint("/log", u.number.Add(1)), 8+rand.N(20_000)
+		if err := write(dir+name, os.O_CREATE, true, func(f *os.File) error { _, err := f.Write(stamped(0, head)); return err }); err != nil {
+			return err
+		}
+		u.logs[name], u.begun = head, append(u.begun, name)
+	}
+	return nil
+}
+
+// log goes on with one of those, and never syncs.
+func (u *user) log(dir string) error {
+	time.Sleep(50 * time.Millisecond)
+	if len(u.begun) == 0 {
+		return io.EOF
+	}
+	name, more := u.begun[0], make([]byte, 10_000)
+	if u.begun = u.begun[1:]; rand.N(2) == 0 {
+		return write(dir+name, os.O_APPEND, false, func(f *os.File) error { _, err := f.Write(more); return err })
+	}
+	return write(dir+name, 0, false, func(f *os.File) error { _, err := f.WriteAt(more, int64(u.logs[name])); return err })
+}
+
+func (u *user) check(dir string) (wrong []error) {
+	holds := func(what string, got []byte, err error, least uint64, length func(uint64) int) {
+		n := binary.BigEndian.Uint64(append(bytes.Clone(got), make([]byte, 8)...))
+		if err != nil || n < least || !bytes.Equal(got, stamped(n, length(n))) {
+			wrong = append(wrong, fmt.Errorf("%s%s has %d bytes that say they are write %d, %v; it had write %d", dir, what, len(got), n, err, least))
+		}
+	}
+	for p, least := range u.pages {
+		got, err := readAt(dir+"/db", p*pageBytes, pageBytes)
+		holds(fmt.Sprint("/db, page ", p), got, err, least, func(uint64) int { return pageBytes })
+	}
+	got, err := os.ReadFile(dir + "/current")
+	holds("/current", got, err, u.replaced, lengthOf)
+	for name, head := range u.logs {
+		got, err := readAt(dir+name, 0, head)
+		holds(name, got, err, 0, func(uint64) int { return head })
+	}
+	return wrong
+}
+
+func readAt(path string, off, n int) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	b := make([]byte, n)
+	n, err = f.ReadAt(b, int64(off))
+	return b[:n], err
+}
+
+// inOwnMounts runs the test again in a mount namespace of its own, and tells whether this is that run.
+func inOwnMounts(t *testing.T) bool {
+	const inside = "DC_CHAOS_INSIDE"
+	if os.Getenv(inside) != "" {
+		detachFUSE(t) // those of others, which could not end while they are mounted here
+		return true
+	}
+	_, noLoop := os.Stat("/dev/loop-control")
+	if _, noMkfs := exec.LookPath("mkfs.ext4"); os.Geteuid() != 0 || noLoop != nil || noMkfs != nil {
+		t.Skip("it takes root, loop devices and mkfs.ext4")
+	}
+	again := exec.Command(os.Args[0], "-test.v", "-test.run", "^"+t.Name()+"$")
+	again.Env, again.SysProcAttr = append(os.Environ(), inside+"=1"), &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS}
+	out, err := again.CombinedOutput()
+	t.Logf("%s", out)
+	must(t, err)
+	return false
+}
+
+func detachFUSE(t *testing.T) {
+	mounts, err := os.ReadFile("/proc/self/mounts")
+	must(t, err)
+	for line := range strings.Lines(string(mounts)) {
+		if f := strings.Fields(line); strings.HasPrefix(f[2], "fuse.") {
+			_ = unix.Unmount(f[1], unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW) // it may be gone
+		}
+	}
+}
+
+// A disk is an ext4 in a file, and the id of the boot that daemons see.
+type disk struct{ image, dir, bootID string }
+
+func newDisk(t *testing.T) *disk {
+	top, err := os.MkdirTemp("", "dc-") // short, for the sake of sockets
+	must(t, err)
+	t.Cleanup(func() { _ = os.RemoveAll(top) })
+	d := &disk{image: top + "/image", dir: top + "/d", bootID: top + "/boot"}
+	must(t, errors.Join(os.Mkdir(d.dir, 0o755), os.WriteFile(d.bootID, nil, 0o644)))
+	must(t, unix.Mount(d.bootID, "/proc/sys/kernel/random/boot_id", "", unix.MS_BIND, ""))
+	runProgram(t, "mkfs.ext4", "-q", d.image, "4G")
+	d.boot(t)
+	t.Cleanup(func() { _ = unix.Unmount(d.dir, unix.MNT_DETACH) })
+	return d
+}
+
+func runProgram(t *testing.T, program string, args ...string) {
+	if out, err := exec.Command(program, args...).CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", program, err, out)
+	}
+}
+
+func (d *disk) boot(t *testing.T) {
+	must(t, os.WriteFile(d.bootID, fmt.Appendln(nil, rand.Uint64()), 0o644))
+	runProgram(t, "mount", "-o", "loop", d.image, d.dir)
+}
+
+func (d *disk) sync(t *testing.T) { d.control(t, unix.Syncfs) }
+
+func (d *disk) shutDown(t *testing.T) {
+	const shutDown, noLogFlush = 0x8004587d, 2 // EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH
+	d.control(t, func(fd int) error { return unix.IoctlSetPointerInt(fd, shutDown, noLogFlush) })
+}
+
+func (d *disk) control(t *testing.T, do func(fd int) error) {
+	f, err := os.Open(d.dir)
+	must(t, err)
+	defer f.Close()
+	must(t, do(int(f.Fd())))
+}
+
+// unmount waits for the daemons to be gone.
+func (d *disk) unmount(t *testing.T) {
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
+		if err := unix.Unmount(d.dir, 0); !errors.Is(err, unix.EBUSY) || time.Now().After(deadline) {
+			must(t, err)
+			return
+		}
+	}
+}
