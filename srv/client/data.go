@@ -18,7 +18,7 @@ import (
 // A BlockStore is this node's own block store.
 type BlockStore interface {
 	NewID() file.BlockID
-	PutSummed(id file.BlockID, ino file.Ino, data []byte, sums file.Sums) error
+	PutOwn(id file.BlockID, ino file.Ino, data []byte, sums file.Sums) error
 	Read(id file.BlockID, off int64, dst []byte) (int, error)
 	ReadAhead(id file.BlockID, off, n int64)
 	Sync() error

@@ -27,53 +27,57 @@ const (
 	spaceFreshFor = 3 * time.Second
 )
 
-// suspects remembers nodes that failed a moment ago.
-type suspects struct {
+// marks are nodes that are remembered for a while.
+type marks struct {
 	mu    sync.Mutex
 	until map[dc.NodeID]time.Time
-	full  map[dc.NodeID]time.Time
+}
+
+func (m *marks) set(n dc.NodeID, lasts time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.until == nil {
+		m.until = map[dc.NodeID]time.Time{}
+	}
+	m.until[n] = time.Now().Add(lasts)
+}
+
+func (m *marks) clear(n dc.NodeID) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	delete(m.until, n)
+}
+
+func (m *marks) has(n dc.NodeID) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return time.Now().Before(m.until[n])
+}
+
+// suspects remembers nodes that a moment ago failed, had no room, or were overtaken in a read. The last are given blocks all the same.
+type suspects struct {
+	failed, full, slow marks
+
+	mu    sync.Mutex
 	space file.Space // as last gathered
 	at    time.Time
 }
 
-func (s *suspects) add(n dc.NodeID) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.until == nil {
-		s.until = map[dc.NodeID]time.Time{}
-	}
-	s.until[n] = time.Now().Add(suspectFor)
-}
+func (s *suspects) add(n dc.NodeID)      { s.failed.set(n, suspectFor) }
+func (s *suspects) has(n dc.NodeID) bool { return s.failed.has(n) }
 
 // note takes in how a write to n went. A full disk is no reason to suspect the node, but others are asked first.
 func (s *suspects) note(n dc.NodeID, err error) {
-	if err != nil && !errors.Is(err, dc.NoSpace) {
+	switch {
+	case err == nil:
+		s.failed.clear(n)
+		s.full.clear(n)
+	case errors.Is(err, dc.NoSpace):
+		s.full.set(n, fullFor)
+		s.failed.clear(n)
+	default:
 		s.add(n)
-		return
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(s.until, n)
-	if err == nil {
-		delete(s.full, n)
-		return
-	}
-	if s.full == nil {
-		s.full = map[dc.NodeID]time.Time{}
-	}
-	s.full[n] = time.Now().Add(fullFor)
-}
-
-func (s *suspects) isFull(n dc.NodeID) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return time.Now().Before(s.full[n])
-}
-
-func (s *suspects) has(n dc.NodeID) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return time.Now().Before(s.until[n])
 }
 
 func (d *Data) nodes() []dc.NodeID {
@@ -97,7 +101,7 @@ func (d *Data) candidates() []dc.NodeID {
 	class := make(map[dc.NodeID]int, len(nodes))
 	for _, n := range nodes {
 		class[n] = d.rank(n)
-		if d.suspect.isFull(n) {
+		if d.suspect.full.has(n) {
 			class[n] = rankFull
 		}
 	}

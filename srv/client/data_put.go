@@ -46,7 +46,7 @@ func (d *Data) chainOf(b *newBlock, nodes []dc.NodeID) *chain {
 	if len(b.data) < chainFrom {
 		return &chain{}
 	}
-	good := slices.DeleteFunc(slices.Clone(nodes), func(n dc.NodeID) bool { return d.rank(n) != rankOther || d.suspect.isFull(n) })
+	good := slices.DeleteFunc(slices.Clone(nodes), func(n dc.NodeID) bool { return d.rank(n) != rankOther || d.suspect.full.has(n) })
 	if len(good) < 2 {
 		return &chain{}
 	}
@@ -56,7 +56,7 @@ func (d *Data) chainOf(b *newBlock, nodes []dc.NodeID) *chain {
 // deliver gets a block to one node, and tells how that went, once. For the head of a chain it goes on after that.
 func (d *Data) deliver(ctx context.Context, n dc.NodeID, b *newBlock, c *chain, tell func(error)) {
 	if d.rank(n) == rankSelf {
-		tell(d.cfg.Store.PutSummed(b.id, b.ino, b.data, b.sums))
+		tell(d.cfg.Store.PutOwn(b.id, b.ino, b.data, b.sums))
 		return
 	}
 	if n == c.tail && d.passedOn(c) {
@@ -70,7 +70,7 @@ func (d *Data) deliver(ctx context.Context, n dc.NodeID, b *newBlock, c *chain, 
 	}
 	q := &dcpb.BlockPutRequest{Block: b.id.Bytes(), Ino: uint64(b.ino), Size: uint32(len(b.data)), Sums: b.sums}
 	if len(b.data) <= smallBlock {
-		if err := d.putSmall(ctx, n, b); dc.KindOf(err) != dc.Unsupported { // as it is before 0.10
+		if err := d.putSmall(ctx, n, q, b.data); dc.KindOf(err) != dc.Unsupported { // as it is before 0.10
 			tell(err)
 			return
 		}
@@ -109,9 +109,9 @@ func (c *chain) orPassed(ctx context.Context, tell func(error)) func(error) {
 	return func(err error) { once.Do(func() { tell(err) }) }
 }
 
-func (d *Data) putSmall(ctx context.Context, n dc.NodeID, b *newBlock) error {
+func (d *Data) putSmall(ctx context.Context, n dc.NodeID, q *dcpb.BlockPutRequest, data []byte) error {
 	return d.c.OnNode(ctx, n, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-		q := &dcpb.BlockPutRequest{Header: h, Block: b.id.Bytes(), Ino: uint64(b.ino), Size: uint32(len(b.data)), Sums: b.sums, Data: b.data}
+		q.Header, q.Data = h, data
 		_, err := dcpb.NewBlockClient(cc).PutSmall(ctx, q)
 		return err
 	})

@@ -36,8 +36,6 @@ type hedges struct {
 
 	mu   sync.Mutex
 	paid time.Time // when the hedges so far will have been earned
-	// slow is apart from the suspects: those are given no blocks, and a node that was late once should be.
-	slow map[dc.NodeID]time.Time
 }
 
 // begin counts a read of so many bytes, and gives the latency of its kind.
@@ -64,21 +62,6 @@ func (h *hedges) afford() bool {
 	}
 	h.paid = h.paid.Add(hedgeEvery)
 	return true
-}
-
-func (h *hedges) overtaken(n dc.NodeID) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.slow == nil {
-		h.slow = map[dc.NodeID]time.Time{}
-	}
-	h.slow[n] = time.Now().Add(slowFor)
-}
-
-func (h *hedges) isSlow(n dc.NodeID) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return time.Now().Before(h.slow[n])
 }
 
 // ReadBlock reads bytes of a block of ino from off on into dst from one of the nodes: this one first, then the others, of which a slow one is not waited for. If none gives
@@ -189,7 +172,7 @@ func (r *reading) race(ctx context.Context, off int64, bytes int) ([]byte, error
 		case a := <-answers:
 			if a.err == nil {
 				for _, n := range order[:slices.Index(order, a.node)] {
-					d.hedges.overtaken(n)
+					d.suspect.slow.set(n, slowFor)
 				}
 				return a.data, nil
 			}
@@ -214,7 +197,7 @@ func (d *Data) readOrder(nodes []dc.NodeID) []dc.NodeID {
 	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 	class := make(map[dc.NodeID]int, len(nodes))
 	for _, n := range nodes {
-		if class[n] = 2 * d.rank(n); d.hedges.isSlow(n) {
+		if class[n] = 2 * d.rank(n); d.suspect.slow.has(n) {
 			class[n]++
 		}
 	}

@@ -4,22 +4,19 @@ import (
 	"context"
 	"errors"
 	"io"
-	"sync"
 
 	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/storage/block"
 )
 
 // maxFrames is how many frames may wait to be passed on: more than a writer cuts a block into.
 const maxFrames = 64
 
 type putStream = grpc.BidiStreamingServer[dcpb.BlockPutRequest, dcpb.BlockPutReply]
-
-// received has the buffers in which blocks are put together.
-var received = sync.Pool{New: func() any { return new([]byte) }}
 
 // Put receives one block, verifies and stores it, and answers. If the writer names a next node, it passes the block on while it comes, and answers again
 // when that node has it. Why it has not is not told: the writer then sends it there itself, and sees.
@@ -68,12 +65,9 @@ func (b *Blocks) receive(stream putStream, p *passing) error {
 		return dc.Errorf(dc.Invalid, op, id.String(), "%d bytes, a block has 1 to %d", first.Size, dc.MaxBlockBytes)
 	}
 	b.pass(stream.Context(), first, p)
-	buf := received.Get().(*[]byte)
-	defer received.Put(buf)
-	if cap(*buf) < int(first.Size) {
-		*buf = make([]byte, first.Size)
-	}
-	data := (*buf)[:first.Size]
+	buf := block.Borrow(int(first.Size))
+	defer block.GiveBack(buf)
+	data := *buf
 	if err := readFrames(stream, first, data, p); err != nil {
 		return dc.Wrap(err, op, id.String())
 	}

@@ -23,19 +23,23 @@ var errUnit = errors.New("a compressed unit cannot be decoded")
 // scratch has buffers for what is needed during one call: up to a block, which the collector would be busy with.
 var scratch = sync.Pool{New: func() any { return new([]byte) }}
 
-func borrow(n int) *[]byte {
+// Borrow gives a buffer of n bytes, with whatever was in it, until [GiveBack].
+func Borrow(n int) *[]byte {
 	b := scratch.Get().(*[]byte)
 	*b = slices.Grow((*b)[:0], n)[:n]
 	return b
 }
+
+// GiveBack ends the use of what [Borrow] gave.
+func GiveBack(b *[]byte) { scratch.Put(b) }
 
 // promising tells by a few samples, spread over data, whether to try all of it. They compress worse than whole units, so half the gain will do.
 func promising(data []byte) bool {
 	if len(data) <= probes*probeBytes {
 		return true
 	}
-	buf := borrow(s2.MaxEncodedLen(probeBytes))
-	defer scratch.Put(buf)
+	buf := Borrow(s2.MaxEncodedLen(probeBytes))
+	defer GiveBack(buf)
 	saved := 0
 	for i := range probes {
 		at := (len(data) - probeBytes) / (probes - 1) * i
@@ -50,8 +54,8 @@ func compressRoom(bytes int) int { return bytes + s2.MaxEncodedLen(min(bytes, un
 // compress encodes each unit of data by itself into buf, so that a read decodes only what it needs, and gives the table of where they end. A unit that
 // would not shrink stays as it is, which its length tells. The table is nil if it does not pay.
 func compress(data, buf []byte) (out, table []byte) {
-	back := borrow(unitBytes)
-	defer scratch.Put(back)
+	back := Borrow(unitBytes)
+	defer GiveBack(back)
 	end := 0
 	for unit := range slices.Chunk(data, unitBytes) {
 		small := s2.Encode(buf[end:], unit)
@@ -100,8 +104,8 @@ func (seg *segment) readUnits(h *header, off int64, dst []byte) error {
 	}
 	unit := off / unitBytes
 	from := h.start(unit)
-	stored := borrow(int(h.start(unitsOf(off+int64(len(dst)))) - from))
-	defer scratch.Put(stored)
+	stored := Borrow(int(h.start(unitsOf(off+int64(len(dst)))) - from))
+	defer GiveBack(stored)
 	if _, err := seg.f.ReadAt(*stored, h.offset+h.dataOffset()+from); err != nil {
 		return err
 	}

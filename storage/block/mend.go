@@ -21,8 +21,8 @@ func (s *Store) Verify(id file.BlockID) error {
 	if !ok {
 		return dc.Errorf(dc.NotFound, "block.verify", id.String(), "node %s does not hold the block", s.cfg.Node)
 	}
-	buf := borrow(size)
-	defer scratch.Put(buf)
+	buf := Borrow(size)
+	defer GiveBack(buf)
 	_, err := s.Read(id, 0, *buf)
 	return err
 }

@@ -74,8 +74,8 @@ func (s *Store) readAt(id file.BlockID, p place, seg *segment, off int64, dst []
 		}
 		return len(dst), nil, seg.readVerified(&h, off, dst)
 	}
-	units := borrow(int(to - from))
-	defer scratch.Put(units)
+	units := Borrow(int(to - from))
+	defer GiveBack(units)
 	if err := seg.readVerified(&h, from, *units); err != nil {
 		return 0, nil, err
 	}

@@ -161,8 +161,8 @@ func (s *Store) scan(seg *segment) error {
 
 // isWhole tells whether a record has the data that was put; an error is the disk's.
 func (seg *segment) isWhole(h *header) (bool, error) {
-	data := borrow(int(h.bytes))
-	defer scratch.Put(data)
+	data := Borrow(int(h.bytes))
+	defer GiveBack(data)
 	err := seg.readVerified(h, 0, *data)
 	if errors.Is(err, io.EOF) || errors.Is(err, errUnit) || errors.Is(err, errSums) {
 		return false, nil

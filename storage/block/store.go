@@ -147,16 +147,20 @@ func (s *Store) NewID() file.BlockID {
 // Put stores data, 1 byte to dc.MaxBlockBytes, under id; ino is the inode it is written for. A block that is there already is left as it is.
 // It returns when other calls can read the block; [Store.Sync] makes it durable. dc.NoSpace when the disk or the bound is full.
 func (s *Store) Put(id file.BlockID, ino file.Ino, data []byte) error {
-	return s.put("block.put", id, ino, data, file.Sum(0, data), false)
+	return s.PutOwn(id, ino, data, file.Sum(0, data))
+}
+
+// PutOwn is [Store.Put] for a caller that has just made the sums of data itself.
+func (s *Store) PutOwn(id file.BlockID, ino file.Ino, data []byte, sums file.Sums) error {
+	return s.put("block.put", id, ino, data, sums, false)
 }
 
 // PutSummed is [Store.Put] of data that has come a way: sums are its writer's. dc.Corrupt if they do not match.
 func (s *Store) PutSummed(id file.BlockID, ino file.Ino, data []byte, sums file.Sums) error {
-	const op = "block.put"
 	if !sums.Match(0, data) {
-		return dc.Errorf(dc.Corrupt, op, id.String(), "node %s has got other bytes than were sent", s.cfg.Node)
+		return dc.Errorf(dc.Corrupt, "block.put", id.String(), "node %s has got other bytes than were sent", s.cfg.Node)
 	}
-	return s.put(op, id, ino, data, sums, false)
+	return s.PutOwn(id, ino, data, sums)
 }
 
 func (s *Store) put(op string, id file.BlockID, ino file.Ino, data []byte, sums file.Sums, replace bool) error {
@@ -167,8 +171,8 @@ func (s *Store) put(op string, id file.BlockID, ino file.Ino, data []byte, sums 
 		magic: magicLive, salt: s.salt, shape: shape{bytes: uint32(len(data))}, id: id, ino: uint64(ino), stampMS: time.Now().UnixMilli(), sums: sums,
 	}
 	if h.room() > align && s.cfg.Compress() && promising(data) {
-		buf := borrow(compressRoom(len(data)))
-		defer scratch.Put(buf)
+		buf := Borrow(compressRoom(len(data)))
+		defer GiveBack(buf)
 		if small, table := compress(data, *buf); table != nil && s.markCompressed() {
 			data, h.table, h.compressed = small, table, uint32(len(small))
 		}
