@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"math"
 	"slices"
 
 	"missingos/srv/dc"
@@ -78,11 +77,7 @@ func (s *Service) Content(ctx context.Context, q *dcpb.DataContentRequest) (out 
 
 func content(rd storage.Reader, in *command.DataInode, from int64, limit uint32) *dcpb.DataContentReply {
 	out := &dcpb.DataContentReply{Attr: attr(in), InlineOff: in.InlineOff, Inline: in.Inline, From: from, Few: in.Extents <= file.MaxExtentsPage}
-	if in.Extents == 0 {
-		out.To = math.MaxInt64
-		return out
-	}
-	extents, to := data.Extents(rd, file.Ino(in.Ino), from, int(min(cmp.Or(limit, file.MaxExtentsPage), file.MaxExtentsPage)))
+	extents, to := data.Extents(rd, in, from, int(min(cmp.Or(limit, file.MaxExtentsPage), file.MaxExtentsPage)))
 	out.To = to
 	for _, e := range extents {
 		w := &dcpb.DataExtent{Off: e.Off, Len: e.Len, Block: e.Block.Bytes(), BlockOff: e.BlockOff}

@@ -354,7 +354,8 @@ func TestLongTruncateIsOneCallForTheClient(t *testing.T) {
 		t.Fatalf("%+v, %v", got, err)
 	}
 	_ = c.Meta.Local(func(rd storage.Reader) error {
-		if ext, _ := data.Extents(rd, a.Ino, 0, 10); len(ext) != 2 {
+		in, _ := data.Inode(rd, a.Ino)
+		if ext, _ := data.Extents(rd, in, 0, 10); len(ext) != 2 {
 			t.Errorf("%d extents are left", len(ext))
 		}
 		return nil

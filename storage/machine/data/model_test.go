@@ -379,7 +379,7 @@ func (w *world) checkFile(t *rapid.T, rd storage.Reader, ino file.Ino, m *model,
 	if int(in.Nlink) != m.links || in.Size != int64(len(m.data)) {
 		t.Fatalf("%s has %d links and %d bytes, want %d and %d", ino, in.Nlink, in.Size, m.links, len(m.data))
 	}
-	ext, _ := Extents(rd, ino, 0, 1<<20)
+	ext, _ := Extents(rd, &command.DataInode{Ino: in.Ino, Extents: 1}, 0, 1<<20) // whatever the inode says of their number
 	got := make([]byte, in.Size)
 	if in.InlineOff < in.Size {
 		copy(got[in.InlineOff:], in.Inline)

@@ -117,8 +117,11 @@ func List(rd storage.Reader, dir file.Ino, from []byte, limit int) ([]Entry, err
 }
 
 // Extents gives the extents of an inode that meet offsets from..., up to limit, with the nodes of their blocks, and the offset up to which they are all there.
-func Extents(rd storage.Reader, ino file.Ino, from int64, limit int) (all []file.Extent, to int64) {
-	nodes := map[string][]dc.NodeID{}
+func Extents(rd storage.Reader, in *command.DataInode, from int64, limit int) (all []file.Extent, to int64) {
+	if in.Extents == 0 {
+		return nil, maxOffset
+	}
+	ino, nodes := inoOf(in), map[string][]dc.NodeID{}
 	add := func(e extent) {
 		ns, ok := nodes[string(e.block)]
 		if !ok {
