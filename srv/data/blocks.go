@@ -177,14 +177,18 @@ func (b *Blocks) CollectOrphans(ctx context.Context, h Holder, age time.Duration
 		if err != nil {
 			return deleted, err
 		}
-		var gone []file.BlockID
+		var gone, unnamed []file.BlockID
 		for i, id := range page {
 			surplus := holds[i] >= file.Elsewhere && time.Since(b.opened) > file.KeepFetched // what was fetched before is not known
-			if holds[i] != file.Here && (surplus || orphan(id, asked)) {
+			switch {
+			case holds[i] == file.Here || !surplus && !orphan(id, asked):
+			case age == 0 && holds[i] != file.Elsewhere: // no move will name it, however lately it was fetched
+				unnamed = append(unnamed, id)
+			default:
 				gone = append(gone, id)
 			}
 		}
-		n, err := b.kept.remove(gone, nil, time.Time{}, b.store.Delete)
+		n, err := b.kept.remove(gone, unnamed, asked, b.store.Delete)
 		if deleted += n; err != nil || len(page) == collectPage && !pause(ctx, collectBetween) {
 			return deleted, cmp.Or(err, ctx.Err())
 		}

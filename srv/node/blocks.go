@@ -40,8 +40,8 @@ func (n *Node) openData(r *rooms) error {
 		return err
 	}
 	n.closes("blocks", func(context.Context) error { return store.Close() })
-	n.blocks = store
 	blocks := data.NewBlocks(store)
+	n.blocks, n.served = store, blocks
 	r.register = append(r.register, blocks.Register)
 	files := client.NewData(n.client, client.DataConfig{Store: store, Nodes: n.directory.takers, Domain: n.directory.domain})
 	blocks.SetPeers(files)
@@ -118,7 +118,7 @@ func (n *Node) collect(ctx context.Context, blocks *data.Blocks, files *client.D
 
 // CollectNow deletes all blocks of this node that no file references, also those that are about to be committed; for tests in which nobody writes.
 func (n *Node) CollectNow(ctx context.Context) (deleted int, err error) {
-	return data.NewBlocks(n.blocks).CollectOrphans(ctx, n.files, 0)
+	return n.served.CollectOrphans(ctx, n.files, 0)
 }
 
 // scrub reads all blocks, again and again.

@@ -18,6 +18,7 @@ import (
 
 	"missingos/consensus"
 	"missingos/srv/client"
+	"missingos/srv/data"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/meta"
@@ -47,6 +48,7 @@ type Node struct {
 	admin     *grpc.Server
 	replicas  *replicas
 	blocks    *block.Store
+	served    *data.Blocks // those, to other nodes
 	files     *client.Data
 	client    *client.Client
 	meta      *client.Meta
