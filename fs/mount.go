@@ -84,7 +84,7 @@ func Mount(cfg Config) (*Mounted, error) {
 		door = synth.NewDoor(cfg.Node, log)
 	}
 	dog := newWatchdog(cfg, log)
-	door.Waits = dog.waits
+	dog.guard(door)
 	files := synth.NewServer(door, newRoot(cfg, door))
 	server, err := fuse.NewServer(&dispatch{synth: files, data: cfg.Data, control: cfg.DataControl, dog: dog, rootTTL: rootTTL}, path, mountOptions(cfg, log))
 	if err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"missingos/fs/synth"
 	"missingos/srv/dc"
 )
 
@@ -45,6 +46,9 @@ func newWatchdog(cfg Config, log *slog.Logger) *watchdog {
 	return w
 }
 
+// guard has a door tell of requests that rightly take long.
+func (w *watchdog) guard(door *synth.Door) { door.Waits, door.Progress = w.waits, w.progress }
+
 // begin notes a request before its handler takes any lock, and gives h for end.
 func (w *watchdog) begin(h *fuse.InHeader) *fuse.InHeader {
 	w.mu.Lock()
@@ -59,6 +63,16 @@ func (w *watchdog) waits(h *fuse.InHeader, interrupt <-chan struct{}) {
 	defer w.mu.Unlock()
 	if r, ok := w.requests[h]; ok {
 		r.looks, r.waits, r.interrupt = 0, true, interrupt
+		w.requests[h] = r
+	}
+}
+
+// progress hears that a request has got further, and has a new deadline.
+func (w *watchdog) progress(h *fuse.InHeader) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if r, ok := w.requests[h]; ok {
+		r.looks = 0
 		w.requests[h] = r
 	}
 }

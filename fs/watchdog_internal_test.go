@@ -1,11 +1,15 @@
 package fs
 
 import (
+	"context"
 	"log/slog"
 	"reflect"
 	"testing"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"missingos/fs/synth"
+	"missingos/srv/dc"
 )
 
 func TestAQueueThatMovesIsNoHang(t *testing.T) {
@@ -28,6 +32,21 @@ func TestAQueueThatMovesIsNoHang(t *testing.T) {
 	}
 	if _, _, hangs := w.look(); !hangs {
 		t.Error("the last request has not ended, and nothing hangs")
+	}
+}
+
+func TestARequestThatGetsOnIsNotOverdue(t *testing.T) {
+	w, door := newWatchdog(Config{}, nil), synth.NewDoor(1, nil)
+	w.guard(door)
+	ctx, done := door.Context(nil, w.begin(&fuse.InHeader{}), dc.OpTimeout)
+	defer done()
+	for look := range 3 * patienceLooks {
+		if look < 2*patienceLooks {
+			dc.Progress(context.WithoutCancel(ctx))
+		}
+		if _, overdue, _ := w.look(); overdue != (look >= 3*patienceLooks-2) {
+			t.Errorf("look %d: overdue is %t", look, overdue)
+		}
 	}
 }
 

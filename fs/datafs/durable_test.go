@@ -2,6 +2,7 @@ package datafs_test
 
 import (
 	"context"
+	"errors"
 	"os"
 	"sync"
 	"testing"
@@ -36,6 +37,11 @@ func (s *journalled) take() (steps string) {
 func (s *journalled) MakeDurable(ctx context.Context, ino file.Ino, l file.Location, data []byte) (file.Location, error) {
 	defer s.note("d")
 	return s.Service.MakeDurable(ctx, ino, l, data)
+}
+
+func (s *journalled) WriteDurable(ctx context.Context, ino file.Ino, data []byte) (file.Location, error) {
+	defer s.note("d")
+	return s.Service.WriteDurable(ctx, ino, data)
 }
 
 func (s *journalled) SyncBlocks(ctx context.Context, ino file.Ino, blocks []file.Location) error {
@@ -90,6 +96,14 @@ func TestBlocksThatEndangerOlderBytesAreOnDiskFirstAndNoOthers(t *testing.T) {
 	}{
 		{"a new file in parts", 0, 0, func(_ string, fd int) { put(fd, 0); put(fd, odd); put(fd, 2*odd) }, "ccc"},
 		{"on after fsync", 0, 0, func(_ string, fd int) { put(fd, 0); check(t, unix.Fsync(fd)); put(fd, odd); check(t, unix.Fsync(fd)) }, "csdc"},
+		{"a new file that is synced", 0, 0, func(_ string, fd int) {
+			_, err := unix.Write(fd, []byte(pattern(odd)))
+			check(t, errors.Join(err, unix.Fsync(fd), unix.Fsync(fd)))
+		}, "dc"},
+		{"synced after another's close", pages, 0, func(_ string, fd int) {
+			_, err := unix.Pwrite(fd, []byte(pattern(odd)), pages)
+			check(t, errors.Join(err, unix.Fsync(fd)))
+		}, "dcs"},
 		{"overwritten", odd, 0, func(_ string, fd int) { put(fd, 0) }, "dc"},
 		{"written by another since the open", 0, 0, func(path string, fd int) { check(t, os.WriteFile(b+path, []byte(pattern(odd)), 0)); put(fd, 0) }, "dc"},
 		{"on from the inode", 100, 0, func(_ string, fd int) { put(fd, 100) }, "dc"},

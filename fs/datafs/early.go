@@ -69,12 +69,19 @@ func (n *inode) sendEarly(ctx context.Context, e *early, data []byte) {
 	}
 }
 
-// writeBlock stores a block of flushing, unless that has been done early. The caller has the turn.
-func (n *inode) writeBlock(ctx context.Context, data []byte) (file.Location, error) {
+// writeBlock stores a block of flushing, unless that has been done early; if durable, on disk. The caller has the turn.
+func (n *inode) writeBlock(ctx context.Context, data []byte, durable bool) (file.Location, error) {
 	for _, e := range n.flushing.sent {
-		if e != nil && len(data) == dc.MaxBlockBytes && e.first.Value() == &data[0] && e.claim(ctx) {
-			return e.where, nil
+		if e == nil || len(data) != dc.MaxBlockBytes || e.first.Value() != &data[0] || !e.claim(ctx) {
+			continue
 		}
+		if durable {
+			return n.fs.cfg.Service.MakeDurable(ctx, n.ino, e.where, data)
+		}
+		return e.where, nil
+	}
+	if durable {
+		return n.fs.cfg.Service.WriteDurable(ctx, n.ino, data)
 	}
 	return n.fs.cfg.Service.WriteBlock(ctx, n.ino, data)
 }

@@ -49,6 +49,10 @@ func (s *oneFile) Stat(context.Context, file.Ino, uint32) (file.Attr, error) {
 	return file.Attr{Size: int64(len(s.content))}, nil
 }
 
+func (s *oneFile) WriteDurable(ctx context.Context, ino file.Ino, data []byte) (file.Location, error) {
+	return s.WriteBlock(ctx, ino, data)
+}
+
 func (s *oneFile) MakeDurable(_ context.Context, _ file.Ino, l file.Location, _ []byte) (file.Location, error) {
 	return l, nil
 }

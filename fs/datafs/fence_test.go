@@ -190,7 +190,7 @@ func TestFsyncIsDoneWhenAnothersWriteIsRefused(t *testing.T) {
 	free, err := os.OpenFile(a+"/f", os.O_RDWR, 0)
 	check(t, err)
 	defer free.Close()
-	_, err = free.WriteAt([]byte(pattern(1<<20)), 0)
+	_, err = free.WriteAt([]byte(pattern(1<<20)), 1<<16) // over nothing, or it would be on disk before its commit
 	check(t, err)
 	if _, err := old.WriteAt([]byte("late"), 0); err != nil { // publishes what free wrote
 		t.Fatal(err)
@@ -201,7 +201,7 @@ func TestFsyncIsDoneWhenAnothersWriteIsRefused(t *testing.T) {
 		t.Error("fsync has answered without making the blocks durable")
 	}
 	wantStale(t, "sync of the one whose write was refused", old.Sync())
-	wantContent(t, b+"/f", pattern(1<<20))
+	wantContent(t, b+"/f", "new"+string(make([]byte, 1<<16-3))+pattern(1<<20))
 }
 
 // TestWithoutItsFenceADescriptorWritesAgain also shows what is refused at once.

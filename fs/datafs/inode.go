@@ -37,6 +37,7 @@ type inode struct {
 	locking  chan struct{}         // holds a token while somebody uses owners
 	owners   map[file.Lock]*handle // through which each owner (see allOf) locked last
 	times    *lastTimes            // to be set with the last commit; of who has the turn
+	syncing  bool                  // who has the turn publishes for an fsync
 
 	mu       sync.Mutex
 	last     file.Attr     // of the highest version heard of
@@ -55,6 +56,7 @@ type inode struct {
 	lost               map[dc.Fence]error // data that is gone, by its condition, not yet told to its writers
 	unsynced           []file.Location    // the last blocks committed, of those that may not be on disk
 	commits, synced    int                // how many blocks have been committed, and how many of those are on disk
+	durable            file.BlockID       // the last that was on disk before its commit
 	everSynced         bool               // since it was opened here
 	fresh              bool               // opened soon after a change, or cloned into, by when its blocks may not be on disk
 	nameless           bool
@@ -373,7 +375,13 @@ func (n *inode) sync(ctx context.Context) error {
 	n.mu.Lock()
 	n.everSynced = true
 	n.mu.Unlock()
-	refused := n.flush(ctx)
+	if err := n.begin(ctx); err != nil {
+		return err
+	}
+	n.syncing = true
+	refused := n.publish(ctx)
+	n.syncing = false
+	n.end()
 	if refused != nil && dc.KindOf(refused) != dc.Stale {
 		return refused
 	}
@@ -385,17 +393,19 @@ func (n *inode) sync(ctx context.Context) error {
 	} else if n.fresh { // the content tells of all its blocks, this node's among them
 		blocks = nil
 		for _, e := range c.Extents {
-			blocks = append(blocks, file.Location{Block: e.Block, Nodes: e.Nodes})
+			if e.Block != n.durable {
+				blocks = append(blocks, file.Location{Block: e.Block, Nodes: e.Nodes})
+			}
 		}
 	}
 	n.mu.Unlock()
 	if all {
 		blocks = nil
-	} else if len(blocks) == 0 {
-		return refused
 	}
-	if err := n.fs.cfg.Service.SyncBlocks(ctx, n.ino, blocks); err != nil {
-		return err
+	if all || len(blocks) > 0 {
+		if err := n.fs.cfg.Service.SyncBlocks(ctx, n.ino, blocks); err != nil {
+			return err
+		}
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()

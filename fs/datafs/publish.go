@@ -95,7 +95,8 @@ func (n *inode) publishRuns(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := n.upload(ctx, pack(runs, commit), commit, durable); err != nil {
+	blocks := pack(runs, commit)
+	if err := n.upload(ctx, blocks, commit, durable || n.syncing && len(blocks) == 1); err != nil { // many are synced together, afterwards
 		return err
 	}
 	attr, err := n.commit(ctx, commit, last)
@@ -183,9 +184,7 @@ func (n *inode) upload(ctx context.Context, blocks [][]byte, commit *file.Commit
 	group.SetLimit(uploads)
 	for i, b := range blocks {
 		group.Go(func() (err error) {
-			if commit.Blocks[i], err = n.writeBlock(ctx, b); err == nil && durable {
-				commit.Blocks[i], err = n.fs.cfg.Service.MakeDurable(ctx, n.ino, commit.Blocks[i], b)
-			}
+			commit.Blocks[i], err = n.writeBlock(ctx, b, durable)
 			return err
 		})
 	}
@@ -222,7 +221,9 @@ func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 		n.last = attr
 	}
 	for _, l := range commit.Blocks {
-		if !l.Durable {
+		if l.Durable {
+			n.durable = l.Block
+		} else {
 			n.unsynced, n.commits = append(n.unsynced, l), n.commits+1
 		}
 	}
@@ -257,12 +258,8 @@ func (n *inode) publishTail(ctx context.Context) error {
 		data = slices.Concat(fold, tail)
 		add.Fold, add.FoldLen = c.Attr.Version, int64(len(fold))
 	}
-	l, err := n.fs.cfg.Service.WriteBlock(ctx, n.ino, data)
-	if err == nil { // whose page it will share is not known
-		l, err = n.fs.cfg.Service.MakeDurable(ctx, n.ino, l, data)
-	}
+	l, err := n.fs.cfg.Service.WriteDurable(ctx, n.ino, data) // whose page it will share is not known
 	if err != nil {
-		n.fs.cfg.Service.DiscardBlocks(ctx, []file.Location{l})
 		return err
 	}
 	add.Block = l

@@ -40,6 +40,7 @@ type Content interface {
 	Append(ctx context.Context, a file.Append) (at file.Attr, off int64, err error)
 	Clone(ctx context.Context, c file.Clone) (n int64, to file.Attr, err error)
 	WriteBlock(ctx context.Context, ino file.Ino, data []byte) (file.Location, error)
+	WriteDurable(ctx context.Context, ino file.Ino, data []byte) (file.Location, error)
 	MakeDurable(ctx context.Context, ino file.Ino, l file.Location, data []byte) (file.Location, error)
 	DiscardBlocks(ctx context.Context, blocks []file.Location)
 	ReadBlock(ctx context.Context, ino file.Ino, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (int, error)

@@ -25,6 +25,8 @@ const InterruptGrace = time.Second
 type Door struct {
 	// Waits is told of each request that gets no deadline, and of what interrupts it. It is set before the first request. Optional.
 	Waits func(h *fuse.InHeader, interrupt <-chan struct{})
+	// Progress is told of each request that reports dc.Progress; it is set like Waits. Optional.
+	Progress func(h *fuse.InHeader)
 
 	node    dc.NodeID
 	log     *slog.Logger
@@ -49,7 +51,7 @@ func NewDoor(node dc.NodeID, log *slog.Logger) *Door {
 func (d *Door) Context(cancel <-chan struct{}, h *fuse.InHeader, timeout time.Duration) (context.Context, context.CancelFunc) {
 	ctx := context.WithValue(context.Background(), visitKey{}, visit{door: d, uid: h.Uid, pid: h.Pid})
 	ctx = dc.WithPrincipal(ctx, d.Principal(h))
-	o := &operation{Context: ctx, interrupt: cancel}
+	o := &operation{Context: ctx, door: d, header: h, interrupt: cancel}
 	if timeout > 0 {
 		o.deadline = time.Now().Add(timeout)
 	} else if d.Waits != nil {
@@ -62,6 +64,8 @@ func (d *Door) Context(cancel <-chan struct{}, h *fuse.InHeader, timeout time.Du
 // Most are answered from memory, in less time than those take.
 type operation struct {
 	context.Context
+	door      *Door
+	header    *fuse.InHeader // only to tell the request by: it is another's once that is answered
 	interrupt <-chan struct{}
 	deadline  time.Time // zero: none
 
@@ -104,6 +108,9 @@ func (o *operation) Deadline() (time.Time, bool) { return o.deadline, !o.deadlin
 
 // Value lets package context find the armed ctx: one that is derived from it needs no goroutine then.
 func (o *operation) Value(key any) any {
+	if key == (dc.ProgressKey{}) && o.door.Progress != nil {
+		return func() { o.door.Progress(o.header) }
+	}
 	if ctx := o.armed.Load(); ctx != nil {
 		return (*ctx).Value(key)
 	}

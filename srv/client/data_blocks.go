@@ -157,12 +157,17 @@ func (d *Data) rank(n dc.NodeID) int {
 // WriteBlock stores data, which nobody may change afterwards, as a new block on three nodes, or as many as there are, and tells where it is.
 // It returns once two have it and the third has, has failed, is slow, or was a moment ago; a node that fails is replaced by another. dc.NoSpace
 // if too few have room, dc.Unavailable if too few answer until ctx ends; then it tells where the block is nevertheless, for [Data.DiscardBlocks].
-func (d *Data) WriteBlock(ctx context.Context, ino file.Ino, data []byte) (l file.Location, err error) {
+func (d *Data) WriteBlock(ctx context.Context, ino file.Ino, data []byte) (file.Location, error) {
+	return d.writeBlock(ctx, ino, data, false)
+}
+
+// writeBlock is WriteBlock, with sync as of a newBlock.
+func (d *Data) writeBlock(ctx context.Context, ino file.Ino, data []byte, sync bool) (l file.Location, err error) {
 	if d.cfg.Store == nil {
 		return l, dc.Errorf(dc.Unsupported, "block.write", "", "this node has no block store, so it cannot name blocks")
 	}
 	id := d.cfg.Store.NewID() // one for all attempts: a store that has the block already says yes
-	b, began := &newBlock{id, ino, data, file.Sum(0, data)}, d.c.Clock()
+	b, began := &newBlock{id, ino, data, file.Sum(0, data), sync}, d.c.Clock()
 	err = persist(ctx, func(ctx context.Context) (err error) {
 		l, err = d.place(ctx, b)
 		return err
@@ -201,13 +206,16 @@ func (d *Data) place(ctx context.Context, b *newBlock) (file.Location, error) {
 	}
 	outcomes := make(chan outcome, len(nodes))
 	running := map[dc.NodeID]bool{} // by node: whether it is worth waiting for
-	c := d.chainOf(b, nodes[:want])
+	way := &delivery{newBlock: b, chain: d.chainOf(b, nodes[:want])}
+	if b.sync && len(b.data) <= smallBlock {
+		way.syncing = nodes[:enough]
+	}
 	next := func() {
 		n := nodes[0]
 		nodes = nodes[1:]
 		running[n] = !d.suspect.has(n)
 		d.writes.Go(func() {
-			d.deliver(context.WithoutCancel(ctx), n, b, c, func(err error) {
+			d.deliver(context.WithoutCancel(ctx), n, way, func(err error) {
 				d.suspect.note(n, err)
 				outcomes <- outcome{n, err}
 			})
@@ -233,6 +241,7 @@ func (d *Data) place(ctx context.Context, b *newBlock) (file.Location, error) {
 			delete(running, o.node)
 			if o.err == nil {
 				l.Nodes = append(l.Nodes, o.node)
+				l.Durable = way.durableOn(l.Nodes)
 				break
 			}
 			errs = append(errs, o.err)

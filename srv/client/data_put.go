@@ -7,6 +7,7 @@ import (
 	"iter"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -31,6 +32,22 @@ type newBlock struct {
 	ino  file.Ino
 	data []byte
 	sums file.Sums
+	// sync has the first two nodes sync a small block as they take it, which saves two calls. The third does within a second.
+	sync bool
+}
+
+// A delivery is a block on its way to its nodes, once.
+type delivery struct {
+	*newBlock
+	chain   *chain
+	syncing []dc.NodeID
+	synced  atomic.Int32 // how many of those have said that they did
+}
+
+// durableOn tells whether all nodes that were to sync the block have, and are among those that it is known to be on.
+func (b *delivery) durableOn(nodes []dc.NodeID) bool {
+	named := !slices.ContainsFunc(b.syncing, func(n dc.NodeID) bool { return !slices.Contains(nodes, n) })
+	return len(b.syncing) > 0 && named && int(b.synced.Load()) == len(b.syncing)
 }
 
 // A chain is two nodes of a block, of which only the head is sent it, and passes it on to the tail (docs/design/0061). It is only ever a saving: unless the
@@ -54,11 +71,12 @@ func (d *Data) chainOf(b *newBlock, nodes []dc.NodeID) *chain {
 }
 
 // deliver gets a block to one node, and tells how that went, once. For the head of a chain it goes on after that.
-func (d *Data) deliver(ctx context.Context, n dc.NodeID, b *newBlock, c *chain, tell func(error)) {
+func (d *Data) deliver(ctx context.Context, n dc.NodeID, b *delivery, tell func(error)) {
 	if d.rank(n) == rankSelf {
-		tell(d.cfg.Store.PutOwn(b.id, b.ino, b.data, b.sums))
+		tell(d.putOwn(b))
 		return
 	}
+	c := b.chain
 	if n == c.tail && d.passedOn(c) {
 		tell(nil)
 		return
@@ -70,7 +88,7 @@ func (d *Data) deliver(ctx context.Context, n dc.NodeID, b *newBlock, c *chain, 
 	}
 	q := &dcpb.BlockPutRequest{Block: b.id.Bytes(), Ino: uint64(b.ino), Size: uint32(len(b.data)), Sums: b.sums}
 	if len(b.data) <= smallBlock {
-		if err := d.putSmall(ctx, n, q, b.data); dc.KindOf(err) != dc.Unsupported { // as it is before 0.10
+		if err := d.putSmall(ctx, n, q, b); dc.KindOf(err) != dc.Unsupported { // as it is before 0.10
 			tell(err)
 			return
 		}
@@ -109,10 +127,24 @@ func (c *chain) orPassed(ctx context.Context, tell func(error)) func(error) {
 	return func(err error) { once.Do(func() { tell(err) }) }
 }
 
-func (d *Data) putSmall(ctx context.Context, n dc.NodeID, q *dcpb.BlockPutRequest, data []byte) error {
+func (d *Data) putOwn(b *delivery) error {
+	if err := d.cfg.Store.PutOwn(b.id, b.ino, b.data, b.sums); err != nil || !slices.Contains(b.syncing, d.c.Node()) {
+		return err
+	}
+	err := d.cfg.Store.Sync()
+	if err == nil {
+		b.synced.Add(1)
+	}
+	return err
+}
+
+func (d *Data) putSmall(ctx context.Context, n dc.NodeID, q *dcpb.BlockPutRequest, b *delivery) error {
 	return d.c.OnNode(ctx, n, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-		q.Header, q.Data = h, data
-		_, err := dcpb.NewBlockClient(cc).PutSmall(ctx, q)
+		q.Header, q.Data, q.Sync = h, b.data, slices.Contains(b.syncing, n)
+		out, err := dcpb.NewBlockClient(cc).PutSmall(ctx, q)
+		if err == nil && out.Synced {
+			b.synced.Add(1)
+		}
 		return err
 	})
 }

@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 
 	"google.golang.org/grpc"
@@ -35,6 +36,7 @@ func (d *Data) SyncBlocks(ctx context.Context, ino file.Ino, blocks []file.Locat
 		if errors.Is(ctx.Err(), context.Canceled) {
 			return dc.Wrap(ctx.Err(), "fsync", "")
 		}
+		dc.Progress(ctx)
 		page, cancel := context.WithTimeout(context.WithoutCancel(ctx), dc.OpTimeout)
 		from, more, err = d.syncPage(page, ino, from)
 		cancel()
@@ -42,16 +44,17 @@ func (d *Data) SyncBlocks(ctx context.Context, ino file.Ino, blocks []file.Locat
 	return err
 }
 
-// WriteDurable is [Data.WriteBlock] for a block that is to replace others: it returns when two nodes have it on disk. After an error nothing is left to discard.
+// WriteDurable is [Data.WriteBlock], and returns when two nodes have it on disk. After an error nothing is left to discard.
 func (d *Data) WriteDurable(ctx context.Context, ino file.Ino, data []byte) (file.Location, error) {
-	l, err := d.WriteBlock(ctx, ino, data)
-	if err == nil {
+	l, err := d.writeBlock(ctx, ino, data, true)
+	if err == nil && !l.Durable {
 		l, err = d.MakeDurable(ctx, ino, l, data)
 	}
 	if err != nil {
 		d.DiscardBlocks(context.WithoutCancel(ctx), []file.Location{l})
+		return file.Location{}, err
 	}
-	return l, err
+	return l, nil
 }
 
 // MakeDurable returns when two nodes have a block on disk that was written with data and is not committed yet. If too few of its nodes do that, it is placed
@@ -60,7 +63,7 @@ func (d *Data) MakeDurable(ctx context.Context, ino file.Ino, l file.Location, d
 	err := persist(ctx, func(ctx context.Context) error {
 		err := d.syncExtents(ctx, []file.Extent{{Block: l.Block, Nodes: l.Nodes}})
 		if err != nil && ctx.Err() == nil {
-			if again, failed := d.place(ctx, &newBlock{l.Block, ino, data, file.Sum(0, data)}); failed == nil {
+			if again, failed := d.place(ctx, &newBlock{id: l.Block, ino: ino, data: data, sums: file.Sum(0, data)}); failed == nil {
 				l.Nodes = again.Nodes
 			}
 		}
@@ -90,12 +93,13 @@ func (d *Data) syncExtents(ctx context.Context, extents []file.Extent) error {
 		missing map[file.BlockID]bool
 		err     error
 	}
-	held := map[dc.NodeID][]file.BlockID{}
+	held := map[dc.NodeID]map[file.BlockID]bool{}
 	for _, e := range extents {
 		for _, n := range e.Nodes {
-			if !slices.Contains(held[n], e.Block) {
-				held[n] = append(held[n], e.Block)
+			if held[n] == nil {
+				held[n] = map[file.BlockID]bool{}
 			}
+			held[n][e.Block] = true
 		}
 	}
 	outcomes := make(chan outcome, len(held))
@@ -105,7 +109,7 @@ func (d *Data) syncExtents(ctx context.Context, extents []file.Extent) error {
 			defer cancel()
 			o := outcome{node: n, err: d.syncAt(attempt, n)}
 			if o.err == nil { // in this order: power may fail between the two
-				o.missing, o.err = d.missingAt(attempt, n, ids)
+				o.missing, o.err = d.missingAt(attempt, n, slices.Collect(maps.Keys(ids)))
 			}
 			outcomes <- o
 		})

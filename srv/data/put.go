@@ -32,7 +32,7 @@ func (b *Blocks) Put(stream putStream) error {
 	return stream.Send(&dcpb.BlockPutReply{})
 }
 
-// PutSmall verifies and stores a block that has come whole.
+// PutSmall verifies and stores a block that has come whole, and syncs it if asked to.
 func (b *Blocks) PutSmall(_ context.Context, q *dcpb.BlockPutRequest) (*dcpb.BlockPutReply, error) {
 	id, err := file.ParseBlockID(q.Block)
 	if err != nil {
@@ -41,7 +41,10 @@ func (b *Blocks) PutSmall(_ context.Context, q *dcpb.BlockPutRequest) (*dcpb.Blo
 	if len(q.Data) != int(q.Size) {
 		return nil, dc.Errorf(dc.Invalid, "block.put", id.String(), "%d bytes came, %d were announced", len(q.Data), q.Size)
 	}
-	return &dcpb.BlockPutReply{}, b.store.PutSummed(id, file.Ino(q.Ino), q.Data, q.Sums)
+	if err = b.store.PutSummed(id, file.Ino(q.Ino), q.Data, q.Sums); err == nil && q.Sync {
+		err = b.store.Sync()
+	}
+	return &dcpb.BlockPutReply{Synced: q.Sync}, err
 }
 
 // receive takes one of maxPuts for as long as this node is at work, not while it waits for the next: two nodes could wait for each other.

@@ -5568,6 +5568,7 @@ type BlockPutRequest struct {
 	Data          []byte                 `protobuf:"bytes,5,opt,name=data,proto3" json:"data,omitempty"`
 	Sums          []byte                 `protobuf:"bytes,6,opt,name=sums,proto3" json:"sums,omitempty"`  // file.Sums of the whole block; none from a node before 0.10
 	Next          uint64                 `protobuf:"varint,7,opt,name=next,proto3" json:"next,omitempty"` // a node to pass the block on to; nodes before 0.10 do not
+	Sync          bool                   `protobuf:"varint,8,opt,name=sync,proto3" json:"sync,omitempty"` // of PutSmall: answer when the block is on disk
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5651,8 +5652,16 @@ func (x *BlockPutRequest) GetNext() uint64 {
 	return 0
 }
 
+func (x *BlockPutRequest) GetSync() bool {
+	if x != nil {
+		return x.Sync
+	}
+	return false
+}
+
 type BlockPutReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Synced        bool                   `protobuf:"varint,1,opt,name=synced,proto3" json:"synced,omitempty"` // nodes before 0.11 do not heed sync
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5685,6 +5694,13 @@ func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
 // Deprecated: Use BlockPutReply.ProtoReflect.Descriptor instead.
 func (*BlockPutReply) Descriptor() ([]byte, []int) {
 	return file_data_service_proto_rawDescGZIP(), []int{76}
+}
+
+func (x *BlockPutReply) GetSynced() bool {
+	if x != nil {
+		return x.Synced
+	}
+	return false
 }
 
 type BlockReadRequest struct {
@@ -7160,7 +7176,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04held\x18\x01 \x03(\v2\x13.dc.v1.DataFileLockR\x04held\x12-\n" +
 	"\awaiting\x18\x02 \x03(\v2\x13.dc.v1.DataFileLockR\awaiting\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x18\n" +
-	"\amissing\x18\x04 \x01(\x04R\amissing\"\xb0\x01\n" +
+	"\amissing\x18\x04 \x01(\x04R\amissing\"\xc4\x01\n" +
 	"\x0fBlockPutRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05block\x18\x02 \x01(\fR\x05block\x12\x10\n" +
@@ -7168,8 +7184,10 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04size\x18\x04 \x01(\rR\x04size\x12\x12\n" +
 	"\x04data\x18\x05 \x01(\fR\x04data\x12\x12\n" +
 	"\x04sums\x18\x06 \x01(\fR\x04sums\x12\x12\n" +
-	"\x04next\x18\a \x01(\x04R\x04next\"\x0f\n" +
-	"\rBlockPutReply\"\x8f\x01\n" +
+	"\x04next\x18\a \x01(\x04R\x04next\x12\x12\n" +
+	"\x04sync\x18\b \x01(\bR\x04sync\"'\n" +
+	"\rBlockPutReply\x12\x16\n" +
+	"\x06synced\x18\x01 \x01(\bR\x06synced\"\x8f\x01\n" +
 	"\x10BlockReadRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05block\x18\x02 \x01(\fR\x05block\x12\x10\n" +
