@@ -85,7 +85,7 @@ func (r reader) Scan(s Span) iter.Seq2[[]byte, []byte] {
 }
 
 // stepVersions is how many versions of a key a scan steps over before it seeks the next key, which costs about as much.
-const stepVersions = 4
+const stepVersions = 16
 
 // stored yields the rows of a span as Badger has them.
 //
