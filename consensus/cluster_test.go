@@ -72,7 +72,7 @@ func (j *journal) Applied() dc.Index { j.mu.Lock(); defer j.mu.Unlock(); return 
 func (j *journal) Clock() int64      { j.mu.Lock(); defer j.mu.Unlock(); return j.State.Clock }
 func (j *journal) Checkpoint() error { return nil }
 
-func (j *journal) Queued() bool { return j.queued.Load() }
+func (j *journal) Advances() bool { return j.queued.Load() }
 
 func (j *journal) Hold(at, _ dc.Index) (HeldState, error) {
 	j.mu.Lock()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -50,9 +49,6 @@ func newFSM(g *Group) *fsm {
 	return f
 }
 
-// applyEntries is how many entries are one apply to the watchdog. A replica that catches up gets 512 at once, and taking long over those is no disk that hangs.
-const applyEntries = 64
-
 // ApplyBatch applies committed entries; it runs on Raft's apply goroutine only.
 func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 	f.began.Store(time.Now().UnixNano())
@@ -77,9 +73,8 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 		f.stamp(clock)
 	}
 	var results [][]Result
-	for part := range slices.Chunk(entries, applyEntries) {
-		results = append(results, f.g.cfg.Machine.Apply(part)...)
-		f.began.Store(time.Now().UnixNano())
+	if len(entries) > 0 {
+		results = f.g.cfg.Machine.Apply(entries)
 	}
 	out, next := make([]any, len(logs)), 0
 	for i, l := range logs {
@@ -169,7 +164,7 @@ func (f *fsm) stalled() time.Duration {
 	if began == 0 {
 		return 0
 	}
-	if f.g.cfg.Machine.Queued() {
+	if f.g.cfg.Machine.Advances() {
 		f.began.CompareAndSwap(began, time.Now().UnixNano())
 		return 0
 	}

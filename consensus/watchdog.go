@@ -8,7 +8,7 @@ import (
 // watch looks after all groups of a host, until the host closes: for disks that hang, for leaders that have fallen
 // silent (urgency.go), and for held states whose time is over (serve.go).
 //
-// A disk hangs if a write of a log or an apply does not end. Raft's heartbeats come from goroutines of their own, so
+// A disk hangs if a write of a log does not end, or an apply gets no further. Raft's heartbeats come from goroutines of their own, so
 // a leader with a hung disk would stay leader for ever and every write with it. After Timing.StallSilent the group's lane goes silent, so the others
 // elect a leader; after Timing.StallFatal the process ends.
 func (h *Host) watch() {

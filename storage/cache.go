@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"iter"
 	"sync"
+	"sync/atomic"
 
 	"missingos/srv/dc"
 )
@@ -112,11 +113,14 @@ type cachedReader struct {
 	at     dc.Index
 	recent *recent // of that state; nil if Badger has all of it
 	disk   reader  // its transaction is begun when it is needed
+
+	advanced *atomic.Bool // as of a reader
 }
 
 func (r *cachedReader) badger() reader {
 	if r.disk.txn == nil {
 		r.disk = r.g.reader(r.recent.version(r.at))
+		r.disk.advanced = r.advanced
 	}
 	return r.disk
 }

@@ -40,6 +40,10 @@ func (s *Shard) Apply(entries []Entry) [][]Result {
 	return refuse(results, entries, failed) // some only if Fatal returned
 }
 
+// Advances tells whether Apply has finished an entry or passed a row since the last call, or waits for other shards of this process to be opened before this one.
+// It does not block.
+func (s *Shard) Advances() bool { return s.advanced.Swap(false) || s.queued.Load() }
+
 // refuse answers the entries that have no results yet.
 func refuse(results [][]Result, entries []Entry, err error) [][]Result {
 	for i := len(results); i < len(entries); i++ {
@@ -89,7 +93,7 @@ const groupStep = 64
 // the bytes they wrote.
 func (s *Shard) group(entries []Entry, limit int, results *[][]Result) (n, bytes int, err error) {
 	g := s.gen
-	base := &cachedReader{g: g, at: s.ledger.applied, recent: g.recent}
+	base := &cachedReader{g: g, at: s.ledger.applied, recent: g.recent, advanced: &s.advanced}
 	defer base.close()
 	over := &overlay{base: base}
 	before := s.ledger.applied
@@ -100,6 +104,7 @@ func (s *Shard) group(entries []Entry, limit int, results *[][]Result) (n, bytes
 	due := s.cfg.WriteAfter <= 0
 	for _, e := range entries {
 		r, ev := s.ledger.entry(over, e)
+		s.advanced.Store(true)
 		*results = append(*results, r)
 		events = append(events, ev)
 		if over.bytes+over.frameBytes >= limit || e.Index%groupStep == 0 || len(e.Commands) == 0 { // see Held, and Digest

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"sync/atomic"
 
 	"github.com/dgraph-io/badger/v4"
 
@@ -13,13 +14,22 @@ import (
 )
 
 // reader reads a generation at one version.
-type reader struct{ txn *badger.Txn }
+type reader struct {
+	txn      *badger.Txn
+	advanced *atomic.Bool // is set for each key that is reached, deleted or not. Optional.
+}
 
 func (g *generation) reader(at dc.Index) reader {
-	return reader{g.db.NewTransactionAt(uint64(at), false)}
+	return reader{txn: g.db.NewTransactionAt(uint64(at), false)}
 }
 
 func (r reader) close() { r.txn.Discard() }
+
+func (r reader) advance() {
+	if r.advanced != nil && !r.advanced.Load() {
+		r.advanced.Store(true)
+	}
+}
 
 // catchFault, deferred, makes an error of a reader's panic.
 func catchFault(err *error) {
@@ -33,6 +43,7 @@ func catchFault(err *error) {
 }
 
 func (r reader) item(key []byte) (_ *badger.Item, there bool) {
+	r.advance()
 	item, err := r.txn.Get(key)
 	if err != nil && !errors.Is(err, badger.ErrKeyNotFound) {
 		panic(&Fault{fmt.Errorf("read key %q: %w", key, err)})
@@ -99,6 +110,7 @@ func (r reader) stored(s Span, yield func(key []byte, meta byte, value []byte) b
 		from = s.End
 	}
 	for it.Seek(from); it.Valid(); {
+		r.advance()
 		v.key = it.Item().KeyCopy(v.key)
 		beyond := s.End != nil && bytes.Compare(v.key, s.End) >= 0
 		if s.Reverse {

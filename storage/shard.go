@@ -138,6 +138,7 @@ type Shard struct {
 	sleeper   sleeper
 	shelf     alarm
 	queued    atomic.Bool // waits for a shelf slot
+	advanced  atomic.Bool // see Advances
 	reaper    alarm
 	writer    alarm       // of the recent rows
 	reaping   atomic.Bool // reaper is set

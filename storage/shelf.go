@@ -126,9 +126,6 @@ func (s *Shard) takeDownLocked(urgent bool) {
 	s.free.Broadcast()
 }
 
-// Queued tells whether Apply waits for other shards of this process to be opened before this one. It does not block.
-func (s *Shard) Queued() bool { return s.queued.Load() }
-
 // takeDown opens g's files and loads the ledger.
 func (s *Shard) takeDown(g *generation, urgent bool) (*ledger, error) {
 	s.queued.Store(true)

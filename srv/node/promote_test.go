@@ -43,7 +43,7 @@ func (l *laggard) Apply(entries []consensus.Entry) (out [][]consensus.Result) {
 func (l *laggard) Applied() dc.Index { return dc.Index(l.applied.Load()) }
 func (*laggard) Clock() int64        { return 0 }
 func (*laggard) Checkpoint() error   { return nil }
-func (*laggard) Queued() bool        { return true }
+func (*laggard) Advances() bool      { return true }
 
 // A wire leads to a node.
 type wire struct {

@@ -214,8 +214,8 @@ func (h heldState) WriteSnapshot(ctx context.Context, p consensus.Pull, w io.Wri
 	return h.Held.WriteSnapshot(ctx, storage.Pull{Format: int(p.Format), At: p.At, After: p.After}, w)
 }
 
-// Queued implements consensus.StateMachine.
-func (s stateMachine) Queued() bool { return s.shard.Queued() }
+// Advances implements consensus.StateMachine.
+func (s stateMachine) Advances() bool { return s.shard.Advances() }
 
 // Restore implements consensus.StateMachine.
 func (s stateMachine) Restore(ctx context.Context, atLeast dc.Index, fetch consensus.Fetch) error {

@@ -112,8 +112,8 @@ func (s *state) Checkpoint() error {
 	})
 }
 
-// Queued implements consensus.StateMachine.
-func (s *state) Queued() bool { return false }
+// Advances implements consensus.StateMachine.
+func (s *state) Advances() bool { return false }
 
 func (s *state) Hold(at, _ dc.Index) (consensus.HeldState, error) {
 	if at != 0 {
