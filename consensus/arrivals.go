@@ -29,6 +29,9 @@ func (r replica) Arriving(ctx context.Context, a *raft.AppendEntriesRequest) err
 	if err := g.awaitStart(ctx); err != nil {
 		return err
 	}
+	if err := g.hearCommitted(a.LeaderCommitIndex); err != nil {
+		return err
+	}
 	sent := a.PrevLogEntry + uint64(len(a.Entries))
 	a.LeaderCommitIndex = min(a.LeaderCommitIndex, sent)
 	g.gatherCommits(a, sent)

@@ -57,6 +57,7 @@ type Group struct {
 	light              uint64       // the last index at which the log was found to be within its bytes; the same
 	holds              holds
 	toldCommit         time.Time     // see gatherCommits; guarded by the lane's turn
+	committed          atomic.Uint64 // the highest commit index that a leader has told; see joining.go
 	pulling            atomic.Uint64 // the node that sends a snapshot, zero if none does
 
 	comparing sync.Mutex
@@ -106,12 +107,18 @@ func openGroup(h *Host, cfg GroupConfig) (_ *Group, err error) {
 		return nil, err
 	}
 	g.wrong.Store(w)
+	if err := g.readJoined(); err != nil {
+		return nil, err
+	}
 	g.fsm = newFSM(g)
 	g.lane = h.transport.Open(cfg.ID, replica{g})
 	undo = append(undo, g.lane.Close)
 	notify := make(chan bool, 64)
 	conf := g.raftConfig(notify)
 	if err := g.bootstrap(conf); err != nil {
+		return nil, err
+	}
+	if err := g.holdBack(conf); err != nil {
 		return nil, err
 	}
 	if g.raft, err = raft.NewRaft(conf, g.fsm, g.store, g.store, g.snaps, g.lane); err != nil {
@@ -126,7 +133,7 @@ func openGroup(h *Host, cfg GroupConfig) (_ *Group, err error) {
 		g.log.Error("REPLICA IS WRONG: it is not used and is fetched anew", "why", w.Why)
 		g.wg.Go(g.seeRebuilt)
 	}
-	if v := g.voters(); len(v) == 1 && v[0] == h.cfg.Node {
+	if v := g.voters(); len(v) == 1 && v[0] == h.cfg.Node && !g.couldWinAlone() {
 		g.wg.Go(func() { g.lane.Stand(g.ctx) }) // there is nobody whose silence to wait for
 	}
 	return g, nil

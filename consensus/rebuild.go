@@ -128,15 +128,16 @@ func (g *Group) seeRebuilt() {
 	}
 }
 
-// resign hands the leadership over while this replica is wrong and has it. The heir is drawn: the one that is furthest may be wrong too, and hand it back.
+// resign hands the leadership over while this replica is wrong and has it. The first heir is drawn: the one that is furthest may be wrong too, and hand it back.
 func (g *Group) resign(ctx context.Context) {
+	first := rand.N(1 << 16)
 	for try := 0; ctx.Err() == nil && g.wrong.Load() != nil && g.raft.State() == raft.Leader && try < handOverTries; try++ {
 		others := g.otherVoters()
 		if len(others) == 0 {
 			return
 		}
 		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
-		if err := g.TransferTo(attempt, others[rand.N(len(others))]); err != nil && ctx.Err() == nil {
+		if err := g.TransferTo(attempt, others[(first+try)%len(others)]); err != nil && ctx.Err() == nil {
 			g.log.Warn("a replica that is wrong still leads", "err", err)
 			pause(attempt, rebuildRetry)
 		}

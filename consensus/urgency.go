@@ -13,9 +13,10 @@ import (
 
 // A tuning is what Raft's settings depend on.
 type tuning struct {
-	urgent bool   // there is no leader that speaks
-	held   bool   // a state is held for a replica that pulls it: the log should reach back to it
-	cutTo  uint64 // the entries that are to stay of a log that has too many bytes; 0 if it has not
+	urgent  bool   // there is no leader that speaks
+	joining bool   // Raft must not stand, see joining.go
+	held    bool   // a state is held for a replica that pulls it: the log should reach back to it
+	cutTo   uint64 // the entries that are to stay of a log that has too many bytes; 0 if it has not
 }
 
 // tune chooses Raft's settings, and lets held states go whose time is over. It is called by the host's watch only.
@@ -28,6 +29,9 @@ func (g *Group) tune() {
 	if leader, _ := g.Leader(); leader != 0 && time.Since(g.lastHeard()) <= t.Election {
 		now.urgent = false
 	}
+	if now.joining = g.couldWinAlone(); now.joining {
+		now.urgent = false
+	}
 	if !now.held {
 		now.cutTo = g.weigh()
 	}
@@ -38,6 +42,9 @@ func (g *Group) tune() {
 	c.HeartbeatTimeout, c.ElectionTimeout = t.Heartbeat, t.Heartbeat // Raft wants the second no shorter than the first
 	if now.urgent {
 		c.HeartbeatTimeout, c.ElectionTimeout = t.Election, t.Election
+	}
+	if now.joining {
+		c.HeartbeatTimeout, c.ElectionTimeout = never, never
 	}
 	c.SnapshotThreshold, c.TrailingLogs = t.SnapshotEntries, t.TrailingEntries
 	if now.cutTo > 0 {
@@ -73,7 +80,7 @@ func (g *Group) weigh() uint64 {
 
 // steady tells cheaply that tune would leave everything as it is, but for held states.
 func (g *Group) steady(sinceBegin int64) bool {
-	if g.tuned.urgent {
+	if g.tuned.urgent || g.tuned.joining {
 		return false
 	}
 	return g.raft.State() == raft.Leader || sinceBegin-g.heard.Load() <= int64(g.host.cfg.Timing.Election)

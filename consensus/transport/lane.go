@@ -16,17 +16,16 @@ import (
 
 // A Lane is one group's raft.Transport over the node's connections.
 type Lane struct {
-	t         *Transport
-	group     dc.GroupID
-	replica   Replica
-	consumer  chan raft.RPC
-	turn      chan struct{} // full while a message that may change the log is with Raft
-	silent    atomic.Bool   // the watchdog found this replica's disk stalled: it must not keep leading
-	yielded   atomic.Uint64 // pre-votes that this replica has granted
-	committed atomic.Uint64 // the highest commit index that a leader has told; written in a turn
-	ctx       context.Context
-	cancel    context.CancelFunc
-	closing   sync.Once
+	t        *Transport
+	group    dc.GroupID
+	replica  Replica
+	consumer chan raft.RPC
+	turn     chan struct{} // full while a message that may change the log is with Raft
+	silent   atomic.Bool   // the watchdog found this replica's disk stalled: it must not keep leading
+	yielded  atomic.Uint64 // pre-votes that this replica has granted
+	ctx      context.Context
+	cancel   context.CancelFunc
+	closing  sync.Once
 
 	mu      sync.Mutex     // of waiting against Close, and of peers and matched
 	waiting sync.WaitGroup // turns whose callers gave up

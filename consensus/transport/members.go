@@ -9,7 +9,7 @@ import (
 
 // While members change, replicas differ in whom they take for voters. hashicorp/raft v1.8.0 votes only for those of its own latest configuration, and
 // stands only if it is one of them, committed or not. So the one log that could win may be that of a node which gets no votes, or asks for none, and nobody
-// is elected ever again. What is here sees to it that the longest log is that of a candidate, and that it wins (docs/design/0065).
+// is elected ever again. What is here has the longest log win, unless that is of a node which was never a voter by it (docs/design/0065).
 
 var (
 	errNoVoter  = errors.New("this replica is no voter")
@@ -26,8 +26,13 @@ func removes(a *raft.AppendEntriesRequest, n raft.ServerID) bool {
 }
 
 // mayStand is false of a replica that is no voter by its own log. Raft lets such a one stand if it was handed the leadership, and others do not look.
+// And of one that lacks what it knows to be committed: only nodes of the past would elect it.
 func (l *Lane) mayStand() bool {
-	return l.replica == nil || slices.Contains(l.replica.Voters(), l.t.cfg.Node)
+	if l.replica == nil {
+		return true
+	}
+	_, last := l.replica.Progress()
+	return last >= l.replica.Committed() && slices.Contains(l.replica.Voters(), l.t.cfg.Node)
 }
 
 // ballot makes of r what has Raft go by the logs alone, whether or not it knows the candidate as a voter; nil if r is to be refused.
@@ -39,7 +44,7 @@ func (l *Lane) ballot(r *VoteRequest) any {
 	if l.replica != nil {
 		voters := l.replica.Voters()
 		switch {
-		case len(voters) == 0 || r.LastIndex < l.committed.Load():
+		case len(voters) == 0 || r.LastIndex < l.replica.Committed():
 			return nil
 		case r.Pre:
 			h.ID = header(uint64(voters[0])).ID // Raft looks for ID among its voters, and knows the candidate by Addr

@@ -56,10 +56,7 @@ func (s service) Append(ctx context.Context, r *AppendRequest) (*AppendReply, er
 	case isHeartbeat(r) || l.replica == nil:
 		resp, err = l.deliver(ctx, cmd, nil)
 	default:
-		resp, err = l.inTurn(ctx, cmd, nil, func() (any, error) {
-			l.committed.Store(max(l.committed.Load(), r.Commit))
-			return nil, l.replica.Arriving(ctx, cmd)
-		})
+		resp, err = l.inTurn(ctx, cmd, nil, func() (any, error) { return nil, l.replica.Arriving(ctx, cmd) })
 		if err == nil {
 			err = l.replica.Durable(ctx, math.MaxUint64) // what matched may be in memory only, if this replica has led
 		}

@@ -55,6 +55,8 @@ type Replica interface {
 	CurrentTerm() uint64
 	// Voters are those of the latest configuration.
 	Voters() []dc.NodeID
+	// Committed is the highest commit index that a leader has told it; of those before its start, one from when it was empty.
+	Committed() uint64
 	// Heard takes note of a heartbeat in Raft's place, and gives the log's last index, if the heartbeat says nothing that Raft does not know: it
 	// follows this leader in this term. With remind, Raft is to hear of it all the same, for its timer. It does not block.
 	Heard(from dc.NodeID, term uint64) (last uint64, remind, ok bool)

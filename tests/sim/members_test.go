@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -23,6 +24,8 @@ import (
 type stage struct {
 	t      *testing.T
 	groups map[dc.NodeID]*consensus.Group
+	// restart has, for each node, what closes its replica and opens it again.
+	restart map[dc.NodeID]func()
 
 	mu    sync.Mutex
 	nodes map[dc.NodeID]*rpc.Local
@@ -32,7 +35,7 @@ type stage struct {
 // play runs a script on a group of so many voters.
 func play(t *testing.T, voters dc.NodeID, script func(*stage)) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &stage{t: t, groups: map[dc.NodeID]*consensus.Group{}, nodes: map[dc.NodeID]*rpc.Local{}}
+		s := &stage{t: t, groups: map[dc.NodeID]*consensus.Group{}, restart: map[dc.NodeID]func(){}, nodes: map[dc.NodeID]*rpc.Local{}}
 		s.lose(nothing)
 		s.open(1, 1)
 		s.open(2)
@@ -58,8 +61,16 @@ func (s *stage) open(n dc.NodeID, bootstrap ...dc.NodeID) {
 	})
 	local, dir := rpc.NewLocal(), s.t.TempDir()
 	host.Register(local)
-	s.groups[n], err = host.Open(consensus.GroupConfig{ID: group, Dir: dir, Machine: openState(newDisk(dir)), Bootstrap: bootstrap})
-	s.must(err)
+	disk := newDisk(dir)
+	start := func() {
+		s.groups[n], err = host.Open(consensus.GroupConfig{ID: group, Dir: dir, Machine: openState(disk), Bootstrap: bootstrap})
+		s.must(err)
+	}
+	s.restart[n] = func() {
+		s.must(s.groups[n].Close(s.t.Context()))
+		start()
+	}
+	start()
 	s.t.Cleanup(func() { _, _ = host.Close(s.t.Context()), log.Close() })
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -118,6 +129,31 @@ func (s *stage) write(leader dc.NodeID) error {
 	defer cancel()
 	_, err := s.groups[leader].Propose(ctx, command.Encode(dc.RequestID{}, []byte("append x")))
 	return err
+}
+
+// writeMuch writes more than one message holds.
+func (s *stage) writeMuch(leader dc.NodeID) {
+	for range 3 {
+		_, err := s.groups[leader].Propose(s.t.Context(), command.Encode(dc.RequestID{}, []byte("append "+strings.Repeat("x", 600*dc.KiB))))
+		s.must(err)
+	}
+}
+
+// remake has a leader remove node n, and add it again with an empty replica, which then hears nothing after the beginning of the log. Nobody hears node away.
+func (s *stage) remake(leader, n, away dc.NodeID) {
+	s.must(s.change(leader, (*consensus.Group).Remove, n))
+	s.must(s.write(leader))
+	s.must(s.groups[n].Close(s.t.Context()))
+	s.open(n)
+	anew := s.groups[n]
+	s.lose(func(l link, _ bool) bool {
+		return allOf(away)(l, false) || allOf(n)(l, false) && anew.Status().LastIndex > 0
+	})
+	s.must(s.change(leader, (*consensus.Group).AddNonVoter, n))
+	time.Sleep(5 * time.Second)
+	if st := anew.Status(); !slices.Contains(st.Members, consensus.Member{Node: n, Voter: true}) {
+		s.t.Fatalf("the beginning of the log does not make node %s a voter: %+v", n, st)
+	}
 }
 
 // writer gives the node that takes a write within 20 s; zero if none does.
@@ -194,10 +230,7 @@ func TestAReplicaThatIsMadeAnewDoesNotElectOneOfThePast(t *testing.T) {
 	for name, begun := range map[string]bool{"empty": false, "with the beginning of the log": true} {
 		t.Run(name, func(t *testing.T) {
 			play(t, 3, func(s *stage) {
-				for range 2 { // more than one message holds
-					_, err := s.groups[1].Propose(s.t.Context(), command.Encode(dc.RequestID{}, []byte("append "+strings.Repeat("x", 600*dc.KiB))))
-					s.must(err)
-				}
+				s.writeMuch(1)
 				time.Sleep(time.Second)
 				s.lose(allOf(3))
 				s.must(s.change(1, (*consensus.Group).Promote, 4))
@@ -219,6 +252,57 @@ func TestAReplicaThatIsMadeAnewDoesNotElectOneOfThePast(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+func TestAReplicaThatIsMadeAnewDoesNotLeadByTheMembersOfThePast(t *testing.T) {
+	pasts := map[string]struct {
+		voters dc.NodeID
+		play   func(*stage) (leader, anew dc.NodeID)
+	}{
+		"with a node that was away": {3, func(s *stage) (leader, anew dc.NodeID) {
+			time.Sleep(time.Second)
+			s.lose(allOf(3))
+			s.writeMuch(1)
+			s.must(s.change(1, (*consensus.Group).Promote, 4))
+			s.must(s.change(1, (*consensus.Group).Remove, 3))
+			s.remake(1, 2, 3)
+			s.lose(func(l link, _ bool) bool { return (l.from == 2 || l.from == 3) != (l.to == 2 || l.to == 3) })
+			return 1, 2
+		}},
+		"alone, as the founder": {1, func(s *stage) (leader, anew dc.NodeID) {
+			s.writeMuch(1)
+			s.must(s.change(1, (*consensus.Group).Promote, 2))
+			s.must(s.change(1, (*consensus.Group).Promote, 3))
+			time.Sleep(time.Second)
+			s.must(s.groups[1].TransferTo(s.t.Context(), 2))
+			time.Sleep(time.Second)
+			s.remake(2, 1, 4)
+			s.lose(allOf(1))
+			return 2, 1
+		}},
+	}
+	for name, past := range pasts {
+		for how, restarts := range map[string]bool{"": false, ", restarted": true} {
+			t.Run(name+how, func(t *testing.T) {
+				play(t, past.voters, func(s *stage) {
+					leader, anew := past.play(s)
+					if restarts {
+						s.restart[anew]()
+					}
+					for range 200 {
+						if time.Sleep(100 * time.Millisecond); s.groups[3].IsLeader() || s.groups[anew].IsLeader() {
+							s.t.Fatalf("another leads beside node %s", leader)
+						}
+					}
+					s.lose(nothing)
+					time.Sleep(time.Minute) // Raft tries a node that was away ever more seldom
+					s.must(s.change(leader, (*consensus.Group).Promote, anew))
+					s.must(s.groups[leader].TransferTo(s.t.Context(), anew))
+					s.wantLeader()
+				})
+			})
+		}
 	}
 }
 

@@ -1,0 +1,79 @@
+package consensus
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"missingos/consensus/logstore"
+)
+
+// A replica that begins empty may be the second on its node. As it takes in the log it passes the times when the first was a voter, perhaps the only one, and Raft goes
+// by the members of the entry that it has last. So it remembers, on disk, how much was committed when it joined: before it has that it stands for no election, and
+// elects nobody who lacks it (docs/design/0065).
+
+// joinedFile has that index, in the directory of a replica that began empty.
+const joinedFile = "JOINED"
+
+// never is Raft's timeout while it must not stand: the only voter asks nobody, so nobody could refuse it.
+const never = 1000 * time.Hour
+
+// readJoined takes in what the replica has noted; without the file, nothing.
+func (g *Group) readJoined() error {
+	path := filepath.Join(g.cfg.Dir, joinedFile)
+	b, err := os.ReadFile(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	var index uint64
+	if err == nil {
+		index, err = strconv.ParseUint(string(b), 10, 64)
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	g.committed.Store(index)
+	return nil
+}
+
+// holdBack has Raft begin without a timeout if the replica is joining, until tune has seen who its voters are.
+func (g *Group) holdBack(conf *raft.Config) error {
+	last, err := g.store.LastIndex()
+	if s := g.snaps.current; s != nil {
+		last = max(last, s.Index)
+	}
+	if err == nil && g.joining(last) {
+		conf.HeartbeatTimeout, conf.ElectionTimeout, g.tuned = never, never, tuning{joining: true}
+	}
+	return err
+}
+
+// hearCommitted takes in a leader's commit index, before Raft sees the entries that come with it. The caller has the lane's turn.
+func (g *Group) hearCommitted(index uint64) error {
+	if index <= g.committed.Load() {
+		return nil
+	}
+	if g.raft.LastIndex() == 0 {
+		if err := logstore.WriteFile(filepath.Join(g.cfg.Dir, joinedFile), strconv.AppendUint(nil, index, 10)); err != nil {
+			return err
+		}
+	}
+	g.committed.Store(index)
+	return nil
+}
+
+// Committed implements transport.Replica.
+func (r replica) Committed() uint64 { return r.g.committed.Load() }
+
+// joining tells whether a log that ends at last is empty, or lacks what is known to be committed.
+func (g *Group) joining(last uint64) bool { return last == 0 || last < g.committed.Load() }
+
+// couldWinAlone tells whether Raft would take itself for the only voter by members of the past, now or with its first entries.
+func (g *Group) couldWinAlone() bool {
+	return g.joining(g.raft.LastIndex()) && len(g.otherVoters()) == 0
+}
