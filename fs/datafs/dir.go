@@ -100,24 +100,27 @@ func (f *FS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntry
 // entry gives entry number i, or nil after the last. The lock is held while its page is fetched: one listing has one reader.
 func (d *dirHandle) entry(ctx context.Context, names Names, i int) (*file.Entry, error) {
 	page := i / dirPage
-	if page >= len(d.starts) {
-		if page > len(d.starts) || d.page != len(d.starts)-1 || len(d.held) < dirPage {
-			return nil, nil // beyond the end, or beyond where this listing has been
+	for page >= len(d.starts) { // the next, or a place that was told before a rewind
+		if err := d.hold(ctx, names, len(d.starts)-1); err != nil || len(d.held) < dirPage {
+			return nil, err
 		}
 		d.starts = append(d.starts, d.held[dirPage-1].Name)
 	}
-	if page != d.page {
-		held, err := names.List(ctx, d.ino, d.starts[page], dirPage)
-		if err != nil {
-			if dc.KindOf(err) == dc.Stale {
-				return nil, nil // removed: a directory without entries
-			}
-			return nil, err
-		}
-		d.page, d.held = page, held
+	if err := d.hold(ctx, names, page); err != nil || i%dirPage >= len(d.held) {
+		return nil, err
 	}
-	if i %= dirPage; i < len(d.held) {
-		return &d.held[i], nil
+	return &d.held[i%dirPage], nil
+}
+
+// hold fetches a page whose start is known, unless it is the one held. A directory that has been removed has no entries.
+func (d *dirHandle) hold(ctx context.Context, names Names, page int) error {
+	if page == d.page {
+		return nil
 	}
-	return nil, nil
+	held, err := names.List(ctx, d.ino, d.starts[page], dirPage)
+	if err != nil && dc.KindOf(err) != dc.Stale {
+		return err
+	}
+	d.page, d.held = page, held
+	return nil
 }

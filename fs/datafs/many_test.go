@@ -85,6 +85,14 @@ func TestALargeDirectoryIsListedWholeAndInPlaces(t *testing.T) {
 	if strings.Join(again, " ") != strings.Join(first[files-len(again):], " ") || len(again) == 0 || len(again) == files {
 		t.Fatalf("from the place in the middle: %d names", len(again))
 	}
+	for _, i := range []int{0, 1800, 3, 1200, files - 1} { // to the beginning, where the daemon forgets the places, and far on from there
+		_, err = unix.Seek(fd, int64(min(i, 2)+i), unix.SEEK_SET)
+		check(t, err)
+		n, err = unix.ReadDirent(fd, buf[:4096])
+		if _, _, got := unix.ParseDirent(buf[:max(n, 0)], 1, nil); err != nil || len(got) == 0 || got[0] != first[i] {
+			t.Errorf("at the place of %s: %v, %v", first[i], got, err)
+		}
+	}
 	check(t, os.RemoveAll(dir)) // lists and removes by turns
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
 		t.Fatal(err)

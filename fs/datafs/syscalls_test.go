@@ -181,6 +181,8 @@ var allocateTests = []syscallTest{
 		}
 		_, err = unix.Seek(other, 2<<20, unix.SEEK_DATA)
 		wantErr(t, err, unix.ENXIO)
+		_, err = unix.Seek(other, -1, unix.SEEK_HOLE)
+		wantErr(t, err, unix.ENXIO)
 		_, err = unix.Seek(other, 4<<20, unix.SEEK_HOLE)
 		wantErr(t, err, unix.ENXIO)
 	}},
@@ -379,6 +381,14 @@ var xattrTests = []syscallTest{
 		check(t, os.Chown(a+"/f", 1001, 1001))
 		_, err := unix.Getxattr(b+"/f", "security.capability", make([]byte, 64))
 		wantErr(t, err, unix.ENODATA)
+		for _, command := range []string{"echo y >> f", "truncate -s 1 f", "fallocate -l 64k f"} {
+			check(t, unix.Setxattr(a+"/f", "security.capability", c, 0))
+			if as(t, 1001, 1001, "1001", a, "setfattr -x security.capability f") || !as(t, 1001, 1001, "1001", a, command) {
+				t.Errorf("its owner may remove them, or may not: %s", command)
+			}
+			_, err = unix.Getxattr(b+"/f", "security.capability", make([]byte, 64))
+			wantErr(t, err, unix.ENODATA)
+		}
 	}},
 }
 

@@ -7,10 +7,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/synth"
+	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
-const systemACL = "system.posix_acl_" // and access, or default
+const (
+	systemACL    = "system.posix_acl_" // and access, or default
+	capabilities = "security.capability"
+)
 
 // unasked answers what need not be asked: the namespaces that are not kept, and what the kernel asks while it checks permissions, of a file that has
 // none of it: under a lease, or as was found within the same call.
@@ -85,6 +89,9 @@ func (f *FS) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, name string) 
 	defer stop()
 	if name == synth.FenceXattr {
 		return f.status(ctx, f.setFence(h, nil))
+	}
+	if name == capabilities { // the kernel has checked: it removes them in the name of whoever writes to the file, and lets nobody else but with CAP_SETFCAP
+		ctx = dc.WithPrincipal(ctx, dc.System(f.cfg.Node))
 	}
 	return f.status(ctx, f.cfg.Service.RemoveXattr(ctx, file.Ino(h.NodeId), name))
 }
