@@ -28,16 +28,16 @@ func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (ui
 	if c.FromOff < 0 || c.ToOff < 0 || c.ToOff > file.MaxFileBytes-c.Len {
 		return 0, f.status(ctx, dc.Errorf(dc.TooLarge, "copy", to.inode.ino.String(), "offset %d is beyond the limit of %d for a file", in.OffOut, int64(file.MaxFileBytes)))
 	}
-	publish := from.inode.flush
-	if durable, err := to.inode.endangers(ctx, c.ToOff); err != nil {
-		return 0, f.status(ctx, err)
-	} else if durable {
-		publish = from.inode.sync
-	}
-	if err := publish(ctx); err != nil && dc.KindOf(err) != dc.Stale {
+	if err := from.inode.flush(ctx); err != nil && dc.KindOf(err) != dc.Stale {
 		return 0, f.status(ctx, err)
 	}
-	ctx, err := to.guard(ctx)
+	replaces, err := to.inode.endangers(ctx, c.ToOff)
+	if err == nil && replaces && c.From.Slot() == c.To.Slot() { // else it is copied, as any write
+		err = from.inode.syncSource(ctx)
+	}
+	if err == nil {
+		ctx, err = to.guard(ctx)
+	}
 	if err != nil {
 		return 0, f.status(ctx, err)
 	}
@@ -85,7 +85,7 @@ func (n *inode) clone(ctx context.Context, c file.Clone) (done int64, err error)
 func (n *inode) replaced(a file.Attr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.fresh = true; a.Version < n.last.Version {
+	if n.fresh, n.clones = true, n.clones+1; a.Version < n.last.Version {
 		return
 	}
 	n.last = a

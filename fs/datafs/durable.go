@@ -25,8 +25,17 @@ func (n *inode) endangers(ctx context.Context, off int64) (bool, error) {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	streaming := n.commits > 0 && !n.everSynced // the page is of the commit before, which endangered nothing
+	streaming := a.Version == n.streamed && !n.everSynced // the page is of the commit before, which endangered nothing
 	return !streaming && off-off%int64(os.Getpagesize()) < a.Size, nil
+}
+
+// syncSource makes a file durable whose blocks are about to take the place of another's bytes, whoever wrote them.
+func (n *inode) syncSource(ctx context.Context) error {
+	a, err := n.fs.cfg.Service.Stat(ctx, n.ino, 0)
+	if err != nil || !isFresh(a) {
+		return err
+	}
+	return n.fs.cfg.Service.SyncBlocks(ctx, n.ino, nil)
 }
 
 // syncReplacing makes the file of a name durable that is about to take the place of another.

@@ -109,6 +109,18 @@ func TestBlocksThatEndangerOlderBytesAreOnDiskFirstAndNoOthers(t *testing.T) {
 		{"on from the inode", 100, 0, func(_ string, fd int) { put(fd, 100) }, "dc"},
 		{"on in a page", odd, 0, func(_ string, fd int) { put(fd, odd); put(fd, 2*odd) }, "dcdc"},
 		{"on after a page", pages, 0, func(_ string, fd int) { put(fd, pages) }, "c"},
+		{"on after another's page", 0, 0, func(path string, fd int) {
+			put(fd, 0)
+			put(open(t, b+path, unix.O_WRONLY, 0), odd)
+			put(fd, 2*odd)
+		}, "cdc"},
+		{"on after a cut", pages, 0, func(_ string, fd int) { put(fd, pages); check(t, unix.Ftruncate(fd, 5000)); put(fd, 5000) }, "cdc"},
+		{"cloned over from what was open before it was written", odd, 0, func(_ string, fd int) {
+			check(t, unix.Fsync(open(t, a+"/temp", unix.O_RDONLY, 0)))
+			service.take()
+			check(t, os.WriteFile(b+"/temp", []byte(pattern(pages)), 0o644))
+			clone(fd, 0)
+		}, "sc"},
 		{"appended", odd, unix.O_APPEND, func(_ string, fd int) { put(fd, 0) }, "dc"},
 		{"cloned over", odd, 0, func(_ string, fd int) { clone(fd, 0) }, "sc"},
 		{"cloned into and synced", 0, 0, func(_ string, fd int) { check(t, unix.Fsync(fd)); clone(fd, 0); check(t, unix.Fsync(fd)) }, "cs"},

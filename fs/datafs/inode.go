@@ -57,8 +57,10 @@ type inode struct {
 	unsynced           []file.Location    // the last blocks committed, of those that may not be on disk
 	commits, synced    int                // how many blocks have been committed, and how many of those are on disk
 	durable            file.BlockID       // the last that was on disk before its commit
+	streamed           uint64             // the version that the last of the others made
 	everSynced         bool               // since it was opened here
 	fresh              bool               // opened soon after a change, or cloned into, by when its blocks may not be on disk
+	clones             int                // into it
 	nameless           bool
 	paged              uint64 // the version of which the kernel's pages are sure to have every change
 	losses             int    // how often its locks were lost
@@ -386,7 +388,7 @@ func (n *inode) sync(ctx context.Context) error {
 		return refused
 	}
 	n.mu.Lock()
-	blocks, upTo := slices.Clone(n.unsynced), n.commits
+	blocks, upTo, clones := slices.Clone(n.unsynced), n.commits, n.clones
 	all := n.commits-n.synced > len(n.unsynced)
 	if c := n.content; n.fresh && (c == nil || c.From > 0 || c.To < c.Attr.Size) {
 		all = true
@@ -409,7 +411,7 @@ func (n *inode) sync(ctx context.Context) error {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.synced, n.fresh = max(n.synced, upTo), false
+	n.synced, n.fresh = max(n.synced, upTo), n.fresh && n.clones != clones
 	n.keepUnsyncedLocked()
 	return refused
 }

@@ -224,7 +224,7 @@ func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 		if l.Durable {
 			n.durable = l.Block
 		} else {
-			n.unsynced, n.commits = append(n.unsynced, l), n.commits+1
+			n.unsynced, n.commits, n.streamed = append(n.unsynced, l), n.commits+1, attr.Version
 		}
 	}
 	n.keepUnsyncedLocked()
