@@ -92,7 +92,6 @@ func (s *fileSession) awaitRecall(ctx context.Context) file.Ino {
 }
 
 // giveBack begins to give back a file that is recalled, and those that are idle. It tells whether any are left.
-// Each has a goroutine: the turn of one may be with a request that waits for another node, which may wait for the next.
 func (s *fileSession) giveBack(ctx context.Context, recalled file.Ino) (more bool) {
 	s.k.mu.Lock()
 	defer s.k.mu.Unlock()
@@ -100,8 +99,7 @@ func (s *fileSession) giveBack(ctx context.Context, recalled file.Ino) (more boo
 	back := func(f *lockedFile) {
 		f.undelegateLocked()
 		f.doubt = true // the recall may have overtaken the answer that delegates it
-		f.users++
-		s.k.running.Go(func() { f.tell(ctx) })
+		f.tellLocked(ctx)
 	}
 	if f := s.files[recalled]; f != nil {
 		s.takes[recalled%file.MaxDelegations] = lockTakes{ino: recalled, since: now + recalledFor}

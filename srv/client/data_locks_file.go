@@ -18,11 +18,12 @@ type lockedFile struct {
 	ino  file.Ino
 	turn chan struct{} // holds a token while a request about the file is under way
 
-	users  int
-	held   file.Locks
-	places map[uint64]bool // in the leader's queue
-	doubt  bool            // the leader may know of other locks or places than these
-	used   time.Duration   // when a lock was last taken under its delegation
+	users   int
+	held    file.Locks
+	places  map[uint64]bool // in the leader's queue
+	doubt   bool            // the leader may know of other locks or places than these
+	telling bool            // a goroutine waits for the turn to tell it
+	used    time.Duration   // when a lock was last taken under its delegation
 }
 
 // leave ends a use of f, and tells whether its session holds something of it, or did at its end.
@@ -191,13 +192,25 @@ func (f *lockedFile) resolve(ctx context.Context) error {
 	return err
 }
 
-// tell resolves f in its turn, and leaves it. A failure leaves it in doubt, for the session's next round.
-func (f *lockedFile) tell(ctx context.Context) {
-	defer f.leave()
-	if f.begin(ctx) == nil {
-		defer f.end()
-		_ = f.resolve(ctx)
+// tellLocked has f resolved in its turn, unless that is waited for already. A failure leaves it in doubt, for the session's next round.
+// Each file has a goroutine: the turn of one may be with a request that waits for another node, which waits to be told of the next.
+func (f *lockedFile) tellLocked(ctx context.Context) {
+	if f.telling {
+		return
 	}
+	f.telling = true
+	f.users++
+	f.s.k.running.Go(func() {
+		defer f.leave()
+		err := f.begin(ctx)
+		f.s.k.mu.Lock()
+		f.telling = false
+		f.s.k.mu.Unlock()
+		if err == nil {
+			defer f.end()
+			_ = f.resolve(ctx)
+		}
+	})
 }
 
 // request asks until the leader of the session's epoch answers, and believes what that grants. The caller has the turn.

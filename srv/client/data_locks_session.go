@@ -202,24 +202,15 @@ func (s *fileSession) resolve(ctx context.Context) {
 			return
 		case <-s.doubts:
 		}
-		for _, f := range s.inDoubt() {
-			f.tell(ctx)
+		s.k.mu.Lock()
+		for _, f := range s.files {
+			if f.doubt {
+				f.tellLocked(ctx)
+			}
 		}
+		s.k.mu.Unlock()
 		_ = sleep(ctx, maxBackoff)
 	}
-}
-
-// inDoubt gives the files that are in doubt. The caller leaves them.
-func (s *fileSession) inDoubt() (all []*lockedFile) {
-	s.k.mu.Lock()
-	defer s.k.mu.Unlock()
-	for _, f := range s.files {
-		if f.doubt {
-			f.users++
-			all = append(all, f)
-		}
-	}
-	return all
 }
 
 func nudge(c chan<- struct{}) {

@@ -2,10 +2,14 @@ package data_test
 
 import (
 	"context"
+	"errors"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"missingos/srv/client"
 	"missingos/srv/data/datatest"
@@ -129,4 +133,34 @@ func TestADelegateThatIsCutOffEndsBeforeItsSuccessorBegins(t *testing.T) {
 		c.Deafen(2, false)
 		is(t, c.Client(2).Lock(t.Context(), l, false), dc.Again)
 	})
+}
+
+// Each asks for the file that was delegated to the other, who has not heard of that and so listens for no recall.
+func TestDelegationsWhoseAnswersWereLostDoNotWaitForEachOther(t *testing.T) {
+	for range 200 { // which file a mount tells of first is chance
+		synctest.Test(t, func(t *testing.T) {
+			var lost sync.Map
+			c := datatest.New(t, 2, datatest.Through(func(ctx context.Context, request any, deliver func(context.Context) error) error {
+				err := deliver(ctx)
+				if q, ok := request.(*dcpb.DataLockRequest); ok && q.Delegable {
+					if _, before := lost.LoadOrStore(q.Lock.Ino, true); !before {
+						<-ctx.Done()
+						return errLost
+					}
+				}
+				return err
+			}))
+			shared := func(ino file.Ino) file.Lock { return file.Lock{Ino: ino, Owner: 1, End: file.LockEnd} }
+			for i := range 4 * 7 { // one less than has a mount ask for the delegation
+				d, l := c.Client(dc.NodeID(1+i%2)), shared(file.Ino(7+i/2%2))
+				is(t, errors.Join(d.Lock(t.Context(), l, false), d.Unlock(t.Context(), l)), nil)
+			}
+			var all errgroup.Group
+			for i, ino := range []file.Ino{7, 8, 8, 7} {
+				all.Go(func() error { return c.Client(dc.NodeID(1+i%2)).Lock(t.Context(), shared(ino), false) })
+				time.Sleep(time.Duration(i%2) * time.Millisecond)
+			}
+			is(t, all.Wait(), nil)
+		})
+	}
 }
