@@ -52,6 +52,7 @@ type Data struct {
 	groups  [file.MaxGroups]dataGroup
 	places  slotPlaces
 	linked  atomic.Int64 // files that tallies remember
+	stops   atomic.Int64 // what they have left to count
 	// leaders is for what leaders ask of each other. They do so in the middle of requests of c, whose window may be full until those are answered.
 	leaders *Client
 

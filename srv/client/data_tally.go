@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
 )
@@ -26,6 +27,7 @@ type tallier struct {
 // Tally begins to count dir and all below it that the principal of Run may list; with plain, user 0 may only what the modes allow. It does not block.
 // The caller must close it.
 func (d *Data) Tally(dir file.Ino, plain bool) file.Tallier {
+	d.stops.Add(1)
 	return &tallier{d: d, plain: plain, stops: []*dcpb.DataStop{{Ino: uint64(dir)}}, linked: map[file.Ino]uint32{}}
 }
 
@@ -63,14 +65,27 @@ func (t *tallier) page(ctx context.Context) error {
 			return err
 		})
 	})
+	if err == nil {
+		err = t.leave(from, slices.Concat(kept, out.Rest))
+	}
 	if err != nil {
 		return err
 	}
-	t.stops = append(t.stops[:from], slices.Concat(kept, out.Rest)...)
 	t.sum.Add(file.Tally{Files: out.Files, Dirs: out.Dirs, Bytes: out.Bytes, Size: out.Size, Unlisted: out.Unlisted})
 	for _, l := range out.Linked {
 		t.meet(l)
 	}
+	return nil
+}
+
+// leave puts rest in the place of the stops from one on, if the node has room for them: each level of a deep tree may leave hundreds.
+func (t *tallier) leave(from int, rest []*dcpb.DataStop) error {
+	more := int64(from + len(rest) - len(t.stops))
+	if t.d.stops.Add(more) > file.MaxTallyStops && more > 0 {
+		t.d.stops.Add(-more)
+		return dc.Errorf(dc.NoSpace, "tally", "", "the open .dc/stat files of this node have %d names yet to count, which is the limit; close some, or ask further down", file.MaxTallyStops)
+	}
+	t.stops = append(t.stops[:from], rest...)
 	return nil
 }
 
@@ -110,5 +125,6 @@ func (t *tallier) room() bool {
 // Close implements file.Tallier.
 func (t *tallier) Close() {
 	t.d.linked.Add(-t.reserved)
-	t.linked, t.reserved = nil, 0
+	t.d.stops.Add(-int64(len(t.stops)))
+	t.stops, t.linked, t.reserved = nil, nil, 0
 }

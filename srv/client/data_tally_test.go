@@ -3,6 +3,7 @@ package client
 import (
 	"testing"
 
+	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
 )
@@ -24,5 +25,21 @@ func TestTalliesRememberSoManyLinkedFilesAndSayWhatTheyAreUnsureOf(t *testing.T)
 	}
 	if tally.Close(); d.linked.Load() != file.MaxTallyLinked-1 {
 		t.Errorf("%d are remembered afterwards", d.linked.Load())
+	}
+}
+
+func TestTalliesKeepOnlySoMuchThatIsLeftToCount(t *testing.T) {
+	d := &Data{}
+	first, second := d.Tally(file.Root, false).(*tallier), d.Tally(file.Root, false).(*tallier)
+	if err := first.leave(0, make([]*dcpb.DataStop, file.MaxTallyStops-1)); err != nil {
+		t.Fatal(err)
+	}
+	if err := second.leave(0, make([]*dcpb.DataStop, 2)); dc.KindOf(err) != dc.NoSpace || len(second.stops) != 1 {
+		t.Errorf("beyond the limit: %v, and %d are left", err, len(second.stops))
+	}
+	first.Close()
+	first.Close()
+	if second.Close(); d.stops.Load() != 0 {
+		t.Errorf("%d are kept afterwards", d.stops.Load())
 	}
 }

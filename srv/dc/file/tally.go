@@ -10,6 +10,8 @@ const (
 	TallyPage = 2048
 	// MaxTallyLinked is of how many files with several names the tallies of one node remember that they have counted them.
 	MaxTallyLinked = 1 << 20
+	// MaxTallyStops is how many names they may have met and not counted yet: up to 255 for each level of a tree.
+	MaxTallyStops = 1 << 19
 )
 
 // A Tally is what a directory and all below it hold.
