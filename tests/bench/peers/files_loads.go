@@ -64,7 +64,8 @@ func (t *attempt) small(threads int) error {
 	}{
 		{"create, write 4 KiB, close", t.here, 0, smallFiles, 0, func(p string) error { return put(p, page, false) }},
 		{"the same with fsync", t.here, smallFiles, smallFiles * 5 / 4, 0, func(p string) error { return put(p, page, true) }},
-		{"stat, warm", t.here, 0, smallFiles, warmFor, stat},
+		{"stat, the first 300 ms", t.here, 0, smallFiles, warmFor, stat},
+		{"stat, warm", t.here, 0, smallFiles, 4 * warmFor, stat},
 		{"open, read, close, warm", t.here, 0, smallFiles, warmFor, read},
 		{"stat, cold", t.there, 0, smallFiles / 2, 0, stat},
 		{"open, read, close, cold", t.there, smallFiles / 2, smallFiles, 0, read},
