@@ -3,13 +3,16 @@ package storage
 import (
 	"bytes"
 	"fmt"
+	"iter"
 	"maps"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"golang.org/x/sys/unix"
 )
 
 // Few keys, so that each has more versions than a scan steps over; and such keys that the one before another is hard to name.
@@ -72,5 +75,63 @@ func wantScan(t *testing.T, p *Pinned, s Span, rows map[string]string) {
 	})
 	if diff := cmp.Diff(got, want); err != nil || diff != "" {
 		t.Errorf("after entry %d, from %.4q to %.4q, reverse %v: %v\n%s", p.Index, s.Start, s.End, s.Reverse, err, diff)
+	}
+}
+
+// Nothing counts Badger's steps, so this takes the thread's processor time. It was some hundred times as much.
+func TestAScanPaysNeitherForOldVersionsNorForDeletedRowsBeyondItsSpan(t *testing.T) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	s := mustOpen(t, t.TempDir(), testConfig(t))
+	defer mustClose(t, s)
+	now := func() time.Duration {
+		var ts unix.Timespec
+		_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &ts)
+		return time.Duration(ts.Nano())
+	}
+	cost := func(entries int) map[bool]time.Duration {
+		for i := int(s.Applied()) + 1; i <= entries; i++ {
+			s.Apply([]Entry{entry(i, "set k3 live", "del k4", fmt.Sprint("del k1.", i), fmt.Sprint("del k6.", i))})
+		}
+		least := map[bool]time.Duration{false: time.Hour, true: time.Hour}
+		for i := range 40 {
+			began, reverse := now(), i%2 == 0
+			_ = s.View(func(r Reader) error {
+				for range r.Scan(Span{Start: []byte("k2"), End: []byte("k5"), Reverse: reverse}) {
+				}
+				return nil
+			})
+			least[reverse] = min(least[reverse], now()-began)
+		}
+		return least
+	}
+	early := cost(2 * 16)
+	for reverse, late := range cost(10_000) {
+		if late > 20*early[reverse] {
+			t.Errorf("reverse %v: it takes %v, and took %v", reverse, late, early[reverse])
+		}
+	}
+}
+
+// spans is a base without rows that notes what it is asked for.
+type spans struct {
+	Reader
+	asked []Span
+}
+
+func (s *spans) Scan(span Span) iter.Seq2[[]byte, []byte] {
+	s.asked = append(s.asked, span)
+	return func(func([]byte, []byte) bool) {}
+}
+
+func TestAScanBackwardsAsksTheBaseOnlyAsFarAsTheNearestWrittenRow(t *testing.T) {
+	base := &spans{}
+	o := &overlay{base: base}
+	o.set([]byte("b"), nil)
+	o.set([]byte("c"), nil)
+	o.drop([]byte("d"))
+	o.scan(Span{Start: []byte("a"), End: []byte("e"), Reverse: true}, func(_, _ []byte) bool { return false })
+	if diff := cmp.Diff(base.asked, []Span{{Start: []byte("c"), End: []byte("e"), Reverse: true}}); diff != "" {
+		t.Error(diff)
 	}
 }

@@ -2,13 +2,10 @@ package data
 
 import (
 	"encoding/binary"
+	"fmt"
 	"math/rand/v2"
-	"runtime"
 	"slices"
 	"testing"
-	"time"
-
-	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -18,7 +15,7 @@ import (
 
 // A wornFile is a file of 2 MiB on a real shard, whose pages are overwritten at random and which is compacted as a leader would.
 type wornFile struct {
-	t      *testing.T
+	b      *testing.B
 	shard  *storage.Shard
 	random *rand.Rand
 	ino    uint64
@@ -27,17 +24,17 @@ type wornFile struct {
 
 const wornPage, wornPages = 4096, 512
 
-func newWornFile(t *testing.T) *wornFile {
-	shard, err := storage.Open(t.TempDir(), New(), storage.Config{})
+func newWornFile(b *testing.B) *wornFile {
+	shard, err := storage.Open(b.TempDir(), New(), storage.Config{})
 	if err != nil {
-		t.Fatal(err)
+		b.Fatal(err)
 	}
-	t.Cleanup(func() {
+	b.Cleanup(func() {
 		if err := shard.Close(); err != nil {
-			t.Error(err)
+			b.Error(err)
 		}
 	})
-	w := &wornFile{t: t, shard: shard, random: rand.New(rand.NewPCG(1, 1))}
+	w := &wornFile{b: b, shard: shard, random: rand.New(rand.NewPCG(1, 1))}
 	w.ino = w.do(&command.DataCommand{Op: &command.DataCommand_Make{Make: &command.DataMake{Parent: uint64(file.Root), Name: []byte("db"), Mode: file.Regular | 0o644}}}).Inode.Ino
 	w.overwrite(wornPages)
 	return w
@@ -48,7 +45,7 @@ func (w *wornFile) do(c *command.DataCommand) *command.DataResult {
 	e := storage.Entry{Index: w.shard.Applied() + 1, Term: 1, Clock: 1, Commands: [][]byte{command.Encode(dc.RequestID{}, encode(c))}}
 	r, res := w.shard.Apply([]storage.Entry{e})[0][0], &command.DataResult{}
 	if r.Err != nil {
-		w.t.Fatal(r.Err)
+		w.b.Fatal(r.Err)
 	}
 	decode("result", r.Body, res)
 	return res
@@ -69,7 +66,7 @@ func (w *wornFile) overwrite(pages int) {
 	}
 	var s Stretch
 	if err := w.shard.View(func(rd storage.Reader) error { s = NextStretch(rd, file.Ino(w.ino), 0); return nil }); err != nil {
-		w.t.Fatal(err)
+		w.b.Fatal(err)
 	}
 	compact := &command.DataCompact{Ino: w.ino, Block: w.block(s.Bytes)}
 	for _, e := range s.Extents {
@@ -78,30 +75,17 @@ func (w *wornFile) overwrite(pages int) {
 	w.do(&command.DataCommand{Op: &command.DataCommand_Compact{Compact: compact}})
 }
 
-// Badger keeps the rows that overwrites and compactions delete, in all their versions, until it compacts. That once made a commit take as long as reading all of them for each
-// of its pieces. Time is the thread's, which other work on the machine leaves alone.
-func TestOverwritesDoNotPayForAllEarlierOnes(t *testing.T) {
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	w := newWornFile(t)
-	spend := func(commits int) time.Duration {
-		before := threadTime(t)
-		for range commits {
-			w.overwrite(40)
-		}
-		return (threadTime(t) - before) / time.Duration(commits)
+// A commit of forty pages and its share of compaction, after so many before it: Badger still has the rows that those deleted (docs/design/0067).
+func BenchmarkOverwrite(b *testing.B) {
+	w, commits := newWornFile(b), 0
+	for _, after := range []int{0, 300, 2000} {
+		b.Run(fmt.Sprint("after=", after), func(b *testing.B) {
+			for w.b = b; commits < after; commits++ {
+				w.overwrite(40)
+			}
+			for ; b.Loop(); commits++ {
+				w.overwrite(40)
+			}
+		})
 	}
-	early := spend(4)
-	spend(280)
-	if late := spend(20); late > 40*early { // a few times as long, for the deleted keys; it was some hundred times
-		t.Errorf("a commit takes %v, and took %v", late, early)
-	}
-}
-
-func threadTime(t *testing.T) time.Duration {
-	var ts unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &ts); err != nil {
-		t.Fatal(err)
-	}
-	return time.Duration(ts.Nano())
 }
