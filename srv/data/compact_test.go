@@ -37,7 +37,8 @@ func TestACopyThatIsNotOnTwoDisksReplacesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var refused atomic.Int32
 		c := datatest.New(t, 3, datatest.Through(func(ctx context.Context, request any, deliver func(context.Context) error) error {
-			if _, ok := request.(*dcpb.BlockSyncRequest); ok {
+			put, _ := request.(*dcpb.BlockPutRequest)
+			if _, ok := request.(*dcpb.BlockSyncRequest); ok || put.GetSync() {
 				refused.Add(1)
 				return dc.Errorf(dc.Unavailable, "", "", "the disk does not answer")
 			}
