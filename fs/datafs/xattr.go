@@ -90,7 +90,7 @@ func (f *FS) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, name string) 
 	if name == synth.FenceXattr {
 		return f.status(ctx, f.setFence(h, nil))
 	}
-	if name == capabilities { // the kernel has checked: it removes them in the name of whoever writes to the file, and lets nobody else but with CAP_SETFCAP
+	if name == capabilities { // who may is the kernel's to say, as on a disk: it removes them in the name of whoever writes to the file or calls chown(2)
 		ctx = dc.WithPrincipal(ctx, dc.System(f.cfg.Node))
 	}
 	return f.status(ctx, f.cfg.Service.RemoveXattr(ctx, file.Ino(h.NodeId), name))
