@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"missingos/consensus/logstore"
+	"missingos/srv/dc"
 )
 
 // A replica that begins empty may be the second on its node. As it takes in the log it passes the times when the first was a voter, perhaps the only one, and Raft goes
@@ -55,6 +56,9 @@ func (g *Group) holdBack(conf *raft.Config) error {
 
 // hearCommitted takes in a leader's commit index, before Raft sees the entries that come with it. The caller has the lane's turn.
 func (g *Group) hearCommitted(index uint64) error {
+	if index == 0 && g.raft.LastIndex() == 0 { // Raft forgets it in a restart; the leader has a majority without this replica, which gave no vote
+		return dc.Errorf(dc.Unavailable, "append", g.cfg.ID.String(), "an empty replica waits until its leader has committed something")
+	}
 	if index <= g.committed.Load() {
 		return nil
 	}

@@ -139,6 +139,16 @@ func (s *stage) writeMuch(leader dc.NodeID) {
 	}
 }
 
+// outgrowFounder has node 1 write much as the only voter, and then leaves the lead of three to node 2.
+func (s *stage) outgrowFounder() {
+	s.writeMuch(1)
+	s.must(s.change(1, (*consensus.Group).Promote, 2))
+	s.must(s.change(1, (*consensus.Group).Promote, 3))
+	time.Sleep(time.Second)
+	s.must(s.groups[1].TransferTo(s.t.Context(), 2))
+	time.Sleep(time.Second)
+}
+
 // remake has a leader remove node n, and add it again with an empty replica, which then hears nothing after the beginning of the log. Nobody hears node away.
 func (s *stage) remake(leader, n, away dc.NodeID) {
 	s.must(s.change(leader, (*consensus.Group).Remove, n))
@@ -271,12 +281,7 @@ func TestAReplicaThatIsMadeAnewDoesNotLeadByTheMembersOfThePast(t *testing.T) {
 			return 1, 2
 		}},
 		"alone, as the founder": {1, func(s *stage) (leader, anew dc.NodeID) {
-			s.writeMuch(1)
-			s.must(s.change(1, (*consensus.Group).Promote, 2))
-			s.must(s.change(1, (*consensus.Group).Promote, 3))
-			time.Sleep(time.Second)
-			s.must(s.groups[1].TransferTo(s.t.Context(), 2))
-			time.Sleep(time.Second)
+			s.outgrowFounder()
 			s.remake(2, 1, 4)
 			s.lose(allOf(1))
 			return 2, 1
@@ -304,6 +309,35 @@ func TestAReplicaThatIsMadeAnewDoesNotLeadByTheMembersOfThePast(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestAFounderThatIsMadeAnewTakesNothingFromALeaderThatKnowsOfNoCommit(t *testing.T) {
+	play(t, 1, func(s *stage) {
+		s.outgrowFounder()
+		s.must(s.change(2, (*consensus.Group).Remove, 1))
+		s.must(s.groups[1].Close(s.t.Context()))
+		s.open(1)
+		anew := s.groups[1]
+		s.lose(allOf(1))
+		s.must(s.change(2, (*consensus.Group).AddNonVoter, 1))
+		s.lose(func(link, bool) bool { return true })
+		s.restart[2]()
+		s.restart[3]()
+		s.lose(func(l link, entries bool) bool { // the next leader's entries reach node 1 first, and then nothing does
+			if begun := anew.Status().LastIndex > 0; allOf(1)(l, entries) || begun {
+				return allOf(1)(l, entries) && begun
+			}
+			return entries
+		})
+		if time.Sleep(30 * time.Second); anew.IsLeader() {
+			s.t.Fatal("node 1 leads alone")
+		}
+		s.lose(nothing)
+		s.wantLeader()
+		if time.Sleep(time.Minute); anew.Status().Applied == 0 {
+			s.t.Error("node 1 does not catch up")
+		}
+	})
 }
 
 func TestThoseWhoDoNotVoteAreNotElected(t *testing.T) {
