@@ -53,6 +53,9 @@ type Config struct {
 	Fences func() error
 	// LockBatches, if set, says the same while one does not know of changes of /dc/lock that travel together.
 	LockBatches func() error
+
+	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
+	Format012 dc.Gate
 }
 
 const (

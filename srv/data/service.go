@@ -51,6 +51,9 @@ type Config struct {
 	Compact CompactConfig
 	Planner PlannerConfig
 	Log     *slog.Logger // default: discard
+
+	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
+	Format012 dc.Gate
 }
 
 // Service serves the data groups that this node leads.

@@ -26,6 +26,9 @@ type Config struct {
 	// Discard removes the output of a job.
 	Discard func(ctx context.Context, job uint64) error
 	Log     *slog.Logger
+
+	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
+	Format012 dc.Gate
 }
 
 // Service serves the jobs group when this node leads it.

@@ -40,6 +40,9 @@ type Config struct {
 	// Packs says why loads cannot pack rows yet; default: they can.
 	Packs func() error
 	Log   *slog.Logger
+
+	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
+	Format012 dc.Gate
 }
 
 // Service serves the kv groups that this node leads.

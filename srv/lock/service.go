@@ -24,6 +24,9 @@ type Config struct {
 	Batches func() error
 	// LeanHistory says the same of the form that history has since 0.10, which commands then do without.
 	LeanHistory func() error
+
+	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
+	Format012 dc.Gate
 }
 
 // cacheBytes: there is one lock group, and it is read and written a row at a time.

@@ -31,6 +31,9 @@ type Config struct {
 	// KVGroups and DataGroups say the same of kv and data groups.
 	KVGroups, DataGroups func() error
 	Log                  *slog.Logger // default: discard
+
+	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
+	Format012 dc.Gate
 }
 
 const (

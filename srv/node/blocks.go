@@ -51,7 +51,8 @@ func (n *Node) openData(r *rooms) error {
 	r.mount.DataGuest, r.files = tree.Guest, tree.Files()
 	r.closers = append(r.closers, closer{"files", func(context.Context) error { files.Close(); return nil }}, closer{"data", n.unlessAborted(tree.Close)})
 	r.kinds[dc.KindData] = data.New(data.Config{
-		Replicas: n.replicas, Deleter: files, Groups: files, Log: n.log,
+		Format012: n.allowsFormat012,
+		Replicas:  n.replicas, Deleter: files, Groups: files, Log: n.log,
 		Spread:  func() error { return n.directory.allows(dataSpread) },
 		Full:    func() error { return n.directory.allows(fullFiles) },
 		Locks:   func() error { return n.directory.allows(fileLocks) },

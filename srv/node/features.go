@@ -38,6 +38,12 @@ var (
 	topicRuns     = feature{"runs of acknowledgements of messages", dc.Version{0, 10, 0}}
 )
 
+// format012 is the one gate for everything that 0.12 adds to logs, states and requests.
+var format012 = feature{"the formats of 0.12", dc.Version{0, 12, 0}}
+
+// allowsFormat012 is the [dc.Gate] that every service and the client of this node get.
+func (n *Node) allowsFormat012() error { return n.directory.allows(format012) }
+
 // allows says dc.Unsupported while some node of the cluster runs a version that does not know f. Every small write asks: it takes no lock.
 func (d *directory) allows(f feature) error {
 	if n := d.oldest.Load(); n != nil && n.version.Before(f.since) {

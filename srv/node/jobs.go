@@ -26,7 +26,8 @@ import (
 func (n *Node) openJobs(r *rooms) (err error) {
 	jobs, outputs := client.NewJobs(n.client), &archive.Archive{Files: r.files, Node: n.id.Node}
 	r.kinds[dc.KindJobs] = job.New(job.Config{
-		Replicas: n.replicas, Allowed: func() error { return n.directory.allows(jobCell) }, Holders: r.files.Holders, Discard: outputs.Discard, Log: n.log,
+		Format012: n.allowsFormat012,
+		Replicas:  n.replicas, Allowed: func() error { return n.directory.allows(jobCell) }, Holders: r.files.Holders, Discard: outputs.Discard, Log: n.log,
 	}).Kind()
 	r.mount.Rooms["jobs"], r.mount.Rooms["svc"] = jobfs.New(jobs, outputs), svcfs.New(jobs)
 	lockHeld := n.replicas.holds

@@ -134,7 +134,8 @@ func (n *Node) open() (net.Listener, error) {
 	n.server = newServer(n.id, g, admit, n.small)
 	n.clock = n.newClock()
 	n.client = client.New(client.Config{
-		Node: n.id.Node, Nodes: n.conns, Directory: n.directory, Now: n.clock.now, Log: n.log,
+		Format012: n.allowsFormat012,
+		Node:      n.id.Node, Nodes: n.conns, Directory: n.directory, Now: n.clock.now, Log: n.log,
 		Fences: func() error { return n.directory.allows(fencedWrites) }, LockBatches: func() error { return n.directory.allows(lockBatches) },
 	})
 	n.meta = client.NewMeta(n.client)

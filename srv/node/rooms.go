@@ -58,8 +58,9 @@ func (n *Node) openRooms() (*rooms, error) {
 
 func (n *Node) openMeta(r *rooms) {
 	service := meta.New(meta.Config{
-		Local: func() (replica.Replica, bool) { return n.replicas.local(dc.MetaGroup) },
-		Known: n.directory.snapshot, DeadAfter: n.cfg.DeadAfter, Log: n.log,
+		Format012: n.allowsFormat012,
+		Local:     func() (replica.Replica, bool) { return n.replicas.local(dc.MetaGroup) },
+		Known:     n.directory.snapshot, DeadAfter: n.cfg.DeadAfter, Log: n.log,
 		TopicGroups: func() error { return n.directory.allows(topicSegments) },
 		KVGroups:    func() error { return n.directory.allows(kvSpread) },
 		DataGroups:  func() error { return n.directory.allows(dataSpread) },
@@ -70,7 +71,8 @@ func (n *Node) openMeta(r *rooms) {
 
 func (n *Node) openLock(r *rooms) {
 	r.kinds[dc.KindLock] = lock.New(lock.Config{
-		Log: n.log, Batches: func() error { return n.directory.allows(lockBatches) }, LeanHistory: func() error { return n.directory.allows(lockLean) },
+		Format012: n.allowsFormat012,
+		Log:       n.log, Batches: func() error { return n.directory.allows(lockBatches) }, LeanHistory: func() error { return n.directory.allows(lockLean) },
 	}).Kind()
 	locks := client.NewLockWithTTL(n.client, n.cfg.SessionTTL)
 	r.closers = append(r.closers, closer{"locks", locks.Close})
@@ -81,7 +83,8 @@ func (n *Node) openLock(r *rooms) {
 func (n *Node) openKV(r *rooms) {
 	tables := client.NewKV(n.client, n.meta)
 	r.kinds[dc.KindKV] = kv.New(kv.Config{
-		Replicas: n.replicas, Descriptors: tables, Peers: tables, Log: n.log,
+		Format012: n.allowsFormat012,
+		Replicas:  n.replicas, Descriptors: tables, Peers: tables, Log: n.log,
 		Expiry: func() error { return n.directory.allows(rowsExpire) }, Ranges: func() error { return n.directory.allows(kvRanges) },
 		History: func() error { return n.directory.allows(kvHistory) }, Spread: func() error { return n.directory.allows(kvSpread) },
 		Packs: func() error { return n.directory.allows(kvPacks) },
@@ -92,6 +95,7 @@ func (n *Node) openKV(r *rooms) {
 func (n *Node) openTopic(r *rooms) {
 	topics := client.NewTopics(n.client, n.meta)
 	service := topic.New(topic.Config{
+		Format012:   n.allowsFormat012,
 		Descriptors: n.meta, Post: topics, Local: n.replicas.local, Log: n.log, Allowed: func() error { return n.directory.allows(topicSegments) },
 	})
 	r.kinds[dc.KindTopic], topics.Nearby = service.Kind(), service

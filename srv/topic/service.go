@@ -34,6 +34,9 @@ type Config struct {
 	Local       func(dc.GroupID) (replica.Replica, bool) // this node's replica, leading or not
 	Allowed     func() error                             // says why this version's commands cannot be proposed yet; default: they can
 	Log         *slog.Logger                             // default: discard
+
+	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
+	Format012 dc.Gate
 }
 
 // Service serves the topic groups that this node leads.
