@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"strconv"
-	"strings"
 
 	"missingos/fs/synth"
 	"missingos/srv/client"
@@ -82,41 +80,6 @@ func (d *pastDir) List(ctx context.Context, after string, limit int) (list []syn
 		list = append(list, synth.DirEntry{Name: nameOf(r.Key), IsDir: r.Dir, Key: d.keyOf(nameOf(r.Key), r.Dir)})
 	}
 	return list, err
-}
-
-type watchRequest struct {
-	client.KVWatch
-	progress bool
-}
-
-func parseWatch(request []byte) (r watchRequest, err error) {
-	words, err := fields(string(request))
-	for i := 0; i < len(words) && err == nil; i++ {
-		switch name, value, _ := strings.Cut(words[i], "="); name {
-		case "from":
-			r.From, err = parseRevision(value)
-		case "after":
-			r.After = value
-		case "prefix":
-			r.Prefix = value
-		case "progress":
-			r.progress = true
-		default:
-			err = dc.Errorf(dc.Invalid, "kv.watch", "", "unknown word %q; known are from=REVISION after=KEY prefix=TEXT progress", words[i])
-		}
-	}
-	if err == nil && r.After != "" && r.From == 0 {
-		err = dc.Errorf(dc.Invalid, "kv.watch", "", "after= needs from=")
-	}
-	return r, err
-}
-
-func parseRevision(word string) (dc.Revision, error) {
-	n, err := strconv.ParseUint(word, 10, 63)
-	if err != nil || n == 0 {
-		return 0, dc.Errorf(dc.Invalid, "", "", "%q is not a revision; .dc/stat has the latest", word)
-	}
-	return dc.Revision(n), nil
 }
 
 func watchSpec(s Store, t client.Descriptor) synth.CloneSpec {

@@ -1,0 +1,135 @@
+package topicfs
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"maps"
+	"slices"
+	"time"
+
+	"missingos/srv/client"
+	"missingos/srv/dc"
+	"missingos/srv/dc/message"
+)
+
+const produceUsage = `# Write messages as JSON, one a line, then read their offsets on the same descriptor. All of a request is published, or nothing.
+#   "value":"text" (or any JSON), or "base64":"..."    the message; the rest is optional
+#   "key":"k"  "headers":{"a":"b"}  "priority":0-9  "timestamp":"2006-01-02T15:04:05Z"
+#   "partition":N  "topic":"other"                     where to, if not by key or turn into this topic
+#   "delay":"10m" or "at":"2006-01-02T15:04:05Z"       when
+#   "id":"x", or "producer":"p","epoch":N,"sequence":N so that sending it again publishes it once
+#   "fence":"TOKEN@LOCK"                               all are refused (ESTALE) if that lock was taken by another since
+`
+
+// produced is a message in JSON, as it is written to produce or to a log of that framing.
+type produced struct {
+	Value     json.RawMessage   `json:"value"`
+	Base64    []byte            `json:"base64"`
+	Key       string            `json:"key"`
+	Headers   map[string]string `json:"headers"`
+	Priority  uint8             `json:"priority"`
+	Timestamp time.Time         `json:"timestamp"`
+	Topic     string            `json:"topic"`
+	Partition *uint32           `json:"partition"`
+	Delay     string            `json:"delay"`
+	At        time.Time         `json:"at"`
+	ID        string            `json:"id"`
+	Producer  string            `json:"producer"`
+	Epoch     uint64            `json:"epoch"`
+	Sequence  *uint64           `json:"sequence"`
+	Fence     *string           `json:"fence"`
+}
+
+// parseMessages reads JSON objects. Those of this topic that name no partition go to only, if that is not nil.
+func (t topic) parseMessages(ctx context.Context, request []byte, only *uint32) (p publication, err error) {
+	dec := json.NewDecoder(bytes.NewReader(request))
+	dec.DisallowUnknownFields()
+	for len(p.messages) <= dc.MaxTopicPublish { // which Publish refuses
+		var line produced
+		err := dec.Decode(&line)
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		if line.Partition == nil && line.Topic == "" {
+			line.Partition = only
+		}
+		if err != nil {
+			err = invalid("%w; cat .dc/produce shows the form", err)
+		} else {
+			err = t.addMessage(ctx, &p, &line)
+		}
+		if err != nil {
+			return p, dc.Errorf(dc.KindOf(err), "topic.produce", t.d.Name, "message %d: %w", len(p.messages)+1, err)
+		}
+	}
+	return p, nil
+}
+
+func (t topic) addMessage(ctx context.Context, p *publication, line *produced) (err error) {
+	var m client.Outgoing
+	if m.Message, err = line.message(); err != nil {
+		return err
+	}
+	if m.Handling, err = line.handling(); err != nil {
+		return err
+	}
+	if line.Topic != "" && line.Topic != t.d.Name {
+		d, err := t.writable(ctx, line.Topic)
+		if err != nil {
+			return err
+		}
+		m.Topic = &d
+	}
+	if line.Fence != nil {
+		f, err := dc.ParseFence(*line.Fence)
+		if err != nil {
+			return err
+		}
+		if !p.fence.IsZero() && f != p.fence {
+			return invalid("it has another fence than one before it: a request is published as one")
+		}
+		p.fence = f
+	}
+	p.messages = append(p.messages, m)
+	return nil
+}
+
+func (p *produced) message() (m message.Message, err error) {
+	m = message.Message{Key: []byte(p.Key), Priority: p.Priority, Value: p.Base64}
+	for _, name := range slices.Sorted(maps.Keys(p.Headers)) {
+		m.Headers = append(m.Headers, message.Header{Name: name, Value: p.Headers[name]})
+	}
+	if !p.Timestamp.IsZero() {
+		m.TimestampMs = p.Timestamp.UnixMilli()
+	}
+	var text string
+	var compact bytes.Buffer
+	switch {
+	case (p.Value == nil) == (p.Base64 == nil):
+		err = invalid(`it needs either "value" or "base64"`)
+	case p.Value == nil:
+	case json.Unmarshal(p.Value, &text) == nil: // null is the empty value
+		m.Value = []byte(text)
+	default:
+		err = json.Compact(&compact, p.Value)
+		m.Value = compact.Bytes()
+	}
+	return m, err
+}
+
+func (p *produced) handling() (h *client.Handling, err error) {
+	h = &client.Handling{ToPartition: p.Partition, Due: p.At, ID: p.ID, Producer: p.Producer, Epoch: p.Epoch}
+	if (p.Producer == "") != (p.Sequence == nil) || p.Producer == "" && p.Epoch != 0 {
+		return nil, invalid(`"producer" and "sequence" go together, and "epoch" with them`)
+	}
+	if p.Sequence != nil {
+		h.Sequence = *p.Sequence
+	}
+	if p.Delay != "" && p.Delay != "0s" {
+		h.Delay, err = parseDuration(p.Delay)
+	}
+	return h, err
+}
