@@ -16,7 +16,7 @@ import (
 
 // A replica that begins empty may be the second on its node. As it takes in the log it passes the times when the first was a voter, perhaps the only one, and Raft goes
 // by the members of the entry that it has last. So it remembers, on disk, how much was committed when it joined: before it has that it stands for no election, and
-// elects nobody who lacks it (docs/design/0065).
+// elects nobody who lacks it (docs/design/consensus.md#membership-changes).
 
 // joinedFile has that index, in the directory of a replica that began empty.
 const joinedFile = "JOINED"

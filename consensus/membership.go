@@ -101,7 +101,7 @@ func (g *Group) Promote(ctx context.Context, n dc.NodeID, confIndex uint64) erro
 	return g.change(ctx, g.raft.AddVoter(serverID(n), serverAddress(n), confIndex, changeTimeout))
 }
 
-// Remove takes node out of the group; it does not hear of that. A leader cannot remove itself (docs/design/0065).
+// Remove takes node out of the group; it does not hear of that. A leader cannot remove itself (docs/design/consensus.md#membership-changes).
 func (g *Group) Remove(ctx context.Context, n dc.NodeID, confIndex uint64) error {
 	if n == g.host.cfg.Node {
 		return dc.Errorf(dc.Invalid, "change members", g.cfg.ID.String(), "a leader cannot remove itself: hand over first")

@@ -7,7 +7,7 @@
 //     synthetic files (fs/synth); all others are inode numbers of the cluster filesystem (fs/datafs), whose root is [DataRoot].
 //   - [Mount] attaches the tree to a directory, after clearing away what a killed daemon left there; [Mounted.Unmount] detaches
 //     it within a deadline, cutting the connection if somebody will not let go.
-//   - A watchdog knows all requests that are being served. If one is overdue and stays so, it cuts the connection and has the process ended (docs/design/0069).
+//   - A watchdog knows all requests that are being served. If one is overdue and stays so, it cuts the connection and has the process ended (docs/design/mount.md#watchdog).
 //
 // The kernel checks permission bits (default_permissions) with the groups of the caller, which FUSE does not tell a server; who may do what
 // beyond that is decided in srv. The kernel keeps only the root's attributes and what fs/datafs can take back: what one node has committed, all see at their next call.

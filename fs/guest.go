@@ -18,7 +18,7 @@ type legacy struct {
 	Writable map[uint64]uint64
 }
 
-// Serve shows the tree to a task, on a FUSE device that is mounted for it and stays the caller's (docs/design/0036). left is what Close gave in an earlier daemon,
+// Serve shows the tree to a task, on a FUSE device that is mounted for it and stays the caller's (docs/design/jobs.md#shims). left is what Close gave in an earlier daemon,
 // if anything. tie is called with true before the task gets its first lock, and with false when it has closed all files that it has locked.
 func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) error) (*Served, error) {
 	var state legacy

@@ -18,7 +18,7 @@ import (
 // which was stopped, or gets no processor, has lost nothing of its patience.
 const patienceLooks = 12
 
-// A watchdog notices requests whose handlers heed no deadline any more (docs/design/0069). One serves a mount and the connections of its tasks.
+// A watchdog notices requests whose handlers heed no deadline any more (docs/design/mount.md#watchdog). One serves a mount and the connections of its tasks.
 type watchdog struct {
 	patience time.Duration
 	log      *slog.Logger

@@ -1,4 +1,4 @@
-// Package scheduler decides what runs where (docs/design/0035). [Process] is a pure function of an [Evaluation] and a [Cell], the snapshot: the same input gives the
+// Package scheduler decides what runs where (docs/design/jobs.md#scheduling). [Process] is a pure function of an [Evaluation] and a [Cell], the snapshot: the same input gives the
 // same plan. The plan is optimistic: whoever commits it checks it again.
 //
 // A round of Process takes lost tasks off their nodes, then serves jobs by priority, users by dominant share (process.go). For each job it finds out what is to

@@ -22,7 +22,7 @@ import (
 // closed and removed when its last reader lets go.
 //
 // Large values: Badger keeps a value in its tables only up to 1 MiB and 15% of the memtable, and its value log has lost
-// data (see the design note), so values over chunkBytes are cut into chunk rows "!v" key number, and the row
+// data (see docs/design/storage.md#large-values), so values over chunkBytes are cut into chunk rows "!v" key number, and the row
 // itself, marked by largeValue, holds their count. Chunks and row have one version and are visible together.
 type generation struct {
 	db      *badger.DB // nil while shelved (shelf.go); changed under mu with no reader

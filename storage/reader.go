@@ -101,7 +101,7 @@ const stepVersions = 16
 // stored yields the rows of a span as Badger has them.
 //
 // It picks among all versions itself. Badger's iterator would, but it steps through every version of every deleted row until it is two rows ahead,
-// however far beyond the span those are: finding one extent of a file took as long as reading all that was ever written of it (docs/design/0067).
+// however far beyond the span those are: finding one extent of a file took as long as reading all that was ever written of it (docs/design/storage.md#scans).
 func (r reader) stored(s Span, yield func(key []byte, meta byte, value []byte) bool) {
 	it := r.txn.NewIterator(badger.IteratorOptions{Reverse: s.Reverse, Prefix: sharedPrefix(s), AllVersions: true})
 	defer it.Close()

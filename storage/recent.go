@@ -9,7 +9,7 @@ import (
 
 // Writing to Badger costs a caller more than all else of a small command, and most of what busy groups write is written over a moment later. The log
 // has it all. So with Config.WriteAfter the rows of the latest entries stay in memory, over Badger's, and go there together: when they are many, at the
-// entries at which every replica has a version (see Shard.Hold), after that time, and when somebody needs Badger to have them (docs/design/0054).
+// entries at which every replica has a version (see Shard.Hold), after that time, and when somebody needs Badger to have them (docs/design/storage.md#write-buffer).
 //
 // A recent is those rows. It is changed only under the shard's apply and mu, and only while no view reads it: entries that find it in use
 // have it written instead, and begin another.

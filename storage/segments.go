@@ -12,7 +12,7 @@ import (
 	"missingos/storage/tuple"
 )
 
-// A segment is a file of the generation and a row, "!s" log number, that holds its length; docs/design/0032-segment-files.md says why that is
+// A segment is a file of the generation and a row, "!s" log number, that holds its length; docs/design/storage.md#segment-files says why that is
 // enough. In snapshots and digests its content follows that row in rows which Badger never sees: the key and the byte where the piece ends, marked segmentPiece.
 const (
 	segmentPrefix   = "!s"

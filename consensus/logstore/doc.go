@@ -1,5 +1,5 @@
 // Package logstore keeps Raft logs and votes on disk. [Shared] is a node's one write-ahead log, for all its groups: entries, votes and
-// truncations in the order they came, in segment files; [Store] is one group's part of it, which is what consensus needs. See docs/design/0016.
+// truncations in the order they came, in segment files; [Store] is one group's part of it, which is what consensus needs. See docs/design/consensus.md#shared-log.
 //
 // What follows what: [Shared.Open] or, for groups that have a log of the first kind still, [Shared.Adopt] (adopt.go) gives a [Store] (group.go); it
 // adds records (record.go) to the next batch; the writer (shared.go) makes batches durable, begins and retires segments, and moves what quiet groups

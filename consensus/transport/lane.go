@@ -320,7 +320,7 @@ func (l *Lane) EncodePeer(_ raft.ServerID, addr raft.ServerAddress) []byte { ret
 func (l *Lane) DecodePeer(b []byte) raft.ServerAddress { return raft.ServerAddress(b) }
 
 // SetHeartbeatHandler declines Raft's fast path. It changes state and term beside the main loop, which may then write an entry as the leader
-// that it was, in the term of its successor (hashicorp/raft #695, docs/design/0031).
+// that it was, in the term of its successor (hashicorp/raft #695, docs/design/consensus.md#heartbeats).
 func (l *Lane) SetHeartbeatHandler(func(raft.RPC)) {}
 
 func headerOf(target raft.ServerAddress) raft.RPCHeader {

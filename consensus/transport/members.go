@@ -9,7 +9,7 @@ import (
 
 // While members change, replicas differ in whom they take for voters. hashicorp/raft v1.8.0 votes only for those of its own latest configuration, and
 // stands only if it is one of them, committed or not. So the one log that could win may be that of a node which gets no votes, or asks for none, and nobody
-// is elected ever again. What is here has the longest log win, unless that is of a node which was never a voter by it (docs/design/0065).
+// is elected ever again. What is here has the longest log win, unless that is of a node which was never a voter by it (docs/design/consensus.md#membership-changes).
 
 var (
 	errNoVoter  = errors.New("this replica is no voter")

@@ -4,7 +4,7 @@ import "missingos/srv/dc"
 
 // A commit needs a majority, and every further copy costs as much as those that count: a message each way, a write, an fsync. So a follower
 // whose acknowledgement comes when a majority has the entries already rests for Config.Rest, and then gets all that has come meanwhile in one
-// message (docs/design/0052). Raft only sees a slow answer. Those who made the majority do not rest, so a commit waits for one that does only
+// message (docs/design/consensus.md#slower-followers). Raft only sees a slow answer. Those who made the majority do not rest, so a commit waits for one that does only
 // if another has stalled, and no longer than its rest.
 const (
 	// One that was sent this much is catching up, and gains nothing by gathering more.

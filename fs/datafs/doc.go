@@ -15,7 +15,7 @@
 //     write(2) stays whole (up to 1 MiB), whoever else appends.
 //
 // Coherence: each call sees what other nodes had published when it began. The kernel is promised names and attributes for a moment, under
-// the service's leases, and loses them before a change returns (kernel.go, docs/design/0050); it checks a file's mtime and size before each cached read.
+// the service's leases, and loses them before a change returns (kernel.go, docs/design/mount.md#kernel-cache); it checks a file's mtime and size before each cached read.
 // The connections of tasks are promised nothing. There one answer is given without asking, to a GETATTR right
 // behind the LOOKUP of the same inode by the same thread: the kernel's own permission check within one system call.
 //
@@ -23,7 +23,7 @@
 // released for the last time; data lost beyond that (its inode is gone; an append whose outcome is unknown) is reported
 // once to the next call on the file.
 //
-// flock and fcntl locks are the service's, across nodes (docs/design/0028). Here they are tied to data: what was written is published before a lock
+// flock and fcntl locks are the service's, across nodes (docs/design/locks.md#file-locks). Here they are tied to data: what was written is published before a lock
 // goes, the kernel's pages are dropped when one comes after another node's change, and when a file's locks are lost its handles are stale.
 //
 // mmap works, except, before Linux 6.6, MAP_SHARED on an O_APPEND descriptor.

@@ -11,7 +11,7 @@ import (
 )
 
 // A commit is on disk when it returns, and its blocks a second later. A power cut of all nodes between the two may cost what nobody has synced, but not what that
-// took the place of: such blocks go to disk before their commit (docs/design/0068).
+// took the place of: such blocks go to disk before their commit (docs/design/blocks.md#sync-before-commit).
 
 // isFresh tells whether blocks of a file may not be on disk yet.
 func isFresh(a file.Attr) bool { return time.Since(time.Unix(0, a.Ctime)) < time.Minute }

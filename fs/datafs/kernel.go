@@ -27,7 +27,7 @@ const (
 	notifyMinor   = 32           // of the protocol (Linux 5.10): from here on a notification makes the kernel discard attributes that are in flight
 )
 
-// A kernelCache knows what the kernel may keep of the node's own mount, and takes it back. See docs/design/0050-what-the-kernel-keeps.md.
+// A kernelCache knows what the kernel may keep of the node's own mount, and takes it back. See docs/design/mount.md#kernel-cache.
 // Its lock is taken before FS.mu and the service's, and nothing blocks under it.
 type kernelCache struct {
 	leases Leases

@@ -16,7 +16,7 @@ import (
 // vacantFor is how long a berth waits for another task.
 const vacantFor = 500 * time.Millisecond
 
-// A berth is a shim, with the cgroups and the tree of its task. Tasks of one job may have it one after the other (docs/design/0037).
+// A berth is a shim, with the cgroups and the tree of its task. Tasks of one job may have it one after the other (docs/design/jobs.md#warm-sandboxes).
 type berth struct {
 	shim  identity
 	pidfd *os.File   // of the shim; nil if it had ended before this daemon knew it

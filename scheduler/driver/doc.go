@@ -1,4 +1,4 @@
-// Package driver runs tasks on this machine, each under a shim, and takes them over from an earlier daemon (docs/design/0036).
+// Package driver runs tasks on this machine, each under a shim, and takes them over from an earlier daemon (docs/design/jobs.md#shims).
 //
 // There are three ways to run: in the built-in sandbox (a daemon that is root, Linux 5.14); in an image, by an OCI runtime inside that sandbox; as a plain process
 // (an ordinary user's daemon, or `host: true`).

@@ -22,7 +22,7 @@ const (
 	unlimitedOffset = int64(1) << 62
 )
 
-// fileCache keeps what this node holds leases of, from one group. See docs/design/0030-leases-on-files.md for when it may answer. There is one lock; nothing under it blocks.
+// fileCache keeps what this node holds leases of, from one group. See docs/design/mount.md#leases for when it may answer. There is one lock; nothing under it blocks.
 type fileCache struct {
 	now   func() time.Duration // BootTime; tests have others
 	until atomic.Int64         // of now: it may answer before that

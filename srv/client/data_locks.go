@@ -14,7 +14,7 @@ import (
 // lockFarewell bounds what is said on the way out, of a queue or of a session. The leader finds out without it, only later.
 const lockFarewell = time.Second
 
-// fileLocks is a mount's half of flock and fcntl locks (docs/design/0028). They are all with data/0, whichever group has the file.
+// fileLocks is a mount's half of flock and fcntl locks (docs/design/locks.md#file-locks). They are all with data/0, whichever group has the file.
 // All of it serves one rule: the leader holds for this mount at least what
 // the mount believes it holds. So a lock is believed only after the leader granted it, and no longer believed before the leader is told. Where
 // an answer stays out the file is in doubt, until the leader has been told what is believed. A delegation stands for all locks of its file.

@@ -8,7 +8,7 @@ import (
 	"missingos/srv/dcpb"
 )
 
-// The locks of a file that this mount keeps taking are delegated to it: it takes them without asking, until the leader recalls them (docs/design/0072).
+// The locks of a file that this mount keeps taking are delegated to it: it takes them without asking, until the leader recalls them (docs/design/locks.md#delegation).
 // Whenever the leader may believe that a file is delegated, it is so here or in doubt, or a request about it is under way. So the leader is told in the end.
 
 const (

@@ -50,7 +50,7 @@ func (b *delivery) durableOn(nodes []dc.NodeID) bool {
 	return len(b.syncing) > 0 && named && int(b.synced.Load()) == len(b.syncing)
 }
 
-// A chain is two nodes of a block, of which only the head is sent it, and passes it on to the tail (docs/design/0061). It is only ever a saving: unless the
+// A chain is two nodes of a block, of which only the head is sent it, and passes it on to the tail (docs/design/blocks.md#transfers). It is only ever a saving: unless the
 // head says in time that the tail has the block, the tail is sent it too, and only that can make it a suspect.
 type chain struct {
 	head, tail dc.NodeID

@@ -12,7 +12,7 @@ import (
 // tallyStops is among how many of the last stops those are looked for that can go to one group together.
 const tallyStops = 1024
 
-// A tallier walks a tree depth first (docs/design/0071).
+// A tallier walks a tree depth first (docs/design/files.md#usage-scans).
 type tallier struct {
 	d     *Data
 	plain bool

@@ -28,7 +28,7 @@ const (
 	singleLoans = 4
 )
 
-// across applies c, the request of h, with whatever it needs of other groups (docs/design/0047). If that is nothing it is one command, as it is where there are no others.
+// across applies c, the request of h, with whatever it needs of other groups (docs/design/files.md#several-groups). If that is nothing it is one command, as it is where there are no others.
 //
 // A caller that is refused goes on under another request id, and an earlier attempt under this one may have been applied. So every refusal is the log's answer to c.
 func (s *Service) across(ctx context.Context, r replica.Replica, h *dcpb.Header, c *command.DataCommand, id dc.RequestID) (*command.DataResult, error) {

@@ -19,7 +19,7 @@ type Copier interface {
 	WriteDurable(ctx context.Context, ino file.Ino, data []byte) (file.Location, error)
 }
 
-// CompactConfig says how files that are written in small pieces are compacted (docs/design/0063). Without Blocks they are not.
+// CompactConfig says how files that are written in small pieces are compacted (docs/design/blocks.md#compaction). Without Blocks they are not.
 type CompactConfig struct {
 	Blocks Copier
 	// Allowed says dc.Unsupported while some node of the cluster cannot apply commands of data.CompactVersion. Default: all can.

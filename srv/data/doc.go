@@ -10,7 +10,7 @@
 //   - Blocks that lost their last reference are garbage rows in the state; the leader tells all nodes at once which to delete, a page at a
 //     time, and forgets them when the node has. Blocks that were never referenced (their writer died) are found by
 //     [Blocks.CollectOrphans], by which a node asks the leader about its old blocks.
-//   - A large block comes from its writer to one node, which passes it on to the next while it comes (put.go, docs/design/0061).
+//   - A large block comes from its writer to one node, which passes it on to the next while it comes (put.go, docs/design/blocks.md#transfers).
 //   - There may be several data groups, each with some of the slots. A change that needs inodes of others borrows them, is decided by one command here, and settles
 //     the loans (across.go); leaders finish what others left (loans.go), and move slots (move.go). A node deletes a block only if no group wants it.
 //   - Leaders count their calls by slot (load.go). That of data/0 runs the planner, which makes groups and has slots moved (planner.go, plan.go).

@@ -36,7 +36,7 @@ type load struct {
 	heats     map[uint16]heat
 }
 
-// A heat is what is known of a slot that was busy all by itself (docs/design/0070).
+// A heat is what is known of a slot that was busy all by itself (docs/design/files.md#hot-slots).
 type heat struct {
 	windows int       // in a row, up to the last
 	until   time.Time // it is hot, from planLooks windows on

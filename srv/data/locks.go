@@ -22,7 +22,7 @@ const (
 	leaderPaused = 2 * time.Second // how late a look may be before the leader takes itself for having been stopped: it could not hear anybody
 )
 
-// locks are the locks of a group's files, in one term of this node as its leader. See docs/design/0028.
+// locks are the locks of a group's files, in one term of this node as its leader. See docs/design/locks.md#file-locks.
 type locks struct {
 	replica replica.Replica
 	expiry  time.Duration   // how long a session may be silent

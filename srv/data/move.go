@@ -32,7 +32,7 @@ type move struct {
 	done     chan error
 }
 
-// Move has a slot leave for another group (docs/design/0048), when the group is done with the one before.
+// Move has a slot leave for another group (docs/design/files.md#moving-slots), when the group is done with the one before.
 func (s *Service) Move(ctx context.Context, q *dcpb.DataMoveRequest) (*dcpb.DataMoveReply, error) {
 	const op = "data move"
 	r, err := s.admitDaemon(op, q.Header)

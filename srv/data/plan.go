@@ -18,7 +18,7 @@ type glance struct {
 	loads []map[uint16]float64 // calls a second, by group and slot
 }
 
-// A survey is what the planner decides by (docs/design/0055). Its methods are pure.
+// A survey is what the planner decides by (docs/design/files.md#planner). Its methods are pure.
 //
 // While loads and sizes stay, moves come to an end: each leaves two groups more even than they were, one for load takes a slot that has some, and one for size a
 // slot that has less than any such. Load that comes and goes would have the two rules undo each other, were it not for warm.

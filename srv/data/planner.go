@@ -35,7 +35,7 @@ type Fleet interface {
 	TryMove(ctx context.Context, slot, from, to int) error
 }
 
-// PlannerConfig says how groups are made and slots moved without an operator (docs/design/0055). Without Fleet they are not.
+// PlannerConfig says how groups are made and slots moved without an operator (docs/design/files.md#planner). Without Fleet they are not.
 type PlannerConfig struct {
 	Fleet Fleet
 	// Allowed says dc.Unsupported while some node of the cluster knows no planner. Default: all do.

@@ -1,5 +1,5 @@
 // Package job is the leader-side logic of the jobs group: it takes specs, lets the scheduler plan, keeps the nodes' leases, and answers people and
-// agents (docs/design/0035). [Attempts] is each node's service for what runs on it.
+// agents (docs/design/jobs.md#scheduling). [Attempts] is each node's service for what runs on it.
 //
 // A term is what a leader knows beside the replicated state: the cell, until when each node's lease is good, who waits for news. It begins anew when
 // it cannot be sure of the cell. A lease is renewed only after a confirmed round of leadership; the node counts from before that, so its view ends first. A new

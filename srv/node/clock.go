@@ -23,7 +23,7 @@ const (
 )
 
 // A clock gives the time that requests and entries of logs are stamped with. That can never go back, and expires rows and messages: so the machine's clock is used
-// only while it agrees with most of those of meta's nodes, and their time otherwise. See docs/design/0064-the-time-of-the-cluster.md.
+// only while it agrees with most of those of meta's nodes, and their time otherwise. See docs/design/cluster.md#clock.
 type clock struct {
 	dcpb.UnimplementedClockServer
 	wall   func() time.Time

@@ -6,7 +6,7 @@
 //     4 KiB, so that a deleted one can be punched out of the file. The newest segment is written to, the others are sealed; a
 //     sealed segment without blocks is removed.
 //   - A record is compressed where that saves an eighth of its room: each unit of 64 KiB by itself (S2), with a table of where they end. Checksums, sizes
-//     and offsets are always those of the block as it was written; only [Stats] tells of it. See docs/design/0062.
+//     and offsets are always those of the block as it was written; only [Stats] tells of it. See docs/design/blocks.md#compression.
 //   - The index is rebuilt at Open: a checkpoint file lists the blocks and how far each segment has been taken in; what lies
 //     beyond is scanned and its data verified. What a crash tore is cut off or skipped.
 //

@@ -5,5 +5,5 @@
 //
 // Lock order: Store.mu alone. It is held over writes to the page cache, not over reads and fsyncs.
 //
-// What it does not do: know how long a segment is, or whether it is still needed. The shard has that in its rows (docs/design/0032-segment-files.md).
+// What it does not do: know how long a segment is, or whether it is still needed. The shard has that in its rows (docs/design/storage.md#segment-files).
 package segment

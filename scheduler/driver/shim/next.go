@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// pristine tells whether a task has left nothing that another could find (docs/design/0037).
+// pristine tells whether a task has left nothing that another could find (docs/design/jobs.md#warm-sandboxes).
 func (s *shim) pristine() bool {
 	if _, err := unix.Wait4(-1, nil, unix.WNOHANG|unix.WALL, nil); err != unix.ECHILD || !holds(".", workMode, min(1, len(s.Script))) {
 		return false

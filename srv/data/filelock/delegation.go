@@ -7,7 +7,7 @@ import (
 )
 
 // A Delegation leaves all locks of a file to one session, which takes and gives them up without telling. The table knows what is held again when the session
-// has told it, by [Table.Replace] or [Table.Claim]. See docs/design/0072.
+// has told it, by [Table.Replace] or [Table.Claim]. See docs/design/locks.md#delegation.
 type Delegation struct {
 	Ino     file.Ino
 	Session uint64 // 0: there is none

@@ -76,7 +76,7 @@ func (t *Table) Lead() {
 	t.leading = true
 	t.heir = &Conn{table: t, until: now.Add(t.ttl), held: map[file.Ino]struct{}{}}
 	c := &change{done: make(chan struct{}), holders: 1}
-	if now.Sub(t.changed.lossy) < 2*t.ttl { // 2 TTL: see the design note
+	if now.Sub(t.changed.lossy) < 2*t.ttl { // 2 TTL: see docs/design/mount.md#leases
 		c.inos = []file.Ino{everything}
 	} else {
 		t.changed.each(func(ino file.Ino) { c.inos = append(c.inos, ino) })

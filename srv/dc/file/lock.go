@@ -11,7 +11,7 @@ import (
 // LockEnd is the last byte of a lock on a whole file, as the kernel gives it.
 const LockEnd uint64 = math.MaxInt64
 
-// Times and limits of locks; docs/design/0028 says how they work together.
+// Times and limits of locks; docs/design/locks.md#file-locks says how they work together.
 const (
 	// LockTTL is how long a mount may believe in its locks after it sent the last question that the leader answered.
 	LockTTL = 10 * time.Second
@@ -28,7 +28,7 @@ const (
 	MaxLocks = 32_768
 	// MaxLockWaits is how many of them may wait.
 	MaxLockWaits = 4096
-	// MaxDelegations is of how many files a mount keeps the locks itself (docs/design/0072).
+	// MaxDelegations is of how many files a mount keeps the locks itself (docs/design/locks.md#delegation).
 	MaxDelegations = 256
 	// DelegationIdle is after how long without a lock it gives one back; at the latest after twice that.
 	DelegationIdle = time.Second

@@ -1,4 +1,4 @@
-// Package queue decides which reader of a consumer group gets which message (docs/design/0034-queues.md).
+// Package queue decides which reader of a consumer group gets which message (docs/design/topics.md#consumer-groups).
 //
 // Concepts:
 //   - A [Queue] is the flights of one consumer group in one Raft group, in memory. A flight is *ready* (by priority, then in the order of admission), *timed*

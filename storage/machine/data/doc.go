@@ -10,9 +10,9 @@
 //   - an orphan is an inode without names that waits to be purged: at once if no node has it open, else when the last closes it
 //     (who has what open is known to the service, not here);
 //   - a removal is a tree that has lost its name and is pruned, a bounded number of names a command, with the rights of the one who asked for it
-//     (docs/design/0045);
+//     (docs/design/files.md#removing-trees);
 //   - a [Share] is a group's part of the slots, where there are several groups. A command that needs inodes of others runs on a draft, over what those have lent;
-//     what it wrote of them is kept as a decision until each lender has settled its loan (docs/design/0047). Slots leave and arrive (docs/design/0048).
+//     what it wrote of them is kept as a decision until each lender has settled its loan (docs/design/files.md#several-groups). Slots leave and arrive (docs/design/files.md#moving-slots).
 //
 // Rows of an inode are keyed by its number, which begins with its slot; blocks, garbage and sums are the whole group's. All times are the
 // caller's, carried in the command. Permissions are checked here, in the command that needs them, so that the check and the change are one.

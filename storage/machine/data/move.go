@@ -45,7 +45,7 @@ func (w *witness) tell() {
 	}
 }
 
-// leave takes a step of a slot's move (docs/design/0048). An attempt has an epoch of its own, and its outcome the next, whichever it is.
+// leave takes a step of a slot's move (docs/design/files.md#moving-slots). An attempt has an epoch of its own, and its outcome the next, whichever it is.
 func (o *operation) leave(c *command.DataLeave) (*command.DataResult, error) {
 	if c.Step == command.DataLeave_STEP_BEGIN {
 		return o.beginLeave(c)

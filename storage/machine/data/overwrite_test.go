@@ -75,7 +75,7 @@ func (w *wornFile) overwrite(pages int) {
 	w.do(&command.DataCommand{Op: &command.DataCommand_Compact{Compact: compact}})
 }
 
-// A commit of forty pages and its share of compaction, after so many before it: Badger still has the rows that those deleted (docs/design/0067).
+// A commit of forty pages and its share of compaction, after so many before it: Badger still has the rows that those deleted (docs/design/storage.md#scans).
 func BenchmarkOverwrite(b *testing.B) {
 	w, commits := newWornFile(b), 0
 	for _, after := range []int{0, 300, 2000} {

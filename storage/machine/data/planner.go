@@ -7,7 +7,7 @@ import (
 
 const plannerOn, plannerOff = "on", "off"
 
-// PlannerOff tells whether groups are made, and slots moved, only by operators (docs/design/0055). It is data/0 that knows. A cluster that is older than
+// PlannerOff tells whether groups are made, and slots moved, only by operators (docs/design/files.md#planner). It is data/0 that knows. A cluster that is older than
 // the planner has no row, and must not be spread for having been upgraded.
 func PlannerOff(rd storage.Reader) bool {
 	row, _ := rd.Get(plannerKey())

@@ -11,7 +11,7 @@ import (
 )
 
 // repair mends what a check has found. Files are in use meanwhile, so it goes by the rows as they are now, and leaves alone what is right by now. It never deletes
-// an inode that has a name or counts one (docs/design/0046).
+// an inode that has a name or counts one (docs/design/files.md#metadata-repair).
 func (o *operation) repair(c *command.DataRepair) (*command.DataResult, error) {
 	u := o.space()
 	u.Seq = max(u.Seq, lastSeq(o.tx)) // first, or a new lost+found could take the number of a file

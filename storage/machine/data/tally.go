@@ -24,7 +24,7 @@ type Stop struct {
 	After []byte
 }
 
-// A Tally counts a part of a tree (docs/design/0071). Each name is checked as it is reached, as for one who lists directories.
+// A Tally counts a part of a tree (docs/design/files.md#usage-scans). Each name is checked as it is reached, as for one who lists directories.
 type Tally struct {
 	Who   *command.DataCaller
 	Plain bool // modes hold for Who even if that is user 0

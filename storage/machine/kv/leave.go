@@ -9,7 +9,7 @@ import (
 	"missingos/storage/command"
 )
 
-// A range moves by commands in two logs, which the source's leader proposes (docs/design/0039):
+// A range moves by commands in two logs, which the source's leader proposes (docs/design/tables.md#moving-ranges):
 //
 //	source                                      target
 //	LEAVE     SERVED -> LEAVING                 ARRIVE   AWAY -> ARRIVING

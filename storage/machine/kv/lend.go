@@ -12,7 +12,7 @@ import (
 	"missingos/storage/tuple"
 )
 
-// A rename whose two names are in different groups is three commands (docs/design/0040):
+// A rename whose two names are in different groups is three commands (docs/design/tables.md#renames):
 //
 //	KVLend    at the old name: an intent; nobody reads or writes that row until it is settled
 //	KVLand    at the new name: the rename happens here, or is refused; either way there is a receipt, which answers every repetition

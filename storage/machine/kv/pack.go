@@ -20,7 +20,7 @@ const (
 	packRows       = 64            // fewer are no bulk: such loads are batches of puts, whose rows are likely to be read and written again
 )
 
-// A pack is rows that one load has made, in one record (docs/design/0056). Its value is what they have in common, a KVRow without its value, and then for each
+// A pack is rows that one load has made, in one record (docs/design/tables.md#packed-rows). Its value is what they have in common, a KVRow without its value, and then for each
 // row in order how much of its stored key is as the pack's, the rest of that key, and its value. All but the number have their length before them.
 type pack struct {
 	key   []byte // the stored key of the last row that it ever had, under rowPack

@@ -29,7 +29,7 @@ func kept(r storage.Reader, op string, table, revision uint64) error {
 	return nil
 }
 
-// past reads rows of one table through its undo records (docs/design/0038). An empty record says that there was no row.
+// past reads rows of one table through its undo records (docs/design/tables.md#history). An empty record says that there was no row.
 type past struct {
 	now      Rows
 	revision uint64

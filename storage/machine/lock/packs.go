@@ -13,7 +13,7 @@ import (
 // which no message begins, and each with its length before it. The key has the last revision. So a revision is in the first row at or after its number.
 //
 // History is written once and dropped in order, and Badger would write it over and over while it waits for that. So a pack of some size is filed: it is a frame of a
-// segment, and its row is a byte one and a command.LockFiled. That has all that the sweep needs, as a command cannot read a segment (docs/design/0057).
+// segment, and its row is a byte one and a command.LockFiled. That has all that the sweep needs, as a command cannot read a segment (docs/design/locks.md#history-storage).
 const (
 	packMark  = 0
 	filedMark = 1
