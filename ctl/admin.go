@@ -50,7 +50,7 @@ func (e *Env) withAdmin(ctx context.Context, f func(ctx context.Context, c dcpb.
 		if where == "" {
 			where = defaultDir + " or ./" + defaultLocalDir
 		}
-		return fmt.Errorf("no node runs at %s (no %s there); is dcd running, and is --dir right?", where, socketName)
+		return fmt.Errorf("no node runs at %s (%s is missing); check that dcd is running and that --dir is right", where, socketName)
 	}
 	var last error
 	for _, s := range sockets {
@@ -114,7 +114,7 @@ func (e *Env) mount() (string, error) {
 		return "", err
 	}
 	if mount == "" {
-		return "", fmt.Errorf("the node runs without a mount; name another node's with --mount")
+		return "", fmt.Errorf("this node runs without a mount; name another node's mount with --mount")
 	}
 	return mount, nil
 }

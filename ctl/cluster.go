@@ -19,22 +19,28 @@ import (
 func clusterCommands() []*Command {
 	return []*Command{
 		{
-			Noun: "status", Short: "show nodes, groups, leaders, replica health and space",
-			Long: "Asks a node of this machine over its admin socket; answers also without a quorum, from what the node last knew (and says so).\n" +
+			Noun:  "status",
+			Short: "show nodes, groups, leaders, replica health and disk space",
+			Long: "Asks a node of this machine over its admin socket. Without a quorum it shows the last state " +
+				"that the node knew, and says so.\n" +
 				"With plain tools: cat /dc/.dc/stat /dc/nodes/*/status",
 			Example: "dcctl status\ndcctl status --json | jq .groups",
-			Exits:   ", 3 no quorum: what is shown is the last known state",
+			Exits:   ", 3 no quorum (the last known state is shown)",
 			Run:     runStatus,
 		},
 		{
-			Noun: "why", Args: "[N]", Short: "explain the last error (or the last N) you got from the tree",
+			Noun: "why", Args: "[N]",
+			Short:   "explain your last error (or the last N errors) from a file under /dc",
 			Long:    "With plain tools: head -n 1 /dc/.dc/errors",
 			Example: "cat /dc/kv/nosuch/row || dcctl why",
 			Run:     runWhy,
 		},
 		{
-			Noun: "call", Args: "FILE < REQUEST", Short: "write a request into a clone file and print its answer",
-			Long: "FILE is a path, or relative to the mount. With plain tools: exec 3<>FILE; cat request >&3; cat <&3",
+			Noun: "call", Args: "FILE < REQUEST",
+			Short: "write a request to a file such as txn, scan or plan, and print the answer",
+			Long: "FILE is an absolute path, or a path relative to the mount. The request comes from standard " +
+				"input.\n" +
+				"With plain tools: exec 3<>FILE; cat request >&3; cat <&3",
 			Example: `echo 'prefix=a limit=10' | dcctl call kv/users/.dc/scan
 dcctl call jobs/plan < job.yaml`,
 			Run: runCall,
@@ -110,11 +116,11 @@ func bytesText(n uint64) string {
 func runWhy(_ context.Context, env *Env, _ any, args []string) error {
 	n := 1
 	if len(args) > 1 {
-		return usagef("why takes one number at most")
+		return usagef("why takes at most one number")
 	}
 	if len(args) == 1 {
 		if _, err := fmt.Sscan(args[0], &n); err != nil || n < 1 {
-			return usagef("why %s: not a number of errors", args[0])
+			return usagef("why: %q is not a number of errors", args[0])
 		}
 	}
 	mount, err := env.mount()

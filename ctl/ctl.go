@@ -130,7 +130,7 @@ func parse(fs *flag.FlagSet, args []string, passThrough bool) (rest []string, er
 func addGlobals(fs *flag.FlagSet, env *Env) {
 	fs.StringVar(&env.Dir, "dir", env.Dir, "`directory` of a node's data, or of a local cluster")
 	fs.StringVar(&env.Mount, "mount", env.Mount, "`directory` where /dc is mounted")
-	fs.BoolVar(&env.JSON, "json", env.JSON, "answer in JSON")
+	fs.BoolVar(&env.JSON, "json", env.JSON, "print JSON")
 }
 
 // globalFlags takes the flags that stand before the noun.
@@ -169,7 +169,7 @@ func unknown(env *Env, args []string) int {
 		}
 	}
 	if len(verbs) == 0 {
-		fmt.Fprintf(env.Stderr, "dcctl: there is no %q; `dcctl help` lists the commands\n", args[0])
+		fmt.Fprintf(env.Stderr, "dcctl: there is no command %q; `dcctl help` lists the commands\n", args[0])
 		return ExitUsage
 	}
 	if len(args) > 1 && (args[1] == "-h" || args[1] == "--help" || args[1] == "help") {
@@ -193,7 +193,7 @@ func report(env *Env, cmd *Command, err error) int {
 	if e, ok := errors.AsType[usageError](err); ok {
 		fmt.Fprintln(env.Stderr, "dcctl:", e.msg)
 		if cmd != nil {
-			fmt.Fprintf(env.Stderr, "usage: %s\n`dcctl help %s` says more.\n", usageLine(cmd), cmd.Name())
+			fmt.Fprintf(env.Stderr, "usage: %s\nRun `dcctl help %s` for details.\n", usageLine(cmd), cmd.Name())
 		}
 		return ExitUsage
 	}

@@ -158,3 +158,17 @@ func TestSizesAreReadable(t *testing.T) {
 		}
 	}
 }
+
+func TestWrapKeepsEveryWordWithinTheWidth(t *testing.T) {
+	long := strings.Repeat("x", 2*helpWidth)
+	text := "short\n" + strings.Repeat("some words ", 30) + long + " end"
+	got := wrap(text, "  ")
+	if diff := cmp.Diff(strings.Fields(got), strings.Fields(text)); diff != "" {
+		t.Error(diff)
+	}
+	for line := range strings.SplitSeq(got, "\n") {
+		if len(line) > helpWidth && !strings.Contains(line, long) {
+			t.Errorf("a line has %d columns: %s", len(line), line)
+		}
+	}
+}

@@ -13,11 +13,14 @@ import (
 func dataCommands() []*Command {
 	return append([]*Command{
 		{
-			Noun: "data", Verb: "status", Short: "how the blocks of /dc/data are, and what is being done for them",
-			Long: "Blocks by the number of good copies left, what is queued, how fast it goes and how long it will take, and what each node's store holds. The leader of the data\n" +
-				"group counts when a node joins, dies, drains or comes back, and once an hour; `counted` says when that was. For the planner see `dcctl data planner`.",
+			Noun: "data", Verb: "status",
+			Short: "show the health of the blocks of /dc/data, and repairs in progress",
+			Long: "Shows how many good copies the blocks have, the repair queue with its rate and remaining " +
+				"time, and what each node stores. The leader of the data group counts the blocks once an hour, and " +
+				"whenever a node joins, dies, drains or returns; `counted` says when it last did. For automatic " +
+				"rebalancing see `dcctl data planner`.",
 			Example: "dcctl data status\nwatch dcctl data status",
-			Exits:   ", 3 blocks have fewer copies than they should, 4 blocks have no copy on a node that is up",
+			Exits:   ", 3 some blocks have too few copies, 4 some blocks have no copy on a node that is up",
 			Run:     runDataStatus,
 		},
 		dataCheckCommand(),

@@ -18,19 +18,24 @@ type checkOptions struct {
 
 func dataCheckCommand() *Command {
 	return &Command{
-		Noun: "data", Verb: "check", Short: "check files and blocks of /dc/data, while they are used",
-		Long: "Metadata: every name leads to a file, link counts, extents and sums are right. Blocks: every node has what it should have (missing, few, lost copies; with --read also\n" +
-			"corrupt ones, all blocks are read), and nothing else (surplus, orphan copies; those of the last hour may be of a file being written and are not told).\n" +
-			"With --repair names that lead nowhere go, link counts, parents and sums are put right, and files without a name go to /dc/data/lost+found; copies are made, put right and\n" +
-			"deleted; then all is checked again. Wrong extents and references are only told. No wrong metadata should ever be found: please report them.\n" +
-			"One line a finding: what, where, text.",
+		Noun: "data", Verb: "check",
+		Short: "check the files and blocks of /dc/data while they are in use",
+		Long: "Checks the metadata: every name leads to a file, and link counts, extents and totals are " +
+			"right. Checks the blocks: every node has the copies that it should have (findings: missing, few, " +
+			"lost) and no others (surplus, orphan). Copies from the last hour are not reported as orphans, " +
+			"because their file may still be open. With --read, the nodes also read every block to find " +
+			"corrupt copies. Each finding is one line: kind, place, description.\n" +
+			"With --repair, dangling names are removed, link counts, parents and totals are corrected, and " +
+			"files without a name are moved to /dc/data/lost+found. Copies are created, repaired and deleted " +
+			"as needed, and the check runs again. Wrong extents and block references are only reported.\n" +
+			"Wrong metadata means a bug in Missing OS: please report it.",
 		Example: "dcctl data check\ndcctl data check --read --repair",
-		Exits:   ", 3 something is wrong (with --repair: still), or a node could not be asked",
+		Exits:   ", 3 a problem was found (with --repair: remains), or a node did not answer",
 		Flags: func(fs *flag.FlagSet) any {
 			o := &checkOptions{}
-			fs.BoolVar(&o.repair, "repair", false, "mend what is safe to mend")
-			fs.BoolVar(&o.read, "read", false, "have the nodes read all blocks")
-			fs.DurationVar(&o.timeout, "timeout", checkTimeout, "how long all of it may take")
+			fs.BoolVar(&o.repair, "repair", false, "repair what can be repaired safely")
+			fs.BoolVar(&o.read, "read", false, "read every block and verify its checksums")
+			fs.DurationVar(&o.timeout, "timeout", checkTimeout, "time limit for the whole check")
 			return o
 		},
 		Run: runDataCheck,

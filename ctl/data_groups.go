@@ -22,18 +22,24 @@ type spreadOptions struct {
 func dataGroupCommands() []*Command {
 	return []*Command{
 		{
-			Noun: "data", Verb: "groups", Short: "the groups that hold the names and inodes of /dc/data",
-			Long: "One line a group: its files, their bytes, how many of its loans to changes in other groups are open (for more than a few seconds only while such a group\n" +
-				"has no leader), its load in calls a second over 15 s, and the slot that is leaving it. `dcctl status` tells where the groups are.",
+			Noun: "data", Verb: "groups",
+			Short: "list the groups that hold the metadata of /dc/data",
+			Long: "Prints one line for each group: its files, their bytes, LOANS, its load in calls per second " +
+				"over 15 s, and the slot that is moving out of it. LOANS counts inodes that are reserved for a " +
+				"change in another group; they stay for more than a few seconds only while that group has no " +
+				"leader. `dcctl status` shows which nodes hold the groups.",
 			Example: "dcctl data groups",
 			Run: func(ctx context.Context, env *Env, _ any, args []string) error {
 				return showDataGroups(ctx, env, args, &dcpb.AdminDataGroupsRequest{})
 			},
 		},
 		{
-			Noun: "data", Verb: "slots", Short: "the slots of /dc/data that have files, and their groups",
-			Long: "A file is for ever in the slot of the directory that it was made in: its inode number divided by 2^52. One line a slot: its group, its files, which are\n" +
-				"counted up to 100,000 (then with a +), and its load in calls a second.",
+			Noun: "data", Verb: "slots",
+			Short: "list the slots of /dc/data that hold files, and their groups",
+			Long: "A slot is a range of inode numbers, and the unit that moves between groups. A file stays in " +
+				"the slot of the directory in which it was created; its slot is its inode number divided by 2^52. " +
+				"Prints one line for each slot: its group, its files (counted up to 100,000, then marked with +) " +
+				"and its load in calls per second.",
 			Example: "dcctl data slots\necho $(( $(stat -c %i /dc/data/home) >> 52 ))",
 			Run: func(ctx context.Context, env *Env, _ any, args []string) error {
 				return showDataGroups(ctx, env, args, &dcpb.AdminDataGroupsRequest{Slots: true})
@@ -41,15 +47,20 @@ func dataGroupCommands() []*Command {
 		},
 		{
 			Noun: "data", Verb: "spread", Short: "spread new directories of /dc/data over several groups",
-			Long: "One group is bounded by one leader and three disks. This makes more, and from then on new directories go to any of them, with all that is made in them: those of\n" +
-				"the first two levels and those in a directory with 512 subdirectories (top), every one (all), or none. Files that there are stay; see `dcctl data move`.\n" +
-				"Changes between groups are atomic like all others, and take three commands for one. Groups never become fewer.\n" +
-				"From six nodes on the planner does this by itself, if it is on; see `dcctl data planner`.",
+			Long: "One group is limited by one leader and three disks. This command creates more groups and " +
+				"spreads new directories over them, with everything that is created in them. --dirs chooses which " +
+				"directories: `top` (the first two levels, and those whose parent has 512 subdirectories), `all` " +
+				"or `none`. Existing files stay where they are; see `dcctl data move`.\n" +
+				"A change that spans two groups is still atomic, but takes three Raft commands instead of one. The " +
+				"number of groups never shrinks. From six nodes on, the planner spreads directories automatically; " +
+				"see `dcctl data planner`.",
 			Example: "dcctl data spread\ndcctl data spread --groups 5\ndcctl data spread --dirs none",
 			Flags: func(fs *flag.FlagSet) any {
 				o := &spreadOptions{}
-				fs.UintVar(&o.groups, "groups", 0, "how many, at most one a node (default: as before, at first one a node unless --dirs is none)")
-				fs.StringVar(&o.dirs, "dirs", "", "which new directories: top, all or none (default: as before, at first top)")
+				fs.UintVar(&o.groups, "groups", 0,
+					"number of groups, at most one per node (default: unchanged; on first use, one per node)")
+				fs.StringVar(&o.dirs, "dirs", "",
+					"which new directories to spread: top, all or none (default: unchanged; on first use, top)")
 				fs.DurationVar(&o.timeout, "timeout", 2*time.Minute, "how long to wait for new groups")
 				return o
 			},
@@ -61,12 +72,15 @@ func dataGroupCommands() []*Command {
 			},
 		},
 		{
-			Noun: "data", Verb: "move", Args: "SLOT GROUP", Short: "move a slot of /dc/data to another group, while it is used",
-			Long: "Its names and inodes are copied; blocks stay where they are. Only at the end calls wait, for a moment. It returns when the group serves the slot. If it is\n" +
-				"interrupted the slot is in one group or the other, whole. The planner may move it again, unless that is off.",
+			Noun: "data", Verb: "move", Args: "SLOT GROUP",
+			Short: "move a slot of /dc/data to another group while it is in use",
+			Long: "Copies the slot's names and inodes; blocks stay where they are. Calls on the slot wait " +
+				"briefly at the end. The command returns when the new group serves the slot. If it is interrupted, " +
+				"the slot is complete in one of the two groups. The planner may move the slot again unless it is " +
+				"turned off.",
 			Example: "dcctl data move 65 data/2",
 			Flags: func(fs *flag.FlagSet) any {
-				return fs.Duration("timeout", time.Hour, "how long it may take")
+				return fs.Duration("timeout", time.Hour, "time limit for the move")
 			},
 			Run: runDataMove,
 		},
@@ -76,7 +90,7 @@ func dataGroupCommands() []*Command {
 
 func showDataGroups(ctx context.Context, env *Env, args []string, q *dcpb.AdminDataGroupsRequest) error {
 	if len(args) > 0 {
-		return usagef("it takes no arguments")
+		return usagef("this command takes no arguments")
 	}
 	q.Header = &dcpb.Header{}
 	var out *dcpb.AdminDataGroupsReply
@@ -118,7 +132,7 @@ func runDataMove(ctx context.Context, env *Env, opts any, args []string) error {
 	slot, slotErr := strconv.ParseUint(args[0], 10, 16)
 	to, toErr := strconv.ParseUint(strings.TrimPrefix(args[1], "data/"), 10, 16)
 	if slotErr != nil || toErr != nil {
-		return usagef("a slot is a number and a group is like data/1; see dcctl data slots")
+		return usagef("SLOT must be a number and GROUP a name such as data/1; see dcctl data slots")
 	}
 	ctx, cancel := context.WithTimeout(ctx, *opts.(*time.Duration))
 	defer cancel()

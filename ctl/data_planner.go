@@ -11,10 +11,13 @@ import (
 
 func dataPlannerCommand() *Command {
 	return &Command{
-		Noun: "data", Verb: "planner", Args: "[on|off]", Short: "what is done by itself about groups and slots of /dc/data; turn that off or on",
-		Long: "The planner spreads new directories over one group for every three nodes, so from six nodes on; that cannot be undone. Where there are several groups it moves slots,\n" +
-			"one at a time, from those that have been busy for a minute, or are large, to those that are not. While it is off only `dcctl data spread` and `move` do such\n" +
-			"things; a change that is under way is called off, unless it has been decided. It is on in a new cluster, and off in one that was made before 0.9.0.",
+		Noun: "data", Verb: "planner", Args: "[on|off]",
+		Short: "show automatic rebalancing of /dc/data, or turn it on or off",
+		Long: "From six nodes on, the planner creates one data group for every three nodes and spreads new " +
+			"directories over them. That cannot be undone. When there are several groups, it moves slots one " +
+			"at a time from groups that are large, or have been busy for a minute, to other groups.\n" +
+			"While the planner is off, only `dcctl data spread` and `dcctl data move` make such changes. " +
+			"Turning it off cancels a move that has not been committed yet. It is on in a new cluster.",
 		Example: "dcctl data planner\ndcctl data planner off",
 		Run:     runDataPlanner,
 	}
@@ -26,7 +29,7 @@ func runDataPlanner(ctx context.Context, env *Env, _ any, args []string) error {
 	case len(args) == 1 && (args[0] == "on" || args[0] == "off"):
 		q.Off = new(args[0] == "off")
 	case len(args) > 0:
-		return usagef("data planner takes on, off or nothing")
+		return usagef("data planner takes \"on\", \"off\" or no argument")
 	}
 	var out *dcpb.DataPlannerReply
 	err := env.withAdmin(ctx, func(ctx context.Context, c dcpb.AdminClient) (err error) {

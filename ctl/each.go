@@ -25,18 +25,20 @@ type eachOptions struct {
 func each() *Command {
 	return &Command{
 		Noun: "each", Args: "-- COMMAND [ARG ...]", Short: "run a command on every node, and print the output by node",
-		Long: "A single word with spaces is a line for the shell. Ctrl-C kills it everywhere. Nodes that are down or draining are left out, and named (but not with --where). " +
-			"With plain tools: a job of type each, and its log",
+		Long: "A COMMAND that is one argument with spaces is run by the shell. Ctrl-C kills the command on " +
+			"every node. Nodes that are down or draining are skipped, and are named unless --where is given.\n" +
+			"With plain tools: submit a job of type `each` and read its log.",
 		Example: "dcctl each -- uname -r\ndcctl each --where 'rack == r1' --parallel 2 --host -- systemctl restart chrony",
-		Exits:   ", 3 it failed on some node, or did not run on one that was named",
+		Exits:   ", 3 the command failed on some node, or did not run on a node named by --n",
 		Flags: func(fs *flag.FlagSet) any {
 			o := &eachOptions{}
 			fs.StringVar(&o.nodes, "n", "", "only these `nodes`, separated by commas")
 			fs.StringVar(&o.where, "where", "", "only nodes that satisfy these `constraints`")
-			fs.StringVar(&o.memory, "memory", "256M", "the command's limit, a `size`")
-			fs.IntVar(&o.parallel, "parallel", 64, "on so many `nodes` at once")
-			fs.DurationVar(&o.timeout, "timeout", 10*time.Minute, "`time` after which it fails on a node, or gives up nodes that have no room")
-			fs.BoolVar(&o.host, "host", false, "without a sandbox, so that it can change the machine; for root")
+			fs.StringVar(&o.memory, "memory", "256M", "memory limit of the command, a `size`")
+			fs.IntVar(&o.parallel, "parallel", 64, "run on at most this many `nodes` at once")
+			fs.DurationVar(&o.timeout, "timeout", 10*time.Minute,
+				"`time` limit for the command, and for a node to have the resources to start it")
+			fs.BoolVar(&o.host, "host", false, "run without a sandbox, so that the command can change the machine (root only)")
 			return o
 		},
 		Run: runEach,
@@ -153,6 +155,6 @@ func (r *eachRun) remove() {
 		}
 	}
 	if err := os.Remove(r.dir); err != nil {
-		fmt.Fprintln(r.env.Stderr, "dcctl: the job is left behind:", err)
+		fmt.Fprintln(r.env.Stderr, "dcctl: cannot remove the job:", err)
 	}
 }

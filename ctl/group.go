@@ -14,38 +14,48 @@ import (
 func groupCommands() []*Command {
 	return []*Command{
 		{
-			Noun: "group", Verb: "ls", Short: "list the Raft groups: leader, replicas with role and health, lag, the change under way",
-			Long: "LAG is how many entries the replica that is furthest behind has still to apply. A replica is a voter unless it says otherwise; health is shown unless it is ok.\n" +
+			Noun: "group", Verb: "ls",
+			Short: "list the Raft groups with their leaders, replicas, lag and pending changes",
+			Long: "LAG is the number of log entries that the slowest replica has yet to apply. A replica is a " +
+				"healthy voter unless another role or state is shown.\n" +
 				"With plain tools: grep ^group /dc/.dc/stat",
 			Example: "dcctl group ls\ndcctl group ls --json | jq '.groups[] | select(.change != \"\") | .name'",
 			Run:     runGroupLs,
 		},
 		{
-			Noun: "group", Verb: "show", Args: "GROUP", Short: "show one group, replica by replica, and why it is as it is",
+			Noun: "group", Verb: "show", Args: "GROUP",
+			Short:   "show the replicas of one group, and the reasons for their placement",
 			Example: "dcctl group show kv/0",
 			Run:     runGroupShow,
 		},
 		{
-			Noun: "group", Verb: "check", Args: "[GROUP...]", Short: "compare the content of a group's replicas now",
-			Long: "All replicas sum up every row as it was after one entry of the log, and the sums are compared. It takes as long as reading the rows, at a quarter of a processor on\n" +
-				"each node, while the group goes on working. Leaders do it by themselves every hour for groups that were written to (dcd run --compare-every). A replica that has\n" +
-				"something else than a majority is named and the exit status is 1. Without a group all are compared.",
+			Noun: "group", Verb: "check", Args: "[GROUP...]",
+			Short: "compare the content of a group's replicas now",
+			Long: "Every replica computes a checksum of all its rows at the same log index, and the checksums " +
+				"are compared. The group stays in use meanwhile; the check takes a quarter of a core on each node. " +
+				"A replica that differs from the majority is named, and the exit status is 1. Without GROUP, all " +
+				"groups are checked.\n" +
+				"Leaders run the same check every hour on groups that have changed (dcd run --compare-every).",
 			Example: "dcctl group check kv/0",
 			Run:     runGroupCheck,
 		},
 		{
-			Noun: "group", Verb: "move", Args: "GROUP", Short: "move a replica of a group from one node to another, or its leadership",
-			Long: "The new replica is added without a vote, catches up, gets its vote, and only then the old one goes; nothing acknowledged is lost at any step. The command\n" +
-				"returns at once, `dcctl group show` tells how far it is. A replica that was moved stays where it was put, and a leadership goes back to the node that it was\n" +
-				"given to whenever that is up, until --auto; only a node's death, drain or removal moves the replica. One change at a time a group: a second is refused.",
+			Noun: "group", Verb: "move", Args: "GROUP",
+			Short: "move a group's replica or its leadership to another node",
+			Long: "The new replica joins as a non-voter, catches up and becomes a voter. Only then is the old " +
+				"replica removed, so no acknowledged write is at risk. The command returns at once; `dcctl group " +
+				"show` shows the progress. A group takes one change at a time.\n" +
+				"The placement is pinned until you run the command with --auto: the replica moves again only if " +
+				"its node dies, drains or is removed, and leadership returns to the chosen node whenever that node " +
+				"is up.",
 			Example: "dcctl group move kv/0 --from n1 --to n4\ndcctl group move meta --leader n2\ndcctl group move kv/0 --auto",
 			Flags: func(fs *flag.FlagSet) any {
 				m := &dcpb.AdminMoveGroupRequest{}
-				fs.StringVar(&m.From, "from", "", "the `node` that gives its replica")
-				fs.StringVar(&m.To, "to", "", "the `node` that gets it")
-				fs.StringVar(&m.Leader, "leader", "", "the `node` that is to lead")
-				fs.BoolVar(&m.Automatic, "auto", false, "let the cluster place the group again")
-				fs.BoolVar(&m.Force, "force", false, "also if more replicas then share a zone or rack")
+				fs.StringVar(&m.From, "from", "", "the `node` to move the replica from")
+				fs.StringVar(&m.To, "to", "", "the `node` to move the replica to")
+				fs.StringVar(&m.Leader, "leader", "", "the `node` that should lead the group")
+				fs.BoolVar(&m.Automatic, "auto", false, "return the group to automatic placement")
+				fs.BoolVar(&m.Force, "force", false, "move even if more replicas then share a zone or rack")
 				return m
 			},
 			Run: runGroupMove,

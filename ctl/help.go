@@ -7,13 +7,14 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
 func helpCommands() []*Command {
 	return []*Command{{
 		Noun: "help", Args: "[NOUN [VERB]] | --man DIRECTORY",
-		Short:   "explain dcctl, a noun or a command; or write the manual pages",
+		Short:   "show help for dcctl, a noun or a command, or write the manual page",
 		Example: "dcctl help job run",
 		Run: func(_ context.Context, env *Env, _ any, args []string) error {
 			return help(env, args)
@@ -45,22 +46,43 @@ func help(env *Env, args []string) error {
 		}
 	}
 	if n == 0 {
-		return usagef("there is no %q; `dcctl help` lists the commands", args[0])
+		return usagef("there is no command %q; `dcctl help` lists the commands", args[0])
 	}
 	return nil
 }
 
 const globalHelp = `Flags of every command:
-  --dir DIRECTORY    a node's data directory, or a local cluster's (env DC_DIR; default /var/lib/dc, then ./.dc-local)
-  --mount DIRECTORY  where /dc is mounted (env DC_MOUNT; default: what the node says, else /dc)
-  --json             answer in JSON, where a command prints a table
+  --dir DIRECTORY    the data directory of a node or of a local cluster
+                     (default: $DC_DIR, /var/lib/dc or ./.dc-local)
+  --mount DIRECTORY  where /dc is mounted (default: $DC_MOUNT, the node's mount or /dc)
+  --json             print JSON instead of a table
 
-Exit status: 0 done, 1 failed, 2 wrong usage; a command's help names others.
-Everything that dcctl does over the tree can be done with echo and cat; the help of each command says how.
+Exit status: 0 done, 1 failed, 2 wrong usage. A command's help lists any others.
+Most commands only read and write files under /dc. Their help shows how to do the same with echo and cat.
 `
 
+// helpWidth is the column at which help texts are wrapped.
+const helpWidth = 100
+
+// wrap breaks the lines of text that are longer than helpWidth at spaces. A continuation starts with indent.
+func wrap(text, indent string) string {
+	var out []string
+	for line := range strings.SplitSeq(text, "\n") {
+		for len(line) > helpWidth {
+			cut := strings.LastIndexByte(line[:helpWidth+1], ' ')
+			if cut <= len(indent) {
+				break
+			}
+			out = append(out, strings.TrimRight(line[:cut], " "))
+			line = indent + line[cut+1:]
+		}
+		out = append(out, line)
+	}
+	return strings.Join(out, "\n")
+}
+
 func writeOverview(w io.Writer) {
-	fmt.Fprintln(w, "dcctl: N Linux machines, one computer. Usage: dcctl [--dir D] [--mount M] NOUN VERB ...")
+	fmt.Fprintln(w, "dcctl controls a Missing OS cluster.\n\nusage: dcctl [--dir D] [--mount M] NOUN VERB ...")
 	fmt.Fprintln(w)
 	for _, c := range Commands() {
 		fmt.Fprintf(w, "  %-18s %s\n", c.Name(), c.Short)
@@ -83,10 +105,10 @@ func usageLine(c *Command) string {
 func writeCommand(w io.Writer, c *Command) {
 	fmt.Fprintf(w, "dcctl %s: %s\n\nusage: %s\n", c.Name(), c.Short, usageLine(c))
 	if c.Long != "" {
-		fmt.Fprintf(w, "\n%s\n", strings.TrimSpace(c.Long))
+		fmt.Fprintf(w, "\n%s\n", wrap(strings.TrimSpace(c.Long), ""))
 	}
 	if flags := flagHelp(c); flags != "" {
-		fmt.Fprintf(w, "\nflags:\n%s", flags)
+		fmt.Fprintf(w, "\nflags:\n%s", wrap(flags, strings.Repeat(" ", 25)))
 	}
 	if c.Example != "" {
 		fmt.Fprintf(w, "\nexample:\n")
@@ -95,7 +117,7 @@ func writeCommand(w io.Writer, c *Command) {
 		}
 		fmt.Fprintln(w)
 	}
-	fmt.Fprintf(w, "\nexit status: 0 done, 1 failed, 2 wrong usage%s\n", c.Exits)
+	fmt.Fprintf(w, "\n%s\n", wrap("exit status: 0 done, 1 failed, 2 wrong usage"+c.Exits, "  "))
 }
 
 func flagHelp(c *Command) string {
@@ -108,7 +130,7 @@ func flagHelp(c *Command) string {
 	fs.VisitAll(func(f *flag.Flag) {
 		name, usage := flag.UnquoteUsage(f)
 		def := ""
-		if f.DefValue != "" && f.DefValue != "false" && f.DefValue != "0" {
+		if !slices.Contains([]string{"", "false", "0", "0s", "-1"}, f.DefValue) {
 			def = " (default " + f.DefValue + ")"
 		}
 		fmt.Fprintf(&b, "  --%-20s %s%s\n", strings.TrimSpace(f.Name+" "+name), usage, def)

@@ -40,13 +40,15 @@ func localCommands() []*Command {
 	}
 	return []*Command{
 		{
-			Noun: "local", Verb: "up", Short: "run a cluster of real daemons on this machine",
-			Long: plain + "\nNode 1 mounts at --mount (root: /dc, others: DIR/dc), node i at DIR/n<i>/dc. Returns when every group is whole and every mount answers.\n" +
-				"Doing it again starts what does not run.",
+			Noun: "local", Verb: "up",
+			Short: "start a cluster of real daemons on this machine",
+			Long: plain + "\nNode 1 mounts at --mount (root: /dc, others: DIR/dc), node i at DIR/n<i>/dc. " +
+				"The command returns when every group has all its replicas and every mount answers.\n" +
+				"Running it again starts the daemons that are not running.",
 			Example: "dcctl local up --nodes 3 --dir /tmp/c --mount /tmp/c/dc",
 			Flags: func(fs *flag.FlagSet) any {
 				o := &upOpts{}
-				fs.IntVar(&o.nodes, "nodes", 3, "how many `nodes`")
+				fs.IntVar(&o.nodes, "nodes", 3, "`number` of nodes")
 				return o
 			},
 			Run: func(ctx context.Context, env *Env, opts any, args []string) error {
@@ -55,7 +57,7 @@ func localCommands() []*Command {
 				}
 				nodes := opts.(*upOpts).nodes
 				if nodes < 1 || nodes > 32 {
-					return usagef("local up --nodes %d: from 1 to 32", nodes)
+					return usagef("local up: --nodes is %d, but must be from 1 to 32", nodes)
 				}
 				c, err := LocalCluster(env, nodes)
 				if err != nil {
@@ -65,7 +67,9 @@ func localCommands() []*Command {
 			},
 		},
 		{
-			Noun: "local", Verb: "down", Short: "stop them and take away their mounts; the data stay", Long: plain, Example: "dcctl local down",
+			Noun: "local", Verb: "down",
+			Short: "stop the local cluster and unmount it; its data is kept",
+			Long:  plain, Example: "dcctl local down",
 			Run: func(ctx context.Context, env *Env, _ any, args []string) error {
 				if len(args) > 0 {
 					return usagef("local down takes no arguments")
@@ -78,7 +82,9 @@ func localCommands() []*Command {
 			},
 		},
 		{
-			Noun: "local", Verb: "status", Short: "list them: pid, address, mount, log", Long: plain, Example: "dcctl local status",
+			Noun: "local", Verb: "status",
+			Short: "list the local daemons with their pid, address, mount and log",
+			Long:  plain, Example: "dcctl local status",
 			Run: func(_ context.Context, env *Env, _ any, _ []string) error {
 				c, err := LocalCluster(env, 0)
 				if err != nil {
@@ -95,11 +101,11 @@ func localCommands() []*Command {
 				return t.Flush()
 			},
 		},
-		number("kill", "kill -9 a node's daemon", func(ctx context.Context, c *local.Cluster, n int) error { return c.Kill(ctx, n) }),
-		number("stop", "stop a node's daemon cleanly", func(ctx context.Context, c *local.Cluster, n int) error { return c.Stop(ctx, n) }),
-		number("start", "start a node's daemon again", func(ctx context.Context, c *local.Cluster, n int) error { return c.Start(ctx, n) }),
-		number("pause", "stop a node's daemon where it is (SIGSTOP)", func(_ context.Context, c *local.Cluster, n int) error { return c.Pause(n) }),
-		number("resume", "let a paused daemon go on", func(_ context.Context, c *local.Cluster, n int) error { return c.Resume(n) }),
+		number("kill", "kill a local node's daemon with SIGKILL", func(ctx context.Context, c *local.Cluster, n int) error { return c.Kill(ctx, n) }),
+		number("stop", "stop a local node's daemon cleanly", func(ctx context.Context, c *local.Cluster, n int) error { return c.Stop(ctx, n) }),
+		number("start", "start a local node's daemon again", func(ctx context.Context, c *local.Cluster, n int) error { return c.Start(ctx, n) }),
+		number("pause", "pause a local node's daemon with SIGSTOP", func(_ context.Context, c *local.Cluster, n int) error { return c.Pause(n) }),
+		number("resume", "resume a paused daemon", func(_ context.Context, c *local.Cluster, n int) error { return c.Resume(n) }),
 	}
 }
 
@@ -130,7 +136,7 @@ func LocalCluster(env *Env, nodes int, runArgs ...string) (*local.Cluster, error
 		return nil, err
 	}
 	if nodes == 0 && c.Nodes() == 0 {
-		return nil, fmt.Errorf("there is no local cluster at %s; `dcctl local up` makes one", dir)
+		return nil, fmt.Errorf("there is no local cluster at %s; `dcctl local up` creates one", dir)
 	}
 	return c, nil
 }
@@ -155,7 +161,7 @@ func findDcd() (string, error) {
 			return p, nil
 		}
 	}
-	return "", fmt.Errorf("no dcd beside dcctl nor in PATH; `make build` makes both")
+	return "", fmt.Errorf("cannot find dcd next to dcctl or in PATH; `make build` builds both")
 }
 
 func isExecutable(p string) bool {

@@ -14,8 +14,12 @@ import (
 // lockCas is the command that sets a file of /dc/lock if it is at a version.
 func lockCas() *Command {
 	return &Command{
-		Noun: "lock", Verb: "cas", Args: "PATH VERSION", Short: "set a file of /dc/lock to standard input if it is at VERSION (0: if there is none)",
-		Long:    "Prints the new version. With plain tools: write {\"if\":[{\"path\":P,\"version\":V}],\"do\":[{\"put\":P,\"value\":...}]} into /dc/lock/.dc/txn and read the answer.",
+		Noun: "lock", Verb: "cas", Args: "PATH VERSION",
+		Short: "replace a file of /dc/lock if it is still at VERSION (compare-and-set)",
+		Long: "The new value comes from standard input. VERSION 0 means that the file must not exist. Prints " +
+			"the new version.\n" +
+			"With plain tools: write {\"if\":[{\"path\":P,\"version\":V}],\"do\":[{\"put\":P,\"value\":...}]} " +
+			"to /dc/lock/.dc/txn and read the answer.",
 		Example: "v=$(getfattr -n user.dc.version --only-values /dc/lock/config); echo new | dcctl lock cas config $v",
 		Exits:   ", 3 the file is at another version, which is printed",
 		Run: func(_ context.Context, env *Env, _ any, args []string) error {

@@ -19,12 +19,13 @@ func nodeCommands() []*Command {
 			Example: "dcctl node ls", Run: runNodeLs,
 		},
 		{
-			Noun: "node", Verb: "token", Short: "make a token that admits one node, once",
-			Long:    "Give it to `dcd join --token` on the new machine.",
+			Noun: "node", Verb: "token",
+			Short:   "create a token that lets one node join the cluster",
+			Long:    "Pass the token to `dcd join --token` on the new machine. It can be used once.",
 			Example: "dcctl node token\ndcd join --dir /var/lib/dc --listen 10.0.0.2:7770 --name second --token ...",
 			Flags: func(fs *flag.FlagSet) any {
 				o := &tokenOpts{}
-				fs.DurationVar(&o.ttl, "ttl", time.Hour, "how long it is good for")
+				fs.DurationVar(&o.ttl, "ttl", time.Hour, "how long the token is valid")
 				return o
 			},
 			Run: func(ctx context.Context, env *Env, opts any, args []string) error {
@@ -35,20 +36,22 @@ func nodeCommands() []*Command {
 					r, err := c.Token(ctx, &dcpb.AdminTokenRequest{Header: &dcpb.Header{}, TtlMs: opts.(*tokenOpts).ttl.Milliseconds()})
 					if err == nil {
 						fmt.Fprintln(env.Stdout, r.Token)
-						fmt.Fprintln(env.Stderr, "dcctl: good for one node until", time.UnixMilli(r.ExpiresMs).UTC().Format(time.RFC3339))
+						fmt.Fprintln(env.Stderr, "dcctl: valid for one node until", time.UnixMilli(r.ExpiresMs).UTC().Format(time.RFC3339))
 					}
 					return err
 				})
 			},
 		},
-		emptyCommand("drain", "empty a node: its tasks, leaderships and replicas move to others",
-			"Leaderships leave at once, replicas one by one while other nodes are open to take them, tasks as their jobs allow. The command shows what is left\n"+
-				"and ends when that is nothing; interrupting it does not stop the drain, `undrain` does. Blocks of /dc/data are\n"+
-				"copied to other nodes first, as far as there are any for them, and then leave; `dcctl data status` shows how that goes.",
+		emptyCommand("drain", "move a node's tasks, leaderships and replicas to other nodes",
+			"Leaderships move at once. Replicas move one by one, as long as other nodes can take them, and tasks "+
+				"move as their jobs allow. Blocks of /dc/data are copied to other nodes before they are deleted; "+
+				"`dcctl data status` shows the progress.\nThe command shows what is left and returns when the node "+
+				"is empty. Interrupting it does not stop the drain; `dcctl node undrain` does.",
 			&dcpb.AdminDrainRequest{Drain: true}),
 		{
-			Noun: "node", Verb: "undrain", Args: "NODE", Short: "let a node that drains or is being decommissioned have tasks, leaderships and replicas again",
-			Long: "With plain tools: echo undrain > /dc/nodes/NODE/ctl", Example: "dcctl node undrain third",
+			Noun: "node", Verb: "undrain", Args: "NODE",
+			Short: "cancel a drain or a decommission, so that the node gets work again",
+			Long:  "With plain tools: echo undrain > /dc/nodes/NODE/ctl", Example: "dcctl node undrain third",
 			Run: func(ctx context.Context, env *Env, _ any, args []string) error {
 				if len(args) != 1 {
 					return usagef("node undrain needs one node")
@@ -56,14 +59,17 @@ func nodeCommands() []*Command {
 				return mark(ctx, env, args[0], &dcpb.AdminDrainRequest{})
 			},
 		},
-		emptyCommand("decommission", "empty a node, and remove it when nothing is left on it",
-			"Like drain; when neither replicas nor blocks of /dc/data are left on it, the node is removed for ever. Refused if too few nodes would stay for the\n"+
-				"replicas of some group. `dcctl data status` shows how its blocks move to other nodes; a node that died instead is removed with `dcctl node rm`.",
+		emptyCommand("decommission", "drain a node, and remove it when it is empty",
+			"Drains the node, and removes it permanently when it holds no replicas and no blocks. This is refused "+
+				"if too few nodes would remain for the replicas of some group. `dcctl data status` shows the "+
+				"progress of the blocks. To remove a node that has died, use `dcctl node rm`.",
 			&dcpb.AdminDrainRequest{Drain: true, Decommission: true}),
 		{
-			Noun: "node", Verb: "rm", Args: "NODE", Short: "remove a node from the cluster for ever",
-			Long: "Its replicas are placed on other nodes at once, its certificate is refused from now on. What only it held is lost;\n" +
-				"with three replicas of everything and a majority up, nothing is. To bring the machine back, empty its directory and join it anew.",
+			Noun: "node", Verb: "rm", Args: "NODE",
+			Short: "remove a node from the cluster permanently",
+			Long: "The node's replicas are recreated on other nodes at once, and its certificate is refused from " +
+				"now on. Data that only this node held is lost. With three replicas of everything and a majority " +
+				"up, nothing is lost. To bring the machine back, empty its data directory and join it again.",
 			Example: "dcctl node rm third",
 			Run: func(ctx context.Context, env *Env, _ any, args []string) error {
 				if len(args) != 1 {
@@ -91,11 +97,11 @@ func emptyCommand(verb, short, long string, req *dcpb.AdminDrainRequest) *Comman
 		Noun: "node", Verb: verb, Args: "NODE", Short: short,
 		Long:    long + "\nWith plain tools: echo " + verb + " > /dc/nodes/NODE/ctl; grep left /dc/nodes/NODE/status",
 		Example: "dcctl node " + verb + " third",
-		Exits:   ", 3 something is left after --timeout (standard output says what; it goes on)",
+		Exits:   ", 3 the node is not empty after --timeout (the output says what is left; the drain continues)",
 		Flags: func(fs *flag.FlagSet) any {
 			o := &opts{}
-			fs.BoolVar(&o.noWait, "no-wait", false, "set the mark and do not wait")
-			fs.DurationVar(&o.timeout, "timeout", 0, "how long to wait; default: for ever")
+			fs.BoolVar(&o.noWait, "no-wait", false, "start the drain and return at once")
+			fs.DurationVar(&o.timeout, "timeout", 0, "how long to wait (default: no limit)")
 			return o
 		},
 		Run: func(ctx context.Context, env *Env, o any, args []string) error {
@@ -138,7 +144,7 @@ func waitEmpty(ctx context.Context, env *Env, name string, decommission bool) er
 				}
 				return nil
 			case !n.Drain:
-				return fmt.Errorf("node %s: somebody has undrained it", name)
+				return fmt.Errorf("node %s: the drain was cancelled", name)
 			case n.Replicas == 0 && n.Leaders == 0 && n.Blocks == 0 && !decommission && !groupsOn(st, n.Id):
 				return nil
 			}

@@ -18,27 +18,6 @@ import (
 	"missingos/srv/node"
 )
 
-const usage = `dcd makes this machine a node of a Missing OS cluster.
-
-usage:
-  dcd init --dir D [--listen HOST:PORT] [--name NAME] [--mount PATH]            the first node of a new cluster
-  dcd join --dir D --token T [--listen HOST:PORT] [--name NAME] [--mount PATH]  a further node; the token is from "dcctl node token"
-  dcd run  --dir D [--listen HOST:PORT] [--mount PATH | --no-mount] [--metrics HOST:PORT] [--reserve SIZE] [--dead-after TIME] [--compare-every TIME] [--session-ttl TIME]
-           [--label KEY=VALUE]... [--snapshot-rate SIZE] [--repair-rate SIZE] [--scrub-every TIME] [--store-size SIZE]
-  dcd version
-
-Each flag may also be given in the environment: --listen as DCD_LISTEN, and so on. "dcd run" can be started again at any time, by a service
-manager for example; SIGTERM hands over what the node leads, unmounts and ends, and leaves tasks to a daemon that starts within seconds;
-SIGINT ends the tasks too; SIGQUIT prints all goroutines and ends.
-
-example:
-  first#   dcd init --dir /var/lib/dc --listen 10.0.0.1:7770 && dcd run --dir /var/lib/dc
-  first#   dcctl node token
-  second#  dcd join --dir /var/lib/dc --listen 10.0.0.2:7770 --token dct1.... && dcd run --dir /var/lib/dc
-
-exit status: 0 done, 1 failed, 2 usage
-`
-
 const defaultDir = "/var/lib/dc"
 
 const joinTimeout = 60 * time.Second
@@ -76,7 +55,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 	case err == nil, errors.Is(err, flag.ErrHelp):
 		return 0
 	case errors.As(err, new(usageError)):
-		fmt.Fprintf(stderr, "dcd: %v\n(\"dcd help\" shows how)\n", err)
+		fmt.Fprintf(stderr, "dcd: %v\nRun \"dcd help\" for usage.\n", err)
 		return 2
 	}
 	fmt.Fprintf(stderr, "dcd: %v\n", err)
@@ -136,7 +115,7 @@ func initNode(args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(stderr, "made cluster %s with node %s (%s); start it: dcd run --dir %s\n", id.Cluster, id.Node, id.Name, f.dir)
+	fmt.Fprintf(stderr, "created cluster %s with node %s (%s); start it with: dcd run --dir %s\n", id.Cluster, id.Node, id.Name, f.dir)
 	fmt.Fprintln(stdout, id.Node)
 	return nil
 }
@@ -149,7 +128,7 @@ func join(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 	if f.token == "" {
-		return usageError{errors.New("no --token: make one with \"dcctl node token\" on a node of the cluster")}
+		return usageError{errors.New("--token is missing; create one with \"dcctl node token\" on a node of the cluster")}
 	}
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
@@ -157,7 +136,7 @@ func join(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(stderr, "node %s (%s) of cluster %s; start it: dcd run --dir %s\n", id.Node, id.Name, id.Cluster, f.dir)
+	fmt.Fprintf(stderr, "node %s (%s) joined cluster %s; start it with: dcd run --dir %s\n", id.Node, id.Name, id.Cluster, f.dir)
 	fmt.Fprintln(stdout, id.Node)
 	return nil
 }
@@ -235,7 +214,7 @@ func parseSize(flag, s string) (uint64, error) {
 	}
 	n, err := strconv.ParseUint(digits, 10, 64)
 	if err != nil || n == 0 || n > (1<<62)/unit {
-		return 0, fmt.Errorf("%s %s: want a size such as 500M or 2G", flag, s)
+		return 0, fmt.Errorf("%s %s: expected a size such as 500M or 2G", flag, s)
 	}
 	return n * unit, nil
 }

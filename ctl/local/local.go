@@ -149,7 +149,7 @@ func (c *Cluster) define() error {
 		return err
 	}
 	if len(c.state.Nodes) > 0 && c.cfg.Mount != "" && c.cfg.Mount != c.state.Mount && c.running(1) {
-		return fmt.Errorf("node 1 runs and is mounted at %s; `dcctl local down` first to mount it at %s", c.state.Mount, c.cfg.Mount)
+		return fmt.Errorf("node 1 is already mounted at %s; run `dcctl local down` before mounting it at %s", c.state.Mount, c.cfg.Mount)
 	}
 	if c.cfg.Mount != "" {
 		abs, err := filepath.Abs(c.cfg.Mount)
@@ -190,13 +190,13 @@ func (c *Cluster) admit(ctx context.Context, n int) error {
 	}
 	args := []string{"--dir", c.NodeDir(n), "--listen", c.state.Nodes[n-1].Address, "--name", fmt.Sprintf("n%d", n), "--mount", c.Mount(n)}
 	if n == 1 {
-		c.say("node 1: making a new cluster at %s", c.cfg.Dir)
+		c.say("node 1: creating a new cluster at %s", c.cfg.Dir)
 		args = append([]string{"init"}, args...)
 	} else {
 		c.say("node %d: joining", n)
 		token, err := c.cfg.Token(ctx, c.Socket(1))
 		if err != nil {
-			return fmt.Errorf("no join token from node 1 (does it run?): %w", err)
+			return fmt.Errorf("no join token from node 1 (is it running?): %w", err)
 		}
 		args = append([]string{"join", "--token", token}, args...)
 	}
@@ -228,7 +228,7 @@ func (c *Cluster) lock() (unlock func(), err error) {
 	}
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		f.Close()
-		return nil, fmt.Errorf("another dcctl local works on %s", c.cfg.Dir)
+		return nil, fmt.Errorf("another `dcctl local` command is using %s", c.cfg.Dir)
 	}
 	return func() { f.Close() }, nil
 }
@@ -254,7 +254,7 @@ func (c *Cluster) waitReady(ctx context.Context) error {
 		if err != nil {
 			return err.Error(), false
 		}
-		text := fmt.Sprintf("%d of %d nodes up, %d of %d groups whole", st.Nodes, c.Nodes(), st.Groups, st.Total)
+		text := fmt.Sprintf("%d of %d nodes up, %d of %d groups fully replicated", st.Nodes, c.Nodes(), st.Groups, st.Total)
 		if text != last {
 			c.say("%s", text)
 			last = text
@@ -306,7 +306,7 @@ func (c *Cluster) poll(ctx context.Context, limit time.Duration, n int, ask func
 			return nil
 		}
 		if !c.running(n) {
-			return fmt.Errorf("node %d ended; the end of %s:\n%s", n, c.LogFile(n), tail(c.LogFile(n)))
+			return fmt.Errorf("node %d exited; the last lines of %s:\n%s", n, c.LogFile(n), tail(c.LogFile(n)))
 		}
 		select {
 		case <-ctx.Done():

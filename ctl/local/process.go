@@ -42,7 +42,7 @@ func (c *Cluster) start(ctx context.Context, n int) error {
 	go func() { _ = cmd.Wait() }() // reaps it if this process outlives it
 	started, err := startTime(cmd.Process.Pid)
 	if err != nil {
-		return fmt.Errorf("node %d ended at once:\n%s", n, tail(c.LogFile(n)))
+		return fmt.Errorf("node %d exited right after it started:\n%s", n, tail(c.LogFile(n)))
 	}
 	c.say("node %d: pid %d, %s", n, cmd.Process.Pid, c.state.Nodes[n-1].Address)
 	return os.WriteFile(c.pidFile(n), fmt.Appendf(nil, "%d %d\n", cmd.Process.Pid, started), 0o644)
@@ -97,7 +97,7 @@ func (c *Cluster) signal(n int, sig syscall.Signal) error {
 	}
 	pid, ok := c.pid(n)
 	if !ok {
-		return fmt.Errorf("node %d does not run", n)
+		return fmt.Errorf("node %d is not running", n)
 	}
 	return syscall.Kill(pid, sig)
 }
@@ -141,7 +141,7 @@ func (c *Cluster) waitGone(ctx context.Context, n int) error {
 	for c.running(n) {
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("node %d is still there after %v", n, stopTimeout)
+			return fmt.Errorf("node %d is still running after %v", n, stopTimeout)
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
@@ -200,7 +200,7 @@ func detach(dir string) error {
 			continue
 		}
 		if out, err := exec.Command("fusermount3", "-uz", dir).CombinedOutput(); err != nil {
-			return fmt.Errorf("mount %s is left over: %w: %s", dir, err, bytes.TrimSpace(out))
+			return fmt.Errorf("cannot unmount %s: %w: %s", dir, err, bytes.TrimSpace(out))
 		}
 	}
 	return nil

@@ -1,0 +1,46 @@
+package main
+
+const usage = `dcd makes this machine a node of a Missing OS cluster.
+
+usage:
+  dcd init [flags]              create a new cluster with this machine as its first node
+  dcd join --token T [flags]    add this machine to a cluster; "dcctl node token" creates the token
+  dcd run [flags]               run the node and mount /dc
+  dcd version                   print the version
+
+flags of init, join and run:
+  --dir DIRECTORY        the node's data directory (default /var/lib/dc)
+  --listen HOST:PORT     the address that other nodes connect to
+  --mount PATH           where to mount the tree
+
+flags of init and join:
+  --name NAME            the node's name (default: the host name)
+
+flags of run:
+  --no-mount             do not mount the tree
+  --metrics HOST:PORT    serve Prometheus metrics at this address
+  --label KEY=VALUE      set a label; may be repeated. Replicas are spread over "zone" and "rack"
+  --reserve SIZE         disk space to keep free, such as 500M (default: 5% of the disk)
+  --store-size SIZE      disk space that blocks of files may use (default: all but the reserve)
+  --dead-after TIME      how long a node may be silent before its replicas are replaced (default 5m)
+  --session-ttl TIME     how long this node keeps its locks while it is silent, 3s to 5m (default 10s)
+  --compare-every TIME   how often the replicas of a changed group are compared (default 1h; negative: never)
+  --scrub-every TIME     how often every block is read and verified (default 168h; negative: never)
+  --snapshot-rate SIZE   bytes per second for sending Raft snapshots, and for receiving them (default 32M)
+  --repair-rate SIZE     bytes per second for repairing and rebalancing blocks (default 32M)
+  --verbose              log every request
+
+Every flag can also be set in the environment: --listen as DCD_LISTEN, and so on.
+
+signals:
+  SIGTERM    hand over leaderships, unmount and exit; tasks keep running if dcd is started again within 30 s
+  SIGINT     the same, but stop the tasks too
+  SIGQUIT    print the stacks of all goroutines and exit
+
+example:
+  first#   dcd init --dir /var/lib/dc --listen 10.0.0.1:7770 && dcd run --dir /var/lib/dc
+  first#   dcctl node token
+  second#  dcd join --dir /var/lib/dc --listen 10.0.0.2:7770 --token dct1.... && dcd run --dir /var/lib/dc
+
+exit status: 0 done, 1 failed, 2 wrong usage
+`
