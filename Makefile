@@ -9,11 +9,12 @@ DIR ?= $(CURDIR)/.dc-local
 NODES ?= 3
 MOUNT ?= $(shell [ "$$(id -u)" = 0 ] && echo /dc || echo $(DIR)/dc)
 TOOL := $(GO) tool -modfile=tests/tools/go.mod
+SOURCES := cmd consensus ctl fs scheduler srv storage tests
 # Packages where goroutines meet: their tests also run under the race detector.
 RACE := ./srv/... ./consensus/... ./storage/... ./scheduler/... ./fs/...
 
 .DEFAULT_GOAL := help
-.PHONY: help deps build up down demo test race test-long lint gen bench bench-cell bench-groups bench-peers clean
+.PHONY: help deps build up down demo check test race test-long lint gen bench bench-cell bench-groups bench-peers clean
 
 help: ## this text
 	@echo "Missing OS $(VERSION): N Linux machines, one computer."
@@ -51,11 +52,17 @@ test-long: build ## chaos with real processes, long histories, more simulation, 
 	DC_TEST_GROUPS=3 $(GO) test -count=1 ./fs/datafs
 	tests/software/run bin
 
-lint: ## gofumpt, vet, staticcheck, and the rules of the house
-	@bad=$$($(TOOL) gofumpt -l $$(git ls-files '*.go' | grep -v '\.pb\.go$$')); if [ -n "$$bad" ]; then echo "not gofumpt'd:"; echo "$$bad"; exit 1; fi
-	$(GO) vet ./...
-	$(TOOL) staticcheck ./...
+# gofumpt walks the directories, so it also sees untracked files and the module in tests/bench/peers. It skips generated
+# files. No file is excluded by the tag "long", so one pass with that tag checks them all.
+lint: ## gofumpt, vet, staticcheck, and the import rules
+	@bad=$$($(TOOL) gofumpt -l $(SOURCES)) || exit 1; [ -z "$$bad" ] || { printf 'run gofumpt -w on:\n%s\n' "$$bad"; exit 1; }
+	$(GO) vet -tags long ./...
+	$(TOOL) staticcheck -tags long ./...
 	$(GO) test -count=1 ./tests/arch
+
+check: lint ## lint, then the short tests of the packages changed since BASE (about three minutes)
+	@pkgs=$$(BASE='$(BASE)' GO='$(GO)' tests/tools/changed) || exit 1; \
+	if [ -z "$$pkgs" ]; then echo "check: no package has changed"; else set -x; $(GO) test -short -vet=off $$pkgs; fi
 
 gen: build ## regenerate protobuf code, man pages and the schema of jobs
 	@mkdir -p bin/tools && GOBIN=$(CURDIR)/bin/tools $(GO) install -modfile=tests/tools/go.mod \
