@@ -170,6 +170,9 @@ func (s *Server) setAttr(ctx context.Context, n Node, in *fuse.SetAttrIn) error 
 		return nil
 	}
 	if a, ok := n.(Attrser); ok {
+		if gid != nil {
+			ctx = WithGroups(ctx)
+		}
 		return a.SetAttr(ctx, mode, uid, gid, mtime)
 	}
 	now := in.Valid&fuse.FATTR_MTIME_NOW != 0

@@ -54,6 +54,7 @@ func NewMeta(c *Client) *Meta {
 // CreateDescriptor names a new table or topic for the caller; dc.Exists if the name is taken.
 func (m *Meta) CreateDescriptor(ctx context.Context, kind, name string, mode uint32) (Descriptor, error) {
 	var reply *dcpb.MetaDescriptorReply
+	asked := time.Now()
 	err := m.c.Mutate(ctx, dc.MetaGroup, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
 		reply, err = dcpb.NewMetaClient(cc).CreateDescriptor(ctx, &dcpb.MetaCreateDescriptorRequest{Header: h, Kind: kind, Name: name, Mode: mode})
 		return err
@@ -62,7 +63,7 @@ func (m *Meta) CreateDescriptor(ctx context.Context, kind, name string, mode uin
 		return Descriptor{}, err
 	}
 	d := descriptorOf(reply.Descriptor_)
-	m.remember(d)
+	m.remember(d, asked)
 	return d, nil
 }
 
@@ -72,7 +73,8 @@ func (m *Meta) Descriptor(ctx context.Context, kind, name string) (Descriptor, e
 	m.mu.Lock()
 	d, ok := m.cache[descriptorName{kind, name}]
 	m.mu.Unlock()
-	if ok && time.Now().Before(d.until) {
+	asked := time.Now()
+	if ok && asked.Before(d.until) {
 		return d.Descriptor, nil
 	}
 	var reply *dcpb.MetaDescriptorReply
@@ -85,7 +87,7 @@ func (m *Meta) Descriptor(ctx context.Context, kind, name string) (Descriptor, e
 		return Descriptor{}, err
 	}
 	found := descriptorOf(reply.Descriptor_)
-	m.remember(found)
+	m.remember(found, asked)
 	return found, nil
 }
 
@@ -96,13 +98,14 @@ func (m *Meta) Forget(kind, name string) {
 	delete(m.cache, descriptorName{kind, name})
 }
 
-func (m *Meta) remember(d Descriptor) {
+// remember counts from the moment of asking, so that SetPerm knows when every older answer has expired.
+func (m *Meta) remember(d Descriptor, asked time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if len(m.cache) >= maxDescriptors {
 		clear(m.cache)
 	}
-	m.cache[descriptorName{d.Kind, d.Name}] = cachedDescriptor{d, time.Now().Add(descriptorTTL)}
+	m.cache[descriptorName{d.Kind, d.Name}] = cachedDescriptor{d, asked.Add(descriptorTTL)}
 }
 
 // ListDescriptors gives up to limit (at most dc.MaxScanPage, also if limit is 0) descriptors in name order, strictly after a name ("" for the start).

@@ -2370,6 +2370,91 @@ func (x *MetaListDescriptorsReply) GetDescriptors() []*MetaDescriptor {
 	return nil
 }
 
+// Absent fields stay.
+type MetaSetPermRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Kind          string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	Id            uint64                 `protobuf:"varint,3,opt,name=id,proto3" json:"id,omitempty"`
+	Mode          *uint32                `protobuf:"varint,4,opt,name=mode,proto3,oneof" json:"mode,omitempty"`
+	Uid           *uint32                `protobuf:"varint,5,opt,name=uid,proto3,oneof" json:"uid,omitempty"`
+	Gid           *uint32                `protobuf:"varint,6,opt,name=gid,proto3,oneof" json:"gid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaSetPermRequest) Reset() {
+	*x = MetaSetPermRequest{}
+	mi := &file_meta_service_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaSetPermRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaSetPermRequest) ProtoMessage() {}
+
+func (x *MetaSetPermRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_service_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaSetPermRequest.ProtoReflect.Descriptor instead.
+func (*MetaSetPermRequest) Descriptor() ([]byte, []int) {
+	return file_meta_service_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *MetaSetPermRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *MetaSetPermRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *MetaSetPermRequest) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *MetaSetPermRequest) GetMode() uint32 {
+	if x != nil && x.Mode != nil {
+		return *x.Mode
+	}
+	return 0
+}
+
+func (x *MetaSetPermRequest) GetUid() uint32 {
+	if x != nil && x.Uid != nil {
+		return *x.Uid
+	}
+	return 0
+}
+
+func (x *MetaSetPermRequest) GetGid() uint32 {
+	if x != nil && x.Gid != nil {
+		return *x.Gid
+	}
+	return 0
+}
+
 type MetaDropRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -2381,7 +2466,7 @@ type MetaDropRequest struct {
 
 func (x *MetaDropRequest) Reset() {
 	*x = MetaDropRequest{}
-	mi := &file_meta_service_proto_msgTypes[36]
+	mi := &file_meta_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2393,7 +2478,7 @@ func (x *MetaDropRequest) String() string {
 func (*MetaDropRequest) ProtoMessage() {}
 
 func (x *MetaDropRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[36]
+	mi := &file_meta_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2406,7 +2491,7 @@ func (x *MetaDropRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDropRequest.ProtoReflect.Descriptor instead.
 func (*MetaDropRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{36}
+	return file_meta_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *MetaDropRequest) GetHeader() *Header {
@@ -2438,7 +2523,7 @@ type MetaDropReply struct {
 
 func (x *MetaDropReply) Reset() {
 	*x = MetaDropReply{}
-	mi := &file_meta_service_proto_msgTypes[37]
+	mi := &file_meta_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2450,7 +2535,7 @@ func (x *MetaDropReply) String() string {
 func (*MetaDropReply) ProtoMessage() {}
 
 func (x *MetaDropReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[37]
+	mi := &file_meta_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2463,7 +2548,7 @@ func (x *MetaDropReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDropReply.ProtoReflect.Descriptor instead.
 func (*MetaDropReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{37}
+	return file_meta_service_proto_rawDescGZIP(), []int{38}
 }
 
 type MetaGroupsRequest struct {
@@ -2476,7 +2561,7 @@ type MetaGroupsRequest struct {
 
 func (x *MetaGroupsRequest) Reset() {
 	*x = MetaGroupsRequest{}
-	mi := &file_meta_service_proto_msgTypes[38]
+	mi := &file_meta_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2488,7 +2573,7 @@ func (x *MetaGroupsRequest) String() string {
 func (*MetaGroupsRequest) ProtoMessage() {}
 
 func (x *MetaGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[38]
+	mi := &file_meta_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2501,7 +2586,7 @@ func (x *MetaGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroupsRequest.ProtoReflect.Descriptor instead.
 func (*MetaGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{38}
+	return file_meta_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *MetaGroupsRequest) GetHeader() *Header {
@@ -2529,7 +2614,7 @@ type MetaGroupsReply struct {
 
 func (x *MetaGroupsReply) Reset() {
 	*x = MetaGroupsReply{}
-	mi := &file_meta_service_proto_msgTypes[39]
+	mi := &file_meta_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2541,7 +2626,7 @@ func (x *MetaGroupsReply) String() string {
 func (*MetaGroupsReply) ProtoMessage() {}
 
 func (x *MetaGroupsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[39]
+	mi := &file_meta_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2554,7 +2639,7 @@ func (x *MetaGroupsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroupsReply.ProtoReflect.Descriptor instead.
 func (*MetaGroupsReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{39}
+	return file_meta_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MetaGroupsReply) GetGroups() []uint64 {
@@ -2778,7 +2863,17 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x05after\x18\x03 \x01(\tR\x05after\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\"S\n" +
 	"\x18MetaListDescriptorsReply\x127\n" +
-	"\vdescriptors\x18\x01 \x03(\v2\x15.dc.v1.MetaDescriptorR\vdescriptors\"\\\n" +
+	"\vdescriptors\x18\x01 \x03(\v2\x15.dc.v1.MetaDescriptorR\vdescriptors\"\xbf\x01\n" +
+	"\x12MetaSetPermRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x0e\n" +
+	"\x02id\x18\x03 \x01(\x04R\x02id\x12\x17\n" +
+	"\x04mode\x18\x04 \x01(\rH\x00R\x04mode\x88\x01\x01\x12\x15\n" +
+	"\x03uid\x18\x05 \x01(\rH\x01R\x03uid\x88\x01\x01\x12\x15\n" +
+	"\x03gid\x18\x06 \x01(\rH\x02R\x03gid\x88\x01\x01B\a\n" +
+	"\x05_modeB\x06\n" +
+	"\x04_uidB\x06\n" +
+	"\x04_gid\"\\\n" +
 	"\x0fMetaDropRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x0e\n" +
@@ -2790,7 +2885,8 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x0fMetaGroupsReply\x12\x16\n" +
 	"\x06groups\x18\x01 \x03(\x04R\x06groups\x12\x16\n" +
 	"\x06coming\x18\x02 \x01(\bR\x06coming\x12\x14\n" +
-	"\x05nodes\x18\x03 \x01(\rR\x05nodes2\xce\t\n" +
+	"\x05nodes\x18\x03 \x01(\rR\x05nodes2\x90\n" +
+	"\n" +
 	"\x04Meta\x12@\n" +
 	"\bRegister\x12\x1a.dc.v1.MetaRegisterRequest\x1a\x18.dc.v1.MetaRegisterReply\x12C\n" +
 	"\tHeartbeat\x12\x1b.dc.v1.MetaHeartbeatRequest\x1a\x19.dc.v1.MetaHeartbeatReply\x129\n" +
@@ -2810,7 +2906,8 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x10CreateDescriptor\x12\".dc.v1.MetaCreateDescriptorRequest\x1a\x1a.dc.v1.MetaDescriptorReply\x12F\n" +
 	"\n" +
 	"Descriptor\x12\x1c.dc.v1.MetaDescriptorRequest\x1a\x1a.dc.v1.MetaDescriptorReply\x12U\n" +
-	"\x0fListDescriptors\x12!.dc.v1.MetaListDescriptorsRequest\x1a\x1f.dc.v1.MetaListDescriptorsReply\x12<\n" +
+	"\x0fListDescriptors\x12!.dc.v1.MetaListDescriptorsRequest\x1a\x1f.dc.v1.MetaListDescriptorsReply\x12@\n" +
+	"\aSetPerm\x12\x19.dc.v1.MetaSetPermRequest\x1a\x1a.dc.v1.MetaDescriptorReply\x12<\n" +
 	"\fMarkDropping\x12\x16.dc.v1.MetaDropRequest\x1a\x14.dc.v1.MetaDropReply\x12@\n" +
 	"\x10RemoveDescriptor\x12\x16.dc.v1.MetaDropRequest\x1a\x14.dc.v1.MetaDropReply27\n" +
 	"\x05Clock\x12.\n" +
@@ -2830,7 +2927,7 @@ func file_meta_service_proto_rawDescGZIP() []byte {
 	return file_meta_service_proto_rawDescData
 }
 
-var file_meta_service_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_meta_service_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_meta_service_proto_goTypes = []any{
 	(*ClockRequest)(nil),                // 0: dc.v1.ClockRequest
 	(*ClockReply)(nil),                  // 1: dc.v1.ClockReply
@@ -2868,98 +2965,102 @@ var file_meta_service_proto_goTypes = []any{
 	(*MetaDescriptorReply)(nil),         // 33: dc.v1.MetaDescriptorReply
 	(*MetaListDescriptorsRequest)(nil),  // 34: dc.v1.MetaListDescriptorsRequest
 	(*MetaListDescriptorsReply)(nil),    // 35: dc.v1.MetaListDescriptorsReply
-	(*MetaDropRequest)(nil),             // 36: dc.v1.MetaDropRequest
-	(*MetaDropReply)(nil),               // 37: dc.v1.MetaDropReply
-	(*MetaGroupsRequest)(nil),           // 38: dc.v1.MetaGroupsRequest
-	(*MetaGroupsReply)(nil),             // 39: dc.v1.MetaGroupsReply
-	nil,                                 // 40: dc.v1.MetaMapNode.LabelsEntry
-	nil,                                 // 41: dc.v1.MetaRegisterRequest.SetLabelsEntry
-	nil,                                 // 42: dc.v1.MetaSetNodeRequest.SetLabelsEntry
-	(*Header)(nil),                      // 43: dc.v1.Header
-	(*Receiving)(nil),                   // 44: dc.v1.Receiving
-	(*AdminNode)(nil),                   // 45: dc.v1.AdminNode
-	(*AdminGroup)(nil),                  // 46: dc.v1.AdminGroup
+	(*MetaSetPermRequest)(nil),          // 36: dc.v1.MetaSetPermRequest
+	(*MetaDropRequest)(nil),             // 37: dc.v1.MetaDropRequest
+	(*MetaDropReply)(nil),               // 38: dc.v1.MetaDropReply
+	(*MetaGroupsRequest)(nil),           // 39: dc.v1.MetaGroupsRequest
+	(*MetaGroupsReply)(nil),             // 40: dc.v1.MetaGroupsReply
+	nil,                                 // 41: dc.v1.MetaMapNode.LabelsEntry
+	nil,                                 // 42: dc.v1.MetaRegisterRequest.SetLabelsEntry
+	nil,                                 // 43: dc.v1.MetaSetNodeRequest.SetLabelsEntry
+	(*Header)(nil),                      // 44: dc.v1.Header
+	(*Receiving)(nil),                   // 45: dc.v1.Receiving
+	(*AdminNode)(nil),                   // 46: dc.v1.AdminNode
+	(*AdminGroup)(nil),                  // 47: dc.v1.AdminGroup
 }
 var file_meta_service_proto_depIdxs = []int32{
-	43, // 0: dc.v1.ClockRequest.header:type_name -> dc.v1.Header
+	44, // 0: dc.v1.ClockRequest.header:type_name -> dc.v1.Header
 	4,  // 1: dc.v1.JoinReply.map:type_name -> dc.v1.MetaMap
 	5,  // 2: dc.v1.MetaMap.nodes:type_name -> dc.v1.MetaMapNode
 	6,  // 3: dc.v1.MetaMap.groups:type_name -> dc.v1.MetaMapGroup
-	40, // 4: dc.v1.MetaMapNode.labels:type_name -> dc.v1.MetaMapNode.LabelsEntry
-	43, // 5: dc.v1.MetaRegisterRequest.header:type_name -> dc.v1.Header
-	41, // 6: dc.v1.MetaRegisterRequest.set_labels:type_name -> dc.v1.MetaRegisterRequest.SetLabelsEntry
-	43, // 7: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
+	41, // 4: dc.v1.MetaMapNode.labels:type_name -> dc.v1.MetaMapNode.LabelsEntry
+	44, // 5: dc.v1.MetaRegisterRequest.header:type_name -> dc.v1.Header
+	42, // 6: dc.v1.MetaRegisterRequest.set_labels:type_name -> dc.v1.MetaRegisterRequest.SetLabelsEntry
+	44, // 7: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
 	10, // 8: dc.v1.MetaHeartbeatRequest.replicas:type_name -> dc.v1.MetaReplicaState
 	11, // 9: dc.v1.MetaReplicaState.members:type_name -> dc.v1.MetaMember
-	44, // 10: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
+	45, // 10: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
 	13, // 11: dc.v1.MetaHeartbeatReply.moves:type_name -> dc.v1.MetaMove
-	43, // 12: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
+	44, // 12: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
 	4,  // 13: dc.v1.MetaWatchReply.map:type_name -> dc.v1.MetaMap
-	43, // 14: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
-	45, // 15: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
-	46, // 16: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
-	43, // 17: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
-	43, // 18: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
+	44, // 14: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
+	46, // 15: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
+	47, // 16: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
+	44, // 17: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
+	44, // 18: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
 	4,  // 19: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
-	43, // 20: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
-	42, // 21: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
+	44, // 20: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
+	43, // 21: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
 	5,  // 22: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
-	43, // 23: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
+	44, // 23: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
 	5,  // 24: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
-	43, // 25: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
-	43, // 26: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
-	43, // 27: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
-	43, // 28: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
+	44, // 25: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
+	44, // 26: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
+	44, // 27: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
+	44, // 28: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
 	30, // 29: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
-	43, // 30: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
+	44, // 30: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
 	30, // 31: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
-	43, // 32: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
-	43, // 33: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
-	7,  // 34: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
-	9,  // 35: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
-	14, // 36: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
-	16, // 37: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
-	18, // 38: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
-	20, // 39: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
-	22, // 40: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
-	24, // 41: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
-	26, // 42: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
-	28, // 43: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
-	38, // 44: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
-	38, // 45: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
-	38, // 46: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
-	31, // 47: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
-	32, // 48: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
-	34, // 49: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
-	36, // 50: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
-	36, // 51: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
-	0,  // 52: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
-	2,  // 53: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
-	8,  // 54: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
-	12, // 55: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
-	15, // 56: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
-	17, // 57: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
-	19, // 58: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
-	21, // 59: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
-	23, // 60: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
-	25, // 61: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
-	27, // 62: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
-	29, // 63: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
-	39, // 64: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
-	39, // 65: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
-	39, // 66: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
-	33, // 67: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
-	33, // 68: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
-	35, // 69: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
-	37, // 70: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
-	37, // 71: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
-	1,  // 72: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
-	3,  // 73: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
-	54, // [54:74] is the sub-list for method output_type
-	34, // [34:54] is the sub-list for method input_type
-	34, // [34:34] is the sub-list for extension type_name
-	34, // [34:34] is the sub-list for extension extendee
-	0,  // [0:34] is the sub-list for field type_name
+	44, // 32: dc.v1.MetaSetPermRequest.header:type_name -> dc.v1.Header
+	44, // 33: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
+	44, // 34: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
+	7,  // 35: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
+	9,  // 36: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
+	14, // 37: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
+	16, // 38: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
+	18, // 39: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
+	20, // 40: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
+	22, // 41: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
+	24, // 42: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
+	26, // 43: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
+	28, // 44: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
+	39, // 45: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
+	39, // 46: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
+	39, // 47: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
+	31, // 48: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
+	32, // 49: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
+	34, // 50: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
+	36, // 51: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
+	37, // 52: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
+	37, // 53: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
+	0,  // 54: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
+	2,  // 55: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
+	8,  // 56: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
+	12, // 57: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
+	15, // 58: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
+	17, // 59: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
+	19, // 60: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
+	21, // 61: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
+	23, // 62: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
+	25, // 63: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
+	27, // 64: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
+	29, // 65: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
+	40, // 66: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
+	40, // 67: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
+	40, // 68: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
+	33, // 69: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
+	33, // 70: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
+	35, // 71: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
+	33, // 72: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
+	38, // 73: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
+	38, // 74: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
+	1,  // 75: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
+	3,  // 76: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
+	56, // [56:77] is the sub-list for method output_type
+	35, // [35:56] is the sub-list for method input_type
+	35, // [35:35] is the sub-list for extension type_name
+	35, // [35:35] is the sub-list for extension extendee
+	0,  // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_meta_service_proto_init() }
@@ -2970,13 +3071,14 @@ func file_meta_service_proto_init() {
 	file_admin_proto_init()
 	file_rpc_proto_init()
 	file_meta_service_proto_msgTypes[22].OneofWrappers = []any{}
+	file_meta_service_proto_msgTypes[36].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meta_service_proto_rawDesc), len(file_meta_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   43,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

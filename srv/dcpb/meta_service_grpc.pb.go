@@ -37,6 +37,7 @@ const (
 	Meta_CreateDescriptor_FullMethodName = "/dc.v1.Meta/CreateDescriptor"
 	Meta_Descriptor_FullMethodName       = "/dc.v1.Meta/Descriptor"
 	Meta_ListDescriptors_FullMethodName  = "/dc.v1.Meta/ListDescriptors"
+	Meta_SetPerm_FullMethodName          = "/dc.v1.Meta/SetPerm"
 	Meta_MarkDropping_FullMethodName     = "/dc.v1.Meta/MarkDropping"
 	Meta_RemoveDescriptor_FullMethodName = "/dc.v1.Meta/RemoveDescriptor"
 )
@@ -72,6 +73,8 @@ type MetaClient interface {
 	CreateDescriptor(ctx context.Context, in *MetaCreateDescriptorRequest, opts ...grpc.CallOption) (*MetaDescriptorReply, error)
 	Descriptor(ctx context.Context, in *MetaDescriptorRequest, opts ...grpc.CallOption) (*MetaDescriptorReply, error)
 	ListDescriptors(ctx context.Context, in *MetaListDescriptorsRequest, opts ...grpc.CallOption) (*MetaListDescriptorsReply, error)
+	// SetPerm is chmod and chown of a table or topic.
+	SetPerm(ctx context.Context, in *MetaSetPermRequest, opts ...grpc.CallOption) (*MetaDescriptorReply, error)
 	MarkDropping(ctx context.Context, in *MetaDropRequest, opts ...grpc.CallOption) (*MetaDropReply, error)
 	RemoveDescriptor(ctx context.Context, in *MetaDropRequest, opts ...grpc.CallOption) (*MetaDropReply, error)
 }
@@ -253,6 +256,16 @@ func (c *metaClient) ListDescriptors(ctx context.Context, in *MetaListDescriptor
 	return out, nil
 }
 
+func (c *metaClient) SetPerm(ctx context.Context, in *MetaSetPermRequest, opts ...grpc.CallOption) (*MetaDescriptorReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MetaDescriptorReply)
+	err := c.cc.Invoke(ctx, Meta_SetPerm_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *metaClient) MarkDropping(ctx context.Context, in *MetaDropRequest, opts ...grpc.CallOption) (*MetaDropReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(MetaDropReply)
@@ -304,6 +317,8 @@ type MetaServer interface {
 	CreateDescriptor(context.Context, *MetaCreateDescriptorRequest) (*MetaDescriptorReply, error)
 	Descriptor(context.Context, *MetaDescriptorRequest) (*MetaDescriptorReply, error)
 	ListDescriptors(context.Context, *MetaListDescriptorsRequest) (*MetaListDescriptorsReply, error)
+	// SetPerm is chmod and chown of a table or topic.
+	SetPerm(context.Context, *MetaSetPermRequest) (*MetaDescriptorReply, error)
 	MarkDropping(context.Context, *MetaDropRequest) (*MetaDropReply, error)
 	RemoveDescriptor(context.Context, *MetaDropRequest) (*MetaDropReply, error)
 	mustEmbedUnimplementedMetaServer()
@@ -363,6 +378,9 @@ func (UnimplementedMetaServer) Descriptor(context.Context, *MetaDescriptorReques
 }
 func (UnimplementedMetaServer) ListDescriptors(context.Context, *MetaListDescriptorsRequest) (*MetaListDescriptorsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListDescriptors not implemented")
+}
+func (UnimplementedMetaServer) SetPerm(context.Context, *MetaSetPermRequest) (*MetaDescriptorReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetPerm not implemented")
 }
 func (UnimplementedMetaServer) MarkDropping(context.Context, *MetaDropRequest) (*MetaDropReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method MarkDropping not implemented")
@@ -672,6 +690,24 @@ func _Meta_ListDescriptors_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Meta_SetPerm_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MetaSetPermRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).SetPerm(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_SetPerm_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).SetPerm(ctx, req.(*MetaSetPermRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Meta_MarkDropping_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(MetaDropRequest)
 	if err := dec(in); err != nil {
@@ -774,6 +810,10 @@ var Meta_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListDescriptors",
 			Handler:    _Meta_ListDescriptors_Handler,
+		},
+		{
+			MethodName: "SetPerm",
+			Handler:    _Meta_SetPerm_Handler,
 		},
 		{
 			MethodName: "MarkDropping",

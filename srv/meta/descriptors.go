@@ -65,6 +65,26 @@ func (s *Service) ListDescriptors(ctx context.Context, req *dcpb.MetaListDescrip
 	return reply, err
 }
 
+// SetPerm changes the mode, owner or group of a table or topic, under the rules of chmod(2) and chown(2).
+func (s *Service) SetPerm(ctx context.Context, req *dcpb.MetaSetPermRequest) (*dcpb.MetaDescriptorReply, error) {
+	t, p, err := s.admit("setattr "+req.Kind, req.Header, false)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.cfg.Format012.Check(); err != nil {
+		return nil, err
+	}
+	set := &command.MetaSetPerm{
+		Kind: req.Kind, Id: req.Id, Mode: req.Mode, Uid: req.Uid, Gid: req.Gid,
+		CallerUid: p.UID, CallerGid: p.GID, CallerGroups: p.Groups,
+	}
+	res, err := t.do(ctx, rpc.RequestID(req.Header), &command.MetaCommand{Op: &command.MetaCommand_SetPerm{SetPerm: set}})
+	if err != nil {
+		return nil, err
+	}
+	return &dcpb.MetaDescriptorReply{Descriptor_: descriptor(res.Descriptor_)}, nil
+}
+
 // MarkDropping frees a descriptor's name; for its owner and root.
 func (s *Service) MarkDropping(ctx context.Context, req *dcpb.MetaDropRequest) (*dcpb.MetaDropReply, error) {
 	return s.drop(ctx, req, &command.MetaCommand{Op: &command.MetaCommand_MarkDropping{

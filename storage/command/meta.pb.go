@@ -69,7 +69,7 @@ func (x MetaNode_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MetaNode_State.Descriptor instead.
 func (MetaNode_State) EnumDescriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{14, 0}
+	return file_meta_proto_rawDescGZIP(), []int{15, 0}
 }
 
 // MetaCommand is one replicated command.
@@ -90,6 +90,7 @@ type MetaCommand struct {
 	//	*MetaCommand_MarkDropping
 	//	*MetaCommand_RemoveDescriptor
 	//	*MetaCommand_AddGroup
+	//	*MetaCommand_SetPerm
 	Op            isMetaCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -247,6 +248,15 @@ func (x *MetaCommand) GetAddGroup() *MetaGroup {
 	return nil
 }
 
+func (x *MetaCommand) GetSetPerm() *MetaSetPerm {
+	if x != nil {
+		if x, ok := x.Op.(*MetaCommand_SetPerm); ok {
+			return x.SetPerm
+		}
+	}
+	return nil
+}
+
 type isMetaCommand_Op interface {
 	isMetaCommand_Op()
 }
@@ -299,6 +309,10 @@ type MetaCommand_AddGroup struct {
 	AddGroup *MetaGroup `protobuf:"bytes,13,opt,name=add_group,json=addGroup,proto3,oneof"` // gets the next id, unless there is one of its name; since 0.5.0
 }
 
+type MetaCommand_SetPerm struct {
+	SetPerm *MetaSetPerm `protobuf:"bytes,14,opt,name=set_perm,json=setPerm,proto3,oneof"` // since 0.12.0
+}
+
 func (*MetaCommand_Init) isMetaCommand_Op() {}
 
 func (*MetaCommand_MintToken) isMetaCommand_Op() {}
@@ -322,6 +336,8 @@ func (*MetaCommand_MarkDropping) isMetaCommand_Op() {}
 func (*MetaCommand_RemoveDescriptor) isMetaCommand_Op() {}
 
 func (*MetaCommand_AddGroup) isMetaCommand_Op() {}
+
+func (*MetaCommand_SetPerm) isMetaCommand_Op() {}
 
 // MetaInit makes the cluster: its first node and its groups, each to be bootstrapped by that node. Again with the same cluster it does nothing.
 type MetaInit struct {
@@ -1024,6 +1040,107 @@ func (x *MetaRemoveDescriptor) GetId() uint64 {
 	return 0
 }
 
+// MetaSetPerm is chmod and chown of a descriptor; absent fields stay. Whether the caller may is decided as it is applied.
+type MetaSetPerm struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Id            uint64                 `protobuf:"varint,2,opt,name=id,proto3" json:"id,omitempty"`
+	Mode          *uint32                `protobuf:"varint,3,opt,name=mode,proto3,oneof" json:"mode,omitempty"`
+	Uid           *uint32                `protobuf:"varint,4,opt,name=uid,proto3,oneof" json:"uid,omitempty"`
+	Gid           *uint32                `protobuf:"varint,5,opt,name=gid,proto3,oneof" json:"gid,omitempty"`
+	CallerUid     uint32                 `protobuf:"varint,6,opt,name=caller_uid,json=callerUid,proto3" json:"caller_uid,omitempty"`
+	CallerGid     uint32                 `protobuf:"varint,7,opt,name=caller_gid,json=callerGid,proto3" json:"caller_gid,omitempty"`
+	CallerGroups  []uint32               `protobuf:"varint,8,rep,packed,name=caller_groups,json=callerGroups,proto3" json:"caller_groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaSetPerm) Reset() {
+	*x = MetaSetPerm{}
+	mi := &file_meta_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaSetPerm) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaSetPerm) ProtoMessage() {}
+
+func (x *MetaSetPerm) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaSetPerm.ProtoReflect.Descriptor instead.
+func (*MetaSetPerm) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *MetaSetPerm) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *MetaSetPerm) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *MetaSetPerm) GetMode() uint32 {
+	if x != nil && x.Mode != nil {
+		return *x.Mode
+	}
+	return 0
+}
+
+func (x *MetaSetPerm) GetUid() uint32 {
+	if x != nil && x.Uid != nil {
+		return *x.Uid
+	}
+	return 0
+}
+
+func (x *MetaSetPerm) GetGid() uint32 {
+	if x != nil && x.Gid != nil {
+		return *x.Gid
+	}
+	return 0
+}
+
+func (x *MetaSetPerm) GetCallerUid() uint32 {
+	if x != nil {
+		return x.CallerUid
+	}
+	return 0
+}
+
+func (x *MetaSetPerm) GetCallerGid() uint32 {
+	if x != nil {
+		return x.CallerGid
+	}
+	return 0
+}
+
+func (x *MetaSetPerm) GetCallerGroups() []uint32 {
+	if x != nil {
+		return x.CallerGroups
+	}
+	return nil
+}
+
 // MetaResult answers every command.
 type MetaResult struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1036,7 +1153,7 @@ type MetaResult struct {
 
 func (x *MetaResult) Reset() {
 	*x = MetaResult{}
-	mi := &file_meta_proto_msgTypes[12]
+	mi := &file_meta_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1048,7 +1165,7 @@ func (x *MetaResult) String() string {
 func (*MetaResult) ProtoMessage() {}
 
 func (x *MetaResult) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[12]
+	mi := &file_meta_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1061,7 +1178,7 @@ func (x *MetaResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaResult.ProtoReflect.Descriptor instead.
 func (*MetaResult) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{12}
+	return file_meta_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MetaResult) GetNode() *MetaNode {
@@ -1102,7 +1219,7 @@ type MetaCluster struct {
 
 func (x *MetaCluster) Reset() {
 	*x = MetaCluster{}
-	mi := &file_meta_proto_msgTypes[13]
+	mi := &file_meta_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1114,7 +1231,7 @@ func (x *MetaCluster) String() string {
 func (*MetaCluster) ProtoMessage() {}
 
 func (x *MetaCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[13]
+	mi := &file_meta_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1127,7 +1244,7 @@ func (x *MetaCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaCluster.ProtoReflect.Descriptor instead.
 func (*MetaCluster) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{13}
+	return file_meta_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MetaCluster) GetCluster() string {
@@ -1206,7 +1323,7 @@ type MetaNode struct {
 
 func (x *MetaNode) Reset() {
 	*x = MetaNode{}
-	mi := &file_meta_proto_msgTypes[14]
+	mi := &file_meta_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1218,7 +1335,7 @@ func (x *MetaNode) String() string {
 func (*MetaNode) ProtoMessage() {}
 
 func (x *MetaNode) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[14]
+	mi := &file_meta_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1231,7 +1348,7 @@ func (x *MetaNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaNode.ProtoReflect.Descriptor instead.
 func (*MetaNode) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{14}
+	return file_meta_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *MetaNode) GetId() uint64 {
@@ -1323,7 +1440,7 @@ type MetaToken struct {
 
 func (x *MetaToken) Reset() {
 	*x = MetaToken{}
-	mi := &file_meta_proto_msgTypes[15]
+	mi := &file_meta_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1335,7 +1452,7 @@ func (x *MetaToken) String() string {
 func (*MetaToken) ProtoMessage() {}
 
 func (x *MetaToken) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[15]
+	mi := &file_meta_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1348,7 +1465,7 @@ func (x *MetaToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaToken.ProtoReflect.Descriptor instead.
 func (*MetaToken) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{15}
+	return file_meta_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MetaToken) GetExpiresMs() int64 {
@@ -1390,7 +1507,7 @@ type MetaGroup struct {
 
 func (x *MetaGroup) Reset() {
 	*x = MetaGroup{}
-	mi := &file_meta_proto_msgTypes[16]
+	mi := &file_meta_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1402,7 +1519,7 @@ func (x *MetaGroup) String() string {
 func (*MetaGroup) ProtoMessage() {}
 
 func (x *MetaGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[16]
+	mi := &file_meta_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1415,7 +1532,7 @@ func (x *MetaGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroup.ProtoReflect.Descriptor instead.
 func (*MetaGroup) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{16}
+	return file_meta_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MetaGroup) GetId() uint64 {
@@ -1499,7 +1616,7 @@ type MetaDescriptor struct {
 
 func (x *MetaDescriptor) Reset() {
 	*x = MetaDescriptor{}
-	mi := &file_meta_proto_msgTypes[17]
+	mi := &file_meta_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1511,7 +1628,7 @@ func (x *MetaDescriptor) String() string {
 func (*MetaDescriptor) ProtoMessage() {}
 
 func (x *MetaDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[17]
+	mi := &file_meta_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1524,7 +1641,7 @@ func (x *MetaDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDescriptor.ProtoReflect.Descriptor instead.
 func (*MetaDescriptor) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{17}
+	return file_meta_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MetaDescriptor) GetKind() string {
@@ -1595,7 +1712,7 @@ var File_meta_proto protoreflect.FileDescriptor
 const file_meta_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"meta.proto\x12\rdc.command.v1\"\xa6\x06\n" +
+	"meta.proto\x12\rdc.command.v1\"\xdf\x06\n" +
 	"\vMetaCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12-\n" +
 	"\x04init\x18\x02 \x01(\v2\x17.dc.command.v1.MetaInitH\x00R\x04init\x12=\n" +
@@ -1612,7 +1729,8 @@ const file_meta_proto_rawDesc = "" +
 	" \x01(\v2#.dc.command.v1.MetaCreateDescriptorH\x00R\x10createDescriptor\x12F\n" +
 	"\rmark_dropping\x18\v \x01(\v2\x1f.dc.command.v1.MetaMarkDroppingH\x00R\fmarkDropping\x12R\n" +
 	"\x11remove_descriptor\x18\f \x01(\v2#.dc.command.v1.MetaRemoveDescriptorH\x00R\x10removeDescriptor\x127\n" +
-	"\tadd_group\x18\r \x01(\v2\x18.dc.command.v1.MetaGroupH\x00R\baddGroupB\x04\n" +
+	"\tadd_group\x18\r \x01(\v2\x18.dc.command.v1.MetaGroupH\x00R\baddGroup\x127\n" +
+	"\bset_perm\x18\x0e \x01(\v2\x1a.dc.command.v1.MetaSetPermH\x00R\asetPermB\x04\n" +
 	"\x02op\"\xb3\x01\n" +
 	"\bMetaInit\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x17\n" +
@@ -1675,7 +1793,21 @@ const file_meta_proto_rawDesc = "" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\":\n" +
 	"\x14MetaRemoveDescriptor\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x0e\n" +
-	"\x02id\x18\x02 \x01(\x04R\x02id\"\xa8\x01\n" +
+	"\x02id\x18\x02 \x01(\x04R\x02id\"\xf4\x01\n" +
+	"\vMetaSetPerm\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x17\n" +
+	"\x04mode\x18\x03 \x01(\rH\x00R\x04mode\x88\x01\x01\x12\x15\n" +
+	"\x03uid\x18\x04 \x01(\rH\x01R\x03uid\x88\x01\x01\x12\x15\n" +
+	"\x03gid\x18\x05 \x01(\rH\x02R\x03gid\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"caller_uid\x18\x06 \x01(\rR\tcallerUid\x12\x1d\n" +
+	"\n" +
+	"caller_gid\x18\a \x01(\rR\tcallerGid\x12#\n" +
+	"\rcaller_groups\x18\b \x03(\rR\fcallerGroupsB\a\n" +
+	"\x05_modeB\x06\n" +
+	"\x04_uidB\x06\n" +
+	"\x04_gid\"\xa8\x01\n" +
 	"\n" +
 	"MetaResult\x12+\n" +
 	"\x04node\x18\x01 \x01(\v2\x17.dc.command.v1.MetaNodeR\x04node\x12.\n" +
@@ -1754,7 +1886,7 @@ func file_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_meta_proto_goTypes = []any{
 	(MetaNode_State)(0),          // 0: dc.command.v1.MetaNode.State
 	(*MetaCommand)(nil),          // 1: dc.command.v1.MetaCommand
@@ -1769,15 +1901,16 @@ var file_meta_proto_goTypes = []any{
 	(*MetaCreateDescriptor)(nil), // 10: dc.command.v1.MetaCreateDescriptor
 	(*MetaMarkDropping)(nil),     // 11: dc.command.v1.MetaMarkDropping
 	(*MetaRemoveDescriptor)(nil), // 12: dc.command.v1.MetaRemoveDescriptor
-	(*MetaResult)(nil),           // 13: dc.command.v1.MetaResult
-	(*MetaCluster)(nil),          // 14: dc.command.v1.MetaCluster
-	(*MetaNode)(nil),             // 15: dc.command.v1.MetaNode
-	(*MetaToken)(nil),            // 16: dc.command.v1.MetaToken
-	(*MetaGroup)(nil),            // 17: dc.command.v1.MetaGroup
-	(*MetaDescriptor)(nil),       // 18: dc.command.v1.MetaDescriptor
-	nil,                          // 19: dc.command.v1.MetaRegister.SetLabelsEntry
-	nil,                          // 20: dc.command.v1.MetaSetNode.SetLabelsEntry
-	nil,                          // 21: dc.command.v1.MetaNode.LabelsEntry
+	(*MetaSetPerm)(nil),          // 13: dc.command.v1.MetaSetPerm
+	(*MetaResult)(nil),           // 14: dc.command.v1.MetaResult
+	(*MetaCluster)(nil),          // 15: dc.command.v1.MetaCluster
+	(*MetaNode)(nil),             // 16: dc.command.v1.MetaNode
+	(*MetaToken)(nil),            // 17: dc.command.v1.MetaToken
+	(*MetaGroup)(nil),            // 18: dc.command.v1.MetaGroup
+	(*MetaDescriptor)(nil),       // 19: dc.command.v1.MetaDescriptor
+	nil,                          // 20: dc.command.v1.MetaRegister.SetLabelsEntry
+	nil,                          // 21: dc.command.v1.MetaSetNode.SetLabelsEntry
+	nil,                          // 22: dc.command.v1.MetaNode.LabelsEntry
 }
 var file_meta_proto_depIdxs = []int32{
 	2,  // 0: dc.command.v1.MetaCommand.init:type_name -> dc.command.v1.MetaInit
@@ -1791,21 +1924,22 @@ var file_meta_proto_depIdxs = []int32{
 	10, // 8: dc.command.v1.MetaCommand.create_descriptor:type_name -> dc.command.v1.MetaCreateDescriptor
 	11, // 9: dc.command.v1.MetaCommand.mark_dropping:type_name -> dc.command.v1.MetaMarkDropping
 	12, // 10: dc.command.v1.MetaCommand.remove_descriptor:type_name -> dc.command.v1.MetaRemoveDescriptor
-	17, // 11: dc.command.v1.MetaCommand.add_group:type_name -> dc.command.v1.MetaGroup
-	15, // 12: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
-	17, // 13: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
-	19, // 14: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
-	20, // 15: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
-	15, // 16: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
-	17, // 17: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
-	18, // 18: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
-	0,  // 19: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
-	21, // 20: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
-	21, // [21:21] is the sub-list for method output_type
-	21, // [21:21] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	18, // 11: dc.command.v1.MetaCommand.add_group:type_name -> dc.command.v1.MetaGroup
+	13, // 12: dc.command.v1.MetaCommand.set_perm:type_name -> dc.command.v1.MetaSetPerm
+	16, // 13: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
+	18, // 14: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
+	20, // 15: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
+	21, // 16: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
+	16, // 17: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
+	18, // 18: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
+	19, // 19: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
+	0,  // 20: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
+	22, // 21: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
+	22, // [22:22] is the sub-list for method output_type
+	22, // [22:22] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_meta_proto_init() }
@@ -1826,16 +1960,18 @@ func file_meta_proto_init() {
 		(*MetaCommand_MarkDropping)(nil),
 		(*MetaCommand_RemoveDescriptor)(nil),
 		(*MetaCommand_AddGroup)(nil),
+		(*MetaCommand_SetPerm)(nil),
 	}
 	file_meta_proto_msgTypes[5].OneofWrappers = []any{}
 	file_meta_proto_msgTypes[7].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[12].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meta_proto_rawDesc), len(file_meta_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   21,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

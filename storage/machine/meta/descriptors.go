@@ -58,6 +58,22 @@ func checkDescriptorName(kind, name string) error {
 	return nil
 }
 
+// setPerm changes the mode, owner or group of a descriptor, if the caller may.
+func setPerm(tx storage.Tx, op *command.MetaSetPerm) (*command.MetaResult, error) {
+	d, ok := Descriptor(tx, op.Kind, op.Id)
+	if !ok || d.Dropping {
+		return nil, dc.Errorf(dc.NotFound, "setattr "+op.Kind, "", "the %s was removed", op.Kind)
+	}
+	caller := dc.Principal{UID: op.CallerUid, GID: op.CallerGid, Groups: op.CallerGroups}
+	perm, err := caller.ChangePerm(dc.Perm{UID: d.Uid, GID: d.Gid, Mode: d.Mode}, op.Mode, op.Uid, op.Gid)
+	if err != nil {
+		return nil, dc.Wrap(err, "setattr "+op.Kind, d.Name)
+	}
+	d.Uid, d.Gid, d.Mode = perm.UID, perm.GID, perm.Mode
+	tx.Set(descriptorKey(d.Kind, d.Id), encode(d))
+	return &command.MetaResult{Descriptor_: d}, nil
+}
+
 // markDropping frees the name. It may be repeated, also after the record is gone.
 func markDropping(tx storage.Tx, op *command.MetaMarkDropping) (*command.MetaResult, error) {
 	d, ok := Descriptor(tx, op.Kind, op.Id)

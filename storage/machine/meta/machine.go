@@ -61,6 +61,8 @@ func apply(tx storage.Tx, c *command.MetaCommand) (*command.MetaResult, error) {
 		return markDropping(tx, op.MarkDropping)
 	case *command.MetaCommand_RemoveDescriptor:
 		return removeDescriptor(tx, op.RemoveDescriptor)
+	case *command.MetaCommand_SetPerm:
+		return setPerm(tx, op.SetPerm)
 	case *command.MetaCommand_AddGroup:
 		return addGroup(tx, op.AddGroup)
 	}

@@ -231,6 +231,28 @@ func TestDescriptors(t *testing.T) {
 	})
 }
 
+func TestOnlyTheOwnerAndRootChangeADescriptorsMode(t *testing.T) {
+	s := fresh(t)
+	id := s.must(&command.MetaCommand{Op: &command.MetaCommand_CreateDescriptor{
+		CreateDescriptor: &command.MetaCreateDescriptor{Kind: "table", Name: "t", Uid: 7, Gid: 7, Mode: 0o777},
+	}}).Descriptor_.Id
+	set := func(caller uint32, mode, uid *uint32) *command.MetaCommand {
+		return &command.MetaCommand{Op: &command.MetaCommand_SetPerm{
+			SetPerm: &command.MetaSetPerm{Kind: "table", Id: id, Mode: mode, Uid: uid, CallerUid: caller, CallerGid: caller},
+		}}
+	}
+	s.fails(set(8, new(uint32(0o700)), nil), dc.NotOwner)
+	s.fails(set(7, nil, new(uint32(8))), dc.NotOwner)
+	s.must(set(7, new(uint32(0o750)), nil))
+	if d := s.must(set(0, nil, new(uint32(8)))).Descriptor_; d.Mode != 0o750 || d.Uid != 8 || d.Gid != 7 {
+		t.Errorf("got %v, want mode 0750, uid 8, gid 7", d)
+	}
+	s.must(&command.MetaCommand{Op: &command.MetaCommand_MarkDropping{
+		MarkDropping: &command.MetaMarkDropping{Kind: "table", Id: id},
+	}})
+	s.fails(set(0, new(uint32(0o700)), nil), dc.NotFound)
+}
+
 func TestLabelsAndDrain(t *testing.T) {
 	s := fresh(t)
 	set := func(drain *bool, labels map[string]string) *command.MetaNode {

@@ -1,0 +1,77 @@
+package dc
+
+import (
+	"fmt"
+	"slices"
+)
+
+// A Perm is the owner, the group and the mode of a file or directory.
+type Perm struct{ UID, GID, Mode uint32 }
+
+// A Right is a set of the three permission bits of one class of a mode.
+type Right uint32
+
+// The rights.
+const (
+	MaySearch Right = 1
+	MayWrite  Right = 2
+	MayRead   Right = 4
+)
+
+const (
+	modeBits   = 0o7777
+	modeSticky = 0o1000
+)
+
+// String describes f for an error message.
+func (f Perm) String() string { return fmt.Sprintf("mode %04o, uid %d, gid %d", f.Mode, f.UID, f.GID) }
+
+// InGroup reports whether gid is p's primary group or one of its supplementary groups.
+func (p Principal) InGroup(gid uint32) bool { return p.GID == gid || slices.Contains(p.Groups, gid) }
+
+// Owns reports whether p is root or the owner of f.
+func (p Principal) Owns(f Perm) bool { return p.UID == 0 || p.UID == f.UID }
+
+// May reports whether f gives p all the rights in want. As in POSIX exactly one class counts: the owner's bits for the
+// owner, else the group's for a member, else those for others. Root may do everything.
+func (p Principal) May(f Perm, want Right) bool {
+	switch {
+	case p.UID == 0:
+		return true
+	case p.UID == f.UID:
+		return Right(f.Mode>>6)&want == want
+	case p.InGroup(f.GID):
+		return Right(f.Mode>>3)&want == want
+	}
+	return Right(f.Mode)&want == want
+}
+
+// MayRemove reports whether p may remove or replace entry in dir: it needs to write and search dir, and in a sticky
+// directory to own one of the two.
+func (p Principal) MayRemove(dir, entry Perm) bool {
+	return p.May(dir, MayWrite|MaySearch) && (dir.Mode&modeSticky == 0 || p.Owns(dir) || p.Owns(entry))
+}
+
+// ChangePerm returns f as chmod(2) and chown(2) by p would leave it; nil arguments change nothing. The owner may change
+// the mode, and the group to one of its own. Only root may change the owner. The error is of kind NotOwner.
+func (p Principal) ChangePerm(f Perm, mode, uid, gid *uint32) (Perm, error) {
+	switch {
+	case mode == nil && uid == nil && gid == nil:
+	case !p.Owns(f):
+		return f, Errorf(NotOwner, "", "", "only its owner (uid %d) and root may change its mode or group", f.UID)
+	case p.UID != 0 && uid != nil && *uid != f.UID:
+		return f, Errorf(NotOwner, "", "", "only root may change the owner")
+	case p.UID != 0 && gid != nil && *gid != f.GID && !p.InGroup(*gid):
+		return f, Errorf(NotOwner, "", "", "uid %d is not a member of group %d", p.UID, *gid)
+	}
+	if mode != nil {
+		f.Mode = *mode & modeBits
+	}
+	if uid != nil {
+		f.UID = *uid
+	}
+	if gid != nil {
+		f.GID = *gid
+	}
+	return f, nil
+}
