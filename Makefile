@@ -9,17 +9,22 @@ DIR ?= $(CURDIR)/.dc-local
 NODES ?= 3
 MOUNT ?= $(shell [ "$$(id -u)" = 0 ] && echo /dc || echo $(DIR)/dc)
 TOOL := $(GO) tool -modfile=tests/tools/go.mod
+APICHECK := $(GO) -C tests/tools run ./apicheck
+# The release that `make api-baseline` and `make compat-fixture` record.
+RELEASE ?= 0.11
+RELEASE_COMMIT ?= e29cfaa
 SOURCES := cmd consensus ctl fs scheduler srv storage tests
 # Packages where goroutines meet: their tests also run under the race detector.
 RACE := ./srv/... ./consensus/... ./storage/... ./scheduler/... ./fs/...
 
 .DEFAULT_GOAL := help
-.PHONY: help deps build up down demo check test race test-long lint gen bench bench-cell bench-groups bench-peers clean
+.PHONY: help deps build up down demo check test race test-long lint gen
+.PHONY: api-baseline compat-fixture bench bench-cell bench-groups bench-peers clean
 
 help: ## this text
 	@echo "Missing OS $(VERSION): N Linux machines, one computer."
 	@echo
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F':.*## ' '{printf "  make %-12s %s\n", $$1, $$2}'
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
 	@echo
 	@echo "  Variables: NODES=$(NODES) DIR=$(DIR) MOUNT=$(MOUNT)"
 
@@ -54,15 +59,21 @@ test-long: build ## chaos with real processes, long histories, more simulation, 
 
 # gofumpt walks the directories, so it also sees untracked files and the module in tests/bench/peers. It skips generated
 # files. No file is excluded by the tag "long", so one pass with that tag checks them all.
-lint: ## gofumpt, vet, staticcheck, and the import rules
+lint: ## gofumpt, vet, staticcheck, the import rules, and the Go API of earlier releases
 	@bad=$$($(TOOL) gofumpt -l $(SOURCES)) || exit 1; [ -z "$$bad" ] || { printf 'run gofumpt -w on:\n%s\n' "$$bad"; exit 1; }
 	$(GO) vet -tags long ./...
 	$(TOOL) staticcheck -tags long ./...
 	$(GO) test -count=1 ./tests/arch
+	$(GO) -C tests/tools test -vet=all ./apicheck
+	$(APICHECK) '$(CURDIR)' '$(CURDIR)'/tests/compat/testdata/api-*.gz
 
 check: lint ## lint, then the short tests of the packages changed since BASE (about three minutes)
 	@pkgs=$$(BASE='$(BASE)' GO='$(GO)' tests/tools/changed) || exit 1; \
 	if [ -z "$$pkgs" ]; then echo "check: no package has changed"; else set -x; $(GO) test -short -vet=off $$pkgs; fi
+
+api-baseline: ## record the exported Go API of RELEASE_COMMIT for lint (needs git history)
+	set -eo pipefail; src=$$(mktemp -d); trap 'rm -rf "$$src"' EXIT; git archive $(RELEASE_COMMIT) | tar -x -C "$$src"; \
+	$(APICHECK) -record "$$src" '$(CURDIR)/tests/compat/testdata/api-$(RELEASE).gz'
 
 gen: build ## regenerate protobuf code, man pages and the schema of jobs
 	@mkdir -p bin/tools && GOBIN=$(CURDIR)/bin/tools $(GO) install -modfile=tests/tools/go.mod \
