@@ -32,6 +32,15 @@ type TopicDelivery struct {
 
 // A Consumer is one reader of a consumer group. It holds nothing that must be closed. Its calls must not overlap.
 type Consumer struct {
+	// These may be set before the first call.
+
+	// Prefetch says that the messages of a take after the first may never be read. Their deliveries count only once
+	// they are settled or reported as [TopicRead].
+	Prefetch bool
+	// LateAcks, if set, lets Done count after a lease has run out, unless the message was delivered again or is dead.
+	// It is called after acknowledgements were sent, with the number that came too late.
+	LateAcks func(lost int)
+
 	t     *Topics
 	d     Descriptor
 	group string
@@ -85,15 +94,20 @@ func (c *Consumer) takeFrom(ctx context.Context, l *layout, g dc.GroupID, count 
 	if count == 0 && len(ack) == 0 {
 		return nil, nil
 	}
+	prefetch := c.Prefetch && count > 1 && c.t.c.cfg.Format012.Check() == nil
 	reply, err := topicCall(ctx, c.t.c.Query, g, func(ctx context.Context, cc dcpb.TopicsClient, h *dcpb.Header) (*dcpb.TopicTakeReply, error) {
 		reply, err := cc.Take(ctx, &dcpb.TopicTakeRequest{
 			Header: h, Topic: l.ref, Group: c.group, Reader: c.id, Ack: ack, Count: count, Token: c.token, Repeated: c.repeated && count > 0, Packed: true,
+			Prefetch: prefetch, LateAck: c.LateAcks != nil,
 		})
 		c.repeated = c.repeated || answerLost(err)
 		return reply, err
 	})
 	if err != nil {
 		return nil, err
+	}
+	if c.LateAcks != nil && len(ack) > 0 && !c.repeated { // a repeated request finds its own acks gone
+		c.LateAcks(int(reply.LostAcks))
 	}
 	c.done = slices.DeleteFunc(c.done, func(id TopicLease) bool { return l.holds(g, id) })
 	got, err := deliveries(reply)
@@ -198,11 +212,12 @@ const (
 	TopicNack   = dcpb.TopicSettleRequest_OUTCOME_NACK   // to be delivered again, after the duration
 	TopicExtend = dcpb.TopicSettleRequest_OUTCOME_EXTEND // still worked on: leased for the duration from now, or for the visibility timeout
 	TopicUnread = dcpb.TopicSettleRequest_OUTCOME_UNREAD // never seen: to be delivered again, and this delivery not counted
+	TopicRead   = dcpb.TopicSettleRequest_OUTCOME_READ   // prefetched, and now read: this delivery counts
 )
 
 // Settle says so of up to dc.MaxTopicTake deliveries. dc.Stale if one has ended already; then none in the same Raft group is settled.
 func (t *Topics) Settle(ctx context.Context, d Descriptor, group string, outcome TopicOutcome, duration time.Duration, ids ...TopicLease) error {
-	if len(ids) == 0 {
+	if len(ids) == 0 || outcome == TopicRead && t.c.cfg.Format012.Check() != nil { // then all count from the start
 		return nil
 	}
 	l, err := t.layoutWith(ctx, d, slices.MaxFunc(ids, func(a, b TopicLease) int { return cmp.Compare(a.Partition, b.Partition) }).Partition)

@@ -30,6 +30,17 @@ func (t *Topics) CreateGroup(ctx context.Context, d Descriptor, group string) er
 	return t.changeGroup(ctx, d, group, "topic.mkgroup", &command.TopicCommand{Op: &command.TopicCommand_PutGroup{PutGroup: &command.TopicPutGroup{Name: group, Create: true}}})
 }
 
+// CreateOwnedGroup is CreateGroup for a group with an owner and a mode of its own. While a node runs a release that
+// cannot store those, the group gets the topic's.
+func (t *Topics) CreateOwnedGroup(ctx context.Context, d Descriptor, group string, uid, gid, mode uint32) error {
+	put := &command.TopicPutGroup{Name: group, Create: true}
+	if t.c.cfg.Format012.Check() == nil {
+		put.Settings = &command.TopicGroupSettings{Uid: &uid, Gid: &gid, Mode: &mode}
+	}
+	c := &command.TopicCommand{Op: &command.TopicCommand_PutGroup{PutGroup: put}}
+	return t.changeGroup(ctx, d, group, "topic.mkgroup", c)
+}
+
 // DropGroup removes a consumer group with its position.
 func (t *Topics) DropGroup(ctx context.Context, d Descriptor, group string) error {
 	return t.changeGroup(ctx, d, group, "topic.rmgroup", &command.TopicCommand{Op: &command.TopicCommand_DropGroup{DropGroup: group}})
@@ -58,6 +69,9 @@ type GroupSettings struct {
 	MaxDeliveries *uint32 // 0: no limit
 	Prefetch      *uint32 // how many messages a reader of the file `take` gets at a time
 	DeadLetter    *string // the name of a topic; empty: none
+
+	// The owner and permission bits. Unlike the others they can be nil in an answer: then the topic's apply.
+	UID, GID, Mode *uint32
 }
 
 // GroupSettings asks for them; dc.NotFound if there is no such group.
@@ -71,7 +85,11 @@ func (t *Topics) GroupSettings(ctx context.Context, d Descriptor, group string) 
 	if errors.Is(err, dc.NotFound) {
 		t.meta.Forget(dc.KindTopic, d.Name) // it may be the topic that is gone
 	}
+	if s == nil {
+		s = &command.TopicGroupSettings{}
+	}
 	return GroupSettings{
+		UID: s.Uid, GID: s.Gid, Mode: s.Mode,
 		Visibility: new(millis(s.GetVisibilityMs())), MaxDeliveries: new(s.GetMaxDeliveries()), Prefetch: new(s.GetPrefetch()), DeadLetter: new(s.GetDeadLetter()),
 	}, wrap(err, "topic.group", groupPath(d, group))
 }
@@ -79,6 +97,11 @@ func (t *Topics) GroupSettings(ctx context.Context, d Descriptor, group string) 
 // SetGroup changes settings.
 func (t *Topics) SetGroup(ctx context.Context, d Descriptor, group string, s GroupSettings) error {
 	set := &command.TopicGroupSettings{MaxDeliveries: s.MaxDeliveries, Prefetch: s.Prefetch, DeadLetter: s.DeadLetter, TopicName: &d.Name}
+	if set.Uid, set.Gid, set.Mode = s.UID, s.GID, s.Mode; cmp.Or(s.UID, s.GID, s.Mode) != nil {
+		if err := t.c.cfg.Format012.Check(); err != nil {
+			return wrap(err, "topic.setattr", groupPath(d, group))
+		}
+	}
 	if s.Visibility != nil {
 		set.VisibilityMs = new(inMillis(*s.Visibility))
 	}

@@ -24,6 +24,8 @@ type TopicSettings struct {
 	Dedupe         time.Duration // how long the ids of messages are remembered
 	SegmentBytes   uint64
 	Temporary      time.Duration // the topic is dropped so long after the last Set; 0: never
+	// HoldUnterminated makes a line without a newline wait for its end or the close, however long that takes.
+	HoldUnterminated bool
 }
 
 func millis(ms uint64) time.Duration { return time.Duration(ms) * time.Millisecond }
@@ -35,6 +37,7 @@ func (l *layout) settings() TopicSettings {
 	return TopicSettings{
 		Partitions: int(l.partitions()), Framing: message.Framing(s.Framing), Key: s.Key, Retention: millis(s.RetentionMs), RetentionBytes: s.RetentionBytes,
 		Compact: millis(s.CompactMs), Dedupe: cmp.Or(millis(s.DedupeMs), dc.TopicDedupe), SegmentBytes: cmp.Or(s.SegmentBytes, dc.TopicSegmentBytes), Temporary: millis(s.TemporaryMs),
+		HoldUnterminated: s.HoldUnterminated,
 	}
 }
 
@@ -57,6 +60,11 @@ func (t *Topics) Set(ctx context.Context, d Descriptor, edit func(*TopicSettings
 		if err := edit(&s); err != nil {
 			return err
 		}
+		if s.HoldUnterminated && !l.set.HoldUnterminated {
+			if err := t.c.cfg.Format012.Check(); err != nil {
+				return err
+			}
+		}
 		if err := t.checkFraming(ctx, l, s.Framing); err != nil {
 			return err
 		}
@@ -67,6 +75,7 @@ func (t *Topics) Set(ctx context.Context, d Descriptor, edit func(*TopicSettings
 		set := &command.TopicSettings{
 			Version: l.set.Version + 1, Groups: groups, Framing: uint32(s.Framing), Key: s.Key, RetentionMs: inMillis(s.Retention), RetentionBytes: s.RetentionBytes,
 			CompactMs: inMillis(s.Compact), DedupeMs: inMillis(s.Dedupe), SegmentBytes: s.SegmentBytes, TemporaryMs: inMillis(s.Temporary),
+			HoldUnterminated: s.HoldUnterminated,
 		}
 		_, err = t.change(ctx, d.Group, &command.TopicCommand{Topic: d.ID, Op: &command.TopicCommand_Set{Set: &command.TopicSet{Settings: set}}})
 		return err

@@ -32,6 +32,7 @@ const (
 	TopicSettleRequest_OUTCOME_NACK        TopicSettleRequest_Outcome = 2
 	TopicSettleRequest_OUTCOME_UNREAD      TopicSettleRequest_Outcome = 3
 	TopicSettleRequest_OUTCOME_EXTEND      TopicSettleRequest_Outcome = 4
+	TopicSettleRequest_OUTCOME_READ        TopicSettleRequest_Outcome = 5
 )
 
 // Enum value maps for TopicSettleRequest_Outcome.
@@ -42,6 +43,7 @@ var (
 		2: "OUTCOME_NACK",
 		3: "OUTCOME_UNREAD",
 		4: "OUTCOME_EXTEND",
+		5: "OUTCOME_READ",
 	}
 	TopicSettleRequest_Outcome_value = map[string]int32{
 		"OUTCOME_UNSPECIFIED": 0,
@@ -49,6 +51,7 @@ var (
 		"OUTCOME_NACK":        2,
 		"OUTCOME_UNREAD":      3,
 		"OUTCOME_EXTEND":      4,
+		"OUTCOME_READ":        5,
 	}
 )
 
@@ -1285,16 +1288,20 @@ func (x *TopicLease) GetMore() uint32 {
 }
 
 type TopicTakeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Topic         *TopicRef              `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	Group         string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
-	Ack           []*TopicLease          `protobuf:"bytes,4,rep,name=ack,proto3" json:"ack,omitempty"`      // those that are not leased any more are passed over
-	Count         uint32                 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"` // 0: only acknowledge
-	Reader        uint64                 `protobuf:"varint,6,opt,name=reader,proto3" json:"reader,omitempty"`
-	Token         uint64                 `protobuf:"varint,7,opt,name=token,proto3" json:"token,omitempty"`       // random, the same in all attempts
-	Repeated      bool                   `protobuf:"varint,8,opt,name=repeated,proto3" json:"repeated,omitempty"` // an earlier attempt may have leased messages: give those
-	Packed        bool                   `protobuf:"varint,9,opt,name=packed,proto3" json:"packed,omitempty"`     // the caller reads a packed answer; since 0.10
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Header   *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Topic    *TopicRef              `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	Group    string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
+	Ack      []*TopicLease          `protobuf:"bytes,4,rep,name=ack,proto3" json:"ack,omitempty"`      // those that are not leased any more are passed over
+	Count    uint32                 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"` // 0: only acknowledge
+	Reader   uint64                 `protobuf:"varint,6,opt,name=reader,proto3" json:"reader,omitempty"`
+	Token    uint64                 `protobuf:"varint,7,opt,name=token,proto3" json:"token,omitempty"`       // random, the same in all attempts
+	Repeated bool                   `protobuf:"varint,8,opt,name=repeated,proto3" json:"repeated,omitempty"` // an earlier attempt may have leased messages: give those
+	Packed   bool                   `protobuf:"varint,9,opt,name=packed,proto3" json:"packed,omitempty"`     // the caller reads a packed answer; since 0.10
+	// Messages after the first count as delivered only once they are settled or reported as OUTCOME_READ. This needs
+	// the format of 0.12.
+	Prefetch      bool `protobuf:"varint,10,opt,name=prefetch,proto3" json:"prefetch,omitempty"`
+	LateAck       bool `protobuf:"varint,11,opt,name=late_ack,json=lateAck,proto3" json:"late_ack,omitempty"` // an ack also counts after its lease has run out, if the message was not delivered again
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1392,12 +1399,27 @@ func (x *TopicTakeRequest) GetPacked() bool {
 	return false
 }
 
+func (x *TopicTakeRequest) GetPrefetch() bool {
+	if x != nil {
+		return x.Prefetch
+	}
+	return false
+}
+
+func (x *TopicTakeRequest) GetLateAck() bool {
+	if x != nil {
+		return x.LateAck
+	}
+	return false
+}
+
 // TopicTakeReply has its messages in one of two forms.
 type TopicTakeReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Messages      []*TopicDelivered      `protobuf:"bytes,1,rep,name=messages,proto3" json:"messages,omitempty"`
-	Packed        []byte                 `protobuf:"bytes,2,opt,name=packed,proto3" json:"packed,omitempty"` // batch.AppendDelivery, for each
-	Count         uint32                 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`  // of those
+	Packed        []byte                 `protobuf:"bytes,2,opt,name=packed,proto3" json:"packed,omitempty"`                      // batch.AppendDelivery, for each
+	Count         uint32                 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`                       // of those
+	LostAcks      uint32                 `protobuf:"varint,4,opt,name=lost_acks,json=lostAcks,proto3" json:"lost_acks,omitempty"` // how many of the request's acks were passed over
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1449,6 +1471,13 @@ func (x *TopicTakeReply) GetPacked() []byte {
 func (x *TopicTakeReply) GetCount() uint32 {
 	if x != nil {
 		return x.Count
+	}
+	return 0
+}
+
+func (x *TopicTakeReply) GetLostAcks() uint32 {
+	if x != nil {
+		return x.LostAcks
 	}
 	return 0
 }
@@ -1797,7 +1826,7 @@ const file_topic_service_proto_rawDesc = "" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x14\n" +
 	"\x05lease\x18\x03 \x01(\x04R\x05lease\x12\x12\n" +
-	"\x04more\x18\x04 \x01(\rR\x04more\"\x93\x02\n" +
+	"\x04more\x18\x04 \x01(\rR\x04more\"\xca\x02\n" +
 	"\x10TopicTakeRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12%\n" +
 	"\x05topic\x18\x02 \x01(\v2\x0f.dc.v1.TopicRefR\x05topic\x12\x14\n" +
@@ -1807,18 +1836,22 @@ const file_topic_service_proto_rawDesc = "" +
 	"\x06reader\x18\x06 \x01(\x04R\x06reader\x12\x14\n" +
 	"\x05token\x18\a \x01(\x04R\x05token\x12\x1a\n" +
 	"\brepeated\x18\b \x01(\bR\brepeated\x12\x16\n" +
-	"\x06packed\x18\t \x01(\bR\x06packed\"q\n" +
+	"\x06packed\x18\t \x01(\bR\x06packed\x12\x1a\n" +
+	"\bprefetch\x18\n" +
+	" \x01(\bR\bprefetch\x12\x19\n" +
+	"\blate_ack\x18\v \x01(\bR\alateAck\"\x8e\x01\n" +
 	"\x0eTopicTakeReply\x121\n" +
 	"\bmessages\x18\x01 \x03(\v2\x15.dc.v1.TopicDeliveredR\bmessages\x12\x16\n" +
 	"\x06packed\x18\x02 \x01(\fR\x06packed\x12\x14\n" +
-	"\x05count\x18\x03 \x01(\rR\x05count\"\x86\x01\n" +
+	"\x05count\x18\x03 \x01(\rR\x05count\x12\x1b\n" +
+	"\tlost_acks\x18\x04 \x01(\rR\blostAcks\"\x86\x01\n" +
 	"\x0eTopicDelivered\x12!\n" +
 	"\x02id\x18\x01 \x01(\v2\x11.dc.v1.TopicLeaseR\x02id\x12\x1e\n" +
 	"\n" +
 	"deliveries\x18\x02 \x01(\rR\n" +
 	"deliveries\x12\x17\n" +
 	"\atime_ms\x18\x03 \x01(\x04R\x06timeMs\x12\x18\n" +
-	"\amessage\x18\x04 \x01(\fR\amessage\"\xeb\x02\n" +
+	"\amessage\x18\x04 \x01(\fR\amessage\"\xfd\x02\n" +
 	"\x12TopicSettleRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x14\n" +
@@ -1826,13 +1859,14 @@ const file_topic_service_proto_rawDesc = "" +
 	"\x03ids\x18\x04 \x03(\v2\x11.dc.v1.TopicLeaseR\x03ids\x12;\n" +
 	"\aoutcome\x18\x05 \x01(\x0e2!.dc.v1.TopicSettleRequest.OutcomeR\aoutcome\x12\x15\n" +
 	"\x06for_ms\x18\x06 \x01(\x04R\x05forMs\x12\x1a\n" +
-	"\brepeated\x18\a \x01(\bR\brepeated\"m\n" +
+	"\brepeated\x18\a \x01(\bR\brepeated\"\x7f\n" +
 	"\aOutcome\x12\x17\n" +
 	"\x13OUTCOME_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vOUTCOME_ACK\x10\x01\x12\x10\n" +
 	"\fOUTCOME_NACK\x10\x02\x12\x12\n" +
 	"\x0eOUTCOME_UNREAD\x10\x03\x12\x12\n" +
-	"\x0eOUTCOME_EXTEND\x10\x04\"\x12\n" +
+	"\x0eOUTCOME_EXTEND\x10\x04\x12\x10\n" +
+	"\fOUTCOME_READ\x10\x05\"\x12\n" +
 	"\x10TopicSettleReply\"&\n" +
 	"\x0eTopicWaitReply\x12\x14\n" +
 	"\x05ready\x18\x01 \x01(\bR\x05ready2\xfa\x05\n" +

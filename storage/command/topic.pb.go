@@ -609,19 +609,20 @@ func (x *TopicPart) GetSequence() uint64 {
 
 // TopicSettings is what a topic is set to; each group with a partition of it has a copy.
 type TopicSettings struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Version        uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
-	Groups         []uint64               `protobuf:"varint,2,rep,packed,name=groups,proto3" json:"groups,omitempty"`                                // by partition; empty: one partition, at home
-	RetentionMs    uint64                 `protobuf:"varint,3,opt,name=retention_ms,json=retentionMs,proto3" json:"retention_ms,omitempty"`          // 0: for ever
-	RetentionBytes uint64                 `protobuf:"varint,4,opt,name=retention_bytes,json=retentionBytes,proto3" json:"retention_bytes,omitempty"` // of all partitions together; 0: any number
-	Framing        uint32                 `protobuf:"varint,5,opt,name=framing,proto3" json:"framing,omitempty"`
-	Key            string                 `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"`                                        // path to the field of a JSON value that is the key
-	CompactMs      uint64                 `protobuf:"varint,7,opt,name=compact_ms,json=compactMs,proto3" json:"compact_ms,omitempty"`          // the age from which messages are compacted; 0: never
-	DedupeMs       uint64                 `protobuf:"varint,8,opt,name=dedupe_ms,json=dedupeMs,proto3" json:"dedupe_ms,omitempty"`             // 0: dc.TopicDedupe
-	SegmentBytes   uint64                 `protobuf:"varint,9,opt,name=segment_bytes,json=segmentBytes,proto3" json:"segment_bytes,omitempty"` // 0: dc.TopicSegmentBytes
-	TemporaryMs    uint64                 `protobuf:"varint,10,opt,name=temporary_ms,json=temporaryMs,proto3" json:"temporary_ms,omitempty"`   // dropped so long after the settings last changed; 0: never
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Version          uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	Groups           []uint64               `protobuf:"varint,2,rep,packed,name=groups,proto3" json:"groups,omitempty"`                                // by partition; empty: one partition, at home
+	RetentionMs      uint64                 `protobuf:"varint,3,opt,name=retention_ms,json=retentionMs,proto3" json:"retention_ms,omitempty"`          // 0: for ever
+	RetentionBytes   uint64                 `protobuf:"varint,4,opt,name=retention_bytes,json=retentionBytes,proto3" json:"retention_bytes,omitempty"` // of all partitions together; 0: any number
+	Framing          uint32                 `protobuf:"varint,5,opt,name=framing,proto3" json:"framing,omitempty"`
+	Key              string                 `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"`                                                     // path to the field of a JSON value that is the key
+	CompactMs        uint64                 `protobuf:"varint,7,opt,name=compact_ms,json=compactMs,proto3" json:"compact_ms,omitempty"`                       // the age from which messages are compacted; 0: never
+	DedupeMs         uint64                 `protobuf:"varint,8,opt,name=dedupe_ms,json=dedupeMs,proto3" json:"dedupe_ms,omitempty"`                          // 0: dc.TopicDedupe
+	SegmentBytes     uint64                 `protobuf:"varint,9,opt,name=segment_bytes,json=segmentBytes,proto3" json:"segment_bytes,omitempty"`              // 0: dc.TopicSegmentBytes
+	TemporaryMs      uint64                 `protobuf:"varint,10,opt,name=temporary_ms,json=temporaryMs,proto3" json:"temporary_ms,omitempty"`                // dropped so long after the settings last changed; 0: never
+	HoldUnterminated bool                   `protobuf:"varint,11,opt,name=hold_unterminated,json=holdUnterminated,proto3" json:"hold_unterminated,omitempty"` // a line without a newline waits for its end or the close; needs the format of 0.12
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *TopicSettings) Reset() {
@@ -722,6 +723,13 @@ func (x *TopicSettings) GetTemporaryMs() uint64 {
 		return x.TemporaryMs
 	}
 	return 0
+}
+
+func (x *TopicSettings) GetHoldUnterminated() bool {
+	if x != nil {
+		return x.HoldUnterminated
+	}
+	return false
 }
 
 // TopicState is the record of a topic.
@@ -953,8 +961,12 @@ type TopicGroupSettings struct {
 	DeadLetterGroup   *uint64                `protobuf:"varint,6,opt,name=dead_letter_group,json=deadLetterGroup,proto3,oneof" json:"dead_letter_group,omitempty"`
 	DeadLetterFraming *uint32                `protobuf:"varint,7,opt,name=dead_letter_framing,json=deadLetterFraming,proto3,oneof" json:"dead_letter_framing,omitempty"`
 	TopicName         *string                `protobuf:"bytes,8,opt,name=topic_name,json=topicName,proto3,oneof" json:"topic_name,omitempty"` // of its own topic, for dead letters to tell
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// The owner and permission bits. One that is absent is the topic's. They need the format of 0.12.
+	Uid           *uint32 `protobuf:"varint,9,opt,name=uid,proto3,oneof" json:"uid,omitempty"`
+	Gid           *uint32 `protobuf:"varint,10,opt,name=gid,proto3,oneof" json:"gid,omitempty"`
+	Mode          *uint32 `protobuf:"varint,11,opt,name=mode,proto3,oneof" json:"mode,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TopicGroupSettings) Reset() {
@@ -1041,6 +1053,27 @@ func (x *TopicGroupSettings) GetTopicName() string {
 		return *x.TopicName
 	}
 	return ""
+}
+
+func (x *TopicGroupSettings) GetUid() uint32 {
+	if x != nil && x.Uid != nil {
+		return *x.Uid
+	}
+	return 0
+}
+
+func (x *TopicGroupSettings) GetGid() uint32 {
+	if x != nil && x.Gid != nil {
+		return *x.Gid
+	}
+	return 0
+}
+
+func (x *TopicGroupSettings) GetMode() uint32 {
+	if x != nil && x.Mode != nil {
+		return *x.Mode
+	}
+	return 0
 }
 
 // TopicSeek moves cursors of a consumer group to their `next`; what was in flight there is forgotten.
@@ -1817,7 +1850,7 @@ const file_topic_proto_rawDesc = "" +
 	"\bproducer\x18\b \x01(\fR\bproducer\x12\x14\n" +
 	"\x05epoch\x18\t \x01(\x04R\x05epoch\x12\x1a\n" +
 	"\bsequence\x18\n" +
-	" \x01(\x04R\bsequence\"\xbd\x02\n" +
+	" \x01(\x04R\bsequence\"\xea\x02\n" +
 	"\rTopicSettings\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\x04R\x06groups\x12!\n" +
@@ -1830,7 +1863,8 @@ const file_topic_proto_rawDesc = "" +
 	"\tdedupe_ms\x18\b \x01(\x04R\bdedupeMs\x12#\n" +
 	"\rsegment_bytes\x18\t \x01(\x04R\fsegmentBytes\x12!\n" +
 	"\ftemporary_ms\x18\n" +
-	" \x01(\x04R\vtemporaryMs\"\x8e\x01\n" +
+	" \x01(\x04R\vtemporaryMs\x12+\n" +
+	"\x11hold_unterminated\x18\v \x01(\bR\x10holdUnterminated\"\x8e\x01\n" +
 	"\n" +
 	"TopicState\x128\n" +
 	"\bsettings\x18\x01 \x01(\v2\x1c.dc.command.v1.TopicSettingsR\bsettings\x12\x1d\n" +
@@ -1845,7 +1879,7 @@ const file_topic_proto_rawDesc = "" +
 	"\rTopicPutGroup\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06create\x18\x02 \x01(\bR\x06create\x12=\n" +
-	"\bsettings\x18\x03 \x01(\v2!.dc.command.v1.TopicGroupSettingsR\bsettings\"\x81\x04\n" +
+	"\bsettings\x18\x03 \x01(\v2!.dc.command.v1.TopicGroupSettingsR\bsettings\"\xe1\x04\n" +
 	"\x12TopicGroupSettings\x12(\n" +
 	"\rvisibility_ms\x18\x01 \x01(\x04H\x00R\fvisibilityMs\x88\x01\x01\x12*\n" +
 	"\x0emax_deliveries\x18\x02 \x01(\rH\x01R\rmaxDeliveries\x88\x01\x01\x12\x1f\n" +
@@ -1856,7 +1890,12 @@ const file_topic_proto_rawDesc = "" +
 	"\x11dead_letter_group\x18\x06 \x01(\x04H\x05R\x0fdeadLetterGroup\x88\x01\x01\x123\n" +
 	"\x13dead_letter_framing\x18\a \x01(\rH\x06R\x11deadLetterFraming\x88\x01\x01\x12\"\n" +
 	"\n" +
-	"topic_name\x18\b \x01(\tH\aR\ttopicName\x88\x01\x01B\x10\n" +
+	"topic_name\x18\b \x01(\tH\aR\ttopicName\x88\x01\x01\x12\x15\n" +
+	"\x03uid\x18\t \x01(\rH\bR\x03uid\x88\x01\x01\x12\x15\n" +
+	"\x03gid\x18\n" +
+	" \x01(\rH\tR\x03gid\x88\x01\x01\x12\x17\n" +
+	"\x04mode\x18\v \x01(\rH\n" +
+	"R\x04mode\x88\x01\x01B\x10\n" +
 	"\x0e_visibility_msB\x11\n" +
 	"\x0f_max_deliveriesB\v\n" +
 	"\t_prefetchB\x0e\n" +
@@ -1864,7 +1903,10 @@ const file_topic_proto_rawDesc = "" +
 	"\x12_dead_letter_topicB\x14\n" +
 	"\x12_dead_letter_groupB\x16\n" +
 	"\x14_dead_letter_framingB\r\n" +
-	"\v_topic_name\"U\n" +
+	"\v_topic_nameB\x06\n" +
+	"\x04_uidB\x06\n" +
+	"\x04_gidB\a\n" +
+	"\x05_mode\"U\n" +
 	"\tTopicSeek\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
 	"\acursors\x18\x02 \x03(\v2\x1a.dc.command.v1.TopicCursorR\acursors\"\xb4\x01\n" +

@@ -127,7 +127,7 @@ func (q *Queue) file(f *flight, now time.Time) {
 		if f.older == nil {
 			q.ready.push(f, f.rank())
 		}
-	case topic.Leased, topic.Resting:
+	case topic.Leased, topic.Prefetched, topic.Resting:
 		q.timed.push(f, int64(now.Sub(q.loaded)+time.Duration(f.HoldMs)*time.Millisecond))
 	case topic.Rejected, topic.TimedOut:
 		q.dead.push(f, f.rank())

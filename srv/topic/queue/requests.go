@@ -24,14 +24,20 @@ func (r *Round) Take(req *dcpb.TopicTakeRequest, who *Reader) (*dcpb.TopicTakeRe
 	if err := topic.CheckVersion(r.topic, req.Topic.GetVersion()); err != nil {
 		return nil, err
 	}
-	for id := range leases(req.Ack) {
-		if f := r.leased(id); f != nil {
-			r.ack(f)
-		}
-	}
 	out := &dcpb.TopicTakeReply{}
+	for id := range leases(req.Ack) {
+		f := r.leased(id)
+		if f == nil && req.LateAck {
+			f = r.lapsed(id)
+		}
+		if f == nil {
+			out.LostAcks++
+			continue
+		}
+		r.ack(f)
+	}
 	if req.Repeated {
-		if r.takeAgain(out, req.Token, who); out.Count > 0 {
+		if r.takeAgain(out, req, who); out.Count > 0 {
 			return out, nil
 		}
 	}
@@ -45,28 +51,34 @@ func (r *Round) Take(req *dcpb.TopicTakeRequest, who *Reader) (*dcpb.TopicTakeRe
 		}
 		r.q.progress.LastLease++
 		f.Deliveries, f.Lease, f.Token = f.Deliveries+1, r.q.progress.LastLease, req.Token
-		r.deliver(out, f, who, min(int(req.Count), r.q.Ready()))
+		r.deliver(out, req, f, who, min(int(req.Count), r.q.Ready()))
 	}
 	return out, nil
 }
 
 // takeAgain gives what an attempt has leased whose answer was lost.
-func (r *Round) takeAgain(out *dcpb.TopicTakeReply, token uint64, who *Reader) {
-	taken := slices.DeleteFunc(slices.Clone(r.q.timed.all), func(f ranked) bool { return f.Phase != topic.Leased || f.Token != token })
+func (r *Round) takeAgain(out *dcpb.TopicTakeReply, req *dcpb.TopicTakeRequest, who *Reader) {
+	taken := slices.DeleteFunc(slices.Clone(r.q.timed.all), func(f ranked) bool {
+		return !f.Phase.Held() || f.Token != req.Token
+	})
 	slices.SortFunc(taken, func(a, b ranked) int { return cmp.Compare(a.Lease, b.Lease) })
 	for _, f := range taken {
-		r.deliver(out, f.flight, who, len(taken))
+		r.deliver(out, req, f.flight, who, len(taken))
 	}
 }
 
 // deliver leases a flight and adds it to an answer that will have about so many.
-func (r *Round) deliver(out *dcpb.TopicTakeReply, f *flight, who *Reader, about int) {
+func (r *Round) deliver(out *dcpb.TopicTakeReply, req *dcpb.TopicTakeRequest, f *flight, who *Reader, about int) {
 	m := r.content(f)
 	if m == nil {
 		return
 	}
 	f.reader, m.Partition = who, f.partition
-	r.move(f, topic.Leased, r.group.Settings.GetVisibilityMs())
+	phase := topic.Leased // the first always counts, so a message that kills its reader's node dies in the end
+	if req.Prefetch && out.Count > 0 {
+		phase = topic.Prefetched
+	}
+	r.move(f, phase, r.group.Settings.GetVisibilityMs())
 	out.Packed = batch.AppendDelivery(out.Packed, batch.Delivery{Lease: f.Lease, Count: uint32(f.Deliveries)}, m)
 	if out.Count++; out.Count == 1 {
 		out.Packed = slices.Grow(out.Packed, min((about-1)*(len(out.Packed)+4), takeBytes)) // later numbers may be longer
@@ -102,10 +114,26 @@ func tooMany(runs []*dcpb.TopicLease) bool {
 
 // leased finds the flight of a delivery that has not ended.
 func (r *Round) leased(id lease) *flight {
-	if f := r.q.flights.find(id.place); f != nil && f.Phase == topic.Leased && f.Lease == id.number {
+	if f := r.q.flights.find(id.place); f != nil && f.Phase.Held() && f.Lease == id.number {
 		return f
 	}
 	return nil
+}
+
+// lapsed finds the flight of a delivery that has ended, if its message waits and was not delivered again.
+func (r *Round) lapsed(id lease) *flight {
+	if f := r.q.flights.find(id.place); f != nil && f.Phase == topic.Waiting && f.Lease == id.number && f.Lease != 0 {
+		return f
+	}
+	return nil
+}
+
+// markRead makes the delivery of a prefetched message count. The lease ends when it would have.
+func (r *Round) markRead(f *flight) {
+	if f.Phase == topic.Prefetched {
+		f.Phase, r.matters = topic.Leased, true
+		r.note(f)
+	}
 }
 
 func (r *Round) ack(f *flight) {
@@ -125,6 +153,8 @@ func (r *Round) Settle(req *dcpb.TopicSettleRequest) error {
 			r.ack(f)
 		case req.Outcome == dcpb.TopicSettleRequest_OUTCOME_EXTEND:
 			r.move(f, topic.Leased, cmp.Or(req.ForMs, r.group.Settings.GetVisibilityMs()))
+		case req.Outcome == dcpb.TopicSettleRequest_OUTCOME_READ:
+			r.markRead(f)
 		case req.Outcome == dcpb.TopicSettleRequest_OUTCOME_UNREAD:
 			f.Deliveries--
 			r.move(f, topic.Waiting, 0)
@@ -154,7 +184,7 @@ func (r *Round) checkSettle(req *dcpb.TopicSettleRequest) error {
 			excused = req.Repeated && id.number > r.q.progress.LastLapsed && r.q.flights.find(id.place) == nil
 		case dcpb.TopicSettleRequest_OUTCOME_NACK:
 			excused = req.Repeated
-		case dcpb.TopicSettleRequest_OUTCOME_UNREAD:
+		case dcpb.TopicSettleRequest_OUTCOME_UNREAD, dcpb.TopicSettleRequest_OUTCOME_READ:
 			excused = true
 		case dcpb.TopicSettleRequest_OUTCOME_EXTEND:
 		default:
@@ -184,7 +214,7 @@ func (r *Round) Stat(req *dcpb.TopicGroupRequest) (*dcpb.TopicGroupReply, error)
 	for f := range r.q.flights.all {
 		s := standing[f.partition]
 		switch {
-		case f.Phase == topic.Leased:
+		case f.Phase.Held():
 			out.InFlight++
 			held[cmp.Or(f.reader, unknown)]++
 		case f.Offset < r.partition(f.partition).First:

@@ -62,6 +62,9 @@ func (q *Queue) Begin(rd storage.Reader, now time.Time) (*Round, error) {
 	r := &Round{q: q, rd: rd, now: now, topic: st.Settings, group: g, local: topic.Local(st.Settings, q.group), partitions: map[uint32]*partition{}}
 	for f, until := q.nextTimed(); f != nil && !until.After(now) && len(q.changed) < roundFlights/2; f, until = q.nextTimed() {
 		q.progress.LastLapsed = max(q.progress.LastLapsed, f.Lease)
+		if f.Phase == topic.Prefetched {
+			f.Deliveries--
+		}
 		if f.Phase == topic.Leased && r.spent(f) {
 			r.move(f, topic.TimedOut, 0)
 		} else {
@@ -114,7 +117,7 @@ func (r *Round) spent(f *flight) bool {
 
 // move gives a flight its next phase.
 func (r *Round) move(f *flight, phase topic.Phase, holdMs uint64) {
-	if f.Phase, f.HoldMs = phase, holdMs; phase != topic.Leased {
+	if f.Phase, f.HoldMs = phase, holdMs; !phase.Held() {
 		f.Token, f.reader = 0, nil
 	}
 	r.q.file(f, r.now)

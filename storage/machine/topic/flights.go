@@ -20,7 +20,13 @@ const (
 	Resting               // given back, and not to be delivered for HoldMs
 	Rejected              // given back after its last delivery: a dead letter that is not sent yet
 	TimedOut              // the same, after its last lease has run out
+	// Prefetched is Leased, but the reader's program is not known to have read the message. If the lease runs out,
+	// the delivery is not counted. It needs the format of 0.12.
+	Prefetched
 )
+
+// Held tells whether a reader has a lease on a flight in this phase.
+func (p Phase) Held() bool { return p == Leased || p == Prefetched }
 
 // A Flight is a message that a consumer group's cursor has passed and that is not done with.
 type Flight struct {
