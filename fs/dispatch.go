@@ -169,7 +169,6 @@ func (d *dispatch) Mknod(cancel <-chan struct{}, in *fuse.MknodIn, name string, 
 
 func (d *dispatch) Mkdir(cancel <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
 	defer d.dog.end(d.dog.begin(&in.InHeader))
-	d.mask(in.NodeId, &in.Mode, in.Umask)
 	return instead(d.of(in.NodeId).Mkdir(cancel, in, name, out), fuse.EPERM)
 }
 

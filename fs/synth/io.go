@@ -138,8 +138,20 @@ func (s *Server) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	o.h.Release()
 }
 
-// Fsync implements fuse.RawFileSystem: what write(2) returned for is durable already.
-func (s *Server) Fsync(<-chan struct{}, *fuse.FsyncIn) fuse.Status { return fuse.OK }
+// Fsync implements fuse.RawFileSystem: what write(2) returned for is durable already, unless the handle is a [Syncer].
+func (s *Server) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
+	o, ok := s.handle(in.Fh)
+	if !ok {
+		return fuse.EBADF
+	}
+	syncer, ok := o.h.(Syncer)
+	if !ok {
+		return fuse.OK
+	}
+	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
+	defer done()
+	return s.door.Status(ctx, syncer.Sync(o.fenced(ctx)))
+}
 
 // Lseek implements fuse.RawFileSystem for SEEK_DATA and SEEK_HOLE: a synthetic file is data without holes.
 func (s *Server) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekOut) fuse.Status {

@@ -31,11 +31,7 @@ func cannot(op string, d Dir, name, why string) error {
 func (s *Server) Mkdir(cancel <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
 	st := fuse.OK
 	failed := s.change(cancel, &in.InHeader, name, func(ctx context.Context, d Dir) error {
-		m, ok := d.(Mkdirer)
-		if !ok {
-			return cannot("mkdir", d, name, "directories cannot be made here")
-		}
-		n, err := m.Mkdir(ctx, name, in.Mode&0o7777)
+		n, err := mkdir(ctx, d, name, in.Mode&0o7777, in.Umask&0o777)
 		if err == nil {
 			st = s.entry(ctx, n, out)
 		}
@@ -45,6 +41,16 @@ func (s *Server) Mkdir(cancel <-chan struct{}, in *fuse.MkdirIn, name string, ou
 		return failed
 	}
 	return st
+}
+
+func mkdir(ctx context.Context, d Dir, name string, mode, umask uint32) (Node, error) {
+	switch m := d.(type) {
+	case UmaskMkdirer:
+		return m.MkdirUmask(ctx, name, mode, umask)
+	case Mkdirer:
+		return m.Mkdir(ctx, name, mode&^umask)
+	}
+	return nil, cannot("mkdir", d, name, "directories cannot be made here")
 }
 
 // Unlink implements fuse.RawFileSystem.

@@ -67,6 +67,10 @@ type (
 	Mkdirer interface {
 		Mkdir(ctx context.Context, name string, mode uint32) (Node, error)
 	}
+	// A UmaskMkdirer is a Mkdirer that applies the caller's umask itself.
+	UmaskMkdirer interface {
+		MkdirUmask(ctx context.Context, name string, mode, umask uint32) (Node, error)
+	}
 	Unlinker interface {
 		Unlink(ctx context.Context, name string) error
 	}
@@ -117,6 +121,10 @@ type (
 	// A Flusher is told of every close(2) of a descriptor, including inherited ones (so: several times, also with nothing written).
 	Flusher interface {
 		Flush(ctx context.Context) error
+	}
+	// A Syncer is told of fsync(2). It is for handles that keep back a part of what was written.
+	Syncer interface {
+		Sync(ctx context.Context) error
 	}
 	// A Locker gets flock(2) (and whole-file fcntl locks). Lock blocks if wait; the kernel's owner distinguishes open files.
 	// Without it the mount keeps the lock among its own processes.

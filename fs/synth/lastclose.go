@@ -1,0 +1,119 @@
+package synth
+
+import (
+	"bytes"
+	"context"
+	"os"
+	"path/filepath"
+	"strconv"
+	"time"
+)
+
+// closeScanWait bounds the search for other descriptors: /proc can block on a process that waits for this mount.
+const closeScanWait = time.Second
+
+// A CloseTracker tells the last close(2) of a file that is open for writing from the other closes.
+//
+// FUSE sends the same FLUSH for every close, also when a child exits or a shell undoes a redirection. RELEASE follows
+// only the last one, but close(2) neither waits for it nor reports its error. The kernel removes a descriptor from its
+// table before it flushes, so the tracker looks in /proc for another descriptor of the file.
+//
+// It is not safe for concurrent use.
+type CloseTracker struct {
+	inode          uint64
+	opener, writer uint32 // thread ids
+	position       int64  // where the last write left the file
+}
+
+// NewCloseTracker returns the tracker of the node with this key, which the caller of ctx is opening.
+func NewCloseTracker(ctx context.Context, key string) CloseTracker {
+	return CloseTracker{inode: inode(key), opener: threadOf(ctx)}
+}
+
+// Wrote notes a write by the caller of ctx that has left the file at a position.
+func (t *CloseTracker) Wrote(ctx context.Context, position int64) {
+	t.writer, t.position = threadOf(ctx), position
+}
+
+// IsLast reports whether the flush of ctx is the last close. It looks at the opener, the last writer, and the caller
+// with its children and ancestors. Descriptors of other processes, and of those that the daemon may not inspect, are
+// missed. A separate open of the same file can be taken for this one, so Release must do what a flush has left undone.
+func (t CloseTracker) IsLast(ctx context.Context) bool {
+	caller, held := threadOf(ctx), make(chan bool, 1)
+	go func() { held <- t.heldAround(caller) }()
+	select {
+	case held := <-held:
+		return !held
+	case <-time.After(closeScanWait):
+		return false
+	}
+}
+
+func threadOf(ctx context.Context) uint32 {
+	v, _ := ctx.Value(visitKey{}).(visit)
+	return v.pid
+}
+
+func (t CloseTracker) heldAround(caller uint32) bool {
+	seen := map[uint32]bool{0: true}
+	holds := func(thread uint32) bool {
+		first := !seen[thread]
+		seen[thread] = true
+		// The position tells separate opens apart. It is current only if the last write has returned.
+		return first && t.heldBy(thread, caller == t.writer)
+	}
+	if holds(t.opener) || holds(t.writer) || holds(caller) {
+		return true
+	}
+	for _, child := range childrenOf(caller) {
+		if holds(child) {
+			return true
+		}
+	}
+	opener, _, _ := processOf(t.opener)
+	for range maxAncestors {
+		process, parent, ok := processOf(caller)
+		if !ok || process == opener { // nobody above the opener has inherited the file
+			break
+		}
+		if holds(parent) {
+			return true
+		}
+		caller = parent
+	}
+	return false
+}
+
+// heldBy reads fdinfo (proc_pid_fdinfo(5)), which unlike stat(2) of /proc/PID/fd/N sends no request to this mount.
+func (t CloseTracker) heldBy(thread uint32, samePosition bool) bool {
+	dir := procPath(thread, "fdinfo")
+	descriptors, _ := os.ReadDir(dir) // a process that is gone or hidden has none
+	inodeLine := []byte("\nino:\t" + strconv.FormatUint(t.inode, 10) + "\n")
+	positionLine := []byte("pos:\t" + strconv.FormatInt(t.position, 10) + "\n")
+	for _, fd := range descriptors {
+		info, _ := os.ReadFile(filepath.Join(dir, fd.Name()))
+		if !bytes.Contains(info, inodeLine) || samePosition && !bytes.HasPrefix(info, positionLine) {
+			continue
+		}
+		_, octal, _ := bytes.Cut(info, []byte("\nflags:\t"))
+		octal, _, _ = bytes.Cut(octal, []byte("\n"))
+		if flags, _ := strconv.ParseUint(string(octal), 8, 32); writes(uint32(flags)) {
+			return true
+		}
+	}
+	return false
+}
+
+// childrenOf lists the child processes of all threads in the process of a thread.
+func childrenOf(thread uint32) (children []uint32) {
+	lists, _ := filepath.Glob(procPath(thread, "task/*/children")) // the pattern is valid
+	for _, path := range lists {
+		list, _ := os.ReadFile(path)
+		for word := range bytes.FieldsSeq(list) {
+			if pid, err := strconv.ParseUint(string(word), 10, 32); err == nil {
+				children = append(children, uint32(pid))
+			}
+		}
+	}
+	return children
+}
