@@ -64,6 +64,8 @@ type Config struct {
 	Dial func(network, address string) (net.Conn, error)
 	// Now, if set, is the machine's wall clock (tests have it jump).
 	Now func() time.Time
+	// BootID, if set, names the machine's boot to storage in place of the kernel's id (tests simulate a reboot).
+	BootID string
 	// Fatal is told of failures after which the process must not go on. It should not return. Default: log, and exit with status 1.
 	Fatal func(error)
 	// StopTimeout bounds a clean end. 0 means 20 seconds.

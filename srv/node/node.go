@@ -147,6 +147,7 @@ func (n *Node) open() (net.Listener, error) {
 	care := &membership{self: n.id.Node, directory: n.directory, meta: n.meta, log: n.log}
 	n.replicas = &replicas{
 		self: n.id.Node, dir: filepath.Join(n.cfg.Dir, groupsDir), host: host, lead: care.lead, timed: n.clock.ready, grow: n.mayGrow, allows: n.directory.allows, fatal: n.cfg.Fatal, log: n.log, open: map[dc.GroupID]*member{},
+		bootID: n.cfg.BootID,
 	}
 	n.metrics.watch(n)
 	if n.rooms, err = n.openRooms(); err != nil {

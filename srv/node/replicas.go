@@ -27,6 +27,7 @@ const (
 type replicas struct {
 	self   dc.NodeID
 	dir    string // of all groups
+	bootID string // see Config.BootID
 	host   *consensus.Host
 	kinds  map[string]replica.Kind
 	lead   func(ctx context.Context, m *member)        // run beside a kind's own Lead
