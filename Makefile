@@ -75,6 +75,11 @@ api-baseline: ## record the exported Go API of RELEASE_COMMIT for lint (needs gi
 	set -eo pipefail; src=$$(mktemp -d); trap 'rm -rf "$$src"' EXIT; git archive $(RELEASE_COMMIT) | tar -x -C "$$src"; \
 	$(APICHECK) -record "$$src" '$(CURDIR)/tests/compat/testdata/api-$(RELEASE).gz'
 
+compat-fixture: ## build RELEASE_COMMIT and record its data directory for tests/compat (needs git history and root)
+	set -eo pipefail; src=$$(mktemp -d); trap 'rm -rf "$$src"' EXIT; git archive $(RELEASE_COMMIT) | tar -x -C "$$src"; \
+	env -u VERSION MAKEFLAGS= make -C "$$src" build COMMIT=$$(git rev-parse --short=12 $(RELEASE_COMMIT)); \
+	$(GO) test -count=1 ./tests/compat -run TestRecord -release $(RELEASE) -dcd "$$src/bin/dcd"
+
 gen: build ## regenerate protobuf code, man pages and the schema of jobs
 	@mkdir -p bin/tools && GOBIN=$(CURDIR)/bin/tools $(GO) install -modfile=tests/tools/go.mod \
 		google.golang.org/protobuf/cmd/protoc-gen-go google.golang.org/grpc/cmd/protoc-gen-go-grpc github.com/bufbuild/buf/cmd/buf \

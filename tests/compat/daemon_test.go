@@ -1,0 +1,196 @@
+package compat
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"missingos/scheduler/driver/shim"
+	"missingos/srv/node"
+)
+
+// stepTimeout bounds a start of the daemon, and one script.
+const stepTimeout = 90 * time.Second
+
+// TestMain also makes the test binary a daemon and its task shim, as dcd is. Unlike dcd it can be given a clock and a
+// boot id.
+func TestMain(m *testing.M) {
+	switch {
+	case len(os.Args) > 1 && os.Args[1] == "shim":
+		os.Exit(shim.Main())
+	case len(os.Args) == 3 && os.Args[1] == "daemon":
+		if err := serve(os.Args[2]); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			os.Exit(1)
+		}
+	default:
+		os.Exit(m.Run())
+	}
+}
+
+// daemonConfig is what the test tells today's daemon.
+type daemonConfig struct {
+	Dir, Mount, BootID string
+	ClockOffset        time.Duration
+}
+
+func serve(config string) error {
+	var c daemonConfig
+	if err := json.Unmarshal([]byte(config), &c); err != nil {
+		return err
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	defer stop()
+	return node.Run(ctx, node.Config{
+		Dir: c.Dir, Mount: c.Mount, Listen: "127.0.0.1:0", BootID: c.BootID, ReserveBytes: 1,
+		Now:  func() time.Time { return time.Now().Add(c.ClockOffset) },
+		Shim: []string{"/proc/self/exe", "shim"},
+		Log:  slog.New(slog.NewTextHandler(os.Stderr, nil)),
+	})
+}
+
+// A machine is a data directory, a mount point, and at most one daemon that runs on them.
+type machine struct {
+	t               *testing.T
+	dir, mount, log string
+	daemon          *exec.Cmd
+	exited          chan struct{}
+}
+
+func newMachine(t *testing.T) *machine {
+	// The name of t.TempDir can be too long for the path of the daemon's socket.
+	root, err := os.MkdirTemp("", "dc-compat-")
+	must(t, err)
+	m := &machine{t: t, dir: root + "/node", mount: root + "/dc", log: root + "/daemon.log"}
+	t.Cleanup(func() {
+		if m.daemon != nil {
+			m.stop(syscall.SIGINT)
+		}
+		if log, _ := os.ReadFile(m.log); t.Failed() {
+			t.Logf("the end of the daemon's log:\n%s", log[max(0, len(log)-4000):])
+		}
+		must(t, os.RemoveAll(root))
+	})
+	must(t, os.Chmod(root, 0o755))
+	must(t, os.Mkdir(m.dir, 0o700))
+	must(t, os.Mkdir(m.mount, 0o755))
+	return m
+}
+
+// start runs a daemon and waits until all trees answer.
+func (m *machine) start(program string, args ...string) {
+	m.t.Helper()
+	log, err := os.OpenFile(m.log, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
+	must(m.t, err)
+	defer log.Close()
+	daemon, exited := exec.Command(program, args...), make(chan struct{})
+	daemon.Stdout, daemon.Stderr = log, log
+	daemon.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	must(m.t, daemon.Start())
+	m.daemon, m.exited = daemon, exited
+	go func() {
+		_ = daemon.Wait() // most daemons here end by a signal
+		close(exited)
+	}()
+	m.await("all trees answer", func() error {
+		for _, tree := range []string{"data", "kv", "lock", "topics", "jobs"} {
+			if _, err := os.ReadDir(filepath.Join(m.mount, tree)); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// startToday runs today's code, and waits until the cluster knows its version, which opens the format gate.
+func (m *machine) startToday(bootID string, clockOffset time.Duration) {
+	m.t.Helper()
+	config, err := json.Marshal(daemonConfig{Dir: m.dir, Mount: m.mount, BootID: bootID, ClockOffset: clockOffset})
+	must(m.t, err)
+	self, err := os.Executable()
+	must(m.t, err)
+	m.start(self, "daemon", string(config))
+	m.await("the node reports today's version", func() error {
+		status, err := os.ReadFile(filepath.Join(m.mount, "nodes/n1/status"))
+		if err == nil && !bytes.Contains(status, []byte("\nversion "+node.Version+"\n")) {
+			return fmt.Errorf("its status is\n%s", status)
+		}
+		return err
+	})
+}
+
+func (m *machine) await(what string, check func() error) {
+	m.t.Helper()
+	deadline := time.After(stepTimeout)
+	for err := check(); err != nil; err = check() {
+		select {
+		case <-m.exited:
+			m.t.Fatalf("waiting until %s: the daemon ended with %v", what, m.daemon.ProcessState)
+		case <-deadline:
+			m.t.Fatalf("waiting until %s: %v", what, err)
+		case <-time.After(50 * time.Millisecond):
+		}
+	}
+}
+
+// stop ends the daemon with a signal and detaches the mount that it may leave.
+func (m *machine) stop(sig syscall.Signal) {
+	_ = m.daemon.Process.Signal(sig) // it may have ended already
+	select {
+	case <-m.exited:
+	case <-time.After(stepTimeout):
+		m.t.Errorf("the daemon still runs %v after the signal %q", stepTimeout, sig)
+		_ = m.daemon.Process.Kill()
+		<-m.exited
+	}
+	m.daemon = nil
+	_ = syscall.Unmount(m.mount, syscall.MNT_DETACH) // after a clean stop nothing is mounted
+}
+
+// run runs a script of a release in the root of the mount and returns its output.
+func (m *machine) run(release, name string) string {
+	m.t.Helper()
+	script, err := filepath.Abs(filepath.Join(release, name+".sh"))
+	must(m.t, err)
+	ctx, cancel := context.WithTimeout(m.t.Context(), stepTimeout)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, "bash", "-euxo", "pipefail", "-c", `umask 022; cd "$1"; . "$2"; . "$3"`,
+		"bash", m.mount, filepath.Join(filepath.Dir(script), "../functions.sh"), script)
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "LC_ALL=C", "TZ=UTC"}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	var trace bytes.Buffer
+	cmd.Stderr = &trace
+	out, err := cmd.Output()
+	if err != nil {
+		why, _ := os.ReadFile(filepath.Join(m.mount, ".dc/errors"))
+		end := trace.Bytes()[max(0, trace.Len()-1000):]
+		m.t.Fatalf("%s.sh: %v; its last commands:\n%s\nrecent errors:\n%.1000s", name, err, end, why)
+	}
+	return string(out)
+}
+
+func command(t *testing.T, program string, args ...string) string {
+	t.Helper()
+	out, err := exec.CommandContext(t.Context(), program, args...).CombinedOutput()
+	if err != nil {
+		t.Fatalf("%s %q: %v\n%s", program, args, err, out)
+	}
+	return string(out)
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

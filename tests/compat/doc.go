@@ -1,0 +1,19 @@
+// Package compat checks that what a release stored opens whole in today's code.
+//
+// testdata/0.11/node.tar.gz is the data directory of a one-node cluster, written by the binaries of that release. They
+// ran write.sh, stopped cleanly, started again, ran write-more.sh and were killed with SIGKILL. So the directory has
+// state on disk, and entries that are only in the log.
+//
+// The release then opened a copy and ran three more scripts: read.sh prints everything, continue.sh writes to each
+// tree, and after another SIGKILL reread.sh prints the result. Their output is in the .out files. The test does the
+// same with today's code and must get the same output. Last it advances the clock and runs later.sh, which checks that
+// stored deadlines take effect.
+//
+// The test does not depend on the date, because the node's clock is set to the time of the recording and an expired
+// certificate is replaced. It needs root, because the files have several owners.
+//
+// `make compat-fixture` builds the release from git and records again. That is needed only when a script changes.
+// Never edit an .out file: it is what users of the release saw.
+//
+// testdata/api-0.11.gz is the exported Go API of the release, which `make lint` checks with tests/tools/apicheck.
+package compat

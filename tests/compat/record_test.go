@@ -1,0 +1,89 @@
+package compat
+
+import (
+	"bytes"
+	"encoding/json"
+	"flag"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+)
+
+var (
+	recordRelease = flag.String("release", "", "the directory in testdata to record")
+	recordDaemon  = flag.String("dcd", "", "the dcd of that release")
+)
+
+// TestRecord is the generator that `make compat-fixture` runs.
+func TestRecord(t *testing.T) {
+	if *recordRelease == "" {
+		t.Skip("a generator: run it with make compat-fixture")
+	}
+	release := filepath.Join("testdata", *recordRelease)
+	save := func(name, text string) { must(t, os.WriteFile(filepath.Join(release, name), []byte(text), 0o644)) }
+
+	m := newMachine(t)
+	command(t, *recordDaemon, "init", "--dir", m.dir, "--name", "n1", "--listen", "127.0.0.1:0", "--mount", m.mount)
+	m.startRelease()
+	m.run(release, "write")
+	m.stop(syscall.SIGINT)
+	m.startRelease()
+	m.run(release, "write-more")
+	m.stop(syscall.SIGKILL)
+	killed := time.Now().UTC()
+	checkCoverage(t, m.dir)
+
+	// The directories of ended tasks name cgroups and processes of this machine. Their output is in /dc/data.
+	command(t, "tar", "-czf", filepath.Join(release, archiveFile), "-C", m.dir, "--sparse", "--sort=name",
+		"--exclude=./tasks", "--exclude=./dcd.sock", ".")
+	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	must(t, err)
+	version := strings.TrimSpace(command(t, *recordDaemon, "version"))
+	rec, err := json.MarshalIndent(recording{version, killed, strings.TrimSpace(string(boot))}, "", "  ")
+	must(t, err)
+	save(recordingFile, string(rec)+"\n")
+
+	m = unpack(t, release)
+	m.startRelease()
+	save("read.out", m.run(release, "read"))
+	save("continue.out", m.run(release, "continue"))
+	m.stop(syscall.SIGKILL)
+	m.startRelease()
+	save("reread.out", m.run(release, "reread"))
+}
+
+func (m *machine) startRelease() {
+	m.t.Helper()
+	m.start(*recordDaemon, "run", "--dir", m.dir, "--listen", "127.0.0.1:0", "--mount", m.mount, "--reserve", "1")
+}
+
+// checkCoverage makes sure that the directory has the forms of storage that the test is meant to cover.
+func checkCoverage(t *testing.T, dir string) {
+	last := []byte("only in the log") // the last row of write-more.sh
+	if !bytes.Contains(content(t, dir+"/log"), last) || bytes.Contains(content(t, dir+"/groups"), last) {
+		t.Errorf("%q must be in the log, and in no group's state", last)
+	}
+	if tables, _ := filepath.Glob(dir + "/groups/*/shard/*/*.sst"); len(tables) == 0 {
+		t.Error("no group has a Badger table")
+	}
+	if size := len(content(t, dir+"/blocks")); size > 1<<20 {
+		t.Errorf("the blocks take %d bytes, so the 2.7 MB of text are not compressed", size)
+	}
+}
+
+// content joins all files below dir.
+func content(t *testing.T, dir string) (all []byte) {
+	must(t, filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() {
+			return err
+		}
+		file, err := os.ReadFile(path)
+		all = append(all, file...)
+		return err
+	}))
+	return all
+}

@@ -1,0 +1,43 @@
+# Functions for the scripts of all releases. The scripts run in the root of the mount and stop at the first failure.
+
+# as UID COMMAND...: run the command as that user, whose group is UID + 1.
+as() { setpriv --reuid="$1" --regid=$(($1 + 1)) --clear-groups "${@:2}"; }
+
+# call FILE REQUEST: write a request to a clone file and print the answer.
+call() { { printf '%s\n' "$2" >&3 && cat <&3; } 3<>"$1"; }
+
+attr() { getfattr --only-values -n "$1" "$2" && echo; }
+
+# show COMMAND...: print a section whose lines must be the same in later releases.
+show() {
+	echo "== $*"
+	"$@"
+}
+
+# fields FILE...: print sections to which later releases may add lines.
+fields() {
+	for file; do
+		echo "== fields of $file"
+		cat "$file"
+	done
+}
+
+# list FORMAT PATH...: print a line for everything at or below the paths, in a format of find(1).
+list() { find "${@:2}" -printf "%p $1\n" | sort; }
+
+sums() { find "$@" -type f -print0 | sort -z | xargs -0 sha256sum; }
+
+# summary COMMAND...: print the number of lines and the checksum of a long output.
+summary() { "$@" | awk '{ print | "sha256sum" } END { close("sha256sum"); print NR " lines" }'; }
+
+# take GROUP N: take N messages and acknowledge each. Prints them sorted, because partitions have no common order.
+take() {
+	for _ in $(seq "$2"); do
+		IFS= read -r line <&3
+		echo "${line%%$'\t'*}" >"$1/ack"
+		echo "${line#*$'\t'}"
+	done 3<"$1/take" | sort
+}
+
+# eventually COMMAND...: repeat the command until it succeeds. The test bounds the time of the whole script.
+eventually() { until "$@"; do sleep 0.1; done; }
