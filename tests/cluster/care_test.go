@@ -77,6 +77,9 @@ func (c *Cluster) leaderOf(t *testing.T, group string) int {
 // TestBlocksSurviveTheDeathOfSourceTargetAndLeaderDuringRepair kills a node for good, and while its blocks are being copied the leader that sees to that, then nodes that copies
 // come from and go to, which come back. All files are whole on all nodes afterwards, and have three copies of every block.
 func TestBlocksSurviveTheDeathOfSourceTargetAndLeaderDuringRepair(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes more than 15 seconds")
+	}
 	t.Parallel()
 	option, data := mounted(t)
 	c := Start(t, 5, option, Configure(careful(dc.MiB)))
@@ -160,6 +163,9 @@ func (c *Cluster) decommissionSecond(t *testing.T) {
 }
 
 func TestANodeIsDecommissionedFromUnderMoreDataGroupsThanNodesStay(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes more than 15 seconds")
+	}
 	t.Parallel()
 	const nodes = 5
 	option, data := mounted(t)

@@ -187,6 +187,9 @@ func TestRemovingALivingNodeMovesItsReplicasAndLeaderships(t *testing.T) {
 }
 
 func TestADeadNodesReplicasMoveAfterItsGrace(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes more than 15 seconds")
+	}
 	t.Parallel()
 	c := Start(t, 4, Configure(func(cfg *node.Config) { cfg.DeadAfter = 7 * time.Second }))
 	c.put(t, 1, "a")

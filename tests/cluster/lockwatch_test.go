@@ -107,6 +107,9 @@ func writeRandomly(t *testing.T, l *client.Lock, id int, rng *rand.Rand, stop *a
 // Watches over random histories, through kills of the leader, checked as etcd checks its own: ordered, unique, atomic, resumable, reliable,
 // bookmarkable, and right about what was before.
 func TestWatchesTellRandomHistoriesThroughKills(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes more than 15 seconds")
+	}
 	t.Parallel()
 	c := Start(t, 3)
 	c.WaitWhole()

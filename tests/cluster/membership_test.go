@@ -135,6 +135,9 @@ func (c *Cluster) even() {
 }
 
 func TestANodeIsDrainedUndrainedAndDecommissioned(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes more than 15 seconds")
+	}
 	t.Parallel()
 	c := Start(t, 5)
 	c.Wait("five voters of meta", func(st *dcpb.MetaStatusReply) string {
@@ -216,6 +219,9 @@ func TestDecommissionIsRefusedWithTooFewNodes(t *testing.T) {
 }
 
 func TestReplicasAreSpreadOverZones(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes more than 15 seconds")
+	}
 	t.Parallel()
 	zones, started := []string{"a", "a", "a", "b", "c"}, 0
 	c := Start(t, 3, Configure(func(cfg *node.Config) {
@@ -313,6 +319,9 @@ func TestAPersonMovesGroups(t *testing.T) {
 
 // Nodes die and come, the leader of meta among them, while replicas move. Nothing acknowledged is lost, and in the end everything is whole and even.
 func TestMovesGoOnThroughFailures(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes more than 15 seconds")
+	}
 	t.Parallel()
 	c := Start(t, 5, Configure(func(cfg *node.Config) { cfg.DeadAfter = 8 * time.Second }))
 	c.settled(t)

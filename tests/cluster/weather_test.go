@@ -121,6 +121,9 @@ func until(t *testing.T, what string, ok func() bool) {
 
 // Every node writes and holds blocks, and the leader compacts, so a fault meets all of that in whatever phase it is. With DC_LONG there are sixty faults.
 func TestFilesAreWholeAndNoBlockLeaksWhateverFails(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes more than 15 seconds")
+	}
 	t.Parallel()
 	const nodes = 4
 	option, root := mounted(t)

@@ -16,9 +16,6 @@ var shellBlock = regexp.MustCompile("(?s)\n```sh\n(.*?)\n```\n")
 // TestManualPages runs every shell block of docs/man, with /dc as the working directory, block after block, each in a bash of
 // its own that ends at the first command that fails.
 func TestManualPages(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs real daemons")
-	}
 	c := up(t)
 	pages, err := filepath.Glob("../../docs/man/dc*.md")
 	if err != nil || len(pages) == 0 {

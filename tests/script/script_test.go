@@ -55,8 +55,8 @@ func TestMembers(t *testing.T) { run(t, "testdata/members", true) }
 func TestFaults(t *testing.T) { run(t, "testdata/faults", true) }
 
 func run(t *testing.T, dir string, alone bool) {
-	if testing.Short() {
-		t.Skip("runs real daemons")
+	if alone && testing.Short() {
+		t.Skip("waits for elections and leases")
 	}
 	c := up(t)
 	testscript.Run(t, testscript.Params{

@@ -10,9 +10,11 @@ import (
 )
 
 const (
-	schedules     = 2000
-	longSchedules = 25_000
-	depositions   = 30
+	shortSchedules     = 100 // with -short
+	schedules          = 500
+	longFixedSchedules = 2000 // with DC_LONG, before as many random ones as longSchedules
+	longSchedules      = 25_000
+	depositions        = 30
 	// Every seed that is a multiple of stormEvery is a storm, in which a fault meets what those before it have left.
 	stormEvery = 25
 )
@@ -66,18 +68,25 @@ func simulate(t *testing.T, seed uint64, s shape, mut mutation, kinds []fault) e
 }
 
 func TestSchedules(t *testing.T) {
-	first, n := uint64(1), schedules
-	if os.Getenv("DC_LONG") != "" {
-		first, n = uint64(time.Now().UnixNano()), longSchedules
-	}
-	if s := os.Getenv("DC_SIM_SEED"); s != "" {
+	switch s := os.Getenv("DC_SIM_SEED"); {
+	case s != "":
 		seed, err := strconv.ParseUint(s, 10, 64)
 		if err != nil {
 			t.Fatalf("DC_SIM_SEED: %v", err)
 		}
-		first, n = seed, 1
+		runSchedules(t, seed, 1)
+	case os.Getenv("DC_LONG") != "":
+		runSchedules(t, 1, longFixedSchedules)
+		runSchedules(t, uint64(time.Now().UnixNano()), longSchedules)
+	case testing.Short():
+		runSchedules(t, 1, shortSchedules)
+	default:
+		runSchedules(t, 1, schedules)
 	}
-	for seed := first; seed < first+uint64(n); seed++ {
+}
+
+func runSchedules(t *testing.T, first, n uint64) {
+	for seed := first; seed < first+n; seed++ {
 		if err := simulate(t, seed, shapeOf(seed), mutation{}, faults); err != nil {
 			t.Errorf("DC_SIM_SEED=%d: %v", seed, err)
 		}
