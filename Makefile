@@ -1,6 +1,13 @@
 # Missing OS: build, run, test. `make` alone explains.
 SHELL := /bin/bash
 GO ?= go
+export PATH := $(PATH):/usr/local/go/bin:/usr/sbin:/sbin
+# The binaries, lint and the tests use the same compiler settings, so each package is compiled once for all of them.
+export CGO_ENABLED := 0
+export GOFLAGS := $(filter-out -trimpath,$(shell PATH='$(PATH)' $(GO) env GOFLAGS 2>/dev/null)) -trimpath
+# Lint runs vet. Results are not cached, because the cache does not see the programs that a test builds or runs.
+# Tests that run make must not inherit the options of this one.
+TEST := env -u MAKEFLAGS -u MFLAGS -u MAKELEVEL $(GO) test -vet=off -count=1
 VERSION ?= 0.12.0
 COMMIT ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
 LDFLAGS := -s -w -X missingos/srv/node.Version=$(VERSION) -X missingos/srv/node.Commit=$(COMMIT)
@@ -19,7 +26,7 @@ RACE := ./srv/... ./consensus/... ./storage/... ./scheduler/... ./fs/...
 
 .DEFAULT_GOAL := help
 .PHONY: help deps build up down demo check test race test-long lint gen
-.PHONY: api-baseline compat-fixture bench bench-cell bench-groups bench-peers clean
+.PHONY: deps-mount test-script test-packages api-baseline compat-fixture bench bench-cell bench-groups bench-peers clean
 
 help: ## this text
 	@echo "Missing OS $(VERSION): N Linux machines, one computer."
@@ -32,29 +39,38 @@ deps: ## install what a fresh machine lacks (fuse3 and the tools that the tests 
 	@tests/tools/deps
 	$(GO) mod download
 
-build: ## bin/dcd, bin/dcctl and bin/dc-shim, static, with version and commit
-	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/ ./cmd/...
+deps-mount:
+	@tests/tools/deps mount
 
-up: build ## start a three-node cluster on this machine, mounted at /dc
+build: ## bin/dcd, bin/dcctl and bin/dc-shim, static, with version and commit
+	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/...
+
+up: deps-mount build ## start a three-node cluster on this machine, mounted at /dc
 	bin/dcctl local up --nodes $(NODES) --dir $(DIR) --mount $(MOUNT)
 
 down: build ## stop it (its data stay in DIR; `rm -rf` that to start afresh)
 	bin/dcctl local down --dir $(DIR)
 
-demo: build ## the main job on real input, across all five trees, with a node killed in the middle
+demo: deps-mount build ## the main job on real input, across all five trees, with a node killed in the middle
 	tests/demo/run
 
-test: ## every test: real mounts, three-node clusters, simulation (about ten minutes on two cores)
-	$(GO) vet ./...
-	$(GO) test -timeout 20m ./...
+# tests/script takes longest and mostly waits for timeouts, so it runs beside the other packages from the start.
+test: deps build ## all but the long tests: real mounts, three-node clusters, simulation (under ten minutes on 2 cores)
+	@$(MAKE) --no-print-directory --keep-going -j2 test-script test-packages
 
-race: ## the tests of the core packages under the race detector
-	$(GO) test -race -timeout 20m $(RACE)
+test-script:
+	$(TEST) -timeout 20m ./tests/script
 
-test-long: build ## chaos with real processes, long histories, more simulation, programs that people run (an hour)
-	DC_LONG=1 $(GO) test -count=1 -tags long -timeout 120m ./tests/...
-	DC_LONG=1 $(GO) test -count=1 -timeout 30m ./srv/data ./storage/machine/data
-	DC_TEST_GROUPS=3 $(GO) test -count=1 ./fs/datafs
+test-packages:
+	$(TEST) -timeout 20m $$($(GO) list ./... | grep -v '/tests/script$$')
+
+race: deps ## the tests of the core packages under the race detector
+	CGO_ENABLED=1 $(TEST) -race -timeout 20m $(RACE)
+
+test-long: build ## every test with its long schedule, chaos with real processes, programs that people run (90 minutes)
+	@tests/tools/deps long
+	DC_LONG=1 $(TEST) -tags long -timeout 120m ./...
+	DC_TEST_GROUPS=3 $(TEST) ./fs/datafs
 	tests/software/run bin
 
 # gofumpt walks the directories, so it also sees untracked files and the module in tests/bench/peers. It skips generated
@@ -63,13 +79,13 @@ lint: ## gofumpt, vet, staticcheck, the import rules, and the Go API of earlier 
 	@bad=$$($(TOOL) gofumpt -l $(SOURCES)) || exit 1; [ -z "$$bad" ] || { printf 'run gofumpt -w on:\n%s\n' "$$bad"; exit 1; }
 	$(GO) vet -tags long ./...
 	$(TOOL) staticcheck -tags long ./...
-	$(GO) test -count=1 ./tests/arch
+	$(TEST) ./tests/arch
 	$(GO) -C tests/tools test -vet=all ./apicheck
 	$(APICHECK) '$(CURDIR)' '$(CURDIR)'/tests/compat/testdata/api-*.gz
 
-check: lint ## lint, then the short tests of the packages changed since BASE (about three minutes)
+check: deps lint ## lint, then the short tests of the packages changed since BASE (about three minutes)
 	@pkgs=$$(BASE='$(BASE)' GO='$(GO)' tests/tools/changed) || exit 1; \
-	if [ -z "$$pkgs" ]; then echo "check: no package has changed"; else set -x; $(GO) test -short -vet=off $$pkgs; fi
+	if [ -z "$$pkgs" ]; then echo "check: no package has changed"; else set -x; $(TEST) -short -p 3 $$pkgs; fi
 
 api-baseline: ## record the exported Go API of RELEASE_COMMIT for lint (needs git history)
 	set -eo pipefail; src=$$(mktemp -d); trap 'rm -rf "$$src"' EXIT; git archive $(RELEASE_COMMIT) | tar -x -C "$$src"; \
@@ -78,7 +94,7 @@ api-baseline: ## record the exported Go API of RELEASE_COMMIT for lint (needs gi
 compat-fixture: ## build RELEASE_COMMIT and record its data directory for tests/compat (needs git history and root)
 	set -eo pipefail; src=$$(mktemp -d); trap 'rm -rf "$$src"' EXIT; git archive $(RELEASE_COMMIT) | tar -x -C "$$src"; \
 	env -u VERSION MAKEFLAGS= make -C "$$src" build COMMIT=$$(git rev-parse --short=12 $(RELEASE_COMMIT)); \
-	$(GO) test -count=1 ./tests/compat -run TestRecord -release $(RELEASE) -dcd "$$src/bin/dcd"
+	$(TEST) ./tests/compat -run TestRecord -release $(RELEASE) -dcd "$$src/bin/dcd"
 
 gen: build ## regenerate protobuf code, man pages and the schema of jobs
 	@mkdir -p bin/tools && GOBIN=$(CURDIR)/bin/tools $(GO) install -modfile=tests/tools/go.mod \
