@@ -29,6 +29,9 @@ type convoyKey struct {
 	job      string
 	values   bool   // of gets
 	version  uint64 // of the settings, of publishes
+	// continues keeps the later writes of replacements apart from first ones, which may wait for a reader that waits
+	// for them.
+	continues bool
 }
 
 func convoyKeyOf(ctx context.Context, table uint64, g dc.GroupID) convoyKey {

@@ -48,6 +48,9 @@ type KVPut struct {
 	MustExist bool        // dc.NotFound if there is none
 	IfCreated dc.Revision // not zero: dc.Stale unless the row is the one made at that revision
 	Mode      uint32      // of a row that is made
+	// IfRevision, if not zero, makes the put dc.Conflict unless the value is of that revision. It is dc.Unsupported
+	// while a node runs release 0.11.
+	IfRevision dc.Revision
 }
 
 // KVPair is a key and its value.
@@ -104,7 +107,7 @@ type KV struct {
 	c    *Client
 	meta *Meta
 	gets convoys[[]byte, dcpb.KVGetReply]
-	puts convoys[*command.KVPut, KVRow]
+	puts convoys[step[command.KVPut], KVRow]
 
 	mu     sync.Mutex
 	routes map[uint64]*kvRoutes // by table
@@ -134,9 +137,12 @@ func (k *KV) GetAt(ctx context.Context, t Descriptor, key string, at dc.Revision
 	var reply *dcpb.KVGetReply
 	err := k.routed(ctx, t, func(l *kvLayout) (err error) {
 		g := l.groupOf(key)
+		wait := false
 		alone := func() (*dcpb.KVGetReply, error) {
 			return kvCall(ctx, k.c.Query, g, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVGetReply, error) {
-				return c.Get(ctx, &dcpb.KVGetRequest{Header: h, Table: t.ID, Key: []byte(key), Value: value, At: uint64(at)})
+				return c.Get(ctx, &dcpb.KVGetRequest{
+					Header: h, Table: t.ID, Key: []byte(key), Value: value, At: uint64(at), Wait: wait,
+				})
 			})
 		}
 		if at != 0 || !l.modern {
@@ -147,6 +153,9 @@ func (k *KV) GetAt(ctx context.Context, t Descriptor, key string, at dc.Revision
 		with.values = value
 		if reply, err = k.gets.ask(ctx, k.c, with, []byte(key), len(key), alone); reply.GetAbsent() {
 			return dc.Errorf(dc.NotFound, "kv.get", key, "")
+		}
+		if wait = reply.GetUnfinished() && waits(ctx, value); wait { // outside the batch, which must not wait
+			reply, err = alone()
 		}
 		return err
 	})
@@ -197,7 +206,8 @@ func (k *KV) getTogether(ctx context.Context, t Descriptor, keys []string, value
 // pairOf gives the row of a reply, for which it asks if that is nil; nil if there is none, or a directory.
 func (k *KV) pairOf(ctx context.Context, t Descriptor, key string, values bool, r *dcpb.KVGetReply) (*KVPair, error) {
 	row, value, err := kvRow(r.GetRow()), r.GetValue(), error(nil)
-	if r == nil {
+	if r == nil || r.Unfinished && waits(ctx, values) {
+		r = nil
 		row, value, err = k.GetAt(ctx, t, key, 0, values)
 	}
 	if e, ok := errors.AsType[*dc.Error](err); ok && e.Kind == dc.NotFound && e.Err == nil || r.GetAbsent() || row.Dir {
@@ -252,6 +262,10 @@ func (k *KV) change(ctx context.Context, t Descriptor, key string, send kvChange
 
 // Put changes a row's value and returns when that is replicated and durable.
 func (k *KV) Put(ctx context.Context, t Descriptor, key string, p KVPut) (KVRow, error) {
+	if err := k.c.checkCondition(p.IfRevision); err != nil {
+		return KVRow{}, err
+	}
+	replacement, continues := replacementOf(ctx).step()
 	var row *KVRow
 	err := k.routed(ctx, t, func(l *kvLayout) (err error) {
 		g := l.groupOf(key)
@@ -260,6 +274,7 @@ func (k *KV) Put(ctx context.Context, t Descriptor, key string, p KVPut) (KVRow,
 				return c.Put(ctx, &dcpb.KVPutRequest{
 					Header: h, Table: t.ID, Key: []byte(key), How: uint32(p.How), Data: p.Data, Offset: uint64(p.Offset),
 					Exclusive: p.Exclusive, MustExist: p.MustExist, IfCreated: uint64(p.IfCreated), Mode: p.Mode,
+					IfRevision: uint64(p.IfRevision), Replacement: replacement,
 				})
 			})
 			return new(kvRow(reply.GetRow())), err
@@ -270,10 +285,13 @@ func (k *KV) Put(ctx context.Context, t Descriptor, key string, p KVPut) (KVRow,
 			return err
 		}
 		with := convoyKeyOf(ctx, t.ID, g)
-		row, err = k.puts.ask(ctx, k.c, with, &command.KVPut{
-			Key: []byte(key), How: command.KVHow(p.How), Data: bytes.Clone(p.Data), Offset: uint64(p.Offset), Exclusive: p.Exclusive, // it may outlast this call
+		with.continues = continues
+		put := &command.KVPut{
+			IfRevision: uint64(p.IfRevision),
+			Key:        []byte(key), How: command.KVHow(p.How), Data: bytes.Clone(p.Data), Offset: uint64(p.Offset), Exclusive: p.Exclusive, // it may outlast this call
 			MustExist: p.MustExist, IfCreated: uint64(p.IfCreated), Owner: &command.KVOwner{Uid: with.uid, Gid: with.gid, Mode: p.Mode & 0o7777},
-		}, size, alone)
+		}
+		row, err = k.puts.ask(ctx, k.c, with, step[command.KVPut]{put, replacement}, size, alone)
 		return err
 	})
 	if err != nil {
@@ -444,15 +462,17 @@ func (k *KV) sendGets(ctx context.Context, key convoyKey, keys func() [][]byte) 
 	return reply.GetRows(), err
 }
 
-func (k *KV) sendPuts(ctx context.Context, key convoyKey, puts func() []*command.KVPut) ([]*KVRow, error) {
+func (k *KV) sendPuts(ctx context.Context, key convoyKey, puts func() []step[command.KVPut]) ([]*KVRow, error) {
 	res, err := kvCall(ctx, k.c.Mutate, key.group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*command.KVResult, error) {
-		all := puts()
+		all, replacements := splitSteps(puts())
 		for i, p := range all {
 			if p == nil { // without a key it is refused
 				all[i] = &command.KVPut{Owner: &command.KVOwner{Uid: key.uid, Gid: key.gid}}
 			}
 		}
-		return c.Puts(ctx, &dcpb.KVPutsRequest{Header: h, Puts: &command.KVPuts{Table: key.table, Puts: all}})
+		return c.Puts(ctx, &dcpb.KVPutsRequest{
+			Header: h, Puts: &command.KVPuts{Table: key.table, Puts: all}, Replacements: replacements,
+		})
 	})
 	rows := make([]*KVRow, len(res.GetRows()))
 	for i, r := range res.GetRows() {

@@ -33,7 +33,7 @@ type Lock struct {
 	wg   sync.WaitGroup
 
 	stats   convoys[[]byte, dcpb.LockStatReply]
-	changes convoys[*command.LockChange, command.LockOutcome]
+	changes convoys[step[command.LockChange], command.LockOutcome]
 
 	opening chan struct{} // holds a token while nobody opens a session
 
@@ -164,11 +164,16 @@ func (l *Lock) stat(ctx context.Context, path string, value bool) (LockFile, dc.
 	}
 	with := convoyKeyOf(ctx, 0, g)
 	with.values = value
-	r, err := l.stats.ask(ctx, l.c, with, []byte(path), len(path), func() (*dcpb.LockStatReply, error) {
+	wait := false
+	alone := func() (*dcpb.LockStatReply, error) {
 		return lockCall(ctx, l, false, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockStatReply, error) {
-			return c.Stat(ctx, &dcpb.LockStatRequest{Header: h, Path: path, Value: value})
+			return c.Stat(ctx, &dcpb.LockStatRequest{Header: h, Path: path, Value: value, Wait: wait})
 		})
-	})
+	}
+	r, err := l.stats.ask(ctx, l.c, with, []byte(path), len(path), alone)
+	if wait = r.GetUnfinished() && waits(ctx, value); wait { // outside the batch, which must not wait
+		r, err = alone()
+	}
 	if r.GetFile().GetAbsent() {
 		return LockFile{}, 0, dc.Errorf(dc.NotFound, "lock.stat", path, "")
 	}
@@ -216,9 +221,11 @@ func (l *Lock) Mkdir(ctx context.Context, path string, mode uint32) (LockFile, e
 }
 
 func (l *Lock) create(ctx context.Context, r *dcpb.LockCreateRequest) (LockFile, error) {
+	replacement, _ := replacementOf(ctx).step()
 	out, err := lockCall(ctx, l, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockChangeReply, error) {
 		return c.Create(ctx, &dcpb.LockCreateRequest{
 			Header: h, Path: r.Path, Dir: r.Dir, Exclusive: r.Exclusive, Mode: r.Mode, Session: r.Session, Owner: r.Owner,
+			Replacement: replacement,
 		})
 	})
 	return lockFile(out.GetFile()), err
@@ -255,6 +262,7 @@ func (l *Lock) putAlone(ctx context.Context, p *command.LockPut) (*command.LockO
 	out, err := lockCall(ctx, l, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockChangeReply, error) {
 		return c.Put(ctx, &dcpb.LockPutRequest{
 			Header: h, Path: p.Path, Value: p.Value, Append: p.Append, MustExist: p.MustExist, IfVersion: p.IfVersion, IfCreated: p.IfCreated, Guard: guard, Mode: p.Mode,
+			Replacement: replacementOf(ctx).ident(),
 		})
 	})
 	f := out.GetFile()

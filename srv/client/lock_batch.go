@@ -11,6 +11,7 @@ import (
 
 // change has c done: with the changes of other callers if a call is under way, else by alone, which is also how a refusal gets its reason.
 func (l *Lock) change(ctx context.Context, c *command.LockChange, alone func() (*command.LockOutcome, error)) (*command.LockOutcome, error) {
+	replacement, continues := replacementOf(ctx).step()
 	g, err := l.c.Group(LockGroup)
 	if err != nil {
 		return nil, err
@@ -22,22 +23,26 @@ func (l *Lock) change(ctx context.Context, c *command.LockChange, alone func() (
 	if bytes > convoyPutBytes || !encodes || !dc.FenceOf(ctx).IsZero() || l.c.cfg.LockBatches() != nil {
 		return alone()
 	}
-	return l.changes.ask(ctx, l.c, convoyKeyOf(ctx, 0, g), c, bytes, alone)
+	with := convoyKeyOf(ctx, 0, g)
+	with.continues = continues
+	return l.changes.ask(ctx, l.c, with, step[command.LockChange]{c, replacement}, bytes, alone)
 }
 
 // sendChanges goes on as long as somebody is aboard: an acquisition must be settled, however long that takes.
-func (l *Lock) sendChanges(ctx context.Context, _ convoyKey, changes func() []*command.LockChange) ([]*command.LockOutcome, error) {
+func (l *Lock) sendChanges(ctx context.Context, _ convoyKey, changes func() []step[command.LockChange]) ([]*command.LockOutcome, error) {
 	ctx, cancel := context.WithTimeout(ctx, forEver)
 	defer cancel()
 	var attempts novelty
 	res, err := lockCall(ctx, l, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*command.LockResult, error) {
-		all := changes()
+		all, replacements := splitSteps(changes())
 		for i, c := range all {
 			if c == nil {
 				all[i] = &command.LockChange{}
 			}
 		}
-		res, err := c.Batch(ctx, &dcpb.LockBatchRequest{Header: h, Batch: &command.LockBatch{Changes: all}})
+		res, err := c.Batch(ctx, &dcpb.LockBatchRequest{
+			Header: h, Batch: &command.LockBatch{Changes: all}, Replacements: replacements,
+		})
 		return res, attempts.ended(err)
 	})
 	if dc.KindOf(err) == dc.Unsupported {

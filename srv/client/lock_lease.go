@@ -91,11 +91,12 @@ func (l *Lock) again(ctx context.Context, err error, try int, wait bool) bool {
 // Keep opens a file of an ephemeral directory, making it if there is none: it lives until the last lease on it is released or
 // its session ends.
 func (l *Lock) Keep(ctx context.Context, path string, exclusive bool, mode uint32) (LockFile, *LockLease, error) {
-	patience := time.Now().Add(dc.OpTimeout)
+	patience, replacement := time.Now().Add(dc.OpTimeout), replacementOf(ctx)
 	for try := 1; ; try++ {
 		var f LockFile
 		x, err := l.tryLease(ctx, patience, path, true, func(x *LockLease) error {
 			return x.settle(ctx, patience, func(ctx context.Context) (err error) {
+				ctx = WithReplacement(ctx, replacement)
 				f, err = l.create(ctx, &dcpb.LockCreateRequest{Path: path, Exclusive: exclusive, Mode: mode, Session: x.session.id, Owner: x.owner})
 				return err
 			})

@@ -115,6 +115,13 @@ const (
 	MaxRecentErrors      = 256  // kept at /dc/.dc/errors
 	MaxBlockedReads      = 4096 // reads of streams and waits for locks that block in one mount; one more answers EAGAIN
 
+	// ReplacePause is how long readers of a row or lock file wait for the next write, or the close, of its replacer.
+	ReplacePause = 300 * time.Millisecond
+	// MaxReplaceIdle is the sum of the gaps between its writes after which a replacement holds up readers no longer.
+	MaxReplaceIdle = time.Second
+	// MaxReplaceTime is how long a replacement holds up readers at most. It is less than OpTimeout.
+	MaxReplaceTime = 8 * time.Second
+
 	// OpTimeout bounds one operation of the mount: with no quorum it fails with EIO after this.
 	OpTimeout = 10 * time.Second
 	// MountPatience is how long a request of the mount may take before it is overdue: longer than all deadlines of one in a row. After as long again the daemon ends.

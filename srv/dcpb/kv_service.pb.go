@@ -24,6 +24,82 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type KVReplaceRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
+	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	Replacement   uint64                 `protobuf:"fixed64,4,opt,name=replacement,proto3" json:"replacement,omitempty"`
+	End           bool                   `protobuf:"varint,5,opt,name=end,proto3" json:"end,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVReplaceRequest) Reset() {
+	*x = KVReplaceRequest{}
+	mi := &file_kv_service_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVReplaceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVReplaceRequest) ProtoMessage() {}
+
+func (x *KVReplaceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVReplaceRequest.ProtoReflect.Descriptor instead.
+func (*KVReplaceRequest) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *KVReplaceRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *KVReplaceRequest) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVReplaceRequest) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *KVReplaceRequest) GetReplacement() uint64 {
+	if x != nil {
+		return x.Replacement
+	}
+	return 0
+}
+
+func (x *KVReplaceRequest) GetEnd() bool {
+	if x != nil {
+		return x.End
+	}
+	return false
+}
+
 // KVSpan is the rows whose routes (dc.Route) are from start on and before end; empty is no bound. A request with spans is about those rows only, and is
 // refused (wrong epoch) unless the group serves them all; one without is about the whole table.
 type KVSpan struct {
@@ -36,7 +112,7 @@ type KVSpan struct {
 
 func (x *KVSpan) Reset() {
 	*x = KVSpan{}
-	mi := &file_kv_service_proto_msgTypes[0]
+	mi := &file_kv_service_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -48,7 +124,7 @@ func (x *KVSpan) String() string {
 func (*KVSpan) ProtoMessage() {}
 
 func (x *KVSpan) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[0]
+	mi := &file_kv_service_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -61,7 +137,7 @@ func (x *KVSpan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSpan.ProtoReflect.Descriptor instead.
 func (*KVSpan) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{0}
+	return file_kv_service_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *KVSpan) GetStart() []byte {
@@ -90,7 +166,7 @@ type KVGetsRequest struct {
 
 func (x *KVGetsRequest) Reset() {
 	*x = KVGetsRequest{}
-	mi := &file_kv_service_proto_msgTypes[1]
+	mi := &file_kv_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -102,7 +178,7 @@ func (x *KVGetsRequest) String() string {
 func (*KVGetsRequest) ProtoMessage() {}
 
 func (x *KVGetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[1]
+	mi := &file_kv_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -115,7 +191,7 @@ func (x *KVGetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVGetsRequest.ProtoReflect.Descriptor instead.
 func (*KVGetsRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{1}
+	return file_kv_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *KVGetsRequest) GetHeader() *Header {
@@ -155,7 +231,7 @@ type KVGetsReply struct {
 
 func (x *KVGetsReply) Reset() {
 	*x = KVGetsReply{}
-	mi := &file_kv_service_proto_msgTypes[2]
+	mi := &file_kv_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -167,7 +243,7 @@ func (x *KVGetsReply) String() string {
 func (*KVGetsReply) ProtoMessage() {}
 
 func (x *KVGetsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[2]
+	mi := &file_kv_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -180,7 +256,7 @@ func (x *KVGetsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVGetsReply.ProtoReflect.Descriptor instead.
 func (*KVGetsReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{2}
+	return file_kv_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *KVGetsReply) GetRows() []*KVGetReply {
@@ -193,14 +269,15 @@ func (x *KVGetsReply) GetRows() []*KVGetReply {
 type KVPutsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Puts          *command.KVPuts        `protobuf:"bytes,2,opt,name=puts,proto3" json:"puts,omitempty"` // the owners must be the caller
+	Puts          *command.KVPuts        `protobuf:"bytes,2,opt,name=puts,proto3" json:"puts,omitempty"`                          // the owners must be the caller
+	Replacements  []uint64               `protobuf:"fixed64,3,rep,packed,name=replacements,proto3" json:"replacements,omitempty"` // for each put, as in KVPutRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVPutsRequest) Reset() {
 	*x = KVPutsRequest{}
-	mi := &file_kv_service_proto_msgTypes[3]
+	mi := &file_kv_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -212,7 +289,7 @@ func (x *KVPutsRequest) String() string {
 func (*KVPutsRequest) ProtoMessage() {}
 
 func (x *KVPutsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[3]
+	mi := &file_kv_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -225,7 +302,7 @@ func (x *KVPutsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPutsRequest.ProtoReflect.Descriptor instead.
 func (*KVPutsRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{3}
+	return file_kv_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *KVPutsRequest) GetHeader() *Header {
@@ -242,6 +319,13 @@ func (x *KVPutsRequest) GetPuts() *command.KVPuts {
 	return nil
 }
 
+func (x *KVPutsRequest) GetReplacements() []uint64 {
+	if x != nil {
+		return x.Replacements
+	}
+	return nil
+}
+
 type KVVersionsReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Revisions     []uint64               `protobuf:"varint,1,rep,packed,name=revisions,proto3" json:"revisions,omitempty"` // the newest first
@@ -251,7 +335,7 @@ type KVVersionsReply struct {
 
 func (x *KVVersionsReply) Reset() {
 	*x = KVVersionsReply{}
-	mi := &file_kv_service_proto_msgTypes[4]
+	mi := &file_kv_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -263,7 +347,7 @@ func (x *KVVersionsReply) String() string {
 func (*KVVersionsReply) ProtoMessage() {}
 
 func (x *KVVersionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[4]
+	mi := &file_kv_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -276,7 +360,7 @@ func (x *KVVersionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVVersionsReply.ProtoReflect.Descriptor instead.
 func (*KVVersionsReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{4}
+	return file_kv_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *KVVersionsReply) GetRevisions() []uint64 {
@@ -296,7 +380,7 @@ type KVConfigureRequest struct {
 
 func (x *KVConfigureRequest) Reset() {
 	*x = KVConfigureRequest{}
-	mi := &file_kv_service_proto_msgTypes[5]
+	mi := &file_kv_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -308,7 +392,7 @@ func (x *KVConfigureRequest) String() string {
 func (*KVConfigureRequest) ProtoMessage() {}
 
 func (x *KVConfigureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[5]
+	mi := &file_kv_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -321,7 +405,7 @@ func (x *KVConfigureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVConfigureRequest.ProtoReflect.Descriptor instead.
 func (*KVConfigureRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{5}
+	return file_kv_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *KVConfigureRequest) GetHeader() *Header {
@@ -350,7 +434,7 @@ type KVAdvanceRequest struct {
 
 func (x *KVAdvanceRequest) Reset() {
 	*x = KVAdvanceRequest{}
-	mi := &file_kv_service_proto_msgTypes[6]
+	mi := &file_kv_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -362,7 +446,7 @@ func (x *KVAdvanceRequest) String() string {
 func (*KVAdvanceRequest) ProtoMessage() {}
 
 func (x *KVAdvanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[6]
+	mi := &file_kv_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -375,7 +459,7 @@ func (x *KVAdvanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVAdvanceRequest.ProtoReflect.Descriptor instead.
 func (*KVAdvanceRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{6}
+	return file_kv_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *KVAdvanceRequest) GetHeader() *Header {
@@ -418,7 +502,7 @@ type KVMoveRequest struct {
 
 func (x *KVMoveRequest) Reset() {
 	*x = KVMoveRequest{}
-	mi := &file_kv_service_proto_msgTypes[7]
+	mi := &file_kv_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -430,7 +514,7 @@ func (x *KVMoveRequest) String() string {
 func (*KVMoveRequest) ProtoMessage() {}
 
 func (x *KVMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[7]
+	mi := &file_kv_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -443,7 +527,7 @@ func (x *KVMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMoveRequest.ProtoReflect.Descriptor instead.
 func (*KVMoveRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{7}
+	return file_kv_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *KVMoveRequest) GetHeader() *Header {
@@ -484,7 +568,7 @@ type KVCarryRequest struct {
 
 func (x *KVCarryRequest) Reset() {
 	*x = KVCarryRequest{}
-	mi := &file_kv_service_proto_msgTypes[8]
+	mi := &file_kv_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -496,7 +580,7 @@ func (x *KVCarryRequest) String() string {
 func (*KVCarryRequest) ProtoMessage() {}
 
 func (x *KVCarryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[8]
+	mi := &file_kv_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -509,7 +593,7 @@ func (x *KVCarryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVCarryRequest.ProtoReflect.Descriptor instead.
 func (*KVCarryRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{8}
+	return file_kv_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *KVCarryRequest) GetHeader() *Header {
@@ -545,7 +629,7 @@ type KVRowInfo struct {
 
 func (x *KVRowInfo) Reset() {
 	*x = KVRowInfo{}
-	mi := &file_kv_service_proto_msgTypes[9]
+	mi := &file_kv_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -557,7 +641,7 @@ func (x *KVRowInfo) String() string {
 func (*KVRowInfo) ProtoMessage() {}
 
 func (x *KVRowInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[9]
+	mi := &file_kv_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -570,7 +654,7 @@ func (x *KVRowInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRowInfo.ProtoReflect.Descriptor instead.
 func (*KVRowInfo) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{9}
+	return file_kv_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *KVRowInfo) GetKey() []byte {
@@ -650,13 +734,14 @@ type KVGetRequest struct {
 	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Value         bool                   `protobuf:"varint,4,opt,name=value,proto3" json:"value,omitempty"` // with the value
 	At            uint64                 `protobuf:"varint,5,opt,name=at,proto3" json:"at,omitempty"`       // a revision; 0: now
+	Wait          bool                   `protobuf:"varint,6,opt,name=wait,proto3" json:"wait,omitempty"`   // for a replacement that is under way
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVGetRequest) Reset() {
 	*x = KVGetRequest{}
-	mi := &file_kv_service_proto_msgTypes[10]
+	mi := &file_kv_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -668,7 +753,7 @@ func (x *KVGetRequest) String() string {
 func (*KVGetRequest) ProtoMessage() {}
 
 func (x *KVGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[10]
+	mi := &file_kv_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -681,7 +766,7 @@ func (x *KVGetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVGetRequest.ProtoReflect.Descriptor instead.
 func (*KVGetRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{10}
+	return file_kv_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *KVGetRequest) GetHeader() *Header {
@@ -719,18 +804,26 @@ func (x *KVGetRequest) GetAt() uint64 {
 	return 0
 }
 
+func (x *KVGetRequest) GetWait() bool {
+	if x != nil {
+		return x.Wait
+	}
+	return false
+}
+
 type KVGetReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Row           *KVRowInfo             `protobuf:"bytes,1,opt,name=row,proto3" json:"row,omitempty"`
 	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	Absent        bool                   `protobuf:"varint,3,opt,name=absent,proto3" json:"absent,omitempty"` // of Gets
+	Absent        bool                   `protobuf:"varint,3,opt,name=absent,proto3" json:"absent,omitempty"`         // of Gets
+	Unfinished    bool                   `protobuf:"varint,4,opt,name=unfinished,proto3" json:"unfinished,omitempty"` // this may be part of a replacement: ask again with wait
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVGetReply) Reset() {
 	*x = KVGetReply{}
-	mi := &file_kv_service_proto_msgTypes[11]
+	mi := &file_kv_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -742,7 +835,7 @@ func (x *KVGetReply) String() string {
 func (*KVGetReply) ProtoMessage() {}
 
 func (x *KVGetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[11]
+	mi := &file_kv_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -755,7 +848,7 @@ func (x *KVGetReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVGetReply.ProtoReflect.Descriptor instead.
 func (*KVGetReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{11}
+	return file_kv_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *KVGetReply) GetRow() *KVRowInfo {
@@ -779,6 +872,13 @@ func (x *KVGetReply) GetAbsent() bool {
 	return false
 }
 
+func (x *KVGetReply) GetUnfinished() bool {
+	if x != nil {
+		return x.Unfinished
+	}
+	return false
+}
+
 type KVListRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -794,7 +894,7 @@ type KVListRequest struct {
 
 func (x *KVListRequest) Reset() {
 	*x = KVListRequest{}
-	mi := &file_kv_service_proto_msgTypes[12]
+	mi := &file_kv_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -806,7 +906,7 @@ func (x *KVListRequest) String() string {
 func (*KVListRequest) ProtoMessage() {}
 
 func (x *KVListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[12]
+	mi := &file_kv_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -819,7 +919,7 @@ func (x *KVListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVListRequest.ProtoReflect.Descriptor instead.
 func (*KVListRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{12}
+	return file_kv_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *KVListRequest) GetHeader() *Header {
@@ -880,7 +980,7 @@ type KVListReply struct {
 
 func (x *KVListReply) Reset() {
 	*x = KVListReply{}
-	mi := &file_kv_service_proto_msgTypes[13]
+	mi := &file_kv_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -892,7 +992,7 @@ func (x *KVListReply) String() string {
 func (*KVListReply) ProtoMessage() {}
 
 func (x *KVListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[13]
+	mi := &file_kv_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -905,7 +1005,7 @@ func (x *KVListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVListReply.ProtoReflect.Descriptor instead.
 func (*KVListReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{13}
+	return file_kv_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *KVListReply) GetRows() []*KVRowInfo {
@@ -927,13 +1027,15 @@ type KVPutRequest struct {
 	MustExist     bool                   `protobuf:"varint,8,opt,name=must_exist,json=mustExist,proto3" json:"must_exist,omitempty"`
 	IfCreated     uint64                 `protobuf:"varint,9,opt,name=if_created,json=ifCreated,proto3" json:"if_created,omitempty"`
 	Mode          uint32                 `protobuf:"varint,10,opt,name=mode,proto3" json:"mode,omitempty"`
+	IfRevision    uint64                 `protobuf:"varint,11,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"`
+	Replacement   uint64                 `protobuf:"fixed64,12,opt,name=replacement,proto3" json:"replacement,omitempty"` // not 0: the put is a step of this replacement, and readers wait for its end
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVPutRequest) Reset() {
 	*x = KVPutRequest{}
-	mi := &file_kv_service_proto_msgTypes[14]
+	mi := &file_kv_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -945,7 +1047,7 @@ func (x *KVPutRequest) String() string {
 func (*KVPutRequest) ProtoMessage() {}
 
 func (x *KVPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[14]
+	mi := &file_kv_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -958,7 +1060,7 @@ func (x *KVPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPutRequest.ProtoReflect.Descriptor instead.
 func (*KVPutRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{14}
+	return file_kv_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *KVPutRequest) GetHeader() *Header {
@@ -1031,6 +1133,20 @@ func (x *KVPutRequest) GetMode() uint32 {
 	return 0
 }
 
+func (x *KVPutRequest) GetIfRevision() uint64 {
+	if x != nil {
+		return x.IfRevision
+	}
+	return 0
+}
+
+func (x *KVPutRequest) GetReplacement() uint64 {
+	if x != nil {
+		return x.Replacement
+	}
+	return 0
+}
+
 type KVChangeReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -1041,7 +1157,7 @@ type KVChangeReply struct {
 
 func (x *KVChangeReply) Reset() {
 	*x = KVChangeReply{}
-	mi := &file_kv_service_proto_msgTypes[15]
+	mi := &file_kv_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1053,7 +1169,7 @@ func (x *KVChangeReply) String() string {
 func (*KVChangeReply) ProtoMessage() {}
 
 func (x *KVChangeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[15]
+	mi := &file_kv_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1066,7 +1182,7 @@ func (x *KVChangeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVChangeReply.ProtoReflect.Descriptor instead.
 func (*KVChangeReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{15}
+	return file_kv_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *KVChangeReply) GetRevision() uint64 {
@@ -1089,13 +1205,14 @@ type KVRemoveRequest struct {
 	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
 	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Dir           bool                   `protobuf:"varint,4,opt,name=dir,proto3" json:"dir,omitempty"`
+	IfRevision    uint64                 `protobuf:"varint,5,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVRemoveRequest) Reset() {
 	*x = KVRemoveRequest{}
-	mi := &file_kv_service_proto_msgTypes[16]
+	mi := &file_kv_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1107,7 +1224,7 @@ func (x *KVRemoveRequest) String() string {
 func (*KVRemoveRequest) ProtoMessage() {}
 
 func (x *KVRemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[16]
+	mi := &file_kv_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1120,7 +1237,7 @@ func (x *KVRemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRemoveRequest.ProtoReflect.Descriptor instead.
 func (*KVRemoveRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{16}
+	return file_kv_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *KVRemoveRequest) GetHeader() *Header {
@@ -1151,6 +1268,13 @@ func (x *KVRemoveRequest) GetDir() bool {
 	return false
 }
 
+func (x *KVRemoveRequest) GetIfRevision() uint64 {
+	if x != nil {
+		return x.IfRevision
+	}
+	return 0
+}
+
 type KVMkdirRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1163,7 +1287,7 @@ type KVMkdirRequest struct {
 
 func (x *KVMkdirRequest) Reset() {
 	*x = KVMkdirRequest{}
-	mi := &file_kv_service_proto_msgTypes[17]
+	mi := &file_kv_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1175,7 +1299,7 @@ func (x *KVMkdirRequest) String() string {
 func (*KVMkdirRequest) ProtoMessage() {}
 
 func (x *KVMkdirRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[17]
+	mi := &file_kv_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1188,7 +1312,7 @@ func (x *KVMkdirRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMkdirRequest.ProtoReflect.Descriptor instead.
 func (*KVMkdirRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{17}
+	return file_kv_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *KVMkdirRequest) GetHeader() *Header {
@@ -1233,7 +1357,7 @@ type KVRenameRequest struct {
 
 func (x *KVRenameRequest) Reset() {
 	*x = KVRenameRequest{}
-	mi := &file_kv_service_proto_msgTypes[18]
+	mi := &file_kv_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1245,7 +1369,7 @@ func (x *KVRenameRequest) String() string {
 func (*KVRenameRequest) ProtoMessage() {}
 
 func (x *KVRenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[18]
+	mi := &file_kv_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1258,7 +1382,7 @@ func (x *KVRenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRenameRequest.ProtoReflect.Descriptor instead.
 func (*KVRenameRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{18}
+	return file_kv_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *KVRenameRequest) GetHeader() *Header {
@@ -1319,7 +1443,7 @@ type KVSetAttrRequest struct {
 
 func (x *KVSetAttrRequest) Reset() {
 	*x = KVSetAttrRequest{}
-	mi := &file_kv_service_proto_msgTypes[19]
+	mi := &file_kv_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1331,7 +1455,7 @@ func (x *KVSetAttrRequest) String() string {
 func (*KVSetAttrRequest) ProtoMessage() {}
 
 func (x *KVSetAttrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[19]
+	mi := &file_kv_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1344,7 +1468,7 @@ func (x *KVSetAttrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetAttrRequest.ProtoReflect.Descriptor instead.
 func (*KVSetAttrRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{19}
+	return file_kv_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *KVSetAttrRequest) GetHeader() *Header {
@@ -1415,7 +1539,7 @@ type KVSetTableRequest struct {
 
 func (x *KVSetTableRequest) Reset() {
 	*x = KVSetTableRequest{}
-	mi := &file_kv_service_proto_msgTypes[20]
+	mi := &file_kv_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1427,7 +1551,7 @@ func (x *KVSetTableRequest) String() string {
 func (*KVSetTableRequest) ProtoMessage() {}
 
 func (x *KVSetTableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[20]
+	mi := &file_kv_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1440,7 +1564,7 @@ func (x *KVSetTableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetTableRequest.ProtoReflect.Descriptor instead.
 func (*KVSetTableRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{20}
+	return file_kv_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *KVSetTableRequest) GetHeader() *Header {
@@ -1477,7 +1601,7 @@ type KVCondition struct {
 
 func (x *KVCondition) Reset() {
 	*x = KVCondition{}
-	mi := &file_kv_service_proto_msgTypes[21]
+	mi := &file_kv_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1489,7 +1613,7 @@ func (x *KVCondition) String() string {
 func (*KVCondition) ProtoMessage() {}
 
 func (x *KVCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[21]
+	mi := &file_kv_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1502,7 +1626,7 @@ func (x *KVCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVCondition.ProtoReflect.Descriptor instead.
 func (*KVCondition) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{21}
+	return file_kv_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *KVCondition) GetKey() []byte {
@@ -1556,7 +1680,7 @@ type KVAction struct {
 
 func (x *KVAction) Reset() {
 	*x = KVAction{}
-	mi := &file_kv_service_proto_msgTypes[22]
+	mi := &file_kv_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1568,7 +1692,7 @@ func (x *KVAction) String() string {
 func (*KVAction) ProtoMessage() {}
 
 func (x *KVAction) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[22]
+	mi := &file_kv_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1581,7 +1705,7 @@ func (x *KVAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVAction.ProtoReflect.Descriptor instead.
 func (*KVAction) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{22}
+	return file_kv_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *KVAction) GetKey() []byte {
@@ -1675,7 +1799,7 @@ type KVTxnRequest struct {
 
 func (x *KVTxnRequest) Reset() {
 	*x = KVTxnRequest{}
-	mi := &file_kv_service_proto_msgTypes[23]
+	mi := &file_kv_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1687,7 +1811,7 @@ func (x *KVTxnRequest) String() string {
 func (*KVTxnRequest) ProtoMessage() {}
 
 func (x *KVTxnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[23]
+	mi := &file_kv_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1700,7 +1824,7 @@ func (x *KVTxnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTxnRequest.ProtoReflect.Descriptor instead.
 func (*KVTxnRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{23}
+	return file_kv_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *KVTxnRequest) GetHeader() *Header {
@@ -1749,7 +1873,7 @@ type KVTxnReply struct {
 
 func (x *KVTxnReply) Reset() {
 	*x = KVTxnReply{}
-	mi := &file_kv_service_proto_msgTypes[24]
+	mi := &file_kv_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1761,7 +1885,7 @@ func (x *KVTxnReply) String() string {
 func (*KVTxnReply) ProtoMessage() {}
 
 func (x *KVTxnReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[24]
+	mi := &file_kv_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1774,7 +1898,7 @@ func (x *KVTxnReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTxnReply.ProtoReflect.Descriptor instead.
 func (*KVTxnReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{24}
+	return file_kv_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *KVTxnReply) GetSucceeded() bool {
@@ -1810,7 +1934,7 @@ type KVPair struct {
 
 func (x *KVPair) Reset() {
 	*x = KVPair{}
-	mi := &file_kv_service_proto_msgTypes[25]
+	mi := &file_kv_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1822,7 +1946,7 @@ func (x *KVPair) String() string {
 func (*KVPair) ProtoMessage() {}
 
 func (x *KVPair) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[25]
+	mi := &file_kv_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1835,7 +1959,7 @@ func (x *KVPair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPair.ProtoReflect.Descriptor instead.
 func (*KVPair) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{25}
+	return file_kv_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *KVPair) GetKey() []byte {
@@ -1878,7 +2002,7 @@ type KVLoadRequest struct {
 
 func (x *KVLoadRequest) Reset() {
 	*x = KVLoadRequest{}
-	mi := &file_kv_service_proto_msgTypes[26]
+	mi := &file_kv_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1890,7 +2014,7 @@ func (x *KVLoadRequest) String() string {
 func (*KVLoadRequest) ProtoMessage() {}
 
 func (x *KVLoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[26]
+	mi := &file_kv_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1903,7 +2027,7 @@ func (x *KVLoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLoadRequest.ProtoReflect.Descriptor instead.
 func (*KVLoadRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{26}
+	return file_kv_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *KVLoadRequest) GetHeader() *Header {
@@ -1954,7 +2078,7 @@ type KVScanRequest struct {
 
 func (x *KVScanRequest) Reset() {
 	*x = KVScanRequest{}
-	mi := &file_kv_service_proto_msgTypes[27]
+	mi := &file_kv_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1966,7 +2090,7 @@ func (x *KVScanRequest) String() string {
 func (*KVScanRequest) ProtoMessage() {}
 
 func (x *KVScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[27]
+	mi := &file_kv_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1979,7 +2103,7 @@ func (x *KVScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVScanRequest.ProtoReflect.Descriptor instead.
 func (*KVScanRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{27}
+	return file_kv_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *KVScanRequest) GetHeader() *Header {
@@ -2076,7 +2200,7 @@ type KVScanReply struct {
 
 func (x *KVScanReply) Reset() {
 	*x = KVScanReply{}
-	mi := &file_kv_service_proto_msgTypes[28]
+	mi := &file_kv_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2088,7 +2212,7 @@ func (x *KVScanReply) String() string {
 func (*KVScanReply) ProtoMessage() {}
 
 func (x *KVScanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[28]
+	mi := &file_kv_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2101,7 +2225,7 @@ func (x *KVScanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVScanReply.ProtoReflect.Descriptor instead.
 func (*KVScanReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{28}
+	return file_kv_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *KVScanReply) GetRows() []*KVPair {
@@ -2129,7 +2253,7 @@ type KVSetHistoryRequest struct {
 
 func (x *KVSetHistoryRequest) Reset() {
 	*x = KVSetHistoryRequest{}
-	mi := &file_kv_service_proto_msgTypes[29]
+	mi := &file_kv_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2141,7 +2265,7 @@ func (x *KVSetHistoryRequest) String() string {
 func (*KVSetHistoryRequest) ProtoMessage() {}
 
 func (x *KVSetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[29]
+	mi := &file_kv_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2154,7 +2278,7 @@ func (x *KVSetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*KVSetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{29}
+	return file_kv_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *KVSetHistoryRequest) GetHeader() *Header {
@@ -2193,7 +2317,7 @@ type KVChangesRequest struct {
 
 func (x *KVChangesRequest) Reset() {
 	*x = KVChangesRequest{}
-	mi := &file_kv_service_proto_msgTypes[30]
+	mi := &file_kv_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2205,7 +2329,7 @@ func (x *KVChangesRequest) String() string {
 func (*KVChangesRequest) ProtoMessage() {}
 
 func (x *KVChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[30]
+	mi := &file_kv_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2218,7 +2342,7 @@ func (x *KVChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVChangesRequest.ProtoReflect.Descriptor instead.
 func (*KVChangesRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{30}
+	return file_kv_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *KVChangesRequest) GetHeader() *Header {
@@ -2281,7 +2405,7 @@ type KVChangesReply struct {
 
 func (x *KVChangesReply) Reset() {
 	*x = KVChangesReply{}
-	mi := &file_kv_service_proto_msgTypes[31]
+	mi := &file_kv_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2293,7 +2417,7 @@ func (x *KVChangesReply) String() string {
 func (*KVChangesReply) ProtoMessage() {}
 
 func (x *KVChangesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[31]
+	mi := &file_kv_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2306,7 +2430,7 @@ func (x *KVChangesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVChangesReply.ProtoReflect.Descriptor instead.
 func (*KVChangesReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{31}
+	return file_kv_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *KVChangesReply) GetChanges() []*KVPair {
@@ -2341,7 +2465,7 @@ type KVStatRequest struct {
 
 func (x *KVStatRequest) Reset() {
 	*x = KVStatRequest{}
-	mi := &file_kv_service_proto_msgTypes[32]
+	mi := &file_kv_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2353,7 +2477,7 @@ func (x *KVStatRequest) String() string {
 func (*KVStatRequest) ProtoMessage() {}
 
 func (x *KVStatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[32]
+	mi := &file_kv_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2366,7 +2490,7 @@ func (x *KVStatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVStatRequest.ProtoReflect.Descriptor instead.
 func (*KVStatRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{32}
+	return file_kv_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *KVStatRequest) GetHeader() *Header {
@@ -2410,7 +2534,7 @@ type KVStatReply struct {
 
 func (x *KVStatReply) Reset() {
 	*x = KVStatReply{}
-	mi := &file_kv_service_proto_msgTypes[33]
+	mi := &file_kv_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2422,7 +2546,7 @@ func (x *KVStatReply) String() string {
 func (*KVStatReply) ProtoMessage() {}
 
 func (x *KVStatReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[33]
+	mi := &file_kv_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2435,7 +2559,7 @@ func (x *KVStatReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVStatReply.ProtoReflect.Descriptor instead.
 func (*KVStatReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{33}
+	return file_kv_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *KVStatReply) GetRows() uint64 {
@@ -2541,7 +2665,7 @@ type KVRangeInfo struct {
 
 func (x *KVRangeInfo) Reset() {
 	*x = KVRangeInfo{}
-	mi := &file_kv_service_proto_msgTypes[34]
+	mi := &file_kv_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2553,7 +2677,7 @@ func (x *KVRangeInfo) String() string {
 func (*KVRangeInfo) ProtoMessage() {}
 
 func (x *KVRangeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[34]
+	mi := &file_kv_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2566,7 +2690,7 @@ func (x *KVRangeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRangeInfo.ProtoReflect.Descriptor instead.
 func (*KVRangeInfo) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{34}
+	return file_kv_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *KVRangeInfo) GetId() uint64 {
@@ -2657,7 +2781,7 @@ type KVSplitRequest struct {
 
 func (x *KVSplitRequest) Reset() {
 	*x = KVSplitRequest{}
-	mi := &file_kv_service_proto_msgTypes[35]
+	mi := &file_kv_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2669,7 +2793,7 @@ func (x *KVSplitRequest) String() string {
 func (*KVSplitRequest) ProtoMessage() {}
 
 func (x *KVSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[35]
+	mi := &file_kv_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2682,7 +2806,7 @@ func (x *KVSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSplitRequest.ProtoReflect.Descriptor instead.
 func (*KVSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{35}
+	return file_kv_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *KVSplitRequest) GetHeader() *Header {
@@ -2717,7 +2841,7 @@ type KVDropRequest struct {
 
 func (x *KVDropRequest) Reset() {
 	*x = KVDropRequest{}
-	mi := &file_kv_service_proto_msgTypes[36]
+	mi := &file_kv_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2729,7 +2853,7 @@ func (x *KVDropRequest) String() string {
 func (*KVDropRequest) ProtoMessage() {}
 
 func (x *KVDropRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[36]
+	mi := &file_kv_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2742,7 +2866,7 @@ func (x *KVDropRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVDropRequest.ProtoReflect.Descriptor instead.
 func (*KVDropRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{36}
+	return file_kv_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *KVDropRequest) GetHeader() *Header {
@@ -2770,7 +2894,13 @@ var File_kv_service_proto protoreflect.FileDescriptor
 
 const file_kv_service_proto_rawDesc = "" +
 	"\n" +
-	"\x10kv_service.proto\x12\x05dc.v1\x1a\bkv.proto\x1a\trpc.proto\"0\n" +
+	"\x10kv_service.proto\x12\x05dc.v1\x1a\bkv.proto\x1a\trpc.proto\"\x95\x01\n" +
+	"\x10KVReplaceRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\fR\x03key\x12 \n" +
+	"\vreplacement\x18\x04 \x01(\x06R\vreplacement\x12\x10\n" +
+	"\x03end\x18\x05 \x01(\bR\x03end\"0\n" +
 	"\x06KVSpan\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\fR\x03end\"x\n" +
@@ -2780,10 +2910,11 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x04keys\x18\x03 \x03(\fR\x04keys\x12\x16\n" +
 	"\x06values\x18\x04 \x01(\bR\x06values\"4\n" +
 	"\vKVGetsReply\x12%\n" +
-	"\x04rows\x18\x01 \x03(\v2\x11.dc.v1.KVGetReplyR\x04rows\"a\n" +
+	"\x04rows\x18\x01 \x03(\v2\x11.dc.v1.KVGetReplyR\x04rows\"\x85\x01\n" +
 	"\rKVPutsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12)\n" +
-	"\x04puts\x18\x02 \x01(\v2\x15.dc.command.v1.KVPutsR\x04puts\"/\n" +
+	"\x04puts\x18\x02 \x01(\v2\x15.dc.command.v1.KVPutsR\x04puts\x12\"\n" +
+	"\freplacements\x18\x03 \x03(\x06R\freplacements\"/\n" +
 	"\x0fKVVersionsReply\x12\x1c\n" +
 	"\trevisions\x18\x01 \x03(\x04R\trevisions\"r\n" +
 	"\x12KVConfigureRequest\x12%\n" +
@@ -2814,18 +2945,22 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x03gid\x18\t \x01(\rR\x03gid\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\n" +
-	" \x01(\x03R\texpiresMs\"\x83\x01\n" +
+	" \x01(\x03R\texpiresMs\"\x97\x01\n" +
 	"\fKVGetRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x04 \x01(\bR\x05value\x12\x0e\n" +
-	"\x02at\x18\x05 \x01(\x04R\x02at\"^\n" +
+	"\x02at\x18\x05 \x01(\x04R\x02at\x12\x12\n" +
+	"\x04wait\x18\x06 \x01(\bR\x04wait\"~\n" +
 	"\n" +
 	"KVGetReply\x12\"\n" +
 	"\x03row\x18\x01 \x01(\v2\x10.dc.v1.KVRowInfoR\x03row\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +
-	"\x06absent\x18\x03 \x01(\bR\x06absent\"\xbf\x01\n" +
+	"\x06absent\x18\x03 \x01(\bR\x06absent\x12\x1e\n" +
+	"\n" +
+	"unfinished\x18\x04 \x01(\bR\n" +
+	"unfinished\"\xbf\x01\n" +
 	"\rKVListRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -2835,7 +2970,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x02at\x18\x06 \x01(\x04R\x02at\x12#\n" +
 	"\x05spans\x18\a \x03(\v2\r.dc.v1.KVSpanR\x05spans\"3\n" +
 	"\vKVListReply\x12$\n" +
-	"\x04rows\x18\x01 \x03(\v2\x10.dc.v1.KVRowInfoR\x04rows\"\x8b\x02\n" +
+	"\x04rows\x18\x01 \x03(\v2\x10.dc.v1.KVRowInfoR\x04rows\"\xce\x02\n" +
 	"\fKVPutRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -2849,15 +2984,20 @@ const file_kv_service_proto_rawDesc = "" +
 	"\n" +
 	"if_created\x18\t \x01(\x04R\tifCreated\x12\x12\n" +
 	"\x04mode\x18\n" +
-	" \x01(\rR\x04mode\"O\n" +
+	" \x01(\rR\x04mode\x12\x1f\n" +
+	"\vif_revision\x18\v \x01(\x04R\n" +
+	"ifRevision\x12 \n" +
+	"\vreplacement\x18\f \x01(\x06R\vreplacement\"O\n" +
 	"\rKVChangeReply\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\"\n" +
-	"\x03row\x18\x02 \x01(\v2\x10.dc.v1.KVRowInfoR\x03row\"r\n" +
+	"\x03row\x18\x02 \x01(\v2\x10.dc.v1.KVRowInfoR\x03row\"\x93\x01\n" +
 	"\x0fKVRemoveRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x10\n" +
-	"\x03dir\x18\x04 \x01(\bR\x03dir\"s\n" +
+	"\x03dir\x18\x04 \x01(\bR\x03dir\x12\x1f\n" +
+	"\vif_revision\x18\x05 \x01(\x04R\n" +
+	"ifRevision\"s\n" +
 	"\x0eKVMkdirRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -3003,7 +3143,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\rKVDropRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\"\n" +
-	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty2\x9e\n" +
+	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty2\xd8\n" +
 	"\n" +
 	"\x02KV\x12-\n" +
 	"\x03Get\x12\x13.dc.v1.KVGetRequest\x1a\x11.dc.v1.KVGetReply\x120\n" +
@@ -3030,7 +3170,8 @@ const file_kv_service_proto_rawDesc = "" +
 	"\tConfigure\x12\x19.dc.v1.KVConfigureRequest\x1a\x14.dc.v1.KVChangeReply\x128\n" +
 	"\aAdvance\x12\x17.dc.v1.KVAdvanceRequest\x1a\x14.dc.v1.KVChangeReply\x122\n" +
 	"\x04Move\x12\x14.dc.v1.KVMoveRequest\x1a\x14.dc.v1.KVChangeReply\x127\n" +
-	"\x05Carry\x12\x15.dc.v1.KVCarryRequest\x1a\x17.dc.command.v1.KVResultB\x14Z\x12missingos/srv/dcpbb\x06proto3"
+	"\x05Carry\x12\x15.dc.v1.KVCarryRequest\x1a\x17.dc.command.v1.KVResult\x128\n" +
+	"\aReplace\x12\x17.dc.v1.KVReplaceRequest\x1a\x14.dc.v1.KVChangeReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
 var (
 	file_kv_service_proto_rawDescOnce sync.Once
@@ -3044,147 +3185,151 @@ func file_kv_service_proto_rawDescGZIP() []byte {
 	return file_kv_service_proto_rawDescData
 }
 
-var file_kv_service_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_kv_service_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_kv_service_proto_goTypes = []any{
-	(*KVSpan)(nil),              // 0: dc.v1.KVSpan
-	(*KVGetsRequest)(nil),       // 1: dc.v1.KVGetsRequest
-	(*KVGetsReply)(nil),         // 2: dc.v1.KVGetsReply
-	(*KVPutsRequest)(nil),       // 3: dc.v1.KVPutsRequest
-	(*KVVersionsReply)(nil),     // 4: dc.v1.KVVersionsReply
-	(*KVConfigureRequest)(nil),  // 5: dc.v1.KVConfigureRequest
-	(*KVAdvanceRequest)(nil),    // 6: dc.v1.KVAdvanceRequest
-	(*KVMoveRequest)(nil),       // 7: dc.v1.KVMoveRequest
-	(*KVCarryRequest)(nil),      // 8: dc.v1.KVCarryRequest
-	(*KVRowInfo)(nil),           // 9: dc.v1.KVRowInfo
-	(*KVGetRequest)(nil),        // 10: dc.v1.KVGetRequest
-	(*KVGetReply)(nil),          // 11: dc.v1.KVGetReply
-	(*KVListRequest)(nil),       // 12: dc.v1.KVListRequest
-	(*KVListReply)(nil),         // 13: dc.v1.KVListReply
-	(*KVPutRequest)(nil),        // 14: dc.v1.KVPutRequest
-	(*KVChangeReply)(nil),       // 15: dc.v1.KVChangeReply
-	(*KVRemoveRequest)(nil),     // 16: dc.v1.KVRemoveRequest
-	(*KVMkdirRequest)(nil),      // 17: dc.v1.KVMkdirRequest
-	(*KVRenameRequest)(nil),     // 18: dc.v1.KVRenameRequest
-	(*KVSetAttrRequest)(nil),    // 19: dc.v1.KVSetAttrRequest
-	(*KVSetTableRequest)(nil),   // 20: dc.v1.KVSetTableRequest
-	(*KVCondition)(nil),         // 21: dc.v1.KVCondition
-	(*KVAction)(nil),            // 22: dc.v1.KVAction
-	(*KVTxnRequest)(nil),        // 23: dc.v1.KVTxnRequest
-	(*KVTxnReply)(nil),          // 24: dc.v1.KVTxnReply
-	(*KVPair)(nil),              // 25: dc.v1.KVPair
-	(*KVLoadRequest)(nil),       // 26: dc.v1.KVLoadRequest
-	(*KVScanRequest)(nil),       // 27: dc.v1.KVScanRequest
-	(*KVScanReply)(nil),         // 28: dc.v1.KVScanReply
-	(*KVSetHistoryRequest)(nil), // 29: dc.v1.KVSetHistoryRequest
-	(*KVChangesRequest)(nil),    // 30: dc.v1.KVChangesRequest
-	(*KVChangesReply)(nil),      // 31: dc.v1.KVChangesReply
-	(*KVStatRequest)(nil),       // 32: dc.v1.KVStatRequest
-	(*KVStatReply)(nil),         // 33: dc.v1.KVStatReply
-	(*KVRangeInfo)(nil),         // 34: dc.v1.KVRangeInfo
-	(*KVSplitRequest)(nil),      // 35: dc.v1.KVSplitRequest
-	(*KVDropRequest)(nil),       // 36: dc.v1.KVDropRequest
-	(*Header)(nil),              // 37: dc.v1.Header
-	(*command.KVPuts)(nil),      // 38: dc.command.v1.KVPuts
-	(*command.KVSetTable)(nil),  // 39: dc.command.v1.KVSetTable
-	(*command.KVCommand)(nil),   // 40: dc.command.v1.KVCommand
-	(*command.KVResult)(nil),    // 41: dc.command.v1.KVResult
+	(*KVReplaceRequest)(nil),    // 0: dc.v1.KVReplaceRequest
+	(*KVSpan)(nil),              // 1: dc.v1.KVSpan
+	(*KVGetsRequest)(nil),       // 2: dc.v1.KVGetsRequest
+	(*KVGetsReply)(nil),         // 3: dc.v1.KVGetsReply
+	(*KVPutsRequest)(nil),       // 4: dc.v1.KVPutsRequest
+	(*KVVersionsReply)(nil),     // 5: dc.v1.KVVersionsReply
+	(*KVConfigureRequest)(nil),  // 6: dc.v1.KVConfigureRequest
+	(*KVAdvanceRequest)(nil),    // 7: dc.v1.KVAdvanceRequest
+	(*KVMoveRequest)(nil),       // 8: dc.v1.KVMoveRequest
+	(*KVCarryRequest)(nil),      // 9: dc.v1.KVCarryRequest
+	(*KVRowInfo)(nil),           // 10: dc.v1.KVRowInfo
+	(*KVGetRequest)(nil),        // 11: dc.v1.KVGetRequest
+	(*KVGetReply)(nil),          // 12: dc.v1.KVGetReply
+	(*KVListRequest)(nil),       // 13: dc.v1.KVListRequest
+	(*KVListReply)(nil),         // 14: dc.v1.KVListReply
+	(*KVPutRequest)(nil),        // 15: dc.v1.KVPutRequest
+	(*KVChangeReply)(nil),       // 16: dc.v1.KVChangeReply
+	(*KVRemoveRequest)(nil),     // 17: dc.v1.KVRemoveRequest
+	(*KVMkdirRequest)(nil),      // 18: dc.v1.KVMkdirRequest
+	(*KVRenameRequest)(nil),     // 19: dc.v1.KVRenameRequest
+	(*KVSetAttrRequest)(nil),    // 20: dc.v1.KVSetAttrRequest
+	(*KVSetTableRequest)(nil),   // 21: dc.v1.KVSetTableRequest
+	(*KVCondition)(nil),         // 22: dc.v1.KVCondition
+	(*KVAction)(nil),            // 23: dc.v1.KVAction
+	(*KVTxnRequest)(nil),        // 24: dc.v1.KVTxnRequest
+	(*KVTxnReply)(nil),          // 25: dc.v1.KVTxnReply
+	(*KVPair)(nil),              // 26: dc.v1.KVPair
+	(*KVLoadRequest)(nil),       // 27: dc.v1.KVLoadRequest
+	(*KVScanRequest)(nil),       // 28: dc.v1.KVScanRequest
+	(*KVScanReply)(nil),         // 29: dc.v1.KVScanReply
+	(*KVSetHistoryRequest)(nil), // 30: dc.v1.KVSetHistoryRequest
+	(*KVChangesRequest)(nil),    // 31: dc.v1.KVChangesRequest
+	(*KVChangesReply)(nil),      // 32: dc.v1.KVChangesReply
+	(*KVStatRequest)(nil),       // 33: dc.v1.KVStatRequest
+	(*KVStatReply)(nil),         // 34: dc.v1.KVStatReply
+	(*KVRangeInfo)(nil),         // 35: dc.v1.KVRangeInfo
+	(*KVSplitRequest)(nil),      // 36: dc.v1.KVSplitRequest
+	(*KVDropRequest)(nil),       // 37: dc.v1.KVDropRequest
+	(*Header)(nil),              // 38: dc.v1.Header
+	(*command.KVPuts)(nil),      // 39: dc.command.v1.KVPuts
+	(*command.KVSetTable)(nil),  // 40: dc.command.v1.KVSetTable
+	(*command.KVCommand)(nil),   // 41: dc.command.v1.KVCommand
+	(*command.KVResult)(nil),    // 42: dc.command.v1.KVResult
 }
 var file_kv_service_proto_depIdxs = []int32{
-	37, // 0: dc.v1.KVGetsRequest.header:type_name -> dc.v1.Header
-	11, // 1: dc.v1.KVGetsReply.rows:type_name -> dc.v1.KVGetReply
-	37, // 2: dc.v1.KVPutsRequest.header:type_name -> dc.v1.Header
-	38, // 3: dc.v1.KVPutsRequest.puts:type_name -> dc.command.v1.KVPuts
-	37, // 4: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
-	39, // 5: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
-	37, // 6: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
-	0,  // 7: dc.v1.KVAdvanceRequest.spans:type_name -> dc.v1.KVSpan
-	37, // 8: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
-	37, // 9: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
-	40, // 10: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
-	37, // 11: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
-	9,  // 12: dc.v1.KVGetReply.row:type_name -> dc.v1.KVRowInfo
-	37, // 13: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
-	0,  // 14: dc.v1.KVListRequest.spans:type_name -> dc.v1.KVSpan
-	9,  // 15: dc.v1.KVListReply.rows:type_name -> dc.v1.KVRowInfo
-	37, // 16: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
-	9,  // 17: dc.v1.KVChangeReply.row:type_name -> dc.v1.KVRowInfo
-	37, // 18: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
-	37, // 19: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
-	37, // 20: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
-	37, // 21: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
-	37, // 22: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
-	37, // 23: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
-	21, // 24: dc.v1.KVTxnRequest.conditions:type_name -> dc.v1.KVCondition
-	22, // 25: dc.v1.KVTxnRequest.then:type_name -> dc.v1.KVAction
-	22, // 26: dc.v1.KVTxnRequest.otherwise:type_name -> dc.v1.KVAction
-	25, // 27: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
-	37, // 28: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
-	25, // 29: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
-	37, // 30: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
-	0,  // 31: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
-	25, // 32: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
-	37, // 33: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
-	37, // 34: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
-	0,  // 35: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
-	25, // 36: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
-	37, // 37: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
-	34, // 38: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
-	39, // 39: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
-	37, // 40: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
-	37, // 41: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
-	10, // 42: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
-	12, // 43: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
-	14, // 44: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
-	16, // 45: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
-	17, // 46: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
-	18, // 47: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
-	19, // 48: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
-	23, // 49: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
-	26, // 50: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
-	27, // 51: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
-	32, // 52: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
-	35, // 53: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
-	35, // 54: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
-	29, // 55: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
-	30, // 56: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
-	36, // 57: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
-	20, // 58: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
-	1,  // 59: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
-	3,  // 60: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
-	10, // 61: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
-	5,  // 62: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
-	6,  // 63: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
-	7,  // 64: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
-	8,  // 65: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
-	11, // 66: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
-	13, // 67: dc.v1.KV.List:output_type -> dc.v1.KVListReply
-	15, // 68: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
-	15, // 69: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
-	15, // 70: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
-	15, // 71: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
-	15, // 72: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
-	24, // 73: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
-	15, // 74: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
-	28, // 75: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
-	33, // 76: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
-	15, // 77: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
-	15, // 78: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
-	15, // 79: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
-	31, // 80: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
-	15, // 81: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
-	15, // 82: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
-	2,  // 83: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
-	41, // 84: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
-	4,  // 85: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
-	15, // 86: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
-	15, // 87: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
-	15, // 88: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
-	41, // 89: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
-	66, // [66:90] is the sub-list for method output_type
-	42, // [42:66] is the sub-list for method input_type
-	42, // [42:42] is the sub-list for extension type_name
-	42, // [42:42] is the sub-list for extension extendee
-	0,  // [0:42] is the sub-list for field type_name
+	38, // 0: dc.v1.KVReplaceRequest.header:type_name -> dc.v1.Header
+	38, // 1: dc.v1.KVGetsRequest.header:type_name -> dc.v1.Header
+	12, // 2: dc.v1.KVGetsReply.rows:type_name -> dc.v1.KVGetReply
+	38, // 3: dc.v1.KVPutsRequest.header:type_name -> dc.v1.Header
+	39, // 4: dc.v1.KVPutsRequest.puts:type_name -> dc.command.v1.KVPuts
+	38, // 5: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
+	40, // 6: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
+	38, // 7: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
+	1,  // 8: dc.v1.KVAdvanceRequest.spans:type_name -> dc.v1.KVSpan
+	38, // 9: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
+	38, // 10: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
+	41, // 11: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
+	38, // 12: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
+	10, // 13: dc.v1.KVGetReply.row:type_name -> dc.v1.KVRowInfo
+	38, // 14: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
+	1,  // 15: dc.v1.KVListRequest.spans:type_name -> dc.v1.KVSpan
+	10, // 16: dc.v1.KVListReply.rows:type_name -> dc.v1.KVRowInfo
+	38, // 17: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
+	10, // 18: dc.v1.KVChangeReply.row:type_name -> dc.v1.KVRowInfo
+	38, // 19: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
+	38, // 20: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
+	38, // 21: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
+	38, // 22: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
+	38, // 23: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
+	38, // 24: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
+	22, // 25: dc.v1.KVTxnRequest.conditions:type_name -> dc.v1.KVCondition
+	23, // 26: dc.v1.KVTxnRequest.then:type_name -> dc.v1.KVAction
+	23, // 27: dc.v1.KVTxnRequest.otherwise:type_name -> dc.v1.KVAction
+	26, // 28: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
+	38, // 29: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
+	26, // 30: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
+	38, // 31: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
+	1,  // 32: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
+	26, // 33: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
+	38, // 34: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
+	38, // 35: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
+	1,  // 36: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
+	26, // 37: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
+	38, // 38: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
+	35, // 39: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
+	40, // 40: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
+	38, // 41: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
+	38, // 42: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
+	11, // 43: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
+	13, // 44: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
+	15, // 45: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
+	17, // 46: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
+	18, // 47: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
+	19, // 48: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
+	20, // 49: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
+	24, // 50: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
+	27, // 51: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
+	28, // 52: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
+	33, // 53: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
+	36, // 54: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
+	36, // 55: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
+	30, // 56: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
+	31, // 57: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
+	37, // 58: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
+	21, // 59: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
+	2,  // 60: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
+	4,  // 61: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
+	11, // 62: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
+	6,  // 63: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
+	7,  // 64: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
+	8,  // 65: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
+	9,  // 66: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
+	0,  // 67: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
+	12, // 68: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
+	14, // 69: dc.v1.KV.List:output_type -> dc.v1.KVListReply
+	16, // 70: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
+	16, // 71: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
+	16, // 72: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
+	16, // 73: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
+	16, // 74: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
+	25, // 75: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
+	16, // 76: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
+	29, // 77: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
+	34, // 78: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
+	16, // 79: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
+	16, // 80: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
+	16, // 81: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
+	32, // 82: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
+	16, // 83: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
+	16, // 84: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
+	3,  // 85: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
+	42, // 86: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
+	5,  // 87: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
+	16, // 88: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
+	16, // 89: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
+	16, // 90: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
+	42, // 91: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
+	16, // 92: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
+	68, // [68:93] is the sub-list for method output_type
+	43, // [43:68] is the sub-list for method input_type
+	43, // [43:43] is the sub-list for extension type_name
+	43, // [43:43] is the sub-list for extension extendee
+	0,  // [0:43] is the sub-list for field type_name
 }
 
 func init() { file_kv_service_proto_init() }
@@ -3193,23 +3338,23 @@ func file_kv_service_proto_init() {
 		return
 	}
 	file_rpc_proto_init()
-	file_kv_service_proto_msgTypes[19].OneofWrappers = []any{}
 	file_kv_service_proto_msgTypes[20].OneofWrappers = []any{}
 	file_kv_service_proto_msgTypes[21].OneofWrappers = []any{}
-	file_kv_service_proto_msgTypes[22].OneofWrappers = []any{
+	file_kv_service_proto_msgTypes[22].OneofWrappers = []any{}
+	file_kv_service_proto_msgTypes[23].OneofWrappers = []any{
 		(*KVAction_Put)(nil),
 		(*KVAction_Append)(nil),
 		(*KVAction_Add)(nil),
 		(*KVAction_Delete)(nil),
 	}
-	file_kv_service_proto_msgTypes[33].OneofWrappers = []any{}
+	file_kv_service_proto_msgTypes[34].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_service_proto_rawDesc), len(file_kv_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   37,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -46,6 +46,7 @@ const (
 	KV_Advance_FullMethodName    = "/dc.v1.KV/Advance"
 	KV_Move_FullMethodName       = "/dc.v1.KV/Move"
 	KV_Carry_FullMethodName      = "/dc.v1.KV/Carry"
+	KV_Replace_FullMethodName    = "/dc.v1.KV/Replace"
 )
 
 // KVClient is the client API for KV service.
@@ -87,6 +88,8 @@ type KVClient interface {
 	Move(ctx context.Context, in *KVMoveRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
 	// Carry is how the leader of one kv group has a command applied in another.
 	Carry(ctx context.Context, in *KVCarryRequest, opts ...grpc.CallOption) (*command.KVResult, error)
+	// Replace holds up or lets go the readers of a row that is being replaced. Nothing is replicated.
+	Replace(ctx context.Context, in *KVReplaceRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
 }
 
 type kVClient struct {
@@ -346,6 +349,16 @@ func (c *kVClient) Carry(ctx context.Context, in *KVCarryRequest, opts ...grpc.C
 	return out, nil
 }
 
+func (c *kVClient) Replace(ctx context.Context, in *KVReplaceRequest, opts ...grpc.CallOption) (*KVChangeReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KVChangeReply)
+	err := c.cc.Invoke(ctx, KV_Replace_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // KVServer is the server API for KV service.
 // All implementations must embed UnimplementedKVServer
 // for forward compatibility.
@@ -385,6 +398,8 @@ type KVServer interface {
 	Move(context.Context, *KVMoveRequest) (*KVChangeReply, error)
 	// Carry is how the leader of one kv group has a command applied in another.
 	Carry(context.Context, *KVCarryRequest) (*command.KVResult, error)
+	// Replace holds up or lets go the readers of a row that is being replaced. Nothing is replicated.
+	Replace(context.Context, *KVReplaceRequest) (*KVChangeReply, error)
 	mustEmbedUnimplementedKVServer()
 }
 
@@ -466,6 +481,9 @@ func (UnimplementedKVServer) Move(context.Context, *KVMoveRequest) (*KVChangeRep
 }
 func (UnimplementedKVServer) Carry(context.Context, *KVCarryRequest) (*command.KVResult, error) {
 	return nil, status.Error(codes.Unimplemented, "method Carry not implemented")
+}
+func (UnimplementedKVServer) Replace(context.Context, *KVReplaceRequest) (*KVChangeReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Replace not implemented")
 }
 func (UnimplementedKVServer) mustEmbedUnimplementedKVServer() {}
 func (UnimplementedKVServer) testEmbeddedByValue()            {}
@@ -913,6 +931,24 @@ func _KV_Carry_Handler(srv interface{}, ctx context.Context, dec func(interface{
 	return interceptor(ctx, in, info, handler)
 }
 
+func _KV_Replace_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KVReplaceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServer).Replace(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KV_Replace_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServer).Replace(ctx, req.(*KVReplaceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // KV_ServiceDesc is the grpc.ServiceDesc for KV service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1011,6 +1047,10 @@ var KV_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Carry",
 			Handler:    _KV_Carry_Handler,
+		},
+		{
+			MethodName: "Replace",
+			Handler:    _KV_Replace_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -82,7 +82,7 @@ func (x LockTxnOperation_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LockTxnOperation_Kind.Descriptor instead.
 func (LockTxnOperation_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{17, 0}
+	return file_lock_service_proto_rawDescGZIP(), []int{18, 0}
 }
 
 type LockWatchEvent_Kind int32
@@ -146,7 +146,75 @@ func (x LockWatchEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LockWatchEvent_Kind.Descriptor instead.
 func (LockWatchEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{40, 0}
+	return file_lock_service_proto_rawDescGZIP(), []int{41, 0}
+}
+
+type LockReplaceRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Replacement   uint64                 `protobuf:"fixed64,3,opt,name=replacement,proto3" json:"replacement,omitempty"`
+	End           bool                   `protobuf:"varint,4,opt,name=end,proto3" json:"end,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockReplaceRequest) Reset() {
+	*x = LockReplaceRequest{}
+	mi := &file_lock_service_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockReplaceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockReplaceRequest) ProtoMessage() {}
+
+func (x *LockReplaceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_lock_service_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockReplaceRequest.ProtoReflect.Descriptor instead.
+func (*LockReplaceRequest) Descriptor() ([]byte, []int) {
+	return file_lock_service_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *LockReplaceRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *LockReplaceRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *LockReplaceRequest) GetReplacement() uint64 {
+	if x != nil {
+		return x.Replacement
+	}
+	return 0
+}
+
+func (x *LockReplaceRequest) GetEnd() bool {
+	if x != nil {
+		return x.End
+	}
+	return false
 }
 
 type LockFileInfo struct {
@@ -170,7 +238,7 @@ type LockFileInfo struct {
 
 func (x *LockFileInfo) Reset() {
 	*x = LockFileInfo{}
-	mi := &file_lock_service_proto_msgTypes[0]
+	mi := &file_lock_service_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -182,7 +250,7 @@ func (x *LockFileInfo) String() string {
 func (*LockFileInfo) ProtoMessage() {}
 
 func (x *LockFileInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[0]
+	mi := &file_lock_service_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -195,7 +263,7 @@ func (x *LockFileInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockFileInfo.ProtoReflect.Descriptor instead.
 func (*LockFileInfo) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{0}
+	return file_lock_service_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *LockFileInfo) GetPath() string {
@@ -296,13 +364,14 @@ type LockStatRequest struct {
 	Value         bool                   `protobuf:"varint,3,opt,name=value,proto3" json:"value,omitempty"` // with the value
 	At            uint64                 `protobuf:"varint,4,opt,name=at,proto3" json:"at,omitempty"`       // as of this revision; 0: now
 	Stale         bool                   `protobuf:"varint,5,opt,name=stale,proto3" json:"stale,omitempty"` // whatever this node has; it need not lead
+	Wait          bool                   `protobuf:"varint,6,opt,name=wait,proto3" json:"wait,omitempty"`   // for a replacement that is under way
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LockStatRequest) Reset() {
 	*x = LockStatRequest{}
-	mi := &file_lock_service_proto_msgTypes[1]
+	mi := &file_lock_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -314,7 +383,7 @@ func (x *LockStatRequest) String() string {
 func (*LockStatRequest) ProtoMessage() {}
 
 func (x *LockStatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[1]
+	mi := &file_lock_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -327,7 +396,7 @@ func (x *LockStatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockStatRequest.ProtoReflect.Descriptor instead.
 func (*LockStatRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{1}
+	return file_lock_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *LockStatRequest) GetHeader() *Header {
@@ -365,19 +434,27 @@ func (x *LockStatRequest) GetStale() bool {
 	return false
 }
 
+func (x *LockStatRequest) GetWait() bool {
+	if x != nil {
+		return x.Wait
+	}
+	return false
+}
+
 type LockStatReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	File          *LockFileInfo          `protobuf:"bytes,1,opt,name=file,proto3" json:"file,omitempty"`
-	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"` // of the store when it was read
-	Fence         uint64                 `protobuf:"varint,3,opt,name=fence,proto3" json:"fence,omitempty"`       // of the lock's latest holder; 0 if nobody holds it
-	Shared        bool                   `protobuf:"varint,4,opt,name=shared,proto3" json:"shared,omitempty"`     // that one holds it shared
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`     // of the store when it was read
+	Fence         uint64                 `protobuf:"varint,3,opt,name=fence,proto3" json:"fence,omitempty"`           // of the lock's latest holder; 0 if nobody holds it
+	Shared        bool                   `protobuf:"varint,4,opt,name=shared,proto3" json:"shared,omitempty"`         // that one holds it shared
+	Unfinished    bool                   `protobuf:"varint,5,opt,name=unfinished,proto3" json:"unfinished,omitempty"` // this may be part of a replacement: ask again with wait
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LockStatReply) Reset() {
 	*x = LockStatReply{}
-	mi := &file_lock_service_proto_msgTypes[2]
+	mi := &file_lock_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -389,7 +466,7 @@ func (x *LockStatReply) String() string {
 func (*LockStatReply) ProtoMessage() {}
 
 func (x *LockStatReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[2]
+	mi := &file_lock_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -402,7 +479,7 @@ func (x *LockStatReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockStatReply.ProtoReflect.Descriptor instead.
 func (*LockStatReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{2}
+	return file_lock_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *LockStatReply) GetFile() *LockFileInfo {
@@ -433,6 +510,13 @@ func (x *LockStatReply) GetShared() bool {
 	return false
 }
 
+func (x *LockStatReply) GetUnfinished() bool {
+	if x != nil {
+		return x.Unfinished
+	}
+	return false
+}
+
 type LockStatsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -444,7 +528,7 @@ type LockStatsRequest struct {
 
 func (x *LockStatsRequest) Reset() {
 	*x = LockStatsRequest{}
-	mi := &file_lock_service_proto_msgTypes[3]
+	mi := &file_lock_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -456,7 +540,7 @@ func (x *LockStatsRequest) String() string {
 func (*LockStatsRequest) ProtoMessage() {}
 
 func (x *LockStatsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[3]
+	mi := &file_lock_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -469,7 +553,7 @@ func (x *LockStatsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockStatsRequest.ProtoReflect.Descriptor instead.
 func (*LockStatsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{3}
+	return file_lock_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *LockStatsRequest) GetHeader() *Header {
@@ -502,7 +586,7 @@ type LockStatsReply struct {
 
 func (x *LockStatsReply) Reset() {
 	*x = LockStatsReply{}
-	mi := &file_lock_service_proto_msgTypes[4]
+	mi := &file_lock_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -514,7 +598,7 @@ func (x *LockStatsReply) String() string {
 func (*LockStatsReply) ProtoMessage() {}
 
 func (x *LockStatsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[4]
+	mi := &file_lock_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -527,7 +611,7 @@ func (x *LockStatsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockStatsReply.ProtoReflect.Descriptor instead.
 func (*LockStatsReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{4}
+	return file_lock_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *LockStatsReply) GetFiles() []*LockStatReply {
@@ -551,7 +635,7 @@ type LockListRequest struct {
 
 func (x *LockListRequest) Reset() {
 	*x = LockListRequest{}
-	mi := &file_lock_service_proto_msgTypes[5]
+	mi := &file_lock_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -563,7 +647,7 @@ func (x *LockListRequest) String() string {
 func (*LockListRequest) ProtoMessage() {}
 
 func (x *LockListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[5]
+	mi := &file_lock_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -576,7 +660,7 @@ func (x *LockListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockListRequest.ProtoReflect.Descriptor instead.
 func (*LockListRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{5}
+	return file_lock_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *LockListRequest) GetHeader() *Header {
@@ -630,7 +714,7 @@ type LockListReply struct {
 
 func (x *LockListReply) Reset() {
 	*x = LockListReply{}
-	mi := &file_lock_service_proto_msgTypes[6]
+	mi := &file_lock_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -642,7 +726,7 @@ func (x *LockListReply) String() string {
 func (*LockListReply) ProtoMessage() {}
 
 func (x *LockListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[6]
+	mi := &file_lock_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -655,7 +739,7 @@ func (x *LockListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockListReply.ProtoReflect.Descriptor instead.
 func (*LockListReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{6}
+	return file_lock_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *LockListReply) GetFiles() []*LockFileInfo {
@@ -674,13 +758,14 @@ type LockCreateRequest struct {
 	Mode          uint32                 `protobuf:"varint,5,opt,name=mode,proto3" json:"mode,omitempty"`
 	Session       uint64                 `protobuf:"varint,6,opt,name=session,proto3" json:"session,omitempty"` // of the opener, in an ephemeral directory
 	Owner         uint64                 `protobuf:"varint,7,opt,name=owner,proto3" json:"owner,omitempty"`
+	Replacement   uint64                 `protobuf:"fixed64,8,opt,name=replacement,proto3" json:"replacement,omitempty"` // as in LockPutRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LockCreateRequest) Reset() {
 	*x = LockCreateRequest{}
-	mi := &file_lock_service_proto_msgTypes[7]
+	mi := &file_lock_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -692,7 +777,7 @@ func (x *LockCreateRequest) String() string {
 func (*LockCreateRequest) ProtoMessage() {}
 
 func (x *LockCreateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[7]
+	mi := &file_lock_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -705,7 +790,7 @@ func (x *LockCreateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCreateRequest.ProtoReflect.Descriptor instead.
 func (*LockCreateRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{7}
+	return file_lock_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *LockCreateRequest) GetHeader() *Header {
@@ -757,6 +842,13 @@ func (x *LockCreateRequest) GetOwner() uint64 {
 	return 0
 }
 
+func (x *LockCreateRequest) GetReplacement() uint64 {
+	if x != nil {
+		return x.Replacement
+	}
+	return 0
+}
+
 // LockGuard makes a change depend on a lock of the caller's.
 type LockGuard struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -769,7 +861,7 @@ type LockGuard struct {
 
 func (x *LockGuard) Reset() {
 	*x = LockGuard{}
-	mi := &file_lock_service_proto_msgTypes[8]
+	mi := &file_lock_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -781,7 +873,7 @@ func (x *LockGuard) String() string {
 func (*LockGuard) ProtoMessage() {}
 
 func (x *LockGuard) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[8]
+	mi := &file_lock_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -794,7 +886,7 @@ func (x *LockGuard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockGuard.ProtoReflect.Descriptor instead.
 func (*LockGuard) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{8}
+	return file_lock_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *LockGuard) GetPath() string {
@@ -829,13 +921,14 @@ type LockPutRequest struct {
 	IfCreated     uint64                 `protobuf:"varint,7,opt,name=if_created,json=ifCreated,proto3" json:"if_created,omitempty"`
 	Guard         *LockGuard             `protobuf:"bytes,8,opt,name=guard,proto3" json:"guard,omitempty"`
 	Mode          uint32                 `protobuf:"varint,9,opt,name=mode,proto3" json:"mode,omitempty"`
+	Replacement   uint64                 `protobuf:"fixed64,10,opt,name=replacement,proto3" json:"replacement,omitempty"` // not 0: the put is a step of this replacement, and readers wait for its end
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LockPutRequest) Reset() {
 	*x = LockPutRequest{}
-	mi := &file_lock_service_proto_msgTypes[9]
+	mi := &file_lock_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -847,7 +940,7 @@ func (x *LockPutRequest) String() string {
 func (*LockPutRequest) ProtoMessage() {}
 
 func (x *LockPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[9]
+	mi := &file_lock_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -860,7 +953,7 @@ func (x *LockPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockPutRequest.ProtoReflect.Descriptor instead.
 func (*LockPutRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{9}
+	return file_lock_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *LockPutRequest) GetHeader() *Header {
@@ -926,17 +1019,25 @@ func (x *LockPutRequest) GetMode() uint32 {
 	return 0
 }
 
+func (x *LockPutRequest) GetReplacement() uint64 {
+	if x != nil {
+		return x.Replacement
+	}
+	return 0
+}
+
 type LockBatchRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Batch         *command.LockBatch     `protobuf:"bytes,2,opt,name=batch,proto3" json:"batch,omitempty"`
+	Replacements  []uint64               `protobuf:"fixed64,3,rep,packed,name=replacements,proto3" json:"replacements,omitempty"` // for each change, as in LockPutRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LockBatchRequest) Reset() {
 	*x = LockBatchRequest{}
-	mi := &file_lock_service_proto_msgTypes[10]
+	mi := &file_lock_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -948,7 +1049,7 @@ func (x *LockBatchRequest) String() string {
 func (*LockBatchRequest) ProtoMessage() {}
 
 func (x *LockBatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[10]
+	mi := &file_lock_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -961,7 +1062,7 @@ func (x *LockBatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockBatchRequest.ProtoReflect.Descriptor instead.
 func (*LockBatchRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{10}
+	return file_lock_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *LockBatchRequest) GetHeader() *Header {
@@ -974,6 +1075,13 @@ func (x *LockBatchRequest) GetHeader() *Header {
 func (x *LockBatchRequest) GetBatch() *command.LockBatch {
 	if x != nil {
 		return x.Batch
+	}
+	return nil
+}
+
+func (x *LockBatchRequest) GetReplacements() []uint64 {
+	if x != nil {
+		return x.Replacements
 	}
 	return nil
 }
@@ -991,7 +1099,7 @@ type LockRemoveRequest struct {
 
 func (x *LockRemoveRequest) Reset() {
 	*x = LockRemoveRequest{}
-	mi := &file_lock_service_proto_msgTypes[11]
+	mi := &file_lock_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1003,7 +1111,7 @@ func (x *LockRemoveRequest) String() string {
 func (*LockRemoveRequest) ProtoMessage() {}
 
 func (x *LockRemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[11]
+	mi := &file_lock_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1016,7 +1124,7 @@ func (x *LockRemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRemoveRequest.ProtoReflect.Descriptor instead.
 func (*LockRemoveRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{11}
+	return file_lock_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *LockRemoveRequest) GetHeader() *Header {
@@ -1066,7 +1174,7 @@ type LockRenameRequest struct {
 
 func (x *LockRenameRequest) Reset() {
 	*x = LockRenameRequest{}
-	mi := &file_lock_service_proto_msgTypes[12]
+	mi := &file_lock_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1078,7 +1186,7 @@ func (x *LockRenameRequest) String() string {
 func (*LockRenameRequest) ProtoMessage() {}
 
 func (x *LockRenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[12]
+	mi := &file_lock_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1091,7 +1199,7 @@ func (x *LockRenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRenameRequest.ProtoReflect.Descriptor instead.
 func (*LockRenameRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{12}
+	return file_lock_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *LockRenameRequest) GetHeader() *Header {
@@ -1137,7 +1245,7 @@ type LockSetAttrRequest struct {
 
 func (x *LockSetAttrRequest) Reset() {
 	*x = LockSetAttrRequest{}
-	mi := &file_lock_service_proto_msgTypes[13]
+	mi := &file_lock_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1149,7 +1257,7 @@ func (x *LockSetAttrRequest) String() string {
 func (*LockSetAttrRequest) ProtoMessage() {}
 
 func (x *LockSetAttrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[13]
+	mi := &file_lock_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1162,7 +1270,7 @@ func (x *LockSetAttrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSetAttrRequest.ProtoReflect.Descriptor instead.
 func (*LockSetAttrRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{13}
+	return file_lock_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *LockSetAttrRequest) GetHeader() *Header {
@@ -1226,7 +1334,7 @@ type LockChangeReply struct {
 
 func (x *LockChangeReply) Reset() {
 	*x = LockChangeReply{}
-	mi := &file_lock_service_proto_msgTypes[14]
+	mi := &file_lock_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1238,7 +1346,7 @@ func (x *LockChangeReply) String() string {
 func (*LockChangeReply) ProtoMessage() {}
 
 func (x *LockChangeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[14]
+	mi := &file_lock_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1251,7 +1359,7 @@ func (x *LockChangeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockChangeReply.ProtoReflect.Descriptor instead.
 func (*LockChangeReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{14}
+	return file_lock_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *LockChangeReply) GetRevision() uint64 {
@@ -1294,7 +1402,7 @@ type LockTxnRequest struct {
 
 func (x *LockTxnRequest) Reset() {
 	*x = LockTxnRequest{}
-	mi := &file_lock_service_proto_msgTypes[15]
+	mi := &file_lock_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1306,7 +1414,7 @@ func (x *LockTxnRequest) String() string {
 func (*LockTxnRequest) ProtoMessage() {}
 
 func (x *LockTxnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[15]
+	mi := &file_lock_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1319,7 +1427,7 @@ func (x *LockTxnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnRequest.ProtoReflect.Descriptor instead.
 func (*LockTxnRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{15}
+	return file_lock_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *LockTxnRequest) GetHeader() *Header {
@@ -1365,7 +1473,7 @@ type LockTxnCondition struct {
 
 func (x *LockTxnCondition) Reset() {
 	*x = LockTxnCondition{}
-	mi := &file_lock_service_proto_msgTypes[16]
+	mi := &file_lock_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1377,7 +1485,7 @@ func (x *LockTxnCondition) String() string {
 func (*LockTxnCondition) ProtoMessage() {}
 
 func (x *LockTxnCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[16]
+	mi := &file_lock_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1390,7 +1498,7 @@ func (x *LockTxnCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnCondition.ProtoReflect.Descriptor instead.
 func (*LockTxnCondition) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{16}
+	return file_lock_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *LockTxnCondition) GetPath() string {
@@ -1455,7 +1563,7 @@ type LockTxnOperation struct {
 
 func (x *LockTxnOperation) Reset() {
 	*x = LockTxnOperation{}
-	mi := &file_lock_service_proto_msgTypes[17]
+	mi := &file_lock_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1467,7 +1575,7 @@ func (x *LockTxnOperation) String() string {
 func (*LockTxnOperation) ProtoMessage() {}
 
 func (x *LockTxnOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[17]
+	mi := &file_lock_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1480,7 +1588,7 @@ func (x *LockTxnOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnOperation.ProtoReflect.Descriptor instead.
 func (*LockTxnOperation) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{17}
+	return file_lock_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *LockTxnOperation) GetKind() LockTxnOperation_Kind {
@@ -1529,7 +1637,7 @@ type LockTxnReply struct {
 
 func (x *LockTxnReply) Reset() {
 	*x = LockTxnReply{}
-	mi := &file_lock_service_proto_msgTypes[18]
+	mi := &file_lock_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1541,7 +1649,7 @@ func (x *LockTxnReply) String() string {
 func (*LockTxnReply) ProtoMessage() {}
 
 func (x *LockTxnReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[18]
+	mi := &file_lock_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1554,7 +1662,7 @@ func (x *LockTxnReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnReply.ProtoReflect.Descriptor instead.
 func (*LockTxnReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{18}
+	return file_lock_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *LockTxnReply) GetThen() bool {
@@ -1592,7 +1700,7 @@ type LockAcquireRequest struct {
 
 func (x *LockAcquireRequest) Reset() {
 	*x = LockAcquireRequest{}
-	mi := &file_lock_service_proto_msgTypes[19]
+	mi := &file_lock_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1604,7 +1712,7 @@ func (x *LockAcquireRequest) String() string {
 func (*LockAcquireRequest) ProtoMessage() {}
 
 func (x *LockAcquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[19]
+	mi := &file_lock_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1617,7 +1725,7 @@ func (x *LockAcquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAcquireRequest.ProtoReflect.Descriptor instead.
 func (*LockAcquireRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{19}
+	return file_lock_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *LockAcquireRequest) GetHeader() *Header {
@@ -1671,7 +1779,7 @@ type LockAcquireReply struct {
 
 func (x *LockAcquireReply) Reset() {
 	*x = LockAcquireReply{}
-	mi := &file_lock_service_proto_msgTypes[20]
+	mi := &file_lock_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1683,7 +1791,7 @@ func (x *LockAcquireReply) String() string {
 func (*LockAcquireReply) ProtoMessage() {}
 
 func (x *LockAcquireReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[20]
+	mi := &file_lock_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1696,7 +1804,7 @@ func (x *LockAcquireReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAcquireReply.ProtoReflect.Descriptor instead.
 func (*LockAcquireReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{20}
+	return file_lock_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *LockAcquireReply) GetFence() uint64 {
@@ -1718,7 +1826,7 @@ type LockAwaitRequest struct {
 
 func (x *LockAwaitRequest) Reset() {
 	*x = LockAwaitRequest{}
-	mi := &file_lock_service_proto_msgTypes[21]
+	mi := &file_lock_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1730,7 +1838,7 @@ func (x *LockAwaitRequest) String() string {
 func (*LockAwaitRequest) ProtoMessage() {}
 
 func (x *LockAwaitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[21]
+	mi := &file_lock_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1743,7 +1851,7 @@ func (x *LockAwaitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAwaitRequest.ProtoReflect.Descriptor instead.
 func (*LockAwaitRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{21}
+	return file_lock_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *LockAwaitRequest) GetHeader() *Header {
@@ -1787,7 +1895,7 @@ type LockReleaseRequest struct {
 
 func (x *LockReleaseRequest) Reset() {
 	*x = LockReleaseRequest{}
-	mi := &file_lock_service_proto_msgTypes[22]
+	mi := &file_lock_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1799,7 +1907,7 @@ func (x *LockReleaseRequest) String() string {
 func (*LockReleaseRequest) ProtoMessage() {}
 
 func (x *LockReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[22]
+	mi := &file_lock_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1812,7 +1920,7 @@ func (x *LockReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockReleaseRequest.ProtoReflect.Descriptor instead.
 func (*LockReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{22}
+	return file_lock_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LockReleaseRequest) GetHeader() *Header {
@@ -1860,7 +1968,7 @@ type LockGenerationRequest struct {
 
 func (x *LockGenerationRequest) Reset() {
 	*x = LockGenerationRequest{}
-	mi := &file_lock_service_proto_msgTypes[23]
+	mi := &file_lock_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1872,7 +1980,7 @@ func (x *LockGenerationRequest) String() string {
 func (*LockGenerationRequest) ProtoMessage() {}
 
 func (x *LockGenerationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[23]
+	mi := &file_lock_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1885,7 +1993,7 @@ func (x *LockGenerationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockGenerationRequest.ProtoReflect.Descriptor instead.
 func (*LockGenerationRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{23}
+	return file_lock_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LockGenerationRequest) GetHeader() *Header {
@@ -1911,7 +2019,7 @@ type LockGenerationReply struct {
 
 func (x *LockGenerationReply) Reset() {
 	*x = LockGenerationReply{}
-	mi := &file_lock_service_proto_msgTypes[24]
+	mi := &file_lock_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1923,7 +2031,7 @@ func (x *LockGenerationReply) String() string {
 func (*LockGenerationReply) ProtoMessage() {}
 
 func (x *LockGenerationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[24]
+	mi := &file_lock_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1936,7 +2044,7 @@ func (x *LockGenerationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockGenerationReply.ProtoReflect.Descriptor instead.
 func (*LockGenerationReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{24}
+	return file_lock_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LockGenerationReply) GetGeneration() uint64 {
@@ -1958,7 +2066,7 @@ type LockOpenSessionRequest struct {
 
 func (x *LockOpenSessionRequest) Reset() {
 	*x = LockOpenSessionRequest{}
-	mi := &file_lock_service_proto_msgTypes[25]
+	mi := &file_lock_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1970,7 +2078,7 @@ func (x *LockOpenSessionRequest) String() string {
 func (*LockOpenSessionRequest) ProtoMessage() {}
 
 func (x *LockOpenSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[25]
+	mi := &file_lock_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1983,7 +2091,7 @@ func (x *LockOpenSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockOpenSessionRequest.ProtoReflect.Descriptor instead.
 func (*LockOpenSessionRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{25}
+	return file_lock_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LockOpenSessionRequest) GetHeader() *Header {
@@ -2024,7 +2132,7 @@ type LockOpenSessionReply struct {
 
 func (x *LockOpenSessionReply) Reset() {
 	*x = LockOpenSessionReply{}
-	mi := &file_lock_service_proto_msgTypes[26]
+	mi := &file_lock_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2036,7 +2144,7 @@ func (x *LockOpenSessionReply) String() string {
 func (*LockOpenSessionReply) ProtoMessage() {}
 
 func (x *LockOpenSessionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[26]
+	mi := &file_lock_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2049,7 +2157,7 @@ func (x *LockOpenSessionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockOpenSessionReply.ProtoReflect.Descriptor instead.
 func (*LockOpenSessionReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{26}
+	return file_lock_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LockOpenSessionReply) GetSession() uint64 {
@@ -2076,7 +2184,7 @@ type LockKeepAliveRequest struct {
 
 func (x *LockKeepAliveRequest) Reset() {
 	*x = LockKeepAliveRequest{}
-	mi := &file_lock_service_proto_msgTypes[27]
+	mi := &file_lock_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2088,7 +2196,7 @@ func (x *LockKeepAliveRequest) String() string {
 func (*LockKeepAliveRequest) ProtoMessage() {}
 
 func (x *LockKeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[27]
+	mi := &file_lock_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2101,7 +2209,7 @@ func (x *LockKeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockKeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*LockKeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{27}
+	return file_lock_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *LockKeepAliveRequest) GetHeader() *Header {
@@ -2128,7 +2236,7 @@ type LockKeepAliveReply struct {
 
 func (x *LockKeepAliveReply) Reset() {
 	*x = LockKeepAliveReply{}
-	mi := &file_lock_service_proto_msgTypes[28]
+	mi := &file_lock_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2140,7 +2248,7 @@ func (x *LockKeepAliveReply) String() string {
 func (*LockKeepAliveReply) ProtoMessage() {}
 
 func (x *LockKeepAliveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[28]
+	mi := &file_lock_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2153,7 +2261,7 @@ func (x *LockKeepAliveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockKeepAliveReply.ProtoReflect.Descriptor instead.
 func (*LockKeepAliveReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{28}
+	return file_lock_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LockKeepAliveReply) GetTtlMs() uint32 {
@@ -2174,7 +2282,7 @@ type LockEndSessionRequest struct {
 
 func (x *LockEndSessionRequest) Reset() {
 	*x = LockEndSessionRequest{}
-	mi := &file_lock_service_proto_msgTypes[29]
+	mi := &file_lock_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2186,7 +2294,7 @@ func (x *LockEndSessionRequest) String() string {
 func (*LockEndSessionRequest) ProtoMessage() {}
 
 func (x *LockEndSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[29]
+	mi := &file_lock_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2199,7 +2307,7 @@ func (x *LockEndSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockEndSessionRequest.ProtoReflect.Descriptor instead.
 func (*LockEndSessionRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{29}
+	return file_lock_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *LockEndSessionRequest) GetHeader() *Header {
@@ -2235,7 +2343,7 @@ type LockHoldsRequest struct {
 
 func (x *LockHoldsRequest) Reset() {
 	*x = LockHoldsRequest{}
-	mi := &file_lock_service_proto_msgTypes[30]
+	mi := &file_lock_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2247,7 +2355,7 @@ func (x *LockHoldsRequest) String() string {
 func (*LockHoldsRequest) ProtoMessage() {}
 
 func (x *LockHoldsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[30]
+	mi := &file_lock_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2260,7 +2368,7 @@ func (x *LockHoldsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHoldsRequest.ProtoReflect.Descriptor instead.
 func (*LockHoldsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{30}
+	return file_lock_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *LockHoldsRequest) GetHeader() *Header {
@@ -2308,7 +2416,7 @@ type LockHoldInfo struct {
 
 func (x *LockHoldInfo) Reset() {
 	*x = LockHoldInfo{}
-	mi := &file_lock_service_proto_msgTypes[31]
+	mi := &file_lock_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2320,7 +2428,7 @@ func (x *LockHoldInfo) String() string {
 func (*LockHoldInfo) ProtoMessage() {}
 
 func (x *LockHoldInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[31]
+	mi := &file_lock_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2333,7 +2441,7 @@ func (x *LockHoldInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHoldInfo.ProtoReflect.Descriptor instead.
 func (*LockHoldInfo) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{31}
+	return file_lock_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LockHoldInfo) GetPath() string {
@@ -2409,7 +2517,7 @@ type LockHoldsReply struct {
 
 func (x *LockHoldsReply) Reset() {
 	*x = LockHoldsReply{}
-	mi := &file_lock_service_proto_msgTypes[32]
+	mi := &file_lock_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2421,7 +2529,7 @@ func (x *LockHoldsReply) String() string {
 func (*LockHoldsReply) ProtoMessage() {}
 
 func (x *LockHoldsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[32]
+	mi := &file_lock_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2434,7 +2542,7 @@ func (x *LockHoldsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHoldsReply.ProtoReflect.Descriptor instead.
 func (*LockHoldsReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{32}
+	return file_lock_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *LockHoldsReply) GetHolds() []*LockHoldInfo {
@@ -2461,7 +2569,7 @@ type LockSessionsRequest struct {
 
 func (x *LockSessionsRequest) Reset() {
 	*x = LockSessionsRequest{}
-	mi := &file_lock_service_proto_msgTypes[33]
+	mi := &file_lock_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2473,7 +2581,7 @@ func (x *LockSessionsRequest) String() string {
 func (*LockSessionsRequest) ProtoMessage() {}
 
 func (x *LockSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[33]
+	mi := &file_lock_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2486,7 +2594,7 @@ func (x *LockSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSessionsRequest.ProtoReflect.Descriptor instead.
 func (*LockSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{33}
+	return file_lock_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *LockSessionsRequest) GetHeader() *Header {
@@ -2518,7 +2626,7 @@ type LockSessionInfo struct {
 
 func (x *LockSessionInfo) Reset() {
 	*x = LockSessionInfo{}
-	mi := &file_lock_service_proto_msgTypes[34]
+	mi := &file_lock_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2530,7 +2638,7 @@ func (x *LockSessionInfo) String() string {
 func (*LockSessionInfo) ProtoMessage() {}
 
 func (x *LockSessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[34]
+	mi := &file_lock_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2543,7 +2651,7 @@ func (x *LockSessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSessionInfo.ProtoReflect.Descriptor instead.
 func (*LockSessionInfo) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{34}
+	return file_lock_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *LockSessionInfo) GetSession() uint64 {
@@ -2604,7 +2712,7 @@ type LockSessionsReply struct {
 
 func (x *LockSessionsReply) Reset() {
 	*x = LockSessionsReply{}
-	mi := &file_lock_service_proto_msgTypes[35]
+	mi := &file_lock_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2616,7 +2724,7 @@ func (x *LockSessionsReply) String() string {
 func (*LockSessionsReply) ProtoMessage() {}
 
 func (x *LockSessionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[35]
+	mi := &file_lock_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2629,7 +2737,7 @@ func (x *LockSessionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSessionsReply.ProtoReflect.Descriptor instead.
 func (*LockSessionsReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{35}
+	return file_lock_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *LockSessionsReply) GetSessions() []*LockSessionInfo {
@@ -2648,7 +2756,7 @@ type LockTotalsRequest struct {
 
 func (x *LockTotalsRequest) Reset() {
 	*x = LockTotalsRequest{}
-	mi := &file_lock_service_proto_msgTypes[36]
+	mi := &file_lock_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2660,7 +2768,7 @@ func (x *LockTotalsRequest) String() string {
 func (*LockTotalsRequest) ProtoMessage() {}
 
 func (x *LockTotalsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[36]
+	mi := &file_lock_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2673,7 +2781,7 @@ func (x *LockTotalsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTotalsRequest.ProtoReflect.Descriptor instead.
 func (*LockTotalsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{36}
+	return file_lock_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *LockTotalsRequest) GetHeader() *Header {
@@ -2701,7 +2809,7 @@ type LockTotalsReply struct {
 
 func (x *LockTotalsReply) Reset() {
 	*x = LockTotalsReply{}
-	mi := &file_lock_service_proto_msgTypes[37]
+	mi := &file_lock_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2713,7 +2821,7 @@ func (x *LockTotalsReply) String() string {
 func (*LockTotalsReply) ProtoMessage() {}
 
 func (x *LockTotalsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[37]
+	mi := &file_lock_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2726,7 +2834,7 @@ func (x *LockTotalsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTotalsReply.ProtoReflect.Descriptor instead.
 func (*LockTotalsReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{37}
+	return file_lock_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *LockTotalsReply) GetRevision() uint64 {
@@ -2812,7 +2920,7 @@ type LockWatchRequest struct {
 
 func (x *LockWatchRequest) Reset() {
 	*x = LockWatchRequest{}
-	mi := &file_lock_service_proto_msgTypes[38]
+	mi := &file_lock_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2824,7 +2932,7 @@ func (x *LockWatchRequest) String() string {
 func (*LockWatchRequest) ProtoMessage() {}
 
 func (x *LockWatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[38]
+	mi := &file_lock_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2837,7 +2945,7 @@ func (x *LockWatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockWatchRequest.ProtoReflect.Descriptor instead.
 func (*LockWatchRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{38}
+	return file_lock_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *LockWatchRequest) GetHeader() *Header {
@@ -2888,7 +2996,7 @@ type LockWatchReply struct {
 
 func (x *LockWatchReply) Reset() {
 	*x = LockWatchReply{}
-	mi := &file_lock_service_proto_msgTypes[39]
+	mi := &file_lock_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2900,7 +3008,7 @@ func (x *LockWatchReply) String() string {
 func (*LockWatchReply) ProtoMessage() {}
 
 func (x *LockWatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[39]
+	mi := &file_lock_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2913,7 +3021,7 @@ func (x *LockWatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockWatchReply.ProtoReflect.Descriptor instead.
 func (*LockWatchReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{39}
+	return file_lock_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *LockWatchReply) GetRevision() uint64 {
@@ -2958,7 +3066,7 @@ type LockWatchEvent struct {
 
 func (x *LockWatchEvent) Reset() {
 	*x = LockWatchEvent{}
-	mi := &file_lock_service_proto_msgTypes[40]
+	mi := &file_lock_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2970,7 +3078,7 @@ func (x *LockWatchEvent) String() string {
 func (*LockWatchEvent) ProtoMessage() {}
 
 func (x *LockWatchEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[40]
+	mi := &file_lock_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2983,7 +3091,7 @@ func (x *LockWatchEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockWatchEvent.ProtoReflect.Descriptor instead.
 func (*LockWatchEvent) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{40}
+	return file_lock_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *LockWatchEvent) GetKind() LockWatchEvent_Kind {
@@ -3038,7 +3146,7 @@ type LockCompactRequest struct {
 
 func (x *LockCompactRequest) Reset() {
 	*x = LockCompactRequest{}
-	mi := &file_lock_service_proto_msgTypes[41]
+	mi := &file_lock_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3050,7 +3158,7 @@ func (x *LockCompactRequest) String() string {
 func (*LockCompactRequest) ProtoMessage() {}
 
 func (x *LockCompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[41]
+	mi := &file_lock_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3063,7 +3171,7 @@ func (x *LockCompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCompactRequest.ProtoReflect.Descriptor instead.
 func (*LockCompactRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{41}
+	return file_lock_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *LockCompactRequest) GetHeader() *Header {
@@ -3093,7 +3201,7 @@ type LockSettingsRequest struct {
 
 func (x *LockSettingsRequest) Reset() {
 	*x = LockSettingsRequest{}
-	mi := &file_lock_service_proto_msgTypes[42]
+	mi := &file_lock_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3105,7 +3213,7 @@ func (x *LockSettingsRequest) String() string {
 func (*LockSettingsRequest) ProtoMessage() {}
 
 func (x *LockSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[42]
+	mi := &file_lock_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3118,7 +3226,7 @@ func (x *LockSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSettingsRequest.ProtoReflect.Descriptor instead.
 func (*LockSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{42}
+	return file_lock_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *LockSettingsRequest) GetHeader() *Header {
@@ -3161,7 +3269,12 @@ var File_lock_service_proto protoreflect.FileDescriptor
 const file_lock_service_proto_rawDesc = "" +
 	"\n" +
 	"\x12lock_service.proto\x12\x05dc.v1\x1a\n" +
-	"lock.proto\x1a\trpc.proto\"\xb5\x02\n" +
+	"lock.proto\x1a\trpc.proto\"\x83\x01\n" +
+	"\x12LockReplaceRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12 \n" +
+	"\vreplacement\x18\x03 \x01(\x06R\vreplacement\x12\x10\n" +
+	"\x03end\x18\x04 \x01(\bR\x03end\"\xb5\x02\n" +
 	"\fLockFileInfo\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\bR\x03dir\x12\x18\n" +
@@ -3176,18 +3289,22 @@ const file_lock_service_proto_rawDesc = "" +
 	" \x01(\bR\tephemeral\x12\x14\n" +
 	"\x05value\x18\v \x01(\fR\x05value\x12\x16\n" +
 	"\x06absent\x18\f \x01(\bR\x06absent\x12\x18\n" +
-	"\aentries\x18\r \x01(\rR\aentries\"\x88\x01\n" +
+	"\aentries\x18\r \x01(\rR\aentries\"\x9c\x01\n" +
 	"\x0fLockStatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
 	"\x05value\x18\x03 \x01(\bR\x05value\x12\x0e\n" +
 	"\x02at\x18\x04 \x01(\x04R\x02at\x12\x14\n" +
-	"\x05stale\x18\x05 \x01(\bR\x05stale\"\x82\x01\n" +
+	"\x05stale\x18\x05 \x01(\bR\x05stale\x12\x12\n" +
+	"\x04wait\x18\x06 \x01(\bR\x04wait\"\xa2\x01\n" +
 	"\rLockStatReply\x12'\n" +
 	"\x04file\x18\x01 \x01(\v2\x13.dc.v1.LockFileInfoR\x04file\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x14\n" +
 	"\x05fence\x18\x03 \x01(\x04R\x05fence\x12\x16\n" +
-	"\x06shared\x18\x04 \x01(\bR\x06shared\"g\n" +
+	"\x06shared\x18\x04 \x01(\bR\x06shared\x12\x1e\n" +
+	"\n" +
+	"unfinished\x18\x05 \x01(\bR\n" +
+	"unfinished\"g\n" +
 	"\x10LockStatsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05paths\x18\x02 \x03(\fR\x05paths\x12\x16\n" +
@@ -3202,7 +3319,7 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x02at\x18\x05 \x01(\x04R\x02at\x12\x14\n" +
 	"\x05stale\x18\x06 \x01(\bR\x05stale\":\n" +
 	"\rLockListReply\x12)\n" +
-	"\x05files\x18\x01 \x03(\v2\x13.dc.v1.LockFileInfoR\x05files\"\xc2\x01\n" +
+	"\x05files\x18\x01 \x03(\v2\x13.dc.v1.LockFileInfoR\x05files\"\xe4\x01\n" +
 	"\x11LockCreateRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x10\n" +
@@ -3210,11 +3327,12 @@ const file_lock_service_proto_rawDesc = "" +
 	"\texclusive\x18\x04 \x01(\bR\texclusive\x12\x12\n" +
 	"\x04mode\x18\x05 \x01(\rR\x04mode\x12\x18\n" +
 	"\asession\x18\x06 \x01(\x04R\asession\x12\x14\n" +
-	"\x05owner\x18\a \x01(\x04R\x05owner\"O\n" +
+	"\x05owner\x18\a \x01(\x04R\x05owner\x12 \n" +
+	"\vreplacement\x18\b \x01(\x06R\vreplacement\"O\n" +
 	"\tLockGuard\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x14\n" +
-	"\x05owner\x18\x03 \x01(\x04R\x05owner\"\x92\x02\n" +
+	"\x05owner\x18\x03 \x01(\x04R\x05owner\"\xb4\x02\n" +
 	"\x0eLockPutRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
@@ -3227,10 +3345,13 @@ const file_lock_service_proto_rawDesc = "" +
 	"\n" +
 	"if_created\x18\a \x01(\x04R\tifCreated\x12&\n" +
 	"\x05guard\x18\b \x01(\v2\x10.dc.v1.LockGuardR\x05guard\x12\x12\n" +
-	"\x04mode\x18\t \x01(\rR\x04mode\"i\n" +
+	"\x04mode\x18\t \x01(\rR\x04mode\x12 \n" +
+	"\vreplacement\x18\n" +
+	" \x01(\x06R\vreplacement\"\x8d\x01\n" +
 	"\x10LockBatchRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12.\n" +
-	"\x05batch\x18\x02 \x01(\v2\x18.dc.command.v1.LockBatchR\x05batch\"\xa7\x01\n" +
+	"\x05batch\x18\x02 \x01(\v2\x18.dc.command.v1.LockBatchR\x05batch\x12\"\n" +
+	"\freplacements\x18\x03 \x03(\x06R\freplacements\"\xa7\x01\n" +
 	"\x11LockRemoveRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x10\n" +
@@ -3437,7 +3558,7 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x0e_lock_delay_msB\x11\n" +
 	"\x0f_history_age_msB\x10\n" +
 	"\x0e_history_bytesB\x14\n" +
-	"\x12_history_revisions2\x87\v\n" +
+	"\x12_history_revisions2\xc5\v\n" +
 	"\x04Lock\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.LockStatRequest\x1a\x14.dc.v1.LockStatReply\x127\n" +
 	"\x05Stats\x12\x17.dc.v1.LockStatsRequest\x1a\x15.dc.v1.LockStatsReply\x124\n" +
@@ -3463,7 +3584,8 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x06Totals\x12\x18.dc.v1.LockTotalsRequest\x1a\x16.dc.v1.LockTotalsReply\x129\n" +
 	"\x05Watch\x12\x17.dc.v1.LockWatchRequest\x1a\x15.dc.v1.LockWatchReply0\x01\x12<\n" +
 	"\aCompact\x12\x19.dc.v1.LockCompactRequest\x1a\x16.dc.v1.LockChangeReply\x12>\n" +
-	"\bSettings\x12\x1a.dc.v1.LockSettingsRequest\x1a\x16.dc.v1.LockChangeReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
+	"\bSettings\x12\x1a.dc.v1.LockSettingsRequest\x1a\x16.dc.v1.LockChangeReply\x12<\n" +
+	"\aReplace\x12\x19.dc.v1.LockReplaceRequest\x1a\x16.dc.v1.LockChangeReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
 var (
 	file_lock_service_proto_rawDescOnce sync.Once
@@ -3478,151 +3600,155 @@ func file_lock_service_proto_rawDescGZIP() []byte {
 }
 
 var file_lock_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_lock_service_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_lock_service_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_lock_service_proto_goTypes = []any{
 	(LockTxnOperation_Kind)(0),     // 0: dc.v1.LockTxnOperation.Kind
 	(LockWatchEvent_Kind)(0),       // 1: dc.v1.LockWatchEvent.Kind
-	(*LockFileInfo)(nil),           // 2: dc.v1.LockFileInfo
-	(*LockStatRequest)(nil),        // 3: dc.v1.LockStatRequest
-	(*LockStatReply)(nil),          // 4: dc.v1.LockStatReply
-	(*LockStatsRequest)(nil),       // 5: dc.v1.LockStatsRequest
-	(*LockStatsReply)(nil),         // 6: dc.v1.LockStatsReply
-	(*LockListRequest)(nil),        // 7: dc.v1.LockListRequest
-	(*LockListReply)(nil),          // 8: dc.v1.LockListReply
-	(*LockCreateRequest)(nil),      // 9: dc.v1.LockCreateRequest
-	(*LockGuard)(nil),              // 10: dc.v1.LockGuard
-	(*LockPutRequest)(nil),         // 11: dc.v1.LockPutRequest
-	(*LockBatchRequest)(nil),       // 12: dc.v1.LockBatchRequest
-	(*LockRemoveRequest)(nil),      // 13: dc.v1.LockRemoveRequest
-	(*LockRenameRequest)(nil),      // 14: dc.v1.LockRenameRequest
-	(*LockSetAttrRequest)(nil),     // 15: dc.v1.LockSetAttrRequest
-	(*LockChangeReply)(nil),        // 16: dc.v1.LockChangeReply
-	(*LockTxnRequest)(nil),         // 17: dc.v1.LockTxnRequest
-	(*LockTxnCondition)(nil),       // 18: dc.v1.LockTxnCondition
-	(*LockTxnOperation)(nil),       // 19: dc.v1.LockTxnOperation
-	(*LockTxnReply)(nil),           // 20: dc.v1.LockTxnReply
-	(*LockAcquireRequest)(nil),     // 21: dc.v1.LockAcquireRequest
-	(*LockAcquireReply)(nil),       // 22: dc.v1.LockAcquireReply
-	(*LockAwaitRequest)(nil),       // 23: dc.v1.LockAwaitRequest
-	(*LockReleaseRequest)(nil),     // 24: dc.v1.LockReleaseRequest
-	(*LockGenerationRequest)(nil),  // 25: dc.v1.LockGenerationRequest
-	(*LockGenerationReply)(nil),    // 26: dc.v1.LockGenerationReply
-	(*LockOpenSessionRequest)(nil), // 27: dc.v1.LockOpenSessionRequest
-	(*LockOpenSessionReply)(nil),   // 28: dc.v1.LockOpenSessionReply
-	(*LockKeepAliveRequest)(nil),   // 29: dc.v1.LockKeepAliveRequest
-	(*LockKeepAliveReply)(nil),     // 30: dc.v1.LockKeepAliveReply
-	(*LockEndSessionRequest)(nil),  // 31: dc.v1.LockEndSessionRequest
-	(*LockHoldsRequest)(nil),       // 32: dc.v1.LockHoldsRequest
-	(*LockHoldInfo)(nil),           // 33: dc.v1.LockHoldInfo
-	(*LockHoldsReply)(nil),         // 34: dc.v1.LockHoldsReply
-	(*LockSessionsRequest)(nil),    // 35: dc.v1.LockSessionsRequest
-	(*LockSessionInfo)(nil),        // 36: dc.v1.LockSessionInfo
-	(*LockSessionsReply)(nil),      // 37: dc.v1.LockSessionsReply
-	(*LockTotalsRequest)(nil),      // 38: dc.v1.LockTotalsRequest
-	(*LockTotalsReply)(nil),        // 39: dc.v1.LockTotalsReply
-	(*LockWatchRequest)(nil),       // 40: dc.v1.LockWatchRequest
-	(*LockWatchReply)(nil),         // 41: dc.v1.LockWatchReply
-	(*LockWatchEvent)(nil),         // 42: dc.v1.LockWatchEvent
-	(*LockCompactRequest)(nil),     // 43: dc.v1.LockCompactRequest
-	(*LockSettingsRequest)(nil),    // 44: dc.v1.LockSettingsRequest
-	(*Header)(nil),                 // 45: dc.v1.Header
-	(*command.LockBatch)(nil),      // 46: dc.command.v1.LockBatch
-	(*command.LockResult)(nil),     // 47: dc.command.v1.LockResult
+	(*LockReplaceRequest)(nil),     // 2: dc.v1.LockReplaceRequest
+	(*LockFileInfo)(nil),           // 3: dc.v1.LockFileInfo
+	(*LockStatRequest)(nil),        // 4: dc.v1.LockStatRequest
+	(*LockStatReply)(nil),          // 5: dc.v1.LockStatReply
+	(*LockStatsRequest)(nil),       // 6: dc.v1.LockStatsRequest
+	(*LockStatsReply)(nil),         // 7: dc.v1.LockStatsReply
+	(*LockListRequest)(nil),        // 8: dc.v1.LockListRequest
+	(*LockListReply)(nil),          // 9: dc.v1.LockListReply
+	(*LockCreateRequest)(nil),      // 10: dc.v1.LockCreateRequest
+	(*LockGuard)(nil),              // 11: dc.v1.LockGuard
+	(*LockPutRequest)(nil),         // 12: dc.v1.LockPutRequest
+	(*LockBatchRequest)(nil),       // 13: dc.v1.LockBatchRequest
+	(*LockRemoveRequest)(nil),      // 14: dc.v1.LockRemoveRequest
+	(*LockRenameRequest)(nil),      // 15: dc.v1.LockRenameRequest
+	(*LockSetAttrRequest)(nil),     // 16: dc.v1.LockSetAttrRequest
+	(*LockChangeReply)(nil),        // 17: dc.v1.LockChangeReply
+	(*LockTxnRequest)(nil),         // 18: dc.v1.LockTxnRequest
+	(*LockTxnCondition)(nil),       // 19: dc.v1.LockTxnCondition
+	(*LockTxnOperation)(nil),       // 20: dc.v1.LockTxnOperation
+	(*LockTxnReply)(nil),           // 21: dc.v1.LockTxnReply
+	(*LockAcquireRequest)(nil),     // 22: dc.v1.LockAcquireRequest
+	(*LockAcquireReply)(nil),       // 23: dc.v1.LockAcquireReply
+	(*LockAwaitRequest)(nil),       // 24: dc.v1.LockAwaitRequest
+	(*LockReleaseRequest)(nil),     // 25: dc.v1.LockReleaseRequest
+	(*LockGenerationRequest)(nil),  // 26: dc.v1.LockGenerationRequest
+	(*LockGenerationReply)(nil),    // 27: dc.v1.LockGenerationReply
+	(*LockOpenSessionRequest)(nil), // 28: dc.v1.LockOpenSessionRequest
+	(*LockOpenSessionReply)(nil),   // 29: dc.v1.LockOpenSessionReply
+	(*LockKeepAliveRequest)(nil),   // 30: dc.v1.LockKeepAliveRequest
+	(*LockKeepAliveReply)(nil),     // 31: dc.v1.LockKeepAliveReply
+	(*LockEndSessionRequest)(nil),  // 32: dc.v1.LockEndSessionRequest
+	(*LockHoldsRequest)(nil),       // 33: dc.v1.LockHoldsRequest
+	(*LockHoldInfo)(nil),           // 34: dc.v1.LockHoldInfo
+	(*LockHoldsReply)(nil),         // 35: dc.v1.LockHoldsReply
+	(*LockSessionsRequest)(nil),    // 36: dc.v1.LockSessionsRequest
+	(*LockSessionInfo)(nil),        // 37: dc.v1.LockSessionInfo
+	(*LockSessionsReply)(nil),      // 38: dc.v1.LockSessionsReply
+	(*LockTotalsRequest)(nil),      // 39: dc.v1.LockTotalsRequest
+	(*LockTotalsReply)(nil),        // 40: dc.v1.LockTotalsReply
+	(*LockWatchRequest)(nil),       // 41: dc.v1.LockWatchRequest
+	(*LockWatchReply)(nil),         // 42: dc.v1.LockWatchReply
+	(*LockWatchEvent)(nil),         // 43: dc.v1.LockWatchEvent
+	(*LockCompactRequest)(nil),     // 44: dc.v1.LockCompactRequest
+	(*LockSettingsRequest)(nil),    // 45: dc.v1.LockSettingsRequest
+	(*Header)(nil),                 // 46: dc.v1.Header
+	(*command.LockBatch)(nil),      // 47: dc.command.v1.LockBatch
+	(*command.LockResult)(nil),     // 48: dc.command.v1.LockResult
 }
 var file_lock_service_proto_depIdxs = []int32{
-	45, // 0: dc.v1.LockStatRequest.header:type_name -> dc.v1.Header
-	2,  // 1: dc.v1.LockStatReply.file:type_name -> dc.v1.LockFileInfo
-	45, // 2: dc.v1.LockStatsRequest.header:type_name -> dc.v1.Header
-	4,  // 3: dc.v1.LockStatsReply.files:type_name -> dc.v1.LockStatReply
-	45, // 4: dc.v1.LockListRequest.header:type_name -> dc.v1.Header
-	2,  // 5: dc.v1.LockListReply.files:type_name -> dc.v1.LockFileInfo
-	45, // 6: dc.v1.LockCreateRequest.header:type_name -> dc.v1.Header
-	45, // 7: dc.v1.LockPutRequest.header:type_name -> dc.v1.Header
-	10, // 8: dc.v1.LockPutRequest.guard:type_name -> dc.v1.LockGuard
-	45, // 9: dc.v1.LockBatchRequest.header:type_name -> dc.v1.Header
-	46, // 10: dc.v1.LockBatchRequest.batch:type_name -> dc.command.v1.LockBatch
-	45, // 11: dc.v1.LockRemoveRequest.header:type_name -> dc.v1.Header
-	10, // 12: dc.v1.LockRemoveRequest.guard:type_name -> dc.v1.LockGuard
-	45, // 13: dc.v1.LockRenameRequest.header:type_name -> dc.v1.Header
-	45, // 14: dc.v1.LockSetAttrRequest.header:type_name -> dc.v1.Header
-	2,  // 15: dc.v1.LockChangeReply.file:type_name -> dc.v1.LockFileInfo
-	45, // 16: dc.v1.LockTxnRequest.header:type_name -> dc.v1.Header
-	18, // 17: dc.v1.LockTxnRequest.conditions:type_name -> dc.v1.LockTxnCondition
-	19, // 18: dc.v1.LockTxnRequest.then:type_name -> dc.v1.LockTxnOperation
-	19, // 19: dc.v1.LockTxnRequest.otherwise:type_name -> dc.v1.LockTxnOperation
-	0,  // 20: dc.v1.LockTxnOperation.kind:type_name -> dc.v1.LockTxnOperation.Kind
-	2,  // 21: dc.v1.LockTxnReply.reads:type_name -> dc.v1.LockFileInfo
-	45, // 22: dc.v1.LockAcquireRequest.header:type_name -> dc.v1.Header
-	45, // 23: dc.v1.LockAwaitRequest.header:type_name -> dc.v1.Header
-	45, // 24: dc.v1.LockReleaseRequest.header:type_name -> dc.v1.Header
-	45, // 25: dc.v1.LockGenerationRequest.header:type_name -> dc.v1.Header
-	45, // 26: dc.v1.LockOpenSessionRequest.header:type_name -> dc.v1.Header
-	45, // 27: dc.v1.LockKeepAliveRequest.header:type_name -> dc.v1.Header
-	45, // 28: dc.v1.LockEndSessionRequest.header:type_name -> dc.v1.Header
-	45, // 29: dc.v1.LockHoldsRequest.header:type_name -> dc.v1.Header
-	33, // 30: dc.v1.LockHoldsReply.holds:type_name -> dc.v1.LockHoldInfo
-	45, // 31: dc.v1.LockSessionsRequest.header:type_name -> dc.v1.Header
-	36, // 32: dc.v1.LockSessionsReply.sessions:type_name -> dc.v1.LockSessionInfo
-	45, // 33: dc.v1.LockTotalsRequest.header:type_name -> dc.v1.Header
-	45, // 34: dc.v1.LockWatchRequest.header:type_name -> dc.v1.Header
-	42, // 35: dc.v1.LockWatchReply.events:type_name -> dc.v1.LockWatchEvent
-	1,  // 36: dc.v1.LockWatchEvent.kind:type_name -> dc.v1.LockWatchEvent.Kind
-	2,  // 37: dc.v1.LockWatchEvent.file:type_name -> dc.v1.LockFileInfo
-	33, // 38: dc.v1.LockWatchEvent.hold:type_name -> dc.v1.LockHoldInfo
-	2,  // 39: dc.v1.LockWatchEvent.before:type_name -> dc.v1.LockFileInfo
-	45, // 40: dc.v1.LockCompactRequest.header:type_name -> dc.v1.Header
-	45, // 41: dc.v1.LockSettingsRequest.header:type_name -> dc.v1.Header
-	3,  // 42: dc.v1.Lock.Stat:input_type -> dc.v1.LockStatRequest
-	5,  // 43: dc.v1.Lock.Stats:input_type -> dc.v1.LockStatsRequest
-	7,  // 44: dc.v1.Lock.List:input_type -> dc.v1.LockListRequest
-	9,  // 45: dc.v1.Lock.Create:input_type -> dc.v1.LockCreateRequest
-	11, // 46: dc.v1.Lock.Put:input_type -> dc.v1.LockPutRequest
-	13, // 47: dc.v1.Lock.Remove:input_type -> dc.v1.LockRemoveRequest
-	14, // 48: dc.v1.Lock.Rename:input_type -> dc.v1.LockRenameRequest
-	15, // 49: dc.v1.Lock.SetAttr:input_type -> dc.v1.LockSetAttrRequest
-	17, // 50: dc.v1.Lock.Txn:input_type -> dc.v1.LockTxnRequest
-	21, // 51: dc.v1.Lock.Acquire:input_type -> dc.v1.LockAcquireRequest
-	23, // 52: dc.v1.Lock.Await:input_type -> dc.v1.LockAwaitRequest
-	24, // 53: dc.v1.Lock.Release:input_type -> dc.v1.LockReleaseRequest
-	12, // 54: dc.v1.Lock.Batch:input_type -> dc.v1.LockBatchRequest
-	25, // 55: dc.v1.Lock.Generation:input_type -> dc.v1.LockGenerationRequest
-	27, // 56: dc.v1.Lock.OpenSession:input_type -> dc.v1.LockOpenSessionRequest
-	29, // 57: dc.v1.Lock.KeepAlive:input_type -> dc.v1.LockKeepAliveRequest
-	31, // 58: dc.v1.Lock.EndSession:input_type -> dc.v1.LockEndSessionRequest
-	32, // 59: dc.v1.Lock.Holds:input_type -> dc.v1.LockHoldsRequest
-	35, // 60: dc.v1.Lock.Sessions:input_type -> dc.v1.LockSessionsRequest
-	38, // 61: dc.v1.Lock.Totals:input_type -> dc.v1.LockTotalsRequest
-	40, // 62: dc.v1.Lock.Watch:input_type -> dc.v1.LockWatchRequest
-	43, // 63: dc.v1.Lock.Compact:input_type -> dc.v1.LockCompactRequest
-	44, // 64: dc.v1.Lock.Settings:input_type -> dc.v1.LockSettingsRequest
-	4,  // 65: dc.v1.Lock.Stat:output_type -> dc.v1.LockStatReply
-	6,  // 66: dc.v1.Lock.Stats:output_type -> dc.v1.LockStatsReply
-	8,  // 67: dc.v1.Lock.List:output_type -> dc.v1.LockListReply
-	16, // 68: dc.v1.Lock.Create:output_type -> dc.v1.LockChangeReply
-	16, // 69: dc.v1.Lock.Put:output_type -> dc.v1.LockChangeReply
-	16, // 70: dc.v1.Lock.Remove:output_type -> dc.v1.LockChangeReply
-	16, // 71: dc.v1.Lock.Rename:output_type -> dc.v1.LockChangeReply
-	16, // 72: dc.v1.Lock.SetAttr:output_type -> dc.v1.LockChangeReply
-	20, // 73: dc.v1.Lock.Txn:output_type -> dc.v1.LockTxnReply
-	22, // 74: dc.v1.Lock.Acquire:output_type -> dc.v1.LockAcquireReply
-	22, // 75: dc.v1.Lock.Await:output_type -> dc.v1.LockAcquireReply
-	16, // 76: dc.v1.Lock.Release:output_type -> dc.v1.LockChangeReply
-	47, // 77: dc.v1.Lock.Batch:output_type -> dc.command.v1.LockResult
-	26, // 78: dc.v1.Lock.Generation:output_type -> dc.v1.LockGenerationReply
-	28, // 79: dc.v1.Lock.OpenSession:output_type -> dc.v1.LockOpenSessionReply
-	30, // 80: dc.v1.Lock.KeepAlive:output_type -> dc.v1.LockKeepAliveReply
-	16, // 81: dc.v1.Lock.EndSession:output_type -> dc.v1.LockChangeReply
-	34, // 82: dc.v1.Lock.Holds:output_type -> dc.v1.LockHoldsReply
-	37, // 83: dc.v1.Lock.Sessions:output_type -> dc.v1.LockSessionsReply
-	39, // 84: dc.v1.Lock.Totals:output_type -> dc.v1.LockTotalsReply
-	41, // 85: dc.v1.Lock.Watch:output_type -> dc.v1.LockWatchReply
-	16, // 86: dc.v1.Lock.Compact:output_type -> dc.v1.LockChangeReply
-	16, // 87: dc.v1.Lock.Settings:output_type -> dc.v1.LockChangeReply
-	65, // [65:88] is the sub-list for method output_type
-	42, // [42:65] is the sub-list for method input_type
-	42, // [42:42] is the sub-list for extension type_name
-	42, // [42:42] is the sub-list for extension extendee
-	0,  // [0:42] is the sub-list for field type_name
+	46, // 0: dc.v1.LockReplaceRequest.header:type_name -> dc.v1.Header
+	46, // 1: dc.v1.LockStatRequest.header:type_name -> dc.v1.Header
+	3,  // 2: dc.v1.LockStatReply.file:type_name -> dc.v1.LockFileInfo
+	46, // 3: dc.v1.LockStatsRequest.header:type_name -> dc.v1.Header
+	5,  // 4: dc.v1.LockStatsReply.files:type_name -> dc.v1.LockStatReply
+	46, // 5: dc.v1.LockListRequest.header:type_name -> dc.v1.Header
+	3,  // 6: dc.v1.LockListReply.files:type_name -> dc.v1.LockFileInfo
+	46, // 7: dc.v1.LockCreateRequest.header:type_name -> dc.v1.Header
+	46, // 8: dc.v1.LockPutRequest.header:type_name -> dc.v1.Header
+	11, // 9: dc.v1.LockPutRequest.guard:type_name -> dc.v1.LockGuard
+	46, // 10: dc.v1.LockBatchRequest.header:type_name -> dc.v1.Header
+	47, // 11: dc.v1.LockBatchRequest.batch:type_name -> dc.command.v1.LockBatch
+	46, // 12: dc.v1.LockRemoveRequest.header:type_name -> dc.v1.Header
+	11, // 13: dc.v1.LockRemoveRequest.guard:type_name -> dc.v1.LockGuard
+	46, // 14: dc.v1.LockRenameRequest.header:type_name -> dc.v1.Header
+	46, // 15: dc.v1.LockSetAttrRequest.header:type_name -> dc.v1.Header
+	3,  // 16: dc.v1.LockChangeReply.file:type_name -> dc.v1.LockFileInfo
+	46, // 17: dc.v1.LockTxnRequest.header:type_name -> dc.v1.Header
+	19, // 18: dc.v1.LockTxnRequest.conditions:type_name -> dc.v1.LockTxnCondition
+	20, // 19: dc.v1.LockTxnRequest.then:type_name -> dc.v1.LockTxnOperation
+	20, // 20: dc.v1.LockTxnRequest.otherwise:type_name -> dc.v1.LockTxnOperation
+	0,  // 21: dc.v1.LockTxnOperation.kind:type_name -> dc.v1.LockTxnOperation.Kind
+	3,  // 22: dc.v1.LockTxnReply.reads:type_name -> dc.v1.LockFileInfo
+	46, // 23: dc.v1.LockAcquireRequest.header:type_name -> dc.v1.Header
+	46, // 24: dc.v1.LockAwaitRequest.header:type_name -> dc.v1.Header
+	46, // 25: dc.v1.LockReleaseRequest.header:type_name -> dc.v1.Header
+	46, // 26: dc.v1.LockGenerationRequest.header:type_name -> dc.v1.Header
+	46, // 27: dc.v1.LockOpenSessionRequest.header:type_name -> dc.v1.Header
+	46, // 28: dc.v1.LockKeepAliveRequest.header:type_name -> dc.v1.Header
+	46, // 29: dc.v1.LockEndSessionRequest.header:type_name -> dc.v1.Header
+	46, // 30: dc.v1.LockHoldsRequest.header:type_name -> dc.v1.Header
+	34, // 31: dc.v1.LockHoldsReply.holds:type_name -> dc.v1.LockHoldInfo
+	46, // 32: dc.v1.LockSessionsRequest.header:type_name -> dc.v1.Header
+	37, // 33: dc.v1.LockSessionsReply.sessions:type_name -> dc.v1.LockSessionInfo
+	46, // 34: dc.v1.LockTotalsRequest.header:type_name -> dc.v1.Header
+	46, // 35: dc.v1.LockWatchRequest.header:type_name -> dc.v1.Header
+	43, // 36: dc.v1.LockWatchReply.events:type_name -> dc.v1.LockWatchEvent
+	1,  // 37: dc.v1.LockWatchEvent.kind:type_name -> dc.v1.LockWatchEvent.Kind
+	3,  // 38: dc.v1.LockWatchEvent.file:type_name -> dc.v1.LockFileInfo
+	34, // 39: dc.v1.LockWatchEvent.hold:type_name -> dc.v1.LockHoldInfo
+	3,  // 40: dc.v1.LockWatchEvent.before:type_name -> dc.v1.LockFileInfo
+	46, // 41: dc.v1.LockCompactRequest.header:type_name -> dc.v1.Header
+	46, // 42: dc.v1.LockSettingsRequest.header:type_name -> dc.v1.Header
+	4,  // 43: dc.v1.Lock.Stat:input_type -> dc.v1.LockStatRequest
+	6,  // 44: dc.v1.Lock.Stats:input_type -> dc.v1.LockStatsRequest
+	8,  // 45: dc.v1.Lock.List:input_type -> dc.v1.LockListRequest
+	10, // 46: dc.v1.Lock.Create:input_type -> dc.v1.LockCreateRequest
+	12, // 47: dc.v1.Lock.Put:input_type -> dc.v1.LockPutRequest
+	14, // 48: dc.v1.Lock.Remove:input_type -> dc.v1.LockRemoveRequest
+	15, // 49: dc.v1.Lock.Rename:input_type -> dc.v1.LockRenameRequest
+	16, // 50: dc.v1.Lock.SetAttr:input_type -> dc.v1.LockSetAttrRequest
+	18, // 51: dc.v1.Lock.Txn:input_type -> dc.v1.LockTxnRequest
+	22, // 52: dc.v1.Lock.Acquire:input_type -> dc.v1.LockAcquireRequest
+	24, // 53: dc.v1.Lock.Await:input_type -> dc.v1.LockAwaitRequest
+	25, // 54: dc.v1.Lock.Release:input_type -> dc.v1.LockReleaseRequest
+	13, // 55: dc.v1.Lock.Batch:input_type -> dc.v1.LockBatchRequest
+	26, // 56: dc.v1.Lock.Generation:input_type -> dc.v1.LockGenerationRequest
+	28, // 57: dc.v1.Lock.OpenSession:input_type -> dc.v1.LockOpenSessionRequest
+	30, // 58: dc.v1.Lock.KeepAlive:input_type -> dc.v1.LockKeepAliveRequest
+	32, // 59: dc.v1.Lock.EndSession:input_type -> dc.v1.LockEndSessionRequest
+	33, // 60: dc.v1.Lock.Holds:input_type -> dc.v1.LockHoldsRequest
+	36, // 61: dc.v1.Lock.Sessions:input_type -> dc.v1.LockSessionsRequest
+	39, // 62: dc.v1.Lock.Totals:input_type -> dc.v1.LockTotalsRequest
+	41, // 63: dc.v1.Lock.Watch:input_type -> dc.v1.LockWatchRequest
+	44, // 64: dc.v1.Lock.Compact:input_type -> dc.v1.LockCompactRequest
+	45, // 65: dc.v1.Lock.Settings:input_type -> dc.v1.LockSettingsRequest
+	2,  // 66: dc.v1.Lock.Replace:input_type -> dc.v1.LockReplaceRequest
+	5,  // 67: dc.v1.Lock.Stat:output_type -> dc.v1.LockStatReply
+	7,  // 68: dc.v1.Lock.Stats:output_type -> dc.v1.LockStatsReply
+	9,  // 69: dc.v1.Lock.List:output_type -> dc.v1.LockListReply
+	17, // 70: dc.v1.Lock.Create:output_type -> dc.v1.LockChangeReply
+	17, // 71: dc.v1.Lock.Put:output_type -> dc.v1.LockChangeReply
+	17, // 72: dc.v1.Lock.Remove:output_type -> dc.v1.LockChangeReply
+	17, // 73: dc.v1.Lock.Rename:output_type -> dc.v1.LockChangeReply
+	17, // 74: dc.v1.Lock.SetAttr:output_type -> dc.v1.LockChangeReply
+	21, // 75: dc.v1.Lock.Txn:output_type -> dc.v1.LockTxnReply
+	23, // 76: dc.v1.Lock.Acquire:output_type -> dc.v1.LockAcquireReply
+	23, // 77: dc.v1.Lock.Await:output_type -> dc.v1.LockAcquireReply
+	17, // 78: dc.v1.Lock.Release:output_type -> dc.v1.LockChangeReply
+	48, // 79: dc.v1.Lock.Batch:output_type -> dc.command.v1.LockResult
+	27, // 80: dc.v1.Lock.Generation:output_type -> dc.v1.LockGenerationReply
+	29, // 81: dc.v1.Lock.OpenSession:output_type -> dc.v1.LockOpenSessionReply
+	31, // 82: dc.v1.Lock.KeepAlive:output_type -> dc.v1.LockKeepAliveReply
+	17, // 83: dc.v1.Lock.EndSession:output_type -> dc.v1.LockChangeReply
+	35, // 84: dc.v1.Lock.Holds:output_type -> dc.v1.LockHoldsReply
+	38, // 85: dc.v1.Lock.Sessions:output_type -> dc.v1.LockSessionsReply
+	40, // 86: dc.v1.Lock.Totals:output_type -> dc.v1.LockTotalsReply
+	42, // 87: dc.v1.Lock.Watch:output_type -> dc.v1.LockWatchReply
+	17, // 88: dc.v1.Lock.Compact:output_type -> dc.v1.LockChangeReply
+	17, // 89: dc.v1.Lock.Settings:output_type -> dc.v1.LockChangeReply
+	17, // 90: dc.v1.Lock.Replace:output_type -> dc.v1.LockChangeReply
+	67, // [67:91] is the sub-list for method output_type
+	43, // [43:67] is the sub-list for method input_type
+	43, // [43:43] is the sub-list for extension type_name
+	43, // [43:43] is the sub-list for extension extendee
+	0,  // [0:43] is the sub-list for field type_name
 }
 
 func init() { file_lock_service_proto_init() }
@@ -3631,16 +3757,16 @@ func file_lock_service_proto_init() {
 		return
 	}
 	file_rpc_proto_init()
-	file_lock_service_proto_msgTypes[13].OneofWrappers = []any{}
-	file_lock_service_proto_msgTypes[16].OneofWrappers = []any{}
-	file_lock_service_proto_msgTypes[42].OneofWrappers = []any{}
+	file_lock_service_proto_msgTypes[14].OneofWrappers = []any{}
+	file_lock_service_proto_msgTypes[17].OneofWrappers = []any{}
+	file_lock_service_proto_msgTypes[43].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_lock_service_proto_rawDesc), len(file_lock_service_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   43,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

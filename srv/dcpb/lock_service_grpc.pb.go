@@ -45,6 +45,7 @@ const (
 	Lock_Watch_FullMethodName       = "/dc.v1.Lock/Watch"
 	Lock_Compact_FullMethodName     = "/dc.v1.Lock/Compact"
 	Lock_Settings_FullMethodName    = "/dc.v1.Lock/Settings"
+	Lock_Replace_FullMethodName     = "/dc.v1.Lock/Replace"
 )
 
 // LockClient is the client API for Lock service.
@@ -80,6 +81,8 @@ type LockClient interface {
 	Watch(ctx context.Context, in *LockWatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[LockWatchReply], error)
 	Compact(ctx context.Context, in *LockCompactRequest, opts ...grpc.CallOption) (*LockChangeReply, error)
 	Settings(ctx context.Context, in *LockSettingsRequest, opts ...grpc.CallOption) (*LockChangeReply, error)
+	// Replace holds up or lets go the readers of a file that is being replaced. Nothing is replicated.
+	Replace(ctx context.Context, in *LockReplaceRequest, opts ...grpc.CallOption) (*LockChangeReply, error)
 }
 
 type lockClient struct {
@@ -329,6 +332,16 @@ func (c *lockClient) Settings(ctx context.Context, in *LockSettingsRequest, opts
 	return out, nil
 }
 
+func (c *lockClient) Replace(ctx context.Context, in *LockReplaceRequest, opts ...grpc.CallOption) (*LockChangeReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LockChangeReply)
+	err := c.cc.Invoke(ctx, Lock_Replace_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // LockServer is the server API for Lock service.
 // All implementations must embed UnimplementedLockServer
 // for forward compatibility.
@@ -362,6 +375,8 @@ type LockServer interface {
 	Watch(*LockWatchRequest, grpc.ServerStreamingServer[LockWatchReply]) error
 	Compact(context.Context, *LockCompactRequest) (*LockChangeReply, error)
 	Settings(context.Context, *LockSettingsRequest) (*LockChangeReply, error)
+	// Replace holds up or lets go the readers of a file that is being replaced. Nothing is replicated.
+	Replace(context.Context, *LockReplaceRequest) (*LockChangeReply, error)
 	mustEmbedUnimplementedLockServer()
 }
 
@@ -440,6 +455,9 @@ func (UnimplementedLockServer) Compact(context.Context, *LockCompactRequest) (*L
 }
 func (UnimplementedLockServer) Settings(context.Context, *LockSettingsRequest) (*LockChangeReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Settings not implemented")
+}
+func (UnimplementedLockServer) Replace(context.Context, *LockReplaceRequest) (*LockChangeReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Replace not implemented")
 }
 func (UnimplementedLockServer) mustEmbedUnimplementedLockServer() {}
 func (UnimplementedLockServer) testEmbeddedByValue()              {}
@@ -869,6 +887,24 @@ func _Lock_Settings_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Lock_Replace_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LockReplaceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServer).Replace(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Lock_Replace_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServer).Replace(ctx, req.(*LockReplaceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Lock_ServiceDesc is the grpc.ServiceDesc for Lock service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -963,6 +999,10 @@ var Lock_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Settings",
 			Handler:    _Lock_Settings_Handler,
+		},
+		{
+			MethodName: "Replace",
+			Handler:    _Lock_Replace_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

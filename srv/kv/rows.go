@@ -6,6 +6,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/replace"
 	"missingos/srv/rpc"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
@@ -14,8 +15,16 @@ import (
 // Get reads a row or directory, with its value if asked for.
 func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetReply, error) {
 	const op = "kv.get"
-	reply := &dcpb.KVGetReply{}
+	reply, key, since := &dcpb.KVGetReply{}, rowKey(r.Table, r.Key), s.replacements.Now()
+	if r.Wait {
+		done, err := s.replacements.Read(ctx, func(k replace.Key) bool { return k == key })
+		if err != nil {
+			return nil, err
+		}
+		defer done()
+	}
 	return reply, s.viewKey(ctx, op, r, func(rd kv.Rows, t *kv.Table) error {
+		reply.Unfinished = !r.Wait && r.At == 0 && s.replacements.Unfinished(key, since)
 		var row *command.KVRow
 		then, err := kv.At(rd, op, r.Table, r.At)
 		if err == nil {
@@ -50,7 +59,7 @@ func (s *Service) viewKey(ctx context.Context, op string, r *dcpb.KVGetRequest, 
 // Gets reads rows as of one moment, until the answer is large.
 func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGetsReply, error) {
 	const op = "kv.get"
-	reply := &dcpb.KVGetsReply{}
+	reply, since := &dcpb.KVGetsReply{}, s.replacements.Now()
 	s.note(dc.GroupID(r.Header.GetGroup()), r.Table, r.Keys...)
 	return reply, s.view(ctx, op, r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
 		for size, i := 0, 0; size < dc.MaxValueBytes && i < min(len(r.Keys), dc.MaxConvoy); i++ {
@@ -61,6 +70,7 @@ func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGets
 			row := kv.Row(rd, r.Table, r.Keys[i])
 			if one.Absent = row == nil; row != nil {
 				one.Row = rowInfo(nil, row)
+				one.Unfinished = s.replacements.Unfinished(rowKey(r.Table, r.Keys[i]), since)
 			}
 			if r.Values {
 				one.Value, size = row.GetValue(), size+len(row.GetValue())
@@ -127,10 +137,16 @@ func (s *Service) Put(ctx context.Context, r *dcpb.KVPutRequest) (*dcpb.KVChange
 	c := &command.KVPut{
 		Table: r.Table, Key: r.Key, How: command.KVHow(r.How), Data: r.Data, Offset: r.Offset, Exclusive: r.Exclusive,
 		MustExist: r.MustExist, IfCreated: r.IfCreated, Owner: owner(rpc.Principal(r.Header), r.Mode),
+		IfRevision: r.IfRevision,
 	}
-	if err := checkPut(c); err != nil {
+	if err := cmp.Or(checkPut(c), s.checkCondition(c.IfRevision)); err != nil {
 		return nil, err
 	}
+	done, err := s.replacements.Step(ctx, rowKey(r.Table, r.Key), r.Replacement)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
 	return s.change(ctx, "kv.put", r.Header, c)
 }
 
@@ -152,19 +168,22 @@ func (s *Service) Puts(ctx context.Context, r *dcpb.KVPutsRequest) (*command.KVR
 		if c.Owner.GetUid() != p.UID || c.Owner.GetGid() != p.GID || c.Owner.GetMode()&^0o7777 != 0 {
 			return nil, dc.Errorf(dc.Invalid, op, "", "a row that is made is its maker's")
 		}
-		if err := checkPut(c); err != nil {
+		if err := cmp.Or(checkPut(c), s.checkCondition(c.IfRevision)); err != nil {
 			return nil, err
 		}
 	}
+	defer s.stepAll(r)()
 	return s.request(ctx, op, r.Header, r.Puts)
 }
 
 // Remove removes a row or an empty directory.
 func (s *Service) Remove(ctx context.Context, r *dcpb.KVRemoveRequest) (*dcpb.KVChangeReply, error) {
-	if err := kv.CheckKey("kv.remove", r.Key); err != nil {
+	if err := cmp.Or(kv.CheckKey("kv.remove", r.Key), s.checkCondition(r.IfRevision)); err != nil {
 		return nil, err
 	}
-	return s.change(ctx, "kv.remove", r.Header, &command.KVRemove{Table: r.Table, Key: r.Key, Dir: r.Dir})
+	return s.change(ctx, "kv.remove", r.Header, &command.KVRemove{
+		Table: r.Table, Key: r.Key, Dir: r.Dir, IfRevision: r.IfRevision,
+	})
 }
 
 // Mkdir makes a directory of a table.
@@ -215,6 +234,11 @@ func (s *Service) Txn(ctx context.Context, r *dcpb.KVTxnRequest) (*dcpb.KVTxnRep
 	for _, x := range r.Conditions {
 		c.Conditions = append(c.Conditions, &command.KVCondition{Key: x.Key, Version: x.Version, Absent: x.Absent, Present: x.Present, Value: x.Value})
 	}
+	done, err := s.replacements.Read(ctx, readByTxn(c))
+	if err != nil {
+		return nil, err
+	}
+	defer done()
 	res, err := s.request(ctx, "kv.txn", r.Header, c)
 	if err != nil {
 		return nil, err

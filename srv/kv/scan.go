@@ -28,7 +28,13 @@ func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcp
 	if err != nil || len(r.Match) > dc.MaxKeyBytes {
 		return dc.Errorf(dc.Invalid, op, "", "match: a regular expression of up to %d bytes: %.200v", dc.MaxKeyBytes, err)
 	}
+	viewTaken, err := s.replacements.ReadMany(out.Context(), readByScan(r))
+	if err != nil {
+		return err
+	}
+	defer viewTaken()
 	return s.view(out.Context(), op, r.Header, r.Table, func(rd kv.Rows, open *kv.Table) error {
+		viewTaken()
 		part, err := partOf(open, op, r.Spans)
 		if err != nil {
 			return err

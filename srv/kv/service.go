@@ -10,6 +10,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/replace"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
 	"missingos/storage"
@@ -49,6 +50,8 @@ type Config struct {
 type Service struct {
 	dcpb.UnimplementedKVServer
 	cfg Config
+
+	replacements replace.Tracker
 
 	mu    sync.Mutex
 	terms map[dc.GroupID]*term     // of the groups that this node leads

@@ -25,6 +25,12 @@ func (s *Service) Batch(ctx context.Context, r *dcpb.LockBatchRequest) (*command
 	if err := t.ownAll(op, p, r.Batch.Changes); err != nil {
 		return nil, err
 	}
+	for _, c := range r.Batch.Changes {
+		if err := s.checkRowLock(c.Acquire.GetPath(), c.Release.GetPath()); err != nil {
+			return nil, err
+		}
+	}
+	defer s.stepAll(r)()
 	return t.do(ctx, rpc.RequestID(r.Header), r.Batch)
 }
 

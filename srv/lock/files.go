@@ -6,6 +6,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/replace"
 	"missingos/srv/rpc"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -18,6 +19,14 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 	if err := lock.CheckPath(op, r.Path); err != nil {
 		return nil, err
 	}
+	key, since := replace.Key{Name: r.Path}, s.replacements.Now()
+	if r.Wait {
+		done, err := s.replacements.Read(ctx, func(k replace.Key) bool { return k == key })
+		if err != nil {
+			return nil, err
+		}
+		defer done()
+	}
 	var out *dcpb.LockStatReply
 	err := s.look(ctx, op, r.Header, r.At, r.Stale, func(rd storage.Reader) error {
 		if out = stat(rd, r.Path, r.Value, r.At); out.File == nil {
@@ -25,6 +34,7 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 		}
 		if r.At == 0 {
 			out.Revision = lock.Totals(rd).Revision
+			out.Unfinished = !r.Wait && s.replacements.Unfinished(key, since)
 		}
 		return nil
 	})
@@ -34,13 +44,14 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 // Stats tells of many files as of one moment, until the answer is large.
 func (s *Service) Stats(ctx context.Context, r *dcpb.LockStatsRequest) (*dcpb.LockStatsReply, error) {
 	const op = "lock.stat"
-	out := &dcpb.LockStatsReply{}
+	out, since := &dcpb.LockStatsReply{}, s.replacements.Now()
 	return out, s.view(ctx, op, r.Header, func(rd storage.Reader) error {
 		revision := lock.Totals(rd).Revision
 		for size, i := 0, 0; size < dc.MaxValueBytes && i < min(len(r.Paths), dc.MaxConvoy); i++ {
 			one, path := &dcpb.LockStatReply{}, string(r.Paths[i])
 			if lock.CheckPath(op, path) == nil {
 				one = stat(rd, path, r.Values, 0)
+				one.Unfinished = s.replacements.Unfinished(replace.Key{Name: path}, since)
 				one.File = cmp.Or(one.File, &dcpb.LockFileInfo{Absent: true})
 			}
 			one.Revision = revision
@@ -109,6 +120,11 @@ func (s *Service) List(ctx context.Context, r *dcpb.LockListRequest) (*dcpb.Lock
 
 // Create makes a file or directory.
 func (s *Service) Create(ctx context.Context, r *dcpb.LockCreateRequest) (*dcpb.LockChangeReply, error) {
+	done, err := s.replacements.Step(ctx, replace.Key{Name: r.Path}, r.Replacement)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
 	p := rpc.Principal(r.Header)
 	return s.change(ctx, "lock.create", r.Header, &command.LockCreate{
 		Path: r.Path, Dir: r.Dir, Exclusive: r.Exclusive, Mode: r.Mode, Uid: p.UID, Gid: p.GID, Session: r.Session, Owner: r.Owner,
@@ -121,6 +137,11 @@ func (s *Service) Put(ctx context.Context, r *dcpb.LockPutRequest) (*dcpb.LockCh
 		return nil, dc.Errorf(dc.TooLarge, "lock.put", r.Path, "%d bytes exceed the limit of %d KiB of a lock file (MaxLockBytes); keep bulk data in /dc/kv or /dc/data",
 			len(r.Value), dc.MaxLockBytes/dc.KiB)
 	}
+	done, err := s.replacements.Step(ctx, replace.Key{Name: r.Path}, r.Replacement)
+	if err != nil {
+		return nil, err
+	}
+	defer done()
 	p := rpc.Principal(r.Header)
 	return s.change(ctx, "lock.put", r.Header, &command.LockPut{
 		Path: r.Path, Value: r.Value, Append: r.Append, MustExist: r.MustExist, IfVersion: r.IfVersion, IfCreated: r.IfCreated,
@@ -164,6 +185,11 @@ func (s *Service) Txn(ctx context.Context, r *dcpb.LockTxnRequest) (*dcpb.LockTx
 			Path: x.Path, Version: x.Version, Absent: x.Absent, Present: x.Present, Value: x.Value, Fence: x.Fence, Created: x.Created,
 		})
 	}
+	done, err := s.replacements.Read(ctx, readByTxn(c))
+	if err != nil {
+		return nil, err
+	}
+	defer done()
 	res, err := t.do(ctx, rpc.RequestID(r.Header), c)
 	if err != nil {
 		return nil, err

@@ -1,6 +1,7 @@
 package lock
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -38,7 +39,7 @@ func (s *Service) admitOwn(op string, h *dcpb.Header, session uint64) (*term, dc
 // for a caller that does not wait.
 func (s *Service) Acquire(ctx context.Context, r *dcpb.LockAcquireRequest) (*dcpb.LockAcquireReply, error) {
 	t, p, err := s.admitOwn("lock.acquire", r.Header, r.Session)
-	if err != nil {
+	if err = cmp.Or(err, s.checkRowLock(r.Path)); err != nil {
 		return nil, err
 	}
 	res, err := t.do(ctx, rpc.RequestID(r.Header), &command.LockAcquire{
@@ -112,7 +113,7 @@ func (t *term) await(w waiter) (ch chan struct{}, forget func()) {
 // Release gives up a lock, a place in a queue, or an ephemeral file; nothing to give up is fine.
 func (s *Service) Release(ctx context.Context, r *dcpb.LockReleaseRequest) (*dcpb.LockChangeReply, error) {
 	t, _, err := s.admitOwn("lock.release", r.Header, r.Session)
-	if err != nil {
+	if err = cmp.Or(err, s.checkRowLock(r.Path)); err != nil {
 		return nil, err
 	}
 	res, err := t.do(ctx, rpc.RequestID(r.Header), &command.LockRelease{Path: r.Path, Session: r.Session, Owner: r.Owner, Ephemeral: r.Ephemeral})
@@ -214,6 +215,9 @@ func (s *Service) Holds(ctx context.Context, r *dcpb.LockHoldsRequest) (*dcpb.Lo
 		}
 		holds, out.Cursor = lock.Holds(rd, r.Waiting, r.Cursor, dc.MaxScanPage)
 		for _, h := range holds {
+			if dc.IsRowLock(h.Path) {
+				continue
+			}
 			out.Holds = append(out.Holds, holdInfo(h))
 		}
 		return nil

@@ -10,6 +10,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/replace"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
 	"missingos/storage"
@@ -39,6 +40,9 @@ type Service struct {
 	batches func() error
 	lean    func() error
 
+	format012    dc.Gate
+	replacements replace.Tracker
+
 	mu     sync.Mutex
 	hubs   map[dc.GroupID]*hub
 	terms  map[dc.GroupID]*term           // groups that this node leads now
@@ -59,7 +63,7 @@ func New(cfg Config) *Service {
 		cfg.LeanHistory = func() error { return nil }
 	}
 	return &Service{
-		log: cfg.Log, batches: cfg.Batches, lean: cfg.LeanHistory,
+		log: cfg.Log, batches: cfg.Batches, lean: cfg.LeanHistory, format012: cfg.Format012,
 		hubs: map[dc.GroupID]*hub{}, terms: map[dc.GroupID]*term{}, copies: map[dc.GroupID]replica.Replica{},
 	}
 }

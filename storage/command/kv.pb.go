@@ -709,8 +709,9 @@ type KVPut struct {
 	Offset        uint64                 `protobuf:"varint,5,opt,name=offset,proto3" json:"offset,omitempty"`
 	Exclusive     bool                   `protobuf:"varint,6,opt,name=exclusive,proto3" json:"exclusive,omitempty"` // there must be no row yet
 	MustExist     bool                   `protobuf:"varint,7,opt,name=must_exist,json=mustExist,proto3" json:"must_exist,omitempty"`
-	IfCreated     uint64                 `protobuf:"varint,8,opt,name=if_created,json=ifCreated,proto3" json:"if_created,omitempty"` // 0: any; else the row must be the one made at this revision
-	Owner         *KVOwner               `protobuf:"bytes,9,opt,name=owner,proto3" json:"owner,omitempty"`                           // of a row that is made
+	IfCreated     uint64                 `protobuf:"varint,8,opt,name=if_created,json=ifCreated,proto3" json:"if_created,omitempty"`     // 0: any; else the row must be the one made at this revision
+	Owner         *KVOwner               `protobuf:"bytes,9,opt,name=owner,proto3" json:"owner,omitempty"`                               // of a row that is made
+	IfRevision    uint64                 `protobuf:"varint,12,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"` // 0: any; else the row's value must be of this revision. Format 0.12.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -808,6 +809,13 @@ func (x *KVPut) GetOwner() *KVOwner {
 	return nil
 }
 
+func (x *KVPut) GetIfRevision() uint64 {
+	if x != nil {
+		return x.IfRevision
+	}
+	return 0
+}
+
 // KVPuts is puts that have nothing to do with each other. Each has a revision of its own, and one that is refused does not stop the rest.
 type KVPuts struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -865,7 +873,8 @@ type KVRemove struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
 	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	Dir           bool                   `protobuf:"varint,3,opt,name=dir,proto3" json:"dir,omitempty"` // an empty directory, not a row
+	Dir           bool                   `protobuf:"varint,3,opt,name=dir,proto3" json:"dir,omitempty"`                                  // an empty directory, not a row
+	IfRevision    uint64                 `protobuf:"varint,12,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"` // as in KVPut
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -919,6 +928,13 @@ func (x *KVRemove) GetDir() bool {
 		return x.Dir
 	}
 	return false
+}
+
+func (x *KVRemove) GetIfRevision() uint64 {
+	if x != nil {
+		return x.IfRevision
+	}
+	return 0
 }
 
 type KVMkdir struct {
@@ -3517,7 +3533,7 @@ const file_kv_proto_rawDesc = "" +
 	"\aKVOwner\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x12\n" +
-	"\x04mode\x18\x03 \x01(\rR\x04mode\"\x8d\x02\n" +
+	"\x04mode\x18\x03 \x01(\rR\x04mode\"\xae\x02\n" +
 	"\x05KVPut\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12&\n" +
@@ -3529,14 +3545,18 @@ const file_kv_proto_rawDesc = "" +
 	"must_exist\x18\a \x01(\bR\tmustExist\x12\x1d\n" +
 	"\n" +
 	"if_created\x18\b \x01(\x04R\tifCreated\x12,\n" +
-	"\x05owner\x18\t \x01(\v2\x16.dc.command.v1.KVOwnerR\x05owner\"H\n" +
+	"\x05owner\x18\t \x01(\v2\x16.dc.command.v1.KVOwnerR\x05owner\x12\x1f\n" +
+	"\vif_revision\x18\f \x01(\x04R\n" +
+	"ifRevision\"H\n" +
 	"\x06KVPuts\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12(\n" +
-	"\x04puts\x18\x02 \x03(\v2\x14.dc.command.v1.KVPutR\x04puts\"D\n" +
+	"\x04puts\x18\x02 \x03(\v2\x14.dc.command.v1.KVPutR\x04puts\"e\n" +
 	"\bKVRemove\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x10\n" +
-	"\x03dir\x18\x03 \x01(\bR\x03dir\"_\n" +
+	"\x03dir\x18\x03 \x01(\bR\x03dir\x12\x1f\n" +
+	"\vif_revision\x18\f \x01(\x04R\n" +
+	"ifRevision\"_\n" +
 	"\aKVMkdir\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12,\n" +

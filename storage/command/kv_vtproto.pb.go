@@ -708,6 +708,11 @@ func (m *KVPut) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.IfRevision != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.IfRevision))
+		i--
+		dAtA[i] = 0x60
+	}
 	if m.Owner != nil {
 		size, err := m.Owner.MarshalToSizedBufferVT(dAtA[:i])
 		if err != nil {
@@ -854,6 +859,11 @@ func (m *KVRemove) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.IfRevision != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.IfRevision))
+		i--
+		dAtA[i] = 0x60
 	}
 	if m.Dir {
 		i--
@@ -3542,6 +3552,9 @@ func (m *KVPut) SizeVT() (n int) {
 		l = m.Owner.SizeVT()
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
+	if m.IfRevision != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.IfRevision))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -3580,6 +3593,9 @@ func (m *KVRemove) SizeVT() (n int) {
 	}
 	if m.Dir {
 		n += 2
+	}
+	if m.IfRevision != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.IfRevision))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -5874,6 +5890,25 @@ func (m *KVPut) UnmarshalVT(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 12:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field IfRevision", wireType)
+			}
+			m.IfRevision = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.IfRevision |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -6102,6 +6137,25 @@ func (m *KVRemove) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.Dir = bool(v != 0)
+		case 12:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field IfRevision", wireType)
+			}
+			m.IfRevision = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.IfRevision |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

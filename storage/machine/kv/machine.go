@@ -151,6 +151,8 @@ func (s *stage) put(c *command.KVPut) (*command.KVRow, error) {
 		return nil, dc.Errorf(dc.Stale, op, shorten(c.Key), "the row was removed or replaced since it was opened")
 	case old == nil && c.MustExist:
 		return nil, dc.Errorf(dc.NotFound, op, shorten(c.Key), "")
+	case c.IfRevision != 0 && old.GetRevision() != c.IfRevision:
+		return nil, changedSince(op, c.Key, c.IfRevision)
 	case c.How == command.KVHow_KV_HOW_TOUCH && old != nil:
 		return without(old), nil
 	}
@@ -159,6 +161,10 @@ func (s *stage) put(c *command.KVPut) (*command.KVRow, error) {
 		return nil, err
 	}
 	return without(s.write(c.Key, value, old, c.How == command.KVHow_KV_HOW_REPLACE, c.Owner)), nil
+}
+
+func changedSince(op string, key []byte, revision uint64) error {
+	return dc.Errorf(dc.Conflict, op, shorten(key), "the row has changed since revision %d", revision)
 }
 
 // puts does each put as if it were a command of its own. Why one is refused is not told, for answers are stored and must stay small: its client asks
@@ -221,6 +227,8 @@ func (s *stage) remove(c *command.KVRemove) (*command.KVResult, error) {
 	switch {
 	case old == nil && !isDir:
 		return nil, dc.Errorf(dc.NotFound, op, shorten(c.Key), "")
+	case c.IfRevision != 0 && old.GetRevision() != c.IfRevision:
+		return nil, changedSince(op, c.Key, c.IfRevision)
 	case isDir && !c.Dir:
 		return nil, dc.Errorf(dc.IsDir, op, shorten(c.Key), "")
 	case !isDir && c.Dir:

@@ -8,7 +8,7 @@ import (
 // acquire takes or queues for a lock. It can be repeated: whoever holds it already is told the same fencing token, whoever waits goes on waiting.
 func (s *stage) acquire(c *command.LockAcquire) (*command.LockResult, error) {
 	const op = "lock.acquire"
-	if err := CheckPath(op, c.Path); err != nil {
+	if err := checkLockName(op, c.Path); err != nil {
 		return nil, err
 	}
 	if s.session(c.Session) == nil {
@@ -67,7 +67,8 @@ func (s *stage) again(op string, c *command.LockAcquire) (*command.LockResult, e
 // (flock(2): a conversion is not atomic).
 func (s *stage) convert(op string, h *command.LockHold, c *command.LockAcquire) (*command.LockResult, error) {
 	q := s.queue(h.Path)
-	if !c.Exclusive || q.Holders == 1 && q.Waiters == 0 {
+	// fcntl(2) upgrades atomically, so the only holder of a row's lock passes those who wait for it.
+	if !c.Exclusive || q.Holders == 1 && (q.Waiters == 0 || dc.IsRowLock(h.Path)) {
 		q.Holders--
 		h.Exclusive, h.SinceMs = c.Exclusive, s.tx.Clock()
 		s.grant(q, h)
@@ -208,7 +209,7 @@ func (s *stage) promote(path string) {
 
 // release gives up a lock, a place in its queue, or an ephemeral file. What is not there is no error: a release may be repeated.
 func (s *stage) release(c *command.LockRelease) (*command.LockResult, error) {
-	if err := CheckPath("lock.release", c.Path); err != nil {
+	if err := checkLockName("lock.release", c.Path); err != nil {
 		return nil, err
 	}
 	if c.Ephemeral {

@@ -1,0 +1,78 @@
+package kv
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+	"missingos/srv/replace"
+	"missingos/storage/command"
+	"missingos/storage/machine/kv"
+)
+
+// Replace ends a replacement, or records a step of one that has nothing to commit yet.
+func (s *Service) Replace(ctx context.Context, r *dcpb.KVReplaceRequest) (*dcpb.KVChangeReply, error) {
+	if _, _, err := s.admit("kv.put", r.Header); err != nil {
+		return nil, err
+	}
+	if r.End {
+		s.replacements.End(rowKey(r.Table, r.Key), r.Replacement)
+		return &dcpb.KVChangeReply{}, nil
+	}
+	done, err := s.replacements.Step(ctx, rowKey(r.Table, r.Key), r.Replacement)
+	if err != nil {
+		return nil, err
+	}
+	done()
+	return &dcpb.KVChangeReply{}, nil
+}
+
+func rowKey(table uint64, key []byte) replace.Key {
+	return replace.Key{Table: table, Name: string(key)}
+}
+
+// checkCondition refuses a condition on a revision while a replica would ignore it. The client has seen the gate
+// open, so this node is about to, and the client tries again.
+func (s *Service) checkCondition(ifRevision uint64) error {
+	if ifRevision == 0 {
+		return nil
+	}
+	if err := s.cfg.Format012.Check(); err != nil {
+		return dc.Errorf(dc.Unavailable, "kv.put", "", "%v", err)
+	}
+	return nil
+}
+
+// stepAll records the replacements of a batch. A put that would have to wait for a reader loses its key, so that the
+// machine refuses it and its client sends it again alone.
+func (s *Service) stepAll(r *dcpb.KVPutsRequest) (done func()) {
+	puts := r.Puts.Puts
+	var steps []func()
+	for i, id := range r.Replacements[:min(len(r.Replacements), len(puts))] {
+		if done, ok := s.replacements.TryStep(rowKey(r.Puts.Table, puts[i].Key), id); ok {
+			steps = append(steps, done)
+		} else {
+			puts[i] = &command.KVPut{Owner: puts[i].Owner}
+		}
+	}
+	return func() {
+		for _, done := range steps {
+			done()
+		}
+	}
+}
+
+func readByTxn(c *command.KVTxn) func(replace.Key) bool {
+	keys := kv.TxnKeys(c)
+	return func(k replace.Key) bool {
+		return k.Table == c.Table && slices.ContainsFunc(keys, func(key []byte) bool { return string(key) == k.Name })
+	}
+}
+
+// readByScan goes by the prefix alone: to wait for a row outside the other bounds costs only time.
+func readByScan(r *dcpb.KVScanRequest) func(replace.Key) bool {
+	values, prefix := r.At == 0 && (!r.KeysOnly || r.Match != ""), string(r.Prefix)
+	return func(k replace.Key) bool { return values && k.Table == r.Table && strings.HasPrefix(k.Name, prefix) }
+}

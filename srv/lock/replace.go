@@ -1,0 +1,70 @@
+package lock
+
+import (
+	"context"
+	"path"
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+	"missingos/srv/replace"
+	"missingos/storage/command"
+)
+
+// Replace ends a replacement, or records a step of one that has nothing to commit yet.
+func (s *Service) Replace(ctx context.Context, r *dcpb.LockReplaceRequest) (*dcpb.LockChangeReply, error) {
+	if _, _, err := s.admit("lock.put", r.Header); err != nil {
+		return nil, err
+	}
+	if r.End {
+		s.replacements.End(replace.Key{Name: r.Path}, r.Replacement)
+		return &dcpb.LockChangeReply{}, nil
+	}
+	done, err := s.replacements.Step(ctx, replace.Key{Name: r.Path}, r.Replacement)
+	if err != nil {
+		return nil, err
+	}
+	done()
+	return &dcpb.LockChangeReply{}, nil
+}
+
+// stepAll records the replacements of a batch. A put that would have to wait for a reader is blanked, so that the
+// machine refuses it and its client sends it again alone.
+func (s *Service) stepAll(r *dcpb.LockBatchRequest) (done func()) {
+	changes := r.Batch.Changes
+	var steps []func()
+	for i, id := range r.Replacements[:min(len(r.Replacements), len(changes))] {
+		if done, ok := s.replacements.TryStep(replace.Key{Name: changes[i].Put.GetPath()}, id); ok {
+			steps = append(steps, done)
+		} else {
+			changes[i] = &command.LockChange{}
+		}
+	}
+	return func() {
+		for _, done := range steps {
+			done()
+		}
+	}
+}
+
+func readByTxn(c *command.LockTxn) func(replace.Key) bool {
+	ops := slices.Concat(c.Then, c.Otherwise)
+	return func(k replace.Key) bool {
+		return slices.ContainsFunc(c.Conditions, func(c *command.LockCondition) bool { return c.Path == k.Name }) ||
+			slices.ContainsFunc(ops, func(o *command.LockTxnOp) bool {
+				return o.Path == k.Name || o.Kind == command.LockTxnOp_KIND_LIST && path.Clean(o.Path) == path.Dir(k.Name)
+			})
+	}
+}
+
+// checkRowLock refuses the locks of rows while a replica would refuse them. The client has seen the gate open, so
+// this node is about to, and the client tries again.
+func (s *Service) checkRowLock(names ...string) error {
+	if !slices.ContainsFunc(names, dc.IsRowLock) {
+		return nil
+	}
+	if err := s.format012.Check(); err != nil {
+		return dc.Errorf(dc.Unavailable, "lock.acquire", "", "%v", err)
+	}
+	return nil
+}
