@@ -51,7 +51,10 @@ func newControl(cfg Config, door *synth.Door) synth.Dir {
 	}
 	commands := append([]synth.Command{{
 		Name: "forget-errors",
-		Do: func(ctx context.Context, _ []string) error {
+		Do: func(ctx context.Context, args []string) error {
+			if len(args) > 0 {
+				return dc.Errorf(dc.Invalid, "", "", "forget-errors takes no arguments")
+			}
 			door.ForgetErrors(ctx)
 			return nil
 		},

@@ -44,6 +44,9 @@ func (r *room) settings(ctx context.Context) ([]byte, error) {
 
 func (r *room) keep(ctx context.Context, args []string) error {
 	d, err := synth.Duration(strings.Join(args, " "), jobspec.MaxTime)
+	if err == nil && d == 0 {
+		return dc.Errorf(dc.Invalid, "", "", "ended jobs cannot be kept for an unlimited time; the longest is 365d")
+	}
 	if err == nil {
 		_, err = r.jobs.Configure(ctx, &work.Settings{KeepMs: max(d, time.Second).Milliseconds()})
 	}
@@ -66,6 +69,9 @@ func (r *room) quota(ctx context.Context, args []string) error {
 		err := fmt.Errorf("%q is not RESOURCE=AMOUNT", word)
 		for res := range work.Resources {
 			if amount, ok := strings.CutPrefix(word, res.String()+"="); ok {
+				if most[res] != 0 {
+					return dc.Errorf(dc.Invalid, "", "", "%s is given twice", res)
+				}
 				if most[res], err = jobspec.ParseAmount(res, amount); err == nil && most[res] == 0 {
 					err = fmt.Errorf("%s: a quota is more than nothing; leave it out for no limit", word)
 				}

@@ -28,11 +28,11 @@ func (t task) exec(ctx context.Context, request []byte) (synth.Source, error) {
 	if now.State != work.Task_RUNNING {
 		return nil, dc.Errorf(dc.Invalid, "exec", t.job.record.Name, "task %d is %s, not running", t.index, work.Word(now.State))
 	}
-	e := &work.Exec{}
-	framed := json.Unmarshal(request, e) == nil
-	if e.Attempt = t.attempt(now); !framed {
-		e.Command = []string{"/bin/sh", "-c", string(request)}
+	e, framed, err := parseExec(request)
+	if err != nil {
+		return nil, err
 	}
+	e.Attempt = t.attempt(now)
 	return synth.Pipe(ctx, func(ctx context.Context, emit func([]byte) error) error {
 		return t.job.room.jobs.Exec(ctx, dc.NodeID(now.Node), e, func(out *work.ExecOutput) error {
 			text := slices.Concat(out.Stdout, out.Stderr)

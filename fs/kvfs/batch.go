@@ -11,6 +11,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/strict"
 )
 
 // optionsLine begins the first line of a load if that is no row.
@@ -27,7 +28,7 @@ type batch struct {
 func (l *loader) loadRecords(ctx context.Context, text []byte, last bool) (rest []byte, err error) {
 	var b batch
 	for len(text) > 0 && err == nil {
-		n := recordBytes(text, l.framed)
+		n := recordBytes(text, l.framed())
 		if n > maxLine {
 			err = dc.Errorf(dc.TooLarge, "kv.load", l.table.Name, "line %d is longer than %d bytes (all before are loaded)", l.lines+1, maxLine)
 		}
@@ -41,9 +42,13 @@ func (l *loader) loadRecords(ctx context.Context, text []byte, last bool) (rest 
 }
 
 func (l *loader) take(ctx context.Context, b *batch, record []byte) error {
-	if words, ok := bytes.CutPrefix(record, []byte(optionsLine)); ok && !l.begun && !bytes.ContainsRune(record, '\t') {
+	if err := l.checkEncoding(record); err != nil {
+		return dc.Wrap(err, "kv.load: line 1", l.table.Name) // no later line can be read, so keep-going ends too
+	}
+	words, ok := bytes.CutPrefix(strict.TrimBOM(record), []byte(optionsLine))
+	if ok && !l.begun && !bytes.ContainsRune(record, '\t') {
 		l.begun = true
-		return l.setOptions(string(words))
+		return l.setOptions(words)
 	}
 	if l.begun, l.lines = true, l.lines+1; l.blank(record) {
 		return nil
@@ -63,27 +68,37 @@ func (l *loader) take(ctx context.Context, b *batch, record []byte) error {
 	return nil
 }
 
-func (l *loader) setOptions(words string) error {
-	for word := range strings.FieldsSeq(words) {
-		switch word {
-		case "keep-going":
-			l.keepGoing = true
-		case "format=binary":
-			l.framed = true
-		default:
-			return dc.Errorf(dc.Invalid, "kv.load", l.table.Name, "unknown word %q; known are keep-going and format=binary", word)
-		}
+// checkEncoding refuses a load whose first line is UTF-16. With format=tsv, a key may start with any bytes.
+func (l *loader) checkEncoding(record []byte) error {
+	if l.lines > 0 || l.framed() || l.format == "tsv" {
+		return nil
 	}
-	return nil
+	return strict.CheckEncoding(record)
 }
 
+func (l *loader) setOptions(line []byte) error {
+	words, err := strict.Words(line)
+	if err == nil {
+		err = strict.Apply(words,
+			strict.Flag("keep-going", &l.keepGoing), strict.Choice("format", &l.format, "json", "tsv", "binary"))
+	}
+	return dc.Wrap(err, "kv.load", l.table.Name)
+}
+
+func (l *loader) framed() bool { return l.format == "binary" }
+
 func (l *loader) blank(record []byte) bool {
-	return len(record) == 0 || !l.framed && len(bytes.TrimSpace(record)) == 0
+	return len(record) == 0 || !l.framed() && len(bytes.TrimSpace(strict.TrimBOM(record))) == 0
 }
 
 func (l *loader) parse(record []byte) (client.KVPair, error) {
-	if l.framed {
+	switch l.format {
+	case "binary":
 		return parseFrame(record)
+	case "json":
+		return parseJSONRow(record)
+	case "tsv":
+		return parseTSVRow(record)
 	}
 	return parseLine(record)
 }

@@ -2,7 +2,6 @@ package kvfs
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/base64"
 	"encoding/binary"
 	"encoding/json"
@@ -13,16 +12,11 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/strict"
 )
 
 // formats are the ways in which a scan writes a row.
 var formats = map[string]func(b []byte, p client.KVPair, keysOnly bool) []byte{"json": appendJSON, "tsv": appendTSV, "binary": appendFrame}
-
-// jsonRow is a row in JSON lines. What is not UTF-8 is base64, in key64 or value64.
-type jsonRow struct {
-	Key, Value     string
-	Key64, Value64 []byte
-}
 
 func appendJSON(b []byte, p client.KVPair, keysOnly bool) []byte {
 	b = append(appendMembers(append(b, '{'), p, keysOnly), `,"version":`...)
@@ -91,20 +85,70 @@ func parseFrame(frame []byte) (client.KVPair, error) {
 
 // parseLine reads {"key":..,"value":..} or KEY<TAB>VALUE. The pair may share the line's bytes.
 func parseLine(line []byte) (client.KVPair, error) {
-	if line = bytes.TrimSuffix(line, []byte{'\n'}); line[0] == '{' {
-		var r jsonRow
-		if err := json.Unmarshal(line, &r); err != nil {
-			return client.KVPair{}, dc.Errorf(dc.Invalid, "", "", "not JSON: %w", err)
-		}
-		if r.Key = cmp.Or(r.Key, string(r.Key64)); r.Key == "" {
-			return client.KVPair{}, dc.Errorf(dc.Invalid, "", "", `no "key"`)
-		}
-		return client.KVPair{Key: r.Key, Value: []byte(cmp.Or(r.Value, string(r.Value64)))}, nil
+	line = strict.TrimBOM(line)
+	// JSON may be indented, but a key in TSV may start with a space too.
+	text := bytes.TrimLeft(line, " \t")
+	if bytes.HasPrefix(line, []byte("{")) || bytes.HasPrefix(text, []byte(`{"`)) ||
+		bytes.HasPrefix(text, []byte("{")) && !bytes.ContainsRune(text, '\t') {
+		return parseJSONRow(line)
 	}
+	return parseTSVRow(line)
+}
+
+// jsonRow is a row in JSON lines. What is not UTF-8 is base64, in key64 or value64. A nil field is missing.
+type jsonRow struct {
+	Key     *string `json:"key"`
+	Key64   *[]byte `json:"key64"`
+	Value   *string `json:"value"`
+	Value64 *[]byte `json:"value64"`
+
+	// Scans and watches print these. A loaded row gets a new version.
+	Version  uint64  `json:"version"`
+	Revision uint64  `json:"revision"`
+	Op       *string `json:"op"`
+}
+
+func parseJSONRow(line []byte) (client.KVPair, error) {
+	r, err := strict.JSON[jsonRow](strict.TrimLine(line))
+	if err != nil {
+		return client.KVPair{}, err
+	}
+	if r.Op != nil && *r.Op != "put" {
+		return client.KVPair{}, dc.Errorf(dc.Invalid, "", "", `"op" is %.20q, but a load can only put rows`, *r.Op)
+	}
+	key, err := textOrBase64("key", r.Key, r.Key64)
+	if err != nil {
+		return client.KVPair{}, err
+	}
+	if len(key) == 0 {
+		return client.KVPair{}, dc.Errorf(dc.Invalid, "", "", `"key" is empty`)
+	}
+	value, err := textOrBase64("value", r.Value, r.Value64)
+	return client.KVPair{Key: string(key), Value: value}, err
+}
+
+func textOrBase64(field string, text *string, decoded *[]byte) ([]byte, error) {
+	switch {
+	case text != nil && decoded != nil:
+		return nil, dc.Errorf(dc.Invalid, "", "", `"%s" and "%[1]s64" exclude each other`, field)
+	case text != nil:
+		return []byte(*text), nil
+	case decoded != nil:
+		return *decoded, nil
+	}
+	return nil, dc.Errorf(dc.Invalid, "", "", "no %q", field)
+}
+
+func parseTSVRow(line []byte) (client.KVPair, error) {
+	line = strict.TrimLine(line)
 	key, value, ok := bytes.Cut(line, []byte{'\t'})
+	_, afterCR, _ := bytes.Cut(line, []byte{'\r'})
 	switch {
 	case !ok:
 		return client.KVPair{}, dc.Errorf(dc.Invalid, "", "", `neither {"key":..,"value":..} nor KEY<TAB>VALUE: %.60q`, line)
+	case bytes.ContainsRune(afterCR, '\t'): // several rows, which would be loaded as one
+		return client.KVPair{}, dc.Errorf(dc.Invalid, "", "",
+			`lines must end in LF or CRLF, not in CR alone; write a CR in a key or value as \r`)
 	case bytes.IndexByte(line, '\\') < 0:
 		return client.KVPair{Key: string(key), Value: value}, nil
 	}

@@ -1,6 +1,7 @@
 package kvfs
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -48,8 +49,9 @@ type loader struct {
 	settled chan struct{}   // closed when such a line is loaded; nil if none is
 	failed  error           // a refused line ends the load: the ones after it must not be loaded as if nothing were missing
 
-	begun, framed, keepGoing bool
-	rejected                 map[int]string // by line
+	begun, keepGoing bool
+	format           string         // json, tsv or binary; empty: JSON or TSV, line by line
+	rejected         map[int]string // by line
 }
 
 var (
@@ -95,6 +97,7 @@ func (l *loader) Flush(ctx context.Context) error {
 	}
 	l.closer = context.WithoutCancel(ctx)
 	_, err := l.parse(l.partial)
+	err = cmp.Or(l.checkEncoding(l.partial), err)
 	if l.refused = err != nil; l.refused {
 		return dc.Wrap(err, fmt.Sprintf("kv.load: line %d (all before are loaded)", l.lines+1), l.table.Name)
 	}

@@ -7,10 +7,12 @@ import (
 	"math"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/strict"
 )
 
 // rangesFile has a line for each range of a table.
@@ -64,11 +66,11 @@ const noBound = "-"
 
 // takeBound reads what boundText wrote, up to a slash or white space.
 func takeBound(text string) (bound, rest string, ok bool) {
-	if quoted, err := strconv.QuotedPrefix(text); err == nil && text[0] == '"' {
+	if quoted, err := strconv.QuotedPrefix(text); err == nil && text[0] == '"' && utf8.ValidString(quoted) {
 		bound, _ = strconv.Unquote(quoted) // QuotedPrefix has checked it
 		return bound, text[len(quoted):], true
 	}
-	end := strings.IndexAny(text+"/", "/ \t\n\"")
+	end := strings.IndexAny(text+"/", `/"`+strict.Space)
 	if bound = text[:end]; bound == noBound {
 		bound = ""
 	}
@@ -102,9 +104,15 @@ func appendSettings(b []byte, st client.KVStat) []byte {
 // rangeCommands are those of ctl about versions and ranges; all are for the table's owner.
 func rangeCommands(s Store, t client.Descriptor) []synth.Command {
 	owners := func(verb, usage string, words int, do func(ctx context.Context, args []string) error) synth.Command {
-		return synth.Command{Name: verb, Usage: usage, Do: func(ctx context.Context, raw []string) error {
-			args, err := fields(strings.Join(raw, " "))
-			if err != nil || len(args) != words {
+		return synth.Command{Name: verb, Usage: usage, Quoted: true, Do: func(ctx context.Context, raw []string) error {
+			args := make([]string, len(raw))
+			for i, word := range raw {
+				var err error
+				if args[i], _, err = cutWord(word); err != nil {
+					return err
+				}
+			}
+			if len(args) != words {
 				return dc.Errorf(dc.Invalid, "kv."+verb, t.Name, "%s takes %d words; a key with spaces goes in double quotes", verb, words)
 			}
 			if verb == "move" && raw[0] == noBound { // in quotes it is a key

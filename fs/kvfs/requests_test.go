@@ -40,10 +40,10 @@ func TestRequests(t *testing.T) {
 		}
 	}
 	for line, want := range map[string]client.KVPair{
-		"k\tv":                               {Key: "k", Value: []byte("v")},
-		`k\tq` + "\t" + `a\nb`:               {Key: "k\tq", Value: []byte("a\nb")},
-		`{"key":"k","value":"v"}`:            {Key: "k", Value: []byte("v")},
-		`{"key":"k","value64":"/w==","x":1}`: {Key: "k", Value: []byte{0xff}},
+		"k\tv":                    {Key: "k", Value: []byte("v")},
+		`k\tq` + "\t" + `a\nb`:    {Key: "k\tq", Value: []byte("a\nb")},
+		`{"key":"k","value":"v"}`: {Key: "k", Value: []byte("v")},
+		`{"key":"k","value64":"/w==","version":1}`: {Key: "k", Value: []byte{0xff}},
 	} {
 		got, err := parseLine([]byte(line))
 		if err != nil {

@@ -1,12 +1,14 @@
 package kvfs
 
 import (
-	"strconv"
+	"errors"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/strict"
 )
 
 const scanUsage = `# Write a request, then read rows from the same descriptor: exec 3<>scan; echo 'prefix=a limit=10' >&3; cat <&3
@@ -24,88 +26,68 @@ type scanRequest struct {
 // parseScan reads the words of a scan request. Values may be quoted as Go strings when they hold spaces.
 func parseScan(request []byte) (scanRequest, error) {
 	r := scanRequest{format: "json"}
-	words, err := fields(string(request))
-	if err != nil {
-		return r, err
+	words, err := strict.WordsFunc(request, cutWord)
+	if err == nil {
+		err = strict.Apply(words, r.options(slices.Contains(words, "resume"))...)
 	}
-	for _, w := range words {
-		name, value, _ := strings.Cut(w, "=")
-		switch name {
-		case "from":
-			r.From = value
-		case "to":
-			r.To = value
-		case "key":
-			r.keys = append(r.keys, value)
-		case "range":
-			r.Start, r.End, _ = strings.Cut(value, "/")
-		case "resume":
-			r.resume = true
-		case "prefix":
-			r.Prefix = value
-		case "after":
-			r.After = value
-		case "match":
-			if r.Match = value; !utf8.ValidString(value) {
-				return r, dc.Errorf(dc.Invalid, "kv.scan", "", "match= is not UTF-8")
-			}
-		case "at":
-			if r.At, err = parseRevision(value); err != nil {
-				return r, err
-			}
-		case "keys-only":
-			r.KeysOnly = true
-		case "reverse":
-			r.Reverse = true
-		case "limit":
-			if r.Limit, err = strconv.ParseUint(value, 10, 63); err != nil {
-				return r, dc.Errorf(dc.Invalid, "kv.scan", "", "limit=%s is not a number", value)
-			}
-		case "format":
-			if r.format = value; formats[value] == nil {
-				return r, dc.Errorf(dc.Invalid, "kv.scan", "", "format=%s: json or tsv, or binary", value)
-			}
-		default:
-			return r, dc.Errorf(dc.Invalid, "kv.scan", "", "unknown word %q; known are from= to= after= prefix= match= at= limit= range= key= resume keys-only reverse format=", w)
-		}
-	}
-	if r.resume && r.format != "json" {
+	switch {
+	case err != nil:
+		return r, dc.Wrap(err, "kv.scan", "")
+	case r.resume && r.format != "json":
 		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "resume goes with format=json only")
-	}
-	if len(r.keys) > 0 && r.KVScan != (client.KVScan{KeysOnly: r.KeysOnly}) {
+	case len(r.keys) > 0 && r.KVScan != (client.KVScan{KeysOnly: r.KeysOnly}):
 		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "key= goes with keys-only and format= only")
 	}
 	return r, nil
 }
 
-// fields splits at white space; a value may be a Go string in double quotes.
-func fields(s string) ([]string, error) {
-	var out []string
-	for s = strings.TrimSpace(s); s != ""; s = strings.TrimSpace(s) {
-		if bounds, ok := strings.CutPrefix(s, "range="); ok {
-			word, rest, err := takeRange(bounds)
-			if err != nil {
-				return nil, err
-			}
-			out, s = append(out, "range="+word), rest
-			continue
-		}
-		end := strings.IndexAny(s, " \t\n\"")
-		if end < 0 {
-			return append(out, s), nil
-		}
-		if s[end] != '"' {
-			out, s = append(out, s[:end]), s[end:]
-			continue
-		}
-		quoted, err := strconv.QuotedPrefix(s[end:])
-		if err != nil {
-			return nil, dc.Errorf(dc.Invalid, "kv.scan", "", "a quote is not closed: %s", s[end:])
-		}
-		text, _ := strconv.Unquote(quoted) // QuotedPrefix has checked it
-		out, s = append(out, s[:end]+text), s[end+len(quoted):]
+func (r *scanRequest) options(resume bool) []strict.Option {
+	after := strict.String("after", "KEY", &r.After)
+	if resume { // the answer ends with an after= to add to the request, which may have one already
+		after = after.Repeatable()
 	}
-	return out, nil
+	return []strict.Option{
+		strict.String("from", "KEY", &r.From),
+		strict.String("to", "KEY", &r.To),
+		after,
+		strict.String("prefix", "TEXT", &r.Prefix),
+		strict.Value("match", "REGEXP", func(value string) error {
+			if r.Match = value; !utf8.ValidString(value) {
+				return errors.New("invalid UTF-8")
+			}
+			return nil
+		}),
+		revisionOption("at", &r.At),
+		strict.Positive("limit", "N", &r.Limit),
+		strict.Value("range", "START/END", func(value string) error {
+			r.Start, r.End, _ = strings.Cut(value, "/")
+			return nil
+		}),
+		strict.Value("key", "KEY", func(value string) error {
+			r.keys = append(r.keys, value)
+			return nil
+		}).Repeatable(),
+		strict.Flag("resume", &r.resume),
+		strict.Flag("keys-only", &r.KeysOnly),
+		strict.Flag("reverse", &r.Reverse),
+		strict.Choice("format", &r.format, "json", "tsv", "binary"),
+	}
+}
+
+// cutWord cuts the first word from text. From a double quote on, wherever in the word, it is a Go string.
+func cutWord(text string) (word, rest string, err error) {
+	if bounds, ok := strings.CutPrefix(text, "range="); ok {
+		word, rest, err = takeRange(bounds)
+		return "range=" + word, rest, err
+	}
+	switch end := strings.IndexAny(text, strict.Space+`"`); {
+	case end < 0:
+		return text, "", nil
+	case text[end] == '"':
+		return strict.CutQuoted(text, end)
+	default:
+		return text[:end], text[end:], nil
+	}
 }
 
 // takeRange reads two bounds as .dc/ranges has them, with a slash between, and gives them without quotes: no bound has a slash.
@@ -114,7 +96,7 @@ func takeRange(text string) (word, rest string, err error) {
 	rest, slash := strings.CutPrefix(rest, "/")
 	end, rest, second := takeBound(rest)
 	if !first || !slash || !second || strings.Contains(start+end, "/") || rest != "" && strings.TrimSpace(rest[:1]) != "" {
-		return "", "", dc.Errorf(dc.Invalid, "kv.scan", "", `range= takes two bounds as .dc/ranges has them, like range=-/m or range="a b"/-`)
+		return "", "", dc.Errorf(dc.Invalid, "", "", `range= takes two bounds as .dc/ranges has them, like range=-/m or range="a b"/-`)
 	}
 	return start + "/" + end, rest, nil
 }

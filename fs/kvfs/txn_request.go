@@ -1,13 +1,14 @@
 package kvfs
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/base64"
-	"encoding/json"
+	"errors"
+	"fmt"
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/strict"
 )
 
 const txnUsage = `# Write a transaction, then read its answer from the same descriptor:
@@ -15,30 +16,31 @@ const txnUsage = `# Write a transaction, then read its answer from the same desc
 # With "fence":"TOKEN@LOCK" the whole is refused (ESTALE) if that lock was taken by another since.
 `
 
+// In these types a nil pointer is a missing field. A list may be null, which is how Go encodes an empty one.
 type jsonTxn struct {
-	If   []jsonCondition `json:"if"`
-	Do   []jsonAction    `json:"do"`
-	Else []jsonAction    `json:"else"`
+	If   strict.OrNull[[]jsonCondition] `json:"if"`
+	Do   strict.OrNull[[]jsonAction]    `json:"do"`
+	Else strict.OrNull[[]jsonAction]    `json:"else"`
 
 	Fence  *string `json:"fence"`
 	Base64 bool    `json:"base64"` // all keys and values are
 }
 
 type jsonCondition struct {
-	Key     string  `json:"key"`
-	Version *uint64 `json:"version"`
-	Absent  bool    `json:"absent"`
-	Present bool    `json:"present"`
-	Value   *string `json:"value"`
+	Key     string       `json:"key"`
+	Version *dc.Revision `json:"version"`
+	Absent  *bool        `json:"absent"`
+	Present *bool        `json:"present"`
+	Value   *string      `json:"value"`
 }
 
 type jsonAction struct {
-	Put    string `json:"put"`
-	Append string `json:"append"`
-	Value  string `json:"value"`
-	Add    string `json:"add"`
-	By     *int64 `json:"by"`
-	Delete string `json:"delete"`
+	Put    *string `json:"put"`
+	Append *string `json:"append"`
+	Value  *string `json:"value"`
+	Add    *string `json:"add"`
+	By     *int64  `json:"by"`
+	Delete *string `json:"delete"`
 }
 
 type txn struct {
@@ -47,96 +49,107 @@ type txn struct {
 }
 
 // parseTxn reads a transaction, and the fence it is under; the zero one for none.
-func parseTxn(request []byte) (txn, dc.Fence, error) {
-	dec := json.NewDecoder(bytes.NewReader(request))
-	dec.DisallowUnknownFields()
+func parseTxn(request []byte) (x txn, f dc.Fence, err error) {
 	var j jsonTxn
-	var x txn
-	var f dc.Fence
-	if err := dec.Decode(&j); err != nil {
-		return x, f, dc.Errorf(dc.Invalid, "kv.txn", "", "not a transaction in JSON: %w", err)
+	if request, err = strict.Text(request); err == nil {
+		j, err = strict.JSON[jsonTxn](request)
 	}
-	for _, c := range j.If {
-		cond := client.KVCondition{Key: c.Key, Version: (*dc.Revision)(c.Version), Absent: c.Absent, Present: c.Present}
-		if c.Value != nil {
-			cond.Value = []byte(*c.Value)
-		}
-		if c.Key == "" {
-			return x, f, dc.Errorf(dc.Invalid, "kv.txn", "", `a condition has no "key"`)
-		}
-		x.If = append(x.If, cond)
+	if err == nil && j.Fence != nil {
+		f, err = dc.ParseFence(*j.Fence)
 	}
-	var err error
-	if j.Fence != nil {
-		if f, err = dc.ParseFence(*j.Fence); err != nil {
-			return x, f, err
-		}
-	}
-	if x.Then, err = parseActions(j.Do); err != nil {
-		return x, f, err
-	}
-	if x.Else, err = parseActions(j.Else); err == nil && j.Base64 {
-		err = decodeTxn(&x)
-	}
-	return x, f, err
-}
-
-// decodeTxn takes a transaction's keys and values for base64.
-func decodeTxn(x *txn) (err error) {
-	x.base64 = true
-	decode := func(key *string, values ...*[]byte) {
-		b, bad := base64.StdEncoding.DecodeString(*key)
-		*key, err = string(b), cmp.Or(err, bad)
-		for _, v := range values {
-			if *v != nil {
-				*v, bad = base64.StdEncoding.AppendDecode([]byte{}, *v)
-				err = cmp.Or(err, bad)
-			}
-		}
-	}
-	for i := range x.If {
-		decode(&x.If[i].Key, &x.If[i].Value)
-	}
-	for _, actions := range [][]client.KVAction{x.Then, x.Else} {
-		for i := range actions {
-			decode(&actions[i].Key, &actions[i].Put, &actions[i].Append)
-		}
+	if err == nil {
+		x.base64 = j.Base64
+		var errIf, errDo, errElse error
+		x.If, errIf = strict.Items("if", j.If.Value, x.condition)
+		x.Then, errDo = strict.Items("do", j.Do.Value, x.action)
+		x.Else, errElse = strict.Items("else", j.Else.Value, x.action)
+		err = cmp.Or(errIf, errDo, errElse)
 	}
 	if err != nil {
-		return dc.Errorf(dc.Invalid, "kv.txn", "", "a key or value: %w", err)
+		return txn{}, dc.Fence{}, dc.Errorf(dc.Invalid, "kv.txn", "", "%w", err)
 	}
-	return nil
+	return x, f, nil
 }
 
-func parseActions(in []jsonAction) ([]client.KVAction, error) {
-	out := make([]client.KVAction, 0, len(in))
-	for i, a := range in {
-		var o client.KVAction
-		n := 0
-		for _, v := range []string{a.Put, a.Append, a.Add, a.Delete} {
-			if v != "" {
-				n++
-				o.Key = v
-			}
-		}
-		if n != 1 {
-			return nil, dc.Errorf(dc.Invalid, "kv.txn", "", `action %d must have exactly one of "put", "append", "add" and "delete", naming a key`, i+1)
-		}
-		switch {
-		case a.Put != "":
-			o.Put = []byte(a.Value)
-		case a.Append != "":
-			o.Append = []byte(a.Value)
-		case a.Add != "":
-			by := int64(1)
-			if a.By != nil {
-				by = *a.By
-			}
-			o.Add = &by
-		default:
-			o.Delete = true
-		}
-		out = append(out, o)
+// condition converts a condition. It can have several tests, which must all hold.
+func (x *txn) condition(c jsonCondition) (out client.KVCondition, err error) {
+	if out.Key, err = x.key("key", c.Key); err != nil {
+		return out, err
 	}
-	return out, nil
+	if out.Present, out.Absent, err = strict.Existence(c.Present, c.Absent); err != nil {
+		return out, err
+	}
+	out.Version = c.Version
+	exists := out.Present || c.Value != nil || c.Version != nil && *c.Version != 0
+	missing := out.Absent || c.Version != nil && *c.Version == 0
+	switch {
+	case !exists && !missing:
+		return out, fmt.Errorf(`the condition on %.64q needs "version", "absent", "present" or "value"`, c.Key)
+	case exists && missing:
+		return out, fmt.Errorf(`the condition on %.64q can never hold: `+
+			`a row that is "absent" (or at "version" 0) is not "present" and has no "value" or other "version"`, c.Key)
+	case c.Value != nil:
+		out.Value, err = x.decode("value", *c.Value)
+	}
+	return out, err
+}
+
+func (x *txn) action(a jsonAction) (out client.KVAction, err error) {
+	var verb, key string
+	for _, v := range []struct {
+		name string
+		key  *string
+	}{{"put", a.Put}, {"append", a.Append}, {"add", a.Add}, {"delete", a.Delete}} {
+		if v.key == nil {
+			continue
+		}
+		if verb != "" {
+			return out, fmt.Errorf("%q and %q are two operations; give each its own item", verb, v.name)
+		}
+		verb, key = v.name, *v.key
+	}
+	switch takesValue := a.Put != nil || a.Append != nil; {
+	case verb == "":
+		return out, errors.New(`an operation needs one of "put", "append", "add" and "delete"`)
+	case takesValue && a.Value == nil:
+		return out, fmt.Errorf(`%q needs a "value"; the empty one is ""`, verb)
+	case !takesValue && a.Value != nil:
+		return out, fmt.Errorf(`%q takes no "value"`, verb)
+	case a.Add == nil && a.By != nil:
+		return out, fmt.Errorf(`%q takes no "by"`, verb)
+	}
+	if out.Key, err = x.key(verb, key); err != nil {
+		return out, err
+	}
+	switch {
+	case a.Put != nil:
+		out.Put, err = x.decode("value", *a.Value)
+	case a.Append != nil:
+		out.Append, err = x.decode("value", *a.Value)
+	case a.Add != nil:
+		out.Add = cmp.Or(a.By, new(int64(1)))
+	default:
+		out.Delete = true
+	}
+	return out, err
+}
+
+func (x *txn) key(field, text string) (string, error) {
+	key, err := x.decode(field, text)
+	if err == nil && len(key) == 0 {
+		err = fmt.Errorf("%q must name a row", field)
+	}
+	return string(key), err
+}
+
+// decode returns the bytes of a key or value. They are not nil, even if empty.
+func (x *txn) decode(field, text string) ([]byte, error) {
+	if !x.base64 {
+		return []byte(text), nil
+	}
+	b, err := base64.StdEncoding.DecodeString(text)
+	if err != nil {
+		return nil, fmt.Errorf("%q: %w", field, err)
+	}
+	return b, nil
 }

@@ -2,10 +2,10 @@ package kvfs
 
 import (
 	"strconv"
-	"strings"
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/strict"
 )
 
 type watchRequest struct {
@@ -14,25 +14,26 @@ type watchRequest struct {
 }
 
 func parseWatch(request []byte) (r watchRequest, err error) {
-	words, err := fields(string(request))
-	for i := 0; i < len(words) && err == nil; i++ {
-		switch name, value, _ := strings.Cut(words[i], "="); name {
-		case "from":
-			r.From, err = parseRevision(value)
-		case "after":
-			r.After = value
-		case "prefix":
-			r.Prefix = value
-		case "progress":
-			r.progress = true
-		default:
-			err = dc.Errorf(dc.Invalid, "kv.watch", "", "unknown word %q; known are from=REVISION after=KEY prefix=TEXT progress", words[i])
-		}
+	words, err := strict.WordsFunc(request, cutWord)
+	if err == nil {
+		err = strict.Apply(words,
+			revisionOption("from", &r.From),
+			strict.String("after", "KEY", &r.After),
+			strict.String("prefix", "TEXT", &r.Prefix),
+			strict.Flag("progress", &r.progress),
+		)
 	}
 	if err == nil && r.After != "" && r.From == 0 {
-		err = dc.Errorf(dc.Invalid, "kv.watch", "", "after= needs from=")
+		err = dc.Errorf(dc.Invalid, "", "", "after= needs from=")
 	}
-	return r, err
+	return r, dc.Wrap(err, "kv.watch", "")
+}
+
+func revisionOption(name string, to *dc.Revision) strict.Option {
+	return strict.Value(name, "REVISION", func(value string) (err error) {
+		*to, err = parseRevision(value)
+		return err
+	})
 }
 
 func parseRevision(word string) (dc.Revision, error) {

@@ -40,6 +40,7 @@ func txnFile(s Store, k string) synth.File {
 			}
 			return synth.Bytes(answer(r)), nil
 		},
+		Validate: func(_ context.Context, request []byte) error { _, err := parseTxn(request); return err },
 	})
 }
 

@@ -1,13 +1,14 @@
 package lockfs
 
 import (
-	"bytes"
-	"encoding/base64"
-	"encoding/json"
+	"cmp"
+	"errors"
+	"fmt"
 	"strings"
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/strict"
 )
 
 const txnUsage = `# Write one JSON object, then read the answer on the same descriptor:
@@ -19,20 +20,21 @@ const txnUsage = `# Write one JSON object, then read the answer on the same desc
 # {"path":"d","dir":true,"files":[...]}, with the values.
 `
 
+// In these types a nil pointer is a missing field. A list may be null, which is how Go encodes an empty one.
 type txnJSON struct {
-	If   []conditionJSON `json:"if"`
-	Do   []opJSON        `json:"do"`
-	Else []opJSON        `json:"else"`
+	If   strict.OrNull[[]conditionJSON] `json:"if"`
+	Do   strict.OrNull[[]opJSON]        `json:"do"`
+	Else strict.OrNull[[]opJSON]        `json:"else"`
 }
 
 type conditionJSON struct {
 	Path    *string      `json:"path"`
 	Key     *string      `json:"key"` // as in /dc/kv
 	Version *dc.Revision `json:"version"`
-	Absent  bool         `json:"absent"`
-	Present bool         `json:"present"`
+	Absent  *bool        `json:"absent"`
+	Present *bool        `json:"present"`
 	Value   *string      `json:"value"`
-	Base64  *string      `json:"value64"`
+	Base64  *[]byte      `json:"value64"`
 	Fence   *dc.Revision `json:"fence"`
 	Created *dc.Revision `json:"created"`
 }
@@ -47,115 +49,109 @@ type opJSON struct {
 	Limit  *uint32 `json:"limit"`
 	After  *string `json:"after"`
 	Value  *string `json:"value"`
-	Base64 *string `json:"value64"`
+	Base64 *[]byte `json:"value64"`
 }
 
-func parseTxn(request []byte) (client.LockTxn, error) {
+func parseTxn(request []byte) (t client.LockTxn, err error) {
 	var in txnJSON
-	var t client.LockTxn
-	d := json.NewDecoder(bytes.NewReader(request))
-	d.DisallowUnknownFields()
-	if err := d.Decode(&in); err != nil {
-		return t, invalid("not a transaction: %v", err)
+	if request, err = strict.Text(request); err == nil {
+		in, err = strict.JSON[txnJSON](request)
 	}
-	if d.More() {
-		return t, invalid("more than one JSON object")
+	if err == nil {
+		var errIf, errDo, errElse error
+		t.If, errIf = strict.Items("if", in.If.Value, parseCondition)
+		t.Then, errDo = strict.Items("do", in.Do.Value, parseOp)
+		t.Else, errElse = strict.Items("else", in.Else.Value, parseOp)
+		err = cmp.Or(errIf, errDo, errElse)
 	}
-	for i, c := range in.If {
-		cond, err := parseCondition(c)
-		if err != nil {
-			return t, dc.Wrap(err, "if", number1(i))
-		}
-		t.If = append(t.If, cond)
-	}
-	var err error
-	if t.Then, err = parseOps("do", in.Do); err != nil {
-		return t, err
-	}
-	t.Else, err = parseOps("else", in.Else)
-	return t, err
+	return t, dc.Wrap(err, "lock.txn", "")
 }
 
-func invalid(format string, args ...any) error {
-	return dc.Errorf(dc.Invalid, "lock.txn", "", format, args...)
-}
-
-// number1 counts from one, for people.
-func number1(i int) string { return string(number(dc.Revision(i + 1))) }
-
-func parseCondition(c conditionJSON) (client.LockCondition, error) {
-	path := c.Path
-	if path == nil {
-		path = c.Key
+// parseCondition converts a condition. It can have several tests, which must all hold.
+func parseCondition(c conditionJSON) (out client.LockCondition, err error) {
+	path := cmp.Or(c.Path, c.Key)
+	switch {
+	case path == nil:
+		return out, errors.New(`a condition needs a "path"`)
+	case c.Path != nil && c.Key != nil:
+		return out, errors.New(`"path" and "key" exclude each other`)
 	}
-	if path == nil {
-		return client.LockCondition{}, invalid("a condition needs a path")
+	out = client.LockCondition{Path: trim(*path), Version: c.Version, Fence: c.Fence, Created: c.Created}
+	if out.Present, out.Absent, err = strict.Existence(c.Present, c.Absent); err != nil {
+		return out, err
 	}
-	if c.Version == nil && !c.Absent && !c.Present && c.Value == nil && c.Base64 == nil && c.Fence == nil && c.Created == nil {
-		return client.LockCondition{}, invalid("the condition on %q says nothing: want version, created, absent, present, value or fence", *path)
+	if out.Value, err = value(c.Value, c.Base64); err != nil {
+		return out, err
 	}
-	out := client.LockCondition{Path: trim(*path), Version: c.Version, Absent: c.Absent, Present: c.Present, Fence: c.Fence, Created: c.Created}
-	if c.Value != nil || c.Base64 != nil {
-		value, err := value(c.Value, c.Base64)
-		if err != nil {
-			return out, err
-		}
-		out.Value = &value
+	switch exists := out.Present || out.Version != nil || out.Created != nil || out.Value != nil; {
+	case !exists && !out.Absent && out.Fence == nil:
+		err = fmt.Errorf(`the condition on %.64q says nothing: `+
+			`it needs "version", "created", "absent", "present", "value" or "fence"`, *path)
+	case exists && out.Absent:
+		err = fmt.Errorf(`the condition on %.64q can never hold: `+
+			`a file that is "absent" has no "version", "created" or "value"`, *path)
 	}
-	return out, nil
+	return out, err
 }
 
 func trim(path string) string { return strings.Trim(path, "/") }
 
-func value(text, base *string) ([]byte, error) {
+// value returns whichever of "value" and "value64" is given, or nil.
+func value(text *string, decoded *[]byte) (*[]byte, error) {
 	switch {
-	case text != nil && base != nil:
-		return nil, invalid("value and value64 exclude each other")
-	case base != nil:
-		b, err := base64.StdEncoding.DecodeString(*base)
-		if err != nil {
-			return nil, invalid("value64: %v", err)
-		}
-		return b, nil
+	case text != nil && decoded != nil:
+		return nil, errors.New(`"value" and "value64" exclude each other`)
 	case text != nil:
-		return []byte(*text), nil
+		return new([]byte(*text)), nil
 	}
-	return nil, nil
+	return decoded, nil
 }
 
-func parseOps(where string, in []opJSON) ([]client.LockOp, error) {
-	out := make([]client.LockOp, 0, len(in))
-	for i, o := range in {
-		var op client.LockOp
-		verbs := 0
-		for _, v := range []struct {
-			path *string
-			verb client.LockVerb
-		}{{o.Put, client.LockPutOp}, {o.Append, client.LockAppendOp}, {o.Delete, client.LockDeleteOp}, {o.Mkdir, client.LockMkdirOp}, {o.Get, client.LockReadOp}, {o.List, client.LockListOp}} {
-			if v.path != nil {
-				op.Verb, op.Path = v.verb, trim(*v.path)
-				verbs++
-			}
+func parseOp(o opJSON) (op client.LockOp, err error) {
+	verb := ""
+	for _, v := range []struct {
+		name string
+		path *string
+		verb client.LockVerb
+	}{
+		{"put", o.Put, client.LockPutOp},
+		{"append", o.Append, client.LockAppendOp},
+		{"delete", o.Delete, client.LockDeleteOp},
+		{"mkdir", o.Mkdir, client.LockMkdirOp},
+		{"get", o.Get, client.LockReadOp},
+		{"list", o.List, client.LockListOp},
+	} {
+		if v.path == nil {
+			continue
 		}
-		if verbs != 1 {
-			return nil, dc.Wrap(invalid("an operation has one of put, append, delete, mkdir, get and list"), where, number1(i))
+		if verb != "" {
+			return op, fmt.Errorf("%q and %q are two operations; give each its own item", verb, v.name)
 		}
-		if o.Limit != nil || o.After != nil {
-			if op.Verb != client.LockListOp {
-				return nil, dc.Wrap(invalid("limit and after are of list"), where, number1(i))
-			}
-			if o.Limit != nil {
-				op.Limit = int(*o.Limit)
-			}
-			if o.After != nil {
-				op.After = *o.After
-			}
-		}
-		var err error
-		if op.Value, err = value(o.Value, o.Base64); err != nil {
-			return nil, dc.Wrap(err, where, number1(i))
-		}
-		out = append(out, op)
+		verb, op.Verb, op.Path = v.name, v.verb, trim(*v.path)
 	}
-	return out, nil
+	data, err := value(o.Value, o.Base64)
+	switch takesValue := o.Put != nil || o.Append != nil; {
+	case err != nil:
+		return op, err
+	case verb == "":
+		return op, errors.New(`an operation needs one of "put", "append", "delete", "mkdir", "get" and "list"`)
+	case takesValue && data == nil:
+		return op, fmt.Errorf(`%q needs a "value" or "value64"; the empty one is ""`, verb)
+	case !takesValue && data != nil:
+		return op, fmt.Errorf(`%q takes no "value" or "value64"`, verb)
+	case o.List == nil && (o.Limit != nil || o.After != nil):
+		return op, fmt.Errorf(`%q takes no "limit" or "after"`, verb)
+	case o.Limit != nil && *o.Limit == 0:
+		return op, errors.New(`"limit" must be 1 or more; leave it out to list all files`)
+	}
+	if data != nil {
+		op.Value = *data
+	}
+	if o.Limit != nil {
+		op.Limit = int(*o.Limit)
+	}
+	if o.After != nil {
+		op.After = *o.After
+	}
+	return op, nil
 }

@@ -1,11 +1,13 @@
 package lockfs
 
 import (
-	"strconv"
+	"errors"
+	"slices"
 	"strings"
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/strict"
 )
 
 const watchUsage = `# Write a request, then read on the same descriptor; or just read, for everything from now on.
@@ -26,41 +28,38 @@ type watchRequest struct {
 
 func parseWatch(dir, request string) (watchRequest, error) {
 	r := watchRequest{LockWatch: client.LockWatch{Path: dir}}
-	recursive, named := false, false
-	for line := range strings.Lines(request) {
-		if strings.HasPrefix(line, "#") {
-			continue
-		}
-		for _, word := range strings.Fields(line) {
-			name, value, _ := strings.Cut(word, "=")
-			switch name {
-			case "from":
-				rev, err := strconv.ParseUint(value, 10, 64)
-				if err != nil {
-					return r, dc.Errorf(dc.Invalid, "lock.watch", dir, "from=%s: want a revision", value)
-				}
-				r.From = dc.Revision(rev)
-			case "path":
-				named = true
-				if value = strings.Trim(value, "/"); value != "" {
-					r.Path = join(dir, value)
-				}
-			case "recursive":
-				recursive = true
-			case "before":
-				r.Before = true
-			case "progress":
-				r.progress = true
-			case "format":
-				if value != "json" && value != "text" {
-					return r, dc.Errorf(dc.Invalid, "lock.watch", dir, "format=%s: there are json and text", value)
-				}
-				r.text = value == "text"
-			default:
-				return r, dc.Errorf(dc.Invalid, "lock.watch", dir, "unknown word %q; known are from=REV path=P recursive before progress format=json|text", word)
-			}
+	words, err := strict.Words([]byte(request))
+	if err != nil {
+		return r, dc.Wrap(err, "lock.watch", dir)
+	}
+	r.Recursive = !slices.ContainsFunc(words, func(word string) bool { return strings.HasPrefix(word, "path=") })
+	format := "json"
+	err = strict.Apply(words,
+		strict.Positive("from", "REV", &r.From),
+		strict.Value("path", "P", func(value string) (err error) {
+			r.Path, err = below(dir, trim(value))
+			return err
+		}),
+		strict.Flag("recursive", &r.Recursive),
+		strict.Flag("before", &r.Before),
+		strict.Flag("progress", &r.progress),
+		strict.Choice("format", &format, "json", "text"),
+	)
+	if r.text = format == "text"; err == nil && r.text && r.Before {
+		err = dc.Errorf(dc.Invalid, "", "", "before goes with format=json only")
+	}
+	return r, dc.Wrap(err, "lock.watch", dir)
+}
+
+// below returns the path to watch. It refuses one that no file can have, for which a watch would wait forever.
+func below(dir, path string) (string, error) {
+	if path == "" {
+		return dir, nil
+	}
+	for name := range strings.SplitSeq(path, "/") {
+		if name == "" || name == "." || name == ".." {
+			return "", errors.New(`a path cannot contain "//", "." or ".."`)
 		}
 	}
-	r.Recursive = recursive || !named
-	return r, nil
+	return join(dir, path), nil
 }

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"missingos/fs/synth"
 	"missingos/srv/client"
@@ -116,6 +117,12 @@ func (r *room) commands(name string) []synth.Command {
 				k, v, ok := strings.Cut(a, "=")
 				if !ok || k == "" {
 					return dc.Errorf(dc.Invalid, "", "", "%q is not KEY=VALUE", a)
+				}
+				if first, again := labels[k]; again && first != v {
+					return dc.Errorf(dc.Invalid, "", "", "the label %q is given twice", k)
+				}
+				if !utf8.ValidString(a) {
+					return dc.Errorf(dc.Invalid, "", "", "the label %q is not UTF-8", a)
 				}
 				labels[k] = v
 			}

@@ -5,10 +5,12 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/strict"
 )
 
 // A Command is one verb of a [Ctl] file.
@@ -18,6 +20,8 @@ type Command struct {
 	// Do takes effect (replicated, durable) before it returns. args are the words after the name. For wrong arguments
 	// return dc.Invalid.
 	Do func(ctx context.Context, args []string) error
+	// Quoted keeps white space between double quotes in its word. Do gets the word as written, with the quotes.
+	Quoted bool
 }
 
 // CtlSpec describes a [Ctl] file.
@@ -68,7 +72,12 @@ type ctlHandle struct {
 }
 
 func (h *ctlHandle) Write(ctx context.Context, data []byte, _ int64) (int, error) {
-	if h.ctl.s.WholeLines && !bytes.HasSuffix(data, []byte("\n")) {
+	text, err := strict.Text(data)
+	if err != nil {
+		h.cut.Store(h.ctl.s.WholeLines)
+		return 0, dc.Wrap(err, "ctl", h.ctl.s.Path)
+	}
+	if h.ctl.s.WholeLines && len(text) > 0 && !bytes.HasSuffix(text, []byte("\n")) {
 		h.cut.Store(true)
 	}
 	if h.cut.Load() {
@@ -78,7 +87,7 @@ func (h *ctlHandle) Write(ctx context.Context, data []byte, _ int64) (int, error
 	if len(data) > dc.MaxCtlBytes {
 		return 0, dc.Errorf(dc.TooLarge, "write", h.ctl.s.Path, "%d bytes of commands exceed the limit of %d a write", len(data), dc.MaxCtlBytes)
 	}
-	lines := strings.Split(strings.TrimSuffix(string(data), "\n"), "\n")
+	lines := strings.Split(strings.TrimSuffix(string(text), "\n"), "\n")
 	for i, line := range lines {
 		if err := h.ctl.run(ctx, line); err != nil {
 			path := h.ctl.s.Path
@@ -95,13 +104,16 @@ func (h *ctlHandle) Write(ctx context.Context, data []byte, _ int64) (int, error
 }
 
 func (f *ctlFile) run(ctx context.Context, line string) error {
-	words := strings.Fields(line)
+	words := strict.Fields(line)
 	if len(words) == 0 || strings.HasPrefix(words[0], "#") {
 		return nil
 	}
 	for _, c := range f.s.Commands {
 		if c.Name != words[0] {
 			continue
+		}
+		if c.Quoted {
+			words = quotedFields(line)
 		}
 		err := c.Do(ctx, words[1:])
 		if err != nil && dc.KindOf(err) == dc.Invalid && c.Usage != "" {
@@ -117,6 +129,22 @@ func (f *ctlFile) run(ctx context.Context, line string) error {
 		return dc.Errorf(dc.Unsupported, "", "", "%s is not built yet, and nothing was changed; there are: %s", words[0], strings.Join(names, ", "))
 	}
 	return dc.Errorf(dc.Invalid, "", "", "there is no command %q here; there are: %s", words[0], strings.Join(names, ", "))
+}
+
+// quotedFields splits a line at white space that is not inside a Go string.
+func quotedFields(line string) (words []string) {
+	for start, i := 0, 0; i <= len(line); i++ {
+		if i == len(line) || strings.Contains(strict.Space, line[i:i+1]) {
+			if i > start {
+				words = append(words, line[start:i])
+			}
+			start = i + 1
+		} else if line[i] == '"' {
+			quoted, _ := strconv.QuotedPrefix(line[i:]) // empty if the quote is not closed, which Do reports
+			i += max(len(quoted)-1, 0)
+		}
+	}
+	return words
 }
 
 // usage lists the commands, as comments so that it can be written back.

@@ -16,9 +16,9 @@ func Duration(word string, max time.Duration) (time.Duration, error) {
 	d, err := time.ParseDuration(word)
 	if days, ok := strings.CutSuffix(word, "d"); ok {
 		const day = 24 * time.Hour
-		var n int64
-		n, err = strconv.ParseInt(days, 10, 32)
-		d = time.Duration(min(n, int64(max/day)+1)) * day
+		var n uint64
+		n, err = strconv.ParseUint(strings.TrimPrefix(days, "+"), 10, 32)
+		d = time.Duration(min(n, uint64(max/day)+1)) * day
 	}
 	if err != nil || d < time.Millisecond || d > max {
 		return 0, dc.Errorf(dc.Invalid, "", "", "%q is not a duration of up to %d days; say 7d, 12h, 90s or unlimited", word, int64(max.Hours()/24))

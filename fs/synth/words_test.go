@@ -14,7 +14,7 @@ func TestDurations(t *testing.T) {
 			t.Errorf("%s: %v %v", word, got, err)
 		}
 	}
-	for _, word := range []string{"", "7", "0s", "0d", "-1d", "-3h", "1001d", "99999999999d", "1.5d", "1us", "d", "forever"} {
+	for _, word := range []string{"", "7", "0s", "0d", "-1d", "-213503d", "-3h", "1001d", "99999999999d", "1.5d", "1us", "d", "forever"} {
 		if got, err := Duration(word, most); err == nil {
 			t.Errorf("%q is taken for %v", word, got)
 		}

@@ -2,10 +2,9 @@ package topicfs
 
 import (
 	"math"
-	"strconv"
-	"strings"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/strict"
 )
 
 const fetchUsage = `# Write a request, then read messages on the same descriptor.
@@ -27,37 +26,24 @@ type fetchRequest struct {
 }
 
 func (t topic) parseFetch(request string) (fetchRequest, error) {
-	r := fetchRequest{limit: math.MaxUint64}
-	for line := range strings.Lines(request) {
-		if strings.HasPrefix(line, "#") {
-			continue
-		}
-		for word := range strings.FieldsSeq(line) {
-			if err := r.option(word); err != nil {
-				return r, dc.Errorf(dc.Invalid, "topic.fetch", t.d.Name, "%s: %w", word, err)
-			}
-		}
+	r, format := fetchRequest{limit: math.MaxUint64}, "json"
+	words, err := strict.Words([]byte(request))
+	if err == nil {
+		err = strict.Apply(words,
+			strict.Value("from", "POSITION", func(value string) (err error) {
+				r.from, err = parsePosition(value)
+				return err
+			}),
+			strict.Value("partition", "N", func(value string) error {
+				n, err := parseNumber(value)
+				r.only = &n
+				return err
+			}),
+			strict.Positive("limit", "N", &r.limit),
+			strict.Flag("follow", &r.follow),
+			strict.Choice("format", &format, "json", "raw"),
+		)
 	}
-	return r, nil
-}
-
-func (r *fetchRequest) option(word string) (err error) {
-	switch name, value, _ := strings.Cut(word, "="); {
-	case name == "from":
-		r.from, err = parsePosition(value)
-	case name == "partition":
-		r.only = new(uint32)
-		*r.only, err = parseNumber(value)
-	case name == "limit":
-		if r.limit, err = strconv.ParseUint(value, 10, 64); err != nil || r.limit == 0 {
-			err = invalid("want a number of messages")
-		}
-	case word == "follow":
-		r.follow = true
-	case word == "format=json" || word == "format=raw":
-		r.raw = value == "raw"
-	default:
-		err = invalid("there is no such option; read this file to see those there are")
-	}
-	return err
+	r.raw = format == "raw"
+	return r, dc.Wrap(err, "topic.fetch", t.d.Name)
 }

@@ -1,6 +1,7 @@
 package topicfs
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -14,6 +15,7 @@ import (
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/message"
+	"missingos/srv/dc/strict"
 )
 
 // A position is a place in a partition as people say it. The zero one is the beginning.
@@ -101,7 +103,7 @@ func (c group) seek(ctx context.Context, lines [][]byte) error {
 	}
 	wanted := map[uint32]position{}
 	for _, line := range lines {
-		if err := parseSeek(strings.Fields(string(line)), len(g.Partitions), wanted); err != nil {
+		if err := parseSeek(strict.Fields(string(strict.TrimBOM(line))), len(g.Partitions), wanted); err != nil {
 			return dc.Wrap(err, "topic.seek", c.d.Name+"/groups/"+c.name)
 		}
 	}
@@ -127,16 +129,22 @@ func parseSeek(words []string, partitions int, wanted map[uint32]position) error
 	if err != nil {
 		return err
 	}
+	move := func(n uint32) error {
+		if _, moved := wanted[n]; moved && p.relative { // it would count from the old offset
+			return invalid("%s follows another move of partition %d; write it by itself", words[len(words)-1], n)
+		}
+		wanted[n] = p
+		return nil
+	}
 	if len(words) == 1 {
 		for n := range uint32(partitions) {
-			wanted[n] = p
+			err = cmp.Or(err, move(n))
 		}
-		return nil
+		return err
 	}
 	n, err := parseNumber(strings.Join(words[:len(words)-1], " "))
 	if err != nil {
 		return err
 	}
-	wanted[n] = p
-	return checkPartition(&n, partitions)
+	return cmp.Or(checkPartition(&n, partitions), move(n))
 }

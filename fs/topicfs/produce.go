@@ -22,14 +22,14 @@ func (t topic) produce(k string) synth.File {
 	return synth.Clone(k, synth.CloneSpec{
 		Attr: attr, Resumes: true, Usage: produceUsage, Max: message.MaxJSONBytes,
 		Validate: func(ctx context.Context, request []byte) error {
-			p, err := t.parseMessages(ctx, request, nil)
+			p, err := t.parseProduce(ctx, request)
 			if err != nil {
 				return err
 			}
 			return t.store.Check(ctx, t.d, p.messages)
 		},
 		Commit: func(ctx context.Context, request []byte) (synth.Source, error) {
-			p, err := t.parseMessages(ctx, request, nil)
+			p, err := t.parseProduce(ctx, request)
 			if err == nil {
 				err = t.publish(ctx, p)
 			}

@@ -13,6 +13,7 @@ import (
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/message"
+	"missingos/srv/dc/strict"
 )
 
 const produceUsage = `# Write messages as JSON, one a line, then read their offsets on the same descriptor. All of a request is published, or nothing.
@@ -26,35 +27,45 @@ const produceUsage = `# Write messages as JSON, one a line, then read their offs
 
 // produced is a message in JSON, as it is written to produce or to a log of that framing.
 type produced struct {
-	Value     json.RawMessage   `json:"value"`
-	Base64    []byte            `json:"base64"`
-	Key       string            `json:"key"`
-	Headers   map[string]string `json:"headers"`
-	Priority  uint8             `json:"priority"`
-	Timestamp time.Time         `json:"timestamp"`
-	Topic     string            `json:"topic"`
-	Partition *uint32           `json:"partition"`
-	Delay     string            `json:"delay"`
-	At        time.Time         `json:"at"`
-	ID        string            `json:"id"`
-	Producer  string            `json:"producer"`
-	Epoch     uint64            `json:"epoch"`
-	Sequence  *uint64           `json:"sequence"`
-	Fence     *string           `json:"fence"`
+	Value     strict.Raw                       `json:"value"`
+	Base64    []byte                           `json:"base64"`
+	Key       strict.OrNull[string]            `json:"key"`
+	Headers   strict.OrNull[map[string]string] `json:"headers"`
+	Priority  uint8                            `json:"priority"`
+	Timestamp strict.OrNull[time.Time]         `json:"timestamp"`
+	Topic     string                           `json:"topic"`
+	Partition strict.OrNull[*uint32]           `json:"partition"`
+	Delay     string                           `json:"delay"`
+	At        time.Time                        `json:"at"`
+	ID        string                           `json:"id"`
+	Producer  string                           `json:"producer"`
+	Epoch     uint64                           `json:"epoch"`
+	Sequence  *uint64                          `json:"sequence"`
+	Fence     *string                          `json:"fence"`
+}
+
+// parseProduce reads a whole request, which unlike the lines of a log may be UTF-16.
+func (t topic) parseProduce(ctx context.Context, request []byte) (publication, error) {
+	text, err := strict.Text(request)
+	if err != nil {
+		return publication{}, dc.Wrap(err, "topic.produce", t.d.Name)
+	}
+	return t.parseMessages(ctx, text, nil)
 }
 
 // parseMessages reads JSON objects. Those of this topic that name no partition go to only, if that is not nil.
 func (t topic) parseMessages(ctx context.Context, request []byte, only *uint32) (p publication, err error) {
-	dec := json.NewDecoder(bytes.NewReader(request))
-	dec.DisallowUnknownFields()
+	if err := strict.CheckEncoding(request); err != nil {
+		return p, dc.Wrap(err, "topic.produce", t.d.Name)
+	}
+	objects := strict.NewObjects[produced](request)
 	for len(p.messages) <= dc.MaxTopicPublish { // which Publish refuses
-		var line produced
-		err := dec.Decode(&line)
+		line, err := objects.Next()
 		if errors.Is(err, io.EOF) {
 			break
 		}
-		if line.Partition == nil && line.Topic == "" {
-			line.Partition = only
+		if line.Partition.Value == nil && line.Topic == "" {
+			line.Partition.Value = only
 		}
 		if err != nil {
 			err = invalid("%w; cat .dc/produce shows the form", err)
@@ -62,7 +73,8 @@ func (t topic) parseMessages(ctx context.Context, request []byte, only *uint32) 
 			err = t.addMessage(ctx, &p, &line)
 		}
 		if err != nil {
-			return p, dc.Errorf(dc.KindOf(err), "topic.produce", t.d.Name, "message %d: %w", len(p.messages)+1, err)
+			return p, dc.Errorf(dc.KindOf(err), "topic.produce", t.d.Name,
+				"line %d, message %d: %w", objects.Line(), len(p.messages)+1, err)
 		}
 	}
 	return p, nil
@@ -98,12 +110,12 @@ func (t topic) addMessage(ctx context.Context, p *publication, line *produced) (
 }
 
 func (p *produced) message() (m message.Message, err error) {
-	m = message.Message{Key: []byte(p.Key), Priority: p.Priority, Value: p.Base64}
-	for _, name := range slices.Sorted(maps.Keys(p.Headers)) {
-		m.Headers = append(m.Headers, message.Header{Name: name, Value: p.Headers[name]})
+	m = message.Message{Key: []byte(p.Key.Value), Priority: p.Priority, Value: p.Base64}
+	for _, name := range slices.Sorted(maps.Keys(p.Headers.Value)) {
+		m.Headers = append(m.Headers, message.Header{Name: name, Value: p.Headers.Value[name]})
 	}
-	if !p.Timestamp.IsZero() {
-		m.TimestampMs = p.Timestamp.UnixMilli()
+	if !p.Timestamp.Value.IsZero() {
+		m.TimestampMs = p.Timestamp.Value.UnixMilli()
 	}
 	var text string
 	var compact bytes.Buffer
@@ -121,7 +133,7 @@ func (p *produced) message() (m message.Message, err error) {
 }
 
 func (p *produced) handling() (h *client.Handling, err error) {
-	h = &client.Handling{ToPartition: p.Partition, Due: p.At, ID: p.ID, Producer: p.Producer, Epoch: p.Epoch}
+	h = &client.Handling{ToPartition: p.Partition.Value, Due: p.At, ID: p.ID, Producer: p.Producer, Epoch: p.Epoch}
 	if (p.Producer == "") != (p.Sequence == nil) || p.Producer == "" && p.Epoch != 0 {
 		return nil, invalid(`"producer" and "sequence" go together, and "epoch" with them`)
 	}
@@ -131,5 +143,8 @@ func (p *produced) handling() (h *client.Handling, err error) {
 	if p.Delay != "" && p.Delay != "0s" {
 		h.Delay, err = parseDuration(p.Delay)
 	}
-	return h, err
+	if err != nil {
+		return nil, invalid(`"delay": %w`, err)
+	}
+	return h, nil
 }

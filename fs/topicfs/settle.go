@@ -1,7 +1,6 @@
 package topicfs
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"strconv"
@@ -38,20 +37,13 @@ func (f settleFile) Open(context.Context, uint32) (synth.Handle, error) {
 func (f settleFile) settle(ctx context.Context, lines [][]byte) (err error) {
 	byDuration := map[time.Duration][]client.TopicLease{}
 	for _, line := range lines {
-		line, _, _ = bytes.Cut(bytes.TrimSpace(line), []byte{'\t'})
-		if len(line) == 0 {
-			continue
-		}
-		word, rest, more := strings.Cut(string(line), " ")
-		id, err := parseID(word)
-		var d time.Duration
-		if err == nil && more && f.outcome != client.TopicAck {
-			d, err = parseDuration(strings.TrimSpace(rest))
-		}
+		id, d, ok, err := parseSettlement(line, f.outcome)
 		if err != nil {
 			return dc.Wrap(err, "topic."+f.name, f.d.Name+"/groups/"+f.group.name)
 		}
-		byDuration[d] = append(byDuration[d], id)
+		if ok {
+			byDuration[d] = append(byDuration[d], id)
+		}
 	}
 	for d, ids := range byDuration {
 		err = cmp.Or(err, f.store.Settle(ctx, f.d, f.group.name, f.outcome, d, ids...))
