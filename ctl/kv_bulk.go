@@ -5,21 +5,16 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
 )
-
-const exitLinesLeftOut = 3
 
 // A meter shows on a terminal how much has passed.
 type meter struct {
@@ -57,52 +52,6 @@ func (e *Env) openInTable(table, file, line string) (*os.File, error) {
 		}
 	}
 	return f, err
-}
-
-func kvLoad() *Command {
-	type options struct{ keepGoing, binary *bool }
-	return &Command{
-		Noun: "kv", Verb: "load", Args: "TABLE < ROWS", Short: "load rows in bulk: JSON lines, TSV or frames",
-		Long:    "Each line is {\"key\":..,\"value\":..} or KEY<TAB>VALUE. Prints the number of rows. With plain tools: cat rows > /dc/kv/TABLE/.dc/load",
-		Example: "dcctl kv load users < users.jsonl", Exits: ", 3 lines were left out",
-		Flags: func(fs *flag.FlagSet) any {
-			return options{fs.Bool("keep-going", false, "leave out bad lines, and name each"), fs.Bool("binary", false, "read frames, as kv scan --format binary writes them")}
-		},
-		Run: func(ctx context.Context, env *Env, opts any, args []string) error {
-			if len(args) != 1 {
-				return usagef("kv load needs one name")
-			}
-			first := "#dc "
-			if *opts.(options).keepGoing {
-				first += "keep-going "
-			}
-			if *opts.(options).binary {
-				first += "format=binary"
-			}
-			return until(ctx, func() error { return runKVLoad(env, args[0], strings.TrimSuffix(first, "#dc ")) })
-		},
-	}
-}
-
-func runKVLoad(env *Env, table, first string) error {
-	f, err := env.openInTable(table, "load", first)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	failed := env.pour(f, env.Stdin)
-	if pe, ok := errors.AsType[*os.PathError](failed); failed != nil && (!ok || pe.Op != "write") {
-		return failed
-	}
-	report, err := io.ReadAll(f)
-	count, rejected, some := strings.Cut(string(report), "\n")
-	if fmt.Fprint(env.Stderr, rejected); some {
-		fmt.Fprintln(env.Stdout, count)
-	}
-	if err = cmp.Or(failed, err); err == nil && rejected != "" {
-		return exitError(exitLinesLeftOut)
-	}
-	return err
 }
 
 func kvDump() *Command {

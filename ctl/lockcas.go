@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"strconv"
+	"unicode/utf8"
 
 	"missingos/srv/dc"
 )
@@ -25,6 +26,9 @@ func lockCas() *Command {
 		Run: func(_ context.Context, env *Env, _ any, args []string) error {
 			if len(args) != 2 {
 				return usagef("lock cas needs a path and a version")
+			}
+			if !utf8.ValidString(args[0]) { // JSON would turn it into another path
+				return usagef("lock cas: the path %q is not UTF-8", args[0])
 			}
 			version, err := strconv.ParseUint(args[1], 10, 64)
 			if err != nil {

@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"golang.org/x/sys/unix"
 
@@ -28,6 +29,8 @@ type envelope struct {
 	Priority uint              `json:"priority,omitempty"`
 	Delay    string            `json:"delay,omitempty"`
 	ID       string            `json:"id,omitempty"`
+
+	raw bool // publish the lines of standard input byte for byte
 }
 
 func envelopeFlags(fs *flag.FlagSet) *envelope {
@@ -36,6 +39,9 @@ func envelopeFlags(fs *flag.FlagSet) *envelope {
 	fs.UintVar(&e.Priority, "priority", 0, "a `number` up to 9; higher is delivered first")
 	fs.Func("header", "a header, `name=value`; may be repeated", func(s string) error {
 		name, value, ok := strings.Cut(s, "=")
+		if first, again := e.Headers[name]; again && first != value {
+			return fmt.Errorf("the header %q is given twice", name)
+		}
 		if e.Headers[name] = value; !ok {
 			return errors.New("want name=value")
 		}
@@ -46,6 +52,9 @@ func envelopeFlags(fs *flag.FlagSet) *envelope {
 
 // produce publishes values at once, each in the envelope, and writes the answers to out.
 func (e envelope) produce(env *Env, topic string, out io.Writer, values ...[]byte) error {
+	if !utf8.ValidString(fmt.Sprint(e.Key, " ", e.ID, e.Headers)) { // JSON would replace the invalid bytes
+		return usagef("--key, --id and --header must be UTF-8")
+	}
 	path, err := env.inTree(filepath.Join("topics", topic, ".dc/produce"))
 	var request bytes.Buffer
 	for _, e.Value = range values {
@@ -66,6 +75,7 @@ func topicPublish() *Command {
 			e := envelopeFlags(fs)
 			fs.StringVar(&e.Delay, "delay", "", "publish after this `duration`")
 			fs.StringVar(&e.ID, "id", "", "a MESSAGE with an `id` is published once, however often this is run")
+			fs.BoolVar(&e.raw, "raw", false, "keep every byte of each line: byte order marks, CRs, and blank lines between JSON")
 			return e
 		},
 		Run: func(ctx context.Context, env *Env, opts any, args []string) error {
@@ -81,8 +91,12 @@ func topicPublish() *Command {
 			case e.ID != "":
 				return usagef("--id is for one message, not for the lines of standard input")
 			}
+			split := textLines
+			if e.raw {
+				split = someLines
+			}
 			return until(ctx, func() error {
-				return someLines(env.Stdin, func(lines [][]byte) error { return e.produce(env, args[0], out, lines...) })
+				return split(env.Stdin, func(lines [][]byte) error { return e.produce(env, args[0], out, lines...) })
 			})
 		},
 	}

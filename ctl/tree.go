@@ -13,6 +13,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc/strict"
 )
 
 // The commands of this file work through the mount, with the same files that people use.
@@ -49,9 +51,12 @@ func kvCommands() []*Command {
 					return usagef("kv scan needs one table")
 				}
 				o := opts.(*scanOpts)
+				if o.limit < 0 {
+					return usagef("--limit cannot be negative")
+				}
 				var q []string
 				for name, v := range map[string]string{"from": o.from, "to": o.to, "prefix": o.prefix, "format": o.format, "after": o.after, "at": o.at, "match": o.match} {
-					if strings.ContainsAny(v, " \t\n\"") {
+					if strings.ContainsAny(v, strict.Space+`"`) {
 						v = strconv.Quote(v)
 					}
 					if v != "" {
