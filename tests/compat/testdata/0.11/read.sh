@@ -22,9 +22,9 @@ show call kv/users/.dc/scan "at=$revision"
 for revision in $(attr user.dc.at kv/users/ada); do show cat "kv/users/.dc/at/$revision/ada"; done
 first_events() { { echo from=1 >&3 && sed "$2q" <&3; } 3<>"$1"; }
 show first_events kv/users/.dc/watch 6
-hours_left() { attr user.dc.ttl "$1" | cut -dh -f1; }
-show hours_left kv/sessions/day
-show hours_left kv/users/visitor
+# The time that is left is computed from the machine's real clock, so it is not printed. later.sh checks the deadlines.
+expires() { if attr user.dc.ttl "$1" >/dev/null; then echo yes; else echo no; fi; }
+for row in kv/sessions/{day,kept} kv/users/{ada,visitor}; do show expires $row; done
 
 show list '%y %m %U:%G %s %T@' lock/*
 show grep -r '' lock/config lock/private lock/services
