@@ -104,14 +104,19 @@ func (l *loader) parse(record []byte) (client.KVPair, error) {
 }
 
 // ofARow are the kinds of error for which one row can be to blame.
-var ofARow = []dc.Kind{dc.Invalid, dc.NameTooLong, dc.TooLarge, dc.IsDir, dc.NotDir}
+var ofARow = []dc.Kind{dc.Invalid, dc.NameTooLong, dc.TooLarge, dc.IsDir, dc.NotDir, dc.Denied}
 
 // commit loads rows in order. A command that is refused has changed nothing, so halving what is left finds the lines at fault.
 func (l *loader) commit(ctx context.Context, rows []client.KVPair, lines []int) error {
 	if len(rows) == 0 {
 		return nil
 	}
-	left, err := l.store.Load(ctx, l.table, rows)
+	ctx = dc.WithPrincipal(ctx, l.principal)
+	t, err := forCaller(ctx, l.store, l.table)
+	if err != nil {
+		return err
+	}
+	left, err := l.store.Load(ctx, t, rows)
 	if l.rows += len(rows) - len(left); err == nil {
 		return nil
 	}

@@ -54,12 +54,13 @@ func ctl(s Store, t client.Descriptor) synth.CtlSpec {
 		}
 		return appendSettings(fmt.Appendf(nil, "ttl %s\nhistory %s\n", ttl, historyText(st)), st), err
 	}
-	return synth.CtlSpec{Path: "kv/" + t.Name + "/.dc/ctl", Settings: settings, Commands: append([]synth.Command{
+	attr := synth.Attr{Mode: 0o644, UID: t.UID, GID: t.GID}
+	return synth.CtlSpec{Path: "kv/" + t.Name + "/.dc/ctl", Attr: attr, Settings: settings, Commands: append([]synth.Command{
 		{
 			Name: "ttl", Usage: "DURATION|unlimited",
 			Do: func(ctx context.Context, args []string) error {
 				ttl, err := synth.Duration(strings.Join(args, " "), dc.MaxKVTTL)
-				if err = cmp.Or(err, ownerOnly(ctx, "kv.ctl", t)); err != nil {
+				if err = cmp.Or(err, ownerOnly(ctx, s, "kv.ctl", t)); err != nil {
 					return err
 				}
 				return s.SetTableTTL(ctx, t, ttl)
@@ -71,7 +72,7 @@ func ctl(s Store, t client.Descriptor) synth.CtlSpec {
 				if len(args) > 0 {
 					return dc.Errorf(dc.Invalid, "kv.drop", t.Name, "drop takes no words: it drops this table and all its rows")
 				}
-				if err := ownerOnly(ctx, "kv.drop", t); err != nil {
+				if err := ownerOnly(ctx, s, "kv.drop", t); err != nil {
 					return err
 				}
 				return s.DropTable(ctx, t, false)
@@ -86,7 +87,7 @@ func setHistory(ctx context.Context, s Store, t client.Descriptor, word string) 
 	if keep = cmp.Or(keep, dc.MaxKVTTL); word == noHistory {
 		keep, err = 0, nil
 	}
-	if err = cmp.Or(err, ownerOnly(ctx, "kv.ctl", t)); err != nil {
+	if err = cmp.Or(err, ownerOnly(ctx, s, "kv.ctl", t)); err != nil {
 		return err
 	}
 	return s.SetTableHistory(ctx, t, keep)
@@ -99,29 +100,4 @@ func historyText(st client.KVStat) string {
 		return noHistory
 	}
 	return st.History.String()
-}
-
-// Bits of a table's mode.
-const (
-	mayRead  = 4
-	mayWrite = 2
-)
-
-// door is a file that a table's owner may use, and who else has a right to the table. Modes of rows count for nothing behind it.
-func door(t client.Descriptor, right uint32) synth.Attr {
-	a := synth.Attr{Mode: 0o600, UID: t.UID, GID: t.GID}
-	for _, shift := range []int{0, 3} {
-		if t.Mode>>shift&right != 0 {
-			a.Mode |= (mayRead | mayWrite) << shift
-		}
-	}
-	return a
-}
-
-// ownerOnly lets a table's owner and root through.
-func ownerOnly(ctx context.Context, op string, t client.Descriptor) error {
-	if p, _ := dc.PrincipalOf(ctx); p.UID != 0 && p.UID != t.UID {
-		return dc.Errorf(dc.NotOwner, op, t.Name, "only its owner (uid %d) and root may do that to a table", t.UID)
-	}
-	return nil
 }

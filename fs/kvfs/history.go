@@ -3,6 +3,7 @@ package kvfs
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
 	"missingos/fs/synth"
@@ -26,6 +27,9 @@ func (r revisions) Lookup(ctx context.Context, name string) (synth.Node, error) 
 	if err != nil {
 		return nil, err
 	}
+	if r.table, err = current(ctx, r.store, r.table); err != nil {
+		return nil, err
+	}
 	d := &pastDir{of: r, key: r.Key() + "/" + name + "/", at: at, attr: synth.Attr{IsDir: true, Mode: r.table.Mode, UID: r.table.UID, GID: r.table.GID}}
 	switch {
 	case st.History == 0 && st.Settings.Versions <= 1: // a leader before 0.6 would answer with the present
@@ -35,8 +39,19 @@ func (r revisions) Lookup(ctx context.Context, name string) (synth.Node, error) 
 	case st.Settings.Versions > 1: // single rows may be there when the whole is not
 		return d, nil
 	}
-	_, err = d.List(ctx, "", 1)
+	if _, err = d.List(ctx, "", 1); errors.Is(err, dc.Denied) { // one who may not list the table may still know a name
+		return d, nil
+	}
 	return d, err
+}
+
+// get reads a row of the past, which the service checks against the caller's permissions.
+func (r revisions) get(ctx context.Context, path string, at dc.Revision, value bool) (client.KVRow, []byte, error) {
+	t, err := current(ctx, r.store, r.table)
+	if err != nil {
+		return client.KVRow{}, nil, err
+	}
+	return r.store.GetAt(synth.WithGroups(ctx), t, path, at, value)
 }
 
 // A pastDir is a table, or a directory in one, as it was.
@@ -59,7 +74,7 @@ func (d *pastDir) keyOf(name string, isDir bool) string {
 
 func (d *pastDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
 	path := join(d.path, segmentOf(name))
-	r, _, err := d.of.store.GetAt(ctx, d.of.table, path, d.at, false)
+	r, _, err := d.of.get(ctx, path, d.at, false)
 	if err != nil {
 		return nil, err
 	}
@@ -68,14 +83,19 @@ func (d *pastDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
 		return &pastDir{d.of, d.keyOf(name, true), path, d.at, a}, nil
 	}
 	a.Mode = cmp.Or(a.Mode, 0o400) // 0 would be the default, which all may read
-	return synth.Value(d.keyOf(name, false), synth.ValueSpec{Attr: a, Read: func(ctx context.Context) ([]byte, error) {
-		_, value, err := d.of.store.GetAt(ctx, d.of.table, path, d.at, true)
+	size := func(context.Context) (int64, error) { return r.Size, nil }
+	return synth.Value(d.keyOf(name, false), synth.ValueSpec{Attr: a, Size: size, Read: func(ctx context.Context) ([]byte, error) {
+		_, value, err := d.of.get(ctx, path, d.at, true)
 		return value, err
 	}}), nil
 }
 
 func (d *pastDir) List(ctx context.Context, after string, limit int) (list []synth.DirEntry, err error) {
-	rows, err := d.of.store.ListAt(ctx, d.of.table, d.path, segmentOf(after), min(limit, dc.MaxScanPage), d.at)
+	t, err := forCaller(ctx, d.of.store, d.of.table)
+	if err != nil {
+		return nil, err
+	}
+	rows, err := d.of.store.ListAt(synth.WithGroups(ctx), t, d.path, segmentOf(after), min(limit, dc.MaxScanPage), d.at)
 	for _, r := range rows {
 		list = append(list, synth.DirEntry{Name: nameOf(r.Key), IsDir: r.Dir, Key: d.keyOf(nameOf(r.Key), r.Dir)})
 	}
@@ -84,7 +104,7 @@ func (d *pastDir) List(ctx context.Context, after string, limit int) (list []syn
 
 func watchSpec(s Store, t client.Descriptor) synth.CloneSpec {
 	return synth.CloneSpec{
-		Attr: door(t, mayRead), Empty: true,
+		Attr: door(t, mayRead), Empty: true, AsOpener: true,
 		Validate: func(_ context.Context, request []byte) error {
 			_, err := parseWatch(request)
 			return err
@@ -105,7 +125,7 @@ func watchSpec(s Store, t client.Descriptor) synth.CloneSpec {
 // present gives the next revision. For the owner, it makes a table without history keep some.
 func present(ctx context.Context, s Store, t client.Descriptor) (dc.Revision, error) {
 	st, err := s.TableStat(ctx, t)
-	if err == nil && st.History == 0 && ownerOnly(ctx, "", t) == nil && synth.Granted(ctx, "kv/"+t.Name) == nil {
+	if err == nil && st.History == 0 && ownerOnly(ctx, s, "", t) == nil && synth.Granted(ctx, "kv/"+t.Name) == nil {
 		if err = s.SetTableHistory(ctx, t, dc.KVWatchHistory); err == nil {
 			st, err = s.TableStat(ctx, t)
 		}
@@ -115,12 +135,12 @@ func present(ctx context.Context, s Store, t client.Descriptor) (dc.Revision, er
 
 func (r *watchRequest) follow(ctx context.Context, s Store, t client.Descriptor, emit func([]byte) error) error {
 	for told := dc.Revision(0); ; {
-		changes, err := s.Changes(ctx, t, &r.KVWatch)
+		found, err := changes(ctx, s, t, &r.KVWatch)
 		if err != nil {
 			return err
 		}
 		var lines []byte
-		for _, c := range changes {
+		for _, c := range found {
 			op := "put"
 			if c.Deleted {
 				op = "delete"

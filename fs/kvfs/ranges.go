@@ -118,7 +118,7 @@ func rangeCommands(s Store, t client.Descriptor) []synth.Command {
 			if verb == "move" && raw[0] == noBound { // in quotes it is a key
 				args[0] = ""
 			}
-			if err := ownerOnly(ctx, "kv."+verb, t); err != nil {
+			if err := ownerOnly(ctx, s, "kv."+verb, t); err != nil {
 				return err
 			}
 			return do(ctx, args)

@@ -158,7 +158,8 @@ func (d *dir) Key() string { return key(d.table, d.path, true) }
 func (d *dir) Attr(ctx context.Context) (synth.Attr, error) {
 	if d.path == "" {
 		// Attributes of the descriptor; that the table still is there the row operations tell.
-		return synth.Attr{IsDir: true, Mode: d.table.Mode, UID: d.table.UID, GID: d.table.GID, ModTime: d.table.Created}, nil
+		t, err := current(ctx, d.store, d.table)
+		return synth.Attr{IsDir: true, Mode: t.Mode, UID: t.UID, GID: t.GID, ModTime: t.Created}, err
 	}
 	return d.sight.attr(ctx, d.store, d.table, d.path, true)
 }
@@ -172,6 +173,12 @@ type sight struct{ found, last atomic.Pointer[client.KVRow] }
 func (g *sight) attr(ctx context.Context, s Store, t client.Descriptor, path string, isDir bool) (synth.Attr, error) {
 	r := g.found.Swap(nil)
 	if r == nil {
+		var err error
+		if isDir { // it may have the table's permissions
+			if t, err = current(ctx, s, t); err != nil {
+				return synth.Attr{}, err
+			}
+		}
 		now, err := s.Stat(ctx, t, path)
 		r = &now
 		if err != nil && dc.KindOf(err) == dc.NotFound || err == nil && now.Dir != isDir {
@@ -183,11 +190,7 @@ func (g *sight) attr(ctx context.Context, s Store, t client.Descriptor, path str
 		}
 	}
 	g.last.Store(r)
-	a := synth.Attr{IsDir: r.Dir, Mode: r.Mode, Size: r.Size, UID: r.UID, GID: r.GID, ModTime: r.ModTime}
-	if r.Dir && r.Created == 0 { // there only by the rows below it: it is the table's owner's
-		a.UID, a.GID = t.UID, t.GID
-	}
-	return a, nil
+	return synth.Attr{IsDir: r.Dir, Mode: r.Mode, Size: r.Size, UID: r.UID, GID: r.GID, ModTime: r.ModTime}, nil
 }
 
 func (d *dir) node(path string, r client.KVRow) synth.Node {
@@ -202,11 +205,15 @@ func (d *dir) node(path string, r client.KVRow) synth.Node {
 }
 
 func (d *dir) Lookup(ctx context.Context, name string) (synth.Node, error) {
+	t, err := current(ctx, d.store, d.table)
+	if err != nil {
+		return nil, err
+	}
 	if name == controlName && d.path == "" {
-		return control(d.store, d.table), nil
+		return control(d.store, t), nil
 	}
 	path := join(d.path, segmentOf(name))
-	r, err := d.store.Stat(ctx, d.table, path)
+	r, err := d.store.Stat(ctx, t, path)
 	if err != nil {
 		return nil, err
 	}
@@ -232,6 +239,9 @@ func (d *dir) Create(ctx context.Context, name string, flags, mode uint32) (synt
 	path := join(d.path, segmentOf(name))
 	r, err := d.store.Put(ctx, d.table, path, client.KVPut{How: client.KVTouch, Exclusive: flags&unix.O_EXCL != 0, Mode: mode})
 	if err != nil {
+		return nil, nil, err
+	}
+	if err := synth.CheckCreated(ctx, d.table.Name+"/"+path, r.Perm(), flags); err != nil {
 		return nil, nil, err
 	}
 	h := newHandle(d.store, d.table, path, flags, r)
@@ -277,7 +287,7 @@ func (d *dir) SetAttr(ctx context.Context, mode, uid, gid *uint32, mtime *time.T
 		if mode == nil && uid == nil && gid == nil {
 			return nil // touch of a table
 		}
-		return dc.Errorf(dc.Unsupported, "kv.setattr", d.table.Name, "owner and mode of a table are set when it is made")
+		return d.setTablePerm(ctx, mode, uid, gid)
 	}
-	return d.store.SetAttr(ctx, d.table, d.path, mode, uid, gid, mtime)
+	return d.setDirAttr(ctx, mode, uid, gid, mtime)
 }

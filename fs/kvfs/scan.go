@@ -3,6 +3,7 @@ package kvfs
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 
@@ -29,7 +30,7 @@ func (r *scanRequest) stream(ctx context.Context, s Store, t client.Descriptor, 
 		}
 		return err
 	})
-	if err == nil && r.resume && rows > 0 && rows == r.Limit {
+	if (err == nil || errors.Is(err, dc.Denied)) && r.resume && rows > 0 && rows == r.Limit {
 		words := "after=" + strconv.Quote(last)
 		if r.At != 0 {
 			words = fmt.Sprintf("at=%d %s", uint64(r.At), words)
@@ -43,6 +44,10 @@ func (r *scanRequest) stream(ctx context.Context, s Store, t client.Descriptor, 
 }
 
 func (r *scanRequest) rows(ctx context.Context, s Store, t client.Descriptor, fn func(client.KVPair) error) error {
+	t, err := forCaller(ctx, s, t)
+	if err != nil {
+		return err
+	}
 	if len(r.keys) > 0 {
 		return s.Gets(ctx, t, r.keys, !r.KeysOnly, fn)
 	}
@@ -51,7 +56,7 @@ func (r *scanRequest) rows(ctx context.Context, s Store, t client.Descriptor, fn
 
 func scanSpec(s Store, t client.Descriptor) synth.CloneSpec {
 	return synth.CloneSpec{
-		Attr: door(t, mayRead), Usage: scanUsage,
+		Attr: door(t, mayRead), Usage: scanUsage, AsOpener: true,
 		Validate: func(_ context.Context, request []byte) error {
 			_, err := parseScan(request)
 			return err

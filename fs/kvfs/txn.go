@@ -20,8 +20,8 @@ type jsonAnswer struct {
 func txnSpec(s Store, t client.Descriptor) synth.CloneSpec {
 	return synth.CloneSpec{
 		Attr:  door(t, mayWrite),
-		Usage: txnUsage,
-		Max:   dc.MaxCommandBytes,
+		Usage: txnUsage, AsOpener: true,
+		Max: dc.MaxCommandBytes,
 		Validate: func(_ context.Context, request []byte) error {
 			_, _, err := parseTxn(request)
 			return err
@@ -33,6 +33,10 @@ func txnSpec(s Store, t client.Descriptor) synth.CloneSpec {
 			}
 			if !fence.IsZero() {
 				ctx = dc.WithFence(ctx, fence)
+			}
+			t, err := forCaller(ctx, s, t)
+			if err != nil {
+				return nil, err
 			}
 			res, err := s.Txn(ctx, t, x.KVTxn)
 			if err != nil {

@@ -77,6 +77,7 @@ const maxShown = 100_000
 // node, pid, command, fencing token (0: none yet), since.
 func locks(ctx context.Context, s Store, dir string) ([]byte, error) {
 	var b bytes.Buffer
+	ctx = synth.WithGroups(ctx)
 	shown := 0
 	for _, waiting := range []bool{false, true} {
 		for cursor := []byte(nil); ; {
@@ -140,6 +141,7 @@ func sessions(ctx context.Context, s Store) ([]byte, error) {
 // ctlFile is the control file of a directory; the root's also sets what is the whole store's.
 func ctlFile(s Store, k, path string) synth.File {
 	spec := synth.CtlSpec{
+		Attr: synth.Attr{Mode: 0o644},
 		Commands: []synth.Command{{Name: "ephemeral", Usage: "[on|off]", Do: func(ctx context.Context, args []string) error {
 			on, err := onOff(args)
 			if err != nil {
@@ -169,8 +171,9 @@ func ctlFile(s Store, k, path string) synth.File {
 			}},
 			{Name: "lock-delay", Usage: "DURATION", Do: func(ctx context.Context, args []string) error { return setDelay(ctx, s, args) }},
 		}
+		return storeCtl(k, spec)
 	}
-	return synth.Ctl(k, spec)
+	return ownedCtl{synth.Ctl(k, spec), s, path}
 }
 
 func settings(ctx context.Context, s Store, path string) ([]byte, error) {

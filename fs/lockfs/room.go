@@ -182,6 +182,10 @@ func (d *dir) Create(ctx context.Context, name string, flags, mode uint32) (synt
 	}
 	h := newHandle(d.store, path, flags|unix.O_TRUNC, f.Created)
 	h.keep = keep
+	if err := synth.CheckCreated(ctx, key(path, false), permOf(f), flags); err != nil {
+		h.Release()
+		return nil, nil, err
+	}
 	return d.node(path, f), h, nil
 }
 

@@ -19,6 +19,7 @@ type resultJSON struct {
 	Path    string       `json:"path"`
 	Absent  bool         `json:"absent,omitempty"`
 	Dir     bool         `json:"dir,omitempty"`
+	Denied  bool         `json:"denied,omitempty"`
 	Version dc.Revision  `json:"version,omitempty"`
 	Created dc.Revision  `json:"created,omitempty"`
 	Value   *string      `json:"value,omitempty"`
@@ -28,7 +29,7 @@ type resultJSON struct {
 
 func txnFile(s Store, k string) synth.File {
 	return synth.Clone(k, synth.CloneSpec{
-		Usage: txnUsage,
+		Usage: txnUsage, AsOpener: true,
 		Commit: func(ctx context.Context, request []byte) (synth.Source, error) {
 			t, err := parseTxn(request)
 			if err != nil {
@@ -62,8 +63,8 @@ func answer(r client.LockTxnResult) []byte {
 }
 
 func result(f client.LockFile) resultJSON {
-	x := resultJSON{Path: f.Path, Absent: f.Absent, Dir: f.Dir, Version: f.Version, Created: f.Created}
-	if !f.Absent && !f.Dir {
+	x := resultJSON{Path: f.Path, Absent: f.Absent, Dir: f.Dir, Denied: f.Denied, Version: f.Version, Created: f.Created}
+	if !f.Absent && !f.Dir && !f.Denied {
 		x.Value, x.Base64 = textOrBytes(f.Value)
 	}
 	return x

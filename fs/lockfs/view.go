@@ -34,7 +34,7 @@ func (p *past) Lookup(ctx context.Context, name string) (synth.Node, error) {
 	if err != nil || rev == 0 {
 		return nil, dc.Errorf(dc.NotFound, "lock.at", name, "want at/REV/PATH with a revision, as .dc/stat and user.dc.version give them")
 	}
-	v := p.store.At(dc.Revision(rev))
+	v := checkedView{p.store.At(dc.Revision(rev))}
 	if _, err := v.Stat(ctx, p.base); err != nil {
 		return nil, err
 	}
@@ -76,7 +76,7 @@ func (d *viewDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
 	read := synth.Value(k, synth.ValueSpec{
 		Attr: viewAttr(f),
 		Read: func(ctx context.Context) ([]byte, error) {
-			f, err := d.view.Read(ctx, path)
+			f, err := d.view.Read(synth.WithGroups(ctx), path)
 			return f.Value, err
 		},
 		Size: func(ctx context.Context) (int64, error) {

@@ -17,7 +17,7 @@ import (
 // watchFile is a clone file: an optional request, then a stream of changes.
 func watchFile(s Store, k, dir string) synth.File {
 	return synth.Clone(k, synth.CloneSpec{
-		Usage: watchUsage, Empty: true, Max: dc.MaxCtlBytes,
+		Usage: watchUsage, Empty: true, AsOpener: true, Max: dc.MaxCtlBytes,
 		Validate: func(_ context.Context, request []byte) error { _, err := parseWatch(dir, string(request)); return err },
 		Commit: func(ctx context.Context, request []byte) (synth.Source, error) {
 			r, err := parseWatch(dir, string(request))
@@ -32,7 +32,7 @@ func watchFile(s Store, k, dir string) synth.File {
 // eventsFile is the stream of what changes in one directory, from now on.
 func eventsFile(s Store, k, dir string) synth.File {
 	return synth.Stream(k, synth.StreamSpec{Open: func(ctx context.Context, _ uint32) (synth.Source, error) {
-		return follow(ctx, s, watchRequest{LockWatch: client.LockWatch{Path: dir}}), nil
+		return follow(synth.WithGroups(ctx), s, watchRequest{LockWatch: client.LockWatch{Path: dir}}), nil
 	}})
 }
 

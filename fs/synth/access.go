@@ -3,6 +3,8 @@ package synth
 import (
 	"context"
 
+	"golang.org/x/sys/unix"
+
 	"missingos/srv/dc"
 )
 
@@ -20,4 +22,36 @@ func WithGroups(ctx context.Context) context.Context {
 		p.Groups = []uint32{}
 	}
 	return dc.WithPrincipal(ctx, p)
+}
+
+// CheckOpen returns dc.Denied unless the caller may open a file with the flags of open(2). The kernel checks the file that
+// it has looked up. This is for the moment when another file has taken that name since.
+func CheckOpen(ctx context.Context, path string, f dc.Perm, flags uint32) error {
+	want := dc.MayRead | dc.MayWrite
+	switch flags & unix.O_ACCMODE {
+	case unix.O_RDONLY:
+		want = dc.MayRead
+	case unix.O_WRONLY:
+		want = dc.MayWrite
+	}
+	if flags&unix.O_TRUNC != 0 {
+		want |= dc.MayWrite
+	}
+	p, _ := dc.PrincipalOf(ctx)
+	if !p.Owns(f) {
+		p, _ = dc.PrincipalOf(WithGroups(ctx))
+	}
+	if p.May(f, want) || Privileged(ctx) {
+		return nil
+	}
+	return p.Refuse("open", path, f, want)
+}
+
+// CheckCreated is [CheckOpen] for the file that open(O_CREAT) has given. If it is not the caller's, somebody else made it
+// after the kernel had found the name free, and the kernel has checked only the directory.
+func CheckCreated(ctx context.Context, path string, f dc.Perm, flags uint32) error {
+	if p, _ := dc.PrincipalOf(ctx); p.Owns(f) {
+		return nil
+	}
+	return CheckOpen(ctx, path, f, flags)
 }

@@ -21,6 +21,9 @@ type CloneSpec struct {
 	Commit func(ctx context.Context, request []byte) (Source, error)
 	// Resumes says that a Commit which answers dc.Again or dc.Interrupted has done nothing: the next read tries the request again.
 	Resumes bool
+	// AsOpener runs Commit for who opened the file, with its supplementary groups, and not for who reads the answer. It is
+	// for requests that are checked against the modes of other files.
+	AsOpener bool
 	// Empty says that reading without having written is a request too (a watch without conditions). Otherwise that reads Usage.
 	Empty bool
 	// Usage is the text that tells how to use the file, with a final newline.
@@ -52,6 +55,9 @@ func (f *cloneFile) Key() string                        { return f.key }
 func (f *cloneFile) Attr(context.Context) (Attr, error) { return f.s.Attr, nil }
 
 func (f *cloneFile) Open(ctx context.Context, _ uint32) (Handle, error) {
+	if f.s.AsOpener {
+		ctx = WithGroups(ctx)
+	}
 	h := &cloneHandle{f: f, opener: context.WithoutCancel(ctx), turn: make(chan struct{}, 1)}
 	h.turn <- struct{}{}
 	return h, nil
@@ -180,6 +186,9 @@ func (h *cloneHandle) commit(ctx context.Context) (Source, error) {
 		ctx = dc.WithFence(ctx, h.fence)
 	}
 	h.mu.Unlock()
+	if opener, ok := dc.PrincipalOf(h.opener); ok && h.f.s.AsOpener {
+		ctx = dc.WithPrincipal(ctx, opener)
+	}
 	src, err := h.f.s.Commit(ctx, request)
 	h.mu.Lock()
 	if h.resumed = h.f.s.Resumes && (errors.Is(err, dc.Again) || errors.Is(err, dc.Interrupted)); h.resumed {

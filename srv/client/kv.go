@@ -99,6 +99,9 @@ type KVScan struct {
 	At                dc.Revision // 0: now
 	Limit             uint64
 	KeysOnly, Reverse bool
+	SkipDenied        bool // leaving out rows that the caller may not read is no error
+
+	denied bool // some were left out
 }
 
 // KV is the client of the tables. It is safe for concurrent use. A table is named by its descriptor, from [KV.Table]; a method on a
@@ -134,6 +137,17 @@ func (k *KV) Get(ctx context.Context, t Descriptor, key string) (KVRow, []byte, 
 // GetAt reads a row, with its value or without, as it was at a revision up to one that [KV.TableStat] has given; for 0 as it is. dc.Stale if neither the
 // table's history nor its versions have that.
 func (k *KV) GetAt(ctx context.Context, t Descriptor, key string, at dc.Revision, value bool) (KVRow, []byte, error) {
+	var perm *command.KVOwner
+	if at != 0 { // the kernel checks the present
+		perm = tablePerm(ctx, t)
+	}
+	return k.get(ctx, t, key, at, value, perm)
+}
+
+// get is GetAt. With the table's permissions it has those of the caller checked.
+func (k *KV) get(
+	ctx context.Context, t Descriptor, key string, at dc.Revision, value bool, perm *command.KVOwner,
+) (KVRow, []byte, error) {
 	var reply *dcpb.KVGetReply
 	err := k.routed(ctx, t, func(l *kvLayout) (err error) {
 		g := l.groupOf(key)
@@ -141,11 +155,12 @@ func (k *KV) GetAt(ctx context.Context, t Descriptor, key string, at dc.Revision
 		alone := func() (*dcpb.KVGetReply, error) {
 			return kvCall(ctx, k.c.Query, g, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVGetReply, error) {
 				return c.Get(ctx, &dcpb.KVGetRequest{
-					Header: h, Table: t.ID, Key: []byte(key), Value: value, At: uint64(at), Wait: wait,
+					Header: h, Table: t.ID, Key: []byte(key), Value: value, At: uint64(at), Wait: wait, TablePerm: perm,
 				})
 			})
 		}
-		if at != 0 || !l.modern {
+		if at != 0 || perm != nil || !l.modern {
+			wait = at == 0 && waits(ctx, value)
 			reply, err = alone()
 			return err
 		}
@@ -162,10 +177,13 @@ func (k *KV) GetAt(ctx context.Context, t Descriptor, key string, at dc.Revision
 	if err != nil {
 		return KVRow{}, nil, err
 	}
-	return kvRow(reply.Row), reply.Value, nil
+	row := kvRow(reply.Row)
+	row.inherit(t, reply.Inherited)
+	return row, reply.Value, nil
 }
 
 // Gets reads many rows, each linearizably, and gives those that there are in the order of their keys' mention. Directories are left out.
+// A row that the caller may not read ends it with dc.Denied.
 func (k *KV) Gets(ctx context.Context, t Descriptor, keys []string, values bool, fn func(KVPair) error) error {
 	for some := range slices.Chunk(keys, getsAtOnce) {
 		replies, err := k.getTogether(ctx, t, some, values)
@@ -193,7 +211,8 @@ func (k *KV) getTogether(ctx context.Context, t Descriptor, keys []string, value
 			}
 		}
 		_, err := askAll(slices.Collect(maps.Keys(places)), func(g dc.GroupID) ([]*dcpb.KVGetReply, error) {
-			rows, err := k.sendGets(ctx, convoyKey{table: t.ID, group: g, values: values}, func() [][]byte { return asked[g] })
+			with := convoyKey{table: t.ID, group: g, values: values}
+			rows, err := k.sendCheckedGets(ctx, with, tablePerm(ctx, t), func() [][]byte { return asked[g] })
 			for n, r := range rows[:min(len(rows), len(places[g]))] {
 				replies[places[g][n]] = r
 			}
@@ -208,7 +227,7 @@ func (k *KV) pairOf(ctx context.Context, t Descriptor, key string, values bool, 
 	row, value, err := kvRow(r.GetRow()), r.GetValue(), error(nil)
 	if r == nil || r.Unfinished && waits(ctx, values) {
 		r = nil
-		row, value, err = k.GetAt(ctx, t, key, 0, values)
+		row, value, err = k.get(ctx, t, key, 0, values, tablePerm(ctx, t))
 	}
 	if e, ok := errors.AsType[*dc.Error](err); ok && e.Kind == dc.NotFound && e.Err == nil || r.GetAbsent() || row.Dir {
 		return nil, nil
@@ -363,7 +382,7 @@ func (k *KV) Load(ctx context.Context, t Descriptor, rows []KVPair) (left []int,
 			byGroup[g] = append(byGroup[g], i)
 		}
 		refused, err := askAll(slices.Collect(maps.Keys(byGroup)), func(g dc.GroupID) ([]int, error) {
-			if err := k.load(ctx, g, l.loadOf(t, rows, byGroup[g])); err != nil {
+			if err := k.load(ctx, t, g, l.loadOf(t, rows, byGroup[g])); err != nil {
 				return byGroup[g], err
 			}
 			return nil, nil
@@ -375,9 +394,9 @@ func (k *KV) Load(ctx context.Context, t Descriptor, rows []KVPair) (left []int,
 	return left, err
 }
 
-func (k *KV) load(ctx context.Context, g dc.GroupID, r *dcpb.KVLoadRequest) error {
+func (k *KV) load(ctx context.Context, t Descriptor, g dc.GroupID, r *dcpb.KVLoadRequest) error {
 	_, err := kvCall(ctx, k.c.Mutate, g, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-		return c.Load(ctx, &dcpb.KVLoadRequest{Header: h, Table: r.Table, Rows: r.Rows, Pairs: r.Pairs})
+		return c.Load(ctx, &dcpb.KVLoadRequest{Header: h, Table: r.Table, Rows: r.Rows, Pairs: r.Pairs, TablePerm: tablePerm(ctx, t)})
 	})
 	return err
 }
@@ -405,6 +424,7 @@ func (l *kvLayout) loadOf(t Descriptor, rows []KVPair, which []int) *dcpb.KVLoad
 func (k *KV) Txn(ctx context.Context, t Descriptor, x KVTxn) (KVTxnResult, error) {
 	reply, err := atKey(ctx, k, k.c.Mutate, t, x.firstKey(), func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVTxnReply, error) {
 		r := &dcpb.KVTxnRequest{Header: h, Table: t.ID, Then: kvActions(x.Then), Otherwise: kvActions(x.Else)}
+		r.TablePerm = tablePerm(ctx, t)
 		for _, c := range x.If {
 			r.Conditions = append(r.Conditions, &dcpb.KVCondition{Key: []byte(c.Key), Version: (*uint64)(c.Version), Absent: c.Absent, Present: c.Present, Value: c.Value})
 		}
@@ -451,8 +471,14 @@ func kvActions(in []KVAction) []*dcpb.KVAction {
 }
 
 func (k *KV) sendGets(ctx context.Context, key convoyKey, keys func() [][]byte) ([]*dcpb.KVGetReply, error) {
+	return k.sendCheckedGets(ctx, key, nil, keys)
+}
+
+func (k *KV) sendCheckedGets(
+	ctx context.Context, key convoyKey, perm *command.KVOwner, keys func() [][]byte,
+) ([]*dcpb.KVGetReply, error) {
 	reply, err := kvCall(ctx, k.c.Query, key.group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVGetsReply, error) {
-		return c.Gets(ctx, &dcpb.KVGetsRequest{Header: h, Table: key.table, Keys: keys(), Values: key.values})
+		return c.Gets(ctx, &dcpb.KVGetsRequest{Header: h, Table: key.table, Keys: keys(), Values: key.values, TablePerm: perm})
 	})
 	for i, r := range reply.GetRows() {
 		if r.Row == nil && !r.Absent {

@@ -14,6 +14,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/storage/command"
 )
 
 // List gives up to limit (at most dc.MaxScanPage) children of a directory, "" for the table, in name order after a name.
@@ -26,13 +27,17 @@ func (k *KV) ListAt(ctx context.Context, t Descriptor, dir, after string, limit 
 	if limit <= 0 || limit > dc.MaxScanPage {
 		limit = dc.MaxScanPage
 	}
+	var perm *command.KVOwner
+	if at != 0 { // the kernel checks the present
+		perm = tablePerm(ctx, t)
+	}
 	var found []*dcpb.KVRowInfo
 	err := k.routed(ctx, t, func(l *kvLayout) error {
 		found = nil
 		for _, shares := range l.listers(dir, after) {
 			pages, err := askAll(shares, func(s kvShare) ([]*dcpb.KVRowInfo, error) {
 				reply, err := kvCall(ctx, k.c.Query, s.group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVListReply, error) {
-					return c.List(ctx, &dcpb.KVListRequest{Header: h, Table: t.ID, Dir: []byte(dir), After: []byte(after), Limit: uint32(limit - len(found)), At: uint64(at), Spans: s.spans})
+					return c.List(ctx, &dcpb.KVListRequest{Header: h, Table: t.ID, Dir: []byte(dir), After: []byte(after), Limit: uint32(limit - len(found)), At: uint64(at), Spans: s.spans, TablePerm: perm})
 				})
 				return reply.GetRows(), err
 			})
@@ -72,6 +77,8 @@ func (l *kvLayout) listers(dir, after string) (turns [][]kvShare) {
 //
 // A table with history is scanned as of one revision, and the scan goes on when leaders are lost; dc.Stale if the revision is not kept. Without history, each
 // group gives its rows as of one moment between the call and the first row, and the loss of a leader ends the scan with dc.Internal.
+//
+// Rows that the caller may not read are left out, and the scan then ends with dc.Denied, after all the others.
 func (k *KV) Scan(ctx context.Context, t Descriptor, s KVScan, fn func(KVPair) error) error {
 	for d, again := (detour{}), false; ; again = true {
 		l, err := k.layout(ctx, t, nil)
@@ -90,6 +97,10 @@ func (k *KV) Scan(ctx context.Context, t Descriptor, s KVScan, fn func(KVPair) e
 		}
 		if cut != nil && (s.At == 0 || ctx.Err() != nil) {
 			return dc.Errorf(dc.Internal, "kv.scan", t.Name, "the scan was cut off; go on with after=%q: %w", s.After, cut)
+		}
+		if cut == nil && err == nil && s.denied && !s.SkipDenied {
+			return dc.Errorf(dc.Denied, "kv.scan", t.Name,
+				"rows that you may not read were left out, and all others given; add the word skip-denied if that is intended")
 		}
 		if cut == nil && (err == nil || !wrongEpoch(err) && !retriable(err)) {
 			return k.named(ctx, t, err)
@@ -165,7 +176,7 @@ func (k *KV) scan(ctx context.Context, t Descriptor, l *kvLayout, s *KVScan, fn 
 		if !begun {
 			return nil, f.err
 		}
-		if f.rows = page.Rows; len(l.runs) == 1 {
+		if f.rows, s.denied = page.Rows, s.denied || page.Denied; len(l.runs) == 1 {
 			s.At = cmp.Or(s.At, dc.Revision(page.At))
 		}
 	}
@@ -203,7 +214,7 @@ func (s *KVScan) next(feeds []*kvFeed) (first *kvFeed, bound []byte, cut error) 
 			if !more {
 				break
 			}
-			f.rows = page.Rows
+			f.rows, s.denied = page.Rows, s.denied || page.Denied
 		}
 		switch {
 		case len(f.rows) == 0 && f.err != nil:
@@ -227,7 +238,7 @@ func (k *KV) feed(ctx context.Context, t Descriptor, share kvShare, s KVScan, f 
 	err := k.c.Stream(ctx, share.group, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
 		stream, err := dcpb.NewKVClient(cc).Scan(ctx, &dcpb.KVScanRequest{
 			Header: h, Table: t.ID, From: []byte(s.From), To: []byte(s.To), After: []byte(s.After), Prefix: []byte(s.Prefix), Match: s.Match,
-			At: uint64(s.At), Limit: s.Limit, KeysOnly: s.KeysOnly, Reverse: s.Reverse, Spans: share.spans,
+			At: uint64(s.At), Limit: s.Limit, KeysOnly: s.KeysOnly, Reverse: s.Reverse, Spans: share.spans, TablePerm: tablePerm(ctx, t),
 		})
 		for begun := false; err == nil; begun = true {
 			var page *dcpb.KVScanReply

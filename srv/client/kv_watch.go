@@ -41,7 +41,7 @@ func (k *KV) Changes(ctx context.Context, t Descriptor, w *KVWatch) (changes []K
 		shares := sharesOf(l.runs)
 		ask := func(ctx context.Context, s kvShare, atOnce bool) (*dcpb.KVChangesReply, error) {
 			return kvCall(ctx, k.c.Query, s.group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangesReply, error) {
-				return c.Changes(ctx, &dcpb.KVChangesRequest{Header: h, Table: t.ID, From: uint64(w.From), After: []byte(w.After), Prefix: []byte(w.Prefix), Spans: s.spans, AtOnce: atOnce})
+				return c.Changes(ctx, &dcpb.KVChangesRequest{Header: h, Table: t.ID, From: uint64(w.From), After: []byte(w.After), Prefix: []byte(w.Prefix), Spans: s.spans, AtOnce: atOnce, TablePerm: tablePerm(ctx, t)})
 			})
 		}
 		first, reply, err := firstAnswer(ctx, shares, func(ctx context.Context, s kvShare) (*dcpb.KVChangesReply, error) { return ask(ctx, s, false) })

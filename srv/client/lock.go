@@ -76,13 +76,14 @@ type LockFile struct {
 	Value     []byte // from Read and Txn only
 	Absent    bool   // from Txn: there is no such file
 	Entries   int    // from Txn: a directory that was listed; so many of its files follow
+	Denied    bool   // in such a list: the caller may not read the file, and has no Value or Version
 }
 
 func lockFile(f *dcpb.LockFileInfo) LockFile {
 	return LockFile{
 		Path: f.GetPath(), Dir: f.GetDir(), Created: dc.Revision(f.GetCreated()), Version: dc.Revision(f.GetVersion()), Size: int64(f.GetSize()),
 		Mode: f.GetMode(), UID: f.GetUid(), GID: f.GetGid(), ModTime: time.UnixMilli(f.GetMtimeMs()), Ephemeral: f.GetEphemeral(),
-		Value: f.GetValue(), Absent: f.GetAbsent(), Entries: int(f.GetEntries()),
+		Value: f.GetValue(), Absent: f.GetAbsent(), Entries: int(f.GetEntries()), Denied: f.GetDenied(),
 	}
 }
 

@@ -26,6 +26,13 @@ const (
 // String describes f for an error message.
 func (f Perm) String() string { return fmt.Sprintf("mode %04o, uid %d, gid %d", f.Mode, f.UID, f.GID) }
 
+// Implied returns the permissions of a directory below f that nobody made, and that exists only by what is in it. It has
+// f's owner and group, whoever may write f may write it, and whoever gets through f may list it.
+func (f Perm) Implied() Perm {
+	f.Mode |= 0o555
+	return f
+}
+
 // InGroup reports whether gid is p's primary group or one of its supplementary groups.
 func (p Principal) InGroup(gid uint32) bool { return p.GID == gid || slices.Contains(p.Groups, gid) }
 
@@ -50,6 +57,29 @@ func (p Principal) May(f Perm, want Right) bool {
 // directory to own one of the two.
 func (p Principal) MayRemove(dir, entry Perm) bool {
 	return p.May(dir, MayWrite|MaySearch) && (dir.Mode&modeSticky == 0 || p.Owns(dir) || p.Owns(entry))
+}
+
+// CheckRemove is [Principal.MayRemove] with an error that names the cause. path is the entry's.
+func (p Principal) CheckRemove(op, path string, dir, entry Perm) error {
+	switch {
+	case p.MayRemove(dir, entry):
+		return nil
+	case p.May(dir, MayWrite|MaySearch):
+		return Errorf(Denied, op, path, "uid %d may not remove it: it belongs to uid %d and its directory is sticky",
+			p.UID, entry.UID)
+	}
+	return Errorf(Denied, op, path, "uid %d may not write its directory (%s)", p.UID, dir)
+}
+
+// Refuse returns the error for a file at path that does not give p all the rights in want. It names one that p lacks.
+func (p Principal) Refuse(op, path string, f Perm, want Right) error {
+	verb := "write"
+	if want&MaySearch != 0 && !p.May(f, MaySearch) {
+		verb = "search"
+	} else if want&MayRead != 0 && !p.May(f, MayRead) {
+		verb = "read"
+	}
+	return Errorf(Denied, op, path, "uid %d may not %s it (%s)", p.UID, verb, f)
 }
 
 // ChangePerm returns f as chmod(2) and chown(2) by p would leave it; nil arguments change nothing. The owner may change

@@ -160,6 +160,7 @@ type KVGetsRequest struct {
 	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
 	Keys          [][]byte               `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"`
 	Values        bool                   `protobuf:"varint,4,opt,name=values,proto3" json:"values,omitempty"`
+	TablePerm     *command.KVOwner       `protobuf:"bytes,5,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -220,6 +221,13 @@ func (x *KVGetsRequest) GetValues() bool {
 		return x.Values
 	}
 	return false
+}
+
+func (x *KVGetsRequest) GetTablePerm() *command.KVOwner {
+	if x != nil {
+		return x.TablePerm
+	}
+	return nil
 }
 
 type KVGetsReply struct {
@@ -728,13 +736,15 @@ func (x *KVRowInfo) GetExpiresMs() int64 {
 }
 
 type KVGetRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
-	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	Value         bool                   `protobuf:"varint,4,opt,name=value,proto3" json:"value,omitempty"` // with the value
-	At            uint64                 `protobuf:"varint,5,opt,name=at,proto3" json:"at,omitempty"`       // a revision; 0: now
-	Wait          bool                   `protobuf:"varint,6,opt,name=wait,proto3" json:"wait,omitempty"`   // for a replacement that is under way
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Table  uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
+	Key    []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	Value  bool                   `protobuf:"varint,4,opt,name=value,proto3" json:"value,omitempty"` // with the value
+	At     uint64                 `protobuf:"varint,5,opt,name=at,proto3" json:"at,omitempty"`       // a revision; 0: now
+	Wait   bool                   `protobuf:"varint,6,opt,name=wait,proto3" json:"wait,omitempty"`   // for a replacement that is under way
+	// The owner and mode of the table. With them the caller's permissions are checked, as the kernel does for system calls.
+	TablePerm     *command.KVOwner `protobuf:"bytes,7,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -811,12 +821,20 @@ func (x *KVGetRequest) GetWait() bool {
 	return false
 }
 
+func (x *KVGetRequest) GetTablePerm() *command.KVOwner {
+	if x != nil {
+		return x.TablePerm
+	}
+	return nil
+}
+
 type KVGetReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Row           *KVRowInfo             `protobuf:"bytes,1,opt,name=row,proto3" json:"row,omitempty"`
 	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	Absent        bool                   `protobuf:"varint,3,opt,name=absent,proto3" json:"absent,omitempty"`         // of Gets
 	Unfinished    bool                   `protobuf:"varint,4,opt,name=unfinished,proto3" json:"unfinished,omitempty"` // this may be part of a replacement: ask again with wait
+	Inherited     *command.KVOwner       `protobuf:"bytes,5,opt,name=inherited,proto3" json:"inherited,omitempty"`    // for a directory that nobody made: of the nearest above it; absent: the table
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -879,6 +897,13 @@ func (x *KVGetReply) GetUnfinished() bool {
 	return false
 }
 
+func (x *KVGetReply) GetInherited() *command.KVOwner {
+	if x != nil {
+		return x.Inherited
+	}
+	return nil
+}
+
 type KVListRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -887,7 +912,8 @@ type KVListRequest struct {
 	After         []byte                 `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"` // a name
 	Limit         uint32                 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
 	At            uint64                 `protobuf:"varint,6,opt,name=at,proto3" json:"at,omitempty"`
-	Spans         []*KVSpan              `protobuf:"bytes,7,rep,name=spans,proto3" json:"spans,omitempty"` // if dir is empty
+	Spans         []*KVSpan              `protobuf:"bytes,7,rep,name=spans,proto3" json:"spans,omitempty"`                          // if dir is empty
+	TablePerm     *command.KVOwner       `protobuf:"bytes,8,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -967,6 +993,13 @@ func (x *KVListRequest) GetAt() uint64 {
 func (x *KVListRequest) GetSpans() []*KVSpan {
 	if x != nil {
 		return x.Spans
+	}
+	return nil
+}
+
+func (x *KVListRequest) GetTablePerm() *command.KVOwner {
+	if x != nil {
+		return x.TablePerm
 	}
 	return nil
 }
@@ -1793,6 +1826,7 @@ type KVTxnRequest struct {
 	Conditions    []*KVCondition         `protobuf:"bytes,3,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	Then          []*KVAction            `protobuf:"bytes,4,rep,name=then,proto3" json:"then,omitempty"`
 	Otherwise     []*KVAction            `protobuf:"bytes,5,rep,name=otherwise,proto3" json:"otherwise,omitempty"`
+	TablePerm     *command.KVOwner       `protobuf:"bytes,6,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1858,6 +1892,13 @@ func (x *KVTxnRequest) GetThen() []*KVAction {
 func (x *KVTxnRequest) GetOtherwise() []*KVAction {
 	if x != nil {
 		return x.Otherwise
+	}
+	return nil
+}
+
+func (x *KVTxnRequest) GetTablePerm() *command.KVOwner {
+	if x != nil {
+		return x.TablePerm
 	}
 	return nil
 }
@@ -1995,7 +2036,8 @@ type KVLoadRequest struct {
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
 	Rows          []*KVPair              `protobuf:"bytes,3,rep,name=rows,proto3" json:"rows,omitempty"`
-	Pairs         []byte                 `protobuf:"bytes,4,opt,name=pairs,proto3" json:"pairs,omitempty"` // in their place, if KVStatReply.pairs has been seen: as in the command
+	Pairs         []byte                 `protobuf:"bytes,4,opt,name=pairs,proto3" json:"pairs,omitempty"`                          // in their place, if KVStatReply.pairs has been seen: as in the command
+	TablePerm     *command.KVOwner       `protobuf:"bytes,5,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2058,6 +2100,13 @@ func (x *KVLoadRequest) GetPairs() []byte {
 	return nil
 }
 
+func (x *KVLoadRequest) GetTablePerm() *command.KVOwner {
+	if x != nil {
+		return x.TablePerm
+	}
+	return nil
+}
+
 type KVScanRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -2072,6 +2121,7 @@ type KVScanRequest struct {
 	After         []byte                 `protobuf:"bytes,10,opt,name=after,proto3" json:"after,omitempty"` // in the order of the scan
 	Match         string                 `protobuf:"bytes,11,opt,name=match,proto3" json:"match,omitempty"` // a regular expression for values
 	Spans         []*KVSpan              `protobuf:"bytes,12,rep,name=spans,proto3" json:"spans,omitempty"`
+	TablePerm     *command.KVOwner       `protobuf:"bytes,13,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2190,10 +2240,18 @@ func (x *KVScanRequest) GetSpans() []*KVSpan {
 	return nil
 }
 
+func (x *KVScanRequest) GetTablePerm() *command.KVOwner {
+	if x != nil {
+		return x.TablePerm
+	}
+	return nil
+}
+
 type KVScanReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Rows          []*KVPair              `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"`
-	At            uint64                 `protobuf:"varint,2,opt,name=at,proto3" json:"at,omitempty"` // in the first, of a table with history
+	At            uint64                 `protobuf:"varint,2,opt,name=at,proto3" json:"at,omitempty"`         // in the first, of a table with history
+	Denied        bool                   `protobuf:"varint,3,opt,name=denied,proto3" json:"denied,omitempty"` // rows that the caller may not read were left out
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2240,6 +2298,13 @@ func (x *KVScanReply) GetAt() uint64 {
 		return x.At
 	}
 	return 0
+}
+
+func (x *KVScanReply) GetDenied() bool {
+	if x != nil {
+		return x.Denied
+	}
+	return false
 }
 
 type KVSetHistoryRequest struct {
@@ -2310,7 +2375,8 @@ type KVChangesRequest struct {
 	After         []byte                 `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"` // key, in that revision
 	Prefix        []byte                 `protobuf:"bytes,5,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	Spans         []*KVSpan              `protobuf:"bytes,6,rep,name=spans,proto3" json:"spans,omitempty"`
-	AtOnce        bool                   `protobuf:"varint,7,opt,name=at_once,json=atOnce,proto3" json:"at_once,omitempty"` // do not wait for a change
+	AtOnce        bool                   `protobuf:"varint,7,opt,name=at_once,json=atOnce,proto3" json:"at_once,omitempty"`         // do not wait for a change
+	TablePerm     *command.KVOwner       `protobuf:"bytes,8,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2392,6 +2458,13 @@ func (x *KVChangesRequest) GetAtOnce() bool {
 		return x.AtOnce
 	}
 	return false
+}
+
+func (x *KVChangesRequest) GetTablePerm() *command.KVOwner {
+	if x != nil {
+		return x.TablePerm
+	}
+	return nil
 }
 
 type KVChangesReply struct {
@@ -2903,12 +2976,14 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x03end\x18\x05 \x01(\bR\x03end\"0\n" +
 	"\x06KVSpan\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
-	"\x03end\x18\x02 \x01(\fR\x03end\"x\n" +
+	"\x03end\x18\x02 \x01(\fR\x03end\"\xaf\x01\n" +
 	"\rKVGetsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x12\n" +
 	"\x04keys\x18\x03 \x03(\fR\x04keys\x12\x16\n" +
-	"\x06values\x18\x04 \x01(\bR\x06values\"4\n" +
+	"\x06values\x18\x04 \x01(\bR\x06values\x125\n" +
+	"\n" +
+	"table_perm\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"4\n" +
 	"\vKVGetsReply\x12%\n" +
 	"\x04rows\x18\x01 \x03(\v2\x11.dc.v1.KVGetReplyR\x04rows\"\x85\x01\n" +
 	"\rKVPutsRequest\x12%\n" +
@@ -2945,14 +3020,16 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x03gid\x18\t \x01(\rR\x03gid\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\n" +
-	" \x01(\x03R\texpiresMs\"\x97\x01\n" +
+	" \x01(\x03R\texpiresMs\"\xce\x01\n" +
 	"\fKVGetRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x04 \x01(\bR\x05value\x12\x0e\n" +
 	"\x02at\x18\x05 \x01(\x04R\x02at\x12\x12\n" +
-	"\x04wait\x18\x06 \x01(\bR\x04wait\"~\n" +
+	"\x04wait\x18\x06 \x01(\bR\x04wait\x125\n" +
+	"\n" +
+	"table_perm\x18\a \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"\xb4\x01\n" +
 	"\n" +
 	"KVGetReply\x12\"\n" +
 	"\x03row\x18\x01 \x01(\v2\x10.dc.v1.KVRowInfoR\x03row\x12\x14\n" +
@@ -2960,7 +3037,8 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x06absent\x18\x03 \x01(\bR\x06absent\x12\x1e\n" +
 	"\n" +
 	"unfinished\x18\x04 \x01(\bR\n" +
-	"unfinished\"\xbf\x01\n" +
+	"unfinished\x124\n" +
+	"\tinherited\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\tinherited\"\xf6\x01\n" +
 	"\rKVListRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -2968,7 +3046,9 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x05after\x18\x04 \x01(\fR\x05after\x12\x14\n" +
 	"\x05limit\x18\x05 \x01(\rR\x05limit\x12\x0e\n" +
 	"\x02at\x18\x06 \x01(\x04R\x02at\x12#\n" +
-	"\x05spans\x18\a \x03(\v2\r.dc.v1.KVSpanR\x05spans\"3\n" +
+	"\x05spans\x18\a \x03(\v2\r.dc.v1.KVSpanR\x05spans\x125\n" +
+	"\n" +
+	"table_perm\x18\b \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"3\n" +
 	"\vKVListReply\x12$\n" +
 	"\x04rows\x18\x01 \x03(\v2\x10.dc.v1.KVRowInfoR\x04rows\"\xce\x02\n" +
 	"\fKVPutRequest\x12%\n" +
@@ -3045,7 +3125,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x06append\x18\x03 \x01(\fH\x00R\x06append\x12\x12\n" +
 	"\x03add\x18\x04 \x01(\x03H\x00R\x03add\x12\x18\n" +
 	"\x06delete\x18\x05 \x01(\bH\x00R\x06deleteB\x05\n" +
-	"\x03act\"\xd3\x01\n" +
+	"\x03act\"\x8a\x02\n" +
 	"\fKVTxnRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x122\n" +
@@ -3053,7 +3133,9 @@ const file_kv_service_proto_rawDesc = "" +
 	"conditions\x18\x03 \x03(\v2\x12.dc.v1.KVConditionR\n" +
 	"conditions\x12#\n" +
 	"\x04then\x18\x04 \x03(\v2\x0f.dc.v1.KVActionR\x04then\x12-\n" +
-	"\totherwise\x18\x05 \x03(\v2\x0f.dc.v1.KVActionR\totherwise\"m\n" +
+	"\totherwise\x18\x05 \x03(\v2\x0f.dc.v1.KVActionR\totherwise\x125\n" +
+	"\n" +
+	"table_perm\x18\x06 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"m\n" +
 	"\n" +
 	"KVTxnReply\x12\x1c\n" +
 	"\tsucceeded\x18\x01 \x01(\bR\tsucceeded\x12\x1a\n" +
@@ -3063,12 +3145,14 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x18\n" +
-	"\adeleted\x18\x04 \x01(\bR\adeleted\"\x85\x01\n" +
+	"\adeleted\x18\x04 \x01(\bR\adeleted\"\xbc\x01\n" +
 	"\rKVLoadRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12!\n" +
 	"\x04rows\x18\x03 \x03(\v2\r.dc.v1.KVPairR\x04rows\x12\x14\n" +
-	"\x05pairs\x18\x04 \x01(\fR\x05pairs\"\xb6\x02\n" +
+	"\x05pairs\x18\x04 \x01(\fR\x05pairs\x125\n" +
+	"\n" +
+	"table_perm\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"\xed\x02\n" +
 	"\rKVScanRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x12\n" +
@@ -3082,14 +3166,17 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x05after\x18\n" +
 	" \x01(\fR\x05after\x12\x14\n" +
 	"\x05match\x18\v \x01(\tR\x05match\x12#\n" +
-	"\x05spans\x18\f \x03(\v2\r.dc.v1.KVSpanR\x05spans\"@\n" +
+	"\x05spans\x18\f \x03(\v2\r.dc.v1.KVSpanR\x05spans\x125\n" +
+	"\n" +
+	"table_perm\x18\r \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"X\n" +
 	"\vKVScanReply\x12!\n" +
 	"\x04rows\x18\x01 \x03(\v2\r.dc.v1.KVPairR\x04rows\x12\x0e\n" +
-	"\x02at\x18\x02 \x01(\x04R\x02at\"b\n" +
+	"\x02at\x18\x02 \x01(\x04R\x02at\x12\x16\n" +
+	"\x06denied\x18\x03 \x01(\bR\x06denied\"b\n" +
 	"\x13KVSetHistoryRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x0e\n" +
-	"\x02ms\x18\x03 \x01(\x03R\x02ms\"\xcf\x01\n" +
+	"\x02ms\x18\x03 \x01(\x03R\x02ms\"\x86\x02\n" +
 	"\x10KVChangesRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x12\n" +
@@ -3097,7 +3184,9 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x05after\x18\x04 \x01(\fR\x05after\x12\x16\n" +
 	"\x06prefix\x18\x05 \x01(\fR\x06prefix\x12#\n" +
 	"\x05spans\x18\x06 \x03(\v2\r.dc.v1.KVSpanR\x05spans\x12\x17\n" +
-	"\aat_once\x18\a \x01(\bR\x06atOnce\"c\n" +
+	"\aat_once\x18\a \x01(\bR\x06atOnce\x125\n" +
+	"\n" +
+	"table_perm\x18\b \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"c\n" +
 	"\x0eKVChangesReply\x12'\n" +
 	"\achanges\x18\x01 \x03(\v2\r.dc.v1.KVPairR\achanges\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x04R\x04from\x12\x14\n" +
@@ -3226,110 +3315,119 @@ var file_kv_service_proto_goTypes = []any{
 	(*KVSplitRequest)(nil),      // 36: dc.v1.KVSplitRequest
 	(*KVDropRequest)(nil),       // 37: dc.v1.KVDropRequest
 	(*Header)(nil),              // 38: dc.v1.Header
-	(*command.KVPuts)(nil),      // 39: dc.command.v1.KVPuts
-	(*command.KVSetTable)(nil),  // 40: dc.command.v1.KVSetTable
-	(*command.KVCommand)(nil),   // 41: dc.command.v1.KVCommand
-	(*command.KVResult)(nil),    // 42: dc.command.v1.KVResult
+	(*command.KVOwner)(nil),     // 39: dc.command.v1.KVOwner
+	(*command.KVPuts)(nil),      // 40: dc.command.v1.KVPuts
+	(*command.KVSetTable)(nil),  // 41: dc.command.v1.KVSetTable
+	(*command.KVCommand)(nil),   // 42: dc.command.v1.KVCommand
+	(*command.KVResult)(nil),    // 43: dc.command.v1.KVResult
 }
 var file_kv_service_proto_depIdxs = []int32{
 	38, // 0: dc.v1.KVReplaceRequest.header:type_name -> dc.v1.Header
 	38, // 1: dc.v1.KVGetsRequest.header:type_name -> dc.v1.Header
-	12, // 2: dc.v1.KVGetsReply.rows:type_name -> dc.v1.KVGetReply
-	38, // 3: dc.v1.KVPutsRequest.header:type_name -> dc.v1.Header
-	39, // 4: dc.v1.KVPutsRequest.puts:type_name -> dc.command.v1.KVPuts
-	38, // 5: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
-	40, // 6: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
-	38, // 7: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
-	1,  // 8: dc.v1.KVAdvanceRequest.spans:type_name -> dc.v1.KVSpan
-	38, // 9: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
-	38, // 10: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
-	41, // 11: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
-	38, // 12: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
-	10, // 13: dc.v1.KVGetReply.row:type_name -> dc.v1.KVRowInfo
-	38, // 14: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
-	1,  // 15: dc.v1.KVListRequest.spans:type_name -> dc.v1.KVSpan
-	10, // 16: dc.v1.KVListReply.rows:type_name -> dc.v1.KVRowInfo
-	38, // 17: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
-	10, // 18: dc.v1.KVChangeReply.row:type_name -> dc.v1.KVRowInfo
-	38, // 19: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
-	38, // 20: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
-	38, // 21: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
-	38, // 22: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
-	38, // 23: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
-	38, // 24: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
-	22, // 25: dc.v1.KVTxnRequest.conditions:type_name -> dc.v1.KVCondition
-	23, // 26: dc.v1.KVTxnRequest.then:type_name -> dc.v1.KVAction
-	23, // 27: dc.v1.KVTxnRequest.otherwise:type_name -> dc.v1.KVAction
-	26, // 28: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
-	38, // 29: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
-	26, // 30: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
-	38, // 31: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
-	1,  // 32: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
-	26, // 33: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
-	38, // 34: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
-	38, // 35: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
-	1,  // 36: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
-	26, // 37: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
-	38, // 38: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
-	35, // 39: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
-	40, // 40: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
-	38, // 41: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
-	38, // 42: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
-	11, // 43: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
-	13, // 44: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
-	15, // 45: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
-	17, // 46: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
-	18, // 47: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
-	19, // 48: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
-	20, // 49: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
-	24, // 50: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
-	27, // 51: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
-	28, // 52: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
-	33, // 53: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
-	36, // 54: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
-	36, // 55: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
-	30, // 56: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
-	31, // 57: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
-	37, // 58: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
-	21, // 59: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
-	2,  // 60: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
-	4,  // 61: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
-	11, // 62: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
-	6,  // 63: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
-	7,  // 64: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
-	8,  // 65: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
-	9,  // 66: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
-	0,  // 67: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
-	12, // 68: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
-	14, // 69: dc.v1.KV.List:output_type -> dc.v1.KVListReply
-	16, // 70: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
-	16, // 71: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
-	16, // 72: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
-	16, // 73: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
-	16, // 74: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
-	25, // 75: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
-	16, // 76: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
-	29, // 77: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
-	34, // 78: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
-	16, // 79: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
-	16, // 80: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
-	16, // 81: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
-	32, // 82: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
-	16, // 83: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
-	16, // 84: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
-	3,  // 85: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
-	42, // 86: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
-	5,  // 87: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
-	16, // 88: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
-	16, // 89: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
-	16, // 90: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
-	42, // 91: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
-	16, // 92: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
-	68, // [68:93] is the sub-list for method output_type
-	43, // [43:68] is the sub-list for method input_type
-	43, // [43:43] is the sub-list for extension type_name
-	43, // [43:43] is the sub-list for extension extendee
-	0,  // [0:43] is the sub-list for field type_name
+	39, // 2: dc.v1.KVGetsRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	12, // 3: dc.v1.KVGetsReply.rows:type_name -> dc.v1.KVGetReply
+	38, // 4: dc.v1.KVPutsRequest.header:type_name -> dc.v1.Header
+	40, // 5: dc.v1.KVPutsRequest.puts:type_name -> dc.command.v1.KVPuts
+	38, // 6: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
+	41, // 7: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
+	38, // 8: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
+	1,  // 9: dc.v1.KVAdvanceRequest.spans:type_name -> dc.v1.KVSpan
+	38, // 10: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
+	38, // 11: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
+	42, // 12: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
+	38, // 13: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
+	39, // 14: dc.v1.KVGetRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	10, // 15: dc.v1.KVGetReply.row:type_name -> dc.v1.KVRowInfo
+	39, // 16: dc.v1.KVGetReply.inherited:type_name -> dc.command.v1.KVOwner
+	38, // 17: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
+	1,  // 18: dc.v1.KVListRequest.spans:type_name -> dc.v1.KVSpan
+	39, // 19: dc.v1.KVListRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	10, // 20: dc.v1.KVListReply.rows:type_name -> dc.v1.KVRowInfo
+	38, // 21: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
+	10, // 22: dc.v1.KVChangeReply.row:type_name -> dc.v1.KVRowInfo
+	38, // 23: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
+	38, // 24: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
+	38, // 25: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
+	38, // 26: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
+	38, // 27: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
+	38, // 28: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
+	22, // 29: dc.v1.KVTxnRequest.conditions:type_name -> dc.v1.KVCondition
+	23, // 30: dc.v1.KVTxnRequest.then:type_name -> dc.v1.KVAction
+	23, // 31: dc.v1.KVTxnRequest.otherwise:type_name -> dc.v1.KVAction
+	39, // 32: dc.v1.KVTxnRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	26, // 33: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
+	38, // 34: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
+	26, // 35: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
+	39, // 36: dc.v1.KVLoadRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	38, // 37: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
+	1,  // 38: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
+	39, // 39: dc.v1.KVScanRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	26, // 40: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
+	38, // 41: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
+	38, // 42: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
+	1,  // 43: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
+	39, // 44: dc.v1.KVChangesRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	26, // 45: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
+	38, // 46: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
+	35, // 47: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
+	41, // 48: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
+	38, // 49: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
+	38, // 50: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
+	11, // 51: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
+	13, // 52: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
+	15, // 53: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
+	17, // 54: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
+	18, // 55: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
+	19, // 56: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
+	20, // 57: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
+	24, // 58: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
+	27, // 59: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
+	28, // 60: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
+	33, // 61: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
+	36, // 62: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
+	36, // 63: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
+	30, // 64: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
+	31, // 65: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
+	37, // 66: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
+	21, // 67: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
+	2,  // 68: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
+	4,  // 69: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
+	11, // 70: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
+	6,  // 71: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
+	7,  // 72: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
+	8,  // 73: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
+	9,  // 74: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
+	0,  // 75: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
+	12, // 76: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
+	14, // 77: dc.v1.KV.List:output_type -> dc.v1.KVListReply
+	16, // 78: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
+	16, // 79: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
+	16, // 80: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
+	16, // 81: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
+	16, // 82: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
+	25, // 83: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
+	16, // 84: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
+	29, // 85: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
+	34, // 86: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
+	16, // 87: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
+	16, // 88: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
+	16, // 89: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
+	32, // 90: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
+	16, // 91: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
+	16, // 92: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
+	3,  // 93: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
+	43, // 94: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
+	5,  // 95: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
+	16, // 96: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
+	16, // 97: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
+	16, // 98: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
+	43, // 99: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
+	16, // 100: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
+	76, // [76:101] is the sub-list for method output_type
+	51, // [51:76] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_kv_service_proto_init() }

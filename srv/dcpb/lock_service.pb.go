@@ -232,6 +232,7 @@ type LockFileInfo struct {
 	Value         []byte                 `protobuf:"bytes,11,opt,name=value,proto3" json:"value,omitempty"`
 	Absent        bool                   `protobuf:"varint,12,opt,name=absent,proto3" json:"absent,omitempty"`
 	Entries       uint32                 `protobuf:"varint,13,opt,name=entries,proto3" json:"entries,omitempty"` // of a transaction: a directory that was listed; so many of its files follow
+	Denied        bool                   `protobuf:"varint,14,opt,name=denied,proto3" json:"denied,omitempty"`   // in such a list: the caller may not read the file, and its value is left out
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -355,6 +356,13 @@ func (x *LockFileInfo) GetEntries() uint32 {
 		return x.Entries
 	}
 	return 0
+}
+
+func (x *LockFileInfo) GetDenied() bool {
+	if x != nil {
+		return x.Denied
+	}
+	return false
 }
 
 type LockStatRequest struct {
@@ -3274,7 +3282,7 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12 \n" +
 	"\vreplacement\x18\x03 \x01(\x06R\vreplacement\x12\x10\n" +
-	"\x03end\x18\x04 \x01(\bR\x03end\"\xb5\x02\n" +
+	"\x03end\x18\x04 \x01(\bR\x03end\"\xcd\x02\n" +
 	"\fLockFileInfo\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\bR\x03dir\x12\x18\n" +
@@ -3289,7 +3297,8 @@ const file_lock_service_proto_rawDesc = "" +
 	" \x01(\bR\tephemeral\x12\x14\n" +
 	"\x05value\x18\v \x01(\fR\x05value\x12\x16\n" +
 	"\x06absent\x18\f \x01(\bR\x06absent\x12\x18\n" +
-	"\aentries\x18\r \x01(\rR\aentries\"\x9c\x01\n" +
+	"\aentries\x18\r \x01(\rR\aentries\x12\x16\n" +
+	"\x06denied\x18\x0e \x01(\bR\x06denied\"\x9c\x01\n" +
 	"\x0fLockStatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +

@@ -30,16 +30,34 @@ func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetRep
 		if err == nil {
 			row, err = kv.Row(then, r.Table, r.Key), dc.Errorf(dc.NotFound, op, string(r.Key), "")
 		} else if dc.KindOf(err) == dc.Stale && t.Record.Versions > 1 {
-			row = kv.VersionAt(rd, r.Table, r.Key, r.At)
-		}
-		if row == nil {
+			row, then = kv.VersionAt(rd, r.Table, r.Key, r.At), rd
+		} else {
 			return err
 		}
-		if reply.Row = rowInfo(nil, row); r.Value {
+		var denied error
+		if viewer := viewerOf(op, r.Header, rd, r.Table, r.TablePerm); r.At == 0 {
+			denied = viewer.CheckNow(r.Key, row, toRead(r.Value))
+		} else {
+			denied = viewer.CheckPast(then, r.Key, row, toRead(r.Value))
+		}
+		if row == nil || denied != nil {
+			return cmp.Or(denied, err)
+		}
+		if describe(reply, then, r.Table, r.Key, row); r.Value {
 			reply.Value = row.Value
 		}
 		return nil
 	})
+}
+
+// describe puts what stat shows of a row or directory into a reply.
+func describe(reply *dcpb.KVGetReply, rd kv.Rows, table uint64, key []byte, row *command.KVRow) {
+	if reply.Row = rowInfo(nil, row); !row.Dir || reply.Row.Created != 0 {
+		return
+	}
+	if perm, found := kv.Inherited(rd, table, key); found {
+		reply.Inherited = &command.KVOwner{Uid: perm.UID, Gid: perm.GID, Mode: perm.Mode}
+	}
 }
 
 // viewKey is view for a request about one key.
@@ -62,14 +80,18 @@ func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGets
 	reply, since := &dcpb.KVGetsReply{}, s.replacements.Now()
 	s.note(dc.GroupID(r.Header.GetGroup()), r.Table, r.Keys...)
 	return reply, s.view(ctx, op, r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
+		viewer := viewerOf(op, r.Header, rd, r.Table, r.TablePerm)
 		for size, i := 0, 0; size < dc.MaxValueBytes && i < min(len(r.Keys), dc.MaxConvoy); i++ {
 			one := &dcpb.KVGetReply{}
 			if reply.Rows = append(reply.Rows, one); kv.CheckKey(op, r.Keys[i]) != nil || t.Readable(op, r.Keys[i]) != nil {
 				continue
 			}
 			row := kv.Row(rd, r.Table, r.Keys[i])
+			if viewer.CheckNow(r.Keys[i], row, toRead(r.Values)) != nil {
+				continue
+			}
 			if one.Absent = row == nil; row != nil {
-				one.Row = rowInfo(nil, row)
+				describe(one, rd, r.Table, r.Keys[i], row)
 				one.Unfinished = s.replacements.Unfinished(rowKey(r.Table, r.Keys[i]), since)
 			}
 			if r.Values {
@@ -112,10 +134,11 @@ func (s *Service) List(ctx context.Context, r *dcpb.KVListRequest) (*dcpb.KVList
 // listed gives the rows that a listing is of.
 func listed(rd kv.Rows, t *kv.Table, r *dcpb.KVListRequest) (kv.Rows, error) {
 	const op = "kv.list"
+	viewer := viewerOf(op, r.Header, rd, r.Table, r.TablePerm)
 	rd, past := kv.At(rd, op, r.Table, r.At)
 	if len(r.Dir) == 0 {
 		part, err := partOf(t, op, r.Spans)
-		if err = cmp.Or(err, past); err != nil {
+		if err = cmp.Or(err, past, viewer.CheckPast(rd, nil, nil, dc.MayRead)); err != nil {
 			return nil, err
 		}
 		return part.Of(rd), nil
@@ -123,7 +146,10 @@ func listed(rd kv.Rows, t *kv.Table, r *dcpb.KVListRequest) (kv.Rows, error) {
 	if err := cmp.Or(kv.CheckKey(op, r.Dir), t.Readable(op, r.Dir), past); err != nil {
 		return nil, err
 	}
-	switch d := kv.Row(rd, r.Table, r.Dir); {
+	d := kv.Row(rd, r.Table, r.Dir)
+	switch denied := viewer.CheckPast(rd, r.Dir, d, dc.MayRead); {
+	case denied != nil:
+		return nil, denied
 	case d == nil:
 		return nil, dc.Errorf(dc.NotFound, op, string(r.Dir), "")
 	case !d.Dir:
@@ -217,7 +243,11 @@ func (s *Service) Load(ctx context.Context, r *dcpb.KVLoadRequest) (*dcpb.KVChan
 	if err := s.cfg.Packs(); err != nil && len(r.Pairs) > 0 { // the client has it from a node whose map is newer, and tries again
 		return nil, dc.Errorf(dc.Unavailable, "kv.load", "", "%v", err)
 	}
-	return s.change(ctx, "kv.load", r.Header, &command.KVLoad{Table: r.Table, Rows: pairs(r.Rows), Pairs: r.Pairs, Owner: owner(rpc.Principal(r.Header), 0o644)})
+	c := &command.KVLoad{Table: r.Table, Rows: pairs(r.Rows), Pairs: r.Pairs, Owner: owner(rpc.Principal(r.Header), 0o644)}
+	if err := s.checkLoad(ctx, r.Header, callerOf(r.Header, r.TablePerm), c); err != nil {
+		return nil, err
+	}
+	return s.change(ctx, "kv.load", r.Header, c)
 }
 
 func pairs(in []*dcpb.KVPair) []*command.KVPair {
@@ -239,7 +269,7 @@ func (s *Service) Txn(ctx context.Context, r *dcpb.KVTxnRequest) (*dcpb.KVTxnRep
 		return nil, err
 	}
 	defer done()
-	res, err := s.request(ctx, "kv.txn", r.Header, c)
+	res, err := s.txn(ctx, r.Header, callerOf(r.Header, r.TablePerm), c)
 	if err != nil {
 		return nil, err
 	}

@@ -17,6 +17,8 @@ import (
 const (
 	// pageBytes is about how much one message of a scan or a watch holds.
 	pageBytes = 128 * dc.KiB
+	// deniedRowBytes is what a row that is left out counts for in a page.
+	deniedRowBytes = 64
 	// holdFor is how long an answer about changes is held back while there are none: less than a client waits for one.
 	holdFor = 2 * time.Second
 )
@@ -40,6 +42,7 @@ func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcp
 			return err
 		}
 		t, now := kv.Totals(rd, r.Table)
+		viewer := kv.NewViewer(op, rd, r.Table, callerOf(r.Header, r.TablePerm))
 		if rd, err = kv.At(rd, op, r.Table, r.At); err != nil {
 			return err
 		}
@@ -53,8 +56,15 @@ func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcp
 			}
 			page = &dcpb.KVScanReply{}
 		}
-		for e := range kv.Scan(part.Of(rd), r.Table, kv.ScanSpec{From: r.From, To: r.To, After: r.After, Prefix: r.Prefix, Reverse: r.Reverse}) {
-			if r.Match == "" || match.Match(e.Row.Value) {
+		spec := kv.ScanSpec{From: r.From, To: r.To, After: r.After, Prefix: r.Prefix, Reverse: r.Reverse}
+		isPast := r.At != 0 && r.At != uint64(now)
+		for e, visible := range viewer.Scan(part.Of(rd), isPast, r.Table, spec, toRead(!r.KeysOnly || r.Match != "")) {
+			if !visible && r.TablePerm == nil { // a node before 0.12 would not notice that something is missing
+				return dc.Errorf(dc.Denied, op, "", "the scan meets rows that the caller may not read")
+			}
+			if !visible {
+				page.Denied, size = true, size+deniedRowBytes
+			} else if r.Match == "" || match.Match(e.Row.Value) {
 				p := &dcpb.KVPair{Key: e.Key, Revision: e.Row.Revision}
 				if !r.KeysOnly {
 					p.Value = e.Row.Value
@@ -63,7 +73,7 @@ func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcp
 					break
 				}
 			}
-			if size += len(e.Key) + len(e.Row.Value); size >= pageBytes { // also an empty page: it finds out whether the reader has gone
+			if size += len(e.Key) + len(e.Row.GetValue()); size >= pageBytes { // also an empty page: it finds out whether the reader has gone
 				if err := out.Send(page); err != nil {
 					return err
 				}
@@ -86,7 +96,9 @@ func (s *Service) Changes(ctx context.Context, r *dcpb.KVChangesRequest) (*dcpb.
 	case <-time.After(holdFor):
 	case <-ctx.Done():
 	}
-	reply, _, err = s.changes(ctx, &dcpb.KVChangesRequest{Header: r.Header, Table: r.Table, From: reply.From, Prefix: r.Prefix, Spans: r.Spans})
+	reply, _, err = s.changes(ctx, &dcpb.KVChangesRequest{
+		Header: r.Header, Table: r.Table, From: reply.From, Prefix: r.Prefix, Spans: r.Spans, TablePerm: r.TablePerm,
+	})
 	return reply, err
 }
 
@@ -96,10 +108,14 @@ func (s *Service) changes(ctx context.Context, r *dcpb.KVChangesRequest) (reply 
 		if err != nil {
 			return err
 		}
+		viewer := kv.NewViewer("kv.watch", rd, r.Table, callerOf(r.Header, r.TablePerm))
+		if err := viewer.CheckPrefix(r.Prefix); err != nil {
+			return err
+		}
 		wanted := func(key []byte) bool { return bytes.HasPrefix(key, r.Prefix) && part.Has(key) }
 		changes, next, cut, err := kv.Changes(rd, r.Table, kv.Position{Revision: r.From, After: r.After}, wanted, pageBytes)
 		reply, more = &dcpb.KVChangesReply{From: next.Revision, After: next.After}, cut
-		for _, c := range changes {
+		for _, c := range viewer.Visible(changes, r.Prefix) {
 			reply.Changes = append(reply.Changes, &dcpb.KVPair{Key: c.Key, Value: c.Row.GetValue(), Revision: c.Revision, Deleted: c.Row == nil})
 		}
 		return err

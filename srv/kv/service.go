@@ -90,8 +90,8 @@ func (s *Service) Kind() replica.Kind {
 	}
 }
 
-// admit finds the replica that a request is for and tells who asks. It is the one place where requests to the kv service are authorised: a
-// caller must name the node it speaks from; which rows a user may open is decided by the kernel at the mount, from the modes that rows and tables show.
+// admit finds the replica that a request is for and tells who asks. A caller must name the node it speaks from.
+// The kernel decides which rows a user may open, from their modes; access.go checks what comes through control files.
 func (s *Service) admit(op string, h *dcpb.Header) (replica.Replica, dc.Principal, error) {
 	p := rpc.Principal(h)
 	if p.Node == 0 {
@@ -188,7 +188,9 @@ func (s *Service) propose(ctx context.Context, r replica.Replica, id dc.RequestI
 	if frees(op) {
 		ctx = replica.Freeing(ctx)
 	}
-	out, err := r.Propose(ctx, id, command.Append(nil, kv.Command(s.version(op), op)))
+	c := kv.Command(s.version(op), op)
+	c.Origins = s.cfg.Format012.Check() == nil
+	out, err := r.Propose(ctx, id, command.Append(nil, c))
 	if err != nil {
 		return nil, err
 	}
@@ -231,9 +233,13 @@ func partOf(t *kv.Table, op string, spans []*dcpb.KVSpan) (kv.Part, error) {
 }
 
 func rowInfo(key []byte, r *command.KVRow) *dcpb.KVRowInfo {
-	return &dcpb.KVRowInfo{
+	info := &dcpb.KVRowInfo{
 		Key: key, Dir: r.Dir, Size: r.Size, Revision: r.Revision, Created: r.Created, MtimeMs: r.MtimeMs, Mode: r.Mode, Uid: r.Uid, Gid: r.Gid, ExpiresMs: r.ExpiresMs,
 	}
+	if r.Emptied {
+		info.Created = 0 // as of any directory that nobody made
+	}
+	return info
 }
 
 func owner(p dc.Principal, mode uint32) *command.KVOwner {

@@ -29,6 +29,15 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 	}
 	var out *dcpb.LockStatReply
 	err := s.look(ctx, op, r.Header, r.At, r.Stale, func(rd storage.Reader) error {
+		var want dc.Right
+		if r.Value {
+			want = dc.MayRead
+		}
+		if r.At != 0 || r.Stale && r.Value { // a stale file may have been replaced since it was opened
+			if err := checkView(rd, op, rpc.Principal(r.Header), r.Path, r.At, want); err != nil {
+				return err
+			}
+		}
 		if out = stat(rd, r.Path, r.Value, r.At); out.File == nil {
 			return dc.Errorf(dc.NotFound, op, r.Path, "")
 		}
@@ -100,6 +109,9 @@ func (s *Service) List(ctx context.Context, r *dcpb.LockListRequest) (*dcpb.Lock
 	return out, s.look(ctx, op, r.Header, r.At, r.Stale, func(rd storage.Reader) error {
 		find, list := lock.Stat, lock.List
 		if at := dc.Revision(r.At); at != 0 {
+			if err := checkView(rd, op, rpc.Principal(r.Header), r.Path, r.At, dc.MayRead); err != nil {
+				return err
+			}
 			find = func(rd storage.Reader, path string) *command.LockFile { return lock.At(rd, path, at) }
 			list = func(rd storage.Reader, dir, after string, limit int) []*command.LockFile {
 				return lock.ListAt(rd, dir, after, limit, at)
@@ -168,9 +180,15 @@ func (s *Service) Rename(ctx context.Context, r *dcpb.LockRenameRequest) (*dcpb.
 
 // SetAttr changes attributes.
 func (s *Service) SetAttr(ctx context.Context, r *dcpb.LockSetAttrRequest) (*dcpb.LockChangeReply, error) {
-	return s.change(ctx, "lock.setattr", r.Header, &command.LockSetAttr{
+	c := &command.LockSetAttr{
 		Path: r.Path, Mode: r.Mode, Uid: r.Uid, Gid: r.Gid, Ephemeral: r.Ephemeral, MtimeMs: r.MtimeMs,
-	})
+	}
+	if r.Ephemeral != nil {
+		if err := s.checkOwner(ctx, r.Header, c); err != nil {
+			return nil, err
+		}
+	}
+	return s.change(ctx, "lock.setattr", r.Header, c)
 }
 
 // Txn runs if/then/else over paths.
@@ -190,7 +208,7 @@ func (s *Service) Txn(ctx context.Context, r *dcpb.LockTxnRequest) (*dcpb.LockTx
 		return nil, err
 	}
 	defer done()
-	res, err := t.do(ctx, rpc.RequestID(r.Header), c)
+	res, err := s.txn(ctx, t, rpc.RequestID(r.Header), p, c)
 	if err != nil {
 		return nil, err
 	}
@@ -226,11 +244,17 @@ func (s *Service) Totals(ctx context.Context, r *dcpb.LockTotalsRequest) (*dcpb.
 
 // Compact forgets history up to a revision. The reply's More asks the caller to send it again, under another request id.
 func (s *Service) Compact(ctx context.Context, r *dcpb.LockCompactRequest) (*dcpb.LockChangeReply, error) {
+	if err := rootOnly("lock.compact", r.Header); err != nil {
+		return nil, err
+	}
 	return s.change(ctx, "lock.compact", r.Header, &command.LockCompact{Through: r.Through})
 }
 
 // Settings changes settings of the store.
 func (s *Service) Settings(ctx context.Context, r *dcpb.LockSettingsRequest) (*dcpb.LockChangeReply, error) {
+	if err := rootOnly("lock.ctl", r.Header); err != nil {
+		return nil, err
+	}
 	out, err := s.change(ctx, "lock.ctl", r.Header, &command.LockSettings{
 		LockDelayMs: r.LockDelayMs, HistoryAgeMs: r.HistoryAgeMs, HistoryBytes: r.HistoryBytes, HistoryRevisions: r.HistoryRevisions,
 	})
@@ -246,7 +270,7 @@ func (s *Service) Settings(ctx context.Context, r *dcpb.LockSettingsRequest) (*d
 func fileInfo(f *command.LockFile) *dcpb.LockFileInfo {
 	return &dcpb.LockFileInfo{
 		Path: f.Path, Dir: f.Dir, Created: f.Created, Version: f.Version, Size: f.Size, Mode: f.Mode, Uid: f.Uid, Gid: f.Gid,
-		MtimeMs: f.MtimeMs, Ephemeral: f.Ephemeral, Value: f.Value, Absent: f.Absent, Entries: f.Entries,
+		MtimeMs: f.MtimeMs, Ephemeral: f.Ephemeral, Value: f.Value, Absent: f.Absent, Entries: f.Entries, Denied: f.Denied,
 	}
 }
 

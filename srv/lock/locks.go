@@ -202,7 +202,7 @@ func (s *Service) EndSession(ctx context.Context, r *dcpb.LockEndSessionRequest)
 	return &dcpb.LockChangeReply{Revision: res.Revision}, nil
 }
 
-// Holds gives a page of all holders, or of all waiters, by path.
+// Holds gives a page of all holders, or of all waiters, by path, less those that the caller may not see.
 func (s *Service) Holds(ctx context.Context, r *dcpb.LockHoldsRequest) (*dcpb.LockHoldsReply, error) {
 	out := &dcpb.LockHoldsReply{}
 	return out, s.view(ctx, "lock.locks", r.Header, func(rd storage.Reader) error {
@@ -214,7 +214,7 @@ func (s *Service) Holds(ctx context.Context, r *dcpb.LockHoldsRequest) (*dcpb.Lo
 			return nil
 		}
 		holds, out.Cursor = lock.Holds(rd, r.Waiting, r.Cursor, dc.MaxScanPage)
-		for _, h := range holds {
+		for _, h := range visibleHolds(rd, rpc.Principal(r.Header), holds) {
 			if dc.IsRowLock(h.Path) {
 				continue
 			}

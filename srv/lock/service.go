@@ -118,8 +118,8 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 	}
 }
 
-// admit finds the term that a request is for and tells who asks. It is the one place where requests to the lock service are authorised:
-// a caller must name the node it speaks from; every principal may read, change and lock every path.
+// admit finds the term that a request is for and tells who asks. A caller must name the node it speaks from.
+// The kernel has checked system calls on files; access.go and visible.go check what comes through control files.
 func (s *Service) admit(op string, h *dcpb.Header) (*term, dc.Principal, error) {
 	p := rpc.Principal(h)
 	if err := admitted(op, p); err != nil {

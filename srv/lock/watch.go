@@ -25,7 +25,7 @@ func (s *Service) Watch(r *dcpb.LockWatchRequest, out dcpb.Lock_WatchServer) err
 	if err := lock.CheckPath(op, r.Path); err != nil {
 		return err
 	}
-	t, _, err := s.admit(op, r.Header)
+	t, p, err := s.admit(op, r.Header)
 	if err != nil {
 		return err
 	}
@@ -36,7 +36,11 @@ func (s *Service) Watch(r *dcpb.LockWatchRequest, out dcpb.Lock_WatchServer) err
 	defer t.watches.Add(-1)
 
 	w := &watch{term: t, hub: s.hub(t.replica.Group()), next: r.From, path: r.Path, recursive: r.Recursive, before: r.Before, out: out}
+	w.who, w.dirs = p, &modes{}
 	err = t.replica.View(out.Context(), func(rd storage.Reader) error {
+		if err := w.checkWatched(rd); err != nil {
+			return err
+		}
 		st := lock.Totals(rd)
 		if w.next == 0 {
 			w.next = st.Revision + 1
@@ -62,6 +66,9 @@ type watch struct {
 	before    bool // tell also what files were before
 	out       dcpb.Lock_WatchServer
 	compacted uint64 // why it ended: history up to here is gone
+
+	who  dc.Principal
+	dirs *modes // of directories, as they were before revision next
 }
 
 func (w *watch) retained(st *command.LockState) error {
@@ -127,6 +134,10 @@ func (w *watch) stored() (revs []*command.LockHistory, err error) {
 
 // tell sends what concerns the watch of revs, a message a revision, and moves the cursor past them.
 func (w *watch) tell(revs []*command.LockHistory) error {
+	revs, err := w.permitted(revs)
+	if err != nil {
+		return err
+	}
 	skipped := false
 	for _, rev := range revs {
 		if rev.Revision < w.next {

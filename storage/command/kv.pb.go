@@ -147,7 +147,7 @@ func (x KVMoveStep_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KVMoveStep_Step.Descriptor instead.
 func (KVMoveStep_Step) EnumDescriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{24, 0}
+	return file_kv_proto_rawDescGZIP(), []int{25, 0}
 }
 
 type KVRange_State int32
@@ -208,7 +208,7 @@ func (x KVRange_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KVRange_State.Descriptor instead.
 func (KVRange_State) EnumDescriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{35, 0}
+	return file_kv_proto_rawDescGZIP(), []int{36, 0}
 }
 
 // KVCommand is one replicated command. Keys are paths inside a table: segments joined by slashes, none empty.
@@ -241,6 +241,7 @@ type KVCommand struct {
 	//	*KVCommand_Land
 	//	*KVCommand_Settle
 	Op            isKVCommand_Op `protobuf_oneof:"op"`
+	Origins       bool           `protobuf:"varint,25,opt,name=origins,proto3" json:"origins,omitempty"` // directories that the command stores get KVRow.made or emptied; since 0.12.0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -496,6 +497,13 @@ func (x *KVCommand) GetSettle() *KVSettle {
 	return nil
 }
 
+func (x *KVCommand) GetOrigins() bool {
+	if x != nil {
+		return x.Origins
+	}
+	return false
+}
+
 type isKVCommand_Op interface {
 	isKVCommand_Op()
 }
@@ -700,6 +708,75 @@ func (x *KVOwner) GetMode() uint32 {
 	return 0
 }
 
+// KVCaller is whose permissions a command is checked against as it is applied; absent: it is not checked. Since 0.12.0.
+type KVCaller struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Uid           uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`
+	Gid           uint32                 `protobuf:"varint,2,opt,name=gid,proto3" json:"gid,omitempty"`
+	Groups        []uint32               `protobuf:"varint,3,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	Table         *KVOwner               `protobuf:"bytes,4,opt,name=table,proto3" json:"table,omitempty"` // the owner and mode of the table, from its descriptor
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVCaller) Reset() {
+	*x = KVCaller{}
+	mi := &file_kv_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVCaller) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVCaller) ProtoMessage() {}
+
+func (x *KVCaller) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVCaller.ProtoReflect.Descriptor instead.
+func (*KVCaller) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *KVCaller) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *KVCaller) GetGid() uint32 {
+	if x != nil {
+		return x.Gid
+	}
+	return 0
+}
+
+func (x *KVCaller) GetGroups() []uint32 {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *KVCaller) GetTable() *KVOwner {
+	if x != nil {
+		return x.Table
+	}
+	return nil
+}
+
 type KVPut struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
@@ -718,7 +795,7 @@ type KVPut struct {
 
 func (x *KVPut) Reset() {
 	*x = KVPut{}
-	mi := &file_kv_proto_msgTypes[2]
+	mi := &file_kv_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -730,7 +807,7 @@ func (x *KVPut) String() string {
 func (*KVPut) ProtoMessage() {}
 
 func (x *KVPut) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[2]
+	mi := &file_kv_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -743,7 +820,7 @@ func (x *KVPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPut.ProtoReflect.Descriptor instead.
 func (*KVPut) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{2}
+	return file_kv_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *KVPut) GetTable() uint64 {
@@ -827,7 +904,7 @@ type KVPuts struct {
 
 func (x *KVPuts) Reset() {
 	*x = KVPuts{}
-	mi := &file_kv_proto_msgTypes[3]
+	mi := &file_kv_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -839,7 +916,7 @@ func (x *KVPuts) String() string {
 func (*KVPuts) ProtoMessage() {}
 
 func (x *KVPuts) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[3]
+	mi := &file_kv_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -852,7 +929,7 @@ func (x *KVPuts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPuts.ProtoReflect.Descriptor instead.
 func (*KVPuts) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{3}
+	return file_kv_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *KVPuts) GetTable() uint64 {
@@ -881,7 +958,7 @@ type KVRemove struct {
 
 func (x *KVRemove) Reset() {
 	*x = KVRemove{}
-	mi := &file_kv_proto_msgTypes[4]
+	mi := &file_kv_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -893,7 +970,7 @@ func (x *KVRemove) String() string {
 func (*KVRemove) ProtoMessage() {}
 
 func (x *KVRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[4]
+	mi := &file_kv_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -906,7 +983,7 @@ func (x *KVRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRemove.ProtoReflect.Descriptor instead.
 func (*KVRemove) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{4}
+	return file_kv_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *KVRemove) GetTable() uint64 {
@@ -948,7 +1025,7 @@ type KVMkdir struct {
 
 func (x *KVMkdir) Reset() {
 	*x = KVMkdir{}
-	mi := &file_kv_proto_msgTypes[5]
+	mi := &file_kv_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -960,7 +1037,7 @@ func (x *KVMkdir) String() string {
 func (*KVMkdir) ProtoMessage() {}
 
 func (x *KVMkdir) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[5]
+	mi := &file_kv_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -973,7 +1050,7 @@ func (x *KVMkdir) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMkdir.ProtoReflect.Descriptor instead.
 func (*KVMkdir) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{5}
+	return file_kv_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *KVMkdir) GetTable() uint64 {
@@ -1010,7 +1087,7 @@ type KVRename struct {
 
 func (x *KVRename) Reset() {
 	*x = KVRename{}
-	mi := &file_kv_proto_msgTypes[6]
+	mi := &file_kv_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1022,7 +1099,7 @@ func (x *KVRename) String() string {
 func (*KVRename) ProtoMessage() {}
 
 func (x *KVRename) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[6]
+	mi := &file_kv_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1035,7 +1112,7 @@ func (x *KVRename) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRename.ProtoReflect.Descriptor instead.
 func (*KVRename) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{6}
+	return file_kv_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *KVRename) GetTable() uint64 {
@@ -1081,7 +1158,7 @@ type KVSetAttr struct {
 
 func (x *KVSetAttr) Reset() {
 	*x = KVSetAttr{}
-	mi := &file_kv_proto_msgTypes[7]
+	mi := &file_kv_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1093,7 +1170,7 @@ func (x *KVSetAttr) String() string {
 func (*KVSetAttr) ProtoMessage() {}
 
 func (x *KVSetAttr) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[7]
+	mi := &file_kv_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1106,7 +1183,7 @@ func (x *KVSetAttr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetAttr.ProtoReflect.Descriptor instead.
 func (*KVSetAttr) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{7}
+	return file_kv_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *KVSetAttr) GetTable() uint64 {
@@ -1176,7 +1253,7 @@ type KVSetTable struct {
 
 func (x *KVSetTable) Reset() {
 	*x = KVSetTable{}
-	mi := &file_kv_proto_msgTypes[8]
+	mi := &file_kv_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1188,7 +1265,7 @@ func (x *KVSetTable) String() string {
 func (*KVSetTable) ProtoMessage() {}
 
 func (x *KVSetTable) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[8]
+	mi := &file_kv_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1201,7 +1278,7 @@ func (x *KVSetTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetTable.ProtoReflect.Descriptor instead.
 func (*KVSetTable) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{8}
+	return file_kv_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *KVSetTable) GetTable() uint64 {
@@ -1269,7 +1346,7 @@ type KVExpire struct {
 
 func (x *KVExpire) Reset() {
 	*x = KVExpire{}
-	mi := &file_kv_proto_msgTypes[9]
+	mi := &file_kv_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1281,7 +1358,7 @@ func (x *KVExpire) String() string {
 func (*KVExpire) ProtoMessage() {}
 
 func (x *KVExpire) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[9]
+	mi := &file_kv_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1294,7 +1371,7 @@ func (x *KVExpire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVExpire.ProtoReflect.Descriptor instead.
 func (*KVExpire) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{9}
+	return file_kv_proto_rawDescGZIP(), []int{10}
 }
 
 type KVCondition struct {
@@ -1310,7 +1387,7 @@ type KVCondition struct {
 
 func (x *KVCondition) Reset() {
 	*x = KVCondition{}
-	mi := &file_kv_proto_msgTypes[10]
+	mi := &file_kv_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1322,7 +1399,7 @@ func (x *KVCondition) String() string {
 func (*KVCondition) ProtoMessage() {}
 
 func (x *KVCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[10]
+	mi := &file_kv_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1335,7 +1412,7 @@ func (x *KVCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVCondition.ProtoReflect.Descriptor instead.
 func (*KVCondition) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{10}
+	return file_kv_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *KVCondition) GetKey() []byte {
@@ -1389,7 +1466,7 @@ type KVAction struct {
 
 func (x *KVAction) Reset() {
 	*x = KVAction{}
-	mi := &file_kv_proto_msgTypes[11]
+	mi := &file_kv_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1401,7 +1478,7 @@ func (x *KVAction) String() string {
 func (*KVAction) ProtoMessage() {}
 
 func (x *KVAction) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[11]
+	mi := &file_kv_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1414,7 +1491,7 @@ func (x *KVAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVAction.ProtoReflect.Descriptor instead.
 func (*KVAction) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{11}
+	return file_kv_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *KVAction) GetKey() []byte {
@@ -1503,13 +1580,14 @@ type KVTxn struct {
 	Then          []*KVAction            `protobuf:"bytes,3,rep,name=then,proto3" json:"then,omitempty"`
 	Otherwise     []*KVAction            `protobuf:"bytes,4,rep,name=otherwise,proto3" json:"otherwise,omitempty"`
 	Owner         *KVOwner               `protobuf:"bytes,5,opt,name=owner,proto3" json:"owner,omitempty"`
+	Caller        *KVCaller              `protobuf:"bytes,6,opt,name=caller,proto3" json:"caller,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVTxn) Reset() {
 	*x = KVTxn{}
-	mi := &file_kv_proto_msgTypes[12]
+	mi := &file_kv_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1521,7 +1599,7 @@ func (x *KVTxn) String() string {
 func (*KVTxn) ProtoMessage() {}
 
 func (x *KVTxn) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[12]
+	mi := &file_kv_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1534,7 +1612,7 @@ func (x *KVTxn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTxn.ProtoReflect.Descriptor instead.
 func (*KVTxn) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{12}
+	return file_kv_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *KVTxn) GetTable() uint64 {
@@ -1572,6 +1650,13 @@ func (x *KVTxn) GetOwner() *KVOwner {
 	return nil
 }
 
+func (x *KVTxn) GetCaller() *KVCaller {
+	if x != nil {
+		return x.Caller
+	}
+	return nil
+}
+
 type KVPair struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -1582,7 +1667,7 @@ type KVPair struct {
 
 func (x *KVPair) Reset() {
 	*x = KVPair{}
-	mi := &file_kv_proto_msgTypes[13]
+	mi := &file_kv_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1594,7 +1679,7 @@ func (x *KVPair) String() string {
 func (*KVPair) ProtoMessage() {}
 
 func (x *KVPair) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[13]
+	mi := &file_kv_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1607,7 +1692,7 @@ func (x *KVPair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPair.ProtoReflect.Descriptor instead.
 func (*KVPair) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{13}
+	return file_kv_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *KVPair) GetKey() []byte {
@@ -1631,13 +1716,14 @@ type KVLoad struct {
 	Rows          []*KVPair              `protobuf:"bytes,2,rep,name=rows,proto3" json:"rows,omitempty"`
 	Owner         *KVOwner               `protobuf:"bytes,3,opt,name=owner,proto3" json:"owner,omitempty"`
 	Pairs         []byte                 `protobuf:"bytes,4,opt,name=pairs,proto3" json:"pairs,omitempty"` // more rows, as AppendPair writes them; since version 3
+	Caller        *KVCaller              `protobuf:"bytes,5,opt,name=caller,proto3" json:"caller,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVLoad) Reset() {
 	*x = KVLoad{}
-	mi := &file_kv_proto_msgTypes[14]
+	mi := &file_kv_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1649,7 +1735,7 @@ func (x *KVLoad) String() string {
 func (*KVLoad) ProtoMessage() {}
 
 func (x *KVLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[14]
+	mi := &file_kv_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1662,7 +1748,7 @@ func (x *KVLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLoad.ProtoReflect.Descriptor instead.
 func (*KVLoad) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{14}
+	return file_kv_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *KVLoad) GetTable() uint64 {
@@ -1693,6 +1779,13 @@ func (x *KVLoad) GetPairs() []byte {
 	return nil
 }
 
+func (x *KVLoad) GetCaller() *KVCaller {
+	if x != nil {
+		return x.Caller
+	}
+	return nil
+}
+
 // KVDrop ends a table: from here on its id answers not found.
 type KVDrop struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1704,7 +1797,7 @@ type KVDrop struct {
 
 func (x *KVDrop) Reset() {
 	*x = KVDrop{}
-	mi := &file_kv_proto_msgTypes[15]
+	mi := &file_kv_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1716,7 +1809,7 @@ func (x *KVDrop) String() string {
 func (*KVDrop) ProtoMessage() {}
 
 func (x *KVDrop) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[15]
+	mi := &file_kv_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1729,7 +1822,7 @@ func (x *KVDrop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVDrop.ProtoReflect.Descriptor instead.
 func (*KVDrop) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{15}
+	return file_kv_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *KVDrop) GetTable() uint64 {
@@ -1756,7 +1849,7 @@ type KVSweep struct {
 
 func (x *KVSweep) Reset() {
 	*x = KVSweep{}
-	mi := &file_kv_proto_msgTypes[16]
+	mi := &file_kv_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1768,7 +1861,7 @@ func (x *KVSweep) String() string {
 func (*KVSweep) ProtoMessage() {}
 
 func (x *KVSweep) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[16]
+	mi := &file_kv_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1781,7 +1874,7 @@ func (x *KVSweep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSweep.ProtoReflect.Descriptor instead.
 func (*KVSweep) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{16}
+	return file_kv_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *KVSweep) GetTable() uint64 {
@@ -1805,7 +1898,7 @@ type KVSplit struct {
 
 func (x *KVSplit) Reset() {
 	*x = KVSplit{}
-	mi := &file_kv_proto_msgTypes[17]
+	mi := &file_kv_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1817,7 +1910,7 @@ func (x *KVSplit) String() string {
 func (*KVSplit) ProtoMessage() {}
 
 func (x *KVSplit) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[17]
+	mi := &file_kv_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1830,7 +1923,7 @@ func (x *KVSplit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSplit.ProtoReflect.Descriptor instead.
 func (*KVSplit) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{17}
+	return file_kv_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *KVSplit) GetTable() uint64 {
@@ -1880,7 +1973,7 @@ type KVMerge struct {
 
 func (x *KVMerge) Reset() {
 	*x = KVMerge{}
-	mi := &file_kv_proto_msgTypes[18]
+	mi := &file_kv_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1892,7 +1985,7 @@ func (x *KVMerge) String() string {
 func (*KVMerge) ProtoMessage() {}
 
 func (x *KVMerge) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[18]
+	mi := &file_kv_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1905,7 +1998,7 @@ func (x *KVMerge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMerge.ProtoReflect.Descriptor instead.
 func (*KVMerge) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{18}
+	return file_kv_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *KVMerge) GetTable() uint64 {
@@ -1939,7 +2032,7 @@ type KVAdvance struct {
 
 func (x *KVAdvance) Reset() {
 	*x = KVAdvance{}
-	mi := &file_kv_proto_msgTypes[19]
+	mi := &file_kv_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1951,7 +2044,7 @@ func (x *KVAdvance) String() string {
 func (*KVAdvance) ProtoMessage() {}
 
 func (x *KVAdvance) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[19]
+	mi := &file_kv_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1964,7 +2057,7 @@ func (x *KVAdvance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVAdvance.ProtoReflect.Descriptor instead.
 func (*KVAdvance) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{19}
+	return file_kv_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *KVAdvance) GetRevision() uint64 {
@@ -1985,7 +2078,7 @@ type KVJoin struct {
 
 func (x *KVJoin) Reset() {
 	*x = KVJoin{}
-	mi := &file_kv_proto_msgTypes[20]
+	mi := &file_kv_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1997,7 +2090,7 @@ func (x *KVJoin) String() string {
 func (*KVJoin) ProtoMessage() {}
 
 func (x *KVJoin) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[20]
+	mi := &file_kv_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2010,7 +2103,7 @@ func (x *KVJoin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVJoin.ProtoReflect.Descriptor instead.
 func (*KVJoin) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{20}
+	return file_kv_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *KVJoin) GetTable() uint64 {
@@ -2042,7 +2135,7 @@ type KVTell struct {
 
 func (x *KVTell) Reset() {
 	*x = KVTell{}
-	mi := &file_kv_proto_msgTypes[21]
+	mi := &file_kv_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2054,7 +2147,7 @@ func (x *KVTell) String() string {
 func (*KVTell) ProtoMessage() {}
 
 func (x *KVTell) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[21]
+	mi := &file_kv_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2067,7 +2160,7 @@ func (x *KVTell) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTell.ProtoReflect.Descriptor instead.
 func (*KVTell) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{21}
+	return file_kv_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *KVTell) GetTable() uint64 {
@@ -2123,7 +2216,7 @@ type KVTold struct {
 
 func (x *KVTold) Reset() {
 	*x = KVTold{}
-	mi := &file_kv_proto_msgTypes[22]
+	mi := &file_kv_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2135,7 +2228,7 @@ func (x *KVTold) String() string {
 func (*KVTold) ProtoMessage() {}
 
 func (x *KVTold) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[22]
+	mi := &file_kv_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2148,7 +2241,7 @@ func (x *KVTold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTold.ProtoReflect.Descriptor instead.
 func (*KVTold) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{22}
+	return file_kv_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *KVTold) GetTable() uint64 {
@@ -2184,7 +2277,7 @@ type KVMove struct {
 
 func (x *KVMove) Reset() {
 	*x = KVMove{}
-	mi := &file_kv_proto_msgTypes[23]
+	mi := &file_kv_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2196,7 +2289,7 @@ func (x *KVMove) String() string {
 func (*KVMove) ProtoMessage() {}
 
 func (x *KVMove) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[23]
+	mi := &file_kv_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2209,7 +2302,7 @@ func (x *KVMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMove.ProtoReflect.Descriptor instead.
 func (*KVMove) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{23}
+	return file_kv_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *KVMove) GetId() uint64 {
@@ -2296,7 +2389,7 @@ type KVMoveStep struct {
 
 func (x *KVMoveStep) Reset() {
 	*x = KVMoveStep{}
-	mi := &file_kv_proto_msgTypes[24]
+	mi := &file_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2308,7 +2401,7 @@ func (x *KVMoveStep) String() string {
 func (*KVMoveStep) ProtoMessage() {}
 
 func (x *KVMoveStep) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[24]
+	mi := &file_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2321,7 +2414,7 @@ func (x *KVMoveStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMoveStep.ProtoReflect.Descriptor instead.
 func (*KVMoveStep) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{24}
+	return file_kv_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *KVMoveStep) GetStep() KVMoveStep_Step {
@@ -2372,7 +2465,7 @@ type KVRecord struct {
 
 func (x *KVRecord) Reset() {
 	*x = KVRecord{}
-	mi := &file_kv_proto_msgTypes[25]
+	mi := &file_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2384,7 +2477,7 @@ func (x *KVRecord) String() string {
 func (*KVRecord) ProtoMessage() {}
 
 func (x *KVRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[25]
+	mi := &file_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2397,7 +2490,7 @@ func (x *KVRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRecord.ProtoReflect.Descriptor instead.
 func (*KVRecord) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{25}
+	return file_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *KVRecord) GetKey() []byte {
@@ -2439,7 +2532,7 @@ type KVFence struct {
 
 func (x *KVFence) Reset() {
 	*x = KVFence{}
-	mi := &file_kv_proto_msgTypes[26]
+	mi := &file_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2451,7 +2544,7 @@ func (x *KVFence) String() string {
 func (*KVFence) ProtoMessage() {}
 
 func (x *KVFence) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[26]
+	mi := &file_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2464,7 +2557,7 @@ func (x *KVFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVFence.ProtoReflect.Descriptor instead.
 func (*KVFence) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{26}
+	return file_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *KVFence) GetLock() []byte {
@@ -2492,7 +2585,7 @@ type KVPurge struct {
 
 func (x *KVPurge) Reset() {
 	*x = KVPurge{}
-	mi := &file_kv_proto_msgTypes[27]
+	mi := &file_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2504,7 +2597,7 @@ func (x *KVPurge) String() string {
 func (*KVPurge) ProtoMessage() {}
 
 func (x *KVPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[27]
+	mi := &file_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2517,7 +2610,7 @@ func (x *KVPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPurge.ProtoReflect.Descriptor instead.
 func (*KVPurge) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{27}
+	return file_kv_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *KVPurge) GetTable() uint64 {
@@ -2547,7 +2640,7 @@ type KVLend struct {
 
 func (x *KVLend) Reset() {
 	*x = KVLend{}
-	mi := &file_kv_proto_msgTypes[28]
+	mi := &file_kv_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2559,7 +2652,7 @@ func (x *KVLend) String() string {
 func (*KVLend) ProtoMessage() {}
 
 func (x *KVLend) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[28]
+	mi := &file_kv_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2572,7 +2665,7 @@ func (x *KVLend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLend.ProtoReflect.Descriptor instead.
 func (*KVLend) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{28}
+	return file_kv_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *KVLend) GetRename() *KVRename {
@@ -2617,7 +2710,7 @@ type KVLand struct {
 
 func (x *KVLand) Reset() {
 	*x = KVLand{}
-	mi := &file_kv_proto_msgTypes[29]
+	mi := &file_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2629,7 +2722,7 @@ func (x *KVLand) String() string {
 func (*KVLand) ProtoMessage() {}
 
 func (x *KVLand) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[29]
+	mi := &file_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2642,7 +2735,7 @@ func (x *KVLand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLand.ProtoReflect.Descriptor instead.
 func (*KVLand) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{29}
+	return file_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *KVLand) GetIntent() *KVLend {
@@ -2693,7 +2786,7 @@ type KVReceipt struct {
 
 func (x *KVReceipt) Reset() {
 	*x = KVReceipt{}
-	mi := &file_kv_proto_msgTypes[30]
+	mi := &file_kv_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2705,7 +2798,7 @@ func (x *KVReceipt) String() string {
 func (*KVReceipt) ProtoMessage() {}
 
 func (x *KVReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[30]
+	mi := &file_kv_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2718,7 +2811,7 @@ func (x *KVReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVReceipt.ProtoReflect.Descriptor instead.
 func (*KVReceipt) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{30}
+	return file_kv_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *KVReceipt) GetMadeMs() int64 {
@@ -2760,7 +2853,7 @@ type KVSettle struct {
 
 func (x *KVSettle) Reset() {
 	*x = KVSettle{}
-	mi := &file_kv_proto_msgTypes[31]
+	mi := &file_kv_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2772,7 +2865,7 @@ func (x *KVSettle) String() string {
 func (*KVSettle) ProtoMessage() {}
 
 func (x *KVSettle) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[31]
+	mi := &file_kv_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2785,7 +2878,7 @@ func (x *KVSettle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSettle.ProtoReflect.Descriptor instead.
 func (*KVSettle) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{31}
+	return file_kv_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *KVSettle) GetId() uint64 {
@@ -2820,7 +2913,7 @@ type KVResult struct {
 
 func (x *KVResult) Reset() {
 	*x = KVResult{}
-	mi := &file_kv_proto_msgTypes[32]
+	mi := &file_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2832,7 +2925,7 @@ func (x *KVResult) String() string {
 func (*KVResult) ProtoMessage() {}
 
 func (x *KVResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[32]
+	mi := &file_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2845,7 +2938,7 @@ func (x *KVResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVResult.ProtoReflect.Descriptor instead.
 func (*KVResult) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{32}
+	return file_kv_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *KVResult) GetRevision() uint64 {
@@ -2920,24 +3013,27 @@ func (x *KVResult) GetReceipt() *KVReceipt {
 
 // KVRow is a stored row or directory.
 type KVRow struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Value         []byte                 `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
-	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"` // of the last change
-	Created       uint64                 `protobuf:"varint,3,opt,name=created,proto3" json:"created,omitempty"`   // revision at which it was made
-	MtimeMs       int64                  `protobuf:"varint,4,opt,name=mtime_ms,json=mtimeMs,proto3" json:"mtime_ms,omitempty"`
-	Mode          uint32                 `protobuf:"varint,5,opt,name=mode,proto3" json:"mode,omitempty"`
-	Uid           uint32                 `protobuf:"varint,6,opt,name=uid,proto3" json:"uid,omitempty"`
-	Gid           uint32                 `protobuf:"varint,7,opt,name=gid,proto3" json:"gid,omitempty"`
-	Dir           bool                   `protobuf:"varint,8,opt,name=dir,proto3" json:"dir,omitempty"`
-	Size          uint64                 `protobuf:"varint,9,opt,name=size,proto3" json:"size,omitempty"`                             // of the value, where the value is left out
-	ExpiresMs     int64                  `protobuf:"varint,10,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // log clock; 0: never
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Value     []byte                 `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
+	Revision  uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"` // of the last change
+	Created   uint64                 `protobuf:"varint,3,opt,name=created,proto3" json:"created,omitempty"`   // revision at which it was made
+	MtimeMs   int64                  `protobuf:"varint,4,opt,name=mtime_ms,json=mtimeMs,proto3" json:"mtime_ms,omitempty"`
+	Mode      uint32                 `protobuf:"varint,5,opt,name=mode,proto3" json:"mode,omitempty"`
+	Uid       uint32                 `protobuf:"varint,6,opt,name=uid,proto3" json:"uid,omitempty"`
+	Gid       uint32                 `protobuf:"varint,7,opt,name=gid,proto3" json:"gid,omitempty"`
+	Dir       bool                   `protobuf:"varint,8,opt,name=dir,proto3" json:"dir,omitempty"`
+	Size      uint64                 `protobuf:"varint,9,opt,name=size,proto3" json:"size,omitempty"`                             // of the value, where the value is left out
+	ExpiresMs int64                  `protobuf:"varint,10,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // log clock; 0: never
+	// The origin of a directory; since 0.12.0.
+	Made          bool `protobuf:"varint,11,opt,name=made,proto3" json:"made,omitempty"`       // by mkdir, chmod or chown: its owner and mode are meant
+	Emptied       bool `protobuf:"varint,12,opt,name=emptied,proto3" json:"emptied,omitempty"` // nobody made it, and its last row was removed: owner and mode are those of the directory above
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVRow) Reset() {
 	*x = KVRow{}
-	mi := &file_kv_proto_msgTypes[33]
+	mi := &file_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2949,7 +3045,7 @@ func (x *KVRow) String() string {
 func (*KVRow) ProtoMessage() {}
 
 func (x *KVRow) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[33]
+	mi := &file_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2962,7 +3058,7 @@ func (x *KVRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRow.ProtoReflect.Descriptor instead.
 func (*KVRow) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{33}
+	return file_kv_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *KVRow) GetValue() []byte {
@@ -3035,6 +3131,20 @@ func (x *KVRow) GetExpiresMs() int64 {
 	return 0
 }
 
+func (x *KVRow) GetMade() bool {
+	if x != nil {
+		return x.Made
+	}
+	return false
+}
+
+func (x *KVRow) GetEmptied() bool {
+	if x != nil {
+		return x.Emptied
+	}
+	return false
+}
+
 // KVTable is what a group keeps of a table beside its rows.
 type KVTable struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3070,7 +3180,7 @@ type KVTable struct {
 
 func (x *KVTable) Reset() {
 	*x = KVTable{}
-	mi := &file_kv_proto_msgTypes[34]
+	mi := &file_kv_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3082,7 +3192,7 @@ func (x *KVTable) String() string {
 func (*KVTable) ProtoMessage() {}
 
 func (x *KVTable) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[34]
+	mi := &file_kv_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3095,7 +3205,7 @@ func (x *KVTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTable.ProtoReflect.Descriptor instead.
 func (*KVTable) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{34}
+	return file_kv_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *KVTable) GetRows() uint64 {
@@ -3302,7 +3412,7 @@ type KVRange struct {
 
 func (x *KVRange) Reset() {
 	*x = KVRange{}
-	mi := &file_kv_proto_msgTypes[35]
+	mi := &file_kv_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3314,7 +3424,7 @@ func (x *KVRange) String() string {
 func (*KVRange) ProtoMessage() {}
 
 func (x *KVRange) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[35]
+	mi := &file_kv_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3327,7 +3437,7 @@ func (x *KVRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRange.ProtoReflect.Descriptor instead.
 func (*KVRange) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{35}
+	return file_kv_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *KVRange) GetId() uint64 {
@@ -3435,7 +3545,7 @@ type KVState struct {
 
 func (x *KVState) Reset() {
 	*x = KVState{}
-	mi := &file_kv_proto_msgTypes[36]
+	mi := &file_kv_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3447,7 +3557,7 @@ func (x *KVState) String() string {
 func (*KVState) ProtoMessage() {}
 
 func (x *KVState) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[36]
+	mi := &file_kv_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3460,7 +3570,7 @@ func (x *KVState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVState.ProtoReflect.Descriptor instead.
 func (*KVState) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{36}
+	return file_kv_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *KVState) GetRevision() uint64 {
@@ -3502,7 +3612,7 @@ var File_kv_proto protoreflect.FileDescriptor
 
 const file_kv_proto_rawDesc = "" +
 	"\n" +
-	"\bkv.proto\x12\rdc.command.v1\"\x84\t\n" +
+	"\bkv.proto\x12\rdc.command.v1\"\x9e\t\n" +
 	"\tKVCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12(\n" +
 	"\x03put\x18\x02 \x01(\v2\x14.dc.command.v1.KVPutH\x00R\x03put\x121\n" +
@@ -3528,12 +3638,18 @@ const file_kv_proto_rawDesc = "" +
 	"\x05purge\x18\x15 \x01(\v2\x16.dc.command.v1.KVPurgeH\x00R\x05purge\x12+\n" +
 	"\x04lend\x18\x16 \x01(\v2\x15.dc.command.v1.KVLendH\x00R\x04lend\x12+\n" +
 	"\x04land\x18\x17 \x01(\v2\x15.dc.command.v1.KVLandH\x00R\x04land\x121\n" +
-	"\x06settle\x18\x18 \x01(\v2\x17.dc.command.v1.KVSettleH\x00R\x06settleB\x04\n" +
+	"\x06settle\x18\x18 \x01(\v2\x17.dc.command.v1.KVSettleH\x00R\x06settle\x12\x18\n" +
+	"\aorigins\x18\x19 \x01(\bR\aoriginsB\x04\n" +
 	"\x02op\"A\n" +
 	"\aKVOwner\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x12\n" +
-	"\x04mode\x18\x03 \x01(\rR\x04mode\"\xae\x02\n" +
+	"\x04mode\x18\x03 \x01(\rR\x04mode\"t\n" +
+	"\bKVCaller\x12\x10\n" +
+	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
+	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
+	"\x06groups\x18\x03 \x03(\rR\x06groups\x12,\n" +
+	"\x05table\x18\x04 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05table\"\xae\x02\n" +
 	"\x05KVPut\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12&\n" +
@@ -3617,7 +3733,7 @@ const file_kv_proto_rawDesc = "" +
 	"\x06append\x18\x03 \x01(\fH\x00R\x06append\x12\x12\n" +
 	"\x03add\x18\x04 \x01(\x03H\x00R\x03add\x12\x18\n" +
 	"\x06delete\x18\x05 \x01(\bH\x00R\x06deleteB\x05\n" +
-	"\x03act\"\xeb\x01\n" +
+	"\x03act\"\x9c\x02\n" +
 	"\x05KVTxn\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12:\n" +
 	"\n" +
@@ -3625,15 +3741,17 @@ const file_kv_proto_rawDesc = "" +
 	"conditions\x12+\n" +
 	"\x04then\x18\x03 \x03(\v2\x17.dc.command.v1.KVActionR\x04then\x125\n" +
 	"\totherwise\x18\x04 \x03(\v2\x17.dc.command.v1.KVActionR\totherwise\x12,\n" +
-	"\x05owner\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05owner\"0\n" +
+	"\x05owner\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05owner\x12/\n" +
+	"\x06caller\x18\x06 \x01(\v2\x17.dc.command.v1.KVCallerR\x06caller\"0\n" +
 	"\x06KVPair\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"\x8d\x01\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"\xbe\x01\n" +
 	"\x06KVLoad\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12)\n" +
 	"\x04rows\x18\x02 \x03(\v2\x15.dc.command.v1.KVPairR\x04rows\x12,\n" +
 	"\x05owner\x18\x03 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05owner\x12\x14\n" +
-	"\x05pairs\x18\x04 \x01(\fR\x05pairs\"B\n" +
+	"\x05pairs\x18\x04 \x01(\fR\x05pairs\x12/\n" +
+	"\x06caller\x18\x05 \x01(\v2\x17.dc.command.v1.KVCallerR\x06caller\"B\n" +
 	"\x06KVDrop\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\"\n" +
 	"\ronly_if_empty\x18\x02 \x01(\bR\vonlyIfEmpty\"\x1f\n" +
@@ -3738,7 +3856,7 @@ const file_kv_proto_rawDesc = "" +
 	"\atouches\x18\b \x01(\x04R\atouches\x12-\n" +
 	"\x06intent\x18\t \x01(\v2\x15.dc.command.v1.KVLendR\x06intent\x122\n" +
 	"\areceipt\x18\n" +
-	" \x01(\v2\x18.dc.command.v1.KVReceiptR\areceipt\"\xeb\x01\n" +
+	" \x01(\v2\x18.dc.command.v1.KVReceiptR\areceipt\"\x99\x02\n" +
 	"\x05KVRow\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x18\n" +
@@ -3751,7 +3869,9 @@ const file_kv_proto_rawDesc = "" +
 	"\x04size\x18\t \x01(\x04R\x04size\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\n" +
-	" \x01(\x03R\texpiresMs\"\x94\x05\n" +
+	" \x01(\x03R\texpiresMs\x12\x12\n" +
+	"\x04made\x18\v \x01(\bR\x04made\x12\x18\n" +
+	"\aemptied\x18\f \x01(\bR\aemptied\"\x94\x05\n" +
 	"\aKVTable\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x18\n" +
@@ -3837,104 +3957,108 @@ func file_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_kv_proto_goTypes = []any{
 	(KVHow)(0),           // 0: dc.command.v1.KVHow
 	(KVMoveStep_Step)(0), // 1: dc.command.v1.KVMoveStep.Step
 	(KVRange_State)(0),   // 2: dc.command.v1.KVRange.State
 	(*KVCommand)(nil),    // 3: dc.command.v1.KVCommand
 	(*KVOwner)(nil),      // 4: dc.command.v1.KVOwner
-	(*KVPut)(nil),        // 5: dc.command.v1.KVPut
-	(*KVPuts)(nil),       // 6: dc.command.v1.KVPuts
-	(*KVRemove)(nil),     // 7: dc.command.v1.KVRemove
-	(*KVMkdir)(nil),      // 8: dc.command.v1.KVMkdir
-	(*KVRename)(nil),     // 9: dc.command.v1.KVRename
-	(*KVSetAttr)(nil),    // 10: dc.command.v1.KVSetAttr
-	(*KVSetTable)(nil),   // 11: dc.command.v1.KVSetTable
-	(*KVExpire)(nil),     // 12: dc.command.v1.KVExpire
-	(*KVCondition)(nil),  // 13: dc.command.v1.KVCondition
-	(*KVAction)(nil),     // 14: dc.command.v1.KVAction
-	(*KVTxn)(nil),        // 15: dc.command.v1.KVTxn
-	(*KVPair)(nil),       // 16: dc.command.v1.KVPair
-	(*KVLoad)(nil),       // 17: dc.command.v1.KVLoad
-	(*KVDrop)(nil),       // 18: dc.command.v1.KVDrop
-	(*KVSweep)(nil),      // 19: dc.command.v1.KVSweep
-	(*KVSplit)(nil),      // 20: dc.command.v1.KVSplit
-	(*KVMerge)(nil),      // 21: dc.command.v1.KVMerge
-	(*KVAdvance)(nil),    // 22: dc.command.v1.KVAdvance
-	(*KVJoin)(nil),       // 23: dc.command.v1.KVJoin
-	(*KVTell)(nil),       // 24: dc.command.v1.KVTell
-	(*KVTold)(nil),       // 25: dc.command.v1.KVTold
-	(*KVMove)(nil),       // 26: dc.command.v1.KVMove
-	(*KVMoveStep)(nil),   // 27: dc.command.v1.KVMoveStep
-	(*KVRecord)(nil),     // 28: dc.command.v1.KVRecord
-	(*KVFence)(nil),      // 29: dc.command.v1.KVFence
-	(*KVPurge)(nil),      // 30: dc.command.v1.KVPurge
-	(*KVLend)(nil),       // 31: dc.command.v1.KVLend
-	(*KVLand)(nil),       // 32: dc.command.v1.KVLand
-	(*KVReceipt)(nil),    // 33: dc.command.v1.KVReceipt
-	(*KVSettle)(nil),     // 34: dc.command.v1.KVSettle
-	(*KVResult)(nil),     // 35: dc.command.v1.KVResult
-	(*KVRow)(nil),        // 36: dc.command.v1.KVRow
-	(*KVTable)(nil),      // 37: dc.command.v1.KVTable
-	(*KVRange)(nil),      // 38: dc.command.v1.KVRange
-	(*KVState)(nil),      // 39: dc.command.v1.KVState
+	(*KVCaller)(nil),     // 5: dc.command.v1.KVCaller
+	(*KVPut)(nil),        // 6: dc.command.v1.KVPut
+	(*KVPuts)(nil),       // 7: dc.command.v1.KVPuts
+	(*KVRemove)(nil),     // 8: dc.command.v1.KVRemove
+	(*KVMkdir)(nil),      // 9: dc.command.v1.KVMkdir
+	(*KVRename)(nil),     // 10: dc.command.v1.KVRename
+	(*KVSetAttr)(nil),    // 11: dc.command.v1.KVSetAttr
+	(*KVSetTable)(nil),   // 12: dc.command.v1.KVSetTable
+	(*KVExpire)(nil),     // 13: dc.command.v1.KVExpire
+	(*KVCondition)(nil),  // 14: dc.command.v1.KVCondition
+	(*KVAction)(nil),     // 15: dc.command.v1.KVAction
+	(*KVTxn)(nil),        // 16: dc.command.v1.KVTxn
+	(*KVPair)(nil),       // 17: dc.command.v1.KVPair
+	(*KVLoad)(nil),       // 18: dc.command.v1.KVLoad
+	(*KVDrop)(nil),       // 19: dc.command.v1.KVDrop
+	(*KVSweep)(nil),      // 20: dc.command.v1.KVSweep
+	(*KVSplit)(nil),      // 21: dc.command.v1.KVSplit
+	(*KVMerge)(nil),      // 22: dc.command.v1.KVMerge
+	(*KVAdvance)(nil),    // 23: dc.command.v1.KVAdvance
+	(*KVJoin)(nil),       // 24: dc.command.v1.KVJoin
+	(*KVTell)(nil),       // 25: dc.command.v1.KVTell
+	(*KVTold)(nil),       // 26: dc.command.v1.KVTold
+	(*KVMove)(nil),       // 27: dc.command.v1.KVMove
+	(*KVMoveStep)(nil),   // 28: dc.command.v1.KVMoveStep
+	(*KVRecord)(nil),     // 29: dc.command.v1.KVRecord
+	(*KVFence)(nil),      // 30: dc.command.v1.KVFence
+	(*KVPurge)(nil),      // 31: dc.command.v1.KVPurge
+	(*KVLend)(nil),       // 32: dc.command.v1.KVLend
+	(*KVLand)(nil),       // 33: dc.command.v1.KVLand
+	(*KVReceipt)(nil),    // 34: dc.command.v1.KVReceipt
+	(*KVSettle)(nil),     // 35: dc.command.v1.KVSettle
+	(*KVResult)(nil),     // 36: dc.command.v1.KVResult
+	(*KVRow)(nil),        // 37: dc.command.v1.KVRow
+	(*KVTable)(nil),      // 38: dc.command.v1.KVTable
+	(*KVRange)(nil),      // 39: dc.command.v1.KVRange
+	(*KVState)(nil),      // 40: dc.command.v1.KVState
 }
 var file_kv_proto_depIdxs = []int32{
-	5,  // 0: dc.command.v1.KVCommand.put:type_name -> dc.command.v1.KVPut
-	7,  // 1: dc.command.v1.KVCommand.remove:type_name -> dc.command.v1.KVRemove
-	8,  // 2: dc.command.v1.KVCommand.mkdir:type_name -> dc.command.v1.KVMkdir
-	9,  // 3: dc.command.v1.KVCommand.rename:type_name -> dc.command.v1.KVRename
-	10, // 4: dc.command.v1.KVCommand.set_attr:type_name -> dc.command.v1.KVSetAttr
-	15, // 5: dc.command.v1.KVCommand.txn:type_name -> dc.command.v1.KVTxn
-	17, // 6: dc.command.v1.KVCommand.load:type_name -> dc.command.v1.KVLoad
-	18, // 7: dc.command.v1.KVCommand.drop:type_name -> dc.command.v1.KVDrop
-	19, // 8: dc.command.v1.KVCommand.sweep:type_name -> dc.command.v1.KVSweep
-	11, // 9: dc.command.v1.KVCommand.set_table:type_name -> dc.command.v1.KVSetTable
-	12, // 10: dc.command.v1.KVCommand.expire:type_name -> dc.command.v1.KVExpire
-	20, // 11: dc.command.v1.KVCommand.split:type_name -> dc.command.v1.KVSplit
-	21, // 12: dc.command.v1.KVCommand.merge:type_name -> dc.command.v1.KVMerge
-	6,  // 13: dc.command.v1.KVCommand.puts:type_name -> dc.command.v1.KVPuts
-	22, // 14: dc.command.v1.KVCommand.advance:type_name -> dc.command.v1.KVAdvance
-	23, // 15: dc.command.v1.KVCommand.join:type_name -> dc.command.v1.KVJoin
-	24, // 16: dc.command.v1.KVCommand.tell:type_name -> dc.command.v1.KVTell
-	25, // 17: dc.command.v1.KVCommand.told:type_name -> dc.command.v1.KVTold
-	27, // 18: dc.command.v1.KVCommand.move_step:type_name -> dc.command.v1.KVMoveStep
-	30, // 19: dc.command.v1.KVCommand.purge:type_name -> dc.command.v1.KVPurge
-	31, // 20: dc.command.v1.KVCommand.lend:type_name -> dc.command.v1.KVLend
-	32, // 21: dc.command.v1.KVCommand.land:type_name -> dc.command.v1.KVLand
-	34, // 22: dc.command.v1.KVCommand.settle:type_name -> dc.command.v1.KVSettle
-	0,  // 23: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
-	4,  // 24: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 25: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
-	4,  // 26: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
-	13, // 27: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
-	14, // 28: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
-	14, // 29: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
-	4,  // 30: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
-	16, // 31: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
-	4,  // 32: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
-	11, // 33: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
-	38, // 34: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
-	1,  // 35: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
-	26, // 36: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
-	28, // 37: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
-	29, // 38: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
-	9,  // 39: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
-	31, // 40: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
-	16, // 41: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
-	36, // 42: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
-	16, // 43: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
-	36, // 44: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
-	26, // 45: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
-	31, // 46: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
-	33, // 47: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
-	2,  // 48: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
-	49, // [49:49] is the sub-list for method output_type
-	49, // [49:49] is the sub-list for method input_type
-	49, // [49:49] is the sub-list for extension type_name
-	49, // [49:49] is the sub-list for extension extendee
-	0,  // [0:49] is the sub-list for field type_name
+	6,  // 0: dc.command.v1.KVCommand.put:type_name -> dc.command.v1.KVPut
+	8,  // 1: dc.command.v1.KVCommand.remove:type_name -> dc.command.v1.KVRemove
+	9,  // 2: dc.command.v1.KVCommand.mkdir:type_name -> dc.command.v1.KVMkdir
+	10, // 3: dc.command.v1.KVCommand.rename:type_name -> dc.command.v1.KVRename
+	11, // 4: dc.command.v1.KVCommand.set_attr:type_name -> dc.command.v1.KVSetAttr
+	16, // 5: dc.command.v1.KVCommand.txn:type_name -> dc.command.v1.KVTxn
+	18, // 6: dc.command.v1.KVCommand.load:type_name -> dc.command.v1.KVLoad
+	19, // 7: dc.command.v1.KVCommand.drop:type_name -> dc.command.v1.KVDrop
+	20, // 8: dc.command.v1.KVCommand.sweep:type_name -> dc.command.v1.KVSweep
+	12, // 9: dc.command.v1.KVCommand.set_table:type_name -> dc.command.v1.KVSetTable
+	13, // 10: dc.command.v1.KVCommand.expire:type_name -> dc.command.v1.KVExpire
+	21, // 11: dc.command.v1.KVCommand.split:type_name -> dc.command.v1.KVSplit
+	22, // 12: dc.command.v1.KVCommand.merge:type_name -> dc.command.v1.KVMerge
+	7,  // 13: dc.command.v1.KVCommand.puts:type_name -> dc.command.v1.KVPuts
+	23, // 14: dc.command.v1.KVCommand.advance:type_name -> dc.command.v1.KVAdvance
+	24, // 15: dc.command.v1.KVCommand.join:type_name -> dc.command.v1.KVJoin
+	25, // 16: dc.command.v1.KVCommand.tell:type_name -> dc.command.v1.KVTell
+	26, // 17: dc.command.v1.KVCommand.told:type_name -> dc.command.v1.KVTold
+	28, // 18: dc.command.v1.KVCommand.move_step:type_name -> dc.command.v1.KVMoveStep
+	31, // 19: dc.command.v1.KVCommand.purge:type_name -> dc.command.v1.KVPurge
+	32, // 20: dc.command.v1.KVCommand.lend:type_name -> dc.command.v1.KVLend
+	33, // 21: dc.command.v1.KVCommand.land:type_name -> dc.command.v1.KVLand
+	35, // 22: dc.command.v1.KVCommand.settle:type_name -> dc.command.v1.KVSettle
+	4,  // 23: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
+	0,  // 24: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
+	4,  // 25: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
+	6,  // 26: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
+	4,  // 27: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
+	14, // 28: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
+	15, // 29: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
+	15, // 30: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
+	4,  // 31: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 32: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
+	17, // 33: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
+	4,  // 34: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 35: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
+	12, // 36: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
+	39, // 37: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
+	1,  // 38: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
+	27, // 39: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
+	29, // 40: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
+	30, // 41: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
+	10, // 42: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
+	32, // 43: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
+	17, // 44: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
+	37, // 45: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
+	17, // 46: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
+	37, // 47: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
+	27, // 48: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
+	32, // 49: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
+	34, // 50: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
+	2,  // 51: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
+	52, // [52:52] is the sub-list for method output_type
+	52, // [52:52] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_kv_proto_init() }
@@ -3967,10 +4091,10 @@ func file_kv_proto_init() {
 		(*KVCommand_Land)(nil),
 		(*KVCommand_Settle)(nil),
 	}
-	file_kv_proto_msgTypes[7].OneofWrappers = []any{}
 	file_kv_proto_msgTypes[8].OneofWrappers = []any{}
-	file_kv_proto_msgTypes[10].OneofWrappers = []any{}
-	file_kv_proto_msgTypes[11].OneofWrappers = []any{
+	file_kv_proto_msgTypes[9].OneofWrappers = []any{}
+	file_kv_proto_msgTypes[11].OneofWrappers = []any{}
+	file_kv_proto_msgTypes[12].OneofWrappers = []any{
 		(*KVAction_Put)(nil),
 		(*KVAction_Append)(nil),
 		(*KVAction_Add)(nil),
@@ -3982,7 +4106,7 @@ func file_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_proto_rawDesc), len(file_kv_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   37,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -81,7 +81,7 @@ func (x LockTxnOp_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LockTxnOp_Kind.Descriptor instead.
 func (LockTxnOp_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{12, 0}
+	return file_lock_proto_rawDescGZIP(), []int{13, 0}
 }
 
 type LockEvent_Kind int32
@@ -145,7 +145,7 @@ func (x LockEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LockEvent_Kind.Descriptor instead.
 func (LockEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{31, 0}
+	return file_lock_proto_rawDescGZIP(), []int{32, 0}
 }
 
 // LockCommand is one replicated command. Paths are relative to /dc/lock, without slashes at either end; "" is its root.
@@ -1063,6 +1063,7 @@ type LockSetAttr struct {
 	Gid           *uint32                `protobuf:"varint,4,opt,name=gid,proto3,oneof" json:"gid,omitempty"`
 	Ephemeral     *bool                  `protobuf:"varint,5,opt,name=ephemeral,proto3,oneof" json:"ephemeral,omitempty"` // directories only: files made in it live while held open
 	MtimeMs       *int64                 `protobuf:"varint,6,opt,name=mtime_ms,json=mtimeMs,proto3,oneof" json:"mtime_ms,omitempty"`
+	Caller        *LockCaller            `protobuf:"bytes,7,opt,name=caller,proto3" json:"caller,omitempty"` // must own the file
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1139,6 +1140,74 @@ func (x *LockSetAttr) GetMtimeMs() int64 {
 	return 0
 }
 
+func (x *LockSetAttr) GetCaller() *LockCaller {
+	if x != nil {
+		return x.Caller
+	}
+	return nil
+}
+
+// LockCaller is whose permissions a command is checked against as it is applied; absent: it is not checked. Since 0.12.0.
+type LockCaller struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Uid           uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`
+	Gid           uint32                 `protobuf:"varint,2,opt,name=gid,proto3" json:"gid,omitempty"`
+	Groups        []uint32               `protobuf:"varint,3,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockCaller) Reset() {
+	*x = LockCaller{}
+	mi := &file_lock_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockCaller) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockCaller) ProtoMessage() {}
+
+func (x *LockCaller) ProtoReflect() protoreflect.Message {
+	mi := &file_lock_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockCaller.ProtoReflect.Descriptor instead.
+func (*LockCaller) Descriptor() ([]byte, []int) {
+	return file_lock_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *LockCaller) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *LockCaller) GetGid() uint32 {
+	if x != nil {
+		return x.Gid
+	}
+	return 0
+}
+
+func (x *LockCaller) GetGroups() []uint32 {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
 // LockTxn is if/then/else over paths, in one revision.
 type LockTxn struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1147,13 +1216,14 @@ type LockTxn struct {
 	Otherwise     []*LockTxnOp           `protobuf:"bytes,3,rep,name=otherwise,proto3" json:"otherwise,omitempty"`
 	Uid           uint32                 `protobuf:"varint,4,opt,name=uid,proto3" json:"uid,omitempty"`
 	Gid           uint32                 `protobuf:"varint,5,opt,name=gid,proto3" json:"gid,omitempty"`
+	Caller        *LockCaller            `protobuf:"bytes,6,opt,name=caller,proto3" json:"caller,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LockTxn) Reset() {
 	*x = LockTxn{}
-	mi := &file_lock_proto_msgTypes[10]
+	mi := &file_lock_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1165,7 +1235,7 @@ func (x *LockTxn) String() string {
 func (*LockTxn) ProtoMessage() {}
 
 func (x *LockTxn) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[10]
+	mi := &file_lock_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1178,7 +1248,7 @@ func (x *LockTxn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxn.ProtoReflect.Descriptor instead.
 func (*LockTxn) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{10}
+	return file_lock_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *LockTxn) GetConditions() []*LockCondition {
@@ -1216,6 +1286,13 @@ func (x *LockTxn) GetGid() uint32 {
 	return 0
 }
 
+func (x *LockTxn) GetCaller() *LockCaller {
+	if x != nil {
+		return x.Caller
+	}
+	return nil
+}
+
 type LockCondition struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
@@ -1231,7 +1308,7 @@ type LockCondition struct {
 
 func (x *LockCondition) Reset() {
 	*x = LockCondition{}
-	mi := &file_lock_proto_msgTypes[11]
+	mi := &file_lock_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1243,7 +1320,7 @@ func (x *LockCondition) String() string {
 func (*LockCondition) ProtoMessage() {}
 
 func (x *LockCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[11]
+	mi := &file_lock_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1256,7 +1333,7 @@ func (x *LockCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCondition.ProtoReflect.Descriptor instead.
 func (*LockCondition) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{11}
+	return file_lock_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *LockCondition) GetPath() string {
@@ -1321,7 +1398,7 @@ type LockTxnOp struct {
 
 func (x *LockTxnOp) Reset() {
 	*x = LockTxnOp{}
-	mi := &file_lock_proto_msgTypes[12]
+	mi := &file_lock_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1333,7 +1410,7 @@ func (x *LockTxnOp) String() string {
 func (*LockTxnOp) ProtoMessage() {}
 
 func (x *LockTxnOp) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[12]
+	mi := &file_lock_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1346,7 +1423,7 @@ func (x *LockTxnOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnOp.ProtoReflect.Descriptor instead.
 func (*LockTxnOp) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{12}
+	return file_lock_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *LockTxnOp) GetKind() LockTxnOp_Kind {
@@ -1401,7 +1478,7 @@ type LockAcquire struct {
 
 func (x *LockAcquire) Reset() {
 	*x = LockAcquire{}
-	mi := &file_lock_proto_msgTypes[13]
+	mi := &file_lock_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1413,7 +1490,7 @@ func (x *LockAcquire) String() string {
 func (*LockAcquire) ProtoMessage() {}
 
 func (x *LockAcquire) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[13]
+	mi := &file_lock_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1426,7 +1503,7 @@ func (x *LockAcquire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAcquire.ProtoReflect.Descriptor instead.
 func (*LockAcquire) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{13}
+	return file_lock_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *LockAcquire) GetPath() string {
@@ -1498,7 +1575,7 @@ type LockRelease struct {
 
 func (x *LockRelease) Reset() {
 	*x = LockRelease{}
-	mi := &file_lock_proto_msgTypes[14]
+	mi := &file_lock_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1510,7 +1587,7 @@ func (x *LockRelease) String() string {
 func (*LockRelease) ProtoMessage() {}
 
 func (x *LockRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[14]
+	mi := &file_lock_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1523,7 +1600,7 @@ func (x *LockRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRelease.ProtoReflect.Descriptor instead.
 func (*LockRelease) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{14}
+	return file_lock_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *LockRelease) GetPath() string {
@@ -1564,7 +1641,7 @@ type LockAdvance struct {
 
 func (x *LockAdvance) Reset() {
 	*x = LockAdvance{}
-	mi := &file_lock_proto_msgTypes[15]
+	mi := &file_lock_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1576,7 +1653,7 @@ func (x *LockAdvance) String() string {
 func (*LockAdvance) ProtoMessage() {}
 
 func (x *LockAdvance) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[15]
+	mi := &file_lock_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1589,7 +1666,7 @@ func (x *LockAdvance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAdvance.ProtoReflect.Descriptor instead.
 func (*LockAdvance) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{15}
+	return file_lock_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *LockAdvance) GetPath() string {
@@ -1612,7 +1689,7 @@ type LockOpenSession struct {
 
 func (x *LockOpenSession) Reset() {
 	*x = LockOpenSession{}
-	mi := &file_lock_proto_msgTypes[16]
+	mi := &file_lock_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1624,7 +1701,7 @@ func (x *LockOpenSession) String() string {
 func (*LockOpenSession) ProtoMessage() {}
 
 func (x *LockOpenSession) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[16]
+	mi := &file_lock_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1637,7 +1714,7 @@ func (x *LockOpenSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockOpenSession.ProtoReflect.Descriptor instead.
 func (*LockOpenSession) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{16}
+	return file_lock_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *LockOpenSession) GetNode() uint64 {
@@ -1673,7 +1750,7 @@ type LockEndSession struct {
 
 func (x *LockEndSession) Reset() {
 	*x = LockEndSession{}
-	mi := &file_lock_proto_msgTypes[17]
+	mi := &file_lock_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1685,7 +1762,7 @@ func (x *LockEndSession) String() string {
 func (*LockEndSession) ProtoMessage() {}
 
 func (x *LockEndSession) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[17]
+	mi := &file_lock_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1698,7 +1775,7 @@ func (x *LockEndSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockEndSession.ProtoReflect.Descriptor instead.
 func (*LockEndSession) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{17}
+	return file_lock_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *LockEndSession) GetSession() uint64 {
@@ -1732,7 +1809,7 @@ type LockReap struct {
 
 func (x *LockReap) Reset() {
 	*x = LockReap{}
-	mi := &file_lock_proto_msgTypes[18]
+	mi := &file_lock_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1744,7 +1821,7 @@ func (x *LockReap) String() string {
 func (*LockReap) ProtoMessage() {}
 
 func (x *LockReap) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[18]
+	mi := &file_lock_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1757,7 +1834,7 @@ func (x *LockReap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockReap.ProtoReflect.Descriptor instead.
 func (*LockReap) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{18}
+	return file_lock_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *LockReap) GetSession() uint64 {
@@ -1776,7 +1853,7 @@ type LockTakeOver struct {
 
 func (x *LockTakeOver) Reset() {
 	*x = LockTakeOver{}
-	mi := &file_lock_proto_msgTypes[19]
+	mi := &file_lock_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1788,7 +1865,7 @@ func (x *LockTakeOver) String() string {
 func (*LockTakeOver) ProtoMessage() {}
 
 func (x *LockTakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[19]
+	mi := &file_lock_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1801,7 +1878,7 @@ func (x *LockTakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTakeOver.ProtoReflect.Descriptor instead.
 func (*LockTakeOver) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{19}
+	return file_lock_proto_rawDescGZIP(), []int{20}
 }
 
 // LockCompact forgets history up to and including through, and removes a bounded part of it.
@@ -1814,7 +1891,7 @@ type LockCompact struct {
 
 func (x *LockCompact) Reset() {
 	*x = LockCompact{}
-	mi := &file_lock_proto_msgTypes[20]
+	mi := &file_lock_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1826,7 +1903,7 @@ func (x *LockCompact) String() string {
 func (*LockCompact) ProtoMessage() {}
 
 func (x *LockCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[20]
+	mi := &file_lock_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1839,7 +1916,7 @@ func (x *LockCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCompact.ProtoReflect.Descriptor instead.
 func (*LockCompact) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{20}
+	return file_lock_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *LockCompact) GetThrough() uint64 {
@@ -1862,7 +1939,7 @@ type LockSettings struct {
 
 func (x *LockSettings) Reset() {
 	*x = LockSettings{}
-	mi := &file_lock_proto_msgTypes[21]
+	mi := &file_lock_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1874,7 +1951,7 @@ func (x *LockSettings) String() string {
 func (*LockSettings) ProtoMessage() {}
 
 func (x *LockSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[21]
+	mi := &file_lock_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1887,7 +1964,7 @@ func (x *LockSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSettings.ProtoReflect.Descriptor instead.
 func (*LockSettings) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{21}
+	return file_lock_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *LockSettings) GetLockDelayMs() uint32 {
@@ -1938,7 +2015,7 @@ type LockResult struct {
 
 func (x *LockResult) Reset() {
 	*x = LockResult{}
-	mi := &file_lock_proto_msgTypes[22]
+	mi := &file_lock_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1950,7 +2027,7 @@ func (x *LockResult) String() string {
 func (*LockResult) ProtoMessage() {}
 
 func (x *LockResult) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[22]
+	mi := &file_lock_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1963,7 +2040,7 @@ func (x *LockResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockResult.ProtoReflect.Descriptor instead.
 func (*LockResult) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{22}
+	return file_lock_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LockResult) GetRevision() uint64 {
@@ -2061,13 +2138,14 @@ type LockFile struct {
 	Size          uint64                 `protobuf:"varint,13,opt,name=size,proto3" json:"size,omitempty"`           // bytes of value, which has a row of its own
 	Entries       uint32                 `protobuf:"varint,14,opt,name=entries,proto3" json:"entries,omitempty"`     // in answers of a txn: a directory that was listed; so many of its files follow
 	Chain         uint32                 `protobuf:"varint,15,opt,name=chain,proto3" json:"chain,omitempty"`         // how many of its latest puts are chained (commands of version 3 on)
+	Denied        bool                   `protobuf:"varint,16,opt,name=denied,proto3" json:"denied,omitempty"`       // in a list of a txn: the caller may not read the file, and its value is left out
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LockFile) Reset() {
 	*x = LockFile{}
-	mi := &file_lock_proto_msgTypes[23]
+	mi := &file_lock_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2079,7 +2157,7 @@ func (x *LockFile) String() string {
 func (*LockFile) ProtoMessage() {}
 
 func (x *LockFile) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[23]
+	mi := &file_lock_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2092,7 +2170,7 @@ func (x *LockFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockFile.ProtoReflect.Descriptor instead.
 func (*LockFile) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{23}
+	return file_lock_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LockFile) GetPath() string {
@@ -2200,6 +2278,13 @@ func (x *LockFile) GetChain() uint32 {
 	return 0
 }
 
+func (x *LockFile) GetDenied() bool {
+	if x != nil {
+		return x.Denied
+	}
+	return false
+}
+
 // LockState is the group's one record of totals.
 type LockState struct {
 	state               protoimpl.MessageState `protogen:"open.v1"`
@@ -2225,7 +2310,7 @@ type LockState struct {
 
 func (x *LockState) Reset() {
 	*x = LockState{}
-	mi := &file_lock_proto_msgTypes[24]
+	mi := &file_lock_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2237,7 +2322,7 @@ func (x *LockState) String() string {
 func (*LockState) ProtoMessage() {}
 
 func (x *LockState) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[24]
+	mi := &file_lock_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2250,7 +2335,7 @@ func (x *LockState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockState.ProtoReflect.Descriptor instead.
 func (*LockState) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{24}
+	return file_lock_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LockState) GetRevision() uint64 {
@@ -2380,7 +2465,7 @@ type LockFiled struct {
 
 func (x *LockFiled) Reset() {
 	*x = LockFiled{}
-	mi := &file_lock_proto_msgTypes[25]
+	mi := &file_lock_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2392,7 +2477,7 @@ func (x *LockFiled) String() string {
 func (*LockFiled) ProtoMessage() {}
 
 func (x *LockFiled) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[25]
+	mi := &file_lock_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2405,7 +2490,7 @@ func (x *LockFiled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockFiled.ProtoReflect.Descriptor instead.
 func (*LockFiled) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{25}
+	return file_lock_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LockFiled) GetSegment() uint64 {
@@ -2464,7 +2549,7 @@ type LockQueue struct {
 
 func (x *LockQueue) Reset() {
 	*x = LockQueue{}
-	mi := &file_lock_proto_msgTypes[26]
+	mi := &file_lock_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2476,7 +2561,7 @@ func (x *LockQueue) String() string {
 func (*LockQueue) ProtoMessage() {}
 
 func (x *LockQueue) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[26]
+	mi := &file_lock_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2489,7 +2574,7 @@ func (x *LockQueue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockQueue.ProtoReflect.Descriptor instead.
 func (*LockQueue) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{26}
+	return file_lock_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LockQueue) GetHolders() uint32 {
@@ -2546,7 +2631,7 @@ type LockHold struct {
 
 func (x *LockHold) Reset() {
 	*x = LockHold{}
-	mi := &file_lock_proto_msgTypes[27]
+	mi := &file_lock_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2558,7 +2643,7 @@ func (x *LockHold) String() string {
 func (*LockHold) ProtoMessage() {}
 
 func (x *LockHold) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[27]
+	mi := &file_lock_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2571,7 +2656,7 @@ func (x *LockHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHold.ProtoReflect.Descriptor instead.
 func (*LockHold) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{27}
+	return file_lock_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *LockHold) GetPath() string {
@@ -2660,7 +2745,7 @@ type LockSession struct {
 
 func (x *LockSession) Reset() {
 	*x = LockSession{}
-	mi := &file_lock_proto_msgTypes[28]
+	mi := &file_lock_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2672,7 +2757,7 @@ func (x *LockSession) String() string {
 func (*LockSession) ProtoMessage() {}
 
 func (x *LockSession) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[28]
+	mi := &file_lock_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2685,7 +2770,7 @@ func (x *LockSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSession.ProtoReflect.Descriptor instead.
 func (*LockSession) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{28}
+	return file_lock_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LockSession) GetSession() uint64 {
@@ -2748,7 +2833,7 @@ type LockNode struct {
 
 func (x *LockNode) Reset() {
 	*x = LockNode{}
-	mi := &file_lock_proto_msgTypes[29]
+	mi := &file_lock_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2760,7 +2845,7 @@ func (x *LockNode) String() string {
 func (*LockNode) ProtoMessage() {}
 
 func (x *LockNode) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[29]
+	mi := &file_lock_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2773,7 +2858,7 @@ func (x *LockNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockNode.ProtoReflect.Descriptor instead.
 func (*LockNode) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{29}
+	return file_lock_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *LockNode) GetGeneration() uint64 {
@@ -2802,7 +2887,7 @@ type LockHistory struct {
 
 func (x *LockHistory) Reset() {
 	*x = LockHistory{}
-	mi := &file_lock_proto_msgTypes[30]
+	mi := &file_lock_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2814,7 +2899,7 @@ func (x *LockHistory) String() string {
 func (*LockHistory) ProtoMessage() {}
 
 func (x *LockHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[30]
+	mi := &file_lock_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2827,7 +2912,7 @@ func (x *LockHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHistory.ProtoReflect.Descriptor instead.
 func (*LockHistory) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{30}
+	return file_lock_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *LockHistory) GetRevision() uint64 {
@@ -2866,7 +2951,7 @@ type LockEvent struct {
 
 func (x *LockEvent) Reset() {
 	*x = LockEvent{}
-	mi := &file_lock_proto_msgTypes[31]
+	mi := &file_lock_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2878,7 +2963,7 @@ func (x *LockEvent) String() string {
 func (*LockEvent) ProtoMessage() {}
 
 func (x *LockEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[31]
+	mi := &file_lock_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2891,7 +2976,7 @@ func (x *LockEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockEvent.ProtoReflect.Descriptor instead.
 func (*LockEvent) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{31}
+	return file_lock_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LockEvent) GetKind() LockEvent_Kind {
@@ -3024,20 +3109,26 @@ const file_lock_proto_rawDesc = "" +
 	"\x04from\x18\x01 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\tR\x02to\x12\x1d\n" +
 	"\n" +
-	"no_replace\x18\x03 \x01(\bR\tnoReplace\"\xdf\x01\n" +
+	"no_replace\x18\x03 \x01(\bR\tnoReplace\"\x92\x02\n" +
 	"\vLockSetAttr\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x17\n" +
 	"\x04mode\x18\x02 \x01(\rH\x00R\x04mode\x88\x01\x01\x12\x15\n" +
 	"\x03uid\x18\x03 \x01(\rH\x01R\x03uid\x88\x01\x01\x12\x15\n" +
 	"\x03gid\x18\x04 \x01(\rH\x02R\x03gid\x88\x01\x01\x12!\n" +
 	"\tephemeral\x18\x05 \x01(\bH\x03R\tephemeral\x88\x01\x01\x12\x1e\n" +
-	"\bmtime_ms\x18\x06 \x01(\x03H\x04R\amtimeMs\x88\x01\x01B\a\n" +
+	"\bmtime_ms\x18\x06 \x01(\x03H\x04R\amtimeMs\x88\x01\x01\x121\n" +
+	"\x06caller\x18\a \x01(\v2\x19.dc.command.v1.LockCallerR\x06callerB\a\n" +
 	"\x05_modeB\x06\n" +
 	"\x04_uidB\x06\n" +
 	"\x04_gidB\f\n" +
 	"\n" +
 	"_ephemeralB\v\n" +
-	"\t_mtime_ms\"\xd1\x01\n" +
+	"\t_mtime_ms\"H\n" +
+	"\n" +
+	"LockCaller\x12\x10\n" +
+	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
+	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
+	"\x06groups\x18\x03 \x03(\rR\x06groups\"\x84\x02\n" +
 	"\aLockTxn\x12<\n" +
 	"\n" +
 	"conditions\x18\x01 \x03(\v2\x1c.dc.command.v1.LockConditionR\n" +
@@ -3045,7 +3136,8 @@ const file_lock_proto_rawDesc = "" +
 	"\x04then\x18\x02 \x03(\v2\x18.dc.command.v1.LockTxnOpR\x04then\x126\n" +
 	"\totherwise\x18\x03 \x03(\v2\x18.dc.command.v1.LockTxnOpR\totherwise\x12\x10\n" +
 	"\x03uid\x18\x04 \x01(\rR\x03uid\x12\x10\n" +
-	"\x03gid\x18\x05 \x01(\rR\x03gid\"\xf5\x01\n" +
+	"\x03gid\x18\x05 \x01(\rR\x03gid\x121\n" +
+	"\x06caller\x18\x06 \x01(\v2\x19.dc.command.v1.LockCallerR\x06caller\"\xf5\x01\n" +
 	"\rLockCondition\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x00R\aversion\x88\x01\x01\x12\x16\n" +
@@ -3128,7 +3220,7 @@ const file_lock_proto_rawDesc = "" +
 	"\x04more\x18\t \x01(\bR\x04more\x12+\n" +
 	"\x04file\x18\n" +
 	" \x01(\v2\x17.dc.command.v1.LockFileR\x04file\x126\n" +
-	"\boutcomes\x18\v \x03(\v2\x1a.dc.command.v1.LockOutcomeR\boutcomes\"\xdd\x02\n" +
+	"\boutcomes\x18\v \x03(\v2\x1a.dc.command.v1.LockOutcomeR\boutcomes\"\xf5\x02\n" +
 	"\bLockFile\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\bR\x03dir\x12\x18\n" +
@@ -3145,7 +3237,8 @@ const file_lock_proto_rawDesc = "" +
 	"\x06absent\x18\f \x01(\bR\x06absent\x12\x12\n" +
 	"\x04size\x18\r \x01(\x04R\x04size\x12\x18\n" +
 	"\aentries\x18\x0e \x01(\rR\aentries\x12\x14\n" +
-	"\x05chain\x18\x0f \x01(\rR\x05chain\"\x81\x04\n" +
+	"\x05chain\x18\x0f \x01(\rR\x05chain\x12\x16\n" +
+	"\x06denied\x18\x10 \x01(\bR\x06denied\"\x81\x04\n" +
 	"\tLockState\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x1c\n" +
 	"\tcompacted\x18\x02 \x01(\x04R\tcompacted\x12\x14\n" +
@@ -3242,7 +3335,7 @@ func file_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_lock_proto_goTypes = []any{
 	(LockTxnOp_Kind)(0),     // 0: dc.command.v1.LockTxnOp.Kind
 	(LockEvent_Kind)(0),     // 1: dc.command.v1.LockEvent.Kind
@@ -3256,28 +3349,29 @@ var file_lock_proto_goTypes = []any{
 	(*LockRemove)(nil),      // 9: dc.command.v1.LockRemove
 	(*LockRename)(nil),      // 10: dc.command.v1.LockRename
 	(*LockSetAttr)(nil),     // 11: dc.command.v1.LockSetAttr
-	(*LockTxn)(nil),         // 12: dc.command.v1.LockTxn
-	(*LockCondition)(nil),   // 13: dc.command.v1.LockCondition
-	(*LockTxnOp)(nil),       // 14: dc.command.v1.LockTxnOp
-	(*LockAcquire)(nil),     // 15: dc.command.v1.LockAcquire
-	(*LockRelease)(nil),     // 16: dc.command.v1.LockRelease
-	(*LockAdvance)(nil),     // 17: dc.command.v1.LockAdvance
-	(*LockOpenSession)(nil), // 18: dc.command.v1.LockOpenSession
-	(*LockEndSession)(nil),  // 19: dc.command.v1.LockEndSession
-	(*LockReap)(nil),        // 20: dc.command.v1.LockReap
-	(*LockTakeOver)(nil),    // 21: dc.command.v1.LockTakeOver
-	(*LockCompact)(nil),     // 22: dc.command.v1.LockCompact
-	(*LockSettings)(nil),    // 23: dc.command.v1.LockSettings
-	(*LockResult)(nil),      // 24: dc.command.v1.LockResult
-	(*LockFile)(nil),        // 25: dc.command.v1.LockFile
-	(*LockState)(nil),       // 26: dc.command.v1.LockState
-	(*LockFiled)(nil),       // 27: dc.command.v1.LockFiled
-	(*LockQueue)(nil),       // 28: dc.command.v1.LockQueue
-	(*LockHold)(nil),        // 29: dc.command.v1.LockHold
-	(*LockSession)(nil),     // 30: dc.command.v1.LockSession
-	(*LockNode)(nil),        // 31: dc.command.v1.LockNode
-	(*LockHistory)(nil),     // 32: dc.command.v1.LockHistory
-	(*LockEvent)(nil),       // 33: dc.command.v1.LockEvent
+	(*LockCaller)(nil),      // 12: dc.command.v1.LockCaller
+	(*LockTxn)(nil),         // 13: dc.command.v1.LockTxn
+	(*LockCondition)(nil),   // 14: dc.command.v1.LockCondition
+	(*LockTxnOp)(nil),       // 15: dc.command.v1.LockTxnOp
+	(*LockAcquire)(nil),     // 16: dc.command.v1.LockAcquire
+	(*LockRelease)(nil),     // 17: dc.command.v1.LockRelease
+	(*LockAdvance)(nil),     // 18: dc.command.v1.LockAdvance
+	(*LockOpenSession)(nil), // 19: dc.command.v1.LockOpenSession
+	(*LockEndSession)(nil),  // 20: dc.command.v1.LockEndSession
+	(*LockReap)(nil),        // 21: dc.command.v1.LockReap
+	(*LockTakeOver)(nil),    // 22: dc.command.v1.LockTakeOver
+	(*LockCompact)(nil),     // 23: dc.command.v1.LockCompact
+	(*LockSettings)(nil),    // 24: dc.command.v1.LockSettings
+	(*LockResult)(nil),      // 25: dc.command.v1.LockResult
+	(*LockFile)(nil),        // 26: dc.command.v1.LockFile
+	(*LockState)(nil),       // 27: dc.command.v1.LockState
+	(*LockFiled)(nil),       // 28: dc.command.v1.LockFiled
+	(*LockQueue)(nil),       // 29: dc.command.v1.LockQueue
+	(*LockHold)(nil),        // 30: dc.command.v1.LockHold
+	(*LockSession)(nil),     // 31: dc.command.v1.LockSession
+	(*LockNode)(nil),        // 32: dc.command.v1.LockNode
+	(*LockHistory)(nil),     // 33: dc.command.v1.LockHistory
+	(*LockEvent)(nil),       // 34: dc.command.v1.LockEvent
 }
 var file_lock_proto_depIdxs = []int32{
 	6,  // 0: dc.command.v1.LockCommand.create:type_name -> dc.command.v1.LockCreate
@@ -3285,40 +3379,42 @@ var file_lock_proto_depIdxs = []int32{
 	9,  // 2: dc.command.v1.LockCommand.remove:type_name -> dc.command.v1.LockRemove
 	10, // 3: dc.command.v1.LockCommand.rename:type_name -> dc.command.v1.LockRename
 	11, // 4: dc.command.v1.LockCommand.set_attr:type_name -> dc.command.v1.LockSetAttr
-	12, // 5: dc.command.v1.LockCommand.txn:type_name -> dc.command.v1.LockTxn
-	15, // 6: dc.command.v1.LockCommand.acquire:type_name -> dc.command.v1.LockAcquire
-	16, // 7: dc.command.v1.LockCommand.release:type_name -> dc.command.v1.LockRelease
-	17, // 8: dc.command.v1.LockCommand.advance:type_name -> dc.command.v1.LockAdvance
-	18, // 9: dc.command.v1.LockCommand.open_session:type_name -> dc.command.v1.LockOpenSession
-	19, // 10: dc.command.v1.LockCommand.end_session:type_name -> dc.command.v1.LockEndSession
-	20, // 11: dc.command.v1.LockCommand.reap:type_name -> dc.command.v1.LockReap
-	21, // 12: dc.command.v1.LockCommand.take_over:type_name -> dc.command.v1.LockTakeOver
-	22, // 13: dc.command.v1.LockCommand.compact:type_name -> dc.command.v1.LockCompact
-	23, // 14: dc.command.v1.LockCommand.settings:type_name -> dc.command.v1.LockSettings
+	13, // 5: dc.command.v1.LockCommand.txn:type_name -> dc.command.v1.LockTxn
+	16, // 6: dc.command.v1.LockCommand.acquire:type_name -> dc.command.v1.LockAcquire
+	17, // 7: dc.command.v1.LockCommand.release:type_name -> dc.command.v1.LockRelease
+	18, // 8: dc.command.v1.LockCommand.advance:type_name -> dc.command.v1.LockAdvance
+	19, // 9: dc.command.v1.LockCommand.open_session:type_name -> dc.command.v1.LockOpenSession
+	20, // 10: dc.command.v1.LockCommand.end_session:type_name -> dc.command.v1.LockEndSession
+	21, // 11: dc.command.v1.LockCommand.reap:type_name -> dc.command.v1.LockReap
+	22, // 12: dc.command.v1.LockCommand.take_over:type_name -> dc.command.v1.LockTakeOver
+	23, // 13: dc.command.v1.LockCommand.compact:type_name -> dc.command.v1.LockCompact
+	24, // 14: dc.command.v1.LockCommand.settings:type_name -> dc.command.v1.LockSettings
 	3,  // 15: dc.command.v1.LockCommand.batch:type_name -> dc.command.v1.LockBatch
 	4,  // 16: dc.command.v1.LockBatch.changes:type_name -> dc.command.v1.LockChange
 	8,  // 17: dc.command.v1.LockChange.put:type_name -> dc.command.v1.LockPut
-	15, // 18: dc.command.v1.LockChange.acquire:type_name -> dc.command.v1.LockAcquire
-	16, // 19: dc.command.v1.LockChange.release:type_name -> dc.command.v1.LockRelease
+	16, // 18: dc.command.v1.LockChange.acquire:type_name -> dc.command.v1.LockAcquire
+	17, // 19: dc.command.v1.LockChange.release:type_name -> dc.command.v1.LockRelease
 	7,  // 20: dc.command.v1.LockPut.guard:type_name -> dc.command.v1.LockGuard
 	7,  // 21: dc.command.v1.LockRemove.guard:type_name -> dc.command.v1.LockGuard
-	13, // 22: dc.command.v1.LockTxn.conditions:type_name -> dc.command.v1.LockCondition
-	14, // 23: dc.command.v1.LockTxn.then:type_name -> dc.command.v1.LockTxnOp
-	14, // 24: dc.command.v1.LockTxn.otherwise:type_name -> dc.command.v1.LockTxnOp
-	0,  // 25: dc.command.v1.LockTxnOp.kind:type_name -> dc.command.v1.LockTxnOp.Kind
-	25, // 26: dc.command.v1.LockResult.reads:type_name -> dc.command.v1.LockFile
-	25, // 27: dc.command.v1.LockResult.file:type_name -> dc.command.v1.LockFile
-	5,  // 28: dc.command.v1.LockResult.outcomes:type_name -> dc.command.v1.LockOutcome
-	33, // 29: dc.command.v1.LockHistory.events:type_name -> dc.command.v1.LockEvent
-	1,  // 30: dc.command.v1.LockEvent.kind:type_name -> dc.command.v1.LockEvent.Kind
-	25, // 31: dc.command.v1.LockEvent.file:type_name -> dc.command.v1.LockFile
-	29, // 32: dc.command.v1.LockEvent.hold:type_name -> dc.command.v1.LockHold
-	25, // 33: dc.command.v1.LockEvent.before:type_name -> dc.command.v1.LockFile
-	34, // [34:34] is the sub-list for method output_type
-	34, // [34:34] is the sub-list for method input_type
-	34, // [34:34] is the sub-list for extension type_name
-	34, // [34:34] is the sub-list for extension extendee
-	0,  // [0:34] is the sub-list for field type_name
+	12, // 22: dc.command.v1.LockSetAttr.caller:type_name -> dc.command.v1.LockCaller
+	14, // 23: dc.command.v1.LockTxn.conditions:type_name -> dc.command.v1.LockCondition
+	15, // 24: dc.command.v1.LockTxn.then:type_name -> dc.command.v1.LockTxnOp
+	15, // 25: dc.command.v1.LockTxn.otherwise:type_name -> dc.command.v1.LockTxnOp
+	12, // 26: dc.command.v1.LockTxn.caller:type_name -> dc.command.v1.LockCaller
+	0,  // 27: dc.command.v1.LockTxnOp.kind:type_name -> dc.command.v1.LockTxnOp.Kind
+	26, // 28: dc.command.v1.LockResult.reads:type_name -> dc.command.v1.LockFile
+	26, // 29: dc.command.v1.LockResult.file:type_name -> dc.command.v1.LockFile
+	5,  // 30: dc.command.v1.LockResult.outcomes:type_name -> dc.command.v1.LockOutcome
+	34, // 31: dc.command.v1.LockHistory.events:type_name -> dc.command.v1.LockEvent
+	1,  // 32: dc.command.v1.LockEvent.kind:type_name -> dc.command.v1.LockEvent.Kind
+	26, // 33: dc.command.v1.LockEvent.file:type_name -> dc.command.v1.LockFile
+	30, // 34: dc.command.v1.LockEvent.hold:type_name -> dc.command.v1.LockHold
+	26, // 35: dc.command.v1.LockEvent.before:type_name -> dc.command.v1.LockFile
+	36, // [36:36] is the sub-list for method output_type
+	36, // [36:36] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_lock_proto_init() }
@@ -3345,15 +3441,15 @@ func file_lock_proto_init() {
 		(*LockCommand_Batch)(nil),
 	}
 	file_lock_proto_msgTypes[9].OneofWrappers = []any{}
-	file_lock_proto_msgTypes[11].OneofWrappers = []any{}
-	file_lock_proto_msgTypes[21].OneofWrappers = []any{}
+	file_lock_proto_msgTypes[12].OneofWrappers = []any{}
+	file_lock_proto_msgTypes[22].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_lock_proto_rawDesc), len(file_lock_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   32,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -11,5 +11,5 @@
 // the last values of each row (versions.go). Small rows that were loaded in order lie in packs (pack.go), which nothing above unpack.go sees (docs/design/tables.md#packed-rows).
 //
 // A table needs no creation here: any id is a table until it carries a tombstone (KVDrop), after which every command and read of
-// it answers not found and its rows are removed by KVSweep in bounded steps. Who may do what is srv/kv's part.
+// it answers not found and its rows are removed by KVSweep in bounded steps. access.go and visible.go decide who may do what.
 package kv

@@ -16,8 +16,12 @@ func (s *stage) load(c *command.KVLoad) (*command.KVResult, error) {
 	}
 	s.survey(rows)
 	s.reserve(rows)
+	guard := newGuard(op, c.Caller, s.row)
 	for _, p := range rows {
 		if err := s.writable(op, p.Key); err != nil {
+			return nil, err
+		}
+		if err := guard.checkWrite(p.Key, dc.MayWrite); err != nil {
 			return nil, err
 		}
 		old, err := s.place(op, p.Key)

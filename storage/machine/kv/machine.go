@@ -34,7 +34,7 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	if c.Version < 1 || c.Version > Version {
 		panic(fmt.Sprintf("kv: command version %d, this program knows %d", c.Version, Version))
 	}
-	res, err := applier{&unpackingTx{tx, unpacked{stored: tx}}, c.Version}.apply(&c)
+	res, err := applier{&unpackingTx{tx, unpacked{stored: tx}}, c.Version, c.Origins}.apply(&c)
 	if err != nil {
 		return nil, err
 	}
@@ -45,6 +45,7 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 type applier struct {
 	tx      *unpackingTx
 	version uint32
+	origins bool // see command.KVCommand
 }
 
 func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
@@ -248,7 +249,10 @@ func (s *stage) keepParent(key []byte) {
 	if i < 0 || s.row(key[:i]) != nil || s.below(key[:i]) {
 		return
 	}
-	s.set(key[:i], &command.KVRow{Dir: true, Mode: 0o755, Revision: s.state.Revision, Created: s.state.Revision, MtimeMs: s.tx.Clock()})
+	s.set(key[:i], &command.KVRow{
+		Dir: true, Mode: 0o755, Revision: s.state.Revision, Created: s.state.Revision, MtimeMs: s.tx.Clock(),
+		Emptied: s.origins,
+	})
 }
 
 func (s *stage) mkdir(c *command.KVMkdir) (*command.KVResult, error) {
@@ -267,6 +271,7 @@ func (s *stage) mkdir(c *command.KVMkdir) (*command.KVResult, error) {
 	}
 	rev := s.nextRevision()
 	r := &command.KVRow{Dir: true, Revision: rev, Created: rev, MtimeMs: s.tx.Clock(), Mode: c.Owner.GetMode(), Uid: c.Owner.GetUid(), Gid: c.Owner.GetGid()}
+	r.Made = s.origins
 	s.set(c.Key, r)
 	return &command.KVResult{Row: without(r)}, nil
 }
@@ -284,6 +289,9 @@ func (s *stage) setAttr(c *command.KVSetAttr) (*command.KVResult, error) {
 		old = &command.KVRow{Dir: true, Mode: 0o755, Created: s.state.Revision}
 	}
 	r := proto.CloneOf(old)
+	if r.Dir && (c.Mode != nil || c.Uid != nil || c.Gid != nil) {
+		r.Made, r.Emptied = s.origins, false
+	}
 	if c.Mode != nil {
 		r.Mode = *c.Mode & 0o7777
 	}

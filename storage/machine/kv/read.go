@@ -75,6 +75,13 @@ type ScanSpec struct {
 
 // Scan yields the rows (not directories) of a table in key order.
 func Scan(r Rows, table uint64, s ScanSpec) iter.Seq[Entry] {
+	return func(yield func(Entry) bool) {
+		scanRecords(r, table, s)(func(e Entry) bool { return e.Row.Dir || yield(e) })
+	}
+}
+
+// scanRecords is Scan with the directories that have a record.
+func scanRecords(r Rows, table uint64, s ScanSpec) iter.Seq[Entry] {
 	span := under(partialKey(table, s.Prefix))
 	span.Reverse = s.Reverse
 	if len(s.From) > 0 {
@@ -100,9 +107,7 @@ func Scan(r Rows, table uint64, s ScanSpec) iter.Seq[Entry] {
 		}
 		for k, v := range r.Scan(span) {
 			row := decodeRow(v)
-			if row.Value = bytes.Clone(row.Value); row.Dir {
-				continue
-			}
+			row.Value = bytes.Clone(row.Value)
 			if !yield(Entry{Key: pathOf(k), Row: row}) {
 				return
 			}

@@ -17,7 +17,11 @@ func (s *stage) txn(c *command.KVTxn) (*command.KVResult, error) {
 		return nil, err
 	}
 	res := &command.KVResult{Succeeded: true}
+	guard := newGuard("kv.txn", c.Caller, s.row)
 	for _, cond := range c.Conditions {
+		if err := guard.CheckCondition(cond); err != nil {
+			return nil, err
+		}
 		if !s.holds(cond) {
 			res.Succeeded = false
 			break
@@ -28,6 +32,9 @@ func (s *stage) txn(c *command.KVTxn) (*command.KVResult, error) {
 		actions = c.Otherwise
 	}
 	for _, a := range actions {
+		if err := guard.CheckAction(a); err != nil {
+			return nil, err
+		}
 		if err := s.act(a, c.Owner, res); err != nil {
 			return nil, err
 		}

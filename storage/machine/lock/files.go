@@ -102,6 +102,7 @@ func clone(f *command.LockFile) *command.LockFile {
 	return &command.LockFile{
 		Dir: f.Dir, Created: f.Created, Version: f.Version, Value: f.Value, Mode: f.Mode, Uid: f.Uid, Gid: f.Gid, MtimeMs: f.MtimeMs,
 		Ephemeral: f.Ephemeral, Holds: f.Holds, Absent: f.Absent, Size: f.Size, Entries: f.Entries, Chain: f.Chain,
+		Denied: f.Denied,
 	}
 }
 
@@ -339,6 +340,11 @@ func (s *stage) setAttr(c *command.LockSetAttr) (*command.LockResult, error) {
 	f := s.file(c.Path)
 	if f == nil {
 		return nil, dc.Errorf(dc.NotFound, op, c.Path, "")
+	}
+	if c.Caller != nil {
+		if err := CheckOwner(s, op, principal(c.Caller), c.Path); err != nil {
+			return nil, err
+		}
 	}
 	if c.Ephemeral != nil {
 		switch {

@@ -20,6 +20,11 @@ func (s *stage) txn(c *command.LockTxn) (*command.LockResult, error) {
 		if err := CheckPath(op, cond.Path); err != nil {
 			return nil, err
 		}
+		if c.Caller != nil {
+			if err := CheckCondition(s, principal(c.Caller), cond); err != nil {
+				return nil, err
+			}
+		}
 		if !s.holds(cond) {
 			res.Then = false
 			break
@@ -80,6 +85,11 @@ func (s *stage) txnOp(op string, c *command.LockTxn, o *command.LockTxnOp, res *
 	if err := CheckPath(op, o.Path); err != nil {
 		return err
 	}
+	if c.Caller != nil {
+		if err := CheckOperation(s, principal(c.Caller), o); err != nil {
+			return err
+		}
+	}
 	f := s.file(o.Path)
 	switch o.Kind {
 	case command.LockTxnOp_KIND_PUT, command.LockTxnOp_KIND_APPEND:
@@ -116,13 +126,13 @@ func (s *stage) txnOp(op string, c *command.LockTxn, o *command.LockTxnOp, res *
 		res.Reads = append(res.Reads, f)
 		return nil
 	case command.LockTxnOp_KIND_LIST:
-		return s.txnList(op, o, f, res)
+		return s.txnList(op, principal(c.Caller), o, f, res)
 	}
 	return dc.Errorf(dc.Invalid, op, o.Path, "unknown operation %d", o.Kind)
 }
 
 // txnList reads a directory: its own record and then its files, with what the transaction has changed so far.
-func (s *stage) txnList(op string, o *command.LockTxnOp, f *command.LockFile, res *command.LockResult) error {
+func (s *stage) txnList(op string, who dc.Principal, o *command.LockTxnOp, f *command.LockFile, res *command.LockResult) error {
 	switch {
 	case f == nil:
 		res.Reads = append(res.Reads, &command.LockFile{Path: o.Path, Absent: true})
@@ -139,8 +149,12 @@ func (s *stage) txnList(op string, o *command.LockTxnOp, f *command.LockFile, re
 	res.Reads = append(res.Reads, f)
 	for _, child := range files {
 		child.Path = join(o.Path, child.Path)
-		if !child.Dir {
+		switch {
+		case child.Dir:
+		case who.May(Perm(child), dc.MayRead):
 			child.Value = Value(s, child.Path)
+		default:
+			child = Withheld(child)
 		}
 		res.Reads = append(res.Reads, child)
 	}
