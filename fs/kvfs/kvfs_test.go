@@ -145,7 +145,7 @@ func TestRowsAreFiles(t *testing.T) {
 	for _, test := range []struct{ script, want string }{
 		{"mkdir users; echo 42 > users/ada; cat users/ada; stat -c %s users/ada", "42\n3"},
 		{"echo longer > users/ada; echo x > users/ada; cat users/ada", "x"},
-		{": > users/ada; cat users/ada", "x"},
+		{": > users/ada; wc -c < users/ada; echo x > users/ada", "0"},
 		{"echo more >> users/ada; cat users/ada", "x\nmore"},
 		{"set -C; echo y > users/ada", "bash: line 2: users/ada: cannot overwrite existing file"},
 		{"echo new > users/tmp; mv users/tmp users/ada; cat users/ada; ls users", "new\nada"},
@@ -198,7 +198,7 @@ func TestARowIsAtMostOneMebibyte(t *testing.T) {
 	expect(t, dir, `mkdir t; head -c 1048576 /dev/zero > t/max; stat -c %s t/max; echo x >> t/max; stat -c %s t/max; head -n 1 ../.dc/errors | grep -o '1 MiB'`,
 		"1048576\nbash: line 2: echo: write error: File too large\n1048576\n1 MiB")
 	expect(t, dir, `head -c 1048577 /dev/zero > big; head -c 1048577 /dev/zero | dd of=t/over bs=2M iflag=fullblock status=none; ls t`,
-		"bash: line 2: big: Operation not permitted\ndd: error writing 't/over': File too large\nmax\nover")
+		"bash: line 2: big: Operation not permitted\ndd: error writing 't/over': File too large\nmax")
 	expect(t, dir, `touch t/$(printf 'k%.0s' {1..256}) 2>&1 | grep -o 'too long'`, "too long")
 }
 

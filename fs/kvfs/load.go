@@ -65,6 +65,9 @@ var (
 // Stream tells that offsets mean nothing.
 func (l *loader) Stream() bool { return true }
 
+// Conversation implements synth.Conversation.
+func (l *loader) Conversation() {}
+
 // maxLine bounds a line: the largest row in JSON with every byte escaped.
 const maxLine = 6*dc.MaxValueBytes + 6*dc.MaxKeyBytes + dc.KiB
 

@@ -75,11 +75,19 @@ type Store interface {
 
 var _ Store = (*client.KV)(nil)
 
-// New gives the room's root directory.
-func New(s Store) synth.Dir { return &root{store: s} }
+// New gives the room's root directory. Locks on its rows exclude only the processes of this node; see [NewWithLocks].
+func New(s Store) synth.Dir { return NewWithLocks(s, nil) }
+
+// NewWithLocks gives the root directory of a tree whose row locks exclude across nodes.
+func NewWithLocks(s Store, locks Locks) synth.Dir {
+	return &root{store: s, open: &openRows{locks: rowLocks{store: locks}}}
+}
 
 // root lists the tables.
-type root struct{ store Store }
+type root struct {
+	store Store
+	open  *openRows
+}
 
 func (r *root) Key() string { return "kv" }
 
@@ -97,7 +105,7 @@ func (r *root) Lookup(ctx context.Context, name string) (synth.Node, error) {
 		}
 		switch err = r.store.Alive(ctx, t); {
 		case err == nil:
-			return &dir{store: r.store, table: t}, nil
+			return &dir{store: r.store, open: r.open, table: t}, nil
 		case dc.KindOf(err) != dc.NotFound || try > 0: // a second time: dropped and made anew meanwhile
 			return nil, err
 		}
@@ -121,7 +129,7 @@ func (r *root) Mkdir(ctx context.Context, name string, mode uint32) (synth.Node,
 	if err != nil {
 		return nil, err
 	}
-	return &dir{store: r.store, table: t}, nil
+	return &dir{store: r.store, open: r.open, table: t}, nil
 }
 
 func (r *root) Rmdir(ctx context.Context, name string) error {
@@ -150,6 +158,7 @@ type dir struct {
 	store Store
 	table client.Descriptor
 	path  string // "" is the table
+	open  *openRows
 	sight sight
 }
 
@@ -195,11 +204,11 @@ func (g *sight) attr(ctx context.Context, s Store, t client.Descriptor, path str
 
 func (d *dir) node(path string, r client.KVRow) synth.Node {
 	if r.Dir {
-		found := &dir{store: d.store, table: d.table, path: path}
+		found := &dir{store: d.store, open: d.open, table: d.table, path: path}
 		found.sight.found.Store(&r)
 		return found
 	}
-	found := &row{store: d.store, table: d.table, path: path}
+	found := &row{store: d.store, open: d.open, table: d.table, path: path}
 	found.sight.found.Store(&r)
 	return found
 }
@@ -236,17 +245,7 @@ func (d *dir) Create(ctx context.Context, name string, flags, mode uint32) (synt
 	if name == controlName && d.path == "" {
 		return nil, nil, dc.Errorf(dc.Exists, "kv.create", name, "the name .dc is reserved for control files")
 	}
-	path := join(d.path, segmentOf(name))
-	r, err := d.store.Put(ctx, d.table, path, client.KVPut{How: client.KVTouch, Exclusive: flags&unix.O_EXCL != 0, Mode: mode})
-	if err != nil {
-		return nil, nil, err
-	}
-	if err := synth.CheckCreated(ctx, d.table.Name+"/"+path, r.Perm(), flags); err != nil {
-		return nil, nil, err
-	}
-	h := newHandle(d.store, d.table, path, flags, r)
-	h.replace()
-	return d.node(path, r), h, nil
+	return d.createRow(ctx, join(d.path, segmentOf(name)), flags, mode)
 }
 
 func (d *dir) Mkdir(ctx context.Context, name string, mode uint32) (synth.Node, error) {

@@ -8,6 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/synth"
+	"missingos/fs/valuefile"
+	"missingos/srv/client"
 	"missingos/srv/dc"
 )
 
@@ -22,6 +24,7 @@ type file struct {
 	store     Store
 	path      string
 	ephemeral bool
+	shared    *shared
 	sight     sight
 }
 
@@ -31,40 +34,89 @@ func (f *file) Attr(ctx context.Context) (synth.Attr, error) {
 	return f.sight.attr(ctx, f.store, f.path, false)
 }
 
-func (f *file) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
-	if f.ephemeral && flags&unix.O_ACCMODE != unix.O_RDONLY {
-		got, keep, err := f.store.Keep(ctx, f.path, false, 0o666)
-		if err != nil {
-			return nil, err
-		}
-		h := newHandle(f.store, f.path, flags, got.Created)
-		h.keep = keep
-		return h, nil
+// Stat is Attr once the file is not being replaced.
+func (f *file) Stat(ctx context.Context) (synth.Attr, error) {
+	var got client.LockFile
+	if last := f.sight.last.Load(); last != nil {
+		got = *last
 	}
-	got, err := f.store.Stat(ctx, f.path)
+	get := func(ctx context.Context, data bool) (valuefile.Version, error) {
+		now, err := fetch(ctx, f.store, f.path, data)
+		if err == nil {
+			got = now
+		}
+		return versionOf(now), err
+	}
+	v, err := f.shared.values.Stat(ctx, f.Key(), got.Size, get)
+	if dc.KindOf(err) == dc.NotFound || err == nil && got.Dir {
+		return f.Attr(ctx)
+	}
+	if err != nil {
+		return synth.Attr{}, err
+	}
+	got.Value = nil
+	f.sight.last.Store(&got)
+	return synth.Attr{Mode: got.Mode, Size: v.Size, UID: got.UID, GID: got.GID, ModTime: got.ModTime}, nil
+}
+
+func (f *file) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
+	h := newHandle(f.store, f.path)
+	var got client.LockFile
+	var err error
+	if f.ephemeral && flags&unix.O_ACCMODE != unix.O_RDONLY {
+		got, h.keep, err = f.store.Keep(ctx, f.path, false, 0o666)
+	} else {
+		got, err = f.store.Stat(ctx, f.path)
+	}
 	if err != nil {
 		return nil, err
 	}
-	return newHandle(f.store, f.path, flags, got.Created), nil
+	h.created = got.Created
+	h.Handle = f.shared.values.Open(ctx, f.Key(), content{h}, flags, versionOf(got))
+	return h, nil
 }
 
-// Truncate resizes the value. To nothing it commits nothing: it is what opening with O_TRUNC sends, before the write that replaces the value.
-func (f *file) Truncate(ctx context.Context, size int64, h synth.Handle) error {
-	open, ok := h.(*handle)
-	if size == 0 {
-		if ok {
-			open.begin()
-		}
-		return nil
+func (d *dir) createFile(
+	ctx context.Context, path string, ephemeral bool, flags, mode uint32,
+) (synth.Node, synth.Handle, error) {
+	h, exclusive := newHandle(d.store, path), flags&unix.O_EXCL != 0
+	var f client.LockFile
+	var err error
+	h.Handle, err = d.shared.values.Create(ctx, key(path, false), content{h}, flags,
+		func(ctx context.Context) (_ valuefile.Version, isNew bool, err error) {
+			if ephemeral {
+				f, h.keep, err = d.store.Keep(ctx, path, exclusive, mode)
+			} else {
+				f, err = d.store.Create(ctx, path, exclusive, mode)
+			}
+			if err == nil {
+				err = synth.CheckCreated(ctx, key(path, false), permOf(f), flags)
+			}
+			if err != nil && h.keep != nil {
+				h.keep.Abandon()
+			}
+			h.created = f.Created
+			return versionOf(f), f.Version == f.Created && f.Size == 0, err
+		})
+	if err != nil {
+		return nil, nil, err
 	}
-	if !ok {
-		got, err := f.store.Stat(ctx, f.path)
-		if err != nil {
-			return err
-		}
-		open = newHandle(f.store, f.path, unix.O_RDWR, got.Created)
+	return d.node(path, f), h, nil
+}
+
+// Truncate is truncate(2); descriptors do their own.
+func (f *file) Truncate(ctx context.Context, size int64, _ synth.Handle) error {
+	got, err := f.store.Stat(ctx, f.path)
+	if err != nil {
+		return err
 	}
-	return open.resize(ctx, size)
+	v := content{newHandle(f.store, f.path)}
+	v.h.created = got.Created
+	if err := v.CheckSize(size); err != nil {
+		return err
+	}
+	_, err = v.Put(ctx, valuefile.Change{How: client.KVResize, Offset: size})
+	return err
 }
 
 func (f *file) SetAttr(ctx context.Context, mode, uid, gid *uint32, mtime *time.Time) error {

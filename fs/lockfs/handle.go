@@ -1,30 +1,26 @@
 package lockfs
 
 import (
+	"cmp"
 	"context"
 	"sync"
 
-	"golang.org/x/sys/unix"
-
 	"missingos/fs/synth"
+	"missingos/fs/valuefile"
 	"missingos/srv/client"
 	"missingos/srv/dc"
 )
 
 // A handle is one open file.
 type handle struct {
+	*valuefile.Handle
 	store   Store
 	path    string
-	flags   uint32
 	created dc.Revision       // of the file that was opened
 	keep    *client.LockLease // of an ephemeral file; nil otherwise
-	turn    chan struct{}     // holds a token while no lock call and no write is under way
+	turn    chan struct{}     // holds a token while no lock call is under way
 
 	mu     sync.Mutex
-	seen   []byte // what reads see, from the last read at 0
-	loaded bool
-	whole  bool   // the value is being replaced: writes add to image
-	image  []byte // what this handle has committed since
 	leases map[uint64]*client.LockLease
 	dead   error // a lease was lost: the answer to everything from then on
 }
@@ -37,11 +33,8 @@ var (
 	_ synth.Asker   = (*handle)(nil)
 )
 
-func newHandle(s Store, path string, flags uint32, created dc.Revision) *handle {
-	h := &handle{
-		store: s, path: path, flags: flags, created: created, turn: make(chan struct{}, 1), whole: flags&unix.O_TRUNC != 0,
-		leases: map[uint64]*client.LockLease{},
-	}
+func newHandle(s Store, path string) *handle {
+	h := &handle{store: s, path: path, turn: make(chan struct{}, 1), leases: map[uint64]*client.LockLease{}}
 	h.turn <- struct{}{}
 	return h
 }
@@ -85,135 +78,17 @@ func (h *handle) begun(ctx context.Context) error {
 
 func (h *handle) done() { h.turn <- struct{}{} }
 
-// Read sees one version of the value from a read at 0 to the next one.
+// Read fails once a lease was lost, also if that happened while the value was on its way.
 func (h *handle) Read(ctx context.Context, dst []byte, off int64) (int, error) {
 	if err := h.usable(); err != nil {
 		return 0, err
 	}
-	h.mu.Lock()
-	seen, loaded := h.seen, h.loaded
-	h.mu.Unlock()
-	if off == 0 || !loaded {
-		f, err := h.current(ctx)
-		if err != nil {
-			return 0, err
-		}
-		seen = f.Value
-		h.mu.Lock()
-		h.seen, h.loaded = seen, true
-		h.mu.Unlock()
-		if err := h.usable(); err != nil { // a lease that ran out while the value was on its way
-			return 0, err
-		}
-	}
-	if off >= int64(len(seen)) {
-		return 0, nil
-	}
-	return copy(dst, seen[off:]), nil
+	n, err := h.Handle.Read(ctx, dst, off)
+	return n, cmp.Or(err, h.usable())
 }
 
-// current reads the file that was opened.
-func (h *handle) current(ctx context.Context) (client.LockFile, error) {
-	f, err := h.store.Read(ctx, h.path)
-	if err != nil && dc.KindOf(err) == dc.NotFound || err == nil && f.Created != h.created {
-		return f, dc.Errorf(dc.Stale, "lock.read", h.path, "the file was removed or replaced since it was opened")
-	}
-	return f, err
-}
-
-// Write commits data before it returns: appended, as the next piece of a value that is being replaced, or over a part of the value.
-func (h *handle) Write(ctx context.Context, data []byte, off int64) (int, error) {
-	if err := h.begun(ctx); err != nil {
-		return 0, err
-	}
-	defer h.done()
-	if err := h.usable(); err != nil {
-		return 0, err
-	}
-	if h.flags&unix.O_APPEND == 0 && off+int64(len(data)) > dc.MaxLockBytes {
-		return 0, dc.Errorf(dc.TooLarge, "lock.put", h.path, "%d bytes exceed the limit of %d KiB of a lock file (MaxLockBytes); keep bulk data in /dc/kv or /dc/data",
-			off+int64(len(data)), dc.MaxLockBytes/dc.KiB)
-	}
-	h.mu.Lock()
-	whole, image := h.whole, h.image
-	h.mu.Unlock()
-	var err error
-	switch {
-	case h.flags&unix.O_APPEND != 0:
-		err = h.put(ctx, client.LockPut{Value: data, Append: true})
-	case whole:
-		image = overlay(image, data, off)
-		if err = h.put(ctx, client.LockPut{Value: image}); err == nil {
-			h.mu.Lock()
-			h.image = image
-			h.mu.Unlock()
-		}
-	default:
-		err = h.update(ctx, func(old []byte) []byte { return overlay(old, data, off) })
-	}
-	if err != nil {
-		return 0, err
-	}
-	return len(data), nil
-}
-
-func (h *handle) put(ctx context.Context, p client.LockPut) error {
-	p.IfCreated, p.Guard = h.created, h.guard()
-	_, err := h.store.Put(ctx, h.path, p)
-	return err
-}
-
-// update changes a part of the value by compare-and-set.
-func (h *handle) update(ctx context.Context, change func(old []byte) []byte) error {
-	const tries = 16
-	for try := 1; ; try++ {
-		f, err := h.current(ctx)
-		if err != nil {
-			return err
-		}
-		err = h.put(ctx, client.LockPut{Value: change(f.Value), IfVersion: f.Version})
-		if err == nil || dc.KindOf(err) != dc.Conflict || try == tries {
-			return err
-		}
-	}
-}
-
-// overlay gives old with data at off; a gap is zeros.
-func overlay(old, data []byte, off int64) []byte {
-	out := make([]byte, max(int64(len(old)), off+int64(len(data))))
-	copy(out, old)
-	copy(out[off:], data)
-	return out
-}
-
-// begin starts to replace the value: the next write is its beginning. Nothing is committed.
-func (h *handle) begin() {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.whole, h.image = true, nil
-}
-
-// resize cuts the value or extends it with zeros.
-func (h *handle) resize(ctx context.Context, size int64) error {
-	if err := h.begun(ctx); err != nil {
-		return err
-	}
-	defer h.done()
-	if err := h.usable(); err != nil {
-		return err
-	}
-	if size > dc.MaxLockBytes {
-		return dc.Errorf(dc.TooLarge, "lock.put", h.path, "%d bytes exceed the limit of %d KiB of a lock file (MaxLockBytes)", size, dc.MaxLockBytes/dc.KiB)
-	}
-	return h.update(ctx, func(old []byte) []byte {
-		out := make([]byte, size)
-		copy(out, old)
-		return out
-	})
-}
-
-// Flush tells close(2) of a lost lock; there is nothing else to do, everything is committed.
-func (h *handle) Flush(context.Context) error { return h.usable() }
+// Flush also tells close(2) of a lost lock.
+func (h *handle) Flush(ctx context.Context) error { return cmp.Or(h.Handle.Flush(ctx), h.usable()) }
 
 // Lock is flock(2), or fcntl(2) for the whole file. A caller that has the lock in the other mode converts it.
 func (h *handle) Lock(ctx context.Context, owner uint64, exclusive, wait bool) error {
@@ -299,6 +174,7 @@ func (h *handle) Unlock(ctx context.Context, owner uint64) error {
 
 // Release gives up what is left, in the background.
 func (h *handle) Release() {
+	h.Handle.Release()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, x := range h.leases {

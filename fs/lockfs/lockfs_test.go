@@ -151,7 +151,7 @@ func TestFilesInTheShell(t *testing.T) {
 		{"append", `echo one > log; echo two >> log; cat log`, "one\ntwo"},
 		{"exclusive", `set -C; echo x > once; (echo y > once) 2>/dev/null || echo refused; cat once`, "refused\nx"},
 		{"overwrite a part", `printf abcdef > part; printf X | dd of=part bs=1 seek=2 conv=notrunc 2>/dev/null; cat part`, "abXdef"},
-		{"truncate commits nothing", `echo keep > kept; : > kept; cat kept; truncate -s 2 kept; cat kept`, "keep\nke"},
+		{"truncate", `echo keep > kept; truncate -s 2 kept; cat kept; : > kept; wc -c < kept`, "ke0"},
 		{"directories", `mkdir -p a/b; echo x > a/b/f; ls a a/b; rmdir a 2>&1 | grep -o 'Directory not empty'; find a | sort`, "a:\nb\n\na/b:\nf\nDirectory not empty\na\na/b\na/b/f"},
 		{"rename", `mv config a/c; cat a/c; ls config 2>&1 | grep -o 'No such file.*'; mv a z; cat z/b/f z/c`, "v2\nNo such file or directory\nx\nv2"},
 		{"remove", `rm -r z; ls`, "kept\nlog\nonce\npart"},

@@ -60,16 +60,17 @@ type Store interface {
 var _ Store = (*client.Lock)(nil)
 
 // New gives the room's root directory.
-func New(s Store) synth.Dir { return &dir{store: s} }
+func New(s Store) synth.Dir { return &dir{store: s, shared: &shared{}} }
 
 // controlName is the hidden directory of control files.
 const controlName = ".dc"
 
 // A dir is a directory of the store.
 type dir struct {
-	store Store
-	path  string // "" is the root
-	sight sight
+	store  Store
+	path   string // "" is the root
+	shared *shared
+	sight  sight
 }
 
 // A sight is what is known of a file: what a look-up has just found, for the Attr that follows it at once, and what was seen last.
@@ -98,13 +99,13 @@ func key(path string, isDir bool) string {
 func (d *dir) Key() string { return key(d.path, true) }
 
 func (d *dir) Attr(ctx context.Context) (synth.Attr, error) {
-	return d.sight.attr(ctx, d.store, d.path, true)
+	return d.sight.attr(ctx, walker{d.store, d.shared}, d.path, true)
 }
 
 // attr asks the store, unless a look-up has just done so. A file that was removed since looks as it did last, as a removed file that is open
 // does elsewhere: the kernel asks for attributes at the end of open(2), and when that fails because another has removed the file that this very open
 // made, it opens, and makes, once more.
-func (g *sight) attr(ctx context.Context, s Store, path string, isDir bool) (synth.Attr, error) {
+func (g *sight) attr(ctx context.Context, s statter, path string, isDir bool) (synth.Attr, error) {
 	f := g.found.Swap(nil)
 	if f == nil {
 		now, err := s.Stat(ctx, path)
@@ -128,11 +129,11 @@ func (g *sight) attr(ctx context.Context, s Store, path string, isDir bool) (syn
 // node gives what f is. It remembers f for the Attr that follows.
 func (d *dir) node(path string, f client.LockFile) synth.Node {
 	if f.Dir {
-		found := &dir{store: d.store, path: path}
+		found := &dir{store: d.store, shared: d.shared, path: path}
 		found.sight.found.Store(&f)
 		return found
 	}
-	found := &file{store: d.store, path: path, ephemeral: f.Ephemeral}
+	found := &file{store: d.store, shared: d.shared, path: path, ephemeral: f.Ephemeral}
 	found.sight.found.Store(&f)
 	return found
 }
@@ -142,7 +143,7 @@ func (d *dir) Lookup(ctx context.Context, name string) (synth.Node, error) {
 		return control(d.store, d.path), nil
 	}
 	path := join(d.path, name)
-	f, err := d.store.Stat(ctx, path)
+	f, err := walker{d.store, d.shared}.Stat(ctx, path)
 	if err != nil {
 		return nil, err
 	}
@@ -165,28 +166,11 @@ func (d *dir) Create(ctx context.Context, name string, flags, mode uint32) (synt
 	if name == controlName {
 		return nil, nil, dc.Errorf(dc.Exists, "lock.create", join(d.path, name), "the name .dc is reserved for control files")
 	}
-	path, exclusive := join(d.path, name), flags&unix.O_EXCL != 0
 	self, err := d.store.Stat(ctx, d.path)
 	if err != nil {
 		return nil, nil, err
 	}
-	var f client.LockFile
-	var keep *client.LockLease
-	if self.Ephemeral {
-		f, keep, err = d.store.Keep(ctx, path, exclusive, mode)
-	} else {
-		f, err = d.store.Create(ctx, path, exclusive, mode)
-	}
-	if err != nil {
-		return nil, nil, err
-	}
-	h := newHandle(d.store, path, flags|unix.O_TRUNC, f.Created)
-	h.keep = keep
-	if err := synth.CheckCreated(ctx, key(path, false), permOf(f), flags); err != nil {
-		h.Release()
-		return nil, nil, err
-	}
-	return d.node(path, f), h, nil
+	return d.createFile(ctx, join(d.path, name), self.Ephemeral, flags, mode)
 }
 
 func (d *dir) Mkdir(ctx context.Context, name string, mode uint32) (synth.Node, error) {

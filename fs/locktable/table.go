@@ -3,6 +3,7 @@ package locktable
 import (
 	"context"
 	"math"
+	"slices"
 	"sync"
 
 	"missingos/srv/dc"
@@ -153,6 +154,35 @@ func (t *Table[K]) Conflict(name K, l Lock) (Lock, bool) {
 		}
 	}
 	return Lock{}, false
+}
+
+// Held returns the locks of one kind that all owners hold of the file.
+func (t *Table[K]) Held(name K, flock bool) []Lock {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if f := t.files[name]; f != nil {
+		return slices.DeleteFunc(slices.Clone(f.locks), func(l Lock) bool { return l.Flock != flock })
+	}
+	return nil
+}
+
+// Revert takes back l, which its owner has just been given. before is what [Table.Held] returned before that.
+func (t *Table[K]) Revert(name K, l Lock, before []Lock) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	f := t.files[name]
+	if f == nil {
+		return
+	}
+	f.remove(l)
+	for _, h := range before {
+		if h.sameHolder(l) && h.overlaps(l) {
+			h.Start, h.End, h.Exclusive = max(h.Start, l.Start), min(h.End, l.End), h.Exclusive && l.Exclusive
+			f.locks = append(f.locks, h)
+		}
+	}
+	f.wake()
+	t.tidyLocked(name, f)
 }
 
 // Len is the number of files with locks or waiters.

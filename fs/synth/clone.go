@@ -81,7 +81,8 @@ type cloneHandle struct {
 	answer  *cursor       // what reads give, once committed
 }
 
-func (h *cloneHandle) Stream() bool { return true }
+func (h *cloneHandle) Stream() bool  { return true }
+func (h *cloneHandle) Conversation() {}
 
 func (h *cloneHandle) Write(ctx context.Context, data []byte, _ int64) (int, error) {
 	if err := h.lock(ctx); err != nil {

@@ -1,6 +1,8 @@
 package synth
 
 import (
+	"context"
+
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
@@ -23,7 +25,8 @@ func (s *Server) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut
 	if err != nil {
 		return s.door.Status(ctx, err)
 	}
-	if t, ok := n.(Truncater); ok && in.Flags&unix.O_TRUNC != 0 { // FUSE_ATOMIC_O_TRUNC: no SETATTR follows
+	_, heeds := h.(Resizer)
+	if t, ok := n.(Truncater); ok && !heeds && in.Flags&unix.O_TRUNC != 0 { // FUSE_ATOMIC_O_TRUNC: no SETATTR follows
 		if err := t.Truncate(ctx, 0, h); err != nil {
 			h.Release()
 			return s.door.Status(ctx, err)
@@ -37,7 +40,7 @@ func (s *Server) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut
 func (s *Server) opened(h Handle, node uint64, key string, in *fuse.InHeader, flags uint32, out *fuse.OpenOut) {
 	fh, o := s.addHandle(h, node, key, in, flags)
 	*out = fuse.OpenOut{Fh: fh, OpenFlags: fuse.FOPEN_DIRECT_IO | fuse.FOPEN_PARALLEL_DIRECT_WRITES}
-	if o.stream {
+	if o.stream && o.replay == nil {
 		out.OpenFlags |= fuse.FOPEN_NONSEEKABLE | fuse.FOPEN_STREAM
 	}
 }
@@ -69,6 +72,9 @@ func (s *Server) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse
 		}
 	}
 	buf = buf[:min(len(buf), int(in.Size))]
+	if o.replay != nil {
+		r = o.replay
+	}
 	n, err := r.Read(ctx, buf, int64(in.Offset))
 	if err != nil {
 		return nil, s.door.Status(ctx, err)
@@ -95,6 +101,9 @@ func (s *Server) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (u
 	if err != nil {
 		return 0, s.door.Status(ctx, err)
 	}
+	if o.replay != nil {
+		o.replay.reset()
+	}
 	return uint32(n), fuse.OK
 }
 
@@ -106,7 +115,7 @@ func (s *Server) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	}
 	ctx, done := s.door.Context(nil, &in.InHeader, dc.OpTimeout)
 	defer done()
-	s.unlockOwner(ctx, o, in.LockOwner)
+	defer s.unlockOwner(ctx, o, in.LockOwner) // the next holder must find what the flush commits
 	f, ok := o.h.(Flusher)
 	if !ok {
 		return fuse.OK
@@ -123,6 +132,13 @@ func (s *Server) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	o, ok := s.handle(in.Fh)
 	if !ok {
 		return
+	}
+	if c, ok := o.h.(Closer); ok {
+		// A release names no caller; an error is the opener's.
+		ctx, done := s.door.Context(nil, &in.InHeader, dc.OpTimeout)
+		ctx = context.WithValue(ctx, visitKey{}, visit{door: s.door, uid: o.uid, pid: o.opener})
+		Report(ctx, c.Close(o.fenced(ctx)))
+		done()
 	}
 	if in.ReleaseFlags&fuse.FUSE_RELEASE_FLOCK_UNLOCK != 0 {
 		ctx, done := s.door.Context(nil, &in.InHeader, dc.OpTimeout)
@@ -158,7 +174,7 @@ func (s *Server) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.Lseek
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
 	var a fuse.Attr
-	if st := s.attr(ctx, in.NodeId, &a); st != fuse.OK {
+	if st := s.attr(ctx, in.NodeId, &a, stat); st != fuse.OK {
 		return st
 	}
 	switch {

@@ -2,6 +2,7 @@ package synth
 
 import (
 	"context"
+	"math"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -36,6 +37,10 @@ func SetLock[K comparable](ctx context.Context, t *locktable.Table[K], name K, i
 func GetLock[K comparable](t *locktable.Table[K], name K, in *fuse.LkIn, out *fuse.LkOut) {
 	l, _ := LockOf(in)
 	held, ok := t.Conflict(name, l)
+	tellConflict(held, ok, out)
+}
+
+func tellConflict(held locktable.Lock, ok bool, out *fuse.LkOut) {
 	if !ok {
 		out.Lk = fuse.FileLock{Typ: unix.F_UNLCK}
 		return
@@ -58,14 +63,22 @@ func (s *Server) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) f
 	if !ok {
 		return fuse.EBADF
 	}
+	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
+	defer done()
+	if err := o.beforeLock(ctx); err != nil {
+		return s.door.Status(ctx, err)
+	}
+	l, _ := LockOf(in)
+	if h, ok := o.h.(RangeLocker); ok {
+		held, found, err := h.ConflictingLock(ctx, l)
+		tellConflict(held, found, out)
+		return s.door.Status(ctx, err)
+	}
 	h, ok := o.h.(Asker)
 	if !ok {
 		GetLock(&s.locks, o.key, in, out)
 		return fuse.OK
 	}
-	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
-	defer done()
-	l, _ := LockOf(in)
 	if err := wholeFile(o, l); err != nil {
 		return s.door.Status(ctx, err)
 	}
@@ -114,11 +127,19 @@ func (s *Server) setLock(ctx context.Context, in *fuse.LkIn, wait bool) fuse.Sta
 	if !ok {
 		return fuse.EBADF
 	}
+	if err := o.beforeLock(ctx); err != nil {
+		return s.door.Status(ctx, err)
+	}
+	l, typ := LockOf(in)
+	if h, ok := o.h.(RangeLocker); ok && typ == unix.F_UNLCK {
+		return s.door.Status(ctx, h.UnlockRange(ctx, l))
+	} else if ok {
+		return s.door.Status(ctx, h.LockRange(ctx, l, wait))
+	}
 	h, ok := o.h.(Locker)
 	if !ok {
 		return s.door.Status(ctx, SetLock(ctx, &s.locks, o.key, in, wait))
 	}
-	l, typ := LockOf(in)
 	if err := wholeFile(o, l); err != nil {
 		return s.door.Status(ctx, err)
 	}
@@ -144,6 +165,13 @@ func (s *Server) setLock(ctx context.Context, in *fuse.LkIn, wait bool) fuse.Sta
 	return fuse.OK
 }
 
+func (o *open) beforeLock(ctx context.Context) error {
+	if h, ok := o.h.(LockObserver); ok {
+		return h.BeforeLock(o.fenced(ctx))
+	}
+	return nil
+}
+
 // forgetOwner says whether owner had h's lock by fcntl.
 func (o *open) forgetOwner(owner uint64) bool {
 	o.mu.Lock()
@@ -156,6 +184,9 @@ func (o *open) forgetOwner(owner uint64) bool {
 // unlockOwner gives up the fcntl locks of a process that closes the file.
 func (s *Server) unlockOwner(ctx context.Context, o *open, owner uint64) {
 	s.locks.Release(o.key, owner, false)
+	if h, ok := o.h.(RangeLocker); ok {
+		Report(ctx, h.UnlockRange(ctx, locktable.Lock{End: math.MaxUint64, Owner: owner}))
+	}
 	if h, ok := o.h.(Locker); ok && o.forgetOwner(owner) {
 		if err := h.Unlock(ctx, owner); err != nil {
 			Report(ctx, err)
@@ -165,6 +196,9 @@ func (s *Server) unlockOwner(ctx context.Context, o *open, owner uint64) {
 
 // unlockFile gives up the flock lock of an open file that is gone.
 func (s *Server) unlockFile(ctx context.Context, o *open, owner uint64) error {
+	if h, ok := o.h.(RangeLocker); ok {
+		return h.UnlockRange(ctx, locktable.Lock{End: math.MaxUint64, Owner: owner, Flock: true})
+	}
 	if h, ok := o.h.(Locker); ok {
 		return h.Unlock(ctx, owner)
 	}

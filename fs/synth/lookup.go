@@ -90,15 +90,24 @@ func (s *Server) fill(out *fuse.Attr, key string, a Attr) {
 func (s *Server) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
-	return s.attr(ctx, in.NodeId, &out.Attr)
+	return s.attr(ctx, in.NodeId, &out.Attr, stat)
 }
 
-func (s *Server) attr(ctx context.Context, id uint64, out *fuse.Attr) fuse.Status {
+func stat(n Node, ctx context.Context) (Attr, error) {
+	if s, ok := n.(Stater); ok {
+		return s.Stat(ctx)
+	}
+	return n.Attr(ctx)
+}
+
+func (s *Server) attr(
+	ctx context.Context, id uint64, out *fuse.Attr, get func(Node, context.Context) (Attr, error),
+) fuse.Status {
 	n, ok := s.node(id)
 	if !ok {
 		return fuse.Status(Errno(dc.Stale))
 	}
-	a, err := n.Attr(ctx)
+	a, err := get(n, ctx)
 	if err != nil {
 		return s.door.Status(ctx, err)
 	}
@@ -111,7 +120,7 @@ func (s *Server) Statx(cancel <-chan struct{}, in *fuse.StatxIn, out *fuse.Statx
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
 	var a fuse.Attr
-	if st := s.attr(ctx, in.NodeId, &a); st != fuse.OK {
+	if st := s.attr(ctx, in.NodeId, &a, stat); st != fuse.OK {
 		return st
 	}
 	when := fuse.SxTime{Sec: a.Mtime, Nsec: a.Mtimensec}
@@ -133,7 +142,7 @@ func (s *Server) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.A
 	if err := s.setAttr(ctx, n, in); err != nil {
 		return s.door.Status(ctx, err)
 	}
-	return s.attr(ctx, in.NodeId, &out.Attr)
+	return s.attr(ctx, in.NodeId, &out.Attr, Node.Attr)
 }
 
 func (s *Server) setAttr(ctx context.Context, n Node, in *fuse.SetAttrIn) error {
@@ -144,7 +153,11 @@ func (s *Server) setAttr(ctx context.Context, n Node, in *fuse.SetAttrIn) error 
 				h, ctx = o.h, o.fenced(ctx)
 			}
 		}
-		if t, ok := n.(Truncater); ok {
+		if r, ok := h.(Resizer); ok {
+			if err := r.Resize(ctx, int64(size)); err != nil {
+				return err
+			}
+		} else if t, ok := n.(Truncater); ok {
 			if err := t.Truncate(ctx, int64(size), h); err != nil {
 				return err
 			}

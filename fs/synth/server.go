@@ -68,7 +68,9 @@ type open struct {
 	nonBlocking bool
 	node        uint64
 	opener      uint32 // the thread that opened it
+	uid         uint32 // of the opener
 	writes      bool
+	replay      *replay // of a Conversation that is open for reading and writing
 	released    atomic.Bool
 	fence       atomic.Pointer[dc.Fence] // what its writes are conditioned on
 
@@ -140,6 +142,9 @@ func inode(key string) uint64 {
 	}
 	return ino
 }
+
+// Inode returns the inode number of the file with a key.
+func Inode(key string) uint64 { return inode(key) }
 
 // room is the first element of a key: which room of the tree a file belongs to.
 func room(key string) string {
@@ -224,7 +229,12 @@ func (s *Server) addHandle(h Handle, node uint64, key string, in *fuse.InHeader,
 	st, ok := h.(Streamer)
 	o := &open{
 		h: h, key: key, stream: ok && st.Stream(), nonBlocking: flags&unix.O_NONBLOCK != 0,
-		node: node, opener: in.Pid, writes: writes(flags),
+		node: node, opener: in.Pid, uid: in.Uid, writes: writes(flags),
+	}
+	if _, ok := h.(Conversation); ok && flags&unix.O_ACCMODE == unix.O_RDWR {
+		if r, ok := h.(Reader); ok {
+			o.replay = &replay{from: r, key: key}
+		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"missingos/fs/locktable"
 	"missingos/srv/dc"
 )
 
@@ -126,6 +127,25 @@ type (
 	Syncer interface {
 		Sync(ctx context.Context) error
 	}
+	// A Resizer gets ftruncate(2) in place of its node's [Truncater], and heeds O_TRUNC itself when it is opened.
+	Resizer interface {
+		Resize(ctx context.Context, size int64) error
+	}
+	// A Closer is told, before its locks are given up and before Release, that the last descriptor has been closed.
+	// close(2) has returned by then, so an error only goes to /dc/.dc/errors. It is not told when the daemon ends.
+	Closer interface {
+		Close(ctx context.Context) error
+	}
+	// A LockObserver is told before each flock(2) or fcntl(2) lock call on its descriptor.
+	LockObserver interface {
+		BeforeLock(ctx context.Context) error
+	}
+	// A RangeLocker gets all lock calls, also for parts of the file. Unlock is called at every close(2).
+	RangeLocker interface {
+		LockRange(ctx context.Context, l locktable.Lock, wait bool) error
+		UnlockRange(ctx context.Context, l locktable.Lock) error
+		ConflictingLock(ctx context.Context, l locktable.Lock) (locktable.Lock, bool, error)
+	}
 	// A Locker gets flock(2) (and whole-file fcntl locks). Lock blocks if wait; the kernel's owner distinguishes open files.
 	// Without it the mount keeps the lock among its own processes.
 	Locker interface {
@@ -142,6 +162,18 @@ type (
 // honest; Stream means direct I/O, not seekable, offsets meaningless (clone files, tails).
 type Streamer interface {
 	Stream() bool
+}
+
+// A Conversation is a stream that is written and then read, such as a clone file. Opened for both, it can be
+// positioned within what was read last, because libraries (Python's io) refuse a read-write file that cannot.
+type Conversation interface {
+	Conversation()
+}
+
+// A Stater is a Node that answers stat(2) and the kernel's permission checks with Stat in place of Attr. The kernel
+// holds no lock of a directory or of the file then, so Stat may wait for other users of the file.
+type Stater interface {
+	Stat(ctx context.Context) (Attr, error)
 }
 
 // A Settler is a handle whose closing commits something after close(2) has returned (RELEASE is asynchronous). Settling gives a

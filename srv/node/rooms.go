@@ -26,6 +26,7 @@ import (
 
 // rooms are the services that this node offers and the trees that it shows.
 type rooms struct {
+	locks    *client.Lock
 	kinds    map[string]replica.Kind
 	register []func(grpc.ServiceRegistrar) // services that belong to no kind of group
 	run      []func(ctx context.Context)   // what a service does on every node
@@ -76,7 +77,7 @@ func (n *Node) openLock(r *rooms) {
 	}).Kind()
 	locks := client.NewLockWithTTL(n.client, n.cfg.SessionTTL)
 	r.closers = append(r.closers, closer{"locks", locks.Close})
-	r.mount.Rooms["lock"] = lockfs.New(locks)
+	r.mount.Rooms["lock"], r.locks = lockfs.New(locks), locks
 	n.replicas.holds = locks.HeldUnder
 }
 
@@ -89,7 +90,7 @@ func (n *Node) openKV(r *rooms) {
 		History: func() error { return n.directory.allows(kvHistory) }, Spread: func() error { return n.directory.allows(kvSpread) },
 		Packs: func() error { return n.directory.allows(kvPacks) },
 	}).Kind()
-	r.mount.Rooms["kv"] = kvfs.New(tables)
+	r.mount.Rooms["kv"] = kvfs.NewWithLocks(tables, r.locks)
 }
 
 func (n *Node) openTopic(r *rooms) {

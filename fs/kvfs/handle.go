@@ -1,0 +1,143 @@
+package kvfs
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/fs/synth"
+	"missingos/fs/valuefile"
+	"missingos/srv/client"
+	"missingos/srv/dc"
+)
+
+// Replacer is what a [Store] needs so that readers wait for replacements and a failed one leaves no row.
+type Replacer interface {
+	HoldReaders(ctx context.Context, t client.Descriptor, key string, r *client.Replacement, end bool) error
+	RemoveIf(ctx context.Context, t client.Descriptor, key string, revision dc.Revision) error
+}
+
+var _ Replacer = (*client.KV)(nil)
+
+// openRows is what the open rows of one node share.
+type openRows struct {
+	values valuefile.Mount
+	locks  rowLocks
+}
+
+// A handle is an open row.
+type handle struct {
+	*valuefile.Handle
+	*lockHandle
+	value *value
+}
+
+var _ synth.RangeLocker = (*handle)(nil)
+
+func (f *row) newHandle(flags uint32) *handle {
+	locks := &lockHandle{locks: &f.open.locks, row: rowID{f.table.ID, f.path}, name: f.table.Name + "/" + f.path}
+	return &handle{lockHandle: locks, value: &value{row: f, locks: locks, bound: flags&unix.O_EXCL != 0}}
+}
+
+func (d *dir) createRow(ctx context.Context, path string, flags, mode uint32) (synth.Node, synth.Handle, error) {
+	f := &row{store: d.store, open: d.open, table: d.table, path: path}
+	h := f.newHandle(flags)
+	var err error
+	h.Handle, err = d.open.values.Create(ctx, f.Key(), h.value, flags,
+		func(ctx context.Context) (valuefile.Version, bool, error) {
+			touch := client.KVPut{How: client.KVTouch, Exclusive: flags&unix.O_EXCL != 0, Mode: mode}
+			r, err := d.store.Put(ctx, d.table, path, touch)
+			if err == nil {
+				err = synth.CheckCreated(ctx, h.name, r.Perm(), flags)
+			}
+			h.value.created = r.Created
+			f.sight.found.Store(&r)
+			return versionOf(r, nil), r.Revision == r.Created && r.Size == 0, err
+		})
+	if err != nil {
+		return nil, nil, err
+	}
+	return f, h, nil
+}
+
+// Flush also tells close(2) of a lost lock.
+func (h *handle) Flush(ctx context.Context) error { return cmp.Or(h.Handle.Flush(ctx), h.lost()) }
+
+// A value is the valuefile.Store of an open row.
+type value struct {
+	*row
+	locks   *lockHandle
+	created dc.Revision // of the row that was opened
+	// bound says that another row which has the name since is not written (dc.Stale). What replaces or appends begins
+	// unbound, so that `echo x > row` does not fail when somebody else's mv comes between its open and its write; a
+	// row made with O_EXCL is its maker's.
+	bound bool
+}
+
+func versionOf(r client.KVRow, data []byte) valuefile.Version {
+	return valuefile.Version{Revision: r.Revision, Size: r.Size, Data: data, Expires: r.Expires}
+}
+
+// Get also reads a row that has replaced the opened one (mv): whoever opens a row while it is replaced must see one
+// of the two.
+func (v *value) Get(ctx context.Context, data bool) (valuefile.Version, error) {
+	r, value, err := v.store.GetAt(ctx, v.table, v.path, 0, data)
+	if dc.KindOf(err) == dc.NotFound {
+		err = v.removed("kv.get")
+	}
+	return versionOf(r, value), cmp.Or(err, v.locks.lost())
+}
+
+func (v *value) Put(ctx context.Context, c valuefile.Change) (dc.Revision, error) {
+	if err := v.locks.lost(); err != nil {
+		return 0, err
+	}
+	p := client.KVPut{How: c.How, Data: c.Data, Offset: c.Offset, IfCreated: v.created, IfRevision: c.IfRevision}
+	if !v.bound && c.How != client.KVPatch {
+		p.IfCreated, p.MustExist = 0, true
+	}
+	r, err := v.store.Put(ctx, v.table, v.path, p)
+	if dc.KindOf(err) == dc.Unsupported && p.IfRevision != 0 && !c.Strict { // a node runs release 0.11
+		p.IfRevision = 0
+		r, err = v.store.Put(ctx, v.table, v.path, p)
+	}
+	if dc.KindOf(err) == dc.NotFound && p.MustExist && !c.Strict {
+		err = v.removed("kv.put")
+	}
+	if err != nil {
+		return 0, err
+	}
+	v.bound, v.created = true, r.Created
+	if !c.Expires.IsZero() {
+		err = v.store.SetTTL(ctx, v.table, v.path, max(time.Millisecond, time.Until(c.Expires)))
+	}
+	return r.Revision, err
+}
+
+func (v *value) Remove(ctx context.Context, ifRevision dc.Revision) error {
+	if s, ok := v.store.(Replacer); ok {
+		return s.RemoveIf(ctx, v.table, v.path, ifRevision)
+	}
+	return dc.Unsupported
+}
+
+func (v *value) HoldReaders(ctx context.Context, r *client.Replacement, end bool) error {
+	if s, ok := v.store.(Replacer); ok {
+		return s.HoldReaders(ctx, v.table, v.path, r, end)
+	}
+	return dc.Unsupported
+}
+
+func (v *value) CheckSize(size int64) error {
+	if size <= dc.MaxValueBytes {
+		return nil
+	}
+	return dc.Errorf(dc.TooLarge, "kv.put", v.locks.name,
+		"a value of %d bytes exceeds the limit of 1 MiB of a row (MaxValueBytes); keep it in /dc/data", size)
+}
+
+func (v *value) removed(op string) error {
+	return dc.Errorf(dc.Stale, op, v.locks.name, "the row was removed since it was opened")
+}

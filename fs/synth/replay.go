@@ -1,0 +1,57 @@
+package synth
+
+import (
+	"context"
+	"sync"
+
+	"missingos/srv/dc"
+)
+
+// replayBytes is how much of an answer before its last read can be read again.
+const replayBytes = 64 * dc.KiB
+
+// A replay gives positions to the answer of a [Conversation]. A program that finds a file seekable may read too much
+// and seek back, as the shell's read and head(1) do. The answer begins wherever the first read after a write is.
+type replay struct {
+	from Reader
+	key  string
+
+	mu    sync.Mutex
+	start int64 // the offset of kept
+	kept  []byte
+}
+
+func (r *replay) Read(ctx context.Context, dst []byte, off int64) (int, error) {
+	if n, err := r.again(dst, off); n > 0 || err != nil {
+		return n, err
+	}
+	n, err := r.from.Read(ctx, dst, off)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if drop := len(r.kept) - replayBytes; drop > replayBytes {
+		r.kept, r.start = r.kept[:copy(r.kept, r.kept[drop:])], r.start+int64(drop)
+	}
+	r.kept = append(r.kept, dst[:n]...)
+	return n, err
+}
+
+// again reads what has been read before; 0 bytes if off is where the answer goes on.
+func (r *replay) again(dst []byte, off int64) (int, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if len(r.kept) == 0 {
+		r.start = off
+	}
+	if end := r.start + int64(len(r.kept)); off < r.start || off > end {
+		return 0, dc.Errorf(dc.Invalid, "read", r.key,
+			"an answer is read in order: offset %d is outside %d to %d, which can be read now", off, r.start, end)
+	}
+	return copy(dst, r.kept[off-r.start:]), nil
+}
+
+// reset forgets the answer, when a new request is written.
+func (r *replay) reset() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.kept = nil
+}

@@ -1,0 +1,200 @@
+package valuefile
+
+import (
+	"context"
+	"time"
+
+	"missingos/fs/synth"
+	"missingos/srv/client"
+	"missingos/srv/dc"
+)
+
+// truncateDelay is how long ftruncate(2) to 0 waits for a write, with which it is committed as one change. Readers
+// wait meanwhile, so it must be less than dc.ReplacePause.
+const truncateDelay = dc.ReplacePause / 3
+
+// due says when a truncation to 0 that no write follows is committed.
+type due uint8
+
+const (
+	never   due = iota
+	atClose     // O_TRUNC: at the last close, unless the descriptor was used for a lock
+	soon        // ftruncate(2): after truncateDelay, or when the descriptor is used for anything but a write
+)
+
+// Resize is ftruncate(2).
+func (h *Handle) Resize(ctx context.Context, size int64) error {
+	if err := h.lock(ctx); err != nil {
+		return err
+	}
+	defer h.unlock()
+	w := &h.writer
+	w.resized = true
+	if size > 0 {
+		if w.tooLarge != nil {
+			return w.tooLarge
+		}
+		return h.change(ctx, Change{How: client.KVResize, Offset: size}, w.truncated)
+	}
+	if w.wrote {
+		h.letReadersGo(ctx)
+	}
+	was := w.base.Revision
+	if err := h.refresh(ctx); err != nil {
+		return err
+	}
+	w.made, w.tooLarge, w.untold = w.made && was == w.base.Revision, nil, nil
+	if h.truncateLater(soon); w.due == never {
+		return nil
+	}
+	if err := h.announce(ctx); err != nil {
+		h.cancelTruncation()
+		return err
+	}
+	later := context.WithoutCancel(ctx)
+	w.timer = time.AfterFunc(truncateDelay, func() {
+		ctx, cancel := context.WithTimeout(later, dc.OpTimeout)
+		defer cancel()
+		<-h.turn
+		defer h.unlock()
+		if err := h.truncateNow(ctx, soon); err != nil {
+			w.untold = err
+			synth.Report(ctx, err)
+		}
+	})
+	return nil
+}
+
+// Sync commits an ftruncate(2) that is waiting for a write. Everything else is committed already.
+func (h *Handle) Sync(ctx context.Context) error {
+	if h.emptied.Load() == 0 {
+		return nil
+	}
+	if err := h.lock(ctx); err != nil {
+		return err
+	}
+	defer h.unlock()
+	return h.truncateNow(ctx, soon)
+}
+
+// BeforeLock notes that the descriptor is used for a lock, so that O_TRUNC alone leaves the value as it is. What was
+// written is complete by now, and the next holder must not wait for it.
+func (h *Handle) BeforeLock(ctx context.Context) error {
+	if err := h.lock(ctx); err != nil {
+		return err
+	}
+	defer h.unlock()
+	err := h.truncateNow(ctx, soon)
+	h.cancelTruncation()
+	h.letReadersGo(ctx)
+	return err
+}
+
+// Flush is told of every close(2). The kernel reports the last one only after it has returned, so if this may be the
+// last and would empty the value, readers on all nodes are made to wait first.
+func (h *Handle) Flush(ctx context.Context) error {
+	h.flushed.Store(true)
+	if err := h.lock(ctx); err != nil {
+		return err
+	}
+	defer h.unlock()
+	w := &h.writer
+	if err := w.untold; err != nil {
+		w.untold = nil
+		return err
+	}
+	if w.due != atClose {
+		return h.truncateNow(ctx, soon)
+	}
+	if h.stillOpen() {
+		return nil
+	}
+	h.mu.Lock()
+	if h.settled == nil {
+		h.settled = make(chan struct{})
+	}
+	h.mu.Unlock()
+	return h.announce(ctx)
+}
+
+// Close is the last close(2).
+func (h *Handle) Close(ctx context.Context) error {
+	if err := h.lock(ctx); err != nil {
+		return err
+	}
+	defer h.unlock()
+	var err error
+	if h.writer.due != never {
+		ctx = dc.WithPrincipal(ctx, h.who)
+		err = h.truncateNow(ctx, h.writer.due)
+	}
+	h.letReadersGo(ctx)
+	return err
+}
+
+// stillOpen reports whether the opener is known to have this open file still, as a shell has after dup2(2).
+func (h *Handle) stillOpen() bool {
+	for _, other := range h.mount.handles(h.key) {
+		if other != h && other.writes() {
+			return false // /proc does not tell the two apart
+		}
+	}
+	return hasWritable(h.opener, h.key)
+}
+
+// announce makes readers wait for a truncation that is not committed yet.
+func (h *Handle) announce(ctx context.Context) error {
+	h.holdReaders()
+	err := h.store.HoldReaders(ctx, h.writer.replacement, false)
+	if dc.KindOf(err) == dc.Unsupported { // the leader runs release 0.11
+		return nil
+	}
+	return err
+}
+
+// truncateLater makes the next write begin a new value, and says when the value is emptied if none comes.
+func (h *Handle) truncateLater(when due) {
+	w := &h.writer
+	h.cancelTruncation()
+	if w.truncated = true; w.base.Size > 0 {
+		w.due = when
+		h.emptied.Store(uint64(w.base.Revision))
+	}
+}
+
+// cancelTruncation leaves the value as it is if no write comes. One that does come still begins a new value.
+func (h *Handle) cancelTruncation() {
+	w := &h.writer
+	if w.timer != nil {
+		w.timer.Stop()
+	}
+	w.due, w.timer = never, nil
+	h.emptied.Store(0)
+	h.settle()
+}
+
+// truncateNow empties the value if that is due when, unless somebody else has written since the truncation.
+func (h *Handle) truncateNow(ctx context.Context, when due) error {
+	w := &h.writer
+	if w.due != when {
+		return nil
+	}
+	defer h.cancelTruncation()
+	revision, err := h.store.Put(client.WithReplacement(ctx, w.replacement),
+		Change{How: client.KVReplace, IfRevision: w.base.Revision, Strict: true})
+	if overtaken(err) {
+		return nil
+	}
+	if err != nil {
+		return dc.Wrap(err, "truncate", "")
+	}
+	if w.previous = nil; w.base.hasData() {
+		w.previous = new(w.base)
+	}
+	w.base, w.made, w.whole, w.truncated = Version{Revision: revision}, false, true, false
+	w.wrote, w.idle, w.lastWrite = false, 0, time.Time{}
+	h.mu.Lock()
+	h.loaded = false
+	h.mu.Unlock()
+	return nil
+}
