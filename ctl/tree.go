@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -101,10 +102,11 @@ func lockCommands() []*Command {
 			},
 		},
 		{
-			Noun: "lock", Verb: "run", Args: "LOCK COMMAND [ARG ...]", Short: "run a command while holding a lock of the cluster",
-			Long:    "Waits for the lock; the command finds its fencing token in DC_FENCE. With plain tools: flock /dc/lock/LOCK COMMAND",
+			Noun: "lock", Verb: "run", Args: "LOCK [--] COMMAND [ARG ...]", Short: "run a command while holding a lock of the cluster",
+			Long: "Waits for the lock; the command finds its fencing token in DC_FENCE. If the lock is lost, " +
+				"the command and all its descendants get SIGTERM, and SIGKILL half a second later. With plain tools: flock /dc/lock/LOCK COMMAND",
 			Example: "dcctl lock run leader ./only-one-of-me",
-			Exits:   ", else the command's own; 3 the lock is held and --try was given",
+			Exits:   ", else the command's own; 3 the lock is held and --try was given; 4 the lock was lost",
 			Flags: func(fs *flag.FlagSet) any {
 				o := &runOpts{}
 				fs.BoolVar(&o.shared, "shared", false, "hold it together with others who ask for it shared")
@@ -113,6 +115,9 @@ func lockCommands() []*Command {
 			},
 			Run: func(ctx context.Context, env *Env, opts any, args []string) error {
 				o := opts.(*runOpts)
+				if len(args) > 1 && args[1] == "--" {
+					args = slices.Delete(args, 1, 2)
+				}
 				if len(args) < 2 {
 					return usagef("lock run needs a lock and a command")
 				}
@@ -152,14 +157,10 @@ func runLocked(ctx context.Context, env *Env, args []string, shared, try bool) e
 	if err != nil {
 		return &os.PathError{Op: "getxattr user.dc.fence", Path: path, Err: err}
 	}
-	cmd := exec.CommandContext(ctx, args[1], args[2:]...)
+	cmd := exec.Command(args[1], args[2:]...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = env.Stdin, env.Stdout, env.Stderr
 	cmd.Env = append(os.Environ(), "DC_FENCE="+string(fence[:n]))
-	err = cmd.Run()
-	if e, ok := errors.AsType[*exec.ExitError](err); ok {
-		return exitError(max(e.ExitCode(), ExitFailed))
-	}
-	return err
+	return runWhileHeld(ctx, env, cmd, f, args[0])
 }
 
 // flock waits for the lock or for ctx.

@@ -1,0 +1,122 @@
+package ctl
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"runtime"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc"
+)
+
+const (
+	exitLockLost = 4
+	// lockCheckEvery is how often the node is asked whether the lock is still held. It answers from memory.
+	lockCheckEvery = 250 * time.Millisecond
+	// lostGrace is the time between SIGTERM and SIGKILL. It ends before the leader may give the lock to another.
+	lostGrace = dc.LockSessionMargin / 2
+)
+
+// runWhileHeld runs cmd for as long as the lock that f holds can be trusted.
+func runWhileHeld(ctx context.Context, env *Env, cmd *exec.Cmd, f *os.File, name string) error {
+	held := heldLock{file: f}
+	if path, err := env.inTree("lock/.dc/session"); err == nil {
+		held.session, _ = os.Open(path) // a task may be given the lock's directory alone
+		defer held.session.Close()
+	}
+	family, err := adoptOrphans()
+	if err != nil {
+		return err
+	}
+	defer family.close()
+
+	// The lock goes with this process, so the command must too. The signal is tied to the thread that starts it.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	var result error
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		result = cmd.Wait()
+	}()
+	go family.reap(cmd.Process.Pid, ended)
+
+	if lost := held.watch(ctx, ended); lost != nil {
+		family.end(lostGrace)
+		<-ended
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		fmt.Fprintf(env.Stderr, "dcctl: lock %s was lost (%v); its command was ended\n", name, lost)
+		return exitError(exitLockLost)
+	}
+	if e, ok := errors.AsType[*exec.ExitError](result); ok {
+		return exitError(max(e.ExitCode(), ExitFailed))
+	}
+	return result
+}
+
+// A heldLock is a descriptor that holds a lock of /dc/lock.
+type heldLock struct {
+	file    *os.File
+	session *os.File // the node's lock/.dc/session; nil if that cannot be read
+}
+
+// watch returns nil if the lock is still held after ended is closed, and otherwise why it cannot be trusted. A daemon
+// that is stopped answers nothing, so the lock is also given up when the time that it last vouched for has passed.
+func (l heldLock) watch(ctx context.Context, ended <-chan struct{}) error {
+	trusted := time.Now().Add(dc.MinSessionTTL - dc.LockSessionMargin)
+	for last := false; ; {
+		asked := time.Now()
+		var left time.Duration
+		limit, cancel := context.WithDeadline(ctx, trusted)
+		err := until(limit, func() (err error) {
+			left, err = l.check()
+			return err
+		})
+		cancel()
+		if errors.Is(err, context.DeadlineExceeded) {
+			return errors.New("this node's daemon has not renewed it in time")
+		}
+		if err != nil || last {
+			return err
+		}
+		trusted = asked.Add(left)
+		select {
+		case <-ended:
+			last = true
+		case <-time.After(min(lockCheckEvery, left/2)):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// check returns for how long the lock is certain to be held.
+func (l heldLock) check() (time.Duration, error) {
+	left := dc.MinSessionTTL - dc.LockSessionMargin
+	text := make([]byte, 4096)
+	n, _ := unix.Pread(int(l.session.Fd()), text, 0) // the descriptor below tells of a daemon that is gone
+	for line := range strings.Lines(string(text[:max(n, 0)])) {
+		if word, ok := strings.CutPrefix(line, "left "); ok {
+			left, _ = time.ParseDuration(strings.TrimSpace(word))
+		}
+	}
+	// Closing any descriptor of a lost lock is ESTALE.
+	fd, err := unix.FcntlInt(l.file.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return 0, err
+	}
+	return left, unix.Close(fd)
+}
