@@ -19,6 +19,8 @@ type CloneSpec struct {
 	// Source that works on in the background starts from context.WithoutCancel, as [Pipe] does. An error of a commit
 	// that no read is waiting for goes to /dc/.dc/errors.
 	Commit func(ctx context.Context, request []byte) (Source, error)
+	// Wrote is told of each write, with the ctx of the writer. Optional.
+	Wrote func(ctx context.Context)
 	// Resumes says that a Commit which answers dc.Again or dc.Interrupted has done nothing: the next read tries the request again.
 	Resumes bool
 	// AsOpener runs Commit for who opened the file, with its supplementary groups, and not for who reads the answer. It is
@@ -107,6 +109,9 @@ func (h *cloneHandle) Write(ctx context.Context, data []byte, _ int64) (int, err
 	h.request = append(h.request, data...)
 	h.dirty, h.refused = true, false
 	h.writing.Store(true)
+	if h.f.s.Wrote != nil {
+		h.f.s.Wrote(ctx)
+	}
 	return len(data), nil
 }
 

@@ -1,0 +1,92 @@
+package synth
+
+import (
+	"bytes"
+	"context"
+	"os"
+	"strconv"
+	"sync"
+
+	"golang.org/x/sys/unix"
+)
+
+// Writers are the processes that produce a request: the one that opened the file, those that wrote to it, and the
+// ancestors between them, such as a shell that runs one command for each part. The kernel closes the files of a killed
+// process as it does those of any other, so only /proc tells that a request may be half of one.
+//
+// It is safe for concurrent use.
+type Writers struct {
+	opener uint32
+
+	mu        sync.Mutex
+	thread    uint32 // of the last write
+	processes map[uint32]bool
+	killed    bool
+}
+
+// NewWriters begins with the caller of ctx, which is opening the file.
+func NewWriters(ctx context.Context) *Writers {
+	opener := Process(ctx)
+	return &Writers{opener: opener, processes: map[uint32]bool{opener: true}}
+}
+
+// Process gives the id of the caller's process, which all its threads share; 0 if the daemon cannot see it.
+func Process(ctx context.Context) uint32 {
+	process, _, _ := processOf(threadOf(ctx))
+	return process
+}
+
+// Wrote notes a write by the caller of ctx.
+func (w *Writers) Wrote(ctx context.Context) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	thread := threadOf(ctx)
+	if thread == w.thread {
+		return
+	}
+	w.thread = thread
+	for range maxAncestors {
+		process, parent, ok := processOf(thread)
+		if !ok || w.processes[process] {
+			return
+		}
+		w.processes[process], thread = true, parent
+	}
+}
+
+// Closed notes a flush by the caller of ctx, and reports whether one of the writers has been killed.
+func (w *Writers) Closed(ctx context.Context) (killed bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.killed = w.killed || wasKilled(threadOf(ctx)) && w.processes[Process(ctx)]
+	return w.killed
+}
+
+// End reports whether one of the writers has been killed, and begins the next request.
+func (w *Writers) End() (killed bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	killed = w.killed
+	w.killed, w.thread, w.processes = false, 0, map[uint32]bool{w.opener: true}
+	return killed
+}
+
+// wasKilled tells whether a thread is closing its files because a signal ends its process.
+func wasKilled(thread uint32) bool {
+	// An exiting thread gives up its memory before its files. Any other must be left alone: reading its stat waits
+	// for an execve, which may be waiting for this flush.
+	if len(statusLine(thread, "VmSize")) > 0 {
+		return false
+	}
+	const firstAfterName, exitCode = 3, 52 // fields of proc_pid_stat(5)
+	stat, _ := os.ReadFile(procPath(thread, "stat"))
+	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
+	if len(fields) <= exitCode-firstAfterName {
+		return false
+	}
+	code, _ := strconv.ParseUint(string(fields[exitCode-firstAfterName]), 10, 32)
+	status := unix.WaitStatus(code)
+	// Shells and the JVM catch a signal and exit with 128 plus its number.
+	const caught, lastSignal = 128, 64
+	return status.Signaled() || status.ExitStatus() > caught && status.ExitStatus() <= caught+lastSignal
+}
