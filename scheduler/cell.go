@@ -260,7 +260,7 @@ func (c *Cell) setJob(is *work.Job, news *News) {
 }
 
 func newVersion(j *Job, record *work.Version) *Version {
-	s, err := jobspec.Parse(record.Spec)
+	s, err := jobspec.ParseKept(record.Spec, record.Sbatch)
 	if err != nil {
 		s = &jobspec.Spec{}
 	}

@@ -2,15 +2,12 @@ package jobspec
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"path"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
-	"time"
-
-	"github.com/robfig/cron/v3"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
@@ -56,17 +53,6 @@ func checkDataPath(v string) error {
 	return nil
 }
 
-func checkSchedule(v string) error {
-	if strings.Contains(v, "TZ=") && !strings.Contains(v, " ") { // the library would panic
-		return errors.New("a zone, and no times")
-	}
-	schedule, err := cron.ParseStandard(v)
-	if err == nil && schedule.Next(time.Unix(0, 0).UTC()).IsZero() {
-		return fmt.Errorf("%q never comes", v)
-	}
-	return err
-}
-
 // check looks at what no single key can tell.
 func (p *parser) check() error {
 	s := p.spec
@@ -83,6 +69,8 @@ func (p *parser) check() error {
 		{s.Kind.PerNode() && (s.Count > 1 || s.Together), "type", "this type has one task a node: leave out count, array and together"},
 		{s.Parallel > 0 && (s.Kind.Endless() || s.Together), "parallel", "all tasks of this job run at once; did you mean update.parallel?"},
 		{s.Index(uint32(s.Count-1)) >= 1e9, "count", "the last index has more than nine digits"},
+		{s.Indexes != nil && s.Count != len(s.Indexes), "count", "count differs from the number of indexes in array"},
+		{s.Append && s.Stdout == "" && s.Stderr == "", "append", "append needs a file in stdout or stderr"},
 		{s.Together && s.Count > dc.MaxPlanSteps, "together", fmt.Sprintf("more than %d tasks together (MaxPlanSteps)", dc.MaxPlanSteps)},
 		{s.Together && s.Update.Canary > 0, "update.canary", "tasks that run together are updated together"},
 		{s.Grace > MaxGrace, "grace", fmt.Sprintf("a grace of more than %v (MaxGrace): others wait for the task's room", MaxGrace)},
@@ -95,7 +83,16 @@ func (p *parser) check() error {
 			return refuse(cmp.Or(p.seen[rule.key], at{1, 1}), "%s", rule.why)
 		}
 	}
+	p.checkOverridden("count", s.Count)
+	p.checkOverridden("parallel", s.Parallel)
 	return cmp.Or(p.checkCheck("health", &s.Health), p.checkCheck("live", &s.Live))
+}
+
+// checkOverridden objects to a number that a later array has replaced.
+func (p *parser) checkOverridden(key string, now int) {
+	if said, err := strconv.Atoi(p.given[key]); err == nil && said != now {
+		p.object(p.seen[key], "%s is %d, but array makes it %d; leave one of them out", key, said, now)
+	}
 }
 
 func (p *parser) checkCheck(section string, c *Check) error {

@@ -19,122 +19,75 @@ func refuse(where at, format string, args ...any) error {
 
 type parser struct {
 	spec  *Spec
+	text  []byte // in UTF-8
 	keys  []key
 	seen  map[string]at // keys and sections
 	items map[string]int
+	given map[string]string // the text of each single value, and of each variable as env.NAME
+
+	sbatch  bool              // #SBATCH lines count
+	obeyed  bool              // and there are some
+	options map[string]option // of sbatch, by long name
+	slurm   bool              // the value being read has Slurm's spelling, which says what a bare number means
+
+	warnings []warning
+	// objection is the first fault that refuses a new spec. Specs that are kept may have it, and must stay readable.
+	objection error
+	// newer is the first setting that release 0.11 cannot read.
+	newer string
 }
 
-// Parse reads a script with directives (it begins with #!) or YAML. The error is a dc.Invalid that names line and column, or dc.TooLarge for a text over
-// dc.MaxSpecBytes.
-func Parse(text []byte) (*Spec, error) {
-	switch {
-	case len(text) > dc.MaxSpecBytes:
+// Parse reads a script with directives (it begins with #!) or YAML. The error is a dc.Invalid that names line and
+// column, or dc.TooLarge for a text over dc.MaxSpecBytes. A spec that is being submitted goes through [Read], which
+// refuses more.
+func Parse(text []byte) (*Spec, error) { return ParseKept(text, true) }
+
+// ParseKept is Parse for a spec that the cluster keeps. sbatch is what [Read] said when the spec was accepted.
+func ParseKept(text []byte, sbatch bool) (*Spec, error) {
+	p, err := parseText(text, sbatch)
+	if err != nil {
+		return nil, err
+	}
+	return p.spec, nil
+}
+
+func parseText(text []byte, sbatch bool) (*parser, error) {
+	if len(text) > dc.MaxSpecBytes {
 		return nil, dc.Errorf(dc.TooLarge, "job.parse", "", "a spec of %d bytes exceeds the limit of %d KiB (MaxSpecBytes); keep large scripts and data in /dc/data", len(text), dc.MaxSpecBytes/dc.KiB)
+	}
+	text, err := decode(text)
+	switch {
+	case err != nil:
+		return nil, err
 	case len(bytes.TrimSpace(text)) == 0:
 		return nil, refuse(at{1, 1}, "the spec is empty: write a script that begins with #!, or YAML")
 	case bytes.IndexByte(text, 0) >= 0:
-		return nil, refuse(at{1, 1}, "the spec holds a NUL byte: it is neither a script nor YAML")
+		return nil, refuse(at{1, 1}, "the spec holds a NUL byte: it is neither a script nor YAML; save it as UTF-8")
 	}
 	s := defaults()
-	p := &parser{spec: s, keys: s.keys(), seen: map[string]at{}, items: map[string]int{}}
+	p := &parser{
+		spec: s, text: text, keys: s.keys(), sbatch: sbatch,
+		seen: map[string]at{}, items: map[string]int{}, given: map[string]string{}, options: map[string]option{},
+	}
 	read := p.yaml
 	if isScript(text) {
 		read = p.script
 	}
 	if err := read(text); err != nil {
-		return nil, err
+		return nil, cmp.Or(p.objection, err)
 	}
 	if err := p.check(); err != nil {
-		return nil, err
+		return nil, cmp.Or(p.objection, err)
 	}
-	return s, nil
-}
-
-// Accept parses a spec and gives the text that is kept of it: a script as it is, YAML in its canonical form.
-func Accept(text []byte) (*Spec, []byte, error) {
-	s, err := Parse(text)
-	if err == nil && !isScript(text) {
-		text = s.YAML()
-		s, err = Parse(text) // it may have grown over the limit
-	}
-	return s, text, err
+	return p, nil
 }
 
 func isScript(text []byte) bool { return bytes.HasPrefix(text, []byte("#!")) }
 
-// script reads `#dc key=value ...` lines from the comments at the head of a script.
-func (p *parser) script(text []byte) error {
-	p.spec.Script = string(text)
-	line := 0
-	for l := range strings.Lines(p.spec.Script) {
-		line++
-		l = strings.TrimRight(l, "\r\n")
-		if l != "" && l[0] != '#' {
-			break
-		}
-		if !strings.HasPrefix(l, "#dc ") && !strings.HasPrefix(l, "#dc\t") {
-			continue
-		}
-		words, err := directiveWords(line, l)
-		if err != nil {
-			return err
-		}
-		for _, w := range words {
-			if err := p.directive(w.at, string(w.text)); err != nil {
-				return err
-			}
-		}
+func (p *parser) object(where at, format string, args ...any) {
+	if p.objection == nil {
+		p.objection = refuse(where, format, args...)
 	}
-	return nil
-}
-
-type word struct {
-	at   at
-	text []rune
-}
-
-// directiveWords splits what follows #dc at white space; a value may be in single or double quotes.
-func directiveWords(line int, l string) (words []*word, err error) {
-	var w *word
-	var quote rune
-	for i, r := range []rune(l)[len("#dc"):] {
-		switch {
-		case quote == 0 && (r == ' ' || r == '\t'):
-			w = nil
-			continue
-		case w == nil && r == '#':
-			return words, nil
-		case w == nil:
-			w = &word{at: at{line, len("#dc") + i + 1}}
-			words = append(words, w)
-		}
-		switch {
-		case r == quote:
-			quote = 0
-		case quote == 0 && (r == '\'' || r == '"'):
-			quote = r
-		default:
-			w.text = append(w.text, r)
-		}
-	}
-	if quote != 0 {
-		return nil, refuse(w.at, "a quote %c is not closed", quote)
-	}
-	return words, nil
-}
-
-func (p *parser) directive(where at, text string) error {
-	name, v, valued := strings.Cut(strings.TrimPrefix(text, "--"), "=")
-	k, err := p.find(where, name)
-	switch {
-	case err != nil:
-		return err
-	case !valued && k.form != flagForm:
-		return refuse(where, "%q is not KEY=VALUE", text)
-	case !valued:
-		v = "true"
-	}
-	return p.setLine(where, k, v)
 }
 
 // find gives the key of a name, and notes where it stands.
@@ -169,11 +122,20 @@ func (p *parser) section(name string) (keys []string) {
 // setLine sets a key from a single text.
 func (p *parser) setLine(where at, k *key, line string) error {
 	items := []string{line}
+	if k.form < listForm || k.form == commandForm {
+		p.once(where, k.name, line)
+	}
 	switch {
 	case k.form == commandForm:
 		items = []string{"/bin/sh", "-c", line}
 	case k.form == listForm, k.form == mapForm && k.name != "env":
 		items = strings.Split(strings.ReplaceAll(line, ", ", ","), ",")
+	}
+	if k.name == "after" {
+		items = splitDependencies(items)
+	}
+	if p.newer == "" && !knownTo011(k, line) {
+		p.newer = fmt.Sprintf("line %d: %s=%.60s", where.line, k.name, line)
 	}
 	for _, item := range items {
 		if err := p.set(where, k, item); err != nil {
@@ -187,10 +149,25 @@ func (p *parser) set(where at, k *key, item string) error {
 	if p.items[k.name]++; p.items[k.name] > MaxItems && k.form != commandForm {
 		return refuse(where, "%s: more than %d items (MaxItems)", k.name, MaxItems)
 	}
+	if strings.Contains(item, "\x00") {
+		p.object(where, "%s: a value cannot hold a NUL character", k.name)
+	}
+	if name, v, _ := strings.Cut(item, "="); k.name == "env" {
+		p.once(where, "env."+name, v)
+	}
 	if err := k.set(item); err != nil {
 		return refuse(where, "%s: %v", k.name, err)
 	}
+	p.warnOfGuess(where, k.name, item)
 	return nil
+}
+
+// once objects to a second, different value of a setting.
+func (p *parser) once(where at, name, v string) {
+	if before, twice := p.given[name]; twice && (before != v || strings.HasSuffix(name, "command")) {
+		p.object(where, "%s is there twice", name)
+	}
+	p.given[name] = v
 }
 
 // suggest names the word within two edits of a wrong one, or else all.

@@ -35,12 +35,14 @@ func Schema() ([]byte, error) {
 
 func (k *key) schema() object {
 	o := object{"description": k.doc, "type": map[form]any{
-		textForm: "string", numberForm: "integer", flagForm: "boolean", amountForm: []string{"number", "string"},
+		textForm: "string", durationForm: "string", numberForm: "integer", flagForm: "boolean", amountForm: []string{"number", "string"},
 		listForm: []string{"array", "string"}, commandForm: []string{"array", "string"}, mapForm: []string{"object", "array", "string"},
 	}[k.form]}
 	switch items := k.get(); {
 	case k.name == "type":
 		o["enum"] = kinds
+	case k.name == "time" || k.name == "array":
+		o["type"] = []string{"string", "integer"}
 	case k.form == numberForm || k.form == flagForm:
 		o["default"] = json.RawMessage(items[0])
 	case len(items) == 1 && items[0] != "" && items[0] != "0s":

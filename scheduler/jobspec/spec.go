@@ -9,9 +9,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	_ "time/tzdata" // every leader knows every zone
-
-	"github.com/robfig/cron/v3"
 
 	"missingos/srv/dc/work"
 )
@@ -26,6 +23,7 @@ const (
 	MaxTime            = 365 * 24 * time.Hour
 	MaxGrace           = 5 * time.Minute // preemptors and drains wait for it
 	MaxPriority        = 100
+	MaxWarnings        = 50 // that are shown of one spec
 )
 
 // A Spec is what a job asks for, with defaults filled in. What each field means is said in keys.go.
@@ -33,7 +31,8 @@ type Spec struct {
 	Name        string
 	Kind        work.Job_Kind
 	Count       int
-	First, Step int // of an array: task i has DC_INDEX First + i*Step
+	First, Step int   // of an array: task i has DC_INDEX First + i*Step
+	Indexes     []int // in their place, of an array whose indexes are not evenly spaced
 	Parallel    int
 	After       []Dependency
 	Schedule    string
@@ -45,6 +44,11 @@ type Spec struct {
 	Env     map[string]string
 	Mounts  map[string]bool // by path below /dc: whether it may be changed
 	Ports   []Port
+
+	Workdir               string
+	Stdin, Stdout, Stderr string // file name patterns: see [Spec.Path]
+	Append                bool
+	Slurm                 bool // tasks get [Spec.SlurmEnv]
 
 	Need        work.Amount
 	Pids        int
@@ -109,9 +113,6 @@ func defaults() *Spec {
 	}
 }
 
-// Index is a task's DC_INDEX.
-func (s *Spec) Index(task uint32) int { return s.First + int(task)*s.Step }
-
 // Port gives the position of a port, of the first for ""; -1 if there is none.
 func (s *Spec) Port(name string) int {
 	return slices.IndexFunc(s.Ports, func(p Port) bool { return name == "" || p.Name == name })
@@ -159,15 +160,6 @@ func (s *Spec) Shape() *work.Shape {
 		shape.After = append(shape.After, &work.Dependency{Name: d.Name, On: d.On})
 	}
 	return shape
-}
-
-// Next is the first time of the schedule after t; zero if there is none.
-func (s *Spec) Next(t time.Time) time.Time {
-	schedule, err := cron.ParseStandard(s.Schedule)
-	if err != nil {
-		return time.Time{}
-	}
-	return schedule.Next(t.UTC())
 }
 
 // A Constraint compares a label of a node with a value: by == and != as text, where | separates alternatives, by < <= > >= as numbers.

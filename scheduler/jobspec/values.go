@@ -5,13 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"path"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
@@ -22,6 +20,7 @@ type form int
 
 const (
 	textForm form = iota
+	durationForm
 	numberForm
 	amountForm // a number, perhaps with a unit
 	flagForm
@@ -82,50 +81,8 @@ func boolean(p *bool) value {
 	}, strconv.FormatBool)
 }
 
-var clockForm = regexp.MustCompile(`^(\d+):(\d\d):(\d\d)$`)
-
-func duration(p *time.Duration, least time.Duration) value {
-	return scalar(textForm, p, func(v string) (time.Duration, error) {
-		d, err := time.ParseDuration(clockForm.ReplaceAllString(v, "${1}h${2}m${3}s"))
-		if err != nil || d < least || d > MaxTime {
-			return 0, fmt.Errorf("%q is not a duration (90s, 10m, 01:30:00) between %v and %dh", v, least, int(MaxTime.Hours()))
-		}
-		return d, nil
-	}, time.Duration.String)
-}
-
-func amount(a *work.Amount, r work.Resource, least int64) value {
-	return scalar(amountForm, &a[r], func(v string) (int64, error) {
-		n, err := ParseAmount(r, v)
-		if err == nil && n < least {
-			err = fmt.Errorf("%q is less than %s", v, r.Format(least))
-		}
-		return n, err
-	}, r.Format)
-}
-
-var sizeForm = regexp.MustCompile(`^\+?([0-9.]+)(?:([KMGT])(?:I|B|IB)?)?$`)
-
-// ParseAmount reads cores, a size with K, M, G or T (powers of 1024), or a number, into the unit of r.
-func ParseAmount(r work.Resource, v string) (int64, error) {
-	const most = 1 << 30
-	switch r {
-	case work.CPU:
-		if cores, err := strconv.ParseFloat(v, 64); err == nil && cores >= 0 && cores*1000 <= most {
-			return int64(cores*1000 + 0.5), nil
-		}
-		return 0, fmt.Errorf("%q is not a number of cores: 0.5, 2", v)
-	case work.Memory, work.Disk:
-		if m := sizeForm.FindStringSubmatch(strings.ToUpper(v)); m != nil {
-			n, err := strconv.ParseFloat(m[1], 64)
-			if n = math.Ldexp(n, 10*strings.Index(" KMGT", m[2])-20); err == nil && (n == 0 || n >= 1) && n <= most {
-				return int64(math.Ceil(n)), nil
-			}
-		}
-		return 0, fmt.Errorf("%q is not a size from 1M to 1024T: 64M, 1.5G", v)
-	}
-	n, err := parseInt(v, 0, most)
-	return int64(n), err
+func script(p *string) value {
+	return scalar(textForm, p, func(v string) (string, error) { return unixLines(v), checkScript(v) }, same)
 }
 
 func command(p *[]string) value {
@@ -145,33 +102,22 @@ func (s *Spec) kind() value {
 	}, func(k work.Job_Kind) string { return work.Word(k) })
 }
 
-var arrayForm = regexp.MustCompile(`^(\d{1,9})-(\d{1,9})(?::(\d{1,9}))?(?:%(\d{1,5}))?$`)
-
-func (s *Spec) array() value {
-	set := func(v string) error {
-		m := arrayForm.FindStringSubmatch(v)
-		var n [5]int
-		for i := range m {
-			n[i], _ = strconv.Atoi(m[i])
-		}
-		if m == nil || n[2] < n[1] {
-			return fmt.Errorf("%q is not FIRST-LAST[:STEP][%%PARALLEL], such as 0-99%%10", v)
-		}
-		s.First, s.Step, s.Parallel = n[1], max(1, n[3]), cmp.Or(n[4], s.Parallel)
-		if s.Count = (n[2]-s.First)/s.Step + 1; s.Count > dc.MaxJobTasks {
-			return fmt.Errorf("%d tasks exceed the limit of %d (MaxJobTasks)", s.Count, dc.MaxJobTasks)
-		}
-		return nil
-	}
-	return value{textForm, set, func() []string {
-		if s.First == 0 && s.Step == 1 {
-			return nil // count says it all
-		}
-		return []string{fmt.Sprintf("%d-%d:%d", s.First, s.Index(uint32(s.Count-1)), s.Step)}
-	}}
-}
-
 var slurmConditions = map[string]string{"afterok": "succeeded", "afternotok": "failed", "afterany": "ended"}
+
+// splitDependencies turns Slurm's afterok:A:B into afterok:A and afterok:B.
+func splitDependencies(items []string) (all []string) {
+	for _, item := range items {
+		condition, names, _ := strings.Cut(item, ":")
+		if slurmConditions[condition] == "" || names == "" {
+			all = append(all, item)
+			continue
+		}
+		for name := range strings.SplitSeq(names, ":") {
+			all = append(all, condition+":"+name)
+		}
+	}
+	return all
+}
 
 func (s *Spec) after() value {
 	return list(listForm, &s.After, func(v string) (Dependency, error) {

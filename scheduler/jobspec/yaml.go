@@ -18,16 +18,21 @@ import (
 func place(n *yaml.Node) at { return at{max(n.Line, 1), max(n.Column, 1)} }
 
 func (p *parser) yaml(text []byte) error {
+	p.warnOfDirectives(string(text))
+	text = plainEscapes(text)
 	var doc, more yaml.Node
 	dec := yaml.NewDecoder(bytes.NewReader(text))
 	if err := dec.Decode(&doc); err != nil && !errors.Is(err, io.EOF) {
+		if where, line := invalidUTF8(text); line != "" {
+			return refuse(where, "invalid UTF-8 in %.80q; save the spec as UTF-8", line)
+		}
 		return refuse(syntaxPlace(text, err), "%s (it is read as YAML; a script begins with #!)", libraryPrefix.ReplaceAllString(err.Error(), ""))
 	}
 	if err := dec.Decode(&more); !errors.Is(err, io.EOF) {
 		return refuse(place(&more), "a second document; submit one spec at a time")
 	}
 	if len(doc.Content) == 0 || doc.Content[0].Kind != yaml.MappingNode {
-		return refuse(place(&doc), "a spec is KEY: VALUE lines, or a script that begins with #!")
+		return refuse(place(&doc), "a spec is KEY: VALUE lines, or a script that begins with #!, with nothing before that")
 	}
 	return p.mapping("", doc.Content[0])
 }
@@ -56,13 +61,23 @@ func (p *parser) entry(where at, name string, v *yaml.Node) error {
 	if _, twice := p.seen[name]; twice {
 		return refuse(where, "%s is there twice", name)
 	}
-	if v.Kind == yaml.MappingNode && p.section(name) != nil {
+	if _, twice := p.seen[aliases[name]]; twice {
+		p.object(where, "%s is there twice, once as %s", aliases[name], name)
+	}
+	if keys := p.section(name); keys != nil && v.Kind != yaml.MappingNode {
+		return refuse(place(v), "%s: want a mapping; its keys are %s", name, strings.Join(keys, " "))
+	} else if keys != nil {
 		return p.mapping(name+".", v)
 	}
 	k, err := p.find(where, name)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
+	}
+	switch p.checkTag(name, v); {
+	case v.Kind == yaml.AliasNode:
+		return refuse(place(v), "%s: aliases are not read; write the value itself", name)
+	case v.Tag == "!!bool" && k.form == flagForm:
+		return p.setLine(place(v), k, strings.ToLower(v.Value))
 	case v.Kind == yaml.ScalarNode:
 		return p.setLine(place(v), k, v.Value)
 	case k.form < listForm:
@@ -75,6 +90,18 @@ func (p *parser) entry(where at, name string, v *yaml.Node) error {
 	return refuse(place(v), "%s: want a list, [a, b]", name)
 }
 
+// checkTag objects to a value whose text is not its meaning.
+func (p *parser) checkTag(name string, v *yaml.Node) {
+	switch tag := v.ShortTag(); {
+	case tag == "!!null":
+		p.object(place(v), "%s: null is not a value; leave it out, or put it in quotes if it is meant as text", name)
+	case v.Style&yaml.TaggedStyle != 0 && !slices.Contains(plainTags, tag):
+		p.object(place(v), "%s: the tag %.40s is not read", name, tag)
+	}
+}
+
+var plainTags = []string{"!!str", "!!int", "!!float", "!!bool", "!!seq", "!!map"}
+
 // setItems takes the items of a list, or with a width of 2 those of a mapping.
 func (p *parser) setItems(k *key, v *yaml.Node, width int) error {
 	if len(v.Content) == 0 && k.name == "mounts" {
@@ -86,7 +113,15 @@ func (p *parser) setItems(k *key, v *yaml.Node, width int) error {
 			if n.Kind != yaml.ScalarNode {
 				return refuse(place(n), "%s: want a single value here; does it need quotes?", k.name)
 			}
+			if len(parts) == 0 {
+				p.checkTag(k.name, n)
+			} else if n.Value != "" { // NAME: alone is an empty variable, or any port
+				p.checkTag(k.name+"."+parts[0], n)
+			}
 			parts = append(parts, n.Value)
+		}
+		if width == 2 && strings.Contains(parts[0], "=") {
+			p.object(place(item[0]), "%s: the name %.80q holds a =", k.name, parts[0])
 		}
 		if err := p.set(place(item[0]), k, strings.Join(parts, "=")); err != nil {
 			return err
@@ -144,7 +179,7 @@ func flow(f form, items []string) string {
 var plain = regexp.MustCompile(`^[\w/][\w/.-]*$`)
 
 func quote(v string) string {
-	if plain.MatchString(v) {
+	if plain.MatchString(v) && !strings.EqualFold(v, "null") {
 		return v
 	}
 	return strconv.Quote(v)

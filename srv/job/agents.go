@@ -108,6 +108,7 @@ func assign(n *scheduler.Node, orders *work.Orders) {
 		as := byVersion[a.Version]
 		if as == nil {
 			as = &work.Assignment{Job: j.Id, Name: j.Name, Owner: j.Owner, Count: j.Count, Paused: j.Paused, Signals: j.Signals}
+			as.Sbatch, as.ByRoot = a.Version.Record.Sbatch, a.Version.Record.ByRoot
 			byVersion[a.Version], orders.Assignments = as, append(orders.Assignments, as)
 		}
 		started := t.State == work.Task_RUNNING

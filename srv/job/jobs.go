@@ -20,8 +20,9 @@ import (
 // A submission is a spec that has been read.
 type submission struct {
 	*command.JobsSubmit
-	term *term
-	spec *jobspec.Spec
+	term     *term
+	spec     *jobspec.Spec
+	warnings []string
 }
 
 func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submission, error) {
@@ -30,22 +31,46 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 	if err != nil {
 		return nil, err
 	}
-	spec, text, err := jobspec.Accept(r.Spec)
-	switch {
-	case err != nil:
+	shut := s.cfg.Format012.Check()
+	accepted, err := jobspec.Read(r.Spec, func() error { return shut })
+	if err != nil {
 		return nil, err
-	case r.Name != "" && spec.Name != "" && spec.Name != r.Name:
+	}
+	spec := accepted.Spec
+	switch {
+	case r.Name != "" && spec.Name != "" && spec.Name != r.Name && !accepted.SharedName:
 		return nil, dc.Errorf(dc.Invalid, op, r.Name, "the spec names another job, %s; write it to /dc/jobs/new", spec.Name)
 	case spec.Host && !privileged(p):
 		return nil, dc.Errorf(dc.NotOwner, op, spec.Name, "host: only root, outside of tasks, may run a job without a sandbox")
 	case spec.Image != "":
-		if _, err := s.cfg.Holders(dc.WithPrincipal(ctx, here(p)), strings.TrimPrefix(spec.Image, jobspec.DataPath)); err != nil {
+		if err := s.findImage(dc.WithPrincipal(ctx, here(p)), spec.Image, shut); err != nil {
 			return nil, dc.Errorf(dc.KindOf(err), op, spec.Name, "image %s: %w", spec.Image, err)
 		}
 	}
-	return &submission{term: t, spec: spec, JobsSubmit: &command.JobsSubmit{
-		Name: cmp.Or(r.Name, spec.Name), Version: &work.Version{Spec: text}, Shape: spec.Shape(), Owner: &work.Owner{Uid: p.UID, Gid: p.GID, Groups: p.Groups},
-	}}, t.admitMore(p.UID)
+	c := &command.JobsSubmit{
+		Name: cmp.Or(r.Name, spec.Name), Version: &work.Version{Spec: accepted.Text}, Shape: spec.Shape(),
+		Owner: &work.Owner{Uid: p.UID, Gid: p.GID, Groups: p.Groups},
+	}
+	if shut == nil {
+		c.SharedName = accepted.SharedName && r.Name == ""
+		c.Version.Sbatch, c.Version.Warnings = accepted.Sbatch, accepted.Warnings
+		c.Version.ByRoot = spec.Image != "" && privileged(p)
+	}
+	return &submission{JobsSubmit: c, term: t, spec: spec, warnings: accepted.Warnings}, t.admitMore(p.UID)
+}
+
+// findImage checks that the file of an image is there. shut is the answer of the gate: release 0.11 knows no tags.
+func (s *Service) findImage(ctx context.Context, name string, shut error) error {
+	find := func(name string) error {
+		_, err := s.cfg.Holders(ctx, name)
+		return err
+	}
+	exists := func(name string) bool { return dc.KindOf(find(name)) != dc.NotFound }
+	file, reference := jobspec.SplitImage(strings.TrimPrefix(name, jobspec.DataPath), exists)
+	if reference != "" && shut != nil {
+		return shut
+	}
+	return find(file)
 }
 
 // here is p as this node speaks for it.
@@ -91,7 +116,7 @@ func (s *Service) Plan(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.Jo
 	var lines []string
 	t := sub.term
 	err = t.replica.View(ctx, func(rd storage.Reader) error {
-		if j := job.ByName(rd, sub.Name); j != nil && !j.Ended() {
+		if j := job.ByName(rd, sub.Name); j != nil && !j.Ended() && !sub.SharedName {
 			lines = append(lines, "this would update "+j.Name+"; below is where its tasks would go beside those that run")
 		}
 		return job.Admit(rd, sub.JobsSubmit)
@@ -102,7 +127,11 @@ func (s *Service) Plan(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.Jo
 	sub.Version.Near = s.cfg.locate(ctx, sub.Owner, sub.spec)
 	t.lock()
 	defer t.mu.Unlock()
-	return text(append(lines, scheduler.Rehearse(t.broker.Cell, sub.Owner, sub.Version, t.replica.Clock())...)), nil
+	lines = append(lines, scheduler.Rehearse(t.broker.Cell, sub.Owner, sub.Version, t.replica.Clock())...)
+	for _, w := range sub.warnings {
+		lines = append(lines, "warning: "+w)
+	}
+	return text(lines), nil
 }
 
 func text(lines []string) *dcpb.JobsText {

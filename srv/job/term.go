@@ -97,7 +97,7 @@ func (t *term) upgrade(ctx context.Context) error {
 			return err
 		}
 		c := &command.JobsSubmit{Name: old.Name, Version: &work.Version{Spec: old.Spec}, Shape: &work.Shape{}}
-		if spec, err := jobspec.Parse(old.Spec); err == nil { // else its why says what is wrong
+		if spec, err := jobspec.ParseKept(old.Spec, false); err == nil { // else its why says what is wrong
 			c.Shape = spec.Shape()
 		}
 		if _, err := t.insist(ctx, &command.JobsCommand{Op: &command.JobsCommand_Upgrade{Upgrade: c}}); err != nil {

@@ -265,6 +265,7 @@ type JobsSubmit struct {
 	Version       *work.Version          `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
 	Shape         *work.Shape            `protobuf:"bytes,3,opt,name=shape,proto3" json:"shape,omitempty"`
 	Owner         *work.Owner            `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`
+	SharedName    bool                   `protobuf:"varint,5,opt,name=shared_name,json=sharedName,proto3" json:"shared_name,omitempty"` // if a live job or another user's has the name, a number is added to it; behind the gate of 0.12
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -325,6 +326,13 @@ func (x *JobsSubmit) GetOwner() *work.Owner {
 		return x.Owner
 	}
 	return nil
+}
+
+func (x *JobsSubmit) GetSharedName() bool {
+	if x != nil {
+		return x.SharedName
+	}
+	return false
 }
 
 type JobsReport struct {
@@ -643,13 +651,15 @@ const file_jobs_proto_rawDesc = "" +
 	"\x05purge\x18\x14 \x01(\x04H\x00R\x05purge\x125\n" +
 	"\aupgrade\x18\x15 \x01(\v2\x19.dc.command.v1.JobsSubmitH\x00R\aupgradeB\x04\n" +
 	"\x02opJ\x04\b\x02\x10\n" +
-	"\"\xa1\x01\n" +
+	"\"\xc2\x01\n" +
 	"\n" +
 	"JobsSubmit\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12-\n" +
 	"\aversion\x18\x02 \x01(\v2\x13.dc.work.v1.VersionR\aversion\x12'\n" +
 	"\x05shape\x18\x03 \x01(\v2\x11.dc.work.v1.ShapeR\x05shape\x12'\n" +
-	"\x05owner\x18\x04 \x01(\v2\x11.dc.work.v1.OwnerR\x05owner\"=\n" +
+	"\x05owner\x18\x04 \x01(\v2\x11.dc.work.v1.OwnerR\x05owner\x12\x1f\n" +
+	"\vshared_name\x18\x05 \x01(\bR\n" +
+	"sharedName\"=\n" +
 	"\n" +
 	"JobsReport\x12/\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x13.dc.work.v1.OutcomeR\boutcomes\"4\n" +

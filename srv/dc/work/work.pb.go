@@ -1225,11 +1225,15 @@ func (x *Shape) GetHealthyMs() int64 {
 
 // A Version is a spec as accepted.
 type Version struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Job           uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"`
-	Number        uint32                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	Spec          []byte                 `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`
-	Near          []*Version_Near        `protobuf:"bytes,4,rep,name=near,proto3" json:"near,omitempty"` // one for all tasks, or by task
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Job    uint64                 `protobuf:"varint,1,opt,name=job,proto3" json:"job,omitempty"`
+	Number uint32                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	Spec   []byte                 `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`
+	Near   []*Version_Near        `protobuf:"bytes,4,rep,name=near,proto3" json:"near,omitempty"` // one for all tasks, or by task
+	// These are set behind the gate of 0.12.
+	Sbatch        bool     `protobuf:"varint,5,opt,name=sbatch,proto3" json:"sbatch,omitempty"`               // the spec's #SBATCH lines count
+	ByRoot        bool     `protobuf:"varint,6,opt,name=by_root,json=byRoot,proto3" json:"by_root,omitempty"` // root submitted it from outside any task, so it may run as the User of its image
+	Warnings      []string `protobuf:"bytes,7,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1288,6 +1292,27 @@ func (x *Version) GetSpec() []byte {
 func (x *Version) GetNear() []*Version_Near {
 	if x != nil {
 		return x.Near
+	}
+	return nil
+}
+
+func (x *Version) GetSbatch() bool {
+	if x != nil {
+		return x.Sbatch
+	}
+	return false
+}
+
+func (x *Version) GetByRoot() bool {
+	if x != nil {
+		return x.ByRoot
+	}
+	return false
+}
+
+func (x *Version) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -2694,6 +2719,8 @@ type Assignment struct {
 	Paused        bool                   `protobuf:"varint,6,opt,name=paused,proto3" json:"paused,omitempty"`
 	Signals       []*Signal              `protobuf:"bytes,7,rep,name=signals,proto3" json:"signals,omitempty"`
 	Allocations   []*Allocation          `protobuf:"bytes,8,rep,name=allocations,proto3" json:"allocations,omitempty"`
+	Sbatch        bool                   `protobuf:"varint,9,opt,name=sbatch,proto3" json:"sbatch,omitempty"` // see Version
+	ByRoot        bool                   `protobuf:"varint,10,opt,name=by_root,json=byRoot,proto3" json:"by_root,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2782,6 +2809,20 @@ func (x *Assignment) GetAllocations() []*Allocation {
 		return x.Allocations
 	}
 	return nil
+}
+
+func (x *Assignment) GetSbatch() bool {
+	if x != nil {
+		return x.Sbatch
+	}
+	return false
+}
+
+func (x *Assignment) GetByRoot() bool {
+	if x != nil {
+		return x.ByRoot
+	}
+	return false
 }
 
 type Allocation struct {
@@ -3607,12 +3648,15 @@ const file_work_proto_rawDesc = "" +
 	"\x06digest\x18\f \x01(\fR\x06digest\x12\x1c\n" +
 	"\teffective\x18\r \x01(\rR\teffective\x12\x1d\n" +
 	"\n" +
-	"healthy_ms\x18\x0e \x01(\x03R\thealthyMs\"\x93\x01\n" +
+	"healthy_ms\x18\x0e \x01(\x03R\thealthyMs\"\xe0\x01\n" +
 	"\aVersion\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\rR\x06number\x12\x12\n" +
 	"\x04spec\x18\x03 \x01(\fR\x04spec\x12,\n" +
-	"\x04near\x18\x04 \x03(\v2\x18.dc.work.v1.Version.NearR\x04near\x1a\x1c\n" +
+	"\x04near\x18\x04 \x03(\v2\x18.dc.work.v1.Version.NearR\x04near\x12\x16\n" +
+	"\x06sbatch\x18\x05 \x01(\bR\x06sbatch\x12\x17\n" +
+	"\aby_root\x18\x06 \x01(\bR\x06byRoot\x12\x1a\n" +
+	"\bwarnings\x18\a \x03(\tR\bwarnings\x1a\x1c\n" +
 	"\x04Near\x12\x14\n" +
 	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\xb8\x06\n" +
 	"\x04Task\x12\x14\n" +
@@ -3794,7 +3838,7 @@ const file_work_proto_rawDesc = "" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x12\n" +
 	"\x04same\x18\x02 \x01(\bR\x04same\x12\x19\n" +
 	"\blease_ms\x18\x03 \x01(\x03R\aleaseMs\x128\n" +
-	"\vassignments\x18\x04 \x03(\v2\x16.dc.work.v1.AssignmentR\vassignments\"\x85\x02\n" +
+	"\vassignments\x18\x04 \x03(\v2\x16.dc.work.v1.AssignmentR\vassignments\"\xb6\x02\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
@@ -3804,7 +3848,10 @@ const file_work_proto_rawDesc = "" +
 	"\x04spec\x18\x05 \x01(\fR\x04spec\x12\x16\n" +
 	"\x06paused\x18\x06 \x01(\bR\x06paused\x12,\n" +
 	"\asignals\x18\a \x03(\v2\x12.dc.work.v1.SignalR\asignals\x128\n" +
-	"\vallocations\x18\b \x03(\v2\x16.dc.work.v1.AllocationR\vallocations\"\x92\x01\n" +
+	"\vallocations\x18\b \x03(\v2\x16.dc.work.v1.AllocationR\vallocations\x12\x16\n" +
+	"\x06sbatch\x18\t \x01(\bR\x06sbatch\x12\x17\n" +
+	"\aby_root\x18\n" +
+	" \x01(\bR\x06byRoot\"\x92\x01\n" +
 	"\n" +
 	"Allocation\x12\x12\n" +
 	"\x04task\x18\x01 \x01(\rR\x04task\x12\x18\n" +

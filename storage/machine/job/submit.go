@@ -19,6 +19,9 @@ import (
 func Admit(r storage.Reader, c *command.JobsSubmit) error {
 	const op = "job.submit"
 	j := ByName(r, c.Name)
+	if c.SharedName && taken(j, c.Owner) {
+		j = nil // the job gets another name
+	}
 	switch {
 	case j == nil:
 	case c.Owner.Uid != j.Owner.Uid && (c.Owner.Uid != 0 || !j.Ended()): // as an update, root's spec would be the other's to read
@@ -45,6 +48,22 @@ func Admit(r storage.Reader, c *command.JobsSubmit) error {
 	return nil
 }
 
+// taken tells whether j, which may be nil, keeps a new job of owner from having its name.
+func taken(j *work.Job, owner *work.Owner) bool {
+	return j != nil && (!j.Ended() || j.Owner.Uid != owner.Uid)
+}
+
+// numbered makes a name that no job has, of one that is taken.
+func (s *step) numbered(name string) string {
+	const longest = 63 // of a name in a spec
+	for n := s.state.LastJob + 1; ; n++ {
+		suffix := fmt.Sprintf("-%d", n)
+		if free := name[:min(len(name), longest-len(suffix))] + suffix; ByName(s, free) == nil {
+			return free
+		}
+	}
+}
+
 func stopping(op string, j *work.Job) error {
 	return dc.Errorf(dc.Busy, op, j.Name, "the job is stopping; read its file wait first")
 }
@@ -69,6 +88,9 @@ func pathTo(r storage.Reader, from *work.Job, goal uint64, seen map[uint64]bool)
 func (s *step) submit(c *command.JobsSubmit) error {
 	if err := Admit(s, c); err != nil {
 		return err
+	}
+	if c.SharedName && taken(ByName(s, c.Name), c.Owner) {
+		c.Name = s.numbered(c.Name)
 	}
 	for n := s.state.LastJob + 1; c.Name == ""; n++ {
 		if name := fmt.Sprintf("job-%d", n); ByName(s, name) == nil {

@@ -1,0 +1,32 @@
+package jobspec
+
+import (
+	"regexp"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// The real-time signals, as the C library numbers them.
+const (
+	firstRealtime = 34
+	lastSignal    = 64
+)
+
+var realtimeForm = regexp.MustCompile(`^(?:RTMIN(?:\+(\d\d?))?|RTMAX(?:-(\d\d?))?)$`)
+
+// ParseSignal reads 15, TERM, SIGTERM or SIGRTMIN+3.
+func ParseSignal(word string) (number int, ok bool) {
+	name := strings.TrimPrefix(strings.ToUpper(word), "SIG")
+	switch m := realtimeForm.FindStringSubmatch(name); {
+	case digits.MatchString(word):
+		number = atoi(word)
+	case m == nil:
+		number = int(unix.SignalNum("SIG" + name))
+	case strings.HasPrefix(name, "RTMIN"):
+		number = firstRealtime + atoi(m[1])
+	case lastSignal-atoi(m[2]) >= firstRealtime:
+		number = lastSignal - atoi(m[2])
+	}
+	return number, number > 0 && number <= lastSignal
+}

@@ -1,0 +1,147 @@
+package jobspec
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/robfig/cron/v3"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+)
+
+// A Submission is a spec that has been accepted.
+type Submission struct {
+	Spec *Spec
+	// Text is what is kept: a script as it is, but in UTF-8 and with Unix line ends; YAML in its canonical form.
+	Text []byte
+	// Sbatch says that #SBATCH lines were obeyed. It is kept with Text, for [ParseKept].
+	Sbatch bool
+	// SharedName says that the name is one of Slurm's, which any number of jobs may have at once.
+	SharedName bool
+	// Warnings name the lines that have no effect, or perhaps another one than their author meant.
+	Warnings []string
+}
+
+// Read accepts a new spec or refuses it, with the errors of [Parse]. Every node reads the text that is kept, so while
+// format012 is shut, #SBATCH lines only give a warning and what release 0.11 cannot read is dc.Unsupported.
+func Read(text []byte, format012 dc.Gate) (*Submission, error) {
+	shut := format012.Check()
+	p, err := parseText(text, shut == nil)
+	if err != nil {
+		return nil, err
+	}
+	if p.objection != nil {
+		return nil, p.objection
+	}
+	sub := &Submission{Text: p.text, Warnings: p.warningLines()}
+	if !isScript(p.text) {
+		sub.Text = p.spec.YAML()
+	}
+	kept, err := parseText(sub.Text, shut == nil) // it may have grown over the limit
+	if err != nil {
+		return nil, err
+	}
+	if shut != nil && kept.newer != "" {
+		return nil, dc.Errorf(dc.Unsupported, "job.parse", "", "%s: %w", cmp.Or(p.newer, kept.newer), shut)
+	}
+	_, named := p.options["job-name"]
+	sub.Spec, sub.Sbatch = kept.spec, p.obeyed
+	sub.SharedName = named && p.spec.Name != "" && p.spec.Kind == work.Job_BATCH
+	return sub, nil
+}
+
+// Accept is [Read] for a caller that needs the spec and its text only.
+func Accept(text []byte) (*Spec, []byte, error) {
+	sub, err := Read(text, nil)
+	if err != nil {
+		return nil, text, err
+	}
+	return sub.Spec, sub.Text, nil
+}
+
+// Warnings gives those of a spec that was kept without its warnings.
+func Warnings(text []byte, sbatch bool) []string {
+	p, err := parseText(text, sbatch)
+	if err != nil {
+		return []string{err.Error()}
+	}
+	return p.warningLines()
+}
+
+type warning struct {
+	line int
+	text string
+}
+
+func (p *parser) warn(where at, format string, args ...any) {
+	p.warnings = append(p.warnings, warning{where.line, strings.ToValidUTF8(fmt.Sprintf(format, args...), "?")})
+}
+
+func (p *parser) warningLines() (lines []string) {
+	slices.SortStableFunc(p.warnings, func(a, b warning) int { return a.line - b.line })
+	for i, w := range p.warnings {
+		if i == MaxWarnings {
+			return append(lines, fmt.Sprintf("and %d more", len(p.warnings)-i))
+		}
+		lines = append(lines, fmt.Sprintf("line %d: %s", w.line, w.text))
+	}
+	return lines
+}
+
+// warnOfGuess says how a value was read that means different things to different programs.
+func (p *parser) warnOfGuess(where at, key, v string) {
+	switch bare := digits.MatchString(v); {
+	case key == "schedule" && restrictsDaysTwice(v):
+		p.warn(where, "schedule: it runs on days that match the day of the month or the weekday; some crons need both")
+	case p.slurm:
+	case key == "time" && bare && p.spec.Time > 0:
+		p.warn(where, "time: %.20s is read as minutes, as Slurm does; add a unit", v)
+	case key == "time" && minutesForm.MatchString(v):
+		p.warn(where, "time: %.20s is read as minutes and seconds, as Slurm does", v)
+	case (key == "memory" || key == "disk") && isBareMegabytes(v):
+		p.warn(where, "%s: %.20s is read as megabytes, as Slurm does; add a unit", key, v)
+	case key == "array" && bare && p.given["count"] == "":
+		p.warn(where, "array: %s is one task with that index; count sets a number of tasks", v)
+	}
+}
+
+var (
+	clock011 = regexp.MustCompile(`^(\d+):(\d\d):(\d\d)$`)
+	size011  = regexp.MustCompile(`(?i)^\+?[0-9.]+([KMGT](I|B|IB)?)?$`)
+	array011 = regexp.MustCompile(`^\d{1,9}-\d{1,9}(:\d{1,9})?(%\d{1,5})?$`)
+	after011 = regexp.MustCompile(`^[^:,]*(:[^:,]*)?(,[^:,]*(:[^:,]*)?)*$`)
+)
+
+// knownTo011 tells whether release 0.11 reads a value that this one accepts.
+func knownTo011(k *key, v string) bool {
+	switch k.name {
+	case "workdir", "stdin", "stdout", "stderr", "append", "slurm":
+		return false
+	case "array":
+		return array011.MatchString(v)
+	case "after":
+		return after011.MatchString(v)
+	case "cpu":
+		_, err := strconv.ParseFloat(v, 64)
+		return err == nil
+	case "memory", "disk":
+		return size011.MatchString(v) && !isBareMegabytes(v)
+	case "schedule":
+		if strings.Contains(v, "TZ=") && !strings.Contains(v, " ") { // the library would panic
+			return false
+		}
+		_, err := cron.ParseStandard(v)
+		return err == nil
+	}
+	if k.form == durationForm {
+		d, err := time.ParseDuration(clock011.ReplaceAllString(v, "${1}h${2}m${3}s"))
+		return err == nil && (d > 0 || k.name != "time")
+	}
+	return true
+}
