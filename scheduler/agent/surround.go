@@ -22,12 +22,13 @@ type numbered struct {
 
 // surround gives a task its variables, and ports and GPUs, which it holds from then on.
 func (t *task) surround(as *work.Assignment) (*driver.Task, error) {
-	spec, err := t.agent.parse(as.Spec)
+	spec, err := t.agent.parse(as.Spec, as.Sbatch)
 	if err != nil {
 		return nil, err
 	}
 	a, id := t.agent, t.attempt
 	job := &driver.Task{Attempt: id, Job: as.Name, Fence: t.fence, Owner: as.Owner, Text: as.Spec, Spec: spec, Env: map[string]string{}}
+	job.Sbatch, job.ByRoot = as.Sbatch, as.ByRoot
 	for name, value := range map[string]any{
 		"JOB": as.Name, "TASK": id.Task, "INDEX": spec.Index(id.Task), "COUNT": as.Count, "NODE": a.node.Load().Name, "ADDRESS": a.node.Load().Host,
 		"ATTEMPT": id.Number, "FENCE": t.fence, "FENCE_LOCK": work.LockName(id.Job, id.Task),
@@ -55,13 +56,13 @@ func (t *task) surround(as *work.Assignment) (*driver.Task, error) {
 }
 
 // parse remembers the last spec: the tasks of an array come one after the other.
-func (a *Agent) parse(text []byte) (*jobspec.Spec, error) {
-	if last := a.parsed.Load(); last != nil && bytes.Equal(last.Text, text) {
+func (a *Agent) parse(text []byte, sbatch bool) (*jobspec.Spec, error) {
+	if last := a.parsed.Load(); last != nil && bytes.Equal(last.Text, text) && last.Sbatch == sbatch {
 		return last.Spec, nil
 	}
-	spec, err := jobspec.Parse(text)
+	spec, err := jobspec.ParseKept(text, sbatch)
 	if err == nil {
-		a.parsed.Store(&driver.Task{Text: text, Spec: spec})
+		a.parsed.Store(&driver.Task{Text: text, Sbatch: sbatch, Spec: spec})
 	}
 	return spec, err
 }

@@ -190,7 +190,8 @@ var berthFiles = []string{socketFile, shim.WorkDir, shim.TempDir, identityFile}
 // succeed gives a task a vacant berth, and tells whether there was one that worked.
 func (p *Process) succeed(t *Task) bool {
 	v := p.driver.take(func(v *vacancy) bool {
-		return v.last.Task().Attempt.Job == t.Attempt.Job && bytes.Equal(v.last.Task().Text, t.Text)
+		last := v.last.Task()
+		return last.Attempt.Job == t.Attempt.Job && bytes.Equal(last.Text, t.Text) && last.Sbatch == t.Sbatch
 	})
 	if v == nil {
 		return false
@@ -211,7 +212,7 @@ func (p *Process) succeed(t *Task) bool {
 func (p *Process) moveIn(t *Task, last *Process) error {
 	p.record = last.record
 	p.record.Task, p.Env, p.SpentMicros = t, nil, p.Group.cpu()
-	p.describe(nil)
+	p.describe(nil, nil)
 	if err := writeJSON(p.path(shim.BriefFile), &p.record); err != nil {
 		return err
 	}

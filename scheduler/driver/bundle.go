@@ -13,20 +13,29 @@ import (
 	specs "github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
+	"missingos/scheduler/driver/image"
 	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
+	"missingos/srv/dc/work"
 )
 
 // bundle unpacks the task's image and writes what the runtime is to make of it.
 func (p *Process) bundle(ctx context.Context) error {
 	d, t := p.driver, p.Task()
 	img, err := d.images.Get(ctx, d.cfg.Data(ctx, t.Owner), strings.TrimPrefix(path.Clean(t.Spec.Image), jobspec.DataPath), t.Owner.Uid)
+	if err == nil {
+		err = p.becomeUser(img)
+	}
 	if err != nil {
 		return fmt.Errorf("image %s: %w", t.Spec.Image, err)
 	}
-	if p.describe(img.Config.Env); len(p.Command) == 0 {
-		p.Command = slices.Concat(img.Config.Entrypoint, img.Config.Cmd)
+	p.addNote(img.Note)
+	if number, ok := jobspec.ParseSignal(img.Config.StopSignal); ok {
+		p.StopSignal = number
+	} else if img.Config.StopSignal != "" {
+		p.addNote(fmt.Sprintf("the image's StopSignal %.40q is no signal, so it gets TERM", img.Config.StopSignal))
 	}
+	p.describe(img.Config.Env, slices.Concat(img.Config.Entrypoint, img.Config.Cmd))
 	if len(p.Command) == 0 {
 		return fmt.Errorf("image %s names no command, and the spec does not either", t.Spec.Image)
 	}
@@ -38,6 +47,34 @@ func (p *Process) bundle(ctx context.Context) error {
 		return err
 	}
 	return writeJSON(p.path(shim.BundleDir+"/config.json"), p.container(path.Join("/", cmp.Or(img.Config.WorkingDir, shim.WorkPath))))
+}
+
+// becomeUser makes the task that of the image's User, also in /dc. Only root may act as another user.
+func (p *Process) becomeUser(img *image.Image) error {
+	if img.Config.User == "" {
+		return nil
+	}
+	u, err := img.User()
+	switch {
+	case !p.Task().ByRoot && (err != nil || u.UID != p.UID || u.GID != p.GID):
+		p.addNote(fmt.Sprintf("it runs as its owner, not as the image's User %.80q: only a job that root submits may",
+			img.Config.User))
+		return nil
+	case !p.Task().ByRoot:
+		return nil
+	case err != nil:
+		return err
+	}
+	t := *p.Task()
+	t.Owner = &work.Owner{Uid: u.UID, Gid: u.GID, Groups: u.Groups}
+	p.record.Task, p.UID, p.GID, p.Groups, p.Account = &t, u.UID, u.GID, u.Groups, nil
+	if u.Name != "" {
+		p.Account = map[string]string{"USER": u.Name, "LOGNAME": u.Name}
+	}
+	if u.Home != "" {
+		img.Config.Env = slices.Insert(img.Config.Env, 0, "HOME="+u.Home) // the image's own HOME comes later, and wins
+	}
+	return nil
 }
 
 // container confines as the built-in sandbox does. Its pid, ipc and uts namespaces are the shim's.

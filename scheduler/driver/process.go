@@ -48,7 +48,7 @@ func (d *Driver) newProcess(name string) *Process {
 // Task is what was started; nil if a crash has left no record of it.
 func (p *Process) Task() *Task { return p.record.Task }
 
-// Note says which of the task's limits are not enforced here.
+// Note says which of the task's limits, and which settings of its image, do not hold here.
 func (p *Process) Note() string { return p.record.Note }
 
 // Started is closed once the task's first process runs; never, if it cannot.

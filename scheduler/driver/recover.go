@@ -96,7 +96,7 @@ func (p *Process) load() error {
 	p.Group = p.driver.group.child(p.name)
 	err := readJSON(p.path(shim.BriefFile), &r)
 	if err == nil {
-		r.Task.Spec, err = jobspec.Parse(r.Task.Text)
+		r.Task.Spec, err = jobspec.ParseKept(r.Task.Text, r.Task.Sbatch)
 	}
 	if err == nil {
 		p.record = r

@@ -35,6 +35,8 @@ type Task struct {
 	Env     map[string]string // beside the spec's
 	Ports   []uint32
 	GPUs    []uint32
+	Sbatch  bool // see work.Version
+	ByRoot  bool
 }
 
 // A record is the file shim.BriefFile: the shim reads its part of it.
@@ -90,10 +92,12 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	if s.Image != "" {
 		err = p.bundle(ctx)
 	} else {
-		p.describe(nil)
+		p.describe(nil, nil)
 	}
 	if err == nil {
-		p.record.Note, err = p.Group.create(s)
+		var unenforced string
+		unenforced, err = p.Group.create(s)
+		p.addNote(unenforced)
 	}
 	if err != nil {
 		return err
@@ -101,8 +105,14 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	return writeJSON(p.path(shim.BriefFile), &p.record)
 }
 
+func (p *Process) addNote(note string) {
+	if note != "" {
+		p.record.Note = strings.TrimPrefix(p.record.Note+"; "+note, "; ")
+	}
+}
+
 // describe sets environment and command. Variables of an image lie between the basic ones and the spec's.
-func (p *Process) describe(imageEnv []string) {
+func (p *Process) describe(imageEnv, imageCommand []string) {
 	t := p.record.Task
 	dir := p.path(shim.WorkDir)
 	env := map[string]string{"PATH": basicPath, "HOME": "/", "SHELL": "/bin/sh", "LANG": "C.UTF-8", "TMPDIR": "/tmp", "DC_ROOT": p.driver.cfg.MountPoint}
@@ -116,6 +126,11 @@ func (p *Process) describe(imageEnv []string) {
 		name, value, _ := strings.Cut(e, "=")
 		env[name] = value
 	}
+	root := env["DC_ROOT"]
+	if t.Spec.Slurm {
+		maps.Copy(env, t.Spec.SlurmEnv(p.instance()))
+		env["SLURM_SUBMIT_DIR"] = cmp.Or(inTree(root, t.Spec.Workdir), dir)
+	}
 	maps.Copy(env, t.Spec.Env)
 	maps.Copy(env, t.Env)
 	for _, name := range slices.Sorted(maps.Keys(env)) {
@@ -124,6 +139,10 @@ func (p *Process) describe(imageEnv []string) {
 	if p.Command = p.expand(t.Spec.Command); t.Spec.Script != "" {
 		p.Script, p.Command = []byte(t.Spec.Script), []string{dir + "/" + shim.ScriptFile}
 	}
+	if len(p.Command) == 0 {
+		p.Command = imageCommand
+	}
+	p.redirect(root)
 }
 
 var variable = regexp.MustCompile(`\$(\w+|\{\w+\})`)

@@ -6,8 +6,6 @@ import (
 	"io"
 	"io/fs"
 	"path"
-	"runtime"
-	"slices"
 
 	oci "github.com/opencontainers/image-spec/specs-go/v1"
 
@@ -44,39 +42,13 @@ func blob(dir string, d oci.Descriptor) string {
 	return path.Join(dir, oci.ImageBlobsDir, d.Digest.Algorithm().String(), d.Digest.Encoded())
 }
 
-// manifest finds the first image for this machine.
-func manifest(from fs.FS, dir string) (*oci.Manifest, error) {
-	name := path.Join(dir, oci.ImageIndexFile)
-	for range maxIndexes {
-		var either struct {
-			oci.Manifest
-			Manifests []oci.Descriptor `json:"manifests"`
-		}
-		if err := readJSON(from, name, &either); err != nil || either.Config.Digest != "" {
-			return &either.Manifest, err
-		}
-		at := slices.IndexFunc(either.Manifests, func(d oci.Descriptor) bool {
-			return d.Platform == nil || d.Platform.OS == runtime.GOOS && d.Platform.Architecture == runtime.GOARCH
-		})
-		if at < 0 {
-			break
-		}
-		name = blob(dir, either.Manifests[at])
-	}
-	return nil, fmt.Errorf("it holds no image for %s/%s", runtime.GOOS, runtime.GOARCH)
-}
-
-func (u *unpacker) layout(from fs.FS, dir string, config *oci.ImageConfig) error {
-	m, err := manifest(from, dir)
+func (u *unpacker) layout(from fs.FS, dir, reference string, img *Image) error {
+	chosen, err := choose(from, dir, reference)
 	if err != nil {
 		return err
 	}
-	var whole oci.Image
-	if err := readJSON(from, blob(dir, m.Config), &whole); err != nil {
-		return err
-	}
-	*config = whole.Config
-	for _, layer := range m.Layers {
+	img.Config, img.Note = chosen.config, chosen.note
+	for _, layer := range chosen.layers {
 		if err := layer.Digest.Validate(); err != nil {
 			return err
 		}

@@ -20,14 +20,16 @@ import (
 	oci "github.com/opencontainers/image-spec/specs-go/v1"
 	"golang.org/x/sys/unix"
 
+	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
 // An Image is unpacked.
 type Image struct {
-	Root   string // never written to
+	Root   string `json:"-"` // never written to
 	Config oci.ImageConfig
+	Note   string // for the task's status, if the image that was chosen may not be the one meant
 }
 
 // A Store keeps images. It is safe for concurrent use.
@@ -41,15 +43,23 @@ type Store struct {
 const (
 	rootDir    = "root"
 	configFile = "config" // written last
+	format     = 2        // of what is unpacked; images of another are unpacked again
 	keepUnused = 24 * time.Hour
 )
+
+var errNoTags = errors.New("only an OCI layout has tags, and this is a root directory or a tar of one")
 
 // NewStore makes one in dir.
 func NewStore(dir string) *Store { return &Store{dir: dir, busy: map[string]chan struct{}{}} }
 
-// Get gives the image at name as it is now. Users share none: what one could read proves nothing of another.
+// Get gives the image at name, which may end in :TAG or @DIGEST, as it is now.
+// Users share none: what one could read proves nothing of another.
 func (s *Store) Get(ctx context.Context, from fs.FS, name string, uid uint32) (*Image, error) {
-	key, err := fingerprint(from, name, uid)
+	name, reference := jobspec.SplitImage(name, func(name string) bool {
+		_, err := fs.Stat(from, name)
+		return !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, dc.NotFound)
+	})
+	key, err := fingerprint(from, name, reference, uid)
 	if err != nil {
 		return nil, err
 	}
@@ -63,13 +73,13 @@ func (s *Store) Get(ctx context.Context, from fs.FS, name string, uid uint32) (*
 	defer s.release(key)
 	dir := filepath.Join(s.dir, key)
 	img := &Image{Root: filepath.Join(dir, rootDir)}
-	if readJSON(os.DirFS(dir), configFile, &img.Config) == nil {
+	if readJSON(os.DirFS(dir), configFile, img) == nil {
 		return img, os.Chtimes(dir, time.Time{}, time.Now())
 	}
 	if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o700)); err != nil {
 		return nil, err
 	}
-	if err := img.unpack(ctx, from, name); err != nil {
+	if err := img.unpack(ctx, from, name, reference); err != nil {
 		return nil, errors.Join(err, os.RemoveAll(dir))
 	}
 	return img, img.commit(dir)
@@ -94,11 +104,12 @@ func (s *Store) release(key string) {
 }
 
 // fingerprint changes when the image does. Of a layout the index says all.
-func fingerprint(from fs.FS, name string, uid uint32) (string, error) {
+func fingerprint(from fs.FS, name, reference string, uid uint32) (string, error) {
 	if isLayout(from, name) {
 		name = path.Join(name, oci.ImageIndexFile)
 	}
 	sum := sha256.New()
+	fmt.Fprintln(sum, format, reference)
 	err := fs.WalkDir(from, name, func(name string, e fs.DirEntry, err error) error {
 		var info fs.FileInfo
 		if err == nil {
@@ -113,7 +124,7 @@ func fingerprint(from fs.FS, name string, uid uint32) (string, error) {
 	return fmt.Sprintf("%x", sum.Sum(nil)[:16]), err
 }
 
-func (img *Image) unpack(ctx context.Context, from fs.FS, name string) error {
+func (img *Image) unpack(ctx context.Context, from fs.FS, name, reference string) error {
 	info, err := fs.Stat(from, name)
 	if err != nil {
 		return err
@@ -123,7 +134,9 @@ func (img *Image) unpack(ctx context.Context, from fs.FS, name string) error {
 	case err != nil:
 		return err
 	case isLayout(from, name):
-		return u.layout(from, name, &img.Config)
+		return u.layout(from, name, reference, img)
+	case info.IsDir() && reference != "":
+		return errNoTags
 	case info.IsDir():
 		return u.tree(from, name)
 	}
@@ -135,13 +148,15 @@ func (img *Image) unpack(ctx context.Context, from fs.FS, name string) error {
 		return err
 	}
 	defer inner.Close()
-	if !isLayout(inner.FS(), ".") {
+	if layout := isLayout(inner.FS(), "."); !layout && reference != "" {
+		return errNoTags
+	} else if !layout {
 		return nil
 	}
 	if err := os.Rename(u.root, u.root+".layout"); err != nil {
 		return err
 	}
-	return errors.Join(img.unpack(ctx, inner.FS(), "."), os.RemoveAll(u.root+".layout"))
+	return errors.Join(img.unpack(ctx, inner.FS(), ".", reference), os.RemoveAll(u.root+".layout"))
 }
 
 // commit marks the image as whole, also after a power cut.
@@ -154,7 +169,7 @@ func (img *Image) commit(dir string) error {
 	if err := unix.Syncfs(int(f.Fd())); err != nil {
 		return err
 	}
-	return json.NewEncoder(f).Encode(img.Config)
+	return json.NewEncoder(f).Encode(img)
 }
 
 // Prune removes images that have not been asked for in a day, but for those whose roots are used.

@@ -139,12 +139,14 @@ func (u *unpacker) entry(h *tar.Header, content io.Reader) error {
 		return err
 	}
 	switch gone, hides := strings.CutPrefix(base, whiteout); {
+	case hides && u.belowNewFile(h.Name):
+		return nil
 	case base == opaque:
 		return u.empty(dir)
 	case hides && (gone == "" || gone == "." || gone == ".."):
 		return fmt.Errorf("%s: a whiteout of no name", h.Name)
 	case hides:
-		return os.RemoveAll(filepath.Join(dir, gone))
+		return u.hide(filepath.Join(dir, gone))
 	}
 	to := filepath.Join(dir, base)
 	for p := to; p != u.root && !u.written[sha256.Sum256([]byte(p))]; p = filepath.Dir(p) {
@@ -161,17 +163,43 @@ func (u *unpacker) entry(h *tar.Header, content io.Reader) error {
 	return u.create(to, h, content)
 }
 
+// hide removes what lower layers have put at a path and below it.
+func (u *unpacker) hide(name string) error {
+	info, err := os.Lstat(name)
+	switch {
+	case errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR):
+		return nil
+	case err != nil:
+		return err
+	case !u.written[sha256.Sum256([]byte(name))]:
+		return os.RemoveAll(name)
+	case info.IsDir():
+		return u.empty(name)
+	}
+	return nil
+}
+
 // empty removes what lower layers have put into a directory.
 func (u *unpacker) empty(dir string) (err error) {
 	entries, _ := os.ReadDir(dir)
 	for _, e := range entries {
-		if name := filepath.Join(dir, e.Name()); !u.written[sha256.Sum256([]byte(name))] {
-			err = errors.Join(err, os.RemoveAll(name))
-		} else if e.IsDir() {
-			err = errors.Join(err, u.empty(name))
-		}
+		err = errors.Join(err, u.hide(filepath.Join(dir, e.Name())))
 	}
 	return err
+}
+
+// belowNewFile tells whether this layer has replaced a directory above a whiteout by a file or a link. What the
+// whiteout hides is gone then, and following the link would hide something else.
+func (u *unpacker) belowNewFile(name string) bool {
+	for above := path.Dir(path.Clean("/" + name)); above != "/"; above = path.Dir(above) {
+		dir, base, err := u.resolve(above)
+		if at := filepath.Join(dir, base); err == nil && u.written[sha256.Sum256([]byte(at))] {
+			if info, err := os.Lstat(at); err == nil && !info.IsDir() {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // create makes a name that does not exist, or is a directory and stays one.

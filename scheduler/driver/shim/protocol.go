@@ -40,6 +40,7 @@ type Brief struct {
 	UID, GID     uint32
 	Groups       []uint32
 	Time, Grace  time.Duration
+	StopSignal   int // 0: TERM
 	SegmentBytes int64
 	Expendable   bool     // the first to be killed when the machine is out of memory
 	Reusable     bool     // another task may follow

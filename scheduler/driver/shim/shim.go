@@ -1,6 +1,7 @@
 package shim
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -172,7 +173,7 @@ func (s *shim) stop(cause Cause, reason string) {
 	case s.pid == 0:
 		s.kill(cause, reason)
 	case s.grace == nil:
-		_ = unix.Kill(-s.pid, unix.SIGTERM)
+		_ = unix.Kill(-s.pid, cmp.Or(unix.Signal(s.StopSignal), unix.SIGTERM))
 		_ = unix.Kill(-s.pid, unix.SIGCONT) // a stopped process hears TERM when it goes on
 		s.grace = time.After(s.Grace)
 	}

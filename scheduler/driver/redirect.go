@@ -1,0 +1,60 @@
+package driver
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"path"
+	"strings"
+
+	"missingos/scheduler/driver/shim"
+	"missingos/scheduler/jobspec"
+)
+
+func (p *Process) instance() jobspec.Instance {
+	t := p.record.Task
+	user := cmp.Or(p.Account["USER"], fmt.Sprint(p.UID))
+	return jobspec.Instance{Attempt: t.Attempt, Job: t.Job, Node: t.Env["DC_NODE"], User: user}
+}
+
+// inTree gives a path of the spec as the task sees it, with the tree at root.
+func inTree(root, name string) string {
+	if rest, ok := strings.CutPrefix(name, shim.TreePath+"/"); ok {
+		return path.Join(root, rest)
+	}
+	return name
+}
+
+// redirect puts a shell before the command if the spec names a working directory or files for its streams. The shell
+// opens them with the task's permissions, which the shim does not have, and then becomes the command.
+func (p *Process) redirect(root string) {
+	s := p.record.Task.Spec
+	if s.Workdir == "" && s.Stdin == "" && s.Stdout == "" && s.Stderr == "" || len(p.Command) == 0 {
+		return
+	}
+	var steps []string
+	file := func(pattern string) string { return shellQuote(inTree(root, s.Path(pattern, p.instance()))) }
+	if s.Workdir != "" {
+		if s.Script != "" && !path.IsAbs(p.Command[0]) { // the script is out of the owner's reach after cd
+			steps, p.Command = append(steps, "exec 9<"+shellQuote(p.Command[0])), []string{"/dev/fd/9"}
+		}
+		steps = append(steps, "cd "+shellQuote(inTree(root, s.Workdir)))
+	}
+	if s.Stdin != "" {
+		steps = append(steps, "command exec <"+file(s.Stdin))
+	}
+	for i, pattern := range []string{s.Stdout, s.Stderr} {
+		if pattern == "" {
+			continue
+		}
+		if !s.Append && pattern != os.DevNull {
+			steps = append(steps, "true >"+file(pattern))
+		}
+		// Appending keeps tasks and streams that share a file from overwriting each other.
+		steps = append(steps, fmt.Sprintf("command exec %d>>%s", i+1, file(pattern)))
+	}
+	line := fmt.Sprintf(`%s || exit %d; exec "$@"`, strings.Join(steps, " && "), shim.CannotStart)
+	p.Command = append([]string{"/bin/sh", "-c", line, "dc"}, p.Command...)
+}
+
+func shellQuote(word string) string { return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'" }
