@@ -76,7 +76,7 @@ func runEach(ctx context.Context, env *Env, opts any, command []string) (err err
 	}
 	o, r := opts.(*eachOptions), &eachRun{env: env, shown: map[string]bool{}, since: time.Now()}
 	env.Stdin, r.timeout = o.spec(command), o.timeout
-	if r.dir, err = env.submit("-"); err != nil {
+	if r.dir, err = env.submit(ctx, "-"); err != nil {
 		return err
 	}
 	defer r.remove()

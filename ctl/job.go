@@ -27,12 +27,7 @@ func jobCommands() []*Command {
 		{
 			Noun: "job", Verb: "plan", Args: "FILE", Short: "say where a job would be placed, and why not elsewhere, without running it",
 			Long: "With plain tools: exec 3<>/dc/jobs/plan; cat FILE >&3; cat <&3", Example: "dcctl job plan count.sh",
-			Run: func(_ context.Context, env *Env, _ any, args []string) error {
-				if len(args) != 1 {
-					return usagef("job plan needs one file")
-				}
-				return env.callFile("jobs/plan", args[0])
-			},
+			Run: runJobPlan,
 		},
 		{
 			Noun: "job", Verb: "ls", Short: "list the jobs", Long: "With plain tools: cat /dc/jobs/.dc/ps", Example: "dcctl job ls",
@@ -88,21 +83,11 @@ func (e *Env) jobDir(name string) (string, error) {
 	return dir, err
 }
 
-// submit gives the directory of the job in a file, or for - in standard input.
-func (e Env) submit(file string) (string, error) {
-	var name strings.Builder
-	e.Stdout = &name
-	if err := e.callFile("jobs/new", file); err != nil {
-		return "", err
-	}
-	return e.jobDir(strings.TrimSpace(name.String()))
-}
-
 func runJob(ctx context.Context, env *Env, wait any, args []string) error {
 	if len(args) != 1 {
 		return usagef("job run needs one file")
 	}
-	dir, err := env.submit(args[0])
+	dir, err := env.submit(ctx, args[0])
 	if err != nil {
 		return err
 	}

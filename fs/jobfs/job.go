@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -30,16 +31,17 @@ func jobKey(j *work.Job, inRuns bool) string {
 
 func (r *room) job(record *work.Job, inRuns bool) synth.Dir {
 	j, k := &job{room: r, record: record, id: record.Id}, jobKey(record, inRuns)
-	spec := j.version(k+"/spec", 0, false)
+	spec := j.version(k+"/spec", 0, specText)
 	children := append(synth.StatusFiles("status", k+"/status", j.status), []synth.Named{
 		{Name: "ctl", Node: synth.Ctl(k+"/ctl", synth.CtlSpec{Path: base + "/" + record.Name + "/ctl", Attr: j.owned(0o644), Commands: j.verbs()})},
 		{Name: "events", Node: stream(k+"/events", j.events)},
 		{Name: "log", Node: j.log(k + "/log")},
 		{Name: "ps", Node: table(k+"/ps", "task state node pid attempt version ready exit started reason", j.ps)},
-		{Name: "spec.yaml", Node: j.version(k+"/spec.yaml", 0, true)},
+		{Name: "spec.yaml", Node: j.version(k+"/spec.yaml", 0, specYAML)},
 		{Name: "tasks", Node: numbered{synth.Static(k + "/tasks"), true, j.listTasks, j.findTask}},
 		{Name: "versions", Node: numbered{synth.Static(k + "/versions"), false, j.listVersions, j.findVersion}},
 		{Name: "wait", Node: stream(k+"/wait", j.wait)},
+		{Name: "warnings", Node: j.version(k+"/warnings", 0, specWarnings)},
 		{Name: "why", Node: value(k+"/why", j.why)},
 	}...)
 	if !inRuns {
@@ -101,7 +103,7 @@ func (j *job) why(ctx context.Context) ([]byte, error) {
 }
 
 // version is a spec, for 0 the latest. It may hold secrets.
-func (j *job) version(key string, number uint32, asYAML bool) synth.File {
+func (j *job) version(key string, number uint32, show func(*work.Version) ([]byte, error)) synth.File {
 	if number == 0 {
 		number = j.record.Version
 	}
@@ -112,15 +114,30 @@ func (j *job) version(key string, number uint32, asYAML bool) synth.File {
 			return nil, err
 		case len(found) == 0:
 			return nil, dc.Errorf(dc.NotFound, "job.read", j.record.Name, "version %d is not kept", number)
-		case !asYAML:
-			return found[0].Spec, nil
 		}
-		spec, err := jobspec.Parse(found[0].Spec)
-		if err != nil {
-			return nil, err
-		}
-		return spec.YAML(), nil
+		return show(found[0])
 	}})
+}
+
+func specText(v *work.Version) ([]byte, error) { return v.Spec, nil }
+
+func specYAML(v *work.Version) ([]byte, error) {
+	spec, err := jobspec.ParseKept(v.Spec, v.Sbatch)
+	if err != nil {
+		return nil, err
+	}
+	return spec.YAML(), nil
+}
+
+func specWarnings(v *work.Version) (text []byte, _ error) {
+	lines := v.Warnings
+	if len(lines) == 0 { // none are kept while a node runs 0.11
+		lines = jobspec.Warnings(v.Spec, v.Sbatch)
+	}
+	for _, line := range lines {
+		text = fmt.Appendln(text, line)
+	}
+	return text, nil
 }
 
 // updatable is written as `new` is: half a spec must not be rolled out.
@@ -134,6 +151,9 @@ func (u updatable) Attr(ctx context.Context) (synth.Attr, error) {
 	a.Mode |= 0o200
 	return a, err
 }
+
+// SetAttr changes nothing, so that copy functions which set mode and times do not fail after the update has begun.
+func (updatable) SetAttr(context.Context, *uint32, *uint32, *uint32, *time.Time) error { return nil }
 
 func (u updatable) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 	if flags&unix.O_ACCMODE == unix.O_RDONLY {
@@ -154,7 +174,7 @@ func (j *job) findVersion(_ context.Context, key string, n uint32) (synth.Node, 
 	if n == 0 {
 		return nil, nil
 	}
-	return j.version(key, n, false), nil // its size tells if it is there
+	return j.version(key, n, specText), nil // its size tells if it is there
 }
 
 func (j *job) otherRuns(ctx context.Context) ([]*work.Job, error) {

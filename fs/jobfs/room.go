@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 
 	"missingos/fs/synth"
 	"missingos/srv/client"
@@ -22,10 +23,10 @@ const base = "jobs"
 
 // New gives the room's root directory.
 func New(jobs *client.Jobs, archive Archive) synth.Dir {
-	r := &room{jobs: jobs, archive: archive, refused: newRefusals()}
+	r := &room{jobs: jobs, archive: archive, refused: newRefusals(), unlinked: unlinkers{since: map[uint32]time.Time{}}}
 	r.files = []synth.Named{
 		{Name: ".dc", Node: r.control(), Hidden: true},
-		{Name: "new", Node: r.submission(base+"/new", "")},
+		{Name: newName, Node: r.newFile()},
 		{Name: "plan", Node: synth.Clone(base+"/plan", r.planning())},
 		{Name: "rejected", Node: value(base+"/rejected", r.refused.read)},
 	}
@@ -37,6 +38,8 @@ type room struct {
 	archive Archive
 	refused *refusals
 	files   []synth.Named
+
+	unlinked unlinkers
 }
 
 func (r *room) Key() string { return base }
@@ -46,6 +49,9 @@ func (r *room) Attr(context.Context) (synth.Attr, error) {
 }
 
 func (r *room) Lookup(ctx context.Context, name string) (synth.Node, error) {
+	if name == newName && r.unlinked.hasCaller(ctx) {
+		return nil, dc.Errorf(dc.NotFound, "lookup", base+"/"+name, "")
+	}
 	if i := slices.IndexFunc(r.files, func(f synth.Named) bool { return f.Name == name }); i >= 0 {
 		return r.files[i].Node, nil
 	}
@@ -78,43 +84,6 @@ func (r *room) Rmdir(ctx context.Context, name string) error {
 		return err
 	}
 	return r.jobs.Control(ctx, &work.Control{Job: j.Id, Verb: work.Control_FORGET})
-}
-
-const newUsage = `# Write a job and read back its name: exec 3<>new; cat job.sh >&3; cat <&3     or: cp job.sh new
-# A job is a script with directives (#dc name=words array=0-9 cpu=0.5 memory=64M time=10m retries=2) or YAML.
-`
-
-// A submission is a clone file that takes a spec, for a name or for any.
-type submission struct {
-	synth.Node
-	room *room
-	name string
-}
-
-func (r *room) submission(key, name string) synth.File {
-	return submission{synth.Clone(key, synth.CloneSpec{}), r, name}
-}
-
-// Open notes who submits: by the time the file is released, that process may be gone.
-func (s submission) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
-	if err := synth.Granted(ctx, ""); err != nil { // the job could have more than the task
-		return nil, err
-	}
-	who, _ := dc.PrincipalOf(ctx)
-	if who.Job == "" {
-		who.Groups = synth.Groups(who.PID)
-	}
-	r := s.room
-	return synth.Clone(s.Key(), synth.CloneSpec{
-		Usage: newUsage,
-		Validate: func(ctx context.Context, spec []byte) error {
-			return r.refused.note(ctx, spec, r.jobs.Check(dc.WithPrincipal(ctx, who), s.name, spec))
-		},
-		Commit: func(ctx context.Context, spec []byte) (synth.Source, error) {
-			name, err := r.jobs.Submit(dc.WithPrincipal(ctx, who), s.name, spec)
-			return synth.Bytes([]byte(name + "\n")), r.refused.note(ctx, spec, err)
-		},
-	}).Open(ctx, flags)
 }
 
 func (r *room) planning() synth.CloneSpec {

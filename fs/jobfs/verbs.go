@@ -5,9 +5,8 @@ import (
 	"strconv"
 	"strings"
 
-	"golang.org/x/sys/unix"
-
 	"missingos/fs/synth"
+	"missingos/scheduler/jobspec"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 )
@@ -51,15 +50,13 @@ func (j *job) verb(name string, verb work.Control_Verb, takes string, task *uint
 }
 
 func argument(takes, word string) (_ uint32, ok bool) {
-	const lastSignal = 64
-	n, err := strconv.ParseUint(word, 10, 31)
 	switch {
 	case word == "":
 		return 0, takes == nothing || takes == aVersion
-	case takes != aSignal:
-		return uint32(n), err == nil && takes != nothing
-	case err != nil:
-		n = uint64(unix.SignalNum("SIG" + strings.TrimPrefix(strings.ToUpper(word), "SIG")))
+	case takes == aSignal:
+		n, ok := jobspec.ParseSignal(word)
+		return uint32(n), ok
 	}
-	return uint32(n), n > 0 && n <= lastSignal
+	n, err := strconv.ParseUint(word, 10, 31)
+	return uint32(n), err == nil && takes != nothing
 }
