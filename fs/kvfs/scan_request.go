@@ -14,6 +14,7 @@ import (
 const scanUsage = `# Write a request, then read rows from the same descriptor: exec 3<>scan; echo 'prefix=a limit=10' >&3; cat <&3
 # from=KEY to=KEY after=KEY prefix=TEXT match=REGEXP at=REVISION limit=N resume keys-only reverse format=json|tsv|binary
 # range=START/END (bounds as in .dc/ranges); or just some rows: key=KEY key=KEY ...
+# skip-denied: it is no error that rows which you may not read are left out
 `
 
 type scanRequest struct {
@@ -70,6 +71,7 @@ func (r *scanRequest) options(resume bool) []strict.Option {
 		strict.Flag("resume", &r.resume),
 		strict.Flag("keys-only", &r.KeysOnly),
 		strict.Flag("reverse", &r.Reverse),
+		strict.Flag("skip-denied", &r.SkipDenied),
 		strict.Choice("format", &r.format, "json", "tsv", "binary"),
 	}
 }
