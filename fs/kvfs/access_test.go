@@ -1,0 +1,217 @@
+package kvfs_test
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"missingos/fs"
+	"missingos/fs/kvfs"
+	"missingos/fs/synth"
+	"missingos/srv/client"
+	"missingos/srv/dc"
+	"missingos/srv/kv"
+	"missingos/srv/replica"
+	"missingos/srv/rpc"
+)
+
+// users gives a script three users: ann, ben who is in ann's group by a supplementary group, and eve. Each takes a
+// command line. ask sends $R to a control file and prints the answer without revisions, and the error.
+const users = `
+plain() { sed -uE 's/,?"(revision|version)":[0-9]+//g; s/["{}]//g; s/^,//; s/^(cat|sed|environment): .*: //'; }
+ask() { exec 3<>.dc/$1; { echo "$R" >&3 && cat <&3; } 2>&1 | plain; }
+export -f ask plain
+ann() { setpriv --reuid 1001 --regid 2001 --clear-groups bash -c "$*"; }
+ben() { setpriv --reuid 1002 --regid 2002 --groups 2001 bash -c "$*"; }
+eve() { setpriv --reuid 1003 --regid 2003 --clear-groups bash -c "$*"; }
+revision() { awk '$1 == "revision" {print $2}' .dc/stat; }
+umask 022
+`
+
+// rowsOfAnn fills the table with rows that ann owns.
+const rowsOfAnn = users + `ann 'mkdir d; mkdir -m 700 closed; mkdir -m 711 blind; mkdir -m 1777 tmp
+	for f in pub own grp not d/f closed/f blind/f tmp/f; do printf 1 > $f; done
+	chmod 600 own; chmod 660 grp; chmod 604 not; chmod 666 closed/f tmp/f'`
+
+const denied = "Permission denied"
+
+// tableForUsers mounts a table that ann owns and everybody may write. While shut is set, a node runs 0.11.
+func tableForUsers(t *testing.T) (dir string, shut *atomic.Bool) {
+	t.Helper()
+	if os.Geteuid() != 0 {
+		t.Skip("only root can act as other users")
+	}
+	shut = &atomic.Bool{}
+	gate := func() error {
+		if shut.Load() {
+			return dc.Errorf(dc.Unsupported, "", "", "a node runs 0.11")
+		}
+		return nil
+	}
+	lead := &leading{}
+	kind := kv.New(kv.Config{Replicas: lead, Format012: gate}).Kind()
+	s := &store{local: rpc.NewLocal(), tables: map[string]client.Descriptor{
+		"t": {Kind: "table", Name: "t", ID: 1, Group: group, UID: 1001, GID: 2001, Mode: 0o777},
+	}}
+	kind.Register(s.local)
+	lead.Memory = replica.NewMemory(group, kind)
+	t.Cleanup(lead.Close)
+	c := client.New(client.Config{Node: 1, Nodes: wire{s.local}, Directory: wire{s.local}, Format012: gate})
+	s.KV = client.NewKV(c, client.NewMeta(c))
+	tmp := t.TempDir()
+	if err := os.Chmod(filepath.Dir(tmp), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	rooms := map[string]synth.Dir{"kv": kvfs.New(s)}
+	m, err := fs.Mount(fs.Config{Mountpoint: filepath.Join(tmp, "dc"), Node: 1, Rooms: rooms})
+	if err != nil {
+		t.Skipf("cannot mount here: %v", err)
+	}
+	t.Cleanup(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		defer cancel()
+		if err := m.Unmount(ctx); err != nil {
+			t.Errorf("unmount: %v", err)
+		}
+	})
+	return filepath.Join(m.Path(), "kv", "t"), shut
+}
+
+// A question is what one user sends to one control file, and the answer.
+type question struct{ who, file, request, want string }
+
+func askAll(t *testing.T, dir string, questions []question) {
+	t.Helper()
+	for _, q := range questions {
+		expect(t, dir, users+"export R='"+q.request+"'; "+q.who+" ask "+q.file, q.want)
+	}
+}
+
+func TestTransactionsAndLoadsObeyModes(t *testing.T) {
+	const done = "succeeded:true"
+	for name, old := range map[string]bool{"as applied": false, "at the leader": true} {
+		t.Run(name, func(t *testing.T) {
+			dir, shut := tableForUsers(t)
+			shut.Store(old)
+			expect(t, dir, rowsOfAnn, "")
+			askAll(t, dir, []question{
+				{"eve", "txn", `{"if":[{"key":"pub","value":"1"},{"key":"own","present":true}]}`, done},
+				{"eve", "txn", `{"if":[{"key":"own","value":"1"}]}`, denied},
+				{"ben", "txn", `{"if":[{"key":"not","value":"1"}]}`, denied},
+				{"eve", "txn", `{"if":[{"key":"closed/none","absent":true}]}`, denied},
+				{"eve", "txn", `{"do":[{"put":"pub","value":"x"}]}`, denied},
+				{"eve", "txn", `{"do":[{"add":"own","by":0}]}`, denied},
+				{"eve", "txn", `{"do":[{"append":"closed/f","value":"x"}]}`, denied},
+				{"eve", "txn", `{"do":[{"put":"d/new","value":"x"}]}`, denied},
+				{"eve", "txn", `{"do":[{"put":"d/deep/new","value":"x"}]}`, denied},
+				{"eve", "txn", `{"do":[{"delete":"d/f"}]}`, denied},
+				{"eve", "txn", `{"do":[{"delete":"tmp/f"}]}`, denied},
+				{"eve", "txn", `{"do":[{"put":"tmp/f","value":"x"},{"put":"pub","value":"x"}]}`, denied},
+				{"eve", "txn", `{"if":[{"key":"pub","absent":true}],"else":[{"put":"pub","value":"x"}]}`, denied},
+				{"eve", "txn", `{"if":[{"key":"pub","present":true}],"else":[{"put":"pub","value":"x"}]}`, done},
+				{"ben", "txn", `{"do":[{"add":"grp","by":1}]}`, done + ",values:grp:2"},
+				{"eve", "load", "own\tx", denied},
+				{"eve", "load", "closed/new\tx", denied},
+				{"eve", "load", "bulk/a\tx\nbulk/b\tx", "2"},
+				{"ben", "load", "bulk/c\tx\ngrp\t3", "2"},
+				{"ann", "load", "bulk/a\ty", denied},
+			})
+			expect(t, dir, `cat pub own grp {d,closed,tmp}/f bulk/a; echo; ls d closed | xargs; stat -c '%a %u %g' bulk/a`,
+				"113111x\nclosed: f d: f\n644 1003 2003")
+		})
+	}
+}
+
+func TestALoadThatKeepsGoingNamesTheRowsThatItMayNotWrite(t *testing.T) {
+	dir, _ := tableForUsers(t)
+	expect(t, dir, rowsOfAnn, "")
+	askAll(t, dir, []question{{
+		"eve", "load", "#dc keep-going\na\tx\nown\tx\nz\tx",
+		"2\nline 2: kv.load t/own: uid 1003 may not write it (mode 0600, uid 1001, gid 2001)",
+	}})
+}
+
+func TestScansGiveWhatMayBeReadAndTellOfTheRest(t *testing.T) {
+	dir, _ := tableForUsers(t)
+	expect(t, dir, rowsOfAnn, "")
+	askAll(t, dir, []question{
+		{"eve", "scan", "format=tsv", "d/f\t1\nnot\t1\npub\t1\ntmp/f\t1\n" + denied},
+		{"eve", "scan", "format=tsv reverse skip-denied", "tmp/f\t1\npub\t1\nnot\t1\nd/f\t1"},
+		{"ben", "scan", "format=tsv from=e to=q skip-denied", "grp\t1\npub\t1"},
+		{"ann", "scan", "format=tsv to=e", "blind/f\t1\nclosed/f\t1\nd/f\t1"},
+		{"eve", "scan", "format=tsv prefix=d/", "d/f\t1"},
+		{"eve", "scan", "keys-only prefix=o", "key:own"},
+		{"eve", "scan", "keys-only prefix=o match=1", denied},
+		{"eve", "scan", "keys-only prefix=o match=2", denied},
+		{"eve", "scan", "keys-only prefix=closed/f", denied},
+		{"eve", "scan", "keys-only prefix=closed/none", denied},
+		{"eve", "scan", "keys-only after=closed to=d", denied},
+		{"eve", "scan", "keys-only prefix=blind/", denied},
+		{"eve", "scan", "format=tsv key=blind/f key=none key=own", "blind/f\t1\n" + denied},
+		{"eve", "scan", "key=closed/none", denied},
+		{"ben", "scan", "format=tsv key=grp", "grp\t1"},
+	})
+}
+
+func TestThePastObeysItsOwnModesAndTodays(t *testing.T) {
+	dir, _ := tableForUsers(t)
+	expect(t, dir, users+`
+		echo history 1h > .dc/ctl; first=$(($(revision) + 1))
+		mkdir later gone; mkdir -m 700 earlier
+		(umask 077; printf secret > was); (umask 027; touch team; chgrp 2001 team; printf team > team)
+		for f in pub is removed {later,gone,earlier}/f; do printf $f > $f; done
+		r=$(revision)
+		chmod 644 was; chmod 600 is removed; chmod 700 later gone; chmod 755 earlier; rm -r removed gone; touch end
+		for f in pub team was is removed {later,gone,earlier}/f; do eve cat .dc/at/$r/$f 2>&1 | plain; echo; done |
+			grep . | uniq -c
+		eve ls .dc/at/$r/later 2>&1 | sed 's/.*: //'
+		ben cat .dc/at/$r/team; echo
+		R="at=$r format=tsv" eve ask scan
+		eve "exec 3<>.dc/watch; echo from=$first >&3; sed -u /end/Q <&3 | plain"`,
+		"1 pub\n      7 "+denied+"\n"+denied+"\nteam\npub\tpub\n"+denied+`
+op:put,key:pub,value:
+op:put,key:pub,value:pub
+op:delete,key:removed`)
+}
+
+func TestOldVersionsObeyTodaysMode(t *testing.T) {
+	dir, _ := tableForUsers(t)
+	expect(t, dir, users+`
+		echo versions 3 > .dc/ctl; echo old > row; r=$(revision); echo new > row
+		eve cat .dc/at/$r/row; chmod 600 row; eve cat .dc/at/$r/row 2>&1 | plain`, "old\n"+denied)
+}
+
+func TestAnOpenWatchObeysALaterChmodOfARow(t *testing.T) {
+	dir, _ := tableForUsers(t)
+	expect(t, dir, users+`
+		echo history 1h > .dc/ctl; mkdir d; printf 1 > d/a; printf 1 > d/b; from=$(($(revision) + 1))
+		exec 4< <(eve "exec 3<>.dc/watch; echo prefix=d/ from=$from >&3; exec cat <&3" 2>&1 | plain)
+		next() { read -r -u 4 line; echo "$line"; }
+		printf 2 > d/a; next
+		chmod 600 d/a; printf secret > d/a; printf 2 > d/b; next
+		chmod 700 d; printf secret > d/b; next`, "op:put,key:d/a,value:2\nop:put,key:d/b,value:2\n"+denied)
+}
+
+func TestADirectoryThatNobodyMadeHasThePermissionsAboveIt(t *testing.T) {
+	dir, _ := tableForUsers(t)
+	expect(t, dir, users+`
+		ben mkdir bens; R=$'bens/x/y/f\t1\nshared/f\t1' ben ask load
+		stat -c '%a %u' bens/x/y shared
+		ben rm shared/f; stat -c '%a %u' shared; R=$'shared/g\t1' eve ask load
+		ben chmod 700 bens/x; stat -c '%a %u %g' bens/x; ben cat bens/x/y/f; echo
+		ann mv shared moved; ann chmod 750 moved; stat -c '%a %u %g' moved; R=key=moved/g eve ask scan
+		mkdir roots; R=$'roots/f\t1' ann ask load`,
+		"2\n755 1002\n777 1001\n777 1001\n1\n700 1002 2002\n1\n750 1001 2001\n"+denied+"\n"+denied)
+}
+
+// A directory that was emptied under 0.11 is stored as root's.
+func TestTheOwnerGoesOnUsingADirectoryThatAnOlderReleaseEmptied(t *testing.T) {
+	dir, shut := tableForUsers(t)
+	shut.Store(true)
+	expect(t, dir, users+`R=$'d/f\t1' ann ask load; ann rm d/f; stat -c '%a %u' d`, "1\n755 0")
+	shut.Store(false)
+	askAll(t, dir, []question{{"ann", "load", "d/g\t1", "1"}, {"eve", "load", "d/h\t1", denied}})
+}
