@@ -63,6 +63,9 @@ func run(t *testing.T, dir string, alone bool) {
 		Dir:             dir,
 		ContinueOnError: true,
 		Condition: func(name string) (bool, error) { // sandbox, images: as the daemon has found
+			if name == "root" {
+				return os.Geteuid() == 0, nil
+			}
 			log, err := os.ReadFile(filepath.Join(c.dir, "n1", "dcd.log"))
 			return strings.Contains(string(log), " "+name+"=true"), err
 		},
