@@ -58,7 +58,8 @@ func (d *staticDir) List(ctx context.Context, after string, limit int) ([]DirEnt
 			continue
 		}
 		_, isDir := c.Node.(Dir)
-		out = append(out, DirEntry{Name: c.Name, IsDir: isDir, Key: c.Node.Key()})
+		_, isFile := c.Node.(File) // a file may embed its directory
+		out = append(out, DirEntry{Name: c.Name, IsDir: isDir && !isFile, Key: c.Node.Key()})
 	}
 	return out, nil
 }
