@@ -89,7 +89,7 @@ func runKVDump(env *Env, table, file string) error {
 	if err := unix.Flock(int(part.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		return fmt.Errorf("another dump writes %s: %w", part.Name(), err)
 	}
-	request, err := resumeDump(env, part, file+".at", now)
+	request, err := resumeDump(env, table, part, file+".at", now)
 	if err != nil {
 		return err
 	}
@@ -105,7 +105,7 @@ func runKVDump(env *Env, table, file string) error {
 }
 
 // resumeDump cuts part back to what can be kept, and gives the request for the rest.
-func resumeDump(env *Env, part *os.File, markFile string, now dumpMark) (request string, err error) {
+func resumeDump(env *Env, table string, part *os.File, markFile string, now dumpMark) (request string, err error) {
 	var was dumpMark
 	text, _ := os.ReadFile(markFile)
 	info, err := part.Stat()
@@ -129,8 +129,25 @@ func resumeDump(env *Env, part *os.File, markFile string, now dumpMark) (request
 		}
 		line, err := lines.ReadBytes('\n')
 		if err != nil || json.Unmarshal(line, &row) != nil {
+			if err := checkDumped(env, table, was.Revision, last); err != nil {
+				return "", err
+			}
 			return fmt.Sprintf("at=%d after=%q", was.Revision, last), part.Truncate(size)
 		}
 		last, size = row.Key+string(row.Key64), size+int64(len(line))
 	}
+}
+
+// checkDumped fails if the part that is kept lacks rows that the caller may not read. A scan tells of those only at its
+// end, which the earlier run may not have reached. The expression matches no value, so no row is sent again.
+func checkDumped(env *Env, table string, revision uint64, last string) error {
+	if os.Geteuid() == 0 || last == "" {
+		return nil
+	}
+	rows, err := env.openInTable(table, "scan", fmt.Sprintf("at=%d to=%q match=a^", revision, last))
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+	return env.pour(io.Discard, rows)
 }

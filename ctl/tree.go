@@ -24,7 +24,7 @@ func kvCommands() []*Command {
 	type scanOpts struct {
 		from, to, prefix, format, after, at, match, bounds string
 		limit                                              int
-		keys, reverse                                      bool
+		keys, reverse, skipDenied                          bool
 	}
 	return []*Command{
 		listCommand("kv", "kv", "list the tables, or a table's rows", "[TABLE]", "ls /dc/kv/TABLE"),
@@ -45,6 +45,7 @@ func kvCommands() []*Command {
 				fs.IntVar(&o.limit, "limit", 0, "at most so many `rows`")
 				fs.BoolVar(&o.keys, "keys-only", false, "leave out the values")
 				fs.BoolVar(&o.reverse, "reverse", false, "last key first")
+				fs.BoolVar(&o.skipDenied, "skip-denied", false, "do not fail when rows that you may not read are left out")
 				return o
 			},
 			Run: func(_ context.Context, env *Env, opts any, args []string) error {
@@ -75,6 +76,9 @@ func kvCommands() []*Command {
 				}
 				if o.reverse {
 					q = append(q, "reverse")
+				}
+				if o.skipDenied {
+					q = append(q, "skip-denied")
 				}
 				path, err := env.inTree(filepath.Join("kv", args[0], ".dc/scan"))
 				if err != nil {
