@@ -118,6 +118,22 @@ var settings = []struct {
 		s.RetentionBytes, err = synth.Size(word)
 		return err
 	}},
+	{"unterminated", "publish|hold", showUnterminated, parseUnterminated},
+}
+
+func showUnterminated(s *client.TopicSettings) any {
+	if s.HoldUnterminated {
+		return "hold"
+	}
+	return "publish"
+}
+
+func parseUnterminated(s *client.TopicSettings, word string) error {
+	if word != "hold" && word != "publish" {
+		return invalid("%q does not say what to do with a line that has no newline yet", word)
+	}
+	s.HoldUnterminated = word == "hold"
+	return nil
 }
 
 // shown is a value after a prefix, or the word for its being zero.

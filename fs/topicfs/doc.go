@@ -3,16 +3,17 @@
 //
 // Concepts: see INTERFACE.md (docs/man) for the files and storage/machine/topic for topic, message, offset and lease.
 //
-// Lines and writes. A message is a line, unless the topic has another framing, and what a write(2) to `log` returns nil for is committed: every complete line of it, all at once, and
-// also a last line without a newline (printf, Python's f.write), which gets one. One case is different: a write of a whole number of 4 KiB
-// pages that does not end in a newline is taken for a part of something longer, as cat and cp send it and as the kernel splits
-// large writes. Its last line waits for the next write of the same descriptor, or for the close, which reports an error if
-// it cannot be committed. A line may be dc.MaxValueBytes long.
+// Lines and writes. A message is a line, unless the topic has another framing. When a write(2) to `log` returns, every
+// line that it has completed is committed. unfinished.go decides when a last line without a newline ends: with the
+// write, after a pause, or at the last close. A line may be dc.MaxValueBytes long.
 //
 // Reading `next`. One read gives at most one message, in as many reads as the reader likes; the read after its last byte
-// acknowledges it and asks for the next. A message that was not read at all when the file is closed goes to another reader at once; one
-// that was (even in part) when the visibility timeout has passed, because the reader may be working on it. While there is no leader
-// to ask, `next` and `take` wait.
+// acknowledges it and asks for the next. A message of `next` or `take` that was not read to its end goes back, uncounted,
+// at the close or before its lease runs out (leases.go). One that was stays leased, because the reader may be working on
+// it. While there is no leader to ask, `next` and `take` wait.
+//
+// Permissions. The files of a topic or group have its owner and mode, so the kernel checks them. perm.go checks the
+// modes that are not on the path to a file.
 //
 // A `log` of several partitions is put together for each who opens it (log.go). Framings other than lines are in srv/dc/message.
 //

@@ -4,16 +4,15 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"time"
 
+	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/message"
 )
 
-const (
-	pageBytes = 4096 // what a write that is a part of a longer one is a multiple of
-	// commitBytes is more than one write(2) brings, and leaves room in a command.
-	commitBytes = dc.MiB + 256*dc.KiB
-)
+// commitBytes is more than one write(2) brings, and leaves room in a command.
+const commitBytes = dc.MiB + 256*dc.KiB
 
 // A turn lets one call at a time use an open file; waiting for it ends with the call.
 type turn chan struct{}
@@ -34,33 +33,78 @@ func (t turn) take(ctx context.Context) error {
 
 func (t turn) give() { <-t }
 
-// A frameWriter cuts what is written to an open file into frames and commits them; see the package's comment for a last line without its end.
+// A frameWriter cuts what is written to an open file into frames and commits them. unfinished.go decides when a last
+// line without a newline ends.
 type frameWriter struct {
 	framing message.Framing
+	rule    lineRule
 	most    int // frames of one commit
 	commit  func(ctx context.Context, contents [][]byte) error
+	opened  context.Context // the values of the open(2), for commits that no system call waits for
 
-	turn    turn
-	tail    []byte // the beginning of a frame whose rest is still to come
-	short   int    // bytes that were taken of a write whose rest the writer is to send again
-	refused bool   // the last write was: tail is not a whole line
+	turn       turn
+	tail       []byte // the beginning of a frame whose rest is still to come
+	short      int    // bytes that were taken of a write whose rest the writer is to send again
+	refused    bool   // the last write was: tail is not a whole line
+	sawNewline bool
+	endedEarly bool // the last line was committed without its newline, which may still come
+	flushed    bool // since the last write
+	closes     synth.CloseTracker
+	fence      dc.Fence    // of the last call
+	pause      *time.Timer // nil until it is needed
+	due        time.Time   // when the pause ends tail; zero: none does
+	failed     error       // of a line that a pause has ended, until the writer is told
 }
 
-func newFrameWriter(f message.Framing, most int, commit func(context.Context, [][]byte) error) *frameWriter {
-	return &frameWriter{framing: f, most: most, commit: commit, turn: make(turn, 1)}
+var (
+	_ synth.Writer  = (*frameWriter)(nil)
+	_ synth.Flusher = (*frameWriter)(nil)
+	_ synth.Syncer  = (*frameWriter)(nil)
+)
+
+// newFrameWriter makes one for the file with this key, which the caller of ctx is opening. Its rule is that of control
+// files.
+func newFrameWriter(
+	ctx context.Context, key string, f message.Framing, most int, commit func(context.Context, [][]byte) error,
+) *frameWriter {
+	return &frameWriter{
+		framing: f, most: most, commit: commit, turn: make(turn, 1),
+		opened: context.WithoutCancel(ctx), closes: synth.NewCloseTracker(ctx, key),
+	}
 }
 
 // Write is short if it took several commits and a later one was refused.
-func (w *frameWriter) Write(ctx context.Context, data []byte, _ int64) (int, error) {
+func (w *frameWriter) Write(ctx context.Context, data []byte, off int64) (int, error) {
 	if err := w.turn.take(ctx); err != nil {
 		return 0, err
 	}
 	defer w.turn.give()
+	if err := w.takeFailure(); err != nil {
+		return 0, err
+	}
+	w.due, w.flushed, w.fence = time.Time{}, false, dc.FenceOf(ctx)
+	w.sawNewline = w.sawNewline || bytes.IndexByte(data, '\n') >= 0
+	rule := w.ruleAfter(len(data))
+	n, err := w.write(ctx, data, rule == endsWithWrite)
+	if err == nil {
+		w.closes.Wrote(ctx, off+int64(n))
+	}
+	if rule == endsWithPause && len(w.tail) > 0 && !w.refused {
+		w.awaitPause()
+	}
+	return n, err
+}
+
+// write commits the frames that data completes. With ends, its end is that of a line.
+func (w *frameWriter) write(ctx context.Context, data []byte, ends bool) (int, error) {
 	all := data
 	if len(w.tail) > 0 {
 		all = append(w.tail, data...)
+	} else if w.endedEarly {
+		all = bytes.TrimPrefix(data, []byte{'\n'}) // not an empty message
 	}
-	rest, err := w.commitFrames(ctx, all, w.framing != message.Length && (w.short+len(data))%pageBytes != 0)
+	w.endedEarly = false
+	rest, err := w.commitFrames(ctx, all, ends)
 	written := len(data) - len(rest)
 	switch w.refused = err != nil; {
 	case err == nil && written < 0:
@@ -104,25 +148,7 @@ func (w *frameWriter) commitFrames(ctx context.Context, data []byte, ends bool) 
 		if err := w.commit(ctx, contents); err != nil {
 			return data, err
 		}
+		w.endedEarly = ends && data[taken-1] != '\n'
 		data = data[taken:]
 	}
 }
-
-// Flush commits what waits for the end of its line.
-func (w *frameWriter) Flush(ctx context.Context) error {
-	if err := w.turn.take(ctx); err != nil {
-		return err
-	}
-	defer w.turn.give()
-	switch {
-	case len(w.tail) == 0 || w.refused:
-		return nil
-	case w.framing == message.Length: // kept: it may be a child that closes what it has inherited
-		return invalid("closed %d bytes into a message, which is not published before its rest is written", len(w.tail))
-	}
-	_, err := w.commitFrames(ctx, w.tail, true)
-	w.tail = nil
-	return err
-}
-
-func (w *frameWriter) Release() {}

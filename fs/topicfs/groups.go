@@ -8,8 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -19,17 +17,18 @@ import (
 type groups struct{ topic }
 
 var (
-	_ synth.Mkdirer = groups{}
-	_ synth.Rmdirer = groups{}
+	_ synth.UmaskMkdirer = groups{}
+	_ synth.Rmdirer      = groups{}
 )
 
 func (g groups) Key() string { return g.topic.Key() + "/groups" }
 
 func (g groups) Lookup(ctx context.Context, name string) (synth.Node, error) {
-	if _, err := g.store.GroupSettings(ctx, g.d, name); err != nil {
+	c, err := g.findGroup(ctx, name)
+	if err != nil {
 		return nil, err
 	}
-	return g.dir(name), nil
+	return newGroupDir(c), nil
 }
 
 func (g groups) List(ctx context.Context, after string, limit int) ([]synth.DirEntry, error) {
@@ -44,41 +43,86 @@ func (g groups) List(ctx context.Context, after string, limit int) ([]synth.DirE
 	return out, nil
 }
 
-func (g groups) Mkdir(ctx context.Context, name string, _ uint32) (synth.Node, error) {
-	if err := g.store.CreateGroup(ctx, g.d, name); err != nil {
+func (g groups) MkdirUmask(ctx context.Context, name string, mode, umask uint32) (synth.Node, error) {
+	t, err := g.current(ctx)
+	if err != nil {
 		return nil, err
 	}
-	return g.dir(name), nil
+	if owners, ok := g.store.(Owners); ok {
+		p, _ := dc.PrincipalOf(ctx)
+		perm := newGroupPerm(p, t.d.Perm(), mode, umask)
+		err = owners.CreateOwnedGroup(ctx, g.d, name, perm.UID, perm.GID, perm.Mode)
+	} else {
+		err = g.store.CreateGroup(ctx, g.d, name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return g.Lookup(ctx, name)
 }
 
 func (g groups) Rmdir(ctx context.Context, name string) error {
+	c, err := g.findGroup(ctx, name)
+	if err == nil {
+		err = c.mayRemove(ctx)
+	}
+	if err != nil {
+		return err
+	}
 	return g.store.DropGroup(ctx, g.d, name)
 }
 
-// A group is a consumer group's directory.
+// A group is what the files of a consumer group have in common.
 type group struct {
 	topic
-	name string
-	key  string
+	name     string
+	key      string
+	settings client.GroupSettings
+	perm     dc.Perm
+	asked    time.Time // for those two
 }
 
-func (g groups) dir(name string) synth.Dir {
-	c := group{g.topic, name, g.Key() + "/" + name}
-	children := []synth.Named{
-		{Name: "next", Node: c.stream("next", plain)},
-		{Name: "take", Node: c.stream("take", withID)},
-		{Name: "take.json", Node: c.stream("take.json", asJSON)},
-		{Name: "ack", Node: settleFile{c, "ack", client.TopicAck}},
-		{Name: "nack", Node: settleFile{c, "nack", client.TopicNack}},
-		{Name: "extend", Node: settleFile{c, "extend", client.TopicExtend}},
-		{Name: "partitions", Node: synth.Value(c.key+"/partitions", synth.ValueSpec{Attr: g.fileAttr(0o444), Read: c.standing})},
-		{Name: "offset", Node: offsetFile{synth.Value(c.key+"/offset", synth.ValueSpec{Attr: g.fileAttr(0o666), Read: c.offset}), c}},
-		{Name: "lag", Node: synth.Value(c.key+"/lag", synth.ValueSpec{Attr: g.fileAttr(0o444), Read: c.lag})},
-		{Name: "members", Node: synth.Value(c.key+"/members", synth.ValueSpec{Attr: g.fileAttr(0o444), Read: c.members})},
-		{Name: "ctl", Node: c.ctl()},
+func (t topic) findGroup(ctx context.Context, name string) (group, error) {
+	asked := time.Now()
+	t, err := t.current(ctx)
+	if err != nil {
+		return group{}, err
 	}
-	children = append(children, synth.StatusFiles("stat", c.key+"/stat", c.stat)...)
-	return synth.Static(c.key, children...)
+	s, err := t.store.GroupSettings(ctx, t.d, name)
+	return group{t, name, groups{t}.Key() + "/" + name, s, groupPerm(t.d.Perm(), s), asked}, err
+}
+
+// path is what errors call the group.
+func (c group) path() string { return c.d.Name + "/groups/" + c.name }
+
+func (c group) children() synth.Dir {
+	value := func(name string, mode uint32, read func(context.Context) ([]byte, error)) synth.File {
+		return synth.Value(c.key+"/"+name, synth.ValueSpec{Attr: c.fileAttr(mode), Read: read})
+	}
+	status := func(format func([]synth.Pair) []byte) func(context.Context) ([]byte, error) {
+		return func(ctx context.Context) ([]byte, error) {
+			pairs, err := c.stat(ctx)
+			return format(pairs), err
+		}
+	}
+	control := synth.Static(c.key+"/"+controlName, synth.Named{Name: "consume", Node: consumeFile{c}})
+	return synth.Static(
+		c.key,
+		synth.Named{Name: "next", Node: readerFile{c, "next", plain}},
+		synth.Named{Name: "take", Node: readerFile{c, "take", withID}},
+		synth.Named{Name: "take.json", Node: readerFile{c, "take.json", asJSON}},
+		synth.Named{Name: "ack", Node: settleFile{c, "ack", client.TopicAck}},
+		synth.Named{Name: "nack", Node: settleFile{c, "nack", client.TopicNack}},
+		synth.Named{Name: "extend", Node: settleFile{c, "extend", client.TopicExtend}},
+		synth.Named{Name: "partitions", Node: value("partitions", 0o444, c.standing)},
+		synth.Named{Name: "offset", Node: offsetFile{value("offset", 0o666, c.offset), c}},
+		synth.Named{Name: "lag", Node: value("lag", 0o444, c.lag)},
+		synth.Named{Name: "members", Node: value("members", 0o444, c.members)},
+		synth.Named{Name: "ctl", Node: c.ctl()},
+		synth.Named{Name: "stat", Node: value("stat", 0o444, status(synth.StatusText))},
+		synth.Named{Name: "stat.json", Node: value("stat.json", 0o444, status(synth.StatusJSON))},
+		synth.Named{Name: controlName, Node: control, Hidden: true},
+	)
 }
 
 func (c group) stat(ctx context.Context) ([]synth.Pair, error) {
@@ -164,7 +208,7 @@ func (c group) ctl() synth.File {
 					s.DeadLetter = &word
 					_, err = c.writable(ctx, word)
 				}
-				return cmp.Or(err, may(ctx, c.d, unix.R_OK)) // who says where messages go can read them
+				return cmp.Or(err, c.mayTake(ctx)) // who says where messages go can read them
 			}),
 		},
 		Settings: func(ctx context.Context) ([]byte, error) {

@@ -33,6 +33,7 @@ type logFile struct {
 
 	mu      sync.Mutex
 	framing message.Framing
+	hold    bool               // the topic says `unterminated hold`
 	ends    []client.TopicByte // by partition: up to where it is in the file
 	extents []extent
 	size    int64
@@ -78,7 +79,7 @@ func (f *logFile) Attr(ctx context.Context) (synth.Attr, error) {
 func (f *logFile) grow(st client.TopicStat) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.framing = st.Settings.Framing
+	f.framing, f.hold = st.Settings.Framing, st.Settings.HoldUnterminated
 	first := f.ends == nil
 	for n, p := range st.Partitions {
 		if n == len(f.ends) {
@@ -121,7 +122,7 @@ func (f *logFile) locate(off int64) (extent, error) {
 	return extent{e.from, off, e.length - (off - e.off)}, nil
 }
 
-func (f *logFile) Open(_ context.Context, flags uint32) (synth.Handle, error) {
+func (f *logFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 	f.toRead.Store(flags&syscall.O_ACCMODE == syscall.O_RDONLY)
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -129,7 +130,8 @@ func (f *logFile) Open(_ context.Context, flags uint32) (synth.Handle, error) {
 	if f.framing == message.JSON {
 		most = dc.MaxTopicParts
 	}
-	h.frameWriter = newFrameWriter(f.framing, most, h.publishFrames)
+	h.frameWriter = newFrameWriter(ctx, f.key, f.framing, most, h.publishFrames)
+	h.rule = logRule(f.framing, f.hold)
 	return h, nil
 }
 
@@ -240,6 +242,7 @@ func (h *logHandle) await(ctx context.Context, wanted bool) []byte {
 }
 
 func (h *logHandle) Release() {
+	h.frameWriter.Release()
 	ctx := context.Background()
 	_ = h.reading.take(ctx) // fails only when ctx ends
 	defer h.reading.give()

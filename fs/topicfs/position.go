@@ -80,7 +80,7 @@ func (f offsetFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
 	return struct {
 		synth.Reader
 		*frameWriter
-	}{value.(synth.Reader), newFrameWriter(message.Line, dc.MaxTopicPartitions, f.group.seek)}, nil
+	}{value.(synth.Reader), newFrameWriter(ctx, f.Key(), message.Line, dc.MaxTopicPartitions, f.group.seek)}, nil
 }
 
 // offset is a number, or with several partitions a line `PARTITION OFFSET` for each.

@@ -3,6 +3,7 @@ package topicfs
 import (
 	"context"
 	"strconv"
+	"sync"
 	"time"
 
 	"missingos/fs/synth"
@@ -10,101 +11,206 @@ import (
 	"missingos/srv/dc"
 )
 
+// pollWait is how long a non-blocking read waits for the leader.
+const pollWait = 50 * time.Millisecond
+
 // A form is how a file shows deliveries.
 type form int
 
 const (
-	plain  form = iota // next: the message alone; reading on acknowledges it
-	withID             // take
-	asJSON             // take.json
+	plain      form = iota // next: the message alone; reading on acknowledges it
+	withID                 // take
+	asJSON                 // take.json
+	withHeader             // .dc/consume: a line that describes the message, then the message
 )
 
-func (c group) stream(name string, f form) synth.File {
-	return synth.Stream(c.key+"/"+name, synth.StreamSpec{
-		Attr: c.fileAttr(0o444),
-		Open: func(ctx context.Context, _ uint32) (_ synth.Source, err error) {
-			r := &reader{group: c, form: f, consumer: c.store.Consumer(c.d, c.name)}
-			if r.topic, err = c.store.Settings(ctx, c.d); err != nil {
-				return nil, err
-			}
-			if r.settings, err = c.store.GroupSettings(ctx, c.d, c.name); err != nil {
-				return nil, err
-			}
-			if f == plain {
-				r.settings.Prefetch = new(uint32(1)) // each read is to acknowledge the message before, and not some time later
-			}
-			r.ctx, r.cancel = context.WithCancel(context.WithoutCancel(ctx))
-			return r, nil
-		},
-	})
+// single tells whether a reader holds one message at a time, and settles it without an id.
+func (f form) single() bool { return f == plain || f == withHeader }
+
+// A readerFile is a file from which a consumer group's messages are read.
+type readerFile struct {
+	group
+	file string
+	form form
 }
 
-// A reader is an open `next` or `take`: a synth.Source. It keeps the settings that it was opened under.
+func (f readerFile) Key() string { return f.key + "/" + f.file }
+
+func (f readerFile) Attr(context.Context) (synth.Attr, error) { return f.fileAttr(0o444), nil }
+
+func (f readerFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
+	r, err := f.openReader(ctx, f.form)
+	if err != nil {
+		return nil, err
+	}
+	return r, nil
+}
+
+// A reader is an open readerFile. It keeps the settings that it was opened under.
 //
-// Messages are taken by a goroutine that outlives the read(2) that asked for them: an interrupted read must not lose what the
-// leader has leased to it, and finds it with the next one.
+// Messages are taken by a goroutine that outlives the read(2) that asked for them: an interrupted read must not lose
+// what the leader has leased to it, and finds it with the next one. leases.go has what happens between reads.
 type reader struct {
 	group    group
 	form     form
 	topic    client.TopicSettings
 	settings client.GroupSettings
-	consumer *client.Consumer // that goroutine's while there is one
 
 	ctx    context.Context // of the open file
 	cancel context.CancelFunc
 
-	held    taken              // and not given yet
-	given   *client.TopicLease // by the last Next, for the following to acknowledge
-	pending chan taken         // not nil while messages are being taken; holds one
-	buf     []byte
+	// Guarded by calling; while pending is not nil the last two are the goroutine's that takes messages.
+	calling  turn
+	pending  chan error // holds one
+	consumer *client.Consumer
+	lostAcks int // in a row
+
+	reporting turn // held while the leader is told what was and was not read
+
+	mu        sync.Mutex
+	queue     []client.TopicDelivery // leased, and not begun
+	takenAt   time.Time
+	first     client.TopicLease // of those taken then
+	current   client.TopicLease // the message that was begun last
+	buf, rest []byte            // its text, and what is not read of that
+	unread    bool              // it goes back unless the reader finishes it
+	unsettled bool              // it was read to its end, and its reader may still settle it
+	read      []client.TopicLease
+	expiry    *time.Timer // runs giveBackOld
+	report    *time.Timer // runs reportRead
 }
 
-type taken struct {
-	messages []client.TopicDelivery
-	at       time.Time
-	err      error
-}
+var (
+	_ synth.Reader   = (*reader)(nil)
+	_ synth.Streamer = (*reader)(nil)
+)
 
-// Next gives one message of `next`, and acknowledges the one before; of `take` all that were taken together.
-func (r *reader) Next(ctx context.Context) ([]byte, error) {
-	if r.given != nil {
-		r.consumer.Done(*r.given)
-		r.given = nil
+func (c group) openReader(ctx context.Context, f form) (r *reader, err error) {
+	if c, err = c.findGroup(ctx, c.name); err != nil {
+		return nil, err
 	}
-	// What came after an interrupted read and has been lying here for half of its lease is taken anew: the reader would not have the time for it.
-	for len(r.held.messages) == 0 || time.Since(r.held.at) > max(*r.settings.Visibility/2, time.Millisecond) {
-		if err := r.refill(ctx); err != nil {
-			return nil, err
+	if err := c.mayTake(ctx); err != nil {
+		return nil, err
+	}
+	r = &reader{
+		settings: c.settings,
+		group:    c, form: f, consumer: c.store.Consumer(c.d, c.name), calling: make(turn, 1), reporting: make(turn, 1),
+	}
+	if r.topic, err = c.store.Settings(ctx, c.d); err != nil {
+		return nil, err
+	}
+	if r.consumer.Prefetch = !f.single(); f.single() {
+		r.settings.Prefetch = new(uint32(1)) // each read is to acknowledge the message before, and not some time later
+		r.consumer.LateAcks = r.noteAcks
+	}
+	r.ctx, r.cancel = context.WithCancel(context.WithoutCancel(ctx))
+	return r, nil
+}
+
+func (r *reader) Stream() bool { return true }
+
+// Read gives at most one message of `next`, and of `take` as many whole ones as are leased and fit.
+func (r *reader) Read(ctx context.Context, dst []byte, _ int64) (int, error) {
+	wait := ctx
+	if synth.NonBlocking(ctx) {
+		var cancel context.CancelFunc
+		wait, cancel = context.WithTimeout(ctx, pollWait)
+		defer cancel()
+	}
+	n, err := r.await(wait, dst)
+	if err != nil && err == wait.Err() && ctx.Err() == nil {
+		return 0, dc.Again
+	}
+	return n, err
+}
+
+func (r *reader) await(ctx context.Context, dst []byte) (int, error) {
+	if err := r.calling.take(ctx); err != nil {
+		return 0, err
+	}
+	defer r.calling.give()
+	for len(dst) > 0 && r.ctx.Err() == nil {
+		if r.pending == nil {
+			if n := r.copyOut(dst); n > 0 {
+				return n, nil
+			}
+			r.refill()
+		}
+		select {
+		case err := <-r.pending:
+			if r.pending = nil; err != nil && r.ctx.Err() == nil {
+				return 0, err
+			}
+		case <-ctx.Done():
+			return 0, ctx.Err()
 		}
 	}
-	if r.form == plain {
-		r.given = &r.held.messages[0].ID
-	}
-	r.buf = r.buf[:0]
-	for i := range r.held.messages {
-		r.buf = r.appendDelivery(r.buf, &r.held.messages[i])
-	}
-	r.held = taken{}
-	return r.buf, nil
+	return 0, nil
 }
 
-func (r *reader) refill(ctx context.Context) error {
-	if r.pending == nil {
-		pending, unread := make(chan taken, 1), r.held.messages
-		r.pending, r.held = pending, taken{}
-		go func() {
-			r.giveBack(r.ctx, unread)
-			messages, err := r.consumer.Next(r.ctx, int(*r.settings.Prefetch))
-			pending <- taken{messages, time.Now(), err}
-		}()
+// copyOut gives what is there. It cuts a message only if that is alone in dst, so that a buffered reader does not sit
+// on the beginning of one while it works on those before.
+func (r *reader) copyOut(dst []byte) (n int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if len(r.rest) > 0 {
+		return r.copyCurrentLocked(dst)
 	}
-	select {
-	case r.held = <-r.pending:
-		r.pending = nil
-		return r.held.err
-	case <-ctx.Done():
-		return ctx.Err()
+	if time.Since(r.takenAt) > r.freshFor() {
+		return 0
 	}
+	for len(r.queue) > 0 && n < len(dst) {
+		d := &r.queue[0]
+		r.buf = r.appendDelivery(r.buf[:0], d)
+		if n > 0 && (len(r.buf) > len(dst)-n || r.atRisk(d)) {
+			break
+		}
+		r.queue, r.current, r.rest, r.unread = r.queue[1:], d.ID, r.buf, true
+		n += r.copyCurrentLocked(dst[n:])
+	}
+	return n
+}
+
+// atRisk tells whether a message may be on its way to the dead letters. Such a one is given only at the beginning of a
+// read. Otherwise it could die in the buffer of a program that crashes on a message before it.
+func (r *reader) atRisk(d *client.TopicDelivery) bool {
+	limit := *r.settings.MaxDeliveries
+	return limit > 0 && d.Deliveries >= min(limit, 2)
+}
+
+func (r *reader) copyCurrentLocked(dst []byte) int {
+	n := copy(dst, r.rest)
+	if r.rest = r.rest[n:]; len(r.rest) > 0 {
+		return n
+	}
+	r.unsettled = r.form.single()
+	if r.unread && r.form != withHeader {
+		r.unread = false
+		r.noteReadLocked()
+	}
+	return n
+}
+
+// refill acknowledges the message before, gives back those that have waited too long, and begins to take others.
+func (r *reader) refill() {
+	r.mu.Lock()
+	if r.unsettled && r.form == plain {
+		r.consumer.Done(r.current)
+	}
+	r.unsettled = false
+	old := r.takeUnreadLocked()
+	r.mu.Unlock()
+	pending := make(chan error, 1)
+	r.pending = pending
+	go func() {
+		r.tell(client.TopicUnread, old)
+		messages, err := r.consumer.Next(r.ctx, int(*r.settings.Prefetch))
+		if err == nil {
+			r.hold(messages)
+			err = r.checkProgress()
+		}
+		pending <- err
+	}()
 }
 
 func (r *reader) appendDelivery(dst []byte, d *client.TopicDelivery) []byte {
@@ -115,28 +221,26 @@ func (r *reader) appendDelivery(dst []byte, d *client.TopicDelivery) []byte {
 		return appendStored(dst, &d.Message, r.topic.Partitions > 1)
 	case withID:
 		dst = append(appendID(dst, d.ID), '\t')
+	case withHeader:
+		dst = r.appendHeader(dst, d)
 	}
 	return r.topic.Framing.Append(dst, &d.Message)
 }
 
-// giveBack lets others have messages that nobody has seen. Without success their visibility timeout does it.
-func (r *reader) giveBack(ctx context.Context, unread []client.TopicDelivery) {
-	ids := make([]client.TopicLease, len(unread))
-	for i, d := range unread {
-		ids[i] = d.ID
-	}
-	_ = r.group.store.Settle(ctx, r.group.d, r.group.name, client.TopicUnread, 0, ids...)
-}
+func (r *reader) Release() { synth.Report(r.ctx, r.end()) }
 
-// Close ends the reader. Messages that were taken and not given to anybody go back; one that was given stays leased until its
-// visibility timeout, for its reader may be at work on it.
-func (r *reader) Close() {
+// end sends the last acknowledgement, and gives back the messages that were not read to their end. One that was stays
+// leased until its visibility timeout, because its reader may be working on it. Reads find the end of the file from now
+// on. It may be repeated.
+func (r *reader) end() error {
 	r.cancel()
+	_ = r.calling.take(context.Background()) // fails only when ctx ends
+	defer r.calling.give()
 	if r.pending != nil {
-		r.held = <-r.pending
+		<-r.pending
+		r.pending = nil
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.ctx), dc.OpTimeout)
-	defer cancel()
-	_, _ = r.consumer.Take(ctx, 0) // what is not acknowledged after all is delivered again
-	r.giveBack(ctx, r.held.messages)
+	r.endLeases()
+	_, err := r.consumer.Take(context.WithoutCancel(r.ctx), 0)
+	return err
 }

@@ -3,11 +3,8 @@ package topicfs
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strconv"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"missingos/fs/synth"
 	"missingos/srv/client"
@@ -87,7 +84,7 @@ func (r root) Lookup(ctx context.Context, name string) (synth.Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	return topic{r.store, d}, nil
+	return topicDir{topic{r.store, d}}, nil
 }
 
 func (r root) List(ctx context.Context, after string, limit int) ([]synth.DirEntry, error) {
@@ -118,7 +115,7 @@ func (r root) Mkdir(ctx context.Context, name string, mode uint32) (synth.Node, 
 	if err != nil {
 		return nil, err
 	}
-	return topic{r.store, d}, nil
+	return topicDir{topic{r.store, d}}, nil
 }
 
 // Rmdir removes a topic that has neither messages nor consumer groups; `echo drop > .dc/ctl` removes any.
@@ -132,47 +129,45 @@ func (r root) Rmdir(ctx context.Context, name string) error {
 
 func topicKey(d client.Descriptor) string { return fmt.Sprintf("topics/%d", d.ID) }
 
-// A topic is a directory of the room.
+// A topic is what the files of a topic have in common.
 type topic struct {
 	store Store
-	d     client.Descriptor
+	d     client.Descriptor // as of the look-up
 }
 
 func (t topic) Key() string { return topicKey(t.d) }
 
-func (t topic) Attr(context.Context) (synth.Attr, error) { return t.dirAttr(), nil }
-
-func (t topic) dirAttr() synth.Attr {
-	return synth.Attr{IsDir: true, Mode: t.d.Mode & 0o7777, UID: t.d.UID, GID: t.d.GID, ModTime: t.d.Created}
+// Attr is that of the topic's directory, and of `groups` and `p` in it.
+func (t topic) Attr(ctx context.Context) (synth.Attr, error) {
+	t, err := t.current(ctx)
+	return dirAttr(t.d.Perm(), t.d.Created), err
 }
 
-// fileAttr is a file of the topic: its owner's, with those of the permissions that the topic's directory has, too.
-func (t topic) fileAttr(mode uint32) synth.Attr {
-	return synth.Attr{Mode: mode & (t.d.Mode | 0o600), UID: t.d.UID, GID: t.d.GID, ModTime: t.d.Created}
+// A topicDir is a directory of the room.
+type topicDir struct{ topic }
+
+var _ synth.Attrser = topicDir{}
+
+// An innerDir is a directory whose files are made for each look-up, so that they have the present owner and mode also
+// for a process that has it as its working directory.
+type innerDir struct {
+	synth.Dir
+	again func(ctx context.Context) (synth.Dir, error)
 }
 
-// writable finds another topic that the caller is about to have messages published to. The kernel has not seen its mode.
-func (t topic) writable(ctx context.Context, name string) (client.Descriptor, error) {
-	if err := synth.Granted(ctx, "topics/"+name); err != nil {
-		return client.Descriptor{}, err
-	}
-	d, err := t.store.Topic(ctx, name)
+func (d innerDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
+	now, err := d.again(ctx)
 	if err != nil {
-		return d, err
+		return nil, err
 	}
-	return d, may(ctx, d, unix.W_OK)
+	return now.Lookup(ctx, name)
 }
 
-// may says dc.Denied unless the mode of a topic lets the caller at its log in a way, as by access(2).
-func may(ctx context.Context, d client.Descriptor, how uint32) error {
-	p, _ := dc.PrincipalOf(ctx)
-	if how |= unix.X_OK; p.GID == d.GID || slices.Contains(p.Groups, d.GID) {
-		how <<= 3
-	}
-	if p.UID != 0 && p.UID != d.UID && d.Mode&how != how {
-		return dc.Errorf(dc.Denied, "", d.Name, "the topic is of uid %d and has mode %#o", d.UID, d.Mode&0o777)
-	}
-	return nil
+func (t topic) inner(files func(topic) synth.Dir) synth.Dir {
+	return innerDir{files(t), func(ctx context.Context) (synth.Dir, error) {
+		t, err := t.current(ctx)
+		return files(t), err
+	}}
 }
 
 func (t topic) children() synth.Dir {
@@ -186,15 +181,19 @@ func (t topic) children() synth.Dir {
 	)
 }
 
-func (t topic) Lookup(ctx context.Context, name string) (synth.Node, error) {
+func (d topicDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
+	t, err := d.current(ctx)
+	if err != nil {
+		return nil, err
+	}
 	if name == controlName {
-		return t.control(), nil
+		return t.inner(topic.control), nil
 	}
 	return t.children().Lookup(ctx, name)
 }
 
-func (t topic) List(ctx context.Context, after string, limit int) ([]synth.DirEntry, error) {
-	return t.children().List(ctx, after, limit)
+func (d topicDir) List(ctx context.Context, after string, limit int) ([]synth.DirEntry, error) {
+	return d.children().List(ctx, after, limit)
 }
 
 // partitions is the directory `p`: one for each, with its log.
@@ -208,7 +207,8 @@ func (p partitions) dirs(ctx context.Context) (synth.Dir, error) {
 	for n := range uint32(set.Partitions) {
 		name := strconv.Itoa(int(n))
 		k := p.Key() + "/" + name
-		all = append(all, synth.Named{Name: name, Node: synth.Static(k, synth.Named{Name: "log", Node: p.log(k, &n)})})
+		files := func(t topic) synth.Dir { return synth.Static(k, synth.Named{Name: "log", Node: t.log(k, &n)}) }
+		all = append(all, synth.Named{Name: name, Node: p.inner(files)})
 	}
 	return synth.Static(p.Key(), all...), err
 }

@@ -89,6 +89,18 @@ func (t *Topics) Topic(ctx context.Context, name string) (Descriptor, error) {
 	return d, wrap(err, "topic.lookup", name)
 }
 
+// SetPerm is chmod(2) and chown(2) of a topic, as [Meta.SetPerm] describes.
+func (t *Topics) SetPerm(ctx context.Context, d Descriptor, mode, uid, gid *uint32) error {
+	meta, ok := t.meta.(interface {
+		SetPerm(ctx context.Context, d Descriptor, mode, uid, gid *uint32) (Descriptor, error)
+	})
+	if !ok {
+		return dc.Errorf(dc.Unsupported, "topic.setattr", d.Name, "the descriptors cannot be changed")
+	}
+	_, err := meta.SetPerm(ctx, d, mode, uid, gid)
+	return wrap(err, "topic.setattr", d.Name)
+}
+
 // List gives up to limit topics in name order, strictly after a name.
 func (t *Topics) List(ctx context.Context, after string, limit int) ([]Descriptor, error) {
 	all, err := t.meta.ListDescriptors(ctx, dc.KindTopic, after, limit)

@@ -84,6 +84,8 @@ const (
 	MaxTopicWaiters    = 32_768           // readers of consumer groups and followers of partitions that one leader lets wait
 	TopicLifeSign      = 5 * time.Second  // they hear from it so often, and look for another after twice that
 	TopicVisibility    = 30 * time.Second // the default: how long a reader may take before a message goes to another
+	TopicLinePause     = time.Second      // a line without a newline is published when nothing is written for so long
+	MaxTopicLostAcks   = 3                // acks of a reader of `next` that come too late in a row before its read fails
 	MaxTopicVisibility = 12 * time.Hour
 	MaxTopicRetention  = 100 * 365 * 24 * time.Hour // longer is for ever
 

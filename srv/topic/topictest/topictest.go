@@ -29,6 +29,8 @@ type World struct {
 	// Full is a group whose disk has reached its reserve, OldNode a node that is not upgraded yet.
 	Full    atomic.Uint64
 	OldNode atomic.Bool
+	// Release011 shuts the gate of the formats of 0.12.
+	Release011 atomic.Bool
 	// LoseAnswer, if it is set and says so, has a call fail as if its answer was lost.
 	LoseAnswer atomic.Pointer[func(method string) bool]
 	// Tamper, if it is set while nothing is under way, sees each request first and may change it.
@@ -65,11 +67,19 @@ func New(t testing.TB) *World {
 
 // Client makes the front of a node.
 func (w *World) Client(n dc.NodeID) *client.Topics {
-	t := client.NewTopics(client.New(client.Config{Node: n, Nodes: wire{w.local, w}, Directory: wire{}}), &w.names)
+	cfg := client.Config{Node: n, Nodes: wire{w.local, w}, Directory: wire{}, Format012: w.format012}
+	t := client.NewTopics(client.New(cfg), &w.names)
 	if n == 1 && w.service != nil {
 		t.Nearby = w.service
 	}
 	return t
+}
+
+func (w *World) format012() error {
+	if w.Release011.Load() {
+		return dc.Errorf(dc.Unsupported, "", "", "a node runs release 0.11")
+	}
+	return nil
 }
 
 // Elect ends the terms of all leaders and begins new ones.
@@ -144,6 +154,17 @@ func (n *names) Descriptor(_ context.Context, _, name string) (client.Descriptor
 		return d, nil
 	}
 	return client.Descriptor{}, dc.Errorf(dc.NotFound, "meta", name, "there is no such topic")
+}
+
+func (n *names) SetPerm(ctx context.Context, d client.Descriptor, mode, uid, gid *uint32) (client.Descriptor, error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	p, _ := dc.PrincipalOf(ctx)
+	d = n.all[d.Name]
+	perm, err := p.ChangePerm(d.Perm(), mode, uid, gid)
+	d.UID, d.GID, d.Mode = perm.UID, perm.GID, perm.Mode
+	n.all[d.Name] = d
+	return d, err
 }
 
 func (n *names) Forget(string, string) {}

@@ -1,0 +1,117 @@
+package topicfs
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"missingos/fs/synth"
+	"missingos/srv/client"
+	"missingos/srv/dc"
+)
+
+// A consumeFile is a group's .dc/consume: one message at a time, for programs that pass messages on, such as dcctl.
+// Each message follows a line that describes it, and a command written to the same descriptor says what became of it.
+// Until then it counts as unread.
+type consumeFile struct{ group }
+
+var _ synth.Parallel = consumeFile{}
+
+func (f consumeFile) Key() string { return f.key + "/" + controlName + "/consume" }
+
+// Parallel lets the workers of one machine share a round.
+func (f consumeFile) Parallel() bool { return true }
+
+// Attr lets those write who may read: as with `next`, they settle only the message that they hold.
+func (f consumeFile) Attr(context.Context) (synth.Attr, error) {
+	a := f.fileAttr(0o444)
+	a.Mode |= (a.Mode & 0o444) >> 1
+	return a, nil
+}
+
+func (f consumeFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
+	r, err := f.openReader(ctx, withHeader)
+	if err != nil {
+		return nil, err
+	}
+	return consumeHandle{r}, nil
+}
+
+func (r *reader) appendHeader(dst []byte, d *client.TopicDelivery) []byte {
+	return fmt.Appendf(dst, `{"partition":%d,"offset":%d,"deliveries":%d,"visibility_ms":%d,"framing":%q,"bytes":%d}`+"\n",
+		d.ID.Partition, d.ID.Offset, d.Deliveries, r.settings.Visibility.Milliseconds(), r.topic.Framing,
+		r.topic.Framing.Size(&d.Message))
+}
+
+type consumeHandle struct{ *reader }
+
+var _ synth.Writer = consumeHandle{}
+
+// Write takes one command.
+func (h consumeHandle) Write(ctx context.Context, data []byte, _ int64) (int, error) {
+	var err error
+	if command := strings.TrimSpace(string(data)); command == "stop" {
+		err = h.stop(ctx)
+	} else {
+		err = h.settle(ctx, command)
+	}
+	if err != nil {
+		return 0, dc.Wrap(err, "topic.consume", h.group.path())
+	}
+	return len(data), nil
+}
+
+// stop ends the reader as its close would. Unlike close(2) it returns only when the leader knows.
+func (h consumeHandle) stop(ctx context.Context) error {
+	ended := make(chan error, 1)
+	go func() { ended <- h.end() }()
+	select {
+	case err := <-ended:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+var outcomes = map[string]client.TopicOutcome{
+	"ack": client.TopicAck, "nack": client.TopicNack, "extend": client.TopicExtend, "unread": client.TopicUnread,
+}
+
+func parseOutcome(command string) (outcome client.TopicOutcome, d time.Duration, err error) {
+	verb, duration, timed := strings.Cut(command, " ")
+	switch outcome, known := outcomes[verb]; {
+	case known && !timed:
+		return outcome, 0, nil
+	case outcome == client.TopicNack || outcome == client.TopicExtend:
+		d, err = parseDuration(duration)
+		return outcome, d, err
+	}
+	return 0, 0, invalid("%.64q is not one of: ack, nack [DURATION], extend [DURATION], unread, stop", command)
+}
+
+// settle runs a command for the message that was read last. An ack travels with the next read, as that of `next` does.
+func (h consumeHandle) settle(ctx context.Context, command string) error {
+	outcome, duration, err := parseOutcome(command)
+	if err == nil {
+		err = h.calling.take(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	defer h.calling.give()
+	h.mu.Lock()
+	id, held := h.current, h.unsettled
+	if held {
+		h.unread, h.unsettled = false, outcome == client.TopicExtend
+	}
+	h.mu.Unlock()
+	switch {
+	case !held:
+		return invalid("this descriptor holds no message; read one to its end first")
+	case outcome == client.TopicAck:
+		h.consumer.Done(id)
+		return nil
+	}
+	return h.group.store.Settle(ctx, h.group.d, h.group.name, outcome, duration, id)
+}
