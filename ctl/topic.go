@@ -21,17 +21,7 @@ func topicCommands() []*Command {
 		},
 		topicPublish(),
 		topicTail(),
-		{
-			Noun: "topic", Verb: "take", Args: "TOPIC GROUP", Short: "take messages as a member of a consumer group, one a line, until interrupted",
-			Long:    "Asking for the following line acknowledges the one before. With plain tools: while read -r m; do ...; done < /dc/topics/TOPIC/groups/GROUP/next",
-			Example: "dcctl topic take orders billing",
-			Run: func(ctx context.Context, env *Env, _ any, args []string) error {
-				if len(args) != 2 {
-					return usagef("topic take needs a topic and a group")
-				}
-				return until(ctx, func() error { return env.copyOut(filepath.Join("topics", args[0], "groups", args[1], "next")) })
-			},
-		},
+		topicTake(),
 		{
 			Noun: "topic", Verb: "groups", Args: "TOPIC", Short: "list a topic's consumer groups and how far behind they are",
 			Long: "With plain tools: cd /dc/topics/TOPIC/groups; head */lag", Example: "dcctl topic groups orders",

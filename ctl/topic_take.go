@@ -1,0 +1,241 @@
+package ctl
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc/message"
+)
+
+const (
+	// firstRetry is how long a message rests after its command has failed once. It doubles with each delivery.
+	firstRetry = 100 * time.Millisecond
+	// workerGrace is how long a command may take to end after dcctl was interrupted, before it is killed.
+	workerGrace = 5 * time.Second
+	// stopWait is how long dcctl waits for the cluster when it ends.
+	stopWait = 3 * time.Second
+	// exitReaderGone is the status that a shell shows for a program whose pipe was closed.
+	exitReaderGone = exitError(128 + unix.SIGPIPE)
+)
+
+func topicTake() *Command {
+	return &Command{
+		Noun: "topic", Verb: "take", Args: "TOPIC GROUP [-- CMD [ARG ...]]",
+		Short: "take messages from a consumer group until interrupted; print each, or run a command for each",
+		Long: "Without CMD a message is acknowledged when the program behind the pipe has read it, or when it is " +
+			"written to a file or terminal. With CMD the message is the command's standard input, and DC_PARTITION, " +
+			"DC_OFFSET and DC_DELIVERIES describe it. Its lease is extended while the command runs. Exit status 0 " +
+			"acknowledges it; any other gives it back for another try. " +
+			"With plain tools: while read -r m; do ...; done < /dc/topics/TOPIC/groups/GROUP/next",
+		Example: "dcctl topic take orders billing\ndcctl topic take orders billing -- ./send-invoice",
+		Exits:   ", 141 the program behind the pipe has closed it",
+		Flags:   func(fs *flag.FlagSet) any { return fs },
+		Run: func(ctx context.Context, env *Env, flags any, args []string) error {
+			afterDashes := flags.(*flag.FlagSet).NArg()
+			if len(args) < 2 || len(args)-2 > afterDashes {
+				return usagef("topic take needs a topic and a group, and takes a command after --")
+			}
+			return runTopicTake(ctx, env, args[0], args[1], args[2:])
+		},
+	}
+}
+
+func runTopicTake(ctx context.Context, env *Env, topic, group string, command []string) error {
+	if len(command) > 0 {
+		if _, err := exec.LookPath(command[0]); err != nil {
+			return err
+		}
+	}
+	path, err := env.inTree(filepath.Join("topics", topic, "groups", group, ".dc/consume"))
+	if err != nil {
+		return err
+	}
+	// Not os.OpenFile: closing such a file would wait for a read that is blocked.
+	fd, err := unix.Open(path, unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return &os.PathError{Op: "open", Path: path, Err: err}
+	}
+	f := os.NewFile(uintptr(fd), path)
+	defer f.Close()
+	c := &consumer{f: f, in: bufio.NewReader(f)}
+	defer c.stop(env)
+	if len(command) == 0 {
+		return c.print(ctx, env.Stdout)
+	}
+	for err == nil {
+		var d delivery
+		if d, err = c.next(ctx); err == nil {
+			err = c.work(ctx, env, d, command)
+		}
+	}
+	return err
+}
+
+// A consumer is an open .dc/consume of a consumer group.
+type consumer struct {
+	f  *os.File
+	in *bufio.Reader
+}
+
+// A delivery is one message of that file.
+type delivery struct {
+	Partition    uint32 `json:"partition"`
+	Offset       uint64 `json:"offset"`
+	Deliveries   uint32 `json:"deliveries"`
+	VisibilityMs int64  `json:"visibility_ms"`
+	Framing      string `json:"framing"`
+	Bytes        uint32 `json:"bytes"`
+	frame        []byte
+}
+
+func (d delivery) visibility() time.Duration { return time.Duration(d.VisibilityMs) * time.Millisecond }
+
+// next waits for a message.
+func (c *consumer) next(ctx context.Context) (delivery, error) {
+	if err := ctx.Err(); err != nil {
+		return delivery{}, err
+	}
+	var d delivery
+	err := until(ctx, func() error {
+		header, err := c.in.ReadBytes('\n')
+		if err != nil {
+			return err
+		}
+		if err := json.Unmarshal(header, &d); err != nil {
+			return fmt.Errorf("%s: %w", c.f.Name(), err)
+		}
+		d.frame = make([]byte, d.Bytes)
+		_, err = io.ReadFull(c.in, d.frame)
+		return err
+	})
+	if err != nil {
+		return delivery{}, err
+	}
+	return d, nil
+}
+
+// settle writes a command for the message that was read last.
+func (c *consumer) settle(format string, args ...any) error {
+	_, err := fmt.Fprintf(c.f, format+"\n", args...)
+	return err
+}
+
+// stop has the last ack sent and an unread message given back before dcctl exits.
+func (c *consumer) stop(env *Env) {
+	ctx, cancel := context.WithTimeout(context.Background(), stopWait)
+	defer cancel()
+	if err := until(ctx, func() error { return c.settle("stop") }); err != nil {
+		fmt.Fprintln(env.Stderr, "dcctl: the last message may be delivered again:", explain(env, err))
+	}
+}
+
+// print writes messages to out, each when the one before was read.
+func (c *consumer) print(ctx context.Context, out io.Writer) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	sink := newSink(out)
+	stop, err := sink.watch(func() { cancel(exitReaderGone) })
+	if err != nil {
+		return err
+	}
+	defer stop()
+	for err == nil {
+		var d delivery
+		if d, err = c.next(ctx); err != nil {
+			break
+		}
+		if err = sink.deliver(ctx, d.frame); err == nil {
+			err = c.settle("ack")
+		}
+	}
+	if errors.Is(context.Cause(ctx), exitReaderGone) {
+		return exitReaderGone
+	}
+	return err
+}
+
+// work runs the command for one message, and settles that.
+func (c *consumer) work(ctx context.Context, env *Env, d delivery, command []string) error {
+	if err := c.settle("extend %s", d.visibility()); err != nil { // from here on the delivery counts
+		return warnIfLost(env, d, err)
+	}
+	cmd := workerCommand(ctx, env, d, command)
+	if err := cmd.Start(); err != nil {
+		_ = c.settle("unread") // or its lease runs out
+		return err
+	}
+	c.extendUntilExit(env, cmd, d)
+	switch {
+	case cmd.ProcessState != nil && cmd.ProcessState.Success():
+		return c.settle("ack")
+	case ctx.Err() != nil:
+		return warnIfLost(env, d, c.settle("nack"))
+	}
+	fmt.Fprintf(env.Stderr, "dcctl: %s: %s; message %d of partition %d is given back (delivery %d)\n",
+		command[0], cmd.ProcessState, d.Offset, d.Partition, d.Deliveries)
+	rest := min(firstRetry<<min(d.Deliveries-1, 20), d.visibility())
+	return warnIfLost(env, d, c.settle("nack %s", rest))
+}
+
+func workerCommand(ctx context.Context, env *Env, d delivery, command []string) *exec.Cmd {
+	input := d.frame
+	if d.Framing == message.Length.String() {
+		input, _, _ = message.Length.Cut(d.frame) // the daemon has framed it
+	}
+	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(input), env.Stdout, env.Stderr
+	cmd.Env = append(os.Environ(), fmt.Sprint("DC_PARTITION=", d.Partition), fmt.Sprint("DC_OFFSET=", d.Offset),
+		fmt.Sprint("DC_DELIVERIES=", d.Deliveries))
+	cmd.Cancel = func() error { return cmd.Process.Signal(unix.SIGTERM) }
+	cmd.WaitDelay = workerGrace
+	return cmd
+}
+
+// extendUntilExit waits for a command, and keeps its message leased meanwhile.
+func (c *consumer) extendUntilExit(env *Env, cmd *exec.Cmd, d delivery) {
+	exited := make(chan struct{})
+	go func() {
+		defer close(exited)
+		_ = cmd.Wait() // ProcessState tells how it has ended
+	}()
+	renew := time.NewTicker(d.visibility() / 3)
+	defer renew.Stop()
+	for {
+		select {
+		case <-exited:
+			return
+		case <-renew.C:
+			// After other errors it tries again: a new leader gives the lease its whole time.
+			if err := c.settle("extend %s", d.visibility()); errors.Is(err, unix.ESTALE) {
+				warnLost(env, d, err)
+				renew.Stop()
+			}
+		}
+	}
+}
+
+// warnIfLost turns the errors after which a worker should go on into a warning.
+func warnIfLost(env *Env, d delivery, err error) error {
+	if !errors.Is(err, unix.ESTALE) && !errors.Is(err, unix.EIO) {
+		return err
+	}
+	warnLost(env, d, err)
+	return nil
+}
+
+func warnLost(env *Env, d delivery, err error) {
+	fmt.Fprintf(env.Stderr, "dcctl: message %d of partition %d may be delivered again: %s\n",
+		d.Offset, d.Partition, explain(env, err))
+}
