@@ -198,13 +198,14 @@ func (t *Table[K]) tidyLocked(name K, f *file) {
 	}
 }
 
-func (f *file) conflict(l Lock) *Lock {
+// conflict finds the lock with the lowest offset among those that are in the way of l.
+func (f *file) conflict(l Lock) (lowest *Lock) {
 	for i := range f.locks {
-		if f.locks[i].conflicts(l) {
-			return &f.locks[i]
+		if h := &f.locks[i]; h.conflicts(l) && (lowest == nil || h.Start < lowest.Start) {
+			lowest = h
 		}
 	}
-	return nil
+	return lowest
 }
 
 // remove cuts the bytes of l out of what its holder has.

@@ -132,3 +132,17 @@ func TestWaitingInACircleIsRefused(t *testing.T) {
 		}
 	})
 }
+
+func TestTheLowestConflictIsReported(t *testing.T) {
+	var tab locktable.Table[string]
+	for _, l := range []locktable.Lock{record(1, 50, 59, true), record(2, 10, 19, false), record(1, 30, 39, true)} {
+		if err := tab.Lock(t.Context(), "f", l, false); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for exclusive, want := range map[bool]uint64{true: 10, false: 30} {
+		if got, found := tab.Conflict("f", record(3, 0, locktable.End, exclusive)); !found || got.Start != want {
+			t.Errorf("exclusive %v: got %+v, %v, want the lock at %d", exclusive, got, found, want)
+		}
+	}
+}

@@ -61,14 +61,14 @@ func (l Lock) Conflicts(o Lock) bool {
 // Locks are what is held of one file. No two locks of a holder overlap, nor do those of one mode touch.
 type Locks []Lock
 
-// Conflict finds a lock that is in the way of l.
-func (ls Locks) Conflict(l Lock) (Lock, bool) {
+// Conflict finds the lock with the lowest offset among those that are in the way of l.
+func (ls Locks) Conflict(l Lock) (lowest Lock, found bool) {
 	for _, h := range ls {
-		if h.Conflicts(l) {
-			return h, true
+		if h.Conflicts(l) && (!found || h.Start < lowest.Start) {
+			lowest, found = h, true
 		}
 	}
-	return Lock{}, false
+	return lowest, found
 }
 
 // Holds tells whether l is held, in its mode.
