@@ -78,6 +78,8 @@ func (c *fileCache) moves(q *dcpb.DataRenameRequest, moved, replaced file.Ino) [
 		from.unknown = replaced == 0 || from.dir != to.dir // that the other directory has changed meanwhile would not be heard of this one
 	case from.dir == to.dir && from.name == to.name:
 		return nil
+	case q.Flags&unix.RENAME_WHITEOUT != 0:
+		from.unknown = true // the reply does not name the whiteout
 	}
 	to.unknown = moved == 0
 	return []named{from, to}

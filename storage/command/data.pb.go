@@ -724,9 +724,10 @@ type DataMake struct {
 	Exclusive bool                   `protobuf:"varint,6,opt,name=exclusive,proto3" json:"exclusive,omitempty"`
 	// Version 2 from here. full_mode is the mode without the umask, which counts instead where the directory has a default access control list.
 	FullMode      *uint32 `protobuf:"varint,7,opt,name=full_mode,json=fullMode,proto3,oneof" json:"full_mode,omitempty"`
-	Nameless      bool    `protobuf:"varint,8,opt,name=nameless,proto3" json:"nameless,omitempty"` // O_TMPFILE: no entry; name is empty
-	Linkable      bool    `protobuf:"varint,9,opt,name=linkable,proto3" json:"linkable,omitempty"` // a nameless file that may be given a name
-	Slot          *uint32 `protobuf:"varint,10,opt,name=slot,proto3,oneof" json:"slot,omitempty"`  // version 5: of the new inode; default: its directory's
+	Nameless      bool    `protobuf:"varint,8,opt,name=nameless,proto3" json:"nameless,omitempty"`  // O_TMPFILE: no entry; name is empty
+	Linkable      bool    `protobuf:"varint,9,opt,name=linkable,proto3" json:"linkable,omitempty"`  // a nameless file that may be given a name
+	Slot          *uint32 `protobuf:"varint,10,opt,name=slot,proto3,oneof" json:"slot,omitempty"`   // version 5: of the new inode; default: its directory's
+	Whiteout      bool    `protobuf:"varint,11,opt,name=whiteout,proto3" json:"whiteout,omitempty"` // format 0.12: a character device 0:0, which any user may make
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -829,6 +830,13 @@ func (x *DataMake) GetSlot() uint32 {
 		return *x.Slot
 	}
 	return 0
+}
+
+func (x *DataMake) GetWhiteout() bool {
+	if x != nil {
+		return x.Whiteout
+	}
+	return false
 }
 
 type DataLink struct {
@@ -1121,7 +1129,8 @@ type DataRename struct {
 	Name          []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	NewParent     uint64                 `protobuf:"varint,3,opt,name=new_parent,json=newParent,proto3" json:"new_parent,omitempty"`
 	NewName       []byte                 `protobuf:"bytes,4,opt,name=new_name,json=newName,proto3" json:"new_name,omitempty"`
-	Flags         uint32                 `protobuf:"varint,5,opt,name=flags,proto3" json:"flags,omitempty"` // renameat2(2): 1 no replace, 2 exchange
+	Flags         uint32                 `protobuf:"varint,5,opt,name=flags,proto3" json:"flags,omitempty"`       // renameat2(2): 1 no replace, 2 exchange
+	Whiteout      bool                   `protobuf:"varint,6,opt,name=whiteout,proto3" json:"whiteout,omitempty"` // format 0.12: leave a whiteout under the old name
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1189,6 +1198,13 @@ func (x *DataRename) GetFlags() uint32 {
 		return x.Flags
 	}
 	return 0
+}
+
+func (x *DataRename) GetWhiteout() bool {
+	if x != nil {
+		return x.Whiteout
+	}
+	return false
 }
 
 type DataSetAttr struct {
@@ -4078,7 +4094,7 @@ const file_data_proto_rawDesc = "" +
 	"DataCaller\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
-	"\x06groups\x18\x03 \x03(\rR\x06groups\"\x9e\x02\n" +
+	"\x06groups\x18\x03 \x03(\rR\x06groups\"\xba\x02\n" +
 	"\bDataMake\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\x04R\x06parent\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +
@@ -4090,7 +4106,8 @@ const file_data_proto_rawDesc = "" +
 	"\bnameless\x18\b \x01(\bR\bnameless\x12\x1a\n" +
 	"\blinkable\x18\t \x01(\bR\blinkable\x12\x17\n" +
 	"\x04slot\x18\n" +
-	" \x01(\rH\x01R\x04slot\x88\x01\x01B\f\n" +
+	" \x01(\rH\x01R\x04slot\x88\x01\x01\x12\x1a\n" +
+	"\bwhiteout\x18\v \x01(\bR\bwhiteoutB\f\n" +
 	"\n" +
 	"_full_modeB\a\n" +
 	"\x05_slot\"H\n" +
@@ -4115,7 +4132,7 @@ const file_data_proto_rawDesc = "" +
 	"\x03dir\x18\x01 \x01(\x04R\x03dir\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x10\n" +
 	"\x03ino\x18\x03 \x01(\x04R\x03ino\x12\x12\n" +
-	"\x04type\x18\x04 \x01(\rR\x04type\"\x88\x01\n" +
+	"\x04type\x18\x04 \x01(\rR\x04type\"\xa4\x01\n" +
 	"\n" +
 	"DataRename\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\x04R\x06parent\x12\x12\n" +
@@ -4123,7 +4140,8 @@ const file_data_proto_rawDesc = "" +
 	"\n" +
 	"new_parent\x18\x03 \x01(\x04R\tnewParent\x12\x19\n" +
 	"\bnew_name\x18\x04 \x01(\fR\anewName\x12\x14\n" +
-	"\x05flags\x18\x05 \x01(\rR\x05flags\"\x9c\x02\n" +
+	"\x05flags\x18\x05 \x01(\rR\x05flags\x12\x1a\n" +
+	"\bwhiteout\x18\x06 \x01(\bR\bwhiteout\"\x9c\x02\n" +
 	"\vDataSetAttr\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x17\n" +
 	"\x04mode\x18\x02 \x01(\rH\x00R\x04mode\x88\x01\x01\x12\x15\n" +

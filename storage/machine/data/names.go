@@ -116,7 +116,7 @@ func (o *operation) mayMake(op string, dir *command.DataInode, c *command.DataMa
 			return dc.Errorf(dc.NameTooLong, op, string(c.Name), "a target of %d bytes, allowed are 1 to %d", len(c.Target), dc.MaxPathBytes-1)
 		}
 	case file.CharDev, file.BlockDev:
-		if o.who.GetUid() != 0 {
+		if o.who.GetUid() != 0 && !c.Whiteout {
 			return dc.Errorf(dc.NotOwner, op, string(c.Name), "only root makes device files")
 		}
 	default:

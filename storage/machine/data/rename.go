@@ -12,6 +12,7 @@ import (
 const (
 	RenameNoReplace = 1
 	RenameExchange  = 2
+	RenameWhiteout  = 4 // a command carries it as DataRename.Whiteout, and is refused with it among its flags
 )
 
 // A move is a rename whose two ends have been loaded. newDir is dir when both are the same directory, so that changes meet.
@@ -24,7 +25,8 @@ type move struct {
 
 func (o *operation) rename(c *command.DataRename) (*command.DataResult, error) {
 	const op = "rename"
-	if c.Flags&^uint32(RenameNoReplace|RenameExchange) != 0 || c.Flags == RenameNoReplace|RenameExchange {
+	if c.Flags&^uint32(RenameNoReplace|RenameExchange) != 0 || c.Flags == RenameNoReplace|RenameExchange ||
+		c.Whiteout && c.Flags == RenameExchange {
 		return nil, dc.Errorf(dc.Invalid, op, string(c.Name), "unsupported flags %#x", c.Flags)
 	}
 	m, err := o.loadMove(op, c)
@@ -47,7 +49,13 @@ func (o *operation) rename(c *command.DataRename) (*command.DataResult, error) {
 	if exchange {
 		return o.exchange(m), nil
 	}
-	return o.replace(m), nil
+	res := o.replace(m)
+	if c.Whiteout {
+		whiteout := o.newInode(m.dir, &command.DataMake{Name: m.name, Mode: file.CharDev})
+		o.enter(m.dir, m.name, whiteout)
+		o.put(whiteout)
+	}
+	return res, nil
 }
 
 func (o *operation) loadMove(op string, c *command.DataRename) (*move, error) {
