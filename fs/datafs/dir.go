@@ -2,6 +2,7 @@ package datafs
 
 import (
 	"context"
+	"strings"
 	"sync"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -15,16 +16,17 @@ const (
 	firstOff = 2   // "." and ".." come before the entries
 )
 
-// A dirHandle is an open directory. The kernel names a place in it by an offset, which is the number of entries before it; the
-// handle remembers the name that each page starts after, so it never holds more than a page and can go back.
+// A dirHandle is an open directory. It holds one page of entries, and the meaning of the offsets that it gave out.
 type dirHandle struct {
-	ino file.Ino
-
-	mu     sync.Mutex
-	starts []string // starts[i] is the name before page i
-	page   int      // the page held
-	held   []file.Entry
+	ino    file.Ino
 	parent file.Ino
+
+	mu        sync.Mutex
+	positions positions
+	next      uint64       // the offset at which held begins; 0: nothing is held
+	held      []file.Entry // fetched, and not yet given to the kernel
+	more      bool         // there may be entries after held
+	from      string       // no entry before this name is left to give
 }
 
 // OpenDir implements fuse.RawFileSystem.
@@ -38,7 +40,7 @@ func (f *FS) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.last++
-	f.dirs[f.last] = &dirHandle{ino: c.Attr.Ino, parent: c.Attr.Parent, starts: []string{""}, page: -1}
+	f.dirs[f.last] = &dirHandle{ino: c.Attr.Ino, parent: c.Attr.Parent}
 	out.Fh = f.last
 	return fuse.OK
 }
@@ -69,58 +71,108 @@ func (f *FS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntry
 	defer stop()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	off := in.Offset
-	if off == 0 {
-		d.starts, d.page, d.held = []string{""}, -1, nil // rewinddir(3) sees the directory as it is now
-		if !out.AddDirEntry(fuse.DirEntry{Name: ".", Ino: uint64(d.ino), Mode: file.Dir, Off: 1}) {
-			return fuse.OK
-		}
-		off = 1
-	}
-	if off == 1 {
-		if !out.AddDirEntry(fuse.DirEntry{Name: "..", Ino: uint64(max(d.parent, 1)), Mode: file.Dir, Off: firstOff}) {
-			return fuse.OK
-		}
-		off = firstOff
-	}
-	for ; ; off++ {
-		e, err := d.entry(ctx, f.cfg.Service, int(off-firstOff))
-		if err != nil {
-			return f.status(ctx, err)
-		}
-		if e != nil && d.ino == file.Root && e.Name == file.JobsDir {
-			continue
-		}
-		if e == nil || !out.AddDirEntry(fuse.DirEntry{Name: e.Name, Ino: uint64(e.Attr.Ino), Mode: e.Attr.Mode, Off: off + 1}) {
-			return fuse.OK
-		}
-	}
+	return f.status(ctx, d.read(ctx, f.cfg.Service, in.Offset, out))
 }
 
-// entry gives entry number i, or nil after the last. The lock is held while its page is fetched: one listing has one reader.
-func (d *dirHandle) entry(ctx context.Context, names Names, i int) (*file.Entry, error) {
-	page := i / dirPage
-	for page >= len(d.starts) { // the next, or a place that was told before a rewind
-		if err := d.hold(ctx, names, len(d.starts)-1); err != nil || len(d.held) < dirPage {
-			return nil, err
-		}
-		d.starts = append(d.starts, d.held[dirPage-1].Name)
-	}
-	if err := d.hold(ctx, names, page); err != nil || i%dirPage >= len(d.held) {
-		return nil, err
-	}
-	return &d.held[i%dirPage], nil
-}
-
-// hold fetches a page whose start is known, unless it is the one held. A directory that has been removed has no entries.
-func (d *dirHandle) hold(ctx context.Context, names Names, page int) error {
-	if page == d.page {
+// read fills out from an offset on. The lock is held while pages are fetched: one listing has one reader.
+func (d *dirHandle) read(ctx context.Context, names Names, off uint64, out *fuse.DirEntryList) error {
+	if off == 0 && !out.AddDirEntry(fuse.DirEntry{Name: ".", Ino: uint64(d.ino), Mode: file.Dir, Off: 1}) {
 		return nil
 	}
-	held, err := names.List(ctx, d.ino, d.starts[page], dirPage)
-	if err != nil && dc.KindOf(err) != dc.Stale {
-		return err
+	if off < firstOff {
+		d.start("") // rewinddir(3) sees the directory as it is now
+		if err := d.fill(ctx, names); err != nil {
+			return err
+		}
+		d.next = d.positions.offset(d.nameAt(0), firstOff)
+		if !out.AddDirEntry(fuse.DirEntry{Name: "..", Ino: uint64(max(d.parent, 1)), Mode: file.Dir, Off: d.next}) {
+			return nil
+		}
+	} else if off != d.next {
+		if err := d.seek(ctx, names, off); err != nil {
+			return err
+		}
 	}
-	d.page, d.held = page, held
+	for {
+		if err := d.fill(ctx, names); err != nil || len(d.held) == 0 {
+			return err
+		}
+		e, next := d.held[0], d.positions.offset(d.nameAt(1), d.next+1)
+		if !out.AddDirEntry(fuse.DirEntry{Name: e.Name, Ino: uint64(e.Attr.Ino), Mode: e.Attr.Mode, Off: next}) {
+			return nil
+		}
+		d.advance(next)
+	}
+}
+
+// start makes the listing go on at the first name that is not before from.
+func (d *dirHandle) start(from string) { d.from, d.held, d.more, d.next = from, nil, true, 0 }
+
+// advance passes the first held entry; next is the offset after it.
+func (d *dirHandle) advance(next uint64) { d.from, d.held, d.next = d.nameAt(1), d.held[1:], next }
+
+// nameAt is the name of held entry i. Just after the last entry it is the lowest name that could follow.
+func (d *dirHandle) nameAt(i int) string {
+	switch {
+	case i < len(d.held):
+		return d.held[i].Name
+	case i == 0:
+		return d.from
+	}
+	return d.held[i-1].Name + "\x01"
+}
+
+// seek goes to an offset. One that this handle does not remember is reached by counting entries from the nearest one
+// that it does, so an offset from another descriptor works as long as the directory has not changed.
+func (d *dirHandle) seek(ctx context.Context, names Names, off uint64) error {
+	from, at := d.positions.nearest(off)
+	d.start(from)
+	for ; ; at++ {
+		if err := d.fill(ctx, names); err != nil {
+			return err
+		}
+		d.positions.offset(d.nameAt(0), at)
+		if at == off || len(d.held) == 0 {
+			d.next = off
+			return nil
+		}
+		d.advance(0)
+	}
+}
+
+// fill fetches until two entries are held or there are no more: the offset that goes with an entry names the one
+// after it. A directory that has been removed has no entries.
+func (d *dirHandle) fill(ctx context.Context, names Names) error {
+	for after := ""; d.more && len(d.held) < 2; {
+		if len(d.held) > 0 {
+			after = max(after, d.held[0].Name)
+		} else {
+			after = max(after, nameBefore(d.from))
+		}
+		page, err := names.List(ctx, d.ino, after, dirPage)
+		if err != nil && dc.KindOf(err) != dc.Stale {
+			return err
+		}
+		if d.more = len(page) == dirPage; d.more {
+			after = page[dirPage-1].Name
+		}
+		for _, e := range page {
+			if e.Name >= d.from && (d.ino != file.Root || e.Name != file.JobsDir) {
+				d.held = append(d.held, e)
+			}
+		}
+	}
 	return nil
+}
+
+// nameBefore gives a string that sorts before name, with no valid name between the two.
+func nameBefore(name string) string {
+	if name == "" {
+		return ""
+	}
+	last := len(name) - 1
+	if name[last] <= 1 {
+		return name[:last]
+	}
+	return name[:last] + string([]byte{name[last] - 1}) + strings.Repeat("\xff", max(0, nameMax-len(name)))
 }
