@@ -79,6 +79,11 @@ func (f *FS) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrO
 		}
 	}
 	n := f.open(ino)
+	if n != nil && set.Size != nil {
+		if err := n.busyHere(ctx, f, file.ClaimWrite); err != nil {
+			return f.status(ctx, err)
+		}
+	}
 	if same, ok := f.justSo(ctx, ino, set); ok {
 		a = same
 	} else if n != nil && (set.Size != nil || set.Mtime != nil || set.UID != nil || set.GID != nil || set.Mode != nil) {
@@ -86,8 +91,16 @@ func (f *FS) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrO
 	} else {
 		a, err = f.cfg.Service.SetAttr(ctx, ino, set)
 	}
+	if err == nil && set.Size != nil && mayBePrivileged(a) {
+		if err = f.dropPrivileges(ctx, a, in.Valid&fuse.FATTR_KILL_SUIDGID == 0); err == nil {
+			a, err = f.cfg.Service.Stat(ctx, ino, 0)
+		}
+	}
 	if err != nil {
 		return f.status(ctx, err)
+	}
+	if n != nil && set.Size != nil {
+		n.twins.zeroed(f, *set.Size, file.MaxFileBytes)
 	}
 	a = f.saw(a)
 	*out = fuse.AttrOut{}
@@ -138,7 +151,7 @@ func setAttrOf(in *fuse.SetAttrIn) file.SetAttr {
 			return &now
 		}
 		given = true
-		t := int64(sec)*1e9 + int64(nsec)
+		t := joinTime(sec, nsec)
 		return &t
 	}
 	set.Atime = when(fuse.FATTR_ATIME, fuse.FATTR_ATIME_NOW, in.Atime, in.Atimensec)

@@ -31,6 +31,9 @@ func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (ui
 	if err := from.inode.flush(ctx); err != nil && dc.KindOf(err) != dc.Stale {
 		return 0, f.status(ctx, err)
 	}
+	if err := to.inode.beforeChange(ctx); err != nil {
+		return 0, f.status(ctx, err)
+	}
 	replaces, err := to.inode.endangers(ctx, c.ToOff)
 	if err == nil && replaces && c.From.Slot() == c.To.Slot() { // else it is copied, as any write
 		err = from.inode.syncSource(ctx)

@@ -28,6 +28,10 @@ func TestMain(m *testing.M) {
 		watchFile(path)
 		return
 	}
+	if path := os.Getenv(storePath); path != "" {
+		storeInFile(path)
+		return
+	}
 	goleak.VerifyTestMain(m)
 }
 

@@ -27,16 +27,20 @@ func (f *FS) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status
 	if off < 0 || end < off || end > file.MaxFileBytes {
 		return fuse.Status(unix.EFBIG)
 	}
+	if err := h.inode.beforeChange(ctx); err != nil {
+		return f.status(ctx, err)
+	}
 	const keep, punchHole, zero = unix.FALLOC_FL_KEEP_SIZE, unix.FALLOC_FL_PUNCH_HOLE, unix.FALLOC_FL_ZERO_RANGE
 	switch in.Mode {
 	case 0:
 		return f.status(ctx, h.inode.extend(ctx, end))
 	case keep:
 		return fuse.OK
-	case punchHole | keep, zero | keep:
-		return f.status(ctx, h.inode.punchHole(ctx, off, end, false))
-	case zero:
-		return f.status(ctx, h.inode.punchHole(ctx, off, end, true))
+	case punchHole | keep, zero | keep, zero:
+		if err = h.inode.punchHole(ctx, off, end, in.Mode == zero); err == nil {
+			h.inode.twins.zeroed(f, off, end)
+		}
+		return f.status(ctx, err)
 	}
 	return fuse.Status(unix.EOPNOTSUPP)
 }

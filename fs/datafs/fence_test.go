@@ -207,7 +207,7 @@ func TestFsyncIsDoneWhenAnothersWriteIsRefused(t *testing.T) {
 // TestWithoutItsFenceADescriptorWritesAgain also shows what is refused at once.
 func TestWithoutItsFenceADescriptorWritesAgain(t *testing.T) {
 	a, _ := two(t)
-	write(t, a+"/f", "")
+	check(t, unix.Mknod(a+"/f", unix.S_IFREG|0o644, 0)) // a descriptor would linger for a moment after its close
 	for _, bad := range []string{"5", "@l", "0@l", "x@l", "5@", "5@/"} {
 		if err := unix.Setxattr(a+"/f", "user.dc.fence", []byte(bad), 0); !errors.Is(err, unix.EINVAL) {
 			t.Errorf("%q: %v, want EINVAL", bad, err)

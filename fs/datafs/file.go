@@ -18,9 +18,11 @@ const fmodeExec = 0x20 // in open flags: the kernel opens the file to execute it
 // A handle is an open file description.
 type handle struct {
 	inode    *inode
+	view     *FS        // the mount that it belongs to
+	claims   file.Claim // what it needs while it is open
 	flags    uint32
 	writable bool
-	appends  bool
+	appends  bool // it was opened with O_APPEND
 	sync     bool
 	direct   bool                     // the kernel does not ask for fresh attributes before it reads
 	opener   uint32                   // the thread that opened it
@@ -96,7 +98,13 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	f.openHandle(&in.InHeader, in.Flags, &c, out)
+	h := f.openHandle(&in.InHeader, in.Flags, &c, out)
+	if err := f.claimOpen(ctx, &in.InHeader, h, out.Fh, &c.Attr); err != nil {
+		return f.status(ctx, err)
+	}
+	if h.writable && !f.guest && h.inode.behind() { // another node has published for this open
+		h.inode.followChange(ctx)
+	}
 	f.kernel.opened(c.Attr)
 	if !f.guest && f.kernel.keepsPages(c.Attr, f.still) {
 		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
@@ -104,7 +112,41 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 	return fuse.OK
 }
 
-func (f *FS) openHandle(in *fuse.InHeader, flags uint32, c *file.Content, out *fuse.OpenOut) {
+// claimOpen gets the claims of a handle of a file that existed, and brings a up to date. If it fails, so has the open.
+func (f *FS) claimOpen(ctx context.Context, in *fuse.InHeader, h *handle, fh uint64, a *file.Attr) error {
+	err := h.claim(ctx, false)
+	if err == nil && h.claims == file.ClaimExec && f.claims != nil {
+		err = h.inode.refresh(ctx) // a writer may have finished meanwhile
+	}
+	if err != nil {
+		f.Release(nil, &fuse.ReleaseIn{InHeader: *in, Fh: fh})
+		return err
+	}
+	if h.claims != 0 {
+		h.inode.mu.Lock()
+		defer h.inode.mu.Unlock()
+		*a = h.inode.last
+	}
+	return nil
+}
+
+// claimMade gets the claims of a handle whose open has made the file. The file is there even if that fails, so the open
+// succeeds, and the claims are asked for again.
+func (h *handle) claimMade(ctx context.Context) {
+	if err := h.claim(ctx, true); err != nil {
+		h.inode.use(h, true)
+	}
+}
+
+// claimsToMake gives the claims that are asked for along with a new file.
+func (f *FS) claimsToMake(flags uint32) file.Claim {
+	if claims := f.claimsFor(flags); claims != 0 && f.claims != nil {
+		return claims | file.ClaimBuffer
+	}
+	return 0
+}
+
+func (f *FS) openHandle(in *fuse.InHeader, flags uint32, c *file.Content, out *fuse.OpenOut) *handle {
 	h := f.newHandle(in, flags, c)
 	if h.appends || flags&fmodeExec == 0 && (f.guest || !h.writable && f.mapsDirect.Load()) {
 		h.direct = true
@@ -117,12 +159,14 @@ func (f *FS) openHandle(in *fuse.InHeader, flags uint32, c *file.Content, out *f
 		out.Fh |= writeBit
 	}
 	f.handles[out.Fh] = h
+	return h
 }
 
 func (f *FS) newHandle(in *fuse.InHeader, flags uint32, c *file.Content) *handle {
 	h := &handle{
 		inode: f.acquire(c), flags: flags, opener: in.Pid, writable: flags&unix.O_ACCMODE != unix.O_RDONLY, sync: flags&unix.O_DSYNC != 0, direct: flags&unix.O_DIRECT != 0,
 	}
+	h.view, h.claims = f, f.claimsFor(flags)
 	h.losses = h.inode.lossesSoFar()
 	h.appends = h.writable && flags&unix.O_APPEND != 0
 	if f.guest && h.writable {
@@ -138,18 +182,16 @@ func (f *FS) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out 
 	mode := file.Regular | in.Mode&0o7777
 	a, existed, err := f.cfg.Service.Make(ctx, file.Make{
 		Dir: file.Ino(in.NodeId), Name: name, Mode: mode &^ (in.Umask & 0o777), FullMode: &mode, Exclusive: in.Flags&unix.O_EXCL != 0, Open: true,
+		Claim: f.claimsToMake(in.Flags),
 	})
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	c := file.Content{Attr: a, To: 1 << 62}
-	if existed {
-		if c, err = f.reopen(ctx, a, in.Flags); err != nil {
-			return f.status(ctx, err)
-		}
-		a = c.Attr
+	if !existed {
+		f.openHandle(&in.InHeader, in.Flags, &file.Content{Attr: a, To: 1 << 62}, &out.OpenOut).claimMade(ctx)
+	} else if a, err = f.reopen(ctx, in, a, &out.OpenOut); err != nil {
+		return f.status(ctx, err)
 	}
-	f.openHandle(&in.InHeader, in.Flags, &c, &out.OpenOut)
 	fillEntry(&out.EntryOut, f.saw(a))
 	return fuse.OK
 }
@@ -161,32 +203,39 @@ func (f *FS) Tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fuse.Create
 	mode := file.Regular | in.Mode&0o7777
 	a, _, err := f.cfg.Service.Make(ctx, file.Make{
 		Dir: file.Ino(in.NodeId), Mode: mode &^ (in.Umask & 0o777), FullMode: &mode, Nameless: true, Linkable: in.Flags&unix.O_EXCL == 0, Open: true,
+		Claim: f.claimsToMake(in.Flags),
 	})
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	f.openHandle(&in.InHeader, in.Flags, &file.Content{Attr: a, To: 1 << 62}, &out.OpenOut)
+	f.openHandle(&in.InHeader, in.Flags, &file.Content{Attr: a, To: 1 << 62}, &out.OpenOut).claimMade(ctx)
 	f.lostName(a.Ino)
 	fillEntry(&out.EntryOut, a)
 	return fuse.OK
 }
 
 // reopen opens a file that a creation found, and truncates it if flags say so: the kernel believes it is new.
-func (f *FS) reopen(ctx context.Context, a file.Attr, flags uint32) (file.Content, error) {
+func (f *FS) reopen(ctx context.Context, in *fuse.CreateIn, a file.Attr, out *fuse.OpenOut) (file.Attr, error) {
 	defer f.cfg.Service.Closed(a.Ino)
 	if a.IsDir() {
-		return file.Content{}, dc.Errorf(dc.IsDir, "open", a.Ino.String(), "")
+		return a, dc.Errorf(dc.IsDir, "open", a.Ino.String(), "")
 	}
-	c, err := f.cfg.Service.Open(ctx, a.Ino, access(flags))
-	if err != nil || flags&unix.O_TRUNC == 0 {
-		return c, err
+	c, err := f.cfg.Service.Open(ctx, a.Ino, access(in.Flags))
+	if err != nil {
+		return a, err
 	}
-	zero := int64(0)
-	if c.Attr, err = f.cfg.Service.SetAttr(ctx, a.Ino, file.SetAttr{Size: &zero, Open: true}); err != nil {
-		f.cfg.Service.Closed(a.Ino)
-		return c, err
+	h := f.openHandle(&in.InHeader, in.Flags, &c, out)
+	a = c.Attr
+	if err := f.claimOpen(ctx, &in.InHeader, h, out.Fh, &a); err != nil || in.Flags&unix.O_TRUNC == 0 {
+		return a, err
 	}
-	return file.Content{Attr: c.Attr, To: 1 << 62}, nil
+	if err = h.inode.beforeChange(ctx); err == nil {
+		a, err = h.inode.setAttr(ctx, file.SetAttr{Size: new(int64(0)), Open: true})
+	}
+	if err != nil {
+		f.Release(nil, &fuse.ReleaseIn{InHeader: in.InHeader, Fh: out.Fh})
+	}
+	return a, err
 }
 
 func (f *FS) handle(fh uint64) *handle {
@@ -206,6 +255,11 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 	if _, err := h.guard(ctx); err != nil {
 		return nil, f.status(ctx, err)
 	}
+	// Only reads that bypass the kernel's cache name their lock owner. Nobody can change a program that is running.
+	paging := in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.claims != file.ClaimExec
+	if paging && !f.guest {
+		h.inode.claimPages(ctx)
+	}
 	if h.direct || in.Flags&unix.O_DIRECT != 0 {
 		if err := h.inode.refresh(ctx); err != nil {
 			return nil, f.status(ctx, err)
@@ -214,6 +268,9 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 	n, err := h.inode.read(ctx, int64(in.Offset), buf[:min(len(buf), int(in.Size))])
 	if err != nil {
 		return nil, f.status(ctx, err)
+	}
+	if paging {
+		h.inode.gavePages(f, int64(in.Offset), buf[:n])
 	}
 	return fuse.ReadResultData(buf[:n]), fuse.OK
 }
@@ -230,11 +287,21 @@ func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 		return 0, f.status(ctx, dc.Errorf(dc.TooLarge, "write", h.inode.ino.String(), "offset %d is beyond the limit of %d for a file", in.Offset, int64(file.MaxFileBytes)))
 	}
 	who, _ := dc.PrincipalOf(ctx)
-	appends := h.appends && in.WriteFlags&fuse.WRITE_CACHE == 0
-	if err := h.inode.write(ctx, who, h, appends, int64(in.Offset), data); err != nil {
+	// Each request carries the descriptor's flags as they are now, after fcntl(2) and with RWF_DSYNC and RWF_SYNC.
+	n, off, mapped := h.inode, int64(in.Offset), in.WriteFlags&fuse.WRITE_CACHE != 0
+	err := n.writeFrom(ctx, who, h, !mapped && in.Flags&unix.O_APPEND != 0, off, func() ([]byte, error) {
+		if mapped {
+			return n.mergePages(ctx, f, off, data)
+		}
+		return data, n.dropPrivileges(ctx, in.WriteFlags&fuse.WRITE_KILL_SUIDGID == 0)
+	})
+	if err != nil {
 		return 0, f.status(ctx, err)
 	}
-	if h.sync {
+	if in.WriteFlags&fuse.WRITE_LOCKOWNER == 0 { // only writes that bypass the kernel's cache name their lock owner
+		n.twins.wrote(f, off, data)
+	}
+	if h.sync || in.Flags&unix.O_DSYNC != 0 {
 		if err := h.told(ctx, h.inode.sync(ctx)); err != nil {
 			return 0, f.status(ctx, err)
 		}
@@ -294,6 +361,7 @@ func (f *FS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 		f.cfg.Log.Error("written data was lost: it could not be published by the time its file was closed", "inode", uint64(n.ino), "err", err)
 	}
 	_, _ = h.guard(ctx) // a loss that nobody has heard of is not left for who opens the file next
+	n.unuse(h)
 	last := f.release(n)
 	f.cfg.Service.Closed(n.ino)
 	n.mu.Lock()

@@ -60,6 +60,10 @@ type FS struct {
 // shared is what all connections of a node have in common.
 type shared struct {
 	cfg        Config
+	claims     Claims        // nil: the service has none
+	reclaiming atomic.Bool   // see keepClaims
+	firstOpen  chan struct{} // wakes tendClaims
+	twinBytes  atomic.Int64
 	pages      pageDropper
 	recent     recentLookups
 	kernel     *kernelCache
@@ -89,9 +93,14 @@ func New(cfg Config) *FS {
 	}
 	ctx, stop := context.WithCancel(dc.WithPrincipal(context.Background(), dc.System(cfg.Node)))
 	f := (&shared{cfg: cfg, stop: stop, inodes: map[file.Ino]*inode{}, last: synth.FirstNumber()}).view(cfg.Door)
+	f.firstOpen = make(chan struct{}, 1)
 	f.blocks = newBlockCache(cfg.Service, cfg.Node)
 	f.kernel = newKernelCache(cfg.Service)
 	cfg.Service.SetKeeper(f.kernel)
+	if f.claims, _ = cfg.Service.(Claims); f.claims != nil {
+		f.claims.SetClaimHolder(claimHolder{f})
+		f.done.Go(func() { f.tendClaims(ctx) })
+	}
 	f.done.Go(func() { f.kernel.notify(ctx) })
 	f.done.Go(func() { f.background(ctx) })
 	f.done.Go(func() { f.reportOpens(ctx) })
@@ -265,9 +274,9 @@ func fillAttr(out *fuse.Attr, a *file.Attr) {
 	if a.IsDir() {
 		out.Size, out.Blocks = blockBytes, blockBytes/512
 	}
-	out.Atime, out.Atimensec = uint64(a.Atime/1e9), uint32(a.Atime%1e9)
-	out.Mtime, out.Mtimensec = uint64(a.Mtime/1e9), uint32(a.Mtime%1e9)
-	out.Ctime, out.Ctimensec = uint64(a.Ctime/1e9), uint32(a.Ctime%1e9)
+	out.Atime, out.Atimensec = splitTime(a.Atime)
+	out.Mtime, out.Mtimensec = splitTime(a.Mtime)
+	out.Ctime, out.Ctimensec = splitTime(a.Ctime)
 }
 
 // fillEntry answers a request that found or made a. It promises nothing: the times to live are 0.

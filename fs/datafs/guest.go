@@ -70,6 +70,9 @@ func (f *FS) opened(in *fuse.InHeader, node, fh uint64) (*handle, fuse.Status) {
 	}
 	delete(f.inherited, fh)
 	h := f.newHandle(in, flags|unix.O_DIRECT, &c)
+	if h.claims != 0 {
+		h.inode.use(h, true) // tendClaims gets them back
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.handles[fh] = h

@@ -29,6 +29,11 @@ type inode struct {
 	turn chan struct{} // holds a token while somebody publishes or truncates
 
 	readers readers
+	twins   twins
+	inodeClaims
+
+	// noCapabilities and noSetID are privilegeChanges+1 as of when the file was last found without those.
+	privilegeChanges, noCapabilities, noSetID atomic.Uint64
 
 	bypassed atomic.Bool // a task has opened it for writing, of which the pages of the node's own mount know nothing
 	stirred  atomic.Bool // see stir
@@ -76,6 +81,10 @@ func (f *FS) acquire(c *file.Content) *inode {
 		n.locking, n.owners, n.paged = make(chan struct{}, 1), map[file.Lock]*handle{}, c.Attr.Version
 		n.fresh = isFresh(c.Attr)
 		f.inodes[n.ino] = n
+		select {
+		case f.firstOpen <- struct{}{}:
+		default:
+		}
 	}
 	n.refs++
 	f.mu.Unlock()
@@ -91,6 +100,9 @@ func (f *FS) release(n *inode) (last bool) {
 		delete(f.inodes, n.ino)
 	}
 	f.mu.Unlock()
+	if last {
+		n.forgetTwins(func(pageKey, *twin) bool { return true })
+	}
 	if last && n.dirtySince(0) {
 		n.turn <- struct{}{} // whoever has it is done within dc.OpTimeout
 		defer n.end()
@@ -157,7 +169,9 @@ func (n *inode) sawLocked(a file.Attr) file.Attr {
 	}
 	a.Size = max(a.Size, n.dirty.end(), n.flushing.end()) + int64(len(n.tail)+len(n.flushingTail))
 	a.Allocated += pending
-	a.Mtime, a.Ctime = max(a.Mtime, n.mtime), max(a.Ctime, n.mtime)
+	if a.Ctime <= n.mtime { // the write is the last change, even if the file was dated in the future
+		a.Mtime, a.Ctime = n.mtime, n.mtime
+	}
 	return a
 }
 
@@ -248,6 +262,14 @@ func (n *inode) told(f dc.Fence, err error) error {
 
 // write takes p, which is copied. An append goes to the end of the file, wherever that is when it is published.
 func (n *inode) write(ctx context.Context, who dc.Principal, h *handle, appending bool, off int64, p []byte) error {
+	return n.writeFrom(ctx, who, h, appending, off, func() ([]byte, error) { return p, nil })
+}
+
+// writeFrom is write for bytes that depend on the file's state. No other node changes the file between the last call of
+// prepare and the write of what it gave.
+func (n *inode) writeFrom(
+	ctx context.Context, who dc.Principal, h *handle, appending bool, off int64, prepare func() ([]byte, error),
+) error {
 	n.stir()
 	fence, waited := h.condition(), false
 	for {
@@ -257,7 +279,16 @@ func (n *inode) write(ctx context.Context, who dc.Principal, h *handle, appendin
 		if err := n.takeLost(fence); err != nil {
 			return err
 		}
-		if n.take(who, h, fence, appending, off, p) {
+		taken := false
+		err := n.underClaim(ctx, func(buffer uint64) error {
+			p, err := prepare()
+			taken = err == nil && (len(p) == 0 || n.take(who, h, fence, buffer, appending, off, p))
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		if taken {
 			break
 		}
 		if err := n.makeRoom(ctx, &waited); err != nil && dc.KindOf(err) != dc.Stale { // whose data is gone is told by takeLost
@@ -283,10 +314,13 @@ func (n *inode) makeRoom(ctx context.Context, waited *bool) error {
 	return n.publish(ctx)
 }
 
-// take buffers p, or says no: something must be published first, or h has become stale.
-func (n *inode) take(who dc.Principal, h *handle, fence dc.Fence, appending bool, off int64, p []byte) bool {
+// take buffers p, or says no: something must be published first, h has become stale, or the grant buffer is over.
+func (n *inode) take(who dc.Principal, h *handle, fence dc.Fence, buffer uint64, appending bool, off int64, p []byte) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	if now, ok := n.mayBufferLocked(); !ok || now != buffer || n.lost[fence] != nil {
+		return false
+	}
 	if h.losses != n.losses || n.counted > 0 && (n.counted+int64(len(p)) > maxInodeDirty || n.fence != fence) {
 		return false
 	}
@@ -307,6 +341,7 @@ func (n *inode) take(who dc.Principal, h *handle, fence dc.Fence, appending bool
 	now := time.Now()
 	if n.counted == 0 {
 		n.since = now
+		n.order.baseAttr, n.order.baseContent = n.last, n.content
 	}
 	n.mtime, n.writer, n.fence = now.UnixNano(), who, fence
 	n.accountLocked()
@@ -339,7 +374,11 @@ func (n *inode) setAttr(ctx context.Context, set file.SetAttr) (file.Attr, error
 		return file.Attr{}, err
 	}
 	defer n.end()
-	if set.Size != nil || set.Mtime != nil {
+	setID := set.Mode != nil && *set.Mode&(unix.S_ISUID|unix.S_ISGID) != 0
+	if setID {
+		defer n.forgetPrivileges()
+	}
+	if set.Size != nil || set.Mtime != nil || setID {
 		if a, done, err := n.publishBefore(ctx, set); done || err != nil {
 			return a, err
 		}

@@ -121,7 +121,7 @@ func (n *inode) catchUp(ctx context.Context) error {
 	if paged >= version {
 		return nil
 	}
-	if err := n.fs.pages.drop(ctx, n.ino); err != nil {
+	if err := n.dropPages(ctx); err != nil {
 		return err
 	}
 	n.mu.Lock()

@@ -96,6 +96,19 @@ var changes = []change{
 		return errors.Join(lockRange(fd, unix.F_SETLK, unix.F_WRLCK, 1, 1), pwrite(fd, "L", 1), lockRange(fd, unix.F_SETLK, unix.F_RDLCK, 1, 1))
 	})},
 	{"append", false, edit(os.O_APPEND, func(f *os.File) error { _, err := f.WriteString(" after"); return errors.Join(err, f.Close()) })},
+	{"append after fcntl", false, edit(0, func(f *os.File) error {
+		_, err := unix.FcntlInt(f.Fd(), unix.F_SETFL, unix.O_APPEND)
+		_, err2 := f.WriteString(" after")
+		return errors.Join(err, err2, f.Close())
+	})},
+	{"write with RWF_DSYNC", false, edit(os.O_APPEND, func(f *os.File) error {
+		_, err := unix.Pwritev2(int(f.Fd()), [][]byte{[]byte("D")}, -1, unix.RWF_DSYNC)
+		return err
+	})},
+	{"store through a mapping", false, func(t *testing.T, d string) { mapped(t, d+"/f", 2, []byte("MM")) }},
+	{"rename with a whiteout", true, func(t *testing.T, d string) {
+		check(t, unix.Renameat2(unix.AT_FDCWD, d+"/f", unix.AT_FDCWD, d+"/sub/f", unix.RENAME_WHITEOUT))
+	}},
 	{"truncate", false, func(t *testing.T, d string) { check(t, os.Truncate(d+"/f", 3)) }},
 	{"ftruncate", false, edit(0, func(f *os.File) error { return f.Truncate(2) })},
 	{"growth", false, func(t *testing.T, d string) { check(t, os.Truncate(d+"/f", 5000)) }},
@@ -242,6 +255,9 @@ var observers = []observer{
 	})},
 	{"a reader by name", perName(func(path string) string {
 		fd, err := unix.Open(path, unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+		if err == unix.ENXIO { // a whiteout; the mount is nodev
+			err = unix.EACCES
+		}
 		if err != nil {
 			return err.Error()
 		}
@@ -291,12 +307,23 @@ var observers = []observer{
 		}
 	}},
 	{"a process that has mapped it", mappedBefore},
+	{"a writer that closes later", unpublished(0, closeDuplicate)},
+	{"a writer that syncs later", unpublished(0, unix.Fsync)},
+	{"an appender that closes later", unpublished(unix.O_APPEND, closeDuplicate)},
+	{"a process with a clean mapped page", storesAround("", "0")},
+	{"a process with a dirty mapped page", storesAround("3 4", "")},
 }
 
 // mappedBefore maps a file in a process of its own (see mapped), which looks at its length and then at its memory each time it is told to.
 func mappedBefore(t *testing.T, dir string) func() string {
+	ask := child(t, watchPath+"="+dir+"/f")
+	return func() string { return ask("look") }
+}
+
+// child starts this program with a variable set, and gives a function that sends it a line and returns its answer.
+func child(t *testing.T, variable string) (ask func(string) string) {
 	cmd := exec.Command(os.Args[0])
-	cmd.Env = append(os.Environ(), watchPath+"="+dir+"/f")
+	cmd.Env = append(os.Environ(), variable)
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
 	check(t, err)
@@ -305,8 +332,8 @@ func mappedBefore(t *testing.T, dir string) func() string {
 	check(t, cmd.Start())
 	t.Cleanup(func() { check(t, errors.Join(in.Close(), cmd.Wait())) })
 	lines := bufio.NewReader(out)
-	return func() string {
-		_, err := io.WriteString(in, "look\n")
+	return func(question string) string {
+		_, err := io.WriteString(in, question+"\n")
 		check(t, err)
 		line, err := lines.ReadString('\n')
 		check(t, err)

@@ -132,8 +132,15 @@ func (n *inode) publishBefore(ctx context.Context, set file.SetAttr) (a file.Att
 // commit sends c, as ctx's writer. If nothing is to follow it, times that wait go with it, provided that they are the same user's, under the same fence.
 func (n *inode) commit(ctx context.Context, c *file.Commit, last bool) (file.Attr, error) {
 	writer, _ := dc.PrincipalOf(ctx)
-	t := n.times
-	if t == nil || !last || len(n.flushingTail) > 0 || t.uid != writer.UID || t.fence != dc.FenceOf(ctx) {
+	t, mtime := n.times, c.Mtime
+	alone := t == nil || !last || len(n.flushingTail) > 0 || t.uid != writer.UID || t.fence != dc.FenceOf(ctx)
+	if !alone {
+		mtime = *t.set.Mtime
+	}
+	if err := n.beforeCommit(ctx, mtime); err != nil {
+		return file.Attr{}, err
+	}
+	if alone {
 		return n.fs.cfg.Service.Commit(ctx, *c)
 	}
 	a, set, err := n.fs.cfg.Service.CommitTimes(ctx, *c, t.set)
@@ -214,6 +221,7 @@ func (n *inode) committed(commit *file.Commit, attr file.Attr, runs int) {
 // newsLocked takes in the outcome of a commit of our own.
 func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 	n.content = n.content.After(commit, attr)
+	n.order.baseAttr, n.order.baseContent = attr, n.content
 	if attr.Version == n.paged+1 && !n.bypassed.Load() {
 		n.paged++
 	}

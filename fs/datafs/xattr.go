@@ -80,6 +80,9 @@ func (f *FS) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, name string, 
 	if name == synth.FenceXattr {
 		return f.status(ctx, f.setFence(&in.InHeader, value))
 	}
+	if name == capabilities {
+		return f.status(ctx, f.setCapabilities(ctx, file.Ino(in.NodeId), value, in.Flags))
+	}
 	return f.status(ctx, f.cfg.Service.SetXattr(ctx, file.Ino(in.NodeId), name, value, in.Flags))
 }
 

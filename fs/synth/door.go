@@ -263,6 +263,7 @@ var errnos = map[dc.Kind]syscall.Errno{
 	dc.BadHandle:    unix.EBADF,
 	dc.CrossDevice:  unix.EXDEV,
 	dc.Deadlock:     unix.EDEADLK,
+	dc.TextBusy:     unix.ETXTBSY,
 	// Internal, Unavailable, NotLeader, Corrupt and WrongEpoch are EIO.
 }
 

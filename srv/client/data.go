@@ -49,6 +49,8 @@ type Data struct {
 	bad     badCopies
 	locks   fileLocks
 	keeper  atomic.Pointer[file.Keeper]
+	holder  atomic.Pointer[file.ClaimHolder]
+	buffers atomic.Uint64 // counts grants of file.ClaimBuffer
 	groups  [file.MaxGroups]dataGroup
 	places  slotPlaces
 	linked  atomic.Int64 // files that tallies remember
@@ -298,8 +300,10 @@ func (d *Data) Readlink(ctx context.Context, ino file.Ino) ([]byte, error) {
 func (d *Data) Make(ctx context.Context, m file.Make) (a file.Attr, existed bool, err error) {
 	q := &dcpb.DataMakeRequest{
 		Parent: uint64(m.Dir), Name: []byte(m.Name), Mode: m.Mode, Rdev: m.Rdev, Target: m.Target, Exclusive: m.Exclusive, Now: d.now(),
-		FullMode: m.FullMode, Nameless: m.Nameless, Linkable: m.Linkable,
+		FullMode: m.FullMode, Nameless: m.Nameless, Linkable: m.Linkable, Claim: uint32(m.Claim),
 	}
+	group := &d.groups[d.GroupOf(m.Dir.Slot())]
+	generation := group.cache.generation.Load()
 	if m.Open {
 		q.Session, q.Opened = d.session, d.beginMake()
 		defer d.endMake(q.Opened)
@@ -314,6 +318,9 @@ func (d *Data) Make(ctx context.Context, m file.Make) (a file.Attr, existed bool
 	}
 	if m.Open {
 		d.nextOpen(file.Ino(out.Attr.Ino))
+	}
+	if own.cache == group.cache {
+		group.granted(generation, file.Ino(out.Attr.Ino), m.Claim, out.ClaimSerial)
 	}
 	if m.Nameless {
 		own.end(out, nil, nil)

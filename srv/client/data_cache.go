@@ -30,6 +30,8 @@ type fileCache struct {
 	want  func()               // called when it was asked and has no lease; must not block
 	apart func(file.Ino) bool  // tells an inode of another group than the one whose leases these are; must not block
 
+	generation atomic.Uint64 // counts resets
+
 	mu      sync.Mutex
 	conn    uint64 // of the leases; 0: none
 	seq     uint64 // of events that make answers under way worthless
@@ -74,6 +76,7 @@ func newFileCache(now func() time.Duration, want func(), apart func(file.Ino) bo
 
 // resetLocked forgets everything; answers under way are worthless.
 func (c *fileCache) resetLocked() {
+	c.generation.Add(1)
 	c.seq++
 	c.floor = c.seq
 	c.lost, c.files = map[file.Ino]uint64{}, map[file.Ino]*cachedFile{}

@@ -100,7 +100,7 @@ func (k *leaseKeeper) connection(ctx context.Context, cc grpc.ClientConnInterfac
 		return dc.Errorf(dc.Unavailable, "lease", "", "the leader answered too late")
 	}
 	*last = hello.Connection
-	c := &leaseConnection{d: k.d, cache: k.group.cache, id: hello.Connection, ttl: time.Duration(hello.TtlMs) * time.Millisecond, stream: stream, sent: map[uint64]time.Duration{}}
+	c := &leaseConnection{d: k.d, group: k.group, cache: k.group.cache, id: hello.Connection, ttl: time.Duration(hello.TtlMs) * time.Millisecond, stream: stream, sent: map[uint64]time.Duration{}}
 	k.group.cache.connected(c.id)
 	var renewing sync.WaitGroup
 	renewing.Go(func() {
@@ -109,7 +109,7 @@ func (k *leaseKeeper) connection(ctx context.Context, cc grpc.ClientConnInterfac
 	})
 	defer renewing.Wait()
 	defer cancel()
-	return c.hear()
+	return c.hear(k.ctx)
 }
 
 // giveUp ends all leases, here and with who was promised something under them.
@@ -121,6 +121,7 @@ func (k *leaseKeeper) giveUp() {
 // A leaseConnection is one connection that the leader has taken.
 type leaseConnection struct {
 	d      *Data
+	group  *dataGroup
 	cache  *fileCache
 	id     uint64
 	ttl    time.Duration
@@ -153,7 +154,7 @@ func (c *leaseConnection) renew(ctx context.Context, kick <-chan struct{}) {
 		now := c.d.cfg.Clock()
 		if now-time.Duration(cache.used.Load()) < leaseIdle {
 			c.asked++
-			if c.send(&dcpb.DataLeasesRequest{Renew: c.asked}) != nil || c.overdue(now) {
+			if c.send(&dcpb.DataLeasesRequest{Renew: c.asked, Released: c.group.releaseIdleClaims()}) != nil || c.overdue(now) {
 				return
 			}
 		} else {
@@ -214,7 +215,7 @@ func (c *leaseConnection) overdue(now time.Duration) bool {
 }
 
 // hear takes in what the leader says until the stream ends.
-func (c *leaseConnection) hear() error {
+func (c *leaseConnection) hear(ctx context.Context) error {
 	for {
 		m, err := c.stream.Recv()
 		if err != nil {
@@ -223,6 +224,7 @@ func (c *leaseConnection) hear() error {
 		if m.Renewed > 0 {
 			c.renewed(m.Renewed)
 		}
+		c.recalled(ctx, m.Recalled)
 		if m.Revocation > 0 {
 			c.cache.revoke(m.Revoked)
 			c.d.tellRevoked(m.Revoked)

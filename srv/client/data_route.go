@@ -23,6 +23,7 @@ type dataGroup struct {
 	name   string
 	cache  *fileCache
 	leases leaseKeeper
+	claims groupClaims
 
 	used, inodes atomic.Int64 // as it last told
 }

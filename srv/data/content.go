@@ -99,12 +99,16 @@ func (s *Service) SetAttr(ctx context.Context, q *dcpb.DataSetAttrRequest) (*dcp
 	set := &command.DataSetAttr{
 		Ino: q.Ino, Mode: q.Mode, Uid: q.Uid, Gid: q.Gid, Size: q.Size, Atime: q.Atime, Mtime: q.Mtime, TimesNow: q.TimesNow, Open: q.Open,
 	}
+	c := &command.DataCommand{Op: &command.DataCommand_SetAttr{SetAttr: set}}
 	if q.Size != nil {
+		if err := s.beforeChange(ctx, q.Header, c); err != nil { // before the first step
+			return nil, err
+		}
 		if err := shrink(ctx, r, who, q.Now, set); err != nil {
 			return nil, err
 		}
 	}
-	return s.change(ctx, op, q.Header, q.Now, &command.DataCommand{Op: &command.DataCommand_SetAttr{SetAttr: set}})
+	return s.change(ctx, op, q.Header, q.Now, c)
 }
 
 // shrink cuts a file down in steps until one command can do the rest.

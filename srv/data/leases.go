@@ -209,6 +209,9 @@ func (v *leaseStream) serve() error {
 	for {
 		select {
 		case <-v.conn.Kick():
+			if err := v.sendRecalls(); err != nil {
+				return err
+			}
 			for inos, number := v.conn.Told(); len(inos) > 0; inos, number = v.conn.Told() {
 				m := &dcpb.DataLeasesReply{Revocation: number}
 				for _, ino := range inos {
@@ -239,6 +242,7 @@ func (v *leaseStream) hear(renew chan<- uint64) error {
 		for _, ino := range m.Open { // noted before a purge can miss it
 			v.open.opened(v.conn.Session, m.Opened, file.Ino(ino))
 		}
+		v.released(m.Released)
 		if m.Acknowledged > 0 {
 			v.conn.Acknowledge(m.Acknowledged)
 		}

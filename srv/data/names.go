@@ -126,9 +126,11 @@ func (s *Service) Make(ctx context.Context, q *dcpb.DataMakeRequest) (*dcpb.Data
 	out, err := s.change(ctx, "create", q.Header, q.Now, &command.DataCommand{Op: &command.DataCommand_Make{Make: &command.DataMake{
 		Parent: q.Parent, Name: q.Name, Mode: q.Mode, Rdev: q.Rdev, Target: q.Target, Exclusive: q.Exclusive,
 		FullMode: q.FullMode, Nameless: q.Nameless, Linkable: q.Linkable,
+		Whiteout: q.Mode&file.TypeMask == file.CharDev && q.Rdev == 0 && s.cfg.Format012.Check() == nil,
 	}}})
 	if err == nil && q.Session != 0 {
 		open.opened(q.Session, q.Opened, file.Ino(out.Attr.Ino))
+		s.claimNew(q, out)
 	}
 	return out, err
 }
@@ -156,8 +158,14 @@ func (s *Service) RemoveTree(ctx context.Context, q *dcpb.DataUnlinkRequest) (*d
 
 // Rename moves a name.
 func (s *Service) Rename(ctx context.Context, q *dcpb.DataRenameRequest) (*dcpb.DataAttrReply, error) {
+	whiteout := q.Flags&data.RenameWhiteout != 0
+	if err := s.cfg.Format012.Check(); whiteout && err != nil {
+		// EINVAL is what renameat2(2) gives for a flag that the filesystem does not support.
+		return nil, dc.Errorf(dc.Invalid, "rename", string(q.Name), "RENAME_WHITEOUT is not available yet: %v", err)
+	}
 	return s.change(ctx, "rename", q.Header, q.Now, &command.DataCommand{Op: &command.DataCommand_Rename{Rename: &command.DataRename{
-		Parent: q.Parent, Name: q.Name, NewParent: q.NewParent, NewName: q.NewName, Flags: q.Flags,
+		Parent: q.Parent, Name: q.Name, NewParent: q.NewParent, NewName: q.NewName,
+		Flags: q.Flags &^ data.RenameWhiteout, Whiteout: whiteout,
 	}}})
 }
 

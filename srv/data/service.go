@@ -215,10 +215,14 @@ func (s *Service) change(ctx context.Context, op string, h *dcpb.Header, now int
 		return nil, err
 	}
 	c.Caller, c.Now = who, now
+	if err := s.beforeChange(ctx, h, c); err != nil {
+		return nil, err
+	}
 	res, err := s.across(ctx, r, h, c, rpc.RequestID(h))
 	if err != nil {
 		return nil, err
 	}
+	s.afterChange(ctx, h, c)
 	out := reply(res)
 	s.fresh(ctx, r, h, out)
 	return out, nil

@@ -42,13 +42,14 @@ const (
 	CrossDevice              // EXDEV
 	Deadlock                 // waiting for a lock would never end: EDEADLK
 	WrongEpoch               // the group does not serve that range, or not now; nothing was done; never reaches a user: EIO
+	TextBusy                 // a program is running from the file, or the file is open for writing and cannot be run: ETXTBSY
 )
 
 var kindNames = [...]string{
 	"internal error", "invalid", "not found", "exists", "not empty", "not a directory", "is a directory", "permission denied",
 	"operation not permitted", "too large", "name too long", "no space", "busy", "stale", "try again", "interrupted", "unavailable",
 	"not leader", "unsupported", "corrupt", "no such attribute", "conflict", "too many links", "result out of range", "no such device", "bad handle", "across devices", "deadlock",
-	"wrong epoch",
+	"wrong epoch", "text file busy",
 }
 
 func (k Kind) String() string {

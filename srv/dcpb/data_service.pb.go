@@ -256,9 +256,10 @@ type DataAttrReply struct {
 	Offset        int64                  `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"`   // where Append put the data; how many bytes Clone cloned
 	Gone          uint64                 `protobuf:"varint,4,opt,name=gone,proto3" json:"gone,omitempty"`       // the inode that lost its last name
 	Grant         *DataGrant             `protobuf:"bytes,5,opt,name=grant,proto3" json:"grant,omitempty"`
-	Absent        bool                   `protobuf:"varint,6,opt,name=absent,proto3" json:"absent,omitempty"`                     // Lookup, of a caller with a connection: the name does not exist, which is granted with the directory
-	Fresh         []*DataAttr            `protobuf:"bytes,7,rep,name=fresh,proto3" json:"fresh,omitempty"`                        // after a change, of a caller with a connection: inodes concerned as they are now, granted
-	TimesSet      bool                   `protobuf:"varint,8,opt,name=times_set,json=timesSet,proto3" json:"times_set,omitempty"` // of a commit
+	Absent        bool                   `protobuf:"varint,6,opt,name=absent,proto3" json:"absent,omitempty"`                              // Lookup, of a caller with a connection: the name does not exist, which is granted with the directory
+	Fresh         []*DataAttr            `protobuf:"bytes,7,rep,name=fresh,proto3" json:"fresh,omitempty"`                                 // after a change, of a caller with a connection: inodes concerned as they are now, granted
+	TimesSet      bool                   `protobuf:"varint,8,opt,name=times_set,json=timesSet,proto3" json:"times_set,omitempty"`          // of a commit
+	ClaimSerial   uint64                 `protobuf:"varint,9,opt,name=claim_serial,json=claimSerial,proto3" json:"claim_serial,omitempty"` // of Make: as in DataClaimReply
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -349,6 +350,13 @@ func (x *DataAttrReply) GetTimesSet() bool {
 	return false
 }
 
+func (x *DataAttrReply) GetClaimSerial() uint64 {
+	if x != nil {
+		return x.ClaimSerial
+	}
+	return 0
+}
+
 // DataGrant says that the caller has leases of what an answer is about. Absent: it has none.
 type DataGrant struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -412,6 +420,7 @@ type DataLeasesRequest struct {
 	Acknowledged  uint64                 `protobuf:"varint,5,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"` // this revocation and all before are done
 	Open          []uint64               `protobuf:"varint,6,rep,packed,name=open,proto3" json:"open,omitempty"`          // of the inodes revoked, those that are open
 	Opened        uint64                 `protobuf:"varint,7,opt,name=opened,proto3" json:"opened,omitempty"`             // the number of the session's last open
+	Released      []*DataClaim           `protobuf:"bytes,8,rep,name=released,proto3" json:"released,omitempty"`          // answers to recalls, and claims that are no longer needed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -495,6 +504,202 @@ func (x *DataLeasesRequest) GetOpened() uint64 {
 	return 0
 }
 
+func (x *DataLeasesRequest) GetReleased() []*DataClaim {
+	if x != nil {
+		return x.Released
+	}
+	return nil
+}
+
+// DataClaim names claims on one file, in a recall or a release.
+type DataClaim struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ino           uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
+	Modes         uint32                 `protobuf:"varint,2,opt,name=modes,proto3" json:"modes,omitempty"`   // the bits of file.Claim
+	Serial        uint64                 `protobuf:"varint,3,opt,name=serial,proto3" json:"serial,omitempty"` // of the latest grant that it covers
+	Recall        uint64                 `protobuf:"varint,4,opt,name=recall,proto3" json:"recall,omitempty"` // the number of the recall; 0 in a release that answers none
+	Moved         bool                   `protobuf:"varint,5,opt,name=moved,proto3" json:"moved,omitempty"`   // in a recall: the file is leaving the group, and the claims have ended
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataClaim) Reset() {
+	*x = DataClaim{}
+	mi := &file_data_service_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataClaim) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataClaim) ProtoMessage() {}
+
+func (x *DataClaim) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataClaim.ProtoReflect.Descriptor instead.
+func (*DataClaim) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *DataClaim) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataClaim) GetModes() uint32 {
+	if x != nil {
+		return x.Modes
+	}
+	return 0
+}
+
+func (x *DataClaim) GetSerial() uint64 {
+	if x != nil {
+		return x.Serial
+	}
+	return 0
+}
+
+func (x *DataClaim) GetRecall() uint64 {
+	if x != nil {
+		return x.Recall
+	}
+	return 0
+}
+
+func (x *DataClaim) GetMoved() bool {
+	if x != nil {
+		return x.Moved
+	}
+	return false
+}
+
+type DataClaimRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"` // its hold names the connection
+	Ino           uint64                 `protobuf:"varint,2,opt,name=ino,proto3" json:"ino,omitempty"`
+	Modes         uint32                 `protobuf:"varint,3,opt,name=modes,proto3" json:"modes,omitempty"`     // the bits of file.Claim
+	Reclaim       bool                   `protobuf:"varint,4,opt,name=reclaim,proto3" json:"reclaim,omitempty"` // the caller had these claims before its connection broke, and still relies on them
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataClaimRequest) Reset() {
+	*x = DataClaimRequest{}
+	mi := &file_data_service_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataClaimRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataClaimRequest) ProtoMessage() {}
+
+func (x *DataClaimRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataClaimRequest.ProtoReflect.Descriptor instead.
+func (*DataClaimRequest) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *DataClaimRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *DataClaimRequest) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataClaimRequest) GetModes() uint32 {
+	if x != nil {
+		return x.Modes
+	}
+	return 0
+}
+
+func (x *DataClaimRequest) GetReclaim() bool {
+	if x != nil {
+		return x.Reclaim
+	}
+	return false
+}
+
+type DataClaimReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Serial        uint64                 `protobuf:"varint,1,opt,name=serial,proto3" json:"serial,omitempty"` // grows with each grant; 0: nothing was granted, because the connection has lapsed
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataClaimReply) Reset() {
+	*x = DataClaimReply{}
+	mi := &file_data_service_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataClaimReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataClaimReply) ProtoMessage() {}
+
+func (x *DataClaimReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataClaimReply.ProtoReflect.Descriptor instead.
+func (*DataClaimReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *DataClaimReply) GetSerial() uint64 {
+	if x != nil {
+		return x.Serial
+	}
+	return 0
+}
+
 // DataLeasesReply: the first has connection and ttl_ms; each other one of the rest.
 type DataLeasesReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -503,13 +708,14 @@ type DataLeasesReply struct {
 	Renewed       uint64                 `protobuf:"varint,3,opt,name=renewed,proto3" json:"renewed,omitempty"`
 	Revocation    uint64                 `protobuf:"varint,4,opt,name=revocation,proto3" json:"revocation,omitempty"`
 	Revoked       []uint64               `protobuf:"varint,5,rep,packed,name=revoked,proto3" json:"revoked,omitempty"`
+	Recalled      []*DataClaim           `protobuf:"bytes,6,rep,name=recalled,proto3" json:"recalled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataLeasesReply) Reset() {
 	*x = DataLeasesReply{}
-	mi := &file_data_service_proto_msgTypes[4]
+	mi := &file_data_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -521,7 +727,7 @@ func (x *DataLeasesReply) String() string {
 func (*DataLeasesReply) ProtoMessage() {}
 
 func (x *DataLeasesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[4]
+	mi := &file_data_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -534,7 +740,7 @@ func (x *DataLeasesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLeasesReply.ProtoReflect.Descriptor instead.
 func (*DataLeasesReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{4}
+	return file_data_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DataLeasesReply) GetConnection() uint64 {
@@ -572,6 +778,13 @@ func (x *DataLeasesReply) GetRevoked() []uint64 {
 	return nil
 }
 
+func (x *DataLeasesReply) GetRecalled() []*DataClaim {
+	if x != nil {
+		return x.Recalled
+	}
+	return nil
+}
+
 type DataLookupRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -583,7 +796,7 @@ type DataLookupRequest struct {
 
 func (x *DataLookupRequest) Reset() {
 	*x = DataLookupRequest{}
-	mi := &file_data_service_proto_msgTypes[5]
+	mi := &file_data_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -595,7 +808,7 @@ func (x *DataLookupRequest) String() string {
 func (*DataLookupRequest) ProtoMessage() {}
 
 func (x *DataLookupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[5]
+	mi := &file_data_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -608,7 +821,7 @@ func (x *DataLookupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLookupRequest.ProtoReflect.Descriptor instead.
 func (*DataLookupRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{5}
+	return file_data_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DataLookupRequest) GetHeader() *Header {
@@ -643,7 +856,7 @@ type DataStatRequest struct {
 
 func (x *DataStatRequest) Reset() {
 	*x = DataStatRequest{}
-	mi := &file_data_service_proto_msgTypes[6]
+	mi := &file_data_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -655,7 +868,7 @@ func (x *DataStatRequest) String() string {
 func (*DataStatRequest) ProtoMessage() {}
 
 func (x *DataStatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[6]
+	mi := &file_data_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -668,7 +881,7 @@ func (x *DataStatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStatRequest.ProtoReflect.Descriptor instead.
 func (*DataStatRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{6}
+	return file_data_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DataStatRequest) GetHeader() *Header {
@@ -707,7 +920,7 @@ type DataOpenRequest struct {
 
 func (x *DataOpenRequest) Reset() {
 	*x = DataOpenRequest{}
-	mi := &file_data_service_proto_msgTypes[7]
+	mi := &file_data_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -719,7 +932,7 @@ func (x *DataOpenRequest) String() string {
 func (*DataOpenRequest) ProtoMessage() {}
 
 func (x *DataOpenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[7]
+	mi := &file_data_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -732,7 +945,7 @@ func (x *DataOpenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataOpenRequest.ProtoReflect.Descriptor instead.
 func (*DataOpenRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{7}
+	return file_data_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DataOpenRequest) GetHeader() *Header {
@@ -797,7 +1010,7 @@ type DataExtent struct {
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_service_proto_msgTypes[8]
+	mi := &file_data_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -809,7 +1022,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[8]
+	mi := &file_data_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -822,7 +1035,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{8}
+	return file_data_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DataExtent) GetOff() int64 {
@@ -872,7 +1085,7 @@ type DataContentRequest struct {
 
 func (x *DataContentRequest) Reset() {
 	*x = DataContentRequest{}
-	mi := &file_data_service_proto_msgTypes[9]
+	mi := &file_data_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -884,7 +1097,7 @@ func (x *DataContentRequest) String() string {
 func (*DataContentRequest) ProtoMessage() {}
 
 func (x *DataContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[9]
+	mi := &file_data_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -897,7 +1110,7 @@ func (x *DataContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataContentRequest.ProtoReflect.Descriptor instead.
 func (*DataContentRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{9}
+	return file_data_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DataContentRequest) GetHeader() *Header {
@@ -945,7 +1158,7 @@ type DataContentReply struct {
 
 func (x *DataContentReply) Reset() {
 	*x = DataContentReply{}
-	mi := &file_data_service_proto_msgTypes[10]
+	mi := &file_data_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -957,7 +1170,7 @@ func (x *DataContentReply) String() string {
 func (*DataContentReply) ProtoMessage() {}
 
 func (x *DataContentReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[10]
+	mi := &file_data_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -970,7 +1183,7 @@ func (x *DataContentReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataContentReply.ProtoReflect.Descriptor instead.
 func (*DataContentReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{10}
+	return file_data_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DataContentReply) GetAttr() *DataAttr {
@@ -1048,7 +1261,7 @@ type DataListRequest struct {
 
 func (x *DataListRequest) Reset() {
 	*x = DataListRequest{}
-	mi := &file_data_service_proto_msgTypes[11]
+	mi := &file_data_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1060,7 +1273,7 @@ func (x *DataListRequest) String() string {
 func (*DataListRequest) ProtoMessage() {}
 
 func (x *DataListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[11]
+	mi := &file_data_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1073,7 +1286,7 @@ func (x *DataListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataListRequest.ProtoReflect.Descriptor instead.
 func (*DataListRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{11}
+	return file_data_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DataListRequest) GetHeader() *Header {
@@ -1114,7 +1327,7 @@ type DataEntry struct {
 
 func (x *DataEntry) Reset() {
 	*x = DataEntry{}
-	mi := &file_data_service_proto_msgTypes[12]
+	mi := &file_data_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1126,7 +1339,7 @@ func (x *DataEntry) String() string {
 func (*DataEntry) ProtoMessage() {}
 
 func (x *DataEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[12]
+	mi := &file_data_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1139,7 +1352,7 @@ func (x *DataEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataEntry.ProtoReflect.Descriptor instead.
 func (*DataEntry) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{12}
+	return file_data_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DataEntry) GetName() []byte {
@@ -1166,7 +1379,7 @@ type DataListReply struct {
 
 func (x *DataListReply) Reset() {
 	*x = DataListReply{}
-	mi := &file_data_service_proto_msgTypes[13]
+	mi := &file_data_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1178,7 +1391,7 @@ func (x *DataListReply) String() string {
 func (*DataListReply) ProtoMessage() {}
 
 func (x *DataListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[13]
+	mi := &file_data_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1191,7 +1404,7 @@ func (x *DataListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataListReply.ProtoReflect.Descriptor instead.
 func (*DataListReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{13}
+	return file_data_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DataListReply) GetEntries() []*DataEntry {
@@ -1218,7 +1431,7 @@ type DataReadlinkReply struct {
 
 func (x *DataReadlinkReply) Reset() {
 	*x = DataReadlinkReply{}
-	mi := &file_data_service_proto_msgTypes[14]
+	mi := &file_data_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1230,7 +1443,7 @@ func (x *DataReadlinkReply) String() string {
 func (*DataReadlinkReply) ProtoMessage() {}
 
 func (x *DataReadlinkReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[14]
+	mi := &file_data_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1243,7 +1456,7 @@ func (x *DataReadlinkReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReadlinkReply.ProtoReflect.Descriptor instead.
 func (*DataReadlinkReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{14}
+	return file_data_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DataReadlinkReply) GetTarget() []byte {
@@ -1271,7 +1484,7 @@ type DataXattrRequest struct {
 
 func (x *DataXattrRequest) Reset() {
 	*x = DataXattrRequest{}
-	mi := &file_data_service_proto_msgTypes[15]
+	mi := &file_data_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1283,7 +1496,7 @@ func (x *DataXattrRequest) String() string {
 func (*DataXattrRequest) ProtoMessage() {}
 
 func (x *DataXattrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[15]
+	mi := &file_data_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1296,7 +1509,7 @@ func (x *DataXattrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataXattrRequest.ProtoReflect.Descriptor instead.
 func (*DataXattrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{15}
+	return file_data_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DataXattrRequest) GetHeader() *Header {
@@ -1329,7 +1542,7 @@ type DataXattrReply struct {
 
 func (x *DataXattrReply) Reset() {
 	*x = DataXattrReply{}
-	mi := &file_data_service_proto_msgTypes[16]
+	mi := &file_data_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1341,7 +1554,7 @@ func (x *DataXattrReply) String() string {
 func (*DataXattrReply) ProtoMessage() {}
 
 func (x *DataXattrReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[16]
+	mi := &file_data_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1354,7 +1567,7 @@ func (x *DataXattrReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataXattrReply.ProtoReflect.Descriptor instead.
 func (*DataXattrReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{16}
+	return file_data_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DataXattrReply) GetValue() []byte {
@@ -1373,7 +1586,7 @@ type DataListXattrReply struct {
 
 func (x *DataListXattrReply) Reset() {
 	*x = DataListXattrReply{}
-	mi := &file_data_service_proto_msgTypes[17]
+	mi := &file_data_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1385,7 +1598,7 @@ func (x *DataListXattrReply) String() string {
 func (*DataListXattrReply) ProtoMessage() {}
 
 func (x *DataListXattrReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[17]
+	mi := &file_data_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1398,7 +1611,7 @@ func (x *DataListXattrReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataListXattrReply.ProtoReflect.Descriptor instead.
 func (*DataListXattrReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{17}
+	return file_data_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DataListXattrReply) GetNames() []string {
@@ -1421,7 +1634,7 @@ type DataSetXattrRequest struct {
 
 func (x *DataSetXattrRequest) Reset() {
 	*x = DataSetXattrRequest{}
-	mi := &file_data_service_proto_msgTypes[18]
+	mi := &file_data_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1433,7 +1646,7 @@ func (x *DataSetXattrRequest) String() string {
 func (*DataSetXattrRequest) ProtoMessage() {}
 
 func (x *DataSetXattrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[18]
+	mi := &file_data_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1446,7 +1659,7 @@ func (x *DataSetXattrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetXattrRequest.ProtoReflect.Descriptor instead.
 func (*DataSetXattrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{18}
+	return file_data_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DataSetXattrRequest) GetHeader() *Header {
@@ -1494,7 +1707,7 @@ type DataSpaceRequest struct {
 
 func (x *DataSpaceRequest) Reset() {
 	*x = DataSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[19]
+	mi := &file_data_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1506,7 +1719,7 @@ func (x *DataSpaceRequest) String() string {
 func (*DataSpaceRequest) ProtoMessage() {}
 
 func (x *DataSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[19]
+	mi := &file_data_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1519,7 +1732,7 @@ func (x *DataSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpaceRequest.ProtoReflect.Descriptor instead.
 func (*DataSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{19}
+	return file_data_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DataSpaceRequest) GetHeader() *Header {
@@ -1555,7 +1768,7 @@ type DataSpaceReply struct {
 
 func (x *DataSpaceReply) Reset() {
 	*x = DataSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[20]
+	mi := &file_data_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1567,7 +1780,7 @@ func (x *DataSpaceReply) String() string {
 func (*DataSpaceReply) ProtoMessage() {}
 
 func (x *DataSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[20]
+	mi := &file_data_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1580,7 +1793,7 @@ func (x *DataSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpaceReply.ProtoReflect.Descriptor instead.
 func (*DataSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{20}
+	return file_data_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DataSpaceReply) GetUsed() int64 {
@@ -1671,7 +1884,7 @@ type DataSlot struct {
 
 func (x *DataSlot) Reset() {
 	*x = DataSlot{}
-	mi := &file_data_service_proto_msgTypes[21]
+	mi := &file_data_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1683,7 +1896,7 @@ func (x *DataSlot) String() string {
 func (*DataSlot) ProtoMessage() {}
 
 func (x *DataSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[21]
+	mi := &file_data_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1696,7 +1909,7 @@ func (x *DataSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSlot.ProtoReflect.Descriptor instead.
 func (*DataSlot) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{21}
+	return file_data_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DataSlot) GetSlot() uint32 {
@@ -1732,7 +1945,7 @@ type DataSlotUse struct {
 
 func (x *DataSlotUse) Reset() {
 	*x = DataSlotUse{}
-	mi := &file_data_service_proto_msgTypes[22]
+	mi := &file_data_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1744,7 +1957,7 @@ func (x *DataSlotUse) String() string {
 func (*DataSlotUse) ProtoMessage() {}
 
 func (x *DataSlotUse) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[22]
+	mi := &file_data_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1757,7 +1970,7 @@ func (x *DataSlotUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSlotUse.ProtoReflect.Descriptor instead.
 func (*DataSlotUse) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{22}
+	return file_data_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DataSlotUse) GetSlot() uint32 {
@@ -1798,7 +2011,7 @@ type DataWeighRequest struct {
 
 func (x *DataWeighRequest) Reset() {
 	*x = DataWeighRequest{}
-	mi := &file_data_service_proto_msgTypes[23]
+	mi := &file_data_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1810,7 +2023,7 @@ func (x *DataWeighRequest) String() string {
 func (*DataWeighRequest) ProtoMessage() {}
 
 func (x *DataWeighRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[23]
+	mi := &file_data_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1823,7 +2036,7 @@ func (x *DataWeighRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataWeighRequest.ProtoReflect.Descriptor instead.
 func (*DataWeighRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{23}
+	return file_data_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DataWeighRequest) GetHeader() *Header {
@@ -1850,7 +2063,7 @@ type DataWeighReply struct {
 
 func (x *DataWeighReply) Reset() {
 	*x = DataWeighReply{}
-	mi := &file_data_service_proto_msgTypes[24]
+	mi := &file_data_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1862,7 +2075,7 @@ func (x *DataWeighReply) String() string {
 func (*DataWeighReply) ProtoMessage() {}
 
 func (x *DataWeighReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[24]
+	mi := &file_data_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1875,7 +2088,7 @@ func (x *DataWeighReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataWeighReply.ProtoReflect.Descriptor instead.
 func (*DataWeighReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{24}
+	return file_data_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DataWeighReply) GetMeasured() bool {
@@ -1903,7 +2116,7 @@ type DataPlannerRequest struct {
 
 func (x *DataPlannerRequest) Reset() {
 	*x = DataPlannerRequest{}
-	mi := &file_data_service_proto_msgTypes[25]
+	mi := &file_data_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1915,7 +2128,7 @@ func (x *DataPlannerRequest) String() string {
 func (*DataPlannerRequest) ProtoMessage() {}
 
 func (x *DataPlannerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[25]
+	mi := &file_data_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1928,7 +2141,7 @@ func (x *DataPlannerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlannerRequest.ProtoReflect.Descriptor instead.
 func (*DataPlannerRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{25}
+	return file_data_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DataPlannerRequest) GetHeader() *Header {
@@ -1964,7 +2177,7 @@ type DataPlannerReply struct {
 
 func (x *DataPlannerReply) Reset() {
 	*x = DataPlannerReply{}
-	mi := &file_data_service_proto_msgTypes[26]
+	mi := &file_data_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1976,7 +2189,7 @@ func (x *DataPlannerReply) String() string {
 func (*DataPlannerReply) ProtoMessage() {}
 
 func (x *DataPlannerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[26]
+	mi := &file_data_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1989,7 +2202,7 @@ func (x *DataPlannerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlannerReply.ProtoReflect.Descriptor instead.
 func (*DataPlannerReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{26}
+	return file_data_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DataPlannerReply) GetOff() bool {
@@ -2031,7 +2244,7 @@ type DataMoveRequest struct {
 
 func (x *DataMoveRequest) Reset() {
 	*x = DataMoveRequest{}
-	mi := &file_data_service_proto_msgTypes[27]
+	mi := &file_data_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2043,7 +2256,7 @@ func (x *DataMoveRequest) String() string {
 func (*DataMoveRequest) ProtoMessage() {}
 
 func (x *DataMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[27]
+	mi := &file_data_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2056,7 +2269,7 @@ func (x *DataMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMoveRequest.ProtoReflect.Descriptor instead.
 func (*DataMoveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{27}
+	return file_data_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DataMoveRequest) GetHeader() *Header {
@@ -2088,7 +2301,7 @@ type DataMoveReply struct {
 
 func (x *DataMoveReply) Reset() {
 	*x = DataMoveReply{}
-	mi := &file_data_service_proto_msgTypes[28]
+	mi := &file_data_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2100,7 +2313,7 @@ func (x *DataMoveReply) String() string {
 func (*DataMoveReply) ProtoMessage() {}
 
 func (x *DataMoveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[28]
+	mi := &file_data_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2113,7 +2326,7 @@ func (x *DataMoveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMoveReply.ProtoReflect.Descriptor instead.
 func (*DataMoveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{28}
+	return file_data_service_proto_rawDescGZIP(), []int{31}
 }
 
 type DataCommandRequest struct {
@@ -2126,7 +2339,7 @@ type DataCommandRequest struct {
 
 func (x *DataCommandRequest) Reset() {
 	*x = DataCommandRequest{}
-	mi := &file_data_service_proto_msgTypes[29]
+	mi := &file_data_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2138,7 +2351,7 @@ func (x *DataCommandRequest) String() string {
 func (*DataCommandRequest) ProtoMessage() {}
 
 func (x *DataCommandRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[29]
+	mi := &file_data_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2151,7 +2364,7 @@ func (x *DataCommandRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommandRequest.ProtoReflect.Descriptor instead.
 func (*DataCommandRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{29}
+	return file_data_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DataCommandRequest) GetHeader() *Header {
@@ -2177,7 +2390,7 @@ type DataCommandReply struct {
 
 func (x *DataCommandReply) Reset() {
 	*x = DataCommandReply{}
-	mi := &file_data_service_proto_msgTypes[30]
+	mi := &file_data_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2189,7 +2402,7 @@ func (x *DataCommandReply) String() string {
 func (*DataCommandReply) ProtoMessage() {}
 
 func (x *DataCommandReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[30]
+	mi := &file_data_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2202,7 +2415,7 @@ func (x *DataCommandReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommandReply.ProtoReflect.Descriptor instead.
 func (*DataCommandReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{30}
+	return file_data_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DataCommandReply) GetResult() []byte {
@@ -2225,7 +2438,7 @@ type DataSpreadRequest struct {
 
 func (x *DataSpreadRequest) Reset() {
 	*x = DataSpreadRequest{}
-	mi := &file_data_service_proto_msgTypes[31]
+	mi := &file_data_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2237,7 +2450,7 @@ func (x *DataSpreadRequest) String() string {
 func (*DataSpreadRequest) ProtoMessage() {}
 
 func (x *DataSpreadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[31]
+	mi := &file_data_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2250,7 +2463,7 @@ func (x *DataSpreadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpreadRequest.ProtoReflect.Descriptor instead.
 func (*DataSpreadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{31}
+	return file_data_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DataSpreadRequest) GetHeader() *Header {
@@ -2296,7 +2509,7 @@ type DataSpreadReply struct {
 
 func (x *DataSpreadReply) Reset() {
 	*x = DataSpreadReply{}
-	mi := &file_data_service_proto_msgTypes[32]
+	mi := &file_data_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2308,7 +2521,7 @@ func (x *DataSpreadReply) String() string {
 func (*DataSpreadReply) ProtoMessage() {}
 
 func (x *DataSpreadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[32]
+	mi := &file_data_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2321,7 +2534,7 @@ func (x *DataSpreadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpreadReply.ProtoReflect.Descriptor instead.
 func (*DataSpreadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{32}
+	return file_data_service_proto_rawDescGZIP(), []int{35}
 }
 
 type DataKnowsRequest struct {
@@ -2338,7 +2551,7 @@ type DataKnowsRequest struct {
 
 func (x *DataKnowsRequest) Reset() {
 	*x = DataKnowsRequest{}
-	mi := &file_data_service_proto_msgTypes[33]
+	mi := &file_data_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2350,7 +2563,7 @@ func (x *DataKnowsRequest) String() string {
 func (*DataKnowsRequest) ProtoMessage() {}
 
 func (x *DataKnowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[33]
+	mi := &file_data_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2363,7 +2576,7 @@ func (x *DataKnowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKnowsRequest.ProtoReflect.Descriptor instead.
 func (*DataKnowsRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{33}
+	return file_data_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DataKnowsRequest) GetHeader() *Header {
@@ -2417,7 +2630,7 @@ type DataKnowsReply struct {
 
 func (x *DataKnowsReply) Reset() {
 	*x = DataKnowsReply{}
-	mi := &file_data_service_proto_msgTypes[34]
+	mi := &file_data_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2429,7 +2642,7 @@ func (x *DataKnowsReply) String() string {
 func (*DataKnowsReply) ProtoMessage() {}
 
 func (x *DataKnowsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[34]
+	mi := &file_data_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2442,7 +2655,7 @@ func (x *DataKnowsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKnowsReply.ProtoReflect.Descriptor instead.
 func (*DataKnowsReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{34}
+	return file_data_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DataKnowsReply) GetKnown() bool {
@@ -2465,7 +2678,7 @@ type DataStop struct {
 
 func (x *DataStop) Reset() {
 	*x = DataStop{}
-	mi := &file_data_service_proto_msgTypes[35]
+	mi := &file_data_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2477,7 +2690,7 @@ func (x *DataStop) String() string {
 func (*DataStop) ProtoMessage() {}
 
 func (x *DataStop) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[35]
+	mi := &file_data_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2490,7 +2703,7 @@ func (x *DataStop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStop.ProtoReflect.Descriptor instead.
 func (*DataStop) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{35}
+	return file_data_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DataStop) GetIno() uint64 {
@@ -2532,7 +2745,7 @@ type DataTallyRequest struct {
 
 func (x *DataTallyRequest) Reset() {
 	*x = DataTallyRequest{}
-	mi := &file_data_service_proto_msgTypes[36]
+	mi := &file_data_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2544,7 +2757,7 @@ func (x *DataTallyRequest) String() string {
 func (*DataTallyRequest) ProtoMessage() {}
 
 func (x *DataTallyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[36]
+	mi := &file_data_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2557,7 +2770,7 @@ func (x *DataTallyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTallyRequest.ProtoReflect.Descriptor instead.
 func (*DataTallyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{36}
+	return file_data_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataTallyRequest) GetHeader() *Header {
@@ -2594,7 +2807,7 @@ type DataLinked struct {
 
 func (x *DataLinked) Reset() {
 	*x = DataLinked{}
-	mi := &file_data_service_proto_msgTypes[37]
+	mi := &file_data_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2606,7 +2819,7 @@ func (x *DataLinked) String() string {
 func (*DataLinked) ProtoMessage() {}
 
 func (x *DataLinked) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[37]
+	mi := &file_data_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2619,7 +2832,7 @@ func (x *DataLinked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLinked.ProtoReflect.Descriptor instead.
 func (*DataLinked) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{37}
+	return file_data_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DataLinked) GetIno() uint64 {
@@ -2665,7 +2878,7 @@ type DataTallyReply struct {
 
 func (x *DataTallyReply) Reset() {
 	*x = DataTallyReply{}
-	mi := &file_data_service_proto_msgTypes[38]
+	mi := &file_data_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2677,7 +2890,7 @@ func (x *DataTallyReply) String() string {
 func (*DataTallyReply) ProtoMessage() {}
 
 func (x *DataTallyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[38]
+	mi := &file_data_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2690,7 +2903,7 @@ func (x *DataTallyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTallyReply.ProtoReflect.Descriptor instead.
 func (*DataTallyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{38}
+	return file_data_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataTallyReply) GetFiles() int64 {
@@ -2753,7 +2966,7 @@ type DataPathRequest struct {
 
 func (x *DataPathRequest) Reset() {
 	*x = DataPathRequest{}
-	mi := &file_data_service_proto_msgTypes[39]
+	mi := &file_data_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2765,7 +2978,7 @@ func (x *DataPathRequest) String() string {
 func (*DataPathRequest) ProtoMessage() {}
 
 func (x *DataPathRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[39]
+	mi := &file_data_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2778,7 +2991,7 @@ func (x *DataPathRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPathRequest.ProtoReflect.Descriptor instead.
 func (*DataPathRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{39}
+	return file_data_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataPathRequest) GetHeader() *Header {
@@ -2812,7 +3025,7 @@ type DataPathReply struct {
 
 func (x *DataPathReply) Reset() {
 	*x = DataPathReply{}
-	mi := &file_data_service_proto_msgTypes[40]
+	mi := &file_data_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2824,7 +3037,7 @@ func (x *DataPathReply) String() string {
 func (*DataPathReply) ProtoMessage() {}
 
 func (x *DataPathReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[40]
+	mi := &file_data_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2837,7 +3050,7 @@ func (x *DataPathReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPathReply.ProtoReflect.Descriptor instead.
 func (*DataPathReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{40}
+	return file_data_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DataPathReply) GetPath() []byte {
@@ -2870,13 +3083,14 @@ type DataMakeRequest struct {
 	FullMode      *uint32 `protobuf:"varint,11,opt,name=full_mode,json=fullMode,proto3,oneof" json:"full_mode,omitempty"` // mode without the umask, for directories with a default access control list
 	Nameless      bool    `protobuf:"varint,12,opt,name=nameless,proto3" json:"nameless,omitempty"`
 	Linkable      bool    `protobuf:"varint,13,opt,name=linkable,proto3" json:"linkable,omitempty"`
+	Claim         uint32  `protobuf:"varint,14,opt,name=claim,proto3" json:"claim,omitempty"` // the bits of file.Claim that the caller wants on the file, if it is new
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataMakeRequest) Reset() {
 	*x = DataMakeRequest{}
-	mi := &file_data_service_proto_msgTypes[41]
+	mi := &file_data_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2888,7 +3102,7 @@ func (x *DataMakeRequest) String() string {
 func (*DataMakeRequest) ProtoMessage() {}
 
 func (x *DataMakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[41]
+	mi := &file_data_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2901,7 +3115,7 @@ func (x *DataMakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMakeRequest.ProtoReflect.Descriptor instead.
 func (*DataMakeRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{41}
+	return file_data_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DataMakeRequest) GetHeader() *Header {
@@ -2995,6 +3209,13 @@ func (x *DataMakeRequest) GetLinkable() bool {
 	return false
 }
 
+func (x *DataMakeRequest) GetClaim() uint32 {
+	if x != nil {
+		return x.Claim
+	}
+	return 0
+}
+
 type DataLinkRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -3008,7 +3229,7 @@ type DataLinkRequest struct {
 
 func (x *DataLinkRequest) Reset() {
 	*x = DataLinkRequest{}
-	mi := &file_data_service_proto_msgTypes[42]
+	mi := &file_data_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3020,7 +3241,7 @@ func (x *DataLinkRequest) String() string {
 func (*DataLinkRequest) ProtoMessage() {}
 
 func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[42]
+	mi := &file_data_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3033,7 +3254,7 @@ func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLinkRequest.ProtoReflect.Descriptor instead.
 func (*DataLinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{42}
+	return file_data_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DataLinkRequest) GetHeader() *Header {
@@ -3084,7 +3305,7 @@ type DataUnlinkRequest struct {
 
 func (x *DataUnlinkRequest) Reset() {
 	*x = DataUnlinkRequest{}
-	mi := &file_data_service_proto_msgTypes[43]
+	mi := &file_data_service_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3096,7 +3317,7 @@ func (x *DataUnlinkRequest) String() string {
 func (*DataUnlinkRequest) ProtoMessage() {}
 
 func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[43]
+	mi := &file_data_service_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3109,7 +3330,7 @@ func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUnlinkRequest.ProtoReflect.Descriptor instead.
 func (*DataUnlinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{43}
+	return file_data_service_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DataUnlinkRequest) GetHeader() *Header {
@@ -3162,7 +3383,7 @@ type DataRenameRequest struct {
 
 func (x *DataRenameRequest) Reset() {
 	*x = DataRenameRequest{}
-	mi := &file_data_service_proto_msgTypes[44]
+	mi := &file_data_service_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3174,7 +3395,7 @@ func (x *DataRenameRequest) String() string {
 func (*DataRenameRequest) ProtoMessage() {}
 
 func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[44]
+	mi := &file_data_service_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3187,7 +3408,7 @@ func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRenameRequest.ProtoReflect.Descriptor instead.
 func (*DataRenameRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{44}
+	return file_data_service_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DataRenameRequest) GetHeader() *Header {
@@ -3258,7 +3479,7 @@ type DataSetAttrRequest struct {
 
 func (x *DataSetAttrRequest) Reset() {
 	*x = DataSetAttrRequest{}
-	mi := &file_data_service_proto_msgTypes[45]
+	mi := &file_data_service_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3270,7 +3491,7 @@ func (x *DataSetAttrRequest) String() string {
 func (*DataSetAttrRequest) ProtoMessage() {}
 
 func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[45]
+	mi := &file_data_service_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3283,7 +3504,7 @@ func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttrRequest.ProtoReflect.Descriptor instead.
 func (*DataSetAttrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{45}
+	return file_data_service_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DataSetAttrRequest) GetHeader() *Header {
@@ -3374,7 +3595,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_service_proto_msgTypes[46]
+	mi := &file_data_service_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3386,7 +3607,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[46]
+	mi := &file_data_service_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3399,7 +3620,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{46}
+	return file_data_service_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -3435,7 +3656,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_service_proto_msgTypes[47]
+	mi := &file_data_service_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3447,7 +3668,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[47]
+	mi := &file_data_service_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3460,7 +3681,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{47}
+	return file_data_service_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -3512,7 +3733,7 @@ type DataCommitRequest struct {
 
 func (x *DataCommitRequest) Reset() {
 	*x = DataCommitRequest{}
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3524,7 +3745,7 @@ func (x *DataCommitRequest) String() string {
 func (*DataCommitRequest) ProtoMessage() {}
 
 func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3537,7 +3758,7 @@ func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommitRequest.ProtoReflect.Descriptor instead.
 func (*DataCommitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{48}
+	return file_data_service_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataCommitRequest) GetHeader() *Header {
@@ -3646,7 +3867,7 @@ type DataAppendRequest struct {
 
 func (x *DataAppendRequest) Reset() {
 	*x = DataAppendRequest{}
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3658,7 +3879,7 @@ func (x *DataAppendRequest) String() string {
 func (*DataAppendRequest) ProtoMessage() {}
 
 func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3671,7 +3892,7 @@ func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppendRequest.ProtoReflect.Descriptor instead.
 func (*DataAppendRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{49}
+	return file_data_service_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DataAppendRequest) GetHeader() *Header {
@@ -3738,7 +3959,7 @@ type DataCloneRequest struct {
 
 func (x *DataCloneRequest) Reset() {
 	*x = DataCloneRequest{}
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3750,7 +3971,7 @@ func (x *DataCloneRequest) String() string {
 func (*DataCloneRequest) ProtoMessage() {}
 
 func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3763,7 +3984,7 @@ func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneRequest.ProtoReflect.Descriptor instead.
 func (*DataCloneRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{50}
+	return file_data_service_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataCloneRequest) GetHeader() *Header {
@@ -3827,7 +4048,7 @@ type DataReportRequest struct {
 
 func (x *DataReportRequest) Reset() {
 	*x = DataReportRequest{}
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3839,7 +4060,7 @@ func (x *DataReportRequest) String() string {
 func (*DataReportRequest) ProtoMessage() {}
 
 func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3852,7 +4073,7 @@ func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportRequest.ProtoReflect.Descriptor instead.
 func (*DataReportRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{51}
+	return file_data_service_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataReportRequest) GetHeader() *Header {
@@ -3892,7 +4113,7 @@ type DataReportReply struct {
 
 func (x *DataReportReply) Reset() {
 	*x = DataReportReply{}
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3904,7 +4125,7 @@ func (x *DataReportReply) String() string {
 func (*DataReportReply) ProtoMessage() {}
 
 func (x *DataReportReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3917,7 +4138,7 @@ func (x *DataReportReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportReply.ProtoReflect.Descriptor instead.
 func (*DataReportReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{52}
+	return file_data_service_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataReportReply) GetGroups() uint32 {
@@ -3937,7 +4158,7 @@ type DataHeldRequest struct {
 
 func (x *DataHeldRequest) Reset() {
 	*x = DataHeldRequest{}
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3949,7 +4170,7 @@ func (x *DataHeldRequest) String() string {
 func (*DataHeldRequest) ProtoMessage() {}
 
 func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3962,7 +4183,7 @@ func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldRequest.ProtoReflect.Descriptor instead.
 func (*DataHeldRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{53}
+	return file_data_service_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DataHeldRequest) GetHeader() *Header {
@@ -3991,7 +4212,7 @@ type DataHeldReply struct {
 
 func (x *DataHeldReply) Reset() {
 	*x = DataHeldReply{}
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4003,7 +4224,7 @@ func (x *DataHeldReply) String() string {
 func (*DataHeldReply) ProtoMessage() {}
 
 func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4016,7 +4237,7 @@ func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldReply.ProtoReflect.Descriptor instead.
 func (*DataHeldReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{54}
+	return file_data_service_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataHeldReply) GetHeld() []bool {
@@ -4058,7 +4279,7 @@ type DataLocateRequest struct {
 
 func (x *DataLocateRequest) Reset() {
 	*x = DataLocateRequest{}
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4070,7 +4291,7 @@ func (x *DataLocateRequest) String() string {
 func (*DataLocateRequest) ProtoMessage() {}
 
 func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4083,7 +4304,7 @@ func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateRequest.ProtoReflect.Descriptor instead.
 func (*DataLocateRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{55}
+	return file_data_service_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataLocateRequest) GetHeader() *Header {
@@ -4117,7 +4338,7 @@ type DataLocateReply struct {
 
 func (x *DataLocateReply) Reset() {
 	*x = DataLocateReply{}
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4129,7 +4350,7 @@ func (x *DataLocateReply) String() string {
 func (*DataLocateReply) ProtoMessage() {}
 
 func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4142,7 +4363,7 @@ func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateReply.ProtoReflect.Descriptor instead.
 func (*DataLocateReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{56}
+	return file_data_service_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DataLocateReply) GetPlaces() []*DataPlace {
@@ -4168,7 +4389,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4180,7 +4401,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4193,7 +4414,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{57}
+	return file_data_service_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DataPlace) GetNodes() []uint64 {
@@ -4213,7 +4434,7 @@ type DataBadRequest struct {
 
 func (x *DataBadRequest) Reset() {
 	*x = DataBadRequest{}
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4225,7 +4446,7 @@ func (x *DataBadRequest) String() string {
 func (*DataBadRequest) ProtoMessage() {}
 
 func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4238,7 +4459,7 @@ func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadRequest.ProtoReflect.Descriptor instead.
 func (*DataBadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{58}
+	return file_data_service_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataBadRequest) GetHeader() *Header {
@@ -4265,7 +4486,7 @@ type DataBad struct {
 
 func (x *DataBad) Reset() {
 	*x = DataBad{}
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4277,7 +4498,7 @@ func (x *DataBad) String() string {
 func (*DataBad) ProtoMessage() {}
 
 func (x *DataBad) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4290,7 +4511,7 @@ func (x *DataBad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBad.ProtoReflect.Descriptor instead.
 func (*DataBad) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{59}
+	return file_data_service_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DataBad) GetBlock() []byte {
@@ -4315,7 +4536,7 @@ type DataBadReply struct {
 
 func (x *DataBadReply) Reset() {
 	*x = DataBadReply{}
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4327,7 +4548,7 @@ func (x *DataBadReply) String() string {
 func (*DataBadReply) ProtoMessage() {}
 
 func (x *DataBadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4340,7 +4561,7 @@ func (x *DataBadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadReply.ProtoReflect.Descriptor instead.
 func (*DataBadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{60}
+	return file_data_service_proto_rawDescGZIP(), []int{63}
 }
 
 type DataCareRequest struct {
@@ -4352,7 +4573,7 @@ type DataCareRequest struct {
 
 func (x *DataCareRequest) Reset() {
 	*x = DataCareRequest{}
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4364,7 +4585,7 @@ func (x *DataCareRequest) String() string {
 func (*DataCareRequest) ProtoMessage() {}
 
 func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4377,7 +4598,7 @@ func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareRequest.ProtoReflect.Descriptor instead.
 func (*DataCareRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{61}
+	return file_data_service_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataCareRequest) GetHeader() *Header {
@@ -4416,7 +4637,7 @@ type DataCareReply struct {
 
 func (x *DataCareReply) Reset() {
 	*x = DataCareReply{}
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4428,7 +4649,7 @@ func (x *DataCareReply) String() string {
 func (*DataCareReply) ProtoMessage() {}
 
 func (x *DataCareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4441,7 +4662,7 @@ func (x *DataCareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareReply.ProtoReflect.Descriptor instead.
 func (*DataCareReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{62}
+	return file_data_service_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataCareReply) GetBlocks() uint64 {
@@ -4601,7 +4822,7 @@ type DataCopies struct {
 
 func (x *DataCopies) Reset() {
 	*x = DataCopies{}
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4613,7 +4834,7 @@ func (x *DataCopies) String() string {
 func (*DataCopies) ProtoMessage() {}
 
 func (x *DataCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4626,7 +4847,7 @@ func (x *DataCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCopies.ProtoReflect.Descriptor instead.
 func (*DataCopies) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{63}
+	return file_data_service_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataCopies) GetCopies() uint32 {
@@ -4658,7 +4879,7 @@ type DataStore struct {
 
 func (x *DataStore) Reset() {
 	*x = DataStore{}
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4670,7 +4891,7 @@ func (x *DataStore) String() string {
 func (*DataStore) ProtoMessage() {}
 
 func (x *DataStore) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4683,7 +4904,7 @@ func (x *DataStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStore.ProtoReflect.Descriptor instead.
 func (*DataStore) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{64}
+	return file_data_service_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DataStore) GetNode() uint64 {
@@ -4748,7 +4969,7 @@ type DataCheckRequest struct {
 
 func (x *DataCheckRequest) Reset() {
 	*x = DataCheckRequest{}
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4760,7 +4981,7 @@ func (x *DataCheckRequest) String() string {
 func (*DataCheckRequest) ProtoMessage() {}
 
 func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4773,7 +4994,7 @@ func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckRequest.ProtoReflect.Descriptor instead.
 func (*DataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{65}
+	return file_data_service_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DataCheckRequest) GetHeader() *Header {
@@ -4822,7 +5043,7 @@ type DataCheckReply struct {
 
 func (x *DataCheckReply) Reset() {
 	*x = DataCheckReply{}
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4834,7 +5055,7 @@ func (x *DataCheckReply) String() string {
 func (*DataCheckReply) ProtoMessage() {}
 
 func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4847,7 +5068,7 @@ func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckReply.ProtoReflect.Descriptor instead.
 func (*DataCheckReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{66}
+	return file_data_service_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DataCheckReply) GetNext() []byte {
@@ -4883,7 +5104,7 @@ type DataFinding struct {
 
 func (x *DataFinding) Reset() {
 	*x = DataFinding{}
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4895,7 +5116,7 @@ func (x *DataFinding) String() string {
 func (*DataFinding) ProtoMessage() {}
 
 func (x *DataFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4908,7 +5129,7 @@ func (x *DataFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFinding.ProtoReflect.Descriptor instead.
 func (*DataFinding) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{67}
+	return file_data_service_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DataFinding) GetWhat() string {
@@ -4957,7 +5178,7 @@ type DataFileLock struct {
 
 func (x *DataFileLock) Reset() {
 	*x = DataFileLock{}
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4969,7 +5190,7 @@ func (x *DataFileLock) String() string {
 func (*DataFileLock) ProtoMessage() {}
 
 func (x *DataFileLock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4982,7 +5203,7 @@ func (x *DataFileLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFileLock.ProtoReflect.Descriptor instead.
 func (*DataFileLock) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{68}
+	return file_data_service_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DataFileLock) GetIno() uint64 {
@@ -5074,7 +5295,7 @@ type DataLockRequest struct {
 
 func (x *DataLockRequest) Reset() {
 	*x = DataLockRequest{}
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5086,7 +5307,7 @@ func (x *DataLockRequest) String() string {
 func (*DataLockRequest) ProtoMessage() {}
 
 func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5099,7 +5320,7 @@ func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockRequest.ProtoReflect.Descriptor instead.
 func (*DataLockRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{69}
+	return file_data_service_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DataLockRequest) GetHeader() *Header {
@@ -5194,7 +5415,7 @@ type DataLockReply struct {
 
 func (x *DataLockReply) Reset() {
 	*x = DataLockReply{}
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5206,7 +5427,7 @@ func (x *DataLockReply) String() string {
 func (*DataLockReply) ProtoMessage() {}
 
 func (x *DataLockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5219,7 +5440,7 @@ func (x *DataLockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockReply.ProtoReflect.Descriptor instead.
 func (*DataLockReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{70}
+	return file_data_service_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DataLockReply) GetUnknown() bool {
@@ -5288,7 +5509,7 @@ type DataKeepLocksRequest struct {
 
 func (x *DataKeepLocksRequest) Reset() {
 	*x = DataKeepLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5300,7 +5521,7 @@ func (x *DataKeepLocksRequest) String() string {
 func (*DataKeepLocksRequest) ProtoMessage() {}
 
 func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5313,7 +5534,7 @@ func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{71}
+	return file_data_service_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DataKeepLocksRequest) GetHeader() *Header {
@@ -5390,7 +5611,7 @@ type DataKeepLocksReply struct {
 
 func (x *DataKeepLocksReply) Reset() {
 	*x = DataKeepLocksReply{}
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5402,7 +5623,7 @@ func (x *DataKeepLocksReply) String() string {
 func (*DataKeepLocksReply) ProtoMessage() {}
 
 func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5415,7 +5636,7 @@ func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksReply.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{72}
+	return file_data_service_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DataKeepLocksReply) GetEpoch() uint64 {
@@ -5449,7 +5670,7 @@ type DataLocksRequest struct {
 
 func (x *DataLocksRequest) Reset() {
 	*x = DataLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5461,7 +5682,7 @@ func (x *DataLocksRequest) String() string {
 func (*DataLocksRequest) ProtoMessage() {}
 
 func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5474,7 +5695,7 @@ func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{73}
+	return file_data_service_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DataLocksRequest) GetHeader() *Header {
@@ -5503,7 +5724,7 @@ type DataLocksReply struct {
 
 func (x *DataLocksReply) Reset() {
 	*x = DataLocksReply{}
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5515,7 +5736,7 @@ func (x *DataLocksReply) String() string {
 func (*DataLocksReply) ProtoMessage() {}
 
 func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5528,7 +5749,7 @@ func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksReply.ProtoReflect.Descriptor instead.
 func (*DataLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{74}
+	return file_data_service_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DataLocksReply) GetHeld() []*DataFileLock {
@@ -5575,7 +5796,7 @@ type BlockPutRequest struct {
 
 func (x *BlockPutRequest) Reset() {
 	*x = BlockPutRequest{}
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5587,7 +5808,7 @@ func (x *BlockPutRequest) String() string {
 func (*BlockPutRequest) ProtoMessage() {}
 
 func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5600,7 +5821,7 @@ func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutRequest.ProtoReflect.Descriptor instead.
 func (*BlockPutRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{75}
+	return file_data_service_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *BlockPutRequest) GetHeader() *Header {
@@ -5668,7 +5889,7 @@ type BlockPutReply struct {
 
 func (x *BlockPutReply) Reset() {
 	*x = BlockPutReply{}
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5680,7 +5901,7 @@ func (x *BlockPutReply) String() string {
 func (*BlockPutReply) ProtoMessage() {}
 
 func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5693,7 +5914,7 @@ func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutReply.ProtoReflect.Descriptor instead.
 func (*BlockPutReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{76}
+	return file_data_service_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *BlockPutReply) GetSynced() bool {
@@ -5716,7 +5937,7 @@ type BlockReadRequest struct {
 
 func (x *BlockReadRequest) Reset() {
 	*x = BlockReadRequest{}
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5728,7 +5949,7 @@ func (x *BlockReadRequest) String() string {
 func (*BlockReadRequest) ProtoMessage() {}
 
 func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5741,7 +5962,7 @@ func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadRequest.ProtoReflect.Descriptor instead.
 func (*BlockReadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{77}
+	return file_data_service_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *BlockReadRequest) GetHeader() *Header {
@@ -5789,7 +6010,7 @@ type BlockReadReply struct {
 
 func (x *BlockReadReply) Reset() {
 	*x = BlockReadReply{}
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5801,7 +6022,7 @@ func (x *BlockReadReply) String() string {
 func (*BlockReadReply) ProtoMessage() {}
 
 func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5814,7 +6035,7 @@ func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadReply.ProtoReflect.Descriptor instead.
 func (*BlockReadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{78}
+	return file_data_service_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *BlockReadReply) GetData() []byte {
@@ -5841,7 +6062,7 @@ type BlockDeleteRequest struct {
 
 func (x *BlockDeleteRequest) Reset() {
 	*x = BlockDeleteRequest{}
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5853,7 +6074,7 @@ func (x *BlockDeleteRequest) String() string {
 func (*BlockDeleteRequest) ProtoMessage() {}
 
 func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5866,7 +6087,7 @@ func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteRequest.ProtoReflect.Descriptor instead.
 func (*BlockDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{79}
+	return file_data_service_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *BlockDeleteRequest) GetHeader() *Header {
@@ -5891,7 +6112,7 @@ type BlockDeleteReply struct {
 
 func (x *BlockDeleteReply) Reset() {
 	*x = BlockDeleteReply{}
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5903,7 +6124,7 @@ func (x *BlockDeleteReply) String() string {
 func (*BlockDeleteReply) ProtoMessage() {}
 
 func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5916,7 +6137,7 @@ func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteReply.ProtoReflect.Descriptor instead.
 func (*BlockDeleteReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{80}
+	return file_data_service_proto_rawDescGZIP(), []int{83}
 }
 
 type BlockSyncRequest struct {
@@ -5928,7 +6149,7 @@ type BlockSyncRequest struct {
 
 func (x *BlockSyncRequest) Reset() {
 	*x = BlockSyncRequest{}
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5940,7 +6161,7 @@ func (x *BlockSyncRequest) String() string {
 func (*BlockSyncRequest) ProtoMessage() {}
 
 func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5953,7 +6174,7 @@ func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncRequest.ProtoReflect.Descriptor instead.
 func (*BlockSyncRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{81}
+	return file_data_service_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *BlockSyncRequest) GetHeader() *Header {
@@ -5971,7 +6192,7 @@ type BlockSyncReply struct {
 
 func (x *BlockSyncReply) Reset() {
 	*x = BlockSyncReply{}
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5983,7 +6204,7 @@ func (x *BlockSyncReply) String() string {
 func (*BlockSyncReply) ProtoMessage() {}
 
 func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5996,7 +6217,7 @@ func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncReply.ProtoReflect.Descriptor instead.
 func (*BlockSyncReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{82}
+	return file_data_service_proto_rawDescGZIP(), []int{85}
 }
 
 type BlockSpaceRequest struct {
@@ -6008,7 +6229,7 @@ type BlockSpaceRequest struct {
 
 func (x *BlockSpaceRequest) Reset() {
 	*x = BlockSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6020,7 +6241,7 @@ func (x *BlockSpaceRequest) String() string {
 func (*BlockSpaceRequest) ProtoMessage() {}
 
 func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6033,7 +6254,7 @@ func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceRequest.ProtoReflect.Descriptor instead.
 func (*BlockSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{83}
+	return file_data_service_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *BlockSpaceRequest) GetHeader() *Header {
@@ -6055,7 +6276,7 @@ type BlockSpaceReply struct {
 
 func (x *BlockSpaceReply) Reset() {
 	*x = BlockSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6067,7 +6288,7 @@ func (x *BlockSpaceReply) String() string {
 func (*BlockSpaceReply) ProtoMessage() {}
 
 func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6080,7 +6301,7 @@ func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceReply.ProtoReflect.Descriptor instead.
 func (*BlockSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{84}
+	return file_data_service_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *BlockSpaceReply) GetFree() int64 {
@@ -6121,7 +6342,7 @@ type BlockHaveRequest struct {
 
 func (x *BlockHaveRequest) Reset() {
 	*x = BlockHaveRequest{}
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6133,7 +6354,7 @@ func (x *BlockHaveRequest) String() string {
 func (*BlockHaveRequest) ProtoMessage() {}
 
 func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6146,7 +6367,7 @@ func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveRequest.ProtoReflect.Descriptor instead.
 func (*BlockHaveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{85}
+	return file_data_service_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *BlockHaveRequest) GetHeader() *Header {
@@ -6172,7 +6393,7 @@ type BlockHaveReply struct {
 
 func (x *BlockHaveReply) Reset() {
 	*x = BlockHaveReply{}
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6184,7 +6405,7 @@ func (x *BlockHaveReply) String() string {
 func (*BlockHaveReply) ProtoMessage() {}
 
 func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6197,7 +6418,7 @@ func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveReply.ProtoReflect.Descriptor instead.
 func (*BlockHaveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{86}
+	return file_data_service_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *BlockHaveReply) GetSizes() []uint32 {
@@ -6217,7 +6438,7 @@ type BlockFetchRequest struct {
 
 func (x *BlockFetchRequest) Reset() {
 	*x = BlockFetchRequest{}
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6229,7 +6450,7 @@ func (x *BlockFetchRequest) String() string {
 func (*BlockFetchRequest) ProtoMessage() {}
 
 func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6242,7 +6463,7 @@ func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchRequest.ProtoReflect.Descriptor instead.
 func (*BlockFetchRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{87}
+	return file_data_service_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *BlockFetchRequest) GetHeader() *Header {
@@ -6270,7 +6491,7 @@ type BlockFetch struct {
 
 func (x *BlockFetch) Reset() {
 	*x = BlockFetch{}
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6282,7 +6503,7 @@ func (x *BlockFetch) String() string {
 func (*BlockFetch) ProtoMessage() {}
 
 func (x *BlockFetch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6295,7 +6516,7 @@ func (x *BlockFetch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetch.ProtoReflect.Descriptor instead.
 func (*BlockFetch) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{88}
+	return file_data_service_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *BlockFetch) GetBlock() []byte {
@@ -6328,7 +6549,7 @@ type BlockFetchReply struct {
 
 func (x *BlockFetchReply) Reset() {
 	*x = BlockFetchReply{}
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6340,7 +6561,7 @@ func (x *BlockFetchReply) String() string {
 func (*BlockFetchReply) ProtoMessage() {}
 
 func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6353,7 +6574,7 @@ func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchReply.ProtoReflect.Descriptor instead.
 func (*BlockFetchReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{89}
+	return file_data_service_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *BlockFetchReply) GetBlocks() []*BlockFetched {
@@ -6373,7 +6594,7 @@ type BlockFetched struct {
 
 func (x *BlockFetched) Reset() {
 	*x = BlockFetched{}
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6385,7 +6606,7 @@ func (x *BlockFetched) String() string {
 func (*BlockFetched) ProtoMessage() {}
 
 func (x *BlockFetched) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6398,7 +6619,7 @@ func (x *BlockFetched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetched.ProtoReflect.Descriptor instead.
 func (*BlockFetched) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{90}
+	return file_data_service_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *BlockFetched) GetKind() int32 {
@@ -6425,7 +6646,7 @@ type BlockVerifyRequest struct {
 
 func (x *BlockVerifyRequest) Reset() {
 	*x = BlockVerifyRequest{}
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6437,7 +6658,7 @@ func (x *BlockVerifyRequest) String() string {
 func (*BlockVerifyRequest) ProtoMessage() {}
 
 func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6450,7 +6671,7 @@ func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyRequest.ProtoReflect.Descriptor instead.
 func (*BlockVerifyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{91}
+	return file_data_service_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *BlockVerifyRequest) GetHeader() *Header {
@@ -6476,7 +6697,7 @@ type BlockVerifyReply struct {
 
 func (x *BlockVerifyReply) Reset() {
 	*x = BlockVerifyReply{}
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6488,7 +6709,7 @@ func (x *BlockVerifyReply) String() string {
 func (*BlockVerifyReply) ProtoMessage() {}
 
 func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6501,7 +6722,7 @@ func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyReply.ProtoReflect.Descriptor instead.
 func (*BlockVerifyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{92}
+	return file_data_service_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *BlockVerifyReply) GetKinds() []int32 {
@@ -6522,7 +6743,7 @@ type BlockListRequest struct {
 
 func (x *BlockListRequest) Reset() {
 	*x = BlockListRequest{}
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6534,7 +6755,7 @@ func (x *BlockListRequest) String() string {
 func (*BlockListRequest) ProtoMessage() {}
 
 func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6547,7 +6768,7 @@ func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListRequest.ProtoReflect.Descriptor instead.
 func (*BlockListRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{93}
+	return file_data_service_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *BlockListRequest) GetHeader() *Header {
@@ -6581,7 +6802,7 @@ type BlockListReply struct {
 
 func (x *BlockListReply) Reset() {
 	*x = BlockListReply{}
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6593,7 +6814,7 @@ func (x *BlockListReply) String() string {
 func (*BlockListReply) ProtoMessage() {}
 
 func (x *BlockListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6606,7 +6827,7 @@ func (x *BlockListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListReply.ProtoReflect.Descriptor instead.
 func (*BlockListReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{94}
+	return file_data_service_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *BlockListReply) GetBlocks() [][]byte {
@@ -6632,7 +6853,7 @@ type BlockCollectRequest struct {
 
 func (x *BlockCollectRequest) Reset() {
 	*x = BlockCollectRequest{}
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6644,7 +6865,7 @@ func (x *BlockCollectRequest) String() string {
 func (*BlockCollectRequest) ProtoMessage() {}
 
 func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6657,7 +6878,7 @@ func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectRequest.ProtoReflect.Descriptor instead.
 func (*BlockCollectRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{95}
+	return file_data_service_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *BlockCollectRequest) GetHeader() *Header {
@@ -6676,7 +6897,7 @@ type BlockCollectReply struct {
 
 func (x *BlockCollectReply) Reset() {
 	*x = BlockCollectReply{}
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6688,7 +6909,7 @@ func (x *BlockCollectReply) String() string {
 func (*BlockCollectReply) ProtoMessage() {}
 
 func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6701,7 +6922,7 @@ func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectReply.ProtoReflect.Descriptor instead.
 func (*BlockCollectReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{96}
+	return file_data_service_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *BlockCollectReply) GetDeleted() int64 {
@@ -6733,7 +6954,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06parent\x18\r \x01(\x04R\x06parent\x12\x18\n" +
 	"\aversion\x18\x0e \x01(\x04R\aversion\x12\x10\n" +
 	"\x03acl\x18\x0f \x01(\bR\x03acl\x12\x16\n" +
-	"\x06xattrs\x18\x10 \x01(\bR\x06xattrs\"\xfe\x01\n" +
+	"\x06xattrs\x18\x10 \x01(\bR\x06xattrs\"\xa1\x02\n" +
 	"\rDataAttrReply\x12#\n" +
 	"\x04attr\x18\x01 \x01(\v2\x0f.dc.v1.DataAttrR\x04attr\x12\x18\n" +
 	"\aexisted\x18\x02 \x01(\bR\aexisted\x12\x16\n" +
@@ -6742,12 +6963,13 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05grant\x18\x05 \x01(\v2\x10.dc.v1.DataGrantR\x05grant\x12\x16\n" +
 	"\x06absent\x18\x06 \x01(\bR\x06absent\x12%\n" +
 	"\x05fresh\x18\a \x03(\v2\x0f.dc.v1.DataAttrR\x05fresh\x12\x1b\n" +
-	"\ttimes_set\x18\b \x01(\bR\btimesSet\"E\n" +
+	"\ttimes_set\x18\b \x01(\bR\btimesSet\x12!\n" +
+	"\fclaim_serial\x18\t \x01(\x04R\vclaimSerial\"E\n" +
 	"\tDataGrant\x12\x1e\n" +
 	"\n" +
 	"connection\x18\x01 \x01(\x06R\n" +
 	"connection\x12\x18\n" +
-	"\arefused\x18\x02 \x03(\x04R\arefused\"\xd6\x01\n" +
+	"\arefused\x18\x02 \x03(\x04R\arefused\"\x84\x02\n" +
 	"\x11DataLeasesRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x1a\n" +
@@ -6755,7 +6977,21 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05renew\x18\x04 \x01(\x04R\x05renew\x12\"\n" +
 	"\facknowledged\x18\x05 \x01(\x04R\facknowledged\x12\x12\n" +
 	"\x04open\x18\x06 \x03(\x04R\x04open\x12\x16\n" +
-	"\x06opened\x18\a \x01(\x04R\x06opened\"\x9c\x01\n" +
+	"\x06opened\x18\a \x01(\x04R\x06opened\x12,\n" +
+	"\breleased\x18\b \x03(\v2\x10.dc.v1.DataClaimR\breleased\"y\n" +
+	"\tDataClaim\x12\x10\n" +
+	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x14\n" +
+	"\x05modes\x18\x02 \x01(\rR\x05modes\x12\x16\n" +
+	"\x06serial\x18\x03 \x01(\x04R\x06serial\x12\x16\n" +
+	"\x06recall\x18\x04 \x01(\x04R\x06recall\x12\x14\n" +
+	"\x05moved\x18\x05 \x01(\bR\x05moved\"{\n" +
+	"\x10DataClaimRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
+	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x14\n" +
+	"\x05modes\x18\x03 \x01(\rR\x05modes\x12\x18\n" +
+	"\areclaim\x18\x04 \x01(\bR\areclaim\"(\n" +
+	"\x0eDataClaimReply\x12\x16\n" +
+	"\x06serial\x18\x01 \x01(\x04R\x06serial\"\xca\x01\n" +
 	"\x0fDataLeasesReply\x12\x1e\n" +
 	"\n" +
 	"connection\x18\x01 \x01(\x06R\n" +
@@ -6765,7 +7001,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\n" +
 	"revocation\x18\x04 \x01(\x04R\n" +
 	"revocation\x12\x18\n" +
-	"\arevoked\x18\x05 \x03(\x04R\arevoked\"f\n" +
+	"\arevoked\x18\x05 \x03(\x04R\arevoked\x12,\n" +
+	"\brecalled\x18\x06 \x03(\v2\x10.dc.v1.DataClaimR\brecalled\"f\n" +
 	"\x11DataLookupRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x12\n" +
@@ -6930,7 +7167,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05below\x18\x03 \x01(\fR\x05below\"7\n" +
 	"\rDataPathReply\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x12\n" +
-	"\x04from\x18\x02 \x01(\x04R\x04from\"\xee\x02\n" +
+	"\x04from\x18\x02 \x01(\x04R\x04from\"\x84\x03\n" +
 	"\x0fDataMakeRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x12\n" +
@@ -6945,7 +7182,8 @@ const file_data_service_proto_rawDesc = "" +
 	" \x01(\x04R\x06opened\x12 \n" +
 	"\tfull_mode\x18\v \x01(\rH\x00R\bfullMode\x88\x01\x01\x12\x1a\n" +
 	"\bnameless\x18\f \x01(\bR\bnameless\x12\x1a\n" +
-	"\blinkable\x18\r \x01(\bR\blinkableB\f\n" +
+	"\blinkable\x18\r \x01(\bR\blinkable\x12\x14\n" +
+	"\x05claim\x18\x0e \x01(\rR\x05claimB\f\n" +
 	"\n" +
 	"_full_mode\"\x88\x01\n" +
 	"\x0fDataLinkRequest\x12%\n" +
@@ -7253,7 +7491,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\xa6\x12\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\xdf\x12\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
@@ -7283,6 +7521,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x03Bad\x12\x15.dc.v1.DataBadRequest\x1a\x13.dc.v1.DataBadReply\x124\n" +
 	"\x04Care\x12\x16.dc.v1.DataCareRequest\x1a\x14.dc.v1.DataCareReply\x12>\n" +
 	"\x06Leases\x12\x18.dc.v1.DataLeasesRequest\x1a\x16.dc.v1.DataLeasesReply(\x010\x01\x127\n" +
+	"\x05Claim\x12\x17.dc.v1.DataClaimRequest\x1a\x15.dc.v1.DataClaimReply\x127\n" +
 	"\x05Check\x12\x17.dc.v1.DataCheckRequest\x1a\x15.dc.v1.DataCheckReply\x124\n" +
 	"\x04Lock\x12\x16.dc.v1.DataLockRequest\x1a\x14.dc.v1.DataLockReply\x129\n" +
 	"\tAwaitLock\x12\x16.dc.v1.DataLockRequest\x1a\x14.dc.v1.DataLockReply\x12;\n" +
@@ -7323,297 +7562,305 @@ func file_data_service_proto_rawDescGZIP() []byte {
 }
 
 var file_data_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
+var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 100)
 var file_data_service_proto_goTypes = []any{
 	(DataLockOp)(0),              // 0: dc.v1.DataLockOp
 	(*DataAttr)(nil),             // 1: dc.v1.DataAttr
 	(*DataAttrReply)(nil),        // 2: dc.v1.DataAttrReply
 	(*DataGrant)(nil),            // 3: dc.v1.DataGrant
 	(*DataLeasesRequest)(nil),    // 4: dc.v1.DataLeasesRequest
-	(*DataLeasesReply)(nil),      // 5: dc.v1.DataLeasesReply
-	(*DataLookupRequest)(nil),    // 6: dc.v1.DataLookupRequest
-	(*DataStatRequest)(nil),      // 7: dc.v1.DataStatRequest
-	(*DataOpenRequest)(nil),      // 8: dc.v1.DataOpenRequest
-	(*DataExtent)(nil),           // 9: dc.v1.DataExtent
-	(*DataContentRequest)(nil),   // 10: dc.v1.DataContentRequest
-	(*DataContentReply)(nil),     // 11: dc.v1.DataContentReply
-	(*DataListRequest)(nil),      // 12: dc.v1.DataListRequest
-	(*DataEntry)(nil),            // 13: dc.v1.DataEntry
-	(*DataListReply)(nil),        // 14: dc.v1.DataListReply
-	(*DataReadlinkReply)(nil),    // 15: dc.v1.DataReadlinkReply
-	(*DataXattrRequest)(nil),     // 16: dc.v1.DataXattrRequest
-	(*DataXattrReply)(nil),       // 17: dc.v1.DataXattrReply
-	(*DataListXattrReply)(nil),   // 18: dc.v1.DataListXattrReply
-	(*DataSetXattrRequest)(nil),  // 19: dc.v1.DataSetXattrRequest
-	(*DataSpaceRequest)(nil),     // 20: dc.v1.DataSpaceRequest
-	(*DataSpaceReply)(nil),       // 21: dc.v1.DataSpaceReply
-	(*DataSlot)(nil),             // 22: dc.v1.DataSlot
-	(*DataSlotUse)(nil),          // 23: dc.v1.DataSlotUse
-	(*DataWeighRequest)(nil),     // 24: dc.v1.DataWeighRequest
-	(*DataWeighReply)(nil),       // 25: dc.v1.DataWeighReply
-	(*DataPlannerRequest)(nil),   // 26: dc.v1.DataPlannerRequest
-	(*DataPlannerReply)(nil),     // 27: dc.v1.DataPlannerReply
-	(*DataMoveRequest)(nil),      // 28: dc.v1.DataMoveRequest
-	(*DataMoveReply)(nil),        // 29: dc.v1.DataMoveReply
-	(*DataCommandRequest)(nil),   // 30: dc.v1.DataCommandRequest
-	(*DataCommandReply)(nil),     // 31: dc.v1.DataCommandReply
-	(*DataSpreadRequest)(nil),    // 32: dc.v1.DataSpreadRequest
-	(*DataSpreadReply)(nil),      // 33: dc.v1.DataSpreadReply
-	(*DataKnowsRequest)(nil),     // 34: dc.v1.DataKnowsRequest
-	(*DataKnowsReply)(nil),       // 35: dc.v1.DataKnowsReply
-	(*DataStop)(nil),             // 36: dc.v1.DataStop
-	(*DataTallyRequest)(nil),     // 37: dc.v1.DataTallyRequest
-	(*DataLinked)(nil),           // 38: dc.v1.DataLinked
-	(*DataTallyReply)(nil),       // 39: dc.v1.DataTallyReply
-	(*DataPathRequest)(nil),      // 40: dc.v1.DataPathRequest
-	(*DataPathReply)(nil),        // 41: dc.v1.DataPathReply
-	(*DataMakeRequest)(nil),      // 42: dc.v1.DataMakeRequest
-	(*DataLinkRequest)(nil),      // 43: dc.v1.DataLinkRequest
-	(*DataUnlinkRequest)(nil),    // 44: dc.v1.DataUnlinkRequest
-	(*DataRenameRequest)(nil),    // 45: dc.v1.DataRenameRequest
-	(*DataSetAttrRequest)(nil),   // 46: dc.v1.DataSetAttrRequest
-	(*DataLocation)(nil),         // 47: dc.v1.DataLocation
-	(*DataPiece)(nil),            // 48: dc.v1.DataPiece
-	(*DataCommitRequest)(nil),    // 49: dc.v1.DataCommitRequest
-	(*DataAppendRequest)(nil),    // 50: dc.v1.DataAppendRequest
-	(*DataCloneRequest)(nil),     // 51: dc.v1.DataCloneRequest
-	(*DataReportRequest)(nil),    // 52: dc.v1.DataReportRequest
-	(*DataReportReply)(nil),      // 53: dc.v1.DataReportReply
-	(*DataHeldRequest)(nil),      // 54: dc.v1.DataHeldRequest
-	(*DataHeldReply)(nil),        // 55: dc.v1.DataHeldReply
-	(*DataLocateRequest)(nil),    // 56: dc.v1.DataLocateRequest
-	(*DataLocateReply)(nil),      // 57: dc.v1.DataLocateReply
-	(*DataPlace)(nil),            // 58: dc.v1.DataPlace
-	(*DataBadRequest)(nil),       // 59: dc.v1.DataBadRequest
-	(*DataBad)(nil),              // 60: dc.v1.DataBad
-	(*DataBadReply)(nil),         // 61: dc.v1.DataBadReply
-	(*DataCareRequest)(nil),      // 62: dc.v1.DataCareRequest
-	(*DataCareReply)(nil),        // 63: dc.v1.DataCareReply
-	(*DataCopies)(nil),           // 64: dc.v1.DataCopies
-	(*DataStore)(nil),            // 65: dc.v1.DataStore
-	(*DataCheckRequest)(nil),     // 66: dc.v1.DataCheckRequest
-	(*DataCheckReply)(nil),       // 67: dc.v1.DataCheckReply
-	(*DataFinding)(nil),          // 68: dc.v1.DataFinding
-	(*DataFileLock)(nil),         // 69: dc.v1.DataFileLock
-	(*DataLockRequest)(nil),      // 70: dc.v1.DataLockRequest
-	(*DataLockReply)(nil),        // 71: dc.v1.DataLockReply
-	(*DataKeepLocksRequest)(nil), // 72: dc.v1.DataKeepLocksRequest
-	(*DataKeepLocksReply)(nil),   // 73: dc.v1.DataKeepLocksReply
-	(*DataLocksRequest)(nil),     // 74: dc.v1.DataLocksRequest
-	(*DataLocksReply)(nil),       // 75: dc.v1.DataLocksReply
-	(*BlockPutRequest)(nil),      // 76: dc.v1.BlockPutRequest
-	(*BlockPutReply)(nil),        // 77: dc.v1.BlockPutReply
-	(*BlockReadRequest)(nil),     // 78: dc.v1.BlockReadRequest
-	(*BlockReadReply)(nil),       // 79: dc.v1.BlockReadReply
-	(*BlockDeleteRequest)(nil),   // 80: dc.v1.BlockDeleteRequest
-	(*BlockDeleteReply)(nil),     // 81: dc.v1.BlockDeleteReply
-	(*BlockSyncRequest)(nil),     // 82: dc.v1.BlockSyncRequest
-	(*BlockSyncReply)(nil),       // 83: dc.v1.BlockSyncReply
-	(*BlockSpaceRequest)(nil),    // 84: dc.v1.BlockSpaceRequest
-	(*BlockSpaceReply)(nil),      // 85: dc.v1.BlockSpaceReply
-	(*BlockHaveRequest)(nil),     // 86: dc.v1.BlockHaveRequest
-	(*BlockHaveReply)(nil),       // 87: dc.v1.BlockHaveReply
-	(*BlockFetchRequest)(nil),    // 88: dc.v1.BlockFetchRequest
-	(*BlockFetch)(nil),           // 89: dc.v1.BlockFetch
-	(*BlockFetchReply)(nil),      // 90: dc.v1.BlockFetchReply
-	(*BlockFetched)(nil),         // 91: dc.v1.BlockFetched
-	(*BlockVerifyRequest)(nil),   // 92: dc.v1.BlockVerifyRequest
-	(*BlockVerifyReply)(nil),     // 93: dc.v1.BlockVerifyReply
-	(*BlockListRequest)(nil),     // 94: dc.v1.BlockListRequest
-	(*BlockListReply)(nil),       // 95: dc.v1.BlockListReply
-	(*BlockCollectRequest)(nil),  // 96: dc.v1.BlockCollectRequest
-	(*BlockCollectReply)(nil),    // 97: dc.v1.BlockCollectReply
-	(*Header)(nil),               // 98: dc.v1.Header
+	(*DataClaim)(nil),            // 5: dc.v1.DataClaim
+	(*DataClaimRequest)(nil),     // 6: dc.v1.DataClaimRequest
+	(*DataClaimReply)(nil),       // 7: dc.v1.DataClaimReply
+	(*DataLeasesReply)(nil),      // 8: dc.v1.DataLeasesReply
+	(*DataLookupRequest)(nil),    // 9: dc.v1.DataLookupRequest
+	(*DataStatRequest)(nil),      // 10: dc.v1.DataStatRequest
+	(*DataOpenRequest)(nil),      // 11: dc.v1.DataOpenRequest
+	(*DataExtent)(nil),           // 12: dc.v1.DataExtent
+	(*DataContentRequest)(nil),   // 13: dc.v1.DataContentRequest
+	(*DataContentReply)(nil),     // 14: dc.v1.DataContentReply
+	(*DataListRequest)(nil),      // 15: dc.v1.DataListRequest
+	(*DataEntry)(nil),            // 16: dc.v1.DataEntry
+	(*DataListReply)(nil),        // 17: dc.v1.DataListReply
+	(*DataReadlinkReply)(nil),    // 18: dc.v1.DataReadlinkReply
+	(*DataXattrRequest)(nil),     // 19: dc.v1.DataXattrRequest
+	(*DataXattrReply)(nil),       // 20: dc.v1.DataXattrReply
+	(*DataListXattrReply)(nil),   // 21: dc.v1.DataListXattrReply
+	(*DataSetXattrRequest)(nil),  // 22: dc.v1.DataSetXattrRequest
+	(*DataSpaceRequest)(nil),     // 23: dc.v1.DataSpaceRequest
+	(*DataSpaceReply)(nil),       // 24: dc.v1.DataSpaceReply
+	(*DataSlot)(nil),             // 25: dc.v1.DataSlot
+	(*DataSlotUse)(nil),          // 26: dc.v1.DataSlotUse
+	(*DataWeighRequest)(nil),     // 27: dc.v1.DataWeighRequest
+	(*DataWeighReply)(nil),       // 28: dc.v1.DataWeighReply
+	(*DataPlannerRequest)(nil),   // 29: dc.v1.DataPlannerRequest
+	(*DataPlannerReply)(nil),     // 30: dc.v1.DataPlannerReply
+	(*DataMoveRequest)(nil),      // 31: dc.v1.DataMoveRequest
+	(*DataMoveReply)(nil),        // 32: dc.v1.DataMoveReply
+	(*DataCommandRequest)(nil),   // 33: dc.v1.DataCommandRequest
+	(*DataCommandReply)(nil),     // 34: dc.v1.DataCommandReply
+	(*DataSpreadRequest)(nil),    // 35: dc.v1.DataSpreadRequest
+	(*DataSpreadReply)(nil),      // 36: dc.v1.DataSpreadReply
+	(*DataKnowsRequest)(nil),     // 37: dc.v1.DataKnowsRequest
+	(*DataKnowsReply)(nil),       // 38: dc.v1.DataKnowsReply
+	(*DataStop)(nil),             // 39: dc.v1.DataStop
+	(*DataTallyRequest)(nil),     // 40: dc.v1.DataTallyRequest
+	(*DataLinked)(nil),           // 41: dc.v1.DataLinked
+	(*DataTallyReply)(nil),       // 42: dc.v1.DataTallyReply
+	(*DataPathRequest)(nil),      // 43: dc.v1.DataPathRequest
+	(*DataPathReply)(nil),        // 44: dc.v1.DataPathReply
+	(*DataMakeRequest)(nil),      // 45: dc.v1.DataMakeRequest
+	(*DataLinkRequest)(nil),      // 46: dc.v1.DataLinkRequest
+	(*DataUnlinkRequest)(nil),    // 47: dc.v1.DataUnlinkRequest
+	(*DataRenameRequest)(nil),    // 48: dc.v1.DataRenameRequest
+	(*DataSetAttrRequest)(nil),   // 49: dc.v1.DataSetAttrRequest
+	(*DataLocation)(nil),         // 50: dc.v1.DataLocation
+	(*DataPiece)(nil),            // 51: dc.v1.DataPiece
+	(*DataCommitRequest)(nil),    // 52: dc.v1.DataCommitRequest
+	(*DataAppendRequest)(nil),    // 53: dc.v1.DataAppendRequest
+	(*DataCloneRequest)(nil),     // 54: dc.v1.DataCloneRequest
+	(*DataReportRequest)(nil),    // 55: dc.v1.DataReportRequest
+	(*DataReportReply)(nil),      // 56: dc.v1.DataReportReply
+	(*DataHeldRequest)(nil),      // 57: dc.v1.DataHeldRequest
+	(*DataHeldReply)(nil),        // 58: dc.v1.DataHeldReply
+	(*DataLocateRequest)(nil),    // 59: dc.v1.DataLocateRequest
+	(*DataLocateReply)(nil),      // 60: dc.v1.DataLocateReply
+	(*DataPlace)(nil),            // 61: dc.v1.DataPlace
+	(*DataBadRequest)(nil),       // 62: dc.v1.DataBadRequest
+	(*DataBad)(nil),              // 63: dc.v1.DataBad
+	(*DataBadReply)(nil),         // 64: dc.v1.DataBadReply
+	(*DataCareRequest)(nil),      // 65: dc.v1.DataCareRequest
+	(*DataCareReply)(nil),        // 66: dc.v1.DataCareReply
+	(*DataCopies)(nil),           // 67: dc.v1.DataCopies
+	(*DataStore)(nil),            // 68: dc.v1.DataStore
+	(*DataCheckRequest)(nil),     // 69: dc.v1.DataCheckRequest
+	(*DataCheckReply)(nil),       // 70: dc.v1.DataCheckReply
+	(*DataFinding)(nil),          // 71: dc.v1.DataFinding
+	(*DataFileLock)(nil),         // 72: dc.v1.DataFileLock
+	(*DataLockRequest)(nil),      // 73: dc.v1.DataLockRequest
+	(*DataLockReply)(nil),        // 74: dc.v1.DataLockReply
+	(*DataKeepLocksRequest)(nil), // 75: dc.v1.DataKeepLocksRequest
+	(*DataKeepLocksReply)(nil),   // 76: dc.v1.DataKeepLocksReply
+	(*DataLocksRequest)(nil),     // 77: dc.v1.DataLocksRequest
+	(*DataLocksReply)(nil),       // 78: dc.v1.DataLocksReply
+	(*BlockPutRequest)(nil),      // 79: dc.v1.BlockPutRequest
+	(*BlockPutReply)(nil),        // 80: dc.v1.BlockPutReply
+	(*BlockReadRequest)(nil),     // 81: dc.v1.BlockReadRequest
+	(*BlockReadReply)(nil),       // 82: dc.v1.BlockReadReply
+	(*BlockDeleteRequest)(nil),   // 83: dc.v1.BlockDeleteRequest
+	(*BlockDeleteReply)(nil),     // 84: dc.v1.BlockDeleteReply
+	(*BlockSyncRequest)(nil),     // 85: dc.v1.BlockSyncRequest
+	(*BlockSyncReply)(nil),       // 86: dc.v1.BlockSyncReply
+	(*BlockSpaceRequest)(nil),    // 87: dc.v1.BlockSpaceRequest
+	(*BlockSpaceReply)(nil),      // 88: dc.v1.BlockSpaceReply
+	(*BlockHaveRequest)(nil),     // 89: dc.v1.BlockHaveRequest
+	(*BlockHaveReply)(nil),       // 90: dc.v1.BlockHaveReply
+	(*BlockFetchRequest)(nil),    // 91: dc.v1.BlockFetchRequest
+	(*BlockFetch)(nil),           // 92: dc.v1.BlockFetch
+	(*BlockFetchReply)(nil),      // 93: dc.v1.BlockFetchReply
+	(*BlockFetched)(nil),         // 94: dc.v1.BlockFetched
+	(*BlockVerifyRequest)(nil),   // 95: dc.v1.BlockVerifyRequest
+	(*BlockVerifyReply)(nil),     // 96: dc.v1.BlockVerifyReply
+	(*BlockListRequest)(nil),     // 97: dc.v1.BlockListRequest
+	(*BlockListReply)(nil),       // 98: dc.v1.BlockListReply
+	(*BlockCollectRequest)(nil),  // 99: dc.v1.BlockCollectRequest
+	(*BlockCollectReply)(nil),    // 100: dc.v1.BlockCollectReply
+	(*Header)(nil),               // 101: dc.v1.Header
 }
 var file_data_service_proto_depIdxs = []int32{
 	1,   // 0: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
 	3,   // 1: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
 	1,   // 2: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
-	98,  // 3: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
-	98,  // 4: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
-	98,  // 5: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
-	98,  // 6: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
-	98,  // 7: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
-	1,   // 8: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
-	9,   // 9: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
-	3,   // 10: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
-	11,  // 11: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
-	98,  // 12: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
-	1,   // 13: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
-	13,  // 14: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
-	3,   // 15: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
-	3,   // 16: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	98,  // 17: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	98,  // 18: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	98,  // 19: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
-	22,  // 20: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
-	23,  // 21: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
-	98,  // 22: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
-	23,  // 23: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
-	98,  // 24: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
-	98,  // 25: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
-	98,  // 26: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
-	98,  // 27: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
-	98,  // 28: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
-	98,  // 29: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
-	36,  // 30: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
-	38,  // 31: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
-	36,  // 32: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
-	98,  // 33: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
-	98,  // 34: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
-	98,  // 35: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	98,  // 36: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
-	98,  // 37: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
-	98,  // 38: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	98,  // 39: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
-	47,  // 40: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
-	48,  // 41: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	98,  // 42: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
-	47,  // 43: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	98,  // 44: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	98,  // 45: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	98,  // 46: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	98,  // 47: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
-	58,  // 48: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	98,  // 49: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
-	60,  // 50: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	98,  // 51: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
-	64,  // 52: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
-	65,  // 53: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
-	27,  // 54: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
-	98,  // 55: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
-	68,  // 56: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	98,  // 57: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
-	0,   // 58: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
-	69,  // 59: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
-	69,  // 60: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
-	69,  // 61: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	98,  // 62: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
-	69,  // 63: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	98,  // 64: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
-	69,  // 65: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
-	69,  // 66: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	98,  // 67: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	98,  // 68: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	98,  // 69: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	98,  // 70: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	98,  // 71: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	98,  // 72: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	98,  // 73: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
-	89,  // 74: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
-	91,  // 75: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	98,  // 76: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	98,  // 77: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	98,  // 78: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	6,   // 79: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	7,   // 80: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	8,   // 81: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	10,  // 82: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	12,  // 83: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	37,  // 84: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
-	7,   // 85: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	16,  // 86: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	7,   // 87: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	20,  // 88: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	42,  // 89: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	43,  // 90: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	44,  // 91: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	44,  // 92: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	45,  // 93: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	46,  // 94: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	49,  // 95: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	50,  // 96: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	51,  // 97: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	19,  // 98: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	16,  // 99: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	52,  // 100: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	54,  // 101: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	56,  // 102: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	59,  // 103: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	62,  // 104: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 105: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	66,  // 106: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	70,  // 107: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	70,  // 108: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	70,  // 109: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
-	72,  // 110: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	74,  // 111: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	30,  // 112: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	32,  // 113: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	28,  // 114: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	24,  // 115: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	26,  // 116: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	34,  // 117: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	40,  // 118: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	76,  // 119: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	76,  // 120: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	78,  // 121: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	78,  // 122: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	80,  // 123: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	82,  // 124: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	84,  // 125: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	86,  // 126: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	88,  // 127: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	92,  // 128: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	94,  // 129: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	96,  // 130: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 131: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 132: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	11,  // 133: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	11,  // 134: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	14,  // 135: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	39,  // 136: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	15,  // 137: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	17,  // 138: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	18,  // 139: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	21,  // 140: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 141: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 142: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 143: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 144: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 145: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 146: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 147: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 148: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 149: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	2,   // 150: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 151: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	53,  // 152: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	55,  // 153: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	57,  // 154: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	61,  // 155: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	63,  // 156: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	5,   // 157: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	67,  // 158: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	71,  // 159: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	71,  // 160: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	71,  // 161: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	73,  // 162: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	75,  // 163: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	31,  // 164: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	33,  // 165: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	29,  // 166: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	25,  // 167: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	27,  // 168: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	35,  // 169: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	41,  // 170: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	77,  // 171: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	77,  // 172: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	79,  // 173: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	79,  // 174: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	81,  // 175: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	83,  // 176: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	85,  // 177: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	87,  // 178: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	90,  // 179: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	93,  // 180: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	95,  // 181: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	97,  // 182: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	131, // [131:183] is the sub-list for method output_type
-	79,  // [79:131] is the sub-list for method input_type
-	79,  // [79:79] is the sub-list for extension type_name
-	79,  // [79:79] is the sub-list for extension extendee
-	0,   // [0:79] is the sub-list for field type_name
+	101, // 3: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
+	5,   // 4: dc.v1.DataLeasesRequest.released:type_name -> dc.v1.DataClaim
+	101, // 5: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
+	5,   // 6: dc.v1.DataLeasesReply.recalled:type_name -> dc.v1.DataClaim
+	101, // 7: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
+	101, // 8: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
+	101, // 9: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
+	101, // 10: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
+	1,   // 11: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
+	12,  // 12: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
+	3,   // 13: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
+	14,  // 14: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
+	101, // 15: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	1,   // 16: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
+	16,  // 17: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
+	3,   // 18: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
+	3,   // 19: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
+	101, // 20: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	101, // 21: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	101, // 22: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	25,  // 23: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
+	26,  // 24: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
+	101, // 25: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
+	26,  // 26: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
+	101, // 27: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
+	101, // 28: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	101, // 29: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	101, // 30: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	101, // 31: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	101, // 32: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
+	39,  // 33: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
+	41,  // 34: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
+	39,  // 35: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
+	101, // 36: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	101, // 37: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	101, // 38: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	101, // 39: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	101, // 40: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	101, // 41: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	101, // 42: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	50,  // 43: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
+	51,  // 44: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
+	101, // 45: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	50,  // 46: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
+	101, // 47: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	101, // 48: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	101, // 49: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	101, // 50: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	61,  // 51: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
+	101, // 52: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	63,  // 53: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
+	101, // 54: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	67,  // 55: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
+	68,  // 56: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
+	30,  // 57: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
+	101, // 58: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	71,  // 59: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
+	101, // 60: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	0,   // 61: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
+	72,  // 62: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
+	72,  // 63: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
+	72,  // 64: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
+	101, // 65: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	72,  // 66: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
+	101, // 67: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	72,  // 68: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
+	72,  // 69: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
+	101, // 70: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	101, // 71: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	101, // 72: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	101, // 73: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	101, // 74: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	101, // 75: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	101, // 76: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	92,  // 77: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
+	94,  // 78: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
+	101, // 79: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	101, // 80: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	101, // 81: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	9,   // 82: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	10,  // 83: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	11,  // 84: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	13,  // 85: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	15,  // 86: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	40,  // 87: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
+	10,  // 88: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	19,  // 89: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	10,  // 90: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	23,  // 91: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	45,  // 92: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	46,  // 93: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	47,  // 94: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	47,  // 95: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	48,  // 96: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	49,  // 97: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	52,  // 98: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	53,  // 99: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	54,  // 100: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	22,  // 101: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	19,  // 102: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	55,  // 103: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	57,  // 104: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	59,  // 105: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	62,  // 106: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	65,  // 107: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	4,   // 108: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	6,   // 109: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
+	69,  // 110: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	73,  // 111: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	73,  // 112: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	73,  // 113: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	75,  // 114: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	77,  // 115: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	33,  // 116: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	35,  // 117: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	31,  // 118: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	27,  // 119: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	29,  // 120: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	37,  // 121: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	43,  // 122: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	79,  // 123: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	79,  // 124: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	81,  // 125: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	81,  // 126: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	83,  // 127: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	85,  // 128: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	87,  // 129: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	89,  // 130: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	91,  // 131: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	95,  // 132: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	97,  // 133: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	99,  // 134: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 135: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 136: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	14,  // 137: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	14,  // 138: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	17,  // 139: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	42,  // 140: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	18,  // 141: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	20,  // 142: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	21,  // 143: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	24,  // 144: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 145: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 146: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 147: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 148: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 149: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 150: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 151: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 152: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 153: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	2,   // 154: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 155: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	56,  // 156: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	58,  // 157: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	60,  // 158: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	64,  // 159: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	66,  // 160: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	8,   // 161: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	7,   // 162: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	70,  // 163: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	74,  // 164: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	74,  // 165: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	74,  // 166: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	76,  // 167: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	78,  // 168: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	34,  // 169: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	36,  // 170: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	32,  // 171: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	28,  // 172: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	30,  // 173: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	38,  // 174: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	44,  // 175: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	80,  // 176: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	80,  // 177: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	82,  // 178: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	82,  // 179: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	84,  // 180: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	86,  // 181: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	88,  // 182: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	90,  // 183: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	93,  // 184: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	96,  // 185: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	98,  // 186: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	100, // 187: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	135, // [135:188] is the sub-list for method output_type
+	82,  // [82:135] is the sub-list for method input_type
+	82,  // [82:82] is the sub-list for extension type_name
+	82,  // [82:82] is the sub-list for extension extendee
+	0,   // [0:82] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
@@ -7622,17 +7869,17 @@ func file_data_service_proto_init() {
 		return
 	}
 	file_rpc_proto_init()
-	file_data_service_proto_msgTypes[25].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[41].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[45].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[28].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[44].OneofWrappers = []any{}
 	file_data_service_proto_msgTypes[48].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[51].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_service_proto_rawDesc), len(file_data_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   97,
+			NumMessages:   100,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -49,6 +49,7 @@ const (
 	Data_Bad_FullMethodName         = "/dc.v1.Data/Bad"
 	Data_Care_FullMethodName        = "/dc.v1.Data/Care"
 	Data_Leases_FullMethodName      = "/dc.v1.Data/Leases"
+	Data_Claim_FullMethodName       = "/dc.v1.Data/Claim"
 	Data_Check_FullMethodName       = "/dc.v1.Data/Check"
 	Data_Lock_FullMethodName        = "/dc.v1.Data/Lock"
 	Data_AwaitLock_FullMethodName   = "/dc.v1.Data/AwaitLock"
@@ -103,6 +104,8 @@ type DataClient interface {
 	Care(ctx context.Context, in *DataCareRequest, opts ...grpc.CallOption) (*DataCareReply, error)
 	// Leases is a node's connection for its leases on files: what it asks for while the stream is open is granted to it, and revoked through the stream.
 	Leases(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[DataLeasesRequest, DataLeasesReply], error)
+	// Claim grants claims on a file to the caller's lease connection, after it has recalled conflicting ones. Since 0.12.
+	Claim(ctx context.Context, in *DataClaimRequest, opts ...grpc.CallOption) (*DataClaimReply, error)
 	// Check checks a part of the metadata, or compares it with what the nodes have.
 	Check(ctx context.Context, in *DataCheckRequest, opts ...grpc.CallOption) (*DataCheckReply, error)
 	// Lock takes, asks for or gives up a lock of a file.
@@ -412,6 +415,16 @@ func (c *dataClient) Leases(ctx context.Context, opts ...grpc.CallOption) (grpc.
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Data_LeasesClient = grpc.BidiStreamingClient[DataLeasesRequest, DataLeasesReply]
 
+func (c *dataClient) Claim(ctx context.Context, in *DataClaimRequest, opts ...grpc.CallOption) (*DataClaimReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataClaimReply)
+	err := c.cc.Invoke(ctx, Data_Claim_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *dataClient) Check(ctx context.Context, in *DataCheckRequest, opts ...grpc.CallOption) (*DataCheckReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DataCheckReply)
@@ -581,6 +594,8 @@ type DataServer interface {
 	Care(context.Context, *DataCareRequest) (*DataCareReply, error)
 	// Leases is a node's connection for its leases on files: what it asks for while the stream is open is granted to it, and revoked through the stream.
 	Leases(grpc.BidiStreamingServer[DataLeasesRequest, DataLeasesReply]) error
+	// Claim grants claims on a file to the caller's lease connection, after it has recalled conflicting ones. Since 0.12.
+	Claim(context.Context, *DataClaimRequest) (*DataClaimReply, error)
 	// Check checks a part of the metadata, or compares it with what the nodes have.
 	Check(context.Context, *DataCheckRequest) (*DataCheckReply, error)
 	// Lock takes, asks for or gives up a lock of a file.
@@ -697,6 +712,9 @@ func (UnimplementedDataServer) Care(context.Context, *DataCareRequest) (*DataCar
 }
 func (UnimplementedDataServer) Leases(grpc.BidiStreamingServer[DataLeasesRequest, DataLeasesReply]) error {
 	return status.Error(codes.Unimplemented, "method Leases not implemented")
+}
+func (UnimplementedDataServer) Claim(context.Context, *DataClaimRequest) (*DataClaimReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Claim not implemented")
 }
 func (UnimplementedDataServer) Check(context.Context, *DataCheckRequest) (*DataCheckReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Check not implemented")
@@ -1233,6 +1251,24 @@ func _Data_Leases_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Data_LeasesServer = grpc.BidiStreamingServer[DataLeasesRequest, DataLeasesReply]
 
+func _Data_Claim_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataClaimRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Claim(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Claim_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Claim(ctx, req.(*DataClaimRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Data_Check_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DataCheckRequest)
 	if err := dec(in); err != nil {
@@ -1577,6 +1613,10 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Care",
 			Handler:    _Data_Care_Handler,
+		},
+		{
+			MethodName: "Claim",
+			Handler:    _Data_Claim_Handler,
 		},
 		{
 			MethodName: "Check",

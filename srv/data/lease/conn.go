@@ -26,6 +26,7 @@ type Conn struct {
 	kick    chan struct{}
 	unacked []unacked // in order
 	unheard func(c *Conn, inos []file.Ino)
+	claims  connClaims
 }
 
 // unacked is a change that waits for the acknowledgement of a revocation.
@@ -42,12 +43,13 @@ func (t *Table) Connect(session, replaces uint64, unheard func(c *Conn, inos []f
 	if !t.leading {
 		return nil, dc.Errorf(dc.NotLeader, "lease", "", "this node does not lead the group")
 	}
-	if old := t.conns[replaces]; old != nil && old.Session == session {
-		old.endLocked()
-	}
 	c := &Conn{
 		ID: rand.Uint64() | 1, Session: session, table: t, until: time.Now().Add(t.ttl), held: map[file.Ino]struct{}{},
 		gone: make(chan struct{}), kick: make(chan struct{}, 1), unheard: unheard,
+	}
+	if old := t.conns[replaces]; old != nil && old.Session == session {
+		c.inheritClaimsLocked(old)
+		old.endLocked()
 	}
 	t.conns[c.ID] = c
 	c.watchLocked()
@@ -114,7 +116,7 @@ func (c *Conn) releaseLocked(ch *change) {
 func (c *Conn) Stop() {
 	c.table.mu.Lock()
 	defer c.table.mu.Unlock()
-	if !c.ended && len(c.held) == 0 && len(c.unacked) == 0 {
+	if !c.ended && len(c.held) == 0 && len(c.unacked) == 0 && len(c.claims.files) == 0 {
 		c.endLocked()
 		return
 	}
@@ -216,6 +218,7 @@ func (c *Conn) expired() {
 	for ino := range c.held {
 		c.dropLocked(ino)
 	}
+	c.dropClaimsLocked()
 	c.revoked = nil
 	for _, u := range c.unacked {
 		c.releaseLocked(u.change)
@@ -245,6 +248,7 @@ func (c *Conn) endLocked() {
 	for _, u := range c.unacked {
 		c.releaseLocked(u.change)
 	}
+	c.dropClaimsLocked()
 	c.unacked, c.revoked = nil, nil
 	delete(c.table.conns, c.ID)
 	if c.gone != nil {

@@ -5,5 +5,8 @@
 // Every change goes through [Table.Applying], before it can be read, and [Table.Applied], after. Everybody who answers about inodes
 // calls [Table.Settle] with them between reading and answering.
 //
+// The table also keeps claims (claims.go): which nodes have a file open for writing, run it, hold unpublished writes
+// to it or cache its pages. A claim belongs to a connection and lapses with it.
+//
 // There is one lock, the table's; nothing under it blocks.
 package lease

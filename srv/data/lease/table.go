@@ -33,6 +33,8 @@ type Table struct {
 	pending  map[file.Ino][]*change
 	requests map[uint64]*Request
 	heir     *Conn // holds everything that an earlier leader may have granted; nil once that has ended
+	claims   map[file.Ino]*fileClaims
+	serial   uint64 // numbers grants and recalls of claims
 
 	waiting atomic.Int64 // changes pending, all of them
 }
@@ -60,7 +62,7 @@ func New(ttl time.Duration) *Table {
 	}
 	return &Table{
 		ttl: ttl, conns: map[uint64]*Conn{}, held: map[file.Ino][]*Conn{}, changed: newRecent(2 * ttl),
-		pending: map[file.Ino][]*change{}, requests: map[uint64]*Request{},
+		pending: map[file.Ino][]*change{}, requests: map[uint64]*Request{}, claims: map[file.Ino]*fileClaims{},
 	}
 }
 
@@ -74,7 +76,7 @@ func (t *Table) Lead() {
 	defer t.mu.Unlock()
 	now := time.Now()
 	t.leading = true
-	t.heir = &Conn{table: t, until: now.Add(t.ttl), held: map[file.Ino]struct{}{}}
+	t.heir = &Conn{table: t, until: now.Add(t.ttl), held: map[file.Ino]struct{}{}, gone: make(chan struct{})}
 	c := &change{done: make(chan struct{}), holders: 1}
 	if now.Sub(t.changed.lossy) < 2*t.ttl { // 2 TTL: see docs/design/mount.md#leases
 		c.inos = []file.Ino{everything}
@@ -242,6 +244,7 @@ func (t *Table) Revoke(ctx context.Context, which func(file.Ino) bool) error {
 	t.mu.Lock()
 	t.seq++
 	t.changed.prevFrom, t.changed.curFrom = t.seq, t.seq // reads that are under way get none
+	t.moveClaimsLocked(which)
 	c := &change{done: make(chan struct{})}
 	for ino := range t.held {
 		if which(ino) {

@@ -107,6 +107,8 @@ type Make struct {
 	FullMode *uint32
 	// Nameless makes a regular file without a name (O_TMPFILE) in Dir's filesystem; Open must be set. Linkable allows to give it one.
 	Nameless, Linkable bool
+	// Claim is what the maker would like to claim of the file, if that is new; Open must be set.
+	Claim Claim
 }
 
 // A SetAttr is a chmod, chown, utimes or truncate; nil fields are left alone.

@@ -1,0 +1,353 @@
+package datafs
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+const (
+	// releaseLag is how long a file that seems busy is watched before that is believed: the kernel reports the last
+	// close of a file, and the end of a program, only after the fact.
+	releaseLag = 250 * time.Millisecond
+	// grantLag is how long a recall waits for the write that the claim was granted for.
+	grantLag = 100 * time.Millisecond
+	// dropWithin is how long another node waits for this node's kernel to drop its pages.
+	dropWithin     = time.Second
+	claimLook      = time.Millisecond       // how often those are looked for
+	reclaimLook    = 400 * time.Millisecond // well within the lease for which a new leader waits
+	reclaimWorkers = 16
+)
+
+// Claims orders this node's use of files with that of other nodes; see [file.Claim]. client.Data is one. With a
+// [Service] that is not, writes take effect in the order in which they are published, and no file is busy.
+type Claims interface {
+	Claim(ctx context.Context, ino file.Ino, want file.Claim, reclaim bool) error
+	Claimed(ino file.Ino) (modes file.Claim, buffer uint64, err error)
+	SetClaimHolder(h file.ClaimHolder)
+}
+
+// inodeClaims is an inode's part in claims.
+type inodeClaims struct {
+	inUse    atomic.Uint32 // a file.Claim: what users and paging need
+	claiming atomic.Int32  // calls that wait for file.ClaimBuffer, or have just been granted it
+	paging   atomic.Bool   // the kernel of the node's own mount has read pages of the file
+	mappable atomic.Bool   // it has been opened for reading and writing, which a shared writable mapping needs
+	shared   atomic.Bool   // another node has asked to write to it
+	catching atomic.Int32  // drops of pages under way that follow another node's change
+
+	// Under inode.mu.
+	users map[*handle]bool // handles that write or execute, and whether their claims have been granted
+	order writeOrder
+}
+
+// claimHolder answers recalls.
+type claimHolder struct{ fs *FS }
+
+var _ file.ClaimHolder = claimHolder{}
+
+// claimed is [Claims.Claimed]; ok is false while there are no claims.
+func (n *inode) claimed() (modes file.Claim, buffer uint64, ok bool) {
+	if n.fs.claims == nil {
+		return 0, 0, false
+	}
+	modes, buffer, err := n.fs.claims.Claimed(n.ino)
+	return modes, buffer, err == nil
+}
+
+// claimsFor gives the claims that an open with flags needs for as long as its handle lasts.
+func (f *FS) claimsFor(flags uint32) file.Claim {
+	switch {
+	case flags&fmodeExec != 0:
+		return file.ClaimExec
+	case flags&unix.O_ACCMODE == unix.O_RDONLY:
+		return 0
+	case f.guest: // its kernel cannot be told anything
+		return file.ClaimWrite
+	}
+	return file.ClaimWrite | file.ClaimCache
+}
+
+// claim gets a new handle its claims. One that can write also gets file.ClaimBuffer, so it starts out with everything
+// that other nodes have written. made says that the open has made the file.
+func (h *handle) claim(ctx context.Context, made bool) error {
+	n := h.inode
+	if h.claims == 0 {
+		return nil
+	}
+	n.use(h, false)
+	if err := n.busyHere(ctx, h.view, h.claims); err != nil {
+		return err
+	}
+	var err error
+	switch modes, buffer, ok := n.claimed(); {
+	case !ok:
+	case !h.writable:
+		err = n.fs.claims.Claim(ctx, n.ino, h.claims, false)
+	case made && modes == h.claims|file.ClaimBuffer:
+		n.mu.Lock()
+		n.order.buffer = buffer
+		n.mu.Unlock()
+	default:
+		n.claiming.Add(1)
+		err = n.claimBuffer(ctx, h.claims)
+		n.claiming.Add(-1)
+	}
+	if err != nil && dc.KindOf(err) != dc.Unsupported {
+		return err
+	}
+	n.use(h, true)
+	return nil
+}
+
+// use notes a handle that needs claims, and whether it has them; unuse notes its end.
+func (n *inode) use(h *handle, granted bool) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.users == nil {
+		n.users = map[*handle]bool{}
+	}
+	n.users[h] = granted
+	n.inUse.Or(uint32(h.claims))
+	if h.flags&unix.O_ACCMODE == unix.O_RDWR {
+		n.mappable.Store(true)
+	}
+}
+
+func (n *inode) unuse(h *handle) {
+	if h.claims == 0 {
+		return
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	delete(n.users, h)
+	n.inUse.Store(uint32(n.neededLocked(func(*handle) bool { return true })))
+}
+
+// neededLocked gives the claims that the kernel's pages and the selected handles need.
+func (n *inode) neededLocked(selected func(*handle) bool) (modes file.Claim) {
+	if n.paging.Load() {
+		modes = file.ClaimCache
+	}
+	for h := range n.users {
+		if selected(h) {
+			modes |= h.claims
+		}
+	}
+	return modes
+}
+
+// busyHere refuses what conflicts with another mount of this node, a task's or the node's own. Within one mount that
+// is the kernel's job.
+func (n *inode) busyHere(ctx context.Context, view *FS, want file.Claim) error {
+	var busy file.Claim
+	free := func() bool {
+		if busy = file.Claim(n.inUse.Load()) & want.Conflicts(); busy != 0 {
+			n.mu.Lock()
+			defer n.mu.Unlock()
+			busy &= n.neededLocked(func(h *handle) bool { return h.view != view })
+		}
+		return busy == 0
+	}
+	switch {
+	case pollUntil(ctx, releaseLag, free):
+		return nil
+	case busy&file.ClaimExec != 0:
+		return dc.Errorf(dc.TextBusy, "write", n.ino.String(),
+			"the file is running as a program on this node; write a new file and rename it over this one")
+	}
+	return dc.Errorf(dc.TextBusy, "execute", n.ino.String(), "the file is open for writing on this node")
+}
+
+// pollUntil tells whether done has come true within a time.
+func pollUntil(ctx context.Context, within time.Duration, done func() bool) bool {
+	for began := time.Now(); !done(); time.Sleep(claimLook) {
+		if time.Since(began) > within || ctx.Err() != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// claimPages is called before the kernel is given pages of the file. If the claim cannot be had now, reclaim gets it.
+func (n *inode) claimPages(ctx context.Context) {
+	if n.paging.Load() {
+		return
+	}
+	n.mu.Lock()
+	n.paging.Store(true)
+	n.inUse.Or(uint32(file.ClaimCache))
+	n.mu.Unlock()
+	modes, _, ok := n.claimed()
+	if ok && modes&file.ClaimCache == 0 && n.fs.claims.Claim(ctx, n.ino, file.ClaimCache, false) == nil {
+		_ = n.refresh(ctx) // the read reports what is wrong with the file
+	}
+}
+
+// InUse implements file.ClaimHolder.
+func (c claimHolder) InUse(ino file.Ino) file.Claim {
+	if n := c.fs.open(ino); n != nil {
+		return file.Claim(n.inUse.Load())
+	}
+	return 0
+}
+
+// Recall implements file.ClaimHolder.
+func (c claimHolder) Recall(ctx context.Context, ino file.Ino, recalled file.Claim, stop func()) {
+	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+	defer cancel()
+	if recalled&file.ClaimBuffer != 0 {
+		c.handOverWrites(ctx, ino, stop)
+	}
+	if n := c.fs.open(ino); n != nil && recalled&file.Claim(n.inUse.Load())&file.ClaimCache != 0 {
+		n.followChange(ctx)
+	}
+	pollUntil(ctx, releaseLag, func() bool { return c.InUse(ino)&recalled&(file.ClaimWrite|file.ClaimExec) == 0 })
+}
+
+// handOverWrites publishes what was written to a file, through mappings too. Writes go on during the first of its two
+// flushes, so that nodes which write at the same time each get a batch through, and not one write a turn.
+func (c claimHolder) handOverWrites(ctx context.Context, ino file.Ino, stop func()) {
+	if n := c.fs.open(ino); n != nil {
+		n.shared.Store(true)
+		pollUntil(ctx, grantLag, func() bool { return n.claiming.Load() == 0 })
+		if n.mappable.Load() && n.paging.Load() {
+			n.withKernel(ctx, n.dropPages)
+		}
+		_ = n.handOver(ctx) // the second flush tries again
+	}
+	stop()
+	if n := c.fs.open(ino); n != nil {
+		if err := n.handOver(ctx); err != nil {
+			c.fs.cfg.Log.Warn("written data could not be published for another writer", "inode", uint64(ino), "err", err)
+		}
+	}
+}
+
+// behind tells whether another node has changed the file since the kernel's pages were last known to be right.
+func (n *inode) behind() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.paged < n.last.Version
+}
+
+// followChange has the kernel take in another node's change: it learns the size, and drops its pages.
+func (n *inode) followChange(ctx context.Context) {
+	n.shared.Store(true)
+	later := n.claiming.Load() == 0 // else the change was published because a write of this node comes after it
+	n.withKernel(ctx, func(ctx context.Context) error {
+		if later {
+			n.catching.Add(1)
+			defer n.catching.Add(-1)
+		}
+		if err := n.refresh(ctx); err != nil {
+			return err
+		}
+		return n.catchUp(ctx)
+	})
+}
+
+// withKernel runs fn, which waits for the kernel's pages, and waits for it as long as that is safe. A write of this
+// node holds its pages while it waits for another node, which may be waiting for the caller; then fn goes on alone.
+func (n *inode) withKernel(ctx context.Context, fn func(context.Context) error) {
+	done := make(chan struct{})
+	n.fs.blocks.background(func(ctx context.Context) {
+		defer close(done)
+		if err := fn(ctx); err != nil {
+			n.fs.cfg.Log.Debug("the kernel's pages were not dropped", "inode", uint64(n.ino), "err", err)
+		}
+	})
+	look := time.NewTicker(claimLook)
+	defer look.Stop()
+	for began := time.Now(); n.claiming.Load() == 0 && time.Since(began) < dropWithin && ctx.Err() == nil; {
+		select {
+		case <-done:
+			return
+		case <-look.C:
+		}
+	}
+}
+
+// tendClaims runs keepClaims until ctx ends, and sleeps while no file is open.
+func (f *FS) tendClaims(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-f.firstOpen:
+		}
+		for open := true; open; open = f.keepClaims(ctx) {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(reclaimLook):
+			}
+		}
+	}
+}
+
+// keepClaims keeps the claims of open files alive, and gets back those that a new leader does not know of. It tells
+// whether any file is open.
+func (f *FS) keepClaims(ctx context.Context) (open bool) {
+	f.mu.Lock()
+	all := slices.Collect(maps.Values(f.inodes))
+	f.mu.Unlock()
+	open = len(all) > 0
+	all = slices.DeleteFunc(all, func(n *inode) bool {
+		missing, writes := n.missingClaims()
+		return missing == 0 && !writes
+	})
+	if len(all) == 0 || !f.reclaiming.CompareAndSwap(false, true) {
+		return open
+	}
+	f.done.Go(func() {
+		defer f.reclaiming.Store(false)
+		ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+		defer cancel()
+		var group errgroup.Group
+		group.SetLimit(reclaimWorkers)
+		for _, n := range all {
+			group.Go(func() error { return n.reclaim(ctx) })
+		}
+		if err := group.Wait(); err != nil {
+			f.cfg.Log.Debug("claims on open files not renewed", "err", err)
+		}
+	})
+	return true
+}
+
+// missingClaims gives the claims that the file relies on and has lost, and tells whether unpublished writes have.
+func (n *inode) missingClaims() (missing file.Claim, writes bool) {
+	if n.inUse.Load() == 0 {
+		return 0, false
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	modes, buffer, ok := n.claimed()
+	if !ok {
+		return 0, false
+	}
+	return n.neededLocked(func(h *handle) bool { return n.users[h] }) &^ modes, n.counted > 0 && buffer == 0
+}
+
+func (n *inode) reclaim(ctx context.Context) error {
+	missing, writes := n.missingClaims()
+	if writes {
+		missing |= file.ClaimBuffer
+	}
+	if err := n.fs.claims.Claim(ctx, n.ino, missing, true); err != nil {
+		return err
+	}
+	if missing&file.ClaimCache != 0 {
+		n.followChange(ctx)
+	}
+	return nil
+}

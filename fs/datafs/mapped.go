@@ -1,0 +1,168 @@
+package datafs
+
+import (
+	"context"
+	"iter"
+	"maps"
+	"os"
+	"sync"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// maxTwinBytes bounds the twins of all files of a node. A page without a twin is written back whole.
+const maxTwinBytes = 64 * dc.MiB
+
+var pageBytes = int64(os.Getpagesize())
+
+// twins are copies of the pages that a kernel was given of a file which it may map for writing while others write to
+// it too. The kernel writes back whole pages; a page's twin tells which of its bytes were stored through the mapping.
+// This is the multiple-writer protocol of TreadMarks (Keleher et al., USENIX 1994).
+type twins struct {
+	mu    sync.Mutex
+	pages map[pageKey]*twin
+	reads uint64 // counts pages that were read
+}
+
+// pageKey names a page in the cache of one mount.
+type pageKey struct {
+	view *FS
+	off  int64
+}
+
+type twin struct {
+	data []byte
+	read uint64 // twins.reads when the kernel read the page
+}
+
+// pagesOf yields the offset of each page that p, which lies at off, touches, and where in p that part of it is.
+func pagesOf(off int64, p []byte) iter.Seq2[int64, run] {
+	return func(yield func(int64, run) bool) {
+		for len(p) > 0 {
+			page := off - off%pageBytes
+			n := min(int64(len(p)), page+pageBytes-off)
+			if !yield(page, run{off, p[:n]}) {
+				return
+			}
+			off, p = off+n, p[n:]
+		}
+	}
+}
+
+// gavePages notes that a mount's kernel has read p, at off, into its cache. While this node is the file's only writer
+// that needs no twins: the pages are dropped before another node may write.
+func (n *inode) gavePages(view *FS, off int64, p []byte) {
+	if !n.mappable.Load() {
+		return
+	}
+	modes, _, _ := n.claimed()
+	wanted := n.shared.Load() || n.bypassed.Load() || modes&file.ClaimBuffer == 0
+	t := &n.twins
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !wanted && len(t.pages) == 0 {
+		return
+	}
+	if t.pages == nil {
+		t.pages = map[pageKey]*twin{}
+	}
+	for page, part := range pagesOf(off, p) {
+		tw := t.pages[pageKey{view, page}]
+		if tw == nil {
+			if !wanted || n.fs.twinBytes.Load() >= maxTwinBytes {
+				continue
+			}
+			tw = &twin{data: make([]byte, pageBytes)}
+			t.pages[pageKey{view, page}] = tw
+			n.fs.twinBytes.Add(pageBytes)
+		}
+		t.reads++
+		tw.read = t.reads
+		at := part.off - page
+		clear(tw.data[at+int64(copy(tw.data[at:], part.data)):]) // the kernel does the same at the end of the file
+	}
+}
+
+// wrote notes that a mount's kernel has p, at off, in its pages, and that the file has it too.
+func (t *twins) wrote(view *FS, off int64, p []byte) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.pages) == 0 {
+		return
+	}
+	for page, part := range pagesOf(off, p) {
+		if tw := t.pages[pageKey{view, page}]; tw != nil {
+			copy(tw.data[part.off-page:], part.data)
+		}
+	}
+}
+
+// zeroed notes that a mount's kernel clears [from, to) in its pages, for a truncate or a hole.
+func (t *twins) zeroed(view *FS, from, to int64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for k, tw := range t.pages {
+		if start, end := max(from-k.off, 0), min(to-k.off, pageBytes); k.view == view && start < end {
+			clear(tw.data[start:end])
+		}
+	}
+}
+
+// forgetTwins frees the selected twins.
+func (n *inode) forgetTwins(selected func(pageKey, *twin) bool) {
+	n.twins.mu.Lock()
+	defer n.twins.mu.Unlock()
+	had := len(n.twins.pages)
+	maps.DeleteFunc(n.twins.pages, selected)
+	n.fs.twinBytes.Add(int64(len(n.twins.pages)-had) * pageBytes)
+}
+
+// dropPages has the kernel of the node's own mount write back the file's dirty pages, and drop all of them.
+func (n *inode) dropPages(ctx context.Context) error {
+	n.twins.mu.Lock()
+	reads := n.twins.reads
+	n.twins.mu.Unlock()
+	if err := n.fs.pages.drop(ctx, n.ino); err != nil {
+		return err
+	}
+	n.forgetTwins(func(k pageKey, tw *twin) bool { return !k.view.guest && tw.read <= reads })
+	return nil
+}
+
+// mergePages gives what is to be written at off for pages that a kernel writes back: the file's present bytes, with
+// those laid over them that were stored through the mapping. It ends where the file does.
+func (n *inode) mergePages(ctx context.Context, view *FS, off int64, p []byte) ([]byte, error) {
+	t := &n.twins
+	t.mu.Lock()
+	none := len(t.pages) == 0
+	t.mu.Unlock()
+	if none {
+		return p, nil
+	}
+	if err := n.refresh(ctx); err != nil {
+		return nil, err
+	}
+	merged := make([]byte, len(p))
+	size, err := n.read(ctx, off, merged)
+	if err != nil {
+		return nil, err
+	}
+	// Pages that are written back because another node has changed the file were dirty before that change.
+	older := !view.guest && n.catching.Load() > 0
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for page, part := range pagesOf(off, p) {
+		to, tw := merged[part.off-off:], t.pages[pageKey{view, page}]
+		if tw == nil {
+			copy(to, part.data)
+			continue
+		}
+		for i, stored := range part.data {
+			if was := tw.data[part.off-page+int64(i)]; stored != was && (!older || to[i] == was) {
+				to[i] = stored
+			}
+		}
+	}
+	return merged[:size], nil
+}

@@ -1,0 +1,173 @@
+package datafs
+
+import (
+	"bytes"
+	"context"
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// writeOrder keeps a file's unpublished writes in order with other nodes' changes. A node buffers writes under
+// file.ClaimBuffer, and publishes them when that is recalled. If it loses the claim without a recall, because it was
+// cut off or paused, it publishes them only if no other node has changed those bytes since.
+type writeOrder struct {
+	buffer    uint64 // the grant of file.ClaimBuffer under which the file's content was last checked
+	unclaimed bool   // no leader answered, and writes are buffered without the claim
+
+	// The file as it was when the oldest unpublished write was made, and after each commit of this node since.
+	baseAttr    file.Attr
+	baseContent *file.Content // nil: not known
+	sentMtime   int64         // of the last commit that was sent, whose outcome may be unknown
+}
+
+// mayBufferLocked tells whether a write can be taken now, and under which grant.
+func (n *inode) mayBufferLocked() (buffer uint64, ok bool) {
+	modes, buffer, claims := n.claimed()
+	if !claims || n.order.unclaimed && buffer == 0 {
+		return 0, true
+	}
+	return buffer, modes&file.ClaimBuffer != 0 && buffer == n.order.buffer
+}
+
+// underClaim calls try when writes can be buffered, with the grant that take must be given.
+func (n *inode) underClaim(ctx context.Context, try func(buffer uint64) error) error {
+	n.mu.Lock()
+	buffer, ok := n.mayBufferLocked()
+	n.mu.Unlock()
+	if ok {
+		return try(buffer)
+	}
+	n.claiming.Add(1)
+	defer n.claiming.Add(-1)
+	for !ok {
+		err := n.claimBuffer(ctx, 0)
+		if err != nil && dc.KindOf(err) != dc.Unavailable {
+			return err
+		}
+		n.mu.Lock()
+		n.order.unclaimed = err != nil // a writer outlasts an outage as long as its buffer does
+		buffer, ok = n.mayBufferLocked()
+		n.mu.Unlock()
+		if !ok && err != nil {
+			return err
+		}
+	}
+	return try(buffer)
+}
+
+// claimBuffer gets file.ClaimBuffer, along with other claims, and takes in what other nodes have written.
+func (n *inode) claimBuffer(ctx context.Context, also file.Claim) error {
+	if err := n.fs.claims.Claim(ctx, n.ino, also|file.ClaimBuffer, false); err != nil {
+		return err
+	}
+	if n.ordered() {
+		return nil
+	}
+	if err := n.begin(ctx); err != nil {
+		return err
+	}
+	defer n.end()
+	overtaken, err := n.adopt(ctx)
+	if overtaken {
+		_ = n.failed(ctx, err) // it is kept for the writers of the data
+		return nil
+	}
+	return err
+}
+
+// ordered tells that no other node can have changed the file since adopt last looked.
+func (n *inode) ordered() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	_, buffer, ok := n.claimed()
+	return !ok || buffer != 0 && buffer == n.order.buffer
+}
+
+// beforeCommit returns dc.Stale if publishing would undo another node's later change. The caller has the turn.
+func (n *inode) beforeCommit(ctx context.Context, mtime int64) error {
+	if !n.ordered() {
+		n.claiming.Add(1)
+		defer n.claiming.Add(-1)
+		if _, buffer, _ := n.claimed(); buffer == 0 {
+			if err := n.fs.claims.Claim(ctx, n.ino, file.ClaimBuffer, true); err != nil {
+				return err
+			}
+		}
+		if _, err := n.adopt(ctx); err != nil {
+			return err
+		}
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.order.sentMtime = mtime
+	return nil
+}
+
+// adopt brings what is known of the file up to date after a grant of file.ClaimBuffer. overtaken tells that another
+// node has changed bytes for which this one holds older writes; err then says so. The caller has the turn.
+func (n *inode) adopt(ctx context.Context) (overtaken bool, err error) {
+	_, buffer, _ := n.claimed()
+	c, _ := n.known()
+	a, left := n.fs.cfg.Service.Leased(n.ino)
+	if left <= 0 || c == nil || c.Attr.Version != a.Version {
+		fetched, err := n.fs.cfg.Service.Content(ctx, n.ino, 0)
+		if err != nil {
+			return false, err
+		}
+		n.learn(&fetched)
+		c, a = &fetched, fetched.Attr
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.sawLocked(a)
+	n.forgetPrivileges()
+	if n.order.overtakes(c, slices.Concat(n.flushing.runs, n.dirty.runs)) {
+		return true, dc.Errorf(dc.Stale, "write", n.ino.String(),
+			"%d written bytes were dropped: this node was out of touch, and another has changed that part of the file since",
+			n.counted)
+	}
+	n.order = writeOrder{buffer: buffer, baseAttr: a, baseContent: c, sentMtime: n.order.sentMtime}
+	return false, nil
+}
+
+// overtakes tells whether the file, which is c now, was cut short or changed under any of the runs by another node.
+func (o *writeOrder) overtakes(c *file.Content, runs []run) bool {
+	was, is := o.baseAttr, c.Attr
+	compacted := is.Mtime == was.Mtime && is.Size == was.Size // that changes the version and the extents, and no byte
+	if len(runs) == 0 || is.Version == was.Version || compacted || is.Mtime == o.sentMtime {
+		return false
+	}
+	if o.baseContent == nil {
+		return true
+	}
+	return slices.ContainsFunc(runs, func(r run) bool {
+		return is.Size < min(was.Size, r.end()) || !sameBytes(o.baseContent, c, r.off, r.end())
+	})
+}
+
+// sameBytes tells whether [from, to) is known to be stored alike in two versions of a file.
+func sameBytes(a, b *file.Content, from, to int64) bool {
+	if from < max(a.From, b.From) || to > min(a.To, b.To) {
+		return false
+	}
+	type place struct {
+		off, end, blockOff int64
+		block              file.BlockID
+	}
+	stored := func(c *file.Content) (places []place, inlineOff int64, inline []byte) {
+		for _, e := range c.Extents {
+			if off, end := max(from, e.Off), min(to, e.End()); off < end {
+				places = append(places, place{off, end, e.BlockOff + off - e.Off, e.Block})
+			}
+		}
+		if off, end := max(from, c.InlineOff), min(to, c.InlineEnd()); off < end {
+			inlineOff, inline = off, c.Inline[off-c.InlineOff:end-c.InlineOff]
+		}
+		return places, inlineOff, inline
+	}
+	placesA, offA, inlineA := stored(a)
+	placesB, offB, inlineB := stored(b)
+	return slices.Equal(placesA, placesB) && offA == offB && bytes.Equal(inlineA, inlineB)
+}

@@ -1,0 +1,91 @@
+package datafs
+
+import (
+	"context"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// dropPrivileges does what Linux does before a file's content changes: it removes the file's capabilities and, unless
+// the caller has CAP_FSETID (keepsSetID), its set-id bits. The kernel cannot be relied on for that: it skips the step
+// for writes that bypass its cache, and it does not hear of privileges that another node has given.
+func (f *FS) dropPrivileges(ctx context.Context, a file.Attr, keepsSetID bool) error {
+	who, _ := dc.PrincipalOf(ctx)
+	system := dc.WithPrincipal(ctx, dc.System(f.cfg.Node))
+	if a.Xattrs {
+		_, err := f.cfg.Service.Xattr(system, a.Ino, capabilities)
+		if err == nil {
+			err = f.cfg.Service.RemoveXattr(system, a.Ino, capabilities)
+		}
+		if err != nil && dc.KindOf(err) != dc.NoAttr {
+			return err
+		}
+	}
+	mode := a.Mode & 0o7777 &^ unix.S_ISUID
+	inGroup := who.UID == 0 || who.GID == a.GID || slices.Contains(who.Groups, a.GID)
+	if mode&unix.S_IXGRP != 0 || !inGroup {
+		mode &^= unix.S_ISGID
+	}
+	if keepsSetID || mode == a.Mode&0o7777 {
+		return nil
+	}
+	_, err := f.cfg.Service.SetAttr(system, a.Ino, file.SetAttr{Mode: &mode})
+	return err
+}
+
+// dropPrivileges is [FS.dropPrivileges] for an open file. It looks once, and again after forgetPrivileges.
+func (n *inode) dropPrivileges(ctx context.Context, keepsSetID bool) error {
+	changes := n.privilegeChanges.Load() + 1
+	if n.noSetID.Load() == changes || keepsSetID && n.noCapabilities.Load() == changes {
+		return nil
+	}
+	n.mu.Lock()
+	a := n.last
+	n.mu.Unlock()
+	if mayBePrivileged(a) {
+		a, err := n.fs.cfg.Service.Stat(ctx, n.ino, 0)
+		if err == nil {
+			err = n.fs.dropPrivileges(ctx, a, keepsSetID)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if n.noCapabilities.Store(changes); !keepsSetID {
+		n.noSetID.Store(changes)
+	}
+	return nil
+}
+
+// mayBePrivileged tells whether a file has set-id bits, or extended attributes among which capabilities could be.
+func mayBePrivileged(a file.Attr) bool { return a.Xattrs || a.Mode&(unix.S_ISUID|unix.S_ISGID) != 0 }
+
+// forgetPrivileges notes that the file may have been given capabilities or set-id bits.
+func (n *inode) forgetPrivileges() { n.privilegeChanges.Add(1) }
+
+// beforeChange prepares for fallocate(2) or copy_file_range(2): other nodes publish their writes, and the file loses
+// its privileges. The kernel does not tell whether the caller has CAP_FSETID; root is taken to.
+func (n *inode) beforeChange(ctx context.Context) error {
+	who, _ := dc.PrincipalOf(ctx)
+	return n.underClaim(ctx, func(uint64) error { return n.dropPrivileges(ctx, who.UID == 0) })
+}
+
+// setCapabilities gives a file capabilities. Earlier writes are published first, or their commit would remove them.
+func (f *FS) setCapabilities(ctx context.Context, ino file.Ino, value []byte, flags uint32) error {
+	if n := f.open(ino); n != nil {
+		if err := n.handOver(ctx); err != nil {
+			return err
+		}
+		defer func() {
+			n.mu.Lock()
+			defer n.mu.Unlock()
+			n.last.Xattrs = true // it may be, even after an error
+			n.forgetPrivileges()
+		}()
+	}
+	return f.cfg.Service.SetXattr(ctx, ino, capabilities, value, flags)
+}

@@ -1,0 +1,113 @@
+package data
+
+import (
+	"context"
+
+	"missingos/srv/data/lease"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
+	"missingos/srv/rpc"
+	"missingos/storage/command"
+	"missingos/storage/machine/data"
+)
+
+// Claim grants claims on a file to the caller's lease connection; see [lease.Conn.Claim].
+func (s *Service) Claim(ctx context.Context, q *dcpb.DataClaimRequest) (*dcpb.DataClaimReply, error) {
+	r, _, err := s.admit("claim", q.Header)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.cfg.Format012.Check(); err != nil {
+		return nil, err
+	}
+	ino := file.Ino(q.Ino)
+	served := func() error {
+		share, err := shareOf(r)
+		if err == nil && !share.Serves(ino.Slot()) {
+			return data.NotFree(ino)
+		}
+		return err
+	}
+	out := &dcpb.DataClaimReply{}
+	conn := s.leases(r.Group()).Conn(q.Header.GetHold().GetConnection())
+	if err := served(); err != nil || conn == nil {
+		return out, err
+	}
+	if out.Serial, err = conn.Claim(ctx, rpc.Principal(q.Header).Node, ino, file.Claim(q.Modes), q.Reclaim); err != nil {
+		return nil, err
+	}
+	return out, served() // the slot may have begun to move while the request waited
+}
+
+// claimNew grants the claims that the maker of a file has asked for.
+func (s *Service) claimNew(q *dcpb.DataMakeRequest, out *dcpb.DataAttrReply) {
+	if q.Claim == 0 || out.Existed || s.cfg.Format012.Check() != nil {
+		return
+	}
+	if conn := s.leases(dc.GroupID(q.Header.GetGroup())).Conn(q.Header.GetHold().GetConnection()); conn != nil {
+		out.ClaimSerial = conn.ClaimNew(rpc.Principal(q.Header).Node, file.Ino(out.Attr.Ino), file.Claim(q.Claim))
+	}
+}
+
+// orderedWithWrites gives the file of a command whose outcome depends on whether it comes before or after a write to
+// that file, or 0. content tells that the command changes the file's bytes or size.
+func orderedWithWrites(c *command.DataCommand) (ino file.Ino, content bool) {
+	switch op := c.Op.(type) {
+	case *command.DataCommand_Commit:
+		return file.Ino(op.Commit.Ino), true
+	case *command.DataCommand_Append:
+		return file.Ino(op.Append.Ino), true
+	case *command.DataCommand_Clone:
+		return file.Ino(op.Clone.To), true
+	case *command.DataCommand_SetAttr:
+		return file.Ino(op.SetAttr.Ino), op.SetAttr.Size != nil
+	case *command.DataCommand_SetXattr: // a write removes capabilities
+		return file.Ino(op.SetXattr.Ino), false
+	}
+	return 0, false
+}
+
+// beforeChange has other nodes publish what they wrote to c's file, and refuses to truncate a running program.
+func (s *Service) beforeChange(ctx context.Context, h *dcpb.Header, c *command.DataCommand) error {
+	ino, content := orderedWithWrites(c)
+	if ino == 0 || s.cfg.Format012.Check() != nil {
+		return nil
+	}
+	want := file.ClaimBuffer
+	if content && c.GetSetAttr() != nil {
+		want |= file.ClaimWrite
+	}
+	return s.leases(dc.GroupID(h.GetGroup())).BeforeChange(ctx, rpc.Principal(h).Node, ino, want)
+}
+
+// afterChange has other nodes' kernels drop what they cache of c's file. It waits no longer than a lease lasts.
+func (s *Service) afterChange(ctx context.Context, h *dcpb.Header, c *command.DataCommand) {
+	if ino, content := orderedWithWrites(c); content {
+		t := s.leases(dc.GroupID(h.GetGroup()))
+		ctx, cancel := context.WithTimeout(ctx, t.TTL())
+		defer cancel()
+		t.AfterChange(ctx, rpc.Principal(h).Node, ino)
+	}
+}
+
+// sendRecalls tells the node which claims are wanted back.
+func (v *leaseStream) sendRecalls() error {
+	m := &dcpb.DataLeasesReply{}
+	for _, r := range v.conn.Recalls() {
+		m.Recalled = append(m.Recalled, &dcpb.DataClaim{
+			Ino: uint64(r.Ino), Modes: uint32(r.Modes), Serial: r.Serial, Recall: r.Number, Moved: r.Moved,
+		})
+	}
+	if len(m.Recalled) == 0 {
+		return nil
+	}
+	return v.send(m)
+}
+
+// released takes in the claims that the node has given up.
+func (v *leaseStream) released(claims []*dcpb.DataClaim) {
+	for _, c := range claims {
+		v.conn.Release(lease.Recall{Number: c.Recall, Ino: file.Ino(c.Ino), Modes: file.Claim(c.Modes), Serial: c.Serial})
+	}
+}
