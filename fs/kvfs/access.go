@@ -6,6 +6,8 @@ import (
 	"errors"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -115,4 +117,27 @@ func changes(ctx context.Context, s Store, t client.Descriptor, w *client.KVWatc
 	}
 	*w = next
 	return found, nil
+}
+
+// putByName is Store.Put for a descriptor that may write whichever row has the name now. A row other than the one
+// that was opened is written only if the caller could open it. Each attempt names the row that was checked, so none can
+// take its place in between.
+func (v *value) putByName(ctx context.Context, p client.KVPut) (client.KVRow, error) {
+	if who, _ := dc.PrincipalOf(ctx); who.UID == 0 || p.IfCreated != 0 {
+		return v.store.Put(ctx, v.table, v.path, p)
+	}
+	for p.IfCreated = v.created; ; {
+		r, err := v.store.Put(ctx, v.table, v.path, p)
+		if !errors.Is(err, dc.Stale) {
+			return r, err
+		}
+		now, statErr := v.store.Stat(ctx, v.table, v.path)
+		if statErr != nil || now.Dir || now.Created == p.IfCreated {
+			return r, cmp.Or(statErr, err)
+		}
+		if err := synth.CheckOpen(ctx, v.locks.name, now.Perm(), unix.O_WRONLY); err != nil {
+			return r, err
+		}
+		p.IfCreated = now.Created
+	}
 }

@@ -21,7 +21,7 @@ import (
 // users gives a script three users: ann, ben who is in ann's group by a supplementary group, and eve. Each takes a
 // command line. ask sends $R to a control file and prints the answer without revisions, and the error.
 const users = `
-plain() { sed -uE 's/,?"(revision|version)":[0-9]+//g; s/["{}]//g; s/^,//; s/^(cat|sed|environment): .*: //'; }
+plain() { sed -uE 's/,?"(revision|version)":[0-9]+//g; s/["{}]//g; s/^,//; s/^(cat|sed|bash|environment): .*: //'; }
 ask() { exec 3<>.dc/$1; { echo "$R" >&3 && cat <&3; } 2>&1 | plain; }
 export -f ask plain
 ann() { setpriv --reuid 1001 --regid 2001 --clear-groups bash -c "$*"; }
@@ -214,4 +214,17 @@ func TestTheOwnerGoesOnUsingADirectoryThatAnOlderReleaseEmptied(t *testing.T) {
 	expect(t, dir, users+`R=$'d/f\t1' ann ask load; ann rm d/f; stat -c '%a %u' d`, "1\n755 0")
 	shut.Store(false)
 	askAll(t, dir, []question{{"ann", "load", "d/g\t1", "1"}, {"eve", "load", "d/h\t1", denied}})
+}
+
+func TestADescriptorDoesNotReachAPrivateRowThatTookItsName(t *testing.T) {
+	dir, _ := tableForUsers(t)
+	expect(t, dir, users+`
+		replace() { (umask $1; printf $2 > new); mv new row; }
+		for mask in 077 000; do
+			replace 000 old
+			coproc eve 'exec 2>&1 3<row 4>>row; echo; read; { cat <&3; echo; printf + >&4; } 2>&1 | plain; echo end; read'
+			read -u ${COPROC[0]}; replace $mask value; echo >&${COPROC[1]}
+			sed -u '/^end/Q; /^$/d' <&${COPROC[0]}; echo >&${COPROC[1]}; wait
+			cat row; echo
+		done`, denied+"\n"+denied+"\nvalue\nvalue\nvalue+")
 }

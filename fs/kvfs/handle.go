@@ -52,7 +52,7 @@ func (d *dir) createRow(ctx context.Context, path string, flags, mode uint32) (s
 			if err == nil {
 				err = synth.CheckCreated(ctx, h.name, r.Perm(), flags)
 			}
-			h.value.created = r.Created
+			h.value.opened, h.value.created = r.Created, r.Created
 			f.sight.found.Store(&r)
 			return versionOf(r, nil), r.Revision == r.Created && r.Size == 0, err
 		})
@@ -69,7 +69,8 @@ func (h *handle) Flush(ctx context.Context) error { return cmp.Or(h.Handle.Flush
 type value struct {
 	*row
 	locks   *lockHandle
-	created dc.Revision // of the row that was opened
+	opened  dc.Revision // when the row that was opened was made
+	created dc.Revision // the same of the row that is written
 	// bound says that another row which has the name since is not written (dc.Stale). What replaces or appends begins
 	// unbound, so that `echo x > row` does not fail when somebody else's mv comes between its open and its write; a
 	// row made with O_EXCL is its maker's.
@@ -77,15 +78,20 @@ type value struct {
 }
 
 func versionOf(r client.KVRow, data []byte) valuefile.Version {
-	return valuefile.Version{Revision: r.Revision, Size: r.Size, Data: data, Expires: r.Expires}
+	return valuefile.Version{Revision: r.Revision, Size: r.Size, Data: data, Expires: r.Expires, Perm: r.Perm()}
 }
 
 // Get also reads a row that has replaced the opened one (mv): whoever opens a row while it is replaced must see one
-// of the two.
+// of the two, if it may read that one.
 func (v *value) Get(ctx context.Context, data bool) (valuefile.Version, error) {
 	r, value, err := v.store.GetAt(ctx, v.table, v.path, 0, data)
 	if dc.KindOf(err) == dc.NotFound {
 		err = v.removed("kv.get")
+	}
+	if err == nil && r.Created != v.opened {
+		if err := synth.CheckOpen(ctx, v.locks.name, r.Perm(), unix.O_RDONLY); err != nil {
+			return valuefile.Version{}, err
+		}
 	}
 	return versionOf(r, value), cmp.Or(err, v.locks.lost())
 }
@@ -98,10 +104,10 @@ func (v *value) Put(ctx context.Context, c valuefile.Change) (dc.Revision, error
 	if !v.bound && c.How != client.KVPatch {
 		p.IfCreated, p.MustExist = 0, true
 	}
-	r, err := v.store.Put(ctx, v.table, v.path, p)
+	r, err := v.putByName(ctx, p)
 	if dc.KindOf(err) == dc.Unsupported && p.IfRevision != 0 && !c.Strict { // a node runs release 0.11
 		p.IfRevision = 0
-		r, err = v.store.Put(ctx, v.table, v.path, p)
+		r, err = v.putByName(ctx, p)
 	}
 	if dc.KindOf(err) == dc.NotFound && p.MustExist && !c.Strict {
 		err = v.removed("kv.put")

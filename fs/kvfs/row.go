@@ -45,7 +45,10 @@ func (f *row) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 		r = &now
 	}
 	h := f.newHandle(flags)
-	h.value.created = r.Created
+	if err := synth.RecheckOpen(ctx, h.name, r.Perm(), flags); err != nil {
+		return nil, err
+	}
+	h.value.opened, h.value.created = r.Created, r.Created
 	h.Handle = f.open.values.Open(ctx, f.Key(), h.value, flags, versionOf(*r, nil))
 	return h, nil
 }

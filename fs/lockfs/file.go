@@ -68,7 +68,13 @@ func (f *file) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 	} else {
 		got, err = f.store.Stat(ctx, f.path)
 	}
+	if err == nil {
+		err = synth.RecheckOpen(ctx, f.Key(), permOf(got), flags)
+	}
 	if err != nil {
+		if h.keep != nil {
+			h.keep.Abandon()
+		}
 		return nil, err
 	}
 	h.created = got.Created

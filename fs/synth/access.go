@@ -2,6 +2,7 @@ package synth
 
 import (
 	"context"
+	"strconv"
 
 	"golang.org/x/sys/unix"
 
@@ -27,16 +28,7 @@ func WithGroups(ctx context.Context) context.Context {
 // CheckOpen returns dc.Denied unless the caller may open a file with the flags of open(2). The kernel checks the file that
 // it has looked up. This is for the moment when another file has taken that name since.
 func CheckOpen(ctx context.Context, path string, f dc.Perm, flags uint32) error {
-	want := dc.MayRead | dc.MayWrite
-	switch flags & unix.O_ACCMODE {
-	case unix.O_RDONLY:
-		want = dc.MayRead
-	case unix.O_WRONLY:
-		want = dc.MayWrite
-	}
-	if flags&unix.O_TRUNC != 0 {
-		want |= dc.MayWrite
-	}
+	want := rightsToOpen(flags)
 	p, _ := dc.PrincipalOf(ctx)
 	if !p.Owns(f) {
 		p, _ = dc.PrincipalOf(WithGroups(ctx))
@@ -54,4 +46,42 @@ func CheckCreated(ctx context.Context, path string, f dc.Perm, flags uint32) err
 		return nil
 	}
 	return CheckOpen(ctx, path, f, flags)
+}
+
+// openToExecute is the kernel's __FMODE_EXEC, among the flags of an open by execve(2).
+const openToExecute = 0x20
+
+// RecheckOpen is [CheckOpen] for an open that the kernel has allowed, perhaps for a file that was replaced a moment later.
+// It refuses only a caller of whom it knows all that the kernel does: a visible process without capabilities.
+func RecheckOpen(ctx context.Context, path string, f dc.Perm, flags uint32) error {
+	v, ok := ctx.Value(visitKey{}).(visit)
+	if !ok || v.door.guest != nil || flags&openToExecute != 0 {
+		return nil
+	}
+	if p, _ := dc.PrincipalOf(ctx); p.Owns(f) || p.May(f, rightsToOpen(flags)) {
+		return nil
+	}
+	err := CheckOpen(ctx, path, f, flags)
+	if err == nil {
+		return nil
+	}
+	if capabilities, unknown := strconv.ParseUint(string(statusLine(v.pid, "CapEff")), 16, 64); unknown != nil ||
+		capabilities != 0 {
+		return nil
+	}
+	return err
+}
+
+func rightsToOpen(flags uint32) dc.Right {
+	want := dc.MayRead | dc.MayWrite
+	switch flags & unix.O_ACCMODE {
+	case unix.O_RDONLY:
+		want = dc.MayRead
+	case unix.O_WRONLY:
+		want = dc.MayWrite
+	}
+	if flags&unix.O_TRUNC != 0 {
+		want |= dc.MayWrite
+	}
+	return want
 }

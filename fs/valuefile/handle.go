@@ -199,7 +199,7 @@ func (h *Handle) fetch(ctx context.Context, stats []Version) (Version, error) {
 func sizedBy(stats []Version, now Version, asked int) Version {
 	for _, v := range slices.Backward(stats) {
 		if int64(asked) == v.Size || asked == 512*dc.KiB && v.Size > 512*dc.KiB {
-			if now.Size > v.Size {
+			if now.Size > v.Size && now.Perm == v.Perm { // the reader was checked against now only
 				return v
 			}
 			break

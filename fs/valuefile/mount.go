@@ -26,6 +26,7 @@ type Version struct {
 	Size     int64
 	Data     []byte    // shared, never changed; nil if it was not fetched
 	Expires  time.Time // zero: never
+	Perm     dc.Perm   // of a row, whose name another row may take under an open descriptor
 }
 
 func (v Version) hasData() bool { return v.Revision != 0 && int64(len(v.Data)) == v.Size }
