@@ -87,6 +87,7 @@ var controlFiles = []controlFile{
 	{"topics/NAME/.dc/produce", owner, owner, `{"value":"message"}`},
 	{"topics/NAME/.dc/stat", everybody, nobody, ""},
 	{"topics/NAME/.dc/stat.json", everybody, nobody, ""},
+	{"topics/NAME/groups/g/.dc/consume", everybody, everybody, noWrite},
 	{"topics/NAME/groups/g/ack", nobody, owner, ""},
 	{"topics/NAME/groups/g/ctl", everybody, owner, "# nothing"},
 	{"topics/NAME/groups/g/extend", nobody, owner, ""},
@@ -117,6 +118,7 @@ var controlFiles = []controlFile{
 	{"jobs/NAME/status.json", everybody, nobody, ""},
 	{"jobs/NAME/versions/1", owner, nobody, ""},
 	{"jobs/NAME/wait", everybody, nobody, ""},
+	{"jobs/NAME/warnings", owner, nobody, ""},
 	{"jobs/NAME/why", everybody, nobody, ""},
 	{"jobs/NAME/tasks/0/ctl", everybody, owner, "# nothing"},
 	{"jobs/NAME/tasks/0/env", owner, nobody, ""},
@@ -143,7 +145,7 @@ const noWrite = "-"
 // controlDirs are searched for files that have no row.
 var controlDirs = []string{
 	".dc", "nodes/n1", "lock/.dc", "lock/NAME/.dc", "kv/NAME/.dc", "data/.dc", "data/NAME/.dc",
-	"topics/NAME", "topics/NAME/.dc", "jobs", "jobs/.dc", "jobs/NAME",
+	"topics/NAME", "topics/NAME/.dc", "topics/NAME/groups/g/.dc", "jobs", "jobs/.dc", "jobs/NAME",
 }
 
 // userContent are the directories in those that show users' files, which have modes of their own.
