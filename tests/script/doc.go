@@ -17,6 +17,6 @@
 // `[n]` is its exit status if that is not 0. DC1, DC2 and DC3 are the mounts; $T is a name that no other session uses;
 // `eventually COMMAND` repeats a command until it succeeds, `xattr NAME FILE` prints an attribute; dcctl finds the cluster by itself.
 //
-// testdata/trees runs in parallel on the whole cluster; testdata/members and testdata/faults one by one, each free to kill and stop nodes: the
-// cluster is made whole after it.
+// Scripts run one at a time, so each can rely on the newest line of .dc/errors. Those in testdata/members and
+// testdata/faults may kill and stop nodes: the cluster is made whole after each.
 package script

@@ -32,7 +32,7 @@ var (
 		once sync.Once
 		c    *cluster
 	}
-	faults sync.Mutex // one fault script at a time
+	turn   sync.Mutex // one script at a time: they share the nodes and their .dc/errors
 	serial atomic.Int64
 )
 
@@ -54,8 +54,8 @@ func TestMembers(t *testing.T) { run(t, "testdata/members", true) }
 
 func TestFaults(t *testing.T) { run(t, "testdata/faults", true) }
 
-func run(t *testing.T, dir string, alone bool) {
-	if alone && testing.Short() {
+func run(t *testing.T, dir string, faults bool) {
+	if faults && testing.Short() {
 		t.Skip("waits for elections and leases")
 	}
 	c := up(t)
@@ -70,10 +70,10 @@ func run(t *testing.T, dir string, alone bool) {
 			return strings.Contains(string(log), " "+name+"=true"), err
 		},
 		Setup: func(e *testscript.Env) error {
-			if alone {
-				faults.Lock()
+			turn.Lock()
+			e.Defer(turn.Unlock)
+			if faults {
 				e.Defer(func() {
-					defer faults.Unlock()
 					if err := c.whole(); err != nil {
 						t.Errorf("after %s: %v", e.WorkDir, err)
 					}
