@@ -76,7 +76,8 @@ test-long: build ## every test with its long schedule, chaos with real processes
 # gofumpt walks the directories, so it also sees untracked files and the module in tests/bench/peers. It skips generated
 # files. No file is excluded by the tag "long", so one pass with that tag checks them all.
 lint: ## gofumpt, vet, staticcheck, the import rules, and the Go API of earlier releases
-	@bad=$$($(TOOL) gofumpt -l $(SOURCES)) || exit 1; [ -z "$$bad" ] || { printf 'run gofumpt -w on:\n%s\n' "$$bad"; exit 1; }
+	@bad=$$($(TOOL) gofumpt -l $(SOURCES)) || exit 1; \
+	[ -z "$$bad" ] || { printf 'run gofumpt -w on:\n%s\n' "$$bad"; exit 1; }
 	$(GO) vet -tags long ./...
 	$(TOOL) staticcheck -tags long ./...
 	$(TEST) ./tests/arch
