@@ -7,9 +7,11 @@ import (
 	"encoding/csv"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 
 	"github.com/go-json-experiment/json/jsontext"
@@ -100,23 +102,49 @@ func newCSVRows(text *bufio.Reader, o csvOptions, keepGoing bool) (*csvRows, err
 		sample = bytes.ReplaceAll(sample, []byte("\r"), []byte("\n"))
 	}
 	first, _, _ := bytes.Cut(sample, []byte("\n"))
-	cut := len(sample) == text.Size()
+	if end := bytes.LastIndexByte(sample, '\n'); len(sample) == text.Size() && end > 0 {
+		sample = sample[:end] // the last line may be cut
+	}
 	sample = bytes.ReplaceAll(sample, []byte("\r\r\n"), []byte("\n"))
 	stated, ok := strings.CutPrefix(strings.Trim(string(first), "\"\r"), "sep=")
 	if ok && isDelimiter(stated) { // Excel's way to state the delimiter
 		_, _ = text.Discard(len(first)) // it is buffered; its newline stays, so that lines keep their numbers
-		o.delimiter = cmp.Or(o.delimiter, stated)
+		o.delimiter, sample = cmp.Or(o.delimiter, stated), sample[min(len(first), len(sample)):]
 	}
 	delimiter, _ := utf8.DecodeRuneInString(o.delimiter)
 	if o.delimiter == "" {
 		var err error
-		if delimiter, err = detectDelimiter(sample, cut); err != nil {
+		if delimiter, err = detectDelimiter(sample); err != nil {
 			return nil, err
 		}
 	}
-	c.records = csv.NewReader(&c.source)
-	c.records.Comma, c.records.FieldsPerRecord = delimiter, -1
+	c.records = newCSVReader(&c.source, delimiter, sample)
 	return c, nil
+}
+
+func newCSVReader(text io.Reader, delimiter rune, sample []byte) *csv.Reader {
+	r := csv.NewReader(text)
+	r.Comma, r.FieldsPerRecord, r.TrimLeadingSpace = delimiter, -1, isSpaced(sample, delimiter)
+	return r
+}
+
+// isSpaced tells whether a space follows every delimiter, as in CSV that was typed. Otherwise spaces are data.
+func isSpaced(sample []byte, delimiter rune) (spaced bool) {
+	if unicode.IsSpace(delimiter) {
+		return false
+	}
+	for i, text := range bytes.Split(sample, []byte(`"`)) {
+		if i%2 == 1 {
+			continue // in quotes
+		}
+		for _, cell := range bytes.Split(text, []byte(string(delimiter)))[1:] {
+			if bytes.IndexAny(cell, " \r\n") != 0 {
+				return false
+			}
+			spaced = spaced || cell[0] == ' '
+		}
+	}
+	return spaced
 }
 
 // hasOnlyCR tells whether the first line end outside quotes is a CR without an LF.
@@ -132,10 +160,7 @@ func hasOnlyCR(sample []byte) bool {
 }
 
 // detectDelimiter returns the delimiter with which most records from the start have the same number of columns.
-func detectDelimiter(sample []byte, cut bool) (rune, error) {
-	if end := bytes.LastIndexByte(sample, '\n'); cut && end > 0 {
-		sample = sample[:end]
-	}
+func detectDelimiter(sample []byte) (rune, error) {
 	best, rival, most := ',', rune(0), 0
 	for _, delimiter := range ",;\t" {
 		switch n := regularRecords(sample, delimiter); {
@@ -152,8 +177,7 @@ func detectDelimiter(sample []byte, cut bool) (rune, error) {
 }
 
 func regularRecords(sample []byte, delimiter rune) (n int) {
-	r := csv.NewReader(bytes.NewReader(sample))
-	r.Comma, r.FieldsPerRecord = delimiter, -1
+	r := newCSVReader(bytes.NewReader(sample), delimiter, sample)
 	for columns := 0; ; {
 		cells, err := r.Read()
 		if err == nil && allBlank(cells) {
@@ -283,7 +307,7 @@ func (c *csvRows) column(flag, wanted string) (int, error) {
 
 func (c *csvRows) row(cells []string) (key, value string, err error) {
 	if len(cells) < c.columns || !allBlank(cells[c.columns:]) {
-		return "", "", fmt.Errorf("%d columns, but the first row has %d", len(cells), c.columns)
+		return "", "", fmt.Errorf("expected %d columns as in the first row, found %d", c.columns, len(cells))
 	}
 	if key = cells[c.key]; key == "" {
 		return "", "", fmt.Errorf("the key (column %d) is empty", c.key+1)

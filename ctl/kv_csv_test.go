@@ -57,6 +57,8 @@ func TestCSVBecomesRows(t *testing.T) {
 		{"quotes", "a,\"1;\"\"x\"\"\r\ny\"\r\nb,2\r\n", csvOptions{}, []string{"1 a=1;\"x\"\ny", "3 b=2"}},
 		{"decimal commas", "key;value\na;1,5\n", header, []string{"2 a=1,5"}},
 		{"sep line", "sep=|\r\na|1,5\r\n", csvOptions{}, []string{"2 a=1,5"}},
+		{"typed with spaces", "a, \"1,2\"\nb, 3\n", csvOptions{}, []string{"1 a=1,2", "2 b=3"}},
+		{"spaces as data", "a, 1\nb,2\n", csvOptions{}, []string{"1 a= 1", "2 b=2"}},
 		{"tabs", "key\tvalue\na\t1\n", header, []string{"2 a=1"}},
 		{"a given delimiter", "a;1,5\n", csvOptions{delimiter: ";"}, []string{"1 a=1,5"}},
 		{"unnamed columns", ",n,\n0,1,\n", header, []string{`2 0={"":"0","n":"1"}`}},
@@ -81,8 +83,8 @@ func TestBadCSVNamesTheLine(t *testing.T) {
 		{"id,id\n", header, `line 1: duplicate column "id"`},
 		{"id,n\n", csvOptions{key: "name"}, `--key name: no such column; the header has ["id" "n"]`},
 		{"a,1\n", csvOptions{key: "0"}, "the columns are 1 to 2"},
-		{"a,1\n\nb\n", csvOptions{}, "line 3 (all before are loaded): 1 columns, but the first row has 2"},
-		{"a,1\nb,2,3\n", csvOptions{}, "line 2 (all before are loaded): 3 columns"},
+		{"a,1\n\nb\n", csvOptions{}, "line 3 (all before are loaded): expected 2 columns as in the first row, found 1"},
+		{"a,1\nb,2,3\n", csvOptions{}, "line 2 (all before are loaded): expected 2 columns"},
 		{"a,1\n,2\n", csvOptions{}, "line 2 (all before are loaded): the key (column 1) is empty"},
 		{"a,1\nb,caf\xe9\n", csvOptions{}, "line 2 (all before are loaded): column 2 is not UTF-8"},
 		{"a,1\nb,\"2\nc,3\n", csvOptions{}, "line 2 (all before are loaded): extraneous or missing \""},
@@ -96,7 +98,7 @@ func TestBadCSVNamesTheLine(t *testing.T) {
 
 func TestCSVKeepsGoingUntilAQuoteIsNotClosed(t *testing.T) {
 	got, err := convertCSV(t, "a,1\nb\nc,3\nd,\"4\ne,5\n", csvOptions{}, true)
-	if diff := cmp.Diff(got, []string{"1 a=1", "3 c=3", "line 2: 1 columns, but the first row has 2\n"}); diff != "" {
+	if diff := cmp.Diff(got, []string{"1 a=1", "3 c=3", "line 2: expected 2 columns as in the first row, found 1\n"}); diff != "" {
 		t.Error(diff)
 	}
 	if err == nil || !strings.HasPrefix(err.Error(), "line 4 ") {

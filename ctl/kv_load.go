@@ -11,6 +11,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -22,6 +23,9 @@ const exitLinesLeftOut = 3
 
 // sampleBytes is how much of the input is looked at to tell its format and its delimiter.
 const sampleBytes = 64 * dc.KiB
+
+// quotedTSV matches input whose first key is in quotes, as R and spreadsheets can write it.
+var quotedTSV = regexp.MustCompile(`^"[^\t\n]*"\t`)
 
 type loadOptions struct {
 	format    string // json, tsv, csv or binary; empty: detect it
@@ -108,6 +112,9 @@ func runKVLoad(env *Env, o *loadOptions, table, file string) error {
 	if o.format == "" && looksLikeCSV(text, strings.EqualFold(filepath.Ext(file), ".csv")) {
 		o.format = "csv"
 		fmt.Fprintln(env.Stderr, "dcctl: reading CSV; the first row is loaded too (--header takes it for column names)")
+	}
+	if start, _ := text.Peek(text.Buffered()); o.format == "" && quotedTSV.Match(start) {
+		fmt.Fprintln(env.Stderr, "dcctl: in TSV, quotes are part of keys and values (--delimiter tab removes them)")
 	}
 	if o.format != "csv" {
 		return o.send(env, table, text, nil)
