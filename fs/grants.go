@@ -135,9 +135,12 @@ func (g *grants) change(out *fuse.EntryOut, call func() fuse.Status, nodes ...ui
 	return g.learn(out != nil, out, call())
 }
 
+// consumerFiles change their consumer group when they are read.
+var consumerFiles = []string{"next", "take", "take.json", "consume"}
+
 func (g *grants) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	key := g.synth.Key(in.NodeId)
-	consumes := strings.HasPrefix(key, "topics/") && (path.Base(key) == "next" || path.Base(key) == "take")
+	consumes := strings.HasPrefix(key, "topics/") && slices.Contains(consumerFiles, path.Base(key))
 	if (consumes || in.Flags&(unix.O_ACCMODE|unix.O_TRUNC) != unix.O_RDONLY) && !g.may(in.NodeId) {
 		return fuse.EROFS
 	}

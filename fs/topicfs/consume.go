@@ -39,9 +39,9 @@ func (f consumeFile) Open(ctx context.Context, _ uint32) (synth.Handle, error) {
 }
 
 func (r *reader) appendHeader(dst []byte, d *client.TopicDelivery) []byte {
-	return fmt.Appendf(dst, `{"partition":%d,"offset":%d,"deliveries":%d,"visibility_ms":%d,"framing":%q,"bytes":%d}`+"\n",
-		d.ID.Partition, d.ID.Offset, d.Deliveries, r.settings.Visibility.Milliseconds(), r.topic.Framing,
-		r.topic.Framing.Size(&d.Message))
+	const header = `{"partition":%d,"offset":%d,"deliveries":%d,"visibility_ms":%d,"framing":%q,"bytes":%d}` + "\n"
+	return fmt.Appendf(dst, header, d.ID.Partition, d.ID.Offset, d.Deliveries, r.settings.Visibility.Milliseconds(),
+		r.topic.Framing, r.topic.Framing.Size(&d.Message))
 }
 
 type consumeHandle struct{ *reader }

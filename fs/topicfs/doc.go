@@ -8,9 +8,9 @@
 // write, after a pause, or at the last close. A line may be dc.MaxValueBytes long.
 //
 // Reading `next`. One read gives at most one message, in as many reads as the reader likes; the read after its last byte
-// acknowledges it and asks for the next. A message of `next` or `take` that was not read to its end goes back, uncounted,
-// at the close or before its lease runs out (leases.go). One that was stays leased, because the reader may be working on
-// it. While there is no leader to ask, `next` and `take` wait.
+// acknowledges it and asks for the next. A message of `next` or `take` that was not read to its end goes back
+// uncounted, at the close or before its lease runs out (leases.go). One that was stays leased, because the reader may
+// be working on it. While there is no leader to ask, `next` and `take` wait.
 //
 // Permissions. The files of a topic or group have its owner and mode, so the kernel checks them. perm.go checks the
 // modes that are not on the path to a file.

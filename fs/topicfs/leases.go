@@ -13,7 +13,7 @@ import (
 const (
 	// minFresh is how long a message may wait for its reader however short the visibility timeout is.
 	minFresh = 10 * time.Millisecond
-	// reportAfter is how long prefetched messages that were read are gathered before the leader hears of them.
+	// reportAfter is how far the leader may be behind in knowing which messages were read.
 	reportAfter = 100 * time.Millisecond
 )
 
@@ -24,16 +24,37 @@ func (r *reader) freshFor() time.Duration { return max(*r.settings.Visibility/2,
 // keepFor is how long an unread message is kept. It goes back before its lease runs out and counts as a delivery.
 func (r *reader) keepFor() time.Duration { return r.freshFor() * 3 / 2 }
 
+func (r *reader) reportDelay() time.Duration { return min(reportAfter, r.freshFor()/2) }
+
+// restart has a timer call fn after d, and makes the timer if it is nil. One timer always has the same fn.
+func restart(timer **time.Timer, d time.Duration, fn func()) {
+	if *timer == nil {
+		*timer = time.AfterFunc(d, fn)
+	} else {
+		(*timer).Reset(d)
+	}
+}
+
 // hold keeps messages that were just taken.
 func (r *reader) hold(messages []client.TopicDelivery) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.queue, r.takenAt, r.first = messages, time.Now(), messages[0].ID
-	if r.expiry == nil {
-		r.expiry = time.AfterFunc(r.keepFor(), r.giveBackOld)
-	} else {
-		r.expiry.Reset(r.keepFor())
-	}
+	restart(&r.expiry, r.keepFor(), r.giveBackOld)
+	restart(&r.stall, r.reportDelay(), r.reportStall)
+}
+
+// reportStall tells the leader if the first message that was taken is still unread. The leader counts that one from
+// the start, which saves a round for each message of a reader that keeps up.
+func (r *reader) reportStall() {
+	r.tellInTurn(client.TopicNotReadYet, func() []client.TopicLease {
+		first := r.first
+		if r.unread && r.current == first || len(r.queue) > 0 && r.queue[0].ID == first {
+			r.first = client.TopicLease{}
+			return []client.TopicLease{first}
+		}
+		return nil
+	})
 }
 
 // takeUnreadLocked forgets the leases of messages that were not read to their end, and returns them. The text of one
@@ -58,18 +79,13 @@ func (r *reader) giveBackOld() {
 	})
 }
 
-// noteReadLocked has the leader told that the current message was read, if it was prefetched.
+// noteReadLocked has the leader told that the current message was read, unless it counts already.
 func (r *reader) noteReadLocked() {
 	if r.current == r.first {
 		return
 	}
-	if r.read = append(r.read, r.current); len(r.read) > 1 {
-		return
-	}
-	if after := min(reportAfter, r.freshFor()/2); r.report == nil {
-		r.report = time.AfterFunc(after, r.reportRead)
-	} else {
-		r.report.Reset(after)
+	if r.read = append(r.read, r.current); len(r.read) == 1 {
+		restart(&r.report, r.reportDelay(), r.reportRead)
 	}
 }
 
@@ -84,7 +100,7 @@ func (r *reader) reportRead() {
 // endLeases tells the leader all that it does not know yet, and waits for timers that are doing so.
 func (r *reader) endLeases() {
 	r.tellInTurn(client.TopicUnread, func() []client.TopicLease {
-		for _, timer := range []*time.Timer{r.expiry, r.report} {
+		for _, timer := range []*time.Timer{r.expiry, r.report, r.stall} {
 			if timer != nil {
 				timer.Stop()
 			}

@@ -1,8 +1,13 @@
 package topicfs_test
 
 import (
+	"context"
 	"testing"
+	"time"
 
+	"missingos/fs/topicfs"
+	"missingos/srv/client"
+	"missingos/srv/dc"
 	"missingos/srv/topic/topictest"
 )
 
@@ -48,6 +53,32 @@ func TestUnreadMessagesGoBackWhileANodeRunsTheOlderRelease(t *testing.T) {
 	w.Release011.Store(true)
 	mount(t, 1, w.Client(1)).expect(t, inGroup+`printf 'prefetch 5\nvisibility 2s\n' > ctl
 		exec 3< take; read -r m <&3; await returned 1; counts 5`, "1:2 2:1 3:1 4:1 5:1")
+}
+
+// silenced is the store of a node that dies before it can give anything back.
+type silenced struct{ topicfs.Store }
+
+func (s silenced) Settle(
+	ctx context.Context, d client.Descriptor, g string, o client.TopicOutcome, hold time.Duration, ids ...client.TopicLease,
+) error {
+	if o == client.TopicUnread {
+		return dc.Unavailable
+	}
+	return s.Store.Settle(ctx, d, g, o, hold, ids...)
+}
+
+func TestTheLeaderKnowsWhatANodeHasNotRead(t *testing.T) {
+	for reading, want := range map[string]string{
+		`read -rn 1 m`:                             "1:1 2:1 3:1 4:1 5:1",
+		`read -r m; read -r m; read -rn 1 m`:       "1:2 2:2 3:1 4:1 5:1",
+		`read -rn 1 m; sleep 0.3; read -r m; true`: "1:2 2:1 3:1 4:1 5:1",
+	} {
+		t.Run(reading, func(t *testing.T) {
+			t.Parallel()
+			mount(t, 1, silenced{topictest.New(t).Client(1)}).expect(t, inGroup+`printf 'prefetch 5\nvisibility 2s\n' > ctl
+				exec 3< take; { `+reading+`; } <&3; counts 5`, want)
+		})
+	}
 }
 
 func TestAMessageDoesNotDieInTheBufferOfAReaderThatCrashes(t *testing.T) {

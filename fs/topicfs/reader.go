@@ -70,7 +70,7 @@ type reader struct {
 	mu        sync.Mutex
 	queue     []client.TopicDelivery // leased, and not begun
 	takenAt   time.Time
-	first     client.TopicLease // of those taken then
+	first     client.TopicLease // of those taken then, while the leader counts it as delivered
 	current   client.TopicLease // the message that was begun last
 	buf, rest []byte            // its text, and what is not read of that
 	unread    bool              // it goes back unless the reader finishes it
@@ -78,6 +78,7 @@ type reader struct {
 	read      []client.TopicLease
 	expiry    *time.Timer // runs giveBackOld
 	report    *time.Timer // runs reportRead
+	stall     *time.Timer // runs reportStall
 }
 
 var (

@@ -50,11 +50,7 @@ func (w *frameWriter) ruleAfter(size int) lineRule {
 // awaitPause has the tail committed if nothing is written for dc.TopicLinePause.
 func (w *frameWriter) awaitPause() {
 	w.due = time.Now().Add(dc.TopicLinePause)
-	if w.pause == nil {
-		w.pause = time.AfterFunc(dc.TopicLinePause, w.paused)
-	} else {
-		w.pause.Reset(dc.TopicLinePause)
-	}
+	restart(&w.pause, dc.TopicLinePause, w.paused)
 }
 
 func (w *frameWriter) paused() {

@@ -212,12 +212,16 @@ const (
 	TopicNack   = dcpb.TopicSettleRequest_OUTCOME_NACK   // to be delivered again, after the duration
 	TopicExtend = dcpb.TopicSettleRequest_OUTCOME_EXTEND // still worked on: leased for the duration from now, or for the visibility timeout
 	TopicUnread = dcpb.TopicSettleRequest_OUTCOME_UNREAD // never seen: to be delivered again, and this delivery not counted
-	TopicRead   = dcpb.TopicSettleRequest_OUTCOME_READ   // prefetched, and now read: this delivery counts
+
+	// These two leave the lease as it is, and say whether the delivery counts if the lease runs out.
+	TopicRead       = dcpb.TopicSettleRequest_OUTCOME_READ
+	TopicNotReadYet = dcpb.TopicSettleRequest_OUTCOME_NOT_READ_YET
 )
 
 // Settle says so of up to dc.MaxTopicTake deliveries. dc.Stale if one has ended already; then none in the same Raft group is settled.
 func (t *Topics) Settle(ctx context.Context, d Descriptor, group string, outcome TopicOutcome, duration time.Duration, ids ...TopicLease) error {
-	if len(ids) == 0 || outcome == TopicRead && t.c.cfg.Format012.Check() != nil { // then all count from the start
+	marks := outcome == TopicRead || outcome == TopicNotReadYet
+	if len(ids) == 0 || marks && t.c.cfg.Format012.Check() != nil { // then every delivery counts from the start
 		return nil
 	}
 	l, err := t.layoutWith(ctx, d, slices.MaxFunc(ids, func(a, b TopicLease) int { return cmp.Compare(a.Partition, b.Partition) }).Partition)

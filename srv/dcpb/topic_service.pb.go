@@ -32,7 +32,9 @@ const (
 	TopicSettleRequest_OUTCOME_NACK        TopicSettleRequest_Outcome = 2
 	TopicSettleRequest_OUTCOME_UNREAD      TopicSettleRequest_Outcome = 3
 	TopicSettleRequest_OUTCOME_EXTEND      TopicSettleRequest_Outcome = 4
-	TopicSettleRequest_OUTCOME_READ        TopicSettleRequest_Outcome = 5
+	// Both need the format of 0.12. They say whether a delivery counts if its lease runs out.
+	TopicSettleRequest_OUTCOME_READ         TopicSettleRequest_Outcome = 5
+	TopicSettleRequest_OUTCOME_NOT_READ_YET TopicSettleRequest_Outcome = 6
 )
 
 // Enum value maps for TopicSettleRequest_Outcome.
@@ -44,14 +46,16 @@ var (
 		3: "OUTCOME_UNREAD",
 		4: "OUTCOME_EXTEND",
 		5: "OUTCOME_READ",
+		6: "OUTCOME_NOT_READ_YET",
 	}
 	TopicSettleRequest_Outcome_value = map[string]int32{
-		"OUTCOME_UNSPECIFIED": 0,
-		"OUTCOME_ACK":         1,
-		"OUTCOME_NACK":        2,
-		"OUTCOME_UNREAD":      3,
-		"OUTCOME_EXTEND":      4,
-		"OUTCOME_READ":        5,
+		"OUTCOME_UNSPECIFIED":  0,
+		"OUTCOME_ACK":          1,
+		"OUTCOME_NACK":         2,
+		"OUTCOME_UNREAD":       3,
+		"OUTCOME_EXTEND":       4,
+		"OUTCOME_READ":         5,
+		"OUTCOME_NOT_READ_YET": 6,
 	}
 )
 
@@ -1851,7 +1855,7 @@ const file_topic_service_proto_rawDesc = "" +
 	"deliveries\x18\x02 \x01(\rR\n" +
 	"deliveries\x12\x17\n" +
 	"\atime_ms\x18\x03 \x01(\x04R\x06timeMs\x12\x18\n" +
-	"\amessage\x18\x04 \x01(\fR\amessage\"\xfd\x02\n" +
+	"\amessage\x18\x04 \x01(\fR\amessage\"\x98\x03\n" +
 	"\x12TopicSettleRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x14\n" +
@@ -1859,14 +1863,15 @@ const file_topic_service_proto_rawDesc = "" +
 	"\x03ids\x18\x04 \x03(\v2\x11.dc.v1.TopicLeaseR\x03ids\x12;\n" +
 	"\aoutcome\x18\x05 \x01(\x0e2!.dc.v1.TopicSettleRequest.OutcomeR\aoutcome\x12\x15\n" +
 	"\x06for_ms\x18\x06 \x01(\x04R\x05forMs\x12\x1a\n" +
-	"\brepeated\x18\a \x01(\bR\brepeated\"\x7f\n" +
+	"\brepeated\x18\a \x01(\bR\brepeated\"\x99\x01\n" +
 	"\aOutcome\x12\x17\n" +
 	"\x13OUTCOME_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vOUTCOME_ACK\x10\x01\x12\x10\n" +
 	"\fOUTCOME_NACK\x10\x02\x12\x12\n" +
 	"\x0eOUTCOME_UNREAD\x10\x03\x12\x12\n" +
 	"\x0eOUTCOME_EXTEND\x10\x04\x12\x10\n" +
-	"\fOUTCOME_READ\x10\x05\"\x12\n" +
+	"\fOUTCOME_READ\x10\x05\x12\x18\n" +
+	"\x14OUTCOME_NOT_READ_YET\x10\x06\"\x12\n" +
 	"\x10TopicSettleReply\"&\n" +
 	"\x0eTopicWaitReply\x12\x14\n" +
 	"\x05ready\x18\x01 \x01(\bR\x05ready2\xfa\x05\n" +

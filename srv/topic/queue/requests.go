@@ -74,7 +74,7 @@ func (r *Round) deliver(out *dcpb.TopicTakeReply, req *dcpb.TopicTakeRequest, f 
 		return
 	}
 	f.reader, m.Partition = who, f.partition
-	phase := topic.Leased // the first always counts, so a message that kills its reader's node dies in the end
+	phase := topic.Leased // the first is mostly read at once, and counts unless its reader says otherwise
 	if req.Prefetch && out.Count > 0 {
 		phase = topic.Prefetched
 	}
@@ -128,10 +128,10 @@ func (r *Round) lapsed(id lease) *flight {
 	return nil
 }
 
-// markRead makes the delivery of a prefetched message count. The lease ends when it would have.
-func (r *Round) markRead(f *flight) {
-	if f.Phase == topic.Prefetched {
-		f.Phase, r.matters = topic.Leased, true
+// mark moves a flight between the two phases in which it is held. The lease ends when it would have.
+func (r *Round) mark(f *flight, phase topic.Phase) {
+	if f.Phase != phase {
+		f.Phase, r.matters = phase, true
 		r.note(f)
 	}
 }
@@ -154,7 +154,9 @@ func (r *Round) Settle(req *dcpb.TopicSettleRequest) error {
 		case req.Outcome == dcpb.TopicSettleRequest_OUTCOME_EXTEND:
 			r.move(f, topic.Leased, cmp.Or(req.ForMs, r.group.Settings.GetVisibilityMs()))
 		case req.Outcome == dcpb.TopicSettleRequest_OUTCOME_READ:
-			r.markRead(f)
+			r.mark(f, topic.Leased)
+		case req.Outcome == dcpb.TopicSettleRequest_OUTCOME_NOT_READ_YET:
+			r.mark(f, topic.Prefetched)
 		case req.Outcome == dcpb.TopicSettleRequest_OUTCOME_UNREAD:
 			f.Deliveries--
 			r.move(f, topic.Waiting, 0)
@@ -184,7 +186,8 @@ func (r *Round) checkSettle(req *dcpb.TopicSettleRequest) error {
 			excused = req.Repeated && id.number > r.q.progress.LastLapsed && r.q.flights.find(id.place) == nil
 		case dcpb.TopicSettleRequest_OUTCOME_NACK:
 			excused = req.Repeated
-		case dcpb.TopicSettleRequest_OUTCOME_UNREAD, dcpb.TopicSettleRequest_OUTCOME_READ:
+		case dcpb.TopicSettleRequest_OUTCOME_UNREAD, dcpb.TopicSettleRequest_OUTCOME_READ,
+			dcpb.TopicSettleRequest_OUTCOME_NOT_READ_YET:
 			excused = true
 		case dcpb.TopicSettleRequest_OUTCOME_EXTEND:
 		default:
