@@ -29,6 +29,8 @@ type GroupConfig struct {
 	// Lead, if set, runs in its own goroutine while this replica leads and has applied everything before its term; ctx ends with leadership, and
 	// Lead must then return. Terms do not overlap: the next call waits for the former to return.
 	Lead func(ctx context.Context)
+	// CommitEvery, if set and shorter, replaces Timing.Commit, for a group whose followers are read.
+	CommitEvery time.Duration
 }
 
 // Group is this node's replica of one Raft group.
@@ -145,6 +147,9 @@ func (g *Group) raftConfig(notify chan bool) *raft.Config {
 	c.LocalID = serverID(g.host.cfg.Node)
 	c.HeartbeatTimeout, c.ElectionTimeout = t.Election, t.Election // there is no leader yet
 	c.LeaderLeaseTimeout, c.CommitTimeout = t.Lease, t.Commit
+	if g.cfg.CommitEvery > 0 {
+		c.CommitTimeout = min(t.Commit, g.cfg.CommitEvery)
+	}
 	c.MaxAppendEntries, c.BatchApplyCh = 512, true
 	c.SnapshotInterval, c.SnapshotThreshold, c.TrailingLogs = t.SnapshotEvery, t.SnapshotEntries, t.TrailingEntries
 	c.NoSnapshotRestoreOnStart, c.NoLegacyTelemetry = true, true

@@ -50,6 +50,8 @@ type Kind struct {
 	CacheBytes int
 	// WriteAfter is how long applied rows may stay in memory only; after a kill the log brings them back. 0: not at all.
 	WriteAfter time.Duration
+	// FollowWithin is how soon followers learn that the last command before a pause is committed. 0: within seconds.
+	FollowWithin time.Duration
 	// Opened, if set, is called with every replica that this node opens, before it can lead. Only its Group and Local may be used
 	// beside Lead; Local fails once the replica is closed.
 	Opened func(r Replica)
