@@ -29,6 +29,26 @@ func (s *Service) Replace(ctx context.Context, r *dcpb.KVReplaceRequest) (*dcpb.
 	return &dcpb.KVChangeReply{}, nil
 }
 
+// awaitWriters calls read, a method of the tracker, once writers have had time to find a new leader.
+func (s *Service) awaitWriters(
+	ctx context.Context, h *dcpb.Header,
+	read func(context.Context, func(replace.Key) bool) (func(), error), keys func(replace.Key) bool,
+) (done func(), err error) {
+	r, _, err := s.admit("kv.get", h)
+	if err == nil {
+		err = s.handovers.Leading(r.Group()).Wait(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return read(ctx, keys)
+}
+
+// unfinished reports whether a row that the leader has just read may be part of a replacement.
+func (s *Service) unfinished(h *dcpb.Header, key replace.Key, mtimeMs int64, since replace.Mark) bool {
+	return s.replacements.Unfinished(key, since) || s.handovers.Leading(dc.GroupID(h.GetGroup())).Unfinished(mtimeMs)
+}
+
 func rowKey(table uint64, key []byte) replace.Key {
 	return replace.Key{Table: table, Name: string(key)}
 }

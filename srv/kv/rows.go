@@ -17,14 +17,13 @@ func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetRep
 	const op = "kv.get"
 	reply, key, since := &dcpb.KVGetReply{}, rowKey(r.Table, r.Key), s.replacements.Now()
 	if r.Wait {
-		done, err := s.replacements.Read(ctx, func(k replace.Key) bool { return k == key })
+		done, err := s.awaitWriters(ctx, r.Header, s.replacements.Read, func(k replace.Key) bool { return k == key })
 		if err != nil {
 			return nil, err
 		}
 		defer done()
 	}
 	return reply, s.viewKey(ctx, op, r, func(rd kv.Rows, t *kv.Table) error {
-		reply.Unfinished = !r.Wait && r.At == 0 && s.replacements.Unfinished(key, since)
 		var row *command.KVRow
 		then, err := kv.At(rd, op, r.Table, r.At)
 		if err == nil {
@@ -43,6 +42,7 @@ func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetRep
 		if row == nil || denied != nil {
 			return cmp.Or(denied, err)
 		}
+		reply.Unfinished = !r.Wait && r.At == 0 && s.unfinished(r.Header, key, row.MtimeMs, since)
 		if describe(reply, then, r.Table, r.Key, row); r.Value {
 			reply.Value = row.Value
 		}
@@ -92,7 +92,7 @@ func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGets
 			}
 			if one.Absent = row == nil; row != nil {
 				describe(one, rd, r.Table, r.Keys[i], row)
-				one.Unfinished = s.replacements.Unfinished(rowKey(r.Table, r.Keys[i]), since)
+				one.Unfinished = s.unfinished(r.Header, rowKey(r.Table, r.Keys[i]), row.MtimeMs, since)
 			}
 			if r.Values {
 				one.Value, size = row.GetValue(), size+len(row.GetValue())
@@ -264,7 +264,7 @@ func (s *Service) Txn(ctx context.Context, r *dcpb.KVTxnRequest) (*dcpb.KVTxnRep
 	for _, x := range r.Conditions {
 		c.Conditions = append(c.Conditions, &command.KVCondition{Key: x.Key, Version: x.Version, Absent: x.Absent, Present: x.Present, Value: x.Value})
 	}
-	done, err := s.replacements.Read(ctx, readByTxn(c))
+	done, err := s.awaitWriters(ctx, r.Header, s.replacements.Read, readByTxn(c))
 	if err != nil {
 		return nil, err
 	}

@@ -30,7 +30,7 @@ func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcp
 	if err != nil || len(r.Match) > dc.MaxKeyBytes {
 		return dc.Errorf(dc.Invalid, op, "", "match: a regular expression of up to %d bytes: %.200v", dc.MaxKeyBytes, err)
 	}
-	viewTaken, err := s.replacements.ReadMany(out.Context(), readByScan(r))
+	viewTaken, err := s.awaitWriters(out.Context(), r.Header, s.replacements.ReadMany, readByScan(r))
 	if err != nil {
 		return err
 	}

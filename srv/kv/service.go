@@ -52,6 +52,7 @@ type Service struct {
 	cfg Config
 
 	replacements replace.Tracker
+	handovers    replace.Handovers
 
 	mu    sync.Mutex
 	terms map[dc.GroupID]*term     // of the groups that this node leads

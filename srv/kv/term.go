@@ -145,11 +145,14 @@ func (s *Service) termOf(g dc.GroupID) *term {
 
 // applied tells watchers and the leader's term what there is to do.
 func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
+	t := s.termOf(g)
+	if t == nil {
+		s.handovers.Followed(g)
+	}
 	if len(events) == 0 {
 		return
 	}
 	s.wakeWatchers(events)
-	t := s.termOf(g)
 	if t == nil {
 		return
 	}

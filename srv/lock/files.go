@@ -21,7 +21,7 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 	}
 	key, since := replace.Key{Name: r.Path}, s.replacements.Now()
 	if r.Wait {
-		done, err := s.replacements.Read(ctx, func(k replace.Key) bool { return k == key })
+		done, err := s.awaitWriters(ctx, r.Header, func(k replace.Key) bool { return k == key })
 		if err != nil {
 			return nil, err
 		}
@@ -43,7 +43,7 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 		}
 		if r.At == 0 {
 			out.Revision = lock.Totals(rd).Revision
-			out.Unfinished = !r.Wait && s.replacements.Unfinished(key, since)
+			out.Unfinished = !r.Wait && !r.Stale && s.unfinished(r.Header, key, out.File, since)
 		}
 		return nil
 	})
@@ -60,7 +60,7 @@ func (s *Service) Stats(ctx context.Context, r *dcpb.LockStatsRequest) (*dcpb.Lo
 			one, path := &dcpb.LockStatReply{}, string(r.Paths[i])
 			if lock.CheckPath(op, path) == nil {
 				one = stat(rd, path, r.Values, 0)
-				one.Unfinished = s.replacements.Unfinished(replace.Key{Name: path}, since)
+				one.Unfinished = s.unfinished(r.Header, replace.Key{Name: path}, one.File, since)
 				one.File = cmp.Or(one.File, &dcpb.LockFileInfo{Absent: true})
 			}
 			one.Revision = revision
@@ -203,7 +203,7 @@ func (s *Service) Txn(ctx context.Context, r *dcpb.LockTxnRequest) (*dcpb.LockTx
 			Path: x.Path, Version: x.Version, Absent: x.Absent, Present: x.Present, Value: x.Value, Fence: x.Fence, Created: x.Created,
 		})
 	}
-	done, err := s.replacements.Read(ctx, readByTxn(c))
+	done, err := s.awaitWriters(ctx, r.Header, readByTxn(c))
 	if err != nil {
 		return nil, err
 	}

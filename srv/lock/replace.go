@@ -28,6 +28,26 @@ func (s *Service) Replace(ctx context.Context, r *dcpb.LockReplaceRequest) (*dcp
 	return &dcpb.LockChangeReply{}, nil
 }
 
+// awaitWriters is the tracker's Read, once writers have had time to find a new leader.
+func (s *Service) awaitWriters(
+	ctx context.Context, h *dcpb.Header, keys func(replace.Key) bool,
+) (done func(), err error) {
+	t, _, err := s.admit("lock.stat", h)
+	if err == nil {
+		err = s.handovers.Leading(t.replica.Group()).Wait(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s.replacements.Read(ctx, keys)
+}
+
+// unfinished reports whether a file that the leader has just read may be part of a replacement. f may be nil.
+func (s *Service) unfinished(h *dcpb.Header, key replace.Key, f *dcpb.LockFileInfo, since replace.Mark) bool {
+	return s.replacements.Unfinished(key, since) ||
+		s.handovers.Leading(dc.GroupID(h.GetGroup())).Unfinished(f.GetMtimeMs())
+}
+
 // stepAll records the replacements of a batch. A put that would have to wait for a reader is blanked, so that the
 // machine refuses it and its client sends it again alone.
 func (s *Service) stepAll(r *dcpb.LockBatchRequest) (done func()) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
@@ -33,6 +34,9 @@ type Config struct {
 // cacheBytes: there is one lock group, and it is read and written a row at a time.
 const cacheBytes = 16 * dc.MiB
 
+// staleLag is how far the stale reads of a healthy follower are behind at most. The leader wakes that often when idle.
+const staleLag = 500 * time.Millisecond
+
 // Service serves the lock groups that this node leads.
 type Service struct {
 	dcpb.UnimplementedLockServer
@@ -42,6 +46,7 @@ type Service struct {
 
 	format012    dc.Gate
 	replacements replace.Tracker
+	handovers    replace.Handovers
 
 	mu     sync.Mutex
 	hubs   map[dc.GroupID]*hub
@@ -71,14 +76,15 @@ func New(cfg Config) *Service {
 // Kind says how a node runs lock groups.
 func (s *Service) Kind() replica.Kind {
 	return replica.Kind{
-		Name:       dc.KindLock,
-		Machine:    lock.New,
-		CacheBytes: cacheBytes,
-		WriteAfter: replica.WriteSoon,
-		Opened:     s.opened,
-		Lead:       s.lead,
-		Applied:    s.applied,
-		Register:   func(r grpc.ServiceRegistrar) { dcpb.RegisterLockServer(r, s) },
+		Name:         dc.KindLock,
+		Machine:      lock.New,
+		CacheBytes:   cacheBytes,
+		WriteAfter:   replica.WriteSoon,
+		FollowWithin: staleLag,
+		Opened:       s.opened,
+		Lead:         s.lead,
+		Applied:      s.applied,
+		Register:     func(r grpc.ServiceRegistrar) { dcpb.RegisterLockServer(r, s) },
 	}
 }
 
@@ -108,6 +114,9 @@ func (s *Service) term(g dc.GroupID) *term {
 // applied feeds the hub on every replica, and the leases and waiters on the leader. It runs on the apply path.
 func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 	h, t := s.hub(g), s.term(g)
+	if t == nil {
+		s.handovers.Followed(g)
+	}
 	for _, ev := range events {
 		if rev, ok := ev.(*command.LockHistory); ok {
 			h.append(rev)

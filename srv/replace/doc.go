@@ -5,7 +5,7 @@
 // first write until its writer closes the file or pauses, and readers wait for that.
 //
 // The records are in the leader's memory only and cost no replicated command. They only delay reads: what a reader
-// gets is always the committed state, so losing them with a leader loses no data.
+// gets is always the committed state, so losing them with a leader loses no data. [Handovers] bridges that gap.
 //
-// Lock order: Tracker.mu, then nothing.
+// Lock order: Tracker.mu or Handovers.mu, then nothing.
 package replace
