@@ -79,6 +79,9 @@ func (l heldLock) watch(ctx context.Context, ended <-chan struct{}) error {
 	trusted := time.Now().Add(dc.MinSessionTTL - dc.LockSessionMargin)
 	for last := false; ; {
 		asked := time.Now()
+		if asked.After(trusted) { // this process was stopped, and the daemon may have kept the lock meanwhile
+			trusted = asked.Add(dc.LockSessionMargin)
+		}
 		var left time.Duration
 		limit, cancel := context.WithDeadline(ctx, trusted)
 		err := until(limit, func() (err error) {

@@ -7,10 +7,10 @@
 //   - A lock is on the name and belongs to the open file. A write through a descriptor that holds the lock is applied only if it still
 //     holds it then. Once the node's session is lost, every operation of a descriptor that held a lock is ESTALE for ever.
 //   - In an ephemeral directory a file lives while somebody holds it open for writing.
-//   - Every write(2) commits. Opening with O_TRUNC, and truncating to nothing, commits nothing; the write that follows replaces the value.
+//   - Every write(2) commits. Package valuefile has the rules of replacing and truncating.
 //
 // Hidden in every directory is `.dc`: watch, events, locks, ctl; at the root also txn, sessions, stat.
 //
-// Lock order: handle.turn, then handle.mu; neither is held across a call to the store but for the turn, which orders the lock calls (and, for a
-// value written in pieces, the writes) of one descriptor.
+// Lock order: handle.turn, then handle.mu; neither is held across a call to the store but for the turn, which orders the lock calls
+// of one descriptor.
 package lockfs

@@ -52,7 +52,7 @@ type DirEntry struct {
 }
 
 // A File is a regular file that can be opened. flags are open(2)'s; O_TRUNC has no effect here but is passed on to the handle:
-// a truncate commits nothing by itself for control files and values (see INTERFACE: shells ignore errors of close).
+// a truncate commits nothing by itself for control files, because shells ignore errors of close.
 type File interface {
 	Node
 	Open(ctx context.Context, flags uint32) (Handle, error)

@@ -80,7 +80,7 @@ type Handle struct {
 	who      dc.Principal
 
 	holding atomic.Bool // readers may be waiting for this descriptor
-	flushed atomic.Bool
+	used    atomic.Bool // it has been written or closed
 	// emptied is the revision that this descriptor has truncated without committing that; 0 if there is none.
 	emptied atomic.Uint64
 
@@ -176,7 +176,7 @@ func (h *Handle) fetch(ctx context.Context, stats []Version) (Version, error) {
 	writer := h
 	if !h.holding.Load() {
 		caller := callerOf(ctx)
-		if writer = writerOf(h.mount.handles(h.key), caller, true); writer != nil && !singleThreaded(caller) {
+		if writer = writerOf(h.mount.handles(h.key), caller, nil); writer != nil && !singleThreaded(caller) {
 			writer = nil // goroutines and thread pools use one thread for readers and writers
 		}
 	}

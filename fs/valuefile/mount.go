@@ -53,7 +53,7 @@ var seed = maphash.MakeSeed()
 func (m *Mount) Stat(ctx context.Context, key string, lastSize int64, get Getter) (Version, error) {
 	caller, handles := callerOf(ctx), m.handles(key)
 	readers := slices.DeleteFunc(slices.Clone(handles), func(h *Handle) bool { return !h.awaitsFirstRead() })
-	writer := writerOf(handles, caller, len(readers) > 0)
+	writer := writerOf(handles, caller, readers)
 	if writer != nil {
 		if err := writer.Sync(ctx); err != nil {
 			return Version{}, err
@@ -100,16 +100,17 @@ func showTo(ctx context.Context, readers []*Handle, v Version, get Getter) Versi
 }
 
 // writerOf returns the descriptor of a replacement that the calling thread would hold up if it waited. Threads share
-// their descriptors, so if the caller may be about to read, a process with several is not taken for the writer.
-func writerOf(handles []*Handle, caller uint32, mayRead bool) *Handle {
+// their descriptors, so a process that has several and has opened one of readers is not taken for the writer.
+func writerOf(handles []*Handle, caller uint32, readers []*Handle) *Handle {
 	for _, h := range handles {
 		if !h.holding.Load() {
 			continue
 		}
-		if h.opener == caller && !h.flushed.Load() {
+		if h.opener == caller && !h.used.Load() { // open(2) may not have returned the descriptor yet
 			return h
 		}
-		if hasWritable(caller, h.key) && (!mayRead || singleThreaded(caller)) {
+		reads := func(r *Handle) bool { return sameProcess(caller, r.opener) }
+		if hasWritable(caller, h.key) && (!slices.ContainsFunc(readers, reads) || singleThreaded(caller)) {
 			return h
 		}
 	}
@@ -147,9 +148,7 @@ func (m *Mount) remember(key string, v Version) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	slot := &m.recent[maphash.String(seed, key)%uint64(len(m.recent))]
-	if slot.key != key || slot.Revision <= v.Revision {
-		slot.key, slot.Version = key, v
-	}
+	slot.key, slot.Version = key, v
 }
 
 // latest returns v, or what has been fetched since of the same revision or a later one.

@@ -64,6 +64,10 @@ func findWritable(dir string, inode uint64) bool {
 	return false
 }
 
+func sameProcess(thread, other uint32) bool {
+	return unix.Access(procDir(thread)+"/task/"+strconv.FormatUint(uint64(other), 10), unix.F_OK) == nil
+}
+
 func singleThreaded(thread uint32) bool {
 	status, _ := os.ReadFile(procDir(thread) + "/status")
 	return field(status, "Threads") == "1"

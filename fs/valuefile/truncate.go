@@ -29,7 +29,7 @@ func (h *Handle) Resize(ctx context.Context, size int64) error {
 	}
 	defer h.unlock()
 	w := &h.writer
-	w.resized = true
+	w.resized, w.fence = true, dc.FenceOf(ctx)
 	if size > 0 {
 		if w.tooLarge != nil {
 			return w.tooLarge
@@ -93,7 +93,7 @@ func (h *Handle) BeforeLock(ctx context.Context) error {
 // Flush is told of every close(2). The kernel reports the last one only after it has returned, so if this may be the
 // last and would empty the value, readers on all nodes are made to wait first.
 func (h *Handle) Flush(ctx context.Context) error {
-	h.flushed.Store(true)
+	h.used.Store(true)
 	if err := h.lock(ctx); err != nil {
 		return err
 	}
@@ -180,6 +180,9 @@ func (h *Handle) truncateNow(ctx context.Context, when due) error {
 		return nil
 	}
 	defer h.cancelTruncation()
+	if when == soon {
+		ctx = dc.WithFence(ctx, w.fence)
+	}
 	revision, err := h.store.Put(client.WithReplacement(ctx, w.replacement),
 		Change{How: client.KVReplace, IfRevision: w.base.Revision, Strict: true})
 	if overtaken(err) {

@@ -25,6 +25,7 @@ type writer struct {
 	truncated bool // the next write begins a new value
 	due       due
 	timer     *time.Timer
+	fence     dc.Fence // of the last ftruncate(2), which any call may commit
 
 	replacement *client.Replacement // not nil while readers are held up
 	lastWrite   time.Time
@@ -73,6 +74,7 @@ func (h *Handle) Write(ctx context.Context, data []byte, off int64) (int, error)
 func (h *Handle) change(ctx context.Context, c Change, begins bool) error {
 	w := &h.writer
 	empty := w.truncated
+	h.used.Store(true)
 	h.cancelTruncation() // whatever comes of the write, the close has no more to do
 	if begins {
 		if err := h.begin(ctx); err != nil {

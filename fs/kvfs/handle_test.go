@@ -1,0 +1,42 @@
+package kvfs_test
+
+import "testing"
+
+// A replica of 0.11 would ignore a condition, so nothing that needs one is committed, and the caller is told.
+func TestValuesBesideAnOlderNode(t *testing.T) {
+	dir, shut := tableForUsers(t)
+	shut.Store(true)
+	expect(t, dir, `printf 'a\nb\n' > row; cat row`, "a\nb")
+	expect(t, dir, `truncate -s 0 row 2>&1 | grep -o 'not supported'; cat row`, "not supported\na\nb")
+	shut.Store(false)
+	expect(t, dir, `truncate -s 0 row; wc -c < row`, "0")
+}
+
+func TestAFailedReplacementKeepsTheTimeToLive(t *testing.T) {
+	dir, _ := mount(t)
+	expect(t, dir, `mkdir t; echo old > t/row; setfattr -n user.dc.ttl -v 1h t/row
+		{ echo head; head -c 1048576 /dev/zero; } > t/row 2> /dev/null
+		cat t/row; getfattr --only-values -n user.dc.ttl t/row | cut -c 1-3`, "old\n59m")
+}
+
+func TestAWriteThatTheKernelCutsFailsAtTheClose(t *testing.T) {
+	dir, _ := mount(t)
+	expect(t, dir, `mkdir t; echo old > t/row; python3 -c '
+import os
+fd = os.open("t/row", os.O_WRONLY | os.O_TRUNC)
+try:
+    os.write(fd, bytes(3 << 20))
+    os.close(fd)
+except OSError as e:
+    print(e.strerror)'; cat t/row`, "File too large\nold")
+}
+
+func TestRewritingThroughOneDescriptor(t *testing.T) {
+	dir, _ := mount(t)
+	expect(t, dir, `mkdir t; echo a long first value > t/row; python3 -c '
+with open("t/row", "r+") as f:
+    for value in "second", "3":
+        f.seek(0); f.write(value); f.truncate(); print(open("t/row").read())
+        f.seek(0); f.truncate(); print(repr(f.read()))
+        f.write(value); f.flush(); print(open("t/row").read())'`, "second\n''\nsecond\n3\n''\n3")
+}
