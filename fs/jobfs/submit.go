@@ -56,7 +56,7 @@ func (s submission) Open(ctx context.Context, flags uint32) (synth.Handle, error
 
 func writerKilled() error {
 	return dc.Errorf(dc.Invalid, "job.submit", "",
-		"a process that wrote the spec was killed before it closed the file, so the spec may be incomplete; submit it again")
+		"a writer of the spec was killed before it closed the file, so the spec may be incomplete; submit it again")
 }
 
 const newName = "new"

@@ -212,7 +212,9 @@ func (t *task) watch(ctx context.Context, s *steering) *work.Outcome {
 	t.mu.Lock()
 	t.slack, t.urgent = work.Amount{}, false
 	t.mu.Unlock()
-	return outcome(p.Exit(), t.seal(ctx))
+	end := outcome(p.Exit(), t.seal(ctx))
+	end.Reason = driver.JoinNotes(end.Reason, p.Task().ImageNote)
+	return end
 }
 
 func outcome(exit shim.Exit, sealed *work.Sealed) *work.Outcome {

@@ -49,6 +49,8 @@ func (p *Process) bundle(ctx context.Context) error {
 	return writeJSON(p.path(shim.BundleDir+"/config.json"), p.container(path.Join("/", cmp.Or(img.Config.WorkingDir, shim.WorkPath))))
 }
 
+func (p *Process) addNote(note string) { p.Task().ImageNote = JoinNotes(p.Task().ImageNote, note) }
+
 // becomeUser makes the task that of the image's User, also in /dc. Only root may act as another user.
 func (p *Process) becomeUser(img *image.Image) error {
 	if img.Config.User == "" {

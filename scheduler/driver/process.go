@@ -49,7 +49,12 @@ func (d *Driver) newProcess(name string) *Process {
 func (p *Process) Task() *Task { return p.record.Task }
 
 // Note says which of the task's limits, and which settings of its image, do not hold here.
-func (p *Process) Note() string { return p.record.Note }
+func (p *Process) Note() string {
+	if p.record.Task == nil { // its record was lost
+		return p.record.Note
+	}
+	return JoinNotes(p.record.Task.ImageNote, p.record.Note)
+}
 
 // Started is closed once the task's first process runs; never, if it cannot.
 func (p *Process) Started() <-chan struct{} { return p.started }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"testing/fstest"
@@ -19,7 +20,8 @@ import (
 
 func TestAScriptSavedOnWindowsRuns(t *testing.T) {
 	ways(t, "bare", func(r *rig) {
-		r.prints(r.begin(r.task("\ufeff#!/bin/sh\r\n#dc env=A=b\r\nif true; then\r\n echo $A\r\nfi\r\n"), patience), "b\n")
+		task := r.task("\ufeff#!/bin/sh\r\n#dc env=A=b\r\nif true; then\r\n echo $A\r\nfi\r\n")
+		r.prints(r.begin(task, patience), "b\n")
 	})
 }
 
@@ -46,6 +48,12 @@ func TestWorkdirAndStreamsAreFilesOfTheTree(t *testing.T) {
 		for _, missing := range []string{"workdir", "stdin", "stdout"} {
 			r.ends(r.run(missing+"=/dc/data/no/such", "true"), shim.CannotStart, shim.Itself, "")
 		}
+		if os.Geteuid() == 0 { // another user cannot reach the script by its path
+			r.check(os.Chmod(filepath.Dir(r.cfg.MountPoint), 0o755))
+			task := r.script(`workdir="/dc/data/it's"`, "cat in")
+			task.Owner = &work.Owner{Uid: 1234, Gid: 1234}
+			r.prints(r.begin(task, patience), "input\n")
+		}
 	})
 }
 
@@ -54,7 +62,8 @@ func (r *rig) configure(config string) {
 	root, err := fs.Sub(r.cfg.Data(r.Context(), nil), "root")
 	r.check(err)
 	var layers [2]bytes.Buffer
-	for i, files := range []fs.FS{root, fstest.MapFS{"etc/passwd": {Data: []byte("app:x:70:71::/srv:\n"), Mode: 0o644}}} {
+	accounts := fstest.MapFS{"etc/passwd": {Data: []byte("app:x:70:71::/srv:\n"), Mode: 0o644}}
+	for i, files := range []fs.FS{root, accounts} {
 		w := tar.NewWriter(&layers[i])
 		r.check(w.AddFS(files))
 		r.check(w.Close())
@@ -86,6 +95,9 @@ func TestUserAndStopSignalOfAnImage(t *testing.T) {
 		p = r.begin(task, patience)
 		if r.prints(p, "1234\n"); !strings.Contains(p.Note(), `not as the image's User "app"`) {
 			r.Errorf("the note is %q", p.Note())
+		}
+		if !strings.Contains(p.Task().ImageNote, "User") {
+			r.Errorf("the note for its end is %q", p.Task().ImageNote)
 		}
 
 		p = r.up("", "trap 'exit 9' USR1; echo up; while :; do sleep 0.05; done")

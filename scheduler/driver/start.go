@@ -37,6 +37,8 @@ type Task struct {
 	GPUs    []uint32
 	Sbatch  bool // see work.Version
 	ByRoot  bool
+	// ImageNote is set by the driver. It says which settings of the image do not hold, also after the task has ended.
+	ImageNote string
 }
 
 // A record is the file shim.BriefFile: the shim reads its part of it.
@@ -95,9 +97,7 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 		p.describe(nil, nil)
 	}
 	if err == nil {
-		var unenforced string
-		unenforced, err = p.Group.create(s)
-		p.addNote(unenforced)
+		p.record.Note, err = p.Group.create(s)
 	}
 	if err != nil {
 		return err
@@ -105,10 +105,12 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	return writeJSON(p.path(shim.BriefFile), &p.record)
 }
 
-func (p *Process) addNote(note string) {
-	if note != "" {
-		p.record.Note = strings.TrimPrefix(p.record.Note+"; "+note, "; ")
+// JoinNotes makes one line of two remarks, either of which may be empty.
+func JoinNotes(a, b string) string {
+	if a == "" || b == "" {
+		return a + b
 	}
+	return a + "; " + b
 }
 
 // describe sets environment and command. Variables of an image lie between the basic ones and the spec's.

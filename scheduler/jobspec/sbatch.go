@@ -63,7 +63,8 @@ const (
 var advice = map[string]string{
 	"--partition": adviceLabels, "-p": adviceLabels, "--constraint": adviceLabels, "-C": adviceLabels,
 	"--begin": adviceAtOnce, "-b": adviceAtOnce, "--hold": adviceAtOnce, "-H": adviceAtOnce,
-	"--nice": "use #dc priority=", "--priority": "use #dc priority=", "--no-requeue": "a task of a lost node runs again",
+	"--nice": "use #dc priority=", "--priority": "use #dc priority=",
+	"--no-requeue": "a task of a lost node runs again",
 }
 
 // nextOption reads an option as getopt_long(3) does, and gives the remaining words.
@@ -83,8 +84,8 @@ func nextOption(words []word) (o option, rest []word) {
 		o.name = long
 	}
 	if o.exact = o.name != ""; !o.exact && isLong {
-		begins := slices.DeleteFunc(slices.Clone(longOptions), func(n string) bool { return !strings.HasPrefix(n, long) })
-		if len(begins) == 1 {
+		differs := func(name string) bool { return !strings.HasPrefix(name, long) }
+		if begins := slices.DeleteFunc(slices.Clone(longOptions), differs); len(begins) == 1 {
 			o.name = begins[0]
 		}
 	}

@@ -10,8 +10,8 @@ func TestWeekdays(t *testing.T) {
 	saturday := time.Date(2026, 1, 3, 12, 0, 0, 0, time.UTC)
 	for field, want := range map[string]string{
 		"7": "Sun", "0": "Sun", "1-7": "Sun Mon Tue Wed Thu Fri Sat", "0-7": "Sun Mon Tue Wed Thu Fri Sat",
-		"6-7": "Sun Sat", "SAT-SUN": "Sun Sat", "Fri-mon": "Sun Mon Fri Sat", "1,7": "Sun Mon", "1-7/2": "Sun Mon Wed Fri",
-		"Tuesday,thursday": "Tue Thu", "mon-fri/2": "Mon Wed Fri", "*/3": "Sun Wed Sat",
+		"6-7": "Sun Sat", "SAT-SUN": "Sun Sat", "Fri-mon": "Sun Mon Fri Sat", "1,7": "Sun Mon",
+		"1-7/2": "Sun Mon Wed Fri", "Tuesday,thursday": "Tue Thu", "mon-fri/2": "Mon Wed Fri", "*/3": "Sun Wed Sat",
 	} {
 		s := Spec{Schedule: "0 9 * * " + field}
 		var days []string
@@ -22,7 +22,7 @@ func TestWeekdays(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", field, got, want)
 		}
 	}
-	for _, bad := range []string{"0 9 * * 8", "0 9 * * 1-7/0", "0 9 * *", "TZ=UTC", "CRON_TZ=Mars/Base @daily", "@every 1M"} {
+	for _, bad := range []string{"0 9 * * 8", "0 9 * * 1-7/0", "0 9 * *", "TZ=UTC", "TZ=Mars @daily", "@every 1M"} {
 		if checkSchedule(bad) == nil {
 			t.Errorf("%q is accepted", bad)
 		}
@@ -34,11 +34,17 @@ func TestRunsAroundChangesOfTheClock(t *testing.T) {
 	for _, tt := range []struct{ name, schedule, times string }{ // in UTC; the first is the start
 		{"in the gap", berlin + "30 2 * * *", "2026-03-28T12:00 2026-03-29T01:00 2026-03-30T00:30"},
 		{"once a year, in the gap", berlin + "30 2 29 March *", "2025-12-01T00:00 2026-03-29T01:00 2027-03-29T00:30"},
-		{"several in the gap", berlin + "0,30 2,3 * * *", "2026-03-28T12:00 2026-03-29T01:00 2026-03-29T01:30 2026-03-30T00:00"},
+		{
+			"several in the gap", berlin + "0,30 2,3 * * *",
+			"2026-03-28T12:00 2026-03-29T01:00 2026-03-29T01:30 2026-03-30T00:00",
+		},
 		{"repeated", berlin + "30 2 * * *", "2026-10-24T12:00 2026-10-25T00:30 2026-10-26T01:30"},
 		{"from within the repeat", berlin + "30 2 * * *", "2026-10-25T01:10 2026-10-26T01:30"},
 		{"just after the repeat", berlin + "0 2,3 * * *", "2026-10-24T12:00 2026-10-25T00:00 2026-10-25T02:00"},
-		{"hourly in autumn", berlin + "30 * * * *", "2026-10-25T00:00 2026-10-25T00:30 2026-10-25T01:30 2026-10-25T02:30"},
+		{
+			"hourly in autumn", berlin + "30 * * * *",
+			"2026-10-25T00:00 2026-10-25T00:30 2026-10-25T01:30 2026-10-25T02:30",
+		},
 		{"hourly in spring", berlin + "30 * * * *", "2026-03-29T00:00 2026-03-29T00:30 2026-03-29T01:30"},
 		{"no midnight", "TZ=Africa/Cairo @DAILY", "2026-04-23T12:00 2026-04-23T22:00 2026-04-24T21:00"},
 		{"a day without midnight", "TZ=Africa/Cairo\t0 9 24 4 *", "2026-01-01T00:00 2026-04-24T06:00"},
@@ -60,7 +66,8 @@ func TestRunsAroundChangesOfTheClock(t *testing.T) {
 
 func TestADailyJobRunsOnceEveryDay(t *testing.T) {
 	start := time.Date(2027, 1, 15, 0, 0, 0, 0, time.UTC)
-	for _, zone := range []string{"America/New_York", "America/Santiago", "America/Havana", "Europe/Dublin", "Asia/Beirut"} {
+	zones := []string{"America/New_York", "America/Santiago", "America/Havana", "Europe/Dublin", "Asia/Beirut"}
+	for _, zone := range zones {
 		for _, clock := range []string{"0 0", "30 0", "30 1", "0 2", "59 23"} {
 			s := Spec{Schedule: "CRON_TZ=" + zone + " " + clock + " * * *"}
 			for at, day := s.Next(start), 0; day < 365; day++ {

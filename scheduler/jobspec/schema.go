@@ -35,8 +35,9 @@ func Schema() ([]byte, error) {
 
 func (k *key) schema() object {
 	o := object{"description": k.doc, "type": map[form]any{
-		textForm: "string", durationForm: "string", numberForm: "integer", flagForm: "boolean", amountForm: []string{"number", "string"},
-		listForm: []string{"array", "string"}, commandForm: []string{"array", "string"}, mapForm: []string{"object", "array", "string"},
+		textForm: "string", durationForm: "string", numberForm: "integer", flagForm: "boolean",
+		amountForm: []string{"number", "string"},
+		listForm:   []string{"array", "string"}, commandForm: []string{"array", "string"}, mapForm: []string{"object", "array", "string"},
 	}[k.form]}
 	switch items := k.get(); {
 	case k.name == "type":

@@ -47,7 +47,7 @@ func (p *parser) script(text []byte) error {
 		case isDirective(line, sbatchPrefix):
 			p.warnOfLine(number, line, fmt.Sprintf("it comes after the first command, in line %d", firstCommand))
 		case nearDirective.MatchString(line):
-			p.warnOfLine(number, line, "a directive begins in the first column with exactly #dc or #SBATCH, and a space")
+			p.warnOfLine(number, line, "a directive has exactly #dc or #SBATCH in the first column, then a space")
 		case otherDirective.MatchString(line) && firstCommand == 0:
 			p.warnOfLine(number, line, "only #dc and #SBATCH lines are read")
 		}

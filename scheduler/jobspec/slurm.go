@@ -71,7 +71,8 @@ func (s *Spec) Path(pattern string, i Instance) string {
 	const widest = 10
 	id := s.slurmID(i.Attempt)
 	numbers := map[string]string{
-		"A": fmt.Sprint(i.Attempt.Job), "a": strconv.Itoa(s.Index(i.Attempt.Task)), "j": id, "J": id, "n": "0", "t": "0",
+		"A": fmt.Sprint(i.Attempt.Job), "a": strconv.Itoa(s.Index(i.Attempt.Task)),
+		"j": id, "J": id, "n": "0", "t": "0",
 	}
 	words := map[string]string{
 		"%": "%", "N": i.Node, "s": "batch", "u": i.User, "x": cmp.Or(s.Env["SLURM_JOB_NAME"], i.Job),

@@ -44,7 +44,8 @@ func checkMeanings(t *testing.T, tests []meaning) {
 		if got := settings(sub.Spec); got != tt.want {
 			t.Errorf("%q: got %q, want %q", tt.head, got, tt.want)
 		}
-		if len(sub.Warnings) != min(1, len(tt.warning)) || !strings.Contains(strings.Join(sub.Warnings, ""), tt.warning) {
+		all := strings.Join(sub.Warnings, "")
+		if len(sub.Warnings) != min(1, len(tt.warning)) || !strings.Contains(all, tt.warning) {
 			t.Errorf("%q: got the warnings %q, want %q", tt.head, sub.Warnings, tt.warning)
 		}
 		kept, err := ParseKept(sub.Text, sub.Sbatch)
@@ -85,6 +86,8 @@ func TestSpellingsOfOtherSchedulers(t *testing.T) {
 		{"#dc --array=7", `array: "7-7:1"`, ""},
 		{"#dc array=7", `array: "7-7:1"`, "one task"},
 		{"#dc after=afterok:a:b,c:failed", `after: ["a:succeeded", "b:succeeded", "c:failed"]`, ""},
+		{"#dc schedule='@every 0s'", `type: cron; schedule: "@every 0s"`, "one second"},
+		{"#dc schedule='0 0 */2 * 1'", `type: cron; schedule: "0 0 */2 * 1"`, "or the weekday"},
 		{"#dc --ntasks=3", "count: 3", ""},
 		{"#dc cpu=2 cpu=2", "cpu: 2", ""},
 	})
@@ -114,7 +117,10 @@ func TestSbatchLines(t *testing.T) {
 			"#SBATCH -o %x.out -D /dc/data/w --open-mode=append",
 			`workdir: /dc/data/w; stdout: "/dc/data/w/%x.out"; stderr: "/dc/data/w/%x.out"; append: true`, "",
 		},
-		{"#SBATCH -o /dc/data/o -e /dev/null -i /dc/data/i", "stdin: /dc/data/i; stdout: /dc/data/o; stderr: /dev/null", ""},
+		{
+			"#SBATCH -o /dc/data/o -e /dev/null -i /dc/data/i",
+			"stdin: /dc/data/i; stdout: /dc/data/o; stderr: /dev/null", "",
+		},
 		{"#SBATCH --output=slurm-%j.out", "", "read the job's log"},
 		{"#SBATCH --chdir=/home/me", "", "--chdir /home/me is ignored"},
 		{`#SBATCH --job-name="My Run #2"`, "name: my-run-2", "called my-run-2"},
@@ -238,6 +244,8 @@ func TestNewSpecsAreReadStrictly(t *testing.T) {
 		yaml + "name: !!binary YQ":             "!!binary",
 		yaml + "name: &n a\nspread: *n":        "aliases",
 		yaml + "env: {A: caf\xe9}":             `line 2, column 13: invalid UTF-8 in "env`,
+		yaml + "env:\n\tA: b":                  `in "\tA: b"`,
+		yaml + "count: 2.5":                    "not a whole number",
 		yaml + "together: 1":                   "neither true nor false",
 		yaml + "grace: 30":                     "not a duration",
 		yaml + "stdout: out.txt":               "not in /dc/data",
@@ -261,7 +269,10 @@ func TestNewSpecsAreReadStrictly(t *testing.T) {
 			t.Errorf("%q: got %v, want %q", text, err, want)
 		}
 	}
-	s := read(t, yaml+"name: 'null'\nenv: {A: , B: false}\nupdate: {rollback: False}").Spec
+	s := read(t, yaml+"name: 'null'\nenv: {A: , B: false}\nupdate: {rollback: False}\ncount: 3.0").Spec
+	if s.Count != 3 {
+		t.Errorf("count: 3.0 is %d", s.Count)
+	}
 	if s.Name != "null" || s.Update.Rollback || !maps.Equal(s.Env, map[string]string{"A": "", "B": "false"}) {
 		t.Errorf("%+v", s)
 	}
@@ -282,14 +293,15 @@ func TestKeptSpecsKeepTheirMeaning(t *testing.T) {
 func TestOnlyWhatTheLastReleaseReadsIsKeptWhileItRuns(t *testing.T) {
 	shut := func() error { return dc.Errorf(dc.Unsupported, "", "", "n2 runs 0.11") }
 	for _, directive := range []string{
-		"--time=240", "time=2d", "time=0", "grace=1:00", "cpu=500m", "--mem=4000", "memory=1e9", "array=1,3,5", "--cpu 1",
-		"schedule='0 9 * * 7'", "after=afterok:a:b", "slurm", "workdir=/dc/data/a", "--mem-per-cpu=1G",
+		"--time=240", "time=2d", "time=0", "grace=1:00", "cpu=500m", "--mem=4000", "memory=1e9", "array=1,3,5",
+		"--cpu 1", "schedule='0 9 * * 7'", "after=afterok:a:b", "slurm", "workdir=/dc/data/a", "--mem-per-cpu=1G",
 	} {
 		if _, err := Read([]byte(shebang+"#dc "+directive), shut); !errors.Is(err, dc.Unsupported) {
 			t.Errorf("%s: got %v, want unsupported", directive, err)
 		}
 	}
-	for _, text := range []string{fullScript, fullYAML, "command: [a]\ncpu: 500m\ntime: 2d\narray: 1,3,5", "#!/bin/sh\r\n"} {
+	const respelled = "command: [a]\ncpu: 500m\ntime: 2d\narray: 1,3,5"
+	for _, text := range []string{fullScript, fullYAML, respelled, "#!/bin/sh\r\n"} {
 		if _, err := Read([]byte(text), shut); err != nil {
 			t.Errorf("%q: %v", text, err)
 		}
@@ -302,7 +314,8 @@ func TestOnlyWhatTheLastReleaseReadsIsKeptWhileItRuns(t *testing.T) {
 
 func TestSignalNames(t *testing.T) {
 	for word, want := range map[string]int{
-		"15": 15, "usr1": 10, "SIGQUIT": 3, "SIGRTMIN+3": 37, "RTMAX-1": 63, "0": 0, "65": 0, "RTMAX-40": 0, "SIGNOPE": 0,
+		"15": 15, "usr1": 10, "SIGQUIT": 3, "SIGRTMIN+3": 37, "RTMAX-1": 63,
+		"0": 0, "65": 0, "RTMAX-40": 0, "SIGNOPE": 0,
 	} {
 		if got, ok := ParseSignal(word); ok != (want != 0) || ok && got != want {
 			t.Errorf("%s: got %d, %t, want %d", word, got, ok, want)

@@ -94,11 +94,15 @@ func (p *parser) warningLines() (lines []string) {
 	return lines
 }
 
+var everyInstant = regexp.MustCompile(`(?i)@every\s+(-|[0.]+[a-z]*$)`)
+
 // warnOfGuess says how a value was read that means different things to different programs.
 func (p *parser) warnOfGuess(where at, key, v string) {
 	switch bare := digits.MatchString(v); {
 	case key == "schedule" && restrictsDaysTwice(v):
 		p.warn(where, "schedule: it runs on days that match the day of the month or the weekday; some crons need both")
+	case key == "schedule" && everyInstant.MatchString(v):
+		p.warn(where, "schedule: an interval of zero or less is read as one second")
 	case p.slurm:
 	case key == "time" && bare && p.spec.Time > 0:
 		p.warn(where, "time: %.20s is read as minutes, as Slurm does; add a unit", v)

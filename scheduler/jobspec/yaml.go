@@ -26,13 +26,15 @@ func (p *parser) yaml(text []byte) error {
 		if where, line := invalidUTF8(text); line != "" {
 			return refuse(where, "invalid UTF-8 in %.80q; save the spec as UTF-8", line)
 		}
-		return refuse(syntaxPlace(text, err), "%s (it is read as YAML; a script begins with #!)", libraryPrefix.ReplaceAllString(err.Error(), ""))
+		where, lines := syntaxPlace(text, err), strings.Split(string(text), "\n")
+		return refuse(where, "%s in %.60q (it is read as YAML; a script begins with #!)",
+			libraryPrefix.ReplaceAllString(err.Error(), ""), lines[where.line-1])
 	}
 	if err := dec.Decode(&more); !errors.Is(err, io.EOF) {
 		return refuse(place(&more), "a second document; submit one spec at a time")
 	}
 	if len(doc.Content) == 0 || doc.Content[0].Kind != yaml.MappingNode {
-		return refuse(place(&doc), "a spec is KEY: VALUE lines, or a script that begins with #!, with nothing before that")
+		return refuse(place(&doc), "a spec is KEY: VALUE lines, or a script whose very first characters are #!")
 	}
 	return p.mapping("", doc.Content[0])
 }
@@ -78,6 +80,8 @@ func (p *parser) entry(where at, name string, v *yaml.Node) error {
 		return refuse(place(v), "%s: aliases are not read; write the value itself", name)
 	case v.Tag == "!!bool" && k.form == flagForm:
 		return p.setLine(place(v), k, strings.ToLower(v.Value))
+	case v.Tag == "!!float" && k.form == numberForm: // to JSON, 3.0 is a whole number
+		return p.setLine(place(v), k, zeroFraction.ReplaceAllString(v.Value, ""))
 	case v.Kind == yaml.ScalarNode:
 		return p.setLine(place(v), k, v.Value)
 	case k.form < listForm:
@@ -89,6 +93,8 @@ func (p *parser) entry(where at, name string, v *yaml.Node) error {
 	}
 	return refuse(place(v), "%s: want a list, [a, b]", name)
 }
+
+var zeroFraction = regexp.MustCompile(`\.0*$`)
 
 // checkTag objects to a value whose text is not its meaning.
 func (p *parser) checkTag(name string, v *yaml.Node) {

@@ -43,6 +43,7 @@ type cluster struct {
 	start  time.Time
 	nodes  []*node
 	holder atomic.Uint64 // of all inputs
+	mixed  atomic.Bool   // some node runs release 0.11
 	jobs   *client.Jobs  // is never cut off
 
 	mu                 sync.Mutex
@@ -56,7 +57,7 @@ func newCluster(t *testing.T, nodes int) *cluster {
 	c := &cluster{t: t, local: rpc.NewLocal(), start: time.Now(), alive: map[string]*process{}, fences: map[string]uint64{}}
 	c.jobs = jobsOf(1, &wire{ClientConnInterface: c.local})
 	lazy := &lazyReplicas{}
-	svc := job.New(job.Config{Replicas: lazy, Holders: func(context.Context, string) ([]dc.NodeID, error) {
+	svc := job.New(job.Config{Replicas: lazy, Format012: c.format012, Holders: func(context.Context, string) ([]dc.NodeID, error) {
 		return []dc.NodeID{dc.NodeID(c.holder.Load())}, nil
 	}})
 	kind := svc.Kind()

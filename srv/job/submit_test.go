@@ -1,10 +1,12 @@
 package job_test
 
 import (
+	"errors"
 	"testing"
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/work"
 )
 
 func TestAScriptForSlurmNeverReplacesAJobOfItsName(t *testing.T) {
@@ -28,5 +30,36 @@ func TestAScriptForSlurmNeverReplacesAJobOfItsName(t *testing.T) {
 		if theirs, again := submit(1001, ""), submit(1000, ""); theirs != "fit-3" || again != "fit" {
 			c.t.Errorf("another user's job is %s, and the owner's next one %s", theirs, again)
 		}
+	})
+}
+
+func (c *cluster) format012() error {
+	if c.mixed.Load() {
+		return dc.Errorf(dc.Unsupported, "", "", "a node runs 0.11")
+	}
+	return nil
+}
+
+func TestASpecAcceptedDuringAnUpgradeKeepsItsMeaningAfterIt(t *testing.T) {
+	simulate(t, 1, func(c *cluster) {
+		ctx := dc.WithPrincipal(c.t.Context(), dc.Principal{UID: 1000})
+		c.mixed.Store(true)
+		if _, err := c.jobs.Submit(ctx, "", []byte("#!/bin/sh\n#dc cpu=500m\n")); !errors.Is(err, dc.Unsupported) {
+			c.t.Errorf("a spelling that 0.11 cannot read: got %v, want unsupported", err)
+		}
+		c.submit("a schedule=@yearly env=LIVES=1s\n#SBATCH -J b --array=1-4 --time=soon\n")
+		id := c.job("a").Id
+		kept, err := c.jobs.Versions(ctx, id, 1)
+		if err != nil || kept[0].Sbatch || kept[0].Warnings != nil {
+			c.t.Fatalf("got %v, %v; want no field that 0.11 lacks", kept, err)
+		}
+		c.mixed.Store(false)
+		if err := c.jobs.Control(ctx, &work.Control{Job: id, Verb: work.Control_START}); err != nil {
+			c.t.Fatal(err)
+		}
+		c.within(time.Minute, "its one task succeeds", func() bool {
+			run, _ := c.jobs.Job(ctx, c.job("a").Child)
+			return run.GetPhase() == work.Job_SUCCEEDED && run.Succeeded == 1
+		})
 	})
 }

@@ -56,7 +56,8 @@ func choose(from fs.FS, dir, reference string) (*choice, error) {
 	case named != nil:
 		return s.result(s.first(named, 0))
 	case reference != "":
-		return nil, fmt.Errorf("the tag or digest %q: %w; its tags are %.300s", reference, fs.ErrNotExist, fmt.Sprint(tags))
+		return nil, fmt.Errorf("the tag or digest %q: %w; its tags are %.300s",
+			reference, fs.ErrNotExist, fmt.Sprint(tags))
 	}
 	for _, d := range index.Manifests {
 		if c := s.first([]oci.Descriptor{d}, 0); c != nil {
@@ -76,10 +77,14 @@ func refersTo(reference string, d oci.Descriptor) bool {
 	if pinned && digest == d.Digest.String() || reference == d.Digest.String() {
 		return true
 	}
-	return !pinned && slices.ContainsFunc([]string{oci.AnnotationRefName, "io.containerd.image.name"}, func(key string) bool {
+	for _, key := range []string{oci.AnnotationRefName, "io.containerd.image.name"} {
 		name := d.Annotations[key]
-		return name == tag || strings.HasSuffix(name, ":"+tag) || strings.Contains(tag, ":") && strings.HasSuffix(name, "/"+tag)
-	})
+		shortened := strings.Contains(tag, ":") && strings.HasSuffix(name, "/"+tag)
+		if !pinned && (name == tag || strings.HasSuffix(name, ":"+tag) || shortened) {
+			return true
+		}
+	}
+	return false
 }
 
 func (s *search) result(c *choice) (*choice, error) {
@@ -131,9 +136,10 @@ func (s *search) load(d oci.Descriptor, v any) bool {
 	return s.broken == nil
 }
 
-// fits takes what a platform leaves out for fitting.
+// fits tells whether this machine can run a platform. A field that is left out matches.
 func (s *search) fits(p oci.Platform) bool {
-	arch := cmp.Or(map[string]string{"x86_64": "amd64", "aarch64": "arm64"}[p.Architecture], p.Architecture, runtime.GOARCH)
+	kernelNames := map[string]string{"x86_64": "amd64", "aarch64": "arm64"}
+	arch := cmp.Or(kernelNames[p.Architecture], p.Architecture, runtime.GOARCH)
 	if cmp.Or(p.OS, runtime.GOOS) == runtime.GOOS && arch == runtime.GOARCH && hasVariant(p.Variant) {
 		return true
 	}
