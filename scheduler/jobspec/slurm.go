@@ -3,7 +3,6 @@ package jobspec
 import (
 	"cmp"
 	"fmt"
-	"os"
 	"regexp"
 	"strconv"
 	"strings"
@@ -94,7 +93,7 @@ func checkWorkdir(v string) error {
 }
 
 func checkStream(v string) error {
-	if v == os.DevNull {
+	if v == "/dev/null" {
 		return nil
 	}
 	return checkDataPath(v)
