@@ -39,7 +39,8 @@ func storedRow(r Rows, table uint64, key []byte) *command.KVRow {
 }
 
 // A Guard decides what one caller may do in one state of a table. The nil Guard allows everything. It remembers the
-// directories above the last key, so keys that come in order cost no extra reads. It is not for concurrent use.
+// directories above the last key, so keys that come in order cost no extra reads. Keys must not change while
+// it is in use. It is not for concurrent use.
 type Guard struct {
 	op   string
 	who  dc.Principal
@@ -85,7 +86,7 @@ func (g *Guard) walk(key []byte) {
 // enter adds a directory below the last of g.dirs. r is its record, or nil.
 func (g *Guard) enter(key []byte, r *command.KVRow) {
 	above := g.dirs[len(g.dirs)-1]
-	d := guardedDir{key: bytes.Clone(key), perm: above.perm.Implied(), unsure: above.unsure}
+	d := guardedDir{key: key, perm: above.perm.Implied(), unsure: above.unsure}
 	if hasPerm(r) {
 		d.perm = permOf(r)
 		d.unsure = !r.Made && d.perm == dc.Perm{Mode: 0o755}
@@ -103,7 +104,8 @@ func (g *Guard) reach(key []byte, named int) error {
 		return CheckKey(g.op, key)
 	}
 	g.walk(key)
-	for _, d := range g.dirs {
+	for i := range g.dirs {
+		d := &g.dirs[i]
 		want := dc.MaySearch
 		if len(d.key) >= named {
 			want |= dc.MayRead
