@@ -20,6 +20,9 @@ const (
 	releaseLag = 250 * time.Millisecond
 	// grantLag is how long a recall waits for the write that the claim was granted for.
 	grantLag = 100 * time.Millisecond
+	// A node that is in the middle of a burst of writes keeps file.ClaimBuffer for up to writeTurn after a recall.
+	// The burst is over after a pause of writePause.
+	writeTurn, writePause = 50 * time.Millisecond, 2 * time.Millisecond
 	// dropWithin is how long another node waits for this node's kernel to drop its pages.
 	dropWithin     = time.Second
 	claimLook      = time.Millisecond       // how often those are looked for
@@ -219,7 +222,11 @@ func (c claimHolder) handOverWrites(ctx context.Context, ino file.Ino, stop func
 	if n := c.fs.open(ino); n != nil {
 		n.shared.Store(true)
 		pollUntil(ctx, grantLag, func() bool { return n.claiming.Load() == 0 })
-		if n.mappable.Load() && n.paging.Load() {
+		pollUntil(ctx, writeTurn, func() bool {
+			_, mtime := n.known()
+			return time.Since(timeOf(mtime)) > writePause || !n.dirtySince(0)
+		})
+		if n.mappable.Load() {
 			n.withKernel(ctx, n.dropPages)
 		}
 		_ = n.handOver(ctx) // the second flush tries again

@@ -70,6 +70,16 @@ var orderTests = []syscallTest{
 		store("7 sync")
 		wantContent(t, b+"/f", ".SBB...S")
 	}},
+	{"a page that was written and then mapped does not undo a later write", false, func(t *testing.T, a, b string) {
+		python(t, a, b, `
+import mmap
+f = open("f", "w+b", 0); f.write(b"." * 8192)
+m = mmap.mmap(f.fileno(), 0); m[1:3] = b"AA"
+with open(there + "/f", "r+b") as g: g.seek(2); g.write(b"BB")
+m.flush()
+want(open(there + "/f", "rb").read(5), b".ABB.")
+`)
+	}},
 	{"writers on two nodes keep each other's bytes", false, func(t *testing.T, a, b string) {
 		const rounds = 300
 		write(t, a+"/f", "")

@@ -31,7 +31,7 @@ func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (ui
 	if err := from.inode.flush(ctx); err != nil && dc.KindOf(err) != dc.Stale {
 		return 0, f.status(ctx, err)
 	}
-	if err := to.inode.beforeChange(ctx); err != nil {
+	if err := to.beforeChange(ctx, &in.InHeader); err != nil {
 		return 0, f.status(ctx, err)
 	}
 	replaces, err := to.inode.endangers(ctx, c.ToOff)

@@ -26,7 +26,13 @@
 // flock and fcntl locks are the service's, across nodes (docs/design/locks.md#file-locks). Here they are tied to data: what was written is published before a lock
 // goes, the kernel's pages are dropped when one comes after another node's change, and when a file's locks are lost its handles are stale.
 //
+// Writes of different nodes take effect in the order of their system calls: a node buffers writes only under a claim,
+// and publishes them when another node wants it (claims.go, order.go). Claims also make a running program busy on all
+// nodes, and have the kernel drop its pages when another node changes a file. Of a mapped page only the bytes that
+// were stored are written back (mapped.go).
+//
 // mmap works, except, before Linux 6.6, MAP_SHARED on an O_APPEND descriptor.
 //
 // Lock order: an inode's locking turn, its flush turn, kernelCache.mu, then FS.mu or inode.mu, which are never held together and never across an RPC.
+// The service's lock on its claims comes between inode.mu and FS.mu; twins.mu is taken last.
 package datafs

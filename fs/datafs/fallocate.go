@@ -27,7 +27,7 @@ func (f *FS) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status
 	if off < 0 || end < off || end > file.MaxFileBytes {
 		return fuse.Status(unix.EFBIG)
 	}
-	if err := h.inode.beforeChange(ctx); err != nil {
+	if err := h.beforeChange(ctx, &in.InHeader); err != nil {
 		return f.status(ctx, err)
 	}
 	const keep, punchHole, zero = unix.FALLOC_FL_KEEP_SIZE, unix.FALLOC_FL_PUNCH_HOLE, unix.FALLOC_FL_ZERO_RANGE

@@ -229,7 +229,7 @@ func (f *FS) reopen(ctx context.Context, in *fuse.CreateIn, a file.Attr, out *fu
 	if err := f.claimOpen(ctx, &in.InHeader, h, out.Fh, &a); err != nil || in.Flags&unix.O_TRUNC == 0 {
 		return a, err
 	}
-	if err = h.inode.beforeChange(ctx); err == nil {
+	if err = h.beforeChange(ctx, &in.InHeader); err == nil {
 		a, err = h.inode.setAttr(ctx, file.SetAttr{Size: new(int64(0)), Open: true})
 	}
 	if err != nil {
@@ -299,7 +299,7 @@ func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 		return 0, f.status(ctx, err)
 	}
 	if in.WriteFlags&fuse.WRITE_LOCKOWNER == 0 { // only writes that bypass the kernel's cache name their lock owner
-		n.twins.wrote(f, off, data)
+		n.wrotePages(f, off, data)
 	}
 	if h.sync || in.Flags&unix.O_DSYNC != 0 {
 		if err := h.told(ctx, h.inode.sync(ctx)); err != nil {

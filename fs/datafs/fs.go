@@ -65,6 +65,7 @@ type shared struct {
 	firstOpen  chan struct{} // wakes tendClaims
 	twinBytes  atomic.Int64
 	pages      pageDropper
+	walker     mountThread // see followMoves
 	recent     recentLookups
 	kernel     *kernelCache
 	misses     missedNames
@@ -104,10 +105,11 @@ func New(cfg Config) *FS {
 	f.done.Go(func() { f.kernel.notify(ctx) })
 	f.done.Go(func() { f.background(ctx) })
 	f.done.Go(func() { f.reportOpens(ctx) })
-	ready := make(chan struct{})
-	f.pages.drops = make(chan pageDrop)
-	f.done.Go(func() { f.dropPages(ctx, ready) })
-	<-ready
+	f.startThread(ctx, &f.pages.mountThread)
+	if moves, ok := cfg.Service.(Moves); ok {
+		f.startThread(ctx, &f.walker)
+		f.done.Go(func() { f.followMoves(ctx, moves) })
+	}
 	return f
 }
 

@@ -22,7 +22,7 @@ var pageBytes = int64(os.Getpagesize())
 type twins struct {
 	mu    sync.Mutex
 	pages map[pageKey]*twin
-	reads uint64 // counts pages that were read
+	fills uint64 // counts pages that were read or written
 }
 
 // pageKey names a page in the cache of one mount.
@@ -32,11 +32,11 @@ type pageKey struct {
 }
 
 type twin struct {
-	data []byte
-	read uint64 // twins.reads when the kernel read the page
+	data   []byte
+	filled uint64 // twins.fills when the kernel last did either
 }
 
-// pagesOf yields the offset of each page that p, which lies at off, touches, and where in p that part of it is.
+// pagesOf yields the offset of each page that p touches when it lies at off, and the part of p in that page.
 func pagesOf(off int64, p []byte) iter.Seq2[int64, run] {
 	return func(yield func(int64, run) bool) {
 		for len(p) > 0 {
@@ -64,38 +64,49 @@ func (n *inode) gavePages(view *FS, off int64, p []byte) {
 	if !wanted && len(t.pages) == 0 {
 		return
 	}
-	if t.pages == nil {
-		t.pages = map[pageKey]*twin{}
-	}
 	for page, part := range pagesOf(off, p) {
-		tw := t.pages[pageKey{view, page}]
-		if tw == nil {
-			if !wanted || n.fs.twinBytes.Load() >= maxTwinBytes {
-				continue
-			}
-			tw = &twin{data: make([]byte, pageBytes)}
-			t.pages[pageKey{view, page}] = tw
-			n.fs.twinBytes.Add(pageBytes)
+		if tw := n.twinLocked(pageKey{view, page}, wanted); tw != nil {
+			rest := tw.data[part.off-page:]
+			clear(rest[copy(rest, part.data):]) // the kernel does the same at the end of the file
 		}
-		t.reads++
-		tw.read = t.reads
-		at := part.off - page
-		clear(tw.data[at+int64(copy(tw.data[at:], part.data)):]) // the kernel does the same at the end of the file
 	}
 }
 
-// wrote notes that a mount's kernel has p, at off, in its pages, and that the file has it too.
-func (t *twins) wrote(view *FS, off int64, p []byte) {
+// wrotePages notes that a mount's kernel has p, at off, in its cache, and that the file has it too.
+func (n *inode) wrotePages(view *FS, off int64, p []byte) {
+	t := &n.twins
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.pages) == 0 {
+	wanted := n.mappable.Load() && n.shared.Load()
+	if !wanted && len(t.pages) == 0 {
 		return
 	}
 	for page, part := range pagesOf(off, p) {
-		if tw := t.pages[pageKey{view, page}]; tw != nil {
+		whole := int64(len(part.data)) == pageBytes // the kernel keeps such a page without ever reading it
+		if tw := n.twinLocked(pageKey{view, page}, wanted && whole); tw != nil {
 			copy(tw.data[part.off-page:], part.data)
 		}
 	}
+}
+
+// twinLocked gives the twin of a page that the kernel has just filled. It makes one if that is wanted and allowed.
+func (n *inode) twinLocked(k pageKey, wanted bool) *twin {
+	t := &n.twins
+	tw := t.pages[k]
+	if tw == nil {
+		if !wanted || n.fs.twinBytes.Load() >= maxTwinBytes {
+			return nil
+		}
+		if t.pages == nil {
+			t.pages = map[pageKey]*twin{}
+		}
+		tw = &twin{data: make([]byte, pageBytes)}
+		t.pages[k] = tw
+		n.fs.twinBytes.Add(pageBytes)
+	}
+	t.fills++
+	tw.filled = t.fills
+	return tw
 }
 
 // zeroed notes that a mount's kernel clears [from, to) in its pages, for a truncate or a hole.
@@ -121,12 +132,12 @@ func (n *inode) forgetTwins(selected func(pageKey, *twin) bool) {
 // dropPages has the kernel of the node's own mount write back the file's dirty pages, and drop all of them.
 func (n *inode) dropPages(ctx context.Context) error {
 	n.twins.mu.Lock()
-	reads := n.twins.reads
+	fills := n.twins.fills
 	n.twins.mu.Unlock()
-	if err := n.fs.pages.drop(ctx, n.ino); err != nil {
+	if err := n.fs.pages.drop(ctx, n.fs.cfg.Path, n.ino); err != nil {
 		return err
 	}
-	n.forgetTwins(func(k pageKey, tw *twin) bool { return !k.view.guest && tw.read <= reads })
+	n.forgetTwins(func(k pageKey, tw *twin) bool { return !k.view.guest && tw.filled <= fills })
 	return nil
 }
 

@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"slices"
-	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -103,10 +102,6 @@ var privilegeTests = []syscallTest{
 				{"setpriv --bounding-set=-fsetid", 0o777},
 				{"setpriv --reuid=1001 --regid=1001 --clear-groups", 0o777},
 			} {
-				if strings.Contains(who.wrapper, "fsetid") && strings.Contains(command, "alloc") ||
-					strings.Contains(who.wrapper, "fsetid") && strings.Contains(command, "copy") {
-					continue // the kernel does not tell of the capability in these requests
-				}
 				write(t, b+"/f", "content")
 				check(t, unix.Chmod(b+"/f", 0o6777))
 				setCapabilities(t, b+"/f")
@@ -309,5 +304,26 @@ var lockOrderTests = []syscallTest{
 		check(t, lockRange(open(t, b+"/f", unix.O_RDWR, 0), unix.F_OFD_SETLK, unix.F_WRLCK, 10, 5))
 		wantLowest(a, unix.F_WRLCK, 0, 10)
 		wantLowest(b, unix.F_WRLCK, 20, 30)
+	}},
+}
+
+var movedTests = []syscallTest{
+	{"the path of an open directory follows a rename", false, func(t *testing.T, a, b string) {
+		check(t, errors.Join(os.MkdirAll(b+"/old/sub", 0o755), os.MkdirAll(b+"/far/other", 0o755)))
+		sub, other := open(t, a+"/old/sub", unix.O_PATH, 0), open(t, a+"/far/other", unix.O_PATH, 0)
+		wantPath := func(fd int, want string) { // it is found as getcwd(3) finds its own
+			t.Helper()
+			eventually(t, func() error {
+				if got, err := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", fd)); got != want {
+					return fmt.Errorf("the path is %q, %v, want %q", got, err, want)
+				}
+				return nil
+			})
+		}
+		check(t, os.Rename(b+"/old", b+"/far/new"))
+		wantPath(sub, a+"/far/new/sub")
+		check(t, renameWith(b+"/far/new", b+"/far/other", unix.RENAME_EXCHANGE))
+		wantPath(sub, a+"/far/other/sub")
+		wantPath(other, a+"/far/new")
 	}},
 }

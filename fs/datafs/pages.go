@@ -21,23 +21,34 @@ import (
 // FUSE's notification for that would be plainer, and can make the daemon unkillable. Dropping waits, deaf to signals, for pages that are being read. If the daemon
 // is killed then, those reads end only when /dev/fuse is closed, and the waiting thread keeps it open. So it is done by a thread with a table of
 // descriptors of its own, which does not have /dev/fuse. That thread alone finds files by their numbers, under pagesName.
-type pageDropper struct {
+type pageDropper struct{ mountThread }
+
+// A mountThread makes system calls on the daemon's own mount, one at a time, without holding /dev/fuse.
+type mountThread struct {
 	thread uint32 // set before New returns
-	drops  chan pageDrop
+	calls  chan mountCall
 }
 
-type pageDrop struct {
-	ino  file.Ino
+type mountCall struct {
+	do   func() error
 	done chan error
 }
 
 const pagesName = ".dc-pages-"
 
-// dropPages is the thread. It closes ready when it has begun, and ends with ctx.
-func (f *FS) dropPages(ctx context.Context, ready chan struct{}) {
+// startThread starts t, which ends with ctx.
+func (f *FS) startThread(ctx context.Context, t *mountThread) {
+	ready := make(chan struct{})
+	t.calls = make(chan mountCall)
+	f.done.Go(func() { f.serveCalls(ctx, t, ready) })
+	<-ready
+}
+
+// serveCalls is the thread. It closes ready when it has begun.
+func (f *FS) serveCalls(ctx context.Context, t *mountThread, ready chan struct{}) {
 	runtime.LockOSThread()              // never unlocked: the thread ends with the goroutine
 	if unix.Gettid() == unix.Getpid() { // but for the first, which is also what /proc/self shows: it is kept busy until another is found
-		f.done.Go(func() { f.dropPages(ctx, ready) })
+		f.done.Go(func() { f.serveCalls(ctx, t, ready) })
 		<-ready
 		runtime.UnlockOSThread()
 		return
@@ -45,19 +56,30 @@ func (f *FS) dropPages(ctx context.Context, ready chan struct{}) {
 	if err := leaveDescriptors(); err != nil {
 		f.cfg.Log.Warn("if this daemon is killed while files are locked, its mount may need umount -f", "err", err)
 	}
-	f.pages.thread = uint32(unix.Gettid())
+	t.thread = uint32(unix.Gettid())
 	close(ready)
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case d := <-f.pages.drops:
-			fd, err := unix.Open(filepath.Join(f.cfg.Path, pagesName+strconv.FormatUint(uint64(d.ino), 10)), unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
-			if err == nil {
-				_ = unix.Close(fd)
-			}
-			d.done <- err
+		case call := <-t.calls:
+			call.done <- call.do()
 		}
+	}
+}
+
+// run blocks until the thread has called do, or ctx ends.
+func (t *mountThread) run(ctx context.Context, do func() error) error {
+	call := mountCall{do, make(chan error, 1)}
+	select {
+	case t.calls <- call:
+	case <-ctx.Done():
+	}
+	select {
+	case err := <-call.done:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
 	}
 }
 
@@ -88,17 +110,15 @@ func (p *pageDropper) wanted(thread uint32, name string) (file.Ino, bool) {
 }
 
 // drop blocks until the pages are gone, or ctx ends. The caller must hold nothing that a request of the kernel may wait for.
-func (p *pageDropper) drop(ctx context.Context, ino file.Ino) (err error) {
-	d := pageDrop{ino, make(chan error, 1)}
-	select {
-	case p.drops <- d:
-	case <-ctx.Done():
-	}
-	select {
-	case err = <-d.done:
-	case <-ctx.Done():
-		err = ctx.Err()
-	}
+func (p *pageDropper) drop(ctx context.Context, dataDir string, ino file.Ino) error {
+	err := p.run(ctx, func() error {
+		name := filepath.Join(dataDir, pagesName+strconv.FormatUint(uint64(ino), 10))
+		fd, err := unix.Open(name, unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+		if err == nil {
+			_ = unix.Close(fd)
+		}
+		return err
+	})
 	// A daemon that is not root cannot open what its user may not read: there the kernel's own check has to do.
 	if err != nil && !errors.Is(err, unix.EACCES) {
 		return dc.Errorf(dc.Unavailable, "lock", ino.String(), "the kernel has not dropped old pages of the file: %w", err)

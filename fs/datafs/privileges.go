@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
@@ -67,11 +68,18 @@ func mayBePrivileged(a file.Attr) bool { return a.Xattrs || a.Mode&(unix.S_ISUID
 // forgetPrivileges notes that the file may have been given capabilities or set-id bits.
 func (n *inode) forgetPrivileges() { n.privilegeChanges.Add(1) }
 
-// beforeChange prepares for fallocate(2) or copy_file_range(2): other nodes publish their writes, and the file loses
-// its privileges. The kernel does not tell whether the caller has CAP_FSETID; root is taken to.
-func (n *inode) beforeChange(ctx context.Context) error {
-	who, _ := dc.PrincipalOf(ctx)
-	return n.underClaim(ctx, func(uint64) error { return n.dropPrivileges(ctx, who.UID == 0) })
+// beforeChange prepares for a change through h other than a write: other nodes publish their writes, and the file
+// loses its privileges.
+func (h *handle) beforeChange(ctx context.Context, in *fuse.InHeader) error {
+	keepsSetID := !h.view.guest && hasFSETID(in)
+	return h.inode.underClaim(ctx, func(uint64) error { return h.inode.dropPrivileges(ctx, keepsSetID) })
+}
+
+// hasFSETID tells whether the caller is root with CAP_FSETID, for requests in which the kernel does not say so.
+func hasFSETID(in *fuse.InHeader) bool {
+	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3, Pid: int32(in.Pid)}
+	var sets [2]unix.CapUserData
+	return in.Uid == 0 && in.Pid != 0 && unix.Capget(&header, &sets[0]) == nil && sets[0].Effective&(1<<unix.CAP_FSETID) != 0
 }
 
 // setCapabilities gives a file capabilities. Earlier writes are published first, or their commit would remove them.

@@ -27,6 +27,7 @@ func TestSyscalls(t *testing.T) {
 	for _, table := range [][]syscallTest{
 		renameTests, allocateTests, tmpfileTests, specialTests, xattrTests, aclTests, cloneTests, lockTests,
 		flagTests, privilegeTests, whiteoutTests, timeTests, positionTests, lockOrderTests, orderTests, busyTests,
+		movedTests,
 	} {
 		for _, tt := range table {
 			t.Run(tt.name, func(t *testing.T) {

@@ -58,6 +58,8 @@ type Data struct {
 	// leaders is for what leaders ask of each other. They do so in the middle of requests of c, whose window may be full until those are answered.
 	leaders *Client
 
+	movedDirs chan file.Ino
+
 	mu     sync.Mutex
 	number uint64          // of the last open
 	making map[uint64]bool // numbers of creations under way, whose inodes are not known yet
@@ -74,6 +76,7 @@ func NewData(c *Client, cfg DataConfig) *Data {
 	}
 	d := &Data{c: c, cfg: cfg, session: randomID(), open: map[file.Ino]int{}, making: map[uint64]bool{}}
 	d.leaders = New(c.cfg)
+	d.movedDirs = make(chan file.Ino, file.MaxMovedDirs)
 	for i := range d.groups {
 		d.groups[i].init(d, i)
 	}

@@ -225,6 +225,7 @@ func (c *leaseConnection) hear(ctx context.Context) error {
 			c.renewed(m.Renewed)
 		}
 		c.recalled(ctx, m.Recalled)
+		c.d.heardMoved(m.MovedDirs)
 		if m.Revocation > 0 {
 			c.cache.revoke(m.Revoked)
 			c.d.tellRevoked(m.Revoked)

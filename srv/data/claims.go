@@ -91,15 +91,15 @@ func (s *Service) afterChange(ctx context.Context, h *dcpb.Header, c *command.Da
 	}
 }
 
-// sendRecalls tells the node which claims are wanted back.
+// sendRecalls tells the node which claims are wanted back, and which directories have moved.
 func (v *leaseStream) sendRecalls() error {
-	m := &dcpb.DataLeasesReply{}
+	m := &dcpb.DataLeasesReply{MovedDirs: v.conn.Moved()}
 	for _, r := range v.conn.Recalls() {
 		m.Recalled = append(m.Recalled, &dcpb.DataClaim{
 			Ino: uint64(r.Ino), Modes: uint32(r.Modes), Serial: r.Serial, Recall: r.Number, Moved: r.Moved,
 		})
 	}
-	if len(m.Recalled) == 0 {
+	if len(m.Recalled)+len(m.MovedDirs) == 0 {
 		return nil
 	}
 	return v.send(m)

@@ -163,10 +163,14 @@ func (s *Service) Rename(ctx context.Context, q *dcpb.DataRenameRequest) (*dcpb.
 		// EINVAL is what renameat2(2) gives for a flag that the filesystem does not support.
 		return nil, dc.Errorf(dc.Invalid, "rename", string(q.Name), "RENAME_WHITEOUT is not available yet: %v", err)
 	}
-	return s.change(ctx, "rename", q.Header, q.Now, &command.DataCommand{Op: &command.DataCommand_Rename{Rename: &command.DataRename{
+	out, err := s.change(ctx, "rename", q.Header, q.Now, &command.DataCommand{Op: &command.DataCommand_Rename{Rename: &command.DataRename{
 		Parent: q.Parent, Name: q.Name, NewParent: q.NewParent, NewName: q.NewName,
 		Flags: q.Flags &^ data.RenameWhiteout, Whiteout: whiteout,
 	}}})
+	if err == nil {
+		s.announceMoves(q, out.Attr)
+	}
+	return out, err
 }
 
 // SetXattr sets an extended attribute.

@@ -709,6 +709,7 @@ type DataLeasesReply struct {
 	Revocation    uint64                 `protobuf:"varint,4,opt,name=revocation,proto3" json:"revocation,omitempty"`
 	Revoked       []uint64               `protobuf:"varint,5,rep,packed,name=revoked,proto3" json:"revoked,omitempty"`
 	Recalled      []*DataClaim           `protobuf:"bytes,6,rep,name=recalled,proto3" json:"recalled,omitempty"`
+	MovedDirs     []uint64               `protobuf:"varint,7,rep,packed,name=moved_dirs,json=movedDirs,proto3" json:"moved_dirs,omitempty"` // directories that other nodes have renamed; no answer is expected
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -781,6 +782,13 @@ func (x *DataLeasesReply) GetRevoked() []uint64 {
 func (x *DataLeasesReply) GetRecalled() []*DataClaim {
 	if x != nil {
 		return x.Recalled
+	}
+	return nil
+}
+
+func (x *DataLeasesReply) GetMovedDirs() []uint64 {
+	if x != nil {
+		return x.MovedDirs
 	}
 	return nil
 }
@@ -6991,7 +6999,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05modes\x18\x03 \x01(\rR\x05modes\x12\x18\n" +
 	"\areclaim\x18\x04 \x01(\bR\areclaim\"(\n" +
 	"\x0eDataClaimReply\x12\x16\n" +
-	"\x06serial\x18\x01 \x01(\x04R\x06serial\"\xca\x01\n" +
+	"\x06serial\x18\x01 \x01(\x04R\x06serial\"\xe9\x01\n" +
 	"\x0fDataLeasesReply\x12\x1e\n" +
 	"\n" +
 	"connection\x18\x01 \x01(\x06R\n" +
@@ -7002,7 +7010,9 @@ const file_data_service_proto_rawDesc = "" +
 	"revocation\x18\x04 \x01(\x04R\n" +
 	"revocation\x12\x18\n" +
 	"\arevoked\x18\x05 \x03(\x04R\arevoked\x12,\n" +
-	"\brecalled\x18\x06 \x03(\v2\x10.dc.v1.DataClaimR\brecalled\"f\n" +
+	"\brecalled\x18\x06 \x03(\v2\x10.dc.v1.DataClaimR\brecalled\x12\x1d\n" +
+	"\n" +
+	"moved_dirs\x18\a \x03(\x04R\tmovedDirs\"f\n" +
 	"\x11DataLookupRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\x04R\x06parent\x12\x12\n" +

@@ -272,10 +272,7 @@ func (c *Conn) grantLocked(node dc.NodeID, ino file.Ino, want file.Claim) (seria
 
 func (c *Conn) sendLocked(r Recall) {
 	c.claims.unsent = append(c.claims.unsent, r)
-	select {
-	case c.kick <- struct{}{}:
-	default:
-	}
+	c.wake()
 }
 
 // Recalls gives the recalls that are to be sent to the node; see [Conn.Kick].

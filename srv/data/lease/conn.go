@@ -27,6 +27,7 @@ type Conn struct {
 	unacked []unacked // in order
 	unheard func(c *Conn, inos []file.Ino)
 	claims  connClaims
+	moved   []uint64 // renamed directories, to be told
 }
 
 // unacked is a change that waits for the acknowledgement of a revocation.
@@ -170,6 +171,11 @@ func (c *Conn) revokeLocked(ino file.Ino, ch *change) {
 	c.dropLocked(ino)
 	c.revoked = append(c.revoked, ino)
 	c.waitLocked(ch)
+	c.wake()
+}
+
+// wake says that there is something to be told.
+func (c *Conn) wake() {
 	select {
 	case c.kick <- struct{}{}:
 	default:

@@ -277,6 +277,7 @@ const (
 	MaxWhereExtents = 16_384      // extents that .dc/where tells of a file
 	MaxExtentsPage  = 1024        // extents an answer may hold
 	ChecksumBytes   = 64 * dc.KiB // bytes under one checksum of a block
+	MaxMovedDirs    = 1024        // renamed directories that a node has yet to hear of, or to look up
 	MaxCommitPieces = 4096        // pieces of one commit
 
 	// CommitWithin is how old a block may be when it is first referenced: a writer that was slower writes the data anew.

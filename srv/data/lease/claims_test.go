@@ -1,0 +1,146 @@
+package lease_test
+
+import (
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"missingos/srv/data/lease"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+const claimed file.Ino = 7
+
+// claimants are nodes 1 and 2 at a table that has just begun to lead.
+type claimants struct {
+	*testing.T
+	table *lease.Table
+	conns map[dc.NodeID]*lease.Conn
+}
+
+func withClaimants(t *testing.T, test func(c claimants)) {
+	synctest.Test(t, func(t *testing.T) {
+		c := claimants{t, lease.New(0), map[dc.NodeID]*lease.Conn{}}
+		c.table.Lead()
+		defer c.table.Resign()
+		c.connect(1, 0)
+		c.connect(2, 0)
+		test(c)
+	})
+}
+
+func (c claimants) connect(node dc.NodeID, replaces uint64) {
+	conn, err := c.table.Connect(uint64(node), replaces, nil)
+	if err != nil {
+		c.Fatal(err)
+	}
+	c.conns[node] = conn
+}
+
+// pass lets the time of one lease go by, in which some nodes renew theirs.
+func (c claimants) pass(renewing ...dc.NodeID) {
+	for range 3 {
+		for _, node := range renewing {
+			c.conns[node].Renew()
+		}
+		time.Sleep(lease.TTL / 2)
+	}
+	synctest.Wait()
+}
+
+// claim begins a claim, and gives where its outcome will be.
+func (c claimants) claim(node dc.NodeID, want file.Claim, reclaim bool) chan error {
+	outcome, conn := make(chan error, 1), c.conns[node]
+	go func() {
+		serial, err := conn.Claim(c.Context(), node, claimed, want, reclaim)
+		if err == nil && serial == 0 {
+			err = dc.Stale
+		}
+		outcome <- err
+	}()
+	synctest.Wait()
+	return outcome
+}
+
+// errWaiting stands for a claim that has no outcome yet.
+var errWaiting = errors.New("waiting")
+
+func (c claimants) want(outcome chan error, want error) {
+	c.Helper()
+	synctest.Wait()
+	got := errWaiting
+	if len(outcome) > 0 {
+		got = <-outcome
+	}
+	if !errors.Is(got, want) {
+		c.Fatalf("got %v, want %v", got, want)
+	}
+}
+
+// recall is the one recall that a node is to be sent.
+func (c claimants) recall(node dc.NodeID) lease.Recall {
+	c.Helper()
+	synctest.Wait()
+	recalls := c.conns[node].Recalls()
+	if len(recalls) != 1 {
+		c.Fatalf("recalls: %v, want one", recalls)
+	}
+	return recalls[0]
+}
+
+func TestANewLeaderHearsOfRunningProgramsBeforeItLetsAnybodyWrite(t *testing.T) {
+	withClaimants(t, func(c claimants) {
+		writer := c.claim(2, file.ClaimWrite, false)
+		c.want(writer, errWaiting)
+		c.want(c.claim(1, file.ClaimExec, true), nil)
+		c.pass(1, 2)
+		kept := c.recall(1)
+		kept.Modes = 0
+		c.conns[1].Release(kept)
+		c.want(writer, dc.TextBusy)
+	})
+}
+
+func TestClaimsEndWithTheirNode(t *testing.T) {
+	withClaimants(t, func(c claimants) {
+		c.pass(1, 2)
+		c.want(c.claim(1, file.ClaimExec|file.ClaimBuffer, false), nil)
+		writer := c.claim(2, file.ClaimWrite|file.ClaimBuffer, false)
+		c.want(writer, errWaiting)
+		c.pass(2)
+		c.want(writer, nil)
+		c.want(c.claim(1, file.ClaimCache, false), dc.Stale)
+	})
+}
+
+func TestARecallOutlastsAConnectionAndAGrantThatCrossesItsAnswer(t *testing.T) {
+	withClaimants(t, func(c claimants) {
+		c.pass(1, 2)
+		c.want(c.claim(1, file.ClaimBuffer, false), nil)
+		writer := c.claim(2, file.ClaimBuffer, false)
+		c.recall(1)
+		c.connect(1, c.conns[1].ID)
+		old := c.recall(1)
+		c.want(c.claim(1, file.ClaimBuffer, true), nil) // to publish
+		c.conns[1].Release(old)
+		c.want(writer, errWaiting)
+		c.conns[1].Release(c.recall(1))
+		c.want(writer, nil)
+	})
+}
+
+func TestClaimsEndWhenTheirSlotMoves(t *testing.T) {
+	withClaimants(t, func(c claimants) {
+		c.pass(1, 2)
+		c.want(c.claim(1, file.ClaimExec, false), nil)
+		if err := c.table.Revoke(c.Context(), func(file.Ino) bool { return true }); err != nil {
+			c.Fatal(err)
+		}
+		if r := c.recall(1); !r.Moved || r.Modes != file.ClaimExec {
+			c.Errorf("the holder is told %+v", r)
+		}
+		c.want(c.claim(2, file.ClaimWrite, false), nil)
+	})
+}
