@@ -42,7 +42,9 @@ func (k *KV) HoldReaders(ctx context.Context, t Descriptor, key string, r *Repla
 	id, _ := r.step()
 	_, err := atKey(ctx, k, k.c.Query, t, key,
 		func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-			return c.Replace(ctx, &dcpb.KVReplaceRequest{Header: h, Table: t.ID, Key: []byte(key), Replacement: id, End: end})
+			return c.Replace(ctx, &dcpb.KVReplaceRequest{
+				Header: h, Table: t.ID, Key: []byte(key), Replacement: id, End: end,
+			})
 		})
 	return err
 }
@@ -64,7 +66,9 @@ func (k *KV) RemoveIf(ctx context.Context, t Descriptor, key string, revision dc
 	}
 	_, err := k.change(ctx, t, key,
 		func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-			return c.Remove(ctx, &dcpb.KVRemoveRequest{Header: h, Table: t.ID, Key: []byte(key), IfRevision: uint64(revision)})
+			return c.Remove(ctx, &dcpb.KVRemoveRequest{
+				Header: h, Table: t.ID, Key: []byte(key), IfRevision: uint64(revision),
+			})
 		})
 	return err
 }
