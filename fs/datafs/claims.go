@@ -189,6 +189,8 @@ func (n *inode) claimPages(ctx context.Context) {
 	n.paging.Store(true)
 	n.inUse.Or(uint32(file.ClaimCache))
 	n.mu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, dropWithin) // a page fault that needs no leader must not fail for lack of one
+	defer cancel()
 	modes, _, ok := n.claimed()
 	if ok && modes&file.ClaimCache == 0 && n.fs.claims.Claim(ctx, n.ino, file.ClaimCache, false) == nil {
 		_ = n.refresh(ctx) // the read reports what is wrong with the file

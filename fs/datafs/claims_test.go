@@ -8,12 +8,14 @@ import (
 	"os/exec"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"missingos/srv/data/datatest"
+	"missingos/srv/dc"
 )
 
 // eventually polls until try succeeds.
@@ -237,4 +239,34 @@ func TestANodeThatWasCutOffUndoesNothing(t *testing.T) { // not parallel: a fork
 		wantErr(t, unix.Fsync(fds[i]), f.wantSync)
 		wantContent(t, b+f.name, f.want)
 	}
+}
+
+func TestClaimsAndWhiteoutsBeginWhenAllNodesAreUpgraded(t *testing.T) {
+	t.Parallel()
+	var upgraded atomic.Bool
+	c := datatest.New(t, 3, datatest.LongLeases(), datatest.Format012(func() error {
+		if upgraded.Load() {
+			return nil
+		}
+		return dc.Errorf(dc.Unsupported, "format", "", "a node is not upgraded")
+	}))
+	a, b := mount(t, c, 1), mount(t, c, 2)
+	installShell(t, b+"/sh")
+	runShell(t, a+"/sh")
+	fd := open(t, a+"/f", unix.O_CREAT|unix.O_WRONLY, 0o644)
+	put(t, fd, "before")
+	check(t, tryOpen(b+"/sh", unix.O_WRONLY))
+	wantErr(t, renameWith(b+"/f", b+"/g", unix.RENAME_WHITEOUT), unix.EINVAL)
+
+	upgraded.Store(true)
+	put(t, fd, " and after")
+	check(t, unix.Fsync(fd))
+	check(t, renameWith(b+"/f", b+"/g", unix.RENAME_WHITEOUT))
+	wantContent(t, b+"/g", "before and after")
+	eventually(t, func() error {
+		if err := tryOpen(b+"/sh", unix.O_WRONLY); !errors.Is(err, unix.ETXTBSY) {
+			return fmt.Errorf("a program that was running already: %v, want ETXTBSY", err)
+		}
+		return nil
+	})
 }

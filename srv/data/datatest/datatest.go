@@ -79,21 +79,25 @@ type node struct {
 type Option func(*options)
 
 type options struct {
-	grace    time.Duration
-	lease    time.Duration
-	locks    time.Duration
-	between  Between
-	line     Line
-	compress bool
-	bytes    int64
-	only     map[dc.NodeID]int64
-	groups   int
-	planner  *data.PlannerConfig
-	rate     int64 // of the care for blocks; 0: none
+	grace     time.Duration
+	lease     time.Duration
+	locks     time.Duration
+	between   Between
+	line      Line
+	compress  bool
+	bytes     int64
+	only      map[dc.NodeID]int64
+	groups    int
+	planner   *data.PlannerConfig
+	rate      int64 // of the care for blocks; 0: none
+	format012 dc.Gate
 }
 
 // Grace sets data.Config.Grace, by default a second more than a mount takes between reports.
 func Grace(d time.Duration) Option { return func(o *options) { o.grace = d } }
+
+// Format012 sets the gate of the service and of every client; by default it is open.
+func Format012(g dc.Gate) Option { return func(o *options) { o.format012 = g } }
 
 // Groups has every new directory spread over n data groups.
 func Groups(n int) Option { return func(o *options) { o.groups = n } }
@@ -146,7 +150,7 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 	for _, opt := range opts {
 		opt(&o)
 	}
-	c := &Cluster{t: t, cut: map[dc.NodeID]bool{}, stall: map[dc.NodeID]bool{}, as: map[dc.NodeID]data.Member{}, deaf: map[dc.NodeID]bool{}, Service: data.New(data.Config{Grace: o.grace, Lease: o.lease, LockExpiry: o.locks})}
+	c := &Cluster{t: t, cut: map[dc.NodeID]bool{}, stall: map[dc.NodeID]bool{}, as: map[dc.NodeID]data.Member{}, deaf: map[dc.NodeID]bool{}, Service: data.New(data.Config{Grace: o.grace, Lease: o.lease, LockExpiry: o.locks, Format012: o.format012})}
 	c.dir, c.between, c.line = t.TempDir(), o.between, o.line
 	began := time.Now()
 	for i := range n {
@@ -167,7 +171,7 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 	}
 	for _, x := range c.nodes {
 		clock := func() time.Duration { return time.Hour + time.Since(began) + time.Duration(x.slept.Load()) }
-		x.client = client.NewData(client.New(client.Config{Node: x.id, Nodes: caller{c, x.id}, Directory: c}), client.DataConfig{Store: x.store, Nodes: c.Nodes, Clock: clock})
+		x.client = client.NewData(client.New(client.Config{Node: x.id, Nodes: caller{c, x.id}, Directory: c, Format012: o.format012}), client.DataConfig{Store: x.store, Nodes: c.Nodes, Clock: clock})
 		x.blocks.SetPeers(x.client)
 	}
 	c.Service.SetDeleter(c.nodes[0].client)
