@@ -315,7 +315,9 @@ func (n *inode) makeRoom(ctx context.Context, waited *bool) error {
 }
 
 // take buffers p, or says no: something must be published first, h has become stale, or the grant buffer is over.
-func (n *inode) take(who dc.Principal, h *handle, fence dc.Fence, buffer uint64, appending bool, off int64, p []byte) bool {
+func (n *inode) take(
+	who dc.Principal, h *handle, fence dc.Fence, buffer uint64, appending bool, off int64, p []byte,
+) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if now, ok := n.mayBufferLocked(); !ok || now != buffer || n.lost[fence] != nil {

@@ -79,7 +79,10 @@ func (h *handle) beforeChange(ctx context.Context, in *fuse.InHeader) error {
 func hasFSETID(in *fuse.InHeader) bool {
 	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3, Pid: int32(in.Pid)}
 	var sets [2]unix.CapUserData
-	return in.Uid == 0 && in.Pid != 0 && unix.Capget(&header, &sets[0]) == nil && sets[0].Effective&(1<<unix.CAP_FSETID) != 0
+	if in.Uid != 0 || in.Pid == 0 || unix.Capget(&header, &sets[0]) != nil {
+		return false
+	}
+	return sets[0].Effective&(1<<unix.CAP_FSETID) != 0
 }
 
 // setCapabilities gives a file capabilities. Earlier writes are published first, or their commit would remove them.
