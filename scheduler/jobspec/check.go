@@ -88,10 +88,10 @@ func (p *parser) check() error {
 	return cmp.Or(p.checkCheck("health", &s.Health), p.checkCheck("live", &s.Live))
 }
 
-// checkOverridden objects to a number that a later array has replaced.
+// checkOverridden warns of a number that a later array has replaced.
 func (p *parser) checkOverridden(key string, now int) {
-	if said, err := strconv.Atoi(p.given[key]); err == nil && said != now {
-		p.object(p.seen[key], "%s is %d, but array makes it %d; leave one of them out", key, said, now)
+	if said, err := strconv.Atoi(p.given[key].text); err == nil && said != now {
+		p.warn(p.seen[key], "%s is %d, but array makes it %d; leave one of them out", key, said, now)
 	}
 }
 

@@ -70,9 +70,6 @@ var jsonEscape = regexp.MustCompile(`(?i)\\ud[89ab]..\\ud[c-f]..|\\.`)
 
 // plainEscapes replaces the escapes of JSON that the YAML library lacks: \/ and surrogate pairs.
 func plainEscapes(text []byte) []byte {
-	if !json.Valid(text) {
-		return text
-	}
 	return jsonEscape.ReplaceAllFunc(text, func(escape []byte) []byte {
 		var s string
 		if len(escape) == 2 && escape[1] != '/' || json.Unmarshal([]byte(`"`+string(escape)+`"`), &s) != nil {

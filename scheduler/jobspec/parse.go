@@ -17,16 +17,23 @@ func refuse(where at, format string, args ...any) error {
 	return dc.Errorf(dc.Invalid, "job.parse", "", "line %d, column %d: %s", where.line, where.column, fmt.Sprintf(format, args...))
 }
 
+// A mode says how a spec is read.
+type mode struct {
+	sbatch    bool // #SBATCH lines count
+	submitted bool // the text is its author's, and not one that the cluster keeps
+}
+
 type parser struct {
+	mode
 	spec  *Spec
 	text  []byte // in UTF-8
 	keys  []key
 	seen  map[string]at // keys and sections
 	items map[string]int
-	given map[string]string // the text of each single value, and of each variable as env.NAME
+	given map[string]word // each single value, and each variable as env.NAME
+	json  bool            // the text is JSON, where null is never meant as a word
 
-	sbatch  bool              // #SBATCH lines count
-	obeyed  bool              // and there are some
+	obeyed  bool              // there are #SBATCH lines that count
 	options map[string]option // of sbatch, by long name
 	slurm   bool              // the value being read has Slurm's spelling, which says what a bare number means
 
@@ -44,14 +51,14 @@ func Parse(text []byte) (*Spec, error) { return ParseKept(text, true) }
 
 // ParseKept is Parse for a spec that the cluster keeps. sbatch is what [Read] said when the spec was accepted.
 func ParseKept(text []byte, sbatch bool) (*Spec, error) {
-	p, err := parseText(text, sbatch)
+	p, err := parseText(text, mode{sbatch: sbatch})
 	if err != nil {
 		return nil, err
 	}
 	return p.spec, nil
 }
 
-func parseText(text []byte, sbatch bool) (*parser, error) {
+func parseText(text []byte, m mode) (*parser, error) {
 	if len(text) > dc.MaxSpecBytes {
 		return nil, dc.Errorf(dc.TooLarge, "job.parse", "", "a spec of %d bytes exceeds the limit of %d KiB (MaxSpecBytes); keep large scripts and data in /dc/data", len(text), dc.MaxSpecBytes/dc.KiB)
 	}
@@ -66,8 +73,8 @@ func parseText(text []byte, sbatch bool) (*parser, error) {
 	}
 	s := defaults()
 	p := &parser{
-		spec: s, text: text, keys: s.keys(), sbatch: sbatch,
-		seen: map[string]at{}, items: map[string]int{}, given: map[string]string{}, options: map[string]option{},
+		spec: s, text: text, keys: s.keys(), mode: m,
+		seen: map[string]at{}, items: map[string]int{}, given: map[string]word{}, options: map[string]option{},
 	}
 	read := p.yaml
 	if isScript(text) {
@@ -123,7 +130,7 @@ func (p *parser) section(name string) (keys []string) {
 func (p *parser) setLine(where at, k *key, line string) error {
 	items := []string{line}
 	if k.form < listForm || k.form == commandForm {
-		p.once(where, k.name, line)
+		p.once(where, k.name, line, isScript(p.text) && k.form != commandForm)
 	}
 	switch {
 	case k.form == commandForm:
@@ -153,7 +160,7 @@ func (p *parser) set(where at, k *key, item string) error {
 		p.object(where, "%s: a value cannot hold a NUL character", k.name)
 	}
 	if name, v, _ := strings.Cut(item, "="); k.name == "env" {
-		p.once(where, "env."+name, v)
+		p.once(where, "env."+name, v, true)
 	}
 	if err := k.set(item); err != nil {
 		return refuse(where, "%s: %v", k.name, err)
@@ -162,12 +169,17 @@ func (p *parser) set(where at, k *key, item string) error {
 	return nil
 }
 
-// once objects to a second, different value of a setting.
-func (p *parser) once(where at, name, v string) {
-	if before, twice := p.given[name]; twice && (before != v || strings.HasSuffix(name, "command")) {
+// once objects to a second, different value of a setting. If the setting is replaceable, a later line only gives a
+// warning: templates put their defaults first.
+func (p *parser) once(where at, name, v string, replaceable bool) {
+	switch before, twice := p.given[name]; {
+	case !twice, before.text == v && !strings.HasSuffix(name, "command"):
+	case replaceable && before.at.line != where.line:
+		p.warn(where, "%.80s replaces the value in line %d", name, before.at.line)
+	default:
 		p.object(where, "%s is there twice", name)
 	}
-	p.given[name] = v
+	p.given[name] = word{where, v}
 }
 
 // suggest names the word within two edits of a wrong one, or else all.

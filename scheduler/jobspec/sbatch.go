@@ -45,7 +45,7 @@ func (p *parser) sbatchLine(number int, line string) error {
 		var o option
 		switch o, words = nextOption(words); {
 		case o.name != "":
-			err = p.keepOption(o)
+			p.keepOption(o)
 		case o.spelled == "--test-only":
 			err = refuse(o.at, "--test-only: give the script without it to dcctl job plan")
 		case o.spelled != "--requeue": // a task of a lost node always runs again
@@ -93,17 +93,38 @@ func nextOption(words []word) (o option, rest []word) {
 }
 
 // keepOption replaces an earlier option of the same name, as sbatch does.
-func (p *parser) keepOption(o option) error {
-	switch {
-	case o.value == "":
-		return refuse(o.at, "%s needs a value", o.spelled)
-	case strings.Contains(o.value, "\ufffd"):
-		return refuse(o.at, "%s: invalid UTF-8; save the script as UTF-8", o.spelled)
-	}
+func (p *parser) keepOption(o option) {
 	if before, twice := p.options[o.name]; twice && before.value != o.value {
 		p.ignore(before, "it is given again later")
 	}
 	p.options[o.name] = o
+}
+
+// overriddenBy gives the keys that take precedence over an option.
+var overriddenBy = map[string][]string{
+	"job-name": {"name"}, "array": {"count", "array"}, "time": {"time"}, "tmp": {"disk"}, "dependency": {"after"},
+	"nodelist": {"constraints"}, "cpus-per-task": {"cpu"},
+	"ntasks": {"count"}, "ntasks-per-node": {"count"}, "nodes": {"count"},
+	"mem": {"memory"}, "mem-per-cpu": {"memory"}, "mem-per-gpu": {"memory"},
+	"gres": {"gpu"}, "gpus": {"gpu"}, "gpus-per-node": {"gpu"}, "gpus-per-task": {"gpu"},
+}
+
+// dropOverridden removes the options that #dc lines take precedence over, without reading their values, and checks
+// that the others have one.
+func (p *parser) dropOverridden() error {
+	for _, name := range longOptions {
+		switch o, given := p.options[name]; {
+		case !given:
+		case slices.ContainsFunc(overriddenBy[name], func(key string) bool { return p.overridden(o, key) }):
+			if name == "cpus-per-task" {
+				p.slurmVariable("SLURM_CPUS_PER_TASK", fmt.Sprint(wholeCores(&p.spec.Need)))
+			}
+		case o.value == "":
+			return refuse(o.at, "%s needs a value", o.spelled)
+		case strings.Contains(o.value, "\ufffd"):
+			return refuse(o.at, "%s: invalid UTF-8; save the script as UTF-8", o.spelled)
+		}
+	}
 	return nil
 }
 
@@ -116,6 +137,9 @@ func (p *parser) applyOptions() error {
 	p.slurm = true
 	if _, said := p.seen["slurm"]; !said {
 		p.spec.Slurm = p.obeyed
+	}
+	if err := p.dropOverridden(); err != nil {
+		return err
 	}
 	for _, step := range []struct {
 		name  string

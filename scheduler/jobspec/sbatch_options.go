@@ -21,7 +21,7 @@ func (p *parser) jobName(o option) error {
 	if name = strings.Trim(name[:min(len(name), MaxNameLength)], "._-"); checkName(name) != nil {
 		name = strings.TrimSuffix("job-"+name, "-")
 	}
-	if _, set := p.seen["name"]; !set && name != o.value {
+	if name != o.value {
 		p.warn(o.at, "the job is called %s: %.70q cannot be the name of its directory", name, o.value)
 	}
 	return p.translate(o, "name", name)
@@ -35,9 +35,6 @@ func (p *parser) slurmVariable(name, v string) {
 }
 
 func (p *parser) arrayOption(o option) error {
-	if p.overridden(o, "count") || p.overridden(o, "array") {
-		return nil
-	}
 	if _, set := p.seen["parallel"]; set {
 		o.value, _, _ = strings.Cut(o.value, "%")
 	}

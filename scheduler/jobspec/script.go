@@ -151,7 +151,8 @@ func (p *parser) directive(words []word) (rest []word, err error) {
 	known := aliases[name] != "" || slices.ContainsFunc(p.keys, func(k key) bool { return k.name == name })
 	if o, after := nextOption(words); !known && strings.HasPrefix(w.text, "-") && o.exact {
 		p.newer = cmp.Or(p.newer, fmt.Sprintf("line %d: %.60s", w.at.line, w.text))
-		return after, p.keepOption(o)
+		p.keepOption(o)
+		return after, nil
 	}
 	k, err := p.find(w.at, name)
 	switch {

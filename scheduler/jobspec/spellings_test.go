@@ -228,9 +228,10 @@ func TestSpecsSavedOnWindows(t *testing.T) {
 func TestNewSpecsAreReadStrictly(t *testing.T) {
 	const yaml = "command: [a]\n"
 	for text, want := range map[string]string{
-		yaml + "name: null":                    "name: null",
+		yaml + "schedule:":                     "schedule: null",
+		yaml + "mounts: null":                  "mounts: null",
 		yaml + "count: ~":                      "count: null",
-		yaml + "env: {A: null}":                "env.A: null",
+		`{"env": {"A": null}}`:                 "env.A: null",
 		yaml + "health:":                       "health: want a mapping",
 		"command:":                             "command: null",
 		`{"command": ["a", null]}`:             "command: null",
@@ -239,7 +240,7 @@ func TestNewSpecsAreReadStrictly(t *testing.T) {
 		yaml + "env: {A: 1, A: 2}":             "env.A is there twice",
 		yaml + "env: {A=B: c}":                 "holds a =",
 		yaml + "memory: 1G\nmem: 2G":           "memory is there twice",
-		yaml + "count: 9\narray: 1-3":          "array makes it 3",
+		yaml + "env:\n A: 1\n A: 2":            "env.A is there twice",
 		yaml + "array: 1,2,9\ncount: 9":        "count differs",
 		yaml + "name: !!binary YQ":             "!!binary",
 		yaml + "name: &n a\nspread: *n":        "aliases",
@@ -250,7 +251,7 @@ func TestNewSpecsAreReadStrictly(t *testing.T) {
 		yaml + "grace: 30":                     "not a duration",
 		yaml + "stdout: out.txt":               "not in /dc/data",
 		inUTF16(yaml, 1) + "x":                 "UTF-16",
-		shebang + "#dc cpu=1\n#dc cpu=2":       "line 3, column 5: cpu is there twice",
+		shebang + "#dc cpu=1 cpu=2":            "line 2, column 11: cpu is there twice",
 		shebang + "#dc --mem=1G memory=2G":     "memory is there twice",
 		shebang + "#dc env=A=caf\xe9":          `invalid UTF-8 after "env=A=caf"`,
 		shebang + "#dc --partition=a":          "unknown key",

@@ -32,7 +32,7 @@ type Submission struct {
 // format012 is shut, #SBATCH lines only give a warning and what release 0.11 cannot read is dc.Unsupported.
 func Read(text []byte, format012 dc.Gate) (*Submission, error) {
 	shut := format012.Check()
-	p, err := parseText(text, shut == nil)
+	p, err := parseText(text, mode{sbatch: shut == nil, submitted: true})
 	if err != nil {
 		return nil, err
 	}
@@ -43,7 +43,7 @@ func Read(text []byte, format012 dc.Gate) (*Submission, error) {
 	if !isScript(p.text) {
 		sub.Text = p.spec.YAML()
 	}
-	kept, err := parseText(sub.Text, shut == nil) // it may have grown over the limit
+	kept, err := parseText(sub.Text, mode{sbatch: shut == nil}) // it may have grown over the limit
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +67,7 @@ func Accept(text []byte) (*Spec, []byte, error) {
 
 // Warnings gives those of a spec that was kept without its warnings.
 func Warnings(text []byte, sbatch bool) []string {
-	p, err := parseText(text, sbatch)
+	p, err := parseText(text, mode{sbatch: sbatch})
 	if err != nil {
 		return []string{err.Error()}
 	}
@@ -110,7 +110,7 @@ func (p *parser) warnOfGuess(where at, key, v string) {
 		p.warn(where, "time: %.20s is read as minutes and seconds, as Slurm does", v)
 	case (key == "memory" || key == "disk") && isBareMegabytes(v):
 		p.warn(where, "%s: %.20s is read as megabytes, as Slurm does; add a unit", key, v)
-	case key == "array" && bare && p.given["count"] == "":
+	case key == "array" && bare && p.given["count"].text == "":
 		p.warn(where, "array: %s is one task with that index; count sets a number of tasks", v)
 	}
 }

@@ -2,6 +2,7 @@ package jobspec
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -19,7 +20,9 @@ func place(n *yaml.Node) at { return at{max(n.Line, 1), max(n.Column, 1)} }
 
 func (p *parser) yaml(text []byte) error {
 	p.warnOfDirectives(string(text))
-	text = plainEscapes(text)
+	if p.json = json.Valid(text); p.json {
+		text = plainEscapes(text)
+	}
 	var doc, more yaml.Node
 	dec := yaml.NewDecoder(bytes.NewReader(text))
 	if err := dec.Decode(&doc); err != nil && !errors.Is(err, io.EOF) {
@@ -75,6 +78,9 @@ func (p *parser) entry(where at, name string, v *yaml.Node) error {
 	if err != nil {
 		return err
 	}
+	if p.submitted && isNull(v) && slices.Contains(nullable, name) {
+		return nil
+	}
 	switch p.checkTag(name, v); {
 	case v.Kind == yaml.AliasNode:
 		return refuse(place(v), "%s: aliases are not read; write the value itself", name)
@@ -96,39 +102,66 @@ func (p *parser) entry(where at, name string, v *yaml.Node) error {
 
 var zeroFraction = regexp.MustCompile(`\.0*$`)
 
+// nullable are the keys for which null is the same as leaving them out. Elsewhere it is refused: a template that has
+// lost its schedule, image or mounts must not run without them.
+var nullable = []string{"name", "spread", "ports"}
+
+func isNull(v *yaml.Node) bool { return v.ShortTag() == "!!null" }
+
+// checkItem is checkTag for an item of a list or a mapping. A program's arguments and variables are text, so there a
+// null in YAML may well be meant as it is written: [ffmpeg, -f, null].
+func (p *parser) checkItem(k *key, name string, v *yaml.Node) {
+	if isNull(v) && !p.json && (k.form == commandForm || k.name == "env") {
+		p.warn(place(v), "%.80s: a null is read as the text %.20q; put it in quotes if that is meant", name, v.Value)
+		return
+	}
+	p.checkTag(name, v)
+}
+
 // checkTag objects to a value whose text is not its meaning.
 func (p *parser) checkTag(name string, v *yaml.Node) {
 	switch tag := v.ShortTag(); {
-	case tag == "!!null":
+	case isNull(v):
 		p.object(place(v), "%s: null is not a value; leave it out, or put it in quotes if it is meant as text", name)
 	case v.Style&yaml.TaggedStyle != 0 && !slices.Contains(plainTags, tag):
 		p.object(place(v), "%s: the tag %.40s is not read", name, tag)
 	}
 }
 
-var plainTags = []string{"!!str", "!!int", "!!float", "!!bool", "!!seq", "!!map"}
+var plainTags = []string{
+	"!!str", "!!int", "!!float", "!!bool", "!!timestamp", "!!seq", "!!map",
+	"!!python/tuple", "!!python/str", "!!python/unicode", // PyYAML's dump writes these
+}
 
 // setItems takes the items of a list, or with a width of 2 those of a mapping.
 func (p *parser) setItems(k *key, v *yaml.Node, width int) error {
 	if len(v.Content) == 0 && k.name == "mounts" {
 		return refuse(place(v), "mounts: name at least one; without the key a task sees all that its owner does")
 	}
+	names := map[string]bool{}
 	for item := range slices.Chunk(v.Content, width) {
 		var parts []string
 		for _, n := range item {
 			if n.Kind != yaml.ScalarNode {
 				return refuse(place(n), "%s: want a single value here; does it need quotes?", k.name)
 			}
-			if len(parts) == 0 {
+			switch {
+			case width == 1:
+				p.checkItem(k, k.name, n)
+			case len(parts) == 0 && !isNull(n): // a variable may be called NULL
 				p.checkTag(k.name, n)
-			} else if n.Value != "" { // NAME: alone is an empty variable, or any port
-				p.checkTag(k.name+"."+parts[0], n)
+			case len(parts) == 1 && n.Value != "": // NAME: alone is an empty variable, or any port
+				p.checkItem(k, k.name+"."+parts[0], n)
 			}
 			parts = append(parts, n.Value)
 		}
 		if width == 2 && strings.Contains(parts[0], "=") {
 			p.object(place(item[0]), "%s: the name %.80q holds a =", k.name, parts[0])
 		}
+		if width == 2 && k.name == "env" && names[parts[0]] && p.given["env."+parts[0]].text != parts[1] {
+			p.object(place(item[0]), "env.%.80s is there twice", parts[0])
+		}
+		names[parts[0]] = true
 		if err := p.set(place(item[0]), k, strings.Join(parts, "=")); err != nil {
 			return err
 		}
