@@ -15,19 +15,26 @@ const exitJobFailed = 3
 func jobCommands() []*Command {
 	return []*Command{
 		{
-			Noun: "job", Verb: "run", Args: "FILE", Short: "submit a job (a script with #dc lines, or YAML) and print its name",
-			Long:    "FILE may be - for standard input. With plain tools: cp FILE /dc/jobs/new",
+			Noun: "job", Verb: "run", Args: "FILE", Short: "submit a job and print its name",
+			Long: "FILE is a script or a spec in YAML or JSON; - reads standard input. A script takes its settings " +
+				"from #dc lines and Slurm's #SBATCH lines before its first command. If both set the same thing, the " +
+				"#dc line wins.\nA line that has no effect, such as a misplaced directive or an #SBATCH option that " +
+				"has no meaning here, gives a warning on standard error, and the job is still submitted. The " +
+				"warnings stay in /dc/jobs/JOB/warnings.\nWith plain tools: cp FILE /dc/jobs/new",
 			Example: "dcctl job run count.sh\ndcctl job run --wait count.sh && dcctl job logs count",
 			Exits:   ", 3 the job or its update failed (with --wait)",
 			Flags: func(fs *flag.FlagSet) any {
-				return fs.Bool("wait", false, "show progress until it has ended; a service, until all its tasks are up to date and ready")
+				return fs.Bool("wait", false,
+					"show progress until the job ends, or until all tasks of a service are up to date and ready")
 			},
 			Run: runJob,
 		},
 		{
-			Noun: "job", Verb: "plan", Args: "FILE", Short: "say where a job would be placed, and why not elsewhere, without running it",
-			Long: "With plain tools: exec 3<>/dc/jobs/plan; cat FILE >&3; cat <&3", Example: "dcctl job plan count.sh",
-			Run: runJobPlan,
+			Noun: "job", Verb: "plan", Args: "FILE", Short: "show where a job's tasks would run, without submitting it",
+			Long: "Checks FILE as `dcctl job run` does and gives the same warnings. For tasks that would have to " +
+				"wait, it shows the reason.\nWith plain tools: exec 3<>/dc/jobs/plan; cat FILE >&3; cat <&3",
+			Example: "dcctl job plan count.sh",
+			Run:     runJobPlan,
 		},
 		{
 			Noun: "job", Verb: "ls", Short: "list the jobs", Long: "With plain tools: cat /dc/jobs/.dc/ps", Example: "dcctl job ls",
@@ -39,15 +46,20 @@ func jobCommands() []*Command {
 			},
 		},
 		{
-			Noun: "job", Verb: "ps", Args: "JOB", Short: "list a job's tasks, and say why some wait",
+			Noun: "job", Verb: "ps", Args: "JOB", Short: "list a job's tasks, and show why any of them are waiting",
 			Long: "With plain tools: cat /dc/jobs/JOB/ps /dc/jobs/JOB/why", Example: "dcctl job ps count", Run: runJobPs,
 		},
 		jobTop(), jobLogs(), jobExec(),
-		jobVerb("stop", "", "stop a job: TERM, then KILL"), jobVerb("kill", "", "kill a job's tasks at once"),
-		jobVerb("start", "", "run an ended job anew, or a cron job now"), jobVerb("restart", "", "run a job's tasks anew, a service's one by one"),
-		jobVerb("scale", "5", "change the number of tasks"), jobVerb("signal", "HUP", "send all tasks a signal"),
-		jobVerb("promote", "", "let an update go on after its canaries"), jobVerb("rollback", "3", "go back to a version; without one, to the one before"),
-		jobVerb("pause", "", "freeze all tasks"), jobVerb("thaw", "", "let them go on"),
+		jobVerb("stop", "", "stop a job's tasks with SIGTERM, and with SIGKILL after the grace period"),
+		jobVerb("kill", "", "kill a job's tasks at once"),
+		jobVerb("start", "", "run a finished job again, or run a cron job now"),
+		jobVerb("restart", "", "restart a job's tasks; a service gets a rolling restart"),
+		jobVerb("scale", "5", "change the number of a job's tasks"),
+		jobVerb("signal", "HUP", "send a signal to all tasks of a job"),
+		jobVerb("promote", "", "continue an update that is waiting after its canary tasks"),
+		jobVerb("rollback", "3", "return a job to an earlier version (default: the previous one)"),
+		jobVerb("pause", "", "suspend all tasks of a job"),
+		jobVerb("thaw", "", "resume the tasks of a paused job"),
 		each(),
 	}
 }

@@ -16,11 +16,12 @@ import (
 func jobExec() *Command {
 	return &Command{
 		Noun: "job", Verb: "exec", Args: "JOB TASK COMMAND [ARG ...]", Short: "run a command inside a running task",
-		Long:    "It has the task's files, variables, limits and user, and no terminal. With plain tools: exec 3<>/dc/jobs/JOB/tasks/TASK/exec; echo COMMAND >&3; cat <&3",
+		Long: "The command runs as the task's user, with the task's files, environment and limits. It has no " +
+			"terminal.\nWith plain tools: exec 3<>/dc/jobs/JOB/tasks/TASK/exec; echo COMMAND >&3; cat <&3",
 		Example: "dcctl job exec web 0 ps ax\ndcctl job exec -i web 0 sh < look.sh",
-		Exits:   ", else the command's own",
+		Exits:   ", otherwise the exit status of the command",
 		Flags: func(fs *flag.FlagSet) any {
-			return fs.Bool("i", false, "read standard input to its end, up to 1 MiB, and pass it on")
+			return fs.Bool("i", false, "read all of standard input (at most 1 MiB) and pass it to the command")
 		},
 		Run: func(ctx context.Context, env *Env, input any, args []string) error {
 			if len(args) > 2 && args[2] == "--" {

@@ -10,16 +10,21 @@ import (
 
 func jobLogs() *Command {
 	return &Command{
-		Noun: "job", Verb: "logs", Args: "JOB [TASK]", Short: "print what a job's tasks wrote",
-		Long: "With plain tools: tail -f /dc/jobs/JOB/log, or tasks/TASK/stdout and stderr", Example: "dcctl job logs -f web\ndcctl job logs count 0",
-		Flags: func(fs *flag.FlagSet) any { return fs.Bool("f", false, "follow until it has ended") },
-		Run:   runJobLogs,
+		Noun: "job", Verb: "logs", Args: "JOB [TASK]", Short: "print the output of a job's tasks",
+		Long: "Without TASK, prints the output of all tasks, with the task's number before each line. With TASK, " +
+			"prints that task's standard output and standard error unchanged.\n" +
+			"With plain tools: tail -f /dc/jobs/JOB/log, or /dc/jobs/JOB/tasks/TASK/stdout and stderr",
+		Example: "dcctl job logs -f web\ndcctl job logs count 0",
+		Flags: func(fs *flag.FlagSet) any {
+			return fs.Bool("f", false, "follow the output until the job or task ends")
+		},
+		Run: runJobLogs,
 	}
 }
 
 func runJobLogs(ctx context.Context, env *Env, follow any, args []string) error {
 	if len(args) != 1 && len(args) != 2 {
-		return usagef("job logs needs a job and perhaps a task")
+		return usagef("job logs needs a job, and optionally a task")
 	}
 	dir, err := env.jobDir(args[0])
 	if err != nil {

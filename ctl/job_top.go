@@ -17,10 +17,12 @@ const topTasks = 100
 
 func jobTop() *Command {
 	return &Command{
-		Noun: "job", Verb: "top", Args: "[JOB]", Short: "a live table of jobs and nodes, or of what one job's tasks use",
-		Long:    "It is printed once if the output is no terminal. With plain tools: watch cat /dc/jobs/.dc/ps /dc/jobs/.dc/nodes, or JOB/tasks/*/usage",
+		Noun: "job", Verb: "top", Args: "[JOB]",
+		Short: "show a live table of jobs and nodes, or of the resources that a job's tasks use",
+		Long: "If the output is not a terminal, or with --json, the table is printed once.\n" +
+			"With plain tools: watch cat /dc/jobs/.dc/ps /dc/jobs/.dc/nodes, or /dc/jobs/JOB/tasks/*/usage",
 		Example: "dcctl job top\ndcctl job top web",
-		Flags:   func(fs *flag.FlagSet) any { return fs.Duration("every", time.Second, "`time` between two looks") },
+		Flags:   func(fs *flag.FlagSet) any { return fs.Duration("every", time.Second, "`time` between updates") },
 		Run: func(ctx context.Context, env *Env, every any, args []string) (err error) {
 			if len(args) > 1 {
 				return usagef("job top takes one job at most")
