@@ -84,7 +84,7 @@ func (d *viewDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
 			return f.Size, err
 		},
 	})
-	return &viewFile{File: read, view: d.view, path: path}, nil
+	return &viewFile{File: read, view: d.view, path: path, mode: viewAttr(f).Mode}, nil
 }
 
 func (d *viewDir) List(ctx context.Context, after string, limit int) ([]synth.DirEntry, error) {
@@ -108,6 +108,14 @@ type viewFile struct {
 	synth.File
 	view View
 	path string
+	mode uint32
+}
+
+// Attr keeps a mode of 0, which synth.Value replaces with 0444.
+func (f *viewFile) Attr(ctx context.Context) (synth.Attr, error) {
+	a, err := f.File.Attr(ctx)
+	a.Mode = f.mode
+	return a, err
 }
 
 func (f *viewFile) Getxattr(ctx context.Context, name string) ([]byte, error) {
