@@ -125,6 +125,17 @@ func TestTransactionsAndLoadsObeyModes(t *testing.T) {
 	}
 }
 
+func TestCloseReportsTheRefusalOfATransactionWhoseAnswerCannotBeRead(t *testing.T) {
+	dir, _ := tableForUsers(t)
+	expect(t, dir, users+`ann 'printf 1 > n'; export R='{"do":[{"add":"n"}]}'
+		for who in eve ann; do $who 'echo "$R" | tee .dc/txn 2>&1 >/dev/null'; echo $?; done; cat n`,
+		"tee: .dc/txn: "+denied+"\n1\n0\n2")
+	// Each process that inherits the descriptor closes it: within the request, after it, and after its newline.
+	expect(t, dir, `echo forget-errors > ../../.dc/ctl
+		{ env printf '{"do":[{"add":"n"}]}' && env echo && env true; } > .dc/txn; cat ../../.dc/errors n`, "3")
+	expect(t, dir, `{ env printf '{"do":' 2>/dev/null; env printf '[{"add":"n"}]}'; } > .dc/txn; cat n`, "4")
+}
+
 func TestALoadThatKeepsGoingNamesTheRowsThatItMayNotWrite(t *testing.T) {
 	dir, _ := tableForUsers(t)
 	expect(t, dir, rowsOfAnn, "")

@@ -20,7 +20,7 @@ type jsonAnswer struct {
 func txnSpec(s Store, t client.Descriptor) synth.CloneSpec {
 	return synth.CloneSpec{
 		Attr:  door(t, mayWrite),
-		Usage: txnUsage, AsOpener: true,
+		Usage: txnUsage, AsOpener: true, CommitOnClose: true,
 		Max: dc.MaxCommandBytes,
 		Validate: func(_ context.Context, request []byte) error {
 			_, _, err := parseTxn(request)

@@ -136,6 +136,14 @@ func TestStaleReadsObeyModes(t *testing.T) {
 	m := mountForUsers(t, nil)
 	m.expect(t, users+`echo pub > pub; echo x > own; echo x > drop; chmod 600 own; chmod 200 drop
 		eve cat .dc/stale/{pub,own,drop} 2>&1 | sed 's/.*: //'`, "pub\n"+denied+"\n"+denied)
+	m.expect(t, users+`stat -c %a .dc/{stale,at/$(revision)}/{pub,own,drop} | xargs`, "444 400 0 444 400 0")
+}
+
+func TestCloseReportsTheRefusalOfATransactionWhoseAnswerCannotBeRead(t *testing.T) {
+	m := mountForUsers(t, nil)
+	m.expect(t, users+`ann 'printf 1 > f'; export R='{"do":[{"append":"f","value":"+"}]}'
+		for who in eve ann; do $who 'echo "$R" | tee .dc/txn 2>&1 >/dev/null'; echo $?; done; cat f`,
+		"tee: .dc/txn: "+denied+"\n1\n0\n1+")
 }
 
 func TestAWatchTellsOnlyWhatItsReaderMayRead(t *testing.T) {
