@@ -328,3 +328,9 @@ func TestTimeToLive(t *testing.T) {
 		expect(t, dir, test.script, test.want)
 	}
 }
+
+func TestErrorsNameATableAndNotItsID(t *testing.T) {
+	dir, _ := tableForUsers(t)
+	expect(t, dir, `{ echo x > .dc/stat; mkdir .dc/d; chmod 600 .dc/txn; touch $(printf %0300d 0); } 2>/dev/null
+		grep -o ' kv/[^:0]*' ../../.dc/errors | uniq | xargs`, "kv/t/ kv/t/.dc/txn kv/t/.dc/d kv/t/.dc/stat")
+}

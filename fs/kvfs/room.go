@@ -164,6 +164,9 @@ type dir struct {
 
 func (d *dir) Key() string { return key(d.table, d.path, true) }
 
+// Name implements synth.IDKeyed, for the directory that is the table.
+func (d *dir) Name() string { return d.table.Name }
+
 func (d *dir) Attr(ctx context.Context) (synth.Attr, error) {
 	if d.path == "" {
 		// Attributes of the descriptor; that the table still is there the row operations tell.

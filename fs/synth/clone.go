@@ -105,7 +105,7 @@ func (h *cloneHandle) Write(ctx context.Context, data []byte, _ int64) (int, err
 	defer h.mu.Unlock()
 	if h.answer != nil { // a new request
 		if !h.answer.close() {
-			return 0, dc.Errorf(dc.Busy, "write", h.f.key, "the answer to the last request is being read")
+			return 0, dc.Errorf(dc.Busy, "write", PathOf(ctx, h.f.key), "the answer to the last request is being read")
 		}
 		h.answer, h.request = nil, nil
 	}
@@ -114,7 +114,8 @@ func (h *cloneHandle) Write(ctx context.Context, data []byte, _ int64) (int, err
 	}
 	if len(h.request)+len(data) > h.f.s.Max {
 		h.request, h.dirty, h.refused = nil, false, true
-		return 0, dc.Errorf(dc.TooLarge, "write", h.f.key, "the request exceeds the limit of %d bytes", h.f.s.Max)
+		return 0, dc.Errorf(dc.TooLarge, "write", PathOf(ctx, h.f.key),
+			"the request exceeds the limit of %d bytes", h.f.s.Max)
 	}
 	h.request = append(h.request, data...)
 	h.dirty, h.refused = true, false
@@ -257,7 +258,7 @@ func (h *cloneHandle) Release() {
 	defer cancel()
 	src, err := h.commit(ctx)
 	if err != nil {
-		Report(ctx, dc.Wrap(err, "commit", h.f.key))
+		Report(ctx, dc.Wrap(err, "commit", PathOf(ctx, h.f.key)))
 		return
 	}
 	src.Close()

@@ -2,6 +2,7 @@ package synth
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -44,9 +45,6 @@ func Ctl(key string, s CtlSpec) File {
 	if s.Attr.Mode == 0 {
 		s.Attr.Mode = 0o666
 	}
-	if s.Path == "" {
-		s.Path = key
-	}
 	f := &ctlFile{s: s}
 	read := s.Settings
 	if read == nil {
@@ -65,6 +63,9 @@ func (f *ctlFile) Open(context.Context, uint32) (Handle, error) {
 	return &ctlHandle{valueHandle: valueHandle{f: &f.valueFile}, ctl: f}, nil
 }
 
+// path is what errors call the file.
+func (f *ctlFile) path(ctx context.Context) string { return cmp.Or(f.s.Path, PathOf(ctx, f.key)) }
+
 type ctlHandle struct {
 	valueHandle
 	ctl *ctlFile
@@ -75,22 +76,23 @@ func (h *ctlHandle) Write(ctx context.Context, data []byte, _ int64) (int, error
 	text, err := strict.Text(data)
 	if err != nil {
 		h.cut.Store(h.ctl.s.WholeLines)
-		return 0, dc.Wrap(err, "ctl", h.ctl.s.Path)
+		return 0, dc.Wrap(err, "ctl", h.ctl.path(ctx))
 	}
 	if h.ctl.s.WholeLines && len(text) > 0 && !bytes.HasSuffix(text, []byte("\n")) {
 		h.cut.Store(true)
 	}
 	if h.cut.Load() {
-		return 0, dc.Errorf(dc.Invalid, "write", h.ctl.s.Path,
+		return 0, dc.Errorf(dc.Invalid, "write", h.ctl.path(ctx),
 			"this write or an earlier one did not end in a newline, so none of this one was run; open the file again and write whole lines, as echo does")
 	}
 	if len(data) > dc.MaxCtlBytes {
-		return 0, dc.Errorf(dc.TooLarge, "write", h.ctl.s.Path, "%d bytes of commands exceed the limit of %d a write", len(data), dc.MaxCtlBytes)
+		return 0, dc.Errorf(dc.TooLarge, "write", h.ctl.path(ctx),
+			"%d bytes of commands exceed the limit of %d a write", len(data), dc.MaxCtlBytes)
 	}
 	lines := strings.Split(strings.TrimSuffix(string(text), "\n"), "\n")
 	for i, line := range lines {
 		if err := h.ctl.run(ctx, line); err != nil {
-			path := h.ctl.s.Path
+			path := h.ctl.path(ctx)
 			if len(lines) > 1 {
 				path = fmt.Sprintf("%s line %d", path, i+1)
 			}

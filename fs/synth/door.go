@@ -30,7 +30,8 @@ type Door struct {
 
 	node    dc.NodeID
 	log     *slog.Logger
-	guest   *Guest // nil: the node's own mount
+	guest   *Guest  // nil: the node's own mount
+	server  *Server // of the synthetic files; nil if there is none
 	errors  errorLog
 	names   commandNames
 	blocked atomic.Int64

@@ -79,7 +79,7 @@ func (s *Server) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) f
 		GetLock(&s.locks, o.key, in, out)
 		return fuse.OK
 	}
-	if err := wholeFile(o, l); err != nil {
+	if err := wholeFile(ctx, o, l); err != nil {
 		return s.door.Status(ctx, err)
 	}
 	held, found, err := h.InTheWay(ctx, l.Owner, l.Exclusive)
@@ -96,9 +96,10 @@ func (s *Server) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) f
 	return fuse.OK
 }
 
-func wholeFile(o *open, l locktable.Lock) error {
+func wholeFile(ctx context.Context, o *open, l locktable.Lock) error {
 	if l.Start != 0 || l.End < locktable.End {
-		return dc.Errorf(dc.Unsupported, "lock", o.key, "locks here are on whole files, not on bytes %d-%d", l.Start, l.End)
+		return dc.Errorf(dc.Unsupported, "lock", PathOf(ctx, o.key),
+			"locks here are on whole files, not on bytes %d-%d", l.Start, l.End)
 	}
 	return nil
 }
@@ -140,7 +141,7 @@ func (s *Server) setLock(ctx context.Context, in *fuse.LkIn, wait bool) fuse.Sta
 	if !ok {
 		return s.door.Status(ctx, SetLock(ctx, &s.locks, o.key, in, wait))
 	}
-	if err := wholeFile(o, l); err != nil {
+	if err := wholeFile(ctx, o, l); err != nil {
 		return s.door.Status(ctx, err)
 	}
 	if typ == unix.F_UNLCK {

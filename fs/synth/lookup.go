@@ -20,7 +20,7 @@ func (s *Server) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, o
 	}
 	ctx, done := s.door.Context(cancel, h, dc.OpTimeout)
 	defer done()
-	if err := fits(d, name); err != nil {
+	if err := fits(ctx, d, name); err != nil {
 		return s.door.Status(ctx, err)
 	}
 	s.settle(ctx, d.Key())
@@ -42,12 +42,12 @@ func (s *Server) Enter(cancel <-chan struct{}, h *fuse.InHeader, n Node, out *fu
 }
 
 // fits says whether a directory's entry can have a name; the error names the limit and not the whole name.
-func fits(d Dir, name string) error {
+func fits(ctx context.Context, d Dir, name string) error {
 	if len(name) <= dc.MaxNameBytes {
 		return nil
 	}
-	return dc.Errorf(dc.NameTooLong, "name", d.Key()+"/"+strings.ToValidUTF8(name[:32], "")+"...", "a name of %d bytes exceeds the limit of %d (MaxNameBytes)",
-		len(name), dc.MaxNameBytes)
+	return dc.Errorf(dc.NameTooLong, "name", pathIn(ctx, d, strings.ToValidUTF8(name[:32], "")+"..."),
+		"a name of %d bytes exceeds the limit of %d (MaxNameBytes)", len(name), dc.MaxNameBytes)
 }
 
 // entry tells the kernel of a node.
@@ -162,7 +162,7 @@ func (s *Server) setAttr(ctx context.Context, n Node, in *fuse.SetAttrIn) error 
 				return err
 			}
 		} else if _, ok := n.(File); !ok {
-			return dc.Errorf(dc.Invalid, "truncate", n.Key(), "not a file that can be written")
+			return dc.Errorf(dc.Invalid, "truncate", PathOf(ctx, n.Key()), "not a file that can be written")
 		}
 	}
 	var mode, uid, gid *uint32
@@ -192,7 +192,7 @@ func (s *Server) setAttr(ctx context.Context, n Node, in *fuse.SetAttrIn) error 
 	if mode == nil && uid == nil && gid == nil && (now || in.Valid&fuse.FATTR_SIZE != 0) {
 		return nil // touch(1), and the time that comes along with a truncation
 	}
-	return dc.Errorf(dc.NotOwner, "setattr", n.Key(), "this file's mode, owner and times cannot be set")
+	return dc.Errorf(dc.NotOwner, "setattr", PathOf(ctx, n.Key()), "this file's mode, owner and times cannot be set")
 }
 
 // Access implements fuse.RawFileSystem; the kernel itself checks modes.

@@ -16,15 +16,15 @@ func (s *Server) change(cancel <-chan struct{}, h *fuse.InHeader, name string, f
 	}
 	ctx, done := s.door.Context(cancel, h, dc.OpTimeout)
 	defer done()
-	if err := fits(d, name); err != nil {
+	if err := fits(ctx, d, name); err != nil {
 		return s.door.Status(ctx, err)
 	}
 	return s.door.Status(ctx, fn(ctx, d))
 }
 
 // cannot is the error of a directory that lacks an operation.
-func cannot(op string, d Dir, name, why string) error {
-	return dc.Errorf(dc.NotOwner, op, d.Key()+"/"+name, "%s", why)
+func cannot(ctx context.Context, op string, d Dir, name, why string) error {
+	return dc.Errorf(dc.NotOwner, op, pathIn(ctx, d, name), "%s", why)
 }
 
 // Mkdir implements fuse.RawFileSystem.
@@ -50,7 +50,7 @@ func mkdir(ctx context.Context, d Dir, name string, mode, umask uint32) (Node, e
 	case Mkdirer:
 		return m.Mkdir(ctx, name, mode&^umask)
 	}
-	return nil, cannot("mkdir", d, name, "directories cannot be made here")
+	return nil, cannot(ctx, "mkdir", d, name, "directories cannot be made here")
 }
 
 // Unlink implements fuse.RawFileSystem.
@@ -58,7 +58,7 @@ func (s *Server) Unlink(cancel <-chan struct{}, h *fuse.InHeader, name string) f
 	return s.change(cancel, h, name, func(ctx context.Context, d Dir) error {
 		u, ok := d.(Unlinker)
 		if !ok {
-			return cannot("unlink", d, name, "files cannot be removed here")
+			return cannot(ctx, "unlink", d, name, "files cannot be removed here")
 		}
 		return u.Unlink(ctx, name)
 	})
@@ -69,7 +69,7 @@ func (s *Server) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) fu
 	return s.change(cancel, h, name, func(ctx context.Context, d Dir) error {
 		r, ok := d.(Rmdirer)
 		if !ok {
-			return cannot("rmdir", d, name, "directories cannot be removed here")
+			return cannot(ctx, "rmdir", d, name, "directories cannot be removed here")
 		}
 		return r.Rmdir(ctx, name)
 	})
@@ -89,12 +89,12 @@ func (s *Server) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName
 		return fuse.EXDEV
 	}
 	return s.change(cancel, &in.InHeader, name, func(ctx context.Context, d Dir) error {
-		if err := fits(to, newName); err != nil {
+		if err := fits(ctx, to, newName); err != nil {
 			return err
 		}
 		r, ok := d.(Renamer)
 		if !ok {
-			return cannot("rename", d, name, "files cannot be renamed here")
+			return cannot(ctx, "rename", d, name, "files cannot be renamed here")
 		}
 		return r.Rename(ctx, name, to, newName, in.Flags)
 	})
@@ -106,7 +106,7 @@ func (s *Server) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, 
 	failed := s.change(cancel, &in.InHeader, name, func(ctx context.Context, d Dir) error {
 		c, ok := d.(Creator)
 		if !ok {
-			return cannot("create", d, name, "files cannot be made here")
+			return cannot(ctx, "create", d, name, "files cannot be made here")
 		}
 		n, h, err := c.Create(ctx, name, in.Flags, in.Mode&0o7777)
 		if err != nil {

@@ -22,7 +22,7 @@ type replay struct {
 }
 
 func (r *replay) Read(ctx context.Context, dst []byte, off int64) (int, error) {
-	if n, err := r.again(dst, off); n > 0 || err != nil {
+	if n, err := r.again(ctx, dst, off); n > 0 || err != nil {
 		return n, err
 	}
 	n, err := r.from.Read(ctx, dst, off)
@@ -36,14 +36,14 @@ func (r *replay) Read(ctx context.Context, dst []byte, off int64) (int, error) {
 }
 
 // again reads what has been read before; 0 bytes if off is where the answer goes on.
-func (r *replay) again(dst []byte, off int64) (int, error) {
+func (r *replay) again(ctx context.Context, dst []byte, off int64) (int, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if len(r.kept) == 0 {
 		r.start = off
 	}
 	if end := r.start + int64(len(r.kept)); off < r.start || off > end {
-		return 0, dc.Errorf(dc.Invalid, "read", r.key,
+		return 0, dc.Errorf(dc.Invalid, "read", PathOf(ctx, r.key),
 			"an answer is read in order: offset %d is outside %d to %d, which can be read now", off, r.start, end)
 	}
 	return copy(dst, r.kept[off-r.start:]), nil

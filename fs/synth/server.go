@@ -88,7 +88,7 @@ type settling struct {
 
 // NewServer serves root, whose node id is [RootID].
 func NewServer(door *Door, root Dir) *Server {
-	return &Server{
+	door.server = &Server{
 		RawFileSystem: fuse.NewDefaultRawFileSystem(),
 		door:          door,
 		root:          root,
@@ -100,6 +100,7 @@ func NewServer(door *Door, root Dir) *Server {
 		handles:       make(map[uint64]*open),
 		dirs:          make(map[uint64]*dirHandle),
 	}
+	return door.server
 }
 
 // String implements fuse.RawFileSystem.

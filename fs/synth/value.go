@@ -59,13 +59,14 @@ func (f *valueFile) Attr(ctx context.Context) (Attr, error) {
 	return a, err
 }
 
-func (f *valueFile) Open(_ context.Context, flags uint32) (Handle, error) {
+func (f *valueFile) Open(ctx context.Context, flags uint32) (Handle, error) {
 	writes := flags&unix.O_ACCMODE != unix.O_RDONLY
 	if writes && f.s.Write == nil {
-		return nil, dc.Errorf(dc.Denied, "open", f.key, "the file is read-only")
+		return nil, dc.Errorf(dc.Denied, "open", PathOf(ctx, f.key), "the file is read-only")
 	}
 	if writes && flags&unix.O_APPEND != 0 {
-		return nil, dc.Errorf(dc.Unsupported, "open", f.key, "a value cannot be appended to: write it whole, with > instead of >>")
+		return nil, dc.Errorf(dc.Unsupported, "open", PathOf(ctx, f.key),
+			"a value cannot be appended to: write it whole, with > instead of >>")
 	}
 	return &valueHandle{f: f}, nil
 }
@@ -106,10 +107,12 @@ func (h *valueHandle) Write(ctx context.Context, data []byte, off int64) (int, e
 	case off == int64(len(image)):
 		image = append(image[:len(image):len(image)], data...)
 	default:
-		return 0, dc.Errorf(dc.Invalid, "write", h.f.key, "a value is written whole from its start, not at offset %d", off)
+		return 0, dc.Errorf(dc.Invalid, "write", PathOf(ctx, h.f.key),
+			"a value is written whole from its start, not at offset %d", off)
 	}
 	if len(image) > h.f.s.Max {
-		return 0, dc.Errorf(dc.TooLarge, "write", h.f.key, "%d bytes exceed the limit of %d", len(image), h.f.s.Max)
+		return 0, dc.Errorf(dc.TooLarge, "write", PathOf(ctx, h.f.key),
+			"%d bytes exceed the limit of %d", len(image), h.f.s.Max)
 	}
 	if err := h.f.s.Write(ctx, image); err != nil {
 		return 0, err

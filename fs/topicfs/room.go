@@ -148,6 +148,9 @@ type topicDir struct{ topic }
 
 var _ synth.Attrser = topicDir{}
 
+// Name implements synth.IDKeyed.
+func (d topicDir) Name() string { return d.d.Name }
+
 // An innerDir is a directory whose files are made for each look-up, so that they have the present owner and mode also
 // for a process that has it as its working directory.
 type innerDir struct {

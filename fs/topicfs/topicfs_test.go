@@ -276,3 +276,11 @@ func TestALogThatIsOpenStaysAsItIsWhileOldMessagesGo(t *testing.T) {
 		m.refuse(t, "echo '"+bad+"' > t/.dc/ctl", "unlimited")
 	}
 }
+
+func TestErrorsNameATopicAndNotItsID(t *testing.T) {
+	m := members(t, 1)[0]
+	m.expect(t, "mkdir orders orders/groups/workers", "")
+	m.refuse(t, "echo nonsense > orders/groups/workers/ctl", "ctl topics/orders/groups/workers/ctl: ")
+	m.refuse(t, "echo nonsense > orders/.dc/ctl", "ctl topics/orders/.dc/ctl: ")
+	m.refuse(t, "touch orders/file", "create topics/orders/file: ")
+}

@@ -276,7 +276,7 @@ func (h *Handle) lock(ctx context.Context) error {
 	case <-h.turn:
 		return nil
 	case <-ctx.Done():
-		return dc.Errorf(dc.KindOf(ctx.Err()), "write", h.key, "%w", ctx.Err())
+		return dc.Errorf(dc.KindOf(ctx.Err()), "write", synth.PathOf(ctx, h.key), "%w", ctx.Err())
 	}
 }
 
