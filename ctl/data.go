@@ -83,7 +83,7 @@ func writeDataStatus(w io.Writer, st *dcpb.DataCareReply) error {
 		}
 	}
 	if st.Short > 0 {
-		fmt.Fprintf(t, "wait for a node\t%d: none that is up has room and not a copy already\n", st.Short)
+		fmt.Fprintf(t, "wait for a node\t%d: every node that is up is full or already has a copy\n", st.Short)
 	}
 	if st.Lost > 0 {
 		fmt.Fprintf(t, "no copy up\t%d, such as %s\n", st.Lost, st.LostBlocks[0])

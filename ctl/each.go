@@ -119,7 +119,7 @@ func (r *eachRun) look() error {
 	case s.Running > 0:
 		r.since = time.Now()
 	case s.Desired == 0 && strings.HasPrefix(whyOf(r.dir), "no node") || time.Since(r.since) > r.timeout:
-		return fmt.Errorf("given up: %s", strings.TrimSpace(whyOf(r.dir)))
+		return fmt.Errorf("gave up: %s", strings.TrimSpace(whyOf(r.dir)))
 	case !r.told:
 		r.told = true
 		fmt.Fprint(r.env.Stderr, whyOf(r.dir))

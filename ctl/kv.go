@@ -19,28 +19,32 @@ import (
 )
 
 func kvSplit() *Command {
-	return onRanges("split", "KEY", "users m", "divide a table: from the row KEY on it is a range of its own",
-		"A transaction lies in one range, so split where rows have nothing to do with each other.")
+	return onRanges("split", "KEY", "users m", "split a table's range in two; the new range starts at KEY",
+		"A transaction cannot span ranges, so choose a KEY that does not separate rows that change together.")
 }
 
 func kvMerge() *Command {
-	return onRanges("merge", "KEY", "users m", "join the range that begins at KEY to the one before", "It is moved to that one's group first.")
+	return onRanges("merge", "KEY", "users m", "merge the range that starts at KEY into the previous range",
+		"If the two are in different groups, the range first moves to the group of the previous one.")
 }
 
 func kvMove() *Command {
-	return onRanges("move", "START GROUP", "users m kv/1", "move a range to another group while it is read and written",
-		"START is - for the first range. GROUP is named like kv/1, which is made if there are nodes enough, or like g7.")
+	return onRanges("move", "START GROUP", "users m kv/1", "move a range to another group while it is in use",
+		"START is the start of the range, or - for the first range. GROUP is a name such as kv/1 or an id such as "+
+			"g7. A group with such a name is created if needed and if there are enough nodes.")
 }
 
 func kvSpread() *Command {
-	return onRanges("spread", "", "users", "deal a table's ranges out to as many groups as there are nodes", "They are read and written meanwhile.")
+	return onRanges("spread", "", "users", "spread a table's ranges over as many groups as there are nodes",
+		"The table can be read and written while its ranges move.")
 }
 
 // onRanges is a command that writes a line to a table's ctl, waits until that is done, and shows the ranges.
 func onRanges(verb, words, example, short, long string) *Command {
 	return &Command{
 		Noun: "kv", Verb: verb, Args: strings.TrimSpace("TABLE " + words), Short: short, Example: "dcctl kv " + verb + " " + example,
-		Long: long + " Prints the table's ranges, a line each: start, end, group, leader, bytes.\n" +
+		Long: long + " Prints one line for each range of the table: its start, end, group, leader " +
+			"and bytes.\n" +
 			"With plain tools: echo " + strings.TrimSpace(verb+" "+words) + " > /dc/kv/TABLE/.dc/ctl; cat /dc/kv/TABLE/.dc/ranges",
 		Run: func(ctx context.Context, env *Env, _ any, args []string) error {
 			if len(args) != 1+len(strings.Fields(words)) {
@@ -77,7 +81,8 @@ func (e *Env) tellTable(table, line string) error {
 		case nil:
 			return nil
 		case unix.EAGAIN, unix.EINTR:
-			fmt.Fprintf(e.Stderr, "dcctl: not done after %s, waiting on (dcctl why; dcctl kv top %s)\n", time.Since(began).Round(time.Second), table)
+			fmt.Fprintf(e.Stderr, "dcctl: not done after %s, still waiting (see dcctl why and dcctl kv top %s)\n",
+				time.Since(began).Round(time.Second), table)
 		default:
 			return &os.PathError{Op: "write", Path: path, Err: err}
 		}
@@ -86,10 +91,13 @@ func (e *Env) tellTable(table, line string) error {
 
 func kvTop() *Command {
 	return &Command{
-		Noun: "kv", Verb: "top", Args: "[TABLE...]", Short: "a live table of ranges, the busiest first",
-		Long:    "Load is operations a second over five seconds. It is printed once if the output is no terminal. With plain tools: watch cat /dc/kv/TABLE/.dc/top",
+		Noun: "kv", Verb: "top", Args: "[TABLE...]",
+		Short: "show a live table of ranges, busiest first",
+		Long: "The load is in operations per second, averaged over five seconds. If the output is not a " +
+			"terminal, the table is printed once.\n" +
+			"With plain tools: watch cat /dc/kv/TABLE/.dc/top",
 		Example: "dcctl kv top\ndcctl kv top users",
-		Flags:   func(fs *flag.FlagSet) any { return fs.Duration("every", time.Second, "`time` between two looks") },
+		Flags:   func(fs *flag.FlagSet) any { return fs.Duration("every", time.Second, "`time` between updates") },
 		Run: func(ctx context.Context, env *Env, every any, tables []string) (err error) {
 			if env.Mount, err = env.mount(); err != nil {
 				return err

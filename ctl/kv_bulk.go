@@ -57,8 +57,10 @@ func (e *Env) openInTable(table, file, line string) (*os.File, error) {
 func kvDump() *Command {
 	return &Command{
 		Noun: "kv", Verb: "dump", Args: "TABLE FILE", Short: "write all keys and values to a file, as JSON lines",
-		Long: "FILE appears when it is whole. If the table has history, it is as of one revision, and a dump that was cut off goes on where it was when it is run again; until then it is FILE.part. " +
-			"With plain tools: .dc/scan with at= and after=",
+		Long: "The dump is written to FILE.part and renamed to FILE when it is complete. If the table keeps " +
+			"history, the dump shows the table at one revision, and running the command again resumes an " +
+			"interrupted dump.\n" +
+			"With plain tools: read /dc/kv/TABLE/.dc/scan with at= and after=",
 		Example: "dcctl kv dump users users.jsonl",
 		Run: func(ctx context.Context, env *Env, _ any, args []string) error {
 			if len(args) != 2 {
@@ -87,7 +89,7 @@ func runKVDump(env *Env, table, file string) error {
 	}
 	defer part.Close()
 	if err := unix.Flock(int(part.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return fmt.Errorf("another dump writes %s: %w", part.Name(), err)
+		return fmt.Errorf("another dump is writing %s: %w", part.Name(), err)
 	}
 	request, err := resumeDump(env, table, part, file+".at", now)
 	if err != nil {
@@ -119,7 +121,7 @@ func resumeDump(env *Env, table string, part *os.File, markFile string, now dump
 			return "format=json", err
 		}
 	} else {
-		fmt.Fprintf(env.Stderr, "dcctl: going on with %s, as of revision %d\n", part.Name(), was.Revision)
+		fmt.Fprintf(env.Stderr, "dcctl: resuming %s at revision %d\n", part.Name(), was.Revision)
 	}
 	last, size := "", int64(0)
 	for lines := bufio.NewReader(part); ; {

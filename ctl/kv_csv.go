@@ -33,7 +33,7 @@ func (o *csvOptions) check() error {
 		o.delimiter = "\t"
 	}
 	if o.delimiter != "" && !isDelimiter(o.delimiter) {
-		return usagef("--delimiter is one character or tab, not %q", o.delimiter)
+		return usagef("--delimiter must be one character or the word tab, not %q", o.delimiter)
 	}
 	for _, column := range []string{o.key, o.value} {
 		if _, err := strconv.Atoi(column); err != nil && column != "" {

@@ -37,22 +37,25 @@ type loadOptions struct {
 
 func kvLoad() *Command {
 	return &Command{
-		Noun: "kv", Verb: "load", Args: "TABLE [FILE]", Short: "load rows in bulk: JSON lines, TSV, CSV or frames",
-		Long: "Reads FILE, or standard input, and prints the number of rows. Each line is {\"key\":..,\"value\":..} or " +
-			"KEY<TAB>VALUE, in UTF-8 or UTF-16, with LF or CRLF. The input is CSV if a flag says so, if FILE ends in .csv, " +
-			"or if it has commas or semicolons and no line of the other formats. In CSV the key is the first column. " +
-			"With --header the value is a JSON object of all columns; without, it is the other column of two, or a JSON " +
-			"array of more. With plain tools (not for CSV): cat rows > /dc/kv/TABLE/.dc/load",
+		Noun: "kv", Verb: "load", Args: "TABLE [FILE]",
+		Short: "load rows in bulk from JSON lines, TSV, CSV or binary frames",
+		Long: "Reads FILE, or standard input, and prints the number of rows loaded. Each line is " +
+			"{\"key\":..,\"value\":..} or KEY<TAB>VALUE, in UTF-8 or UTF-16, and ends in LF or CRLF.\n" +
+			"The input is read as CSV if a flag says so, if FILE ends in .csv, or if it has commas or " +
+			"semicolons and no line in the other formats. By default the key is the first column. With " +
+			"--header, the value is a JSON object of all columns. Without it, the value is the second column " +
+			"if there are two, or a JSON array if there are more.\n" +
+			"With plain tools (not for CSV): cat rows > /dc/kv/TABLE/.dc/load",
 		Example: "dcctl kv load users < users.jsonl\ndcctl kv load users users.csv --header --key email",
-		Exits:   ", 3 lines were left out",
+		Exits:   ", 3 invalid lines were skipped",
 		Flags: func(fs *flag.FlagSet) any {
 			o := &loadOptions{}
 			fs.StringVar(&o.format, "format", "", "the `format` of the input: json, tsv, csv or binary")
-			fs.BoolVar(&o.keepGoing, "keep-going", false, "leave out bad lines, and name each")
-			fs.BoolVar(&o.isBinary, "binary", false, "read frames, as kv scan --format binary writes them")
+			fs.BoolVar(&o.keepGoing, "keep-going", false, "skip invalid lines and report each one")
+			fs.BoolVar(&o.isBinary, "binary", false, "read the frames that kv scan --format binary writes")
 			fs.BoolVar(&o.isCSV, "csv", false, "the same as --format csv")
 			fs.BoolVar(&o.csv.header, "header", false, "CSV: the first row names the columns")
-			fs.StringVar(&o.csv.key, "key", "", "CSV: the `column` of the key, by name or by number from 1")
+			fs.StringVar(&o.csv.key, "key", "", "CSV: the `column` that holds the key, by name or by number from 1")
 			fs.StringVar(&o.csv.value, "value", "", "CSV: store only this `column` as the value")
 			fs.StringVar(&o.csv.delimiter, "delimiter", "", "CSV: the `character` between columns, or tab (default: detect it)")
 			return o
@@ -76,7 +79,7 @@ func (o *loadOptions) settleFormat() error {
 	wantsCSV := o.isCSV || o.csv != (csvOptions{})
 	switch {
 	case !slices.Contains([]string{"", "json", "tsv", "csv", "binary"}, o.format):
-		return usagef("--format is json, tsv, csv or binary, not %q", o.format)
+		return usagef("--format must be json, tsv, csv or binary, not %q", o.format)
 	case o.isBinary && cmp.Or(o.format, "binary") != "binary":
 		return usagef("--binary contradicts --format %s", o.format)
 	case o.isBinary:
@@ -89,7 +92,7 @@ func (o *loadOptions) settleFormat() error {
 		o.format, o.csv.delimiter = "csv", "tab"
 	}
 	if cmp.Or(o.format, "csv") != "csv" {
-		return usagef("--csv, --header, --key, --value and --delimiter do not go with the format %s", o.format)
+		return usagef("--csv, --header, --key, --value and --delimiter cannot be used with the format %s", o.format)
 	}
 	o.format = "csv"
 	return o.csv.check()
@@ -111,7 +114,8 @@ func runKVLoad(env *Env, o *loadOptions, table, file string) error {
 	text := bufio.NewReaderSize(&stickyReader{r: strict.NewReader(rows)}, sampleBytes)
 	if o.format == "" && looksLikeCSV(text, strings.EqualFold(filepath.Ext(file), ".csv")) {
 		o.format = "csv"
-		fmt.Fprintln(env.Stderr, "dcctl: reading CSV; the first row is loaded too (--header takes it for column names)")
+		fmt.Fprintln(env.Stderr,
+			"dcctl: reading CSV; the first row is loaded too (use --header if it holds column names)")
 	}
 	if start, _ := text.Peek(text.Buffered()); o.format == "" && quotedTSV.Match(start) {
 		fmt.Fprintln(env.Stderr, "dcctl: in TSV, quotes are part of keys and values (--delimiter tab removes them)")

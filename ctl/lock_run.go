@@ -90,7 +90,7 @@ func (l heldLock) watch(ctx context.Context, ended <-chan struct{}) error {
 		})
 		cancel()
 		if errors.Is(err, context.DeadlineExceeded) {
-			return errors.New("this node's daemon has not renewed it in time")
+			return errors.New("this node's daemon did not renew it in time")
 		}
 		if err != nil || last {
 			return err

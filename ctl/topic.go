@@ -15,8 +15,9 @@ func topicCommands() []*Command {
 	return []*Command{
 		listCommand("topic", "topics", "list the topics", "", "ls /dc/topics"),
 		{
-			Noun: "topic", Verb: "stat", Args: "TOPIC", Short: "show how much a topic holds, and its partitions",
-			Long: "With plain tools: cd /dc/topics/TOPIC/.dc; cat stat partitions", Example: "dcctl topic stat orders",
+			Noun: "topic", Verb: "stat", Args: "TOPIC",
+			Short: "show a topic's size and its partitions",
+			Long:  "With plain tools: cd /dc/topics/TOPIC/.dc; cat stat partitions", Example: "dcctl topic stat orders",
 			Run: runTopicStat,
 		},
 		topicPublish(),
@@ -33,8 +34,11 @@ func topicCommands() []*Command {
 			},
 		},
 		{
-			Noun: "topic", Verb: "lag", Args: "TOPIC [GROUP ...]", Short: "show where consumer groups are in each partition",
-			Long:    "OFFSET is the first message that is not acknowledged, NEXT the first that was never delivered. With plain tools: cat /dc/topics/TOPIC/groups/GROUP/partitions",
+			Noun: "topic", Verb: "lag", Args: "TOPIC [GROUP ...]",
+			Short: "show the position of consumer groups in each partition",
+			Long: "OFFSET is the first message that has not been acknowledged. NEXT is the first message that " +
+				"has never been delivered.\n" +
+				"With plain tools: cat /dc/topics/TOPIC/groups/GROUP/partitions",
 			Example: "dcctl topic lag orders billing",
 			Run: func(_ context.Context, env *Env, _ any, args []string) error {
 				if len(args) == 0 {
@@ -76,12 +80,15 @@ func topicTail() *Command {
 	}
 	return &Command{
 		Noun: "topic", Verb: "tail", Args: "TOPIC", Short: "print new messages as they arrive",
-		Long:    "With --json each comes with its offset, time, key and headers. With plain tools: cat /dc/topics/TOPIC/tail, or .dc/fetch",
+		Long: "With --json, each message is printed with its offset, time, key and headers.\n" +
+			"With plain tools: cat /dc/topics/TOPIC/tail, or read .dc/fetch",
 		Example: "dcctl topic tail orders\ndcctl topic tail orders --from -10m --json",
 		Flags: func(fs *flag.FlagSet) any {
 			o := &opts{}
-			fs.StringVar(&o.from, "from", "latest", "begin at this `position`: earliest, an offset, -N, a time, or one as -10m")
-			fs.IntVar(&o.partition, "partition", -1, "only the partition of this `number`")
+			fs.StringVar(&o.from, "from", "latest",
+				"start at this `position`: earliest, latest, an offset, -N (before the end), a time, or an age such "+
+					"as -10m")
+			fs.IntVar(&o.partition, "partition", -1, "read only the partition with this `number`")
 			return o
 		},
 		Run: func(ctx context.Context, env *Env, given any, args []string) error {

@@ -35,9 +35,10 @@ type envelope struct {
 
 func envelopeFlags(fs *flag.FlagSet) *envelope {
 	e := &envelope{Headers: map[string]string{}}
-	fs.StringVar(&e.Key, "key", "", "messages with one `key` keep their order")
-	fs.UintVar(&e.Priority, "priority", 0, "a `number` up to 9; higher is delivered first")
-	fs.Func("header", "a header, `name=value`; may be repeated", func(s string) error {
+	fs.StringVar(&e.Key, "key", "", "the message's `key`; messages with the same key stay in order")
+	fs.UintVar(&e.Priority, "priority", 0,
+		"the priority, a `number` from 0 to 9; higher priorities are delivered first")
+	fs.Func("header", "add a header, as `name=value`; may be repeated", func(s string) error {
 		name, value, ok := strings.Cut(s, "=")
 		if first, again := e.Headers[name]; again && first != value {
 			return fmt.Errorf("the header %q is given twice", name)
@@ -69,13 +70,17 @@ func (e envelope) produce(env *Env, topic string, out io.Writer, values ...[]byt
 func topicPublish() *Command {
 	return &Command{
 		Noun: "topic", Verb: "publish", Args: "TOPIC [MESSAGE]", Short: "publish one message, or each line of standard input",
-		Long:    "Returns when they are on disk on a majority; with --json it prints their offsets. With plain tools: echo MESSAGE >> /dc/topics/TOPIC/log, or .dc/produce",
+		Long: "Returns when the messages are on disk on a majority of the replicas. With --json, it prints " +
+			"their offsets.\n" +
+			"With plain tools: echo MESSAGE >> /dc/topics/TOPIC/log, or write to .dc/produce",
 		Example: "dcctl topic publish orders 'order 1' --key ada --id order-1\ndcctl topic publish orders < orders.txt",
 		Flags: func(fs *flag.FlagSet) any {
 			e := envelopeFlags(fs)
-			fs.StringVar(&e.Delay, "delay", "", "publish after this `duration`")
-			fs.StringVar(&e.ID, "id", "", "a MESSAGE with an `id` is published once, however often this is run")
-			fs.BoolVar(&e.raw, "raw", false, "keep every byte of each line: byte order marks, CRs, and blank lines between JSON")
+			fs.StringVar(&e.Delay, "delay", "", "delay publishing by this `duration`")
+			fs.StringVar(&e.ID, "id", "",
+				"deduplicate MESSAGE by this `id`, so that repeating the command publishes it only once")
+			fs.BoolVar(&e.raw, "raw", false,
+				"keep every byte of each line, including byte order marks, CRs and blank lines between JSON")
 			return e
 		},
 		Run: func(ctx context.Context, env *Env, opts any, args []string) error {
@@ -87,9 +92,9 @@ func topicPublish() *Command {
 			case len(args) == 2:
 				return e.produce(env, args[0], out, []byte(args[1]))
 			case len(args) != 1:
-				return usagef("topic publish needs a topic and perhaps a message")
+				return usagef("topic publish needs a topic, and optionally a message")
 			case e.ID != "":
-				return usagef("--id is for one message, not for the lines of standard input")
+				return usagef("--id needs a MESSAGE argument; it cannot be used for the lines of standard input")
 			}
 			split := textLines
 			if e.raw {
@@ -136,8 +141,10 @@ func topicCall() *Command {
 	}
 	return &Command{
 		Noun: "topic", Verb: "call", Args: "TOPIC MESSAGE", Short: "publish a request and print the reply",
-		Long: "The request has the header reply-to, which names a temporary topic; the first message published there is the reply. Who serves requests finds " +
-			"the header in take.json. With plain tools: see dc-topics.",
+		Long: "The request gets a reply-to header that names a temporary topic. The first message that is " +
+			"published to that topic is the reply. A server finds the header by reading requests from its " +
+			"group's take.json.\n" +
+			"With plain tools: see the manual page dc-topics.",
 		Example: "dcctl topic call prices 'item 17' --timeout 5s",
 		Exits:   ", 3 no reply came in time",
 		Flags: func(fs *flag.FlagSet) any {
@@ -148,7 +155,7 @@ func topicCall() *Command {
 		Run: func(ctx context.Context, env *Env, given any, args []string) error {
 			o := given.(*opts)
 			if len(args) != 2 || o.timeout <= 0 {
-				return usagef("topic call needs a topic, a message and a timeout over 0")
+				return usagef("topic call needs a topic, a message and a positive timeout")
 			}
 			return runTopicCall(ctx, env, args[0], []byte(args[1]), o.envelope, o.timeout)
 		},

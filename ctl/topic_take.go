@@ -33,14 +33,15 @@ const (
 func topicTake() *Command {
 	return &Command{
 		Noun: "topic", Verb: "take", Args: "TOPIC GROUP [-- CMD [ARG ...]]",
-		Short: "take messages from a consumer group until interrupted; print each, or run a command for each",
-		Long: "Without CMD a message is acknowledged when the program behind the pipe has read it, or when it is " +
-			"written to a file or terminal. With CMD the message is the command's standard input, and DC_PARTITION, " +
-			"DC_OFFSET and DC_DELIVERIES describe it. Its lease is extended while the command runs. Exit status 0 " +
-			"acknowledges it; any other gives it back for another try. " +
+		Short: "consume messages until interrupted: print each, or run a command for each",
+		Long: "Without CMD, each message is printed. It is acknowledged when the next program in the " +
+			"pipeline has read it, or when it has been written to a file or terminal.\n" +
+			"With CMD, the message is the command's standard input, and the variables DC_PARTITION, DC_OFFSET " +
+			"and DC_DELIVERIES describe it. Its lease is extended while the command runs. Exit status 0 " +
+			"acknowledges the message; after any other status it is delivered again.\n" +
 			"With plain tools: while read -r m; do ...; done < /dc/topics/TOPIC/groups/GROUP/next",
 		Example: "dcctl topic take orders billing\ndcctl topic take orders billing -- ./send-invoice",
-		Exits:   ", 141 the program behind the pipe has closed it",
+		Exits:   ", 141 the next program in the pipeline closed the pipe",
 		Flags:   func(fs *flag.FlagSet) any { return fs },
 		Run: func(ctx context.Context, env *Env, flags any, args []string) error {
 			afterDashes := flags.(*flag.FlagSet).NArg()

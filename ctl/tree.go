@@ -34,18 +34,19 @@ func kvCommands() []*Command {
 			Example: "dcctl kv scan users --prefix a --limit 10",
 			Flags: func(fs *flag.FlagSet) any {
 				o := &scanOpts{}
-				fs.StringVar(&o.from, "from", "", "first `key`")
-				fs.StringVar(&o.to, "to", "", "end before this `key`")
-				fs.StringVar(&o.prefix, "prefix", "", "keys with this `prefix` only")
-				fs.StringVar(&o.after, "after", "", "go on after this `key`")
-				fs.StringVar(&o.at, "at", "", "as of this `revision`")
-				fs.StringVar(&o.match, "match", "", "values with this `regexp` only")
-				fs.StringVar(&o.bounds, "range", "", "rows of the ranges between two bounds of .dc/ranges only: `START/END`")
-				fs.StringVar(&o.format, "format", "json", "json, tsv or binary")
-				fs.IntVar(&o.limit, "limit", 0, "at most so many `rows`")
-				fs.BoolVar(&o.keys, "keys-only", false, "leave out the values")
-				fs.BoolVar(&o.reverse, "reverse", false, "last key first")
-				fs.BoolVar(&o.skipDenied, "skip-denied", false, "do not fail when rows that you may not read are left out")
+				fs.StringVar(&o.from, "from", "", "start at this `key`")
+				fs.StringVar(&o.to, "to", "", "stop before this `key`")
+				fs.StringVar(&o.prefix, "prefix", "", "print only keys with this `prefix`")
+				fs.StringVar(&o.after, "after", "", "start after this `key`")
+				fs.StringVar(&o.at, "at", "", "read the table as it was at this `revision`")
+				fs.StringVar(&o.match, "match", "", "print only rows whose value matches this `regexp`")
+				fs.StringVar(&o.bounds, "range", "",
+					"scan only the ranges between two bounds from .dc/ranges, given as `START/END`")
+				fs.StringVar(&o.format, "format", "json", "the output format: json, tsv or binary")
+				fs.IntVar(&o.limit, "limit", 0, "print at most this many `rows`")
+				fs.BoolVar(&o.keys, "keys-only", false, "print keys without their values")
+				fs.BoolVar(&o.reverse, "reverse", false, "scan in descending key order")
+				fs.BoolVar(&o.skipDenied, "skip-denied", false, "skip rows that you may not read, instead of failing")
 				return o
 			},
 			Run: func(_ context.Context, env *Env, opts any, args []string) error {
@@ -96,8 +97,9 @@ func lockCommands() []*Command {
 	type runOpts struct{ shared, try bool }
 	return []*Command{
 		{
-			Noun: "lock", Verb: "ls", Short: "list who holds and who waits for which lock",
-			Long: "With plain tools: cat /dc/lock/.dc/locks", Example: "dcctl lock ls",
+			Noun: "lock", Verb: "ls",
+			Short: "list the holders and waiters of all locks",
+			Long:  "With plain tools: cat /dc/lock/.dc/locks", Example: "dcctl lock ls",
 			Run: func(_ context.Context, env *Env, _ any, args []string) error {
 				if len(args) > 0 {
 					return usagef("lock ls takes no arguments")
@@ -106,15 +108,18 @@ func lockCommands() []*Command {
 			},
 		},
 		{
-			Noun: "lock", Verb: "run", Args: "LOCK [--] COMMAND [ARG ...]", Short: "run a command while holding a lock of the cluster",
-			Long: "Waits for the lock; the command finds its fencing token in DC_FENCE. If the lock is lost, " +
-				"the command and all its descendants get SIGTERM, and SIGKILL half a second later. With plain tools: flock /dc/lock/LOCK COMMAND",
+			Noun: "lock", Verb: "run", Args: "LOCK [--] COMMAND [ARG ...]",
+			Short: "run a command while holding a cluster-wide lock",
+			Long: "Waits for the lock, then runs the command with the lock's fencing token in DC_FENCE. If the " +
+				"lock is lost, the command and all its descendants get SIGTERM, and SIGKILL half a second later.\n" +
+				"With plain tools: flock /dc/lock/LOCK COMMAND",
 			Example: "dcctl lock run leader ./only-one-of-me",
-			Exits:   ", else the command's own; 3 the lock is held and --try was given; 4 the lock was lost",
+			Exits: ", 3 the lock is held and --try was given, 4 the lock was lost; otherwise the command's own " +
+				"status",
 			Flags: func(fs *flag.FlagSet) any {
 				o := &runOpts{}
-				fs.BoolVar(&o.shared, "shared", false, "hold it together with others who ask for it shared")
-				fs.BoolVar(&o.try, "try", false, "do not wait")
+				fs.BoolVar(&o.shared, "shared", false, "take a shared lock instead of an exclusive one")
+				fs.BoolVar(&o.try, "try", false, "exit with status 3 instead of waiting if the lock is held")
 				return o
 			},
 			Run: func(ctx context.Context, env *Env, opts any, args []string) error {
