@@ -137,7 +137,9 @@ func (g *Group) reconcile() error {
 		snap = *g.snaps.current
 	}
 	if first > snap.Index+1 {
-		return dc.Errorf(dc.Corrupt, "open", g.cfg.ID.String(), "the log begins at entry %d and the snapshot ends at %d: what lies between is missing", first, snap.Index)
+		return dc.Errorf(dc.Corrupt, "open", g.cfg.ID.String(),
+			"the log begins at entry %d and the snapshot ends at %d: the entries between them are missing",
+			first, snap.Index)
 	}
 	if last > snap.Index && first > snap.Index {
 		return nil

@@ -56,7 +56,7 @@ const compareTries = 5
 // Compare has all members sum up their content and compares it. Only the leader does. It takes long: see Digester. One at a time: dc.Busy.
 func (g *Group) Compare(ctx context.Context) (c *Compared, err error) {
 	if !g.comparing.TryLock() {
-		return nil, dc.Errorf(dc.Busy, "compare", g.cfg.ID.String(), "the replicas are being compared already")
+		return nil, dc.Errorf(dc.Busy, "compare", g.cfg.ID.String(), "a comparison of the replicas is already running")
 	}
 	defer g.comparing.Unlock()
 	for range compareTries {
@@ -134,7 +134,8 @@ func (g *Group) digestOf(ctx context.Context, n dc.NodeID, at dc.Index) (Digest,
 		return Digest{}, err
 	}
 	if r.Gone {
-		return Digest{}, dc.Errorf(dc.Again, "compare", g.cfg.ID.String(), "node %s does not keep the state after entry %d any more", n, at)
+		return Digest{}, dc.Errorf(dc.Again, "compare", g.cfg.ID.String(),
+			"node %s no longer keeps the state after entry %d", n, at)
 	}
 	return Digest{Index: at, Rows: r.Rows, Bytes: r.Bytes, Sum: r.Sum}, nil
 }

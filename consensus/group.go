@@ -132,7 +132,7 @@ func openGroup(h *Host, cfg GroupConfig) (_ *Group, err error) {
 	g.wg.Go(func() { g.follow(notify) })
 	g.wg.Go(g.prop.run)
 	if w != nil {
-		g.log.Error("REPLICA IS WRONG: it is not used and is fetched anew", "why", w.Why)
+		g.log.Error("REPLICA IS WRONG: it is out of service and is being rebuilt from another replica", "why", w.Why)
 		g.wg.Go(g.seeRebuilt)
 	}
 	if v := g.voters(); len(v) == 1 && v[0] == h.cfg.Node && !g.couldWinAlone() {
@@ -338,7 +338,7 @@ func (g *Group) close(ctx context.Context, handOver bool) error {
 	g.mu.Unlock()
 	if handOver && ctx.Err() == nil && g.raft.State() == raft.Leader {
 		if err := g.Transfer(ctx); err != nil {
-			g.log.Info("leadership not handed over", "err", err)
+			g.log.Info("cannot hand over leadership", "err", err)
 		}
 	}
 	g.cancel()

@@ -104,7 +104,8 @@ func (g *Group) Promote(ctx context.Context, n dc.NodeID, confIndex uint64) erro
 // Remove takes node out of the group; it does not hear of that. A leader cannot remove itself (docs/design/consensus.md#membership-changes).
 func (g *Group) Remove(ctx context.Context, n dc.NodeID, confIndex uint64) error {
 	if n == g.host.cfg.Node {
-		return dc.Errorf(dc.Invalid, "change members", g.cfg.ID.String(), "a leader cannot remove itself: hand over first")
+		return dc.Errorf(dc.Invalid, "change members", g.cfg.ID.String(),
+			"a leader cannot remove itself: hand over leadership first")
 	}
 	return g.change(ctx, g.raft.RemoveServer(serverID(n), confIndex, changeTimeout))
 }

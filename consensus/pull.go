@@ -114,7 +114,7 @@ func (p *puller) from(ctx context.Context, n dc.NodeID, want Pull) (*transport.S
 		return nil, err
 	}
 	if at.Applied < m.Index {
-		return nil, fmt.Errorf("node %s has applied %d only, the snapshot needs %d", n, at.Applied, m.Index)
+		return nil, fmt.Errorf("node %s has only applied entry %d, but the snapshot needs %d", n, at.Applied, m.Index)
 	}
 	return t.Pull(ctx, n, &transport.PullRequest{Group: uint64(group), Format: want.Format, At: uint64(want.At), AtLeast: m.Index, After: want.After})
 }

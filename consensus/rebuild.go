@@ -94,9 +94,9 @@ func (g *Group) Rebuild(why string, from []dc.NodeID) error {
 		return nil // it is being rebuilt
 	}
 	if err := MarkWrong(g.cfg.Dir, w.Why, w.From); err != nil { // it is rebuilt all the same, unless the process ends first
-		g.log.Error("that the replica is wrong is not on disk", "err", err)
+		g.log.Error("cannot record on disk that the replica is wrong", "err", err)
 	}
-	g.log.Error("REPLICA IS WRONG: it is not used any more and is fetched anew", "why", why)
+	g.log.Error("REPLICA IS WRONG: it is out of service and is being rebuilt from another replica", "why", why)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !g.closed {
@@ -138,7 +138,7 @@ func (g *Group) resign(ctx context.Context) {
 		}
 		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
 		if err := g.TransferTo(attempt, others[(first+try)%len(others)]); err != nil && ctx.Err() == nil {
-			g.log.Warn("a replica that is wrong still leads", "err", err)
+			g.log.Warn("cannot hand over the leadership of a wrong replica", "err", err)
 			pause(attempt, rebuildRetry)
 		}
 		cancel()
@@ -159,9 +159,9 @@ func (f *fsm) rebuild(atLeast uint64) bool {
 	}
 	if a, ok := g.cfg.Machine.(asideSetter); ok && g.cfg.Machine.Applied() > 0 {
 		if path, err := a.SetAside(); err != nil {
-			g.log.Warn("the wrong state is not kept", "err", err)
+			g.log.Warn("cannot quarantine the wrong state", "err", err)
 		} else {
-			g.log.Info("the wrong state is kept, to be looked at", "path", path)
+			g.log.Info("the wrong state is kept for inspection", "path", path)
 		}
 	}
 	for wait := rebuildRetry; ; wait = min(2*wait, rebuildMaxRetry) {
@@ -173,7 +173,7 @@ func (f *fsm) rebuild(atLeast uint64) bool {
 		if err == nil {
 			break
 		}
-		g.log.Error("replica not rebuilt yet", "why", w.Why, "err", err)
+		g.log.Error("cannot rebuild the replica yet", "why", w.Why, "err", err)
 		if pause(g.ctx, wait); g.ctx.Err() != nil {
 			return false
 		}
@@ -181,7 +181,7 @@ func (f *fsm) rebuild(atLeast uint64) bool {
 	f.stamp(g.cfg.Machine.Clock())
 	f.reached(uint64(g.cfg.Machine.Applied()))
 	if err := errors.Join(os.Remove(filepath.Join(g.cfg.Dir, wrongFile)), logstore.SyncDir(g.cfg.Dir)); err != nil {
-		g.log.Warn("the mark of a wrong replica is not removed: it will be rebuilt once more at the next start", "err", err)
+		g.log.Warn("cannot remove the mark of a wrong replica: it will be rebuilt again at the next start", "err", err)
 	}
 	g.wrong.Store(nil)
 	g.log.Info("replica rebuilt", "index", uint64(g.cfg.Machine.Applied()))
@@ -218,7 +218,7 @@ func (g *Group) condemn(ctx context.Context, c *Compared) {
 			err = g.host.transport.Rebuild(ctx, n, &transport.RebuildRequest{Group: uint64(g.cfg.ID), Why: why, Sources: numbers(right)})
 		}
 		if err != nil {
-			g.log.Error("a replica that differs is not rebuilt", "node", n.String(), "err", err)
+			g.log.Error("cannot rebuild a replica that differs from the majority", "node", n.String(), "err", err)
 		}
 	}
 }

@@ -54,7 +54,7 @@ func (g *Group) tune() {
 		c.SnapshotThreshold *= heldSnapshotFactor
 	}
 	if err := g.raft.ReloadConfig(c); err != nil {
-		g.log.Error("timeouts are as they were", "err", err)
+		g.log.Error("cannot change the Raft timeouts", "err", err)
 		return
 	}
 	g.tuned = now

@@ -63,7 +63,7 @@ func (g *Group) lookForStall() {
 	if now := stall > t.StallSilent; g.silent.Swap(now) != now {
 		g.lane.Silence(now)
 		if now {
-			g.log.Warn("the disk stalls: this replica stops leading", "took", stall)
+			g.log.Warn("the disk is stalled: this replica stops leading", "took", stall)
 		} else {
 			g.log.Info("the disk writes again")
 		}

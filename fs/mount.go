@@ -125,7 +125,7 @@ func (m *Mounted) serve() {
 // lock of one of those callers, and keeps the connection open for as long.
 func (m *Mounted) giveUp(conn aborter) {
 	if err := conn.abort(); err != nil {
-		m.log.Warn("connection cannot be aborted", "path", m.path, "err", err)
+		m.log.Warn("cannot abort the FUSE connection", "path", m.path, "err", err)
 	}
 	if m.cfg.Fatal != nil {
 		m.cfg.Fatal(dc.Errorf(dc.Internal, "serve", m.path, "a request has had no answer for %v: the mount hangs; start the daemon again, and report the stacks in its log", 2*m.dog.patience))
@@ -210,7 +210,7 @@ func (m *Mounted) Unmount(ctx context.Context) error {
 		return dc.Errorf(dc.Busy, "unmount", m.path, "%w", err)
 	}
 	if err := conn.abort(); err != nil {
-		m.log.Warn("connection cannot be aborted, waiting for its users", "path", m.path, "err", err)
+		m.log.Warn("cannot abort the FUSE connection, waiting for its users", "path", m.path, "err", err)
 	}
 	return m.wait(ctx, conn)
 }
@@ -226,7 +226,7 @@ func (m *Mounted) wait(ctx context.Context, conn aborter) error {
 			return nil
 		case <-patience.C:
 			if err := conn.abort(); err != nil {
-				m.log.Warn("connection cannot be aborted", "path", m.path, "err", err)
+				m.log.Warn("cannot abort the FUSE connection", "path", m.path, "err", err)
 			}
 		case <-ctx.Done():
 			return dc.Errorf(dc.Unavailable, "unmount", m.path, "file operations are still running after the deadline: %w", ctx.Err())
@@ -261,7 +261,7 @@ func prepare(path string, log *slog.Logger) (string, error) {
 		if alive(path) {
 			return "", dc.Errorf(dc.Busy, "mount", path, "a running daemon is mounted there; stop it first, or choose another mount point")
 		}
-		log.Info("clearing away the mount of a daemon that is gone", "path", path)
+		log.Info("removing the stale mount of a daemon that is gone", "path", path)
 		if err := unmount(path, true); err != nil {
 			return "", dc.Errorf(dc.Busy, "mount", path, "the mount of a daemon that is gone cannot be removed: %w; try: fusermount3 -uz %s", err, path)
 		}

@@ -68,7 +68,7 @@ func TestShellRedirectionCommitsOnceInWrite(t *testing.T) {
 	if err == nil || !strings.Contains(out, "Invalid argument") {
 		t.Errorf("got %q, %v from an unknown command, want Invalid argument", out, err)
 	}
-	expect(t, dir, `grep -o 'there is no command "nonsense" here; there are: forget-errors' .dc/errors`, `there is no command "nonsense" here; there are: forget-errors`)
+	expect(t, dir, `grep -o 'there is no command "nonsense" here; use one of: forget-errors' .dc/errors`, `there is no command "nonsense" here; use one of: forget-errors`)
 }
 
 func TestErrorsAreShownToTheirOwnerAndRootOnly(t *testing.T) {

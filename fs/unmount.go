@@ -67,7 +67,8 @@ func openAborter(dev string) aborter {
 		// In a container the control file system may not be mounted.
 		_ = unix.Mount("fusectl", connections, "fusectl", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
 		if list, err = os.ReadDir(connections); err != nil || len(list) == 0 {
-			return aborter{err: dc.Errorf(dc.Unsupported, "abort", connections, "the FUSE control file system is not there")}
+			return aborter{err: dc.Errorf(dc.Unsupported, "abort", connections,
+				"the FUSE control file system is not available")}
 		}
 	}
 	f, err := os.OpenFile(filepath.Join(connections, dev, "abort"), os.O_WRONLY, 0)

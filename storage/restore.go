@@ -96,7 +96,7 @@ func (s *Shard) Restore(ctx context.Context, atLeast dc.Index, fetch Fetch) erro
 		return dc.Wrap(err, "storage.restore", s.dir)
 	}
 	if err := errors.Join(os.Remove(in.path), syncPath(s.dir), s.cfg.hooks.at("incoming removed")); err != nil {
-		s.cfg.Log.Warn("the rows of a restored snapshot are not removed", "err", err) // Checkpoint and Open try again
+		s.cfg.Log.Warn("cannot remove the rows of a restored snapshot", "err", err) // Checkpoint and Open try again
 	} else {
 		s.incoming = 0
 	}
@@ -112,7 +112,8 @@ func (s *Shard) receive(ctx context.Context, in *incoming, atLeast dc.Index, fet
 		case err == nil:
 			return nil
 		case errors.Is(err, dc.Stale) && in.want().At != 0:
-			s.cfg.Log.Info("a snapshot is begun anew: nobody has the state any more", "index", uint64(in.mark.Index), "rows", in.rows)
+			s.cfg.Log.Info("restarting a snapshot transfer: no replica has that state any more",
+				"index", uint64(in.mark.Index), "rows", in.rows)
 			if err := in.clear(); err != nil {
 				return err
 			}

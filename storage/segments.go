@@ -207,7 +207,7 @@ func (s *Shard) reap() {
 	s.mu.Unlock()
 	for id := range dropped {
 		if err := g.segments.Remove(id, upTo); err != nil {
-			s.cfg.Log.Warn("a segment that was dropped stays until the next start", "err", err)
+			s.cfg.Log.Warn("cannot remove a dropped segment; it stays until the next start", "err", err)
 		}
 	}
 	s.reapSoon(g)

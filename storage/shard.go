@@ -78,7 +78,7 @@ func (c *Config) setDefaults() error {
 	if c.Fatal == nil {
 		log := c.Log
 		c.Fatal = func(err error) {
-			log.Error("storage stops the process", "err", err)
+			log.Error("fatal storage error: stopping the process", "err", err)
 			fmt.Fprintln(os.Stderr, "dcd: storage:", err)
 			os.Exit(1)
 		}

@@ -140,7 +140,8 @@ func (s *Shard) takeDown(g *generation, urgent bool) (*ledger, error) {
 	}
 	l, err := g.load(s.machine)
 	if err == nil && l.applied < s.Mark().Index {
-		err = dc.Errorf(dc.Corrupt, "", g.path, "the state goes to entry %d, it went to entry %d when it was put away", l.applied, s.Mark().Index)
+		err = dc.Errorf(dc.Corrupt, "", g.path,
+			"the state ends at entry %d, but it ended at entry %d when it was hibernated", l.applied, s.Mark().Index)
 	}
 	if err != nil {
 		err = errors.Join(err, g.db.Close())
@@ -228,7 +229,7 @@ func (s *Shard) putAway() (done bool, err error) {
 	s.paused = false
 	s.free.Broadcast()
 	if err != nil {
-		return false, fmt.Errorf("put away: %w", err)
+		return false, fmt.Errorf("hibernate: %w", err)
 	}
 	g.db, g.large, s.ledger = nil, nil, nil
 	g.cache = newCache(s.cfg.CacheBytes, 0)

@@ -34,7 +34,7 @@ func TestExitStatuses(t *testing.T) {
 		{[]string{"run", "--reserve", "lots"}, 2, "lots"},
 		{[]string{"run", "--snapshot-rate", "0"}, 2, "--snapshot-rate 0"},
 		{[]string{"join", "--dir", "DIR"}, 2, "--token"},
-		{[]string{"join", "--dir", "DIR", "--token", "abc"}, 1, "no join token"},
+		{[]string{"join", "--dir", "DIR", "--token", "abc"}, 1, "invalid join token"},
 		{[]string{"run", "--dir", "DIR", "--no-mount"}, 1, "dcd init"},
 	}
 	for _, tt := range tests {

@@ -118,7 +118,8 @@ func (g *group) GetLog(index uint64, log *raft.Log) error {
 		}
 		r, err := g.shared.readPlace(at)
 		if err == nil && (r.kind != kindEntry || r.group != g.id || r.index != index) {
-			err = fmt.Errorf("%s: at %d there is another record than entry %d of %s: the file is damaged", at.seg.name, at.off, index, g.id)
+			err = fmt.Errorf("%s: the record at %d is not entry %d of %s: the file is damaged",
+				at.seg.name, at.off, index, g.id)
 		}
 		if err == nil {
 			if err = decodeEntry(r, log); err == nil {

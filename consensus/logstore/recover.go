@@ -151,7 +151,8 @@ func (s *Shared) readSegment(p *replay, seq uint64, last bool) (end int64, err e
 		if last && laterBatch(b, crc) < 0 {
 			return 0, nil
 		}
-		return 0, errors.New("its header is damaged; restore the node from its peers: remove it from the cluster and let it join anew")
+		return 0, errors.New(
+			"its header is damaged; restore the node from its peers: remove it from the cluster and let it join again")
 	}
 	seg := &part{seq: seq, name: name, file: f}
 	keep = true
@@ -172,10 +173,14 @@ func (s *Shared) readSegment(p *replay, seq uint64, last bool) (end int64, err e
 		return int64(off), nil
 	}
 	if !last {
-		return 0, fmt.Errorf("the record at %d is damaged, and a later segment exists; restore the node from its peers: remove it from the cluster and let it join anew", off)
+		return 0, fmt.Errorf(
+			"the record at %d is damaged, and a later segment exists; restore the node from its peers: remove it "+
+				"from the cluster and let it join again", off)
 	}
 	if at := laterBatch(b[off:], crc); at >= 0 {
-		return 0, fmt.Errorf("the record at %d is damaged, though it was safe before what lies at %d was written; restore the node from its peers: remove it from the cluster and let it join anew", off, off+at)
+		return 0, fmt.Errorf(
+			"the record at %d is damaged, though it was synced before the record at %d was written; restore the node "+
+				"from its peers: remove it from the cluster and let it join again", off, off+at)
 	}
 	return int64(off), nil
 }
@@ -201,7 +206,9 @@ func (s *Shared) contiguous(oldest uint64) error {
 			want = s.segments[i-1].seq + 1
 		}
 		if seg.seq != want {
-			return dc.Errorf(dc.Corrupt, "open", "write-ahead log", "%s is missing; restore the node from its peers: remove it from the cluster and let it join anew", segmentName(want))
+			return dc.Errorf(dc.Corrupt, "open", "write-ahead log",
+				"%s is missing; restore the node from its peers: remove it from the cluster and let it join again",
+				segmentName(want))
 		}
 	}
 	return nil

@@ -458,7 +458,7 @@ func (s *Shared) retire(seg *part) {
 		err = errors.Join(err, s.cfg.FS.Remove(seg.name))
 	}
 	if err != nil {
-		s.cfg.Log.Warn("a segment of the log that is not needed stays", "file", seg.name, "err", err)
+		s.cfg.Log.Warn("cannot remove an unused segment of the log", "file", seg.name, "err", err)
 	}
 }
 
@@ -508,7 +508,7 @@ func (s *Shared) move() {
 	for i := range entries {
 		var err error
 		if entries[i].rec, err = s.readPlace(entries[i].at); err != nil {
-			s.cfg.Log.Error("a segment of the log cannot be emptied", "file", old.name, "err", err)
+			s.cfg.Log.Error("cannot compact a segment of the log", "file", old.name, "err", err)
 			s.mu.Lock()
 			old.stays = true
 			s.mu.Unlock()

@@ -39,7 +39,8 @@ var (
 	_ raft.WithClose   = (*Lane)(nil)
 )
 
-var errSilent = errors.New("this replica's disk is stalled: it keeps quiet so that another leads")
+var errSilent = errors.New(
+	"this replica's disk is stalled: it sends nothing, so that another replica becomes the leader")
 
 // Open adds a group; replica answers for it. Messages for a group that is not open are refused.
 func (t *Transport) Open(g dc.GroupID, replica Replica) *Lane {

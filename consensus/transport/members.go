@@ -12,7 +12,7 @@ import (
 // is elected ever again. What is here has the longest log win, unless that is of a node which was never a voter by it (docs/design/consensus.md#membership-changes).
 
 var (
-	errNoVoter  = errors.New("this replica is no voter")
+	errNoVoter  = errors.New("this replica is not a voter")
 	errWithheld = errors.New("a node is not sent the entry that removes it")
 )
 

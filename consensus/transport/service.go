@@ -36,7 +36,7 @@ func (t *Transport) checkPeer(ctx context.Context, from uint64) error {
 		return nil
 	}
 	if n, ok := t.cfg.Peer(ctx); !ok || uint64(n) != from {
-		return dc.Errorf(dc.Denied, "raft", "", "a message of node n%d came from elsewhere", from)
+		return dc.Errorf(dc.Denied, "raft", "", "a message claims to be from node n%d, but another node sent it", from)
 	}
 	return nil
 }

@@ -146,7 +146,8 @@ func (c *blockCache) readPart(ctx context.Context, ino file.Ino, p file.Extent, 
 
 func whole(p file.Extent, got int, err error) error {
 	if err == nil && int64(got) < p.Len {
-		return dc.Errorf(dc.Corrupt, "block.read", p.Block.String(), "the block is shorter than the extent that lies in it")
+		return dc.Errorf(dc.Corrupt, "block.read", p.Block.String(),
+			"the block is shorter than the extent that refers to it")
 	}
 	return err
 }

@@ -271,7 +271,7 @@ func (n *inode) withKernel(ctx context.Context, fn func(context.Context) error) 
 	n.fs.blocks.background(func(ctx context.Context) {
 		defer close(done)
 		if err := fn(ctx); err != nil {
-			n.fs.cfg.Log.Debug("the kernel's pages were not dropped", "inode", uint64(n.ino), "err", err)
+			n.fs.cfg.Log.Debug("cannot drop the kernel's cached pages", "inode", uint64(n.ino), "err", err)
 		}
 	})
 	look := time.NewTicker(claimLook)
@@ -327,7 +327,7 @@ func (f *FS) keepClaims(ctx context.Context) (open bool) {
 			group.Go(func() error { return n.reclaim(ctx) })
 		}
 		if err := group.Wait(); err != nil {
-			f.cfg.Log.Debug("claims on open files not renewed", "err", err)
+			f.cfg.Log.Debug("cannot renew the claims on open files", "err", err)
 		}
 	})
 	return true

@@ -53,7 +53,9 @@ type ctlFile struct {
 func (c ctlFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 	who := c.fs.caller(ctx)
 	if who.UID == 0 && flags&unix.O_ACCMODE != unix.O_RDONLY && !synth.Privileged(ctx) {
-		return nil, dc.Errorf(dc.Denied, "open", ".dc/ctl", "user 0 may write to it only with CAP_DAC_OVERRIDE and CAP_FOWNER, which tasks and containers have not here; use rm -rf")
+		return nil, dc.Errorf(dc.Denied, "open", ".dc/ctl",
+			"user 0 needs CAP_DAC_OVERRIDE and CAP_FOWNER to write to it, and tasks and containers do not have them "+
+				"here; use rm -rf")
 	}
 	return c.fs.ctl(c.Key(), c.dir, who).Open(ctx, flags)
 }
@@ -71,7 +73,7 @@ func (f *FS) ctl(key string, dir file.Ino, who dc.Principal) synth.File {
 
 func (f *FS) removeTree(ctx context.Context, dir file.Ino, args []string) error {
 	if len(args) != 1 { // "my files" must not remove "my"
-		return dc.Errorf(dc.Invalid, "", "", "it takes one name; write a space in it as %%20")
+		return dc.Errorf(dc.Invalid, "", "", "expected one name; write a space in the name as %%20")
 	}
 	name, err := url.PathUnescape(args[0])
 	if err != nil {

@@ -123,7 +123,7 @@ func TestCtlSaysWhatIsNotBuilt(t *testing.T) {
 	wantErr(t, ctl(a, "replicate 3"), unix.EINVAL)
 	wantErr(t, ctl(a, "compress zstd"), unix.EOPNOTSUPP)
 	wantErr(t, ctl(a, "replicas 3"), unix.EOPNOTSUPP)
-	if got, err := os.ReadFile(filepath.Dir(a) + "/.dc/errors"); err != nil || !strings.Contains(string(got), "replicas is not built yet") {
+	if got, err := os.ReadFile(filepath.Dir(a) + "/.dc/errors"); err != nil || !strings.Contains(string(got), "replicas is not implemented") {
 		t.Errorf("%q, %v", got, err)
 	}
 }

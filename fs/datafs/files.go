@@ -58,7 +58,8 @@ func (f Files) walk(ctx context.Context, name string, follow bool) (a file.Attr,
 		}
 		inside, ok := strings.CutPrefix(path.Clean(string(target)), "/dc/data/")
 		if links++; !ok || links > maxLinks {
-			return a, dc.Errorf(dc.Invalid, "lookup", name, "a link leads out of /dc/data, or in circles")
+			return a, dc.Errorf(dc.Invalid, "lookup", name,
+				"a symbolic link leads out of /dc/data, or links form a loop")
 		}
 		dir, at, rest = file.Root, "", append(strings.Split(inside, "/"), rest[1:]...)
 	}

@@ -199,7 +199,7 @@ func (f *FS) report(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, file.OpenReport)
 	defer cancel()
 	if err := f.cfg.Service.Report(ctx); err != nil && ctx.Err() == nil {
-		f.cfg.Log.Debug("open files not reported", "err", err)
+		f.cfg.Log.Debug("cannot report the open files to the leader", "err", err)
 	}
 }
 

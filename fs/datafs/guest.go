@@ -62,7 +62,8 @@ func (f *FS) opened(in *fuse.InHeader, node, fh uint64) (*handle, fuse.Status) {
 	defer stop()
 	flags, safe := f.inherited[fh]
 	if !safe && fh&writeBit != 0 {
-		return nil, f.status(ctx, dc.Errorf(dc.Stale, "write", file.Ino(node).String(), "the node's daemon ended while the file was open, and what was not published may be lost; open it again"))
+		return nil, f.status(ctx, dc.Errorf(dc.Stale, "write", file.Ino(node).String(),
+			"the node's daemon ended while the file was open, and unpublished writes may be lost; open it again"))
 	}
 	c, err := f.cfg.Service.Open(ctx, file.Ino(node), 0)
 	if err != nil {

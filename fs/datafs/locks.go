@@ -194,7 +194,8 @@ func (h *handle) guard(ctx context.Context) (context.Context, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if ctx = n.guardLocked(ctx); h.losses != n.losses {
-		return ctx, dc.Errorf(dc.Stale, "lock", n.ino.String(), "this node lost its locks of the file, and what was written and not published; open it again")
+		return ctx, dc.Errorf(dc.Stale, "lock", n.ino.String(),
+			"this node lost its locks on the file, and its unpublished writes with them; open it again")
 	}
 	return ctx, nil
 }

@@ -27,7 +27,7 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 		a, err = f.cfg.Service.Lookup(ctx, file.Ino(h.NodeId), name)
 	}
 	if name == file.JobsDir && file.Ino(h.NodeId) == file.Root && errors.Is(err, dc.NotFound) { // so nobody can make it
-		err = dc.Errorf(dc.NotOwner, "lookup", name, "the name is kept for the output of jobs")
+		err = dc.Errorf(dc.NotOwner, "lookup", name, "the name is reserved for the output of jobs")
 	}
 	if err != nil {
 		return f.status(ctx, err)

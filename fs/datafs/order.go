@@ -125,7 +125,8 @@ func (n *inode) adopt(ctx context.Context) (overtaken bool, err error) {
 	n.forgetPrivileges()
 	if n.order.overtakes(c, slices.Concat(n.flushing.runs, n.dirty.runs)) {
 		return true, dc.Errorf(dc.Stale, "write", n.ino.String(),
-			"%d written bytes were dropped: this node was out of touch, and another has changed that part of the file since",
+			"%d written bytes were dropped: this node was out of touch, and another node has changed that part of "+
+				"the file since",
 			n.counted)
 	}
 	n.order = writeOrder{buffer: buffer, baseAttr: a, baseContent: c, sentMtime: n.order.sentMtime}

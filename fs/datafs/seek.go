@@ -31,7 +31,7 @@ func (f *FS) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekOut)
 // seek finds the first offset from off on that is in data, or in a hole (the end of the file is one).
 func (n *inode) seek(ctx context.Context, off int64, data bool) (int64, error) {
 	if off < 0 {
-		return 0, dc.Errorf(dc.NoDevice, "lseek", n.ino.String(), "offset %d is before the beginning", off)
+		return 0, dc.Errorf(dc.NoDevice, "lseek", n.ino.String(), "offset %d is before the beginning of the file", off)
 	}
 	if err := n.concerns(dc.FenceOf(ctx), n.flush(ctx)); err != nil {
 		return 0, err

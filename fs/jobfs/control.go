@@ -62,7 +62,7 @@ func (r *room) quota(ctx context.Context, args []string) error {
 	}
 	uid, err := strconv.ParseUint(args[0], 10, 32)
 	if err != nil {
-		return dc.Errorf(dc.Invalid, "", "", "%q is no user of this node, and no uid", args[0])
+		return dc.Errorf(dc.Invalid, "", "", "%q is neither a user of this node nor a uid", args[0])
 	}
 	var most work.Amount
 	for _, word := range args[1:] {
@@ -73,7 +73,7 @@ func (r *room) quota(ctx context.Context, args []string) error {
 					return dc.Errorf(dc.Invalid, "", "", "%s is given twice", res)
 				}
 				if most[res], err = jobspec.ParseAmount(res, amount); err == nil && most[res] == 0 {
-					err = fmt.Errorf("%s: a quota is more than nothing; leave it out for no limit", word)
+					err = fmt.Errorf("%s: a quota must be greater than zero; leave it out for no limit", word)
 				}
 			}
 		}

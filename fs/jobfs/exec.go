@@ -14,7 +14,8 @@ import (
 const maxExecBytes = 2 * dc.MiB
 
 const execUsage = `# Write a line for the shell and read what it prints inside the task: exec 3<>exec; echo 'ps ax' >&3; cat <&3
-# Or write {"command":["cat"],"stdin":BASE64} and read lines {"stdout":BASE64}, {"stderr":BASE64}, and at last {"exit":N}.
+# Or write {"command":["cat"],"stdin":BASE64} and read lines {"stdout":BASE64}, {"stderr":BASE64},
+# and finally {"exit":N}.
 `
 
 func (t task) exec(ctx context.Context, request []byte) (synth.Source, error) {

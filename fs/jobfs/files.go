@@ -43,7 +43,7 @@ func (f workFile) Open(_ context.Context, flags uint32) (synth.Handle, error) {
 
 func onlyReading(n synth.Node, flags uint32) error {
 	if flags&unix.O_ACCMODE != unix.O_RDONLY {
-		return dc.Errorf(dc.Denied, "open", n.Key(), "only the task writes to it")
+		return dc.Errorf(dc.Denied, "open", n.Key(), "only the task can write to this file")
 	}
 	return nil
 }

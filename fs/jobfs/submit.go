@@ -93,7 +93,7 @@ func (r *room) Unlink(ctx context.Context, name string) error {
 func (r *room) Create(ctx context.Context, name string, flags, _ uint32) (synth.Node, synth.Handle, error) {
 	if name != newName {
 		return nil, nil, dc.Errorf(dc.NotOwner, "create", base+"/"+name,
-			"files cannot be made here; to submit a job, write it to /dc/jobs/new")
+			"files cannot be created here; to submit a job, write it to /dc/jobs/new")
 	}
 	r.unlinked.remove(synth.Process(ctx))
 	f := r.newFile()

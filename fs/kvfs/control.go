@@ -70,7 +70,8 @@ func ctl(s Store, t client.Descriptor) synth.CtlSpec {
 			Name: "drop",
 			Do: func(ctx context.Context, args []string) error {
 				if len(args) > 0 {
-					return dc.Errorf(dc.Invalid, "kv.drop", t.Name, "drop takes no words: it drops this table and all its rows")
+					return dc.Errorf(dc.Invalid, "kv.drop", t.Name,
+						"drop takes no arguments: it removes this table and all its rows")
 				}
 				if err := ownerOnly(ctx, s, "kv.drop", t); err != nil {
 					return err

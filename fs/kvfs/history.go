@@ -35,7 +35,8 @@ func (r revisions) Lookup(ctx context.Context, name string) (synth.Node, error) 
 	case st.History == 0 && st.Settings.Versions <= 1: // a leader before 0.6 would answer with the present
 		return nil, dc.Errorf(dc.Stale, "kv.at", r.table.Name, dc.TableHasNoHistory)
 	case at > st.Revision:
-		return nil, dc.Errorf(dc.Invalid, "kv.at", r.table.Name, "revision %d has not come: the latest is %d", uint64(at), uint64(st.Revision))
+		return nil, dc.Errorf(dc.Invalid, "kv.at", r.table.Name, "revision %d does not exist yet: the latest is %d",
+			uint64(at), uint64(st.Revision))
 	case st.Settings.Versions > 1: // single rows may be there when the whole is not
 		return d, nil
 	}

@@ -113,7 +113,8 @@ func rangeCommands(s Store, t client.Descriptor) []synth.Command {
 				}
 			}
 			if len(args) != words {
-				return dc.Errorf(dc.Invalid, "kv."+verb, t.Name, "%s takes %d words; a key with spaces goes in double quotes", verb, words)
+				return dc.Errorf(dc.Invalid, "kv."+verb, t.Name,
+					"%s takes %d argument(s); put a key with spaces in double quotes", verb, words)
 			}
 			if verb == "move" && raw[0] == noBound { // in quotes it is a key
 				args[0] = ""
@@ -164,14 +165,14 @@ func configure(ctx context.Context, s Store, t client.Descriptor, to client.KVSe
 func parseCount(word string, to *uint32) error {
 	n, err := strconv.ParseUint(word, 10, 32)
 	if *to = uint32(n); err != nil || n == 0 {
-		return dc.Errorf(dc.Invalid, "", "", "%q is not a number from 1 on", word)
+		return dc.Errorf(dc.Invalid, "", "", "%q is not a positive whole number", word)
 	}
 	return nil
 }
 
 func parseAuto(word string, to *client.KVSettings) error {
 	if to.Auto = new(word == "auto"); !*to.Auto && word != "manual" {
-		return dc.Errorf(dc.Invalid, "", "", "%q is neither", word)
+		return dc.Errorf(dc.Invalid, "", "", "%q is neither auto nor manual", word)
 	}
 	return nil
 }

@@ -195,7 +195,8 @@ func (g *sight) attr(ctx context.Context, s Store, t client.Descriptor, path str
 		r = &now
 		if err != nil && dc.KindOf(err) == dc.NotFound || err == nil && now.Dir != isDir {
 			if r = g.last.Load(); r == nil {
-				return synth.Attr{}, dc.Errorf(dc.Stale, "kv.stat", t.Name+"/"+path, "it was removed since it was found")
+				return synth.Attr{}, dc.Errorf(dc.Stale, "kv.stat", t.Name+"/"+path,
+					"it was removed after it was looked up")
 			}
 		} else if err != nil {
 			return synth.Attr{}, err
@@ -266,7 +267,8 @@ func (d *dir) Unlink(ctx context.Context, name string) error {
 
 func (d *dir) Rmdir(ctx context.Context, name string) error {
 	if name == controlName && d.path == "" {
-		return dc.Errorf(dc.Denied, "kv.remove", name, "the control directory belongs to the table")
+		return dc.Errorf(dc.Denied, "kv.remove", name,
+			"the control directory cannot be removed; it belongs to the table")
 	}
 	return d.store.Remove(ctx, d.table, join(d.path, segmentOf(name)), true)
 }
@@ -277,12 +279,12 @@ func (d *dir) Rename(ctx context.Context, name string, newDir synth.Node, newNam
 		return &dc.Error{Op: "kv.rename", Path: name, Kind: dc.CrossDevice, Err: errOtherTable}
 	}
 	if flags&^unix.RENAME_NOREPLACE != 0 {
-		return dc.Errorf(dc.Invalid, "kv.rename", name, "only RENAME_NOREPLACE is known here")
+		return dc.Errorf(dc.Invalid, "kv.rename", name, "RENAME_NOREPLACE is the only rename flag supported here")
 	}
 	return d.store.Rename(ctx, d.table, join(d.path, segmentOf(name)), join(to.path, segmentOf(newName)), flags&unix.RENAME_NOREPLACE != 0)
 }
 
-var errOtherTable = fmt.Errorf("rows move inside their table only; copy and remove")
+var errOtherTable = fmt.Errorf("rows can only be renamed inside their table; copy the row and remove the original")
 
 func (d *dir) SetAttr(ctx context.Context, mode, uid, gid *uint32, mtime *time.Time) error {
 	if d.path == "" {

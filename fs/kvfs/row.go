@@ -130,7 +130,7 @@ func (f *row) Removexattr(ctx context.Context, name string) error {
 
 func noXattr(path, name string) error {
 	if strings.HasPrefix(name, "user.dc.") {
-		return dc.Errorf(dc.Denied, "kv.setxattr", path, "%s is set by the store", name)
+		return dc.Errorf(dc.Denied, "kv.setxattr", path, "%s is read-only: it is set by the store", name)
 	}
-	return dc.Errorf(dc.Unsupported, "kv.setxattr", path, "rows of /dc/kv keep no attributes of your own")
+	return dc.Errorf(dc.Unsupported, "kv.setxattr", path, "rows of /dc/kv cannot store custom extended attributes")
 }

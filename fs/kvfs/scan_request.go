@@ -14,7 +14,7 @@ import (
 const scanUsage = `# Write a request, then read rows from the same descriptor: exec 3<>scan; echo 'prefix=a limit=10' >&3; cat <&3
 # from=KEY to=KEY after=KEY prefix=TEXT match=REGEXP at=REVISION limit=N resume keys-only reverse format=json|tsv|binary
 # range=START/END (bounds as in .dc/ranges); or just some rows: key=KEY key=KEY ...
-# skip-denied: it is no error that rows which you may not read are left out
+# skip-denied: skip rows that you may not read, instead of failing
 `
 
 type scanRequest struct {
@@ -35,9 +35,9 @@ func parseScan(request []byte) (scanRequest, error) {
 	case err != nil:
 		return r, dc.Wrap(err, "kv.scan", "")
 	case r.resume && r.format != "json":
-		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "resume goes with format=json only")
+		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "resume can only be used with format=json")
 	case len(r.keys) > 0 && r.KVScan != (client.KVScan{KeysOnly: r.KeysOnly}):
-		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "key= goes with keys-only and format= only")
+		return r, dc.Errorf(dc.Invalid, "kv.scan", "", "key= can only be combined with keys-only and format=")
 	}
 	return r, nil
 }
@@ -98,7 +98,8 @@ func takeRange(text string) (word, rest string, err error) {
 	rest, slash := strings.CutPrefix(rest, "/")
 	end, rest, second := takeBound(rest)
 	if !first || !slash || !second || strings.Contains(start+end, "/") || rest != "" && strings.TrimSpace(rest[:1]) != "" {
-		return "", "", dc.Errorf(dc.Invalid, "", "", `range= takes two bounds as .dc/ranges has them, like range=-/m or range="a b"/-`)
+		return "", "", dc.Errorf(dc.Invalid, "", "",
+			`range= takes two bounds as shown in .dc/ranges, such as range=-/m or range="a b"/-`)
 	}
 	return start + "/" + end, rest, nil
 }

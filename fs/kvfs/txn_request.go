@@ -13,7 +13,7 @@ import (
 
 const txnUsage = `# Write a transaction, then read its answer from the same descriptor:
 # {"if":[{"key":"a","version":3},{"key":"b","absent":true}],"do":[{"put":"a","value":"x"},{"add":"n","by":1},{"delete":"b"}],"else":[]}
-# With "fence":"TOKEN@LOCK" the whole is refused (ESTALE) if that lock was taken by another since.
+# With "fence":"TOKEN@LOCK" the transaction is refused (ESTALE) if that lock has had a newer holder.
 `
 
 // In these types a nil pointer is a missing field. A list may be null, which is how Go encodes an empty one.

@@ -202,12 +202,12 @@ func onOff(args []string) (bool, error) {
 	case "off":
 		return false, nil
 	}
-	return false, dc.Errorf(dc.Invalid, "", "", "want on or off, not %q", strings.Join(args, " "))
+	return false, dc.Errorf(dc.Invalid, "", "", "expected on or off, not %q", strings.Join(args, " "))
 }
 
 func compact(ctx context.Context, s Store, args []string) error {
 	if len(args) != 1 {
-		return dc.Errorf(dc.Invalid, "", "", "want one revision")
+		return dc.Errorf(dc.Invalid, "", "", "expected one revision")
 	}
 	rev, err := strconv.ParseUint(args[0], 10, 64)
 	if err != nil {
@@ -218,11 +218,11 @@ func compact(ctx context.Context, s Store, args []string) error {
 
 func setDelay(ctx context.Context, s Store, args []string) error {
 	if len(args) != 1 {
-		return dc.Errorf(dc.Invalid, "", "", "want one duration, as 1s")
+		return dc.Errorf(dc.Invalid, "", "", "expected one duration, such as 1s")
 	}
 	d, err := time.ParseDuration(args[0])
 	if err != nil {
-		return dc.Errorf(dc.Invalid, "", "", "%q is not a duration; say 1s or 500ms", args[0])
+		return dc.Errorf(dc.Invalid, "", "", "%q is not a duration such as 1s or 500ms", args[0])
 	}
 	return s.SetDelay(ctx, d)
 }
@@ -230,12 +230,13 @@ func setDelay(ctx context.Context, s Store, args []string) error {
 func setAge(ctx context.Context, s Store, args []string) error {
 	var age time.Duration
 	if len(args) != 1 {
-		return dc.Errorf(dc.Invalid, "", "", "want one duration, as 24h, or unlimited")
+		return dc.Errorf(dc.Invalid, "", "", "expected one duration, such as 24h, or unlimited")
 	}
 	if args[0] != "unlimited" {
 		var err error
 		if age, err = time.ParseDuration(args[0]); err != nil || age < time.Second {
-			return dc.Errorf(dc.Invalid, "", "", "%q is not a duration of at least a second; say 24h or 90m", args[0])
+			return dc.Errorf(dc.Invalid, "", "", "%q is not a duration of at least a second, such as 24h or 90m",
+				args[0])
 		}
 	}
 	return s.SetHistory(ctx, client.LockHistory{Age: &age})
@@ -244,14 +245,14 @@ func setAge(ctx context.Context, s Store, args []string) error {
 // bound reads one positive number; 0 stands for "default".
 func bound(args []string, parse func(string) (uint64, error)) (uint64, error) {
 	if len(args) != 1 {
-		return 0, dc.Errorf(dc.Invalid, "", "", "want one number, or default")
+		return 0, dc.Errorf(dc.Invalid, "", "", "expected one number, or default")
 	}
 	if args[0] == "default" {
 		return 0, nil
 	}
 	n, err := parse(args[0])
 	if err != nil || n == 0 {
-		return 0, dc.Errorf(dc.Invalid, "", "", "%q is not a number over 0; say default for the default", args[0])
+		return 0, dc.Errorf(dc.Invalid, "", "", "%q is neither a positive number nor the word default", args[0])
 	}
 	return n, nil
 }

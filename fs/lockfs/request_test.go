@@ -68,7 +68,7 @@ func TestWatchWords(t *testing.T) {
 	}
 	for request, want := range map[string]string{
 		"path": "path needs a value", "path=a path=b": "path is given twice", "path=../a": "path=", "from=0": "from=",
-		"before format=text": "before goes with",
+		"before format=text": "before can only be used",
 	} {
 		_, err := parseWatch("d", request)
 		wantInvalid(t, request, err, want)

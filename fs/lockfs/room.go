@@ -112,7 +112,8 @@ func (g *sight) attr(ctx context.Context, s statter, path string, isDir bool) (s
 		f = &now
 		if err != nil && dc.KindOf(err) == dc.NotFound || err == nil && now.Dir != isDir {
 			if f = g.last.Load(); f == nil {
-				return synth.Attr{}, dc.Errorf(dc.Stale, "lock.stat", path, "the file was removed since it was found")
+				return synth.Attr{}, dc.Errorf(dc.Stale, "lock.stat", path,
+					"the file was removed after it was looked up")
 			}
 		} else if err != nil {
 			return synth.Attr{}, err
@@ -188,7 +189,8 @@ func (d *dir) Unlink(ctx context.Context, name string) error {
 
 func (d *dir) Rmdir(ctx context.Context, name string) error {
 	if name == controlName {
-		return dc.Errorf(dc.Denied, "lock.remove", join(d.path, name), "the control directory belongs to the store")
+		return dc.Errorf(dc.Denied, "lock.remove", join(d.path, name),
+			"the control directory cannot be removed; it belongs to the store")
 	}
 	return d.store.Remove(ctx, join(d.path, name), true)
 }
@@ -196,10 +198,12 @@ func (d *dir) Rmdir(ctx context.Context, name string) error {
 func (d *dir) Rename(ctx context.Context, name string, newDir synth.Node, newName string, flags uint32) error {
 	to, ok := newDir.(*dir)
 	if !ok {
-		return dc.Errorf(dc.Invalid, "lock.rename", join(d.path, name), "files cannot be moved among control files")
+		return dc.Errorf(dc.Invalid, "lock.rename", join(d.path, name),
+			"files cannot be moved into the control directory")
 	}
 	if flags&^unix.RENAME_NOREPLACE != 0 {
-		return dc.Errorf(dc.Invalid, "lock.rename", join(d.path, name), "only RENAME_NOREPLACE is known here")
+		return dc.Errorf(dc.Invalid, "lock.rename", join(d.path, name),
+			"RENAME_NOREPLACE is the only rename flag supported here")
 	}
 	return d.store.Rename(ctx, join(d.path, name), join(to.path, newName), flags&unix.RENAME_NOREPLACE != 0)
 }
@@ -226,7 +230,7 @@ func (d *dir) Removexattr(_ context.Context, name string) error {
 // noXattr refuses to change attributes: those of the store are what it says they are.
 func noXattr(path, name string) error {
 	if strings.HasPrefix(name, "user.dc.") {
-		return dc.Errorf(dc.Denied, "lock.setxattr", path, "%s is set by the store", name)
+		return dc.Errorf(dc.Denied, "lock.setxattr", path, "%s is read-only: it is set by the store", name)
 	}
-	return dc.Errorf(dc.Unsupported, "lock.setxattr", path, "files of /dc/lock keep no attributes of your own")
+	return dc.Errorf(dc.Unsupported, "lock.setxattr", path, "files of /dc/lock cannot store custom extended attributes")
 }

@@ -32,7 +32,8 @@ func (p *past) Attr(context.Context) (synth.Attr, error) {
 func (p *past) Lookup(ctx context.Context, name string) (synth.Node, error) {
 	rev, err := strconv.ParseUint(name, 10, 64)
 	if err != nil || rev == 0 {
-		return nil, dc.Errorf(dc.NotFound, "lock.at", name, "want at/REV/PATH with a revision, as .dc/stat and user.dc.version give them")
+		return nil, dc.Errorf(dc.NotFound, "lock.at", name,
+			"expected at/REV/PATH, where REV is a revision from .dc/stat or user.dc.version")
 	}
 	v := checkedView{p.store.At(dc.Revision(rev))}
 	if _, err := v.Stat(ctx, p.base); err != nil {

@@ -11,12 +11,12 @@ import (
 )
 
 const watchUsage = `# Write a request, then read on the same descriptor; or just read, for everything from now on.
-#   from=REV      the first revision to tell (default: from now on)
+#   from=REV      the first revision to report (default: from now on)
 #   path=P        a file, or a directory and what is directly in it, relative to this directory
 #   recursive     everything below as well (the default without path)
-#   before        also tell what each file was before, with its value
-#   progress      also tell now and then up to which revision everything has been told
-#   format=json   a JSON object a line (the default), or format=text
+#   before        also report each file's previous state, with its value
+#   progress      also report periodically up to which revision all events were sent
+#   format=json   one JSON object per line (the default), or format=text
 `
 
 // A watchRequest is what is written to a watch file.
@@ -46,7 +46,7 @@ func parseWatch(dir, request string) (watchRequest, error) {
 		strict.Choice("format", &format, "json", "text"),
 	)
 	if r.text = format == "text"; err == nil && r.text && r.Before {
-		err = dc.Errorf(dc.Invalid, "", "", "before goes with format=json only")
+		err = dc.Errorf(dc.Invalid, "", "", "before can only be used with format=json")
 	}
 	return r, dc.Wrap(err, "lock.watch", dir)
 }

@@ -83,7 +83,8 @@ func (t *Table[K]) waitLocked(ctx context.Context, name K, f *file, l Lock) erro
 	w := &wait[K]{name, l}
 	if !l.Flock {
 		if t.blockedLocked(w, l.Owner, map[uint64]bool{}) {
-			return dc.Errorf(dc.Deadlock, "lock", "", "who holds the lock waits, perhaps by way of others, for one that the caller holds")
+			return dc.Errorf(dc.Deadlock, "lock", "",
+				"deadlock: the holder of the lock waits, directly or indirectly, for a lock that the caller holds")
 		}
 		if t.waits == nil {
 			t.waits = map[*wait[K]]bool{}

@@ -97,7 +97,7 @@ func (r *room) commands(name string) []synth.Command {
 	drain := func(on bool) func(context.Context, []string) error {
 		return func(ctx context.Context, args []string) error {
 			if len(args) > 0 {
-				return dc.Errorf(dc.Invalid, "", "", "it takes no words")
+				return dc.Errorf(dc.Invalid, "", "", "the command takes no arguments")
 			}
 			return r.cluster.Drain(ctx, name, on)
 		}
@@ -107,7 +107,7 @@ func (r *room) commands(name string) []synth.Command {
 		{Name: "undrain", Do: drain(false)},
 		{Name: "decommission", Do: func(ctx context.Context, args []string) error {
 			if len(args) > 0 {
-				return dc.Errorf(dc.Invalid, "", "", "it takes no words")
+				return dc.Errorf(dc.Invalid, "", "", "the command takes no arguments")
 			}
 			return r.cluster.Decommission(ctx, name)
 		}},
@@ -133,7 +133,7 @@ func (r *room) commands(name string) []synth.Command {
 		}},
 		{Name: "rm", Usage: name, Do: func(ctx context.Context, args []string) error {
 			if len(args) > 1 || len(args) == 1 && args[0] != name {
-				return dc.Errorf(dc.Invalid, "", "", "this is the node %s", name)
+				return dc.Errorf(dc.Invalid, "", "", "this file controls the node %s; give that name or none", name)
 			}
 			return r.cluster.RemoveNode(ctx, name)
 		}},

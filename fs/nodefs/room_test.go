@@ -168,7 +168,7 @@ func TestNodes(t *testing.T) {
 		t.Errorf("got settings %q, want %q", got, want)
 	}
 	for text, says := range map[string]string{
-		"label": "no label", "label x": "KEY=VALUE", "drain now": "no words", "rm n1": "the node n2", "reboot": "there are: drain, undrain, decommission, label, rm",
+		"label": "no label", "label x": "KEY=VALUE", "drain now": "no arguments", "rm n1": "the node n2", "reboot": "use one of: drain, undrain, decommission, label, rm",
 	} {
 		if err := write(t, d, "n2/ctl", text); !errors.Is(err, dc.Invalid) || !strings.Contains(err.Error(), says) {
 			t.Errorf("%q: got %v, want one that says %q", text, err, says)

@@ -105,7 +105,8 @@ func (h *cloneHandle) Write(ctx context.Context, data []byte, _ int64) (int, err
 	defer h.mu.Unlock()
 	if h.answer != nil { // a new request
 		if !h.answer.close() {
-			return 0, dc.Errorf(dc.Busy, "write", PathOf(ctx, h.f.key), "the answer to the last request is being read")
+			return 0, dc.Errorf(dc.Busy, "write", PathOf(ctx, h.f.key),
+				"the answer to the last request is still being read")
 		}
 		h.answer, h.request = nil, nil
 	}

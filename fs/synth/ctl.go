@@ -87,7 +87,7 @@ func (h *ctlHandle) Write(ctx context.Context, data []byte, _ int64) (int, error
 	}
 	if len(data) > dc.MaxCtlBytes {
 		return 0, dc.Errorf(dc.TooLarge, "write", h.ctl.path(ctx),
-			"%d bytes of commands exceed the limit of %d a write", len(data), dc.MaxCtlBytes)
+			"%d bytes of commands exceed the limit of %d per write", len(data), dc.MaxCtlBytes)
 	}
 	lines := strings.Split(strings.TrimSuffix(string(text), "\n"), "\n")
 	for i, line := range lines {
@@ -128,9 +128,11 @@ func (f *ctlFile) run(ctx context.Context, line string) error {
 		names[i] = c.Name
 	}
 	if slices.Contains(f.s.Unbuilt, words[0]) {
-		return dc.Errorf(dc.Unsupported, "", "", "%s is not built yet, and nothing was changed; there are: %s", words[0], strings.Join(names, ", "))
+		return dc.Errorf(dc.Unsupported, "", "", "%s is not implemented, and nothing was changed; use one of: %s",
+			words[0], strings.Join(names, ", "))
 	}
-	return dc.Errorf(dc.Invalid, "", "", "there is no command %q here; there are: %s", words[0], strings.Join(names, ", "))
+	return dc.Errorf(dc.Invalid, "", "", "there is no command %q here; use one of: %s",
+		words[0], strings.Join(names, ", "))
 }
 
 // quotedFields splits a line at white space that is not inside a Go string.

@@ -204,7 +204,8 @@ func (d *Door) ForgetErrors(ctx context.Context) {
 func (d *Door) block(what string) (done func(), err error) {
 	if d.blocked.Add(1) > dc.MaxBlockedReads {
 		d.blocked.Add(-1)
-		return nil, dc.Errorf(dc.Again, what, "", "%d reads and lock waits already block in this mount, which is the limit", dc.MaxBlockedReads)
+		return nil, dc.Errorf(dc.Again, what, "",
+			"%d reads and lock waits are already blocked in this mount, which is the limit", dc.MaxBlockedReads)
 	}
 	return func() { d.blocked.Add(-1) }, nil
 }

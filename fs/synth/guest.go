@@ -40,7 +40,7 @@ func Granted(ctx context.Context, path string) error {
 			return nil
 		}
 	}
-	return dc.Errorf(dc.Denied, "", "", "that would reach /dc/%s, beyond the mounts of job %s", path, v.door.guest.Job)
+	return dc.Errorf(dc.Denied, "", "", "/dc/%s is outside the mounts of job %s", path, v.door.guest.Job)
 }
 
 // FirstNumber is where to begin to number nodes and handles: above all that an earlier daemon has given out on a connection which is still there.

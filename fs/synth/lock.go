@@ -99,7 +99,7 @@ func (s *Server) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) f
 func wholeFile(ctx context.Context, o *open, l locktable.Lock) error {
 	if l.Start != 0 || l.End < locktable.End {
 		return dc.Errorf(dc.Unsupported, "lock", PathOf(ctx, o.key),
-			"locks here are on whole files, not on bytes %d-%d", l.Start, l.End)
+			"only whole files can be locked here, not bytes %d-%d", l.Start, l.End)
 	}
 	return nil
 }

@@ -50,7 +50,7 @@ func mkdir(ctx context.Context, d Dir, name string, mode, umask uint32) (Node, e
 	case Mkdirer:
 		return m.Mkdir(ctx, name, mode&^umask)
 	}
-	return nil, cannot(ctx, "mkdir", d, name, "directories cannot be made here")
+	return nil, cannot(ctx, "mkdir", d, name, "directories cannot be created here")
 }
 
 // Unlink implements fuse.RawFileSystem.
@@ -106,7 +106,7 @@ func (s *Server) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, 
 	failed := s.change(cancel, &in.InHeader, name, func(ctx context.Context, d Dir) error {
 		c, ok := d.(Creator)
 		if !ok {
-			return cannot(ctx, "create", d, name, "files cannot be made here")
+			return cannot(ctx, "create", d, name, "files cannot be created here")
 		}
 		n, h, err := c.Create(ctx, name, in.Flags, in.Mode&0o7777)
 		if err != nil {

@@ -44,7 +44,8 @@ func (r *replay) again(ctx context.Context, dst []byte, off int64) (int, error) 
 	}
 	if end := r.start + int64(len(r.kept)); off < r.start || off > end {
 		return 0, dc.Errorf(dc.Invalid, "read", PathOf(ctx, r.key),
-			"an answer is read in order: offset %d is outside %d to %d, which can be read now", off, r.start, end)
+			"an answer must be read in order: offset %d is outside %d to %d, the part that can be read now",
+			off, r.start, end)
 	}
 	return copy(dst, r.kept[off-r.start:]), nil
 }

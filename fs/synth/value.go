@@ -108,7 +108,7 @@ func (h *valueHandle) Write(ctx context.Context, data []byte, off int64) (int, e
 		image = append(image[:len(image):len(image)], data...)
 	default:
 		return 0, dc.Errorf(dc.Invalid, "write", PathOf(ctx, h.f.key),
-			"a value is written whole from its start, not at offset %d", off)
+			"a value must be written whole from its start, not at offset %d", off)
 	}
 	if len(image) > h.f.s.Max {
 		return 0, dc.Errorf(dc.TooLarge, "write", PathOf(ctx, h.f.key),

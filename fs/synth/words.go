@@ -21,7 +21,8 @@ func Duration(word string, max time.Duration) (time.Duration, error) {
 		d = time.Duration(min(n, uint64(max/day)+1)) * day
 	}
 	if err != nil || d < time.Millisecond || d > max {
-		return 0, dc.Errorf(dc.Invalid, "", "", "%q is not a duration of up to %d days; say 7d, 12h, 90s or unlimited", word, int64(max.Hours()/24))
+		return 0, dc.Errorf(dc.Invalid, "", "",
+			"%q is not a duration of up to %d days, such as 7d, 12h, 90s or unlimited", word, int64(max.Hours()/24))
 	}
 	return d, nil
 }
@@ -37,7 +38,7 @@ func Size(word string) (uint64, error) {
 	}
 	n, err := strconv.ParseUint(digits, 10, 64)
 	if err != nil || n == 0 || n > (1<<60)>>shift {
-		return 0, dc.Errorf(dc.Invalid, "", "", "%q is not a size; say 500M, 10G or unlimited", word)
+		return 0, dc.Errorf(dc.Invalid, "", "", "%q is not a size such as 500M, 10G or unlimited", word)
 	}
 	return n << shift, nil
 }

@@ -100,7 +100,7 @@ var settings = []struct {
 	}},
 	{"segment-bytes", "SIZE", func(s *client.TopicSettings) any { return s.SegmentBytes }, func(s *client.TopicSettings, word string) (err error) {
 		if s.SegmentBytes, err = synth.Size(word); s.SegmentBytes == 0 {
-			return invalid("%q is not a size; say 64M", word)
+			return invalid("%q is not a size such as 64M", word)
 		}
 		return err
 	}},
@@ -151,7 +151,7 @@ func parseKey(s *client.TopicSettings, word string) error {
 	case word == none:
 		s.Key = ""
 	case !ok || path == "" || !utf8.ValidString(path):
-		return invalid("%q does not name a field; say json:.id or json:.user.id", word)
+		return invalid("%q does not name a field; use the form json:.id or json:.user.id", word)
 	default:
 		s.Key = "." + path
 	}
@@ -163,7 +163,7 @@ func parseCompact(s *client.TopicSettings, words string) (err error) {
 	case words == none:
 		s.Compact = 0
 	case by != "key":
-		err = invalid("a topic is compacted by key, not by %q", by)
+		err = invalid("a topic can only be compacted by key, not by %q", by)
 	case age == "":
 		s.Compact = dc.TopicCompactAge
 	default:

@@ -21,7 +21,7 @@ func TestPartitions(t *testing.T) {
 	a.expect(t, `cd t/groups/g; sed 10q take | tee ack | cut -f 2 | sort -n | xargs; cat lag; xargs < offset`, "1 2 3 4 5 6 7 8 9 10\n0\n0 3 1 3 2 3 3 1")
 	b.expect(t, `cd t/groups/g; { echo -1; echo 2 earliest; } > offset; xargs < offset; echo -1h > offset; cat lag; echo +2 > offset; cat lag`, "0 2 1 2 2 0 3 0\n10\n3")
 	a.refuse(t, `echo 4 0 > t/groups/g/offset`, "no partition 4")
-	a.refuse(t, `echo partitions 2 > t/.dc/ctl`, "only become more")
+	a.refuse(t, `echo partitions 2 > t/.dc/ctl`, "can only grow")
 	a.refuse(t, `echo partitions 257 > t/.dc/ctl`, "MaxTopicPartitions")
 }
 

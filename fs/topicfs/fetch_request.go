@@ -9,11 +9,12 @@ import (
 
 const fetchUsage = `# Write a request, then read messages on the same descriptor.
 #   from=POSITION  where to begin in each partition: earliest (the default), latest, an offset, -N (before the end),
-#                  a time as 2006-01-02T15:04:05Z or as -10m
-#   partition=N    only this one
-#   limit=N        end after so many messages
-#   follow         do not end with the log: wait for more
-#   format=json    {"offset":17,"time":"...","key":"...","value":"..."} a line (the default), or format=raw: as in the file log
+#                  a time such as 2006-01-02T15:04:05Z, or an age such as -10m
+#   partition=N    read only this partition
+#   limit=N        stop after N messages
+#   follow         wait for new messages at the end of the log
+#   format=json    {"offset":17,"time":"...","key":"...","value":"..."} per line (the default);
+#                  format=raw prints messages as the file log does
 `
 
 // A fetchRequest is what is written to fetch.

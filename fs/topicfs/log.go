@@ -115,7 +115,8 @@ func (f *logFile) locate(off int64) (extent, error) {
 	}
 	i := sort.Search(len(f.extents), func(i int) bool { return f.extents[i].off > off })
 	if i == 0 {
-		return extent{}, dc.Errorf(dc.Stale, "topic.read", f.d.Name, "the log has been open for so long that its beginning is forgotten; open it again")
+		return extent{}, dc.Errorf(dc.Stale, "topic.read", f.d.Name,
+			"the log has been open too long to seek back to this offset; open it again")
 	}
 	e := f.extents[i-1]
 	e.from.At += off - e.off

@@ -44,7 +44,9 @@ func parsePosition(word string) (position, error) {
 	if ago, err := parseDuration(strings.TrimPrefix(word, "-")); err == nil && word[0] == '-' {
 		return position{time: time.Now().Add(-ago)}, nil
 	}
-	return position{}, invalid("want earliest, latest, an offset, +N, -N, a time as 2006-01-02T15:04:05Z or one as -10m, not %q", word)
+	return position{}, invalid(
+		"expected earliest, latest, an offset, +N, -N, a time such as 2006-01-02T15:04:05Z or an age such as -10m, "+
+			"not %q", word)
 }
 
 // resolve gives a position's offset in a partition where a relative one counts from base.

@@ -48,7 +48,7 @@ func (t topic) produce(k string) synth.File {
 func (t topic) publish(ctx context.Context, p publication) error {
 	if !p.fence.IsZero() {
 		if own := dc.FenceOf(ctx); !own.IsZero() && own != p.fence {
-			return invalid("a message has another fence than the descriptor")
+			return invalid("a message's fence differs from the descriptor's fence")
 		}
 		ctx = dc.WithFence(ctx, p.fence)
 	}

@@ -16,13 +16,14 @@ import (
 	"missingos/srv/dc/strict"
 )
 
-const produceUsage = `# Write messages as JSON, one a line, then read their offsets on the same descriptor. All of a request is published, or nothing.
+const produceUsage = `# Write messages as JSON, one per line, then read their offsets on the same descriptor.
+# A request is atomic: all of its messages are published, or none.
 #   "value":"text" (or any JSON), or "base64":"..."    the message; the rest is optional
 #   "key":"k"  "headers":{"a":"b"}  "priority":0-9  "timestamp":"2006-01-02T15:04:05Z"
-#   "partition":N  "topic":"other"                     where to, if not by key or turn into this topic
-#   "delay":"10m" or "at":"2006-01-02T15:04:05Z"       when
-#   "id":"x", or "producer":"p","epoch":N,"sequence":N so that sending it again publishes it once
-#   "fence":"TOKEN@LOCK"                               all are refused (ESTALE) if that lock was taken by another since
+#   "partition":N  "topic":"other"                     the destination (default: this topic, by key or round robin)
+#   "delay":"10m" or "at":"2006-01-02T15:04:05Z"       when to publish it
+#   "id":"x", or "producer":"p","epoch":N,"sequence":N deduplication: sending it again publishes it only once
+#   "fence":"TOKEN@LOCK"                               refuse all (ESTALE) if the lock has had a newer holder
 `
 
 // produced is a message in JSON, as it is written to produce or to a log of that framing.
@@ -101,7 +102,8 @@ func (t topic) addMessage(ctx context.Context, p *publication, line *produced) (
 			return err
 		}
 		if !p.fence.IsZero() && f != p.fence {
-			return invalid("it has another fence than one before it: a request is published as one")
+			return invalid(
+				"its fence differs from an earlier message's: a request is published atomically, under one fence")
 		}
 		p.fence = f
 	}
@@ -135,7 +137,7 @@ func (p *produced) message() (m message.Message, err error) {
 func (p *produced) handling() (h *client.Handling, err error) {
 	h = &client.Handling{ToPartition: p.Partition.Value, Due: p.At, ID: p.ID, Producer: p.Producer, Epoch: p.Epoch}
 	if (p.Producer == "") != (p.Sequence == nil) || p.Producer == "" && p.Epoch != 0 {
-		return nil, invalid(`"producer" and "sequence" go together, and "epoch" with them`)
+		return nil, invalid(`"producer" and "sequence" go together, and "epoch" needs both`)
 	}
 	if p.Sequence != nil {
 		h.Sequence = *p.Sequence

@@ -69,7 +69,8 @@ func parseID(word string) (client.TopicLease, error) {
 	o, errO := strconv.ParseUint(offset, 10, 64)
 	l, errL := strconv.ParseUint(lease, 10, 64)
 	if cmp.Or(errP, errO, errL) != nil {
-		return client.TopicLease{}, invalid("%.64q is not an id; they are the first column of take, as 17-42 or 3:17-42", word)
+		return client.TopicLease{}, invalid(
+			"%.64q is not an id; ids are in the first column of take, such as 17-42 or 3:17-42", word)
 	}
 	return client.TopicLease{Partition: p, Offset: o, Lease: l}, nil
 }

@@ -25,7 +25,7 @@ func parseSettlement(line []byte, outcome client.TopicOutcome) (id client.TopicL
 	switch rest := words[1:]; {
 	case err != nil || len(rest) == 0:
 	case !slices.ContainsFunc(rest, isText):
-		err = invalid("%.64q has several ids; write one a line", line)
+		err = invalid("%.64q has several ids; write one per line", line)
 	case outcome == client.TopicAck: // an unquoted `echo $line` has turned the tab before the message into a space
 	case len(rest) > 1:
 		err = invalid("%.64q: expected an id and at most one duration", line)

@@ -25,7 +25,7 @@ func parseNumber(word string) (uint32, error) {
 func parseDuration(word string) (time.Duration, error) {
 	d, err := synth.Duration(word, dc.MaxTopicRetention)
 	if err != nil || d == 0 {
-		return 0, invalid("%q is not a duration; say 30s, 5m or 7d", word)
+		return 0, invalid("%q is not a duration such as 30s, 5m or 7d", word)
 	}
 	return d, nil
 }

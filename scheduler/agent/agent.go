@@ -140,7 +140,7 @@ func (a *Agent) follow(ctx context.Context) {
 			backoff = 0
 			continue
 		case errors.Is(err, dc.Stale):
-			a.cfg.Log.Warn("the node's lease has ended, and its tasks", "epoch", a.epoch)
+			a.cfg.Log.Warn("the node's lease has ended, so its tasks are stopped", "epoch", a.epoch)
 			a.epoch = 0
 			a.obey(ctx, &work.Orders{}, 0)
 		case err != nil:
@@ -320,7 +320,7 @@ func (a *Agent) prune(ctx context.Context) {
 			continue
 		}
 		if err := a.cfg.Runner.Prune(time.Now(), func(name string) bool { return a.find(name) != nil }); err != nil {
-			a.cfg.Log.Warn("old files of tasks are not removed", "err", err)
+			a.cfg.Log.Warn("cannot remove old files of tasks", "err", err)
 		}
 	}
 }

@@ -219,7 +219,7 @@ func (g group) create(s *jobspec.Spec) (note string, err error) {
 		}
 	}
 	if len(missing) > 0 {
-		note = "not enforced for want of cgroups: " + strings.Join(missing, ", ")
+		note = "not enforced because cgroups are unavailable: " + strings.Join(missing, ", ")
 	}
 	return note, nil
 }

@@ -23,7 +23,7 @@ const execLinger = time.Second
 func (d *Driver) Exec(ctx context.Context, e *work.Exec, emit func(*work.ExecOutput) error) error {
 	p := d.process(e.Attempt.Name())
 	if p == nil || len(e.Command) == 0 {
-		return dc.Errorf(dc.Invalid, "exec", e.Attempt.Name(), "the task does not run, or no command is given")
+		return dc.Errorf(dc.Invalid, "exec", e.Attempt.Name(), "the task is not running, or no command was given")
 	}
 	return p.Exec(ctx, e, emit)
 }
@@ -35,7 +35,7 @@ func (p *Process) Exec(ctx context.Context, e *work.Exec, emit func(*work.ExecOu
 	}
 	conn, err := p.dial()
 	if err != nil {
-		return dc.Errorf(dc.Invalid, "exec", p.name, "the task does not run: %v", err)
+		return dc.Errorf(dc.Invalid, "exec", p.name, "the task is not running: %v", err)
 	}
 	defer conn.Close()
 	pipes, err := p.sendExec(conn, p.expand(e.Command))
@@ -64,7 +64,7 @@ func (p *Process) Exec(ctx context.Context, e *work.Exec, emit func(*work.ExecOu
 		_ = f.SetDeadline(time.Now().Add(execLinger))
 	}
 	if wg.Wait(); err != nil {
-		return cmp.Or(ctx.Err(), error(dc.Errorf(dc.Stale, "exec", p.name, "the task has ended, or not begun")))
+		return cmp.Or(ctx.Err(), error(dc.Errorf(dc.Stale, "exec", p.name, "the task has ended or has not started")))
 	}
 	last := &work.ExecOutput{Exit: new(int32(exit.Code))}
 	if exit.Cause == shim.Failed {

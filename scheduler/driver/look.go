@@ -27,7 +27,7 @@ func (d *Driver) brief(a *work.Attempt) (*shim.Brief, error) {
 		return &p.Brief, nil
 	}
 	if _, err := os.Lstat(d.dir(a.Name())); err != nil {
-		return nil, dc.Errorf(dc.NotFound, "task", a.Name(), "this node keeps nothing of that attempt")
+		return nil, dc.Errorf(dc.NotFound, "task", a.Name(), "this node has no files of that attempt")
 	}
 	b := &shim.Brief{}
 	if readJSON(filepath.Join(d.dir(a.Name()), shim.BriefFile), b) != nil {
@@ -43,7 +43,7 @@ func (d *Driver) Admits(a *work.Attempt, who dc.Principal) error {
 	case err != nil:
 		return err
 	case b == nil && who.UID != 0 && int(who.UID) != os.Geteuid():
-		return dc.Errorf(dc.NotFound, "task", a.Name(), "it has not begun")
+		return dc.Errorf(dc.NotFound, "task", a.Name(), "the task has not started")
 	case b != nil && (who.UID != 0 && who.UID != b.UID || who.Job != "" && !b.Sandbox):
 		return dc.Errorf(dc.Denied, "task", a.Name(), "the task belongs to user %d", b.UID)
 	}
@@ -71,7 +71,7 @@ func (d *Driver) Look(l *work.Look) (sight *work.Sight, err error) {
 		sight.Data = p.stacks()
 	}
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, dc.Errorf(dc.NotFound, "task", name, "this node does not keep that")
+		return nil, dc.Errorf(dc.NotFound, "task", name, "this node does not have that file of the task")
 	}
 	return sight, err
 }

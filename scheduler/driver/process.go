@@ -167,7 +167,7 @@ func (p *Process) bury() bool {
 	}
 	for wait := time.Millisecond; !p.Group.destroy(); wait = min(2*wait, time.Minute) {
 		if wait > 10*time.Second {
-			p.driver.cfg.Log.Error("processes of a task do not die", "task", p.name)
+			p.driver.cfg.Log.Error("processes of a task are still alive after SIGKILL", "task", p.name)
 		}
 		select {
 		case <-time.After(wait):

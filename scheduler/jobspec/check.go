@@ -21,7 +21,7 @@ var (
 	envForm  = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
 
 	checkLabel    = matching(`^[A-Za-z_][A-Za-z0-9_./-]*$`, "a label")
-	checkPortName = matching(`^[a-z][a-z0-9_]*$`, "the name of a port: small letters, digits and underscores")
+	checkPortName = matching(`^[a-z][a-z0-9_]*$`, "the name of a port: lowercase letters, digits and underscores")
 	checkURLPath  = matching(`^/[!-~]*$`, "a path such as /healthz")
 	checkScript   = matching(`^#!`, "a script: it must begin with #!")
 )
@@ -39,7 +39,9 @@ func matching(pattern, what string) func(string) error {
 func checkName(v string) error {
 	switch {
 	case len(v) > MaxNameLength || !nameForm.MatchString(v):
-		return fmt.Errorf("%.80q: up to %d small letters, digits, dots, dashes and underscores, beginning and ending with a letter or digit", v, MaxNameLength)
+		return fmt.Errorf(
+			"%.80q: use up to %d lowercase letters, digits, dots, dashes and underscores, beginning and ending with "+
+				"a letter or digit", v, MaxNameLength)
 	case slices.Contains([]string{"new", "plan", "rejected", "events"}, v):
 		return fmt.Errorf("%q is taken by a file of /dc/jobs", v)
 	}
@@ -65,18 +67,28 @@ func (p *parser) check() error {
 	}{
 		{s.Script == "" && len(s.Command) == 0 && s.Image == "", "", "there is neither a command nor a script to run"},
 		{s.Script != "" && len(s.Command) > 0, "command", "a spec has a command or a script, not both"},
-		{(s.Kind == work.Job_CRON) != (s.Schedule != ""), "type", "a job of type cron needs a schedule, and no other has one"},
-		{s.Kind.PerNode() && (s.Count > 1 || s.Together), "type", "this type has one task a node: leave out count, array and together"},
+		{
+			(s.Kind == work.Job_CRON) != (s.Schedule != ""), "type",
+			"a job of type cron needs a schedule, and other types cannot have one",
+		},
+		{
+			s.Kind.PerNode() && (s.Count > 1 || s.Together), "type",
+			"this type runs one task per node: leave out count, array and together",
+		},
 		{s.Parallel > 0 && (s.Kind.Endless() || s.Together), "parallel", "all tasks of this job run at once; did you mean update.parallel?"},
 		{s.Index(uint32(s.Count-1)) >= 1e9, "count", "the last index has more than nine digits"},
 		{s.Indexes != nil && s.Count != len(s.Indexes), "count", "count differs from the number of indexes in array"},
 		{s.Append && s.Stdout == "" && s.Stderr == "", "append", "append needs a file in stdout or stderr"},
 		{s.Together && s.Count > dc.MaxPlanSteps, "together", fmt.Sprintf("more than %d tasks together (MaxPlanSteps)", dc.MaxPlanSteps)},
 		{s.Together && s.Update.Canary > 0, "update.canary", "tasks that run together are updated together"},
-		{s.Grace > MaxGrace, "grace", fmt.Sprintf("a grace of more than %v (MaxGrace): others wait for the task's room", MaxGrace)},
+		{s.Grace > MaxGrace, "grace", fmt.Sprintf(
+			"a grace of more than %v (MaxGrace): other tasks wait for this task's resources", MaxGrace)},
 		{len(fmt.Sprint(s.Constraints, s.Prefer, s.Spread)) > MaxConstraintBytes, "constraints", "constraints of more than 4 KiB (MaxConstraintBytes): give those nodes a label"},
 		{s.Host && (s.Image != "" || len(s.Mounts) > 0), "host", "image and mounts need a sandbox"},
-		{s.Preemptible && (s.Need[work.GPU] > 0 || len(s.StaticPorts()) > 0), "preemptible", "GPUs and static ports are not lent"},
+		{
+			s.Preemptible && (s.Need[work.GPU] > 0 || len(s.StaticPorts()) > 0), "preemptible",
+			"GPUs and static ports cannot be borrowed from other tasks",
+		},
 		{slices.ContainsFunc(s.After, func(d Dependency) bool { return d.Name == s.Name }), "after", "a cycle: the job would run after itself"},
 	} {
 		if rule.broken {

@@ -177,7 +177,7 @@ func (p *parser) once(where at, name, v string, replaceable bool) {
 	case replaceable && before.at.line != where.line:
 		p.warn(where, "%.80s replaces the value in line %d", name, before.at.line)
 	default:
-		p.object(where, "%s is there twice", name)
+		p.object(where, "%s is given twice", name)
 	}
 	p.given[name] = word{where, v}
 }

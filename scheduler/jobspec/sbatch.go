@@ -57,7 +57,7 @@ func (p *parser) sbatchLine(number int, line string) error {
 
 const (
 	adviceLabels = "nodes are chosen by their labels, with #dc constraints="
-	adviceAtOnce = "the job starts as soon as there is room"
+	adviceAtOnce = "the job starts as soon as resources are free"
 )
 
 var advice = map[string]string{

@@ -33,7 +33,7 @@ func (s *Spec) Next(t time.Time) time.Time {
 func checkSchedule(v string) error {
 	parsed, err := parseSchedule(v)
 	if err == nil && parsed.next(time.Unix(0, 0).UTC()).IsZero() {
-		return fmt.Errorf("%q never comes", v)
+		return fmt.Errorf("%q never matches a date", v)
 	}
 	return err
 }

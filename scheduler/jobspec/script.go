@@ -41,7 +41,7 @@ func (p *parser) script(text []byte) error {
 		case isDirective(line, dcPrefix) && dcEnd == 0:
 			err = p.dcLine(number, line)
 		case isDirective(line, dcPrefix):
-			p.warnOfLine(number, line, fmt.Sprintf("#dc lines must come before line %d, which is no comment", dcEnd))
+			p.warnOfLine(number, line, fmt.Sprintf("#dc lines must come before line %d, which is not a comment", dcEnd))
 		case isDirective(line, sbatchPrefix) && firstCommand == 0:
 			err = p.sbatchLine(number, line)
 		case isDirective(line, sbatchPrefix):

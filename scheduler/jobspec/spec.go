@@ -176,7 +176,7 @@ func parseConstraint(text string) (Constraint, error) {
 	}
 	c := Constraint{m[1], m[2], strings.TrimSpace(m[3])}
 	if _, err := strconv.ParseFloat(c.Value, 64); err != nil && c.Numeric() {
-		return c, fmt.Errorf("%s compares numbers, and %q is none", c.Op, c.Value)
+		return c, fmt.Errorf("%s compares numbers, and %q is not a number", c.Op, c.Value)
 	}
 	return c, nil
 }

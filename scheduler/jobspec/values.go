@@ -130,7 +130,7 @@ func (s *Spec) after() value {
 		case !ok:
 			return Dependency{}, fmt.Errorf("%q is not NAME, NAME:failed or NAME:ended", v)
 		case slices.ContainsFunc(s.After, func(d Dependency) bool { return d.Name == name }):
-			return Dependency{}, fmt.Errorf("%s is there twice", name)
+			return Dependency{}, fmt.Errorf("%s is given twice", name)
 		}
 		return Dependency{name, work.Dependency_On(n)}, checkName(name)
 	}, func(d Dependency) string { return d.Name + ":" + work.Word(d.On) })
@@ -146,7 +146,7 @@ func (s *Spec) ports() value {
 		n, err := parseInt(cmp.Or(digits, "0"), 0, dc.FirstDynamicPort-1)
 		switch {
 		case slices.ContainsFunc(s.Ports, func(p Port) bool { return p.Name == name || n != 0 && p.Number == n }):
-			err = fmt.Errorf("%s: the name or the number is there twice", v)
+			err = fmt.Errorf("%s: the name or the number is given twice", v)
 		case len(s.Ports) == MaxPorts:
 			err = fmt.Errorf("more than %d (MaxPorts)", MaxPorts)
 		}
@@ -177,11 +177,11 @@ func (s *Spec) mounts() value {
 	set := func(v string) error {
 		m := mountForm.FindStringSubmatch(v)
 		if m == nil || path.Clean(m[1]) != m[1] || len(v) > dc.MaxPathBytes {
-			return errors.New("want a plain path in a tree of /dc, and ro or rw: /dc/data/web: ro")
+			return errors.New("expected a plain path in a tree of /dc, and ro or rw, such as /dc/data/web: ro")
 		}
 		for _, other := range slices.Sorted(maps.Keys(s.Mounts)) {
 			if strings.HasPrefix(m[1]+"/", other+"/") || strings.HasPrefix(other, m[1]+"/") {
-				return fmt.Errorf("/dc/%s and /dc/%s lie in each other", other, m[1])
+				return fmt.Errorf("/dc/%s and /dc/%s overlap: one is inside the other", other, m[1])
 			}
 		}
 		s.Mounts[m[1]] = m[2] == "rw"

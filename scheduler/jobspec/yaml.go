@@ -64,10 +64,10 @@ func (p *parser) mapping(prefix string, m *yaml.Node) error {
 
 func (p *parser) entry(where at, name string, v *yaml.Node) error {
 	if _, twice := p.seen[name]; twice {
-		return refuse(where, "%s is there twice", name)
+		return refuse(where, "%s is given twice", name)
 	}
 	if _, twice := p.seen[aliases[name]]; twice {
-		p.object(where, "%s is there twice, once as %s", aliases[name], name)
+		p.object(where, "%s is given twice, once as %s", aliases[name], name)
 	}
 	if keys := p.section(name); keys != nil && v.Kind != yaml.MappingNode {
 		return refuse(place(v), "%s: want a mapping; its keys are %s", name, strings.Join(keys, " "))
@@ -159,7 +159,7 @@ func (p *parser) setItems(k *key, v *yaml.Node, width int) error {
 			p.object(place(item[0]), "%s: the name %.80q holds a =", k.name, parts[0])
 		}
 		if width == 2 && k.name == "env" && names[parts[0]] && p.given["env."+parts[0]].text != parts[1] {
-			p.object(place(item[0]), "env.%.80s is there twice", parts[0])
+			p.object(place(item[0]), "env.%.80s is given twice", parts[0])
 		}
 		names[parts[0]] = true
 		if err := p.set(place(item[0]), k, strings.Join(parts, "=")); err != nil {

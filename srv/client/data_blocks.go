@@ -198,7 +198,7 @@ func (d *Data) place(ctx context.Context, b *newBlock) (file.Location, error) {
 	id, nodes := b.id, d.candidates()
 	enough, want := min(enoughNodes, len(nodes)), min(replicas, len(nodes))
 	if enough == 0 {
-		return file.Location{}, dc.Errorf(dc.Unavailable, op, id.String(), "no node is known that keeps blocks")
+		return file.Location{}, dc.Errorf(dc.Unavailable, op, id.String(), "no node with a block store is known")
 	}
 	type outcome struct {
 		node dc.NodeID

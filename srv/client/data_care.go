@@ -77,7 +77,7 @@ func (d *Data) suspectCopies(bad []file.BadCopy) {
 		ctx, cancel := context.WithTimeout(dc.WithPrincipal(context.Background(), dc.System(d.c.Node())), reportTimeout)
 		defer cancel()
 		if err := d.ReportBad(ctx, bad); err != nil {
-			d.c.cfg.Log.Debug("bad copies are not reported", "err", err)
+			d.c.cfg.Log.Debug("cannot report bad copies of blocks", "err", err)
 		}
 	})
 }

@@ -274,7 +274,8 @@ func holdsOf(out *dcpb.DataHeldReply, ids []file.BlockID) ([]file.Hold, error) {
 // dc.Unsupported for files of two slots, which may come to be in two groups: copy them.
 func (d *Data) Clone(ctx context.Context, c file.Clone) (n int64, to file.Attr, err error) {
 	if c.From.Slot() != c.To.Slot() {
-		return 0, to, dc.Errorf(dc.Unsupported, "clone", c.To.String(), "the files are kept apart")
+		return 0, to, dc.Errorf(dc.Unsupported, "clone", c.To.String(),
+			"the files are in different slots; copy the data instead")
 	}
 	q := &dcpb.DataCloneRequest{From: uint64(c.From), FromOff: c.FromOff, To: uint64(c.To), ToOff: c.ToOff, Len: c.Len, Mtime: c.Mtime}
 	own, out, err := d.change(ctx, []file.Ino{c.To, c.From}, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {

@@ -50,9 +50,11 @@ func (d *Data) spreadDirs(ctx context.Context, groups int, dirs string, planned 
 	}
 	switch {
 	case !slices.Contains([]string{file.SpreadTop, file.SpreadAll, file.SpreadNone}, dirs):
-		return dc.Errorf(dc.Invalid, op, dirs, "the directories to spread are %s, %s or %s", file.SpreadTop, file.SpreadAll, file.SpreadNone)
+		return dc.Errorf(dc.Invalid, op, dirs, "the directories to spread must be %s, %s or %s",
+			file.SpreadTop, file.SpreadAll, file.SpreadNone)
 	case groups < int(now.Groups) || groups > file.MaxGroups:
-		return dc.Errorf(dc.Invalid, op, "", "there are %d groups; there can be up to %d (MaxGroups), and never fewer", max(now.Groups, 1), file.MaxGroups)
+		return dc.Errorf(dc.Invalid, op, "", "there are %d groups; the number cannot shrink or exceed %d (MaxGroups)",
+			max(now.Groups, 1), file.MaxGroups)
 	case groups == 0 || groups > int(now.Groups):
 		if groups, err = d.makeGroups(ctx, groups); err != nil {
 			return err
@@ -88,13 +90,15 @@ func (d *Data) makeGroups(ctx context.Context, want int) (int, error) {
 			return 0, err
 		}
 		if want = cmp.Or(want, min(nodes, file.MaxGroups)); want == 0 || want > nodes {
-			return 0, dc.Errorf(dc.Invalid, "data spread", "", "%d nodes are up and have room: there cannot be more groups than that", nodes)
+			return 0, dc.Errorf(dc.Invalid, "data spread", "",
+				"only %d nodes are up and have free space: there cannot be more groups than that", nodes)
 		}
 		if whole >= want {
 			return want, nil
 		}
 		if sleep(ctx, maxBackoff) != nil {
-			return 0, dc.Errorf(dc.KindOf(ctx.Err()), "data spread", "", "%d of %d groups have all their replicas; see dcctl status, and ask again", whole, want)
+			return 0, dc.Errorf(dc.KindOf(ctx.Err()), "data spread", "",
+				"%d of %d groups have all their replicas; see dcctl status, and try again", whole, want)
 		}
 	}
 }

@@ -59,7 +59,7 @@ func (f *lockedFile) lock(ctx context.Context, l file.Lock, wait bool) error {
 	case wait:
 		return f.wait(ctx, l, place)
 	case busy:
-		return dc.Errorf(dc.Again, "lock", f.ino.String(), "another holder on this node is in the way")
+		return dc.Errorf(dc.Again, "lock", f.ino.String(), "another holder on this node has a conflicting lock")
 	}
 	_, err = f.take(ctx, dcpb.DataLockOp_DATA_LOCK_OP_TRY, l, 0)
 	return err

@@ -88,7 +88,7 @@ func (s *fileSession) endLocked(err error) {
 
 // resignLocked ends a session that lives, and has the leader told.
 func (s *fileSession) resignLocked() {
-	s.loseLocked("it has given them up")
+	s.loseLocked("the node released them")
 	s.k.running.Go(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), lockFarewell)
 		defer cancel()
@@ -180,7 +180,7 @@ func (s *fileSession) kept(sent time.Duration, out *dcpb.DataKeepLocksReply, err
 		s.loseLocked(err.Error())
 	case err != nil: // it is asked again while there is time
 	case out.Lost:
-		s.loseLocked("the leader has not heard of it for too long")
+		s.loseLocked("the leader has not heard from this node for too long")
 	case len(s.files) == 0 && sent-s.used > file.LockIdle:
 		s.resignLocked()
 	default:

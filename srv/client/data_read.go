@@ -95,7 +95,7 @@ func (d *Data) readWherever(ctx context.Context, ino file.Ino, id file.BlockID, 
 	case lerr != nil || slices.Equal(now, nodes):
 		return n, err
 	case len(now) == 0: // so a node that is down is not worth waiting for
-		return n, dc.Errorf(dc.NotFound, "block.read", id.String(), "no file has it any more")
+		return n, dc.Errorf(dc.NotFound, "block.read", id.String(), "no file refers to the block any more")
 	}
 	d.moved.note(id, now)
 	return d.readOneOf(ctx, id, now, off, dst)

@@ -45,7 +45,7 @@ func (g *dataGroup) find(ctx context.Context) (dc.GroupID, error) {
 			return id, err
 		}
 		if sleep(ctx, maxBackoff) != nil {
-			return 0, dc.Errorf(dc.KindOf(ctx.Err()), "find group", g.name, "this node has not heard of it yet")
+			return 0, dc.Errorf(dc.KindOf(ctx.Err()), "find group", g.name, "this node does not know the group yet")
 		}
 	}
 }

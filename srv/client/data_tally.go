@@ -83,7 +83,9 @@ func (t *tallier) leave(from int, rest []*dcpb.DataStop) error {
 	more := int64(from + len(rest) - len(t.stops))
 	if t.d.stops.Add(more) > file.MaxTallyStops && more > 0 {
 		t.d.stops.Add(-more)
-		return dc.Errorf(dc.NoSpace, "tally", "", "the open .dc/stat files of this node have %d names yet to count, which is the limit; close some, or ask further down", file.MaxTallyStops)
+		return dc.Errorf(dc.NoSpace, "tally", "",
+			"the open .dc/stat files of this node have %d names left to count, which is the limit; close some, or "+
+				"read .dc/stat of a subdirectory", file.MaxTallyStops)
 	}
 	t.stops = append(t.stops[:from], rest...)
 	return nil

@@ -73,7 +73,7 @@ func (k *KV) reshape(ctx context.Context, t Descriptor, route string, call kvCha
 			_, err = kvCall(ctx, k.c.Mutate, g, call)
 		}
 		if wrongEpoch(err) {
-			if err = inTime(ctx, "kv.ctl", "the range is being moved; ask again, or see .dc/top"); err == nil {
+			if err = inTime(ctx, "kv.ctl", "the range is being moved; try again, or see .dc/top"); err == nil {
 				_ = sleep(ctx, 2*firstBackoff)
 				continue
 			}
@@ -107,7 +107,8 @@ func (k *KV) move(ctx context.Context, t Descriptor, route string, to dc.GroupID
 		if dc.GroupID(in.Group) == to {
 			return nil
 		}
-		if err = inTime(ctx, "kv.move", "the range is still being moved; ask again to wait for it, or see .dc/ranges"); err != nil {
+		if err = inTime(ctx, "kv.move",
+			"the range is still being moved; repeat the command to wait for it, or see .dc/ranges"); err != nil {
 			return err
 		}
 		err = k.AskMove(ctx, t.ID, in.Start, dc.GroupID(in.Group), to)
@@ -154,14 +155,16 @@ func (k *KV) Group(ctx context.Context, name string) (dc.GroupID, error) {
 	}
 	n, err := strconv.ParseUint(strings.TrimPrefix(name, dc.KindKV+"/"), 10, 16)
 	if err != nil || name != dc.KindKV+"/"+strconv.FormatUint(n, 10) {
-		return 0, dc.Errorf(dc.Invalid, "kv.move", name, "a group is named like kv/1 or g7")
+		return 0, dc.Errorf(dc.Invalid, "kv.move", name, "expected a group such as kv/1 or g7")
 	}
 	if _, err := k.wholeGroups(ctx, int(n)+1); err != nil {
 		return 0, err
 	}
 	g, err := k.c.Group(name)
 	if err != nil {
-		return 0, dc.Errorf(dc.Invalid, "kv.move", name, "there is no such group: from kv/0 on there is one for each node that is up and has room, at most")
+		return 0, dc.Errorf(dc.Invalid, "kv.move", name,
+			"there is no such group: groups are numbered from kv/0, with at most one for each node that is up and "+
+				"has free space")
 	}
 	return g, nil
 }
@@ -175,7 +178,8 @@ func (k *KV) wholeGroups(ctx context.Context, want int) ([]uint64, error) {
 		if err != nil || !reply.Coming && len(reply.Groups) > 0 {
 			return reply.GetGroups(), err
 		}
-		if err := inTime(ctx, "kv.move", "groups do not have all their replicas yet; ask again, or see dcctl group ls"); err != nil {
+		if err := inTime(ctx, "kv.move",
+			"groups do not have all their replicas yet; try again, or see dcctl group ls"); err != nil {
 			return nil, err
 		}
 		_ = sleep(ctx, 100*time.Millisecond)

@@ -268,7 +268,9 @@ func (d *detour) again(ctx context.Context, refusal error) error {
 	if err := sleep(ctx, d.wait); errors.Is(err, context.Canceled) {
 		return dc.Errorf(dc.Interrupted, "", "", "interrupted; nothing was changed")
 	} else if err != nil || time.Since(d.since) > dc.OpTimeout {
-		return dc.Errorf(dc.Unavailable, "kv.route", "", "no group took the request in time (have all a majority? see dcctl status); nothing was changed: %w", refusal)
+		return dc.Errorf(dc.Unavailable, "kv.route", "",
+			"no group took the request in time (does every group have a majority? see dcctl status); nothing was "+
+				"changed: %w", refusal)
 	}
 	d.wait = min(d.wait*3/2, maxBackoff)
 	return nil

@@ -96,11 +96,13 @@ func (k *KV) Scan(ctx context.Context, t Descriptor, s KVScan, fn func(KVPair) e
 			d = detour{}
 		}
 		if cut != nil && (s.At == 0 || ctx.Err() != nil) {
-			return dc.Errorf(dc.Internal, "kv.scan", t.Name, "the scan was cut off; go on with after=%q: %w", s.After, cut)
+			return dc.Errorf(dc.Internal, "kv.scan", t.Name, "the scan was cut off; resume with after=%q: %w",
+				s.After, cut)
 		}
 		if cut == nil && err == nil && s.denied && !s.SkipDenied {
 			return dc.Errorf(dc.Denied, "kv.scan", t.Name,
-				"rows that you may not read were left out, and all others given; add the word skip-denied if that is intended")
+				"rows that you may not read were left out, and all others were returned; add the word skip-denied if "+
+					"that is intended")
 		}
 		if cut == nil && (err == nil || !wrongEpoch(err) && !retriable(err)) {
 			return k.named(ctx, t, err)
@@ -118,9 +120,10 @@ func (k *KV) prepare(ctx context.Context, t Descriptor, s *KVScan) (*kvLayout, e
 	case err != nil:
 		return nil, err
 	case st.Outdated && (s.At != 0 || s.After+s.Match != ""):
-		return nil, dc.Errorf(dc.Unsupported, "kv.scan", t.Name, "at, after and match need all nodes to run 0.6 or later")
+		return nil, dc.Errorf(dc.Unsupported, "kv.scan", t.Name,
+			"at, after and match are not available until all nodes are upgraded")
 	case st.Settings.Auto == nil && s.Start+s.End != "":
-		return nil, dc.Errorf(dc.Unsupported, "kv.scan", t.Name, "range needs all nodes to run 0.7 or later")
+		return nil, dc.Errorf(dc.Unsupported, "kv.scan", t.Name, "range is not available until all nodes are upgraded")
 	case s.At > st.Revision:
 		return nil, notCome("kv.scan", t, s.At, st)
 	case st.History > 0:
@@ -131,7 +134,8 @@ func (k *KV) prepare(ctx context.Context, t Descriptor, s *KVScan) (*kvLayout, e
 }
 
 func notCome(op string, t Descriptor, at dc.Revision, st KVStat) error {
-	return dc.Errorf(dc.Invalid, op, t.Name, "revision %d has not come: the latest is %d", uint64(at), uint64(st.Revision))
+	return dc.Errorf(dc.Invalid, op, t.Name, "revision %d does not exist yet: the latest is %d",
+		uint64(at), uint64(st.Revision))
 }
 
 // runs gives those that may have rows of the scan.

@@ -105,7 +105,9 @@ func (k *KV) bringHome(ctx context.Context, t Descriptor) error {
 		}
 	}
 	if errors.Is(err, dc.Again) {
-		return dc.Errorf(dc.Again, "kv.drop", t.Name, "its ranges are being gathered, to be sure that it is empty: repeat rmdir, or `echo drop > .dc/ctl`")
+		return dc.Errorf(dc.Again, "kv.drop", t.Name,
+			"its ranges are being moved into one group to check that it is empty: repeat rmdir, or `echo drop > "+
+				".dc/ctl`")
 	}
 	return err
 }

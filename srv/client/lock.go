@@ -151,7 +151,8 @@ func (l *Lock) HeldUnder(ctx context.Context, f dc.Fence) error {
 	case r.Fence == 0:
 		return dc.Errorf(dc.Stale, op, f.Lock, "nobody holds the lock; the write came under fencing token %d", f.Token)
 	case r.Fence == f.Token && r.Shared:
-		return dc.Errorf(dc.Invalid, op, f.Lock, "the lock is held shared: only the token of an exclusive hold conditions writes")
+		return dc.Errorf(dc.Invalid, op, f.Lock,
+			"the lock is held shared: only the token of an exclusive lock can fence writes")
 	case r.Fence != f.Token:
 		return dc.Errorf(dc.Stale, op, f.Lock, "the write came under fencing token %d, but the lock is held under %d", f.Token, r.Fence)
 	}
@@ -372,7 +373,8 @@ func (l *Lock) SetHistory(ctx context.Context, h LockHistory) error {
 // SetDelay sets how long a lock stays free that was lost with its session.
 func (l *Lock) SetDelay(ctx context.Context, d time.Duration) error {
 	if d < 0 || d > dc.MaxLockDelay {
-		return dc.Errorf(dc.Invalid, "lock.ctl", "", "a lock-delay is between 0 and %s (MaxLockDelay)", dc.MaxLockDelay)
+		return dc.Errorf(dc.Invalid, "lock.ctl", "", "a lock-delay must be between 0 and %s (MaxLockDelay)",
+			dc.MaxLockDelay)
 	}
 	ms := uint32(d.Milliseconds())
 	_, err := lockCall(ctx, l, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockChangeReply, error) {

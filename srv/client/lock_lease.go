@@ -278,7 +278,8 @@ func (x *LockLease) Release(ctx context.Context) error {
 	case <-x.released:
 		return nil
 	case <-ctx.Done():
-		return dc.Errorf(dc.KindOf(ctx.Err()), "lock.release", x.path, "the release goes on in the background: %w", ctx.Err())
+		return dc.Errorf(dc.KindOf(ctx.Err()), "lock.release", x.path, "the release continues in the background: %w",
+			ctx.Err())
 	}
 }
 

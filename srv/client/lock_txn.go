@@ -97,7 +97,7 @@ func (l *Lock) Swap(ctx context.Context, path string, version dc.Revision, value
 	case r.Then:
 		return r.Revision, nil
 	case r.Reads[0].Absent:
-		return 0, dc.Errorf(dc.Conflict, "lock.cas", path, "there is no such file (use version 0 to make it)")
+		return 0, dc.Errorf(dc.Conflict, "lock.cas", path, "there is no such file (use version 0 to create it)")
 	}
 	return 0, dc.Errorf(dc.Conflict, "lock.cas", path, "the file is at version %d, not %d: read it again", r.Reads[0].Version, version)
 }

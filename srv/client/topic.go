@@ -95,7 +95,8 @@ func (t *Topics) SetPerm(ctx context.Context, d Descriptor, mode, uid, gid *uint
 		SetPerm(ctx context.Context, d Descriptor, mode, uid, gid *uint32) (Descriptor, error)
 	})
 	if !ok {
-		return dc.Errorf(dc.Unsupported, "topic.setattr", d.Name, "the descriptors cannot be changed")
+		return dc.Errorf(dc.Unsupported, "topic.setattr", d.Name,
+			"this store cannot change the owner or mode of a topic")
 	}
 	_, err := meta.SetPerm(ctx, d, mode, uid, gid)
 	return wrap(err, "topic.setattr", d.Name)
@@ -162,7 +163,9 @@ func (t *Topics) change(ctx context.Context, g dc.GroupID, c *command.TopicComma
 			return cc.Receipt(ctx, &dcpb.TopicReceiptRequest{Header: h, From: &command.TopicTicket{Group: uint64(g), Number: ticket.Number}})
 		})
 		if err != nil {
-			return nil, dc.Errorf(dc.Unavailable, "", "", "it is accepted and will take effect, do not repeat it; but group %s does not have its part yet: %v", to, err)
+			return nil, dc.Errorf(dc.Unavailable, "", "",
+				"the change is accepted and will take effect, so do not repeat it; group %s has not applied its part "+
+					"yet: %v", to, err)
 		}
 	}
 	return results, nil

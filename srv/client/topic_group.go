@@ -18,7 +18,7 @@ func groupPath(d Descriptor, group string) string { return d.Name + "/groups/" +
 
 func (t *Topics) changeGroup(ctx context.Context, d Descriptor, group, op string, c *command.TopicCommand) error {
 	if !utf8.ValidString(group) {
-		return dc.Errorf(dc.Invalid, op, d.Name, "the name of a consumer group is UTF-8")
+		return dc.Errorf(dc.Invalid, op, d.Name, "the name of a consumer group must be UTF-8")
 	}
 	c.Topic = d.ID
 	_, err := t.change(ctx, d.Group, c)
@@ -126,7 +126,9 @@ func (t *Topics) deadLetterTopic(ctx context.Context, d Descriptor, name string)
 	from, errFrom := t.Settings(ctx, d)
 	to, errTo := t.Settings(ctx, letters)
 	if err = cmp.Or(errFrom, errTo); err == nil && to.Framing == message.Line && from.Framing != message.Line {
-		err = dc.Errorf(dc.Invalid, "", "", "messages here may hold newlines, and those of %s are lines: set its framing to json first", name)
+		err = dc.Errorf(dc.Invalid, "", "",
+			"messages of this topic may contain newlines, but those of %s are lines: set its framing to json first",
+			name)
 	}
 	return letters, to.Framing, err
 }
@@ -223,5 +225,5 @@ func (t *Topics) notYet(ctx context.Context, d Descriptor, group string, g dc.Gr
 	if _, err := t.GroupSettings(ctx, d, group); err != nil {
 		return err
 	}
-	return dc.Errorf(dc.Conflict, "", "", "group %s has not heard of the consumer group yet", g)
+	return dc.Errorf(dc.Conflict, "", "", "group %s does not know the consumer group yet", g)
 }

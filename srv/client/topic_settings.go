@@ -104,7 +104,9 @@ func (t *Topics) spread(ctx context.Context, l *layout, n int) ([]uint64, error)
 	case n == have:
 		return l.set.Groups, nil
 	case n < have || n > dc.MaxTopicPartitions:
-		return nil, dc.Errorf(dc.Invalid, "", "", "the topic has %d partitions; they can only become more, up to %d (MaxTopicPartitions)", have, dc.MaxTopicPartitions)
+		return nil, dc.Errorf(dc.Invalid, "", "",
+			"the topic has %d partitions; the number can only grow, up to %d (MaxTopicPartitions)",
+			have, dc.MaxTopicPartitions)
 	}
 	began := time.Now()
 	usable, coming, err := t.meta.TopicGroups(ctx, n)

@@ -99,7 +99,7 @@ type crossing struct {
 }
 
 // errTaken ends an attempt that has proposed nothing, and has given back what it had: nobody waits with a loan in hand.
-var errTaken = errors.New("an inode is taken")
+var errTaken = errors.New("an inode is reserved for another change")
 
 // attempt borrows, proposes and settles. A caller's interrupt does not end it, for others would wait until its loans are recalled.
 func (x *crossing) attempt(ctx context.Context) (*command.DataResult, error) {
@@ -232,7 +232,8 @@ type backoff struct{ last time.Duration }
 func (b *backoff) pause(ctx context.Context, op string) error {
 	b.last = min(max(2*b.last, firstWait), longestWait)
 	if !pause(ctx, b.last/2+rand.N(b.last)) {
-		return dc.Errorf(dc.Unavailable, op, "", "it waits for a change in another data group, or for a slot that moves: %w", ctx.Err())
+		return dc.Errorf(dc.Unavailable, op, "",
+			"waiting for a change in another data group, or for a slot to finish moving: %w", ctx.Err())
 	}
 	return nil
 }

@@ -121,7 +121,7 @@ func (b *Blocks) Delete(ctx context.Context, q *dcpb.BlockDeleteRequest) (*dcpb.
 	want := len(gone) + len(ordered)
 	n, err := b.kept.remove(gone, ordered, asked, b.store.Delete)
 	if err == nil && n < want {
-		err = dc.Errorf(dc.Busy, "block.delete", "", "%d of %d blocks have just been fetched", want-n, want)
+		err = dc.Errorf(dc.Busy, "block.delete", "", "%d of %d blocks were fetched too recently", want-n, want)
 	}
 	return &dcpb.BlockDeleteReply{}, err
 }

@@ -186,7 +186,7 @@ func (c *care) run(ctx context.Context) {
 	defer tick.Stop()
 	for ctx.Err() == nil {
 		if err := c.look(ctx); err != nil {
-			c.say("members are not known: " + err.Error())
+			c.say("cannot list the nodes: " + err.Error())
 		} else if c.step(ctx) {
 			continue
 		}
@@ -294,7 +294,7 @@ func (c *care) say(text string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if text != "" && text != c.status.lastErr {
-		c.log.Info("care for blocks", "err", text)
+		c.log.Info("block replication failed", "err", text)
 	}
 	c.status.lastErr = text
 }

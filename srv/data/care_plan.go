@@ -56,7 +56,7 @@ func (c *care) round(ctx context.Context) error {
 			c.mu.Lock()
 			c.dueAt = time.Time{}
 			c.mu.Unlock()
-			c.say("blocks are not counted: " + err.Error())
+			c.say("cannot count the blocks: " + err.Error())
 			return err
 		}
 		for _, h := range page {
@@ -158,7 +158,7 @@ func (c *care) page(ctx context.Context, members map[dc.NodeID]Member, from file
 		}
 		sizes, err := c.cfg.Stores.HaveBlocks(ctx, n, blocks)
 		if err != nil {
-			err = fmt.Errorf("%s is up, and did not say which blocks it has: %w", cmp.Or(members[n].Name, n.String()), err)
+			err = fmt.Errorf("%s is up, but did not report its blocks: %w", cmp.Or(members[n].Name, n.String()), err)
 			for _, at := range which { // neither good nor bad
 				page[at].unasked = err
 			}

@@ -19,7 +19,8 @@ import (
 func (s *Service) Locate(ctx context.Context, q *dcpb.DataLocateRequest) (*dcpb.DataLocateReply, error) {
 	out := &dcpb.DataLocateReply{}
 	if len(q.Blocks) > dc.MaxScanPage {
-		return nil, dc.Errorf(dc.Invalid, "locate", "", "%d blocks exceed the limit of %d a request", len(q.Blocks), dc.MaxScanPage)
+		return nil, dc.Errorf(dc.Invalid, "locate", "", "%d blocks exceed the limit of %d per request",
+			len(q.Blocks), dc.MaxScanPage)
 	}
 	_, err := s.view(ctx, "locate", q.Header, func(rd storage.Reader, _ *command.DataCaller, _ *look) error {
 		share := data.LoadShare(rd)
@@ -48,7 +49,8 @@ func (s *Service) Bad(_ context.Context, q *dcpb.DataBadRequest) (*dcpb.DataBadR
 		return nil, err
 	}
 	if len(q.Bad) > file.MaxBad {
-		return nil, dc.Errorf(dc.Invalid, op, "", "%d copies exceed the limit of %d a report", len(q.Bad), file.MaxBad)
+		return nil, dc.Errorf(dc.Invalid, op, "", "%d copies exceed the limit of %d per report",
+			len(q.Bad), file.MaxBad)
 	}
 	for _, b := range q.Bad {
 		id, err := file.ParseBlockID(b.Block)
@@ -69,14 +71,14 @@ func (s *Service) caring(op string, h *dcpb.Header) (*care, error) {
 		return nil, err
 	}
 	if who.Uid != 0 {
-		return nil, dc.Errorf(dc.Denied, op, "", "this is for daemons and root, not for uid %d", who.Uid)
+		return nil, dc.Errorf(dc.Denied, op, "", "only daemons and root may do this, not uid %d", who.Uid)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if t := s.terms[r.Group()]; t != nil {
 		return t.care, nil
 	}
-	return nil, dc.Errorf(dc.Unavailable, op, "", "this node has just begun to lead the group")
+	return nil, dc.Errorf(dc.Unavailable, op, "", "this node has only just become the group's leader; try again")
 }
 
 // thin has blocks looked at that were written to fewer nodes than they should be on.
@@ -123,7 +125,7 @@ func (s *Service) Care(_ context.Context, q *dcpb.DataCareRequest) (*dcpb.DataCa
 		return nil, err
 	}
 	if c == nil {
-		return nil, dc.Errorf(dc.Unsupported, "data status", "", "nobody cares for the blocks here")
+		return nil, dc.Errorf(dc.Unsupported, "data status", "", "the replication manager is not running on this node")
 	}
 	c.refresh()
 	out := c.tell()

@@ -33,7 +33,7 @@ func (c *care) takeNoted(ctx context.Context) bool {
 	c.mu.Unlock()
 	page, err := c.page(ctx, c.members, file.BlockID{}, ids, scanPage)
 	if err != nil {
-		c.say("reported blocks are not looked at: " + err.Error())
+		c.say("cannot check the reported blocks: " + err.Error())
 		c.dueAfter(0)
 		return false
 	}

@@ -55,11 +55,11 @@ func (s *Service) Check(ctx context.Context, q *dcpb.DataCheckRequest) (*dcpb.Da
 		return s.checkRows(ctx, r, q)
 	case checkBlocks:
 		if c == nil {
-			return nil, dc.Errorf(dc.Unsupported, op, "", "nobody cares for the blocks here")
+			return nil, dc.Errorf(dc.Unsupported, op, "", "the replication manager is not running on this node")
 		}
 		return c.check(ctx, q)
 	}
-	return nil, dc.Errorf(dc.Invalid, op, q.Part, "there is no such part")
+	return nil, dc.Errorf(dc.Invalid, op, q.Part, "unknown part of the check")
 }
 
 func (s *Service) checkRows(ctx context.Context, r replica.Replica, q *dcpb.DataCheckRequest) (*dcpb.DataCheckReply, error) {
@@ -170,14 +170,15 @@ func (s *Service) mend(ctx context.Context, r replica.Replica, m *command.DataRe
 	}
 	res, err := propose(ctx, r, r.NewID(), &command.DataCommand{Version: data.TreeVersion, Now: time.Now().UnixNano(), Op: &command.DataCommand_Repair{Repair: m}})
 	if errors.Is(err, dc.WrongEpoch) {
-		f.Text += "; to mend it would take another group"
+		f.Text += "; it cannot be repaired within one group"
 		return nil
 	}
 	if err != nil {
 		return err
 	}
 	f.Mended = res.Mended
-	s.cfg.Log.Warn("metadata of files were wrong", "group", r.Group(), "where", f.Where, "what", f.Text, "mended", f.Mended)
+	s.cfg.Log.Warn("found inconsistent file metadata",
+		"group", r.Group(), "where", f.Where, "what", f.Text, "mended", f.Mended)
 	return nil
 }
 
@@ -286,7 +287,7 @@ func findings(members map[dc.NodeID]Member, h held, corrupt map[file.BadCopy]boo
 		if corrupt[file.BadCopy{Block: h.Block, Node: n}] {
 			find("corrupt", "the copy on %s is damaged", name(n))
 		} else {
-			find("missing", "%s should have it, and has not", name(n))
+			find("missing", "%s should have a copy, but does not", name(n))
 		}
 	}
 	keep := keep(members, h)
@@ -298,13 +299,15 @@ func findings(members map[dc.NodeID]Member, h held, corrupt map[file.BadCopy]boo
 	}
 	switch {
 	case inDoubt(members, h) && h.unasked != nil:
-		find("unasked", "there is no telling whether it has a good copy: %v", h.unasked)
+		find("unasked", "it is unknown whether it has a good copy: %v", h.unasked)
 	case inDoubt(members, h):
-		find("unasked", "there is no telling whether it has a good copy: %d of its nodes, such as %s, have not been heard from", len(keep), name(keep[0]))
+		find("unasked",
+			"it is unknown whether it has a good copy: %d of its nodes, such as %s, have not been heard from",
+			len(keep), name(keep[0]))
 	case len(h.up) == 0:
-		find("lost", "no node has a good copy, unless one that is dead or removed")
+		find("lost", "no node has a good copy, except perhaps a dead or removed one")
 	case len(keep) < min(staying, file.Replicas) && len(h.bad) == 0:
-		find("few", "it has %d copies, %d would be right", len(keep), min(staying, file.Replicas))
+		find("few", "it has %d copies, but should have %d", len(keep), min(staying, file.Replicas))
 	case len(h.Nodes) > file.Replicas && !slices.ContainsFunc(h.Nodes, func(n dc.NodeID) bool { return !members[n].Up }):
 		find("surplus", "it has %d copies", len(h.Nodes))
 	}

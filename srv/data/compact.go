@@ -173,7 +173,8 @@ func gather(ctx context.Context, blocks Copier, ino file.Ino, stretch data.Stret
 			return nil, err
 		}
 		if int64(n) < src.to-src.from {
-			return nil, dc.Errorf(dc.Corrupt, "compact", ino.String(), "block %s is shorter than the extents that lie in it", id)
+			return nil, dc.Errorf(dc.Corrupt, "compact", ino.String(),
+				"block %s is shorter than the extents that refer to it", id)
 		}
 		for _, e := range src.extents {
 			copy(out[e.Off:e.End()], part[e.BlockOff-src.from:])

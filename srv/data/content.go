@@ -197,7 +197,8 @@ func (s *Service) Report(_ context.Context, q *dcpb.DataReportRequest) (*dcpb.Da
 func (s *Service) Held(ctx context.Context, q *dcpb.DataHeldRequest) (*dcpb.DataHeldReply, error) {
 	out := &dcpb.DataHeldReply{}
 	if len(q.Blocks) > dc.MaxScanPage {
-		return nil, dc.Errorf(dc.Invalid, "held", "", "%d blocks exceed the limit of %d a request", len(q.Blocks), dc.MaxScanPage)
+		return nil, dc.Errorf(dc.Invalid, "held", "", "%d blocks exceed the limit of %d per request",
+			len(q.Blocks), dc.MaxScanPage)
 	}
 	node := rpc.Principal(q.Header).Node
 	_, err := s.view(ctx, "held", q.Header, func(rd storage.Reader, _ *command.DataCaller, _ *look) error {

@@ -110,7 +110,8 @@ func (b *Blocks) fetchOne(ctx context.Context, id file.BlockID, f *dcpb.BlockFet
 	}
 	damaged := !errors.Is(err, dc.NotFound)
 	if f.Size == 0 || f.Size > dc.MaxBlockBytes {
-		return dc.Errorf(dc.Invalid, op, id.String(), "%d bytes, a block has 1 to %d", f.Size, dc.MaxBlockBytes)
+		return dc.Errorf(dc.Invalid, op, id.String(), "invalid block size of %d bytes: it must be 1 to %d",
+			f.Size, dc.MaxBlockBytes)
 	}
 	data := make([]byte, f.Size)
 	var errs []error
@@ -130,7 +131,8 @@ func (b *Blocks) fetchOne(ctx context.Context, id file.BlockID, f *dcpb.BlockFet
 		}
 		errs = append(errs, err)
 	}
-	return dc.Errorf(dc.Unavailable, op, id.String(), "none of %d nodes gives it: %w", len(f.Nodes), errors.Join(errs...))
+	return dc.Errorf(dc.Unavailable, op, id.String(), "none of %d nodes could supply the block: %w",
+		len(f.Nodes), errors.Join(errs...))
 }
 
 // Verify reads blocks that are here.

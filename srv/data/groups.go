@@ -60,7 +60,7 @@ func (s *Service) admitDaemon(op string, h *dcpb.Header) (replica.Replica, error
 		return nil, err
 	}
 	if who.Uid != 0 {
-		return nil, dc.Errorf(dc.Denied, op, "", "this is for daemons and root, not for uid %d", who.Uid)
+		return nil, dc.Errorf(dc.Denied, op, "", "only daemons and root may do this, not uid %d", who.Uid)
 	}
 	return r, s.cfg.Spread()
 }
@@ -86,7 +86,7 @@ func (s *Service) Command(ctx context.Context, q *dcpb.DataCommandRequest) (*dcp
 	case c.GetLend() != nil, c.GetSettle() != nil, c.GetRecall() != nil, c.GetArrive() != nil:
 		res, err = propose(ctx, r, id, c)
 	default:
-		err = dc.Errorf(dc.Invalid, op, "", "%T is not asked of another group", c.Op)
+		err = dc.Errorf(dc.Invalid, op, "", "%T cannot be sent to another group", c.Op)
 	}
 	if l := c.GetLend(); l != nil && err == nil {
 		err = r.Local(func(rd storage.Reader) error {

@@ -187,7 +187,8 @@ func (s *Service) prune(ctx context.Context, r replica.Replica, t *term) (clean 
 			return false, err
 		}
 		if top := res.Inode; top != nil {
-			s.cfg.Log.Info("a tree could not be removed whole, and has a name again", "group", r.Group(), "inode", top.Ino, "parent", top.Parent)
+			s.cfg.Log.Info("a tree could not be removed completely; the rest is visible again",
+				"group", r.Group(), "inode", top.Ino, "parent", top.Parent)
 		}
 		if !pause(ctx, time.Since(proposed)) {
 			return false, ctx.Err()

@@ -154,7 +154,7 @@ func (s *Service) Weigh(ctx context.Context, q *dcpb.DataWeighRequest) (*dcpb.Da
 	}
 	t := s.term(r.Group())
 	if t == nil {
-		return nil, dc.Errorf(dc.Unavailable, op, "", "this node has ceased to lead the group")
+		return nil, dc.Errorf(dc.Unavailable, op, "", "this node no longer leads the group")
 	}
 	rates, measured := t.load.rates()
 	out := &dcpb.DataWeighReply{Measured: measured}

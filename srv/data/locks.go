@@ -209,7 +209,7 @@ func (l *locks) run(ctx context.Context, log *slog.Logger) {
 		for _, s := range l.all() {
 			if l.silent(s, late) {
 				if err := l.drop(ctx, s); err == nil {
-					log.Info("a mount was silent: the locks of its files are free", "node", s.node.String())
+					log.Info("a mount stopped responding: its file locks are released", "node", s.node.String())
 				}
 			}
 		}
@@ -239,14 +239,17 @@ func (l *locks) silent(s *lockSession, paused bool) bool {
 // await waits until a session, or with 0 anybody, may be told how things stand with a file: all have claimed their locks, and no other has its delegation.
 func (l *locks) await(ctx context.Context, ino file.Ino, session uint64) error {
 	if !l.soon(ctx, l.ready) {
-		return dc.Errorf(dc.Unavailable, "lock", "", "a new leader waits until every node has said which locks it holds, at most %s", l.expiry)
+		return dc.Errorf(dc.Unavailable, "lock", "",
+			"a new leader waits until every node has reported its locks, for at most %s", l.expiry)
 	}
 	d, found := l.table.Delegation(ino)
 	if !found || d.Session == session {
 		return nil
 	}
 	if l.recall(d); !l.soon(ctx, d.Ended()) {
-		return dc.Errorf(dc.Unavailable, "lock", ino.String(), "the node that has locked it lately does not say what it holds; it is waited for at most %s", l.expiry)
+		return dc.Errorf(dc.Unavailable, "lock", ino.String(),
+			"the node that last locked the file has not reported its locks; the leader waits for it for at most %s",
+			l.expiry)
 	}
 	return nil
 }

@@ -29,7 +29,8 @@ func (s *Service) locksOf(h *dcpb.Header) (*locks, dc.NodeID, error) {
 	defer s.mu.Unlock()
 	t := s.terms[r.Group()]
 	if t == nil {
-		return nil, 0, dc.Errorf(dc.NotLeader, "lock", "", "this node has only just begun to lead, or no longer does")
+		return nil, 0, dc.Errorf(dc.NotLeader, "lock", "",
+			"this node has only just become the leader, or no longer leads")
 	}
 	return t.locks, rpc.Principal(h).Node, nil
 }
@@ -188,7 +189,7 @@ func (l *locks) change(se *lockSession, q *dcpb.DataLockRequest) (*dcpb.DataLock
 		return nil, nil
 	}
 	if q.Number < se.settled {
-		return nil, dc.Errorf(dc.Stale, "lock", "", "the request was late: its mount has settled it otherwise")
+		return nil, dc.Errorf(dc.Stale, "lock", "", "the request came too late: its mount has already resolved it")
 	}
 	se.settled = max(se.settled, q.Settled)
 	x := lockFrom(q.Lock, se.id)
@@ -217,7 +218,7 @@ func (l *locks) change(se *lockSession, q *dcpb.DataLockRequest) (*dcpb.DataLock
 		}
 		return &dcpb.DataLockReply{}, nil
 	}
-	return nil, dc.Errorf(dc.Unsupported, "lock", "", "this node's version knows no operation %d on locks", q.Op)
+	return nil, dc.Errorf(dc.Unsupported, "lock", "", "this node's version does not support lock operation %d", q.Op)
 }
 
 // ask tells what is in the way of a lock.

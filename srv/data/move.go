@@ -41,16 +41,16 @@ func (s *Service) Move(ctx context.Context, q *dcpb.DataMoveRequest) (*dcpb.Data
 	}
 	t := s.term(r.Group())
 	if t == nil {
-		return nil, dc.Errorf(dc.Unavailable, op, "", "this node has ceased to lead the group")
+		return nil, dc.Errorf(dc.Unavailable, op, "", "this node no longer leads the group")
 	}
 	m := move{slot: q.Slot, to: q.To, off: ctx.Done(), done: make(chan error, 1)}
 	select {
 	case t.moves <- m:
 		return &dcpb.DataMoveReply{}, <-m.done
 	case <-t.over:
-		return nil, dc.Errorf(dc.Unavailable, op, "", "this node has ceased to lead the group")
+		return nil, dc.Errorf(dc.Unavailable, op, "", "this node no longer leads the group")
 	case <-ctx.Done():
-		return nil, dc.Errorf(dc.Unavailable, op, "", "the group is not done with another slot: %w", ctx.Err())
+		return nil, dc.Errorf(dc.Unavailable, op, "", "the group is still moving another slot: %w", ctx.Err())
 	}
 }
 
@@ -154,7 +154,7 @@ func (v *mover) step(ctx context.Context, step command.DataLeave_Step) (*command
 func (v *mover) arrive(ctx context.Context, a *command.DataArrive) (*command.DataResult, error) {
 	select {
 	case <-v.off:
-		return nil, dc.Errorf(dc.Interrupted, "data move", "", "nobody waits for it any more")
+		return nil, dc.Errorf(dc.Interrupted, "data move", "", "the move was cancelled: nobody is waiting for it")
 	default:
 	}
 	a.Slot, a.From, a.Epoch = v.leave.Slot, v.from, v.leave.Epoch
@@ -308,7 +308,8 @@ func (u *unsent) take() ([]string, error) {
 	}
 	u.mu.Unlock()
 	if keys == nil {
-		return nil, dc.Errorf(dc.Again, "data move", "", "the slot is written faster than it is copied, or its replica was rebuilt; try again when it is quieter")
+		return nil, dc.Errorf(dc.Again, "data move", "",
+			"the slot is written faster than it can be copied, or its replica was rebuilt; try again under less load")
 	}
 	return slices.Sorted(maps.Keys(keys)), nil
 }

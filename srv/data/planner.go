@@ -265,9 +265,9 @@ func (p *planner) change(ctx context.Context, what string, limit time.Duration, 
 	p.say("under way: " + what)
 	began, outcome := time.Now(), "done"
 	if err := do(attempt); err == nil {
-		p.log.Info("the planner of files has made a change", "what", what, "took", time.Since(began))
+		p.log.Info("the data planner made a change", "what", what, "took", time.Since(began))
 	} else if outcome = err.Error(); !errors.Is(attempt.Err(), context.Canceled) {
-		p.log.Warn("the planner of files could not make a change", "what", what, "err", err)
+		p.log.Warn("the data planner could not make a change", "what", what, "err", err)
 	}
 	p.glances, p.used, p.sized = nil, true, time.Time{}
 	p.mu.Lock()

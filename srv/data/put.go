@@ -39,7 +39,8 @@ func (b *Blocks) PutSmall(_ context.Context, q *dcpb.BlockPutRequest) (*dcpb.Blo
 		return nil, err
 	}
 	if len(q.Data) != int(q.Size) {
-		return nil, dc.Errorf(dc.Invalid, "block.put", id.String(), "%d bytes came, %d were announced", len(q.Data), q.Size)
+		return nil, dc.Errorf(dc.Invalid, "block.put", id.String(), "received %d bytes, but %d were announced",
+			len(q.Data), q.Size)
 	}
 	if err = b.store.PutSummed(id, file.Ino(q.Ino), q.Data, q.Sums); err == nil && q.Sync {
 		err = b.store.Sync()
@@ -65,7 +66,8 @@ func (b *Blocks) receive(stream putStream, p *passing) error {
 		return err
 	}
 	if first.Size == 0 || first.Size > dc.MaxBlockBytes {
-		return dc.Errorf(dc.Invalid, op, id.String(), "%d bytes, a block has 1 to %d", first.Size, dc.MaxBlockBytes)
+		return dc.Errorf(dc.Invalid, op, id.String(), "invalid block size of %d bytes: it must be 1 to %d",
+			first.Size, dc.MaxBlockBytes)
 	}
 	b.pass(stream.Context(), first, p)
 	buf := block.Borrow(int(first.Size))
@@ -95,7 +97,7 @@ func readFrames(stream putStream, q *dcpb.BlockPutRequest, data []byte, p *passi
 		return err
 	}
 	if got != len(data) {
-		return dc.Errorf(dc.Invalid, "", "", "%d bytes came, %d were announced", got, len(data))
+		return dc.Errorf(dc.Invalid, "", "", "received %d bytes, but %d were announced", got, len(data))
 	}
 	return nil
 }

@@ -31,7 +31,9 @@ func ParseFence(s string) (Fence, error) {
 	lock = strings.Trim(lock, "/")
 	switch {
 	case err != nil || token == 0 || lock == "":
-		return Fence{}, Errorf(Invalid, "fence", s, "want TOKEN@LOCK, such as 17@election/leader; getfattr -n user.dc.fence /dc/lock/election/leader tells the token")
+		return Fence{}, Errorf(Invalid, "fence", s,
+			"expected TOKEN@LOCK, such as 17@election/leader; getfattr -n user.dc.fence /dc/lock/election/leader "+
+				"shows the token")
 	case len(lock) > MaxFenceLockBytes:
 		return Fence{}, Errorf(Invalid, "fence", s, "the lock's path has %d bytes, over the limit of %d (MaxFenceLockBytes)", len(lock), MaxFenceLockBytes)
 	}

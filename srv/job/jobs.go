@@ -117,7 +117,8 @@ func (s *Service) Plan(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.Jo
 	t := sub.term
 	err = t.replica.View(ctx, func(rd storage.Reader) error {
 		if j := job.ByName(rd, sub.Name); j != nil && !j.Ended() && !sub.SharedName {
-			lines = append(lines, "this would update "+j.Name+"; below is where its tasks would go beside those that run")
+			lines = append(lines, "this would update "+j.Name+
+				"; the plan shows where its tasks would go in addition to those that run")
 		}
 		return job.Admit(rd, sub.JobsSubmit)
 	})

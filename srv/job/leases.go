@@ -47,7 +47,8 @@ func (t *term) endLeases(ctx context.Context) {
 	for ctx.Err() == nil {
 		gone, next := t.overdue()
 		if len(gone) > 0 {
-			t.cfg.Log.Warn("nodes lost, and their tasks", "nodes", len(gone), "first", dc.NodeID(gone[0].Id).String())
+			t.cfg.Log.Warn("nodes are lost, and so are their tasks",
+				"nodes", len(gone), "first", dc.NodeID(gone[0].Id).String())
 			_, _ = t.insist(ctx, expiry(gone...))
 		}
 		pause(ctx, max(next, leaseCheck))

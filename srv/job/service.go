@@ -80,7 +80,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		err := t.run(ctx)
 		s.term.CompareAndSwap(t, nil)
 		if ctx.Err() == nil {
-			s.cfg.Log.Warn("the scheduler begins anew", "err", err)
+			s.cfg.Log.Warn("the scheduler is restarting", "err", err)
 			wait = min(2*wait, time.Second)
 		}
 	}

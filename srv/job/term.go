@@ -155,7 +155,7 @@ func nudge(c chan struct{}) {
 }
 
 // errBehind: a replica that is rebuilt while it leads gets changes without applying them.
-var errBehind = dc.Errorf(dc.Unavailable, "job", "", "the scheduler has missed a change and reads the state anew")
+var errBehind = dc.Errorf(dc.Unavailable, "job", "", "the scheduler missed a change and is reloading the state")
 
 // lock takes mu and brings the cell up to date.
 func (t *term) lock() {
@@ -262,7 +262,7 @@ func (t *term) purge(ctx context.Context) {
 			}
 		}
 		if err != nil && ctx.Err() == nil {
-			t.cfg.Log.Warn("old jobs are not removed yet", "err", err)
+			t.cfg.Log.Warn("cannot remove old jobs yet", "err", err)
 		}
 	}
 }

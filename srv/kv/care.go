@@ -130,7 +130,9 @@ func (t *term) splitLarge(ctx context.Context, table uint64, v *survey, hashed b
 			return did, err
 		}
 		t.stuck[id] = g.Bytes + g.Bytes/4
-		t.cfg.Log.Warn("a range stays too large: it is one row, transactions join its rows, or the group has too many", "table", table, "start", string(g.Start), "bytes", g.Bytes)
+		t.cfg.Log.Warn(
+			"cannot split a large range: it is one row, transactions join its rows, or the group has too many ranges",
+			"table", table, "start", string(g.Start), "bytes", g.Bytes)
 	}
 	return false, nil
 }

@@ -73,7 +73,8 @@ func (s *Service) Move(ctx context.Context, r *dcpb.KVMoveRequest) (*dcpb.KVChan
 	}
 	t := s.termOf(rep.Group())
 	if t == nil || r.Target == uint64(rep.Group()) {
-		return nil, dc.Errorf(dc.WrongEpoch, op, "", "the group has just got its leader, or the range")
+		return nil, dc.Errorf(dc.WrongEpoch, op, "",
+			"the group's leader or the range's group has just changed; try again")
 	}
 	m := t.mover.ask(&move{table: r.Table, route: r.Route, target: r.Target, done: make(chan struct{})})
 	select {
@@ -141,7 +142,8 @@ func (t *term) runMoves(ctx context.Context) {
 		case m := <-t.mover.asked:
 			m.err = t.move(ctx, m)
 			if m.err != nil && ctx.Err() == nil {
-				t.cfg.Log.Info("range not moved", "table", m.table, "group", t.r.Group().String(), "to", dc.GroupID(m.target).String(), "err", m.err)
+				t.cfg.Log.Info("cannot move a range",
+					"table", m.table, "group", t.r.Group().String(), "to", dc.GroupID(m.target).String(), "err", m.err)
 			}
 			t.mover.end()
 		}
@@ -343,7 +345,9 @@ func (v *mover) drain(touches uint64) ([]string, error) {
 	t.keys, t.bytes = map[string]bool{}, 0
 	v.mu.Unlock()
 	if !whole {
-		return nil, dc.Errorf(dc.Busy, "kv.move", "", "the range is written faster than it is copied, or this replica was rebuilt meanwhile; it stays where it is")
+		return nil, dc.Errorf(dc.Busy, "kv.move", "",
+			"the range is written faster than it can be copied, or this replica was rebuilt meanwhile; it stays "+
+				"where it is")
 	}
 	return slices.Sorted(maps.Keys(keys)), nil
 }

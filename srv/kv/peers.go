@@ -40,7 +40,7 @@ func (s *Service) Carry(ctx context.Context, r *dcpb.KVCarryRequest) (*command.K
 	const op = "kv.carry"
 	rep, p, err := s.admit(op, r.Header)
 	if err == nil && (p.UID != 0 || p.Job != "") {
-		err = dc.Errorf(dc.Denied, op, "", "only daemons carry commands between groups")
+		err = dc.Errorf(dc.Denied, op, "", "only daemons may send commands between groups")
 	}
 	if err != nil {
 		return nil, err
@@ -69,7 +69,8 @@ func (s *Service) join(ctx context.Context, home replica.Replica, c *command.KVJ
 	if err == nil && !member {
 		var whole *dcpb.MetaGroupsReply
 		if whole, err = s.cfg.Peers.Groups(ctx, 0); err == nil && !slices.Contains(whole.Groups, c.Group) {
-			err = dc.Errorf(dc.Invalid, "kv.move", "", "%s is no kv group that has all its replicas; see dcctl group ls", dc.GroupID(c.Group))
+			err = dc.Errorf(dc.Invalid, "kv.move", "",
+				"%s is not a kv group that has all its replicas; see dcctl group ls", dc.GroupID(c.Group))
 		}
 		if err == nil {
 			_, err = s.proposeOwn(ctx, home, c)
@@ -105,7 +106,8 @@ func (s *Service) tell(ctx context.Context, home replica.Replica, table, only ui
 		})
 	}
 	if err := all.Wait(); err != nil {
-		return dc.Errorf(dc.Unavailable, "kv.ctl", "", "the table's home has the change, and goes on telling its other groups: %w", err)
+		return dc.Errorf(dc.Unavailable, "kv.ctl", "",
+			"the table's home group has the change, and keeps sending it to the table's other groups: %w", err)
 	}
 	_, err = s.proposeOwn(ctx, home, &command.KVTold{Table: table, Edition: c.Edition})
 	return err
@@ -126,7 +128,8 @@ func (s *Service) renameAcross(ctx context.Context, h *dcpb.Header, intent *comm
 	receipt, err := s.deliver(ctx, rep, intent)
 	switch {
 	case err != nil:
-		return dc.Errorf(dc.Unavailable, op, string(intent.Rename.From), "the rename is under way, and will be whole or undone: %w", err)
+		return dc.Errorf(dc.Unavailable, op, string(intent.Rename.From),
+			"the rename is in progress, and will be either completed or undone: %w", err)
 	case receipt.Revision != 0:
 		return nil
 	case len(receipt.Why) == 0:

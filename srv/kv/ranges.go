@@ -58,7 +58,8 @@ func (s *Service) Split(ctx context.Context, r *dcpb.KVSplitRequest) (*dcpb.KVCh
 	})
 	switch {
 	case ctx.Err() != nil:
-		return nil, dc.Errorf(dc.KindOf(ctx.Err()), op, string(r.Key), "while its rows were counted; nothing was changed")
+		return nil, dc.Errorf(dc.KindOf(ctx.Err()), op, string(r.Key),
+			"stopped while the range's rows were being counted; nothing was changed")
 	case err != nil:
 		return nil, err
 	}

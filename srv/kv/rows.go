@@ -178,7 +178,7 @@ func (s *Service) Put(ctx context.Context, r *dcpb.KVPutRequest) (*dcpb.KVChange
 
 func checkPut(c *command.KVPut) error {
 	if _, ok := command.KVHow_name[int32(c.How)]; !ok {
-		return dc.Errorf(dc.Invalid, "kv.put", string(c.Key), "this node does not know how to put of kind %d", c.How)
+		return dc.Errorf(dc.Invalid, "kv.put", string(c.Key), "this node does not support puts of kind %d", c.How)
 	}
 	return kv.CheckValue("kv.put", c.Key, max(uint64(len(c.Data)), c.Offset))
 }
@@ -187,12 +187,12 @@ func checkPut(c *command.KVPut) error {
 func (s *Service) Puts(ctx context.Context, r *dcpb.KVPutsRequest) (*command.KVResult, error) {
 	const op = "kv.put"
 	if n := len(r.Puts.GetPuts()); n == 0 || n > dc.MaxConvoy {
-		return nil, dc.Errorf(dc.Invalid, op, "", "1 to %d puts travel together (MaxConvoy)", dc.MaxConvoy)
+		return nil, dc.Errorf(dc.Invalid, op, "", "a batch must have 1 to %d puts (MaxConvoy)", dc.MaxConvoy)
 	}
 	p := rpc.Principal(r.Header)
 	for _, c := range r.Puts.Puts {
 		if c.Owner.GetUid() != p.UID || c.Owner.GetGid() != p.GID || c.Owner.GetMode()&^0o7777 != 0 {
-			return nil, dc.Errorf(dc.Invalid, op, "", "a row that is made is its maker's")
+			return nil, dc.Errorf(dc.Invalid, op, "", "a new row must have the caller as its owner, and a valid mode")
 		}
 		if err := cmp.Or(checkPut(c), s.checkCondition(c.IfRevision)); err != nil {
 			return nil, err

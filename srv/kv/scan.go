@@ -28,7 +28,8 @@ func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcp
 	const op = "kv.scan"
 	match, err := regexp.Compile(r.Match[:min(len(r.Match), dc.MaxKeyBytes)])
 	if err != nil || len(r.Match) > dc.MaxKeyBytes {
-		return dc.Errorf(dc.Invalid, op, "", "match: a regular expression of up to %d bytes: %.200v", dc.MaxKeyBytes, err)
+		return dc.Errorf(dc.Invalid, op, "", "match: expected a regular expression of up to %d bytes: %.200v",
+			dc.MaxKeyBytes, err)
 	}
 	viewTaken, err := s.awaitWriters(out.Context(), r.Header, s.replacements.ReadMany, readByScan(r))
 	if err != nil {
@@ -60,7 +61,7 @@ func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcp
 		isPast := r.At != 0 && r.At != uint64(now)
 		for e, visible := range viewer.Scan(part.Of(rd), isPast, r.Table, spec, toRead(!r.KeysOnly || r.Match != "")) {
 			if !visible && r.TablePerm == nil { // a node before 0.12 would not notice that something is missing
-				return dc.Errorf(dc.Denied, op, "", "the scan meets rows that the caller may not read")
+				return dc.Errorf(dc.Denied, op, "", "the scan includes rows that the caller may not read")
 			}
 			if !visible {
 				page.Denied, size = true, size+deniedRowBytes

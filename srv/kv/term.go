@@ -89,7 +89,8 @@ func (t *term) run(ctx context.Context, c *chore) {
 		for _, table := range tables {
 			again, err := c.do(ctx, table)
 			if err != nil && ctx.Err() == nil {
-				t.cfg.Log.Warn("a chore of tables is put off", "chore", c.what, "group", t.r.Group().String(), "table", table, "err", err)
+				t.cfg.Log.Warn("a background task of tables failed and will be retried",
+					"chore", c.what, "group", t.r.Group().String(), "table", table, "err", err)
 				again = t.in(retryAfter)
 			}
 			if again != 0 {

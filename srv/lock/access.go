@@ -19,7 +19,7 @@ import (
 // rootOnly guards what concerns the whole store.
 func rootOnly(op string, h *dcpb.Header) error {
 	if uid := rpc.Principal(h).UID; uid != 0 {
-		return dc.Errorf(dc.Denied, op, "", "settings of the whole of /dc/lock are for root, not for uid %d", uid)
+		return dc.Errorf(dc.Denied, op, "", "only root may change the settings of all of /dc/lock, not uid %d", uid)
 	}
 	return nil
 }

@@ -20,7 +20,7 @@ func (s *Service) Batch(ctx context.Context, r *dcpb.LockBatchRequest) (*command
 		return nil, err
 	}
 	if n := len(r.Batch.GetChanges()); n == 0 || n > dc.MaxConvoy {
-		return nil, dc.Errorf(dc.Invalid, op, "", "1 to %d changes travel together (MaxConvoy)", dc.MaxConvoy)
+		return nil, dc.Errorf(dc.Invalid, op, "", "a batch must have 1 to %d changes (MaxConvoy)", dc.MaxConvoy)
 	}
 	if err := t.ownAll(op, p, r.Batch.Changes); err != nil {
 		return nil, err
@@ -39,7 +39,7 @@ func (t *term) ownAll(op string, p dc.Principal, changes []*command.LockChange) 
 	checked := map[uint64]bool{0: true}
 	for _, c := range changes {
 		if c.Put != nil && (c.Put.Uid != p.UID || c.Put.Gid != p.GID) || c.Acquire != nil && dc.NodeID(c.Acquire.Node) != p.Node {
-			return dc.Errorf(dc.Denied, op, "", "a change names another user or node than its request does")
+			return dc.Errorf(dc.Denied, op, "", "a change names a different user or node than its request")
 		}
 		for _, session := range []uint64{c.Acquire.GetSession(), c.Release.GetSession()} {
 			if checked[session] {

@@ -158,7 +158,8 @@ func sessionTTL(asked uint32) (uint32, error) {
 		return uint32(dc.SessionTTL.Milliseconds()), nil
 	}
 	if d := time.Duration(asked) * time.Millisecond; d < dc.MinSessionTTL || d > dc.MaxSessionTTL {
-		return 0, dc.Errorf(dc.Invalid, "lock.session", "", "a time to live of %s: want %s to %s", d, dc.MinSessionTTL, dc.MaxSessionTTL)
+		return 0, dc.Errorf(dc.Invalid, "lock.session", "", "invalid time to live %s: it must be %s to %s",
+			d, dc.MinSessionTTL, dc.MaxSessionTTL)
 	}
 	return asked, nil
 }
@@ -183,7 +184,7 @@ func (s *Service) KeepAlive(ctx context.Context, r *dcpb.LockKeepAliveRequest) (
 	defer t.mu.Unlock()
 	l := t.leases[r.Session]
 	if l == nil || l.ending {
-		return nil, dc.Errorf(dc.Unavailable, op, "", "session %d is being counted out", r.Session)
+		return nil, dc.Errorf(dc.Unavailable, op, "", "session %d is expiring", r.Session)
 	}
 	l.deadline = time.Now().Add(l.ttl)
 	return &dcpb.LockKeepAliveReply{TtlMs: uint32(l.ttl.Milliseconds())}, nil

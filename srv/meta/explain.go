@@ -29,10 +29,10 @@ func (v *view) reasons(g viewGroup, held map[dc.NodeID]int) []string {
 	var all []string
 	say := func(format string, args ...any) { all = append(all, fmt.Sprintf(format, args...)) }
 	if g.leader == 0 {
-		say("no node says that it leads the group: nothing can change, and it serves nobody, until one does")
+		say("no node reports that it leads the group: it cannot change or serve requests until one does")
 	}
 	if want := v.want(g); len(g.desired) < want {
-		say("%d of %d replicas: no other node is up, not draining and with room", len(g.desired), want)
+		say("%d of %d replicas: no other node is up, not draining and has free space", len(g.desired), want)
 	}
 	for _, id := range g.desired {
 		n := v.node(id)
@@ -42,13 +42,14 @@ func (v *view) reasons(g viewGroup, held map[dc.NodeID]int) []string {
 		}
 		switch {
 		case n.dead && !other:
-			say("%s is dead, and no other node is open to replace it", n.name)
+			say("%s is dead, and no other node is available to replace it", n.name)
 		case !n.up && !n.dead:
-			say("%s is not heard of; it is replaced when it has been silent for the grace (--dead-after)", n.name)
+			say("%s is not responding; it is replaced when it has been silent for the grace period (--dead-after)",
+				n.name)
 		case n.drain && !other:
-			say("%s drains, and no other node is open to take its replica", n.name)
+			say("%s is draining, and no other node is available to take its replica", n.name)
 		case n.drain && !g.settled:
-			say("%s drains: its replica moves when all others are level", n.name)
+			say("%s is draining: its replica moves when all others have caught up", n.name)
 		}
 	}
 	if s := v.shared(g.desired); s != (sharing{}) && v.labelled() {
@@ -56,11 +57,12 @@ func (v *view) reasons(g viewGroup, held map[dc.NodeID]int) []string {
 	}
 	switch {
 	case g.pinned && g.prefer != 0:
-		say("placed by `dcctl group move`, %s to lead: not moved but for need; --auto gives it back", v.name(g.prefer))
+		say("placed by `dcctl group move`, %s to lead: it moves only if it must; --auto restores automatic placement",
+			v.name(g.prefer))
 	case g.pinned:
-		say("placed by `dcctl group move`: not moved but for need; --auto gives it back")
+		say("placed by `dcctl group move`: it moves only if it must; --auto restores automatic placement")
 	case g.prefer != 0:
-		say("%s is to lead by `dcctl group move`; --auto gives it back", v.name(g.prefer))
+		say("%s was chosen to lead by `dcctl group move`; --auto restores automatic placement", v.name(g.prefer))
 	}
 	return all
 }

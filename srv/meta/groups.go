@@ -46,7 +46,8 @@ func (s *Service) groupsOf(ctx context.Context, kind string, h *dcpb.Header, wan
 	unheard := slices.ContainsFunc(v.nodes, func(n viewNode) bool { return !n.up && !n.removed && t.silentLocked(n.id) < downAfter })
 	t.mu.Unlock()
 	if unheard && kind == dc.KindData {
-		return nil, dc.Errorf(dc.Unavailable, "find data groups", "", "meta's leader is new, and has not heard from all nodes yet")
+		return nil, dc.Errorf(dc.Unavailable, "find data groups", "",
+			"the meta group's leader is new, and has not heard from all nodes yet")
 	}
 	founders := slices.DeleteFunc(slices.Clone(v.nodes), func(n viewNode) bool { return !n.up || n.removed || n.drain || n.full })
 	want = min(want, len(founders))

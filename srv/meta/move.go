@@ -49,7 +49,8 @@ func (v *view) moveGroup(req *dcpb.MetaMoveGroupRequest) (*command.MetaPlace, er
 	nodes := g.desired
 	switch {
 	case req.Automatic && req.From+req.To+req.Leader != "":
-		return nil, dc.Errorf(dc.Invalid, "move group", g.name, "it is either placed by hand or by the controller: --auto goes with no other flag")
+		return nil, dc.Errorf(dc.Invalid, "move group", g.name,
+			"--auto returns the group to automatic placement, and cannot be combined with other flags")
 	case req.Automatic:
 		op.Pinned, op.Prefer = proto.Bool(false), proto.Uint64(0)
 	case (req.From == "") != (req.To == ""):
@@ -69,7 +70,8 @@ func (v *view) moveGroup(req *dcpb.MetaMoveGroupRequest) (*command.MetaPlace, er
 			return nil, err
 		}
 		if !slices.Contains(nodes, n.id) {
-			return nil, dc.Errorf(dc.Invalid, "move group", g.name, "%s has no replica of it to lead with: it is on %s", n.name, v.names(nodes))
+			return nil, dc.Errorf(dc.Invalid, "move group", g.name,
+				"%s cannot lead: it has no replica of the group, which is on %s", n.name, v.names(nodes))
 		}
 		op.Prefer = proto.Uint64(uint64(n.id))
 	}
@@ -92,20 +94,26 @@ func (v *view) exchange(g viewGroup, req *dcpb.MetaMoveGroupRequest) ([]dc.NodeI
 	case !slices.Contains(g.desired, from.id):
 		return nil, dc.Errorf(dc.Invalid, "move group", g.name, "it has no replica on %s: it is on %s", from.name, v.names(g.desired))
 	case slices.Contains(g.desired, to.id):
-		return nil, dc.Errorf(dc.Exists, "move group", g.name, "it has a replica on %s already: no node holds two", to.name)
+		return nil, dc.Errorf(dc.Exists, "move group", g.name, "it has a replica on %s already: a node cannot hold two",
+			to.name)
 	case to.full:
 		return nil, dc.Errorf(dc.NoSpace, "move group", g.name, "the disk of %s has reached its reserve", to.name)
 	case g.leader == 0:
-		return nil, dc.Errorf(dc.Unavailable, "move group", g.name, "nobody leads it now, and only its leader can change its members; try again when `dcctl group ls` shows one")
+		return nil, dc.Errorf(dc.Unavailable, "move group", g.name,
+			"the group has no leader, and only its leader can change its members; try again when `dcctl group ls` "+
+				"shows one")
 	case !g.settled:
 		return nil, dc.Errorf(dc.Busy, "move group", g.name,
-			"a change is under way, or a replica is down or behind; one change at a time: try again when `dcctl group show %s` shows all replicas level", g.name)
+			"a change is under way, or a replica is down or behind; one change at a time: try again when `dcctl "+
+				"group show %s` shows that all replicas have caught up", g.name)
 	}
 	nodes := with(without(g.desired, from.id), to.id)
 	if v.shared(g.desired).less(v.shared(nodes)) && !req.Force {
 		after := g
 		after.desired = nodes
-		return nil, dc.Errorf(dc.Invalid, "move group", g.name, "its replicas would fail together more than now (%s): --force moves it nevertheless", v.sharedText(after))
+		return nil, dc.Errorf(dc.Invalid, "move group", g.name,
+			"more of its replicas would fail together than now (%s): use --force to move it anyway",
+			v.sharedText(after))
 	}
 	return nodes, nil
 }
@@ -119,7 +127,8 @@ func (v *view) openNode(g viewGroup, name string) (viewNode, error) {
 	case !n.up:
 		return n, dc.Errorf(dc.Unavailable, "move group", g.name, "%s is down", n.name)
 	case n.drain:
-		return n, dc.Errorf(dc.Busy, "move group", g.name, "%s drains: `dcctl node undrain %s` first", n.name, n.name)
+		return n, dc.Errorf(dc.Busy, "move group", g.name, "%s is draining: run `dcctl node undrain %s` first",
+			n.name, n.name)
 	}
 	return n, nil
 }

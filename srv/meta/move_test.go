@@ -33,13 +33,13 @@ func TestMovesThatAreRefusedAndWhy(t *testing.T) {
 		says   string
 	}{
 		{"a change is under way", func(v *view) { v.groups[0].settled = false }, &dcpb.MetaMoveGroupRequest{From: "a", To: "b"}, dc.Busy, "one change at a time"},
-		{"nobody leads", func(v *view) { v.groups[0].leader = 0 }, &dcpb.MetaMoveGroupRequest{From: "a", To: "b"}, dc.Unavailable, "nobody leads it"},
+		{"nobody leads", func(v *view) { v.groups[0].leader = 0 }, &dcpb.MetaMoveGroupRequest{From: "a", To: "b"}, dc.Unavailable, "has no leader"},
 		{"a worse spread", nil, &dcpb.MetaMoveGroupRequest{From: "a", To: "d"}, dc.Invalid, `c and d share rack "" of zone "2"`},
 		{"down", func(v *view) { v.nodes[1].up = false }, &dcpb.MetaMoveGroupRequest{From: "a", To: "b"}, dc.Unavailable, "b is down"},
 		{"drains", func(v *view) { v.nodes[1].drain = true }, &dcpb.MetaMoveGroupRequest{From: "a", To: "b"}, dc.Busy, "dcctl node undrain b"},
 		{"full", func(v *view) { v.nodes[1].full = true }, &dcpb.MetaMoveGroupRequest{From: "a", To: "b"}, dc.NoSpace, "reserve"},
 		{"removed", func(v *view) { v.nodes[1].removed = true }, &dcpb.MetaMoveGroupRequest{From: "a", To: "b"}, dc.NotFound, "no node b"},
-		{"to lead without a replica", nil, &dcpb.MetaMoveGroupRequest{Leader: "b"}, dc.Invalid, "it is on a, c, e"},
+		{"to lead without a replica", nil, &dcpb.MetaMoveGroupRequest{Leader: "b"}, dc.Invalid, "which is on a, c, e"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -85,12 +85,12 @@ func TestReasons(t *testing.T) {
 	v.nodes[0].drain, v.nodes[1].up, v.nodes[2].dead, v.nodes[2].up, v.nodes[3].removed, v.nodes[4].drain = true, false, true, false, true, true
 	got := v.reasons(viewGroup{id: 5, want: 4, desired: ids(1, 2, 3), leader: 1, pinned: true, prefer: 2}, nil)
 	want := []string{
-		"3 of 4 replicas: no other node is up, not draining and with room",
-		"a drains, and no other node is open to take its replica",
-		"b is not heard of; it is replaced when it has been silent for the grace (--dead-after)",
-		"c is dead, and no other node is open to replace it",
+		"3 of 4 replicas: no other node is up, not draining and has free space",
+		"a is draining, and no other node is available to take its replica",
+		"b is not responding; it is replaced when it has been silent for the grace period (--dead-after)",
+		"c is dead, and no other node is available to replace it",
 		`a and b share rack "" of zone "1"`,
-		"placed by `dcctl group move`, b to lead: not moved but for need; --auto gives it back",
+		"placed by `dcctl group move`, b to lead: it moves only if it must; --auto restores automatic placement",
 	}
 	if diff := cmp.Diff(got, want); diff != "" {
 		t.Error(diff)

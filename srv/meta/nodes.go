@@ -25,7 +25,8 @@ func (s *Service) MintToken(ctx context.Context, req *dcpb.MetaMintTokenRequest)
 		life = defaultTokenLife
 	}
 	if life < 0 || life > maxTokenLife {
-		return nil, dc.Errorf(dc.Invalid, "mint token", "", "a life of %s is outside of 0 to %s", life, maxTokenLife)
+		return nil, dc.Errorf(dc.Invalid, "mint token", "", "invalid token lifetime %s: it must be 0 to %s",
+			life, maxTokenLife)
 	}
 	if len(req.Hash) == 0 {
 		return nil, dc.Errorf(dc.Invalid, "mint token", "", "the request has no hash")

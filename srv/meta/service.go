@@ -97,7 +97,7 @@ func (s *Service) admit(op string, h *dcpb.Header, root bool) (*term, dc.Princip
 		return nil, p, dc.Errorf(dc.Denied, op, "", "the request names no node")
 	}
 	if root && p.UID != 0 {
-		return nil, p, dc.Errorf(dc.Denied, op, "", "this is for root, not for uid %d", p.UID)
+		return nil, p, dc.Errorf(dc.Denied, op, "", "only root may do this, not uid %d", p.UID)
 	}
 	t, err := s.leading(op)
 	return t, p, err
@@ -111,7 +111,7 @@ func (t *term) made() error {
 	}
 	err := t.replica.Local(func(r storage.Reader) error {
 		if _, ok := meta.Cluster(r); !ok {
-			return dc.Errorf(dc.Unavailable, "meta", "", "the cluster is still being made")
+			return dc.Errorf(dc.Unavailable, "meta", "", "the cluster is still being created")
 		}
 		return nil
 	})

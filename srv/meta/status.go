@@ -76,14 +76,15 @@ func (t *term) leftLocked(n dc.NodeID, groups []viewGroup) []string {
 		case member:
 			left = append(left, fmt.Sprintf("group %s is leaving it", g.name))
 		case leader == 0:
-			left = append(left, fmt.Sprintf("group %s has no leader that says whether it has left", g.name))
+			left = append(left, fmt.Sprintf("group %s has no leader to confirm that it has left the node", g.name))
 		case heard && b.replica(g.id) != nil:
 			left = append(left, fmt.Sprintf("its replica of group %s is not destroyed yet", g.name))
 		}
 	}
 	switch {
 	case !heard:
-		left = append(left, "the node is not heard of, so nobody knows what it stores; if it is dead, `dcctl node rm` removes it")
+		left = append(left,
+			"the node is not responding, so its contents are unknown; if it is dead, `dcctl node rm` removes it")
 	case b.req.Blocks > 0:
 		left = append(left, fmt.Sprintf("%d blocks of /dc/data are stored on it; they are moved to other nodes (see `dcctl data status`)", b.req.Blocks))
 	}

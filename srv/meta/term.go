@@ -102,7 +102,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	defer tick.Stop()
 	for {
 		if err := s.control(ctx, t); err != nil && ctx.Err() == nil && !errors.Is(err, dc.NotLeader) {
-			s.cfg.Log.Warn("placement is not done", "err", err)
+			s.cfg.Log.Warn("cannot complete the placement of replicas", "err", err)
 		}
 		select {
 		case <-ctx.Done():

@@ -23,7 +23,9 @@ func (t *term) checkVersion(ctx context.Context, op, version string) error {
 	}
 	return t.replica.View(ctx, func(r storage.Reader) error {
 		if lowest, ok := lowestVersion(meta.Nodes(r)); ok && mine.Before(lowest) {
-			return dc.Errorf(dc.Unsupported, op, "", "this node runs version %s, all others %s or later, and what they write it may not know: install %s on it", mine, lowest, lowest)
+			return dc.Errorf(dc.Unsupported, op, "",
+				"this node runs version %s, but all others run %s or later and may write formats that it cannot "+
+					"read: install %s on it", mine, lowest, lowest)
 		}
 		return nil
 	})

@@ -93,7 +93,7 @@ func (h *hub) leave(w *watcher) {
 // A node without a replica says what it knows, and that it is the wrong one to ask.
 func (s *Service) Watch(req *dcpb.MetaWatchRequest, out grpc.ServerStreamingServer[dcpb.MetaWatchReply]) error {
 	if rpc.Principal(req.Header).UID != 0 {
-		return dc.Errorf(dc.Denied, "watch map", "", "this is for daemons")
+		return dc.Errorf(dc.Denied, "watch map", "", "only daemons may do this")
 	}
 	for {
 		r, ok := s.cfg.Local()

@@ -118,7 +118,7 @@ func (a *adminServer) checkStore(ctx context.Context, s *dcpb.DataStore, repair 
 		reply.Findings = append(reply.Findings, &dcpb.DataFinding{What: what, Where: where, Text: fmt.Sprintf(format, args...)})
 	}
 	if s.State == "dead" { // one that is said to be down may have started since, and is tried
-		find("unasked", "node "+s.Name, "it is dead: nobody has looked at what it stores")
+		find("unasked", "node "+s.Name, "the node is dead, so its blocks were not checked")
 		return out.Send(reply)
 	}
 	wrong := 0
@@ -141,10 +141,12 @@ func (a *adminServer) checkStore(ctx context.Context, s *dcpb.DataStore, repair 
 			case slices.Contains(places[i], n):
 			case len(places[i]) > 0:
 				wrong++
-				find("surplus", "block "+b.Block.String(), "%s has a copy that does not count", s.Name)
+				find("surplus", "block "+b.Block.String(), "%s has a surplus copy", s.Name)
 			case b.Age >= file.OrphanAge:
 				wrong++
-				find("orphan", "block "+b.Block.String(), "%s has had it for %s, and no file references it; it goes when two scans or repairs, %s apart, have found that", s.Name, b.Age.Round(time.Minute), file.SettledAge)
+				find("orphan", "block "+b.Block.String(),
+					"%s has had it for %s, and no file references it; it is deleted when two scans or repairs, %s "+
+						"apart, have confirmed that", s.Name, b.Age.Round(time.Minute), file.SettledAge)
 			}
 		}
 		reply.Checked += uint64(len(page))
@@ -154,7 +156,7 @@ func (a *adminServer) checkStore(ctx context.Context, s *dcpb.DataStore, repair 
 	}
 	if repair && wrong > 0 {
 		if deleted, err := a.n.files.CollectBlocks(ctx, n); err != nil {
-			find("unasked", "node "+s.Name, "it does not collect: %v", err)
+			find("unasked", "node "+s.Name, "cannot collect its unreferenced blocks: %v", err)
 		} else if deleted >= wrong {
 			for _, f := range reply.Findings {
 				f.Mended = true

@@ -56,7 +56,7 @@ func (r *replicas) openShard(m *member, rec *dcpb.MetaMapGroup) error {
 	if failed != nil {
 		return errors.Join(err, failed)
 	}
-	r.log.Error("the damaged state is kept, to be looked at", "group", m.id.String(), "path", path)
+	r.log.Error("the damaged state is kept for inspection", "group", m.id.String(), "path", path)
 	return r.tryShard(m, dir, alone)
 }
 
@@ -76,7 +76,8 @@ func (r *replicas) tryShard(m *member, dir string, alone bool) (err error) {
 		Rotten: func(cause error) {
 			<-m.ready
 			if err := m.group.Rebuild(cause.Error(), nil); err != nil {
-				r.log.Error("a segment is damaged and cannot be fetched anew", "group", m.id.String(), "why", cause, "err", err)
+				r.log.Error("a segment is damaged and cannot be fetched again",
+					"group", m.id.String(), "why", cause, "err", err)
 			}
 		},
 		Damaged: func(err error) {
@@ -84,7 +85,7 @@ func (r *replicas) tryShard(m *member, dir string, alone bool) (err error) {
 				return
 			}
 			if err := consensus.MarkWrong(raft, fmt.Sprintf("it could not be opened: %v", err), nil); err != nil {
-				r.log.Error("a damaged replica is not marked", "group", m.id.String(), "err", err)
+				r.log.Error("cannot mark a damaged replica for rebuilding", "group", m.id.String(), "err", err)
 			}
 		},
 	})

@@ -93,7 +93,7 @@ func (n *Node) startPlanner(ctx context.Context) {
 		err = n.files.StartPlanner(attempt)
 	}
 	if err != nil && dc.KindOf(err) != dc.Unsupported {
-		n.log.Warn("the planner of files may be off; see dcctl data planner", "err", err)
+		n.log.Warn("the data planner may be off; see dcctl data planner", "err", err)
 	}
 }
 
@@ -110,7 +110,7 @@ func (n *Node) collect(ctx context.Context, blocks *data.Blocks, files *client.D
 		}
 		due = time.Now().Add(collectEvery)
 		if deleted, err := blocks.CollectOrphans(ctx, files, age); err != nil && ctx.Err() == nil {
-			n.log.Warn("unreferenced blocks are not collected", "err", err)
+			n.log.Warn("cannot collect unreferenced blocks", "err", err)
 		} else if deleted > 0 {
 			n.log.Info("unreferenced blocks collected", "blocks", deleted)
 		}
@@ -136,7 +136,7 @@ func (n *Node) scrub(ctx context.Context, blocks *data.Blocks) {
 		bad, err := blocks.Scrub(ctx, n.id.Node, period)
 		switch {
 		case err != nil && ctx.Err() == nil:
-			n.log.Warn("blocks are not scrubbed", "err", err)
+			n.log.Warn("cannot scrub the blocks", "err", err)
 		case bad > 0:
 			n.log.Warn("blocks scrubbed", "bad", bad)
 		}
@@ -154,7 +154,7 @@ func (n *Node) members(ctx context.Context) ([]data.Member, error) {
 		return nil, err
 	}
 	if len(st.Nodes) == 0 {
-		return nil, errors.New("meta's leader names no nodes")
+		return nil, errors.New("the meta group's leader lists no nodes")
 	}
 	all := make([]data.Member, 0, len(st.Nodes))
 	for _, x := range st.Nodes {

@@ -171,7 +171,8 @@ func (c *clock) decide(voters []dc.NodeID, passed time.Time) {
 	by := c.wall().Sub(c.agreed.Add(c.steady())).Round(time.Second)
 	switch off := by.Abs() > clockTolerance; {
 	case off && !c.off:
-		c.log.Error("this machine's clock is off, and the cluster's time is used instead; set it right", "ahead", by)
+		c.log.Error("this machine's clock is off, and the cluster's time is used instead; correct the clock",
+			"ahead", by)
 	case !off && c.off:
 		c.log.Info("this machine's clock agrees with the cluster's time again")
 	}

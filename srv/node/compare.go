@@ -35,7 +35,7 @@ func (n *Node) compare(ctx context.Context) {
 			}
 			once, cancel := context.WithTimeout(ctx, compareTimeout)
 			if _, err := m.group.Compare(once); err != nil && ctx.Err() == nil {
-				n.log.Info("replicas not compared", "group", m.id.String(), "err", err)
+				n.log.Info("cannot compare the replicas", "group", m.id.String(), "err", err)
 			}
 			cancel()
 		}
@@ -76,7 +76,8 @@ func (n *Node) compareOn(ctx context.Context, g dc.GroupID) (*consensus.Compared
 		var c *consensus.Compared
 		switch {
 		case leader == 0:
-			return nil, errors.Join(err, dc.Errorf(dc.Unavailable, "compare", g.String(), "nobody leads the group now"))
+			return nil, errors.Join(err, dc.Errorf(dc.Unavailable, "compare", g.String(),
+				"the group has no leader now"))
 		case leader == n.id.Node && ok:
 			c, err = m.group.Compare(ctx)
 		default:

@@ -84,14 +84,16 @@ func (c *Config) Validate() error {
 			continue
 		}
 		if _, _, err := net.SplitHostPort(a.address); err != nil {
-			errs = append(errs, dc.Errorf(dc.Invalid, "configure", a.flag, "want host:port: %w", err))
+			errs = append(errs, dc.Errorf(dc.Invalid, "configure", a.flag, "expected host:port: %w", err))
 		}
 	}
 	if c.DeadAfter < 0 || c.StopTimeout < 0 {
-		errs = append(errs, dc.Errorf(dc.Invalid, "configure", "", "a duration is negative"))
+		errs = append(errs, dc.Errorf(dc.Invalid, "configure", "",
+			"--dead-after and the stop timeout cannot be negative"))
 	}
 	if c.SessionTTL != 0 && (c.SessionTTL < dc.MinSessionTTL || c.SessionTTL > dc.MaxSessionTTL) {
-		errs = append(errs, dc.Errorf(dc.Invalid, "configure", "--session-ttl", "%s is not from %s to %s", c.SessionTTL, dc.MinSessionTTL, dc.MaxSessionTTL))
+		errs = append(errs, dc.Errorf(dc.Invalid, "configure", "--session-ttl", "%s is not between %s and %s",
+			c.SessionTTL, dc.MinSessionTTL, dc.MaxSessionTTL))
 	}
 	return errors.Join(errs...)
 }
@@ -164,7 +166,7 @@ func (c *Config) fill() error {
 	if c.Fatal == nil {
 		log := c.Log
 		c.Fatal = func(err error) {
-			log.Error("the process must not go on", "err", err)
+			log.Error("fatal error: the daemon must stop", "err", err)
 			os.Exit(1)
 		}
 	}

@@ -164,7 +164,8 @@ func (d *directory) hear(n dc.NodeID, address string) {
 		delete(d.heard, n)
 	} else if d.heard[n] != address {
 		d.heard[n] = address
-		d.log.Info("node heard at another address than the map's", "peer", n.String(), "address", address)
+		d.log.Info("a node was seen at an address that differs from the cluster map",
+			"peer", n.String(), "address", address)
 	}
 }
 
@@ -237,7 +238,7 @@ func (d *directory) apply(reply *dcpb.MetaWatchReply) bool {
 	d.changed = make(chan struct{})
 	d.mu.Unlock()
 	if err := saveMap(d.dir, d.snapshot()); err != nil {
-		d.log.Warn("map is not saved", "err", err)
+		d.log.Warn("cannot save the cluster map", "err", err)
 	}
 	return true
 }
@@ -341,7 +342,7 @@ func (d *directory) followOne(ctx context.Context, nodes client.Nodes, n dc.Node
 			return rpc.FromStatus(err)
 		}
 		if !d.apply(reply) {
-			return dc.Errorf(dc.Stale, "follow map", n.String(), "its replica of meta is behind")
+			return dc.Errorf(dc.Stale, "follow map", n.String(), "its replica of the meta group is behind")
 		}
 	}
 }

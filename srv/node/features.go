@@ -24,14 +24,14 @@ var (
 	fileLeases    = feature{"leases on files", dc.Version{0, 4, 0}}
 	topicSegments = feature{"topics in segment files", dc.Version{0, 5, 0}}
 	kvHistory     = feature{"the history of tables, and merging their ranges", dc.Version{0, 6, 0}}
-	jobCell       = feature{"jobs as they are since 0.6", dc.Version{0, 6, 0}}
+	jobCell       = feature{"the current format of jobs", dc.Version{0, 6, 0}}
 	removedTrees  = feature{"removal of trees in /dc/data", dc.Version{0, 7, 0}}
 	mendedFiles   = feature{"repairs of the metadata of /dc/data", dc.Version{0, 7, 0}}
 	kvSpread      = feature{"tables in several groups, hashed tables and versions of rows", dc.Version{0, 7, 0}}
-	lockBatches   = feature{"changes of /dc/lock that travel together", dc.Version{0, 8, 0}}
+	lockBatches   = feature{"batched changes of /dc/lock", dc.Version{0, 8, 0}}
 	dataSpread    = feature{"/dc/data in several groups", dc.Version{0, 8, 0}}
 	kvPacks       = feature{"packed rows of tables", dc.Version{0, 9, 0}}
-	dataPlanner   = feature{"the planner of groups and slots of /dc/data", dc.Version{0, 9, 0}}
+	dataPlanner   = feature{"the data planner", dc.Version{0, 9, 0}}
 	compactFiles  = feature{"compaction of files, and times that are set with a commit", dc.Version{0, 10, 0}}
 	lockLean      = feature{"the history of /dc/lock in chains and segments", dc.Version{0, 10, 0}}
 	compression   = feature{"compressed blocks", dc.Version{0, 10, 0}} // in no log, but a node that has one cannot go back
@@ -47,7 +47,9 @@ func (n *Node) allowsFormat012() error { return n.directory.allows(format012) }
 // allows says dc.Unsupported while some node of the cluster runs a version that does not know f. Every small write asks: it takes no lock.
 func (d *directory) allows(f feature) error {
 	if n := d.oldest.Load(); n != nil && n.version.Before(f.since) {
-		return dc.Errorf(dc.Unsupported, f.name, "", "node %s runs version %s, which does not know that; all nodes must run %s or later", n.name, n.version, f.since)
+		return dc.Errorf(dc.Unsupported, f.name, "",
+			"node %s runs version %s, which does not support this; all nodes must run %s or later",
+			n.name, n.version, f.since)
 	}
 	return nil
 }

@@ -30,7 +30,8 @@ func (n *Node) beats(ctx context.Context) error {
 		reply, err := n.beat(ctx)
 		switch {
 		case errors.Is(err, dc.Stale), err == nil && reply.Removed:
-			return dc.Errorf(dc.Stale, "run", n.id.Node.String(), "this node has been removed from the cluster; its directory %s is of no more use", n.cfg.Dir)
+			return dc.Errorf(dc.Stale, "run", n.id.Node.String(),
+				"this node has been removed from the cluster; its directory %s can no longer be used", n.cfg.Dir)
 		case err != nil:
 			n.log.Debug("heartbeat", "err", err)
 		default:
@@ -115,7 +116,7 @@ func (n *Node) handOver(ctx context.Context, g dc.GroupID, to dc.NodeID) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	if err := m.group.TransferTo(ctx, to); err != nil {
-		n.log.Info("leadership not handed over", "group", g.String(), "to", to.String(), "err", err)
+		n.log.Info("cannot hand over leadership", "group", g.String(), "to", to.String(), "err", err)
 	}
 }
 
@@ -129,7 +130,7 @@ func (n *Node) dropReplicas(ctx context.Context, groups []uint64) {
 		}
 		ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 		if err := n.replicas.destroy(ctx, g); err != nil {
-			n.log.Warn("replica is not destroyed", "group", g.String(), "err", err)
+			n.log.Warn("cannot destroy a replica", "group", g.String(), "err", err)
 		}
 		cancel()
 	}
@@ -170,7 +171,7 @@ func (n *Node) host(ctx context.Context) {
 				continue
 			}
 			if err := n.replicas.ensure(rec, founder); err != nil && !errors.Is(err, dc.Unsupported) {
-				n.log.Error("replica is not opened", "group", dc.GroupID(rec.Id).String(), "err", err)
+				n.log.Error("cannot open a replica", "group", dc.GroupID(rec.Id).String(), "err", err)
 				again = heartbeatEvery
 			}
 		}

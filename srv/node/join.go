@@ -159,7 +159,8 @@ func ask(ctx context.Context, t pki.Token, req *dcpb.JoinRequest) (*dcpb.JoinRep
 		}
 		errs = append(errs, fmt.Errorf("%s: %w", address, err))
 	}
-	return nil, dc.Errorf(dc.Unavailable, "join", "", "no node of the cluster could be asked: %w", errors.Join(errs...))
+	return nil, dc.Errorf(dc.Unavailable, "join", "", "no node of the cluster could be reached: %w",
+		errors.Join(errs...))
 }
 
 func askOne(ctx context.Context, address string, t pki.Token, req *dcpb.JoinRequest) (*dcpb.JoinReply, error) {

@@ -236,7 +236,7 @@ func (n *Node) openReplicas() error {
 	for g := range want {
 		rec, ok := n.directory.group(g)
 		if !ok {
-			n.log.Warn("a replica's directory is of a group that the map does not name: left alone", "group", g.String())
+			n.log.Warn("ignoring the directory of a replica whose group is not in the cluster map", "group", g.String())
 			continue
 		}
 		if rec.Bootstrap == uint64(n.id.Node) && !slices.Contains(groups, g) {
@@ -244,7 +244,7 @@ func (n *Node) openReplicas() error {
 		}
 		if err := n.replicas.ensure(rec, founder && g == dc.MetaGroup); err != nil {
 			if errors.Is(err, dc.Unsupported) {
-				n.log.Warn("replica is not opened", "group", g.String(), "err", err)
+				n.log.Warn("cannot open a replica", "group", g.String(), "err", err)
 				continue
 			}
 			return err
@@ -272,7 +272,9 @@ func (n *Node) found(ctx context.Context) {
 		if m, ok := n.replicas.member(dc.MetaGroup); ok {
 			if n.founded(m) {
 				if err := os.Remove(path); err != nil {
-					n.log.Warn("the first command of the cluster is not removed; it holds the authority's key", "path", path, "err", err)
+					n.log.Warn(
+						"cannot remove the cluster's bootstrap file, which holds the key of the certificate authority",
+						"path", path, "err", err)
 				}
 				if founding { // and not a cluster of long ago whose file was left
 					n.startPlanner(ctx)
@@ -283,7 +285,7 @@ func (n *Node) found(ctx context.Context) {
 				founding = true
 				attempt, cancel := context.WithTimeout(ctx, registerTimeout)
 				if err := meta.Bootstrap(attempt, m, init); err != nil {
-					n.log.Warn("the cluster is not made yet", "err", err)
+					n.log.Warn("cannot create the cluster yet", "err", err)
 				}
 				cancel()
 			}

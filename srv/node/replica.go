@@ -84,7 +84,8 @@ func (m *member) admit(ctx context.Context, f dc.Fence) error {
 		return nil
 	}
 	if f.Lock == "" || f.Token == 0 || len(f.Lock) > dc.MaxFenceLockBytes {
-		return dc.Errorf(dc.Invalid, "fence", f.Lock, "a fence needs a lock, of up to %d bytes, and a token", dc.MaxFenceLockBytes)
+		return dc.Errorf(dc.Invalid, "fence", f.Lock, "a fence needs a token and a lock path of up to %d bytes",
+			dc.MaxFenceLockBytes)
 	}
 	if err := m.allows(fencedWrites); err != nil {
 		return err

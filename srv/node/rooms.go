@@ -128,7 +128,7 @@ func (n *Node) mount() error {
 	n.closes("mount", m.Unmount)
 	n.loops.Go(func() {
 		<-m.Done()
-		n.end(dc.Errorf(dc.Unavailable, "run", m.Path(), "the mount was taken away"))
+		n.end(dc.Errorf(dc.Unavailable, "run", m.Path(), "the tree was unmounted by another process"))
 	})
 	return nil
 }

@@ -58,7 +58,7 @@ func (s *space) measure() error {
 		if full {
 			s.log.Error("the disk has reached its reserve: writes are refused until something is deleted", "dir", s.dir, "free_bytes", free, "reserve_bytes", s.limit())
 		} else {
-			s.log.Info("the disk has room again", "dir", s.dir, "free_bytes", free)
+			s.log.Info("the disk has free space again", "dir", s.dir, "free_bytes", free)
 		}
 	}
 	return nil
@@ -123,7 +123,7 @@ func (s *space) watch(ctx context.Context) {
 			return
 		case <-tick.C:
 			if err := s.measure(); err != nil {
-				s.log.Warn("free space is not known", "err", err)
+				s.log.Warn("cannot measure the free space", "err", err)
 			}
 		}
 	}

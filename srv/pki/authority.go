@@ -146,11 +146,11 @@ func nodeURI(cluster string, node dc.NodeID) *url.URL {
 // nodeOf reads the node that a certificate names and checks that it is of cluster.
 func nodeOf(cert *x509.Certificate, cluster string) (dc.NodeID, error) {
 	if len(cert.URIs) != 1 || cert.URIs[0].Scheme != "spiffe" {
-		return 0, fmt.Errorf("the certificate of %q names no node", cert.Subject.CommonName)
+		return 0, fmt.Errorf("the certificate of %q does not name a node", cert.Subject.CommonName)
 	}
 	u := cert.URIs[0]
 	if u.Host != cluster {
-		return 0, fmt.Errorf("the certificate is of cluster %s, this is %s", u.Host, cluster)
+		return 0, fmt.Errorf("the certificate belongs to cluster %s, but this is cluster %s", u.Host, cluster)
 	}
 	id, ok := strings.CutPrefix(u.Path, "/node/")
 	if !ok {

@@ -70,7 +70,7 @@ func NewIdentity(cluster string, node dc.NodeID, name string, key ed25519.Privat
 // verify checks a peer's chain against the cluster's authority and gives the node it names.
 func (id *Identity) verify(chain []*x509.Certificate) (dc.NodeID, error) {
 	if len(chain) == 0 {
-		return 0, errors.New("the peer shows no certificate")
+		return 0, errors.New("the peer presented no certificate")
 	}
 	_, err := chain[0].Verify(x509.VerifyOptions{
 		Roots:       id.roots,
@@ -129,7 +129,8 @@ func Exists(dir string) bool {
 func LoadIdentity(dir string) (*Identity, error) {
 	data, err := os.ReadFile(filepath.Join(dir, nodeFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, dc.Errorf(dc.NotFound, "load identity", dir, "this directory is not a node's yet: run `dcd init` (first node) or `dcd join`")
+		return nil, dc.Errorf(dc.NotFound, "load identity", dir,
+			"this directory does not belong to a node yet: run `dcd init` (first node) or `dcd join`")
 	}
 	if err != nil {
 		return nil, dc.Wrap(err, "load identity", dir)

@@ -67,7 +67,7 @@ func Pinned(fingerprint [sha256.Size]byte) *tls.Config {
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			chain := cs.PeerCertificates
 			if len(chain) < 2 || sha256.Sum256(chain[len(chain)-1].Raw) != fingerprint {
-				return errors.New("the node there is of another cluster than the join token")
+				return errors.New("the node at that address belongs to another cluster than the join token")
 			}
 			roots := x509.NewCertPool()
 			roots.AddCert(chain[len(chain)-1])

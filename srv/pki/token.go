@@ -47,7 +47,8 @@ func ParseToken(s string) (Token, error) {
 	body, ok := strings.CutPrefix(strings.TrimSpace(s), tokenPrefix)
 	b, err := base64.RawURLEncoding.DecodeString(body)
 	if !ok || err != nil || len(b) <= sha256.Size+secretBytes {
-		return t, dc.Errorf(dc.Invalid, "join token", "", "this is no join token (want dct1. and about a hundred letters): was it copied whole?")
+		return t, dc.Errorf(dc.Invalid, "join token", "",
+			"invalid join token (expected dct1. and about a hundred letters): was it copied whole?")
 	}
 	copy(t.Fingerprint[:], b)
 	copy(t.Secret[:], b[sha256.Size:])

@@ -35,7 +35,7 @@ func (a *Admit) check(ctx context.Context, method string, req any) error {
 	}
 	peer, ok := a.Peer(ctx)
 	if !ok {
-		return dc.Errorf(dc.Denied, "admit", method, "the peer shows no node certificate of this cluster")
+		return dc.Errorf(dc.Denied, "admit", method, "the peer presented no node certificate of this cluster")
 	}
 	r, ok := req.(headed)
 	if !ok || r.GetHeader() == nil {

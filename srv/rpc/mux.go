@@ -366,7 +366,7 @@ func (l *link) fail(err error) {
 	}
 }
 
-var errMux = errors.New("a message of calls does not decode")
+var errMux = errors.New("cannot decode a message of the multiplexed connection")
 
 // A muxReader takes a message apart; bad is set at the first damage and stays.
 type muxReader struct {

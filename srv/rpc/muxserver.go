@@ -71,7 +71,7 @@ func (p sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInf
 	case info.State.NegotiatedProtocol != wireProtocol:
 		return conn, info, nil
 	case len(info.State.PeerCertificates) == 0:
-		return nil, nil, errors.New("a stranger gets no connection for small calls")
+		return nil, nil, errors.New("only nodes of this cluster may open a multiplexed connection")
 	}
 	under.watch()
 	p.server.take(&wire{conn: conn, cork: corkOf(raw)}, &peer.Peer{Addr: raw.RemoteAddr(), LocalAddr: raw.LocalAddr(), AuthInfo: info})

@@ -37,7 +37,7 @@ type wire struct {
 	out  []byte              // the sender's
 }
 
-var errNoWire = errors.New("the node is of a version without connections for small calls")
+var errNoWire = errors.New("the node's version does not support multiplexed connections")
 
 // dialWire connects and says where the caller listens. errNoWire: that node speaks only gRPC.
 func dialWire(ctx context.Context, cfg MuxConfig) (*wire, error) {

@@ -27,7 +27,7 @@ func (t *term) chore(ctx context.Context, name string, b bell, step func(context
 			continue
 		}
 		if time.Since(quiet) > reportEvery {
-			t.log.Warn("work of a topic group keeps failing", "work", name, "err", err)
+			t.log.Warn("a background task of a topic group keeps failing", "work", name, "err", err)
 			quiet = time.Now()
 		}
 		sleep(ctx, retryAfter)

@@ -30,7 +30,12 @@ func (t *term) postedLocked(to dc.GroupID) {
 		c = &courier{to: to, bell: newBell()}
 		t.couriers[to] = c
 		t.start(func(ctx context.Context) {
-			t.chore(ctx, "parcels for "+to.String(), c.bell, func(ctx context.Context) (time.Duration, error) { return t.carry(ctx, c) })
+			t.chore(ctx,
+				"relay "+
+					"the "+
+					"outbox "+
+					"to "+
+					""+to.String(), c.bell, func(ctx context.Context) (time.Duration, error) { return t.carry(ctx, c) })
 		})
 	}
 }
@@ -79,7 +84,7 @@ func (s *Service) Deliver(ctx context.Context, r *dcpb.TopicDeliverRequest) (*dc
 		return nil, err
 	}
 	if rpc.Principal(r.Header).UID != 0 {
-		return nil, dc.Errorf(dc.Denied, "", "", "parcels come from daemons only")
+		return nil, dc.Errorf(dc.Denied, "", "", "only daemons may relay outbox entries")
 	}
 	c, reply := &command.TopicCommand{Op: &command.TopicCommand_Deliver{Deliver: r.Parcels}}, &dcpb.TopicDeliverReply{}
 	if _, err = t.propose(ctx, dc.RequestID{}, c); errors.Is(err, dc.NoSpace) {

@@ -103,7 +103,9 @@ func startOf(p *topic.Partition, r *dcpb.TopicFetchRequest) (topic.Start, error)
 			return nil, dc.Errorf(dc.Stale, "", "", "this part of the log was compacted since it was opened; open it again")
 		}
 		if from.Byte < p.FirstByte() {
-			return nil, dc.Errorf(dc.Stale, "", "", "this part of the log was removed by the topic's retention since it was opened; open it again, or read p/*/log or .dc/fetch, which begin each partition when they come to it")
+			return nil, dc.Errorf(dc.Stale, "", "",
+				"this part of the log was removed by the topic's retention since it was opened; open it again, or "+
+					"read p/*/log or .dc/fetch, which start each partition at its oldest remaining message")
 		}
 		return topic.AtByte(from.Byte), nil
 	}

@@ -30,7 +30,7 @@ func (t *term) tend(ctx context.Context) (time.Duration, error) {
 			continue
 		}
 		if err != nil && ctx.Err() == nil {
-			t.log.Warn("messages that are to be removed stay", "topic", id, "err", err)
+			t.log.Warn("cannot remove messages that are past their retention", "topic", id, "err", err)
 			again = reportEvery
 		}
 		t.mu.Lock()

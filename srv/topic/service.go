@@ -109,7 +109,9 @@ func (s *Service) admit(h *dcpb.Header) (*term, error) {
 	if err := s.cfg.Allowed(); err != nil {
 		return nil, err
 	}
-	return nil, dc.Errorf(dc.NotLeader, "", "", "the leader of group %s is not ready; its log says if it is converting the topics of an earlier version", g)
+	return nil, dc.Errorf(dc.NotLeader, "", "",
+		"the leader of group %s is not ready; its log shows whether it is converting the topics of an earlier version",
+		g)
 }
 
 func notLeading(g dc.GroupID) error {
@@ -161,7 +163,8 @@ func (s *Service) Change(ctx context.Context, r *dcpb.TopicChangeRequest) (*comm
 
 func checkGroupName(name string) error {
 	if name == "" || strings.ContainsAny(name, "/\x00") || name == "." || name == ".." || name == ".dc" {
-		return dc.Errorf(dc.Invalid, "", "", "a consumer group cannot have this name")
+		return dc.Errorf(dc.Invalid, "", "",
+			`invalid consumer group name: it cannot be empty, ".", ".." or ".dc", or contain "/" or NUL`)
 	}
 	return nil
 }

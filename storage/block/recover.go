@@ -72,7 +72,8 @@ func (s *Store) loadIdentity() error {
 	switch {
 	case errors.Is(err, os.ErrNotExist):
 		if old, _ := filepath.Glob(filepath.Join(s.cfg.Dir, "seg-*")); len(old) > 0 {
-			return fmt.Errorf("%s is missing beside %d segments: put the file back, or move the segments away", path, len(old))
+			return fmt.Errorf("%s is missing, but %d segments exist: put the file back, or move the segments away",
+				path, len(old))
 		}
 		var salt [8]byte
 		_, _ = rand.Read(salt[:])
@@ -82,7 +83,7 @@ func (s *Store) loadIdentity() error {
 	case len(b) != identityBytes || crc32.Checksum(b[:20], castagnoli) != binary.LittleEndian.Uint32(b[20:]):
 		return fmt.Errorf("%s is damaged", path)
 	case binary.LittleEndian.Uint64(b) != identityMagic && binary.LittleEndian.Uint64(b) != identityCompressed:
-		return fmt.Errorf("%s is of a later version: run that", path)
+		return fmt.Errorf("%s was written by a later version of dcd: run that version", path)
 	default:
 		s.salt, s.boot = binary.LittleEndian.Uint64(b[8:]), binary.LittleEndian.Uint32(b[16:])
 		s.marked.Store(binary.LittleEndian.Uint64(b) == identityCompressed)

@@ -158,14 +158,16 @@ func (s *Store) PutOwn(id file.BlockID, ino file.Ino, data []byte, sums file.Sum
 // PutSummed is [Store.Put] of data that has come a way: sums are its writer's. dc.Corrupt if they do not match.
 func (s *Store) PutSummed(id file.BlockID, ino file.Ino, data []byte, sums file.Sums) error {
 	if !sums.Match(0, data) {
-		return dc.Errorf(dc.Corrupt, "block.put", id.String(), "node %s has got other bytes than were sent", s.cfg.Node)
+		return dc.Errorf(dc.Corrupt, "block.put", id.String(), "node %s received other bytes than were sent",
+			s.cfg.Node)
 	}
 	return s.PutOwn(id, ino, data, sums)
 }
 
 func (s *Store) put(op string, id file.BlockID, ino file.Ino, data []byte, sums file.Sums, replace bool) error {
 	if len(data) == 0 || len(data) > maxBlock {
-		return dc.Errorf(dc.Invalid, op, id.String(), "%d bytes, a block has 1 to %d", len(data), maxBlock)
+		return dc.Errorf(dc.Invalid, op, id.String(), "invalid block size of %d bytes: it must be 1 to %d",
+			len(data), maxBlock)
 	}
 	h := header{
 		magic: magicLive, salt: s.salt, shape: shape{bytes: uint32(len(data))}, id: id, ino: uint64(ino), stampMS: time.Now().UnixMilli(), sums: sums,
@@ -210,7 +212,8 @@ func (s *Store) reserve(op string, h *header, replace bool) (*segment, error) {
 		return nil, nil
 	}
 	if free := s.freeLocked(); free < need {
-		return nil, dc.Errorf(dc.NoSpace, op, h.id.String(), "node %s has no room for %d bytes more (%d free above its reserve)", s.cfg.Node, need, max(free, 0))
+		return nil, dc.Errorf(dc.NoSpace, op, h.id.String(),
+			"node %s has no space for %d more bytes (%d free above its reserve)", s.cfg.Node, need, max(free, 0))
 	}
 	if s.active == nil || s.active.end+need > s.cfg.SegmentBytes && s.active.end > 0 {
 		if err := s.newSegmentLocked(); err != nil {

@@ -178,7 +178,7 @@ func (s *Store) background(ctx context.Context) {
 		s.mu.Unlock()
 		if due {
 			if err := s.checkpoint(); err != nil {
-				s.cfg.Log.Warn("block checkpoint not written", "dir", s.cfg.Dir, "err", err)
+				s.cfg.Log.Warn("cannot write the block checkpoint", "dir", s.cfg.Dir, "err", err)
 			}
 		}
 	}

@@ -213,7 +213,7 @@ func TestDecommissionIsRefusedWithTooFewNodes(t *testing.T) {
 		}
 		return ""
 	})
-	if g := c.group(t, "kv/0"); !slices.Contains(g.Reasons, "node3 drains, and no other node is open to take its replica") {
+	if g := c.group(t, "kv/0"); !slices.Contains(g.Reasons, "node3 is draining, and no other node is available to take its replica") {
 		t.Errorf("no reason why the replica stays: %v", g.Reasons)
 	}
 }
@@ -286,10 +286,10 @@ func TestAPersonMovesGroups(t *testing.T) {
 		{client.GroupMove{Group: "kv/0"}, dc.Invalid, "nothing to move"},
 		{client.GroupMove{Group: "kv/0", From: "node1"}, dc.Invalid, "both --from and --to"},
 		{client.GroupMove{Group: "kv/0", From: name(spare), To: name(on[0])}, dc.Invalid, "no replica on " + name(spare)},
-		{client.GroupMove{Group: "kv/0", From: name(on[1]), To: name(on[0])}, dc.Exists, "no node holds two"},
+		{client.GroupMove{Group: "kv/0", From: name(on[1]), To: name(on[0])}, dc.Exists, "a node cannot hold two"},
 		{client.GroupMove{Group: "kv/0", From: name(on[0]), To: "node9"}, dc.NotFound, "no node node9"},
-		{client.GroupMove{Group: "kv/0", Leader: name(spare)}, dc.Invalid, "no replica of it to lead with"},
-		{client.GroupMove{Group: "kv/0", Leader: name(on[0]), Automatic: true}, dc.Invalid, "--auto goes with no other"},
+		{client.GroupMove{Group: "kv/0", Leader: name(spare)}, dc.Invalid, "it has no replica of the group"},
+		{client.GroupMove{Group: "kv/0", Leader: name(on[0]), Automatic: true}, dc.Invalid, "cannot be combined"},
 	} {
 		if err := m.MoveGroup(ctx, tt.move); !errors.Is(err, tt.want) || !strings.Contains(err.Error(), tt.says) {
 			t.Errorf("%+v: got %v, want %v that says %q", tt.move, err, tt.want, tt.says)

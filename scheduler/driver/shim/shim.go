@@ -50,7 +50,7 @@ type shim struct {
 func Main() int {
 	s := &shim{orders: make(chan Order), daemons: make(chan *Conn), started: make(chan int), ended: make(chan Exit), wrote: make(chan struct{}, 1)}
 	if err := s.open(); err != nil {
-		fmt.Fprintf(os.Stderr, "dc-shim: dcd runs this itself, one a task; it is of no use by hand (%v)\n", err)
+		fmt.Fprintf(os.Stderr, "dc-shim: dcd starts this program for each task; do not run it by hand (%v)\n", err)
 		return 2
 	}
 	if calm(); s.Sandbox {

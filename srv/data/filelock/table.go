@@ -66,7 +66,8 @@ func (t *Table) Lock(l file.Lock, number uint64, wait bool) (*Wait, error) {
 	case s.waits >= file.MaxLockWaits:
 		return nil, dc.Errorf(dc.NoSpace, "lock", l.Ino.String(), "%d processes of the mount wait for locks, which is the limit", s.waits)
 	case !l.Flock && t.blockedLocked(l, l, map[holderKey]bool{}):
-		return nil, dc.Errorf(dc.Deadlock, "lock", l.Ino.String(), "who holds the lock waits, perhaps by way of others, for one that the caller holds")
+		return nil, dc.Errorf(dc.Deadlock, "lock", l.Ino.String(),
+			"deadlock: the holder of the lock waits, directly or indirectly, for a lock that the caller holds")
 	}
 	w := &Wait{Lock: l, number: number, done: make(chan struct{})}
 	s.waits++

@@ -281,7 +281,8 @@ func (t *Table) SettleAll(ctx context.Context) error {
 // Lasts says dc.Unavailable if the term has ended: then a wait may have ended before the leases that it was for.
 func (t *Table) Lasts() error {
 	if !t.Leading() {
-		return dc.Errorf(dc.Unavailable, "lease", "", "this node has ceased to lead while a change waited for nodes to give up what they hold of it")
+		return dc.Errorf(dc.Unavailable, "lease", "",
+			"this node lost leadership while a change waited for other nodes to release their leases")
 	}
 	return nil
 }
@@ -344,7 +345,8 @@ func await(ctx context.Context, wait []*change) error {
 		select {
 		case <-c.done:
 		case <-ctx.Done():
-			return dc.Errorf(dc.Unavailable, "lease", "", "a change waits for nodes to give up what they hold of it: %w", ctx.Err())
+			return dc.Errorf(dc.Unavailable, "lease", "",
+				"a change is waiting for other nodes to release their leases: %w", ctx.Err())
 		}
 	}
 	return nil

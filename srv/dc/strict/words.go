@@ -40,7 +40,7 @@ func Positive[T ~uint64](name, usage string, to *T) Option {
 	return Value(name, usage, func(value string) error {
 		n, err := strconv.ParseUint(value, 10, 64)
 		if *to = T(n); err != nil || n == 0 {
-			return invalid("expected a whole number from 1 on")
+			return invalid("expected a positive whole number")
 		}
 		return nil
 	})
