@@ -90,15 +90,20 @@ func processes() (children map[int][]int, zombies map[int]bool) {
 			continue
 		}
 		status, _ := os.ReadFile("/proc/" + e.Name() + "/status") // empty if it has gone
-		field := func(name string) string {
-			_, rest, _ := bytes.Cut(status, []byte("\n"+name+":\t"))
-			line, _, _ := bytes.Cut(rest, []byte("\n"))
-			return string(line)
-		}
-		if parent, err := strconv.Atoi(field("PPid")); err == nil {
-			children[parent] = append(children[parent], pid)
-			zombies[pid] = field("State") == "Z (zombie)" && field("Threads") == "1"
+		if parent, zombie, ok := parseProcessStatus(status); ok {
+			children[parent], zombies[pid] = append(children[parent], pid), zombie
 		}
 	}
 	return children, zombies
+}
+
+// parseProcessStatus reads proc_pid_status(5). A process whose first thread has ended is no zombie while others run.
+func parseProcessStatus(status []byte) (parent int, zombie, ok bool) {
+	field := func(name string) string {
+		_, rest, _ := bytes.Cut(status, []byte("\n"+name+":\t"))
+		line, _, _ := bytes.Cut(rest, []byte("\n"))
+		return string(line)
+	}
+	parent, err := strconv.Atoi(field("PPid"))
+	return parent, field("State") == "Z (zombie)" && field("Threads") == "1", err == nil
 }
