@@ -142,6 +142,7 @@ func (s *Server) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	}
 	if in.ReleaseFlags&fuse.FUSE_RELEASE_FLOCK_UNLOCK != 0 {
 		ctx, done := s.door.Context(nil, &in.InHeader, dc.OpTimeout)
+		s.completeWrites(ctx, o)
 		if err := s.unlockFile(ctx, o, in.LockOwner); err != nil {
 			Report(ctx, err)
 		}
@@ -149,6 +150,7 @@ func (s *Server) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	}
 	s.mu.Lock()
 	delete(s.handles, in.Fh)
+	s.completers.remove(in.Fh, o)
 	s.mu.Unlock()
 	o.released.Store(true)
 	o.h.Release()

@@ -132,6 +132,11 @@ func (s *Server) setLock(ctx context.Context, in *fuse.LkIn, wait bool) fuse.Sta
 		return s.door.Status(ctx, err)
 	}
 	l, typ := LockOf(in)
+	if typ == unix.F_UNLCK {
+		s.completeWrites(ctx, o)
+	} else {
+		s.noteLock(o)
+	}
 	if h, ok := o.h.(RangeLocker); ok && typ == unix.F_UNLCK {
 		return s.door.Status(ctx, h.UnlockRange(ctx, l))
 	} else if ok {

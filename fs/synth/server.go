@@ -46,6 +46,7 @@ type Server struct {
 	handles    map[uint64]*open
 	dirs       map[uint64]*dirHandle
 	lastHandle uint64
+	completers completers
 	settling   []settling
 	unsettled  atomic.Int64 // len(settling), to skip mu
 }
@@ -72,6 +73,7 @@ type open struct {
 	writes      bool
 	replay      *replay // of a Conversation that is open for reading and writing
 	released    atomic.Bool
+	lockedAt    uint64                   // Server.lastHandle when a lock was last asked for; guarded by Server.mu
 	fence       atomic.Pointer[dc.Fence] // what its writes are conditioned on
 
 	mu     sync.Mutex
@@ -98,6 +100,7 @@ func NewServer(door *Door, root Dir) *Server {
 		nodes:         make(map[uint64]*entry),
 		byKey:         make(map[string]uint64),
 		handles:       make(map[uint64]*open),
+		completers:    make(completers),
 		dirs:          make(map[uint64]*dirHandle),
 	}
 	return door.server
@@ -241,6 +244,7 @@ func (s *Server) addHandle(h Handle, node uint64, key string, in *fuse.InHeader,
 	defer s.mu.Unlock()
 	s.lastHandle++
 	s.handles[s.lastHandle] = o
+	s.completers.add(s.lastHandle, o)
 	return s.lastHandle, o
 }
 

@@ -140,6 +140,11 @@ type (
 	LockObserver interface {
 		BeforeLock(ctx context.Context) error
 	}
+	// A Completer that is open for writing is told before its opener gives up the lock of another file, if it was open
+	// already when that lock was taken. The next holder then need not wait to see whether more is written.
+	Completer interface {
+		Complete(ctx context.Context)
+	}
 	// A RangeLocker gets all lock calls, also for parts of the file. Unlock is called at every close(2).
 	RangeLocker interface {
 		LockRange(ctx context.Context, l locktable.Lock, wait bool) error

@@ -87,11 +87,12 @@ type Handle struct {
 	turn   chan struct{} // holds a token while nobody uses writer
 	writer writer
 
-	mu      sync.Mutex
-	seen    []byte // what reads see, from the last read at offset 0
-	loaded  bool
-	stats   []Version     // that stat(2) has shown between the open and the first read
-	settled chan struct{} // not nil from what seems the last close until the value is emptied
+	mu       sync.Mutex
+	seen     []byte // what reads see, from the last read at offset 0
+	loaded   bool
+	stats    []Version     // that stat(2) has shown between the open and the first read
+	settled  chan struct{} // not nil from what seems the last close until the value is emptied
+	closedAt time.Time     // when the opener closed its last copy of the descriptor
 }
 
 var (
@@ -102,6 +103,7 @@ var (
 	_ synth.Flusher      = (*Handle)(nil)
 	_ synth.Closer       = (*Handle)(nil)
 	_ synth.Settler      = (*Handle)(nil)
+	_ synth.Completer    = (*Handle)(nil)
 	_ synth.LockObserver = (*Handle)(nil)
 )
 
@@ -181,7 +183,7 @@ func (h *Handle) fetch(ctx context.Context, stats []Version) (Version, error) {
 		}
 	}
 	if writer != nil {
-		if err := writer.Sync(ctx); err != nil {
+		if err := writer.commitTruncation(ctx); err != nil {
 			return Version{}, err
 		}
 	}
@@ -213,6 +215,7 @@ func (h *Handle) hides(v Version) bool {
 	return v.Revision != 0 && h.emptied.Load() == uint64(v.Revision)
 }
 
+func (h *Handle) mode() uint32  { return h.flags & modeFlags }
 func (h *Handle) appends() bool { return h.flags&unix.O_APPEND != 0 }
 func (h *Handle) reads() bool   { return h.flags&unix.O_ACCMODE != unix.O_WRONLY }
 func (h *Handle) writes() bool  { return h.flags&unix.O_ACCMODE != unix.O_RDONLY }

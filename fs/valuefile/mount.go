@@ -55,7 +55,7 @@ func (m *Mount) Stat(ctx context.Context, key string, lastSize int64, get Getter
 	readers := slices.DeleteFunc(slices.Clone(handles), func(h *Handle) bool { return !h.awaitsFirstRead() })
 	writer := writerOf(handles, caller, readers)
 	if writer != nil {
-		if err := writer.Sync(ctx); err != nil {
+		if err := writer.commitTruncation(ctx); err != nil {
 			return Version{}, err
 		}
 	}
@@ -109,8 +109,12 @@ func writerOf(handles []*Handle, caller uint32, readers []*Handle) *Handle {
 		if h.opener == caller && !h.used.Load() { // open(2) may not have returned the descriptor yet
 			return h
 		}
+		ownTwin := func(o *Handle) bool { return o.opener == caller && o.mode() == h.mode() }
+		if slices.ContainsFunc(handles, ownTwin) && !sameProcess(caller, h.opener) {
+			continue // what /proc shows is the caller's own open file
+		}
 		reads := func(r *Handle) bool { return sameProcess(caller, r.opener) }
-		if hasWritable(caller, h.key) && (!slices.ContainsFunc(readers, reads) || singleThreaded(caller)) {
+		if h.heldBy(caller) && (!slices.ContainsFunc(readers, reads) || singleThreaded(caller)) {
 			return h
 		}
 	}

@@ -17,6 +17,9 @@ import (
 // it has no answer the only cost is a needless wait.
 
 const (
+	// modeFlags are the flags by which two opens of one file are told apart.
+	modeFlags = unix.O_ACCMODE | unix.O_APPEND
+
 	maxDescriptors = 256 // of one process that are looked at
 	// procTimeout guards against a kernel whose /proc waits for the process that waits for this answer.
 	procTimeout = 100 * time.Millisecond
@@ -29,10 +32,10 @@ func callerOf(ctx context.Context) uint32 {
 
 func procDir(thread uint32) string { return "/proc/" + strconv.FormatUint(uint64(thread), 10) }
 
-// hasWritable reports whether a thread has the file with this key open for writing.
-func hasWritable(thread uint32, key string) bool {
+// heldBy reports whether a thread has the file open in the same way as h.
+func (h *Handle) heldBy(thread uint32) bool {
 	answer := make(chan bool, 1)
-	go func() { answer <- findWritable(procDir(thread)+"/fdinfo/", synth.Inode(key)) }()
+	go func() { answer <- findDescriptor(procDir(thread)+"/fdinfo/", synth.Inode(h.key), h.mode()) }()
 	select {
 	case found := <-answer:
 		return found
@@ -41,11 +44,10 @@ func hasWritable(thread uint32, key string) bool {
 	}
 }
 
-func findWritable(dir string, inode uint64) bool {
+func findDescriptor(dir string, inode uint64, mode uint32) bool {
 	matches := func(fd string) bool {
 		info, _ := os.ReadFile(dir + fd)
-		flags, _ := strconv.ParseUint(field(info, "flags"), 8, 32)
-		return flags&unix.O_ACCMODE != unix.O_RDONLY && field(info, "ino") == strconv.FormatUint(inode, 10)
+		return describes(info, inode, mode)
 	}
 	if matches("1") { // a shell's redirection
 		return true
@@ -62,6 +64,12 @@ func findWritable(dir string, inode uint64) bool {
 		}
 	}
 	return false
+}
+
+// describes reports whether info, in the format of proc_pid_fdinfo(5), is of a file that is open in a mode.
+func describes(info []byte, inode uint64, mode uint32) bool {
+	flags, err := strconv.ParseUint(field(info, "flags"), 8, 32)
+	return err == nil && uint32(flags)&modeFlags == mode && field(info, "ino") == strconv.FormatUint(inode, 10)
 }
 
 func sameProcess(thread, other uint32) bool {

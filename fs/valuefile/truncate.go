@@ -2,6 +2,7 @@ package valuefile
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"missingos/fs/synth"
@@ -65,8 +66,18 @@ func (h *Handle) Resize(ctx context.Context, size int64) error {
 	return nil
 }
 
-// Sync commits an ftruncate(2) that is waiting for a write. Everything else is committed already.
+// Sync is fsync(2). Writes are committed already, and are now safe from an undo too.
 func (h *Handle) Sync(ctx context.Context) error {
+	if err := h.lock(ctx); err != nil {
+		return err
+	}
+	defer h.unlock()
+	defer h.writer.keep()
+	return h.truncateNow(ctx, soon)
+}
+
+// commitTruncation commits an ftruncate(2) that is waiting for a write.
+func (h *Handle) commitTruncation(ctx context.Context) error {
 	if h.emptied.Load() == 0 {
 		return nil
 	}
@@ -86,8 +97,23 @@ func (h *Handle) BeforeLock(ctx context.Context) error {
 	defer h.unlock()
 	err := h.truncateNow(ctx, soon)
 	h.cancelTruncation()
+	h.writer.keep()
 	h.letReadersGo(ctx)
 	return err
+}
+
+// Complete ends a replacement that was made under the lock of another file, which is about to be given up.
+func (h *Handle) Complete(ctx context.Context) {
+	select {
+	case <-h.turn:
+	default:
+		return // it is being written
+	}
+	defer h.unlock()
+	if w := &h.writer; w.wrote && !w.truncated {
+		w.keep()
+		h.letReadersGo(ctx)
+	}
 }
 
 // Flush is told of every close(2). The kernel reports the last one only after it has returned, so if this may be the
@@ -106,7 +132,8 @@ func (h *Handle) Flush(ctx context.Context) error {
 	if w.due != atClose {
 		return h.truncateNow(ctx, soon)
 	}
-	if h.stillOpen() {
+	open := h.heldBy(h.opener) // as by a shell after dup2(2)
+	if open && !h.hasTwin() {
 		return nil
 	}
 	h.mu.Lock()
@@ -114,7 +141,13 @@ func (h *Handle) Flush(ctx context.Context) error {
 		h.settled = make(chan struct{})
 	}
 	h.mu.Unlock()
-	return h.announce(ctx)
+	err := h.announce(ctx)
+	if !open {
+		h.mu.Lock()
+		h.closedAt = time.Now()
+		h.mu.Unlock()
+	}
+	return err
 }
 
 // Close is the last close(2).
@@ -132,14 +165,30 @@ func (h *Handle) Close(ctx context.Context) error {
 	return err
 }
 
-// stillOpen reports whether the opener is known to have this open file still, as a shell has after dup2(2).
-func (h *Handle) stillOpen() bool {
+// hasTwin reports whether the file is open a second time in a way that /proc does not tell from this one.
+func (h *Handle) hasTwin() bool {
+	return slices.ContainsFunc(h.mount.handles(h.key), func(o *Handle) bool { return o != h && o.mode() == h.mode() })
+}
+
+// awaitEmptying lets the last closes of other descriptors empty the value first. They have returned, so a write that
+// overtook one would keep what `: > log` has removed.
+func (h *Handle) awaitEmptying(ctx context.Context) {
 	for _, other := range h.mount.handles(h.key) {
-		if other != h && other.writes() {
-			return false // /proc does not tell the two apart
+		other.mu.Lock()
+		settled, left := other.settled, synth.SettleWait-time.Since(other.closedAt)
+		other.mu.Unlock()
+		if other == h || settled == nil || left <= 0 {
+			continue
+		}
+		select {
+		case <-settled:
+		case <-time.After(left):
+			if other.lock(ctx) == nil { // wait for a commit that is under way
+				other.unlock()
+			}
+		case <-ctx.Done():
 		}
 	}
-	return hasWritable(h.opener, h.key)
 }
 
 // announce makes readers wait for a truncation that is not committed yet.
@@ -195,7 +244,7 @@ func (h *Handle) truncateNow(ctx context.Context, when due) error {
 		w.previous = new(w.base)
 	}
 	w.base, w.made, w.whole, w.truncated = Version{Revision: revision}, false, true, false
-	w.wrote, w.idle, w.lastWrite = false, 0, time.Time{}
+	w.wrote, w.kept, w.idle, w.lastWrite = false, false, 0, time.Time{}
 	h.mu.Lock()
 	h.loaded = false
 	h.mu.Unlock()

@@ -21,6 +21,7 @@ type writer struct {
 	previous *Version
 	made     bool // the descriptor created the file, and nobody else has written it: previous stands for no file
 	whole    bool // the replacement began with a truncation, so none of the value is anybody else's
+	kept     bool // what has been written is complete or synced, so it is not undone
 
 	truncated bool // the next write begins a new value
 	due       due
@@ -39,6 +40,7 @@ type writer struct {
 
 // Write commits data before it returns.
 func (h *Handle) Write(ctx context.Context, data []byte, off int64) (int, error) {
+	h.awaitEmptying(ctx)
 	if err := h.lock(ctx); err != nil {
 		return 0, err
 	}
@@ -58,6 +60,9 @@ func (h *Handle) Write(ctx context.Context, data []byte, off int64) (int, error)
 		h.letReadersGo(ctx)
 	}
 	again := rewinds && !begins
+	if again {
+		w.keep()
+	}
 	if err := h.change(ctx, c, begins); err != nil {
 		if w.tooLarge != nil && w.lastSize >= splitBytes {
 			w.untold = err // the kernel reports the part that came before as a short write
@@ -120,7 +125,7 @@ func (h *Handle) begin(ctx context.Context) error {
 			}
 		}
 		w.previous, w.made = new(w.base), w.made && !w.wrote && w.base.Revision == was
-		w.whole = w.truncated
+		w.whole, w.kept = w.truncated, false
 	}
 	w.idle, w.lastWrite = 0, time.Time{}
 	h.holdReaders()
@@ -173,7 +178,7 @@ func (h *Handle) commit(ctx context.Context, c Change) error {
 // undo puts back what a replacement has replaced, unless somebody else has written since.
 func (h *Handle) undo(ctx context.Context, cause error) {
 	w := &h.writer
-	if w.previous == nil {
+	if w.previous == nil || w.kept {
 		return
 	}
 	if !w.whole && !w.made && (w.replacement == nil || w.previous.Revision == w.base.Revision) {
@@ -195,6 +200,9 @@ func (h *Handle) undo(ctx context.Context, cause error) {
 	w.previous, w.base, w.tooLarge = nil, Version{}, cause
 	h.letReadersGo(ctx)
 }
+
+// keep makes the file and what has been written to it safe from an undo.
+func (w *writer) keep() { w.kept, w.made = true, false }
 
 // overtaken reports whether a conditional change failed because somebody else has written or removed the file.
 func overtaken(err error) bool {
