@@ -53,27 +53,18 @@ type awaited struct {
 // be reclaimed, and only file.ClaimBuffer can be in its way.
 func (c *Conn) Claim(ctx context.Context, node dc.NodeID, ino file.Ino, want file.Claim, reclaim bool) (uint64, error) {
 	t, conflicts := c.table, want.Conflicts()
-	t.mu.Lock()
-	if own := c.claims.files[ino]; reclaim && own != nil && own.modes&file.ClaimBuffer != 0 {
-		conflicts = 0 // its writes must be published even while another node waits for them, and has the turn
-	} else if reclaim {
+	if reclaim { // it does not queue: the request that has the turn may be waiting for this node to publish
 		conflicts &= file.ClaimBuffer
-	}
-	if conflicts == 0 {
-		defer t.mu.Unlock()
-		return c.grantLocked(node, ino, want)
-	}
-	t.mu.Unlock()
-	if !reclaim {
+	} else if conflicts != 0 {
 		if err := t.awaitReclaims(ctx); err != nil {
 			return 0, err
 		}
+		done, err := t.takeTurn(ctx, ino)
+		if err != nil {
+			return 0, err
+		}
+		defer done()
 	}
-	done, err := t.takeTurn(ctx, ino)
-	if err != nil {
-		return 0, err
-	}
-	defer done()
 	for {
 		t.mu.Lock()
 		if t.othersLocked(node, ino)&conflicts == 0 {

@@ -144,3 +144,21 @@ func TestClaimsEndWhenTheirSlotMoves(t *testing.T) {
 		c.want(c.claim(2, file.ClaimWrite, false), nil)
 	})
 }
+
+// A node answers a recall only after it has published, so a request that it makes in order to publish must not queue
+// behind the request that waits for that answer.
+func TestANodeThatHasToPublishDoesNotQueueBehindThoseWhoWaitForIt(t *testing.T) {
+	withClaimants(t, func(c claimants) {
+		c.connect(3, 0)
+		c.pass(1, 2, 3)
+		c.want(c.claim(3, file.ClaimBuffer, false), nil)
+		write := c.claim(1, file.ClaimBuffer, false)
+		c.claim(2, file.ClaimBuffer, false)
+		publish := c.claim(1, file.ClaimBuffer, true)
+		for _, r := range c.conns[3].Recalls() {
+			c.conns[3].Release(r)
+		}
+		c.want(write, nil)
+		c.want(publish, nil)
+	})
+}
