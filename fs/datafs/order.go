@@ -14,7 +14,7 @@ import (
 // cut off or paused, it publishes them only if no other node has changed those bytes since.
 type writeOrder struct {
 	buffer    uint64 // the grant of file.ClaimBuffer under which the file's content was last checked
-	unclaimed bool   // no leader answered, and writes are buffered without the claim
+	unclaimed bool   // no leader granted it, and writes are buffered without the claim
 
 	// The file as it was when the oldest unpublished write was made, and after each commit of this node since.
 	baseAttr    file.Attr
@@ -43,11 +43,11 @@ func (n *inode) underClaim(ctx context.Context, try func(buffer uint64) error) e
 	defer n.claiming.Add(-1)
 	for !ok {
 		err := n.claimBuffer(ctx, 0)
-		if err != nil && dc.KindOf(err) != dc.Unavailable {
+		if err != nil && !buffersDespite(err) {
 			return err
 		}
 		n.mu.Lock()
-		n.order.unclaimed = err != nil // a writer outlasts an outage as long as its buffer does
+		n.order.unclaimed = err != nil
 		buffer, ok = n.mayBufferLocked()
 		n.mu.Unlock()
 		if !ok && err != nil {
@@ -55,6 +55,14 @@ func (n *inode) underClaim(ctx context.Context, try func(buffer uint64) error) e
 		}
 	}
 	return try(buffer)
+}
+
+// buffersDespite tells whether a write is buffered without the claim after err. A writer outlasts an outage as long as
+// its buffer does. A signal ends the wait but not the write, because few programs retry a write to a file after EINTR.
+// A leader may hear later than this node that the cluster is upgraded.
+func buffersDespite(err error) bool {
+	kind := dc.KindOf(err)
+	return kind == dc.Unavailable || kind == dc.Interrupted || kind == dc.Unsupported
 }
 
 // claimBuffer gets file.ClaimBuffer, along with other claims, and takes in what other nodes have written.
@@ -91,7 +99,8 @@ func (n *inode) beforeCommit(ctx context.Context, mtime int64) error {
 		n.claiming.Add(1)
 		defer n.claiming.Add(-1)
 		if _, buffer, _ := n.claimed(); buffer == 0 {
-			if err := n.fs.claims.Claim(ctx, n.ino, file.ClaimBuffer, true); err != nil {
+			err := n.fs.claims.Claim(ctx, n.ino, file.ClaimBuffer, true)
+			if err != nil && dc.KindOf(err) != dc.Unsupported {
 				return err
 			}
 		}
@@ -119,11 +128,14 @@ func (n *inode) adopt(ctx context.Context) (overtaken bool, err error) {
 		n.learn(&fetched)
 		c, a = &fetched, fetched.Attr
 	}
+	if overtaken, err = n.overtaken(ctx, c); err != nil {
+		return false, err
+	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.sawLocked(a)
 	n.forgetPrivileges()
-	if n.order.overtakes(c, slices.Concat(n.flushing.runs, n.dirty.runs)) {
+	if overtaken {
 		return true, dc.Errorf(dc.Stale, "write", n.ino.String(),
 			"%d written bytes were dropped: this node was out of touch, and another node has changed that part of "+
 				"the file since",
@@ -133,26 +145,51 @@ func (n *inode) adopt(ctx context.Context) (overtaken bool, err error) {
 	return false, nil
 }
 
-// overtakes tells whether the file, which is c now, was cut short or changed under any of the runs by another node.
-func (o *writeOrder) overtakes(c *file.Content, runs []run) bool {
+// overtaken tells whether another node has cut the file short, or changed it, under any unpublished write. c is a page
+// of the file's present content. The caller has the turn.
+func (n *inode) overtaken(ctx context.Context, c *file.Content) (bool, error) {
+	n.mu.Lock()
+	o, runs := n.order, slices.Concat(n.flushing.runs, n.dirty.runs)
+	n.mu.Unlock()
 	was, is := o.baseAttr, c.Attr
 	compacted := is.Mtime == was.Mtime && is.Size == was.Size // that changes the version and the extents, and no byte
-	if len(runs) == 0 || is.Version == was.Version || compacted || is.Mtime == o.sentMtime {
-		return false
+	if is.Version == was.Version || compacted || is.Mtime == o.sentMtime {
+		return false, nil
 	}
-	if o.baseContent == nil {
-		return true
+	for _, r := range runs {
+		if is.Size < min(was.Size, r.end()) {
+			return true, nil
+		}
+		for from := r.off; from < min(r.end(), is.Size); from = c.To {
+			if from < c.From || from >= c.To {
+				page, err := n.fs.cfg.Service.Content(ctx, n.ino, from)
+				if err != nil {
+					return false, err
+				}
+				c = &page
+			}
+			if o.changed(c, from, min(r.end(), c.To), n.fs.cfg.Node) {
+				return true, nil
+			}
+		}
 	}
-	return slices.ContainsFunc(runs, func(r run) bool {
-		return is.Size < min(was.Size, r.end()) || !sameBytes(o.baseContent, c, r.off, r.end())
+	return false, nil
+}
+
+// changed tells whether a node other than self may have written to [from, to), which c covers. Only one page of the
+// earlier extents is known. Elsewhere, holes and blocks that self wrote are taken to be as they were.
+func (o *writeOrder) changed(c *file.Content, from, to int64, self dc.NodeID) bool {
+	if base := o.baseContent; base != nil && base.From <= from && to <= base.To {
+		return !sameBytes(base, c, from, to)
+	}
+	inline := max(from, c.InlineOff) < min(to, c.InlineEnd())
+	return inline || slices.ContainsFunc(c.Extents, func(e file.Extent) bool {
+		return e.Off < to && e.End() > from && dc.NodeID(e.Block.Node) != self
 	})
 }
 
-// sameBytes tells whether [from, to) is known to be stored alike in two versions of a file.
+// sameBytes tells whether [from, to) is stored alike in two versions of a file, which both cover it.
 func sameBytes(a, b *file.Content, from, to int64) bool {
-	if from < max(a.From, b.From) || to > min(a.To, b.To) {
-		return false
-	}
 	type place struct {
 		off, end, blockOff int64
 		block              file.BlockID
