@@ -3,6 +3,7 @@ package datafs_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"sync/atomic"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"missingos/srv/data/datatest"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
 )
 
 // refusedClaims is a client that, while it has a refusal, has no claims and gets that error when it asks for one.
@@ -96,5 +98,25 @@ func TestANodeThatWasCutOffKeepsItsPartOfAFileOfManyExtents(t *testing.T) { // n
 		if end := string(got[last:]); end != f.want {
 			t.Errorf("%s ends in %q, want %q", f.name, end, f.want)
 		}
+	}
+}
+
+func TestNewFilesNeedNoRequestForClaims(t *testing.T) {
+	t.Parallel()
+	const files = 40
+	var requests atomic.Int32
+	count := func(ctx context.Context, request any, deliver func(context.Context) error) error {
+		if _, ok := request.(*dcpb.DataClaimRequest); ok {
+			requests.Add(1)
+		}
+		return deliver(ctx)
+	}
+	dir := mount(t, datatest.New(t, 1, datatest.LongLeases(), datatest.Through(count)), 1)
+	for i := range files {
+		write(t, fmt.Sprint(dir, "/", i), "small")
+		wantContent(t, fmt.Sprint(dir, "/", i), "small")
+	}
+	if got := requests.Load(); got >= files { // a few may follow a lease that has lapsed
+		t.Errorf("%d requests for claims on %d new files", got, files)
 	}
 }
