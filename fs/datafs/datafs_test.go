@@ -32,6 +32,7 @@ func TestMain(m *testing.M) {
 		storeInFile(path)
 		return
 	}
+	_ = os.Setenv("GORACE", "atexit_sleep_ms=0") // or each of the children above takes a second to exit under -race
 	goleak.VerifyTestMain(m)
 }
 

@@ -323,7 +323,7 @@ func mappedBefore(t *testing.T, dir string) func() string {
 // child starts this program with a variable set, and gives a function that sends it a line and returns its answer.
 func child(t *testing.T, variable string) (ask func(string) string) {
 	cmd := exec.Command(os.Args[0])
-	cmd.Env = append(os.Environ(), variable, "GORACE=atexit_sleep_ms=0") // or each takes a second to exit under -race
+	cmd.Env = append(os.Environ(), variable)
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
 	check(t, err)
