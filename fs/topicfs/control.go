@@ -65,8 +65,11 @@ func (t topic) ctl(k string) synth.File {
 			return t.store.Set(ctx, t.d, func(set *client.TopicSettings) error { return s.parse(set, strings.Join(args, " ")) })
 		}})
 	}
+	// As a table's, it is its owner's whatever the mode: settings such as retention and temporary delete messages.
+	attr := t.fileAttr(0o044)
+	attr.Mode |= 0o600
 	return synth.Ctl(k, synth.CtlSpec{
-		Attr: t.fileAttr(0o666), Commands: commands,
+		Attr: attr, Commands: commands,
 		Settings: func(ctx context.Context) (text []byte, err error) {
 			set, err := t.store.Settings(ctx, t.d)
 			for _, s := range settings {

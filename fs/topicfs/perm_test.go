@@ -31,11 +31,9 @@ func TestEveryWayToAMessageObeysTheModes(t *testing.T) {
 		{"r", "", `: < t/p/0/log`},
 		{"r", "", `: < t/tail`},
 		{"r", "", `: <> t/.dc/fetch`},
-		{"r", "", `: < t/.dc/ctl`},
 		{"w", "", `: >> t/log`},
 		{"w", "", `: >> t/p/0/log`},
 		{"w", "", `: <> t/.dc/produce`},
-		{"w", "", `: > t/.dc/ctl`},
 		{"w", "", `mkdir t/groups/new && rmdir t/groups/new`},
 		{"w", "", `exec 3<> open/.dc/produce; echo "{\"value\":1,\"topic\":\"t\"}" >&3; cat <&3`},
 		{"w", "", `echo dead-letter t > open/groups/g/ctl`},
@@ -80,6 +78,24 @@ func TestEveryWayToAMessageObeysTheModes(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestOnlyItsOwnerChangesOrDropsATopic(t *testing.T) {
+	needRoot(t)
+	m := members(t, 1)[0]
+	m.expect(t, users+`owner mkdir -m 777 t; other 'echo kept >> t/log; : < t/.dc/ctl'`, "")
+	for _, script := range []string{
+		`other 'echo drop > t/.dc/ctl'`,
+		`other 'echo temporary 1s > t/.dc/ctl'`,
+		`member 'echo retention-bytes 1 > t/.dc/ctl'`,
+		`other 'echo drop' > t/.dc/ctl`, // opened by root
+	} {
+		m.refuse(t, users+script, "Permission denied")
+		m.expect(t, `cat t/log`, "kept")
+	}
+	m.expect(t, users+`owner chmod 511 t`, "")
+	m.refuse(t, users+`other ': < t/.dc/ctl'`, "Permission denied")
+	m.expect(t, users+`owner 'echo drop > t/.dc/ctl'; ls`, "")
 }
 
 func TestChmodAndChownFollowPOSIX(t *testing.T) {

@@ -110,11 +110,32 @@ func (t *Topics) List(ctx context.Context, after string, limit int) ([]Descripto
 
 // Drop removes a topic with its messages and consumer groups; with onlyIfEmpty it is dc.NotEmpty if it has any. It may be repeated.
 func (t *Topics) Drop(ctx context.Context, d Descriptor, onlyIfEmpty bool) error {
+	if err := t.mayDrop(ctx, d); err != nil {
+		return wrap(err, "topic.drop", d.Name)
+	}
 	_, err := t.change(ctx, d.Group, &command.TopicCommand{Topic: d.ID, Op: &command.TopicCommand_Drop{Drop: &command.TopicDrop{OnlyIfEmpty: onlyIfEmpty}}})
 	if err == nil || errors.Is(err, dc.NotFound) { // dropped before, but the descriptor is there
 		err = t.meta.MarkDropping(ctx, dc.KindTopic, d.ID) // the home's sweep would, a moment later
 	}
 	return wrap(err, "topic.drop", d.Name)
+}
+
+// mayDrop checks that the caller owns a topic. The meta group checks that too, but only after the messages are gone.
+func (t *Topics) mayDrop(ctx context.Context, d Descriptor) error {
+	p, _ := dc.PrincipalOf(ctx)
+	if p.UID == 0 {
+		return nil
+	}
+	switch now, err := t.meta.Descriptor(ctx, dc.KindTopic, d.Name); {
+	case err == nil && now.ID == d.ID:
+		d = now
+	case err != nil && !errors.Is(err, dc.NotFound):
+		return err
+	}
+	if !p.Owns(d.Perm()) {
+		return dc.Errorf(dc.Denied, "", "", "it belongs to uid %d", d.UID)
+	}
+	return nil
 }
 
 // Deliver hands parcels to the leader of a group, for the leader of another. It may be repeated.
