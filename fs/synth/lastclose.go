@@ -39,12 +39,14 @@ func (t *CloseTracker) Wrote(ctx context.Context, position int64) {
 // with its children and ancestors. Descriptors of other processes, and of those that the daemon may not inspect, are
 // missed. A separate open of the same file can be taken for this one, so Release must do what a flush has left undone.
 func (t CloseTracker) IsLast(ctx context.Context) bool {
+	search, cancel := context.WithTimeout(context.Background(), closeScanWait) // a signal does not end a close
+	defer cancel()
 	caller, held := threadOf(ctx), make(chan bool, 1)
-	go func() { held <- t.heldAround(caller) }()
+	go func() { held <- t.heldAround(search, caller) }()
 	select {
 	case held := <-held:
-		return !held
-	case <-time.After(closeScanWait):
+		return !held && search.Err() == nil
+	case <-search.Done():
 		return false
 	}
 }
@@ -54,13 +56,16 @@ func threadOf(ctx context.Context) uint32 {
 	return v.pid
 }
 
-func (t CloseTracker) heldAround(caller uint32) bool {
+func (t CloseTracker) heldAround(ctx context.Context, caller uint32) bool {
+	// The position tells separate opens apart. It is current only if the last write has returned.
+	same := func(d Descriptor) bool {
+		return d.Inode == t.inode && writes(d.Flags) && (caller != t.writer || d.Position == t.position)
+	}
 	seen := map[uint32]bool{0: true}
 	holds := func(thread uint32) bool {
 		first := !seen[thread]
 		seen[thread] = true
-		// The position tells separate opens apart. It is current only if the last write has returned.
-		return first && t.heldBy(thread, caller == t.writer)
+		return first && HasDescriptor(ctx, thread, same)
 	}
 	if holds(t.opener) || holds(t.writer) || holds(caller) {
 		return true
@@ -80,26 +85,6 @@ func (t CloseTracker) heldAround(caller uint32) bool {
 			return true
 		}
 		caller = parent
-	}
-	return false
-}
-
-// heldBy reads fdinfo (proc_pid_fdinfo(5)), which unlike stat(2) of /proc/PID/fd/N sends no request to this mount.
-func (t CloseTracker) heldBy(thread uint32, samePosition bool) bool {
-	dir := procPath(thread, "fdinfo")
-	descriptors, _ := os.ReadDir(dir) // a process that is gone or hidden has none
-	inodeLine := []byte("\nino:\t" + strconv.FormatUint(t.inode, 10) + "\n")
-	positionLine := []byte("pos:\t" + strconv.FormatInt(t.position, 10) + "\n")
-	for _, fd := range descriptors {
-		info, _ := os.ReadFile(filepath.Join(dir, fd.Name()))
-		if !bytes.Contains(info, inodeLine) || samePosition && !bytes.HasPrefix(info, positionLine) {
-			continue
-		}
-		_, octal, _ := bytes.Cut(info, []byte("\nflags:\t"))
-		octal, _, _ = bytes.Cut(octal, []byte("\n"))
-		if flags, _ := strconv.ParseUint(string(octal), 8, 32); writes(uint32(flags)) {
-			return true
-		}
 	}
 	return false
 }

@@ -1,0 +1,70 @@
+package synth
+
+import (
+	"bytes"
+	"context"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+)
+
+// A Descriptor is what proc_pid_fdinfo(5) says of an open file.
+type Descriptor struct {
+	Inode    uint64 // 0 before Linux 5.14
+	Flags    uint32
+	Position int64
+}
+
+// HasDescriptor reports whether a thread has a descriptor that matches. It is false for a process that is gone or that
+// the daemon may not inspect, and once ctx has ended.
+//
+// It reads fdinfo, which unlike stat(2) of /proc/PID/fd/N sends no request to this mount. A server has thousands of
+// descriptors, so it makes only three system calls for each, where package os would make ten.
+func HasDescriptor(ctx context.Context, thread uint32, matches func(Descriptor) bool) bool {
+	dir, err := unix.Open(procPath(thread, "fdinfo"), unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return false
+	}
+	defer unix.Close(dir)
+	var names []string
+	for entries := make([]byte, 2048); ctx.Err() == nil; {
+		n, err := unix.ReadDirent(dir, entries)
+		if err != nil || n == 0 {
+			break
+		}
+		_, _, names = unix.ParseDirent(entries[:n], -1, names[:0])
+		for _, name := range names {
+			if d, ok := readDescriptor(dir, name); ok && matches(d) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func readDescriptor(dir int, name string) (Descriptor, bool) {
+	fd, err := unix.Openat(dir, name, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return Descriptor{}, false
+	}
+	defer unix.Close(fd)
+	var info [128]byte // enough for the four lines that every file has first
+	n, err := unix.Read(fd, info[:])
+	return parseDescriptor(info[:max(n, 0)]), err == nil
+}
+
+func parseDescriptor(info []byte) (d Descriptor) {
+	for line := range bytes.Lines(info) {
+		switch name, value, _ := bytes.Cut(bytes.TrimSpace(line), []byte(":\t")); string(name) {
+		case "pos":
+			d.Position, _ = strconv.ParseInt(string(value), 10, 64)
+		case "flags":
+			flags, _ := strconv.ParseUint(string(value), 8, 32)
+			d.Flags = uint32(flags)
+		case "ino":
+			d.Inode, _ = strconv.ParseUint(string(value), 10, 64)
+			return d
+		}
+	}
+	return d
+}
