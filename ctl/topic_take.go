@@ -73,7 +73,7 @@ func runTopicTake(ctx context.Context, env *Env, topic, group string, command []
 	c := &consumer{f: f, in: bufio.NewReader(f)}
 	defer c.stop(env)
 	if len(command) == 0 {
-		return c.print(ctx, env.Stdout)
+		return c.print(ctx, env)
 	}
 	for err == nil {
 		var d delivery
@@ -142,11 +142,12 @@ func (c *consumer) stop(env *Env) {
 	}
 }
 
-// print writes messages to out, each when the one before was read.
-func (c *consumer) print(ctx context.Context, out io.Writer) error {
+// print writes messages to the standard output, each when the one before was read. One that waits in a pipe cannot be
+// taken out again, so it stays leased: otherwise a second consumer would get it too.
+func (c *consumer) print(ctx context.Context, env *Env) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	sink := newSink(out)
+	sink := newSink(env.Stdout)
 	stop, err := sink.watch(func() { cancel(exitReaderGone) })
 	if err != nil {
 		return err
@@ -157,7 +158,8 @@ func (c *consumer) print(ctx context.Context, out io.Writer) error {
 		if d, err = c.next(ctx); err != nil {
 			break
 		}
-		if err = sink.deliver(ctx, d.frame); err == nil {
+		keep := func() error { return until(ctx, func() error { return c.settle("keep") }) }
+		if err = renewDuring(env, d, keep, func() error { return sink.deliver(ctx, d.frame) }); err == nil {
 			err = c.settle("ack")
 		}
 	}
@@ -169,7 +171,8 @@ func (c *consumer) print(ctx context.Context, out io.Writer) error {
 
 // work runs the command for one message, and settles that.
 func (c *consumer) work(ctx context.Context, env *Env, d delivery, command []string) error {
-	if err := c.settle("extend %s", d.visibility()); err != nil { // from here on the delivery counts
+	extend := func() error { return c.settle("extend %s", d.visibility()) }
+	if err := extend(); err != nil { // from here on the delivery counts
 		return warnIfLost(env, d, err)
 	}
 	cmd := workerCommand(ctx, env, d, command)
@@ -177,7 +180,7 @@ func (c *consumer) work(ctx context.Context, env *Env, d delivery, command []str
 		_ = c.settle("unread") // or its lease runs out
 		return err
 	}
-	c.extendUntilExit(env, cmd, d)
+	_ = renewDuring(env, d, extend, cmd.Wait) // ProcessState tells how it has ended
 	switch {
 	case cmd.ProcessState != nil && cmd.ProcessState.Success():
 		return c.settle("ack")
@@ -204,24 +207,21 @@ func workerCommand(ctx context.Context, env *Env, d delivery, command []string) 
 	return cmd
 }
 
-// extendUntilExit waits for a command, and keeps its message leased meanwhile.
-func (c *consumer) extendUntilExit(env *Env, cmd *exec.Cmd, d delivery) {
-	exited := make(chan struct{})
-	go func() {
-		defer close(exited)
-		_ = cmd.Wait() // ProcessState tells how it has ended
-	}()
-	renew := time.NewTicker(d.visibility() / 3)
-	defer renew.Stop()
+// renewDuring runs fn, and meanwhile keeps a message leased by calling renew.
+func renewDuring(env *Env, d delivery, renew, fn func() error) error {
+	done := make(chan error, 1)
+	go func() { done <- fn() }()
+	ticker := time.NewTicker(d.visibility() / 3)
+	defer ticker.Stop()
 	for {
 		select {
-		case <-exited:
-			return
-		case <-renew.C:
+		case err := <-done:
+			return err
+		case <-ticker.C:
 			// After other errors it tries again: a new leader gives the lease its whole time.
-			if err := c.settle("extend %s", d.visibility()); errors.Is(err, unix.ESTALE) {
+			if err := renew(); errors.Is(err, unix.ESTALE) {
 				warnLost(env, d, err)
-				renew.Stop()
+				ticker.Stop()
 			}
 		}
 	}

@@ -51,9 +51,12 @@ var _ synth.Writer = consumeHandle{}
 // Write takes one command.
 func (h consumeHandle) Write(ctx context.Context, data []byte, _ int64) (int, error) {
 	var err error
-	if command := strings.TrimSpace(string(data)); command == "stop" {
+	switch command := strings.TrimSpace(string(data)); command {
+	case "stop":
 		err = h.stop(ctx)
-	} else {
+	case "keep":
+		err = h.keep(ctx)
+	default:
 		err = h.settle(ctx, command)
 	}
 	if err != nil {
@@ -74,6 +77,37 @@ func (h consumeHandle) stop(ctx context.Context) error {
 	}
 }
 
+// keep renews the lease of the message that was read last. Unlike extend it does not make the message count as read.
+func (h consumeHandle) keep(ctx context.Context) error {
+	if err := h.calling.take(ctx); err != nil {
+		return err
+	}
+	defer h.calling.give()
+	if err := h.reporting.take(ctx); err != nil { // so that giveBackOld does not run in between
+		return err
+	}
+	defer h.reporting.give()
+	h.mu.Lock()
+	id, held, unread := h.current, h.unsettled, h.unread
+	if held {
+		h.takenAt = time.Now()
+		restart(&h.expiry, h.keepFor(), h.giveBackOld)
+	}
+	h.mu.Unlock()
+	if !held {
+		return errNoMessage()
+	}
+	g := h.group
+	if err := g.store.Settle(ctx, g.d, g.name, client.TopicExtend, *h.settings.Visibility, id); err != nil || !unread {
+		return err
+	}
+	return g.store.Settle(ctx, g.d, g.name, client.TopicNotReadYet, 0, id)
+}
+
+func errNoMessage() error {
+	return invalid("this descriptor holds no message; read one to its end first")
+}
+
 var outcomes = map[string]client.TopicOutcome{
 	"ack": client.TopicAck, "nack": client.TopicNack, "extend": client.TopicExtend, "unread": client.TopicUnread,
 }
@@ -87,7 +121,7 @@ func parseOutcome(command string) (outcome client.TopicOutcome, d time.Duration,
 		d, err = parseDuration(duration)
 		return outcome, d, err
 	}
-	return 0, 0, invalid("%.64q is not one of: ack, nack [DURATION], extend [DURATION], unread, stop", command)
+	return 0, 0, invalid("%.64q is not one of: ack, nack [DURATION], extend [DURATION], keep, unread, stop", command)
 }
 
 // settle runs a command for the message that was read last. An ack travels with the next read, as that of `next` does.
@@ -108,7 +142,7 @@ func (h consumeHandle) settle(ctx context.Context, command string) error {
 	h.mu.Unlock()
 	switch {
 	case !held:
-		return invalid("this descriptor holds no message; read one to its end first")
+		return errNoMessage()
 	case outcome == client.TopicAck:
 		h.consumer.Done(id)
 		return nil

@@ -122,6 +122,13 @@ print(got)
 EOF`, "None\nb'one\\n'")
 }
 
+func TestAMessageThatIsKeptStaysUnread(t *testing.T) {
+	m := mount(t, 1, silenced{topictest.New(t).Client(1)})
+	m.expect(t, inGroup+`echo visibility 2s > ctl; exec 3<> .dc/consume
+		read -r header <&3; read -r m <&3; echo keep >&3; await in-flight 0; counts 1`, "1:1")
+	m.refuse(t, `echo keep > t/groups/g/.dc/consume`, "holds no message")
+}
+
 func TestConsumeSettlesByCommands(t *testing.T) {
 	m := members(t, 1)[0]
 	m.expect(t, inGroup+`echo visibility 1h > ctl; exec 3<> .dc/consume
