@@ -20,7 +20,7 @@ const (
 	// modeFlags are the flags by which two opens of one file are told apart.
 	modeFlags = unix.O_ACCMODE | unix.O_APPEND
 
-	maxDescriptors = 256 // of one process that are looked at
+	maxDescriptors = 256 // of one process, after which the search is stopped
 	// procTimeout guards against a kernel whose /proc waits for the process that waits for this answer.
 	procTimeout = 100 * time.Millisecond
 )
@@ -35,7 +35,7 @@ func procDir(thread uint32) string { return "/proc/" + strconv.FormatUint(uint64
 // heldBy reports whether a thread has the file open in the same way as h.
 func (h *Handle) heldBy(thread uint32) bool {
 	answer := make(chan bool, 1)
-	go func() { answer <- findDescriptor(procDir(thread)+"/fdinfo/", synth.Inode(h.key), h.mode()) }()
+	go func() { answer <- findDescriptor(thread, synth.Inode(h.key), h.mode()) }()
 	select {
 	case found := <-answer:
 		return found
@@ -44,32 +44,16 @@ func (h *Handle) heldBy(thread uint32) bool {
 	}
 }
 
-func findDescriptor(dir string, inode uint64, mode uint32) bool {
-	matches := func(fd string) bool {
-		info, _ := os.ReadFile(dir + fd)
-		return describes(info, inode, mode)
-	}
-	if matches("1") { // a shell's redirection
-		return true
-	}
-	d, err := os.Open(dir)
-	if err != nil {
-		return false
-	}
-	defer d.Close()
-	names, _ := d.Readdirnames(maxDescriptors) // a process that has gone has none
-	for _, fd := range names {
-		if matches(fd) {
-			return true
+func findDescriptor(thread uint32, inode uint64, mode uint32) bool {
+	ctx, stop := context.WithCancel(context.Background())
+	defer stop()
+	seen := 0
+	return synth.HasDescriptor(ctx, thread, func(d synth.Descriptor) bool {
+		if seen++; seen == maxDescriptors {
+			stop()
 		}
-	}
-	return false
-}
-
-// describes reports whether info, in the format of proc_pid_fdinfo(5), is of a file that is open in a mode.
-func describes(info []byte, inode uint64, mode uint32) bool {
-	flags, err := strconv.ParseUint(field(info, "flags"), 8, 32)
-	return err == nil && uint32(flags)&modeFlags == mode && field(info, "ino") == strconv.FormatUint(inode, 10)
+		return d.Inode == inode && d.Flags&modeFlags == mode
+	})
 }
 
 func sameProcess(thread, other uint32) bool {
