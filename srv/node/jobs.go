@@ -52,7 +52,8 @@ func (n *Node) openJobs(r *rooms) (err error) {
 }
 
 func (r *rooms) serveTask(t *driver.Task, device int, left []byte, tie func(bool) error) (driver.Tree, error) {
-	tree, err := r.mounted.Serve(device, &synth.Guest{Job: t.Job, UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Grants: t.Spec.Mounts}, left, tie)
+	guest := &synth.Guest{Job: t.Job, UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Grants: t.Spec.Mounts}
+	tree, err := r.mounted.Load().Serve(device, guest, left, tie)
 	if err != nil {
 		return nil, err
 	}

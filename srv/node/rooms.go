@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -34,8 +35,8 @@ type rooms struct {
 	mount    fs.Config
 
 	files   datafs.Files
-	driver  *driver.Driver // nil: this node runs no tasks
-	mounted *fs.Mounted
+	driver  *driver.Driver             // nil: this node runs no tasks
+	mounted atomic.Pointer[fs.Mounted] // status requests can arrive before the tree is mounted
 }
 
 // openRooms makes every service, its client and its tree.
@@ -124,7 +125,7 @@ func (n *Node) mount() error {
 	if err != nil {
 		return err
 	}
-	n.rooms.mounted = m
+	n.rooms.mounted.Store(m)
 	n.closes("mount", m.Unmount)
 	n.loops.Go(func() {
 		<-m.Done()
@@ -134,10 +135,11 @@ func (n *Node) mount() error {
 }
 
 func (n *Node) mountPath() string {
-	if n.rooms.mounted == nil {
+	m := n.rooms.mounted.Load()
+	if m == nil {
 		return ""
 	}
-	return n.rooms.mounted.Path()
+	return m.Path()
 }
 
 // stat is the content of /dc/.dc/stat.
