@@ -1,11 +1,13 @@
 package cluster
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"os"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -37,6 +39,11 @@ func (n *network) host(i int) string {
 // listen gives node i a listener on a free port, or on the one it had.
 func (n *network) listen(i int, address string) (net.Listener, error) {
 	lis, err := net.Listen("tcp", address)
+	// On an overloaded machine the port of a listener that has just been closed is sometimes still bound.
+	for deadline := time.Now().Add(patience); errors.Is(err, syscall.EADDRINUSE) && time.Now().Before(deadline); {
+		time.Sleep(10 * time.Millisecond)
+		lis, err = net.Listen("tcp", address)
+	}
 	if err != nil {
 		return nil, err
 	}
