@@ -9,7 +9,9 @@
 //   - Both clusters run all the time; a measurement alternates between them, round by round, and the ratio is that of the medians. What else the
 //     machine does meets both.
 //   - Both fsync every write before it is acknowledged. etcd has its data directories beside those of dcd.
-//   - Both are spoken to by their Go client from this process, straight to the leader: dcd with mutual TLS, as it always does, etcd without.
+//   - mount: what users get. Each operation opens, reads, writes or locks, and closes a file on one of the three
+//     mounts (mount.go).
+//   - In the other sections both are spoken to by their Go client from this process, straight to the leader: dcd with mutual TLS, as it always does, etcd without.
 //   - put: a value of 128 bytes into a file (key) of each caller's own. get: linearizable. lock: etcd's concurrency recipe, a key with the session's
 //     lease and its deletion; dcd's Acquire and Release.
 //   - watch: from just before a put is sent until a watcher of the directory (prefix) has its event, one put at a time.

@@ -129,6 +129,7 @@ type section struct {
 
 // The last ones hurt: keys stay, leaders are killed.
 var sections = []section{
+	{"mount", throughMounts},
 	{"jobs", jobs},
 	{"files", files},
 	{"topics", topics},
