@@ -80,7 +80,7 @@ lint: ## gofumpt, vet, staticcheck, the import rules, and the Go API of earlier 
 	[ -z "$$bad" ] || { printf 'run gofumpt -w on:\n%s\n' "$$bad"; exit 1; }
 	$(GO) vet -tags long ./...
 	$(TOOL) staticcheck -tags long ./...
-	$(TEST) ./tests/arch
+	$(TEST) ./tests/arch ./tests/docs
 	$(GO) -C tests/tools test -vet=all ./apicheck
 	$(APICHECK) '$(CURDIR)' '$(CURDIR)'/tests/compat/testdata/api-*.gz
 

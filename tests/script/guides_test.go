@@ -1,0 +1,80 @@
+package script
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+var (
+	// A shell block, and the text block right after it, which holds what it must print.
+	guideStep = regexp.MustCompile("(?ms)^```sh\n(.*?)^```\n(?:```text\n(.*?)^```\n)?")
+	// A program whose first line is a comment with its file name.
+	guideProgram = regexp.MustCompile("(?ms)^```(?:python|js|go|java)\n((?:#|//) (\\S+)\n.*?)^```\n")
+)
+
+// TestGuides follows the README's tour, the page for programs and the tutorial as a reader would: all shell blocks of
+// a page run in one bash, in the root of the first node's mount.
+func TestGuides(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs real daemons")
+	}
+	c := up(t)
+	turn.Lock() // the tutorial kills a node
+	defer turn.Unlock()
+	for _, page := range []string{"README.md", "docs/programs.md", "docs/tutorial.md"} {
+		t.Run(filepath.Base(page), func(t *testing.T) { followGuide(t, c, filepath.Join("../..", page)) })
+	}
+	if err := c.whole(); err != nil {
+		t.Error(err)
+	}
+}
+
+func followGuide(t *testing.T, c *cluster, page string) {
+	text, err := os.ReadFile(page)
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	for _, m := range guideProgram.FindAllStringSubmatch(string(text), -1) {
+		if err := os.WriteFile(filepath.Join(dir, m[2]), []byte(m[1]), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	steps := guideStep.FindAllStringSubmatch(string(text), -1)
+	if len(steps) == 0 {
+		t.Fatal("the page has no shell blocks")
+	}
+	var script strings.Builder
+	script.WriteString("cd \"$DC_ROOT\"\n")
+	for i, step := range steps {
+		fmt.Fprintf(&script, "echo 'block %d' >&2\n{\n%s} > \"$EXAMPLES/%[1]d.out\"\n", i, step[1])
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, "bash", "-eu", "-o", "pipefail", "-c", script.String())
+	cmd.WaitDelay = time.Second
+	cmd.Env = append(os.Environ(), "LC_ALL=C", "PATH="+c.bin+":"+os.Getenv("PATH"), "EXAMPLES="+dir,
+		"DC_DIR="+c.dir, "DC_MOUNT="+c.mount(1), "DC_ROOT="+c.mount(1))
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s\n%s", err, out, c.state())
+	}
+	for i, step := range steps {
+		got, err := os.ReadFile(filepath.Join(dir, fmt.Sprint(i, ".out")))
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Logf("%s%s", step[1], got)
+		if diff := cmp.Diff(string(got), step[2]); step[2] != "" && diff != "" {
+			t.Errorf("block %d prints something else than the page says (-got +want):\n%s", i, diff)
+		}
+	}
+}
