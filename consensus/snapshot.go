@@ -58,8 +58,7 @@ func openSnapshots(dir string, g dc.GroupID, n dc.NodeID) (*snapshots, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.current = &snapshotFile{}
-	if err := json.Unmarshal(b, s.current); err != nil {
+	if s.current, err = decodeSnapshotFile(b); err != nil {
 		return nil, fmt.Errorf("%s: %w", s.path, err)
 	}
 	return s, nil
@@ -114,7 +113,7 @@ func (s *snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 
 // publish makes f the snapshot that a restart sees. The state machine has made it durable before.
 func (s *snapshots) publish(f snapshotFile) error {
-	b, err := json.Marshal(f)
+	b, err := f.encode()
 	if err != nil {
 		return err
 	}

@@ -3,9 +3,12 @@ package storage
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
+	"hash/crc32"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"missingos/srv/dc"
@@ -30,6 +33,15 @@ type checkpointRecord struct {
 	Term  dc.Term  `json:"term"`
 	Boot  string   `json:"boot"`
 	Clock *int64   `json:"clock,omitempty"` // of the log, Unix milliseconds; earlier versions did not write it
+	Sum   string   `json:"sum,omitempty"`   // of the other fields; earlier versions neither write nor read it
+}
+
+func (r checkpointRecord) sum() string {
+	b := fmt.Appendf(nil, "%d %d %s", r.Index, r.Term, r.Boot)
+	if r.Clock != nil {
+		b = fmt.Appendf(b, " %d", *r.Clock)
+	}
+	return fmt.Sprintf("%08x", crc32.Checksum(b, castagnoli))
 }
 
 func (r checkpointRecord) mark() Mark { return Mark{r.Index, r.Term} }
@@ -172,7 +184,9 @@ func writeCheckpoint(path string, m Mark, clock *int64, boot string) error {
 }
 
 func (h hooks) writeCheckpoint(path string, m Mark, clock *int64, boot string) error {
-	content, err := json.Marshal(checkpointRecord{Index: m.Index, Term: m.Term, Boot: boot, Clock: clock})
+	r := checkpointRecord{Index: m.Index, Term: m.Term, Boot: boot, Clock: clock}
+	r.Sum = r.sum()
+	content, err := json.Marshal(r)
 	if err != nil {
 		return err
 	}
@@ -188,6 +202,9 @@ func readCheckpoint(path string) (r checkpointRecord, err error) {
 	if err := json.Unmarshal(content, &r); err != nil {
 		return r, dc.Errorf(dc.Corrupt, "", name, "%w", err)
 	}
+	if r.Sum != "" && r.Sum != r.sum() {
+		return r, corrupt(name, "the content does not match its checksum")
+	}
 	return r, nil
 }
 
@@ -200,6 +217,12 @@ func readCurrent(dir string) (string, error) {
 	name := strings.TrimSpace(string(content))
 	if err == nil && !strings.HasPrefix(name, generationPrefix) {
 		err = dc.Errorf(dc.Corrupt, "", filepath.Join(dir, currentFile), "%q is not the name of a generation", name)
+	}
+	if err == nil { // the caller removes all other generations
+		if found, _ := os.ReadDir(dir); found != nil &&
+			!slices.ContainsFunc(found, func(f fs.DirEntry) bool { return f.Name() == name }) {
+			err = corrupt(filepath.Join(dir, currentFile), "there is no generation %q", name)
+		}
 	}
 	return name, err
 }

@@ -16,6 +16,7 @@ import (
 // the log) moves the index only, and ends what is written together. An entry at or below the applied index is not applied; its commands get an error.
 //
 // A machine that panics or returns an error after writing, and a disk that fails, are the end: Config.Fatal.
+// For damaged tables see Config.Replace.
 func (s *Shard) Apply(entries []Entry) [][]Result {
 	s.apply.Lock()
 	defer s.apply.Unlock()
@@ -29,13 +30,18 @@ func (s *Shard) Apply(entries []Entry) [][]Result {
 	if failed == nil {
 		failed = s.filesLocked(false)
 	}
+	g, stopped := s.gen, s.failed != nil
 	s.mu.Unlock()
 	results := make([][]Result, 0, len(entries))
-	if failed == nil {
-		failed = s.run(entries, &results)
-		if failed != nil {
+	if failed == nil && g.damaged() == nil {
+		if failed = s.run(entries, &results); g.damaged() != nil {
+			results = s.abandon(entries, results)
+		} else if failed != nil {
 			s.fail(failed)
 		}
+	}
+	if !stopped && g.damaged() != nil {
+		failed = s.replaceOrFail(g.damaged())
 	}
 	return refuse(results, entries, failed) // some only if Fatal returned
 }

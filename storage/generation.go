@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 
 	"github.com/dgraph-io/badger/v4"
 	"github.com/dgraph-io/badger/v4/options"
@@ -33,6 +34,9 @@ type generation struct {
 	clocked bool // CHECKPOINT has the clock
 
 	segments *segment.Store
+
+	verified bool                  // this process has verified all tables once
+	damage   atomic.Pointer[error] // see condemn
 
 	large map[string]int // keys whose value is in chunks, and how many; used on the apply path only
 
@@ -67,6 +71,7 @@ func badgerOptions(path string, cfg *Config, awake bool) badger.Options {
 		WithNumGoroutines(1).
 		WithBlockCacheSize(0).WithCompression(options.None).
 		WithIndexCacheSize(0).
+		WithChecksumVerificationMode(options.OnBlockRead). // safe only with mismatch.go
 		WithValueLogFileSize(1 << 20).
 		WithValueThreshold(chunkBytes + 1*dc.KiB). // values never reach it: the value log stays empty
 		WithDetectConflicts(false).
@@ -118,6 +123,9 @@ func (g *generation) openFiles(cfg *Config) (rec checkpointRecord, err error) {
 		rebooted = false
 	}
 	if err := removeEmptyLogs(g.path); err != nil {
+		return rec, err
+	}
+	if err := errors.Join(g.verify(cfg), verifyHeaders(g.path), verifyLogs(g.path, rec.Index, rebooted)); err != nil {
 		return rec, err
 	}
 	db, awake, err := openBadger(g.path, cfg)
@@ -261,6 +269,7 @@ func (g *generation) unrefLocked() {
 		if g.db != nil {
 			g.closeErr = errors.Join(g.db.Close(), g.segments.Close())
 		}
+		generations.Delete(g)
 		switch {
 		case g.keep != "":
 			g.closeErr = errors.Join(g.closeErr, os.Rename(g.path, g.keep))

@@ -75,8 +75,9 @@ func (g *generation) stateAtLocked(at dc.Index, boot string) (m Mark, clock int6
 	}
 	r := g.reader(at)
 	defer r.close()
-	item, err := r.txn.Get([]byte(appliedKey))
-	if err != nil || item.Version() != uint64(at) {
+	defer catchFault(&err)
+	item, there := r.item([]byte(appliedKey))
+	if !there || item.Version() != uint64(at) {
 		return m, 0, gone()
 	}
 	value, err := item.ValueCopy(nil)

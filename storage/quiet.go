@@ -96,6 +96,11 @@ func (s *Shard) reopen(awake bool, wait time.Duration) error {
 		s.free.Broadcast()
 		s.mu.Unlock()
 	}()
+	if err := g.verify(&s.cfg); isCorrupt(err) {
+		g.condemn(err)
+		_ = s.replaceOrFail(err)
+		return nil
+	}
 	if err := g.db.Close(); err != nil {
 		return fmt.Errorf("reopen: %w", err)
 	}

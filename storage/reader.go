@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"runtime/debug"
 	"sync/atomic"
 
 	"github.com/dgraph-io/badger/v4"
@@ -15,12 +16,13 @@ import (
 
 // reader reads a generation at one version.
 type reader struct {
+	g        *generation
 	txn      *badger.Txn
 	advanced *atomic.Bool // is set for each key that is reached, deleted or not. Optional.
 }
 
 func (g *generation) reader(at dc.Index) reader {
-	return reader{txn: g.db.NewTransactionAt(uint64(at), false)}
+	return reader{g: g, txn: g.db.NewTransactionAt(uint64(at), false)}
 }
 
 func (r reader) close() { r.txn.Discard() }
@@ -44,7 +46,10 @@ func catchFault(err *error) {
 
 func (r reader) item(key []byte) (_ *badger.Item, there bool) {
 	r.advance()
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // tables are mapped, and the disk may fail to read a page
+	defer func() { r.panicked(recover()) }()
 	item, err := r.txn.Get(key)
+	r.intact()
 	if err != nil && !errors.Is(err, badger.ErrKeyNotFound) {
 		panic(&Fault{fmt.Errorf("read key %q: %w", key, err)})
 	}
@@ -73,8 +78,8 @@ func (r reader) assemble(key, head []byte) []byte {
 	n := int(binary.BigEndian.Uint32(head))
 	value := make([]byte, 0, n*chunkBytes)
 	for i := range n {
-		item, err := r.txn.Get(chunkKey(key, i))
-		if err == nil {
+		err := badger.ErrKeyNotFound
+		if item, there := r.item(chunkKey(key, i)); there {
 			err = item.Value(func(v []byte) error { value = append(value, v...); return nil })
 		}
 		if err != nil {
@@ -103,6 +108,25 @@ const stepVersions = 16
 // It picks among all versions itself. Badger's iterator would, but it steps through every version of every deleted row until it is two rows ahead,
 // however far beyond the span those are: finding one extent of a file took as long as reading all that was ever written of it (docs/design/storage.md#scans).
 func (r reader) stored(s Span, yield func(key []byte, meta byte, value []byte) bool) {
+	inBadger := true // a panic of the caller's is no sign of damage
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	defer func() {
+		if inBadger {
+			r.panicked(recover())
+		}
+	}()
+	r.iterate(s, func(key []byte, meta byte, value []byte) bool {
+		r.intact()
+		inBadger = false
+		inBadger = yield(key, meta, value)
+		return inBadger
+	})
+	if inBadger {
+		r.intact()
+	}
+}
+
+func (r reader) iterate(s Span, yield func(key []byte, meta byte, value []byte) bool) {
 	it := r.txn.NewIterator(badger.IteratorOptions{Reverse: s.Reverse, Prefix: sharedPrefix(s), AllVersions: true})
 	defer it.Close()
 	v, from := version{keysOnly: s.KeysOnly}, s.Start

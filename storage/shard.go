@@ -34,8 +34,14 @@ type Config struct {
 	Fatal func(error)
 	// Damaged, if set, is called before Fatal when the files of a shard that was put away cannot be opened.
 	Damaged func(error)
-	// Rotten, if set, is called by a read that meets a damaged segment, before it fails. The shard goes on.
+	// Rotten, if set, is called by a read or a scrub that meets a damaged segment or table, before it fails. With a
+	// damaged segment the shard goes on. With a damaged table it reads nothing from Badger until it is restored.
 	Rotten func(error)
+	// Replace, if set, is called when the shard cannot go on because its tables are damaged. It tells whether a Restore
+	// will follow; until then entries are refused with dc.Unavailable. Otherwise Damaged and Fatal are called.
+	Replace func(error) bool
+
+	progress func() // tells Advances that a long verification is getting on
 
 	hooks hooks
 }
@@ -85,6 +91,12 @@ func (c *Config) setDefaults() error {
 	}
 	if c.Damaged == nil {
 		c.Damaged = func(error) {}
+	}
+	if c.Replace == nil {
+		c.Replace = func(error) bool { return false }
+	}
+	if c.progress == nil {
+		c.progress = func() {}
 	}
 	if c.Rotten == nil {
 		c.Rotten = func(error) {}
@@ -172,6 +184,7 @@ func Open(dir string, m Machine, cfg Config) (*Shard, error) {
 		return nil, err
 	}
 	s := &Shard{dir: dir, cfg: cfg, machine: m}
+	s.cfg.progress = func() { s.advanced.Store(true) }
 	s.free.L = &s.mu
 	s.sleeper.init(s)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -196,7 +209,7 @@ func Open(dir string, m Machine, cfg Config) (*Shard, error) {
 		return nil, dc.Wrap(err, "storage.open", dir)
 	}
 	if shelved && s.cfg.ShelveAfter >= 0 {
-		if err := checkManifest(path); err != nil {
+		if err := checkHibernated(path, rec); err != nil {
 			return nil, dc.Wrap(err, "storage.open", dir)
 		}
 		s.gen = newGeneration(path, &s.cfg, &s.open)
@@ -205,6 +218,7 @@ func Open(dir string, m Machine, cfg Config) (*Shard, error) {
 		if s.incoming, err = leftIncoming(dir, rec.Index); err != nil {
 			return nil, dc.Wrap(err, "storage.open", dir)
 		}
+		generations.Store(s.gen, s)
 		return s, nil
 	}
 	g, err := openGeneration(path, &s.cfg, &s.open)
@@ -226,6 +240,7 @@ func Open(dir string, m Machine, cfg Config) (*Shard, error) {
 
 // adoptLocked makes g, whose files are open, with the ledger loaded from it, the shard's state. Called under apply, too, once the shard is in use.
 func (s *Shard) adoptLocked(g *generation, l *ledger) {
+	generations.Store(g, s)
 	s.ledger = l
 	s.gen, s.durable, s.began = g, g.durable, l.applied
 	s.applied, s.clock = Mark{l.applied, l.term}, l.clock

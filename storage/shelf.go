@@ -93,6 +93,8 @@ func (s *Shard) filesLocked(urgent bool) error {
 		case s.gen.db != nil:
 			s.used = true
 			return nil
+		case s.gen.damaged() != nil:
+			return beingReplaced(s.gen.damaged())
 		default:
 			s.takeDownLocked(urgent)
 		}
@@ -105,7 +107,10 @@ func (s *Shard) takeDownLocked(urgent bool) {
 	g := s.gen
 	s.mu.Unlock()
 	l, err := s.takeDown(g, urgent)
-	if err != nil {
+	if isCorrupt(err) {
+		g.condemn(err)
+		_ = s.replaceOrFail(dc.Wrap(err, "open", g.path))
+	} else if err != nil {
 		err = dc.Wrap(err, "open", g.path)
 		s.cfg.Damaged(err)
 		s.fail(err)

@@ -147,7 +147,7 @@ func serve(ctx context.Context, args []string, stderr io.Writer) error {
 	metrics := f.String("metrics", "", "host:port for Prometheus metrics")
 	reserve := f.String("reserve", "", "bytes of the disk to leave free, such as 500M; default: 5% of it")
 	deadAfter := f.Duration("dead-after", 0, "how long a silent node keeps its replicas; default 5m")
-	compareEvery := f.Duration("compare-every", 0, "how often the replicas of a group that was written to are compared; default 1h, negative: never")
+	compareEvery := f.Duration("compare-every", 0, "how often replicas are scrubbed and, if written to, compared; default 1h, negative: never")
 	sessionTTL := f.Duration("session-ttl", 0, "how long this node's locks outlive its silence, 3s to 5m; default 10s")
 	rate := f.String("snapshot-rate", "", "bytes a second that state sent to replicas far behind may take, and as many received; default: 32M")
 	repair := f.String("repair-rate", "", "bytes a second that copies of blocks may take that are made or moved for safety or balance; default: 32M")

@@ -74,12 +74,16 @@ func (r *replicas) tryShard(m *member, dir string, alone bool) (err error) {
 			}
 		},
 		Rotten: func(cause error) {
-			<-m.ready
-			if err := m.group.Rebuild(cause.Error(), nil); err != nil {
-				r.log.Error("a segment is damaged and cannot be fetched again",
-					"group", m.id.String(), "why", cause, "err", err)
+			if m.isReady() {
+				r.rebuild(m, cause)
+				return
 			}
+			go func() { // the reader may be the one who is opening the replica
+				<-m.ready
+				r.rebuild(m, cause)
+			}()
 		},
+		Replace: func(cause error) bool { return m.isReady() && r.rebuild(m, cause) },
 		Damaged: func(err error) {
 			if alone || !used.Load() || !damage(err) {
 				return
@@ -96,6 +100,24 @@ func (r *replicas) tryShard(m *member, dir string, alone bool) (err error) {
 	}
 	used.Store(true)
 	return err
+}
+
+func (m *member) isReady() bool {
+	select {
+	case <-m.ready:
+		return true
+	default:
+		return false
+	}
+}
+
+// rebuild has a damaged replica fetched again from another, and tells whether there is another.
+func (r *replicas) rebuild(m *member, cause error) bool {
+	err := m.group.Rebuild(cause.Error(), nil)
+	if err != nil {
+		r.log.Error("a replica is damaged and cannot be fetched again", "group", m.id.String(), "why", cause, "err", err)
+	}
+	return err == nil
 }
 
 // damage tells whether err is about what is in the files, and not about getting at them: no room, no permission, another process.

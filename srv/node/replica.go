@@ -90,8 +90,10 @@ func (m *member) admit(ctx context.Context, f dc.Fence) error {
 	if err := m.allows(fencedWrites); err != nil {
 		return err
 	}
-	if seen, err := m.shard.Fence(f.Lock); err != nil || f.Token <= seen {
-		return err
+	if seen, err := m.shard.Fence(f.Lock); err != nil {
+		return cmp.Or(m.right(), err)
+	} else if f.Token <= seen {
+		return nil
 	}
 	return m.holds(ctx, f)
 }
