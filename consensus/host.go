@@ -21,6 +21,9 @@ type HostConfig struct {
 	Dial transport.Dialer
 	// Peer tells which node a request came from.
 	Peer func(ctx context.Context) (dc.NodeID, bool)
+	// Mapped tells whether the cluster map names n for group g. Such nodes may call a replica, besides those of the
+	// group's configuration; see transport.Standing. It must not block. Nil accepts every node (tests).
+	Mapped func(g dc.GroupID, n dc.NodeID) bool
 	// Fatal is told of failures after which the process must not go on (disk errors, undecodable entries). It must end the process;
 	// in tests it may return.
 	Fatal func(err error)

@@ -26,16 +26,20 @@ func (t *Transport) Compare(ctx context.Context, n dc.NodeID, g dc.GroupID, mark
 
 // Digest serves a sum of this node's replica.
 func (s service) Digest(ctx context.Context, r *DigestRequest) (*DigestReply, error) {
-	l, err := s.t.lane(ctx, r.From, r.Group)
+	l, err := s.t.admit(ctx, r.From, r.Group, Named)
 	if err != nil {
 		return nil, err
 	}
 	return l.replica.Digest(ctx, r.Index)
 }
 
-// Compare serves a comparison of the replicas of a group that this node leads.
+// Compare serves a comparison of the replicas of a group that this node leads. Any node of the cluster may ask for
+// one, because an operator can check a group from any node. Only members may ask for a mark alone.
 func (s service) Compare(ctx context.Context, r *CompareRequest) (*CompareReply, error) {
 	l, err := s.t.lane(ctx, r.From, r.Group)
+	if err == nil && r.MarkOnly {
+		l, err = s.t.admit(ctx, r.From, r.Group, Named)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -55,7 +59,7 @@ func (t *Transport) Rebuild(ctx context.Context, n dc.NodeID, r *RebuildRequest)
 
 // Rebuild serves the leader's word that this node's replica is wrong.
 func (s service) Rebuild(ctx context.Context, r *RebuildRequest) (*RebuildReply, error) {
-	l, err := s.t.lane(ctx, r.From, r.Group)
+	l, err := s.t.admit(ctx, r.From, r.Group, Named)
 	if err != nil {
 		return nil, err
 	}

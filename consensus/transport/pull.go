@@ -94,7 +94,7 @@ func (t *Transport) Hold(ctx context.Context, n dc.NodeID, g dc.GroupID, at uint
 
 // Pull streams this node's replica.
 func (s service) Pull(r *PullRequest, out grpc.ServerStreamingServer[PullChunk]) error {
-	l, err := s.t.lane(out.Context(), r.From, r.Group)
+	l, err := s.t.admit(out.Context(), r.From, r.Group, Named)
 	if err != nil {
 		return err
 	}
@@ -108,7 +108,7 @@ func (s service) Pull(r *PullRequest, out grpc.ServerStreamingServer[PullChunk])
 
 // Hold keeps a state of this node's replica.
 func (s service) Hold(ctx context.Context, r *HoldRequest) (*HoldReply, error) {
-	l, err := s.t.lane(ctx, r.From, r.Group)
+	l, err := s.t.admit(ctx, r.From, r.Group, Named)
 	if err != nil {
 		return nil, err
 	}

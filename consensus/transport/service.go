@@ -43,7 +43,7 @@ func (t *Transport) checkPeer(ctx context.Context, from uint64) error {
 
 // Append serves AppendEntries. A heartbeat leaves the log alone, and so waits for no turn.
 func (s service) Append(ctx context.Context, r *AppendRequest) (*AppendReply, error) {
-	l, err := s.t.lane(ctx, r.From, r.Group)
+	l, err := s.t.admit(ctx, r.From, r.Group, Unknown)
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +77,7 @@ func isHeartbeat(r *AppendRequest) bool {
 
 // Vote serves RequestVote and RequestPreVote.
 func (s service) Vote(ctx context.Context, r *VoteRequest) (*VoteReply, error) {
-	l, err := s.t.lane(ctx, r.From, r.Group)
+	l, err := s.t.admit(ctx, r.From, r.Group, Unknown)
 	if err != nil {
 		return nil, err
 	}
@@ -103,9 +103,12 @@ func (s service) Vote(ctx context.Context, r *VoteRequest) (*VoteReply, error) {
 
 // InstallSnapshot serves the offer of a snapshot; the rows are pulled by the state machine's side.
 func (s service) InstallSnapshot(ctx context.Context, r *InstallSnapshotRequest) (*InstallSnapshotReply, error) {
-	l, err := s.t.lane(ctx, r.From, r.Group)
+	l, err := s.t.admit(ctx, r.From, r.Group, Unknown)
 	if err != nil {
 		return nil, err
+	}
+	if len(r.Manifest) == 0 { // Raft would panic on reading it
+		return nil, dc.Errorf(dc.Invalid, "raft", l.group.String(), "the snapshot offer has no manifest")
 	}
 	cmd := &raft.InstallSnapshotRequest{
 		RPCHeader: header(r.From), SnapshotVersion: raft.SnapshotVersion(r.Version), Term: r.Term,
@@ -131,7 +134,7 @@ func (s service) InstallSnapshot(ctx context.Context, r *InstallSnapshotRequest)
 
 // TimeoutNow serves the order to stand for election at once.
 func (s service) TimeoutNow(ctx context.Context, r *TimeoutNowRequest) (*TimeoutNowReply, error) {
-	l, err := s.t.lane(ctx, r.From, r.Group)
+	l, err := s.t.admit(ctx, r.From, r.Group, Named)
 	if err != nil {
 		return nil, err
 	}
@@ -150,18 +153,16 @@ func (s service) Confirm(ctx context.Context, r *ConfirmRequest) (*ConfirmReply,
 		return nil, dc.Errorf(dc.Invalid, "raft", "", "confirm names %d groups and %d terms", len(r.Groups), len(r.Terms))
 	}
 	reply := &ConfirmReply{Same: make([]bool, len(r.Groups))}
-	s.t.mu.RLock()
-	defer s.t.mu.RUnlock()
 	for i, g := range r.Groups {
-		l, ok := s.t.lanes[dc.GroupID(g)]
-		reply.Same[i] = ok && l.replica != nil && l.replica.CurrentTerm() == r.Terms[i]
+		l, err := s.t.admit(ctx, r.From, g, Followed)
+		reply.Same[i] = err == nil && l.replica != nil && l.replica.CurrentTerm() == r.Terms[i]
 	}
 	return reply, nil
 }
 
 // Progress tells how far this node's replica is.
 func (s service) Progress(ctx context.Context, r *ProgressRequest) (*ProgressReply, error) {
-	l, err := s.t.lane(ctx, r.From, r.Group)
+	l, err := s.t.admit(ctx, r.From, r.Group, Followed)
 	if err != nil {
 		return nil, err
 	}

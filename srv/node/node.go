@@ -45,6 +45,8 @@ type Node struct {
 	conns     *conns
 	server    *grpc.Server
 	small     *rpc.MuxServer
+	strangers *rpc.Strangers
+	joins     *grpc.Server // serves strangers
 	admin     *grpc.Server
 	replicas  *replicas
 	blocks    *block.Store
@@ -131,7 +133,8 @@ func (n *Node) open() (net.Listener, error) {
 	admit := &rpc.Admit{Peer: g.peer, Open: openMethods(), Observe: n.metrics.observe, Log: n.log}
 	carried := rpc.NewLocal() // what small calls may ask: the same as of the server, Raft included, which n.local does without
 	n.small = rpc.NewMuxServer(carried, admitted(g, admit))
-	n.server = newServer(n.id, g, admit, n.small)
+	n.strangers, n.joins = newStrangers(lis.Addr()), newJoinServer(admit)
+	n.server = newServer(n.id, g, admit, n.small, n.strangers)
 	n.clock = n.newClock()
 	n.client = client.New(client.Config{
 		Format012: n.allowsFormat012,
@@ -141,8 +144,9 @@ func (n *Node) open() (net.Listener, error) {
 	n.meta = client.NewMeta(n.client)
 	host := consensus.NewHost(consensus.HostConfig{
 		Node: n.id.Node, LogDir: filepath.Join(n.cfg.Dir, logDir),
-		Dial: func(to dc.NodeID) (grpc.ClientConnInterface, error) { return n.conns.remote(to) },
-		Peer: g.peer, Fatal: n.cfg.Fatal, Space: n.space.check, SnapshotRate: n.cfg.SnapshotRate, Now: n.clock.now, Log: n.log,
+		Dial:   func(to dc.NodeID) (grpc.ClientConnInterface, error) { return n.conns.remote(to) },
+		Mapped: g.mapped,
+		Peer:   g.peer, Fatal: n.cfg.Fatal, Space: n.space.check, SnapshotRate: n.cfg.SnapshotRate, Now: n.clock.now, Log: n.log,
 	})
 	care := &membership{self: n.id.Node, directory: n.directory, meta: n.meta, log: n.log}
 	n.replicas = &replicas{
@@ -157,7 +161,7 @@ func (n *Node) open() (net.Listener, error) {
 	both := registrars{n.server, carried, n.local}
 	host.Register(registrars{n.server, carried})
 	dcpb.RegisterClockServer(both, n.clock)
-	dcpb.RegisterJoinServer(n.server, &joiner{meta: n.meta})
+	dcpb.RegisterJoinServer(registrars{n.server, n.joins}, &joiner{meta: n.meta})
 	for _, kind := range n.rooms.kinds {
 		kind.Register(both)
 	}
@@ -174,7 +178,10 @@ func (n *Node) closes(what string, f func(ctx context.Context) error) {
 // serve starts everything.
 func (n *Node) serve(ctx context.Context, lis net.Listener) error {
 	n.loops.Go(func() { _ = n.server.Serve(lis) })
-	n.closes("server", func(ctx context.Context) error { return stopServer(ctx, n.server.Stop, n.small.Close) })
+	n.loops.Go(func() { _ = n.joins.Serve(n.strangers) })
+	n.closes("server", func(ctx context.Context) error {
+		return stopServer(ctx, n.server.Stop, n.joins.Stop, n.small.Close)
+	})
 	n.closes("replicas", n.replicas.Close)
 	n.closers = append(n.closers, n.rooms.closers...)
 	if err := n.openReplicas(); err != nil {

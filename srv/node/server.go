@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"time"
 
@@ -41,6 +42,12 @@ func (g *gate) certified(ctx context.Context) (dc.NodeID, bool) {
 		return 0, false
 	}
 	return g.id.Peer(info.State)
+}
+
+// mapped tells whether this node's copy of the cluster map names n for a group.
+func (g *gate) mapped(group dc.GroupID, n dc.NodeID) bool {
+	rec, _ := g.directory.group(group)
+	return slices.Contains(rec.GetNodes(), uint64(n))
 }
 
 // refuse answers a removed node by what has become of it, whatever it asks. Of others it notes where they say that they listen.
@@ -85,12 +92,13 @@ func openMethods() map[string]bool {
 	return open
 }
 
-// newServer makes the gRPC server that other nodes speak to. Connections for small calls it hands to small.
-func newServer(id *pki.Identity, g *gate, admit *rpc.Admit, small *rpc.MuxServer) *grpc.Server {
+// newServer makes the gRPC server that other nodes speak to. Connections for small calls it hands to small, and
+// those without a certificate to strangers.
+func newServer(id *pki.Identity, g *gate, admit *rpc.Admit, small *rpc.MuxServer, strangers *rpc.Strangers) *grpc.Server {
 	// A removed node still completes the handshake, so that it can be told; every request of it is refused.
 	tls := id.Server(func(dc.NodeID) error { return nil })
 	return grpc.NewServer(
-		grpc.Creds(small.Credentials(tls)),
+		grpc.Creds(small.CredentialsWithStrangers(tls, strangers)),
 		grpc.UnaryInterceptor(admitted(g, admit)),
 		grpc.ChainStreamInterceptor(g.stream, admit.Stream),
 		grpc.MaxRecvMsgSize(maxMessageBytes), grpc.MaxSendMsgSize(maxMessageBytes),

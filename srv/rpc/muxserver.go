@@ -46,15 +46,22 @@ func NewMuxServer(services *Local, admit grpc.UnaryServerInterceptor) *MuxServer
 
 // Credentials are those of the gRPC server that shares its port with s: TLS with these settings, after whose handshake wires go to s.
 func (s *MuxServer) Credentials(settings *tls.Config) credentials.TransportCredentials {
+	return s.CredentialsWithStrangers(settings, nil)
+}
+
+// CredentialsWithStrangers is like Credentials, but connections without a certificate go to strangers, unless that is
+// nil, and never reach the gRPC server.
+func (s *MuxServer) CredentialsWithStrangers(settings *tls.Config, strangers *Strangers) credentials.TransportCredentials {
 	settings = settings.Clone()
 	settings.NextProtos = []string{wireProtocol, "h2"}
-	return sharedPort{credentials.NewTLS(settings), settings, s}
+	return sharedPort{credentials.NewTLS(settings), settings, s, strangers}
 }
 
 type sharedPort struct {
 	credentials.TransportCredentials
-	settings *tls.Config
-	server   *MuxServer
+	settings  *tls.Config
+	server    *MuxServer
+	strangers *Strangers // may be nil
 }
 
 func (p sharedPort) Clone() credentials.TransportCredentials { return p }
@@ -63,11 +70,14 @@ func (p sharedPort) Clone() credentials.TransportCredentials { return p }
 func (p sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	under := &watchedConn{Conn: raw}
 	conn := tls.Server(under, p.settings)
-	if err := conn.Handshake(); err != nil {
+	if err := p.handshake(conn, raw); err != nil {
 		return nil, nil, err
 	}
 	info := credentials.TLSInfo{State: conn.ConnectionState(), CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}}
 	switch {
+	case info.State.NegotiatedProtocol != wireProtocol && len(info.State.PeerCertificates) == 0 && p.strangers != nil:
+		p.strangers.take(conn, raw)
+		return nil, nil, credentials.ErrConnDispatched
 	case info.State.NegotiatedProtocol != wireProtocol:
 		return conn, info, nil
 	case len(info.State.PeerCertificates) == 0:
@@ -76,6 +86,14 @@ func (p sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInf
 	under.watch()
 	p.server.take(&wire{conn: conn, cork: corkOf(raw)}, &peer.Peer{Addr: raw.RemoteAddr(), LocalAddr: raw.LocalAddr(), AuthInfo: info})
 	return nil, nil, credentials.ErrConnDispatched
+}
+
+func (p sharedPort) handshake(conn *tls.Conn, raw net.Conn) error {
+	if p.strangers != nil {
+		remove := p.strangers.handshakes.add(raw)
+		defer remove()
+	}
+	return conn.Handshake()
 }
 
 // take serves a wire in a goroutine of its own.

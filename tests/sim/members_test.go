@@ -26,16 +26,26 @@ type stage struct {
 	groups map[dc.NodeID]*consensus.Group
 	// restart has, for each node, what closes its replica and opens it again.
 	restart map[dc.NodeID]func()
+	mapped  func(dc.GroupID, dc.NodeID) bool
 
 	mu    sync.Mutex
 	nodes map[dc.NodeID]*rpc.Local
 	loses func(l link, entries bool) bool
 }
 
-// play runs a script on a group of so many voters.
+// play runs a script on a group of so many voters: with replicas that admit every node, and with the worst map.
 func play(t *testing.T, voters dc.NodeID, script func(*stage)) {
+	t.Run("open", func(t *testing.T) { playWith(t, voters, nil, script) })
+	t.Run("members only", func(t *testing.T) { playWith(t, voters, emptyMap, script) })
+}
+
+// emptyMap is a cluster map so stale that it names nobody.
+func emptyMap(dc.GroupID, dc.NodeID) bool { return false }
+
+func playWith(t *testing.T, voters dc.NodeID, mapped func(dc.GroupID, dc.NodeID) bool, script func(*stage)) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &stage{t: t, groups: map[dc.NodeID]*consensus.Group{}, restart: map[dc.NodeID]func(){}, nodes: map[dc.NodeID]*rpc.Local{}}
+		s.mapped = mapped
 		s.lose(nothing)
 		s.open(1, 1)
 		s.open(2)
@@ -55,7 +65,7 @@ func (s *stage) open(n dc.NodeID, bootstrap ...dc.NodeID) {
 	log, err := logstore.OpenShared(logstore.SharedConfig{FS: simdisk.New(), SegmentBytes: segmentBytes, Fatal: fatal})
 	s.must(err)
 	host := consensus.NewHost(consensus.HostConfig{
-		Node: n, Fatal: fatal,
+		Node: n, Fatal: fatal, Mapped: s.mapped,
 		OpenLog: func(cfg logstore.Config) (logstore.Store, error) { return log.Open(cfg.Group), nil },
 		Dial:    func(to dc.NodeID) (grpc.ClientConnInterface, error) { return scripted{s: s, link: link{n, to}}, nil },
 	})

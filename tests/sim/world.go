@@ -104,8 +104,15 @@ func (w *world) start(n dc.NodeID) {
 	if p.log, err = logstore.OpenShared(logstore.SharedConfig{FS: disk.log, SegmentBytes: segmentBytes, Fatal: fatal}); err != nil {
 		w.t.Fatalf("node %s: %v", n, err)
 	}
+	// Half of the nodes admit only members, by a map that names nobody. The others admit everybody, so that a refusal
+	// does not hide a fault in Raft's own rules.
+	var mapped func(dc.GroupID, dc.NodeID) bool
+	if n%2 == 0 {
+		mapped = func(dc.GroupID, dc.NodeID) bool { return false }
+	}
 	p.host = consensus.NewHost(consensus.HostConfig{
-		Node: n, Timing: timing, VerifyLeaderReads: w.mut.verifyLeader,
+		Mapped: mapped,
+		Node:   n, Timing: timing, VerifyLeaderReads: w.mut.verifyLeader,
 		OpenLog: func(cfg logstore.Config) (logstore.Store, error) { return unheard{p.log.Open(cfg.Group), &p.dead}, nil },
 		Dial: func(to dc.NodeID) (grpc.ClientConnInterface, error) {
 			return conn{w.net, &p.dead, link{n, to}}, nil
