@@ -34,6 +34,7 @@ type generation struct {
 	clocked bool // CHECKPOINT has the clock
 
 	segments *segment.Store
+	garbage  garbage
 
 	verified bool                  // this process has verified all tables once
 	damage   atomic.Pointer[error] // see condemn
@@ -63,7 +64,7 @@ const (
 
 func badgerOptions(path string, cfg *Config, awake bool) badger.Options {
 	opt := badger.DefaultOptions(path).
-		WithLogger(badgerLog{cfg.Log}).
+		WithLogger(badgerLog{cfg.Log, new(atomic.Pointer[func()])}).
 		WithMemTableSize(cfg.MemTableBytes).
 		WithNumMemtables(2).
 		WithNumCompactors(2).
@@ -81,6 +82,7 @@ func badgerOptions(path string, cfg *Config, awake bool) badger.Options {
 	if !awake {
 		// Without compactors Badger would wait for them for ever once this many tables are there.
 		opt = opt.WithNumCompactors(0).WithNumLevelZeroTablesStall(1 << 20)
+		opt = opt.WithNumLevelZeroTables(0) // or Flatten leaves a shard alone whose few tables are all in level 0
 	}
 	return opt
 }
@@ -302,7 +304,10 @@ func removeEmptyLogs(path string) error {
 }
 
 // badgerLog passes Badger's warnings on.
-type badgerLog struct{ log *slog.Logger }
+type badgerLog struct {
+	log  *slog.Logger
+	step *atomic.Pointer[func()] // see flatten
+}
 
 func (l badgerLog) Errorf(f string, args ...any) {
 	l.log.Error("badger", "err", fmt.Sprintf(f, args...))
@@ -311,5 +316,4 @@ func (l badgerLog) Errorf(f string, args ...any) {
 func (l badgerLog) Warningf(f string, args ...any) {
 	l.log.Warn("badger", "text", fmt.Sprintf(f, args...))
 }
-func (l badgerLog) Infof(string, ...any)  {}
 func (l badgerLog) Debugf(string, ...any) {}

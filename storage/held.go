@@ -103,7 +103,11 @@ func (g *generation) unpinLocked(at dc.Index) {
 // discardLocked lets compaction drop old versions, when everything up to durable is on stable storage. The last state that all
 // replicas have stays, too: see Hold.
 func (g *generation) discardLocked(durable dc.Index) {
-	upTo := max(durable/groupStep*groupStep, g.durable.Index)
+	g.discardUpToLocked(max(durable/groupStep*groupStep, g.durable.Index))
+}
+
+// discardUpToLocked lets compaction drop the versions that no state from upTo on needs, and no pinned one.
+func (g *generation) discardUpToLocked(upTo dc.Index) {
 	for pinned := range g.pins {
 		upTo = min(upTo, pinned)
 	}

@@ -41,7 +41,7 @@ func (s *Shard) wrote(bytes int) error {
 		return nil
 	}
 	tables := s.gen.db.Levels()[0].NumTables
-	if tables < wakeTables {
+	if tables < wakeTables || s.collector.busy.Load() { // that compaction merges level 0 too
 		return nil
 	}
 	wait := time.Duration(0)
@@ -90,6 +90,11 @@ func (s *Shard) reopen(awake bool, wait time.Duration) error {
 	if !s.pause(g, wait) {
 		return nil
 	}
+	return s.reopenPaused(g, awake)
+}
+
+// reopenPaused closes and opens the files, and ends the pause. Called under apply and checkpoint.
+func (s *Shard) reopenPaused(g *generation, awake bool) error {
 	defer func() {
 		s.mu.Lock()
 		s.paused = false

@@ -19,10 +19,11 @@ type reader struct {
 	g        *generation
 	txn      *badger.Txn
 	advanced *atomic.Bool // is set for each key that is reached, deleted or not. Optional.
+	garbage  *garbage
 }
 
 func (g *generation) reader(at dc.Index) reader {
-	return reader{g: g, txn: g.db.NewTransactionAt(uint64(at), false)}
+	return reader{g: g, txn: g.db.NewTransactionAt(uint64(at), false), garbage: &g.garbage}
 }
 
 func (r reader) close() { r.txn.Discard() }
@@ -130,6 +131,7 @@ func (r reader) iterate(s Span, yield func(key []byte, meta byte, value []byte) 
 	it := r.txn.NewIterator(badger.IteratorOptions{Reverse: s.Reverse, Prefix: sharedPrefix(s), AllVersions: true})
 	defer it.Close()
 	v, from := version{keysOnly: s.KeysOnly}, s.Start
+	defer func() { r.garbage.add(v.skipped) }()
 	if s.Reverse {
 		from = s.End
 	}
@@ -153,7 +155,7 @@ func (r reader) iterate(s Span, yield func(key []byte, meta byte, value []byte) 
 		if v.take(it.Item()); !v.deleted && !yield(v.key, v.meta, v.value) {
 			return
 		}
-		skipOlder(it, v.key)
+		v.skipped += skipOlder(it, v.key)
 	}
 }
 
@@ -162,10 +164,14 @@ type version struct {
 	key, value        []byte
 	meta              byte
 	deleted, keysOnly bool
+	skipped           int // tombstones and old versions that the scan has stepped over
 }
 
 func (v *version) take(item *badger.Item) {
-	if v.meta, v.deleted = item.UserMeta(), item.IsDeletedOrExpired(); v.deleted || v.keysOnly {
+	if v.meta, v.deleted = item.UserMeta(), item.IsDeletedOrExpired(); v.deleted {
+		v.skipped++
+	}
+	if v.deleted || v.keysOnly {
 		return
 	}
 	var err error
@@ -179,13 +185,14 @@ func isAt(it *badger.Iterator, key []byte) bool {
 }
 
 // skipOlder moves a forward iterator from the newest version of a key to the next key.
-func skipOlder(it *badger.Iterator, key []byte) {
-	for range stepVersions {
+func skipOlder(it *badger.Iterator, key []byte) (skipped int) {
+	for n := range stepVersions {
 		if it.Next(); !isAt(it, key) {
-			return
+			return n
 		}
 	}
 	it.Seek(append(key, 0))
+	return stepVersions
 }
 
 // newest takes the newest version of v's key from a reverse iterator, which is at the oldest, and moves that to the key before. It tells whether there can be one.
@@ -194,6 +201,9 @@ func (r reader) newest(it *badger.Iterator, v *version) (more bool) {
 		v.take(it.Item())
 		if it.Next(); !isAt(it, v.key) {
 			return true
+		}
+		if !v.deleted { // else take has counted it
+			v.skipped++
 		}
 	}
 	if item, there := r.item(v.key); there {

@@ -63,6 +63,7 @@ func (s *Shard) showLocked(over *overlay, m Mark, clock int64) {
 	s.gen.cache.advance(&over.rows, m.Index)
 	s.applied, s.clock = m, clock
 	s.wakeLocked()
+	s.collectSoonLocked()
 }
 
 // writeRecent returns when Badger has all that was applied before the call. The caller holds no lock of the shard.

@@ -148,6 +148,7 @@ type Shard struct {
 	observers []func(dc.Index, []any)
 	foretold  []func([]any)
 	sleeper   sleeper
+	collector collector
 	shelf     alarm
 	queued    atomic.Bool // waits for a shelf slot
 	advanced  atomic.Bool // see Advances
@@ -412,6 +413,7 @@ func (p *Pinned) Release() {
 		}
 		p.gen.unpinLocked(p.recent.version(p.Index))
 		p.gen.unrefLocked()
+		p.shard.collectSoonLocked()
 		p.shard.free.Broadcast()
 	})
 }
@@ -429,6 +431,7 @@ func (s *Shard) fail(err error) {
 
 // Close makes a checkpoint and closes the files. It waits for views and pins to end.
 func (s *Shard) Close() error {
+	s.collector.stop()
 	s.sleeper.stop()
 	s.shelf.stop()
 	s.reaper.stop()

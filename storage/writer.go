@@ -68,6 +68,7 @@ func (g *generation) writeRow(w sink, r row) {
 	switch {
 	case r.dropped:
 		w.remove(r.key)
+		g.garbage.add(deleteCost)
 	case len(r.value) <= chunkBytes:
 		w.set(r.key, r.value, 0)
 	default:
