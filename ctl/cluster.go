@@ -22,10 +22,11 @@ func clusterCommands() []*Command {
 			Noun:  "status",
 			Short: "show nodes, groups, leaders, replica health and disk space",
 			Long: "Asks a node of this machine over its admin socket. Without a quorum it shows the last state " +
-				"that the node knew, and says so.\n" +
+				"that the node knew, and says so. It lists running nodes that another node cannot reach or finds " +
+				"very slow.\n" +
 				"With plain tools: cat /dc/.dc/stat /dc/nodes/*/status",
 			Example: "dcctl status\ndcctl status --json | jq .groups",
-			Exits:   ", 3 no quorum (the last known state is shown)",
+			Exits:   ", 3 no quorum (the last known state is shown), 4 a running node is unreachable or very slow",
 			Run:     runStatus,
 		},
 		{
@@ -76,6 +77,10 @@ func runStatus(ctx context.Context, env *Env, _ any, args []string) error {
 		fmt.Fprintln(env.Stderr, "dcctl: no quorum: this is the last state that node", st.Node, "knew")
 		return exitError(3)
 	}
+	if len(st.Links) > 0 {
+		fmt.Fprintln(env.Stderr, "dcctl: a running node is unreachable or very slow: check its firewall and load")
+		return exitError(4)
+	}
 	return nil
 }
 
@@ -89,6 +94,27 @@ func writeStatus(w io.Writer, st *dcpb.AdminStatusReply) {
 	_ = t.Flush()
 	fmt.Fprintln(w)
 	writeGroups(w, st)
+	writeLinks(w, st)
+}
+
+// writeLinks says who cannot reach whom.
+func writeLinks(w io.Writer, st *dcpb.AdminStatusReply) {
+	if len(st.Links) == 0 {
+		return
+	}
+	nodes := map[uint64]*dcpb.AdminNode{}
+	for _, n := range st.Nodes {
+		nodes[n.Id] = n
+	}
+	fmt.Fprintln(w)
+	for _, l := range st.Links {
+		verb := "cannot reach"
+		if l.State == dcpb.LinkSlow {
+			verb = "gets very slow answers from"
+		}
+		from, to := nodes[l.From], nodes[l.To]
+		fmt.Fprintf(w, "%s %s %s at %s\n", from.GetName(), verb, to.GetName(), to.GetAddress())
+	}
 }
 
 func labelsText(m map[string]string) string {

@@ -53,6 +53,8 @@ type Config struct {
 	Fences func() error
 	// LockBatches, if set, says the same while one does not know of changes of /dc/lock that travel together.
 	LockBatches func() error
+	// Unreachable, if set, tells whether a node has stopped answering. Such a node is asked last. It must not block.
+	Unreachable func(dc.NodeID) bool
 
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
 	Format012 dc.Gate
@@ -215,7 +217,25 @@ func (c *Client) Leader(g dc.GroupID) []dc.NodeID {
 			nodes = append(nodes, n)
 		}
 	}
-	return nodes
+	return c.reachableFirst(nodes)
+}
+
+// reachableFirst moves unreachable nodes to the end. A request with a short deadline would otherwise spend all of it
+// on a former leader whose packets are dropped, and so would the next request.
+func (c *Client) reachableFirst(nodes []dc.NodeID) []dc.NodeID {
+	if c.cfg.Unreachable == nil {
+		return nodes
+	}
+	var last []dc.NodeID
+	first := nodes[:0]
+	for _, n := range nodes {
+		if c.cfg.Unreachable(n) {
+			last = append(last, n)
+		} else {
+			first = append(first, n)
+		}
+	}
+	return append(first, last...)
 }
 
 func (c *Client) header(ctx context.Context, g dc.GroupID) *dcpb.Header {

@@ -76,6 +76,7 @@ type AdminStatusReply struct {
 	Stale         bool                   `protobuf:"varint,5,opt,name=stale,proto3" json:"stale,omitempty"`    // no quorum of meta: the last known state
 	Nodes         []*AdminNode           `protobuf:"bytes,6,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	Groups        []*AdminGroup          `protobuf:"bytes,7,rep,name=groups,proto3" json:"groups,omitempty"`
+	Links         []*AdminLink           `protobuf:"bytes,8,rep,name=links,proto3" json:"links,omitempty"` // those that fail or are slow; if stale, only those of the answering node
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -159,6 +160,74 @@ func (x *AdminStatusReply) GetGroups() []*AdminGroup {
 	return nil
 }
 
+func (x *AdminStatusReply) GetLinks() []*AdminLink {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+// AdminLink is a direction between two nodes in which calls fail or are very slow.
+type AdminLink struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	From          uint64                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"` // the caller
+	To            uint64                 `protobuf:"varint,2,opt,name=to,proto3" json:"to,omitempty"`
+	State         string                 `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"` // unreachable, slow
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdminLink) Reset() {
+	*x = AdminLink{}
+	mi := &file_admin_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdminLink) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdminLink) ProtoMessage() {}
+
+func (x *AdminLink) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdminLink.ProtoReflect.Descriptor instead.
+func (*AdminLink) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *AdminLink) GetFrom() uint64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *AdminLink) GetTo() uint64 {
+	if x != nil {
+		return x.To
+	}
+	return 0
+}
+
+func (x *AdminLink) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
 type AdminNode struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -183,7 +252,7 @@ type AdminNode struct {
 
 func (x *AdminNode) Reset() {
 	*x = AdminNode{}
-	mi := &file_admin_proto_msgTypes[2]
+	mi := &file_admin_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -195,7 +264,7 @@ func (x *AdminNode) String() string {
 func (*AdminNode) ProtoMessage() {}
 
 func (x *AdminNode) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[2]
+	mi := &file_admin_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -208,7 +277,7 @@ func (x *AdminNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminNode.ProtoReflect.Descriptor instead.
 func (*AdminNode) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{2}
+	return file_admin_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *AdminNode) GetId() uint64 {
@@ -344,7 +413,7 @@ type AdminGroup struct {
 
 func (x *AdminGroup) Reset() {
 	*x = AdminGroup{}
-	mi := &file_admin_proto_msgTypes[3]
+	mi := &file_admin_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -356,7 +425,7 @@ func (x *AdminGroup) String() string {
 func (*AdminGroup) ProtoMessage() {}
 
 func (x *AdminGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[3]
+	mi := &file_admin_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -369,7 +438,7 @@ func (x *AdminGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminGroup.ProtoReflect.Descriptor instead.
 func (*AdminGroup) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{3}
+	return file_admin_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *AdminGroup) GetId() uint64 {
@@ -477,7 +546,7 @@ type AdminReplica struct {
 
 func (x *AdminReplica) Reset() {
 	*x = AdminReplica{}
-	mi := &file_admin_proto_msgTypes[4]
+	mi := &file_admin_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -489,7 +558,7 @@ func (x *AdminReplica) String() string {
 func (*AdminReplica) ProtoMessage() {}
 
 func (x *AdminReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[4]
+	mi := &file_admin_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -502,7 +571,7 @@ func (x *AdminReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminReplica.ProtoReflect.Descriptor instead.
 func (*AdminReplica) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{4}
+	return file_admin_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *AdminReplica) GetNode() uint64 {
@@ -561,7 +630,7 @@ type Receiving struct {
 
 func (x *Receiving) Reset() {
 	*x = Receiving{}
-	mi := &file_admin_proto_msgTypes[5]
+	mi := &file_admin_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -573,7 +642,7 @@ func (x *Receiving) String() string {
 func (*Receiving) ProtoMessage() {}
 
 func (x *Receiving) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[5]
+	mi := &file_admin_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -586,7 +655,7 @@ func (x *Receiving) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receiving.ProtoReflect.Descriptor instead.
 func (*Receiving) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{5}
+	return file_admin_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Receiving) GetFrom() uint64 {
@@ -634,7 +703,7 @@ type AdminCompareGroupRequest struct {
 
 func (x *AdminCompareGroupRequest) Reset() {
 	*x = AdminCompareGroupRequest{}
-	mi := &file_admin_proto_msgTypes[6]
+	mi := &file_admin_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -646,7 +715,7 @@ func (x *AdminCompareGroupRequest) String() string {
 func (*AdminCompareGroupRequest) ProtoMessage() {}
 
 func (x *AdminCompareGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[6]
+	mi := &file_admin_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -659,7 +728,7 @@ func (x *AdminCompareGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminCompareGroupRequest.ProtoReflect.Descriptor instead.
 func (*AdminCompareGroupRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{6}
+	return file_admin_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AdminCompareGroupRequest) GetHeader() *Header {
@@ -687,7 +756,7 @@ type AdminCompareGroupReply struct {
 
 func (x *AdminCompareGroupReply) Reset() {
 	*x = AdminCompareGroupReply{}
-	mi := &file_admin_proto_msgTypes[7]
+	mi := &file_admin_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -699,7 +768,7 @@ func (x *AdminCompareGroupReply) String() string {
 func (*AdminCompareGroupReply) ProtoMessage() {}
 
 func (x *AdminCompareGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[7]
+	mi := &file_admin_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -712,7 +781,7 @@ func (x *AdminCompareGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminCompareGroupReply.ProtoReflect.Descriptor instead.
 func (*AdminCompareGroupReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{7}
+	return file_admin_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AdminCompareGroupReply) GetIndex() uint64 {
@@ -750,7 +819,7 @@ type AdminComparedReplica struct {
 
 func (x *AdminComparedReplica) Reset() {
 	*x = AdminComparedReplica{}
-	mi := &file_admin_proto_msgTypes[8]
+	mi := &file_admin_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -762,7 +831,7 @@ func (x *AdminComparedReplica) String() string {
 func (*AdminComparedReplica) ProtoMessage() {}
 
 func (x *AdminComparedReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[8]
+	mi := &file_admin_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -775,7 +844,7 @@ func (x *AdminComparedReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminComparedReplica.ProtoReflect.Descriptor instead.
 func (*AdminComparedReplica) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{8}
+	return file_admin_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AdminComparedReplica) GetNode() uint64 {
@@ -830,7 +899,7 @@ type AdminTokenRequest struct {
 
 func (x *AdminTokenRequest) Reset() {
 	*x = AdminTokenRequest{}
-	mi := &file_admin_proto_msgTypes[9]
+	mi := &file_admin_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -842,7 +911,7 @@ func (x *AdminTokenRequest) String() string {
 func (*AdminTokenRequest) ProtoMessage() {}
 
 func (x *AdminTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[9]
+	mi := &file_admin_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -855,7 +924,7 @@ func (x *AdminTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminTokenRequest.ProtoReflect.Descriptor instead.
 func (*AdminTokenRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{9}
+	return file_admin_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *AdminTokenRequest) GetHeader() *Header {
@@ -882,7 +951,7 @@ type AdminTokenReply struct {
 
 func (x *AdminTokenReply) Reset() {
 	*x = AdminTokenReply{}
-	mi := &file_admin_proto_msgTypes[10]
+	mi := &file_admin_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -894,7 +963,7 @@ func (x *AdminTokenReply) String() string {
 func (*AdminTokenReply) ProtoMessage() {}
 
 func (x *AdminTokenReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[10]
+	mi := &file_admin_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -907,7 +976,7 @@ func (x *AdminTokenReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminTokenReply.ProtoReflect.Descriptor instead.
 func (*AdminTokenReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{10}
+	return file_admin_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *AdminTokenReply) GetToken() string {
@@ -936,7 +1005,7 @@ type AdminDrainRequest struct {
 
 func (x *AdminDrainRequest) Reset() {
 	*x = AdminDrainRequest{}
-	mi := &file_admin_proto_msgTypes[11]
+	mi := &file_admin_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -948,7 +1017,7 @@ func (x *AdminDrainRequest) String() string {
 func (*AdminDrainRequest) ProtoMessage() {}
 
 func (x *AdminDrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[11]
+	mi := &file_admin_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -961,7 +1030,7 @@ func (x *AdminDrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDrainRequest.ProtoReflect.Descriptor instead.
 func (*AdminDrainRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{11}
+	return file_admin_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AdminDrainRequest) GetHeader() *Header {
@@ -1000,7 +1069,7 @@ type AdminDrainReply struct {
 
 func (x *AdminDrainReply) Reset() {
 	*x = AdminDrainReply{}
-	mi := &file_admin_proto_msgTypes[12]
+	mi := &file_admin_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1012,7 +1081,7 @@ func (x *AdminDrainReply) String() string {
 func (*AdminDrainReply) ProtoMessage() {}
 
 func (x *AdminDrainReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[12]
+	mi := &file_admin_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1025,7 +1094,7 @@ func (x *AdminDrainReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDrainReply.ProtoReflect.Descriptor instead.
 func (*AdminDrainReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{12}
+	return file_admin_proto_rawDescGZIP(), []int{13}
 }
 
 type AdminRemoveRequest struct {
@@ -1038,7 +1107,7 @@ type AdminRemoveRequest struct {
 
 func (x *AdminRemoveRequest) Reset() {
 	*x = AdminRemoveRequest{}
-	mi := &file_admin_proto_msgTypes[13]
+	mi := &file_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1050,7 +1119,7 @@ func (x *AdminRemoveRequest) String() string {
 func (*AdminRemoveRequest) ProtoMessage() {}
 
 func (x *AdminRemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[13]
+	mi := &file_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1063,7 +1132,7 @@ func (x *AdminRemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminRemoveRequest.ProtoReflect.Descriptor instead.
 func (*AdminRemoveRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{13}
+	return file_admin_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AdminRemoveRequest) GetHeader() *Header {
@@ -1088,7 +1157,7 @@ type AdminRemoveReply struct {
 
 func (x *AdminRemoveReply) Reset() {
 	*x = AdminRemoveReply{}
-	mi := &file_admin_proto_msgTypes[14]
+	mi := &file_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1100,7 +1169,7 @@ func (x *AdminRemoveReply) String() string {
 func (*AdminRemoveReply) ProtoMessage() {}
 
 func (x *AdminRemoveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[14]
+	mi := &file_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1113,7 +1182,7 @@ func (x *AdminRemoveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminRemoveReply.ProtoReflect.Descriptor instead.
 func (*AdminRemoveReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{14}
+	return file_admin_proto_rawDescGZIP(), []int{15}
 }
 
 type AdminMoveGroupRequest struct {
@@ -1131,7 +1200,7 @@ type AdminMoveGroupRequest struct {
 
 func (x *AdminMoveGroupRequest) Reset() {
 	*x = AdminMoveGroupRequest{}
-	mi := &file_admin_proto_msgTypes[15]
+	mi := &file_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1143,7 +1212,7 @@ func (x *AdminMoveGroupRequest) String() string {
 func (*AdminMoveGroupRequest) ProtoMessage() {}
 
 func (x *AdminMoveGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[15]
+	mi := &file_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1156,7 +1225,7 @@ func (x *AdminMoveGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminMoveGroupRequest.ProtoReflect.Descriptor instead.
 func (*AdminMoveGroupRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{15}
+	return file_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AdminMoveGroupRequest) GetHeader() *Header {
@@ -1216,7 +1285,7 @@ type AdminMoveGroupReply struct {
 
 func (x *AdminMoveGroupReply) Reset() {
 	*x = AdminMoveGroupReply{}
-	mi := &file_admin_proto_msgTypes[16]
+	mi := &file_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1228,7 +1297,7 @@ func (x *AdminMoveGroupReply) String() string {
 func (*AdminMoveGroupReply) ProtoMessage() {}
 
 func (x *AdminMoveGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[16]
+	mi := &file_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1241,7 +1310,7 @@ func (x *AdminMoveGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminMoveGroupReply.ProtoReflect.Descriptor instead.
 func (*AdminMoveGroupReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{16}
+	return file_admin_proto_rawDescGZIP(), []int{17}
 }
 
 type AdminDataStatusRequest struct {
@@ -1253,7 +1322,7 @@ type AdminDataStatusRequest struct {
 
 func (x *AdminDataStatusRequest) Reset() {
 	*x = AdminDataStatusRequest{}
-	mi := &file_admin_proto_msgTypes[17]
+	mi := &file_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1265,7 +1334,7 @@ func (x *AdminDataStatusRequest) String() string {
 func (*AdminDataStatusRequest) ProtoMessage() {}
 
 func (x *AdminDataStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[17]
+	mi := &file_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1278,7 +1347,7 @@ func (x *AdminDataStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDataStatusRequest.ProtoReflect.Descriptor instead.
 func (*AdminDataStatusRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{17}
+	return file_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AdminDataStatusRequest) GetHeader() *Header {
@@ -1301,7 +1370,7 @@ type AdminDataGroupsRequest struct {
 
 func (x *AdminDataGroupsRequest) Reset() {
 	*x = AdminDataGroupsRequest{}
-	mi := &file_admin_proto_msgTypes[18]
+	mi := &file_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1313,7 +1382,7 @@ func (x *AdminDataGroupsRequest) String() string {
 func (*AdminDataGroupsRequest) ProtoMessage() {}
 
 func (x *AdminDataGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[18]
+	mi := &file_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1326,7 +1395,7 @@ func (x *AdminDataGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDataGroupsRequest.ProtoReflect.Descriptor instead.
 func (*AdminDataGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{18}
+	return file_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *AdminDataGroupsRequest) GetHeader() *Header {
@@ -1373,7 +1442,7 @@ type AdminDataGroupsReply struct {
 
 func (x *AdminDataGroupsReply) Reset() {
 	*x = AdminDataGroupsReply{}
-	mi := &file_admin_proto_msgTypes[19]
+	mi := &file_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1385,7 +1454,7 @@ func (x *AdminDataGroupsReply) String() string {
 func (*AdminDataGroupsReply) ProtoMessage() {}
 
 func (x *AdminDataGroupsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[19]
+	mi := &file_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1398,7 +1467,7 @@ func (x *AdminDataGroupsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDataGroupsReply.ProtoReflect.Descriptor instead.
 func (*AdminDataGroupsReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{19}
+	return file_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AdminDataGroupsReply) GetGroups() []*DataSpaceReply {
@@ -1419,7 +1488,7 @@ type AdminDataCheckRequest struct {
 
 func (x *AdminDataCheckRequest) Reset() {
 	*x = AdminDataCheckRequest{}
-	mi := &file_admin_proto_msgTypes[20]
+	mi := &file_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1431,7 +1500,7 @@ func (x *AdminDataCheckRequest) String() string {
 func (*AdminDataCheckRequest) ProtoMessage() {}
 
 func (x *AdminDataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[20]
+	mi := &file_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1444,7 +1513,7 @@ func (x *AdminDataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDataCheckRequest.ProtoReflect.Descriptor instead.
 func (*AdminDataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{20}
+	return file_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AdminDataCheckRequest) GetHeader() *Header {
@@ -1480,7 +1549,7 @@ type AdminDataCheckReply struct {
 
 func (x *AdminDataCheckReply) Reset() {
 	*x = AdminDataCheckReply{}
-	mi := &file_admin_proto_msgTypes[21]
+	mi := &file_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1492,7 +1561,7 @@ func (x *AdminDataCheckReply) String() string {
 func (*AdminDataCheckReply) ProtoMessage() {}
 
 func (x *AdminDataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[21]
+	mi := &file_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1505,7 +1574,7 @@ func (x *AdminDataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdminDataCheckReply.ProtoReflect.Descriptor instead.
 func (*AdminDataCheckReply) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{21}
+	return file_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AdminDataCheckReply) GetPart() string {
@@ -1542,7 +1611,7 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"\vadmin.proto\x12\x05dc.v1\x1a\x12data_service.proto\x1a\trpc.proto\";\n" +
 	"\x12AdminStatusRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xd9\x01\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\x81\x02\n" +
 	"\x10AdminStatusReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x12\n" +
@@ -1550,7 +1619,12 @@ const file_admin_proto_rawDesc = "" +
 	"\x05mount\x18\x04 \x01(\tR\x05mount\x12\x14\n" +
 	"\x05stale\x18\x05 \x01(\bR\x05stale\x12&\n" +
 	"\x05nodes\x18\x06 \x03(\v2\x10.dc.v1.AdminNodeR\x05nodes\x12)\n" +
-	"\x06groups\x18\a \x03(\v2\x11.dc.v1.AdminGroupR\x06groups\"\xf5\x03\n" +
+	"\x06groups\x18\a \x03(\v2\x11.dc.v1.AdminGroupR\x06groups\x12&\n" +
+	"\x05links\x18\b \x03(\v2\x10.dc.v1.AdminLinkR\x05links\"E\n" +
+	"\tAdminLink\x12\x12\n" +
+	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x0e\n" +
+	"\x02to\x18\x02 \x01(\x04R\x02to\x12\x14\n" +
+	"\x05state\x18\x03 \x01(\tR\x05state\"\xf5\x03\n" +
 	"\tAdminNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1690,85 +1764,87 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_admin_proto_goTypes = []any{
 	(*AdminStatusRequest)(nil),       // 0: dc.v1.AdminStatusRequest
 	(*AdminStatusReply)(nil),         // 1: dc.v1.AdminStatusReply
-	(*AdminNode)(nil),                // 2: dc.v1.AdminNode
-	(*AdminGroup)(nil),               // 3: dc.v1.AdminGroup
-	(*AdminReplica)(nil),             // 4: dc.v1.AdminReplica
-	(*Receiving)(nil),                // 5: dc.v1.Receiving
-	(*AdminCompareGroupRequest)(nil), // 6: dc.v1.AdminCompareGroupRequest
-	(*AdminCompareGroupReply)(nil),   // 7: dc.v1.AdminCompareGroupReply
-	(*AdminComparedReplica)(nil),     // 8: dc.v1.AdminComparedReplica
-	(*AdminTokenRequest)(nil),        // 9: dc.v1.AdminTokenRequest
-	(*AdminTokenReply)(nil),          // 10: dc.v1.AdminTokenReply
-	(*AdminDrainRequest)(nil),        // 11: dc.v1.AdminDrainRequest
-	(*AdminDrainReply)(nil),          // 12: dc.v1.AdminDrainReply
-	(*AdminRemoveRequest)(nil),       // 13: dc.v1.AdminRemoveRequest
-	(*AdminRemoveReply)(nil),         // 14: dc.v1.AdminRemoveReply
-	(*AdminMoveGroupRequest)(nil),    // 15: dc.v1.AdminMoveGroupRequest
-	(*AdminMoveGroupReply)(nil),      // 16: dc.v1.AdminMoveGroupReply
-	(*AdminDataStatusRequest)(nil),   // 17: dc.v1.AdminDataStatusRequest
-	(*AdminDataGroupsRequest)(nil),   // 18: dc.v1.AdminDataGroupsRequest
-	(*AdminDataGroupsReply)(nil),     // 19: dc.v1.AdminDataGroupsReply
-	(*AdminDataCheckRequest)(nil),    // 20: dc.v1.AdminDataCheckRequest
-	(*AdminDataCheckReply)(nil),      // 21: dc.v1.AdminDataCheckReply
-	nil,                              // 22: dc.v1.AdminNode.LabelsEntry
-	(*Header)(nil),                   // 23: dc.v1.Header
-	(*DataSpaceReply)(nil),           // 24: dc.v1.DataSpaceReply
-	(*DataFinding)(nil),              // 25: dc.v1.DataFinding
-	(*DataMoveRequest)(nil),          // 26: dc.v1.DataMoveRequest
-	(*DataPlannerRequest)(nil),       // 27: dc.v1.DataPlannerRequest
-	(*DataCareReply)(nil),            // 28: dc.v1.DataCareReply
-	(*DataMoveReply)(nil),            // 29: dc.v1.DataMoveReply
-	(*DataPlannerReply)(nil),         // 30: dc.v1.DataPlannerReply
+	(*AdminLink)(nil),                // 2: dc.v1.AdminLink
+	(*AdminNode)(nil),                // 3: dc.v1.AdminNode
+	(*AdminGroup)(nil),               // 4: dc.v1.AdminGroup
+	(*AdminReplica)(nil),             // 5: dc.v1.AdminReplica
+	(*Receiving)(nil),                // 6: dc.v1.Receiving
+	(*AdminCompareGroupRequest)(nil), // 7: dc.v1.AdminCompareGroupRequest
+	(*AdminCompareGroupReply)(nil),   // 8: dc.v1.AdminCompareGroupReply
+	(*AdminComparedReplica)(nil),     // 9: dc.v1.AdminComparedReplica
+	(*AdminTokenRequest)(nil),        // 10: dc.v1.AdminTokenRequest
+	(*AdminTokenReply)(nil),          // 11: dc.v1.AdminTokenReply
+	(*AdminDrainRequest)(nil),        // 12: dc.v1.AdminDrainRequest
+	(*AdminDrainReply)(nil),          // 13: dc.v1.AdminDrainReply
+	(*AdminRemoveRequest)(nil),       // 14: dc.v1.AdminRemoveRequest
+	(*AdminRemoveReply)(nil),         // 15: dc.v1.AdminRemoveReply
+	(*AdminMoveGroupRequest)(nil),    // 16: dc.v1.AdminMoveGroupRequest
+	(*AdminMoveGroupReply)(nil),      // 17: dc.v1.AdminMoveGroupReply
+	(*AdminDataStatusRequest)(nil),   // 18: dc.v1.AdminDataStatusRequest
+	(*AdminDataGroupsRequest)(nil),   // 19: dc.v1.AdminDataGroupsRequest
+	(*AdminDataGroupsReply)(nil),     // 20: dc.v1.AdminDataGroupsReply
+	(*AdminDataCheckRequest)(nil),    // 21: dc.v1.AdminDataCheckRequest
+	(*AdminDataCheckReply)(nil),      // 22: dc.v1.AdminDataCheckReply
+	nil,                              // 23: dc.v1.AdminNode.LabelsEntry
+	(*Header)(nil),                   // 24: dc.v1.Header
+	(*DataSpaceReply)(nil),           // 25: dc.v1.DataSpaceReply
+	(*DataFinding)(nil),              // 26: dc.v1.DataFinding
+	(*DataMoveRequest)(nil),          // 27: dc.v1.DataMoveRequest
+	(*DataPlannerRequest)(nil),       // 28: dc.v1.DataPlannerRequest
+	(*DataCareReply)(nil),            // 29: dc.v1.DataCareReply
+	(*DataMoveReply)(nil),            // 30: dc.v1.DataMoveReply
+	(*DataPlannerReply)(nil),         // 31: dc.v1.DataPlannerReply
 }
 var file_admin_proto_depIdxs = []int32{
-	23, // 0: dc.v1.AdminStatusRequest.header:type_name -> dc.v1.Header
-	2,  // 1: dc.v1.AdminStatusReply.nodes:type_name -> dc.v1.AdminNode
-	3,  // 2: dc.v1.AdminStatusReply.groups:type_name -> dc.v1.AdminGroup
-	22, // 3: dc.v1.AdminNode.labels:type_name -> dc.v1.AdminNode.LabelsEntry
-	4,  // 4: dc.v1.AdminGroup.replicas:type_name -> dc.v1.AdminReplica
-	5,  // 5: dc.v1.AdminReplica.receiving:type_name -> dc.v1.Receiving
-	23, // 6: dc.v1.AdminCompareGroupRequest.header:type_name -> dc.v1.Header
-	8,  // 7: dc.v1.AdminCompareGroupReply.replicas:type_name -> dc.v1.AdminComparedReplica
-	23, // 8: dc.v1.AdminTokenRequest.header:type_name -> dc.v1.Header
-	23, // 9: dc.v1.AdminDrainRequest.header:type_name -> dc.v1.Header
-	23, // 10: dc.v1.AdminRemoveRequest.header:type_name -> dc.v1.Header
-	23, // 11: dc.v1.AdminMoveGroupRequest.header:type_name -> dc.v1.Header
-	23, // 12: dc.v1.AdminDataStatusRequest.header:type_name -> dc.v1.Header
-	23, // 13: dc.v1.AdminDataGroupsRequest.header:type_name -> dc.v1.Header
-	24, // 14: dc.v1.AdminDataGroupsReply.groups:type_name -> dc.v1.DataSpaceReply
-	23, // 15: dc.v1.AdminDataCheckRequest.header:type_name -> dc.v1.Header
-	25, // 16: dc.v1.AdminDataCheckReply.findings:type_name -> dc.v1.DataFinding
-	0,  // 17: dc.v1.Admin.Status:input_type -> dc.v1.AdminStatusRequest
-	9,  // 18: dc.v1.Admin.Token:input_type -> dc.v1.AdminTokenRequest
-	11, // 19: dc.v1.Admin.Drain:input_type -> dc.v1.AdminDrainRequest
-	15, // 20: dc.v1.Admin.MoveGroup:input_type -> dc.v1.AdminMoveGroupRequest
-	6,  // 21: dc.v1.Admin.CompareGroup:input_type -> dc.v1.AdminCompareGroupRequest
-	13, // 22: dc.v1.Admin.Remove:input_type -> dc.v1.AdminRemoveRequest
-	17, // 23: dc.v1.Admin.DataStatus:input_type -> dc.v1.AdminDataStatusRequest
-	20, // 24: dc.v1.Admin.DataCheck:input_type -> dc.v1.AdminDataCheckRequest
-	18, // 25: dc.v1.Admin.DataGroups:input_type -> dc.v1.AdminDataGroupsRequest
-	26, // 26: dc.v1.Admin.DataMove:input_type -> dc.v1.DataMoveRequest
-	27, // 27: dc.v1.Admin.DataPlanner:input_type -> dc.v1.DataPlannerRequest
-	1,  // 28: dc.v1.Admin.Status:output_type -> dc.v1.AdminStatusReply
-	10, // 29: dc.v1.Admin.Token:output_type -> dc.v1.AdminTokenReply
-	12, // 30: dc.v1.Admin.Drain:output_type -> dc.v1.AdminDrainReply
-	16, // 31: dc.v1.Admin.MoveGroup:output_type -> dc.v1.AdminMoveGroupReply
-	7,  // 32: dc.v1.Admin.CompareGroup:output_type -> dc.v1.AdminCompareGroupReply
-	14, // 33: dc.v1.Admin.Remove:output_type -> dc.v1.AdminRemoveReply
-	28, // 34: dc.v1.Admin.DataStatus:output_type -> dc.v1.DataCareReply
-	21, // 35: dc.v1.Admin.DataCheck:output_type -> dc.v1.AdminDataCheckReply
-	19, // 36: dc.v1.Admin.DataGroups:output_type -> dc.v1.AdminDataGroupsReply
-	29, // 37: dc.v1.Admin.DataMove:output_type -> dc.v1.DataMoveReply
-	30, // 38: dc.v1.Admin.DataPlanner:output_type -> dc.v1.DataPlannerReply
-	28, // [28:39] is the sub-list for method output_type
-	17, // [17:28] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	24, // 0: dc.v1.AdminStatusRequest.header:type_name -> dc.v1.Header
+	3,  // 1: dc.v1.AdminStatusReply.nodes:type_name -> dc.v1.AdminNode
+	4,  // 2: dc.v1.AdminStatusReply.groups:type_name -> dc.v1.AdminGroup
+	2,  // 3: dc.v1.AdminStatusReply.links:type_name -> dc.v1.AdminLink
+	23, // 4: dc.v1.AdminNode.labels:type_name -> dc.v1.AdminNode.LabelsEntry
+	5,  // 5: dc.v1.AdminGroup.replicas:type_name -> dc.v1.AdminReplica
+	6,  // 6: dc.v1.AdminReplica.receiving:type_name -> dc.v1.Receiving
+	24, // 7: dc.v1.AdminCompareGroupRequest.header:type_name -> dc.v1.Header
+	9,  // 8: dc.v1.AdminCompareGroupReply.replicas:type_name -> dc.v1.AdminComparedReplica
+	24, // 9: dc.v1.AdminTokenRequest.header:type_name -> dc.v1.Header
+	24, // 10: dc.v1.AdminDrainRequest.header:type_name -> dc.v1.Header
+	24, // 11: dc.v1.AdminRemoveRequest.header:type_name -> dc.v1.Header
+	24, // 12: dc.v1.AdminMoveGroupRequest.header:type_name -> dc.v1.Header
+	24, // 13: dc.v1.AdminDataStatusRequest.header:type_name -> dc.v1.Header
+	24, // 14: dc.v1.AdminDataGroupsRequest.header:type_name -> dc.v1.Header
+	25, // 15: dc.v1.AdminDataGroupsReply.groups:type_name -> dc.v1.DataSpaceReply
+	24, // 16: dc.v1.AdminDataCheckRequest.header:type_name -> dc.v1.Header
+	26, // 17: dc.v1.AdminDataCheckReply.findings:type_name -> dc.v1.DataFinding
+	0,  // 18: dc.v1.Admin.Status:input_type -> dc.v1.AdminStatusRequest
+	10, // 19: dc.v1.Admin.Token:input_type -> dc.v1.AdminTokenRequest
+	12, // 20: dc.v1.Admin.Drain:input_type -> dc.v1.AdminDrainRequest
+	16, // 21: dc.v1.Admin.MoveGroup:input_type -> dc.v1.AdminMoveGroupRequest
+	7,  // 22: dc.v1.Admin.CompareGroup:input_type -> dc.v1.AdminCompareGroupRequest
+	14, // 23: dc.v1.Admin.Remove:input_type -> dc.v1.AdminRemoveRequest
+	18, // 24: dc.v1.Admin.DataStatus:input_type -> dc.v1.AdminDataStatusRequest
+	21, // 25: dc.v1.Admin.DataCheck:input_type -> dc.v1.AdminDataCheckRequest
+	19, // 26: dc.v1.Admin.DataGroups:input_type -> dc.v1.AdminDataGroupsRequest
+	27, // 27: dc.v1.Admin.DataMove:input_type -> dc.v1.DataMoveRequest
+	28, // 28: dc.v1.Admin.DataPlanner:input_type -> dc.v1.DataPlannerRequest
+	1,  // 29: dc.v1.Admin.Status:output_type -> dc.v1.AdminStatusReply
+	11, // 30: dc.v1.Admin.Token:output_type -> dc.v1.AdminTokenReply
+	13, // 31: dc.v1.Admin.Drain:output_type -> dc.v1.AdminDrainReply
+	17, // 32: dc.v1.Admin.MoveGroup:output_type -> dc.v1.AdminMoveGroupReply
+	8,  // 33: dc.v1.Admin.CompareGroup:output_type -> dc.v1.AdminCompareGroupReply
+	15, // 34: dc.v1.Admin.Remove:output_type -> dc.v1.AdminRemoveReply
+	29, // 35: dc.v1.Admin.DataStatus:output_type -> dc.v1.DataCareReply
+	22, // 36: dc.v1.Admin.DataCheck:output_type -> dc.v1.AdminDataCheckReply
+	20, // 37: dc.v1.Admin.DataGroups:output_type -> dc.v1.AdminDataGroupsReply
+	30, // 38: dc.v1.Admin.DataMove:output_type -> dc.v1.DataMoveReply
+	31, // 39: dc.v1.Admin.DataPlanner:output_type -> dc.v1.DataPlannerReply
+	29, // [29:40] is the sub-list for method output_type
+	18, // [18:29] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -1784,7 +1860,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   23,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

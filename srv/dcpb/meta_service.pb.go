@@ -70,6 +70,7 @@ func (x *ClockRequest) GetHeader() *Header {
 type ClockReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	UnixMs        int64                  `protobuf:"varint,1,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
+	LinkState     string                 `protobuf:"bytes,2,opt,name=link_state,json=linkState,proto3" json:"link_state,omitempty"` // of calls from the answering node to the caller: unreachable, slow, or empty
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -109,6 +110,13 @@ func (x *ClockReply) GetUnixMs() int64 {
 		return x.UnixMs
 	}
 	return 0
+}
+
+func (x *ClockReply) GetLinkState() string {
+	if x != nil {
+		return x.LinkState
+	}
+	return ""
 }
 
 type JoinRequest struct {
@@ -646,8 +654,10 @@ type MetaHeartbeatRequest struct {
 	MemoryBytes     uint64                 `protobuf:"varint,6,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	MemoryFreeBytes uint64                 `protobuf:"varint,7,opt,name=memory_free_bytes,json=memoryFreeBytes,proto3" json:"memory_free_bytes,omitempty"`
 	Cpus            uint32                 `protobuf:"varint,8,opt,name=cpus,proto3" json:"cpus,omitempty"`
-	Full            bool                   `protobuf:"varint,9,opt,name=full,proto3" json:"full,omitempty"`      // the disk has reached its reserve
-	Blocks          uint64                 `protobuf:"varint,10,opt,name=blocks,proto3" json:"blocks,omitempty"` // of /dc/data that the node stores
+	Full            bool                   `protobuf:"varint,9,opt,name=full,proto3" json:"full,omitempty"`                          // the disk has reached its reserve
+	Blocks          uint64                 `protobuf:"varint,10,opt,name=blocks,proto3" json:"blocks,omitempty"`                     // of /dc/data that the node stores
+	Links           []*AdminLink           `protobuf:"bytes,11,rep,name=links,proto3" json:"links,omitempty"`                        // from this node, that fail or are slow
+	UptimeMs        int64                  `protobuf:"varint,12,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"` // of the daemon
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -748,6 +758,20 @@ func (x *MetaHeartbeatRequest) GetFull() bool {
 func (x *MetaHeartbeatRequest) GetBlocks() uint64 {
 	if x != nil {
 		return x.Blocks
+	}
+	return 0
+}
+
+func (x *MetaHeartbeatRequest) GetLinks() []*AdminLink {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+func (x *MetaHeartbeatRequest) GetUptimeMs() int64 {
+	if x != nil {
+		return x.UptimeMs
 	}
 	return 0
 }
@@ -1211,6 +1235,7 @@ type MetaStatusReply struct {
 	Cluster       string                 `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	Nodes         []*AdminNode           `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	Groups        []*AdminGroup          `protobuf:"bytes,3,rep,name=groups,proto3" json:"groups,omitempty"`
+	Links         []*AdminLink           `protobuf:"bytes,4,rep,name=links,proto3" json:"links,omitempty"` // between running nodes, that fail or are slow
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1262,6 +1287,13 @@ func (x *MetaStatusReply) GetNodes() []*AdminNode {
 func (x *MetaStatusReply) GetGroups() []*AdminGroup {
 	if x != nil {
 		return x.Groups
+	}
+	return nil
+}
+
+func (x *MetaStatusReply) GetLinks() []*AdminLink {
+	if x != nil {
+		return x.Links
 	}
 	return nil
 }
@@ -2669,10 +2701,12 @@ const file_meta_service_proto_rawDesc = "" +
 	"\n" +
 	"\x12meta_service.proto\x12\x05dc.v1\x1a\vadmin.proto\x1a\trpc.proto\"5\n" +
 	"\fClockRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"D\n" +
 	"\n" +
 	"ClockReply\x12\x17\n" +
-	"\aunix_ms\x18\x01 \x01(\x03R\x06unixMs\"\x7f\n" +
+	"\aunix_ms\x18\x01 \x01(\x03R\x06unixMs\x12\x1d\n" +
+	"\n" +
+	"link_state\x18\x02 \x01(\tR\tlinkState\"\x7f\n" +
 	"\vJoinRequest\x12\x16\n" +
 	"\x06secret\x18\x01 \x01(\fR\x06secret\x12\x10\n" +
 	"\x03csr\x18\x02 \x01(\fR\x03csr\x12\x12\n" +
@@ -2720,7 +2754,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"-\n" +
 	"\x11MetaRegisterReply\x12\x18\n" +
-	"\acluster\x18\x01 \x01(\tR\acluster\"\xd5\x02\n" +
+	"\acluster\x18\x01 \x01(\tR\acluster\"\x9a\x03\n" +
 	"\x14MetaHeartbeatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -2734,7 +2768,9 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x04cpus\x18\b \x01(\rR\x04cpus\x12\x12\n" +
 	"\x04full\x18\t \x01(\bR\x04full\x12\x16\n" +
 	"\x06blocks\x18\n" +
-	" \x01(\x04R\x06blocks\"\xd0\x02\n" +
+	" \x01(\x04R\x06blocks\x12&\n" +
+	"\x05links\x18\v \x03(\v2\x10.dc.v1.AdminLinkR\x05links\x12\x1b\n" +
+	"\tuptime_ms\x18\f \x01(\x03R\buptimeMs\"\xd0\x02\n" +
 	"\x10MetaReplicaState\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\x04R\x06leader\x12\x12\n" +
@@ -2774,11 +2810,12 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x05reset\x18\x01 \x01(\bR\x05reset\x12 \n" +
 	"\x03map\x18\x02 \x01(\v2\x0e.dc.v1.MetaMapR\x03map\":\n" +
 	"\x11MetaStatusRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"~\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xa6\x01\n" +
 	"\x0fMetaStatusReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12&\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x10.dc.v1.AdminNodeR\x05nodes\x12)\n" +
-	"\x06groups\x18\x03 \x03(\v2\x11.dc.v1.AdminGroupR\x06groups\"h\n" +
+	"\x06groups\x18\x03 \x03(\v2\x11.dc.v1.AdminGroupR\x06groups\x12&\n" +
+	"\x05links\x18\x04 \x03(\v2\x10.dc.v1.AdminLinkR\x05links\"h\n" +
 	"\x14MetaMintTokenRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x15\n" +
@@ -2974,9 +3011,10 @@ var file_meta_service_proto_goTypes = []any{
 	nil,                                 // 42: dc.v1.MetaRegisterRequest.SetLabelsEntry
 	nil,                                 // 43: dc.v1.MetaSetNodeRequest.SetLabelsEntry
 	(*Header)(nil),                      // 44: dc.v1.Header
-	(*Receiving)(nil),                   // 45: dc.v1.Receiving
-	(*AdminNode)(nil),                   // 46: dc.v1.AdminNode
-	(*AdminGroup)(nil),                  // 47: dc.v1.AdminGroup
+	(*AdminLink)(nil),                   // 45: dc.v1.AdminLink
+	(*Receiving)(nil),                   // 46: dc.v1.Receiving
+	(*AdminNode)(nil),                   // 47: dc.v1.AdminNode
+	(*AdminGroup)(nil),                  // 48: dc.v1.AdminGroup
 }
 var file_meta_service_proto_depIdxs = []int32{
 	44, // 0: dc.v1.ClockRequest.header:type_name -> dc.v1.Header
@@ -2988,79 +3026,81 @@ var file_meta_service_proto_depIdxs = []int32{
 	42, // 6: dc.v1.MetaRegisterRequest.set_labels:type_name -> dc.v1.MetaRegisterRequest.SetLabelsEntry
 	44, // 7: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
 	10, // 8: dc.v1.MetaHeartbeatRequest.replicas:type_name -> dc.v1.MetaReplicaState
-	11, // 9: dc.v1.MetaReplicaState.members:type_name -> dc.v1.MetaMember
-	45, // 10: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
-	13, // 11: dc.v1.MetaHeartbeatReply.moves:type_name -> dc.v1.MetaMove
-	44, // 12: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
-	4,  // 13: dc.v1.MetaWatchReply.map:type_name -> dc.v1.MetaMap
-	44, // 14: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
-	46, // 15: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
-	47, // 16: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
-	44, // 17: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
-	44, // 18: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
-	4,  // 19: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
-	44, // 20: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
-	43, // 21: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
-	5,  // 22: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
-	44, // 23: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
-	5,  // 24: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
-	44, // 25: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
-	44, // 26: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
-	44, // 27: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
-	44, // 28: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
-	30, // 29: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
-	44, // 30: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
-	30, // 31: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
-	44, // 32: dc.v1.MetaSetPermRequest.header:type_name -> dc.v1.Header
-	44, // 33: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
-	44, // 34: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
-	7,  // 35: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
-	9,  // 36: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
-	14, // 37: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
-	16, // 38: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
-	18, // 39: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
-	20, // 40: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
-	22, // 41: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
-	24, // 42: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
-	26, // 43: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
-	28, // 44: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
-	39, // 45: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
-	39, // 46: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
-	39, // 47: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
-	31, // 48: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
-	32, // 49: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
-	34, // 50: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
-	36, // 51: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
-	37, // 52: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
-	37, // 53: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
-	0,  // 54: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
-	2,  // 55: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
-	8,  // 56: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
-	12, // 57: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
-	15, // 58: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
-	17, // 59: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
-	19, // 60: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
-	21, // 61: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
-	23, // 62: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
-	25, // 63: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
-	27, // 64: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
-	29, // 65: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
-	40, // 66: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
-	40, // 67: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
-	40, // 68: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
-	33, // 69: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
-	33, // 70: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
-	35, // 71: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
-	33, // 72: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
-	38, // 73: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
-	38, // 74: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
-	1,  // 75: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
-	3,  // 76: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
-	56, // [56:77] is the sub-list for method output_type
-	35, // [35:56] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	45, // 9: dc.v1.MetaHeartbeatRequest.links:type_name -> dc.v1.AdminLink
+	11, // 10: dc.v1.MetaReplicaState.members:type_name -> dc.v1.MetaMember
+	46, // 11: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
+	13, // 12: dc.v1.MetaHeartbeatReply.moves:type_name -> dc.v1.MetaMove
+	44, // 13: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
+	4,  // 14: dc.v1.MetaWatchReply.map:type_name -> dc.v1.MetaMap
+	44, // 15: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
+	47, // 16: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
+	48, // 17: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
+	45, // 18: dc.v1.MetaStatusReply.links:type_name -> dc.v1.AdminLink
+	44, // 19: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
+	44, // 20: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
+	4,  // 21: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
+	44, // 22: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
+	43, // 23: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
+	5,  // 24: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
+	44, // 25: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
+	5,  // 26: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
+	44, // 27: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
+	44, // 28: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
+	44, // 29: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
+	44, // 30: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
+	30, // 31: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
+	44, // 32: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
+	30, // 33: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
+	44, // 34: dc.v1.MetaSetPermRequest.header:type_name -> dc.v1.Header
+	44, // 35: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
+	44, // 36: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
+	7,  // 37: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
+	9,  // 38: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
+	14, // 39: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
+	16, // 40: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
+	18, // 41: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
+	20, // 42: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
+	22, // 43: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
+	24, // 44: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
+	26, // 45: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
+	28, // 46: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
+	39, // 47: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
+	39, // 48: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
+	39, // 49: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
+	31, // 50: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
+	32, // 51: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
+	34, // 52: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
+	36, // 53: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
+	37, // 54: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
+	37, // 55: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
+	0,  // 56: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
+	2,  // 57: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
+	8,  // 58: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
+	12, // 59: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
+	15, // 60: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
+	17, // 61: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
+	19, // 62: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
+	21, // 63: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
+	23, // 64: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
+	25, // 65: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
+	27, // 66: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
+	29, // 67: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
+	40, // 68: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
+	40, // 69: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
+	40, // 70: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
+	33, // 71: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
+	33, // 72: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
+	35, // 73: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
+	33, // 74: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
+	38, // 75: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
+	38, // 76: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
+	1,  // 77: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
+	3,  // 78: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
+	58, // [58:79] is the sub-list for method output_type
+	37, // [37:58] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_meta_service_proto_init() }

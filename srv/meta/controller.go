@@ -22,6 +22,8 @@ const (
 type view struct {
 	nodes  []viewNode // by id
 	groups []viewGroup
+
+	faultyFrom map[dc.NodeID][]dc.NodeID // for a node, those that cannot reach it or find it slow
 }
 
 type viewNode struct {
@@ -348,7 +350,7 @@ func (v *view) heir(g viewGroup, leads map[dc.NodeID]int, loads map[dc.NodeID]fl
 	}
 	var open []dc.NodeID
 	for _, id := range g.desired {
-		if id != g.leader && v.node(id).open() {
+		if id != g.leader && v.node(id).open() && v.reachable(id, g.leader) {
 			open = append(open, id)
 		}
 	}

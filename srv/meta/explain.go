@@ -46,6 +46,8 @@ func (v *view) reasons(g viewGroup, held map[dc.NodeID]int) []string {
 		case !n.up && !n.dead:
 			say("%s is not responding; it is replaced when it has been silent for the grace period (--dead-after)",
 				n.name)
+		case n.up && !v.reachable(id, g.leader):
+			say("%s is unreachable or slow for %s: it is given no leadership", n.name, v.names(v.faultyFrom[id]))
 		case n.drain && !other:
 			say("%s is draining, and no other node is available to take its replica", n.name)
 		case n.drain && !g.settled:

@@ -24,6 +24,9 @@ type Config struct {
 	Local func() (replica.Replica, bool)
 	// Known gives the map as this node knows it without a replica, for nodes that have lost touch. Optional.
 	Known func() *dcpb.MetaMap
+	// Complaints gives the faulty links to this node that others have told it of in their answers to its probes. Status
+	// needs them for a node whose heartbeats cannot get here. Optional.
+	Complaints func() []*dcpb.AdminLink
 	// DeadAfter is how long a node may be silent before its replicas are placed elsewhere. Default 5 minutes.
 	DeadAfter time.Duration
 	// TopicGroups says why no further topic groups can be made yet. Default: they can.
@@ -61,6 +64,9 @@ var _ dcpb.MetaServer = (*Service)(nil)
 func New(cfg Config) *Service {
 	if cfg.DeadAfter == 0 {
 		cfg.DeadAfter = defaultDeadAfter
+	}
+	if cfg.Complaints == nil {
+		cfg.Complaints = func() []*dcpb.AdminLink { return nil }
 	}
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)

@@ -27,7 +27,7 @@ func (s *Service) Status(ctx context.Context, req *dcpb.MetaStatusRequest) (*dcp
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	v := s.viewLocked(t, rec)
-	reply := &dcpb.MetaStatusReply{Cluster: rec.cluster}
+	reply := &dcpb.MetaStatusReply{Cluster: rec.cluster, Links: t.linksLocked(v, s.cfg.Complaints())}
 	held, leads := v.held(), map[dc.NodeID]int{}
 	for i, g := range v.groups {
 		leads[g.leader]++

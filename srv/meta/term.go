@@ -61,6 +61,7 @@ type term struct {
 // A beat is the last heartbeat of a node.
 type beat struct {
 	at       time.Time
+	since    time.Time // from when on the node has been heard without a gap
 	clock    int64
 	req      *dcpb.MetaHeartbeatRequest
 	replicas map[dc.GroupID]*dcpb.MetaReplicaState
@@ -243,6 +244,7 @@ func (s *Service) viewLocked(t *term, rec *records) *view {
 			zone: n.Labels[zoneLabel], rack: n.Labels[rackLabel],
 		})
 	}
+	v.faultyFrom = t.faultyFromLocked()
 	for _, g := range rec.groups {
 		vg := viewGroup{id: dc.GroupID(g.Id), name: g.Name, version: g.Version, want: int(g.Want), pinned: g.Pinned, prefer: dc.NodeID(g.Prefer)}
 		for _, n := range g.Nodes {
@@ -353,7 +355,9 @@ func (s *Service) Heartbeat(_ context.Context, req *dcpb.MetaHeartbeatRequest) (
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	first := t.beats[p.Node] == nil
-	t.beats[p.Node] = newBeat(t.replica.Clock(), req)
+	b := newBeat(t.replica.Clock(), req)
+	b.follow(t.beats[p.Node])
+	t.beats[p.Node] = b
 	reply := &dcpb.MetaHeartbeatReply{MapVersion: t.mapVersion, Removed: t.removed[p.Node], Moves: t.moves[p.Node]}
 	delete(t.moves, p.Node)
 	for _, r := range req.Replicas {

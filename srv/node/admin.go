@@ -42,7 +42,7 @@ func (a *adminServer) Status(ctx context.Context, _ *dcpb.AdminStatusRequest) (*
 	defer cancel()
 	st, err := n.meta.ClusterStatus(ctx)
 	if err == nil {
-		reply.Nodes, reply.Groups = st.Nodes, st.Groups
+		reply.Nodes, reply.Groups, reply.Links = st.Nodes, st.Groups, st.Links
 		return reply, nil
 	}
 	n.log.Debug("status without meta", "err", err)
@@ -53,6 +53,7 @@ func (a *adminServer) Status(ctx context.Context, _ *dcpb.AdminStatusRequest) (*
 
 // knownStatus fills in what this node knows without asking anybody.
 func (n *Node) knownStatus(reply *dcpb.AdminStatusReply) {
+	reply.Links = n.links.faults()
 	m := n.directory.snapshot()
 	for _, rec := range m.Nodes {
 		node := &dcpb.AdminNode{Id: rec.Id, Name: rec.Name, Address: rec.Address, State: "unknown", Version: rec.Version, Labels: rec.Labels}

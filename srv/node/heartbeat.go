@@ -60,6 +60,7 @@ func (n *Node) beat(ctx context.Context) (*dcpb.MetaHeartbeatReply, error) {
 	defer cancel()
 	req := &dcpb.MetaHeartbeatRequest{Cpus: uint32(runtime.NumCPU())}
 	req.FreeBytes, req.TotalBytes = n.space.sizes()
+	req.Links, req.UptimeMs = n.links.faults(), time.Since(n.links.began).Milliseconds()
 	req.Full = n.space.full.Load()
 	req.Blocks = uint64(n.blocks.Stats().Blocks)
 	var info unix.Sysinfo_t
@@ -110,7 +111,7 @@ func reportedMembers(st consensus.Status) (all []*dcpb.MetaMember) {
 // handOver moves a leadership as meta's leader asked.
 func (n *Node) handOver(ctx context.Context, g dc.GroupID, to dc.NodeID) {
 	m, ok := n.replicas.member(g)
-	if !ok || !m.group.IsLeader() {
+	if !ok || !m.group.IsLeader() || n.links.suspect(to) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)

@@ -41,6 +41,7 @@ type Node struct {
 	space     *space
 	directory *directory
 	clock     *clock
+	links     *links
 	local     *rpc.Local
 	conns     *conns
 	server    *grpc.Server
@@ -136,9 +137,10 @@ func (n *Node) open() (net.Listener, error) {
 	n.strangers, n.joins = newStrangers(lis.Addr()), newJoinServer(admit)
 	n.server = newServer(n.id, g, admit, n.small, n.strangers)
 	n.clock = n.newClock()
+	n.links = newLinks(n.id.Node, n.log)
 	n.client = client.New(client.Config{
-		Format012: n.allowsFormat012,
-		Node:      n.id.Node, Nodes: n.conns, Directory: n.directory, Now: n.clock.now, Log: n.log,
+		Format012: n.allowsFormat012, Unreachable: n.links.unreachable,
+		Node: n.id.Node, Nodes: n.conns, Directory: n.directory, Now: n.clock.now, Log: n.log,
 		Fences: func() error { return n.directory.allows(fencedWrites) }, LockBatches: func() error { return n.directory.allows(lockBatches) },
 	})
 	n.meta = client.NewMeta(n.client)
@@ -160,8 +162,8 @@ func (n *Node) open() (net.Listener, error) {
 	n.replicas.kinds = n.rooms.kinds
 	both := registrars{n.server, carried, n.local}
 	host.Register(registrars{n.server, carried})
-	dcpb.RegisterClockServer(both, n.clock)
 	dcpb.RegisterJoinServer(registrars{n.server, n.joins}, &joiner{meta: n.meta})
+	dcpb.RegisterClockServer(both, probeServer{n.clock, n.links})
 	for _, kind := range n.rooms.kinds {
 		kind.Register(both)
 	}
@@ -189,6 +191,7 @@ func (n *Node) serve(ctx context.Context, lis net.Listener) error {
 	}
 	n.loops.Go(func() { n.directory.follow(ctx, n.conns) })
 	n.loops.Go(func() { n.clock.run(ctx) })
+	n.loops.Go(func() { n.probe(ctx) })
 	n.loops.Go(func() { n.found(ctx) })
 	n.loops.Go(func() { n.host(ctx) })
 	n.loops.Go(func() { n.register(ctx) })

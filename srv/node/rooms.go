@@ -60,9 +60,10 @@ func (n *Node) openRooms() (*rooms, error) {
 
 func (n *Node) openMeta(r *rooms) {
 	service := meta.New(meta.Config{
-		Format012: n.allowsFormat012,
-		Local:     func() (replica.Replica, bool) { return n.replicas.local(dc.MetaGroup) },
-		Known:     n.directory.snapshot, DeadAfter: n.cfg.DeadAfter, Log: n.log,
+		Complaints: n.links.complaints,
+		Format012:  n.allowsFormat012,
+		Local:      func() (replica.Replica, bool) { return n.replicas.local(dc.MetaGroup) },
+		Known:      n.directory.snapshot, DeadAfter: n.cfg.DeadAfter, Log: n.log,
 		TopicGroups: func() error { return n.directory.allows(topicSegments) },
 		KVGroups:    func() error { return n.directory.allows(kvSpread) },
 		DataGroups:  func() error { return n.directory.allows(dataSpread) },

@@ -225,6 +225,13 @@ func (c *Cluster) Cut(i, j int) {
 	c.net.set(func() { c.net.cut[[2]int{i, j}], c.net.cut[[2]int{j, i}] = true, true })
 }
 
+// Drop holds everything on the connections that node from makes to node to, as a firewall that drops packets for a
+// port does. Connections that node to makes still work.
+func (c *Cluster) Drop(from, to int) { c.net.set(func() { c.net.dropped[[2]int{from, to}] = true }) }
+
+// Delay makes what arrives on the connections from and to node i late by d.
+func (c *Cluster) Delay(i int, d time.Duration) { c.net.set(func() { c.net.delay[i] = d }) }
+
 // Isolate cuts node i off from all others.
 func (c *Cluster) Isolate(i int) {
 	c.net.set(func() {
@@ -239,9 +246,9 @@ func (c *Cluster) Isolate(i int) {
 // Stall holds everything that node i sends and receives, until Heal or Restart.
 func (c *Cluster) Stall(i int) { c.net.set(func() { c.net.stalled[i] = true }) }
 
-// Heal undoes every Cut, Isolate and Stall; nodes that are down stay down.
+// Heal undoes every Cut, Drop, Delay, Isolate and Stall; nodes that are down stay down.
 func (c *Cluster) Heal() {
-	c.net.set(func() { clear(c.net.cut); clear(c.net.stalled) })
+	c.net.set(func() { clear(c.net.cut); clear(c.net.stalled); clear(c.net.dropped); clear(c.net.delay) })
 }
 
 // connect undoes what concerns node i.

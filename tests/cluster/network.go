@@ -19,11 +19,14 @@ type network struct {
 	addresses map[string]int // of listeners
 	cut       map[[2]int]bool
 	stalled   map[int]bool
+	dropped   map[[2]int]bool // from the dialling node to the listening one
+	delay     map[int]time.Duration
 	conns     map[*conn]struct{}
 }
 
 func newNetwork() *network {
 	n := &network{number: networks.Add(1), addresses: map[string]int{}, cut: map[[2]int]bool{}, stalled: map[int]bool{}, conns: map[*conn]struct{}{}}
+	n.dropped, n.delay = map[[2]int]bool{}, map[int]time.Duration{}
 	n.changed = sync.NewCond(&n.mu)
 	return n
 }
@@ -102,11 +105,15 @@ type conn struct {
 	held   []byte // written during a stall, and not yet passed on
 }
 
-// pass waits while either end is stalled.
+func (c *conn) blockedLocked() bool {
+	return c.net.stalled[c.from] || c.net.stalled[c.to] || c.net.dropped[[2]int{c.from, c.to}]
+}
+
+// pass waits while either end is stalled, or the connection's packets are dropped.
 func (c *conn) pass() error {
 	c.net.mu.Lock()
 	defer c.net.mu.Unlock()
-	for !c.closed && (c.net.stalled[c.from] || c.net.stalled[c.to]) {
+	for !c.closed && c.blockedLocked() {
 		c.net.changed.Wait()
 	}
 	if c.closed {
@@ -117,6 +124,10 @@ func (c *conn) pass() error {
 
 func (c *conn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
+	c.net.mu.Lock()
+	delay := c.net.delay[c.from] + c.net.delay[c.to]
+	c.net.mu.Unlock()
+	time.Sleep(delay)
 	if perr := c.pass(); err == nil && perr != nil {
 		return 0, perr
 	}
@@ -130,7 +141,7 @@ func (c *conn) Write(b []byte) (int, error) {
 	n := c.net
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for !c.closed && (len(c.held) > 0 || n.stalled[c.from] || n.stalled[c.to]) {
+	for !c.closed && (len(c.held) > 0 || c.blockedLocked()) {
 		if len(c.held) < socketBytes {
 			if len(c.held) == 0 {
 				go c.release()

@@ -85,11 +85,15 @@ type fileDoor string
 
 func (f fileDoor) path(name string) string { return filepath.Join(string(f), name) }
 
-func (f fileDoor) publish(_ context.Context, items []Item) error {
-	var request []byte
+func produceRequest(items []Item) (request []byte) {
 	for _, i := range items {
 		request = fmt.Appendf(request, `{"producer":"%d","sequence":%d,"key":%q,"value":%q}`, i.Producer, i.Sequence, i.key(), i.value())
 	}
+	return request
+}
+
+func (f fileDoor) publish(_ context.Context, items []Item) error {
+	request := produceRequest(items)
 	file, err := os.OpenFile(f.path(".dc/produce"), os.O_RDWR, 0)
 	if err != nil {
 		return err

@@ -1,0 +1,153 @@
+package node
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"missingos/consensus"
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+	"missingos/srv/rpc"
+)
+
+// Raft only tests the connections that a leader makes, while requests arrive on those that others make to it. So each
+// node probes the nodes that it shares a group with, and each answer says how the answering node's own probes of the
+// caller fare. A leader learns in this way, over the direction that still works, that it should step aside.
+const (
+	probeEvery   = time.Second
+	probeTimeout = 1500 * time.Millisecond
+	// stepAsideRetry is the least time between two attempts to hand over a group. A failed one holds up its writes.
+	stepAsideRetry = 3 * time.Second
+)
+
+// probeServer answers probes. A probe asks for the time, because nodes of every version answer that.
+type probeServer struct {
+	*clock
+	links *links
+}
+
+// Wall adds the state of this node's link to the caller.
+func (p probeServer) Wall(ctx context.Context, req *dcpb.ClockRequest) (*dcpb.ClockReply, error) {
+	reply, err := p.clock.Wall(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	reply.LinkState = p.links.complaint(rpc.Principal(req.Header).Node)
+	return reply, nil
+}
+
+// probe tests the links to this node's peers until ctx ends.
+func (n *Node) probe(ctx context.Context) {
+	var moving sync.WaitGroup
+	defer moving.Wait()
+	var tried time.Time
+	changes, peers := n.directory.changes(), n.peers()
+	for {
+		// The jitter keeps probes out of step with a peer that stalls periodically.
+		next := time.After(probeEvery*3/4 + rand.N(probeEvery/2))
+		select {
+		case <-changes:
+			changes, peers = n.directory.changes(), n.peers()
+		default:
+		}
+		round := n.probeAll(ctx, peers)
+		if ctx.Err() != nil {
+			return
+		}
+		n.links.record(round)
+		var from []dc.NodeID
+		for _, l := range n.links.complaints() {
+			from = append(from, dc.NodeID(l.From))
+		}
+		if len(from) > 1 && time.Since(tried) >= stepAsideRetry {
+			tried = time.Now()
+			for _, m := range n.replicas.all() {
+				if m.group.IsLeader() {
+					moving.Go(func() { n.stepAside(ctx, m, from) })
+				}
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-next:
+		}
+	}
+}
+
+// peers lists the nodes that this one shares a group with.
+func (n *Node) peers() []dc.NodeID {
+	var all []dc.NodeID
+	for _, g := range n.directory.wanted() {
+		all = append(all, desiredNodes(g)...)
+	}
+	slices.Sort(all)
+	return slices.DeleteFunc(slices.Compact(all), func(id dc.NodeID) bool { return id == n.id.Node })
+}
+
+func (n *Node) probeAll(ctx context.Context, peers []dc.NodeID) []probeResult {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	round := make([]probeResult, len(peers))
+	var asking sync.WaitGroup
+	for i, peer := range peers {
+		asking.Go(func() {
+			r := probeResult{peer: peer, sent: time.Now()}
+			call := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+				reply, err := dcpb.NewClockClient(cc).Wall(ctx, &dcpb.ClockRequest{Header: h})
+				r.back = reply.GetLinkState()
+				return err
+			}
+			r.err = n.client.OnNode(ctx, peer, call)
+			r.took = time.Since(r.sent)
+			round[i] = r
+		})
+	}
+	asking.Wait()
+	return round
+}
+
+// stepAside hands over a group if a majority of its voters are among the complainers.
+func (n *Node) stepAside(ctx context.Context, m *member, complainers []dc.NodeID) {
+	heirs := complainingMajority(m.group.Status().Members, complainers)
+	if len(heirs) == 0 {
+		return
+	}
+	n.log.Warn("handing over leadership: most voters cannot reach this node or find it slow",
+		"group", m.id.String(), "peers", heirs)
+	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
+	defer cancel()
+	rand.Shuffle(len(heirs), func(i, j int) { heirs[i], heirs[j] = heirs[j], heirs[i] })
+	for _, to := range heirs {
+		err := m.group.TransferTo(ctx, to)
+		if err == nil || ctx.Err() != nil || !m.group.IsLeader() {
+			return
+		}
+		n.log.Info("cannot hand over leadership", "group", m.id.String(), "to", to.String(), "err", err)
+	}
+}
+
+// complainingMajority gives the voters among the complainers, if they are a majority. Fewer could not elect a leader
+// without this node, and may be at fault themselves.
+func complainingMajority(members []consensus.Member, complainers []dc.NodeID) []dc.NodeID {
+	var found []dc.NodeID
+	voters := 0
+	for _, m := range members {
+		if !m.Voter {
+			continue
+		}
+		voters++
+		if slices.Contains(complainers, m.Node) {
+			found = append(found, m.Node)
+		}
+	}
+	if len(found) <= voters/2 {
+		return nil
+	}
+	return found
+}

@@ -1,0 +1,156 @@
+//go:build long
+
+package linear
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/encoding/protojson"
+
+	"missingos/srv/dcpb"
+)
+
+// A namespace is a network namespace without a name. It ends with its last process.
+type namespace struct {
+	t   *testing.T
+	pid string
+}
+
+func newNamespace(t *testing.T) namespace {
+	holder := exec.Command("cat")
+	holder.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
+	input, err := holder.StdinPipe()
+	if err == nil {
+		err = holder.Start()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = input.Close(); _ = holder.Wait() })
+	return namespace{t, strconv.Itoa(holder.Process.Pid)}
+}
+
+func (ns namespace) command(args ...string) *exec.Cmd {
+	return exec.Command("nsenter", append([]string{"--target", ns.pid, "--net"}, args...)...)
+}
+
+// sh runs a script inside the namespace.
+func (ns namespace) sh(format string, args ...any) {
+	ns.t.Helper()
+	script := fmt.Sprintf(format, args...)
+	if out, err := ns.command("sh", "-ec", "PATH=$PATH:/usr/sbin:/sbin; "+script).CombinedOutput(); err != nil {
+		ns.t.Fatalf("%s: %v\n%s", script, err, out)
+	}
+}
+
+// A site is three daemons, each in a network namespace of its own, joined by a bridge in a fourth.
+type site struct {
+	t       *testing.T
+	dir     string
+	nets    [4]namespace // by node; the bridge is in the first
+	daemons [4]*os.Process
+}
+
+func address(node int) string { return fmt.Sprint("10.77.0.", node) }
+
+func (s *site) path(node int, names ...string) string {
+	return filepath.Join(s.dir, fmt.Sprint("n", node), filepath.Join(names...))
+}
+
+func startSite(t *testing.T) *site {
+	if os.Geteuid() != 0 {
+		t.Skip("network namespaces need root")
+	}
+	dir, err := os.MkdirTemp("", "dc-gray-")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log("the cluster's files are left in", dir)
+		} else if err := os.RemoveAll(dir); err != nil {
+			t.Error(err)
+		}
+	})
+	build := exec.Command("go", "build", "-o", dir+"/", "./cmd/...")
+	build.Dir = "../.."
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("go build: %v\n%s", err, out)
+	}
+	s := &site{t: t, dir: dir}
+	s.nets[0] = newNamespace(t)
+	s.nets[0].sh("ip link add name hub up type bridge")
+	for node := 1; node <= 3; node++ {
+		s.nets[node] = newNamespace(t)
+		s.nets[0].sh("ip link add name port%d up master hub type veth peer name eth0 netns %s", node, s.nets[node].pid)
+		s.nets[node].sh("ip link set lo up; ip address add %s/24 dev eth0; ip link set eth0 up", address(node))
+		s.startNode(node)
+	}
+	return s
+}
+
+func (s *site) startNode(node int) {
+	create := "init"
+	if node > 1 {
+		await(s.t, "a join token", func() bool {
+			token, exit := s.dcctl(1, "node", "token")
+			create = "join --token " + strings.TrimSpace(token)
+			return exit == 0
+		})
+	}
+	s.nets[node].sh("mkdir -p %[1]s; %s/dcd %s --dir %s --listen %s:7770 --name n%d --mount %[1]s",
+		s.path(node, "dc"), s.dir, create, s.path(node, "state"), address(node), node)
+	log, err := os.Create(s.path(node, "log"))
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	defer log.Close()
+	daemon := s.nets[node].command(s.dir+"/dcd", "run", "--dir", s.path(node, "state"))
+	daemon.Stderr = log
+	if err := daemon.Start(); err != nil {
+		s.t.Fatal(err)
+	}
+	s.daemons[node] = daemon.Process
+	s.t.Cleanup(func() {
+		_ = daemon.Process.Signal(syscall.SIGINT)
+		defer time.AfterFunc(time.Minute, func() { _ = daemon.Process.Kill() }).Stop()
+		_ = daemon.Wait()
+		_ = syscall.Unmount(s.path(node, "dc"), syscall.MNT_DETACH) // if it was killed
+	})
+	await(s.t, "the mount", func() bool { _, err := os.Stat(s.path(node, "dc", ".dc")); return err == nil })
+}
+
+func (s *site) dcctl(node int, args ...string) (output string, exit int) {
+	cmd := exec.Command(s.dir+"/dcctl", append([]string{"--dir", s.path(node, "state")}, args...)...)
+	out, err := cmd.Output()
+	if _, exited := errors.AsType[*exec.ExitError](err); err != nil && !exited {
+		s.t.Fatal(err)
+	}
+	return string(out), cmd.ProcessState.ExitCode()
+}
+
+// leaders gives the leader of each group as node sees it; nil unless all have one and three voters.
+func (s *site) leaders(node int) map[string]int {
+	out, _ := s.dcctl(node, "status", "--json")
+	st := &dcpb.AdminStatusReply{}
+	if protojson.Unmarshal([]byte(out), st) != nil || st.Stale {
+		return nil
+	}
+	leaders := map[string]int{}
+	for _, g := range st.Groups {
+		if g.Leader == 0 || g.Change != "" || len(g.Replicas) != 3 {
+			return nil
+		}
+		leaders[g.Name] = int(g.Leader)
+	}
+	return leaders
+}
