@@ -115,6 +115,9 @@ func (s *Shard) compactGarbage(seen dc.Index) (again bool) {
 	if err = s.cfg.hooks.at("flatten"); err == nil {
 		err = g.flatten(func() bool { return s.collector.closing.Load() || g.damaged() != nil })
 	}
+	if cause := g.damaged(); cause != nil && s.isCurrent(g) {
+		_ = s.replaceOrFail(cause)
+	}
 	if err != nil && !errors.Is(err, errFlattenStopped) {
 		s.cfg.Log.Warn("cannot compact deleted rows", "err", err)
 	}
@@ -253,8 +256,14 @@ const flattenStep = "Attempting to compact with"
 // flatten merges all tables into the last level, beside reads and writes. It ends early, between two merges, when stop
 // says so, or when writes fill level 0 faster than it is merged: then Badger's compactors must take over.
 func (g *generation) flatten(stop func() bool) (err error) {
-	behind := false
+	behind, merges := false, newMergeCheck(g.db)
+	check := func() {
+		if n := merges.lost(); n > 0 {
+			g.condemn(corrupt(g.path, "a compaction could not create a table and has lost %d versions of rows", n))
+		}
+	}
 	step := func() {
+		check()
 		was := behind
 		behind = g.db.Levels()[0].NumTables >= wakeTables
 		if was && behind || stop() {
@@ -272,6 +281,7 @@ func (g *generation) flatten(stop func() bool) (err error) {
 	if err := g.db.Flatten(1); err != nil {
 		return fmt.Errorf("flatten: %w", err)
 	}
+	check()
 	return nil
 }
 

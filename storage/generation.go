@@ -64,7 +64,7 @@ const (
 
 func badgerOptions(path string, cfg *Config, awake bool) badger.Options {
 	opt := badger.DefaultOptions(path).
-		WithLogger(badgerLog{cfg.Log, new(atomic.Pointer[func()])}).
+		WithLogger(badgerLog{cfg.Log, new(atomic.Pointer[func()]), new(atomic.Uint64)}).
 		WithMemTableSize(cfg.MemTableBytes).
 		WithNumMemtables(2).
 		WithNumCompactors(2).
@@ -307,6 +307,7 @@ func removeEmptyLogs(path string) error {
 type badgerLog struct {
 	log  *slog.Logger
 	step *atomic.Pointer[func()] // see flatten
+	kept *atomic.Uint64          // see mergeCheck
 }
 
 func (l badgerLog) Errorf(f string, args ...any) {
@@ -316,4 +317,3 @@ func (l badgerLog) Errorf(f string, args ...any) {
 func (l badgerLog) Warningf(f string, args ...any) {
 	l.log.Warn("badger", "text", fmt.Sprintf(f, args...))
 }
-func (l badgerLog) Debugf(string, ...any) {}
