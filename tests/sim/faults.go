@@ -29,7 +29,7 @@ var faults = []fault{
 	{"deaf", func(w *world, n dc.NodeID) func() { return w.cut(n, false, true) }},
 	{"mute", func(w *world, n dc.NodeID) func() { return w.cut(n, true, false) }},
 	{"one link", func(w *world, n dc.NodeID) func() {
-		l := link{n, n%replicas + 1}
+		l := link{n, n%dc.NodeID(w.size) + 1}
 		w.net.set(func() { w.net.cut[l] = true })
 		return func() { w.net.set(func() { delete(w.net.cut, l) }) }
 	}},
@@ -59,7 +59,7 @@ var faults = []fault{
 		return func() { w.net.set(func() { w.net.slow = usualDelay }) }
 	}},
 	{"hand over", func(w *world, n dc.NodeID) func() {
-		for _, from := range nodes() {
+		for _, from := range w.nodes() {
 			if p := w.process(from); p != nil && from != n && p.group.IsLeader() {
 				ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
 				_ = p.group.TransferTo(ctx, n) // the network may be against it
@@ -118,7 +118,7 @@ func (w *world) down(n dc.NodeID, cut *rand.Rand) (up func()) {
 
 // change has whoever believes to lead begin a change of members, and waits for its outcome a little: other faults are to meet it under way.
 func (w *world) change(do func(ctx context.Context, leader *process, st consensus.Status) error) {
-	for _, n := range nodes() {
+	for _, n := range w.nodes() {
 		if p := w.process(n); p != nil && p.group.IsLeader() {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Duration(w.rng.Int64N(int64(4*usualDelay))))
 			_ = do(ctx, p, p.group.Status()) // the network may be against it
@@ -130,7 +130,7 @@ func (w *world) change(do func(ctx context.Context, leader *process, st consensu
 // readmit takes one step towards all nodes being voters.
 func (w *world) readmit() {
 	w.change(func(ctx context.Context, leader *process, st consensus.Status) error {
-		for _, n := range nodes() {
+		for _, n := range w.nodes() {
 			switch {
 			case slices.Contains(st.Members, consensus.Member{Node: n}):
 				return leader.group.Promote(ctx, n, st.ConfIndex)
@@ -149,7 +149,7 @@ var deposition = fault{"depose", func(w *world, _ dc.NodeID) func() { return w.d
 func (w *world) cut(n dc.NodeID, out, in bool) (mend func()) {
 	set := func(cut bool) {
 		w.net.set(func() {
-			for _, other := range nodes() {
+			for _, other := range w.nodes() {
 				if out {
 					w.net.cut[link{n, other}] = cut
 				}
@@ -167,7 +167,7 @@ func (w *world) cut(n dc.NodeID, out, in bool) (mend func()) {
 func (w *world) hold(n dc.NodeID) (release func()) {
 	mine := map[link]chan struct{}{}
 	w.net.set(func() {
-		for _, other := range nodes() {
+		for _, other := range w.nodes() {
 			if l := (link{n, other}); other != n && w.net.held[l] == nil {
 				mine[l] = make(chan struct{})
 				w.net.held[l], w.net.kept[l] = mine[l], 0
@@ -175,7 +175,7 @@ func (w *world) hold(n dc.NodeID) (release func()) {
 		}
 	})
 	return func() {
-		for _, other := range nodes() {
+		for _, other := range w.nodes() {
 			l := link{n, other}
 			w.net.set(func() {
 				if mine[l] != nil && w.net.held[l] == mine[l] {
@@ -191,7 +191,7 @@ func (w *world) hold(n dc.NodeID) (release func()) {
 // depose has another leader elected while the old one cannot hear of it, and answers that it got before are still on their way. It is the schedule
 // in which old answers vouch for a leader that is none any more.
 func (w *world) depose() (end func()) {
-	for _, n := range nodes() {
+	for _, n := range w.nodes() {
 		p := w.process(n)
 		if p == nil || !p.group.IsLeader() {
 			continue
@@ -199,7 +199,7 @@ func (w *world) depose() (end func()) {
 		release := w.hold(n)
 		w.kept(n)
 		mend := w.cut(n, false, true)
-		w.stand(n%replicas+1, n)
+		w.stand(n%dc.NodeID(w.size)+1, n)
 		time.Sleep(200 * time.Millisecond) // for an election and a write; the lease is not over then
 		w.rest(timing.Lease / 3)
 		release()
@@ -223,7 +223,7 @@ func (w *world) kept(n dc.NodeID) {
 	for range 100 {
 		all := true
 		w.net.set(func() {
-			for _, other := range nodes() {
+			for _, other := range w.nodes() {
 				all = all && (other == n || w.net.kept[link{n, other}] > 0)
 			}
 		})
@@ -244,7 +244,7 @@ func (w *world) storm(d time.Duration, kinds []fault) {
 		var ends []func()
 		for range 1 + w.rng.IntN(2) {
 			f := kinds[w.rng.IntN(len(kinds))]
-			ends = append(ends, f.begin(w, dc.NodeID(w.rng.IntN(replicas)+1)))
+			ends = append(ends, f.begin(w, dc.NodeID(w.rng.IntN(w.size)+1)))
 			w.rest(1500 * time.Millisecond)
 		}
 		w.rest(4 * time.Second)

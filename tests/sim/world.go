@@ -40,6 +40,9 @@ type world struct {
 	net *network
 	mut mutation
 
+	size  int   // how many nodes there are
+	other guest // may be nil
+
 	disks map[dc.NodeID]*disk
 	skews map[dc.NodeID]*atomic.Int64 // how wrong the nodes' wall clocks are, nanoseconds
 	full  map[dc.NodeID]*atomic.Bool  // whose disks have reached the reserve
@@ -47,6 +50,14 @@ type world struct {
 	mu    sync.Mutex
 	procs map[dc.NodeID]*process // those that live
 	ended map[dc.NodeID]*process // those that a bad disk ended, until they are buried
+}
+
+// A guest runs more groups in each process, on the same log and transport.
+type guest interface {
+	// started is called when p runs, on disk d.
+	started(p *process, d *disk)
+	// crashed is called before the disk of p is copied for its next life, and closed after its host has stopped.
+	crashed(p *process, powerCut bool) (closed func())
 }
 
 // process is one life of one node.
@@ -62,24 +73,29 @@ type process struct {
 // timing is what nodes really use, but for snapshots, which come more often here.
 var timing = consensus.Timing{Lease: 1500 * time.Millisecond, SnapshotEvery: 2 * time.Second, SnapshotEntries: 40, TrailingEntries: 20, HoldLinger: time.Second}
 
-func nodes() []dc.NodeID {
+func (w *world) nodes() []dc.NodeID {
 	var all []dc.NodeID
-	for i := range replicas {
+	for i := range w.size {
 		all = append(all, dc.NodeID(i+1))
 	}
 	return all
 }
 
 func newWorld(t *testing.T, seed uint64, mut mutation) *world {
+	return newWorldWith(t, seed, mut, replicas, nil)
+}
+
+func newWorldWith(t *testing.T, seed uint64, mut mutation, size int, other guest) *world {
 	w := &world{
+		size: size, other: other,
 		t: t, dir: t.TempDir(), rng: rand.New(rand.NewPCG(seed, 1)), net: newNetwork(rand.New(rand.NewPCG(seed, 2))), mut: mut,
 		disks: map[dc.NodeID]*disk{}, skews: map[dc.NodeID]*atomic.Int64{}, full: map[dc.NodeID]*atomic.Bool{}, procs: map[dc.NodeID]*process{}, ended: map[dc.NodeID]*process{},
 	}
-	for _, n := range nodes() {
+	for _, n := range w.nodes() {
 		w.disks[n] = newDisk(filepath.Join(w.dir, n.String()))
 		w.skews[n], w.full[n] = &atomic.Int64{}, &atomic.Bool{}
 	}
-	for _, n := range nodes() {
+	for _, n := range w.nodes() {
 		w.start(n)
 	}
 	return w
@@ -129,13 +145,16 @@ func (w *world) start(n dc.NodeID) {
 	local := rpc.NewLocal()
 	p.host.Register(local)
 	w.net.set(func() { w.net.nodes[n] = local })
-	p.group, err = p.host.Open(consensus.GroupConfig{ID: group, Dir: disk.dir, Machine: p.machine, Bootstrap: nodes()})
+	p.group, err = p.host.Open(consensus.GroupConfig{ID: group, Dir: disk.dir, Machine: p.machine, Bootstrap: w.nodes()})
 	if err != nil {
 		w.t.Fatal(err)
 	}
 	w.mu.Lock()
 	w.procs[n] = p
 	w.mu.Unlock()
+	if w.other != nil {
+		w.other.started(p, disk)
+	}
 }
 
 // kill ends a node's life at once: nothing that it has not written or sent already comes about. If cut is set the power fails with it.
@@ -167,6 +186,10 @@ func (w *world) bury(n dc.NodeID, cut *rand.Rand) {
 	if p == nil {
 		return
 	}
+	if w.other != nil {
+		closed := w.other.crashed(p, cut != nil)
+		defer closed()
+	}
 	heir, err := w.disks[n].left(cut)
 	if err != nil {
 		w.t.Fatal(err)
@@ -179,7 +202,7 @@ func (w *world) bury(n dc.NodeID, cut *rand.Rand) {
 }
 
 func (w *world) killAll(cut *rand.Rand) {
-	for _, n := range nodes() {
+	for _, n := range w.nodes() {
 		w.kill(n, cut)
 	}
 }
@@ -193,7 +216,7 @@ func (w *world) process(n dc.NodeID) *process {
 // heal takes all faults away and brings the dead back.
 func (w *world) heal() {
 	w.net.heal()
-	for _, n := range nodes() {
+	for _, n := range w.nodes() {
 		if w.process(n) == nil {
 			w.start(n)
 		}
@@ -212,7 +235,7 @@ func (w *world) converge() ([]string, error) {
 		}
 	}
 	var told []string
-	for _, n := range nodes() {
+	for _, n := range w.nodes() {
 		p := w.process(n)
 		told = append(told, fmt.Sprintf("%d lines up to entry %d, %+v", len(p.machine.list()), p.machine.Applied(), p.group.Status()))
 	}
@@ -221,10 +244,10 @@ func (w *world) converge() ([]string, error) {
 
 // led tells whether there is a leader of all nodes as voters that has applied all that was ever committed.
 func (w *world) led() bool {
-	for _, n := range nodes() {
+	for _, n := range w.nodes() {
 		p := w.process(n)
 		members := p.group.Status().Members
-		if !p.group.IsLeader() || len(members) < replicas || slices.ContainsFunc(members, func(m consensus.Member) bool { return !m.Voter }) {
+		if !p.group.IsLeader() || len(members) < w.size || slices.ContainsFunc(members, func(m consensus.Member) bool { return !m.Voter }) {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
@@ -240,7 +263,7 @@ func (w *world) led() bool {
 func (w *world) equal() ([]string, bool) {
 	var first *process
 	var list []string
-	for _, n := range nodes() {
+	for _, n := range w.nodes() {
 		p := w.process(n)
 		if first == nil {
 			first, list = p, p.machine.list()
