@@ -658,6 +658,8 @@ type MetaHeartbeatRequest struct {
 	Blocks          uint64                 `protobuf:"varint,10,opt,name=blocks,proto3" json:"blocks,omitempty"`                     // of /dc/data that the node stores
 	Links           []*AdminLink           `protobuf:"bytes,11,rep,name=links,proto3" json:"links,omitempty"`                        // from this node, that fail or are slow
 	UptimeMs        int64                  `protobuf:"varint,12,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"` // of the daemon
+	Store           *MetaStore             `protobuf:"bytes,20,opt,name=store,proto3" json:"store,omitempty"`
+	Cursor          *MetaCursor            `protobuf:"bytes,21,opt,name=cursor,proto3" json:"cursor,omitempty"` // of the last reply; without one, the reply lists all nodes that are down or full
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -776,6 +778,347 @@ func (x *MetaHeartbeatRequest) GetUptimeMs() int64 {
 	return 0
 }
 
+func (x *MetaHeartbeatRequest) GetStore() *MetaStore {
+	if x != nil {
+		return x.Store
+	}
+	return nil
+}
+
+func (x *MetaHeartbeatRequest) GetCursor() *MetaCursor {
+	if x != nil {
+		return x.Cursor
+	}
+	return nil
+}
+
+// MetaStore is the space of a node's block store.
+type MetaStore struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	UsedBytes     int64                  `protobuf:"varint,1,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
+	FreeBytes     int64                  `protobuf:"varint,2,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
+	Blocks        int64                  `protobuf:"varint,3,opt,name=blocks,proto3" json:"blocks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaStore) Reset() {
+	*x = MetaStore{}
+	mi := &file_meta_service_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaStore) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaStore) ProtoMessage() {}
+
+func (x *MetaStore) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_service_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaStore.ProtoReflect.Descriptor instead.
+func (*MetaStore) Descriptor() ([]byte, []int) {
+	return file_meta_service_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *MetaStore) GetUsedBytes() int64 {
+	if x != nil {
+		return x.UsedBytes
+	}
+	return 0
+}
+
+func (x *MetaStore) GetFreeBytes() int64 {
+	if x != nil {
+		return x.FreeBytes
+	}
+	return 0
+}
+
+func (x *MetaStore) GetBlocks() int64 {
+	if x != nil {
+		return x.Blocks
+	}
+	return 0
+}
+
+// MetaCursor is a position in the changes that one leader has seen. Other leaders answer it with everything.
+type MetaCursor struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Epoch         uint64                 `protobuf:"fixed64,1,opt,name=epoch,proto3" json:"epoch,omitempty"` // random for each term of a leader
+	Sequence      uint64                 `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaCursor) Reset() {
+	*x = MetaCursor{}
+	mi := &file_meta_service_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaCursor) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaCursor) ProtoMessage() {}
+
+func (x *MetaCursor) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_service_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaCursor.ProtoReflect.Descriptor instead.
+func (*MetaCursor) Descriptor() ([]byte, []int) {
+	return file_meta_service_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *MetaCursor) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *MetaCursor) GetSequence() uint64 {
+	if x != nil {
+		return x.Sequence
+	}
+	return 0
+}
+
+type MetaNodeChangesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Cursor        *MetaCursor            `protobuf:"bytes,2,opt,name=cursor,proto3" json:"cursor,omitempty"` // of the last reply; absent: all nodes
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaNodeChangesRequest) Reset() {
+	*x = MetaNodeChangesRequest{}
+	mi := &file_meta_service_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaNodeChangesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaNodeChangesRequest) ProtoMessage() {}
+
+func (x *MetaNodeChangesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_service_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaNodeChangesRequest.ProtoReflect.Descriptor instead.
+func (*MetaNodeChangesRequest) Descriptor() ([]byte, []int) {
+	return file_meta_service_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *MetaNodeChangesRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *MetaNodeChangesRequest) GetCursor() *MetaCursor {
+	if x != nil {
+		return x.Cursor
+	}
+	return nil
+}
+
+type MetaNodeChangesReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Cursor        *MetaCursor            `protobuf:"bytes,1,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	Nodes         []*MetaNodeState       `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaNodeChangesReply) Reset() {
+	*x = MetaNodeChangesReply{}
+	mi := &file_meta_service_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaNodeChangesReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaNodeChangesReply) ProtoMessage() {}
+
+func (x *MetaNodeChangesReply) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_service_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaNodeChangesReply.ProtoReflect.Descriptor instead.
+func (*MetaNodeChangesReply) Descriptor() ([]byte, []int) {
+	return file_meta_service_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *MetaNodeChangesReply) GetCursor() *MetaCursor {
+	if x != nil {
+		return x.Cursor
+	}
+	return nil
+}
+
+func (x *MetaNodeChangesReply) GetNodes() []*MetaNodeState {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+// MetaNodeState is a node's record combined with its heartbeats.
+type MetaNodeState struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Zone          string                 `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
+	Rack          string                 `protobuf:"bytes,4,opt,name=rack,proto3" json:"rack,omitempty"`
+	Up            bool                   `protobuf:"varint,5,opt,name=up,proto3" json:"up,omitempty"`
+	Dead          bool                   `protobuf:"varint,6,opt,name=dead,proto3" json:"dead,omitempty"` // silent for longer than the grace period
+	Drain         bool                   `protobuf:"varint,7,opt,name=drain,proto3" json:"drain,omitempty"`
+	Removed       bool                   `protobuf:"varint,8,opt,name=removed,proto3" json:"removed,omitempty"`
+	Store         *MetaStore             `protobuf:"bytes,9,opt,name=store,proto3" json:"store,omitempty"` // absent if the node has not reported it to this leader
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaNodeState) Reset() {
+	*x = MetaNodeState{}
+	mi := &file_meta_service_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaNodeState) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaNodeState) ProtoMessage() {}
+
+func (x *MetaNodeState) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_service_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaNodeState.ProtoReflect.Descriptor instead.
+func (*MetaNodeState) Descriptor() ([]byte, []int) {
+	return file_meta_service_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *MetaNodeState) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *MetaNodeState) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MetaNodeState) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
+func (x *MetaNodeState) GetRack() string {
+	if x != nil {
+		return x.Rack
+	}
+	return ""
+}
+
+func (x *MetaNodeState) GetUp() bool {
+	if x != nil {
+		return x.Up
+	}
+	return false
+}
+
+func (x *MetaNodeState) GetDead() bool {
+	if x != nil {
+		return x.Dead
+	}
+	return false
+}
+
+func (x *MetaNodeState) GetDrain() bool {
+	if x != nil {
+		return x.Drain
+	}
+	return false
+}
+
+func (x *MetaNodeState) GetRemoved() bool {
+	if x != nil {
+		return x.Removed
+	}
+	return false
+}
+
+func (x *MetaNodeState) GetStore() *MetaStore {
+	if x != nil {
+		return x.Store
+	}
+	return nil
+}
+
 // MetaReplicaState is one replica as its node sees it.
 type MetaReplicaState struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -796,7 +1139,7 @@ type MetaReplicaState struct {
 
 func (x *MetaReplicaState) Reset() {
 	*x = MetaReplicaState{}
-	mi := &file_meta_service_proto_msgTypes[10]
+	mi := &file_meta_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -808,7 +1151,7 @@ func (x *MetaReplicaState) String() string {
 func (*MetaReplicaState) ProtoMessage() {}
 
 func (x *MetaReplicaState) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[10]
+	mi := &file_meta_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -821,7 +1164,7 @@ func (x *MetaReplicaState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaReplicaState.ProtoReflect.Descriptor instead.
 func (*MetaReplicaState) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{10}
+	return file_meta_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *MetaReplicaState) GetGroup() uint64 {
@@ -911,7 +1254,7 @@ type MetaMember struct {
 
 func (x *MetaMember) Reset() {
 	*x = MetaMember{}
-	mi := &file_meta_service_proto_msgTypes[11]
+	mi := &file_meta_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -923,7 +1266,7 @@ func (x *MetaMember) String() string {
 func (*MetaMember) ProtoMessage() {}
 
 func (x *MetaMember) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[11]
+	mi := &file_meta_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -936,7 +1279,7 @@ func (x *MetaMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMember.ProtoReflect.Descriptor instead.
 func (*MetaMember) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{11}
+	return file_meta_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MetaMember) GetNode() uint64 {
@@ -954,20 +1297,24 @@ func (x *MetaMember) GetVoter() bool {
 }
 
 type MetaHeartbeatReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	MapVersion    uint64                 `protobuf:"varint,1,opt,name=map_version,json=mapVersion,proto3" json:"map_version,omitempty"`
-	Removed       bool                   `protobuf:"varint,2,opt,name=removed,proto3" json:"removed,omitempty"`                             // the node is no longer of this cluster
-	Moves         []*MetaMove            `protobuf:"bytes,3,rep,name=moves,proto3" json:"moves,omitempty"`                                  // leaderships that the node should hand over
-	FullNodes     []uint64               `protobuf:"varint,5,rep,packed,name=full_nodes,json=fullNodes,proto3" json:"full_nodes,omitempty"` // nodes whose disk has reached its reserve
-	DownNodes     []uint64               `protobuf:"varint,6,rep,packed,name=down_nodes,json=downNodes,proto3" json:"down_nodes,omitempty"` // nodes that have not been heard of lately
-	Drop          []uint64               `protobuf:"varint,4,rep,packed,name=drop,proto3" json:"drop,omitempty"`                            // groups that work without the replica that the node has: it may be destroyed
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	MapVersion uint64                 `protobuf:"varint,1,opt,name=map_version,json=mapVersion,proto3" json:"map_version,omitempty"`
+	Removed    bool                   `protobuf:"varint,2,opt,name=removed,proto3" json:"removed,omitempty"`                             // the node is no longer of this cluster
+	Moves      []*MetaMove            `protobuf:"bytes,3,rep,name=moves,proto3" json:"moves,omitempty"`                                  // leaderships that the node should hand over
+	FullNodes  []uint64               `protobuf:"varint,5,rep,packed,name=full_nodes,json=fullNodes,proto3" json:"full_nodes,omitempty"` // nodes whose disk has reached its reserve
+	DownNodes  []uint64               `protobuf:"varint,6,rep,packed,name=down_nodes,json=downNodes,proto3" json:"down_nodes,omitempty"` // nodes that have not been heard of lately
+	Drop       []uint64               `protobuf:"varint,4,rep,packed,name=drop,proto3" json:"drop,omitempty"`                            // groups that work without the replica that the node has: it may be destroyed
+	Cursor     *MetaCursor            `protobuf:"bytes,20,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	// If partial, full_nodes and down_nodes cover only changed_nodes; other nodes are as at the request's cursor.
+	Partial       bool     `protobuf:"varint,21,opt,name=partial,proto3" json:"partial,omitempty"`
+	ChangedNodes  []uint64 `protobuf:"varint,22,rep,packed,name=changed_nodes,json=changedNodes,proto3" json:"changed_nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetaHeartbeatReply) Reset() {
 	*x = MetaHeartbeatReply{}
-	mi := &file_meta_service_proto_msgTypes[12]
+	mi := &file_meta_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -979,7 +1326,7 @@ func (x *MetaHeartbeatReply) String() string {
 func (*MetaHeartbeatReply) ProtoMessage() {}
 
 func (x *MetaHeartbeatReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[12]
+	mi := &file_meta_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -992,7 +1339,7 @@ func (x *MetaHeartbeatReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaHeartbeatReply.ProtoReflect.Descriptor instead.
 func (*MetaHeartbeatReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{12}
+	return file_meta_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MetaHeartbeatReply) GetMapVersion() uint64 {
@@ -1037,6 +1384,27 @@ func (x *MetaHeartbeatReply) GetDrop() []uint64 {
 	return nil
 }
 
+func (x *MetaHeartbeatReply) GetCursor() *MetaCursor {
+	if x != nil {
+		return x.Cursor
+	}
+	return nil
+}
+
+func (x *MetaHeartbeatReply) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
+}
+
+func (x *MetaHeartbeatReply) GetChangedNodes() []uint64 {
+	if x != nil {
+		return x.ChangedNodes
+	}
+	return nil
+}
+
 type MetaMove struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
@@ -1047,7 +1415,7 @@ type MetaMove struct {
 
 func (x *MetaMove) Reset() {
 	*x = MetaMove{}
-	mi := &file_meta_service_proto_msgTypes[13]
+	mi := &file_meta_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1059,7 +1427,7 @@ func (x *MetaMove) String() string {
 func (*MetaMove) ProtoMessage() {}
 
 func (x *MetaMove) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[13]
+	mi := &file_meta_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1072,7 +1440,7 @@ func (x *MetaMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMove.ProtoReflect.Descriptor instead.
 func (*MetaMove) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{13}
+	return file_meta_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MetaMove) GetGroup() uint64 {
@@ -1092,13 +1460,14 @@ func (x *MetaMove) GetTo() uint64 {
 type MetaWatchRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	KnownVersion  uint64                 `protobuf:"varint,2,opt,name=known_version,json=knownVersion,proto3" json:"known_version,omitempty"` // of the caller's map: the stream may then begin with the newer records and no reset
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetaWatchRequest) Reset() {
 	*x = MetaWatchRequest{}
-	mi := &file_meta_service_proto_msgTypes[14]
+	mi := &file_meta_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1110,7 +1479,7 @@ func (x *MetaWatchRequest) String() string {
 func (*MetaWatchRequest) ProtoMessage() {}
 
 func (x *MetaWatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[14]
+	mi := &file_meta_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1123,7 +1492,7 @@ func (x *MetaWatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaWatchRequest.ProtoReflect.Descriptor instead.
 func (*MetaWatchRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{14}
+	return file_meta_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MetaWatchRequest) GetHeader() *Header {
@@ -1131,6 +1500,13 @@ func (x *MetaWatchRequest) GetHeader() *Header {
 		return x.Header
 	}
 	return nil
+}
+
+func (x *MetaWatchRequest) GetKnownVersion() uint64 {
+	if x != nil {
+		return x.KnownVersion
+	}
+	return 0
 }
 
 // MetaWatchReply is the whole map first (reset), then changed records.
@@ -1144,7 +1520,7 @@ type MetaWatchReply struct {
 
 func (x *MetaWatchReply) Reset() {
 	*x = MetaWatchReply{}
-	mi := &file_meta_service_proto_msgTypes[15]
+	mi := &file_meta_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1156,7 +1532,7 @@ func (x *MetaWatchReply) String() string {
 func (*MetaWatchReply) ProtoMessage() {}
 
 func (x *MetaWatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[15]
+	mi := &file_meta_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1169,7 +1545,7 @@ func (x *MetaWatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaWatchReply.ProtoReflect.Descriptor instead.
 func (*MetaWatchReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{15}
+	return file_meta_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *MetaWatchReply) GetReset_() bool {
@@ -1189,13 +1565,14 @@ func (x *MetaWatchReply) GetMap() *MetaMap {
 type MetaStatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	OnlyNode      string                 `protobuf:"bytes,2,opt,name=only_node,json=onlyNode,proto3" json:"only_node,omitempty"` // a name: the reply may leave out all other nodes, the groups and the links
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetaStatusRequest) Reset() {
 	*x = MetaStatusRequest{}
-	mi := &file_meta_service_proto_msgTypes[16]
+	mi := &file_meta_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1207,7 +1584,7 @@ func (x *MetaStatusRequest) String() string {
 func (*MetaStatusRequest) ProtoMessage() {}
 
 func (x *MetaStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[16]
+	mi := &file_meta_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1220,7 +1597,7 @@ func (x *MetaStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaStatusRequest.ProtoReflect.Descriptor instead.
 func (*MetaStatusRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{16}
+	return file_meta_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *MetaStatusRequest) GetHeader() *Header {
@@ -1228,6 +1605,13 @@ func (x *MetaStatusRequest) GetHeader() *Header {
 		return x.Header
 	}
 	return nil
+}
+
+func (x *MetaStatusRequest) GetOnlyNode() string {
+	if x != nil {
+		return x.OnlyNode
+	}
+	return ""
 }
 
 type MetaStatusReply struct {
@@ -1242,7 +1626,7 @@ type MetaStatusReply struct {
 
 func (x *MetaStatusReply) Reset() {
 	*x = MetaStatusReply{}
-	mi := &file_meta_service_proto_msgTypes[17]
+	mi := &file_meta_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1254,7 +1638,7 @@ func (x *MetaStatusReply) String() string {
 func (*MetaStatusReply) ProtoMessage() {}
 
 func (x *MetaStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[17]
+	mi := &file_meta_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1267,7 +1651,7 @@ func (x *MetaStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaStatusReply.ProtoReflect.Descriptor instead.
 func (*MetaStatusReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{17}
+	return file_meta_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MetaStatusReply) GetCluster() string {
@@ -1309,7 +1693,7 @@ type MetaMintTokenRequest struct {
 
 func (x *MetaMintTokenRequest) Reset() {
 	*x = MetaMintTokenRequest{}
-	mi := &file_meta_service_proto_msgTypes[18]
+	mi := &file_meta_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1321,7 +1705,7 @@ func (x *MetaMintTokenRequest) String() string {
 func (*MetaMintTokenRequest) ProtoMessage() {}
 
 func (x *MetaMintTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[18]
+	mi := &file_meta_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1334,7 +1718,7 @@ func (x *MetaMintTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMintTokenRequest.ProtoReflect.Descriptor instead.
 func (*MetaMintTokenRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{18}
+	return file_meta_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *MetaMintTokenRequest) GetHeader() *Header {
@@ -1368,7 +1752,7 @@ type MetaMintTokenReply struct {
 
 func (x *MetaMintTokenReply) Reset() {
 	*x = MetaMintTokenReply{}
-	mi := &file_meta_service_proto_msgTypes[19]
+	mi := &file_meta_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1380,7 +1764,7 @@ func (x *MetaMintTokenReply) String() string {
 func (*MetaMintTokenReply) ProtoMessage() {}
 
 func (x *MetaMintTokenReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[19]
+	mi := &file_meta_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1393,7 +1777,7 @@ func (x *MetaMintTokenReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMintTokenReply.ProtoReflect.Descriptor instead.
 func (*MetaMintTokenReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{19}
+	return file_meta_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *MetaMintTokenReply) GetExpiresMs() int64 {
@@ -1424,7 +1808,7 @@ type MetaAdmitRequest struct {
 
 func (x *MetaAdmitRequest) Reset() {
 	*x = MetaAdmitRequest{}
-	mi := &file_meta_service_proto_msgTypes[20]
+	mi := &file_meta_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1436,7 +1820,7 @@ func (x *MetaAdmitRequest) String() string {
 func (*MetaAdmitRequest) ProtoMessage() {}
 
 func (x *MetaAdmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[20]
+	mi := &file_meta_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1449,7 +1833,7 @@ func (x *MetaAdmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAdmitRequest.ProtoReflect.Descriptor instead.
 func (*MetaAdmitRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{20}
+	return file_meta_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MetaAdmitRequest) GetHeader() *Header {
@@ -1508,7 +1892,7 @@ type MetaAdmitReply struct {
 
 func (x *MetaAdmitReply) Reset() {
 	*x = MetaAdmitReply{}
-	mi := &file_meta_service_proto_msgTypes[21]
+	mi := &file_meta_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1520,7 +1904,7 @@ func (x *MetaAdmitReply) String() string {
 func (*MetaAdmitReply) ProtoMessage() {}
 
 func (x *MetaAdmitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[21]
+	mi := &file_meta_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1533,7 +1917,7 @@ func (x *MetaAdmitReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAdmitReply.ProtoReflect.Descriptor instead.
 func (*MetaAdmitReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{21}
+	return file_meta_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MetaAdmitReply) GetCluster() string {
@@ -1591,7 +1975,7 @@ type MetaSetNodeRequest struct {
 
 func (x *MetaSetNodeRequest) Reset() {
 	*x = MetaSetNodeRequest{}
-	mi := &file_meta_service_proto_msgTypes[22]
+	mi := &file_meta_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1603,7 +1987,7 @@ func (x *MetaSetNodeRequest) String() string {
 func (*MetaSetNodeRequest) ProtoMessage() {}
 
 func (x *MetaSetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[22]
+	mi := &file_meta_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1616,7 +2000,7 @@ func (x *MetaSetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSetNodeRequest.ProtoReflect.Descriptor instead.
 func (*MetaSetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{22}
+	return file_meta_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *MetaSetNodeRequest) GetHeader() *Header {
@@ -1663,7 +2047,7 @@ type MetaSetNodeReply struct {
 
 func (x *MetaSetNodeReply) Reset() {
 	*x = MetaSetNodeReply{}
-	mi := &file_meta_service_proto_msgTypes[23]
+	mi := &file_meta_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1675,7 +2059,7 @@ func (x *MetaSetNodeReply) String() string {
 func (*MetaSetNodeReply) ProtoMessage() {}
 
 func (x *MetaSetNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[23]
+	mi := &file_meta_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1688,7 +2072,7 @@ func (x *MetaSetNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSetNodeReply.ProtoReflect.Descriptor instead.
 func (*MetaSetNodeReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{23}
+	return file_meta_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *MetaSetNodeReply) GetNode() *MetaMapNode {
@@ -1708,7 +2092,7 @@ type MetaRemoveNodeRequest struct {
 
 func (x *MetaRemoveNodeRequest) Reset() {
 	*x = MetaRemoveNodeRequest{}
-	mi := &file_meta_service_proto_msgTypes[24]
+	mi := &file_meta_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1720,7 +2104,7 @@ func (x *MetaRemoveNodeRequest) String() string {
 func (*MetaRemoveNodeRequest) ProtoMessage() {}
 
 func (x *MetaRemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[24]
+	mi := &file_meta_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1733,7 +2117,7 @@ func (x *MetaRemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*MetaRemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{24}
+	return file_meta_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *MetaRemoveNodeRequest) GetHeader() *Header {
@@ -1759,7 +2143,7 @@ type MetaRemoveNodeReply struct {
 
 func (x *MetaRemoveNodeReply) Reset() {
 	*x = MetaRemoveNodeReply{}
-	mi := &file_meta_service_proto_msgTypes[25]
+	mi := &file_meta_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1771,7 +2155,7 @@ func (x *MetaRemoveNodeReply) String() string {
 func (*MetaRemoveNodeReply) ProtoMessage() {}
 
 func (x *MetaRemoveNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[25]
+	mi := &file_meta_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1784,7 +2168,7 @@ func (x *MetaRemoveNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRemoveNodeReply.ProtoReflect.Descriptor instead.
 func (*MetaRemoveNodeReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{25}
+	return file_meta_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *MetaRemoveNodeReply) GetNode() *MetaMapNode {
@@ -1809,7 +2193,7 @@ type MetaMoveGroupRequest struct {
 
 func (x *MetaMoveGroupRequest) Reset() {
 	*x = MetaMoveGroupRequest{}
-	mi := &file_meta_service_proto_msgTypes[26]
+	mi := &file_meta_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1821,7 +2205,7 @@ func (x *MetaMoveGroupRequest) String() string {
 func (*MetaMoveGroupRequest) ProtoMessage() {}
 
 func (x *MetaMoveGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[26]
+	mi := &file_meta_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1834,7 +2218,7 @@ func (x *MetaMoveGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMoveGroupRequest.ProtoReflect.Descriptor instead.
 func (*MetaMoveGroupRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{26}
+	return file_meta_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *MetaMoveGroupRequest) GetHeader() *Header {
@@ -1894,7 +2278,7 @@ type MetaMoveGroupReply struct {
 
 func (x *MetaMoveGroupReply) Reset() {
 	*x = MetaMoveGroupReply{}
-	mi := &file_meta_service_proto_msgTypes[27]
+	mi := &file_meta_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1906,7 +2290,7 @@ func (x *MetaMoveGroupReply) String() string {
 func (*MetaMoveGroupReply) ProtoMessage() {}
 
 func (x *MetaMoveGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[27]
+	mi := &file_meta_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1919,7 +2303,7 @@ func (x *MetaMoveGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMoveGroupReply.ProtoReflect.Descriptor instead.
 func (*MetaMoveGroupReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{27}
+	return file_meta_service_proto_rawDescGZIP(), []int{32}
 }
 
 type MetaGroupStartedRequest struct {
@@ -1932,7 +2316,7 @@ type MetaGroupStartedRequest struct {
 
 func (x *MetaGroupStartedRequest) Reset() {
 	*x = MetaGroupStartedRequest{}
-	mi := &file_meta_service_proto_msgTypes[28]
+	mi := &file_meta_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1944,7 +2328,7 @@ func (x *MetaGroupStartedRequest) String() string {
 func (*MetaGroupStartedRequest) ProtoMessage() {}
 
 func (x *MetaGroupStartedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[28]
+	mi := &file_meta_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1957,7 +2341,7 @@ func (x *MetaGroupStartedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroupStartedRequest.ProtoReflect.Descriptor instead.
 func (*MetaGroupStartedRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{28}
+	return file_meta_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *MetaGroupStartedRequest) GetHeader() *Header {
@@ -1982,7 +2366,7 @@ type MetaGroupStartedReply struct {
 
 func (x *MetaGroupStartedReply) Reset() {
 	*x = MetaGroupStartedReply{}
-	mi := &file_meta_service_proto_msgTypes[29]
+	mi := &file_meta_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1994,7 +2378,7 @@ func (x *MetaGroupStartedReply) String() string {
 func (*MetaGroupStartedReply) ProtoMessage() {}
 
 func (x *MetaGroupStartedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[29]
+	mi := &file_meta_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2007,7 +2391,7 @@ func (x *MetaGroupStartedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroupStartedReply.ProtoReflect.Descriptor instead.
 func (*MetaGroupStartedReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{29}
+	return file_meta_service_proto_rawDescGZIP(), []int{34}
 }
 
 type MetaDescriptor struct {
@@ -2027,7 +2411,7 @@ type MetaDescriptor struct {
 
 func (x *MetaDescriptor) Reset() {
 	*x = MetaDescriptor{}
-	mi := &file_meta_service_proto_msgTypes[30]
+	mi := &file_meta_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2039,7 +2423,7 @@ func (x *MetaDescriptor) String() string {
 func (*MetaDescriptor) ProtoMessage() {}
 
 func (x *MetaDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[30]
+	mi := &file_meta_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2052,7 +2436,7 @@ func (x *MetaDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDescriptor.ProtoReflect.Descriptor instead.
 func (*MetaDescriptor) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{30}
+	return file_meta_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MetaDescriptor) GetKind() string {
@@ -2130,7 +2514,7 @@ type MetaCreateDescriptorRequest struct {
 
 func (x *MetaCreateDescriptorRequest) Reset() {
 	*x = MetaCreateDescriptorRequest{}
-	mi := &file_meta_service_proto_msgTypes[31]
+	mi := &file_meta_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2142,7 +2526,7 @@ func (x *MetaCreateDescriptorRequest) String() string {
 func (*MetaCreateDescriptorRequest) ProtoMessage() {}
 
 func (x *MetaCreateDescriptorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[31]
+	mi := &file_meta_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2155,7 +2539,7 @@ func (x *MetaCreateDescriptorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaCreateDescriptorRequest.ProtoReflect.Descriptor instead.
 func (*MetaCreateDescriptorRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{31}
+	return file_meta_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MetaCreateDescriptorRequest) GetHeader() *Header {
@@ -2197,7 +2581,7 @@ type MetaDescriptorRequest struct {
 
 func (x *MetaDescriptorRequest) Reset() {
 	*x = MetaDescriptorRequest{}
-	mi := &file_meta_service_proto_msgTypes[32]
+	mi := &file_meta_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2209,7 +2593,7 @@ func (x *MetaDescriptorRequest) String() string {
 func (*MetaDescriptorRequest) ProtoMessage() {}
 
 func (x *MetaDescriptorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[32]
+	mi := &file_meta_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2222,7 +2606,7 @@ func (x *MetaDescriptorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDescriptorRequest.ProtoReflect.Descriptor instead.
 func (*MetaDescriptorRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{32}
+	return file_meta_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *MetaDescriptorRequest) GetHeader() *Header {
@@ -2255,7 +2639,7 @@ type MetaDescriptorReply struct {
 
 func (x *MetaDescriptorReply) Reset() {
 	*x = MetaDescriptorReply{}
-	mi := &file_meta_service_proto_msgTypes[33]
+	mi := &file_meta_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2267,7 +2651,7 @@ func (x *MetaDescriptorReply) String() string {
 func (*MetaDescriptorReply) ProtoMessage() {}
 
 func (x *MetaDescriptorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[33]
+	mi := &file_meta_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2280,7 +2664,7 @@ func (x *MetaDescriptorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDescriptorReply.ProtoReflect.Descriptor instead.
 func (*MetaDescriptorReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{33}
+	return file_meta_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MetaDescriptorReply) GetDescriptor_() *MetaDescriptor {
@@ -2302,7 +2686,7 @@ type MetaListDescriptorsRequest struct {
 
 func (x *MetaListDescriptorsRequest) Reset() {
 	*x = MetaListDescriptorsRequest{}
-	mi := &file_meta_service_proto_msgTypes[34]
+	mi := &file_meta_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2314,7 +2698,7 @@ func (x *MetaListDescriptorsRequest) String() string {
 func (*MetaListDescriptorsRequest) ProtoMessage() {}
 
 func (x *MetaListDescriptorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[34]
+	mi := &file_meta_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2327,7 +2711,7 @@ func (x *MetaListDescriptorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaListDescriptorsRequest.ProtoReflect.Descriptor instead.
 func (*MetaListDescriptorsRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{34}
+	return file_meta_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *MetaListDescriptorsRequest) GetHeader() *Header {
@@ -2367,7 +2751,7 @@ type MetaListDescriptorsReply struct {
 
 func (x *MetaListDescriptorsReply) Reset() {
 	*x = MetaListDescriptorsReply{}
-	mi := &file_meta_service_proto_msgTypes[35]
+	mi := &file_meta_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2379,7 +2763,7 @@ func (x *MetaListDescriptorsReply) String() string {
 func (*MetaListDescriptorsReply) ProtoMessage() {}
 
 func (x *MetaListDescriptorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[35]
+	mi := &file_meta_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2392,7 +2776,7 @@ func (x *MetaListDescriptorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaListDescriptorsReply.ProtoReflect.Descriptor instead.
 func (*MetaListDescriptorsReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{35}
+	return file_meta_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MetaListDescriptorsReply) GetDescriptors() []*MetaDescriptor {
@@ -2417,7 +2801,7 @@ type MetaSetPermRequest struct {
 
 func (x *MetaSetPermRequest) Reset() {
 	*x = MetaSetPermRequest{}
-	mi := &file_meta_service_proto_msgTypes[36]
+	mi := &file_meta_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2429,7 +2813,7 @@ func (x *MetaSetPermRequest) String() string {
 func (*MetaSetPermRequest) ProtoMessage() {}
 
 func (x *MetaSetPermRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[36]
+	mi := &file_meta_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2442,7 +2826,7 @@ func (x *MetaSetPermRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSetPermRequest.ProtoReflect.Descriptor instead.
 func (*MetaSetPermRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{36}
+	return file_meta_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MetaSetPermRequest) GetHeader() *Header {
@@ -2498,7 +2882,7 @@ type MetaDropRequest struct {
 
 func (x *MetaDropRequest) Reset() {
 	*x = MetaDropRequest{}
-	mi := &file_meta_service_proto_msgTypes[37]
+	mi := &file_meta_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2510,7 +2894,7 @@ func (x *MetaDropRequest) String() string {
 func (*MetaDropRequest) ProtoMessage() {}
 
 func (x *MetaDropRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[37]
+	mi := &file_meta_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2523,7 +2907,7 @@ func (x *MetaDropRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDropRequest.ProtoReflect.Descriptor instead.
 func (*MetaDropRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{37}
+	return file_meta_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *MetaDropRequest) GetHeader() *Header {
@@ -2555,7 +2939,7 @@ type MetaDropReply struct {
 
 func (x *MetaDropReply) Reset() {
 	*x = MetaDropReply{}
-	mi := &file_meta_service_proto_msgTypes[38]
+	mi := &file_meta_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2567,7 +2951,7 @@ func (x *MetaDropReply) String() string {
 func (*MetaDropReply) ProtoMessage() {}
 
 func (x *MetaDropReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[38]
+	mi := &file_meta_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2580,7 +2964,7 @@ func (x *MetaDropReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDropReply.ProtoReflect.Descriptor instead.
 func (*MetaDropReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{38}
+	return file_meta_service_proto_rawDescGZIP(), []int{43}
 }
 
 type MetaGroupsRequest struct {
@@ -2593,7 +2977,7 @@ type MetaGroupsRequest struct {
 
 func (x *MetaGroupsRequest) Reset() {
 	*x = MetaGroupsRequest{}
-	mi := &file_meta_service_proto_msgTypes[39]
+	mi := &file_meta_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2605,7 +2989,7 @@ func (x *MetaGroupsRequest) String() string {
 func (*MetaGroupsRequest) ProtoMessage() {}
 
 func (x *MetaGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[39]
+	mi := &file_meta_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2618,7 +3002,7 @@ func (x *MetaGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroupsRequest.ProtoReflect.Descriptor instead.
 func (*MetaGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{39}
+	return file_meta_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *MetaGroupsRequest) GetHeader() *Header {
@@ -2646,7 +3030,7 @@ type MetaGroupsReply struct {
 
 func (x *MetaGroupsReply) Reset() {
 	*x = MetaGroupsReply{}
-	mi := &file_meta_service_proto_msgTypes[40]
+	mi := &file_meta_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2658,7 +3042,7 @@ func (x *MetaGroupsReply) String() string {
 func (*MetaGroupsReply) ProtoMessage() {}
 
 func (x *MetaGroupsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[40]
+	mi := &file_meta_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2671,7 +3055,7 @@ func (x *MetaGroupsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroupsReply.ProtoReflect.Descriptor instead.
 func (*MetaGroupsReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{40}
+	return file_meta_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *MetaGroupsReply) GetGroups() []uint64 {
@@ -2754,7 +3138,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"-\n" +
 	"\x11MetaRegisterReply\x12\x18\n" +
-	"\acluster\x18\x01 \x01(\tR\acluster\"\x9a\x03\n" +
+	"\acluster\x18\x01 \x01(\tR\acluster\"\xed\x03\n" +
 	"\x14MetaHeartbeatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -2770,7 +3154,35 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x06blocks\x18\n" +
 	" \x01(\x04R\x06blocks\x12&\n" +
 	"\x05links\x18\v \x03(\v2\x10.dc.v1.AdminLinkR\x05links\x12\x1b\n" +
-	"\tuptime_ms\x18\f \x01(\x03R\buptimeMs\"\xd0\x02\n" +
+	"\tuptime_ms\x18\f \x01(\x03R\buptimeMs\x12&\n" +
+	"\x05store\x18\x14 \x01(\v2\x10.dc.v1.MetaStoreR\x05store\x12)\n" +
+	"\x06cursor\x18\x15 \x01(\v2\x11.dc.v1.MetaCursorR\x06cursor\"a\n" +
+	"\tMetaStore\x12\x1d\n" +
+	"\n" +
+	"used_bytes\x18\x01 \x01(\x03R\tusedBytes\x12\x1d\n" +
+	"\n" +
+	"free_bytes\x18\x02 \x01(\x03R\tfreeBytes\x12\x16\n" +
+	"\x06blocks\x18\x03 \x01(\x03R\x06blocks\">\n" +
+	"\n" +
+	"MetaCursor\x12\x14\n" +
+	"\x05epoch\x18\x01 \x01(\x06R\x05epoch\x12\x1a\n" +
+	"\bsequence\x18\x02 \x01(\x04R\bsequence\"j\n" +
+	"\x16MetaNodeChangesRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12)\n" +
+	"\x06cursor\x18\x02 \x01(\v2\x11.dc.v1.MetaCursorR\x06cursor\"m\n" +
+	"\x14MetaNodeChangesReply\x12)\n" +
+	"\x06cursor\x18\x01 \x01(\v2\x11.dc.v1.MetaCursorR\x06cursor\x12*\n" +
+	"\x05nodes\x18\x02 \x03(\v2\x14.dc.v1.MetaNodeStateR\x05nodes\"\xd7\x01\n" +
+	"\rMetaNodeState\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
+	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x12\n" +
+	"\x04rack\x18\x04 \x01(\tR\x04rack\x12\x0e\n" +
+	"\x02up\x18\x05 \x01(\bR\x02up\x12\x12\n" +
+	"\x04dead\x18\x06 \x01(\bR\x04dead\x12\x14\n" +
+	"\x05drain\x18\a \x01(\bR\x05drain\x12\x18\n" +
+	"\aremoved\x18\b \x01(\bR\aremoved\x12&\n" +
+	"\x05store\x18\t \x01(\v2\x10.dc.v1.MetaStoreR\x05store\"\xd0\x02\n" +
 	"\x10MetaReplicaState\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\x04R\x06leader\x12\x12\n" +
@@ -2790,7 +3202,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\n" +
 	"MetaMember\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x14\n" +
-	"\x05voter\x18\x02 \x01(\bR\x05voter\"\xc8\x01\n" +
+	"\x05voter\x18\x02 \x01(\bR\x05voter\"\xb2\x02\n" +
 	"\x12MetaHeartbeatReply\x12\x1f\n" +
 	"\vmap_version\x18\x01 \x01(\x04R\n" +
 	"mapVersion\x12\x18\n" +
@@ -2800,17 +3212,22 @@ const file_meta_service_proto_rawDesc = "" +
 	"full_nodes\x18\x05 \x03(\x04R\tfullNodes\x12\x1d\n" +
 	"\n" +
 	"down_nodes\x18\x06 \x03(\x04R\tdownNodes\x12\x12\n" +
-	"\x04drop\x18\x04 \x03(\x04R\x04drop\"0\n" +
+	"\x04drop\x18\x04 \x03(\x04R\x04drop\x12)\n" +
+	"\x06cursor\x18\x14 \x01(\v2\x11.dc.v1.MetaCursorR\x06cursor\x12\x18\n" +
+	"\apartial\x18\x15 \x01(\bR\apartial\x12#\n" +
+	"\rchanged_nodes\x18\x16 \x03(\x04R\fchangedNodes\"0\n" +
 	"\bMetaMove\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x0e\n" +
-	"\x02to\x18\x02 \x01(\x04R\x02to\"9\n" +
+	"\x02to\x18\x02 \x01(\x04R\x02to\"^\n" +
 	"\x10MetaWatchRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"H\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12#\n" +
+	"\rknown_version\x18\x02 \x01(\x04R\fknownVersion\"H\n" +
 	"\x0eMetaWatchReply\x12\x14\n" +
 	"\x05reset\x18\x01 \x01(\bR\x05reset\x12 \n" +
-	"\x03map\x18\x02 \x01(\v2\x0e.dc.v1.MetaMapR\x03map\":\n" +
+	"\x03map\x18\x02 \x01(\v2\x0e.dc.v1.MetaMapR\x03map\"W\n" +
 	"\x11MetaStatusRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xa6\x01\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1b\n" +
+	"\tonly_node\x18\x02 \x01(\tR\bonlyNode\"\xa6\x01\n" +
 	"\x0fMetaStatusReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12&\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x10.dc.v1.AdminNodeR\x05nodes\x12)\n" +
@@ -2922,13 +3339,14 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x0fMetaGroupsReply\x12\x16\n" +
 	"\x06groups\x18\x01 \x03(\x04R\x06groups\x12\x16\n" +
 	"\x06coming\x18\x02 \x01(\bR\x06coming\x12\x14\n" +
-	"\x05nodes\x18\x03 \x01(\rR\x05nodes2\x90\n" +
+	"\x05nodes\x18\x03 \x01(\rR\x05nodes2\xdb\n" +
 	"\n" +
 	"\x04Meta\x12@\n" +
 	"\bRegister\x12\x1a.dc.v1.MetaRegisterRequest\x1a\x18.dc.v1.MetaRegisterReply\x12C\n" +
 	"\tHeartbeat\x12\x1b.dc.v1.MetaHeartbeatRequest\x1a\x19.dc.v1.MetaHeartbeatReply\x129\n" +
 	"\x05Watch\x12\x17.dc.v1.MetaWatchRequest\x1a\x15.dc.v1.MetaWatchReply0\x01\x12:\n" +
-	"\x06Status\x12\x18.dc.v1.MetaStatusRequest\x1a\x16.dc.v1.MetaStatusReply\x12C\n" +
+	"\x06Status\x12\x18.dc.v1.MetaStatusRequest\x1a\x16.dc.v1.MetaStatusReply\x12I\n" +
+	"\vNodeChanges\x12\x1d.dc.v1.MetaNodeChangesRequest\x1a\x1b.dc.v1.MetaNodeChangesReply\x12C\n" +
 	"\tMintToken\x12\x1b.dc.v1.MetaMintTokenRequest\x1a\x19.dc.v1.MetaMintTokenReply\x127\n" +
 	"\x05Admit\x12\x17.dc.v1.MetaAdmitRequest\x1a\x15.dc.v1.MetaAdmitReply\x12=\n" +
 	"\aSetNode\x12\x19.dc.v1.MetaSetNodeRequest\x1a\x17.dc.v1.MetaSetNodeReply\x12F\n" +
@@ -2964,7 +3382,7 @@ func file_meta_service_proto_rawDescGZIP() []byte {
 	return file_meta_service_proto_rawDescData
 }
 
-var file_meta_service_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_meta_service_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
 var file_meta_service_proto_goTypes = []any{
 	(*ClockRequest)(nil),                // 0: dc.v1.ClockRequest
 	(*ClockReply)(nil),                  // 1: dc.v1.ClockReply
@@ -2976,131 +3394,146 @@ var file_meta_service_proto_goTypes = []any{
 	(*MetaRegisterRequest)(nil),         // 7: dc.v1.MetaRegisterRequest
 	(*MetaRegisterReply)(nil),           // 8: dc.v1.MetaRegisterReply
 	(*MetaHeartbeatRequest)(nil),        // 9: dc.v1.MetaHeartbeatRequest
-	(*MetaReplicaState)(nil),            // 10: dc.v1.MetaReplicaState
-	(*MetaMember)(nil),                  // 11: dc.v1.MetaMember
-	(*MetaHeartbeatReply)(nil),          // 12: dc.v1.MetaHeartbeatReply
-	(*MetaMove)(nil),                    // 13: dc.v1.MetaMove
-	(*MetaWatchRequest)(nil),            // 14: dc.v1.MetaWatchRequest
-	(*MetaWatchReply)(nil),              // 15: dc.v1.MetaWatchReply
-	(*MetaStatusRequest)(nil),           // 16: dc.v1.MetaStatusRequest
-	(*MetaStatusReply)(nil),             // 17: dc.v1.MetaStatusReply
-	(*MetaMintTokenRequest)(nil),        // 18: dc.v1.MetaMintTokenRequest
-	(*MetaMintTokenReply)(nil),          // 19: dc.v1.MetaMintTokenReply
-	(*MetaAdmitRequest)(nil),            // 20: dc.v1.MetaAdmitRequest
-	(*MetaAdmitReply)(nil),              // 21: dc.v1.MetaAdmitReply
-	(*MetaSetNodeRequest)(nil),          // 22: dc.v1.MetaSetNodeRequest
-	(*MetaSetNodeReply)(nil),            // 23: dc.v1.MetaSetNodeReply
-	(*MetaRemoveNodeRequest)(nil),       // 24: dc.v1.MetaRemoveNodeRequest
-	(*MetaRemoveNodeReply)(nil),         // 25: dc.v1.MetaRemoveNodeReply
-	(*MetaMoveGroupRequest)(nil),        // 26: dc.v1.MetaMoveGroupRequest
-	(*MetaMoveGroupReply)(nil),          // 27: dc.v1.MetaMoveGroupReply
-	(*MetaGroupStartedRequest)(nil),     // 28: dc.v1.MetaGroupStartedRequest
-	(*MetaGroupStartedReply)(nil),       // 29: dc.v1.MetaGroupStartedReply
-	(*MetaDescriptor)(nil),              // 30: dc.v1.MetaDescriptor
-	(*MetaCreateDescriptorRequest)(nil), // 31: dc.v1.MetaCreateDescriptorRequest
-	(*MetaDescriptorRequest)(nil),       // 32: dc.v1.MetaDescriptorRequest
-	(*MetaDescriptorReply)(nil),         // 33: dc.v1.MetaDescriptorReply
-	(*MetaListDescriptorsRequest)(nil),  // 34: dc.v1.MetaListDescriptorsRequest
-	(*MetaListDescriptorsReply)(nil),    // 35: dc.v1.MetaListDescriptorsReply
-	(*MetaSetPermRequest)(nil),          // 36: dc.v1.MetaSetPermRequest
-	(*MetaDropRequest)(nil),             // 37: dc.v1.MetaDropRequest
-	(*MetaDropReply)(nil),               // 38: dc.v1.MetaDropReply
-	(*MetaGroupsRequest)(nil),           // 39: dc.v1.MetaGroupsRequest
-	(*MetaGroupsReply)(nil),             // 40: dc.v1.MetaGroupsReply
-	nil,                                 // 41: dc.v1.MetaMapNode.LabelsEntry
-	nil,                                 // 42: dc.v1.MetaRegisterRequest.SetLabelsEntry
-	nil,                                 // 43: dc.v1.MetaSetNodeRequest.SetLabelsEntry
-	(*Header)(nil),                      // 44: dc.v1.Header
-	(*AdminLink)(nil),                   // 45: dc.v1.AdminLink
-	(*Receiving)(nil),                   // 46: dc.v1.Receiving
-	(*AdminNode)(nil),                   // 47: dc.v1.AdminNode
-	(*AdminGroup)(nil),                  // 48: dc.v1.AdminGroup
+	(*MetaStore)(nil),                   // 10: dc.v1.MetaStore
+	(*MetaCursor)(nil),                  // 11: dc.v1.MetaCursor
+	(*MetaNodeChangesRequest)(nil),      // 12: dc.v1.MetaNodeChangesRequest
+	(*MetaNodeChangesReply)(nil),        // 13: dc.v1.MetaNodeChangesReply
+	(*MetaNodeState)(nil),               // 14: dc.v1.MetaNodeState
+	(*MetaReplicaState)(nil),            // 15: dc.v1.MetaReplicaState
+	(*MetaMember)(nil),                  // 16: dc.v1.MetaMember
+	(*MetaHeartbeatReply)(nil),          // 17: dc.v1.MetaHeartbeatReply
+	(*MetaMove)(nil),                    // 18: dc.v1.MetaMove
+	(*MetaWatchRequest)(nil),            // 19: dc.v1.MetaWatchRequest
+	(*MetaWatchReply)(nil),              // 20: dc.v1.MetaWatchReply
+	(*MetaStatusRequest)(nil),           // 21: dc.v1.MetaStatusRequest
+	(*MetaStatusReply)(nil),             // 22: dc.v1.MetaStatusReply
+	(*MetaMintTokenRequest)(nil),        // 23: dc.v1.MetaMintTokenRequest
+	(*MetaMintTokenReply)(nil),          // 24: dc.v1.MetaMintTokenReply
+	(*MetaAdmitRequest)(nil),            // 25: dc.v1.MetaAdmitRequest
+	(*MetaAdmitReply)(nil),              // 26: dc.v1.MetaAdmitReply
+	(*MetaSetNodeRequest)(nil),          // 27: dc.v1.MetaSetNodeRequest
+	(*MetaSetNodeReply)(nil),            // 28: dc.v1.MetaSetNodeReply
+	(*MetaRemoveNodeRequest)(nil),       // 29: dc.v1.MetaRemoveNodeRequest
+	(*MetaRemoveNodeReply)(nil),         // 30: dc.v1.MetaRemoveNodeReply
+	(*MetaMoveGroupRequest)(nil),        // 31: dc.v1.MetaMoveGroupRequest
+	(*MetaMoveGroupReply)(nil),          // 32: dc.v1.MetaMoveGroupReply
+	(*MetaGroupStartedRequest)(nil),     // 33: dc.v1.MetaGroupStartedRequest
+	(*MetaGroupStartedReply)(nil),       // 34: dc.v1.MetaGroupStartedReply
+	(*MetaDescriptor)(nil),              // 35: dc.v1.MetaDescriptor
+	(*MetaCreateDescriptorRequest)(nil), // 36: dc.v1.MetaCreateDescriptorRequest
+	(*MetaDescriptorRequest)(nil),       // 37: dc.v1.MetaDescriptorRequest
+	(*MetaDescriptorReply)(nil),         // 38: dc.v1.MetaDescriptorReply
+	(*MetaListDescriptorsRequest)(nil),  // 39: dc.v1.MetaListDescriptorsRequest
+	(*MetaListDescriptorsReply)(nil),    // 40: dc.v1.MetaListDescriptorsReply
+	(*MetaSetPermRequest)(nil),          // 41: dc.v1.MetaSetPermRequest
+	(*MetaDropRequest)(nil),             // 42: dc.v1.MetaDropRequest
+	(*MetaDropReply)(nil),               // 43: dc.v1.MetaDropReply
+	(*MetaGroupsRequest)(nil),           // 44: dc.v1.MetaGroupsRequest
+	(*MetaGroupsReply)(nil),             // 45: dc.v1.MetaGroupsReply
+	nil,                                 // 46: dc.v1.MetaMapNode.LabelsEntry
+	nil,                                 // 47: dc.v1.MetaRegisterRequest.SetLabelsEntry
+	nil,                                 // 48: dc.v1.MetaSetNodeRequest.SetLabelsEntry
+	(*Header)(nil),                      // 49: dc.v1.Header
+	(*AdminLink)(nil),                   // 50: dc.v1.AdminLink
+	(*Receiving)(nil),                   // 51: dc.v1.Receiving
+	(*AdminNode)(nil),                   // 52: dc.v1.AdminNode
+	(*AdminGroup)(nil),                  // 53: dc.v1.AdminGroup
 }
 var file_meta_service_proto_depIdxs = []int32{
-	44, // 0: dc.v1.ClockRequest.header:type_name -> dc.v1.Header
+	49, // 0: dc.v1.ClockRequest.header:type_name -> dc.v1.Header
 	4,  // 1: dc.v1.JoinReply.map:type_name -> dc.v1.MetaMap
 	5,  // 2: dc.v1.MetaMap.nodes:type_name -> dc.v1.MetaMapNode
 	6,  // 3: dc.v1.MetaMap.groups:type_name -> dc.v1.MetaMapGroup
-	41, // 4: dc.v1.MetaMapNode.labels:type_name -> dc.v1.MetaMapNode.LabelsEntry
-	44, // 5: dc.v1.MetaRegisterRequest.header:type_name -> dc.v1.Header
-	42, // 6: dc.v1.MetaRegisterRequest.set_labels:type_name -> dc.v1.MetaRegisterRequest.SetLabelsEntry
-	44, // 7: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
-	10, // 8: dc.v1.MetaHeartbeatRequest.replicas:type_name -> dc.v1.MetaReplicaState
-	45, // 9: dc.v1.MetaHeartbeatRequest.links:type_name -> dc.v1.AdminLink
-	11, // 10: dc.v1.MetaReplicaState.members:type_name -> dc.v1.MetaMember
-	46, // 11: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
-	13, // 12: dc.v1.MetaHeartbeatReply.moves:type_name -> dc.v1.MetaMove
-	44, // 13: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
-	4,  // 14: dc.v1.MetaWatchReply.map:type_name -> dc.v1.MetaMap
-	44, // 15: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
-	47, // 16: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
-	48, // 17: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
-	45, // 18: dc.v1.MetaStatusReply.links:type_name -> dc.v1.AdminLink
-	44, // 19: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
-	44, // 20: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
-	4,  // 21: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
-	44, // 22: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
-	43, // 23: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
-	5,  // 24: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
-	44, // 25: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
-	5,  // 26: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
-	44, // 27: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
-	44, // 28: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
-	44, // 29: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
-	44, // 30: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
-	30, // 31: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
-	44, // 32: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
-	30, // 33: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
-	44, // 34: dc.v1.MetaSetPermRequest.header:type_name -> dc.v1.Header
-	44, // 35: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
-	44, // 36: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
-	7,  // 37: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
-	9,  // 38: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
-	14, // 39: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
-	16, // 40: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
-	18, // 41: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
-	20, // 42: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
-	22, // 43: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
-	24, // 44: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
-	26, // 45: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
-	28, // 46: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
-	39, // 47: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
-	39, // 48: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
-	39, // 49: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
-	31, // 50: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
-	32, // 51: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
-	34, // 52: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
-	36, // 53: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
-	37, // 54: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
-	37, // 55: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
-	0,  // 56: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
-	2,  // 57: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
-	8,  // 58: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
-	12, // 59: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
-	15, // 60: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
-	17, // 61: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
-	19, // 62: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
-	21, // 63: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
-	23, // 64: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
-	25, // 65: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
-	27, // 66: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
-	29, // 67: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
-	40, // 68: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
-	40, // 69: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
-	40, // 70: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
-	33, // 71: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
-	33, // 72: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
-	35, // 73: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
-	33, // 74: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
-	38, // 75: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
-	38, // 76: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
-	1,  // 77: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
-	3,  // 78: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
-	58, // [58:79] is the sub-list for method output_type
-	37, // [37:58] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	46, // 4: dc.v1.MetaMapNode.labels:type_name -> dc.v1.MetaMapNode.LabelsEntry
+	49, // 5: dc.v1.MetaRegisterRequest.header:type_name -> dc.v1.Header
+	47, // 6: dc.v1.MetaRegisterRequest.set_labels:type_name -> dc.v1.MetaRegisterRequest.SetLabelsEntry
+	49, // 7: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
+	15, // 8: dc.v1.MetaHeartbeatRequest.replicas:type_name -> dc.v1.MetaReplicaState
+	50, // 9: dc.v1.MetaHeartbeatRequest.links:type_name -> dc.v1.AdminLink
+	10, // 10: dc.v1.MetaHeartbeatRequest.store:type_name -> dc.v1.MetaStore
+	11, // 11: dc.v1.MetaHeartbeatRequest.cursor:type_name -> dc.v1.MetaCursor
+	49, // 12: dc.v1.MetaNodeChangesRequest.header:type_name -> dc.v1.Header
+	11, // 13: dc.v1.MetaNodeChangesRequest.cursor:type_name -> dc.v1.MetaCursor
+	11, // 14: dc.v1.MetaNodeChangesReply.cursor:type_name -> dc.v1.MetaCursor
+	14, // 15: dc.v1.MetaNodeChangesReply.nodes:type_name -> dc.v1.MetaNodeState
+	10, // 16: dc.v1.MetaNodeState.store:type_name -> dc.v1.MetaStore
+	16, // 17: dc.v1.MetaReplicaState.members:type_name -> dc.v1.MetaMember
+	51, // 18: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
+	18, // 19: dc.v1.MetaHeartbeatReply.moves:type_name -> dc.v1.MetaMove
+	11, // 20: dc.v1.MetaHeartbeatReply.cursor:type_name -> dc.v1.MetaCursor
+	49, // 21: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
+	4,  // 22: dc.v1.MetaWatchReply.map:type_name -> dc.v1.MetaMap
+	49, // 23: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
+	52, // 24: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
+	53, // 25: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
+	50, // 26: dc.v1.MetaStatusReply.links:type_name -> dc.v1.AdminLink
+	49, // 27: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
+	49, // 28: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
+	4,  // 29: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
+	49, // 30: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
+	48, // 31: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
+	5,  // 32: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
+	49, // 33: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
+	5,  // 34: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
+	49, // 35: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
+	49, // 36: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
+	49, // 37: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
+	49, // 38: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
+	35, // 39: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
+	49, // 40: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
+	35, // 41: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
+	49, // 42: dc.v1.MetaSetPermRequest.header:type_name -> dc.v1.Header
+	49, // 43: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
+	49, // 44: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
+	7,  // 45: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
+	9,  // 46: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
+	19, // 47: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
+	21, // 48: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
+	12, // 49: dc.v1.Meta.NodeChanges:input_type -> dc.v1.MetaNodeChangesRequest
+	23, // 50: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
+	25, // 51: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
+	27, // 52: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
+	29, // 53: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
+	31, // 54: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
+	33, // 55: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
+	44, // 56: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
+	44, // 57: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
+	44, // 58: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
+	36, // 59: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
+	37, // 60: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
+	39, // 61: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
+	41, // 62: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
+	42, // 63: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
+	42, // 64: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
+	0,  // 65: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
+	2,  // 66: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
+	8,  // 67: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
+	17, // 68: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
+	20, // 69: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
+	22, // 70: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
+	13, // 71: dc.v1.Meta.NodeChanges:output_type -> dc.v1.MetaNodeChangesReply
+	24, // 72: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
+	26, // 73: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
+	28, // 74: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
+	30, // 75: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
+	32, // 76: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
+	34, // 77: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
+	45, // 78: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
+	45, // 79: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
+	45, // 80: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
+	38, // 81: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
+	38, // 82: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
+	40, // 83: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
+	38, // 84: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
+	43, // 85: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
+	43, // 86: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
+	1,  // 87: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
+	3,  // 88: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
+	67, // [67:89] is the sub-list for method output_type
+	45, // [45:67] is the sub-list for method input_type
+	45, // [45:45] is the sub-list for extension type_name
+	45, // [45:45] is the sub-list for extension extendee
+	0,  // [0:45] is the sub-list for field type_name
 }
 
 func init() { file_meta_service_proto_init() }
@@ -3110,15 +3543,15 @@ func file_meta_service_proto_init() {
 	}
 	file_admin_proto_init()
 	file_rpc_proto_init()
-	file_meta_service_proto_msgTypes[22].OneofWrappers = []any{}
-	file_meta_service_proto_msgTypes[36].OneofWrappers = []any{}
+	file_meta_service_proto_msgTypes[27].OneofWrappers = []any{}
+	file_meta_service_proto_msgTypes[41].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meta_service_proto_rawDesc), len(file_meta_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   44,
+			NumMessages:   49,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -25,6 +25,7 @@ const (
 	Meta_Heartbeat_FullMethodName        = "/dc.v1.Meta/Heartbeat"
 	Meta_Watch_FullMethodName            = "/dc.v1.Meta/Watch"
 	Meta_Status_FullMethodName           = "/dc.v1.Meta/Status"
+	Meta_NodeChanges_FullMethodName      = "/dc.v1.Meta/NodeChanges"
 	Meta_MintToken_FullMethodName        = "/dc.v1.Meta/MintToken"
 	Meta_Admit_FullMethodName            = "/dc.v1.Meta/Admit"
 	Meta_SetNode_FullMethodName          = "/dc.v1.Meta/SetNode"
@@ -54,6 +55,8 @@ type MetaClient interface {
 	Watch(ctx context.Context, in *MetaWatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[MetaWatchReply], error)
 	// Status describes the cluster as the leader knows it.
 	Status(ctx context.Context, in *MetaStatusRequest, opts ...grpc.CallOption) (*MetaStatusReply, error)
+	// NodeChanges gives the nodes whose state has changed since an earlier answer.
+	NodeChanges(ctx context.Context, in *MetaNodeChangesRequest, opts ...grpc.CallOption) (*MetaNodeChangesReply, error)
 	// MintToken makes a join token known.
 	MintToken(ctx context.Context, in *MetaMintTokenRequest, opts ...grpc.CallOption) (*MetaMintTokenReply, error)
 	// Admit consumes a token and signs a node's certificate.
@@ -130,6 +133,16 @@ func (c *metaClient) Status(ctx context.Context, in *MetaStatusRequest, opts ...
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(MetaStatusReply)
 	err := c.cc.Invoke(ctx, Meta_Status_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *metaClient) NodeChanges(ctx context.Context, in *MetaNodeChangesRequest, opts ...grpc.CallOption) (*MetaNodeChangesReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MetaNodeChangesReply)
+	err := c.cc.Invoke(ctx, Meta_NodeChanges_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -298,6 +311,8 @@ type MetaServer interface {
 	Watch(*MetaWatchRequest, grpc.ServerStreamingServer[MetaWatchReply]) error
 	// Status describes the cluster as the leader knows it.
 	Status(context.Context, *MetaStatusRequest) (*MetaStatusReply, error)
+	// NodeChanges gives the nodes whose state has changed since an earlier answer.
+	NodeChanges(context.Context, *MetaNodeChangesRequest) (*MetaNodeChangesReply, error)
 	// MintToken makes a join token known.
 	MintToken(context.Context, *MetaMintTokenRequest) (*MetaMintTokenReply, error)
 	// Admit consumes a token and signs a node's certificate.
@@ -342,6 +357,9 @@ func (UnimplementedMetaServer) Watch(*MetaWatchRequest, grpc.ServerStreamingServ
 }
 func (UnimplementedMetaServer) Status(context.Context, *MetaStatusRequest) (*MetaStatusReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Status not implemented")
+}
+func (UnimplementedMetaServer) NodeChanges(context.Context, *MetaNodeChangesRequest) (*MetaNodeChangesReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method NodeChanges not implemented")
 }
 func (UnimplementedMetaServer) MintToken(context.Context, *MetaMintTokenRequest) (*MetaMintTokenReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method MintToken not implemented")
@@ -470,6 +488,24 @@ func _Meta_Status_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(MetaServer).Status(ctx, req.(*MetaStatusRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Meta_NodeChanges_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MetaNodeChangesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).NodeChanges(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_NodeChanges_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).NodeChanges(ctx, req.(*MetaNodeChangesRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -762,6 +798,10 @@ var Meta_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Status",
 			Handler:    _Meta_Status_Handler,
+		},
+		{
+			MethodName: "NodeChanges",
+			Handler:    _Meta_NodeChanges_Handler,
 		},
 		{
 			MethodName: "MintToken",

@@ -53,7 +53,8 @@ type term struct {
 	moved      map[dc.GroupID]handOver        // when a leadership was last handed over, and to whom; forgotten after settleAfterMove
 	loads      map[dc.GroupID]toldLoad
 	mapVersion uint64
-	removed    map[dc.NodeID]bool
+	claims     map[dc.GroupID][]dc.NodeID // the nodes whose last heartbeat says that they lead the group
+	nodes      *nodeTable
 	groups     map[dc.GroupID]viewGroup
 	whole      map[string][]uint64 // by kind, the groups that were so at the last look
 }
@@ -86,8 +87,8 @@ func (t *term) wake() {
 func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{
 		replica: r, started: time.Now(), woken: make(chan struct{}, 1),
-		beats: map[dc.NodeID]*beat{}, moves: map[dc.NodeID][]*dcpb.MetaMove{}, moved: map[dc.GroupID]handOver{}, removed: map[dc.NodeID]bool{}, groups: map[dc.GroupID]viewGroup{},
-		loads: map[dc.GroupID]toldLoad{},
+		beats: map[dc.NodeID]*beat{}, moves: map[dc.NodeID][]*dcpb.MetaMove{}, moved: map[dc.GroupID]handOver{}, groups: map[dc.GroupID]viewGroup{},
+		loads: map[dc.GroupID]toldLoad{}, claims: map[dc.GroupID][]dc.NodeID{}, nodes: newNodeTable(),
 	}
 	s.mu.Lock()
 	s.term = t
@@ -224,7 +225,7 @@ func (s *Service) look(t *term) (*view, error) {
 	v := s.viewLocked(t, rec)
 	t.mapVersion, t.whole = rec.version, v.wholeGroups()
 	for _, n := range v.nodes {
-		t.removed[n.id] = n.removed
+		t.nodes.observe(n, t.silentLocked(n.id) >= downAfter)
 	}
 	for _, g := range v.groups {
 		t.groups[g.id] = g
@@ -268,7 +269,8 @@ func (t *term) silentLocked(n dc.NodeID) time.Duration {
 func (t *term) leaderLocked(g dc.GroupID) (dc.NodeID, *dcpb.MetaReplicaState) {
 	var leader dc.NodeID
 	var best *dcpb.MetaReplicaState
-	for n, b := range t.beats {
+	for _, n := range t.claims[g] {
+		b := t.beats[n]
 		if time.Since(b.at) > downAfter {
 			continue
 		}
@@ -344,41 +346,6 @@ func (t *term) healthLocked(g dc.GroupID, n dc.NodeID, leader *dcpb.MetaReplicaS
 		return "behind"
 	}
 	return "ok"
-}
-
-// Heartbeat notes that a node lives.
-func (s *Service) Heartbeat(_ context.Context, req *dcpb.MetaHeartbeatRequest) (*dcpb.MetaHeartbeatReply, error) {
-	t, p, err := s.admit("heartbeat", req.Header, true)
-	if err != nil {
-		return nil, err
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	first := t.beats[p.Node] == nil
-	b := newBeat(t.replica.Clock(), req)
-	b.follow(t.beats[p.Node])
-	t.beats[p.Node] = b
-	reply := &dcpb.MetaHeartbeatReply{MapVersion: t.mapVersion, Removed: t.removed[p.Node], Moves: t.moves[p.Node]}
-	delete(t.moves, p.Node)
-	for _, r := range req.Replicas {
-		if g := dc.GroupID(r.Group); t.superfluousLocked(g, p.Node) {
-			reply.Drop = append(reply.Drop, r.Group)
-		}
-	}
-	for n, b := range t.beats {
-		if b.req.Full && !t.removed[n] && time.Since(b.at) < downAfter {
-			reply.FullNodes = append(reply.FullNodes, uint64(n))
-		}
-	}
-	for n, removed := range t.removed {
-		if !removed && t.silentLocked(n) >= downAfter {
-			reply.DownNodes = append(reply.DownNodes, uint64(n))
-		}
-	}
-	if first {
-		t.wake()
-	}
-	return reply, nil
 }
 
 // superfluousLocked tells whether node n's replica of g is neither desired nor a member any more: the group's leader says so itself. What one

@@ -62,7 +62,9 @@ func (n *Node) beat(ctx context.Context) (*dcpb.MetaHeartbeatReply, error) {
 	req.FreeBytes, req.TotalBytes = n.space.sizes()
 	req.Links, req.UptimeMs = n.links.faults(), time.Since(n.links.began).Milliseconds()
 	req.Full = n.space.full.Load()
-	req.Blocks = uint64(n.blocks.Stats().Blocks)
+	store := n.blocks.Stats()
+	req.Blocks = uint64(store.Blocks)
+	req.Store = &dcpb.MetaStore{UsedBytes: store.Bytes, FreeBytes: store.Free, Blocks: int64(store.Blocks)}
 	var info unix.Sysinfo_t
 	if err := unix.Sysinfo(&info); err == nil {
 		unit := uint64(info.Unit)
