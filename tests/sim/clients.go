@@ -157,7 +157,7 @@ func (c *client) attempts(try func(context.Context, *process) error) error {
 	for {
 		n := c.last
 		if n == 0 || c.rng.IntN(4) == 0 {
-			n = dc.NodeID(c.rng.IntN(replicas) + 1)
+			n = dc.NodeID(c.rng.IntN(c.w.size) + 1)
 		}
 		err := errNoProcess
 		if p := c.w.process(n); p != nil {
