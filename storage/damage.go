@@ -44,8 +44,7 @@ func checkHibernated(path string, rec checkpointRecord) error {
 	return verifyTables(path, func(int) error { return nil })
 }
 
-// intact panics with a *Fault if the generation is damaged. It is called after Badger has answered, because a
-// compaction that meets damage condemns the generation before its result becomes visible.
+// intact panics with a *Fault if the generation is damaged. It is called after Badger has answered.
 func (r reader) intact() {
 	if err := r.g.damaged(); err != nil {
 		panic(corrupt("", "%v", err))

@@ -256,21 +256,15 @@ const flattenStep = "Attempting to compact with"
 // flatten merges all tables into the last level, beside reads and writes. It ends early, between two merges, when stop
 // says so, or when writes fill level 0 faster than it is merged: then Badger's compactors must take over.
 func (g *generation) flatten(stop func() bool) (err error) {
-	behind, merges := false, newMergeCheck(g.db)
-	check := func() {
-		if n := merges.lost(); n > 0 {
-			g.condemn(corrupt(g.path, "a compaction could not create a table and has lost %d versions of rows", n))
-		}
-	}
+	behind := false
 	step := func() {
-		check()
 		was := behind
 		behind = g.db.Levels()[0].NumTables >= wakeTables
 		if was && behind || stop() {
 			panic(errFlattenStopped)
 		}
 	}
-	g.db.Opts().Logger.(badgerLog).step.Store(&step)
+	g.db.Opts().Logger.(*badgerLog).step.Store(&step)
 	defer func() {
 		if p := recover(); p == errFlattenStopped {
 			err = errFlattenStopped
@@ -281,12 +275,11 @@ func (g *generation) flatten(stop func() bool) (err error) {
 	if err := g.db.Flatten(1); err != nil {
 		return fmt.Errorf("flatten: %w", err)
 	}
-	check()
 	return nil
 }
 
 // Infof logs nothing. It calls the step function of flatten.
-func (l badgerLog) Infof(format string, _ ...any) {
+func (l *badgerLog) Infof(format string, _ ...any) {
 	if step := l.step.Load(); step != nil && strings.HasPrefix(format, flattenStep) {
 		(*step)()
 	}

@@ -5,10 +5,10 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"log/slog"
 	"math"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -64,7 +64,7 @@ const (
 
 func badgerOptions(path string, cfg *Config, awake bool) badger.Options {
 	opt := badger.DefaultOptions(path).
-		WithLogger(badgerLog{cfg.Log, new(atomic.Pointer[func()]), new(atomic.Uint64)}).
+		WithLogger(&badgerLog{cfg: cfg, path: path}).
 		WithMemTableSize(cfg.MemTableBytes).
 		WithNumMemtables(2).
 		WithNumCompactors(2).
@@ -305,15 +305,21 @@ func removeEmptyLogs(path string) error {
 
 // badgerLog passes Badger's warnings on.
 type badgerLog struct {
-	log  *slog.Logger
-	step *atomic.Pointer[func()] // see flatten
-	kept *atomic.Uint64          // see mergeCheck
+	cfg  *Config
+	path string
+	step atomic.Pointer[func()] // see flatten
 }
 
-func (l badgerLog) Errorf(f string, args ...any) {
-	l.log.Error("badger", "err", fmt.Sprintf(f, args...))
+func (l *badgerLog) Errorf(f string, args ...any) {
+	l.stopIfManifestFailed(args)
+	l.cfg.Log.Error("badger", "err", fmt.Sprintf(f, args...))
 }
 
-func (l badgerLog) Warningf(f string, args ...any) {
-	l.log.Warn("badger", "text", fmt.Sprintf(f, args...))
+func (l *badgerLog) Warningf(f string, args ...any) {
+	if strings.HasPrefix(f, failedMessage) {
+		l.stopIfManifestFailed(args)
+		takeMerge()
+		return // Badger logs the error again, without a dump of the merge
+	}
+	l.cfg.Log.Warn("badger", "text", fmt.Sprintf(f, args...))
 }

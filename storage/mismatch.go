@@ -1,12 +1,8 @@
 package storage
 
 import (
-	"fmt"
-	"os"
-	"path/filepath"
 	"runtime"
 	"strings"
-	"sync"
 
 	"github.com/dgraph-io/badger/v4/y"
 )
@@ -21,12 +17,12 @@ func init() { y.ErrChecksumMismatch = mismatch{} }
 
 type mismatch struct{}
 
-// Error aborts a read with a *Fault, and holds a compaction back until its replica is out of service. Elsewhere, as
-// when a table is opened, Badger returns the error itself.
+// Error aborts a read with a *Fault, and has a merge refused (merge.go). Elsewhere, as when a table is opened, Badger
+// returns the error itself.
 func (mismatch) Error() string {
 	switch {
 	case calledFrom(".(*levelsController).subcompact"):
-		compactionMetDamage()
+		reportToMerge(func(m *merge) { m.badBlock = true })
 	case calledFrom("/storage.reader.", "/storage.(*generation)."):
 		panic(throughFmt{})
 	}
@@ -55,31 +51,4 @@ func calledFrom(parts ...string) bool {
 		}
 	}
 	return false
-}
-
-// generations maps each *generation that is in use to its *Shard.
-var generations sync.Map
-
-// compactionMetDamage finds the damaged table among all open shards, since Badger does not say which it is. It returns
-// only when the result of the compaction can no longer be served.
-func compactionMetDamage() {
-	found := false
-	for key, value := range generations.Range {
-		g, s := key.(*generation), value.(*Shard)
-		if _, err := os.Stat(filepath.Join(g.path, "LOCK")); err != nil {
-			continue // Badger is closed
-		}
-		if err := verifyTables(g.path, func(int) error { return nil }); isCorrupt(err) {
-			found = true
-			if g.condemn(err); s.isCurrent(g) {
-				s.replaceOrFail(err)
-			}
-		}
-	}
-	if !found {
-		// A panic would run Badger's deferred calls, which let the compaction finish.
-		fmt.Fprintln(os.Stderr, "dcd: storage: a compaction read a damaged block, but no table on disk is damaged;",
-			"check this machine's memory")
-		os.Exit(1)
-	}
 }

@@ -52,6 +52,7 @@ type hooks struct {
 	syncLogs    func(directory string) error // in place of the real one
 	syncSegment func(path string) error      // in place of syncPath
 	pause       time.Duration                // in place of fetchPause
+	mergeRetry  time.Duration                // in place of the constant
 }
 
 func (h hooks) at(name string) error {

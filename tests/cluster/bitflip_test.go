@@ -71,6 +71,9 @@ func TestALeaderThatReadsAFlippedBitIsRebuiltAndAnotherAnswers(t *testing.T) {
 	// The scrub matters only if a loaded machine takes the lead from node 2 before the read.
 	c := Start(t, 3, Configure(func(cfg *node.Config) { cfg.CompareEvery = 10 * time.Second }))
 	c.put(t, 1, "precious")
+	for i := range 60 { // the last page of an open table is a copy in memory, so the row must not be there
+		c.put(t, 1, fmt.Sprintf("q%02d%098d", i, 0))
+	}
 	c.compare(t, 1, dc.MetaGroup) // so that every replica has applied the row
 	c.Stop(2)                     // which writes it to a table
 	c.Restart(2)
