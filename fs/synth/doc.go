@@ -13,8 +13,8 @@
 //     answer of a clone file is read from.
 //
 // Two kinds of operation: a *bounded* one (everything but the next) gets the deadline dc.OpTimeout and, when a signal
-// interrupts the caller, a grace of [InterruptGrace] to finish, because Go programs and shells get signals all the time and the outcome
-// of a cancelled change is unknown; a *blocking* one (reads of a stream, waiting for a lock) has no deadline and ends at
+// asks the caller to stop, a grace of [InterruptGrace] to finish, because the outcome of a cancelled change is unknown;
+// a *blocking* one (reads of a stream, waiting for a lock) has no deadline, and any signal ends it at
 // once with EINTR. At most dc.MaxBlockedReads of those wait in one mount; one more answers EAGAIN.
 //
 // Lock order: Server.mu, then nothing; a handle's own lock, then nothing. No lock is held while a room's code runs, but for the one that

@@ -16,10 +16,6 @@ import (
 	"missingos/srv/dc"
 )
 
-// InterruptGrace is how long a bounded operation may go on after a signal interrupted its caller. A signal need not mean
-// that the caller gives up (the Go runtime sends itself signals all the time), and a change that is cancelled on its way has an unknown outcome.
-const InterruptGrace = time.Second
-
 // A Door is what all requests of one mount come in through and all errors go out through. It is shared by the
 // synthetic files and datafs. Its methods may be called concurrently.
 type Door struct {
@@ -46,7 +42,7 @@ func NewDoor(node dc.NodeID, log *slog.Logger) *Door {
 }
 
 // Context makes the ctx of one operation: it carries the caller's dc.Principal and ends after timeout (dc.OpTimeout for
-// everything that is bounded) or, InterruptGrace after it, by the kernel's interrupt. With timeout 0 the operation may
+// everything that is bounded) or InterruptGrace after a signal asked the caller to stop. With timeout 0 it may
 // block for ever, and an interrupt ends it at once. With a nil cancel nothing interrupts it: flushes and
 // releases must be made so. The CancelFunc must be called when the operation is over.
 func (d *Door) Context(cancel <-chan struct{}, h *fuse.InHeader, timeout time.Duration) (context.Context, context.CancelFunc) {
@@ -85,15 +81,13 @@ var ended = func() context.Context {
 func (o *operation) arm() context.Context {
 	o.arming.Do(func() {
 		var ctx context.Context
-		grace := InterruptGrace
 		if o.deadline.IsZero() {
 			ctx, o.stop = context.WithCancel(o.Context)
-			grace = 0
 		} else {
 			ctx, o.stop = context.WithDeadline(o.Context, o.deadline)
 		}
 		if o.interrupt != nil {
-			go watchInterrupt(ctx, o.stop, o.interrupt, grace)
+			go o.watchInterrupt(ctx)
 		}
 		o.armed.Store(&ctx)
 	})
@@ -123,24 +117,6 @@ func (o *operation) end() {
 	if o.stop != nil {
 		o.stop()
 	}
-}
-
-// watchInterrupt lives as long as its operation.
-func watchInterrupt(ctx context.Context, stop context.CancelFunc, cancel <-chan struct{}, grace time.Duration) {
-	select {
-	case <-ctx.Done():
-		return
-	case <-cancel:
-	}
-	if grace > 0 {
-		timer := time.NewTimer(grace)
-		defer timer.Stop()
-		select {
-		case <-ctx.Done():
-		case <-timer.C:
-		}
-	}
-	stop()
 }
 
 // Principal is who a request speaks for.

@@ -1,0 +1,58 @@
+package synth
+
+import (
+	"context"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// InterruptGrace is how long a bounded operation may go on after a signal asked its caller to stop. A change that is
+// cancelled on its way has an unknown outcome.
+const InterruptGrace = time.Second
+
+// stopSignalPoll is how often an interrupted caller's signals are read. The kernel reports only a request's first.
+const stopSignalPoll = 100 * time.Millisecond
+
+// stopSignals is the mask, as in /proc/PID/status, of the signals that ask a process to stop. The kernel adds SIGKILL
+// to any other signal that ends a process without a core dump.
+const stopSignals = 1<<(unix.SIGHUP-1) | 1<<(unix.SIGINT-1) | 1<<(unix.SIGQUIT-1) | 1<<(unix.SIGKILL-1) |
+	1<<(unix.SIGTERM-1)
+
+// watchInterrupt cancels the operation when its caller gives up. Other signals, such as SIGCHLD or the Go runtime's
+// SIGURG, do not end a bounded operation: Go and Python repeat a call after EINTR, which would make a change twice.
+func (o *operation) watchInterrupt(ctx context.Context) {
+	select {
+	case <-ctx.Done():
+		return
+	case <-o.interrupt:
+	}
+	defer o.stop()
+	if o.deadline.IsZero() {
+		return
+	}
+	caller, _ := o.Context.Value(visitKey{}).(visit)
+	for wait := InterruptGrace; ; wait = stopSignalPoll {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(wait):
+		}
+		if askedToStop(caller.pid) {
+			return
+		}
+	}
+}
+
+// askedToStop tells whether one of stopSignals waits for a thread. It says yes for a thread that it cannot see.
+func askedToStop(thread uint32) bool {
+	var masks [3]uint64
+	for i, name := range [...]string{"SigPnd", "ShdPnd", "SigBlk"} {
+		var err error
+		if masks[i], err = strconv.ParseUint(string(statusLine(thread, name)), 16, 64); err != nil {
+			return true
+		}
+	}
+	return (masks[0]|masks[1])&^masks[2]&stopSignals != 0
+}
