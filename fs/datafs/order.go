@@ -3,6 +3,7 @@ package datafs
 import (
 	"bytes"
 	"context"
+	"errors"
 	"slices"
 
 	"missingos/srv/dc"
@@ -19,7 +20,7 @@ type writeOrder struct {
 	// The file as it was when the oldest unpublished write was made, and after each commit of this node since.
 	baseAttr    file.Attr
 	baseContent *file.Content // nil: not known
-	sentMtime   int64         // of the last commit that was sent, whose outcome may be unknown
+	sentMtime   int64         // of a commit that was sent and whose outcome is unknown, or 0
 }
 
 // mayBufferLocked tells whether a write can be taken now, and under which grant.
@@ -93,25 +94,61 @@ func (n *inode) ordered() bool {
 	return !ok || buffer != 0 && buffer == n.order.buffer
 }
 
-// beforeCommit returns dc.Stale if publishing would undo another node's later change. The caller has the turn.
-func (n *inode) beforeCommit(ctx context.Context, mtime int64) error {
+// commitInOrder has send commit c, which sets the file's mtime, unless that would undo another node's later change.
+// The claim can be lost while c is on its way, so c holds only for the revision of the file that was checked. The
+// caller has the turn.
+func (n *inode) commitInOrder(
+	ctx context.Context, c file.Commit, mtime int64, send func(file.Commit) (file.Attr, error),
+) (file.Attr, error) {
+	for {
+		var err error
+		if c.IfUnchanged, err = n.beforeCommit(ctx, mtime); err != nil {
+			return file.Attr{}, err
+		}
+		a, refusal := send(c)
+		if c.IfUnchanged.Version == 0 || !errors.Is(refusal, dc.Conflict) {
+			return a, refusal
+		}
+		present, err := n.fs.cfg.Service.Content(ctx, n.ino, 0)
+		if err != nil {
+			return file.Attr{}, err
+		}
+		n.learn(&present)
+		if c.IfUnchanged.SameBytes(present.Attr.Revision()) { // it was refused for another reason
+			return a, refusal
+		}
+	}
+}
+
+// beforeCommit gives a revision of the file to which the unpublished writes can be applied, or none while there are no
+// claims. It returns dc.Stale if they would undo another node's later change. The caller has the turn.
+func (n *inode) beforeCommit(ctx context.Context, mtime int64) (file.Revision, error) {
+	n.mu.Lock()
+	checked := n.last // read first: a claim that still holds afterwards covers it
+	n.mu.Unlock()
 	if !n.ordered() {
 		n.claiming.Add(1)
 		defer n.claiming.Add(-1)
 		if _, buffer, _ := n.claimed(); buffer == 0 {
 			err := n.fs.claims.Claim(ctx, n.ino, file.ClaimBuffer, true)
 			if err != nil && dc.KindOf(err) != dc.Unsupported {
-				return err
+				return file.Revision{}, err
 			}
 		}
 		if _, err := n.adopt(ctx); err != nil {
-			return err
+			return file.Revision{}, err
 		}
+		n.mu.Lock()
+		checked = n.order.baseAttr
+		n.mu.Unlock()
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.order.sentMtime = mtime
-	return nil
+	if _, _, claims := n.claimed(); !claims {
+		return file.Revision{}, nil
+	}
+	return checked.Revision(), nil
 }
 
 // adopt brings what is known of the file up to date after a grant of file.ClaimBuffer. overtaken tells that another
@@ -152,8 +189,7 @@ func (n *inode) overtaken(ctx context.Context, c *file.Content) (bool, error) {
 	o, runs := n.order, slices.Concat(n.flushing.runs, n.dirty.runs)
 	n.mu.Unlock()
 	was, is := o.baseAttr, c.Attr
-	compacted := is.Mtime == was.Mtime && is.Size == was.Size // that changes the version and the extents, and no byte
-	if is.Version == was.Version || compacted || is.Mtime == o.sentMtime {
+	if was.Revision().SameBytes(is.Revision()) || o.sentMtime != 0 && is.Mtime == o.sentMtime {
 		return false, nil
 	}
 	for _, r := range runs {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -119,4 +120,55 @@ func TestNewFilesNeedNoRequestForClaims(t *testing.T) {
 	if got := requests.Load(); got >= files { // a few may follow a lease that has lapsed
 		t.Errorf("%d requests for claims on %d new files", got, files)
 	}
+}
+
+// A commit can be on its way, or be retried, for longer than its node's claim lasts.
+func TestADelayedCommitUndoesNothing(t *testing.T) { // not parallel: a fork's close would publish
+	for _, tt := range []struct {
+		name     string
+		change   func(t *testing.T, fd int, path string)
+		want     string
+		wantSync error
+	}{
+		{"same bytes", func(t *testing.T, fd int, _ string) { syncAt(t, fd, "B", 1) }, ".B....", unix.ESTALE},
+		{"other bytes", func(t *testing.T, fd int, _ string) { syncAt(t, fd, "B", 4) }, "aa..B.", nil},
+		{"same bytes, old time", func(t *testing.T, fd int, path string) {
+			before, err := os.Stat(path)
+			check(t, err)
+			syncAt(t, fd, "B", 1)
+			check(t, os.Chtimes(path, before.ModTime(), before.ModTime()))
+		}, ".B....", unix.ESTALE},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			sent, arrive := make(chan struct{}), make(chan struct{})
+			var first sync.Once
+			delay := func(ctx context.Context, request any, deliver func(context.Context) error) error {
+				if q, ok := request.(*dcpb.DataCommitRequest); ok && string(q.Inline) == "aa" {
+					first.Do(func() { close(sent); <-arrive })
+				}
+				return deliver(ctx)
+			}
+			c := datatest.New(t, 3, datatest.Through(delay))
+			a, b := mount(t, c, 2)+"/f", mount(t, c, 1)+"/f"
+			write(t, a, "......")
+			early := open(t, a, unix.O_WRONLY, 0)
+			put(t, early, "aa")
+			synced := make(chan error, 1)
+			go func() { synced <- unix.Fsync(early) }()
+			<-sent
+			heal := sync.OnceFunc(func() { c.Deafen(2, false); close(arrive) })
+			defer heal()
+			c.Deafen(2, true)
+			tt.change(t, open(t, b, unix.O_WRONLY, 0), b)
+			heal()
+			wantErr(t, <-synced, tt.wantSync)
+			wantContent(t, b, tt.want)
+		})
+	}
+}
+
+func syncAt(t *testing.T, fd int, text string, off int64) {
+	t.Helper()
+	_, err := unix.Pwrite(fd, []byte(text), off)
+	check(t, errors.Join(err, unix.Fsync(fd)))
 }

@@ -137,17 +137,16 @@ func (n *inode) commit(ctx context.Context, c *file.Commit, last bool) (file.Att
 	if !alone {
 		mtime = *t.set.Mtime
 	}
-	if err := n.beforeCommit(ctx, mtime); err != nil {
-		return file.Attr{}, err
-	}
-	if alone {
-		return n.fs.cfg.Service.Commit(ctx, *c)
-	}
-	a, set, err := n.fs.cfg.Service.CommitTimes(ctx, *c, t.set)
-	if set {
-		t.done = &a
-	}
-	return a, err
+	return n.commitInOrder(ctx, *c, mtime, func(c file.Commit) (file.Attr, error) {
+		if alone {
+			return n.fs.cfg.Service.Commit(ctx, c)
+		}
+		a, set, err := n.fs.cfg.Service.CommitTimes(ctx, c, t.set)
+		if set {
+			t.done = &a
+		}
+		return a, err
+	})
 }
 
 // pack cuts runs into blocks and notes in commit which piece lies where; a piece's block is for now its number, from 1.
@@ -221,7 +220,7 @@ func (n *inode) committed(commit *file.Commit, attr file.Attr, runs int) {
 // newsLocked takes in the outcome of a commit of our own.
 func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 	n.content = n.content.After(commit, attr)
-	n.order.baseAttr, n.order.baseContent = attr, n.content
+	n.order.baseAttr, n.order.baseContent, n.order.sentMtime = attr, n.content, 0
 	if attr.Version == n.paged+1 && !n.bypassed.Load() {
 		n.paged++
 	}

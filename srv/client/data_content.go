@@ -168,7 +168,7 @@ func (d *Data) CommitTimes(ctx context.Context, c file.Commit, a file.SetAttr) (
 func commitRequest(c file.Commit) *dcpb.DataCommitRequest {
 	q := &dcpb.DataCommitRequest{
 		Ino: uint64(c.Ino), HasInline: c.Inline != nil, InlineOff: c.InlineOff, Inline: c.Inline, Fold: c.Fold, FoldLen: c.FoldLen,
-		Size: c.Size, Mtime: c.Mtime,
+		Size: c.Size, Mtime: c.Mtime, IfVersion: c.IfUnchanged.Version, IfCtime: c.IfUnchanged.Ctime,
 	}
 	for _, l := range c.Blocks {
 		q.Blocks = append(q.Blocks, locationMessage(l))

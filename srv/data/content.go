@@ -150,6 +150,9 @@ func (s *Service) Commit(ctx context.Context, q *dcpb.DataCommitRequest) (*dcpb.
 	if q.SetMtime != nil && s.cfg.Compact.allowed() == nil {
 		c.Times = &command.DataTimes{Atime: q.SetAtime, Mtime: *q.SetMtime}
 	}
+	if q.IfVersion != 0 && s.cfg.Format012.Check() == nil {
+		c.IfUnchanged = &command.DataRevision{Version: q.IfVersion, Ctime: q.IfCtime}
+	}
 	g := dc.GroupID(q.Header.GetGroup())
 	s.slowDown(ctx, g, file.Ino(q.Ino), q.Blocks)
 	out, err := s.change(ctx, "write", q.Header, q.Mtime, &command.DataCommand{Op: &command.DataCommand_Commit{Commit: c}})

@@ -3735,6 +3735,8 @@ type DataCommitRequest struct {
 	Mtime         int64                  `protobuf:"fixed64,11,opt,name=mtime,proto3" json:"mtime,omitempty"`                             // with set_mtime the time of that change
 	SetMtime      *int64                 `protobuf:"fixed64,12,opt,name=set_mtime,json=setMtime,proto3,oneof" json:"set_mtime,omitempty"` // and set_atime: to be set afterwards; the reply says whether they were
 	SetAtime      *int64                 `protobuf:"fixed64,13,opt,name=set_atime,json=setAtime,proto3,oneof" json:"set_atime,omitempty"`
+	IfVersion     uint64                 `protobuf:"varint,14,opt,name=if_version,json=ifVersion,proto3" json:"if_version,omitempty"` // with if_ctime, file.Commit.IfUnchanged; 0: no condition
+	IfCtime       int64                  `protobuf:"fixed64,15,opt,name=if_ctime,json=ifCtime,proto3" json:"if_ctime,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3856,6 +3858,20 @@ func (x *DataCommitRequest) GetSetMtime() int64 {
 func (x *DataCommitRequest) GetSetAtime() int64 {
 	if x != nil && x.SetAtime != nil {
 		return *x.SetAtime
+	}
+	return 0
+}
+
+func (x *DataCommitRequest) GetIfVersion() uint64 {
+	if x != nil {
+		return x.IfVersion
+	}
+	return 0
+}
+
+func (x *DataCommitRequest) GetIfCtime() int64 {
+	if x != nil {
+		return x.IfCtime
 	}
 	return 0
 }
@@ -7244,7 +7260,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x03off\x18\x01 \x01(\x03R\x03off\x12\x10\n" +
 	"\x03len\x18\x02 \x01(\x03R\x03len\x12\x14\n" +
 	"\x05block\x18\x03 \x01(\fR\x05block\x12\x1b\n" +
-	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\"\xb2\x03\n" +
+	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\"\xec\x03\n" +
 	"\x11DataCommitRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12+\n" +
@@ -7261,7 +7277,10 @@ const file_data_service_proto_rawDesc = "" +
 	" \x01(\x03R\x04size\x12\x14\n" +
 	"\x05mtime\x18\v \x01(\x10R\x05mtime\x12 \n" +
 	"\tset_mtime\x18\f \x01(\x10H\x00R\bsetMtime\x88\x01\x01\x12 \n" +
-	"\tset_atime\x18\r \x01(\x10H\x01R\bsetAtime\x88\x01\x01B\f\n" +
+	"\tset_atime\x18\r \x01(\x10H\x01R\bsetAtime\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"if_version\x18\x0e \x01(\x04R\tifVersion\x12\x19\n" +
+	"\bif_ctime\x18\x0f \x01(\x10R\aifCtimeB\f\n" +
 	"\n" +
 	"_set_mtimeB\f\n" +
 	"\n" +

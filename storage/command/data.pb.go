@@ -79,7 +79,7 @@ func (x DataLeave_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataLeave_Step.Descriptor instead.
 func (DataLeave_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{36, 0}
+	return file_data_proto_rawDescGZIP(), []int{37, 0}
 }
 
 type DataArrive_Step int32
@@ -131,7 +131,7 @@ func (x DataArrive_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataArrive_Step.Descriptor instead.
 func (DataArrive_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{37, 0}
+	return file_data_proto_rawDescGZIP(), []int{38, 0}
 }
 
 type DataCommand struct {
@@ -1454,7 +1454,8 @@ type DataCommit struct {
 	Fold          uint64                 `protobuf:"varint,7,opt,name=fold,proto3" json:"fold,omitempty"`
 	FoldLen       int64                  `protobuf:"varint,8,opt,name=fold_len,json=foldLen,proto3" json:"fold_len,omitempty"`
 	Size          int64                  `protobuf:"varint,9,opt,name=size,proto3" json:"size,omitempty"`
-	Times         *DataTimes             `protobuf:"bytes,10,opt,name=times,proto3" json:"times,omitempty"` // version 7
+	Times         *DataTimes             `protobuf:"bytes,10,opt,name=times,proto3" json:"times,omitempty"`                                // version 7
+	IfUnchanged   *DataRevision          `protobuf:"bytes,11,opt,name=if_unchanged,json=ifUnchanged,proto3" json:"if_unchanged,omitempty"` // refused if the file's bytes may differ from those of this revision
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1559,6 +1560,66 @@ func (x *DataCommit) GetTimes() *DataTimes {
 	return nil
 }
 
+func (x *DataCommit) GetIfUnchanged() *DataRevision {
+	if x != nil {
+		return x.IfUnchanged
+	}
+	return nil
+}
+
+// DataRevision is file.Revision.
+type DataRevision struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Version       uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	Ctime         int64                  `protobuf:"fixed64,2,opt,name=ctime,proto3" json:"ctime,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataRevision) Reset() {
+	*x = DataRevision{}
+	mi := &file_data_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataRevision) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataRevision) ProtoMessage() {}
+
+func (x *DataRevision) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataRevision.ProtoReflect.Descriptor instead.
+func (*DataRevision) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *DataRevision) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *DataRevision) GetCtime() int64 {
+	if x != nil {
+		return x.Ctime
+	}
+	return 0
+}
+
 // DataTimes are set after a commit, as by DataSetAttr, if its caller owns the file.
 type DataTimes struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1570,7 +1631,7 @@ type DataTimes struct {
 
 func (x *DataTimes) Reset() {
 	*x = DataTimes{}
-	mi := &file_data_proto_msgTypes[12]
+	mi := &file_data_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1582,7 +1643,7 @@ func (x *DataTimes) String() string {
 func (*DataTimes) ProtoMessage() {}
 
 func (x *DataTimes) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[12]
+	mi := &file_data_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1595,7 +1656,7 @@ func (x *DataTimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTimes.ProtoReflect.Descriptor instead.
 func (*DataTimes) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{12}
+	return file_data_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DataTimes) GetAtime() int64 {
@@ -1624,7 +1685,7 @@ type DataCompact struct {
 
 func (x *DataCompact) Reset() {
 	*x = DataCompact{}
-	mi := &file_data_proto_msgTypes[13]
+	mi := &file_data_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1636,7 +1697,7 @@ func (x *DataCompact) String() string {
 func (*DataCompact) ProtoMessage() {}
 
 func (x *DataCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[13]
+	mi := &file_data_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1649,7 +1710,7 @@ func (x *DataCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCompact.ProtoReflect.Descriptor instead.
 func (*DataCompact) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{13}
+	return file_data_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DataCompact) GetIno() uint64 {
@@ -1686,7 +1747,7 @@ type DataAppend struct {
 
 func (x *DataAppend) Reset() {
 	*x = DataAppend{}
-	mi := &file_data_proto_msgTypes[14]
+	mi := &file_data_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1698,7 +1759,7 @@ func (x *DataAppend) String() string {
 func (*DataAppend) ProtoMessage() {}
 
 func (x *DataAppend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[14]
+	mi := &file_data_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1711,7 +1772,7 @@ func (x *DataAppend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppend.ProtoReflect.Descriptor instead.
 func (*DataAppend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{14}
+	return file_data_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DataAppend) GetIno() uint64 {
@@ -1761,7 +1822,7 @@ type DataSetXattr struct {
 
 func (x *DataSetXattr) Reset() {
 	*x = DataSetXattr{}
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1773,7 +1834,7 @@ func (x *DataSetXattr) String() string {
 func (*DataSetXattr) ProtoMessage() {}
 
 func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1786,7 +1847,7 @@ func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetXattr.ProtoReflect.Descriptor instead.
 func (*DataSetXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{15}
+	return file_data_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DataSetXattr) GetIno() uint64 {
@@ -1827,7 +1888,7 @@ type DataRemoveXattr struct {
 
 func (x *DataRemoveXattr) Reset() {
 	*x = DataRemoveXattr{}
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1839,7 +1900,7 @@ func (x *DataRemoveXattr) String() string {
 func (*DataRemoveXattr) ProtoMessage() {}
 
 func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1852,7 +1913,7 @@ func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoveXattr.ProtoReflect.Descriptor instead.
 func (*DataRemoveXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{16}
+	return file_data_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DataRemoveXattr) GetIno() uint64 {
@@ -1879,7 +1940,7 @@ type DataPurge struct {
 
 func (x *DataPurge) Reset() {
 	*x = DataPurge{}
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1891,7 +1952,7 @@ func (x *DataPurge) String() string {
 func (*DataPurge) ProtoMessage() {}
 
 func (x *DataPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1904,7 +1965,7 @@ func (x *DataPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPurge.ProtoReflect.Descriptor instead.
 func (*DataPurge) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{17}
+	return file_data_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DataPurge) GetInos() []uint64 {
@@ -1931,7 +1992,7 @@ type DataRepair struct {
 
 func (x *DataRepair) Reset() {
 	*x = DataRepair{}
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1943,7 +2004,7 @@ func (x *DataRepair) String() string {
 func (*DataRepair) ProtoMessage() {}
 
 func (x *DataRepair) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1956,7 +2017,7 @@ func (x *DataRepair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRepair.ProtoReflect.Descriptor instead.
 func (*DataRepair) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{18}
+	return file_data_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DataRepair) GetIno() uint64 {
@@ -2011,7 +2072,7 @@ type DataForget struct {
 
 func (x *DataForget) Reset() {
 	*x = DataForget{}
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2023,7 +2084,7 @@ func (x *DataForget) String() string {
 func (*DataForget) ProtoMessage() {}
 
 func (x *DataForget) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2036,7 +2097,7 @@ func (x *DataForget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataForget.ProtoReflect.Descriptor instead.
 func (*DataForget) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{19}
+	return file_data_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DataForget) GetBlocks() []*DataGarbage {
@@ -2056,7 +2117,7 @@ type DataGarbage struct {
 
 func (x *DataGarbage) Reset() {
 	*x = DataGarbage{}
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2068,7 +2129,7 @@ func (x *DataGarbage) String() string {
 func (*DataGarbage) ProtoMessage() {}
 
 func (x *DataGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2081,7 +2142,7 @@ func (x *DataGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataGarbage.ProtoReflect.Descriptor instead.
 func (*DataGarbage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{20}
+	return file_data_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DataGarbage) GetNode() uint64 {
@@ -2110,7 +2171,7 @@ type DataRelocate struct {
 
 func (x *DataRelocate) Reset() {
 	*x = DataRelocate{}
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2122,7 +2183,7 @@ func (x *DataRelocate) String() string {
 func (*DataRelocate) ProtoMessage() {}
 
 func (x *DataRelocate) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2135,7 +2196,7 @@ func (x *DataRelocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRelocate.ProtoReflect.Descriptor instead.
 func (*DataRelocate) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{21}
+	return file_data_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DataRelocate) GetMoves() []*DataMove {
@@ -2164,7 +2225,7 @@ type DataMove struct {
 
 func (x *DataMove) Reset() {
 	*x = DataMove{}
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2176,7 +2237,7 @@ func (x *DataMove) String() string {
 func (*DataMove) ProtoMessage() {}
 
 func (x *DataMove) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2189,7 +2250,7 @@ func (x *DataMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMove.ProtoReflect.Descriptor instead.
 func (*DataMove) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{22}
+	return file_data_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DataMove) GetBlock() []byte {
@@ -2235,7 +2296,7 @@ type DataClone struct {
 
 func (x *DataClone) Reset() {
 	*x = DataClone{}
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2247,7 +2308,7 @@ func (x *DataClone) String() string {
 func (*DataClone) ProtoMessage() {}
 
 func (x *DataClone) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2260,7 +2321,7 @@ func (x *DataClone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataClone.ProtoReflect.Descriptor instead.
 func (*DataClone) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{23}
+	return file_data_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DataClone) GetFrom() uint64 {
@@ -2307,7 +2368,7 @@ type DataLockEpoch struct {
 
 func (x *DataLockEpoch) Reset() {
 	*x = DataLockEpoch{}
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2319,7 +2380,7 @@ func (x *DataLockEpoch) String() string {
 func (*DataLockEpoch) ProtoMessage() {}
 
 func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2332,7 +2393,7 @@ func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockEpoch.ProtoReflect.Descriptor instead.
 func (*DataLockEpoch) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{24}
+	return file_data_proto_rawDescGZIP(), []int{25}
 }
 
 // DataLockSession registers a mount's session, or drops it.
@@ -2347,7 +2408,7 @@ type DataLockSession struct {
 
 func (x *DataLockSession) Reset() {
 	*x = DataLockSession{}
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2359,7 +2420,7 @@ func (x *DataLockSession) String() string {
 func (*DataLockSession) ProtoMessage() {}
 
 func (x *DataLockSession) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2372,7 +2433,7 @@ func (x *DataLockSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockSession.ProtoReflect.Descriptor instead.
 func (*DataLockSession) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{25}
+	return file_data_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DataLockSession) GetSession() uint64 {
@@ -2409,7 +2470,7 @@ type DataSpread struct {
 
 func (x *DataSpread) Reset() {
 	*x = DataSpread{}
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2421,7 +2482,7 @@ func (x *DataSpread) String() string {
 func (*DataSpread) ProtoMessage() {}
 
 func (x *DataSpread) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2434,7 +2495,7 @@ func (x *DataSpread) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpread.ProtoReflect.Descriptor instead.
 func (*DataSpread) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{26}
+	return file_data_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DataSpread) GetNumber() uint32 {
@@ -2476,7 +2537,7 @@ type DataPlanner struct {
 
 func (x *DataPlanner) Reset() {
 	*x = DataPlanner{}
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2488,7 +2549,7 @@ func (x *DataPlanner) String() string {
 func (*DataPlanner) ProtoMessage() {}
 
 func (x *DataPlanner) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2501,7 +2562,7 @@ func (x *DataPlanner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlanner.ProtoReflect.Descriptor instead.
 func (*DataPlanner) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{27}
+	return file_data_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DataPlanner) GetOff() bool {
@@ -2534,7 +2595,7 @@ type DataLend struct {
 
 func (x *DataLend) Reset() {
 	*x = DataLend{}
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2546,7 +2607,7 @@ func (x *DataLend) String() string {
 func (*DataLend) ProtoMessage() {}
 
 func (x *DataLend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2559,7 +2620,7 @@ func (x *DataLend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLend.ProtoReflect.Descriptor instead.
 func (*DataLend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{28}
+	return file_data_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DataLend) GetId() uint64 {
@@ -2628,7 +2689,7 @@ type DataLoan struct {
 
 func (x *DataLoan) Reset() {
 	*x = DataLoan{}
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2640,7 +2701,7 @@ func (x *DataLoan) String() string {
 func (*DataLoan) ProtoMessage() {}
 
 func (x *DataLoan) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2653,7 +2714,7 @@ func (x *DataLoan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLoan.ProtoReflect.Descriptor instead.
 func (*DataLoan) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{29}
+	return file_data_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DataLoan) GetId() uint64 {
@@ -2723,7 +2784,7 @@ type DataRow struct {
 
 func (x *DataRow) Reset() {
 	*x = DataRow{}
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2735,7 +2796,7 @@ func (x *DataRow) String() string {
 func (*DataRow) ProtoMessage() {}
 
 func (x *DataRow) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2748,7 +2809,7 @@ func (x *DataRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRow.ProtoReflect.Descriptor instead.
 func (*DataRow) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{30}
+	return file_data_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DataRow) GetKey() []byte {
@@ -2784,7 +2845,7 @@ type DataSettle struct {
 
 func (x *DataSettle) Reset() {
 	*x = DataSettle{}
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2796,7 +2857,7 @@ func (x *DataSettle) String() string {
 func (*DataSettle) ProtoMessage() {}
 
 func (x *DataSettle) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2809,7 +2870,7 @@ func (x *DataSettle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettle.ProtoReflect.Descriptor instead.
 func (*DataSettle) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{31}
+	return file_data_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DataSettle) GetId() uint64 {
@@ -2844,7 +2905,7 @@ type DataRecall struct {
 
 func (x *DataRecall) Reset() {
 	*x = DataRecall{}
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2856,7 +2917,7 @@ func (x *DataRecall) String() string {
 func (*DataRecall) ProtoMessage() {}
 
 func (x *DataRecall) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2869,7 +2930,7 @@ func (x *DataRecall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRecall.ProtoReflect.Descriptor instead.
 func (*DataRecall) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{32}
+	return file_data_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DataRecall) GetId() uint64 {
@@ -2896,7 +2957,7 @@ type DataSettled struct {
 
 func (x *DataSettled) Reset() {
 	*x = DataSettled{}
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2908,7 +2969,7 @@ func (x *DataSettled) String() string {
 func (*DataSettled) ProtoMessage() {}
 
 func (x *DataSettled) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2921,7 +2982,7 @@ func (x *DataSettled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettled.ProtoReflect.Descriptor instead.
 func (*DataSettled) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{33}
+	return file_data_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DataSettled) GetIds() []uint64 {
@@ -2948,7 +3009,7 @@ type DataShare struct {
 
 func (x *DataShare) Reset() {
 	*x = DataShare{}
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2960,7 +3021,7 @@ func (x *DataShare) String() string {
 func (*DataShare) ProtoMessage() {}
 
 func (x *DataShare) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2973,7 +3034,7 @@ func (x *DataShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataShare.ProtoReflect.Descriptor instead.
 func (*DataShare) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{34}
+	return file_data_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DataShare) GetNumber() uint32 {
@@ -3044,7 +3105,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3056,7 +3117,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3069,7 +3130,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{35}
+	return file_data_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DataPlace) GetSlot() uint32 {
@@ -3106,7 +3167,7 @@ type DataLeave struct {
 
 func (x *DataLeave) Reset() {
 	*x = DataLeave{}
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3118,7 +3179,7 @@ func (x *DataLeave) String() string {
 func (*DataLeave) ProtoMessage() {}
 
 func (x *DataLeave) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3131,7 +3192,7 @@ func (x *DataLeave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLeave.ProtoReflect.Descriptor instead.
 func (*DataLeave) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{36}
+	return file_data_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DataLeave) GetStep() DataLeave_Step {
@@ -3179,7 +3240,7 @@ type DataArrive struct {
 
 func (x *DataArrive) Reset() {
 	*x = DataArrive{}
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3191,7 +3252,7 @@ func (x *DataArrive) String() string {
 func (*DataArrive) ProtoMessage() {}
 
 func (x *DataArrive) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3204,7 +3265,7 @@ func (x *DataArrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataArrive.ProtoReflect.Descriptor instead.
 func (*DataArrive) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{37}
+	return file_data_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DataArrive) GetStep() DataArrive_Step {
@@ -3273,7 +3334,7 @@ type DataFence struct {
 
 func (x *DataFence) Reset() {
 	*x = DataFence{}
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3285,7 +3346,7 @@ func (x *DataFence) String() string {
 func (*DataFence) ProtoMessage() {}
 
 func (x *DataFence) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3298,7 +3359,7 @@ func (x *DataFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFence.ProtoReflect.Descriptor instead.
 func (*DataFence) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{38}
+	return file_data_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataFence) GetLock() string {
@@ -3337,7 +3398,7 @@ type DataResult struct {
 
 func (x *DataResult) Reset() {
 	*x = DataResult{}
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3349,7 +3410,7 @@ func (x *DataResult) String() string {
 func (*DataResult) ProtoMessage() {}
 
 func (x *DataResult) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3362,7 +3423,7 @@ func (x *DataResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataResult.ProtoReflect.Descriptor instead.
 func (*DataResult) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{39}
+	return file_data_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DataResult) GetInode() *DataInode {
@@ -3491,7 +3552,7 @@ type DataInode struct {
 
 func (x *DataInode) Reset() {
 	*x = DataInode{}
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3503,7 +3564,7 @@ func (x *DataInode) String() string {
 func (*DataInode) ProtoMessage() {}
 
 func (x *DataInode) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3516,7 +3577,7 @@ func (x *DataInode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataInode.ProtoReflect.Descriptor instead.
 func (*DataInode) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{40}
+	return file_data_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataInode) GetIno() uint64 {
@@ -3704,7 +3765,7 @@ type DataDentry struct {
 
 func (x *DataDentry) Reset() {
 	*x = DataDentry{}
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3716,7 +3777,7 @@ func (x *DataDentry) String() string {
 func (*DataDentry) ProtoMessage() {}
 
 func (x *DataDentry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3729,7 +3790,7 @@ func (x *DataDentry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDentry.ProtoReflect.Descriptor instead.
 func (*DataDentry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{41}
+	return file_data_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataDentry) GetIno() uint64 {
@@ -3760,7 +3821,7 @@ type DataRemoval struct {
 
 func (x *DataRemoval) Reset() {
 	*x = DataRemoval{}
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3772,7 +3833,7 @@ func (x *DataRemoval) String() string {
 func (*DataRemoval) ProtoMessage() {}
 
 func (x *DataRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3785,7 +3846,7 @@ func (x *DataRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoval.ProtoReflect.Descriptor instead.
 func (*DataRemoval) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{42}
+	return file_data_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DataRemoval) GetCaller() *DataCaller {
@@ -3834,7 +3895,7 @@ type DataExtent struct {
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3846,7 +3907,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3859,7 +3920,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{43}
+	return file_data_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DataExtent) GetLen() int64 {
@@ -3894,7 +3955,7 @@ type DataBlock struct {
 
 func (x *DataBlock) Reset() {
 	*x = DataBlock{}
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3906,7 +3967,7 @@ func (x *DataBlock) String() string {
 func (*DataBlock) ProtoMessage() {}
 
 func (x *DataBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3919,7 +3980,7 @@ func (x *DataBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBlock.ProtoReflect.Descriptor instead.
 func (*DataBlock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{44}
+	return file_data_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DataBlock) GetRefs() uint32 {
@@ -3953,7 +4014,7 @@ type DataLocks struct {
 
 func (x *DataLocks) Reset() {
 	*x = DataLocks{}
-	mi := &file_data_proto_msgTypes[45]
+	mi := &file_data_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3965,7 +4026,7 @@ func (x *DataLocks) String() string {
 func (*DataLocks) ProtoMessage() {}
 
 func (x *DataLocks) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[45]
+	mi := &file_data_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3978,7 +4039,7 @@ func (x *DataLocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocks.ProtoReflect.Descriptor instead.
 func (*DataLocks) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{45}
+	return file_data_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DataLocks) GetEpoch() uint64 {
@@ -3999,7 +4060,7 @@ type DataUsage struct {
 
 func (x *DataUsage) Reset() {
 	*x = DataUsage{}
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4011,7 +4072,7 @@ func (x *DataUsage) String() string {
 func (*DataUsage) ProtoMessage() {}
 
 func (x *DataUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4024,7 +4085,7 @@ func (x *DataUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUsage.ProtoReflect.Descriptor instead.
 func (*DataUsage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{46}
+	return file_data_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DataUsage) GetInodes() int64 {
@@ -4166,7 +4227,7 @@ const file_data_proto_rawDesc = "" +
 	"\x03off\x18\x01 \x01(\x03R\x03off\x12\x10\n" +
 	"\x03len\x18\x02 \x01(\x03R\x03len\x12\x14\n" +
 	"\x05block\x18\x03 \x01(\fR\x05block\x12\x1b\n" +
-	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\"\xce\x02\n" +
+	"\tblock_off\x18\x04 \x01(\x03R\bblockOff\"\x8e\x03\n" +
 	"\n" +
 	"DataCommit\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x123\n" +
@@ -4181,7 +4242,11 @@ const file_data_proto_rawDesc = "" +
 	"\bfold_len\x18\b \x01(\x03R\afoldLen\x12\x12\n" +
 	"\x04size\x18\t \x01(\x03R\x04size\x12.\n" +
 	"\x05times\x18\n" +
-	" \x01(\v2\x18.dc.command.v1.DataTimesR\x05times\"F\n" +
+	" \x01(\v2\x18.dc.command.v1.DataTimesR\x05times\x12>\n" +
+	"\fif_unchanged\x18\v \x01(\v2\x1b.dc.command.v1.DataRevisionR\vifUnchanged\">\n" +
+	"\fDataRevision\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x14\n" +
+	"\x05ctime\x18\x02 \x01(\x10R\x05ctime\"F\n" +
 	"\tDataTimes\x12\x19\n" +
 	"\x05atime\x18\x01 \x01(\x10H\x00R\x05atime\x88\x01\x01\x12\x14\n" +
 	"\x05mtime\x18\x02 \x01(\x10R\x05mtimeB\b\n" +
@@ -4413,7 +4478,7 @@ func file_data_proto_rawDescGZIP() []byte {
 }
 
 var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_data_proto_goTypes = []any{
 	(DataLeave_Step)(0),     // 0: dc.command.v1.DataLeave.Step
 	(DataArrive_Step)(0),    // 1: dc.command.v1.DataArrive.Step
@@ -4429,103 +4494,105 @@ var file_data_proto_goTypes = []any{
 	(*DataLocation)(nil),    // 11: dc.command.v1.DataLocation
 	(*DataPiece)(nil),       // 12: dc.command.v1.DataPiece
 	(*DataCommit)(nil),      // 13: dc.command.v1.DataCommit
-	(*DataTimes)(nil),       // 14: dc.command.v1.DataTimes
-	(*DataCompact)(nil),     // 15: dc.command.v1.DataCompact
-	(*DataAppend)(nil),      // 16: dc.command.v1.DataAppend
-	(*DataSetXattr)(nil),    // 17: dc.command.v1.DataSetXattr
-	(*DataRemoveXattr)(nil), // 18: dc.command.v1.DataRemoveXattr
-	(*DataPurge)(nil),       // 19: dc.command.v1.DataPurge
-	(*DataRepair)(nil),      // 20: dc.command.v1.DataRepair
-	(*DataForget)(nil),      // 21: dc.command.v1.DataForget
-	(*DataGarbage)(nil),     // 22: dc.command.v1.DataGarbage
-	(*DataRelocate)(nil),    // 23: dc.command.v1.DataRelocate
-	(*DataMove)(nil),        // 24: dc.command.v1.DataMove
-	(*DataClone)(nil),       // 25: dc.command.v1.DataClone
-	(*DataLockEpoch)(nil),   // 26: dc.command.v1.DataLockEpoch
-	(*DataLockSession)(nil), // 27: dc.command.v1.DataLockSession
-	(*DataSpread)(nil),      // 28: dc.command.v1.DataSpread
-	(*DataPlanner)(nil),     // 29: dc.command.v1.DataPlanner
-	(*DataLend)(nil),        // 30: dc.command.v1.DataLend
-	(*DataLoan)(nil),        // 31: dc.command.v1.DataLoan
-	(*DataRow)(nil),         // 32: dc.command.v1.DataRow
-	(*DataSettle)(nil),      // 33: dc.command.v1.DataSettle
-	(*DataRecall)(nil),      // 34: dc.command.v1.DataRecall
-	(*DataSettled)(nil),     // 35: dc.command.v1.DataSettled
-	(*DataShare)(nil),       // 36: dc.command.v1.DataShare
-	(*DataPlace)(nil),       // 37: dc.command.v1.DataPlace
-	(*DataLeave)(nil),       // 38: dc.command.v1.DataLeave
-	(*DataArrive)(nil),      // 39: dc.command.v1.DataArrive
-	(*DataFence)(nil),       // 40: dc.command.v1.DataFence
-	(*DataResult)(nil),      // 41: dc.command.v1.DataResult
-	(*DataInode)(nil),       // 42: dc.command.v1.DataInode
-	(*DataDentry)(nil),      // 43: dc.command.v1.DataDentry
-	(*DataRemoval)(nil),     // 44: dc.command.v1.DataRemoval
-	(*DataExtent)(nil),      // 45: dc.command.v1.DataExtent
-	(*DataBlock)(nil),       // 46: dc.command.v1.DataBlock
-	(*DataLocks)(nil),       // 47: dc.command.v1.DataLocks
-	(*DataUsage)(nil),       // 48: dc.command.v1.DataUsage
+	(*DataRevision)(nil),    // 14: dc.command.v1.DataRevision
+	(*DataTimes)(nil),       // 15: dc.command.v1.DataTimes
+	(*DataCompact)(nil),     // 16: dc.command.v1.DataCompact
+	(*DataAppend)(nil),      // 17: dc.command.v1.DataAppend
+	(*DataSetXattr)(nil),    // 18: dc.command.v1.DataSetXattr
+	(*DataRemoveXattr)(nil), // 19: dc.command.v1.DataRemoveXattr
+	(*DataPurge)(nil),       // 20: dc.command.v1.DataPurge
+	(*DataRepair)(nil),      // 21: dc.command.v1.DataRepair
+	(*DataForget)(nil),      // 22: dc.command.v1.DataForget
+	(*DataGarbage)(nil),     // 23: dc.command.v1.DataGarbage
+	(*DataRelocate)(nil),    // 24: dc.command.v1.DataRelocate
+	(*DataMove)(nil),        // 25: dc.command.v1.DataMove
+	(*DataClone)(nil),       // 26: dc.command.v1.DataClone
+	(*DataLockEpoch)(nil),   // 27: dc.command.v1.DataLockEpoch
+	(*DataLockSession)(nil), // 28: dc.command.v1.DataLockSession
+	(*DataSpread)(nil),      // 29: dc.command.v1.DataSpread
+	(*DataPlanner)(nil),     // 30: dc.command.v1.DataPlanner
+	(*DataLend)(nil),        // 31: dc.command.v1.DataLend
+	(*DataLoan)(nil),        // 32: dc.command.v1.DataLoan
+	(*DataRow)(nil),         // 33: dc.command.v1.DataRow
+	(*DataSettle)(nil),      // 34: dc.command.v1.DataSettle
+	(*DataRecall)(nil),      // 35: dc.command.v1.DataRecall
+	(*DataSettled)(nil),     // 36: dc.command.v1.DataSettled
+	(*DataShare)(nil),       // 37: dc.command.v1.DataShare
+	(*DataPlace)(nil),       // 38: dc.command.v1.DataPlace
+	(*DataLeave)(nil),       // 39: dc.command.v1.DataLeave
+	(*DataArrive)(nil),      // 40: dc.command.v1.DataArrive
+	(*DataFence)(nil),       // 41: dc.command.v1.DataFence
+	(*DataResult)(nil),      // 42: dc.command.v1.DataResult
+	(*DataInode)(nil),       // 43: dc.command.v1.DataInode
+	(*DataDentry)(nil),      // 44: dc.command.v1.DataDentry
+	(*DataRemoval)(nil),     // 45: dc.command.v1.DataRemoval
+	(*DataExtent)(nil),      // 46: dc.command.v1.DataExtent
+	(*DataBlock)(nil),       // 47: dc.command.v1.DataBlock
+	(*DataLocks)(nil),       // 48: dc.command.v1.DataLocks
+	(*DataUsage)(nil),       // 49: dc.command.v1.DataUsage
 }
 var file_data_proto_depIdxs = []int32{
 	3,  // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
-	31, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
+	32, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
 	4,  // 2: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
 	5,  // 3: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
 	6,  // 4: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
 	9,  // 5: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
 	10, // 6: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
 	13, // 7: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
-	16, // 8: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
-	17, // 9: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
-	18, // 10: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
-	19, // 11: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
-	21, // 12: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
-	23, // 13: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
-	25, // 14: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
-	26, // 15: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
-	27, // 16: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
+	17, // 8: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
+	18, // 9: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
+	19, // 10: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
+	20, // 11: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
+	22, // 12: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
+	24, // 13: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
+	26, // 14: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
+	27, // 15: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
+	28, // 16: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
 	7,  // 17: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
-	20, // 18: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
-	28, // 19: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
-	30, // 20: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
-	33, // 21: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
-	34, // 22: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
-	35, // 23: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
-	38, // 24: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
-	39, // 25: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
-	29, // 26: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
-	15, // 27: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
-	44, // 28: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
+	21, // 18: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
+	29, // 19: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
+	31, // 20: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
+	34, // 21: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
+	35, // 22: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
+	36, // 23: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
+	39, // 24: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
+	40, // 25: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
+	30, // 26: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
+	16, // 27: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
+	45, // 28: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
 	8,  // 29: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
 	11, // 30: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
 	12, // 31: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
-	14, // 32: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
-	11, // 33: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
-	12, // 34: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
-	11, // 35: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	48, // 36: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
-	48, // 37: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
-	22, // 38: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
-	24, // 39: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	32, // 40: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
-	32, // 41: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
-	31, // 42: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
-	37, // 43: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
-	38, // 44: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
-	0,  // 45: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
-	1,  // 46: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
-	32, // 47: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
-	11, // 48: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
-	40, // 49: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
-	42, // 50: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	31, // 51: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
-	8,  // 52: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
-	44, // 53: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
-	3,  // 54: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	55, // [55:55] is the sub-list for method output_type
-	55, // [55:55] is the sub-list for method input_type
-	55, // [55:55] is the sub-list for extension type_name
-	55, // [55:55] is the sub-list for extension extendee
-	0,  // [0:55] is the sub-list for field type_name
+	15, // 32: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
+	14, // 33: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
+	11, // 34: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
+	12, // 35: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
+	11, // 36: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
+	49, // 37: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
+	49, // 38: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
+	23, // 39: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
+	25, // 40: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
+	33, // 41: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
+	33, // 42: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
+	32, // 43: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
+	38, // 44: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
+	39, // 45: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
+	0,  // 46: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
+	1,  // 47: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
+	33, // 48: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
+	11, // 49: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
+	41, // 50: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
+	43, // 51: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	32, // 52: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
+	8,  // 53: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
+	45, // 54: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
+	3,  // 55: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	56, // [56:56] is the sub-list for method output_type
+	56, // [56:56] is the sub-list for method input_type
+	56, // [56:56] is the sub-list for extension type_name
+	56, // [56:56] is the sub-list for extension extendee
+	0,  // [0:56] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -4563,15 +4630,15 @@ func file_data_proto_init() {
 	}
 	file_data_proto_msgTypes[2].OneofWrappers = []any{}
 	file_data_proto_msgTypes[8].OneofWrappers = []any{}
-	file_data_proto_msgTypes[12].OneofWrappers = []any{}
-	file_data_proto_msgTypes[28].OneofWrappers = []any{}
+	file_data_proto_msgTypes[13].OneofWrappers = []any{}
+	file_data_proto_msgTypes[29].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   47,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

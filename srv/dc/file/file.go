@@ -229,6 +229,9 @@ type Commit struct {
 	FoldLen int64
 	// Size, if larger than the file after the pieces, extends it.
 	Size int64
+	// IfUnchanged, unless it is zero, makes the commit fail with dc.Conflict if the file's bytes may have changed since
+	// that revision.
+	IfUnchanged Revision
 }
 
 // A Clone makes bytes [ToOff, ToOff+Len) of one file what bytes [FromOff, ...) of another are, sharing blocks.

@@ -20,6 +20,12 @@ func (o *operation) commit(c *command.DataCommit) (*command.DataResult, error) {
 	if err != nil {
 		return nil, err
 	}
+	if r := c.IfUnchanged; r != nil {
+		known := file.Revision{Version: r.Version, Ctime: r.Ctime}
+		if !known.SameBytes(file.Revision{Version: in.Version, Ctime: in.Ctime}) {
+			return nil, dc.Errorf(dc.Conflict, op, inoOf(in).String(), "the file has changed since version %d", r.Version)
+		}
+	}
 	end := c.Size
 	if c.HasInline {
 		end = max(end, c.InlineOff+int64(len(c.Inline)))
