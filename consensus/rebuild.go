@@ -42,6 +42,8 @@ const (
 type wrong struct {
 	Why  string      `json:"why"`
 	From []dc.NodeID `json:"from,omitempty"` // that are right; empty: any
+	// Unreadable says that nothing is known against the content itself: the replica has only failed to read it.
+	Unreadable bool `json:"unreadable,omitempty"`
 }
 
 // wrongFile is in the directory of a replica that is to be rebuilt.
@@ -50,7 +52,11 @@ const wrongFile = "WRONG"
 // MarkWrong has the replica whose directory is dir (GroupConfig.Dir) rebuilt when it is opened, from nodes that are right (empty: any other member). Its
 // state machine may have lost everything.
 func MarkWrong(dir, why string, from []dc.NodeID) error {
-	b, err := json.Marshal(wrong{why, from})
+	return (&wrong{Why: why, From: from}).save(dir)
+}
+
+func (w *wrong) save(dir string) error {
+	b, err := json.Marshal(w)
 	if err == nil {
 		err = os.MkdirAll(dir, 0o700)
 	}
@@ -73,12 +79,12 @@ func readWrong(dir string) (*wrong, error) {
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
 	}
-	w := &wrong{}
-	if err == nil {
-		err = json.Unmarshal(b, w)
-	}
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	w := &wrong{}
+	if json.Unmarshal(b, w) != nil || w.Why == "" {
+		w = &wrong{Why: path + " exists, but its content is damaged"}
 	}
 	return w, nil
 }
@@ -86,17 +92,44 @@ func readWrong(dir string) (*wrong, error) {
 // Rebuild has this replica's content fetched anew from nodes that are right (empty: any other member), in the background. It is refused for a group
 // that has no other member.
 func (g *Group) Rebuild(why string, from []dc.NodeID) error {
+	return g.markForRebuild(&wrong{Why: why, From: from})
+}
+
+// RebuildUnreadable is Rebuild for a replica that has failed to read its files, and has changed nothing on account of
+// that. If the files can be read again before another replica has supplied a state, [Group.KeepState] may be used.
+func (g *Group) RebuildUnreadable(why string) error {
+	return g.markForRebuild(&wrong{Why: why, Unreadable: true})
+}
+
+// Unreadable tells whether the replica waits to be rebuilt, and only because of RebuildUnreadable.
+func (g *Group) Unreadable() bool {
+	w := g.wrong.Load()
+	return w != nil && w.Unreadable
+}
+
+// KeepState withdraws RebuildUnreadable from a closed replica, and does nothing to any other. The replica then opens as
+// if its process had been killed just before the failed read.
+func (g *Group) KeepState() error {
+	if g.ctx.Err() == nil || !g.Unreadable() {
+		return nil
+	}
+	return errors.Join(os.RemoveAll(filepath.Join(g.cfg.Dir, wrongFile)), logstore.SyncDir(g.cfg.Dir))
+}
+
+func (g *Group) markForRebuild(w *wrong) error {
 	if len(g.otherVoters()) == 0 {
 		return dc.Errorf(dc.Invalid, "rebuild", g.cfg.ID.String(), "the group has no other replica to be rebuilt from")
 	}
-	w := &wrong{Why: why, From: from}
 	if !g.wrong.CompareAndSwap(nil, w) {
+		if old := g.wrong.Load(); old != nil && old.Unreadable && !w.Unreadable && g.wrong.CompareAndSwap(old, w) {
+			return w.save(g.cfg.Dir) // the state must not be kept
+		}
 		return nil // it is being rebuilt
 	}
-	if err := MarkWrong(g.cfg.Dir, w.Why, w.From); err != nil { // it is rebuilt all the same, unless the process ends first
+	if err := w.save(g.cfg.Dir); err != nil { // it is rebuilt all the same, unless the process ends first
 		g.log.Error("cannot record on disk that the replica is wrong", "err", err)
 	}
-	g.log.Error("REPLICA IS WRONG: it is out of service and is being rebuilt from another replica", "why", why)
+	g.log.Error("REPLICA IS WRONG: it is out of service and is being rebuilt from another replica", "why", w.Why)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !g.closed {

@@ -2,6 +2,8 @@ package storage
 
 import (
 	"context"
+	"errors"
+	"syscall"
 	"time"
 
 	"missingos/srv/dc"
@@ -118,7 +120,7 @@ func (s *Shard) Scrub(ctx context.Context) error {
 	}
 	// Files that were never checkpointed may be torn by a power cut; they are discarded when the shard is opened.
 	if s.Durable().Index > 0 || !s.Stats().Shelved {
-		err = verifyTables(g.path, pace)
+		err = unreadable(verifyTables(g.path, pace))
 	}
 	switch {
 	case !s.isCurrent(g):
@@ -130,6 +132,34 @@ func (s *Shard) Scrub(ctx context.Context) error {
 		err = s.scrubSegments(pace)
 	}
 	return dc.Wrap(err, "storage.scrub", s.dir)
+}
+
+// unreadable takes the errors with which a disk or a file system reports damage for a failed checksum.
+func unreadable(err error) error {
+	if errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EBADMSG) || errors.Is(err, syscall.EUCLEAN) {
+		return corrupt("", "%v", err)
+	}
+	return err
+}
+
+// Verify checks the shard's files at full speed, even after damage was found, and tells whether it is worth opening
+// them again. It leaves out the segments if a table was found damaged, because the tables give their lengths.
+func (s *Shard) Verify(ctx context.Context) error {
+	s.mu.Lock()
+	g, err := s.gen, s.failed
+	s.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	pace := func(int) error { return ctx.Err() }
+	_, err = readCheckpoint(g.path)
+	if err = errors.Join(err, verifyHeaders(g.path)); err == nil {
+		err = verifyTables(g.path, pace)
+	}
+	if err == nil && g.damaged() == nil && g.segmentBytes() > 0 {
+		err = s.scrubSegments(pace)
+	}
+	return dc.Wrap(err, "storage.verify", s.dir)
 }
 
 // scrubSegments reads the state as a snapshot would: only the rows know how much of each segment is valid.

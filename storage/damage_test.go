@@ -294,6 +294,24 @@ func TestAShardThatMeetsDamageWaitsToBeRestored(t *testing.T) {
 	}
 }
 
+func TestAScrubTakesAnIOErrorForDamageThatMayPass(t *testing.T) {
+	dir := twoTables(t)
+	cfg, reports := replaceable(t)
+	s := mustOpen(t, dir, cfg)
+	defer mustClose(t, s)
+	name := filesLike(t, dir, "db-1/*.sst")[0]
+	must(t, os.Rename(name, name+".away"))
+	must(t, os.Symlink("/proc/self/mem", name)) // reading address 0 gives EIO
+	if err := s.Scrub(t.Context()); !errors.Is(err, dc.Corrupt) || reports.Load() == 0 {
+		t.Errorf("got %v after %d reports, want reported damage", err, reports.Load())
+	}
+	if s.Verify(t.Context()) == nil {
+		t.Error("an unreadable table is verified")
+	}
+	must(t, os.Rename(name+".away", name))
+	must(t, s.Verify(t.Context()))
+}
+
 func TestCompactionDoesNotHideDamage(t *testing.T) {
 	dir := twoTables(t)
 	cfg, reports := replaceable(t)

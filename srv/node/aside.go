@@ -113,7 +113,7 @@ func (m *member) isReady() bool {
 
 // rebuild has a damaged replica fetched again from another, and tells whether there is another.
 func (r *replicas) rebuild(m *member, cause error) bool {
-	err := m.group.Rebuild(cause.Error(), nil)
+	err := m.group.RebuildUnreadable(cause.Error())
 	if err != nil {
 		r.log.Error("a replica is damaged and cannot be fetched again", "group", m.id.String(), "why", cause, "err", err)
 	}

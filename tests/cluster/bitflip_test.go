@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"missingos/consensus"
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -110,5 +111,39 @@ func TestFlippedBitsOfAnIdleReplicaAreFoundUnasked(t *testing.T) {
 		}
 		c.has(t, 2, "precious")
 		c.waitRebuilt(t, 2)
+	}
+}
+
+func TestAGroupReturnsWhenTheFilesOfAllItsReplicasAreIntactAgain(t *testing.T) {
+	t.Parallel()
+	c := Start(t, 3, Configure(func(cfg *node.Config) { cfg.CompareEvery = 500 * time.Millisecond }))
+	c.put(t, 1, "precious")
+	c.compare(t, 1, dc.MetaGroup)
+	marked := func(i int) bool { return consensus.MarkedWrong(c.metaFiles(i, "../raft")) }
+	for i := 1; i <= 3; i++ {
+		c.Isolate(i) // or the first would be rebuilt before the last has noticed
+	}
+	for i := 1; i <= 3; i++ {
+		flipBits(t, c.metaFiles(i, "*/MANIFEST"), "Bdgr")
+	}
+	until(t, "all replicas to be marked", func() bool { return marked(1) && marked(2) && marked(3) })
+	c.Stop(1) // the reason for the mark survives a restart
+	for i := 1; i <= 3; i++ {
+		flipBits(t, c.metaFiles(i, "*/MANIFEST"), "Cdgr")
+	}
+	until(t, "the running replicas to return", func() bool { return !marked(2) && !marked(3) })
+	c.Stop(2)
+	c.Stop(3)
+	c.Restart(1)
+	until(t, "the restarted replica to return", func() bool { return !marked(1) })
+	c.Restart(2)
+	c.Restart(3)
+	c.WaitWhole()
+	c.has(t, 3, "precious")
+	c.put(t, 2, "later")
+	for _, x := range c.compare(t, 1, dc.MetaGroup).Replicas {
+		if x.Differs {
+			t.Errorf("after the return: %v", x)
+		}
 	}
 }
