@@ -46,6 +46,9 @@ type Group struct {
 	prop  *proposer
 	reads *reader
 
+	incarnation transport.Incarnation // set before the lane opens
+	superseded  chan dc.NodeID        // members whose node may have a new replica
+
 	started chan struct{}
 	stopped chan struct{}   // closed when Raft has shut down
 	ctx     context.Context // ends with the group
@@ -80,6 +83,7 @@ type leadership struct {
 func openGroup(h *Host, cfg GroupConfig) (_ *Group, err error) {
 	g := &Group{cfg: cfg, host: h, started: make(chan struct{}), stopped: make(chan struct{}), log: h.cfg.Log.With("group", cfg.ID.String())}
 	g.tuned, g.holds.life, g.holds.linger = tuning{urgent: true}, h.cfg.Timing.HoldLife, h.cfg.Timing.HoldLinger
+	g.superseded = make(chan dc.NodeID, supersededQueue)
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	var undo []func() error
 	defer func() {
@@ -109,6 +113,9 @@ func openGroup(h *Host, cfg GroupConfig) (_ *Group, err error) {
 		return nil, err
 	}
 	g.wrong.Store(w)
+	if err := g.incarnate(); err != nil {
+		return nil, err
+	}
 	if err := g.readJoined(); err != nil {
 		return nil, err
 	}
@@ -135,7 +142,7 @@ func openGroup(h *Host, cfg GroupConfig) (_ *Group, err error) {
 		g.log.Error("REPLICA IS WRONG: it is out of service and is being rebuilt from another replica", "why", w.Why)
 		g.wg.Go(g.seeRebuilt)
 	}
-	if v := g.voters(); len(v) == 1 && v[0] == h.cfg.Node && !g.couldWinAlone() {
+	if v := g.voterIDs(); len(v) == 1 && v[0] == g.self() && !g.couldWinAlone() {
 		g.wg.Go(func() { g.lane.Stand(g.ctx) }) // there is nobody whose silence to wait for
 	}
 	return g, nil
@@ -144,7 +151,7 @@ func openGroup(h *Host, cfg GroupConfig) (_ *Group, err error) {
 func (g *Group) raftConfig(notify chan bool) *raft.Config {
 	t := g.host.cfg.Timing
 	c := raft.DefaultConfig()
-	c.LocalID = serverID(g.host.cfg.Node)
+	c.LocalID = g.self()
 	c.HeartbeatTimeout, c.ElectionTimeout = t.Election, t.Election // there is no leader yet
 	c.LeaderLeaseTimeout, c.CommitTimeout = t.Lease, t.Commit
 	if g.cfg.CommitEvery > 0 {
@@ -167,7 +174,7 @@ func (w logWriter) Write(b []byte) (int, error) {
 }
 
 func (g *Group) bootstrap(conf *raft.Config) error {
-	if len(g.cfg.Bootstrap) == 0 {
+	if len(g.cfg.Bootstrap) == 0 || g.incarnation != 0 {
 		return nil
 	}
 	has, err := raft.HasExistingState(g.store, g.store, g.snaps)
@@ -181,14 +188,13 @@ func (g *Group) bootstrap(conf *raft.Config) error {
 	return raft.BootstrapCluster(conf, g.store, g.store, g.snaps, g.lane, c)
 }
 
-func serverID(n dc.NodeID) raft.ServerID           { return raft.ServerID(n.String()) }
+// serverID gives a node's bare id, which is that of incarnation zero.
+func serverID(n dc.NodeID) raft.ServerID { return transport.ServerID(n, 0) }
+
 func serverAddress(n dc.NodeID) raft.ServerAddress { return raft.ServerAddress(n.String()) }
 
 func nodeOf(id raft.ServerID) dc.NodeID {
-	n, err := dc.ParseNodeID(string(id))
-	if err != nil {
-		return 0
-	}
+	n, _ := transport.ParseServerID(id)
 	return n
 }
 
@@ -239,10 +245,12 @@ func (g *Group) beginTerm() (end func()) {
 			return
 		}
 		g.log.Info("leading", "term", term)
+		var replacing sync.WaitGroup
+		replacing.Go(func() { g.replaceSuperseded(ctx) })
 		if g.cfg.Lead != nil {
 			g.cfg.Lead(ctx)
 		}
-		<-ctx.Done()
+		replacing.Wait() // until ctx ends
 	}()
 	return func() {
 		g.mu.Lock()

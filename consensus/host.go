@@ -24,6 +24,9 @@ type HostConfig struct {
 	// Mapped tells whether the cluster map names n for group g. Such nodes may call a replica, besides those of the
 	// group's configuration; see transport.Standing. It must not block. Nil accepts every node (tests).
 	Mapped func(g dc.GroupID, n dc.NodeID) bool
+	// Format012 lets an empty replica take a new incarnation. While it says dc.Unsupported, the replica is made with
+	// incarnation zero, which nodes of earlier versions can address. Any other error of it fails the Open.
+	Format012 dc.Gate
 	// Fatal is told of failures after which the process must not go on (disk errors, undecodable entries). It must end the process;
 	// in tests it may return.
 	Fatal func(err error)

@@ -14,9 +14,12 @@ import (
 	"missingos/srv/dc"
 )
 
-// A replica that begins empty may be the second on its node. As it takes in the log it passes the times when the first was a voter, perhaps the only one, and Raft goes
-// by the members of the entry that it has last. So it remembers, on disk, how much was committed when it joined: before it has that it stands for no election, and
-// elects nobody who lacks it (docs/design/consensus.md#membership-changes).
+// This file concerns only replicas of incarnation zero, which are made empty only while some node does not know
+// incarnations. It can go when upgrades from such versions are no longer supported.
+//
+// Such a replica may be the second with its id. As it receives the log, it passes through configurations in which the
+// first was a voter, perhaps the only one. So it records on disk how much was committed when it joined. Until it has
+// that much, it starts no election and elects nobody who lacks it (docs/design/consensus.md#incarnations).
 
 // joinedFile has that index, in the directory of a replica that began empty.
 const joinedFile = "JOINED"
@@ -26,6 +29,9 @@ const never = 1000 * time.Hour
 
 // readJoined takes in what the replica has noted; without the file, nothing.
 func (g *Group) readJoined() error {
+	if g.incarnation != 0 {
+		return nil
+	}
 	path := filepath.Join(g.cfg.Dir, joinedFile)
 	b, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
@@ -44,10 +50,7 @@ func (g *Group) readJoined() error {
 
 // holdBack has Raft begin without a timeout if the replica is joining, until tune has seen who its voters are.
 func (g *Group) holdBack(conf *raft.Config) error {
-	last, err := g.store.LastIndex()
-	if s := g.snaps.current; s != nil {
-		last = max(last, s.Index)
-	}
+	last, err := g.storedIndex()
 	if err == nil && g.joining(last) {
 		conf.HeartbeatTimeout, conf.ElectionTimeout, g.tuned = never, never, tuning{joining: true}
 	}
@@ -56,6 +59,9 @@ func (g *Group) holdBack(conf *raft.Config) error {
 
 // hearCommitted takes in a leader's commit index, before Raft sees the entries that come with it. The caller has the lane's turn.
 func (g *Group) hearCommitted(index uint64) error {
+	if g.incarnation != 0 {
+		return nil
+	}
 	if index == 0 && g.raft.LastIndex() == 0 { // Raft forgets it in a restart; the leader has a majority without this replica, which gave no vote
 		return dc.Errorf(dc.Unavailable, "append", g.cfg.ID.String(), "an empty replica waits until its leader has committed something")
 	}
@@ -75,7 +81,9 @@ func (g *Group) hearCommitted(index uint64) error {
 func (r replica) Committed() uint64 { return r.g.committed.Load() }
 
 // joining tells whether a log that ends at last is empty, or lacks what is known to be committed.
-func (g *Group) joining(last uint64) bool { return last == 0 || last < g.committed.Load() }
+func (g *Group) joining(last uint64) bool {
+	return g.incarnation == 0 && (last == 0 || last < g.committed.Load())
+}
 
 // couldWinAlone tells whether Raft would take itself for the only voter by members of the past, now or with its first entries.
 func (g *Group) couldWinAlone() bool {

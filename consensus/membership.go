@@ -7,6 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"missingos/consensus/transport"
 	"missingos/srv/dc"
 )
 
@@ -81,9 +82,27 @@ func (g *Group) voters() []dc.NodeID {
 	return v
 }
 
+func (g *Group) voterIDs() (ids []raft.ServerID) {
+	for _, s := range g.servers() {
+		if s.Suffrage == raft.Voter {
+			ids = append(ids, s.ID)
+		}
+	}
+	return ids
+}
+
+// progress asks how far node n's replica is. It fails if the configuration still has n's former replica.
+func (g *Group) progress(ctx context.Context, n dc.NodeID) (*transport.ProgressReply, error) {
+	p, err := g.host.transport.Progress(ctx, n, g.cfg.ID)
+	if err != nil {
+		return nil, err
+	}
+	return p, g.checkID(n, transport.ServerID(n, transport.Incarnation(p.Incarnation)))
+}
+
 // Lag is how many entries node's replica has applied less than this leader's commit index, and the last entry that it has, applied or not.
 func (g *Group) Lag(ctx context.Context, n dc.NodeID) (lag, received uint64, err error) {
-	p, err := g.host.transport.Progress(ctx, n, g.cfg.ID)
+	p, err := g.progress(ctx, n)
 	if err != nil {
 		return 0, 0, dc.Wrap(err, "progress", n.String())
 	}
@@ -91,14 +110,35 @@ func (g *Group) Lag(ctx context.Context, n dc.NodeID) (lag, received uint64, err
 }
 
 // AddNonVoter lets node receive the log without voting. confIndex is Status.ConfIndex at the time of the decision: the change is refused
-// if another one came in between.
+// if another one came in between. A node that does not answer is added under its bare node id, which the leader
+// replaces when it learns the incarnation.
 func (g *Group) AddNonVoter(ctx context.Context, n dc.NodeID, confIndex uint64) error {
-	return g.change(ctx, g.raft.AddNonvoter(serverID(n), serverAddress(n), confIndex, changeTimeout))
+	id, member := g.idOf(n)
+	if !member {
+		if actual, err := g.host.transport.Identify(ctx, n, g.cfg.ID); err == nil {
+			id = actual
+		}
+	}
+	return g.change(ctx, g.raft.AddNonvoter(id, serverAddress(n), confIndex, changeTimeout))
 }
 
-// Promote makes a non-voter that has caught up a voter.
+// Promote makes a non-voter that has caught up a voter. Its replica must answer: a voter under an id that no
+// replica has could leave the group without a majority for good.
 func (g *Group) Promote(ctx context.Context, n dc.NodeID, confIndex uint64) error {
-	return g.change(ctx, g.raft.AddVoter(serverID(n), serverAddress(n), confIndex, changeTimeout))
+	if g.raft.State() != raft.Leader {
+		return g.proposalError(raft.ErrNotLeader)
+	}
+	id, err := g.self(), error(nil)
+	if n != g.host.cfg.Node {
+		id, err = g.host.transport.Identify(ctx, n, g.cfg.ID)
+	}
+	if err == nil {
+		err = g.checkID(n, id)
+	}
+	if err != nil {
+		return dc.Wrap(err, "promote", n.String())
+	}
+	return g.change(ctx, g.raft.AddVoter(id, serverAddress(n), confIndex, changeTimeout))
 }
 
 // Remove takes node out of the group; it does not hear of that. A leader cannot remove itself (docs/design/consensus.md#membership-changes).
@@ -107,7 +147,8 @@ func (g *Group) Remove(ctx context.Context, n dc.NodeID, confIndex uint64) error
 		return dc.Errorf(dc.Invalid, "change members", g.cfg.ID.String(),
 			"a leader cannot remove itself: hand over leadership first")
 	}
-	return g.change(ctx, g.raft.RemoveServer(serverID(n), confIndex, changeTimeout))
+	id, _ := g.idOf(n)
+	return g.change(ctx, g.raft.RemoveServer(id, confIndex, changeTimeout))
 }
 
 func (g *Group) change(ctx context.Context, f raft.IndexFuture) error {
@@ -135,7 +176,7 @@ const transferLag = 256
 // TransferTo hands leadership to node. A node that does not answer, has not heard of this leader or is far behind is refused at once,
 // since raft would stop writes for an election timeout to try it.
 func (g *Group) TransferTo(ctx context.Context, n dc.NodeID) error {
-	p, err := g.host.transport.Progress(ctx, n, g.cfg.ID)
+	p, err := g.progress(ctx, n)
 	if err != nil {
 		return dc.Wrap(err, "transfer", n.String())
 	}
@@ -144,7 +185,8 @@ func (g *Group) TransferTo(ctx context.Context, n dc.NodeID) error {
 		return dc.Errorf(dc.Unavailable, "transfer", n.String(), "its replica of %s is at entry %d of term %d, this leader's at %d of term %d",
 			g.cfg.ID, p.LastIndex, p.Term, last, g.raft.CurrentTerm())
 	}
-	return g.change(ctx, transferFuture{g.raft.LeadershipTransferToServer(serverID(n), serverAddress(n))})
+	id := transport.ServerID(n, transport.Incarnation(p.Incarnation))
+	return g.change(ctx, transferFuture{g.raft.LeadershipTransferToServer(id, serverAddress(n))})
 }
 
 // transferFuture lets change wait for a future without an index.

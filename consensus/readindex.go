@@ -109,10 +109,10 @@ func (g *Group) confirmRound() (uint64, error) {
 
 // confirmTerm asks the voters in parallel and returns as soon as a majority has confirmed, or cannot any more.
 func (g *Group) confirmTerm(term uint64) error {
-	voters := g.voters()
+	voters, me := g.voterIDs(), g.self()
 	self := 0
-	for _, n := range voters {
-		if n == g.host.cfg.Node {
+	for _, id := range voters {
+		if id == me {
 			self = 1
 		}
 	}
@@ -124,13 +124,13 @@ func (g *Group) confirmTerm(term uint64) error {
 	defer cancel()
 	answers := make(chan bool, len(voters))
 	asked := 0
-	for _, n := range voters {
-		if n == g.host.cfg.Node {
+	for _, id := range voters {
+		if id == me {
 			continue
 		}
 		asked++
 		go func() {
-			same, err := g.host.transport.Confirm(ctx, n, g.cfg.ID, term)
+			same, err := g.host.transport.ConfirmServer(ctx, id, g.cfg.ID, term)
 			answers <- err == nil && same
 		}()
 	}

@@ -39,6 +39,5 @@ func (r replica) Standing(ctx context.Context, n dc.NodeID) (transport.Standing,
 }
 
 func names(c raft.Configuration, n dc.NodeID) bool {
-	id := serverID(n)
-	return slices.ContainsFunc(c.Servers, func(s raft.Server) bool { return s.ID == id })
+	return slices.ContainsFunc(c.Servers, func(s raft.Server) bool { return nodeOf(s.ID) == n })
 }

@@ -354,17 +354,23 @@ func (g *group) SetUint64(key []byte, value uint64) error {
 	case keyVoteTerm:
 		g.voteTerm = value
 		return nil
+	case KeyIncarnation:
+		rec := g.read()
+		rec.incarnation = value
+		return g.write(rec)
 	}
 	return fmt.Errorf("unknown key %q", key)
 }
 
-// GetUint64 reads a term.
+// GetUint64 reads a term or the incarnation.
 func (g *group) GetUint64(key []byte) (uint64, error) {
 	switch string(key) {
 	case keyTerm:
 		return g.read().term, nil
 	case keyVoteTerm:
 		return g.read().voteTerm, nil
+	case KeyIncarnation:
+		return g.read().incarnation, nil
 	}
 	return 0, errNotFound
 }

@@ -18,6 +18,15 @@ const (
 	keyCandidate = "LastVoteCand"
 )
 
+// Keys for GetUint64 and SetUint64 of a shared log's [Store].
+const (
+	// KeyTerm is Raft's current term.
+	KeyTerm = keyTerm
+	// KeyIncarnation is the replica's incarnation, zero if none was set. It is in one record with the vote, so neither
+	// can outlive the other.
+	KeyIncarnation = "Incarnation"
+)
+
 // errNotFound is the text by which hashicorp/raft knows a missing key.
 var errNotFound = errors.New("not found")
 
@@ -33,6 +42,7 @@ type Vote struct {
 
 type voteRecord struct {
 	term, voteTerm uint64
+	incarnation    uint64
 	candidate      []byte
 }
 
@@ -55,28 +65,39 @@ func OpenVote(path string) (*Vote, error) {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-const voteVersion = 1
+const (
+	voteVersion = 1
+	// incarnationVersion has an incarnation before the candidate. It is written only if that is not zero.
+	incarnationVersion = 2
+)
 
 func (r voteRecord) encode() []byte {
 	b := []byte{voteVersion}
 	b = binary.BigEndian.AppendUint64(b, r.term)
 	b = binary.BigEndian.AppendUint64(b, r.voteTerm)
+	if r.incarnation != 0 {
+		b[0] = incarnationVersion
+		b = binary.BigEndian.AppendUint64(b, r.incarnation)
+	}
 	b = append(b, r.candidate...)
 	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 }
 
 func decodeVote(b []byte) (voteRecord, error) {
 	const fixed = 1 + 8 + 8 + 4
-	if len(b) < fixed || b[0] != voteVersion {
+	if len(b) < fixed || b[0] != voteVersion && (b[0] != incarnationVersion || len(b) < fixed+8) {
 		return voteRecord{}, fmt.Errorf("a vote of %d bytes has an unknown version", len(b))
 	}
 	body := b[:len(b)-4]
 	if crc32.Checksum(body, castagnoli) != binary.BigEndian.Uint32(b[len(b)-4:]) {
 		return voteRecord{}, errors.New("the vote's checksum does not match")
 	}
-	return voteRecord{
-		term: binary.BigEndian.Uint64(b[1:]), voteTerm: binary.BigEndian.Uint64(b[9:]), candidate: bytes.Clone(body[17:]),
-	}, nil
+	r, rest := voteRecord{term: binary.BigEndian.Uint64(b[1:]), voteTerm: binary.BigEndian.Uint64(b[9:])}, body[17:]
+	if b[0] == incarnationVersion {
+		r.incarnation, rest = binary.BigEndian.Uint64(rest), rest[8:]
+	}
+	r.candidate = bytes.Clone(rest)
+	return r, nil
 }
 
 // write makes rec the vote on disk and in memory.

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,6 +19,8 @@ import (
 // once says nothing new as long as it is the same process (life): if it answers heartbeats the message is not sent at all, and Raft told that it was, but
 // for one time in repeatEvery. Raft then holds the follower's last answer for newer than it is, by freshBeats at most: a leader that has lost its
 // majority steps down so much later. Reads do not count on that.
+
+var errSuperseded = errors.New("the node's replica has another incarnation")
 
 // A beats gathers the heartbeats to one node.
 type beats struct {
@@ -69,6 +72,7 @@ func (b *beats) send(ctx context.Context, r *AppendRequest) (*AppendReply, error
 	slot := len(batch.req.Groups)
 	batch.req.Groups = append(batch.req.Groups, r.Group)
 	batch.req.Terms = append(batch.req.Terms, r.Term)
+	batch.req.Incarnations = append(batch.req.Incarnations, r.Incarnation)
 	batch.waiting++
 	b.mu.Unlock()
 	select {
@@ -79,6 +83,9 @@ func (b *beats) send(ctx context.Context, r *AppendRequest) (*AppendReply, error
 	}
 	if batch.err != nil {
 		return nil, batch.err
+	}
+	if slot < len(batch.reply.Slots) && batch.reply.Slots[slot].Superseded {
+		return nil, errSuperseded
 	}
 	if slot >= len(batch.reply.Slots) || !batch.reply.Slots[slot].Answered || batch.reply.Slots[slot].Reply == nil {
 		return nil, dc.Errorf(dc.Unavailable, "heartbeat", dc.GroupID(r.Group).String(), "node %s has no replica that answers", b.peer)
@@ -156,7 +163,9 @@ func (s service) Beat(ctx context.Context, r *BeatRequest) (*BeatReply, error) {
 	answers := make(chan answer, len(news))
 	for _, i := range news {
 		go func() {
-			a, err := s.Append(ctx, &AppendRequest{From: r.From, Group: r.Groups[i], Term: r.Terms[i]})
+			a, err := s.Append(ctx, &AppendRequest{
+				From: r.From, Group: r.Groups[i], Term: r.Terms[i], Incarnation: incarnationAt(r.Incarnations, i),
+			})
 			if err != nil {
 				a = nil
 			}
@@ -188,6 +197,10 @@ func (t *Transport) heard(r *BeatRequest, reply *BeatReply) (news []int) {
 		reply.Slots[i] = &slots[i]
 		l := t.lanes[dc.GroupID(g)]
 		if l == nil {
+			continue
+		}
+		if l.incarnation() != Incarnation(incarnationAt(r.Incarnations, i)) {
+			slots[i].Superseded = true
 			continue
 		}
 		last, remind, ok := uint64(0), false, false

@@ -19,6 +19,7 @@ type Lane struct {
 	t        *Transport
 	group    dc.GroupID
 	replica  Replica
+	member   Member // replica, if it is one
 	consumer chan raft.RPC
 	turn     chan struct{} // full while a message that may change the log is with Raft
 	silent   atomic.Bool   // the watchdog found this replica's disk stalled: it must not keep leading
@@ -46,6 +47,7 @@ var errSilent = errors.New(
 func (t *Transport) Open(g dc.GroupID, replica Replica) *Lane {
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &Lane{t: t, group: g, replica: replica, consumer: make(chan raft.RPC, 16), turn: make(chan struct{}, 1), ctx: ctx, cancel: cancel}
+	l.member, _ = replica.(Member)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.lanes[g] = l
@@ -205,11 +207,14 @@ func (l *Lane) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *
 	if err != nil {
 		return err
 	}
+	if err := l.keepCommitted(id, args); err != nil {
+		return err
+	}
 	// Raft counts entries, not bytes. It reads back from args what was sent, so cutting them here is enough for it to go on from there.
 	args.Entries = upTo(args.Entries, maxAppendBytes)
 	r := &AppendRequest{
 		From: l.from(), Group: uint64(l.group), Term: args.Term, PrevIndex: args.PrevLogEntry, PrevTerm: args.PrevLogTerm,
-		Commit: args.LeaderCommitIndex, Entries: encodeEntries(args.Entries),
+		Commit: args.LeaderCommitIndex, Entries: encodeEntries(args.Entries), Incarnation: recipient(id),
 	}
 	var reply *AppendReply
 	switch life := l.t.beats(n).life.Load(); {
@@ -253,6 +258,9 @@ func (l *Lane) append(target raft.ServerAddress, r *AppendRequest) (reply *Appen
 // beat sends a heartbeat together with those of other groups.
 func (l *Lane) beat(n dc.NodeID, r *AppendRequest) (*AppendReply, error) {
 	reply, err := l.t.beats(n).send(l.ctx, r)
+	if errors.Is(err, errSuperseded) && l.member != nil {
+		l.member.Superseded(n)
+	}
 	if err == nil && reply.Success {
 		l.answered(n, r.Term)
 	} else {
@@ -273,10 +281,11 @@ func upTo(entries []*raft.Log, limit int) []*raft.Log {
 }
 
 // RequestVote asks for a vote.
-func (l *Lane) RequestVote(_ raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+func (l *Lane) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
 	return l.call(target, voteTimeout, func(ctx context.Context, c RaftClient) error {
 		reply, err := c.Vote(ctx, &VoteRequest{
 			From: l.from(), Group: uint64(l.group), Term: args.Term, LastIndex: args.LastLogIndex, LastTerm: args.LastLogTerm, Transfer: args.LeadershipTransfer,
+			Incarnation: recipient(id),
 		})
 		if err == nil {
 			*resp = raft.RequestVoteResponse{RPCHeader: headerOf(target), Term: reply.Term, Granted: reply.Granted}
@@ -286,7 +295,7 @@ func (l *Lane) RequestVote(_ raft.ServerID, target raft.ServerAddress, args *raf
 }
 
 // InstallSnapshot offers a snapshot: data is the manifest, a few hundred bytes; the follower pulls the rows before it answers.
-func (l *Lane) InstallSnapshot(_ raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (l *Lane) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	manifest, err := io.ReadAll(io.LimitReader(data, args.Size))
 	if err != nil {
 		return err
@@ -295,6 +304,7 @@ func (l *Lane) InstallSnapshot(_ raft.ServerID, target raft.ServerAddress, args 
 		reply, err := c.InstallSnapshot(ctx, &InstallSnapshotRequest{
 			From: l.from(), Group: uint64(l.group), Term: args.Term, LastIndex: args.LastLogIndex, LastTerm: args.LastLogTerm,
 			Configuration: args.Configuration, ConfigurationIndex: args.ConfigurationIndex, Version: int32(args.SnapshotVersion), Manifest: manifest,
+			Incarnation: recipient(id),
 		})
 		if err == nil {
 			*resp = raft.InstallSnapshotResponse{RPCHeader: headerOf(target), Term: reply.Term, Success: reply.Success}

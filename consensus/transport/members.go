@@ -32,24 +32,29 @@ func (l *Lane) mayStand() bool {
 		return true
 	}
 	_, last := l.replica.Progress()
-	return last >= l.replica.Committed() && slices.Contains(l.replica.Voters(), l.t.cfg.Node)
+	return last >= l.replica.Committed() && l.has(l.self(), raft.Voter)
 }
 
 // ballot makes of r what has Raft go by the logs alone, whether or not it knows the candidate as a voter; nil if r is to be refused.
 //
-// A replica that is empty, or still lacks what it has heard to be committed, may be the second on this node: the first has acknowledged
-// entries that this one knows nothing of, and a candidate of that time would count it as the same voter.
+// A replica of incarnation zero that is empty, or still lacks what it has heard to be committed, may be the second
+// with its id: the first has acknowledged entries that this one knows nothing of, and a candidate of that time would
+// count it as the same voter.
 func (l *Lane) ballot(r *VoteRequest) any {
 	h := header(r.From)
 	if l.replica != nil {
-		voters := l.replica.Voters()
+		servers := l.servers()
+		voter := slices.IndexFunc(servers, func(s raft.Server) bool { return s.Suffrage == raft.Voter })
+		sender := slices.IndexFunc(servers, func(s raft.Server) bool { return string(s.Address) == string(h.Addr) })
 		switch {
-		case len(voters) == 0 || r.LastIndex < l.replica.Committed():
+		case voter < 0 || r.LastIndex < l.replica.Committed():
 			return nil
 		case r.Pre:
-			h.ID = header(uint64(voters[0])).ID // Raft looks for ID among its voters, and knows the candidate by Addr
+			h.ID = []byte(servers[voter].ID) // Raft looks for ID among its voters, and knows the candidate by Addr
 		case !r.Transfer: // which has won no pre-vote, and deposes a leader that lives
 			h.ID = nil // as of Raft's earlier versions: it does not look
+		case sender >= 0:
+			h.ID = []byte(servers[sender].ID)
 		}
 	}
 	if r.Pre {

@@ -13,11 +13,12 @@ import (
 const canvassTimes = 8
 
 // RequestPreVote asks whether a vote would be given.
-func (l *Lane) RequestPreVote(_ raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+func (l *Lane) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
 	if !l.mayStand() {
 		return errNoVoter
 	}
 	r := &VoteRequest{From: l.from(), Group: uint64(l.group), Term: args.Term, LastIndex: args.LastLogIndex, LastTerm: args.LastLogTerm, Pre: true}
+	r.Incarnation = recipient(id)
 	yielded := l.yielded.Load()
 	for again := 0; ; again++ {
 		var reply *VoteReply

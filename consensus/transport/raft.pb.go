@@ -116,6 +116,7 @@ type AppendRequest struct {
 	PrevTerm      uint64                 `protobuf:"varint,5,opt,name=prev_term,json=prevTerm,proto3" json:"prev_term,omitempty"`
 	Commit        uint64                 `protobuf:"varint,6,opt,name=commit,proto3" json:"commit,omitempty"`
 	Entries       []*Entry               `protobuf:"bytes,7,rep,name=entries,proto3" json:"entries,omitempty"`
+	Incarnation   uint64                 `protobuf:"fixed64,8,opt,name=incarnation,proto3" json:"incarnation,omitempty"` // of the replica that the message is for; any other refuses it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -199,6 +200,13 @@ func (x *AppendRequest) GetEntries() []*Entry {
 	return nil
 }
 
+func (x *AppendRequest) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
+}
+
 type AppendReply struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Term           uint64                 `protobuf:"varint,1,opt,name=term,proto3" json:"term,omitempty"`
@@ -272,6 +280,7 @@ type BeatRequest struct {
 	From          uint64                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
 	Groups        []uint64               `protobuf:"varint,2,rep,packed,name=groups,proto3" json:"groups,omitempty"`
 	Terms         []uint64               `protobuf:"varint,3,rep,packed,name=terms,proto3" json:"terms,omitempty"`
+	Incarnations  []uint64               `protobuf:"fixed64,4,rep,packed,name=incarnations,proto3" json:"incarnations,omitempty"` // as in AppendRequest; missing ones are zero
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -323,6 +332,13 @@ func (x *BeatRequest) GetGroups() []uint64 {
 func (x *BeatRequest) GetTerms() []uint64 {
 	if x != nil {
 		return x.Terms
+	}
+	return nil
+}
+
+func (x *BeatRequest) GetIncarnations() []uint64 {
+	if x != nil {
+		return x.Incarnations
 	}
 	return nil
 }
@@ -384,6 +400,7 @@ type BeatSlot struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Answered      bool                   `protobuf:"varint,1,opt,name=answered,proto3" json:"answered,omitempty"`
 	Reply         *AppendReply           `protobuf:"bytes,2,opt,name=reply,proto3" json:"reply,omitempty"`
+	Superseded    bool                   `protobuf:"varint,3,opt,name=superseded,proto3" json:"superseded,omitempty"` // not answered, because the replica has another incarnation
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -432,6 +449,13 @@ func (x *BeatSlot) GetReply() *AppendReply {
 	return nil
 }
 
+func (x *BeatSlot) GetSuperseded() bool {
+	if x != nil {
+		return x.Superseded
+	}
+	return false
+}
+
 type VoteRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	From          uint64                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
@@ -439,8 +463,9 @@ type VoteRequest struct {
 	Term          uint64                 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
 	LastIndex     uint64                 `protobuf:"varint,4,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
 	LastTerm      uint64                 `protobuf:"varint,5,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
-	Transfer      bool                   `protobuf:"varint,6,opt,name=transfer,proto3" json:"transfer,omitempty"` // asked for by a leadership transfer
-	Pre           bool                   `protobuf:"varint,7,opt,name=pre,proto3" json:"pre,omitempty"`           // would you vote, without raising your term?
+	Transfer      bool                   `protobuf:"varint,6,opt,name=transfer,proto3" json:"transfer,omitempty"`        // asked for by a leadership transfer
+	Pre           bool                   `protobuf:"varint,7,opt,name=pre,proto3" json:"pre,omitempty"`                  // would you vote, without raising your term?
+	Incarnation   uint64                 `protobuf:"fixed64,8,opt,name=incarnation,proto3" json:"incarnation,omitempty"` // as in AppendRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -524,6 +549,13 @@ func (x *VoteRequest) GetPre() bool {
 	return false
 }
 
+func (x *VoteRequest) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
+}
+
 type VoteReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Term          uint64                 `protobuf:"varint,1,opt,name=term,proto3" json:"term,omitempty"`
@@ -587,6 +619,7 @@ type InstallSnapshotRequest struct {
 	ConfigurationIndex uint64                 `protobuf:"varint,7,opt,name=configuration_index,json=configurationIndex,proto3" json:"configuration_index,omitempty"`
 	Version            int32                  `protobuf:"varint,8,opt,name=version,proto3" json:"version,omitempty"`
 	Manifest           []byte                 `protobuf:"bytes,9,opt,name=manifest,proto3" json:"manifest,omitempty"`
+	Incarnation        uint64                 `protobuf:"fixed64,10,opt,name=incarnation,proto3" json:"incarnation,omitempty"` // as in AppendRequest
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -682,6 +715,13 @@ func (x *InstallSnapshotRequest) GetManifest() []byte {
 		return x.Manifest
 	}
 	return nil
+}
+
+func (x *InstallSnapshotRequest) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
 }
 
 type InstallSnapshotReply struct {
@@ -829,6 +869,7 @@ type ConfirmRequest struct {
 	From          uint64                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
 	Groups        []uint64               `protobuf:"varint,2,rep,packed,name=groups,proto3" json:"groups,omitempty"`
 	Terms         []uint64               `protobuf:"varint,3,rep,packed,name=terms,proto3" json:"terms,omitempty"`
+	Incarnations  []uint64               `protobuf:"fixed64,4,rep,packed,name=incarnations,proto3" json:"incarnations,omitempty"` // as in BeatRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -884,6 +925,13 @@ func (x *ConfirmRequest) GetTerms() []uint64 {
 	return nil
 }
 
+func (x *ConfirmRequest) GetIncarnations() []uint64 {
+	if x != nil {
+		return x.Incarnations
+	}
+	return nil
+}
+
 type ConfirmReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Same          []bool                 `protobuf:"varint,1,rep,packed,name=same,proto3" json:"same,omitempty"`
@@ -929,11 +977,12 @@ func (x *ConfirmReply) GetSame() []bool {
 }
 
 type ProgressRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	From          uint64                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
-	Group         uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	From            uint64                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
+	Group           uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
+	IncarnationOnly bool                   `protobuf:"varint,3,opt,name=incarnation_only,json=incarnationOnly,proto3" json:"incarnation_only,omitempty"` // which any node of the cluster may ask for
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ProgressRequest) Reset() {
@@ -980,11 +1029,19 @@ func (x *ProgressRequest) GetGroup() uint64 {
 	return 0
 }
 
+func (x *ProgressRequest) GetIncarnationOnly() bool {
+	if x != nil {
+		return x.IncarnationOnly
+	}
+	return false
+}
+
 type ProgressReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Applied       uint64                 `protobuf:"varint,1,opt,name=applied,proto3" json:"applied,omitempty"`
 	LastIndex     uint64                 `protobuf:"varint,2,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
 	Term          uint64                 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
+	Incarnation   uint64                 `protobuf:"fixed64,4,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1036,6 +1093,13 @@ func (x *ProgressReply) GetLastIndex() uint64 {
 func (x *ProgressReply) GetTerm() uint64 {
 	if x != nil {
 		return x.Term
+	}
+	return 0
+}
+
+func (x *ProgressReply) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
 	}
 	return 0
 }
@@ -1732,7 +1796,7 @@ const file_raft_proto_rawDesc = "" +
 	"extensions\x18\x05 \x01(\fR\n" +
 	"extensions\x12\x1f\n" +
 	"\vappended_ns\x18\x06 \x01(\x03R\n" +
-	"appendedNs\"\xce\x01\n" +
+	"appendedNs\"\xf0\x01\n" +
 	"\rAppendRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x12\n" +
@@ -1741,23 +1805,28 @@ const file_raft_proto_rawDesc = "" +
 	"prev_index\x18\x04 \x01(\x04R\tprevIndex\x12\x1b\n" +
 	"\tprev_term\x18\x05 \x01(\x04R\bprevTerm\x12\x16\n" +
 	"\x06commit\x18\x06 \x01(\x04R\x06commit\x12+\n" +
-	"\aentries\x18\a \x03(\v2\x11.dc.raft.v1.EntryR\aentries\"\x84\x01\n" +
+	"\aentries\x18\a \x03(\v2\x11.dc.raft.v1.EntryR\aentries\x12 \n" +
+	"\vincarnation\x18\b \x01(\x06R\vincarnation\"\x84\x01\n" +
 	"\vAppendReply\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x1d\n" +
 	"\n" +
 	"last_index\x18\x02 \x01(\x04R\tlastIndex\x12\x18\n" +
 	"\asuccess\x18\x03 \x01(\bR\asuccess\x12(\n" +
-	"\x10no_retry_backoff\x18\x04 \x01(\bR\x0enoRetryBackoff\"O\n" +
+	"\x10no_retry_backoff\x18\x04 \x01(\bR\x0enoRetryBackoff\"s\n" +
 	"\vBeatRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\x04R\x06groups\x12\x14\n" +
-	"\x05terms\x18\x03 \x03(\x04R\x05terms\"K\n" +
+	"\x05terms\x18\x03 \x03(\x04R\x05terms\x12\"\n" +
+	"\fincarnations\x18\x04 \x03(\x06R\fincarnations\"K\n" +
 	"\tBeatReply\x12*\n" +
 	"\x05slots\x18\x01 \x03(\v2\x14.dc.raft.v1.BeatSlotR\x05slots\x12\x12\n" +
-	"\x04life\x18\x02 \x01(\x06R\x04life\"U\n" +
+	"\x04life\x18\x02 \x01(\x06R\x04life\"u\n" +
 	"\bBeatSlot\x12\x1a\n" +
 	"\banswered\x18\x01 \x01(\bR\banswered\x12-\n" +
-	"\x05reply\x18\x02 \x01(\v2\x17.dc.raft.v1.AppendReplyR\x05reply\"\xb5\x01\n" +
+	"\x05reply\x18\x02 \x01(\v2\x17.dc.raft.v1.AppendReplyR\x05reply\x12\x1e\n" +
+	"\n" +
+	"superseded\x18\x03 \x01(\bR\n" +
+	"superseded\"\xd7\x01\n" +
 	"\vVoteRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x12\n" +
@@ -1766,10 +1835,11 @@ const file_raft_proto_rawDesc = "" +
 	"last_index\x18\x04 \x01(\x04R\tlastIndex\x12\x1b\n" +
 	"\tlast_term\x18\x05 \x01(\x04R\blastTerm\x12\x1a\n" +
 	"\btransfer\x18\x06 \x01(\bR\btransfer\x12\x10\n" +
-	"\x03pre\x18\a \x01(\bR\x03pre\"9\n" +
+	"\x03pre\x18\a \x01(\bR\x03pre\x12 \n" +
+	"\vincarnation\x18\b \x01(\x06R\vincarnation\"9\n" +
 	"\tVoteReply\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x18\n" +
-	"\agranted\x18\x02 \x01(\bR\agranted\"\x9f\x02\n" +
+	"\agranted\x18\x02 \x01(\bR\agranted\"\xc1\x02\n" +
 	"\x16InstallSnapshotRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x12\n" +
@@ -1780,28 +1850,33 @@ const file_raft_proto_rawDesc = "" +
 	"\rconfiguration\x18\x06 \x01(\fR\rconfiguration\x12/\n" +
 	"\x13configuration_index\x18\a \x01(\x04R\x12configurationIndex\x12\x18\n" +
 	"\aversion\x18\b \x01(\x05R\aversion\x12\x1a\n" +
-	"\bmanifest\x18\t \x01(\fR\bmanifest\"D\n" +
+	"\bmanifest\x18\t \x01(\fR\bmanifest\x12 \n" +
+	"\vincarnation\x18\n" +
+	" \x01(\x06R\vincarnation\"D\n" +
 	"\x14InstallSnapshotReply\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x18\n" +
 	"\asuccess\x18\x02 \x01(\bR\asuccess\"=\n" +
 	"\x11TimeoutNowRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\"\x11\n" +
-	"\x0fTimeoutNowReply\"R\n" +
+	"\x0fTimeoutNowReply\"v\n" +
 	"\x0eConfirmRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\x04R\x06groups\x12\x14\n" +
-	"\x05terms\x18\x03 \x03(\x04R\x05terms\"\"\n" +
+	"\x05terms\x18\x03 \x03(\x04R\x05terms\x12\"\n" +
+	"\fincarnations\x18\x04 \x03(\x06R\fincarnations\"\"\n" +
 	"\fConfirmReply\x12\x12\n" +
-	"\x04same\x18\x01 \x03(\bR\x04same\";\n" +
+	"\x04same\x18\x01 \x03(\bR\x04same\"f\n" +
 	"\x0fProgressRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x14\n" +
-	"\x05group\x18\x02 \x01(\x04R\x05group\"\\\n" +
+	"\x05group\x18\x02 \x01(\x04R\x05group\x12)\n" +
+	"\x10incarnation_only\x18\x03 \x01(\bR\x0fincarnationOnly\"~\n" +
 	"\rProgressReply\x12\x18\n" +
 	"\aapplied\x18\x01 \x01(\x04R\aapplied\x12\x1d\n" +
 	"\n" +
 	"last_index\x18\x02 \x01(\x04R\tlastIndex\x12\x12\n" +
-	"\x04term\x18\x03 \x01(\x04R\x04term\"\x90\x01\n" +
+	"\x04term\x18\x03 \x01(\x04R\x04term\x12 \n" +
+	"\vincarnation\x18\x04 \x01(\x06R\vincarnation\"\x90\x01\n" +
 	"\vPullRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x16\n" +

@@ -43,7 +43,7 @@ func (t *Transport) checkPeer(ctx context.Context, from uint64) error {
 
 // Append serves AppendEntries. A heartbeat leaves the log alone, and so waits for no turn.
 func (s service) Append(ctx context.Context, r *AppendRequest) (*AppendReply, error) {
-	l, err := s.t.admit(ctx, r.From, r.Group, Unknown)
+	l, err := s.t.admitFor(ctx, r.From, r.Group, r.Incarnation, Unknown)
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +77,7 @@ func isHeartbeat(r *AppendRequest) bool {
 
 // Vote serves RequestVote and RequestPreVote.
 func (s service) Vote(ctx context.Context, r *VoteRequest) (*VoteReply, error) {
-	l, err := s.t.admit(ctx, r.From, r.Group, Unknown)
+	l, err := s.t.admitFor(ctx, r.From, r.Group, r.Incarnation, Unknown)
 	if err != nil {
 		return nil, err
 	}
@@ -103,7 +103,7 @@ func (s service) Vote(ctx context.Context, r *VoteRequest) (*VoteReply, error) {
 
 // InstallSnapshot serves the offer of a snapshot; the rows are pulled by the state machine's side.
 func (s service) InstallSnapshot(ctx context.Context, r *InstallSnapshotRequest) (*InstallSnapshotReply, error) {
-	l, err := s.t.admit(ctx, r.From, r.Group, Unknown)
+	l, err := s.t.admitFor(ctx, r.From, r.Group, r.Incarnation, Unknown)
 	if err != nil {
 		return nil, err
 	}
@@ -138,6 +138,10 @@ func (s service) TimeoutNow(ctx context.Context, r *TimeoutNowRequest) (*Timeout
 	if err != nil {
 		return nil, err
 	}
+	// The order names no incarnation, since an election is always safe. One for a predecessor would only disturb.
+	if id := l.self(); l.incarnation() != 0 && !l.has(id, raft.Voter) && !l.has(id, raft.Nonvoter) {
+		return nil, errNoVoter
+	}
 	if _, err := l.deliver(ctx, &raft.TimeoutNowRequest{RPCHeader: header(r.From)}, nil); err != nil {
 		return nil, err
 	}
@@ -154,7 +158,7 @@ func (s service) Confirm(ctx context.Context, r *ConfirmRequest) (*ConfirmReply,
 	}
 	reply := &ConfirmReply{Same: make([]bool, len(r.Groups))}
 	for i, g := range r.Groups {
-		l, err := s.t.admit(ctx, r.From, g, Followed)
+		l, err := s.t.admitFor(ctx, r.From, g, incarnationAt(r.Incarnations, i), Followed)
 		reply.Same[i] = err == nil && l.replica != nil && l.replica.CurrentTerm() == r.Terms[i]
 	}
 	return reply, nil
@@ -162,12 +166,21 @@ func (s service) Confirm(ctx context.Context, r *ConfirmRequest) (*ConfirmReply,
 
 // Progress tells how far this node's replica is.
 func (s service) Progress(ctx context.Context, r *ProgressRequest) (*ProgressReply, error) {
+	if r.IncarnationOnly {
+		l, err := s.t.lane(ctx, r.From, r.Group)
+		if err != nil {
+			return nil, err
+		}
+		return &ProgressReply{Incarnation: uint64(l.incarnation())}, nil
+	}
 	l, err := s.t.admit(ctx, r.From, r.Group, Followed)
 	if err != nil {
 		return nil, err
 	}
 	applied, last := l.replica.Progress()
-	return &ProgressReply{Applied: applied, LastIndex: last, Term: l.replica.CurrentTerm()}, nil
+	return &ProgressReply{
+		Applied: applied, LastIndex: last, Term: l.replica.CurrentTerm(), Incarnation: uint64(l.incarnation()),
+	}, nil
 }
 
 func header(from uint64) raft.RPCHeader {

@@ -56,6 +56,7 @@ type Replica interface {
 	// Voters are those of the latest configuration.
 	Voters() []dc.NodeID
 	// Committed is the highest commit index that a leader has told it; of those before its start, one from when it was empty.
+	// It is zero unless the replica has incarnation zero.
 	Committed() uint64
 	// Heard takes note of a heartbeat in Raft's place, and gives the log's last index, if the heartbeat says nothing that Raft does not know: it
 	// follows this leader in this term. With remind, Raft is to hear of it all the same, for its timer. It does not block.
@@ -110,15 +111,25 @@ func (t *Transport) client(n dc.NodeID) (RaftClient, error) {
 	return NewRaftClient(cc), nil
 }
 
-// Confirm asks n whether its replica of g is still in term; the answer is given after the question arrived there.
+// Confirm asks n whether its replica of g, of incarnation zero, is still in term; the answer is given after the
+// question arrived there.
 func (t *Transport) Confirm(ctx context.Context, n dc.NodeID, g dc.GroupID, term uint64) (bool, error) {
+	return t.ConfirmServer(ctx, ServerID(n, 0), g, term)
+}
+
+// ConfirmServer is Confirm for a replica of any incarnation. Another incarnation on the same node does not confirm.
+func (t *Transport) ConfirmServer(ctx context.Context, id raft.ServerID, g dc.GroupID, term uint64) (bool, error) {
+	n, incarnation := ParseServerID(id)
 	c, err := t.client(n)
 	if err != nil {
 		return false, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
-	r, err := c.Confirm(ctx, &ConfirmRequest{From: uint64(t.cfg.Node), Groups: []uint64{uint64(g)}, Terms: []uint64{term}})
+	r, err := c.Confirm(ctx, &ConfirmRequest{
+		From: uint64(t.cfg.Node), Groups: []uint64{uint64(g)}, Terms: []uint64{term},
+		Incarnations: []uint64{uint64(incarnation)},
+	})
 	if err != nil {
 		return false, err
 	}
@@ -127,11 +138,15 @@ func (t *Transport) Confirm(ctx context.Context, n dc.NodeID, g dc.GroupID, term
 
 // Progress asks how far n's replica of g is.
 func (t *Transport) Progress(ctx context.Context, n dc.NodeID, g dc.GroupID) (*ProgressReply, error) {
+	return t.progress(ctx, n, &ProgressRequest{From: uint64(t.cfg.Node), Group: uint64(g)})
+}
+
+func (t *Transport) progress(ctx context.Context, n dc.NodeID, r *ProgressRequest) (*ProgressReply, error) {
 	c, err := t.client(n)
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, progressTimeout)
 	defer cancel()
-	return c.Progress(ctx, &ProgressRequest{From: uint64(t.cfg.Node), Group: uint64(g)})
+	return c.Progress(ctx, r)
 }

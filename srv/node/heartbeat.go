@@ -173,7 +173,9 @@ func (n *Node) host(ctx context.Context) {
 				again = firstHeartbeats
 				continue
 			}
-			if err := n.replicas.ensure(rec, founder); err != nil && !errors.Is(err, dc.Unsupported) {
+			if err := n.replicas.ensure(rec, founder); errors.Is(err, errMapUnconfirmed) {
+				again = firstHeartbeats
+			} else if err != nil && !errors.Is(err, dc.Unsupported) {
 				n.log.Error("cannot open a replica", "group", dc.GroupID(rec.Id).String(), "err", err)
 				again = heartbeatEvery
 			}

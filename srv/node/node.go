@@ -147,13 +147,13 @@ func (n *Node) open() (net.Listener, error) {
 	host := consensus.NewHost(consensus.HostConfig{
 		Node: n.id.Node, LogDir: filepath.Join(n.cfg.Dir, logDir),
 		Dial:   func(to dc.NodeID) (grpc.ClientConnInterface, error) { return n.conns.remote(to) },
-		Mapped: g.mapped,
-		Peer:   g.peer, Fatal: n.cfg.Fatal, Space: n.space.check, SnapshotRate: n.cfg.SnapshotRate, Now: n.clock.now, Log: n.log,
+		Mapped: g.mapped, Format012: n.directory.allowsIncarnations,
+		Peer: g.peer, Fatal: n.cfg.Fatal, Space: n.space.check, SnapshotRate: n.cfg.SnapshotRate, Now: n.clock.now, Log: n.log,
 	})
 	care := &membership{self: n.id.Node, directory: n.directory, meta: n.meta, log: n.log}
 	n.replicas = &replicas{
 		self: n.id.Node, dir: filepath.Join(n.cfg.Dir, groupsDir), host: host, lead: care.lead, timed: n.clock.ready, grow: n.mayGrow, allows: n.directory.allows, fatal: n.cfg.Fatal, log: n.log, open: map[dc.GroupID]*member{},
-		bootID: n.cfg.BootID,
+		bootID: n.cfg.BootID, incarnations: n.directory.allowsIncarnations,
 	}
 	n.metrics.watch(n)
 	if n.rooms, err = n.openRooms(); err != nil {
@@ -255,6 +255,9 @@ func (n *Node) openReplicas() error {
 			continue // to be made of nothing: only by a map that is confirmed
 		}
 		if err := n.replicas.ensure(rec, founder && g == dc.MetaGroup); err != nil {
+			if errors.Is(err, errMapUnconfirmed) {
+				continue // host opens it
+			}
 			if errors.Is(err, dc.Unsupported) {
 				n.log.Warn("cannot open a replica", "group", g.String(), "err", err)
 				continue

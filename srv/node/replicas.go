@@ -38,6 +38,8 @@ type replicas struct {
 	fatal  func(error)
 	log    *slog.Logger
 
+	incarnations dc.Gate // see [directory.allowsIncarnations]
+
 	change sync.Mutex // one open, close or destroy at a time; taken before mu
 
 	mu     sync.Mutex
@@ -50,6 +52,21 @@ var _ replica.Replicas = (*replicas)(nil)
 
 // small are the kinds of groups whose state is bounded and without which nothing can be put in order: they may use the reserve.
 var small = map[string]bool{dc.KindMeta: true, dc.KindLock: true, dc.KindJobs: true}
+
+var errMapUnconfirmed = errors.New("an empty replica is not made before the cluster map is confirmed")
+
+// allowsIncarnations is the gate for the ids of empty replicas. An open gate stays open, but a map from the last run
+// may show it closed when it has long been open, and a replica made by that map would reuse its node's bare id. So the
+// gate counts as closed only by a confirmed map. Waiting costs nothing: members change only while meta has a leader.
+func (d *directory) allowsIncarnations() error {
+	confirmed := d.fresh(mapFreshness) // first, so that the versions are those of the confirmed map or a later one
+	known := d.oldest.Load() != nil
+	err := d.allows(format012)
+	if !confirmed && (err != nil || !known) {
+		return errMapUnconfirmed
+	}
+	return err
+}
 
 // Leading finds the replica of a group that this node leads.
 func (r *replicas) Leading(g dc.GroupID) (replica.Replica, error) {
@@ -137,6 +154,9 @@ func (r *replicas) ensure(rec *dcpb.MetaMapGroup, founder bool) error {
 	r.mu.Unlock()
 	if closed {
 		return dc.Errorf(dc.Unavailable, "open replica", rec.Name, "this node is shutting down")
+	}
+	if _, err := os.Stat(r.path(g)); err != nil && !founder && errors.Is(r.incarnations.Check(), errMapUnconfirmed) {
+		return errMapUnconfirmed // before any file is made
 	}
 	m := newMember(g, kind, r.path(g))
 	m.holds, m.allows, m.timed = r.holds, r.allows, r.timed

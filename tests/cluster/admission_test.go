@@ -26,6 +26,7 @@ type raftCaller struct {
 	transport.RaftClient
 	from, group uint64
 	term        uint64 // the replica's
+	incarnation uint64 // the same
 }
 
 // errIgnored stands for the refusal of one group in a call that carries several.
@@ -38,31 +39,41 @@ var raftCalls = []struct {
 	call    func(context.Context, raftCaller) error
 }{
 	{"Append", false, func(ctx context.Context, c raftCaller) error {
-		return errOf(c.Append(ctx, &transport.AppendRequest{From: c.from, Group: c.group, PrevIndex: 1, PrevTerm: 1}))
+		return errOf(c.Append(ctx, &transport.AppendRequest{
+			From: c.from, Group: c.group, PrevIndex: 1, PrevTerm: 1, Incarnation: c.incarnation,
+		}))
 	}},
 	{"Beat", false, func(ctx context.Context, c raftCaller) error {
-		r, err := c.Beat(ctx, &transport.BeatRequest{From: c.from, Groups: []uint64{c.group}, Terms: []uint64{1}})
+		r, err := c.Beat(ctx, &transport.BeatRequest{
+			From: c.from, Groups: []uint64{c.group}, Terms: []uint64{1}, Incarnations: []uint64{c.incarnation},
+		})
 		if err == nil && !r.Slots[0].Answered {
 			return errIgnored
 		}
 		return err
 	}},
 	{"Vote", false, func(ctx context.Context, c raftCaller) error {
-		return errOf(c.Vote(ctx, &transport.VoteRequest{From: c.from, Group: c.group, Term: 1}))
+		return errOf(c.Vote(ctx, &transport.VoteRequest{From: c.from, Group: c.group, Term: 1, Incarnation: c.incarnation}))
 	}},
 	{"InstallSnapshot", false, func(ctx context.Context, c raftCaller) error {
 		return errOf(c.InstallSnapshot(ctx, // without a manifest, which must not end the node
-			&transport.InstallSnapshotRequest{From: c.from, Group: c.group, Term: 1, LastIndex: 1, LastTerm: 1}))
+			&transport.InstallSnapshotRequest{
+				From: c.from, Group: c.group, Term: 1, LastIndex: 1, LastTerm: 1, Incarnation: c.incarnation,
+			}))
 	}},
 	{"Confirm", false, func(ctx context.Context, c raftCaller) error {
-		r, err := c.Confirm(ctx,
-			&transport.ConfirmRequest{From: c.from, Groups: []uint64{c.group}, Terms: []uint64{c.term}})
+		r, err := c.Confirm(ctx, &transport.ConfirmRequest{
+			From: c.from, Groups: []uint64{c.group}, Terms: []uint64{c.term}, Incarnations: []uint64{c.incarnation},
+		})
 		if err == nil && !r.Same[0] {
 			return errIgnored
 		}
 		return err
 	}},
 	{"Progress", false, func(ctx context.Context, c raftCaller) error { return errOf(c.progress(ctx)) }},
+	{"Progress", true, func(ctx context.Context, c raftCaller) error {
+		return errOf(c.Progress(ctx, &transport.ProgressRequest{From: c.from, Group: c.group, IncarnationOnly: true}))
+	}},
 	{"Pull", false, func(ctx context.Context, c raftCaller) error {
 		s, err := c.Pull(ctx, &transport.PullRequest{From: c.from, Group: c.group})
 		if err != nil {
@@ -207,7 +218,7 @@ func TestOnlyMembersSpeakRaft(t *testing.T) {
 				return fmt.Errorf("progress: %v", err)
 			}
 			p, err := member.progress(ctx)
-			other.term = p.GetTerm()
+			other.term, other.incarnation = p.GetTerm(), p.GetIncarnation()
 			return err
 		})
 		forger, stranger := other, member
@@ -234,7 +245,7 @@ func TestOnlyMembersSpeakRaft(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			member.term = p.Term
+			member.term, member.incarnation = p.Term, p.Incarnation
 			if err := row.call(ctx, member); refusedAsNoMember(err) {
 				return err
 			}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -27,25 +28,37 @@ type stage struct {
 	// restart has, for each node, what closes its replica and opens it again.
 	restart map[dc.NodeID]func()
 	mapped  func(dc.GroupID, dc.NodeID) bool
+	gate    dc.Gate
+	// watchdogStopped holds up the hosts' watchdogs, and nothing else.
+	watchdogStopped atomic.Bool
 
 	mu    sync.Mutex
 	nodes map[dc.NodeID]*rpc.Local
 	loses func(l link, entries bool) bool
 }
 
-// play runs a script on a group of so many voters: with replicas that admit every node, and with the worst map.
+// play runs a script on a group of so many voters: with replicas that admit every node, with the worst map, and with
+// the bare ids of a cluster that is being upgraded.
 func play(t *testing.T, voters dc.NodeID, script func(*stage)) {
-	t.Run("open", func(t *testing.T) { playWith(t, voters, nil, script) })
-	t.Run("members only", func(t *testing.T) { playWith(t, voters, emptyMap, script) })
+	playIncarnations(t, voters, script)
+	t.Run("bare ids", func(t *testing.T) { playGated(t, voters, nil, closedGate, script) })
 }
+
+func closedGate() error { return dc.Unsupported }
 
 // emptyMap is a cluster map so stale that it names nobody.
 func emptyMap(dc.GroupID, dc.NodeID) bool { return false }
 
 func playWith(t *testing.T, voters dc.NodeID, mapped func(dc.GroupID, dc.NodeID) bool, script func(*stage)) {
+	playGated(t, voters, mapped, nil, script)
+}
+
+func playGated(
+	t *testing.T, voters dc.NodeID, mapped func(dc.GroupID, dc.NodeID) bool, gate dc.Gate, script func(*stage),
+) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &stage{t: t, groups: map[dc.NodeID]*consensus.Group{}, restart: map[dc.NodeID]func(){}, nodes: map[dc.NodeID]*rpc.Local{}}
-		s.mapped = mapped
+		s.mapped, s.gate = mapped, gate
 		s.lose(nothing)
 		s.open(1, 1)
 		s.open(2)
@@ -65,8 +78,8 @@ func (s *stage) open(n dc.NodeID, bootstrap ...dc.NodeID) {
 	log, err := logstore.OpenShared(logstore.SharedConfig{FS: simdisk.New(), SegmentBytes: segmentBytes, Fatal: fatal})
 	s.must(err)
 	host := consensus.NewHost(consensus.HostConfig{
-		Node: n, Fatal: fatal, Mapped: s.mapped,
-		OpenLog: func(cfg logstore.Config) (logstore.Store, error) { return log.Open(cfg.Group), nil },
+		Node: n, Fatal: fatal, Mapped: s.mapped, Format012: s.gate,
+		OpenLog: func(cfg logstore.Config) (logstore.Store, error) { return watched{log.Open(cfg.Group), s}, nil },
 		Dial:    func(to dc.NodeID) (grpc.ClientConnInterface, error) { return scripted{s: s, link: link{n, to}}, nil },
 	})
 	local, dir := rpc.NewLocal(), s.t.TempDir()
@@ -85,6 +98,21 @@ func (s *stage) open(n dc.NodeID, bootstrap ...dc.NodeID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.nodes[n] = local
+}
+
+// watched is a log at which the watchdog can be held up.
+type watched struct {
+	logstore.Store
+	s *stage
+}
+
+func (watched) IsMonotonic() bool { return true }
+
+func (w watched) Stalled() time.Duration {
+	for w.s.watchdogStopped.Load() {
+		time.Sleep(time.Second)
+	}
+	return w.Store.Stalled()
 }
 
 type scripted struct {

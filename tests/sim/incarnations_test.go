@@ -1,0 +1,153 @@
+package sim
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"missingos/consensus"
+	"missingos/srv/dc"
+	"missingos/storage/command"
+)
+
+// playIncarnations is play without the run in which the gate is closed.
+func playIncarnations(t *testing.T, voters dc.NodeID, script func(*stage)) {
+	t.Run("open", func(t *testing.T) { playWith(t, voters, nil, script) })
+	t.Run("members only", func(t *testing.T) { playWith(t, voters, emptyMap, script) })
+}
+
+// writeLarge writes an entry of which a message holds only one, and lets no time pass.
+func (s *stage) writeLarge(leader dc.NodeID) {
+	large := command.Encode(dc.RequestID{}, []byte("append "+strings.Repeat("x", 600*dc.KiB)))
+	_, err := s.groups[leader].Propose(s.t.Context(), large)
+	s.must(err)
+	synctest.Wait()
+}
+
+// wipe ends node n's replica without a handover, and gives the node an empty one.
+func (s *stage) wipe(n dc.NodeID) *consensus.Group {
+	ended, cancel := context.WithCancel(s.t.Context())
+	cancel()
+	s.must(s.groups[n].Close(ended))
+	s.open(n)
+	return s.groups[n]
+}
+
+func (s *stage) await(what string, done func() bool) {
+	s.t.Helper()
+	for end := time.Now().Add(time.Minute); !done(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(end) {
+			s.t.Fatalf("not within a minute: %s", what)
+		}
+	}
+}
+
+// wantFollowers fails if one of the nodes is elected in the next 20 s.
+func (s *stage) wantFollowers(nodes ...dc.NodeID) {
+	s.t.Helper()
+	for range 200 {
+		time.Sleep(100 * time.Millisecond)
+		for _, n := range nodes {
+			if st := s.groups[n].Status(); st.Leader == n {
+				s.t.Fatalf("node %s leads: %+v", n, st)
+			}
+		}
+	}
+}
+
+func hasMember(g *consensus.Group, m consensus.Member) bool {
+	return slices.Contains(g.Status().Members, m)
+}
+
+func TestANewReplicaIsNoVoterByALeaderThatMissedItsPredecessorsRemoval(t *testing.T) {
+	playIncarnations(t, 4, func(s *stage) {
+		ctx, first := s.t.Context(), s.groups[1]
+		s.open(5)
+		s.must(s.change(1, (*consensus.Group).Promote, 5))
+		time.Sleep(10 * time.Second)
+		away := func(l link, entries bool) bool { return allOf(3)(l, entries) || allOf(5)(l, entries) }
+
+		// Entries that follow each other at once do not tell node 4 what is committed.
+		s.lose(away)
+		s.writeLarge(1)
+		s.writeLarge(1)
+		s.must(first.Remove(ctx, 3, 0))
+		s.lose(func(l link, entries bool) bool { return away(l, entries) || entries && l.to == 2 })
+		s.must(first.Remove(ctx, 5, 0))
+		s.must(first.Remove(ctx, 2, 0))
+		second := s.wipe(2)
+		s.must(first.AddNonVoter(ctx, 2, 0))
+
+		// Node 4 leads, commits nothing for a second, and gets only the beginning of the log through to node 2.
+		commits := time.Now().Add(time.Second)
+		s.lose(func(l link, entries bool) bool {
+			if entries && l.to == 2 {
+				return l.from != 4 || second.Status().LastIndex > 0
+			}
+			return away(l, entries) || entries && time.Now().Before(commits)
+		})
+		s.must(first.TransferTo(ctx, 4))
+		s.await("node 2 has its predecessor's configuration", func() bool {
+			return hasMember(second, consensus.Member{Node: 2, Voter: true})
+		})
+
+		s.lose(func(l link, _ bool) bool { return (l.from == 1 || l.from == 4) != (l.to == 1 || l.to == 4) })
+		s.wantFollowers(2, 3, 5)
+		s.wantLeader()
+	})
+}
+
+func TestANewReplicaDoesNotLeadWhereItsPredecessorWasTheOnlyVoter(t *testing.T) {
+	playIncarnations(t, 2, func(s *stage) {
+		s.writeLarge(1)
+		s.writeLarge(1)
+		s.must(s.change(1, (*consensus.Group).Remove, 2))
+		s.outgrowFounder()
+		s.must(s.change(2, (*consensus.Group).Remove, 1))
+		second := s.wipe(1)
+		receiveUntil := func(members int) {
+			reached := func() bool { return len(second.Status().Members) == members }
+			s.lose(func(l link, entries bool) bool { return entries && l.to == 1 && reached() })
+			if members == 2 {
+				s.must(s.change(2, (*consensus.Group).AddNonVoter, 1))
+			}
+			s.await("node 1 receives the next configuration", reached)
+		}
+		receiveUntil(2)
+		time.Sleep(2 * time.Second)
+
+		// After a stop of the process, Raft's timer may run before the watchdog does.
+		s.watchdogStopped.Store(true)
+		defer s.watchdogStopped.Store(false)
+		time.Sleep(time.Second)
+		receiveUntil(1)
+		s.lose(allOf(1))
+		s.wantFollowers(1)
+		s.must(s.write(2))
+	})
+}
+
+func TestALeaderIsElectedAfterOneDiedThatReachedOnlyANonVoter(t *testing.T) {
+	play(t, 3, func(s *stage) {
+		s.must(s.change(1, (*consensus.Group).AddNonVoter, 4))
+		time.Sleep(time.Second)
+		s.lose(func(_ link, entries bool) bool { return entries })
+		_ = s.change(1, (*consensus.Group).Promote, 4)
+		if !hasMember(s.groups[1], consensus.Member{Node: 4, Voter: true}) {
+			s.t.Fatal("node 1 has not logged the promotion")
+		}
+
+		s.lose(func(l link, entries bool) bool { return allOf(1)(l, entries) || entries && l.to != 4 })
+		var successor dc.NodeID
+		s.await("node 4 follows another leader", func() bool {
+			successor = s.groups[4].Status().Leader
+			return successor > 1
+		})
+		time.Sleep(time.Second)
+		s.lose(allOf(successor))
+		s.wantLeader()
+	})
+}
