@@ -3,6 +3,7 @@ package client
 import (
 	"cmp"
 	"context"
+	"math"
 	"slices"
 	"time"
 
@@ -34,7 +35,7 @@ type Node struct {
 
 // Nodes gives up to limit nodes in name order, strictly after a name ("" for the start).
 func (m *Meta) Nodes(ctx context.Context, after string, limit int) ([]Node, error) {
-	status, err := m.ClusterStatus(ctx)
+	status, err := m.nodePage(ctx, after+"\x00", limit)
 	if err != nil {
 		return nil, err
 	}
@@ -50,7 +51,7 @@ func (m *Meta) Nodes(ctx context.Context, after string, limit int) ([]Node, erro
 
 // Node finds a node by name; dc.NotFound if there is none.
 func (m *Meta) Node(ctx context.Context, name string) (Node, error) {
-	status, err := m.ClusterStatus(ctx)
+	status, err := m.nodePage(ctx, name, 1)
 	if err != nil {
 		return Node{}, err
 	}
@@ -60,6 +61,17 @@ func (m *Meta) Node(ctx context.Context, name string) (Node, error) {
 		}
 	}
 	return Node{}, dc.Errorf(dc.NotFound, "node", name, "the cluster has no node of that name")
+}
+
+// nodePage asks for the status of limit nodes from a name on. An older leader answers with all nodes.
+func (m *Meta) nodePage(ctx context.Context, first string, limit int) (reply *dcpb.MetaStatusReply, err error) {
+	call := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
+		req := &dcpb.MetaStatusRequest{Header: h, FirstName: []byte(first), NodeLimit: uint32(min(limit, math.MaxInt32))}
+		reply, err = dcpb.NewMetaClient(cc).Status(ctx, req)
+		return err
+	}
+	err = m.c.Query(ctx, dc.MetaGroup, call)
+	return reply, err
 }
 
 func asNode(n *dcpb.AdminNode) Node {

@@ -1514,6 +1514,7 @@ type MetaWatchReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Reset_        bool                   `protobuf:"varint,1,opt,name=reset,proto3" json:"reset,omitempty"`
 	Map           *MetaMap               `protobuf:"bytes,2,opt,name=map,proto3" json:"map,omitempty"`
+	Digest        *uint64                `protobuf:"fixed64,3,opt,name=digest,proto3,oneof" json:"digest,omitempty"` // of the whole map, in a reply that begins after known_version
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1562,10 +1563,20 @@ func (x *MetaWatchReply) GetMap() *MetaMap {
 	return nil
 }
 
+func (x *MetaWatchReply) GetDigest() uint64 {
+	if x != nil && x.Digest != nil {
+		return *x.Digest
+	}
+	return 0
+}
+
 type MetaStatusRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	OnlyNode      string                 `protobuf:"bytes,2,opt,name=only_node,json=onlyNode,proto3" json:"only_node,omitempty"` // a name: the reply may leave out all other nodes, the groups and the links
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// With a node_limit, the reply may be cut down to that many nodes that are not removed, in the order of their names
+	// from first_name on, without groups and links.
+	NodeLimit     uint32 `protobuf:"varint,2,opt,name=node_limit,json=nodeLimit,proto3" json:"node_limit,omitempty"`
+	FirstName     []byte `protobuf:"bytes,3,opt,name=first_name,json=firstName,proto3" json:"first_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1607,11 +1618,18 @@ func (x *MetaStatusRequest) GetHeader() *Header {
 	return nil
 }
 
-func (x *MetaStatusRequest) GetOnlyNode() string {
+func (x *MetaStatusRequest) GetNodeLimit() uint32 {
 	if x != nil {
-		return x.OnlyNode
+		return x.NodeLimit
 	}
-	return ""
+	return 0
+}
+
+func (x *MetaStatusRequest) GetFirstName() []byte {
+	if x != nil {
+		return x.FirstName
+	}
+	return nil
 }
 
 type MetaStatusReply struct {
@@ -3221,13 +3239,18 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x02to\x18\x02 \x01(\x04R\x02to\"^\n" +
 	"\x10MetaWatchRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12#\n" +
-	"\rknown_version\x18\x02 \x01(\x04R\fknownVersion\"H\n" +
+	"\rknown_version\x18\x02 \x01(\x04R\fknownVersion\"p\n" +
 	"\x0eMetaWatchReply\x12\x14\n" +
 	"\x05reset\x18\x01 \x01(\bR\x05reset\x12 \n" +
-	"\x03map\x18\x02 \x01(\v2\x0e.dc.v1.MetaMapR\x03map\"W\n" +
+	"\x03map\x18\x02 \x01(\v2\x0e.dc.v1.MetaMapR\x03map\x12\x1b\n" +
+	"\x06digest\x18\x03 \x01(\x06H\x00R\x06digest\x88\x01\x01B\t\n" +
+	"\a_digest\"x\n" +
 	"\x11MetaStatusRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1b\n" +
-	"\tonly_node\x18\x02 \x01(\tR\bonlyNode\"\xa6\x01\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1d\n" +
+	"\n" +
+	"node_limit\x18\x02 \x01(\rR\tnodeLimit\x12\x1d\n" +
+	"\n" +
+	"first_name\x18\x03 \x01(\fR\tfirstName\"\xa6\x01\n" +
 	"\x0fMetaStatusReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12&\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x10.dc.v1.AdminNodeR\x05nodes\x12)\n" +
@@ -3543,6 +3566,7 @@ func file_meta_service_proto_init() {
 	}
 	file_admin_proto_init()
 	file_rpc_proto_init()
+	file_meta_service_proto_msgTypes[20].OneofWrappers = []any{}
 	file_meta_service_proto_msgTypes[27].OneofWrappers = []any{}
 	file_meta_service_proto_msgTypes[41].OneofWrappers = []any{}
 	type x struct{}

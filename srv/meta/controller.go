@@ -24,6 +24,9 @@ type view struct {
 	groups []viewGroup
 
 	faultyFrom map[dc.NodeID][]dc.NodeID // for a node, those that cannot reach it or find it slow
+
+	racks  map[string][]string // by zone, those with a node that can take a replica; filled by leastShared
+	differ *bool               // what labelled has found
 }
 
 type viewNode struct {
@@ -73,6 +76,7 @@ type move struct {
 // equally many. Each of these steps lowers, in this order, the number of replicas on draining nodes, of surplus replicas, of pairs that share a
 // zone or rack, and the sum of squares of what nodes hold, and raises none before it: so it ends, and then nothing moves.
 func (v *view) place() []placement {
+	v.racks, v.differ = nil, nil
 	held := v.held()
 	changing := 0
 	for _, g := range v.groups {
@@ -217,6 +221,9 @@ func (v *view) respread(g viewGroup, held map[dc.NodeID]int) ([]dc.NodeID, bool)
 			continue
 		}
 		rest := without(g.desired, id)
+		if !v.shared(rest).plus(v.leastShared(rest)).less(least) {
+			continue
+		}
 		to, ok := v.best(rest, held, id)
 		if !ok {
 			continue
@@ -246,9 +253,10 @@ func btoi(b bool) int {
 
 // even finds the one replica to move from a node to another that holds at least two fewer: the largest difference first, then what disturbs least.
 func (v *view) even(held map[dc.NodeID]int, touched map[dc.GroupID]bool) (viewGroup, []dc.NodeID, bool) {
-	var open []viewNode
+	var open []*viewNode
 	low, high := 0, 0
-	for _, n := range v.nodes {
+	for i := range v.nodes {
+		n := &v.nodes[i]
 		if !n.open() {
 			continue
 		}
@@ -266,6 +274,8 @@ func (v *view) even(held map[dc.NodeID]int, touched map[dc.GroupID]bool) (viewGr
 		group viewGroup
 		nodes []dc.NodeID
 		diff  int
+
+		disturbance int
 	}
 	for _, g := range v.groups {
 		if !g.settled || g.pinned || touched[g.id] {
@@ -276,16 +286,20 @@ func (v *view) even(held map[dc.NodeID]int, touched map[dc.GroupID]bool) (viewGr
 			if !v.node(from).open() || from == g.prefer {
 				continue
 			}
+			most := held[from] - low
 			for _, to := range open {
+				if most < max(2, best.diff) || most == best.diff && disturbance(g, from) >= best.disturbance {
+					break // no node can give a better move than the best so far
+				}
 				diff := held[from] - held[to.id]
 				if diff < 2 || diff < best.diff || to.full || slices.Contains(g.desired, to.id) {
 					continue
 				}
-				if diff == best.diff && disturbance(g, from) >= disturbance(best.group, lost(best.group.desired, best.nodes)) {
+				if diff == best.diff && disturbance(g, from) >= best.disturbance {
 					continue
 				}
 				if nodes := with(without(g.desired, from), to.id); !now.less(v.shared(nodes)) {
-					best.group, best.nodes, best.diff = g, nodes, diff
+					best.group, best.nodes, best.diff, best.disturbance = g, nodes, diff, disturbance(g, from)
 				}
 			}
 		}
@@ -300,16 +314,6 @@ func disturbance(g viewGroup, n dc.NodeID) int {
 		return 2
 	case g.leader == n:
 		return 1
-	}
-	return 0
-}
-
-// lost is the node of before that is not in after.
-func lost(before, after []dc.NodeID) dc.NodeID {
-	for _, n := range before {
-		if !slices.Contains(after, n) {
-			return n
-		}
 	}
 	return 0
 }

@@ -10,6 +10,7 @@
 //     what it sees ([view]), so nothing is remembered of a change in flight.
 //
 // Locks: a hub's mu and a term's mu are leaves; neither is held across a proposal, a read of the shard or a send.
+// A hub's beginning is held across a local read, and taken before its mu.
 //
 // It moves no replica itself and opens none: srv/node does.
 package meta

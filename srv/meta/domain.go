@@ -25,6 +25,39 @@ func (s sharing) compare(o sharing) int {
 	return cmp.Or(cmp.Compare(s.zones, o.zones), cmp.Compare(s.racks, o.racks))
 }
 
+func (s sharing) plus(o sharing) sharing { return sharing{s.zones + o.zones, s.racks + o.racks} }
+
+// leastShared is a lower bound of the pairs that an open node which is not full makes with others. It looks at zones
+// and racks, and so spares a search of all nodes for a group that is spread as well as the cluster allows.
+func (v *view) leastShared(others []dc.NodeID) sharing {
+	if v.racks == nil {
+		v.racks = map[string][]string{}
+		seen := map[[2]string]bool{}
+		for _, n := range v.nodes {
+			if domain := [2]string{n.zone, n.rack}; n.open() && !n.full && !seen[domain] {
+				seen[domain] = true
+				v.racks[n.zone] = append(v.racks[n.zone], n.rack)
+			}
+		}
+	}
+	least := sharing{len(others), len(others)}
+	for zone, racks := range v.racks {
+		for _, rack := range racks {
+			s := v.sharedWith(viewNode{zone: zone, rack: rack}, others)
+			if s.less(least) {
+				least = s
+			}
+			if s.racks == 0 {
+				break
+			}
+		}
+		if least.zones == 0 {
+			break
+		}
+	}
+	return least
+}
+
 // shared counts for a whole group.
 func (v *view) shared(nodes []dc.NodeID) sharing {
 	var s sharing
@@ -57,7 +90,14 @@ func (v *view) best(others []dc.NodeID, held map[dc.NodeID]int, except ...dc.Nod
 func (v *view) bestOf(others []dc.NodeID, held map[dc.NodeID]int, except []dc.NodeID, full bool) (dc.NodeID, bool) {
 	var best dc.NodeID
 	var least sharing
+	var bound sharing
+	if !full {
+		bound = v.leastShared(others)
+	}
 	for _, n := range v.nodes {
+		if best != 0 && least == bound && held[best] == 0 {
+			break
+		}
 		if !n.open() || n.full && !full || slices.Contains(others, n.id) || slices.Contains(except, n.id) {
 			continue
 		}

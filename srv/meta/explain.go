@@ -71,9 +71,12 @@ func (v *view) reasons(g viewGroup, held map[dc.NodeID]int) []string {
 
 // labelled tells whether the nodes differ in zone or rack at all.
 func (v *view) labelled() bool {
-	return slices.ContainsFunc(v.nodes, func(n viewNode) bool {
-		return !n.removed && (n.zone != v.nodes[0].zone || n.rack != v.nodes[0].rack)
-	})
+	if v.differ == nil {
+		v.differ = new(slices.ContainsFunc(v.nodes, func(n viewNode) bool {
+			return !n.removed && (n.zone != v.nodes[0].zone || n.rack != v.nodes[0].rack)
+		}))
+	}
+	return *v.differ
 }
 
 // sharedText says which replicas one failure takes together.

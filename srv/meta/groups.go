@@ -37,7 +37,7 @@ func (s *Service) groupsOf(ctx context.Context, kind string, h *dcpb.Header, wan
 	if err != nil {
 		return nil, err
 	}
-	rec, err := read(t.replica.Local)
+	rec, err := s.hub.read(t.replica.Local)
 	if err != nil {
 		return nil, err
 	}

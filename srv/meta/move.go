@@ -20,7 +20,7 @@ func (s *Service) MoveGroup(ctx context.Context, req *dcpb.MetaMoveGroupRequest)
 	if err != nil {
 		return nil, err
 	}
-	rec, err := read(func(fn func(storage.Reader) error) error { return t.replica.View(ctx, fn) })
+	rec, err := s.hub.read(func(fn func(storage.Reader) error) error { return t.replica.View(ctx, fn) })
 	if err != nil {
 		return nil, err
 	}

@@ -67,10 +67,14 @@ func (s *Service) Admit(ctx context.Context, req *dcpb.MetaAdmitRequest) (*dcpb.
 	if err != nil {
 		return nil, err
 	}
-	reply := &dcpb.MetaAdmitReply{Node: res.Node.Id, Name: res.Node.Name}
+	rec, err := s.hub.read(t.replica.Local)
+	if err != nil {
+		return nil, err
+	}
+	reply := &dcpb.MetaAdmitReply{Node: res.Node.Id, Name: res.Node.Name, Map: rec.wholeMap()}
 	err = t.replica.View(ctx, func(r storage.Reader) error {
 		c, _ := meta.Cluster(r)
-		reply.Cluster, reply.CaCertificate, reply.Map = c.Cluster, c.CaCert, mapOf(r)
+		reply.Cluster, reply.CaCertificate = c.Cluster, c.CaCert
 		ca, err := pki.LoadAuthority(c.Cluster, c.CaCert, c.CaKey)
 		if err != nil {
 			return err
@@ -138,7 +142,7 @@ func (s *Service) SetNode(ctx context.Context, req *dcpb.MetaSetNodeRequest) (*d
 
 // mayDecommission refuses to begin what cannot end: without enough other nodes for every replica.
 func (s *Service) mayDecommission(ctx context.Context, t *term, id dc.NodeID) error {
-	rec, err := read(func(fn func(storage.Reader) error) error { return t.replica.View(ctx, fn) })
+	rec, err := s.hub.read(func(fn func(storage.Reader) error) error { return t.replica.View(ctx, fn) })
 	if err != nil {
 		return err
 	}

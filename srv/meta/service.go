@@ -80,6 +80,7 @@ func (s *Service) Kind() replica.Kind {
 		Name:     dc.KindMeta,
 		Machine:  meta.New,
 		Lead:     s.lead,
+		Opened:   func(replica.Replica) { s.hub.restart() },
 		Applied:  func(_ dc.GroupID, _ dc.Index, events []any) { s.hub.publish(events) },
 		Register: func(r grpc.ServiceRegistrar) { dcpb.RegisterMetaServer(r, s) },
 	}

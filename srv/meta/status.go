@@ -12,6 +12,7 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/machine/meta"
 )
 
 // Status describes the cluster by desire and heartbeats.
@@ -20,18 +21,32 @@ func (s *Service) Status(ctx context.Context, req *dcpb.MetaStatusRequest) (*dcp
 	if err != nil {
 		return nil, err
 	}
-	rec, err := read(func(fn func(storage.Reader) error) error { return t.replica.View(ctx, fn) })
+	reply := &dcpb.MetaStatusReply{}
+	rec, err := s.hub.read(func(fn func(storage.Reader) error) error {
+		return t.replica.View(ctx, func(r storage.Reader) error {
+			c, _ := meta.Cluster(r)
+			reply.Cluster = c.Cluster
+			return fn(r)
+		})
+	})
 	if err != nil {
 		return nil, err
 	}
+	if req.NodeLimit > 0 {
+		rec = &records{nodes: rec.page(string(req.FirstName), int(req.NodeLimit)), groups: rec.groups}
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	v := s.viewLocked(t, rec)
-	reply := &dcpb.MetaStatusReply{Cluster: rec.cluster, Links: t.linksLocked(v, s.cfg.Complaints())}
+	v := s.linklessViewLocked(t, rec)
 	held, leads := v.held(), map[dc.NodeID]int{}
-	for i, g := range v.groups {
+	for _, g := range v.groups {
 		leads[g.leader]++
-		reply.Groups = append(reply.Groups, s.adminGroupLocked(t, v, held, g, rec.groups[i]))
+	}
+	if req.NodeLimit == 0 {
+		v.faultyFrom, reply.Links = t.faultyFromLocked(), t.linksLocked(v, s.cfg.Complaints())
+		for i, g := range v.groups {
+			reply.Groups = append(reply.Groups, s.adminGroupLocked(t, v, held, g, rec.groups[i]))
+		}
 	}
 	for _, n := range rec.nodes {
 		a := t.adminNodeLocked(n)

@@ -11,14 +11,14 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
-	"missingos/storage"
 	"missingos/storage/command"
-	"missingos/storage/machine/meta"
 )
 
 const (
 	controlEvery   = 500 * time.Millisecond
 	proposeTimeout = 5 * time.Second
+	// restPerNode is many times what a node adds to a pass of the controller.
+	restPerNode = 10 * time.Microsecond
 	// settleAfterMove is how long the controller leaves a group's leadership alone after it has asked for it to be handed over.
 	settleAfterMove = 3 * time.Second
 	// loadMemory is how long a new leader may take to tell its load.
@@ -106,6 +106,13 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		if err := s.control(ctx, t); err != nil && ctx.Err() == nil && !errors.Is(err, dc.NotLeader) {
 			s.cfg.Log.Warn("cannot complete the placement of replicas", "err", err)
 		}
+		// A new leader is woken by the first heartbeat of every node. The rest keeps that from being a pass for each.
+		rest := time.NewTimer(t.restAfterPass())
+		select {
+		case <-ctx.Done():
+			return
+		case <-rest.C:
+		}
 		select {
 		case <-ctx.Done():
 			return
@@ -113,6 +120,13 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 		case <-t.woken:
 		}
 	}
+}
+
+// restAfterPass is the least time between two passes of the controller.
+func (t *term) restAfterPass() time.Duration {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return min(time.Duration(len(t.nodes.byID))*restPerNode, controlEvery)
 }
 
 // control looks once at the cluster and edits desire.
@@ -185,38 +199,9 @@ func (s *Service) dismiss(ctx context.Context, t *term, v *view) error {
 	return nil
 }
 
-// records are the stored facts of the cluster.
-type records struct {
-	cluster string
-	version uint64
-	nodes   []*command.MetaNode
-	groups  []*command.MetaGroup
-}
-
-// read reads the records with one of a replica's ways to read.
-func read(view func(func(storage.Reader) error) error) (*records, error) {
-	var rec *records
-	err := view(func(r storage.Reader) error {
-		rec = &records{}
-		if c, ok := meta.Cluster(r); ok {
-			rec.cluster = c.Cluster
-		}
-		for n := range meta.Nodes(r) {
-			rec.nodes = append(rec.nodes, n)
-			rec.version = max(rec.version, n.Record)
-		}
-		for g := range meta.Groups(r) {
-			rec.groups = append(rec.groups, g)
-			rec.version = max(rec.version, g.Version)
-		}
-		return nil
-	})
-	return rec, err
-}
-
 // look gathers what the controller decides by, and notes what heartbeats are answered by.
 func (s *Service) look(t *term) (*view, error) {
-	rec, err := read(t.replica.Local)
+	rec, err := s.hub.read(t.replica.Local)
 	if err != nil {
 		return nil, err
 	}
@@ -235,7 +220,14 @@ func (s *Service) look(t *term) (*view, error) {
 
 // viewLocked puts records and heartbeats together.
 func (s *Service) viewLocked(t *term, rec *records) *view {
-	v := &view{}
+	v := s.linklessViewLocked(t, rec)
+	v.faultyFrom = t.faultyFromLocked()
+	return v
+}
+
+// linklessViewLocked leaves out the faulty links, so that its work depends on rec alone.
+func (s *Service) linklessViewLocked(t *term, rec *records) *view {
+	v := &view{nodes: make([]viewNode, 0, len(rec.nodes))}
 	for _, n := range rec.nodes {
 		id := dc.NodeID(n.Id)
 		silent, b := t.silentLocked(id), t.beats[id]
@@ -245,7 +237,6 @@ func (s *Service) viewLocked(t *term, rec *records) *view {
 			zone: n.Labels[zoneLabel], rack: n.Labels[rackLabel],
 		})
 	}
-	v.faultyFrom = t.faultyFromLocked()
 	for _, g := range rec.groups {
 		vg := viewGroup{id: dc.GroupID(g.Id), name: g.Name, version: g.Version, want: int(g.Want), pinned: g.Pinned, prefer: dc.NodeID(g.Prefer)}
 		for _, n := range g.Nodes {

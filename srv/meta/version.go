@@ -22,6 +22,11 @@ func (t *term) checkVersion(ctx context.Context, op, version string) error {
 		return nil
 	}
 	return t.replica.View(ctx, func(r storage.Reader) error {
+		for n := range meta.Nodes(r) { // nearly always the first node settles it
+			if v, says := dc.ParseVersion(n.Version); says && n.State == command.MetaNode_STATE_ACTIVE && !mine.Before(v) {
+				return nil
+			}
+		}
 		if lowest, ok := lowestVersion(meta.Nodes(r)); ok && mine.Before(lowest) {
 			return dc.Errorf(dc.Unsupported, op, "",
 				"this node runs version %s, but all others run %s or later and may write formats that it cannot "+

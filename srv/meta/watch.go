@@ -3,6 +3,7 @@ package meta
 import (
 	"context"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -11,16 +12,26 @@ import (
 	"missingos/srv/rpc"
 	"missingos/storage"
 	"missingos/storage/command"
-	"missingos/storage/machine/meta"
 )
 
-// watchQueue is how many batches of changes a watcher may be behind; one that is further behind starts over with the whole map.
-const watchQueue = 256
+const (
+	// watchQueue is how many batches of changes a watcher may be behind; one that is further behind starts over.
+	watchQueue = 256
+	// After a change, a stream pauses for pausePerWatcher times the number of streams, up to maxWatchPause, and then
+	// sends what has gathered as one message. The messages of a replica thus do not grow with changes times nodes.
+	pausePerWatcher = 250 * time.Microsecond
+	maxWatchPause   = time.Second
+)
 
-// A hub hands the changes of the map to watchers. Its publish runs on the apply path and never blocks.
+// A hub holds the records of this node's replica in memory, and hands their changes to watchers. Its publish runs on
+// the apply path and never blocks.
 type hub struct {
+	beginning sync.Mutex // makes streams that begin together share one read of the rows; taken before mu
+
 	mu       sync.Mutex
 	watchers map[*watcher]struct{}
+	cache    recordCache
+	restarts int
 }
 
 type watcher struct {
@@ -30,28 +41,27 @@ type watcher struct {
 func newHub() *hub { return &hub{watchers: map[*watcher]struct{}{}} }
 
 func (h *hub) publish(events []any) {
-	var m *dcpb.MetaMap
-	for _, ev := range events {
-		if m == nil {
-			m = &dcpb.MetaMap{}
-		}
-		switch rec := ev.(type) {
-		case storage.Restored:
-			h.restart()
-			return
-		case *command.MetaNode:
-			m.Nodes = append(m.Nodes, mapNode(rec))
-			m.Version = max(m.Version, rec.Record)
-		case *command.MetaGroup:
-			m.Groups = append(m.Groups, mapGroup(rec))
-			m.Version = max(m.Version, rec.Version)
-		}
-	}
-	if m == nil {
+	if len(events) == 0 {
 		return
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	m := &dcpb.MetaMap{}
+	for _, ev := range events {
+		switch rec := ev.(type) {
+		case storage.Restored:
+			h.restartLocked()
+			return
+		case *command.MetaNode:
+			h.cache.putNode(rec)
+			m.Nodes = append(m.Nodes, mapNode(rec))
+			m.Version = max(m.Version, rec.Record)
+		case *command.MetaGroup:
+			h.cache.putGroup(rec)
+			m.Groups = append(m.Groups, mapGroup(rec))
+			m.Version = max(m.Version, rec.Version)
+		}
+	}
 	for w := range h.watchers {
 		select {
 		case w.changes <- m:
@@ -65,6 +75,12 @@ func (h *hub) publish(events []any) {
 func (h *hub) restart() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	h.restartLocked()
+}
+
+func (h *hub) restartLocked() {
+	h.cache = recordCache{}
+	h.restarts++
 	for w := range h.watchers {
 		h.dropLocked(w)
 	}
@@ -89,71 +105,106 @@ func (h *hub) leave(w *watcher) {
 	delete(h.watchers, w)
 }
 
-// Watch sends the whole map and then its changes. It may be served by a replica that is behind; versions never go back in one stream.
-// A node without a replica says what it knows, and that it is the wrong one to ask.
+// pause is how long a stream waits after it has sent a change.
+func (h *hub) pause() time.Duration {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return min(time.Duration(len(h.watchers))*pausePerWatcher, maxWatchPause)
+}
+
+// Watch sends the map, or what is newer than the caller's, and then its changes. It may be served by a replica that is
+// behind; versions never go back in one stream. A node without a replica says what it knows, and that it is the wrong
+// one to ask.
 func (s *Service) Watch(req *dcpb.MetaWatchRequest, out grpc.ServerStreamingServer[dcpb.MetaWatchReply]) error {
 	if rpc.Principal(req.Header).UID != 0 {
 		return dc.Errorf(dc.Denied, "watch map", "", "only daemons may do this")
 	}
+	stream := &mapStream{hub: s.hub, send: out.Send, version: req.KnownVersion, resumes: req.KnownVersion != 0}
 	for {
 		r, ok := s.cfg.Local()
 		if !ok {
 			if s.cfg.Known != nil {
-				if err := out.Send(&dcpb.MetaWatchReply{Reset_: true, Map: s.cfg.Known()}); err != nil {
-					return err
+				if m := s.cfg.Known(); !stream.resumes || m.Version > stream.version {
+					if err := out.Send(&dcpb.MetaWatchReply{Reset_: true, Map: m}); err != nil {
+						return err
+					}
 				}
 			}
 			return dc.Errorf(dc.NotLeader, "watch map", "", "this node holds no replica of the meta group")
 		}
 		w := s.hub.join() // before the read: a change is in the map, or comes after it, or both
-		lagged, err := s.watch(out.Context(), r.Local, w, out.Send)
+		s.hub.beginning.Lock()
+		rec, err := s.hub.read(r.Local)
+		s.hub.beginning.Unlock()
+		if err == nil {
+			err = stream.begin(rec)
+		}
+		if err == nil {
+			err = stream.follow(out.Context(), w)
+		}
 		s.hub.leave(w)
-		if !lagged {
+		if err != nil {
 			return err
 		}
 	}
 }
 
-func (s *Service) watch(ctx context.Context, read func(func(storage.Reader) error) error, w *watcher, send func(*dcpb.MetaWatchReply) error) (lagged bool, err error) {
-	var m *dcpb.MetaMap
-	if err := read(func(r storage.Reader) error { m = mapOf(r); return nil }); err != nil {
-		return false, err
+// A mapStream is the state of one call of Watch.
+type mapStream struct {
+	hub     *hub
+	send    func(*dcpb.MetaWatchReply) error
+	version uint64 // of the caller's map
+	resumes bool   // the caller can go on from its version, and checks the result by the digest
+}
+
+func (s *mapStream) begin(rec *records) error {
+	known := s.version
+	s.version = rec.version
+	switch {
+	case !s.resumes:
+		return s.send(&dcpb.MetaWatchReply{Reset_: true, Map: rec.wholeMap()})
+	case rec.version < known:
+		return dc.Errorf(dc.Stale, "watch map", "", "this replica of the meta group is behind the caller's map")
 	}
-	version := m.Version
-	if err := send(&dcpb.MetaWatchReply{Reset_: true, Map: m}); err != nil {
-		return false, err
-	}
+	return s.send(&dcpb.MetaWatchReply{Map: rec.newerThan(known), Digest: new(rec.digest)})
+}
+
+// follow sends changes. It returns nil when the stream must begin again.
+func (s *mapStream) follow(ctx context.Context, w *watcher) error {
 	for {
 		select {
 		case change, ok := <-w.changes:
 			if !ok {
-				return true, nil
+				return nil
 			}
-			if change.Version <= version {
+			batch := &dcpb.MetaMap{}
+			s.gather(batch, change)
+			for range len(w.changes) {
+				s.gather(batch, <-w.changes)
+			}
+			if batch.Version == 0 {
 				continue
 			}
-			version = change.Version
-			if err := send(&dcpb.MetaWatchReply{Map: change}); err != nil {
-				return false, err
+			if err := s.send(&dcpb.MetaWatchReply{Map: batch}); err != nil {
+				return err
 			}
 		case <-ctx.Done():
-			return false, ctx.Err()
+			return ctx.Err()
+		}
+		select {
+		case <-time.After(s.hub.pause()):
+		case <-ctx.Done():
+			return ctx.Err()
 		}
 	}
 }
 
-// mapOf reads the whole map.
-func mapOf(r storage.Reader) *dcpb.MetaMap {
-	m := &dcpb.MetaMap{}
-	for n := range meta.Nodes(r) {
-		m.Nodes = append(m.Nodes, mapNode(n))
-		m.Version = max(m.Version, n.Record)
+// gather adds a change to a batch, unless the caller has it. Of two records of one node or group, the later counts.
+func (s *mapStream) gather(batch, change *dcpb.MetaMap) {
+	if change.Version > s.version {
+		s.version, batch.Version = change.Version, change.Version
+		batch.Nodes, batch.Groups = append(batch.Nodes, change.Nodes...), append(batch.Groups, change.Groups...)
 	}
-	for g := range meta.Groups(r) {
-		m.Groups = append(m.Groups, mapGroup(g))
-		m.Version = max(m.Version, g.Version)
-	}
-	return m
 }
 
 func mapNode(n *command.MetaNode) *dcpb.MetaMapNode {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"missingos/fs/datafs"
@@ -170,32 +169,4 @@ func (n *Node) members(ctx context.Context) ([]data.Member, error) {
 func (d *directory) domain(n dc.NodeID) (zone, rack string) {
 	rec, _ := d.node(n)
 	return rec.GetLabels()["zone"], rec.GetLabels()["rack"]
-}
-
-// hearDown notes which nodes meta's leader has not heard of lately.
-func (d *directory) hearDown(nodes []uint64) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.down = nodes
-}
-
-// takers lists the nodes that new blocks may be given to. What is said to be down may be up by now, so it is left out only while there are enough others.
-func (d *directory) takers() []dc.NodeID {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	all := make([]dc.NodeID, 0, len(d.nodes))
-	var down []dc.NodeID
-	for id, n := range d.nodes {
-		switch {
-		case n.Removed || n.Drain:
-		case id != d.self && slices.Contains(d.down, uint64(id)):
-			down = append(down, id)
-		default:
-			all = append(all, id)
-		}
-	}
-	if len(all) < file.Replicas {
-		all = append(all, down...)
-	}
-	return all
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io/fs"
 	"log/slog"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -19,7 +18,6 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/pki"
-	"missingos/srv/rpc"
 )
 
 const mapFile = "map"
@@ -54,16 +52,21 @@ type directory struct {
 	log  *slog.Logger
 
 	oldest atomic.Pointer[release] // of nodes; stored under mu
+	urgent chan struct{}           // holds one token when the map should be saved without delay
 
 	mu        sync.Mutex
 	version   uint64
 	nodes     map[dc.NodeID]*dcpb.MetaMapNode
 	heard     map[dc.NodeID]string // addresses that nodes gave themselves, since their record last changed its
 	groups    map[dc.GroupID]*dcpb.MetaMapGroup
-	down      []uint64      // nodes that meta's leader has not heard of lately
+	down      []uint64      // nodes that meta's leader has not heard of lately, sorted
+	taking    []dc.NodeID   // what takers gives; nil after a change
+	whole     *dcpb.MetaMap // what snapshot gives; nil after a change
+	mismatch  bool          // the map's digest was not the cluster's, so the next stream must send all of it
 	changed   chan struct{} // closed and replaced at every change
 	confirmed time.Time     // when meta's leader last said that version is current
 	behind    time.Time     // since when its answers name a newer version; zero if not
+	awaited   uint64        // the version that it named then
 	resync    context.CancelFunc
 }
 
@@ -71,7 +74,7 @@ var _ client.Directory = (*directory)(nil)
 
 func newDirectory(self dc.NodeID, dir string, m *dcpb.MetaMap, log *slog.Logger) *directory {
 	d := &directory{
-		self: self, dir: dir, log: log,
+		self: self, dir: dir, log: log, urgent: make(chan struct{}, 1),
 		nodes: map[dc.NodeID]*dcpb.MetaMapNode{}, heard: map[dc.NodeID]string{}, groups: map[dc.GroupID]*dcpb.MetaMapGroup{}, changed: make(chan struct{}),
 	}
 	d.mergeLocked(m, nil)
@@ -80,20 +83,31 @@ func newDirectory(self dc.NodeID, dir string, m *dcpb.MetaMap, log *slog.Logger)
 
 // mergeLocked takes the records of m; before is what was known of nodes.
 func (d *directory) mergeLocked(m *dcpb.MetaMap, before map[dc.NodeID]*dcpb.MetaMapNode) {
+	oldest, search := d.oldest.Load(), len(d.nodes) == 0
 	for _, n := range m.Nodes {
 		id := dc.NodeID(n.Id)
+		search = search || changesOldest(oldest, d.nodes[id], n)
 		if before[id].GetAddress() != n.Address {
 			delete(d.heard, id)
 		}
 		d.nodes[id] = n
 	}
-	if len(m.Nodes) > 0 {
+	if search && len(m.Nodes) > 0 {
 		d.oldest.Store(oldestOf(d.nodes))
 	}
 	for _, g := range m.Groups {
 		d.groups[dc.GroupID(g.Id)] = g
 	}
-	d.version = max(d.version, m.Version)
+	d.version, d.whole, d.taking = max(d.version, m.Version), nil, nil
+}
+
+// changesOldest tells whether a node's new record may change which version is the oldest; was is nil for a new node.
+func changesOldest(oldest *release, was, now *dcpb.MetaMapNode) bool {
+	if oldest != nil && was.GetName() == oldest.name {
+		return true
+	}
+	v, ok := dc.ParseVersion(now.Version)
+	return ok && (oldest == nil || v.Before(oldest.version))
 }
 
 // Group finds a group by name.
@@ -191,11 +205,15 @@ func (d *directory) removed(n dc.NodeID) bool {
 	return ok && rec.Removed
 }
 
-// snapshot gives the whole map, by id.
+// snapshot gives the whole map, by id. It is shared, and must not be changed.
 func (d *directory) snapshot() *dcpb.MetaMap {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if d.whole != nil {
+		return d.whole
+	}
 	m := &dcpb.MetaMap{Version: d.version}
+	d.whole = m
 	for _, n := range d.nodes {
 		m.Nodes = append(m.Nodes, n)
 	}
@@ -219,130 +237,4 @@ func (d *directory) fresh(within time.Duration) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return time.Since(d.confirmed) < within
-}
-
-// apply takes what a stream says; false if the stream is behind what is known already.
-func (d *directory) apply(reply *dcpb.MetaWatchReply) bool {
-	d.mu.Lock()
-	before := d.nodes
-	if reply.Reset_ {
-		if reply.Map.Version < d.version {
-			d.mu.Unlock()
-			return false
-		}
-		d.nodes = map[dc.NodeID]*dcpb.MetaMapNode{}
-		clear(d.groups)
-	}
-	d.mergeLocked(reply.Map, before)
-	close(d.changed)
-	d.changed = make(chan struct{})
-	d.mu.Unlock()
-	if err := saveMap(d.dir, d.snapshot()); err != nil {
-		d.log.Warn("cannot save the cluster map", "err", err)
-	}
-	return true
-}
-
-// resyncAfter is how long the map may be known to be behind before the stream is taken for broken.
-const resyncAfter = 2 * time.Second
-
-// confirm compares the map with the version that meta's leader names; zero if it has not looked yet.
-func (d *directory) confirm(version uint64) {
-	if version == 0 {
-		return
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	now := time.Now()
-	if d.version >= version {
-		d.confirmed, d.behind = now, time.Time{}
-		return
-	}
-	if d.behind.IsZero() {
-		d.behind = now
-	}
-	if now.Sub(d.behind) > resyncAfter && d.resync != nil {
-		d.behind = now
-		d.resync()
-	}
-}
-
-const (
-	watchRetry    = 100 * time.Millisecond
-	maxWatchRetry = 2 * time.Second
-)
-
-// follow keeps the map fresh until ctx ends.
-func (d *directory) follow(ctx context.Context, nodes client.Nodes) {
-	retry := watchRetry
-	for ctx.Err() == nil {
-		for _, n := range d.sources() {
-			stream, cancel := context.WithCancel(ctx)
-			d.mu.Lock()
-			d.resync = cancel
-			d.mu.Unlock()
-			started := time.Now()
-			err := d.followOne(stream, nodes, n)
-			cancel()
-			if ctx.Err() != nil {
-				return
-			}
-			d.log.Debug("map stream ended", "node", n, "err", err)
-			if time.Since(started) > maxWatchRetry {
-				retry = watchRetry
-				break // it worked for a while: begin with the best source again
-			}
-		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(retry/2 + rand.N(retry)):
-		}
-		retry = min(2*retry, maxWatchRetry)
-	}
-}
-
-// sources lists whom to ask for the map: this node if it holds meta, the others that should, then everybody else, who knows at least an older map.
-func (d *directory) sources() []dc.NodeID {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	var own, meta, rest []dc.NodeID
-	holders := d.groups[dc.MetaGroup].GetNodes()
-	for id, n := range d.nodes {
-		switch {
-		case n.Removed && id != d.self:
-		case slices.Contains(holders, uint64(id)) && id == d.self:
-			own = append(own, id)
-		case slices.Contains(holders, uint64(id)):
-			meta = append(meta, id)
-		case id != d.self:
-			rest = append(rest, id)
-		}
-	}
-	rand.Shuffle(len(meta), func(i, j int) { meta[i], meta[j] = meta[j], meta[i] })
-	rand.Shuffle(len(rest), func(i, j int) { rest[i], rest[j] = rest[j], rest[i] })
-	return slices.Concat(own, meta, rest[:min(len(rest), maxOtherSources)])
-}
-
-// maxOtherSources bounds how many nodes without a replica of meta are asked in one round.
-const maxOtherSources = 3
-
-func (d *directory) followOne(ctx context.Context, nodes client.Nodes, n dc.NodeID) error {
-	cc, err := nodes.Conn(n)
-	if err != nil {
-		return err
-	}
-	header := &dcpb.Header{Group: uint64(dc.MetaGroup), Principal: rpc.PrincipalHeader(dc.System(d.self))}
-	stream, err := dcpb.NewMetaClient(cc).Watch(ctx, &dcpb.MetaWatchRequest{Header: header})
-	if err != nil {
-		return rpc.FromStatus(err)
-	}
-	for {
-		reply, err := stream.Recv()
-		if err != nil {
-			return rpc.FromStatus(err)
-		}
-		if !d.apply(reply) {
-			return dc.Errorf(dc.Stale, "follow map", n.String(), "its replica of the meta group is behind")
-		}
-	}
 }

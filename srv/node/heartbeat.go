@@ -26,8 +26,10 @@ const (
 func (n *Node) beats(ctx context.Context) error {
 	var moving sync.WaitGroup
 	defer moving.Wait()
+	var unusable unusableNodes
+	hurry := firstHeartbeats
 	for {
-		reply, err := n.beat(ctx)
+		reply, err := n.beat(ctx, unusable.cursor)
 		switch {
 		case errors.Is(err, dc.Stale), err == nil && reply.Removed:
 			return dc.Errorf(dc.Stale, "run", n.id.Node.String(),
@@ -36,16 +38,21 @@ func (n *Node) beats(ctx context.Context) error {
 			n.log.Debug("heartbeat", "err", err)
 		default:
 			n.directory.confirm(reply.MapVersion)
-			n.space.hear(slices.DeleteFunc(reply.FullNodes, func(id uint64) bool { return id == uint64(n.id.Node) })) // of itself it knows better
-			n.directory.hearDown(reply.DownNodes)
+			if unusable.update(reply) {
+				n.space.hear(without(unusable.full, []uint64{uint64(n.id.Node)})) // of itself it knows better
+				n.directory.hearDown(unusable.down)
+			}
 			for _, move := range reply.Moves {
 				moving.Go(func() { n.handOver(ctx, dc.GroupID(move.Group), dc.NodeID(move.To)) })
 			}
 			n.dropReplicas(ctx, reply.Drop)
 		}
 		pause := heartbeatEvery
-		if !n.directory.fresh(mapFreshness) {
-			pause = firstHeartbeats
+		if n.directory.fresh(mapFreshness) {
+			hurry = firstHeartbeats
+		} else {
+			// Backing off keeps a leader that has fallen behind from getting ten times the heartbeats for it.
+			pause, hurry = hurry, min(hurry*5/4, heartbeatEvery)
 		}
 		select {
 		case <-ctx.Done():
@@ -55,10 +62,10 @@ func (n *Node) beats(ctx context.Context) error {
 	}
 }
 
-func (n *Node) beat(ctx context.Context) (*dcpb.MetaHeartbeatReply, error) {
+func (n *Node) beat(ctx context.Context, cursor *dcpb.MetaCursor) (*dcpb.MetaHeartbeatReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, heartbeatTimeout)
 	defer cancel()
-	req := &dcpb.MetaHeartbeatRequest{Cpus: uint32(runtime.NumCPU())}
+	req := &dcpb.MetaHeartbeatRequest{Cpus: uint32(runtime.NumCPU()), Cursor: cursor}
 	req.FreeBytes, req.TotalBytes = n.space.sizes()
 	req.Links, req.UptimeMs = n.links.faults(), time.Since(n.links.began).Milliseconds()
 	req.Full = n.space.full.Load()

@@ -92,8 +92,8 @@ func (s *space) grow(members []uint64) error {
 		return dc.Errorf(dc.NoSpace, "write", s.dir, "%d MiB are free on this node's disk, its reserve is %d MiB: delete something, or add a node", s.free.Load()/dc.MiB, s.limit()/dc.MiB)
 	}
 	if others := s.others.Load(); others != nil {
-		for _, n := range *others {
-			if slices.Contains(members, n) {
+		for _, n := range members {
+			if _, full := slices.BinarySearch(*others, n); full {
 				return dc.Errorf(dc.NoSpace, "write", dc.NodeID(n).String(), "the disk of node %s, which holds a replica, has reached its reserve: delete something, or add a node", dc.NodeID(n))
 			}
 		}
@@ -110,7 +110,7 @@ func (s *space) check() error {
 	return dc.Errorf(dc.NoSpace, "write", s.dir, "%d MiB are free on this node's disk, half of its reserve: nothing can be written any more", s.free.Load()/dc.MiB)
 }
 
-// hear notes which nodes are full.
+// hear notes which nodes are full; the list is sorted.
 func (s *space) hear(nodes []uint64) { s.others.Store(&nodes) }
 
 // watch measures until ctx ends.

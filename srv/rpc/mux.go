@@ -46,6 +46,10 @@ const (
 	muxRetryPlain = time.Minute  // and after the node had none: it may be upgraded
 )
 
+// IdleTimeout is how long a connection stays open without calls, at least. Closing it keeps a node's sockets and pings
+// in proportion to the nodes that it works with, not to all that it has ever called.
+const IdleTimeout = 2 * time.Minute
+
 // MuxConfig says how to reach a node.
 type MuxConfig struct {
 	Dial func(context.Context) (net.Conn, error)
@@ -160,7 +164,10 @@ func (m *Mux) run() error {
 	m.mu.Lock()
 	m.link = l
 	m.mu.Unlock()
-	m.wg.Go(func() { l.run(ctx) })
+	m.wg.Go(func() {
+		l.run(ctx)
+		stop()
+	})
 	for err == nil {
 		var frames []byte
 		if frames, err = w.receive(wireAnswerBytes); err == nil {
@@ -201,16 +208,23 @@ type link struct {
 	read    uint64 // those of them that the node is known to have read, as it has answered the last
 	ping    bool   // one is due
 	last    uint64 // call number
+	checked uint64 // last, at the previous check for idleness
 	over    bool
 }
 
-// run sends what callers leave to it, and pings.
+// run sends what callers leave to it, and pings, until ctx ends or the link is idle.
 func (l *link) run(ctx context.Context) {
 	pings := time.NewTicker(wirePing)
 	defer pings.Stop()
+	idle := time.NewTicker(IdleTimeout)
+	defer idle.Stop()
 	for {
 		select {
 		case <-l.wake:
+		case <-idle.C:
+			if l.endIfIdle() {
+				return
+			}
 		case <-pings.C:
 			l.mu.Lock()
 			l.ping = true
@@ -221,6 +235,15 @@ func (l *link) run(ctx context.Context) {
 		for l.pass(math.MaxUint64) {
 		}
 	}
+}
+
+// endIfIdle makes the link refuse further calls, which then go beneath, if it has had none since the last check.
+func (l *link) endIfIdle() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.over = l.over || l.last == l.checked && len(l.calls) == 0
+	l.checked = l.last
+	return l.over
 }
 
 // pass sends what has gathered, unless another does, or more than unreadBytes might then be unread; more says that there is more.
