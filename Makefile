@@ -26,7 +26,7 @@ RACE := ./srv/... ./consensus/... ./storage/... ./scheduler/... ./fs/...
 
 .DEFAULT_GOAL := help
 .PHONY: help deps build up down demo check test race test-long lint gen
-.PHONY: deps-mount test-script test-packages api-baseline compat-fixture bench bench-cell bench-groups bench-peers clean
+.PHONY: deps-mount test-script test-packages api-baseline compat-fixture bench bench-cell bench-groups bench-scale bench-peers clean
 
 help: ## this text
 	@echo "Missing OS $(VERSION): N Linux machines, one computer."
@@ -117,6 +117,9 @@ bench-cell: ## a million tasks on 20,000 simulated nodes: the scheduler alone, t
 bench-groups: ## what a thousand idle groups cost: time to all leaders, processor, memory
 	$(GO) build -o bin/bench-groups ./tests/bench/groups
 	bin/bench-groups $(BENCHFLAGS)
+
+bench-scale: ## the processor time of meta's leader and of block repair with 200, 2,000 and 20,000 hollow nodes
+	@for part in tests/bench/scale/*/; do $(GO) run ./$$part || exit; done
 
 # Both clients register a file "rpc.proto"; nothing here looks files up by name.
 bench-peers: build ## the same load on three dcd and on etcd, Redis, NATS, GlusterFS, Slurm and Nomad in one run, and the ratios
