@@ -52,8 +52,9 @@ type Agent struct {
 	workers  sync.WaitGroup
 	node     atomic.Pointer[work.Node] // as registered
 	parsed   atomic.Pointer[driver.Task]
-	queued   atomic.Int32 // tasks that are being started, or wait for it
-	informed atomic.Bool  // orders have come
+	queued   atomic.Int32            // tasks that are being started, or wait for it
+	informed atomic.Bool             // orders have come
+	renewal  atomic.Pointer[renewal] // the last that the leader began
 
 	// Of the goroutine that follows the orders.
 	epoch, seen uint64

@@ -2,7 +2,11 @@ package client
 
 import (
 	"context"
+	"time"
 
+	"google.golang.org/grpc"
+
+	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 )
@@ -28,4 +32,23 @@ func (j *Jobs) Report(ctx context.Context, outcomes []*work.Outcome) error {
 		return &dcpb.JobsReportRequest{Header: h, Outcomes: outcomes}
 	})
 	return err
+}
+
+// BeginRenewal has a node note the time from which a renewal of its lease will count. The jobs leader calls it.
+func (j *Jobs) BeginRenewal(ctx context.Context, node dc.NodeID) (ticket uint64, err error) {
+	err = j.c.OnNode(ctx, node, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+		reply, err := dcpb.NewLeasesClient(cc).Begin(ctx, &dcpb.LeasesBeginRequest{Header: h})
+		ticket = reply.GetTicket()
+		return err
+	})
+	return ticket, err
+}
+
+// Renew lets attempts on a node run for lease, counted from the time that BeginRenewal gave the ticket for.
+func (j *Jobs) Renew(ctx context.Context, n dc.NodeID, ticket uint64, lease time.Duration, of []*work.Attempt) error {
+	return j.c.OnNode(ctx, n, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+		req := &dcpb.LeasesRenewRequest{Header: h, Ticket: ticket, LeaseMs: lease.Milliseconds(), Attempts: of}
+		_, err := dcpb.NewLeasesClient(cc).Renew(ctx, req)
+		return err
+	})
 }

@@ -109,6 +109,7 @@ const (
 	TaskFilesAge     = time.Hour          // how long the working directory of an ended task is
 	JobRestartLease  = 30 * time.Second   // of a node whose daemon has ended and left its tasks to the next
 	JobLeaseMargin   = time.Second        // a node's tasks are dead this long before its lease ends by its own clock
+	JobRenewSilent   = 15 * time.Second   // how long the leader renews the lease of a node that cannot reach it
 	FirstDynamicPort = 61000              // up to 65535: above those that Linux gives to outgoing connections
 
 	MaxInFlightPerClient = 4096 // mutations a client may have unanswered

@@ -24,6 +24,198 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type LeasesBeginRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeasesBeginRequest) Reset() {
+	*x = LeasesBeginRequest{}
+	mi := &file_job_service_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeasesBeginRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeasesBeginRequest) ProtoMessage() {}
+
+func (x *LeasesBeginRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeasesBeginRequest.ProtoReflect.Descriptor instead.
+func (*LeasesBeginRequest) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *LeasesBeginRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+type LeasesBeginReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ticket        uint64                 `protobuf:"varint,1,opt,name=ticket,proto3" json:"ticket,omitempty"` // names the noted time, until the next Begin
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeasesBeginReply) Reset() {
+	*x = LeasesBeginReply{}
+	mi := &file_job_service_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeasesBeginReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeasesBeginReply) ProtoMessage() {}
+
+func (x *LeasesBeginReply) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeasesBeginReply.ProtoReflect.Descriptor instead.
+func (*LeasesBeginReply) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *LeasesBeginReply) GetTicket() uint64 {
+	if x != nil {
+		return x.Ticket
+	}
+	return 0
+}
+
+type LeasesRenewRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Ticket        uint64                 `protobuf:"varint,2,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	LeaseMs       int64                  `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
+	Attempts      []*work.Attempt        `protobuf:"bytes,4,rep,name=attempts,proto3" json:"attempts,omitempty"` // that may go on
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeasesRenewRequest) Reset() {
+	*x = LeasesRenewRequest{}
+	mi := &file_job_service_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeasesRenewRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeasesRenewRequest) ProtoMessage() {}
+
+func (x *LeasesRenewRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeasesRenewRequest.ProtoReflect.Descriptor instead.
+func (*LeasesRenewRequest) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *LeasesRenewRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *LeasesRenewRequest) GetTicket() uint64 {
+	if x != nil {
+		return x.Ticket
+	}
+	return 0
+}
+
+func (x *LeasesRenewRequest) GetLeaseMs() int64 {
+	if x != nil {
+		return x.LeaseMs
+	}
+	return 0
+}
+
+func (x *LeasesRenewRequest) GetAttempts() []*work.Attempt {
+	if x != nil {
+		return x.Attempts
+	}
+	return nil
+}
+
+type LeasesRenewReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeasesRenewReply) Reset() {
+	*x = LeasesRenewReply{}
+	mi := &file_job_service_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeasesRenewReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeasesRenewReply) ProtoMessage() {}
+
+func (x *LeasesRenewReply) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeasesRenewReply.ProtoReflect.Descriptor instead.
+func (*LeasesRenewReply) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{3}
+}
+
 type JobsText struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Text          string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
@@ -33,7 +225,7 @@ type JobsText struct {
 
 func (x *JobsText) Reset() {
 	*x = JobsText{}
-	mi := &file_job_service_proto_msgTypes[0]
+	mi := &file_job_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -45,7 +237,7 @@ func (x *JobsText) String() string {
 func (*JobsText) ProtoMessage() {}
 
 func (x *JobsText) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[0]
+	mi := &file_job_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -58,7 +250,7 @@ func (x *JobsText) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsText.ProtoReflect.Descriptor instead.
 func (*JobsText) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{0}
+	return file_job_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *JobsText) GetText() string {
@@ -79,7 +271,7 @@ type JobsSubmitRequest struct {
 
 func (x *JobsSubmitRequest) Reset() {
 	*x = JobsSubmitRequest{}
-	mi := &file_job_service_proto_msgTypes[1]
+	mi := &file_job_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -91,7 +283,7 @@ func (x *JobsSubmitRequest) String() string {
 func (*JobsSubmitRequest) ProtoMessage() {}
 
 func (x *JobsSubmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[1]
+	mi := &file_job_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -104,7 +296,7 @@ func (x *JobsSubmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsSubmitRequest.ProtoReflect.Descriptor instead.
 func (*JobsSubmitRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{1}
+	return file_job_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *JobsSubmitRequest) GetHeader() *Header {
@@ -138,7 +330,7 @@ type JobsControlRequest struct {
 
 func (x *JobsControlRequest) Reset() {
 	*x = JobsControlRequest{}
-	mi := &file_job_service_proto_msgTypes[2]
+	mi := &file_job_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -150,7 +342,7 @@ func (x *JobsControlRequest) String() string {
 func (*JobsControlRequest) ProtoMessage() {}
 
 func (x *JobsControlRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[2]
+	mi := &file_job_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -163,7 +355,7 @@ func (x *JobsControlRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsControlRequest.ProtoReflect.Descriptor instead.
 func (*JobsControlRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{2}
+	return file_job_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *JobsControlRequest) GetHeader() *Header {
@@ -190,7 +382,7 @@ type JobsConfigureRequest struct {
 
 func (x *JobsConfigureRequest) Reset() {
 	*x = JobsConfigureRequest{}
-	mi := &file_job_service_proto_msgTypes[3]
+	mi := &file_job_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -202,7 +394,7 @@ func (x *JobsConfigureRequest) String() string {
 func (*JobsConfigureRequest) ProtoMessage() {}
 
 func (x *JobsConfigureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[3]
+	mi := &file_job_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -215,7 +407,7 @@ func (x *JobsConfigureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsConfigureRequest.ProtoReflect.Descriptor instead.
 func (*JobsConfigureRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{3}
+	return file_job_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *JobsConfigureRequest) GetHeader() *Header {
@@ -246,7 +438,7 @@ type JobsQuery struct {
 
 func (x *JobsQuery) Reset() {
 	*x = JobsQuery{}
-	mi := &file_job_service_proto_msgTypes[4]
+	mi := &file_job_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -258,7 +450,7 @@ func (x *JobsQuery) String() string {
 func (*JobsQuery) ProtoMessage() {}
 
 func (x *JobsQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[4]
+	mi := &file_job_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -271,7 +463,7 @@ func (x *JobsQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsQuery.ProtoReflect.Descriptor instead.
 func (*JobsQuery) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{4}
+	return file_job_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *JobsQuery) GetHeader() *Header {
@@ -318,7 +510,7 @@ type JobsList struct {
 
 func (x *JobsList) Reset() {
 	*x = JobsList{}
-	mi := &file_job_service_proto_msgTypes[5]
+	mi := &file_job_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -330,7 +522,7 @@ func (x *JobsList) String() string {
 func (*JobsList) ProtoMessage() {}
 
 func (x *JobsList) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[5]
+	mi := &file_job_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -343,7 +535,7 @@ func (x *JobsList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsList.ProtoReflect.Descriptor instead.
 func (*JobsList) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{5}
+	return file_job_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *JobsList) GetJobs() []*work.Job {
@@ -362,7 +554,7 @@ type JobsVersions struct {
 
 func (x *JobsVersions) Reset() {
 	*x = JobsVersions{}
-	mi := &file_job_service_proto_msgTypes[6]
+	mi := &file_job_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -374,7 +566,7 @@ func (x *JobsVersions) String() string {
 func (*JobsVersions) ProtoMessage() {}
 
 func (x *JobsVersions) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[6]
+	mi := &file_job_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -387,7 +579,7 @@ func (x *JobsVersions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsVersions.ProtoReflect.Descriptor instead.
 func (*JobsVersions) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{6}
+	return file_job_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *JobsVersions) GetVersions() []*work.Version {
@@ -407,7 +599,7 @@ type JobsTasks struct {
 
 func (x *JobsTasks) Reset() {
 	*x = JobsTasks{}
-	mi := &file_job_service_proto_msgTypes[7]
+	mi := &file_job_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -419,7 +611,7 @@ func (x *JobsTasks) String() string {
 func (*JobsTasks) ProtoMessage() {}
 
 func (x *JobsTasks) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[7]
+	mi := &file_job_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -432,7 +624,7 @@ func (x *JobsTasks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsTasks.ProtoReflect.Descriptor instead.
 func (*JobsTasks) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{7}
+	return file_job_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *JobsTasks) GetTasks() []*work.Task {
@@ -459,7 +651,7 @@ type JobsEvents struct {
 
 func (x *JobsEvents) Reset() {
 	*x = JobsEvents{}
-	mi := &file_job_service_proto_msgTypes[8]
+	mi := &file_job_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -471,7 +663,7 @@ func (x *JobsEvents) String() string {
 func (*JobsEvents) ProtoMessage() {}
 
 func (x *JobsEvents) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[8]
+	mi := &file_job_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -484,7 +676,7 @@ func (x *JobsEvents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsEvents.ProtoReflect.Descriptor instead.
 func (*JobsEvents) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{8}
+	return file_job_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *JobsEvents) GetEvents() []*work.Events {
@@ -510,7 +702,7 @@ type JobsEndpoints struct {
 
 func (x *JobsEndpoints) Reset() {
 	*x = JobsEndpoints{}
-	mi := &file_job_service_proto_msgTypes[9]
+	mi := &file_job_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -522,7 +714,7 @@ func (x *JobsEndpoints) String() string {
 func (*JobsEndpoints) ProtoMessage() {}
 
 func (x *JobsEndpoints) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[9]
+	mi := &file_job_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -535,7 +727,7 @@ func (x *JobsEndpoints) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsEndpoints.ProtoReflect.Descriptor instead.
 func (*JobsEndpoints) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{9}
+	return file_job_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *JobsEndpoints) GetEndpoints() []*work.Endpoint {
@@ -554,7 +746,7 @@ type JobsLoads struct {
 
 func (x *JobsLoads) Reset() {
 	*x = JobsLoads{}
-	mi := &file_job_service_proto_msgTypes[10]
+	mi := &file_job_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -566,7 +758,7 @@ func (x *JobsLoads) String() string {
 func (*JobsLoads) ProtoMessage() {}
 
 func (x *JobsLoads) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[10]
+	mi := &file_job_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -579,7 +771,7 @@ func (x *JobsLoads) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsLoads.ProtoReflect.Descriptor instead.
 func (*JobsLoads) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{10}
+	return file_job_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *JobsLoads) GetLoads() []*work.Load {
@@ -599,7 +791,7 @@ type JobsRegisterRequest struct {
 
 func (x *JobsRegisterRequest) Reset() {
 	*x = JobsRegisterRequest{}
-	mi := &file_job_service_proto_msgTypes[11]
+	mi := &file_job_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -611,7 +803,7 @@ func (x *JobsRegisterRequest) String() string {
 func (*JobsRegisterRequest) ProtoMessage() {}
 
 func (x *JobsRegisterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[11]
+	mi := &file_job_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -624,7 +816,7 @@ func (x *JobsRegisterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsRegisterRequest.ProtoReflect.Descriptor instead.
 func (*JobsRegisterRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{11}
+	return file_job_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *JobsRegisterRequest) GetHeader() *Header {
@@ -650,7 +842,7 @@ type JobsRegisterReply struct {
 
 func (x *JobsRegisterReply) Reset() {
 	*x = JobsRegisterReply{}
-	mi := &file_job_service_proto_msgTypes[12]
+	mi := &file_job_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -662,7 +854,7 @@ func (x *JobsRegisterReply) String() string {
 func (*JobsRegisterReply) ProtoMessage() {}
 
 func (x *JobsRegisterReply) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[12]
+	mi := &file_job_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -675,7 +867,7 @@ func (x *JobsRegisterReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsRegisterReply.ProtoReflect.Descriptor instead.
 func (*JobsRegisterReply) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{12}
+	return file_job_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *JobsRegisterReply) GetEpoch() uint64 {
@@ -695,7 +887,7 @@ type JobsSyncRequest struct {
 
 func (x *JobsSyncRequest) Reset() {
 	*x = JobsSyncRequest{}
-	mi := &file_job_service_proto_msgTypes[13]
+	mi := &file_job_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -707,7 +899,7 @@ func (x *JobsSyncRequest) String() string {
 func (*JobsSyncRequest) ProtoMessage() {}
 
 func (x *JobsSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[13]
+	mi := &file_job_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -720,7 +912,7 @@ func (x *JobsSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsSyncRequest.ProtoReflect.Descriptor instead.
 func (*JobsSyncRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{13}
+	return file_job_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *JobsSyncRequest) GetHeader() *Header {
@@ -747,7 +939,7 @@ type JobsReportRequest struct {
 
 func (x *JobsReportRequest) Reset() {
 	*x = JobsReportRequest{}
-	mi := &file_job_service_proto_msgTypes[14]
+	mi := &file_job_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -759,7 +951,7 @@ func (x *JobsReportRequest) String() string {
 func (*JobsReportRequest) ProtoMessage() {}
 
 func (x *JobsReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[14]
+	mi := &file_job_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -772,7 +964,7 @@ func (x *JobsReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobsReportRequest.ProtoReflect.Descriptor instead.
 func (*JobsReportRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{14}
+	return file_job_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *JobsReportRequest) GetHeader() *Header {
@@ -799,7 +991,7 @@ type AttemptsLookRequest struct {
 
 func (x *AttemptsLookRequest) Reset() {
 	*x = AttemptsLookRequest{}
-	mi := &file_job_service_proto_msgTypes[15]
+	mi := &file_job_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -811,7 +1003,7 @@ func (x *AttemptsLookRequest) String() string {
 func (*AttemptsLookRequest) ProtoMessage() {}
 
 func (x *AttemptsLookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[15]
+	mi := &file_job_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -824,7 +1016,7 @@ func (x *AttemptsLookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttemptsLookRequest.ProtoReflect.Descriptor instead.
 func (*AttemptsLookRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{15}
+	return file_job_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *AttemptsLookRequest) GetHeader() *Header {
@@ -851,7 +1043,7 @@ type AttemptsExecRequest struct {
 
 func (x *AttemptsExecRequest) Reset() {
 	*x = AttemptsExecRequest{}
-	mi := &file_job_service_proto_msgTypes[16]
+	mi := &file_job_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -863,7 +1055,7 @@ func (x *AttemptsExecRequest) String() string {
 func (*AttemptsExecRequest) ProtoMessage() {}
 
 func (x *AttemptsExecRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_job_service_proto_msgTypes[16]
+	mi := &file_job_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -876,7 +1068,7 @@ func (x *AttemptsExecRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttemptsExecRequest.ProtoReflect.Descriptor instead.
 func (*AttemptsExecRequest) Descriptor() ([]byte, []int) {
-	return file_job_service_proto_rawDescGZIP(), []int{16}
+	return file_job_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AttemptsExecRequest) GetHeader() *Header {
@@ -898,7 +1090,17 @@ var File_job_service_proto protoreflect.FileDescriptor
 const file_job_service_proto_rawDesc = "" +
 	"\n" +
 	"\x11job_service.proto\x12\x05dc.v1\x1a\trpc.proto\x1a\n" +
-	"work.proto\"\x1e\n" +
+	"work.proto\";\n" +
+	"\x12LeasesBeginRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"*\n" +
+	"\x10LeasesBeginReply\x12\x16\n" +
+	"\x06ticket\x18\x01 \x01(\x04R\x06ticket\"\x9f\x01\n" +
+	"\x12LeasesRenewRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
+	"\x06ticket\x18\x02 \x01(\x04R\x06ticket\x12\x19\n" +
+	"\blease_ms\x18\x03 \x01(\x03R\aleaseMs\x12/\n" +
+	"\battempts\x18\x04 \x03(\v2\x13.dc.work.v1.AttemptR\battempts\"\x12\n" +
+	"\x10LeasesRenewReply\"\x1e\n" +
 	"\bJobsText\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\"b\n" +
 	"\x11JobsSubmitRequest\x12%\n" +
@@ -978,7 +1180,10 @@ const file_job_service_proto_rawDesc = "" +
 	"\x06Report\x12\x18.dc.v1.JobsReportRequest\x1a\x0f.dc.v1.JobsText2\x7f\n" +
 	"\bAttempts\x125\n" +
 	"\x04Look\x12\x1a.dc.v1.AttemptsLookRequest\x1a\x11.dc.work.v1.Sight\x12<\n" +
-	"\x04Exec\x12\x1a.dc.v1.AttemptsExecRequest\x1a\x16.dc.work.v1.ExecOutput0\x01B\x14Z\x12missingos/srv/dcpbb\x06proto3"
+	"\x04Exec\x12\x1a.dc.v1.AttemptsExecRequest\x1a\x16.dc.work.v1.ExecOutput0\x012\x82\x01\n" +
+	"\x06Leases\x12;\n" +
+	"\x05Begin\x12\x19.dc.v1.LeasesBeginRequest\x1a\x17.dc.v1.LeasesBeginReply\x12;\n" +
+	"\x05Renew\x12\x19.dc.v1.LeasesRenewRequest\x1a\x17.dc.v1.LeasesRenewReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
 var (
 	file_job_service_proto_rawDescOnce sync.Once
@@ -992,115 +1197,127 @@ func file_job_service_proto_rawDescGZIP() []byte {
 	return file_job_service_proto_rawDescData
 }
 
-var file_job_service_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_job_service_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_job_service_proto_goTypes = []any{
-	(*JobsText)(nil),             // 0: dc.v1.JobsText
-	(*JobsSubmitRequest)(nil),    // 1: dc.v1.JobsSubmitRequest
-	(*JobsControlRequest)(nil),   // 2: dc.v1.JobsControlRequest
-	(*JobsConfigureRequest)(nil), // 3: dc.v1.JobsConfigureRequest
-	(*JobsQuery)(nil),            // 4: dc.v1.JobsQuery
-	(*JobsList)(nil),             // 5: dc.v1.JobsList
-	(*JobsVersions)(nil),         // 6: dc.v1.JobsVersions
-	(*JobsTasks)(nil),            // 7: dc.v1.JobsTasks
-	(*JobsEvents)(nil),           // 8: dc.v1.JobsEvents
-	(*JobsEndpoints)(nil),        // 9: dc.v1.JobsEndpoints
-	(*JobsLoads)(nil),            // 10: dc.v1.JobsLoads
-	(*JobsRegisterRequest)(nil),  // 11: dc.v1.JobsRegisterRequest
-	(*JobsRegisterReply)(nil),    // 12: dc.v1.JobsRegisterReply
-	(*JobsSyncRequest)(nil),      // 13: dc.v1.JobsSyncRequest
-	(*JobsReportRequest)(nil),    // 14: dc.v1.JobsReportRequest
-	(*AttemptsLookRequest)(nil),  // 15: dc.v1.AttemptsLookRequest
-	(*AttemptsExecRequest)(nil),  // 16: dc.v1.AttemptsExecRequest
-	nil,                          // 17: dc.v1.JobsTasks.NodesEntry
-	nil,                          // 18: dc.v1.JobsEvents.NodesEntry
-	(*Header)(nil),               // 19: dc.v1.Header
-	(*work.Control)(nil),         // 20: dc.work.v1.Control
-	(*work.Settings)(nil),        // 21: dc.work.v1.Settings
-	(*work.Job)(nil),             // 22: dc.work.v1.Job
-	(*work.Version)(nil),         // 23: dc.work.v1.Version
-	(*work.Task)(nil),            // 24: dc.work.v1.Task
-	(*work.Events)(nil),          // 25: dc.work.v1.Events
-	(*work.Endpoint)(nil),        // 26: dc.work.v1.Endpoint
-	(*work.Load)(nil),            // 27: dc.work.v1.Load
-	(*work.Node)(nil),            // 28: dc.work.v1.Node
-	(*work.Heartbeat)(nil),       // 29: dc.work.v1.Heartbeat
-	(*work.Outcome)(nil),         // 30: dc.work.v1.Outcome
-	(*work.Look)(nil),            // 31: dc.work.v1.Look
-	(*work.Exec)(nil),            // 32: dc.work.v1.Exec
-	(*work.Orders)(nil),          // 33: dc.work.v1.Orders
-	(*work.Sight)(nil),           // 34: dc.work.v1.Sight
-	(*work.ExecOutput)(nil),      // 35: dc.work.v1.ExecOutput
+	(*LeasesBeginRequest)(nil),   // 0: dc.v1.LeasesBeginRequest
+	(*LeasesBeginReply)(nil),     // 1: dc.v1.LeasesBeginReply
+	(*LeasesRenewRequest)(nil),   // 2: dc.v1.LeasesRenewRequest
+	(*LeasesRenewReply)(nil),     // 3: dc.v1.LeasesRenewReply
+	(*JobsText)(nil),             // 4: dc.v1.JobsText
+	(*JobsSubmitRequest)(nil),    // 5: dc.v1.JobsSubmitRequest
+	(*JobsControlRequest)(nil),   // 6: dc.v1.JobsControlRequest
+	(*JobsConfigureRequest)(nil), // 7: dc.v1.JobsConfigureRequest
+	(*JobsQuery)(nil),            // 8: dc.v1.JobsQuery
+	(*JobsList)(nil),             // 9: dc.v1.JobsList
+	(*JobsVersions)(nil),         // 10: dc.v1.JobsVersions
+	(*JobsTasks)(nil),            // 11: dc.v1.JobsTasks
+	(*JobsEvents)(nil),           // 12: dc.v1.JobsEvents
+	(*JobsEndpoints)(nil),        // 13: dc.v1.JobsEndpoints
+	(*JobsLoads)(nil),            // 14: dc.v1.JobsLoads
+	(*JobsRegisterRequest)(nil),  // 15: dc.v1.JobsRegisterRequest
+	(*JobsRegisterReply)(nil),    // 16: dc.v1.JobsRegisterReply
+	(*JobsSyncRequest)(nil),      // 17: dc.v1.JobsSyncRequest
+	(*JobsReportRequest)(nil),    // 18: dc.v1.JobsReportRequest
+	(*AttemptsLookRequest)(nil),  // 19: dc.v1.AttemptsLookRequest
+	(*AttemptsExecRequest)(nil),  // 20: dc.v1.AttemptsExecRequest
+	nil,                          // 21: dc.v1.JobsTasks.NodesEntry
+	nil,                          // 22: dc.v1.JobsEvents.NodesEntry
+	(*Header)(nil),               // 23: dc.v1.Header
+	(*work.Attempt)(nil),         // 24: dc.work.v1.Attempt
+	(*work.Control)(nil),         // 25: dc.work.v1.Control
+	(*work.Settings)(nil),        // 26: dc.work.v1.Settings
+	(*work.Job)(nil),             // 27: dc.work.v1.Job
+	(*work.Version)(nil),         // 28: dc.work.v1.Version
+	(*work.Task)(nil),            // 29: dc.work.v1.Task
+	(*work.Events)(nil),          // 30: dc.work.v1.Events
+	(*work.Endpoint)(nil),        // 31: dc.work.v1.Endpoint
+	(*work.Load)(nil),            // 32: dc.work.v1.Load
+	(*work.Node)(nil),            // 33: dc.work.v1.Node
+	(*work.Heartbeat)(nil),       // 34: dc.work.v1.Heartbeat
+	(*work.Outcome)(nil),         // 35: dc.work.v1.Outcome
+	(*work.Look)(nil),            // 36: dc.work.v1.Look
+	(*work.Exec)(nil),            // 37: dc.work.v1.Exec
+	(*work.Orders)(nil),          // 38: dc.work.v1.Orders
+	(*work.Sight)(nil),           // 39: dc.work.v1.Sight
+	(*work.ExecOutput)(nil),      // 40: dc.work.v1.ExecOutput
 }
 var file_job_service_proto_depIdxs = []int32{
-	19, // 0: dc.v1.JobsSubmitRequest.header:type_name -> dc.v1.Header
-	19, // 1: dc.v1.JobsControlRequest.header:type_name -> dc.v1.Header
-	20, // 2: dc.v1.JobsControlRequest.control:type_name -> dc.work.v1.Control
-	19, // 3: dc.v1.JobsConfigureRequest.header:type_name -> dc.v1.Header
-	21, // 4: dc.v1.JobsConfigureRequest.change:type_name -> dc.work.v1.Settings
-	19, // 5: dc.v1.JobsQuery.header:type_name -> dc.v1.Header
-	22, // 6: dc.v1.JobsList.jobs:type_name -> dc.work.v1.Job
-	23, // 7: dc.v1.JobsVersions.versions:type_name -> dc.work.v1.Version
-	24, // 8: dc.v1.JobsTasks.tasks:type_name -> dc.work.v1.Task
-	17, // 9: dc.v1.JobsTasks.nodes:type_name -> dc.v1.JobsTasks.NodesEntry
-	25, // 10: dc.v1.JobsEvents.events:type_name -> dc.work.v1.Events
-	18, // 11: dc.v1.JobsEvents.nodes:type_name -> dc.v1.JobsEvents.NodesEntry
-	26, // 12: dc.v1.JobsEndpoints.endpoints:type_name -> dc.work.v1.Endpoint
-	27, // 13: dc.v1.JobsLoads.loads:type_name -> dc.work.v1.Load
-	19, // 14: dc.v1.JobsRegisterRequest.header:type_name -> dc.v1.Header
-	28, // 15: dc.v1.JobsRegisterRequest.node:type_name -> dc.work.v1.Node
-	19, // 16: dc.v1.JobsSyncRequest.header:type_name -> dc.v1.Header
-	29, // 17: dc.v1.JobsSyncRequest.heartbeat:type_name -> dc.work.v1.Heartbeat
-	19, // 18: dc.v1.JobsReportRequest.header:type_name -> dc.v1.Header
-	30, // 19: dc.v1.JobsReportRequest.outcomes:type_name -> dc.work.v1.Outcome
-	19, // 20: dc.v1.AttemptsLookRequest.header:type_name -> dc.v1.Header
-	31, // 21: dc.v1.AttemptsLookRequest.look:type_name -> dc.work.v1.Look
-	19, // 22: dc.v1.AttemptsExecRequest.header:type_name -> dc.v1.Header
-	32, // 23: dc.v1.AttemptsExecRequest.exec:type_name -> dc.work.v1.Exec
-	1,  // 24: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
-	1,  // 25: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
-	1,  // 26: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
-	2,  // 27: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
-	3,  // 28: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
-	4,  // 29: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
-	4,  // 30: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
-	4,  // 31: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
-	4,  // 32: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
-	4,  // 33: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
-	4,  // 34: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
-	4,  // 35: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
-	4,  // 36: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
-	4,  // 37: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
-	4,  // 38: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
-	11, // 39: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
-	13, // 40: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
-	14, // 41: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
-	15, // 42: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
-	16, // 43: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
-	0,  // 44: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
-	0,  // 45: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
-	0,  // 46: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
-	0,  // 47: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
-	21, // 48: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
-	22, // 49: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
-	5,  // 50: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
-	5,  // 51: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
-	6,  // 52: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
-	7,  // 53: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
-	8,  // 54: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
-	22, // 55: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
-	0,  // 56: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
-	9,  // 57: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
-	10, // 58: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
-	12, // 59: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
-	33, // 60: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
-	0,  // 61: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
-	34, // 62: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
-	35, // 63: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
-	44, // [44:64] is the sub-list for method output_type
-	24, // [24:44] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	23, // 0: dc.v1.LeasesBeginRequest.header:type_name -> dc.v1.Header
+	23, // 1: dc.v1.LeasesRenewRequest.header:type_name -> dc.v1.Header
+	24, // 2: dc.v1.LeasesRenewRequest.attempts:type_name -> dc.work.v1.Attempt
+	23, // 3: dc.v1.JobsSubmitRequest.header:type_name -> dc.v1.Header
+	23, // 4: dc.v1.JobsControlRequest.header:type_name -> dc.v1.Header
+	25, // 5: dc.v1.JobsControlRequest.control:type_name -> dc.work.v1.Control
+	23, // 6: dc.v1.JobsConfigureRequest.header:type_name -> dc.v1.Header
+	26, // 7: dc.v1.JobsConfigureRequest.change:type_name -> dc.work.v1.Settings
+	23, // 8: dc.v1.JobsQuery.header:type_name -> dc.v1.Header
+	27, // 9: dc.v1.JobsList.jobs:type_name -> dc.work.v1.Job
+	28, // 10: dc.v1.JobsVersions.versions:type_name -> dc.work.v1.Version
+	29, // 11: dc.v1.JobsTasks.tasks:type_name -> dc.work.v1.Task
+	21, // 12: dc.v1.JobsTasks.nodes:type_name -> dc.v1.JobsTasks.NodesEntry
+	30, // 13: dc.v1.JobsEvents.events:type_name -> dc.work.v1.Events
+	22, // 14: dc.v1.JobsEvents.nodes:type_name -> dc.v1.JobsEvents.NodesEntry
+	31, // 15: dc.v1.JobsEndpoints.endpoints:type_name -> dc.work.v1.Endpoint
+	32, // 16: dc.v1.JobsLoads.loads:type_name -> dc.work.v1.Load
+	23, // 17: dc.v1.JobsRegisterRequest.header:type_name -> dc.v1.Header
+	33, // 18: dc.v1.JobsRegisterRequest.node:type_name -> dc.work.v1.Node
+	23, // 19: dc.v1.JobsSyncRequest.header:type_name -> dc.v1.Header
+	34, // 20: dc.v1.JobsSyncRequest.heartbeat:type_name -> dc.work.v1.Heartbeat
+	23, // 21: dc.v1.JobsReportRequest.header:type_name -> dc.v1.Header
+	35, // 22: dc.v1.JobsReportRequest.outcomes:type_name -> dc.work.v1.Outcome
+	23, // 23: dc.v1.AttemptsLookRequest.header:type_name -> dc.v1.Header
+	36, // 24: dc.v1.AttemptsLookRequest.look:type_name -> dc.work.v1.Look
+	23, // 25: dc.v1.AttemptsExecRequest.header:type_name -> dc.v1.Header
+	37, // 26: dc.v1.AttemptsExecRequest.exec:type_name -> dc.work.v1.Exec
+	5,  // 27: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
+	5,  // 28: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
+	5,  // 29: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
+	6,  // 30: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
+	7,  // 31: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
+	8,  // 32: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
+	8,  // 33: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
+	8,  // 34: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
+	8,  // 35: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
+	8,  // 36: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
+	8,  // 37: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
+	8,  // 38: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
+	8,  // 39: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
+	8,  // 40: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
+	8,  // 41: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
+	15, // 42: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
+	17, // 43: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
+	18, // 44: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
+	19, // 45: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
+	20, // 46: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
+	0,  // 47: dc.v1.Leases.Begin:input_type -> dc.v1.LeasesBeginRequest
+	2,  // 48: dc.v1.Leases.Renew:input_type -> dc.v1.LeasesRenewRequest
+	4,  // 49: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
+	4,  // 50: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
+	4,  // 51: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
+	4,  // 52: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
+	26, // 53: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
+	27, // 54: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
+	9,  // 55: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
+	9,  // 56: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
+	10, // 57: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
+	11, // 58: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
+	12, // 59: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
+	27, // 60: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
+	4,  // 61: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
+	13, // 62: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
+	14, // 63: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
+	16, // 64: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
+	38, // 65: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
+	4,  // 66: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
+	39, // 67: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
+	40, // 68: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
+	1,  // 69: dc.v1.Leases.Begin:output_type -> dc.v1.LeasesBeginReply
+	3,  // 70: dc.v1.Leases.Renew:output_type -> dc.v1.LeasesRenewReply
+	49, // [49:71] is the sub-list for method output_type
+	27, // [27:49] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_job_service_proto_init() }
@@ -1115,9 +1332,9 @@ func file_job_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_job_service_proto_rawDesc), len(file_job_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   19,
+			NumMessages:   23,
 			NumExtensions: 0,
-			NumServices:   2,
+			NumServices:   3,
 		},
 		GoTypes:           file_job_service_proto_goTypes,
 		DependencyIndexes: file_job_service_proto_depIdxs,

@@ -918,3 +918,151 @@ var Attempts_ServiceDesc = grpc.ServiceDesc{
 	},
 	Metadata: "job_service.proto",
 }
+
+const (
+	Leases_Begin_FullMethodName = "/dc.v1.Leases/Begin"
+	Leases_Renew_FullMethodName = "/dc.v1.Leases/Renew"
+)
+
+// LeasesClient is the client API for Leases service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Leases is served by every node that runs tasks. The jobs leader renews a lease through it when the node's own
+// heartbeats do not arrive. It confirms its leadership and restarts its count between the two calls.
+type LeasesClient interface {
+	// Begin has the node note the time, from which the renewal counts.
+	Begin(ctx context.Context, in *LeasesBeginRequest, opts ...grpc.CallOption) (*LeasesBeginReply, error)
+	Renew(ctx context.Context, in *LeasesRenewRequest, opts ...grpc.CallOption) (*LeasesRenewReply, error)
+}
+
+type leasesClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewLeasesClient(cc grpc.ClientConnInterface) LeasesClient {
+	return &leasesClient{cc}
+}
+
+func (c *leasesClient) Begin(ctx context.Context, in *LeasesBeginRequest, opts ...grpc.CallOption) (*LeasesBeginReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LeasesBeginReply)
+	err := c.cc.Invoke(ctx, Leases_Begin_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *leasesClient) Renew(ctx context.Context, in *LeasesRenewRequest, opts ...grpc.CallOption) (*LeasesRenewReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LeasesRenewReply)
+	err := c.cc.Invoke(ctx, Leases_Renew_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// LeasesServer is the server API for Leases service.
+// All implementations must embed UnimplementedLeasesServer
+// for forward compatibility.
+//
+// Leases is served by every node that runs tasks. The jobs leader renews a lease through it when the node's own
+// heartbeats do not arrive. It confirms its leadership and restarts its count between the two calls.
+type LeasesServer interface {
+	// Begin has the node note the time, from which the renewal counts.
+	Begin(context.Context, *LeasesBeginRequest) (*LeasesBeginReply, error)
+	Renew(context.Context, *LeasesRenewRequest) (*LeasesRenewReply, error)
+	mustEmbedUnimplementedLeasesServer()
+}
+
+// UnimplementedLeasesServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedLeasesServer struct{}
+
+func (UnimplementedLeasesServer) Begin(context.Context, *LeasesBeginRequest) (*LeasesBeginReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Begin not implemented")
+}
+func (UnimplementedLeasesServer) Renew(context.Context, *LeasesRenewRequest) (*LeasesRenewReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Renew not implemented")
+}
+func (UnimplementedLeasesServer) mustEmbedUnimplementedLeasesServer() {}
+func (UnimplementedLeasesServer) testEmbeddedByValue()                {}
+
+// UnsafeLeasesServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to LeasesServer will
+// result in compilation errors.
+type UnsafeLeasesServer interface {
+	mustEmbedUnimplementedLeasesServer()
+}
+
+func RegisterLeasesServer(s grpc.ServiceRegistrar, srv LeasesServer) {
+	// If the following call panics, it indicates UnimplementedLeasesServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Leases_ServiceDesc, srv)
+}
+
+func _Leases_Begin_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LeasesBeginRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LeasesServer).Begin(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Leases_Begin_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LeasesServer).Begin(ctx, req.(*LeasesBeginRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Leases_Renew_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LeasesRenewRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LeasesServer).Renew(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Leases_Renew_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LeasesServer).Renew(ctx, req.(*LeasesRenewRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Leases_ServiceDesc is the grpc.ServiceDesc for Leases service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Leases_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "dc.v1.Leases",
+	HandlerType: (*LeasesServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "Begin",
+			Handler:    _Leases_Begin_Handler,
+		},
+		{
+			MethodName: "Renew",
+			Handler:    _Leases_Renew_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "job_service.proto",
+}

@@ -46,6 +46,8 @@ type cluster struct {
 	mixed  atomic.Bool   // some node runs release 0.11
 	jobs   *client.Jobs  // is never cut off
 
+	deposed atomic.Bool // the leader is not confirmed any more, and does not know
+
 	mu                 sync.Mutex
 	alive              map[string]*process // by job and task
 	fences             map[string]uint64   // the last one of each
@@ -57,10 +59,15 @@ func newCluster(t *testing.T, nodes int) *cluster {
 	c := &cluster{t: t, local: rpc.NewLocal(), start: time.Now(), alive: map[string]*process{}, fences: map[string]uint64{}}
 	c.jobs = jobsOf(1, &wire{ClientConnInterface: c.local})
 	lazy := &lazyReplicas{}
-	svc := job.New(job.Config{Replicas: lazy, Format012: c.format012, Holders: func(context.Context, string) ([]dc.NodeID, error) {
+	cfg := job.Config{Replicas: lazy, Format012: c.format012}
+	cfg.Holders = func(context.Context, string) ([]dc.NodeID, error) {
 		return []dc.NodeID{dc.NodeID(c.holder.Load())}, nil
-	}})
+	}
+	cfg.Agents = client.NewJobs(client.New(client.Config{Node: 1, Nodes: c}))
+	svc := job.New(cfg)
 	kind := svc.Kind()
+	lead := kind.Lead
+	kind.Lead = func(ctx context.Context, r replica.Replica) { lead(ctx, doubted{r, c}) }
 	kind.Register(c.local)
 	c.rep = replica.NewMemory(group, kind)
 	lazy.Replicas = c.rep
@@ -81,6 +88,8 @@ type node struct {
 	c        *cluster
 	id       dc.NodeID
 	wire     *wire
+	leases   job.Leases
+	back     backWire
 	agent    *agent.Agent
 	draining atomic.Bool
 	kept     map[string]*process // under c.mu
@@ -114,6 +123,8 @@ func jobsOf(id dc.NodeID, w *wire) *client.Jobs {
 
 func (c *cluster) node(id dc.NodeID) *node {
 	n := &node{c: c, id: id, wire: &wire{ClientConnInterface: c.local}, kept: map[string]*process{}}
+	n.back.Local = rpc.NewLocal()
+	n.leases.Register(n.back.Local)
 	n.boot()
 	c.t.Cleanup(func() { n.agent.Close(context.Background(), false) })
 	return n
@@ -123,6 +134,7 @@ func (n *node) boot() {
 	n.agent = agent.Start(agent.Config{Leader: jobsOf(n.id, n.wire), Runner: n, Archive: n.c, Now: n.c.now, Offer: func() *work.Node {
 		return &work.Node{Name: n.id.String(), Capacity: work.Amount{1000, 1024, 0, 0, 100}.Slice(), Draining: n.draining.Load()}
 	}})
+	n.leases.Serve(n.agent)
 }
 
 // crash ends the agent unheard, and starts another after a while.

@@ -18,6 +18,8 @@ type lease struct {
 	renewed time.Time
 	heard   time.Time // when its last heartbeat came; zero if none has in this term
 	ordered time.Time // when it was last told something new
+	began   time.Time // when this term learned of it
+	calling bool      // the leader is calling the node to renew it
 	ending  bool      // its end is proposed: the node must not be told that it has what another is about to get
 }
 
@@ -30,7 +32,7 @@ func (t *term) noteLocked(n *work.Node) {
 	if l, now := t.leases[n.Id], time.Now(); !n.Live {
 		delete(t.leases, n.Id)
 	} else if l == nil || l.epoch != n.Epoch {
-		t.leases[n.Id] = &lease{epoch: n.Epoch, ttl: ttl, renewed: now}
+		t.leases[n.Id] = &lease{epoch: n.Epoch, ttl: ttl, renewed: now, began: now}
 	} else if l.ttl != ttl {
 		l.ttl, l.renewed = ttl, now
 	}

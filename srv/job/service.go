@@ -26,6 +26,8 @@ type Config struct {
 	// Discard removes the output of a job.
 	Discard func(ctx context.Context, job uint64) error
 	Log     *slog.Logger
+	// Agents, if set, lets the leader renew the leases of nodes that cannot reach it.
+	Agents Agents
 
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
 	Format012 dc.Gate

@@ -61,7 +61,7 @@ func (t *term) run(ctx context.Context) error {
 	}
 	t.serving.Store(true)
 	var wg sync.WaitGroup
-	for _, loop := range []func(context.Context){t.plan, t.foldReports, t.endLeases, t.purge} {
+	for _, loop := range []func(context.Context){t.plan, t.foldReports, t.endLeases, t.renewSilent, t.purge} {
 		wg.Go(func() { loop(ctx) })
 	}
 	wg.Wait()

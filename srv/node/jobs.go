@@ -28,6 +28,7 @@ func (n *Node) openJobs(r *rooms) (err error) {
 	r.kinds[dc.KindJobs] = job.New(job.Config{
 		Format012: n.allowsFormat012,
 		Replicas:  n.replicas, Allowed: func() error { return n.directory.allows(jobCell) }, Holders: r.files.Holders, Discard: outputs.Discard, Log: n.log,
+		Agents: jobs,
 	}).Kind()
 	r.mount.Rooms["jobs"], r.mount.Rooms["svc"] = jobfs.New(jobs, outputs), svcfs.New(jobs)
 	lockHeld := n.replicas.holds
@@ -47,7 +48,7 @@ func (n *Node) openJobs(r *rooms) (err error) {
 		cfg.MountPoint, cfg.Tree = n.cfg.Mount, r.serveTask
 	}
 	r.driver, err = driver.New(cfg)
-	r.register = append(r.register, (&job.Attempts{Kept: r.driver}).Register)
+	r.register = append(r.register, (&job.Attempts{Kept: r.driver}).Register, r.leases.Register)
 	return err
 }
 
@@ -77,6 +78,7 @@ func (n *Node) runTasks() {
 		Leader: client.NewJobs(n.client), Runner: agent.Driving(d),
 		Archive: &archive.Archive{Files: n.rooms.files, Node: n.id.Node}, Log: n.log,
 	})
+	n.rooms.leases.Serve(a)
 	n.closes("tasks", func(ctx context.Context) error {
 		a.Close(ctx, n.keepTasks)
 		d.Close()

@@ -18,6 +18,7 @@ import (
 	"missingos/scheduler/driver"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/job"
 	"missingos/srv/kv"
 	"missingos/srv/lock"
 	"missingos/srv/meta"
@@ -35,7 +36,8 @@ type rooms struct {
 	mount    fs.Config
 
 	files   datafs.Files
-	driver  *driver.Driver             // nil: this node runs no tasks
+	driver  *driver.Driver // nil: this node runs no tasks
+	leases  job.Leases
 	mounted atomic.Pointer[fs.Mounted] // status requests can arrive before the tree is mounted
 }
 
