@@ -68,9 +68,12 @@ func (x *ClockRequest) GetHeader() *Header {
 }
 
 type ClockReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	UnixMs        int64                  `protobuf:"varint,1,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
-	LinkState     string                 `protobuf:"bytes,2,opt,name=link_state,json=linkState,proto3" json:"link_state,omitempty"` // of calls from the answering node to the caller: unreachable, slow, or empty
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	UnixMs    int64                  `protobuf:"varint,1,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
+	LinkState string                 `protobuf:"bytes,2,opt,name=link_state,json=linkState,proto3" json:"link_state,omitempty"` // of calls from the answering node to the caller: unreachable, slow, or empty
+	// The answering node's faulty links, and those to the caller that its peers have reported to it.
+	Links         []*AdminLink `protobuf:"bytes,3,rep,name=links,proto3" json:"links,omitempty"`
+	Rechecking    bool         `protobuf:"varint,4,opt,name=rechecking,proto3" json:"rechecking,omitempty"` // the answering node is about to decide whether its link to the caller is faulty
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -117,6 +120,20 @@ func (x *ClockReply) GetLinkState() string {
 		return x.LinkState
 	}
 	return ""
+}
+
+func (x *ClockReply) GetLinks() []*AdminLink {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+func (x *ClockReply) GetRechecking() bool {
+	if x != nil {
+		return x.Rechecking
+	}
+	return false
 }
 
 type JoinRequest struct {
@@ -3103,12 +3120,16 @@ const file_meta_service_proto_rawDesc = "" +
 	"\n" +
 	"\x12meta_service.proto\x12\x05dc.v1\x1a\vadmin.proto\x1a\trpc.proto\"5\n" +
 	"\fClockRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"D\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\x8c\x01\n" +
 	"\n" +
 	"ClockReply\x12\x17\n" +
 	"\aunix_ms\x18\x01 \x01(\x03R\x06unixMs\x12\x1d\n" +
 	"\n" +
-	"link_state\x18\x02 \x01(\tR\tlinkState\"\x7f\n" +
+	"link_state\x18\x02 \x01(\tR\tlinkState\x12&\n" +
+	"\x05links\x18\x03 \x03(\v2\x10.dc.v1.AdminLinkR\x05links\x12\x1e\n" +
+	"\n" +
+	"rechecking\x18\x04 \x01(\bR\n" +
+	"rechecking\"\x7f\n" +
 	"\vJoinRequest\x12\x16\n" +
 	"\x06secret\x18\x01 \x01(\fR\x06secret\x12\x10\n" +
 	"\x03csr\x18\x02 \x01(\fR\x03csr\x12\x12\n" +
@@ -3464,99 +3485,100 @@ var file_meta_service_proto_goTypes = []any{
 }
 var file_meta_service_proto_depIdxs = []int32{
 	49, // 0: dc.v1.ClockRequest.header:type_name -> dc.v1.Header
-	4,  // 1: dc.v1.JoinReply.map:type_name -> dc.v1.MetaMap
-	5,  // 2: dc.v1.MetaMap.nodes:type_name -> dc.v1.MetaMapNode
-	6,  // 3: dc.v1.MetaMap.groups:type_name -> dc.v1.MetaMapGroup
-	46, // 4: dc.v1.MetaMapNode.labels:type_name -> dc.v1.MetaMapNode.LabelsEntry
-	49, // 5: dc.v1.MetaRegisterRequest.header:type_name -> dc.v1.Header
-	47, // 6: dc.v1.MetaRegisterRequest.set_labels:type_name -> dc.v1.MetaRegisterRequest.SetLabelsEntry
-	49, // 7: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
-	15, // 8: dc.v1.MetaHeartbeatRequest.replicas:type_name -> dc.v1.MetaReplicaState
-	50, // 9: dc.v1.MetaHeartbeatRequest.links:type_name -> dc.v1.AdminLink
-	10, // 10: dc.v1.MetaHeartbeatRequest.store:type_name -> dc.v1.MetaStore
-	11, // 11: dc.v1.MetaHeartbeatRequest.cursor:type_name -> dc.v1.MetaCursor
-	49, // 12: dc.v1.MetaNodeChangesRequest.header:type_name -> dc.v1.Header
-	11, // 13: dc.v1.MetaNodeChangesRequest.cursor:type_name -> dc.v1.MetaCursor
-	11, // 14: dc.v1.MetaNodeChangesReply.cursor:type_name -> dc.v1.MetaCursor
-	14, // 15: dc.v1.MetaNodeChangesReply.nodes:type_name -> dc.v1.MetaNodeState
-	10, // 16: dc.v1.MetaNodeState.store:type_name -> dc.v1.MetaStore
-	16, // 17: dc.v1.MetaReplicaState.members:type_name -> dc.v1.MetaMember
-	51, // 18: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
-	18, // 19: dc.v1.MetaHeartbeatReply.moves:type_name -> dc.v1.MetaMove
-	11, // 20: dc.v1.MetaHeartbeatReply.cursor:type_name -> dc.v1.MetaCursor
-	49, // 21: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
-	4,  // 22: dc.v1.MetaWatchReply.map:type_name -> dc.v1.MetaMap
-	49, // 23: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
-	52, // 24: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
-	53, // 25: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
-	50, // 26: dc.v1.MetaStatusReply.links:type_name -> dc.v1.AdminLink
-	49, // 27: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
-	49, // 28: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
-	4,  // 29: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
-	49, // 30: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
-	48, // 31: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
-	5,  // 32: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
-	49, // 33: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
-	5,  // 34: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
-	49, // 35: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
-	49, // 36: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
-	49, // 37: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
-	49, // 38: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
-	35, // 39: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
-	49, // 40: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
-	35, // 41: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
-	49, // 42: dc.v1.MetaSetPermRequest.header:type_name -> dc.v1.Header
-	49, // 43: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
-	49, // 44: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
-	7,  // 45: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
-	9,  // 46: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
-	19, // 47: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
-	21, // 48: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
-	12, // 49: dc.v1.Meta.NodeChanges:input_type -> dc.v1.MetaNodeChangesRequest
-	23, // 50: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
-	25, // 51: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
-	27, // 52: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
-	29, // 53: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
-	31, // 54: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
-	33, // 55: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
-	44, // 56: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
-	44, // 57: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
-	44, // 58: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
-	36, // 59: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
-	37, // 60: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
-	39, // 61: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
-	41, // 62: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
-	42, // 63: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
-	42, // 64: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
-	0,  // 65: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
-	2,  // 66: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
-	8,  // 67: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
-	17, // 68: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
-	20, // 69: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
-	22, // 70: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
-	13, // 71: dc.v1.Meta.NodeChanges:output_type -> dc.v1.MetaNodeChangesReply
-	24, // 72: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
-	26, // 73: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
-	28, // 74: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
-	30, // 75: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
-	32, // 76: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
-	34, // 77: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
-	45, // 78: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
-	45, // 79: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
-	45, // 80: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
-	38, // 81: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
-	38, // 82: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
-	40, // 83: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
-	38, // 84: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
-	43, // 85: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
-	43, // 86: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
-	1,  // 87: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
-	3,  // 88: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
-	67, // [67:89] is the sub-list for method output_type
-	45, // [45:67] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	50, // 1: dc.v1.ClockReply.links:type_name -> dc.v1.AdminLink
+	4,  // 2: dc.v1.JoinReply.map:type_name -> dc.v1.MetaMap
+	5,  // 3: dc.v1.MetaMap.nodes:type_name -> dc.v1.MetaMapNode
+	6,  // 4: dc.v1.MetaMap.groups:type_name -> dc.v1.MetaMapGroup
+	46, // 5: dc.v1.MetaMapNode.labels:type_name -> dc.v1.MetaMapNode.LabelsEntry
+	49, // 6: dc.v1.MetaRegisterRequest.header:type_name -> dc.v1.Header
+	47, // 7: dc.v1.MetaRegisterRequest.set_labels:type_name -> dc.v1.MetaRegisterRequest.SetLabelsEntry
+	49, // 8: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
+	15, // 9: dc.v1.MetaHeartbeatRequest.replicas:type_name -> dc.v1.MetaReplicaState
+	50, // 10: dc.v1.MetaHeartbeatRequest.links:type_name -> dc.v1.AdminLink
+	10, // 11: dc.v1.MetaHeartbeatRequest.store:type_name -> dc.v1.MetaStore
+	11, // 12: dc.v1.MetaHeartbeatRequest.cursor:type_name -> dc.v1.MetaCursor
+	49, // 13: dc.v1.MetaNodeChangesRequest.header:type_name -> dc.v1.Header
+	11, // 14: dc.v1.MetaNodeChangesRequest.cursor:type_name -> dc.v1.MetaCursor
+	11, // 15: dc.v1.MetaNodeChangesReply.cursor:type_name -> dc.v1.MetaCursor
+	14, // 16: dc.v1.MetaNodeChangesReply.nodes:type_name -> dc.v1.MetaNodeState
+	10, // 17: dc.v1.MetaNodeState.store:type_name -> dc.v1.MetaStore
+	16, // 18: dc.v1.MetaReplicaState.members:type_name -> dc.v1.MetaMember
+	51, // 19: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
+	18, // 20: dc.v1.MetaHeartbeatReply.moves:type_name -> dc.v1.MetaMove
+	11, // 21: dc.v1.MetaHeartbeatReply.cursor:type_name -> dc.v1.MetaCursor
+	49, // 22: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
+	4,  // 23: dc.v1.MetaWatchReply.map:type_name -> dc.v1.MetaMap
+	49, // 24: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
+	52, // 25: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
+	53, // 26: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
+	50, // 27: dc.v1.MetaStatusReply.links:type_name -> dc.v1.AdminLink
+	49, // 28: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
+	49, // 29: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
+	4,  // 30: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
+	49, // 31: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
+	48, // 32: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
+	5,  // 33: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
+	49, // 34: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
+	5,  // 35: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
+	49, // 36: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
+	49, // 37: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
+	49, // 38: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
+	49, // 39: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
+	35, // 40: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
+	49, // 41: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
+	35, // 42: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
+	49, // 43: dc.v1.MetaSetPermRequest.header:type_name -> dc.v1.Header
+	49, // 44: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
+	49, // 45: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
+	7,  // 46: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
+	9,  // 47: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
+	19, // 48: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
+	21, // 49: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
+	12, // 50: dc.v1.Meta.NodeChanges:input_type -> dc.v1.MetaNodeChangesRequest
+	23, // 51: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
+	25, // 52: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
+	27, // 53: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
+	29, // 54: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
+	31, // 55: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
+	33, // 56: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
+	44, // 57: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
+	44, // 58: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
+	44, // 59: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
+	36, // 60: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
+	37, // 61: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
+	39, // 62: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
+	41, // 63: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
+	42, // 64: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
+	42, // 65: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
+	0,  // 66: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
+	2,  // 67: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
+	8,  // 68: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
+	17, // 69: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
+	20, // 70: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
+	22, // 71: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
+	13, // 72: dc.v1.Meta.NodeChanges:output_type -> dc.v1.MetaNodeChangesReply
+	24, // 73: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
+	26, // 74: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
+	28, // 75: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
+	30, // 76: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
+	32, // 77: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
+	34, // 78: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
+	45, // 79: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
+	45, // 80: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
+	45, // 81: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
+	38, // 82: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
+	38, // 83: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
+	40, // 84: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
+	38, // 85: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
+	43, // 86: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
+	43, // 87: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
+	1,  // 88: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
+	3,  // 89: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
+	68, // [68:90] is the sub-list for method output_type
+	46, // [46:68] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_meta_service_proto_init() }

@@ -35,18 +35,20 @@ func (b *beat) steady() bool {
 }
 
 // linksLocked lists the faulty links between running nodes. That a node which is down cannot be reached is no news.
-// A node that has complained to this one is running, even if its heartbeats do not arrive.
-func (t *term) linksLocked(v *view, complaints []*dcpb.AdminLink) []*dcpb.AdminLink {
+// reported are the links that this node's peers have named. A node that reports one is running, even if its heartbeats
+// do not arrive.
+func (t *term) linksLocked(v *view, reported []*dcpb.AdminLink) []*dcpb.AdminLink {
 	var all []*dcpb.AdminLink
-	for _, l := range complaints {
-		if !t.beats[dc.NodeID(l.From)].steady() && t.beats[dc.NodeID(l.To)].steady() {
-			all = append(all, l)
+	cutOff := map[dc.NodeID]bool{}
+	for _, l := range reported {
+		if from := dc.NodeID(l.From); !t.beats[from].steady() && t.beats[dc.NodeID(l.To)].steady() {
+			all, cutOff[from] = append(all, l), true
 		}
 	}
 	for from, b := range t.beats {
 		for _, l := range b.req.Links {
 			to := dc.NodeID(l.To)
-			if b.steady() && t.beats[to].steady() && !v.node(from).removed && !v.node(to).removed {
+			if b.steady() && (t.beats[to].steady() || cutOff[to]) && !v.node(from).removed && !v.node(to).removed {
 				all = append(all, &dcpb.AdminLink{From: uint64(from), To: l.To, State: l.State})
 			}
 		}
@@ -54,7 +56,7 @@ func (t *term) linksLocked(v *view, complaints []*dcpb.AdminLink) []*dcpb.AdminL
 	slices.SortFunc(all, func(a, b *dcpb.AdminLink) int {
 		return cmp.Or(cmp.Compare(a.To, b.To), cmp.Compare(a.From, b.From))
 	})
-	return all
+	return slices.CompactFunc(all, func(a, b *dcpb.AdminLink) bool { return a.To == b.To && a.From == b.From })
 }
 
 // faultyFromLocked gives, for each node, the nodes that are up and report a faulty link to it.

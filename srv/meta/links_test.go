@@ -51,6 +51,22 @@ func TestANodeWhoseHeartbeatsCannotArriveIsNamedByItsComplaint(t *testing.T) {
 	})
 }
 
+func TestBothDirectionsAreShownForANodeThatIsCutOffFromThisOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		links := []*dcpb.AdminLink{{To: 2, State: dcpb.LinkUnreachable}, {To: 5, State: dcpb.LinkUnreachable}}
+		own := newBeat(0, &dcpb.MetaHeartbeatRequest{UptimeMs: 60_000, Links: links})
+		own.follow(nil)
+		term := &term{beats: map[dc.NodeID]*beat{1: own}}
+		relayed := &dcpb.AdminLink{From: 2, To: 1, State: dcpb.LinkUnreachable}
+		toDead := &dcpb.AdminLink{From: 2, To: 5, State: dcpb.LinkUnreachable}
+		v := &view{nodes: []viewNode{{id: 1}, {id: 2}}}
+		got := term.linksLocked(v, []*dcpb.AdminLink{relayed, toDead, relayed})
+		if len(got) != 2 || got[0] != relayed || got[1].From != 1 || got[1].To != 2 {
+			t.Errorf("got links %v, want those between nodes 1 and 2", got)
+		}
+	})
+}
+
 func TestNoLeadershipGoesToANodeThatOthersCannotReach(t *testing.T) {
 	for _, c := range []struct {
 		from  []dc.NodeID

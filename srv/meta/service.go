@@ -24,7 +24,7 @@ type Config struct {
 	Local func() (replica.Replica, bool)
 	// Known gives the map as this node knows it without a replica, for nodes that have lost touch. Optional.
 	Known func() *dcpb.MetaMap
-	// Complaints gives the faulty links to this node that others have told it of in their answers to its probes. Status
+	// Complaints gives the faulty links that others have told this node of in their answers to its probes. Status
 	// needs them for a node whose heartbeats cannot get here. Optional.
 	Complaints func() []*dcpb.AdminLink
 	// DeadAfter is how long a node may be silent before its replicas are placed elsewhere. Default 5 minutes.

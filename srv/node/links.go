@@ -22,10 +22,16 @@ const (
 	// round. The comparison keeps an overloaded machine, where all answers are late, from blaming a peer.
 	slowAnswer = 250 * time.Millisecond
 	slowFactor = 10
-	// A peer is slow from slowProbes of the last slowWindow, until quickProbes in a row were answered in time.
+	// A peer is slow from slowProbes of the last slowWindow, over at least slowAfter, until quickProbes in a row were
+	// answered in time.
 	slowProbes  = 4
 	slowWindow  = 8
+	slowAfter   = 3 * time.Second
 	quickProbes = 10
+	// A link is rechecked until recheckProbes in a row were not slow. It is also rechecked when an answer suddenly
+	// takes lateAnswer, because that probe may have met the end of a longer stall.
+	recheckProbes = 3
+	lateAnswer    = 25 * time.Millisecond
 )
 
 // A probeResult is the outcome of one call to a peer.
@@ -34,25 +40,33 @@ type probeResult struct {
 	sent time.Time
 	took time.Duration
 	err  error
-	back string // the state of the peer's link to this node, as it answered
+
+	reply *dcpb.ClockReply // nil if the probe failed
 }
 
 // A link is what the probes of one peer have shown.
 type link struct {
-	state        string // dcpb.LinkUnreachable, dcpb.LinkSlow or empty
-	back         string // the same for the other direction; empty if the last probe failed
-	failures     int    // in a row
+	state        string           // dcpb.LinkUnreachable, dcpb.LinkSlow or empty
+	reply        *dcpb.ClockReply // to the last probe; nil if that failed
+	failures     int              // in a row
 	failingSince time.Time
-	slow         uint // one bit for each of the last slowWindow probes
-	quick        int  // in a row
+	slow         uint          // one bit for each of the last slowWindow probes
+	slowSince    time.Time     // when the first slow probe after a window without any was sent
+	usual        time.Duration // follows quicker answers at once, and slower ones gradually
+	late         bool          // the last probe took far longer than usual
+	quick        int           // in a row
 }
 
 // note takes in one probe. quickest is the time of the quickest answer in its round.
 func (l *link) note(r probeResult, quickest time.Duration) {
-	l.back = r.back
+	l.late = r.took > lateAnswer && r.took/slowFactor > max(l.usual, quickest)
+	l.reply, l.usual = r.reply, min(r.took, 2*l.usual+time.Millisecond)
 	l.slow = l.slow << 1 & (1<<slowWindow - 1)
-	if r.took > slowAnswer && r.took/slowFactor > quickest {
-		l.slow |= 1
+	slow, ended := r.took > slowAnswer && r.took/slowFactor > quickest, r.sent.Add(r.took)
+	if slow {
+		if l.slow |= 1; l.slow == 1 {
+			l.slowSince = r.sent
+		}
 	}
 	if l.quick++; r.err != nil || r.took > slowAnswer {
 		l.quick = 0
@@ -63,15 +77,20 @@ func (l *link) note(r probeResult, quickest time.Duration) {
 		l.failingSince = r.sent
 	}
 	switch {
-	case l.failures >= unreachableProbes && r.sent.Add(r.took).Sub(l.failingSince) >= unreachableAfter:
+	case l.failures >= unreachableProbes && ended.Sub(l.failingSince) >= unreachableAfter:
 		l.state = dcpb.LinkUnreachable
 	case l.state == dcpb.LinkUnreachable && l.quick > 0:
 		l.state, l.slow = "", 0
-	case bits.OnesCount(l.slow) >= slowProbes:
+	case slow && bits.OnesCount(l.slow) >= slowProbes && ended.Sub(l.slowSince) >= slowAfter:
 		l.state = dcpb.LinkSlow
 	case l.state == dcpb.LinkUnreachable, l.quick >= quickProbes:
 		l.state = ""
 	}
+}
+
+// rechecking tells whether recent probes have cast doubt on a link that is not called faulty yet.
+func (l link) rechecking() bool {
+	return l.state == "" && (l.failures > 0 || l.late || l.slow&(1<<recheckProbes-1) != 0)
 }
 
 // links holds the state of this node's links to the nodes that it shares a group with.
@@ -119,8 +138,8 @@ func (s *links) logChange(before, now link, r probeResult) {
 	default:
 		s.log.Info("a node answers again", "peer", r.peer.String())
 	}
-	if now.back != before.back && now.back != "" {
-		s.log.Warn("another node reports this one as unreachable or slow", "peer", r.peer.String(), "state", now.back)
+	if back := now.reply.GetLinkState(); back != before.reply.GetLinkState() && back != "" {
+		s.log.Warn("another node reports this one as unreachable or slow", "peer", r.peer.String(), "state", back)
 	}
 }
 
@@ -132,10 +151,25 @@ func (s *links) link(peer dc.NodeID) link {
 
 func (s *links) unreachable(peer dc.NodeID) bool { return s.link(peer).state == dcpb.LinkUnreachable }
 
-// suspect tells whether the link to peer is faulty, or halfway to being called slow.
+// suspect tells whether the link to peer is faulty in either direction, or halfway to being called slow.
 func (s *links) suspect(peer dc.NodeID) bool {
 	l := s.link(peer)
-	return l.state != "" || bits.OnesCount(l.slow) >= slowProbes/2
+	back := slices.ContainsFunc(l.reply.GetLinks(), func(f *dcpb.AdminLink) bool {
+		return f.From == uint64(peer) && f.To == uint64(s.self)
+	})
+	return back || l.state != "" || bits.OnesCount(l.slow) >= slowProbes/2
+}
+
+// undecided tells whether a link is being rechecked, by this node or by the peer.
+func (s *links) undecided() bool {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	for _, l := range s.peers {
+		if l.rechecking() || l.reply.GetRechecking() {
+			return true
+		}
+	}
+	return false
 }
 
 // complaint is the state of the link to peer, to be told to peer. A node that reaches nobody has none: the fault is
@@ -149,15 +183,41 @@ func (s *links) complaint(peer dc.NodeID) string {
 	return s.peers[peer].state
 }
 
-// complaints lists the faulty links to this node that peers reported in the last round.
-func (s *links) complaints() []*dcpb.AdminLink {
+// answer fills in the reply to a probe from peer. What others have reported about their links to peer is passed on,
+// because they may have no way to tell it themselves.
+func (s *links) answer(peer dc.NodeID, reply *dcpb.ClockReply) {
+	reply.LinkState, reply.Rechecking, reply.Links = s.complaint(peer), s.link(peer).rechecking(), s.faults()
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	for from, l := range s.peers {
+		for _, f := range l.reply.GetLinks() {
+			if f.From == uint64(from) && f.To == uint64(peer) {
+				reply.Links = append(reply.Links, f)
+			}
+		}
+	}
+}
+
+// complainers lists the peers that complained about this node in the last round.
+func (s *links) complainers() []dc.NodeID {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	var all []dc.NodeID
+	for peer, l := range s.peers {
+		if l.reply.GetLinkState() != "" {
+			all = append(all, peer)
+		}
+	}
+	return all
+}
+
+// reported lists the faulty links of other nodes that peers named in the last round. A link may occur several times.
+func (s *links) reported() []*dcpb.AdminLink {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	var all []*dcpb.AdminLink
-	for peer, l := range s.peers {
-		if l.back != "" {
-			all = append(all, &dcpb.AdminLink{From: uint64(peer), To: uint64(s.self), State: l.back})
-		}
+	for _, l := range s.peers {
+		all = append(all, l.reply.GetLinks()...)
 	}
 	return all
 }

@@ -21,6 +21,9 @@ import (
 const (
 	probeEvery   = time.Second
 	probeTimeout = 1500 * time.Millisecond
+	// recheckEvery is the pause between rounds while a link is in doubt, so that the verdict and the news of it come
+	// as soon as the fault has lasted long enough.
+	recheckEvery = 200 * time.Millisecond
 	// stepAsideRetry is the least time between two attempts to hand over a group. A failed one holds up its writes.
 	stepAsideRetry = 3 * time.Second
 )
@@ -31,13 +34,13 @@ type probeServer struct {
 	links *links
 }
 
-// Wall adds the state of this node's link to the caller.
+// Wall adds the state of this node's links.
 func (p probeServer) Wall(ctx context.Context, req *dcpb.ClockRequest) (*dcpb.ClockReply, error) {
 	reply, err := p.clock.Wall(ctx, req)
 	if err != nil {
 		return nil, err
 	}
-	reply.LinkState = p.links.complaint(rpc.Principal(req.Header).Node)
+	p.links.answer(rpc.Principal(req.Header).Node, reply)
 	return reply, nil
 }
 
@@ -45,39 +48,81 @@ func (p probeServer) Wall(ctx context.Context, req *dcpb.ClockRequest) (*dcpb.Cl
 func (n *Node) probe(ctx context.Context) {
 	var moving sync.WaitGroup
 	defer moving.Wait()
-	var tried time.Time
 	changes, peers := n.directory.changes(), n.peers()
-	for {
-		// The jitter keeps probes out of step with a peer that stalls periodically.
-		next := time.After(probeEvery*3/4 + rand.N(probeEvery/2))
+	p := prober{links: n.links, ask: n.askPeer}
+	p.peers = func() []dc.NodeID {
 		select {
 		case <-changes:
 			changes, peers = n.directory.changes(), n.peers()
 		default:
 		}
-		round := n.probeAll(ctx, peers)
+		return peers
+	}
+	p.stepAside = func(complainers []dc.NodeID) {
+		for _, m := range n.replicas.all() {
+			if m.group.IsLeader() {
+				moving.Go(func() { n.stepAside(ctx, m, complainers) })
+			}
+		}
+	}
+	p.run(ctx)
+}
+
+// A prober decides when to probe and when to step aside.
+type prober struct {
+	links     *links
+	peers     func() []dc.NodeID
+	ask       func(context.Context, dc.NodeID) (*dcpb.ClockReply, error)
+	stepAside func(complainers []dc.NodeID) // must not block
+}
+
+func (p prober) run(ctx context.Context) {
+	var tried time.Time
+	for {
+		began := time.Now()
+		round := p.askAll(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		n.links.record(round)
-		var from []dc.NodeID
-		for _, l := range n.links.complaints() {
-			from = append(from, dc.NodeID(l.From))
-		}
-		if len(from) > 1 && time.Since(tried) >= stepAsideRetry {
+		p.links.record(round)
+		if from := p.links.complainers(); len(from) > 1 && time.Since(tried) >= stepAsideRetry {
 			tried = time.Now()
-			for _, m := range n.replicas.all() {
-				if m.group.IsLeader() {
-					moving.Go(func() { n.stepAside(ctx, m, from) })
-				}
-			}
+			p.stepAside(from)
+		}
+		// A round that has timed out is followed by the next at once.
+		took := time.Since(began)
+		pause := jitter(probeEvery) - took
+		if took < probeTimeout && p.links.undecided() {
+			pause = jitter(recheckEvery)
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-next:
+		case <-time.After(pause):
 		}
 	}
+}
+
+// jitter spreads over a whole period. With less, probes stay in step with a peer that stalls periodically, and can
+// miss the stalls for many rounds.
+func jitter(period time.Duration) time.Duration { return period/2 + rand.N(period) }
+
+func (p prober) askAll(ctx context.Context) []probeResult {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	peers := p.peers()
+	round := make([]probeResult, len(peers))
+	var asking sync.WaitGroup
+	for i, peer := range peers {
+		asking.Go(func() {
+			r := probeResult{peer: peer, sent: time.Now()}
+			r.reply, r.err = p.ask(ctx, peer)
+			r.took = time.Since(r.sent)
+			round[i] = r
+		})
+	}
+	asking.Wait()
+	return round
 }
 
 // peers lists the nodes that this one shares a group with.
@@ -90,26 +135,13 @@ func (n *Node) peers() []dc.NodeID {
 	return slices.DeleteFunc(slices.Compact(all), func(id dc.NodeID) bool { return id == n.id.Node })
 }
 
-func (n *Node) probeAll(ctx context.Context, peers []dc.NodeID) []probeResult {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	round := make([]probeResult, len(peers))
-	var asking sync.WaitGroup
-	for i, peer := range peers {
-		asking.Go(func() {
-			r := probeResult{peer: peer, sent: time.Now()}
-			call := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-				reply, err := dcpb.NewClockClient(cc).Wall(ctx, &dcpb.ClockRequest{Header: h})
-				r.back = reply.GetLinkState()
-				return err
-			}
-			r.err = n.client.OnNode(ctx, peer, call)
-			r.took = time.Since(r.sent)
-			round[i] = r
-		})
+func (n *Node) askPeer(ctx context.Context, peer dc.NodeID) (reply *dcpb.ClockReply, err error) {
+	call := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
+		reply, err = dcpb.NewClockClient(cc).Wall(ctx, &dcpb.ClockRequest{Header: h})
+		return err
 	}
-	asking.Wait()
-	return round
+	err = n.client.OnNode(ctx, peer, call)
+	return reply, err
 }
 
 // stepAside hands over a group if a majority of its voters are among the complainers.

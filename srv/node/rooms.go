@@ -62,7 +62,7 @@ func (n *Node) openRooms() (*rooms, error) {
 
 func (n *Node) openMeta(r *rooms) {
 	service := meta.New(meta.Config{
-		Complaints: n.links.complaints,
+		Complaints: n.links.reported,
 		Format012:  n.allowsFormat012,
 		Local:      func() (replica.Replica, bool) { return n.replicas.local(dc.MetaGroup) },
 		Known:      n.directory.snapshot, DeadAfter: n.cfg.DeadAfter, Log: n.log,
