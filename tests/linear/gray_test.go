@@ -11,6 +11,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -62,10 +63,10 @@ func (p processDoor) take(ctx context.Context) (Item, int, func(string) error) {
 	}
 }
 
-// firewall adds a rule to the input of a node, and returns how to remove it.
-func (s *site) firewall(node int, rule string) (heal func()) {
-	s.nets[node].sh(`nft 'add table inet gray; add chain inet gray in { type filter hook input priority 0; }; %s'`,
-		"add rule inet gray in "+rule)
+// firewall adds a rule to the input or output of a node, and returns how to remove it.
+func (s *site) firewall(node int, hook, rule string) (heal func()) {
+	s.nets[node].sh(`nft 'add table inet gray; add chain inet gray c { type filter hook %s priority 0; }; %s'`,
+		hook, "add rule inet gray c "+rule)
 	return func() { s.nets[node].sh("nft delete table inet gray") }
 }
 
@@ -93,29 +94,46 @@ func (s *site) healthyLeader(group string) (leader int) {
 	return leader
 }
 
-// awaitReport waits until the status and the log of node from name its link to node to.
-func (s *site) awaitReport(from, to int, status, logged string) {
-	line := fmt.Sprintf("n%d %s n%d at %s:7770\n", from, status, to, address(to))
+// A symptom is how the status and the caller's log describe a faulty link.
+type symptom struct{ status, logged string }
+
+var (
+	unreachable = symptom{"cannot reach", "cannot reach a node"}
+	slow        = symptom{"gets very slow answers from", "a node answers very slowly"}
+)
+
+// awaitReport waits until the status at a node, and the log of node from, name the link from that to node to.
+func (s *site) awaitReport(at, from, to int, want symptom) {
+	line := fmt.Sprintf("n%d %s n%d at %s:7770\n", from, want.status, to, address(to))
 	await(s.t, "the status line "+line, func() bool {
-		out, exit := s.dcctl(from, "status")
+		out, exit := s.dcctl(at, "status")
 		return exit == 4 && strings.Contains(out, line)
 	})
 	log, err := os.ReadFile(s.path(from, "log"))
-	if want := fmt.Sprintf("msg=%q node=n%d peer=n%d", logged, from, to); !strings.Contains(string(log), want) {
+	if want := fmt.Sprintf("msg=%q node=n%d peer=n%d", want.logged, from, to); !strings.Contains(string(log), want) {
 		s.t.Errorf("the log of node %d lacks %s (%v)", from, want, err)
 	}
 }
 
+// A grayFailure hurts one node.
+type grayFailure struct {
+	name     string
+	hurt     func(node int) (heal func())
+	symptom  symptom
+	outgoing bool // the hurt node's calls fail, not those to it
+}
+
 // failOver hurts the leader of a group. It must lose all its groups, be named, and get none back while it is hurt.
-func (s *site) failOver(group string, hurt func(node int) (heal func()), status, logged string) {
+// The tasks of the other nodes must go on.
+func (s *site) failOver(group string, f grayFailure) {
 	gray := s.healthyLeader(group)
 	healthy := 1 + gray%3
-	defer hurt(gray)()
+	defer s.keepsTasks(gray)()
+	defer f.hurt(gray)()
 	began := time.Now()
 	leads := func(leaders map[string]int) bool { return slices.Contains(slices.Collect(maps.Values(leaders)), gray) }
 	await(s.t, "other leaders", func() bool { l := s.leaders(healthy); return l != nil && !leads(l) })
-	s.t.Logf("n%d, the leader of %s, leads nothing after %v (%s)", gray, group, time.Since(began), logged)
-	s.awaitReport(healthy, gray, status, logged)
+	s.t.Logf("n%d, the leader of %s, leads nothing after %v (%s)", gray, group, time.Since(began), f.name)
 	for end := time.Now().Add(10 * time.Second); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
 		if l := s.leaders(healthy); leads(l) {
 			s.t.Fatalf("n%d leads again: %v", gray, l)
@@ -124,36 +142,73 @@ func (s *site) failOver(group string, hurt func(node int) (heal func()), status,
 			s.t.Fatal(err)
 		}
 	}
+	if f.outgoing {
+		s.awaitReport(healthy, gray, healthy, f.symptom)
+	} else {
+		s.awaitReport(healthy, healthy, gray, f.symptom)
+	}
 }
 
-// oneBadFollower keeps one follower from reaching the leader of meta, which must stay.
+// oneBadFollower keeps one follower from reaching the leader of meta, which must stay. Then it blocks the other
+// direction too, so that only the third node hears from both.
 func (s *site) oneBadFollower() {
 	leader := s.healthyLeader("meta")
 	follower := 1 + leader%3
-	defer s.firewall(leader, "ip saddr "+address(follower)+" tcp dport 7770 drop")()
+	third := 1 + follower%3
+	defer s.keepsTasks(leader, follower)() // either may lead jobs
+	defer s.firewall(leader, "input", "ip saddr "+address(follower)+" tcp dport 7770 drop")()
 	for end := time.Now().Add(12 * time.Second); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
 		if now := s.leaders(leader)["meta"]; now != 0 && now != leader {
 			s.t.Fatalf("n%d has taken meta from n%d", now, leader)
 		}
 	}
-	line := fmt.Sprintf("n%d cannot reach n%d", follower, leader)
-	if out, exit := s.dcctl(leader, "status"); exit != 4 || !strings.Contains(out, line) {
-		s.t.Errorf("got exit status %d and\n%s\nwant 4 and %q", exit, out, line)
-	}
+	s.awaitReport(leader, follower, leader, unreachable)
+	defer s.firewall(follower, "input", "ip saddr "+address(leader)+" tcp dport 7770 drop")()
+	s.awaitReport(third, leader, follower, unreachable)
+	s.awaitReport(third, follower, leader, unreachable)
 }
 
-// taskPIDs waits until the three tasks of the job run, and gives their process ids.
-func (s *site) taskPIDs() (pids []string) {
+// A taskProcess is the process of a running task.
+type taskProcess struct{ node, pid string }
+
+// tasks waits until the three tasks of the job run, and gives their processes.
+func (s *site) tasks() (all [3]taskProcess) {
+	read := func(names ...string) string {
+		text, _ := os.ReadFile(filepath.Join(s.path(1, "dc/jobs/gray"), filepath.Join(names...)))
+		return strings.TrimSpace(string(text))
+	}
 	await(s.t, "the tasks", func() bool {
-		pids = nil
-		for i := range 3 {
-			pid, _ := os.ReadFile(s.path(1, "dc/jobs/gray/tasks", fmt.Sprint(i), "pid"))
-			pids = append(pids, strings.TrimSpace(string(pid)))
+		for i := range all {
+			all[i] = taskProcess{read("tasks", fmt.Sprint(i), "node"), read("tasks", fmt.Sprint(i), "pid")}
+			if all[i].node == "" || !all[i].alive() {
+				return false
+			}
 		}
-		status, _ := os.ReadFile(s.path(1, "dc/jobs/gray/status"))
-		return strings.Contains("\n"+string(status), "\nrunning 3") && !slices.Contains(pids, "")
+		return strings.Contains("\n"+read("status"), "\nrunning 3")
 	})
-	return pids
+	return all
+}
+
+func (p taskProcess) alive() bool {
+	command, _ := os.ReadFile("/proc/" + p.pid + "/cmdline")
+	return p.pid != "" && len(command) > 0
+}
+
+// keepsTasks returns a check that no task has been restarted, except on the given nodes.
+func (s *site) keepsTasks(except ...int) (check func()) {
+	before := s.tasks()
+	return func() {
+		if s.t.Failed() {
+			return
+		}
+		s.healthyLeader("jobs")
+		for i, now := range s.tasks() {
+			hurt := slices.ContainsFunc(except, func(n int) bool { return before[i].node == fmt.Sprint("n", n) })
+			if now != before[i] && !hurt {
+				s.t.Errorf("task %d on a healthy node was restarted: got process %v, want %v", i, now, before[i])
+			}
+		}
+	}
 }
 
 func TestQueueAndTasksThroughGrayFailures(t *testing.T) {
@@ -169,16 +224,19 @@ func TestQueueAndTasksThroughGrayFailures(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	before := s.taskPIDs()
-	drop := func(node int) func() { return s.firewall(node, "tcp dport 7770 drop") }
-	reject := func(node int) func() { return s.firewall(node, "tcp dport 7770 reject with tcp reset") }
+	t.Log("the tasks are", s.tasks())
+	firewall := func(hook, verdict string) func(node int) func() {
+		return func(node int) func() { return s.firewall(node, hook, "tcp dport 7770 "+verdict) }
+	}
+	drop := grayFailure{name: "incoming dropped", hurt: firewall("input", "drop"), symptom: unreachable}
+	reject := grayFailure{name: "incoming reset", hurt: firewall("input", "reject with tcp reset"), symptom: unreachable}
+	mute := grayFailure{name: "outgoing dropped", hurt: firewall("output", "drop"), symptom: unreachable, outgoing: true}
 	runQueue(t, func(node int) door { return at(node) },
-		func() { s.failOver("meta", drop, "cannot reach", "cannot reach a node") },
-		func() { s.failOver("jobs", reject, "cannot reach", "cannot reach a node") },
-		func() { s.failOver("topic/0", s.starve, "gets very slow answers from", "a node answers very slowly") },
-		func() { s.oneBadFollower(); s.healthyLeader("meta") },
+		func() { s.failOver("meta", drop) },
+		func() { s.failOver("jobs", reject) },
+		func() { s.failOver("topic/0", grayFailure{name: "starved", hurt: s.starve, symptom: slow}) },
+		func() { s.failOver("jobs", mute) },
+		s.oneBadFollower,
 	)
-	// A task's lease can end before the jobs group has a new leader. It must then run again.
-	t.Logf("the tasks' processes were %v, and are %v", before, s.taskPIDs())
 	t.Log(killed.Load(), "producers and consumers were killed")
 }
