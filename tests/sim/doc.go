@@ -7,4 +7,7 @@
 //
 // One schedule is not random: it holds answers back across a change of leaders, which finds a reader that believes old answers. It is run
 // against a deliberately wrong ReadBarrier, to show that the simulation notices.
+//
+// TestSeveralGroups (groups_*.go) runs the real state machines on Badger under the same faults, several groups to a
+// node, while their replicas move and are erased.
 package sim
