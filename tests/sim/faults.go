@@ -133,6 +133,9 @@ func (w *world) readmit() {
 		for _, n := range w.nodes() {
 			switch {
 			case slices.Contains(st.Members, consensus.Member{Node: n}):
+				if _, received, err := leader.group.Lag(ctx, n); received == 0 {
+					return err // an empty replica does not vote
+				}
 				return leader.group.Promote(ctx, n, st.ConfIndex)
 			case !slices.Contains(st.Members, consensus.Member{Node: n, Voter: true}):
 				return leader.group.AddNonVoter(ctx, n, st.ConfIndex)

@@ -2,8 +2,10 @@ package sim
 
 import (
 	"context"
+	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -150,4 +152,141 @@ func TestALeaderIsElectedAfterOneDiedThatReachedOnlyANonVoter(t *testing.T) {
 		s.lose(allOf(successor))
 		s.wantLeader()
 	})
+}
+
+// promoteWhenLevel waits until node n's replica is a non-voter with the leader's log, and promotes it.
+func (s *stage) promoteWhenLevel(leader, n dc.NodeID) {
+	s.t.Helper()
+	s.await("the new replica is a non-voter with the whole log", func() bool {
+		return hasMember(s.groups[leader], consensus.Member{Node: n}) &&
+			s.groups[n].Status().LastIndex == s.groups[leader].Status().LastIndex
+	})
+	s.must(s.change(leader, (*consensus.Group).Promote, n))
+}
+
+func TestTheLeaderReplacesAVoterThatLostItsLog(t *testing.T) {
+	playIncarnations(t, 3, func(s *stage) {
+		for range 2 { // the founder's bare id is not involved the second time
+			s.must(s.write(1))
+			s.wipe(3)
+			s.promoteWhenLevel(1, 3)
+		}
+		before := s.groups[1].Status().ConfIndex
+		s.restart[3]()
+		time.Sleep(time.Minute)
+		if after := s.groups[1].Status().ConfIndex; after != before {
+			s.t.Errorf("a restart changed the members at entry %d", after)
+		}
+		s.lose(allOf(2))
+		s.must(s.write(1))
+		s.must(s.groups[1].ReadBarrier(s.t.Context()))
+		s.lose(allOf(1))
+		s.wantLeader()
+	})
+}
+
+func TestANewReplicaDoesNotCountForItsPredecessor(t *testing.T) {
+	playIncarnations(t, 3, func(s *stage) {
+		time.Sleep(time.Second)
+		s.lose(allOf(2))
+		s.must(s.write(1)) // only nodes 1 and 3 have it
+		second := s.wipe(3)
+		if s.write(1) == nil || s.groups[1].ReadBarrier(s.t.Context()) == nil {
+			s.t.Error("an empty replica has completed a majority")
+		}
+		s.lose(allOf(1))
+		s.wantFollowers(2, 3)
+		if st := second.Status(); st.Term != 0 || st.LastIndex != 0 {
+			s.t.Errorf("the new replica has taken messages for its predecessor: %+v", st)
+		}
+		s.lose(nothing)
+		s.wantLeader()
+		time.Sleep(time.Minute)
+		s.must(s.change(1, (*consensus.Group).AddNonVoter, 3)) // node 1 may have lost the lead after the removal
+		s.promoteWhenLevel(1, 3)
+	})
+}
+
+func TestANodeThatWasAddedWhileAwayIsPromotedUnderItsOwnID(t *testing.T) {
+	playIncarnations(t, 1, func(s *stage) {
+		s.lose(allOf(2))
+		s.must(s.change(1, (*consensus.Group).AddNonVoter, 2))
+		if s.change(1, (*consensus.Group).Promote, 2) == nil {
+			s.t.Error("a node that does not answer is promoted")
+		}
+		s.lose(nothing)
+		if s.change(1, (*consensus.Group).Promote, 2) == nil {
+			s.t.Error("an id that no replica has is promoted")
+		}
+		s.promoteWhenLevel(1, 2)
+		s.must(s.write(1))
+	})
+}
+
+func TestBareIDsAndIncarnationsServeInOneGroup(t *testing.T) {
+	var open atomic.Bool
+	gate := func() error {
+		if open.Load() {
+			return nil
+		}
+		return closedGate()
+	}
+	playGated(t, 3, nil, gate, func(s *stage) {
+		open.Store(true)
+		before := s.groups[1].Status().ConfIndex
+		s.restart[2]()
+		time.Sleep(time.Minute)
+		if after := s.groups[1].Status().ConfIndex; after != before {
+			s.t.Errorf("the members changed at entry %d, because the gate opened", after)
+		}
+		s.wipe(3)
+		s.promoteWhenLevel(1, 3)
+		s.must(s.groups[1].TransferTo(s.t.Context(), 3))
+		s.lose(allOf(1))
+		s.wantLeader()
+	})
+}
+
+// loseReplica gives a node an empty disk. A group survives the loss of only one of three voters, so this does nothing
+// until all nodes have the same three.
+var loseReplica = fault{"lose replica", func(w *world, n dc.NodeID) func() {
+	if !w.settled() {
+		return func() {}
+	}
+	w.kill(n, nil)
+	w.disks[n] = newDisk(w.t.TempDir())
+	w.rebuilt[n] = true
+	return w.down(n, nil)
+}}
+
+// settled tells whether all nodes run, and have applied the same configuration, in which all vote.
+func (w *world) settled() bool {
+	indexes := map[uint64]bool{}
+	for _, n := range w.nodes() {
+		p := w.process(n)
+		if p == nil {
+			return false
+		}
+		st := p.group.Status()
+		if len(st.Members) < w.size || slices.ContainsFunc(st.Members, func(m consensus.Member) bool { return !m.Voter }) {
+			return false
+		}
+		indexes[st.ConfIndex] = true
+	}
+	return len(indexes) == 1
+}
+
+func TestLostReplicas(t *testing.T) {
+	seeds := uint64(3)
+	if os.Getenv("DC_LONG") != "" {
+		seeds = 30
+	}
+	// Removing a voter beside a lost one would leave no majority, so "leave" is not among the faults.
+	kinds := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return f.name == "leave" })
+	kinds = append(kinds, slices.Repeat([]fault{loseReplica}, len(kinds))...)
+	for seed := uint64(1); seed <= seeds; seed++ {
+		if err := simulate(t, seed, shape{time.Minute, 1}, mutation{}, kinds); err != nil {
+			t.Errorf("seed %d: %v", seed, err)
+		}
+	}
 }

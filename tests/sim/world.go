@@ -43,6 +43,8 @@ type world struct {
 	size  int   // how many nodes there are
 	other guest // may be nil
 
+	rebuilt map[dc.NodeID]bool // who has lost a replica, and so founds no group
+
 	disks map[dc.NodeID]*disk
 	skews map[dc.NodeID]*atomic.Int64 // how wrong the nodes' wall clocks are, nanoseconds
 	full  map[dc.NodeID]*atomic.Bool  // whose disks have reached the reserve
@@ -87,7 +89,7 @@ func newWorld(t *testing.T, seed uint64, mut mutation) *world {
 
 func newWorldWith(t *testing.T, seed uint64, mut mutation, size int, other guest) *world {
 	w := &world{
-		size: size, other: other,
+		size: size, other: other, rebuilt: map[dc.NodeID]bool{},
 		t: t, dir: t.TempDir(), rng: rand.New(rand.NewPCG(seed, 1)), net: newNetwork(rand.New(rand.NewPCG(seed, 2))), mut: mut,
 		disks: map[dc.NodeID]*disk{}, skews: map[dc.NodeID]*atomic.Int64{}, full: map[dc.NodeID]*atomic.Bool{}, procs: map[dc.NodeID]*process{}, ended: map[dc.NodeID]*process{},
 	}
@@ -145,7 +147,11 @@ func (w *world) start(n dc.NodeID) {
 	local := rpc.NewLocal()
 	p.host.Register(local)
 	w.net.set(func() { w.net.nodes[n] = local })
-	p.group, err = p.host.Open(consensus.GroupConfig{ID: group, Dir: disk.dir, Machine: p.machine, Bootstrap: w.nodes()})
+	founders := w.nodes()
+	if w.rebuilt[n] {
+		founders = nil
+	}
+	p.group, err = p.host.Open(consensus.GroupConfig{ID: group, Dir: disk.dir, Machine: p.machine, Bootstrap: founders})
 	if err != nil {
 		w.t.Fatal(err)
 	}
