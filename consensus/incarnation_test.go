@@ -51,15 +51,17 @@ func TestWhichReplicasTakeANewIncarnation(t *testing.T) {
 		wantNew   bool
 		wantErr   error
 	}{
-		"empty":                        {wantNew: true},
-		"empty, gate closed":           {gate: dc.Unsupported},
-		"empty, gate not known":        {gate: dc.Again, wantErr: dc.Again},
-		"empty, gate was open":         {before: []step{opened()}, gate: dc.Unsupported, wantNew: true},
-		"founder":                      {bootstrap: founder},
-		"bare id with a log":           {before: []step{opened(1)}},
-		"with a log, gate not known":   {before: []step{opened(1)}, gate: dc.Again},
-		"log lost":                     {before: []step{opened(1), loseLog}, wantNew: true},
-		"log lost, gate closed":        {before: []step{opened(1), loseLog}, gate: dc.Unsupported, wantErr: dc.Unsupported},
+		"empty":                      {wantNew: true},
+		"empty, gate closed":         {gate: dc.Unsupported},
+		"empty, gate not known":      {gate: dc.Again, wantErr: dc.Again},
+		"empty, gate was open":       {before: []step{opened()}, gate: dc.Unsupported, wantNew: true},
+		"founder":                    {bootstrap: founder},
+		"bare id with a log":         {before: []step{opened(1)}},
+		"with a log, gate not known": {before: []step{opened(1)}, gate: dc.Again},
+		"log lost":                   {before: []step{opened(1), loseLog}, wantNew: true},
+		"log lost, gate closed": {
+			before: []step{opened(1), loseLog}, gate: dc.Unsupported, wantErr: dc.Unsupported,
+		},
 		"marked, gate closed":          {before: []step{mark}, gate: dc.Unsupported, wantErr: dc.Unsupported},
 		"marked founder":               {before: []step{mark}, bootstrap: founder, wantNew: true},
 		"marked founder, second start": {before: []step{mark, opened(1)}, bootstrap: founder, wantNew: true},

@@ -13,7 +13,7 @@ func FuzzVoteRecord(f *testing.F) {
 		_, _ = decodeVote(candidate) // any bytes must not panic
 		b := voteRecord{term: term, voteTerm: voteTerm, incarnation: incarnation, candidate: candidate}.encode()
 		if (b[0] == voteVersion) != (incarnation == 0) {
-			t.Errorf("version %d with incarnation %x: earlier releases must read a record without one", b[0], incarnation)
+			t.Errorf("version %d with incarnation %x: 0.11 must read a record without one", b[0], incarnation)
 		}
 		got, err := decodeVote(b)
 		if err != nil || got.term != term || got.voteTerm != voteTerm || got.incarnation != incarnation ||

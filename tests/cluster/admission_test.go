@@ -53,7 +53,9 @@ var raftCalls = []struct {
 		return err
 	}},
 	{"Vote", false, func(ctx context.Context, c raftCaller) error {
-		return errOf(c.Vote(ctx, &transport.VoteRequest{From: c.from, Group: c.group, Term: 1, Incarnation: c.incarnation}))
+		return errOf(c.Vote(ctx, &transport.VoteRequest{
+			From: c.from, Group: c.group, Term: 1, Incarnation: c.incarnation,
+		}))
 	}},
 	{"InstallSnapshot", false, func(ctx context.Context, c raftCaller) error {
 		return errOf(c.InstallSnapshot(ctx, // without a manifest, which must not end the node

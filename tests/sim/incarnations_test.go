@@ -268,7 +268,8 @@ func (w *world) settled() bool {
 			return false
 		}
 		st := p.group.Status()
-		if len(st.Members) < w.size || slices.ContainsFunc(st.Members, func(m consensus.Member) bool { return !m.Voter }) {
+		nonVoter := slices.ContainsFunc(st.Members, func(m consensus.Member) bool { return !m.Voter })
+		if len(st.Members) < w.size || nonVoter {
 			return false
 		}
 		indexes[st.ConfIndex] = true
