@@ -119,6 +119,7 @@ bench-groups: ## what a thousand idle groups cost: time to all leaders, processo
 	bin/bench-groups $(BENCHFLAGS)
 
 bench-scale: ## the processor time of meta's leader and of block repair with 200, 2,000 and 20,000 hollow nodes
+	$(GO) test ./tests/bench/scale/meta -run VirtualTime -count 1 -v -args -sizes 200,2000,20000
 	@for part in tests/bench/scale/*/; do $(GO) run ./$$part || exit; done
 
 # Both clients register a file "rpc.proto"; nothing here looks files up by name.

@@ -13,6 +13,7 @@ import (
 	"os"
 	"runtime"
 	"runtime/pprof"
+	"sync"
 	"syscall"
 	"time"
 
@@ -54,27 +55,42 @@ type greeting struct {
 	CACert, CAKey []byte
 }
 
+// startLeader makes a meta group with its nodes and groups, and leads it until stop is called.
+func startLeader(nodes int) (kind replica.Kind, g greeting, stop func(), err error) {
+	ca, err := pki.NewAuthority(clusterName)
+	if err == nil {
+		g.CACert, g.CAKey, err = ca.Marshal()
+	}
+	if err != nil {
+		return kind, g, nil, err
+	}
+	var r *replica.Memory
+	kind = meta.New(meta.Config{DeadAfter: deadAfter, Local: func() (replica.Replica, bool) { return r, true }}).Kind()
+	kind.Machine = func() storage.Machine { return quickJoins{} }
+	r = replica.NewMemory(dc.MetaGroup, replica.Kind{Machine: kind.Machine, Applied: kind.Applied})
+	if err := seed(r, nodes, g); err != nil {
+		return kind, g, nil, err
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var leading sync.WaitGroup
+	leading.Go(func() { kind.Lead(ctx, r) })
+	return kind, g, func() { cancel(); leading.Wait() }, nil
+}
+
+// processTime is the user and system time of this process so far.
+func processTime() time.Duration {
+	var u syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u) // fails only for bad arguments
+	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+}
+
 // serveLeader runs the leader. It answers each line of in with its processor time so far, and ends when in does.
 func serveLeader(c config, in io.Reader, out io.Writer) error {
-	ca, err := pki.NewAuthority(clusterName)
+	kind, g, stop, err := startLeader(c.Nodes)
 	if err != nil {
 		return err
 	}
-	var g greeting
-	if g.CACert, g.CAKey, err = ca.Marshal(); err != nil {
-		return err
-	}
-	var r *replica.Memory
-	kind := meta.New(meta.Config{DeadAfter: deadAfter, Local: func() (replica.Replica, bool) { return r, true }}).Kind()
-	kind.Machine = func() storage.Machine { return quickJoins{} }
-	r = replica.NewMemory(dc.MetaGroup, replica.Kind{Machine: kind.Machine, Applied: kind.Applied})
-	defer r.Close()
-	if err := seed(r, c.Nodes, g); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	go kind.Lead(ctx, r)
+	defer stop()
 	id, err := identity(g, 1)
 	if err != nil {
 		return err
@@ -108,11 +124,7 @@ func answerSamples(c config, in io.Reader, answers *json.Encoder) error {
 				return err
 			}
 		}
-		var u syscall.Rusage
-		if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-			return err
-		}
-		if err := answers.Encode(time.Duration(u.Utime.Nano() + u.Stime.Nano())); err != nil {
+		if err := answers.Encode(processTime()); err != nil {
 			return err
 		}
 	}

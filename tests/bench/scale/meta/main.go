@@ -42,17 +42,16 @@ func run() error {
 		}
 		return serveLeader(c, os.Stdin, os.Stdout)
 	}
-	sizes := flag.String("nodes", "200,2000,20000", "the sizes of the clusters")
-	flag.IntVar(&c.Conns, "conns", 1000, "how many clients, with a connection each, the nodes share at most")
-	flag.DurationVar(&c.Measure, "measure", 15*time.Second, "how long each size is measured")
+	sizes := flag.String("nodes", "200,2000", "the sizes of the clusters; 20000 needs several idle processors")
+	flag.IntVar(&c.Conns, "conns", 200, "how many clients, with a connection each, the nodes share at most")
+	flag.DurationVar(&c.Measure, "measure", 10*time.Second, "how long each size is measured")
 	flag.StringVar(&c.Profile, "profile", "", "write a processor profile of the last leader to this file")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	load, _ := os.ReadFile("/proc/loadavg")
-	fmt.Printf("meta's leader, on a machine of %d processors; load before: %s", runtime.NumCPU(), load)
-	fmt.Println("   nodes  heartbeats/s  failures  map messages  µs/heartbeat   cores   ratio")
-	var last float64
+	fmt.Printf("meta's leader over TLS, on %d processors; load before: %s%s\n", runtime.NumCPU(), load, heading)
+	var last figures
 	for size := range strings.SplitSeq(*sizes, ",") {
 		var err error
 		if c.Nodes, err = strconv.Atoi(size); err != nil || c.Nodes < minNodes || c.Conns < 1 {
@@ -60,24 +59,33 @@ func run() error {
 		}
 		f, err := measure(ctx, c)
 		if err != nil {
-			return fmt.Errorf("%d nodes: %w", c.Nodes, err)
+			return fmt.Errorf("%d nodes, which a small or busy machine cannot play in real time: %w", c.Nodes, err)
 		}
-		// A busy machine may not keep the pace, so the cost is scaled to one heartbeat a node and second.
-		each := f.cpu.Seconds() / float64(f.heartbeats)
-		cores, ratio := each*float64(c.Nodes), ""
-		if last > 0 {
-			ratio = fmt.Sprintf("%.1f", cores/last)
-		}
-		last = cores
-		fmt.Printf("%8d %13.0f %9d %13d %13.1f %7.3f %7s\n",
-			c.Nodes, float64(f.heartbeats)/f.took.Seconds(), f.failures, f.mapMessages, each*1e6, cores, ratio)
+		fmt.Println(f.row(last))
+		last = f
 	}
 	return nil
 }
 
 type figures struct {
+	nodes                             int
 	took, cpu                         time.Duration
 	heartbeats, failures, mapMessages int64
+}
+
+const heading = "   nodes  heartbeats/s  failures  map messages  µs/heartbeat   cores   ratio"
+
+// cores is scaled to one heartbeat a node and second, because a busy machine may not keep that pace.
+func (f figures) cores() float64 { return f.cpu.Seconds() / float64(f.heartbeats) * float64(f.nodes) }
+
+// row formats the figures, with the ratio to those of the previous size, if there is one.
+func (f figures) row(previous figures) string {
+	ratio := ""
+	if previous.nodes > 0 {
+		ratio = fmt.Sprintf("%.1f", f.cores()/previous.cores())
+	}
+	return fmt.Sprintf("%8d %13.0f %9d %13d %13.1f %7.3f %7s", f.nodes, float64(f.heartbeats)/f.took.Seconds(),
+		f.failures, f.mapMessages, f.cores()/float64(f.nodes)*1e6, f.cores(), ratio)
 }
 
 // measure starts a leader and its nodes, and measures once all of them have been heard.
@@ -103,29 +111,34 @@ func measure(ctx context.Context, c config) (f figures, err error) {
 	if err := answers.Decode(&leader); err != nil {
 		return f, err
 	}
-	nodes, err := startCluster(ctx, c, leader)
+	id, err := identity(leader, 2)
+	if err != nil {
+		return f, err
+	}
+	nodes, err := startCluster(ctx, c, func() (*connection, error) { return connect(leader.Address, id) })
 	if err != nil {
 		return f, err
 	}
 	defer nodes.close()
-	sample := func() (s figures, err error) {
+	return nodes.measure(c.Measure, func() (cpu time.Duration, err error) {
 		if _, err = io.WriteString(ask, "\n"); err == nil {
-			err = answers.Decode(&s.cpu)
+			err = answers.Decode(&cpu)
 		}
-		s.heartbeats, s.failures, s.mapMessages = nodes.heartbeats.Load(), nodes.failures.Load(), nodes.mapMessages.Load()
-		return s, err
-	}
-	before, err := sample()
+		return cpu, err
+	})
+}
+
+// measure lets nodes fail for a while, and gives what was done and spent meanwhile.
+func (c *cluster) measure(d time.Duration, cpu func() (time.Duration, error)) (figures, error) {
+	before, err := cpu()
 	if err != nil {
-		return f, err
+		return figures{}, err
 	}
-	began := time.Now()
-	nodes.churn(ctx, c.Measure)
-	if f, err = sample(); err != nil {
-		return f, err
-	}
+	began, heartbeats, messages := time.Now(), c.heartbeats.Load(), c.mapMessages.Load()
+	c.churn(c.ctx, d)
+	after, err := cpu()
 	return figures{
-		took: time.Since(began), cpu: f.cpu - before.cpu, heartbeats: f.heartbeats - before.heartbeats,
-		failures: f.failures - before.failures, mapMessages: f.mapMessages - before.mapMessages,
-	}, context.Cause(nodes.ctx)
+		nodes: len(c.nodes), took: time.Since(began), cpu: after - before, failures: c.failures.Load(),
+		heartbeats: c.heartbeats.Load() - heartbeats, mapMessages: c.mapMessages.Load() - messages,
+	}, errors.Join(err, context.Cause(c.ctx))
 }

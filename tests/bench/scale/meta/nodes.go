@@ -62,11 +62,11 @@ type node struct {
 
 // A connection leads to the leader, and is the directory of the clients that use it.
 type connection struct {
-	*rpc.Mux
-	under *grpc.ClientConn
+	grpc.ClientConnInterface
+	close func()
 }
 
-func (c *connection) Conn(dc.NodeID) (grpc.ClientConnInterface, error) { return c.Mux, nil }
+func (c *connection) Conn(dc.NodeID) (grpc.ClientConnInterface, error) { return c, nil }
 func (c *connection) Group(string) (dc.GroupID, error)                 { return dc.MetaGroup, nil }
 func (c *connection) Replicas(dc.GroupID) []dc.NodeID                  { return []dc.NodeID{1} }
 
@@ -79,11 +79,12 @@ func connect(address string, id *pki.Identity) (*connection, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &connection{rpc.NewMux(cc, rpc.MuxConfig{Dial: dial, TLS: id.Client(1)}), cc}, nil
+	mux := rpc.NewMux(cc, rpc.MuxConfig{Dial: dial, TLS: id.Client(1)})
+	return &connection{mux, func() { _ = cc.Close(); mux.Close() }}, nil
 }
 
 // startCluster returns when all nodes run. The caller must close the cluster.
-func startCluster(ctx context.Context, cfg config, leader greeting) (_ *cluster, err error) {
+func startCluster(ctx context.Context, cfg config, dial func() (*connection, error)) (_ *cluster, err error) {
 	c := &cluster{groups: map[uint64]*group{}}
 	c.ctx, c.fail = context.WithCancelCause(ctx)
 	defer func() {
@@ -91,13 +92,9 @@ func startCluster(ctx context.Context, cfg config, leader greeting) (_ *cluster,
 			c.close()
 		}
 	}()
-	id, err := identity(leader, 2)
-	if err != nil {
-		return nil, err
-	}
 	for i := range cfg.Nodes {
 		if i < cfg.Conns {
-			conn, err := connect(leader.Address, id)
+			conn, err := dial()
 			if err != nil {
 				return nil, err
 			}
@@ -134,8 +131,7 @@ func (c *cluster) close() {
 	c.fail(nil)
 	c.loops.Wait()
 	for _, conn := range c.conns {
-		_ = conn.under.Close()
-		conn.Close()
+		conn.close()
 	}
 }
 
