@@ -163,11 +163,18 @@ func eventually(t *testing.T, what string, check func(context.Context) error) {
 // moveMeta adds a fourth node and moves node 1's replica of meta to it, which pins meta to nodes 2, 3 and 4.
 func (c *Cluster) moveMeta(t *testing.T) {
 	t.Helper()
+	c.moveMetaWhile(t, func(*dcpb.MetaStatusReply) {})
+}
+
+// moveMetaWhile is moveMeta with a function to call at each look at the status.
+func (c *Cluster) moveMetaWhile(t *testing.T, each func(*dcpb.MetaStatusReply)) {
+	t.Helper()
 	move := func(from, to string) error {
 		return c.Meta(2).MoveGroup(t.Context(), client.GroupMove{Group: "meta", From: from, To: to})
 	}
 	c.Add()
 	c.Wait("meta to be pinned to nodes 2, 3 and 4", func(st *dcpb.MetaStatusReply) string {
+		each(st)
 		g := st.Groups[0]
 		var on []uint64
 		for _, r := range g.Replicas {
@@ -184,6 +191,28 @@ func (c *Cluster) moveMeta(t *testing.T) {
 		}
 		return ""
 	})
+}
+
+// heartbeatsOf gives a function that tells meta's leader that a stopped node is up, with current replicas.
+func (c *Cluster) heartbeatsOf(t *testing.T, n uint64) func(*dcpb.MetaStatusReply) {
+	leaders := map[uint64]dcpb.MetaClient{}
+	return func(st *dcpb.MetaStatusReply) {
+		to := st.Groups[0].Leader
+		if to == 0 {
+			return
+		}
+		if leaders[to] == nil {
+			leaders[to] = dcpb.NewMetaClient(c.dial(to, c.identity(n).Client(dc.NodeID(to))))
+		}
+		header := &dcpb.Header{Group: uint64(dc.MetaGroup), Principal: rpc.PrincipalHeader(dc.System(dc.NodeID(n)))}
+		req := &dcpb.MetaHeartbeatRequest{Header: header}
+		for _, g := range st.Groups {
+			req.Replicas = append(req.Replicas, &dcpb.MetaReplicaState{Group: g.Id, Applied: g.Commit})
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		_, _ = leaders[to].Heartbeat(ctx, req) // the next look tries again
+	}
 }
 
 func TestEveryRaftMethodHasARow(t *testing.T) {
@@ -261,7 +290,7 @@ func TestMetaElectsANodeThatAStaleReplicaDoesNotKnow(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 3)
 	c.Stop(3)
-	c.moveMeta(t)
+	c.moveMetaWhile(t, c.heartbeatsOf(t, 3)) // a group does not move while a replica counts as down
 	c.put(t, 4, "before") // with node 3 down, this needs node 4
 	for i := 1; i <= c.Len(); i++ {
 		c.Kill(i)
