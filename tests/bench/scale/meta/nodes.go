@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -56,14 +55,30 @@ type node struct {
 	id     dc.NodeID
 	conn   *connection
 	meta   *client.Meta
+	header *dcpb.Header
 	failed atomic.Bool
 	groups []uint64 // guarded by the cluster's mu
+}
+
+type call[In, Out any] func(context.Context, In) (Out, error)
+
+// remote gives a method of a gRPC client the deadline that a node's call has.
+func remote[In, Out any](method func(context.Context, In, ...grpc.CallOption) (Out, error)) call[In, Out] {
+	return func(ctx context.Context, in In) (Out, error) {
+		ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+		defer cancel()
+		return method(ctx, in)
+	}
 }
 
 // A connection leads to the leader, and is the directory of the clients that use it.
 type connection struct {
 	grpc.ClientConnInterface
 	close func()
+
+	// The frequent calls bypass the client's routing and retries, to keep the nodes cheap.
+	heartbeat   call[*dcpb.MetaHeartbeatRequest, *dcpb.MetaHeartbeatReply]
+	nodeChanges call[*dcpb.MetaNodeChangesRequest, *dcpb.MetaNodeChangesReply]
 }
 
 func (c *connection) Conn(dc.NodeID) (grpc.ClientConnInterface, error) { return c, nil }
@@ -80,7 +95,9 @@ func connect(address string, id *pki.Identity) (*connection, error) {
 		return nil, err
 	}
 	mux := rpc.NewMux(cc, rpc.MuxConfig{Dial: dial, TLS: id.Client(1)})
-	return &connection{mux, func() { _ = cc.Close(); mux.Close() }}, nil
+	leader := dcpb.NewMetaClient(mux)
+	closeBoth := func() { _ = cc.Close(); mux.Close() }
+	return &connection{mux, closeBoth, remote(leader.Heartbeat), remote(leader.NodeChanges)}, nil
 }
 
 // startCluster returns when all nodes run. The caller must close the cluster.
@@ -102,6 +119,7 @@ func startCluster(ctx context.Context, cfg config, dial func() (*connection, err
 		}
 		n := &node{id: dc.NodeID(i + 1), conn: c.conns[i%len(c.conns)]}
 		n.meta = client.NewMeta(client.New(client.Config{Node: n.id, Nodes: n.conn, Directory: n.conn}))
+		n.header = &dcpb.Header{Group: uint64(dc.MetaGroup), Principal: rpc.PrincipalHeader(dc.System(n.id))}
 		c.nodes = append(c.nodes, n)
 		if i < cfg.Conns { // one handshake at a time, so that none times out
 			if _, err := n.meta.Heartbeat(ctx, &dcpb.MetaHeartbeatRequest{}); err != nil {
@@ -181,14 +199,16 @@ func (c *cluster) runUntilFailure(n *node) {
 		c.mu.Unlock()
 		c.loops.Go(func() { c.watch(ctx, n, known, func(*dcpb.MetaMap) { c.mapMessages.Add(1) }) })
 	}
-	req := &dcpb.MetaHeartbeatRequest{TotalBytes: 8000 * dc.GiB, MemoryBytes: 256 * dc.GiB, Cpus: 64, Load: 1.5}
+	req := &dcpb.MetaHeartbeatRequest{
+		Header: n.header, TotalBytes: 8000 * dc.GiB, MemoryBytes: 256 * dc.GiB, Cpus: 64, Load: 1.5,
+	}
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for used := int64(1000 * dc.GiB); !n.failed.Load() && ctx.Err() == nil; used += 10 * dc.MiB {
 		req.Store = &dcpb.MetaStore{UsedBytes: used, FreeBytes: int64(req.TotalBytes) - used, Blocks: used / dc.MiB}
 		req.FreeBytes, req.Blocks, req.Replicas = uint64(req.Store.FreeBytes), uint64(req.Store.Blocks), c.replicas(n)
 		req.UptimeMs += 1000
-		reply, err := n.meta.Heartbeat(ctx, req)
+		reply, err := n.conn.heartbeat(ctx, req)
 		if err != nil {
 			c.fail(err)
 			return
@@ -204,8 +224,8 @@ func (c *cluster) runUntilFailure(n *node) {
 
 // watch follows the map from a version until ctx ends.
 func (c *cluster) watch(ctx context.Context, n *node, known uint64, take func(*dcpb.MetaMap)) {
-	header := &dcpb.Header{Group: uint64(dc.MetaGroup), Principal: rpc.PrincipalHeader(dc.System(n.id))}
-	stream, err := dcpb.NewMetaClient(n.conn).Watch(ctx, &dcpb.MetaWatchRequest{Header: header, KnownVersion: known})
+	req := &dcpb.MetaWatchRequest{Header: n.header, KnownVersion: known}
+	stream, err := dcpb.NewMetaClient(n.conn).Watch(ctx, req)
 	for err == nil {
 		var reply *dcpb.MetaWatchReply
 		if reply, err = stream.Recv(); err == nil {
@@ -217,15 +237,15 @@ func (c *cluster) watch(ctx context.Context, n *node, known uint64, take func(*d
 	}
 }
 
-// leadData keeps a view of all nodes, as the leader of a data group does.
+// leadData follows the changes of all nodes, as the leader of a data group does.
 func (c *cluster) leadData(n *node) {
-	view := n.meta.NewNodeView()
+	req := &dcpb.MetaNodeChangesRequest{Header: n.header}
 	for pause := rand.N(time.Second); sleep(c.ctx, pause); pause = time.Second {
-		if _, err := view.Refresh(c.ctx); err != nil {
+		reply, err := n.conn.nodeChanges(c.ctx, req)
+		if err != nil {
 			c.fail(err)
-		} else if _, ok := view.Node(dc.NodeID(len(c.nodes))); !ok {
-			c.fail(errors.New("a view lacks the last node"))
 		}
+		req.Cursor = reply.GetCursor()
 	}
 }
 

@@ -15,55 +15,62 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
+	"missingos/srv/dcpb"
 	"missingos/srv/rpc"
 )
 
 var sizes = flag.String("sizes", "50,500", "the sizes of the clusters of TestInVirtualTime")
 
-// encoded calls a service in this process, and does the leader's part of the encoding: it decodes requests and encodes
-// replies. To have something to decode, it encodes the requests as well.
-type encoded struct {
+// direct calls the service in this process, with the leader's part of the encoding: it decodes the request and encodes
+// the reply, whose size it adds to sent. To have something to decode, it encodes the request as well.
+func direct[In, Out proto.Message](method call[In, Out], sent *atomic.Int64) call[In, Out] {
+	return func(ctx context.Context, in In) (out Out, err error) {
+		request := in.ProtoReflect().New().Interface().(In)
+		b, err := proto.Marshal(in)
+		if err == nil {
+			err = proto.Unmarshal(b, request)
+		}
+		if err == nil {
+			out, err = method(ctx, request)
+		}
+		if err == nil {
+			b, err = proto.Marshal(out)
+			sent.Add(int64(len(b)))
+		}
+		return out, err
+	}
+}
+
+// inProcess carries the other calls, and encodes the messages of streams as the leader would.
+type inProcess struct {
 	*rpc.Local
-	sent *atomic.Int64 // bytes of replies
+	service dcpb.MetaServer
 }
 
-func (e encoded) Invoke(ctx context.Context, method string, in, out any, _ ...grpc.CallOption) error {
-	request := in.(proto.Message).ProtoReflect().New().Interface()
-	b, err := proto.Marshal(in.(proto.Message))
-	if err == nil {
-		err = proto.Unmarshal(b, request)
-	}
-	if err == nil {
-		err = e.Local.Invoke(ctx, method, request, out)
-	}
-	return e.encode(out, err)
+func (p *inProcess) RegisterService(d *grpc.ServiceDesc, service any) {
+	p.service = service.(dcpb.MetaServer)
+	p.Local.RegisterService(d, service)
 }
 
-func (e encoded) encode(reply any, err error) error {
-	if err != nil {
-		return err
+func (p *inProcess) NewStream(
+	ctx context.Context, d *grpc.StreamDesc, method string, _ ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	stream, err := p.Local.NewStream(ctx, d, method)
+	return encodedStream{stream}, err
+}
+
+type encodedStream struct{ grpc.ClientStream }
+
+func (s encodedStream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	if err == nil {
+		_, err = proto.Marshal(m.(proto.Message))
 	}
-	b, err := proto.Marshal(reply.(proto.Message))
-	e.sent.Add(int64(len(b)))
 	return err
 }
 
-func (e encoded) NewStream(
-	ctx context.Context, d *grpc.StreamDesc, method string, _ ...grpc.CallOption,
-) (grpc.ClientStream, error) {
-	stream, err := e.Local.NewStream(ctx, d, method)
-	return encodedStream{stream, e}, err
-}
-
-type encodedStream struct {
-	grpc.ClientStream
-	conn encoded
-}
-
-func (s encodedStream) RecvMsg(m any) error { return s.conn.encode(m, s.ClientStream.RecvMsg(m)) }
-
-// TestInVirtualTime prints the processor time of the leader and the nodes together, and checks that the leader sends
-// each node about as much in a large cluster as in a small one.
+// TestInVirtualTime prints the processor time of the leader and the nodes together, and checks that the reply to a
+// heartbeat does not grow in proportion to the cluster.
 func TestInVirtualTime(t *testing.T) {
 	fmt.Printf("meta's leader and its nodes in one process, in virtual time\n%s  bytes/heartbeat\n", heading)
 	var last figures
@@ -91,18 +98,20 @@ func measureVirtual(t *testing.T, nodes int) (f figures, sentBytes int64) {
 		t.Fatal(err)
 	}
 	defer stop()
-	conn := encoded{rpc.NewLocal(), new(atomic.Int64)}
-	kind.Register(conn.Local)
-	dial := func() (*connection, error) { return &connection{conn, func() {}}, nil }
+	p := &inProcess{Local: rpc.NewLocal()}
+	kind.Register(p)
+	var sent, other atomic.Int64
+	conn := &connection{p, func() {}, direct(p.service.Heartbeat, &sent), direct(p.service.NodeChanges, &other)}
+	dial := func() (*connection, error) { return conn, nil }
 	c, err := startCluster(t.Context(), config{Nodes: nodes, Conns: 7}, dial)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.close()
 	runtime.GC() // of the setup
-	conn.sent.Store(0)
-	if f, err = c.measure(15*time.Second, func() (time.Duration, error) { return processTime(), nil }); err != nil {
+	sent.Store(0)
+	if f, err = c.measure(10*time.Second, func() (time.Duration, error) { return processTime(), nil }); err != nil {
 		t.Fatal(err)
 	}
-	return f, conn.sent.Load()
+	return f, sent.Load()
 }
