@@ -164,13 +164,13 @@ func (g *generation) beginAnew(rec checkpointRecord, boot string) error {
 
 // openBadger opens the files without compactors, unless they have work: each time that a shard is put away may leave one more table.
 func openBadger(path string, cfg *Config) (db *badger.DB, awake bool, err error) {
-	if db, err = badger.OpenManaged(badgerOptions(path, cfg, false)); err != nil || db.Levels()[0].NumTables < wakeTables {
+	if db, err = openManaged(badgerOptions(path, cfg, false)); err != nil || db.Levels()[0].NumTables < wakeTables {
 		return db, false, err
 	}
 	if err := db.Close(); err != nil {
 		return nil, false, err
 	}
-	db, err = badger.OpenManaged(badgerOptions(path, cfg, true))
+	db, err = openManaged(badgerOptions(path, cfg, true))
 	return db, true, err
 }
 

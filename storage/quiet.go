@@ -3,8 +3,6 @@ package storage
 import (
 	"fmt"
 	"time"
-
-	"github.com/dgraph-io/badger/v4"
 )
 
 // Badger's compactors look for work twenty times a second each, which makes six idle shards cost 2% of a core and their
@@ -109,7 +107,7 @@ func (s *Shard) reopenPaused(g *generation, awake bool) error {
 	if err := g.db.Close(); err != nil {
 		return fmt.Errorf("reopen: %w", err)
 	}
-	db, err := badger.OpenManaged(badgerOptions(g.path, &s.cfg, awake))
+	db, err := openManaged(badgerOptions(g.path, &s.cfg, awake))
 	if err != nil {
 		return fmt.Errorf("reopen: %w", err)
 	}

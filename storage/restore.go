@@ -221,7 +221,7 @@ func (s *Shard) build(ctx context.Context, path string, in *incoming) (g *genera
 
 // fill loads the stream into a new Badger directory as sorted tables, without going through memtables, and checkpoints it.
 func (s *Shard) fill(ctx context.Context, path string, sr *snapshotReader) (err error) {
-	db, err := badger.OpenManaged(badgerOptions(path, &s.cfg, true))
+	db, err := openManaged(badgerOptions(path, &s.cfg, true))
 	if err != nil {
 		return err
 	}
