@@ -68,10 +68,10 @@ type acked struct {
 	value string
 }
 
-// writeRandomly changes files until stop, and gives what was acknowledged.
+// writeRandomly changes files until stop, at least 20 times, and gives what was acknowledged.
 func writeRandomly(t *testing.T, l *client.Lock, id int, rng *rand.Rand, stop *atomic.Bool) (all []acked) {
 	dirs := []string{"w/a", "w/b", "w/b/c"}
-	for i := 0; !stop.Load(); i++ {
+	for i := 0; !stop.Load() || len(all) < 20 && !t.Failed(); i++ {
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		one := dirs[rng.IntN(3)] + fmt.Sprint("/f", rng.IntN(4))
 		other := dirs[rng.IntN(3)] + fmt.Sprint("/g", rng.IntN(4))
