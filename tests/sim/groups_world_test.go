@@ -70,13 +70,13 @@ type realGroup struct {
 type nodeStore struct {
 	// busy is held while replicas are opened or erased, and while the node has no process. It is a channel because
 	// virtual time stands still while a goroutine waits for a mutex. It guards the other fields.
-	busy    chan struct{}
-	p       *process
-	raftDir string
-	dir     string
-	lives   int
-	boots   int                 // a shard does not trust the unsynced writes of an earlier boot
-	has     map[dc.GroupID]bool // false while a replica is being erased
+	busy  chan struct{}
+	p     *process
+	disk  *disk
+	dir   string
+	lives int
+	boots int                 // a shard does not trust the unsynced writes of an earlier boot
+	has   map[dc.GroupID]bool // false while a replica is being erased
 }
 
 func newCluster(t *testing.T, seed uint64, plan groupPlan) *cluster {
@@ -121,7 +121,7 @@ func (c *cluster) violation() error {
 // started implements guest.
 func (c *cluster) started(p *process, d *disk) {
 	s := c.stores[p.node]
-	s.p, s.raftDir = p, d.dir
+	s.p, s.disk = p, d
 	for _, g := range c.groups {
 		if s.has[g.id] {
 			c.open(s, g, false)
@@ -154,9 +154,9 @@ func (c *cluster) crashed(p *process, powerCut bool) (closed func()) {
 
 // open starts a replica on its files. The caller holds s.busy.
 func (c *cluster) open(s *nodeStore, g *realGroup, bootstrap bool) {
-	p := s.p
+	p, disk := s.p, s.disk
 	failed := func(err error) {
-		if !p.dead.Load() {
+		if !p.dead.Load() && !disk.bad.Load() {
 			c.check(fmt.Errorf("%s on %s: %w", g.name, p.node, err))
 		}
 	}
@@ -167,7 +167,7 @@ func (c *cluster) open(s *nodeStore, g *realGroup, bootstrap bool) {
 		failed(err)
 		return
 	}
-	cfg := consensus.GroupConfig{ID: g.id, Dir: filepath.Join(s.raftDir, g.id.String()), Machine: shardMachine{
+	cfg := consensus.GroupConfig{ID: g.id, Dir: filepath.Join(s.disk.dir, g.id.String()), Machine: shardMachine{
 		Shard: shard, skipCheckpoint: c.flaw.noCheckpoints,
 		applying: func(e consensus.Entry) storage.Entry { return c.applying(p, g, e) },
 	}}
@@ -231,7 +231,7 @@ func (c *cluster) wipe(s *nodeStore, g *realGroup) bool {
 	if s.p.log.Drop(g.id) != nil {
 		return false
 	}
-	c.check(os.RemoveAll(filepath.Join(s.raftDir, g.id.String())))
+	c.check(os.RemoveAll(filepath.Join(s.disk.dir, g.id.String())))
 	c.check(os.RemoveAll(filepath.Join(s.dir, g.id.String())))
 	return true
 }
