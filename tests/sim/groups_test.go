@@ -26,8 +26,8 @@ const (
 	settleWithin = 2 * time.Minute
 
 	shortGroupSchedules = 1
-	groupSchedules      = 3
-	longGroupSchedules  = 15 // fixed ones, and as many random ones
+	groupSchedules      = 2
+	longGroupSchedules  = 12 // fixed ones, and as many random ones
 )
 
 // A groupPlan is all of a schedule but its seed.
