@@ -257,3 +257,37 @@ func TestSmallMovesOfSpaceArePublishedAtABoundedRate(t *testing.T) {
 		t.Errorf("a move of 2%% gave the changes %v, want one at once", got)
 	}
 }
+
+func TestAMassFailureIsToldAtABoundedRate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const down, callers = 5000, 1000
+		table := newNodeTable()
+		cursors := slices.Repeat([]*dcpb.MetaCursor{{Epoch: table.epoch}}, callers)
+		for n := range dc.NodeID(2 * down) {
+			table.observe(viewNode{id: n}, true)
+		}
+		for n := range dc.NodeID(down) {
+			table.observe(viewNode{id: 2 * n, up: true}, false)
+		}
+		told := 0
+		for range 3 {
+			listed := 0
+			for i, cursor := range cursors {
+				reply := &dcpb.MetaHeartbeatReply{}
+				table.listUnusable(cursor, reply)
+				cursors[i], listed = reply.Cursor, listed+len(reply.DownNodes)
+				isUp := func(n uint64) bool { return n%2 == 0 }
+				if len(reply.DownNodes) == down && !slices.ContainsFunc(reply.DownNodes, isUp) {
+					told++
+				}
+			}
+			if listed > maxListedPerSecond+down {
+				t.Errorf("%d nodes were named in a second, want about %d at most", listed, maxListedPerSecond)
+			}
+			time.Sleep(time.Second)
+		}
+		if told != callers {
+			t.Errorf("%d callers were told, want %d", told, callers)
+		}
+	})
+}

@@ -3,7 +3,6 @@ package meta
 import (
 	"container/list"
 	"iter"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -20,6 +19,9 @@ const (
 	storeDelayPerNode = 5 * time.Millisecond
 	// maxPartialNodes is how many changed nodes a heartbeat's reply names. After more, it has the whole lists.
 	maxPartialNodes = 1024
+	// maxListedPerSecond bounds the nodes that all replies to heartbeats name together. When thousands fail or return at
+	// once, telling everybody must not make the leader so slow that more count as down.
+	maxListedPerSecond = 2_000_000
 )
 
 // A nodeTable holds what the leader tells others about each node, ordered by the time of the last change, so that a
@@ -32,6 +34,9 @@ type nodeTable struct {
 	usable changeLog // changes of down and full, for the replies to heartbeats
 
 	down, full nodeSet
+
+	listed      int // nodes named in replies to heartbeats
+	listedSince time.Time
 }
 
 type tableNode struct {
@@ -115,18 +120,27 @@ func (t *nodeTable) changes(after *dcpb.MetaCursor) *dcpb.MetaNodeChangesReply {
 
 // listUnusable puts the nodes that are down or full into a reply: only the changes, if the cursor allows that.
 func (t *nodeTable) listUnusable(after *dcpb.MetaCursor, reply *dcpb.MetaHeartbeatReply) {
+	if time.Since(t.listedSince) >= time.Second {
+		t.listed, t.listedSince = 0, time.Now()
+	}
+	if after != nil && t.listed >= maxListedPerSecond {
+		reply.Cursor, reply.Partial = after, true // the next heartbeat asks again
+		return
+	}
 	reply.Cursor = &dcpb.MetaCursor{Epoch: t.epoch, Sequence: t.usable.sequence}
 	if after.GetEpoch() != t.epoch || t.usable.sequence-after.Sequence > maxPartialNodes {
-		reply.DownNodes, reply.FullNodes = t.down.sorted(), t.full.sorted()
+		reply.DownNodes, reply.FullNodes = slices.Clone(t.down.list), slices.Clone(t.full.list)
+		t.listed += len(t.down.list) + len(t.full.list)
 		return
 	}
 	reply.Partial = true
 	for id := range t.usable.after(after.Sequence) {
+		t.listed++
 		reply.ChangedNodes = append(reply.ChangedNodes, uint64(id))
-		if t.down.members[uint64(id)] {
+		if t.down.has(id) {
 			reply.DownNodes = append(reply.DownNodes, uint64(id))
 		}
-		if t.full.members[uint64(id)] {
+		if t.full.has(id) {
 			reply.FullNodes = append(reply.FullNodes, uint64(id))
 		}
 	}
@@ -169,33 +183,33 @@ func (l *changeLog) after(sequence uint64) iter.Seq[dc.NodeID] {
 	}
 }
 
-// A nodeSet is a set of node ids that lists its members once for each change.
+// A nodeSet is a set of node ids that is always ready as a list, in no order.
 type nodeSet struct {
-	members map[uint64]bool
-	listed  []uint64 // nil after a change
+	list  []uint64
+	index map[uint64]int // into list
+}
+
+func (s *nodeSet) has(n dc.NodeID) bool {
+	_, ok := s.index[uint64(n)]
+	return ok
 }
 
 // set adds or removes n, and tells whether that was a change.
 func (s *nodeSet) set(n dc.NodeID, member bool) bool {
-	if s.members[uint64(n)] == member {
+	i, was := s.index[uint64(n)]
+	switch {
+	case was == member:
 		return false
+	case member:
+		if s.index == nil {
+			s.index = map[uint64]int{}
+		}
+		s.index[uint64(n)], s.list = len(s.list), append(s.list, uint64(n))
+	default:
+		last := s.list[len(s.list)-1]
+		s.list[i], s.index[last] = last, i
+		s.list = s.list[:len(s.list)-1]
+		delete(s.index, uint64(n))
 	}
-	if s.members == nil {
-		s.members = map[uint64]bool{}
-	}
-	if member {
-		s.members[uint64(n)] = true
-	} else {
-		delete(s.members, uint64(n))
-	}
-	s.listed = nil
 	return true
-}
-
-// sorted lists the members in a new slice: a caller in the same process gets the reply itself, and may change it.
-func (s *nodeSet) sorted() []uint64 {
-	if s.listed == nil && len(s.members) > 0 {
-		s.listed = slices.Sorted(maps.Keys(s.members))
-	}
-	return slices.Clone(s.listed)
 }
