@@ -189,7 +189,8 @@ func (o withoutNodeChanges) Invoke(ctx context.Context, method string, in, out a
 func TestANodeViewFallsBackToStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := startFleet(t, 4)
-		v := client.NewMeta(client.New(client.Config{Node: 1, Nodes: withoutNodeChanges{f.one}, Directory: f})).NewNodeView()
+		c := client.New(client.Config{Node: 1, Nodes: withoutNodeChanges{f.one}, Directory: f})
+		v := client.NewMeta(c).NewNodeView()
 		if got := f.refresh(v); len(got) != 4 || !got[3].Up {
 			t.Fatalf("the first refresh gave %v, want 4 nodes that are up", got)
 		}
@@ -222,7 +223,8 @@ func TestRepliesNameOnlyWhatHasChanged(t *testing.T) {
 		states := f.service.term.nodes.changes(nil).Cursor
 		f.beat(50, &dcpb.MetaHeartbeatRequest{Full: true})
 		r := f.beat(1, f.beats[1])
-		if only := []uint64{50}; !slices.Equal(r.ChangedNodes, only) || !slices.Equal(r.FullNodes, only) || r.DownNodes != nil {
+		only := []uint64{50}
+		if !slices.Equal(r.ChangedNodes, only) || !slices.Equal(r.FullNodes, only) || r.DownNodes != nil {
 			t.Errorf("after node 50 came back full: got %v", r)
 		}
 		if got := f.service.term.nodes.changes(states).Nodes; len(got) != 1 {

@@ -50,7 +50,8 @@ func (c *recordCache) putNode(n *command.MetaNode) {
 }
 
 func (c *recordCache) putGroup(g *command.MetaGroup) {
-	i, found := slices.BinarySearchFunc(c.groups, g, func(a, b *command.MetaGroup) int { return cmp.Compare(a.Id, b.Id) })
+	byID := func(a, b *command.MetaGroup) int { return cmp.Compare(a.Id, b.Id) }
+	i, found := slices.BinarySearchFunc(c.groups, g, byID)
 	switch {
 	case !found:
 		c.groups = slices.Insert(c.groups, i, g)

@@ -72,7 +72,8 @@ func TestAStreamResumesFromTheCallersVersion(t *testing.T) {
 		old := f.receive(f.watchFrom(0)).Map
 		f.register(7, "new:1")
 		resumed, whole := f.receive(f.watchFrom(old.Version)), f.receive(f.watchFrom(0))
-		if m := resumed.Map; resumed.Reset_ || len(m.Nodes) != 1 || len(m.Groups) != 0 || m.Version != whole.Map.Version {
+		m := resumed.Map
+		if resumed.Reset_ || len(m.Nodes) != 1 || len(m.Groups) != 0 || m.Version != whole.Map.Version {
 			t.Errorf("got %v, want node 7 alone", resumed)
 		}
 		if got := resumed.GetDigest(); got != whole.Map.Digest() || got == old.Digest() {
@@ -100,7 +101,8 @@ func TestABurstOfChangesTakesFewMessages(t *testing.T) {
 			for messages := 1; ; messages++ {
 				reply := f.receive(stream)
 				if messages > 3 || reply.Reset_ {
-					t.Fatalf("%d changes: message %d has reset %t, want at most 3 without", changes, messages, reply.Reset_)
+					t.Fatalf("%d changes: message %d has reset %t, want at most 3 without",
+						changes, messages, reply.Reset_)
 				}
 				if nodes := reply.Map.Nodes; nodes[len(nodes)-1].Address == fmt.Sprint("host:", changes) {
 					return
@@ -142,7 +144,8 @@ func TestNodesAreListedPageByPage(t *testing.T) {
 		if err := m.RemoveNode(t.Context(), "node11"); err != nil {
 			t.Fatal(err)
 		}
-		for after, want := range map[string]string{"": "[first node10 node12]", "node12": "[node2 node3 node4]", "node9": "[]"} {
+		pages := map[string]string{"": "[first node10 node12]", "node12": "[node2 node3 node4]", "node9": "[]"}
+		for after, want := range pages {
 			nodes, err := m.Nodes(t.Context(), after, 3)
 			var names []string
 			for _, n := range nodes {

@@ -87,7 +87,8 @@ func (t *term) wake() {
 func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{
 		replica: r, started: time.Now(), woken: make(chan struct{}, 1),
-		beats: map[dc.NodeID]*beat{}, moves: map[dc.NodeID][]*dcpb.MetaMove{}, moved: map[dc.GroupID]handOver{}, groups: map[dc.GroupID]viewGroup{},
+		beats: map[dc.NodeID]*beat{}, moves: map[dc.NodeID][]*dcpb.MetaMove{},
+		moved: map[dc.GroupID]handOver{}, groups: map[dc.GroupID]viewGroup{},
 		loads: map[dc.GroupID]toldLoad{}, claims: map[dc.GroupID][]dc.NodeID{}, nodes: newNodeTable(),
 	}
 	s.mu.Lock()

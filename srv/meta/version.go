@@ -23,7 +23,8 @@ func (t *term) checkVersion(ctx context.Context, op, version string) error {
 	}
 	return t.replica.View(ctx, func(r storage.Reader) error {
 		for n := range meta.Nodes(r) { // nearly always the first node settles it
-			if v, says := dc.ParseVersion(n.Version); says && n.State == command.MetaNode_STATE_ACTIVE && !mine.Before(v) {
+			v, says := dc.ParseVersion(n.Version)
+			if says && n.State == command.MetaNode_STATE_ACTIVE && !mine.Before(v) {
 				return nil
 			}
 		}

@@ -47,7 +47,8 @@ func (d *directory) apply(reply *dcpb.MetaWatchReply) bool {
 // neededAtStartLocked tells whether changes concern this node's replicas or the way to the meta group.
 func (d *directory) neededAtStartLocked(changes *dcpb.MetaMap) bool {
 	holders := d.groups[dc.MetaGroup].GetNodes()
-	return slices.ContainsFunc(changes.Nodes, func(n *dcpb.MetaMapNode) bool { return slices.Contains(holders, n.Id) }) ||
+	holdsMeta := func(n *dcpb.MetaMapNode) bool { return slices.Contains(holders, n.Id) }
+	return slices.ContainsFunc(changes.Nodes, holdsMeta) ||
 		slices.ContainsFunc(changes.Groups, func(g *dcpb.MetaMapGroup) bool {
 			id, self := dc.GroupID(g.Id), uint64(d.self)
 			return id == dc.MetaGroup || slices.Contains(g.Nodes, self) || slices.Contains(d.groups[id].GetNodes(), self)
@@ -151,7 +152,8 @@ func (d *directory) follow(ctx context.Context, nodes client.Nodes) {
 	}
 }
 
-// sources lists whom to ask for the map: this node if it holds meta, the others that should, then everybody else, who knows at least an older map.
+// sources lists whom to ask for the map: this node if it holds meta, the others that should, then
+// everybody else, who knows at least an older map.
 func (d *directory) sources() []dc.NodeID {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -131,7 +131,12 @@ func TestPartialAndWholeRepliesGiveTheUnusableNodes(t *testing.T) {
 	}{
 		{&reply{DownNodes: ids{5, 3}, FullNodes: ids{2}}, true, ids{3, 5}, ids{2}},
 		{&reply{Partial: true}, false, ids{3, 5}, ids{2}},
-		{&reply{Partial: true, ChangedNodes: ids{5, 1}, DownNodes: ids{1}, FullNodes: ids{5}}, true, ids{1, 3}, ids{2, 5}},
+		{
+			&reply{Partial: true, ChangedNodes: ids{5, 1}, DownNodes: ids{1}, FullNodes: ids{5}},
+			true,
+			ids{1, 3},
+			ids{2, 5},
+		},
 		{&reply{DownNodes: ids{3, 1}, FullNodes: ids{5, 2}}, false, ids{1, 3}, ids{2, 5}},
 		{&reply{}, true, nil, nil},
 	} {

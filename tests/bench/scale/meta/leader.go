@@ -197,7 +197,8 @@ func seed(r *replica.Memory, nodes int, g greeting) error {
 			admit := &command.MetaAdmit{Hash: hash, KeyHash: hash, Name: name, Address: address}
 			propose(&command.MetaCommand{Op: &command.MetaCommand_Admit{Admit: admit}})
 		}
-		labels := map[string]string{"zone": fmt.Sprint("zone-", n%zones), "rack": fmt.Sprint("rack-", n/zones/nodesPerRack)}
+		zone, rack := fmt.Sprint("zone-", n%zones), fmt.Sprint("rack-", n/zones/nodesPerRack)
+		labels := map[string]string{"zone": zone, "rack": rack}
 		register := &command.MetaRegister{Node: uint64(n), Address: address, Version: version, SetLabels: labels}
 		propose(&command.MetaCommand{Op: &command.MetaCommand_Register{Register: register}})
 	}
