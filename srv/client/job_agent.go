@@ -44,7 +44,7 @@ func (j *Jobs) BeginRenewal(ctx context.Context, node dc.NodeID) (ticket uint64,
 	return ticket, err
 }
 
-// Renew lets attempts on a node run for lease, counted from the time that BeginRenewal gave the ticket for.
+// Renew lets attempts on node n run for lease, counted from the time that BeginRenewal gave the ticket for.
 func (j *Jobs) Renew(ctx context.Context, n dc.NodeID, ticket uint64, lease time.Duration, of []*work.Attempt) error {
 	return j.c.OnNode(ctx, n, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
 		req := &dcpb.LeasesRenewRequest{Header: h, Ticket: ticket, LeaseMs: lease.Milliseconds(), Attempts: of}

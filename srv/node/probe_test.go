@@ -148,7 +148,8 @@ func TestNobodyIsBlamedForAShortStallOrAnOverloadedMachine(t *testing.T) {
 			simulateProbes(t, func(t *testing.T, net *probeNet) {
 				net.hurt(c.fault)
 				time.AfterFunc(c.lasts, func() { net.fault.Store(nil) })
-				for end := time.Now().Add(c.lasts + 5*time.Second); time.Now().Before(end); time.Sleep(recheckEvery / 2) {
+				for end := time.Now().Add(c.lasts + 5*time.Second); time.Now().Before(end); {
+					time.Sleep(recheckEvery / 2)
 					for _, s := range net.links[1:] {
 						if faults := s.faults(); len(faults) > 0 {
 							t.Fatalf("%s: got faulty links %v", name, faults)
