@@ -263,7 +263,7 @@ func checkManifest(path string) error {
 	defer f.Close()
 	m, _, err := badger.ReplayManifestFile(f, 0, badger.DefaultOptions(path).WithLogger(nil))
 	if err != nil {
-		return &Fault{err}
+		return &Fault{fmt.Errorf("%s: %w", f.Name(), err)}
 	}
 	for id := range m.Tables {
 		name := fmt.Sprintf("%06d.sst", id)

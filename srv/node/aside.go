@@ -39,8 +39,11 @@ func (r *replicas) openShard(m *member, rec *dcpb.MetaMapGroup) error {
 	dir, raft := filepath.Join(m.dir, "shard"), filepath.Join(m.dir, "raft")
 	alone := len(rec.Nodes) < 2
 	err := r.tryShard(m, dir, alone)
-	if err == nil || alone || !damage(err) {
+	if err == nil || !damage(err) {
 		return err
+	}
+	if alone {
+		return fmt.Errorf("%w; group %s has no other replica: restore this node from a backup", err, rec.Name)
 	}
 	r.log.Error("the state of a replica is damaged", "group", m.id.String(), "name", rec.Name, "err", err)
 	if err := consensus.MarkWrong(raft, fmt.Sprintf("it could not be opened: %v", err), nil); err != nil {

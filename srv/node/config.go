@@ -3,6 +3,8 @@ package node
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
+	"hash/crc32"
 	"io/fs"
 	"log/slog"
 	"net"
@@ -100,15 +102,21 @@ func (c *Config) Validate() error {
 
 // stored is the configuration file of a node: what Init or Join was told. Flags of Run override it.
 type stored struct {
+	Sum     string `json:"sum,omitempty"` // of the other fields; first, so that its line can be deleted
 	Version int    `json:"version"`
 	Listen  string `json:"listen"`
 	Mount   string `json:"mount,omitempty"`
+}
+
+func (s stored) sum() string {
+	return fmt.Sprintf("%08x", crc32.ChecksumIEEE(fmt.Appendf(nil, "%d %q %q", s.Version, s.Listen, s.Mount)))
 }
 
 func storedPath(dir string) string { return filepath.Join(dir, "config.json") }
 
 func (s stored) save(dir string) error {
 	s.Version = 1
+	s.Sum = s.sum()
 	b, err := json.MarshalIndent(s, "", "  ")
 	if err != nil {
 		return dc.Wrap(err, "save configuration", dir)
@@ -125,8 +133,12 @@ func loadStored(dir string) (stored, error) {
 	if err == nil {
 		err = json.Unmarshal(b, &s)
 	}
+	if err == nil && s.Sum != "" && s.Sum != s.sum() {
+		err = errors.New("it does not match its checksum")
+	}
 	if err != nil {
-		return s, dc.Errorf(dc.Corrupt, "load configuration", storedPath(dir), "%w", err)
+		return s, dc.Errorf(dc.Corrupt, "load configuration", storedPath(dir),
+			`%w: the file was edited or is damaged; check its content and delete the field "sum"`, err)
 	}
 	return s, nil
 }

@@ -12,8 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -23,7 +21,7 @@ import (
 const mapFile = "map"
 
 func saveMap(dir string, m *dcpb.MetaMap) error {
-	b, err := proto.Marshal(m)
+	b, err := marshalSummed(m)
 	if err != nil {
 		return dc.Wrap(err, "save map", dir)
 	}
@@ -37,10 +35,11 @@ func loadMap(dir string) (*dcpb.MetaMap, error) {
 		return m, nil
 	}
 	if err == nil {
-		err = proto.Unmarshal(b, m)
+		err = unmarshalSummed(b, m)
 	}
 	if err != nil {
-		return nil, dc.Errorf(dc.Corrupt, "load map", filepath.Join(dir, mapFile), "%w", err)
+		return nil, dc.Errorf(dc.Corrupt, "load map", filepath.Join(dir, mapFile),
+			"%w: replace it with the file of that name from another node of this cluster", err)
 	}
 	return m, nil
 }

@@ -10,7 +10,6 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
-	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -62,7 +61,7 @@ func Init(dir, listen, name, mount string) (*pki.Identity, error) {
 		return nil, err
 	}
 	address := advertised(listen)
-	first, err := proto.Marshal(&command.MetaInit{
+	first, err := marshalSummed(&command.MetaInit{
 		Cluster: cluster, CaCert: caCert, CaKey: caKey, Node: &command.MetaNode{Id: 1, Name: name, Address: address},
 	})
 	if err != nil {

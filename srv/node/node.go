@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
 
 	"missingos/consensus"
 	"missingos/srv/client"
@@ -113,7 +112,8 @@ func (n *Node) open() (net.Listener, error) {
 	if n.space, err = newSpace(n.cfg.Dir, n.cfg.ReserveBytes, n.log); err != nil {
 		return nil, err
 	}
-	known, err := loadMap(n.cfg.Dir)
+	n.addChecksums()
+	known, err := n.knownMap()
 	if err != nil {
 		return nil, err
 	}
@@ -277,10 +277,11 @@ func (n *Node) found(ctx context.Context) {
 	}
 	init := &command.MetaInit{}
 	if err == nil {
-		err = proto.Unmarshal(b, init)
+		err = unmarshalSummed(b, init)
 	}
 	if err != nil {
-		n.end(dc.Errorf(dc.Corrupt, "make cluster", path, "%w", err))
+		n.end(dc.Errorf(dc.Corrupt, "make cluster", path,
+			"%w: if the cluster has run before, remove it; otherwise empty the directory and run `dcd init` again", err))
 		return
 	}
 	for founding := false; ctx.Err() == nil; {

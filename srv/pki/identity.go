@@ -8,6 +8,8 @@ import (
 	"encoding/json"
 	"encoding/pem"
 	"errors"
+	"fmt"
+	"hash/crc32"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -33,13 +35,21 @@ type Identity struct {
 	leaf   *x509.Certificate
 	issuer *x509.Certificate
 	roots  *x509.CertPool
+
+	unsummed bool // it was loaded from a record without a checksum
 }
 
 type nodeRecord struct {
+	Sum     string `json:"sum,omitempty"` // of the other fields; first, so that its line can be deleted
 	Version int    `json:"version"`
 	Cluster string `json:"cluster"`
 	Node    uint64 `json:"node"`
 	Name    string `json:"name"`
+}
+
+func (r nodeRecord) sum() string {
+	fields := fmt.Appendf(nil, "%d %q %d %q", r.Version, r.Cluster, r.Node, r.Name)
+	return fmt.Sprintf("%08x", crc32.ChecksumIEEE(fields))
 }
 
 // NewIdentity joins a key with the certificate that was made for it, and checks that they belong together.
@@ -112,7 +122,21 @@ func (id *Identity) Save(dir string) error {
 	if err := WriteFile(filepath.Join(dir, certFile), certs); err != nil {
 		return err
 	}
-	record, err := json.MarshalIndent(nodeRecord{Version: 1, Cluster: id.Cluster, Node: uint64(id.Node), Name: id.Name}, "", "  ")
+	return id.saveRecord(dir)
+}
+
+// AddChecksum writes the record of the node again if it was loaded without a checksum.
+func (id *Identity) AddChecksum(dir string) error {
+	if !id.unsummed {
+		return nil
+	}
+	return id.saveRecord(dir)
+}
+
+func (id *Identity) saveRecord(dir string) error {
+	r := nodeRecord{Version: 1, Cluster: id.Cluster, Node: uint64(id.Node), Name: id.Name}
+	r.Sum = r.sum()
+	record, err := json.MarshalIndent(r, "", "  ")
 	if err != nil {
 		return dc.Wrap(err, "save identity", dir)
 	}
@@ -136,9 +160,26 @@ func LoadIdentity(dir string) (*Identity, error) {
 		return nil, dc.Wrap(err, "load identity", dir)
 	}
 	var record nodeRecord
-	if err := json.Unmarshal(data, &record); err != nil || record.Version != 1 {
-		return nil, dc.Errorf(dc.Corrupt, "load identity", filepath.Join(dir, nodeFile), "version %d: %v", record.Version, err)
+	switch err = json.Unmarshal(data, &record); {
+	case err != nil:
+	case record.Sum != "" && record.Sum != record.sum():
+		err = errors.New("it does not match its checksum")
+	case record.Version != 1:
+		err = fmt.Errorf("unknown version %d", record.Version)
 	}
+	if err != nil {
+		return nil, dc.Errorf(dc.Corrupt, "load identity", filepath.Join(dir, nodeFile),
+			`%w: restore the file from a backup, or correct it and delete the field "sum"`, err)
+	}
+	id, err := loadKeys(dir, record)
+	if errors.Is(err, dc.Corrupt) {
+		return nil, dc.Errorf(dc.Corrupt, "load identity", dir, "%s, %s or %s is damaged: %w; restore them from a "+
+			"backup, or remove the node with `dcctl node rm` and join it again", keyFile, certFile, nodeFile, err)
+	}
+	return id, err
+}
+
+func loadKeys(dir string, record nodeRecord) (*Identity, error) {
 	keys, err := readPEM(filepath.Join(dir, keyFile), "PRIVATE KEY")
 	if err != nil {
 		return nil, err
@@ -154,7 +195,15 @@ func LoadIdentity(dir string) (*Identity, error) {
 	if len(certs) != 2 {
 		return nil, dc.Errorf(dc.Corrupt, "load identity", filepath.Join(dir, certFile), "%d certificates, want 2", len(certs))
 	}
-	return NewIdentity(record.Cluster, dc.NodeID(record.Node), record.Name, key, certs[0], certs[1])
+	id, err := NewIdentity(record.Cluster, dc.NodeID(record.Node), record.Name, key, certs[0], certs[1])
+	if err != nil {
+		return nil, err
+	}
+	if err := id.issuer.CheckSignatureFrom(id.issuer); err != nil { // verifying a chain takes its root on trust
+		return nil, dc.Errorf(dc.Corrupt, "authority certificate", record.Cluster, "%w", err)
+	}
+	id.unsummed = record.Sum == ""
+	return id, nil
 }
 
 // Fingerprint is SHA-256 of the authority's certificate.
