@@ -202,7 +202,7 @@ func TestADeadNodesReplicasMoveAfterItsGrace(t *testing.T) {
 // rehouse gives node i, which is down, another address.
 func (c *Cluster) rehouse(i int) {
 	c.t.Helper()
-	lis, err := c.net.listen(i, "127.0.0.1:0")
+	lis, err := c.net.listen(i, c.net.host(100+i)+":0")
 	if err != nil {
 		c.t.Fatal(err)
 	}

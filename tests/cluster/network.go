@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -42,18 +41,24 @@ func (n *network) host(i int) string {
 // listen gives node i a listener on a free port, or on the one it had.
 func (n *network) listen(i int, address string) (net.Listener, error) {
 	lis, err := net.Listen("tcp", address)
-	// On an overloaded machine the port of a listener that has just been closed is sometimes still bound.
-	for deadline := time.Now().Add(patience); errors.Is(err, syscall.EADDRINUSE) && time.Now().Before(deadline); {
-		time.Sleep(10 * time.Millisecond)
-		lis, err = net.Listen("tcp", address)
-	}
 	if err != nil {
 		return nil, err
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.addresses[lis.Addr().String()] = i
-	return lis, nil
+	return listener{lis.(*net.TCPListener)}, nil
+}
+
+// A listener frees its port when it is closed. Closing alone leaves the socket listening until its last reference is
+// gone, such as that of a child process between fork and exec, which can take long on an overloaded machine.
+type listener struct{ *net.TCPListener }
+
+func (l listener) Close() error {
+	if raw, err := l.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { _ = syscall.Shutdown(int(fd), syscall.SHUT_RDWR) }) // fails if it is closed
+	}
+	return l.TCPListener.Close()
 }
 
 // dialer opens connections from node i.
