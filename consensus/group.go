@@ -177,6 +177,15 @@ func (g *Group) bootstrap(conf *raft.Config) error {
 	if len(g.cfg.Bootstrap) == 0 || g.incarnation != 0 {
 		return nil
 	}
+	if last, err := g.storedIndex(); err != nil || last > 0 {
+		return err
+	}
+	// Raft stores term 1 and then the first entry, and does not try again after a crash between the two.
+	if term, err := g.store.GetUint64([]byte(logstore.KeyTerm)); err == nil && term == 1 {
+		if err := g.store.SetUint64([]byte(logstore.KeyTerm), 0); err != nil {
+			return err
+		}
+	}
 	has, err := raft.HasExistingState(g.store, g.store, g.snaps)
 	if err != nil || has {
 		return err

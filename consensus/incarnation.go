@@ -53,9 +53,13 @@ func (g *Group) incarnate() error {
 		g.incarnation = transport.Incarnation(stored)
 		return nil
 	}
-	// A replica that has an incarnation has seen the gate open. One with a snapshot but no term has lost its log.
-	if stored == 0 {
-		lost := marked || last > 0
+	logLost := term == 0 && (last > 0 || g.cfg.Machine.Applied() > 0)
+	if logLost {
+		g.log.Error("this replica has lost its log: it can return only as a new member, " +
+			"which needs a majority of the other voters and all nodes upgraded")
+	}
+	if stored == 0 { // a replica that has an incarnation has seen the gate open
+		lost := marked || logLost
 		if !lost && len(g.cfg.Bootstrap) > 0 {
 			return nil // a new group has had no other replicas
 		}

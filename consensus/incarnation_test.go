@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"missingos/consensus/logstore"
 	"missingos/consensus/transport"
 	"missingos/srv/dc"
 )
@@ -78,5 +79,36 @@ func TestWhichReplicasTakeANewIncarnation(t *testing.T) {
 				t.Errorf("incarnation %x, %v; want a new one: %v, %v", got, err, c.wantNew, c.wantErr)
 			}
 		})
+	}
+}
+
+// A young group has no snapshot, so only the state shows that the replica once had a log.
+func TestAReplicaWithStateButNoLogDoesNotReturnUnderItsBareID(t *testing.T) {
+	dir := t.TempDir()
+	host := NewHost(HostConfig{
+		Node: 1, LogDir: filepath.Join(dir, "log"), Timing: fast, Fatal: func(err error) { t.Error(err) },
+		Format012: func() error { return dc.Unsupported },
+	})
+	defer host.Close(t.Context())
+	state := &journal{State: journalState{Index: 7}}
+	if _, err := host.Open(GroupConfig{ID: 1, Dir: dir, Machine: state}); !errors.Is(err, dc.Unsupported) {
+		t.Errorf("got %v, want the replica to wait for the gate", err)
+	}
+}
+
+// Raft founds a group in two writes: the term, and then the first entry.
+func TestAFounderThatCrashedBeforeItsFirstEntryFoundsTheGroup(t *testing.T) {
+	dir := t.TempDir()
+	host := NewHost(HostConfig{Node: 1, LogDir: filepath.Join(dir, "log"), Fatal: func(err error) { t.Error(err) }})
+	store, err := host.openLog(logstore.Config{Dir: filepath.Join(dir, "raft"), Group: 1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = errors.Join(store.SetUint64([]byte(logstore.KeyTerm), 1), store.Close(), host.Close(t.Context()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := reopen(t, dir, nil, 1); err != nil { // it waits until the founder leads
+		t.Fatal(err)
 	}
 }

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"os"
 	"runtime"
 	"slices"
 	"sync"
@@ -182,6 +183,9 @@ func (n *Node) host(ctx context.Context) {
 			}
 			if err := n.replicas.ensure(rec, founder); errors.Is(err, errMapUnconfirmed) {
 				again = firstHeartbeats
+				if _, err := os.Stat(n.replicas.path(dc.GroupID(rec.Id))); err == nil {
+					again = heartbeatEvery // each attempt opens its files
+				}
 			} else if err != nil && !errors.Is(err, dc.Unsupported) {
 				n.log.Error("cannot open a replica", "group", dc.GroupID(rec.Id).String(), "err", err)
 				again = heartbeatEvery

@@ -251,7 +251,8 @@ func (n *Node) openReplicas() error {
 			n.log.Warn("ignoring the directory of a replica whose group is not in the cluster map", "group", g.String())
 			continue
 		}
-		if rec.Bootstrap == uint64(n.id.Node) && !slices.Contains(groups, g) {
+		// A directory does not show that the group was founded: the last run may have ended just after making it.
+		if rec.Bootstrap == uint64(n.id.Node) && (g != dc.MetaGroup || !slices.Contains(groups, g)) {
 			continue // to be made of nothing: only by a map that is confirmed
 		}
 		if err := n.replicas.ensure(rec, founder && g == dc.MetaGroup); err != nil {
