@@ -43,6 +43,7 @@ type Data struct {
 	cfg     DataConfig
 	session uint64
 	suspect suspects
+	peers   peerCache
 	chains  latency
 	hedges  hedges
 	moved   movedBlocks

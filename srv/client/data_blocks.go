@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -57,13 +58,21 @@ func (m *marks) has(n dc.NodeID) bool {
 // suspects remembers nodes that a moment ago failed, had no room, or were overtaken in a read. The last are given blocks all the same.
 type suspects struct {
 	failed, full, slow marks
+	// wasFull lasts longer than full. It keeps a node from being chosen as a peer while there are others.
+	wasFull marks
+	// failures counts the marks that can make other nodes better peers.
+	failures atomic.Uint64
 
 	mu    sync.Mutex
 	space file.Space // as last gathered
 	at    time.Time
 }
 
-func (s *suspects) add(n dc.NodeID)      { s.failed.set(n, suspectFor) }
+func (s *suspects) add(n dc.NodeID) {
+	s.failed.set(n, suspectFor)
+	s.failures.Add(1)
+}
+
 func (s *suspects) has(n dc.NodeID) bool { return s.failed.has(n) }
 
 // note takes in how a write to n went. A full disk is no reason to suspect the node, but others are asked first.
@@ -72,8 +81,11 @@ func (s *suspects) note(n dc.NodeID, err error) {
 	case err == nil:
 		s.failed.clear(n)
 		s.full.clear(n)
+		s.wasFull.clear(n)
 	case errors.Is(err, dc.NoSpace):
 		s.full.set(n, fullFor)
+		s.wasFull.set(n, wasFullFor)
+		s.failures.Add(1)
 		s.failed.clear(n)
 	default:
 		s.add(n)
@@ -93,10 +105,12 @@ func (d *Data) nodes() []dc.NodeID {
 	return d.c.cfg.Directory.Replicas(g)
 }
 
-// candidates orders the nodes for a new block: this one, then the others in random order, then suspects, then those that had no room a moment ago. Of equals, those
-// come first that fail together least.
-func (d *Data) candidates() []dc.NodeID {
-	nodes := slices.Clone(d.nodes())
+// candidates orders this node's peers for a new block: this one, then the others in random order, then suspects, then
+// those that had no room a moment ago. Of equals, those come first that fail together least.
+func (d *Data) candidates() []dc.NodeID { return d.order(d.placement().peers) }
+
+func (d *Data) order(peers []dc.NodeID) []dc.NodeID {
+	nodes := slices.Clone(peers)
 	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 	class := make(map[dc.NodeID]int, len(nodes))
 	for _, n := range nodes {
@@ -195,7 +209,8 @@ func persist(ctx context.Context, attempt func(context.Context) error) error {
 // place asks each node once at most to store a block.
 func (d *Data) place(ctx context.Context, b *newBlock) (file.Location, error) {
 	const op = "block.write"
-	id, nodes := b.id, d.candidates()
+	placement := d.placement()
+	id, nodes, spare := b.id, d.order(placement.peers), placement.spare
 	enough, want := min(enoughNodes, len(nodes)), min(replicas, len(nodes))
 	if enough == 0 {
 		return file.Location{}, dc.Errorf(dc.Unavailable, op, id.String(), "no node with a block store is known")
@@ -245,6 +260,9 @@ func (d *Data) place(ctx context.Context, b *newBlock) (file.Location, error) {
 				break
 			}
 			errs = append(errs, o.err)
+			if len(nodes) == 0 {
+				nodes, spare = spare, nil
+			}
 			if len(nodes) > 0 {
 				next()
 			}

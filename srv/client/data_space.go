@@ -59,9 +59,18 @@ func (d *Data) usage(ctx context.Context) (sum file.Space) {
 
 const maxSpaceAsked = 32 // nodes; of more, a sample is asked
 
+// spaceSample chooses the same nodes each time, so that statfs does not connect to every node in turn. They are not
+// this node's peers, which fill faster than the others when it writes much.
+func (d *Data) spaceSample(nodes []dc.NodeID) []dc.NodeID {
+	if len(nodes) <= maxSpaceAsked {
+		return nodes
+	}
+	return byAffinity(d.c.Node(), nodes)[len(nodes)-maxSpaceAsked:]
+}
+
 func (d *Data) freeBytes(ctx context.Context) int64 {
-	nodes := d.candidates()
-	asked := nodes[:min(len(nodes), maxSpaceAsked)]
+	nodes := d.nodes()
+	asked := d.spaceSample(nodes)
 	answers := make(chan int64, len(asked))
 	var wg sync.WaitGroup
 	for _, n := range asked {
