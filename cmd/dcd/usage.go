@@ -27,7 +27,7 @@ flags of run:
   --compare-every TIME   how often replicas are scrubbed and, if changed, compared (default 1h; negative: never)
   --scrub-every TIME     how often every block is read and verified (default 168h; negative: never)
   --snapshot-rate SIZE   bytes per second for sending Raft snapshots, and for receiving them (default 32M)
-  --repair-rate SIZE     bytes per second for repairing and rebalancing blocks (default 32M)
+  --repair-rate SIZE     bytes per second and node for repairing and rebalancing blocks (default 32M)
   --verbose              log every request
 
 Every flag can also be set in the environment: --listen as DCD_LISTEN, and so on.

@@ -260,9 +260,7 @@ func addCare(sum, c *dcpb.DataCareReply) {
 	sum.CountedMs, sum.Wanted = min(sum.CountedMs, c.CountedMs), max(sum.Wanted, c.Wanted)
 	sum.Doing, sum.LastError = cmp.Or(sum.Doing, c.Doing), cmp.Or(sum.LastError, c.LastError)
 	sum.LostBlocks = append(sum.LostBlocks, c.LostBlocks...)
-	if c.RateLimit > 0 {
-		sum.RateLimit += c.RateLimit
-	}
+	sum.RateLimit = max(sum.RateLimit, c.RateLimit) // of one node, which the groups share
 	for _, n := range c.Copies {
 		i, found := slices.BinarySearchFunc(sum.Copies, n, func(a, b *dcpb.DataCopies) int { return cmp.Compare(a.Copies, b.Copies) })
 		if found {

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"bytes"
 	"context"
 	"slices"
 
@@ -246,6 +247,37 @@ func (d *Data) HeldBlocks(ctx context.Context, ids []file.BlockID) ([]file.Hold,
 		}
 	}
 	return all, nil
+}
+
+// StoredBlocks calls page, one call at a time, with blocks that the groups say this node should have. It leaves out
+// those of a group that fails or cannot list them, so only [Data.HeldBlocks] can tell that a block is not needed.
+func (d *Data) StoredBlocks(ctx context.Context, page func([]file.BlockID)) {
+	ctx = dc.WithPrincipal(ctx, dc.System(d.c.Node()))
+	if _, err := d.first().state(ctx, false); err != nil { // it tells how many groups there are
+		return
+	}
+	for i := range d.places.count() {
+		for after := []byte(nil); ; {
+			var out *dcpb.DataStoredReply
+			err := d.groups[i].query(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (err error) {
+				out, err = s.Stored(ctx, &dcpb.DataStoredRequest{Header: h, After: after})
+				return err
+			})
+			if err != nil {
+				break
+			}
+			ids := make([]file.BlockID, 0, len(out.Blocks))
+			for _, raw := range out.Blocks {
+				if id, err := file.ParseBlockID(raw); err == nil {
+					ids = append(ids, id)
+				}
+			}
+			if page(ids); bytes.Compare(out.Next, after) <= 0 {
+				break
+			}
+			after = out.Next
+		}
+	}
 }
 
 // byCaution orders what groups say of a copy; the last counts. One group's order to delete it does not keep another from naming it.

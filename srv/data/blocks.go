@@ -142,6 +142,37 @@ type Holder interface {
 	HeldBlocks(ctx context.Context, ids []file.BlockID) ([]file.Hold, error)
 }
 
+// A Lister is a [Holder] that can also list blocks that this node should have. client.Data is one.
+type Lister interface {
+	// StoredBlocks calls page, one call at a time, with blocks that this node should have. It may leave any out.
+	StoredBlocks(ctx context.Context, page func([]file.BlockID))
+}
+
+// inQuestion gives the blocks of the store that no group lists for this node. Only those must be shown to every group.
+// A list that is old or incomplete deletes nothing: it keeps a block until the next scan, or has it asked about.
+func (b *Blocks) inQuestion(ctx context.Context, h Holder) []file.BlockID {
+	all := b.store.Blocks()
+	lister, ok := h.(Lister)
+	if !ok || len(all) <= collectPage {
+		return all
+	}
+	listed := make([]bool, len(all))
+	lister.StoredBlocks(ctx, func(ids []file.BlockID) {
+		for _, id := range ids {
+			if i, found := slices.BinarySearchFunc(all, id, file.BlockID.Compare); found {
+				listed[i] = true
+			}
+		}
+	})
+	var rest []file.BlockID
+	for i, id := range all {
+		if !listed[i] {
+			rest = append(rest, id)
+		}
+	}
+	return rest
+}
+
 // CollectOrphans goes through the store once and deletes the blocks that are older than age and referenced by no file (what a writer that died
 // left), and surplus copies of whatever age (what a deletion missed while this node was away, or was placed elsewhere meanwhile). No answer means no
 // deletion. It returns how many it deleted. Run it every hour or so, with file.OrphanAge.
@@ -171,7 +202,7 @@ func (b *Blocks) CollectOrphans(ctx context.Context, h Holder, age time.Duration
 		}
 		return false
 	}
-	for page := range slices.Chunk(b.store.Blocks(), collectPage) {
+	for page := range slices.Chunk(b.inQuestion(ctx, h), collectPage) {
 		asked := time.Now()
 		holds, err := h.HeldBlocks(ctx, page)
 		if err != nil {

@@ -29,6 +29,9 @@ type Member struct {
 	Drain      bool
 	Removed    bool
 	Zone, Rack string
+	// Store is what the node's heartbeats report, if HasStore. Otherwise the node is asked.
+	Store    file.Store
+	HasStore bool
 }
 
 // open tells whether the node may take blocks.
@@ -37,11 +40,18 @@ func (m Member) open() bool { return m.Up && !m.Drain && !m.Removed }
 // gone tells whether what the node holds counts no more.
 func (m Member) gone() bool { return m.Dead || m.Removed }
 
-// CareConfig says how blocks are cared for. Without Stores and Members they are not.
+// leaving tells whether the node's blocks are to be copied elsewhere.
+func (m Member) leaving() bool { return m.gone() || m.Drain }
+
+// CareConfig says how blocks are cared for. Without Stores, and Members or Watch, they are not.
 type CareConfig struct {
 	Stores  Stores
 	Members func(ctx context.Context) ([]Member, error)
-	// Rate is how many bytes a second copies may take. 0: 32 MiB; less than 0: no limit.
+	// Watch, if set, is used instead of Members. Each leader calls it once, and the result repeatedly. That gives all
+	// members the first time, and then those that have changed.
+	Watch func() func(ctx context.Context) ([]Member, error)
+	// Rate is how many bytes of copies a node may send in a second, and how many it may receive, for all groups
+	// together. 0: 32 MiB; less than 0: no limit.
 	Rate int64
 	// Allowed says why blocks may not be relocated yet; see node's features. Optional.
 	Allowed func() error
@@ -56,15 +66,13 @@ const (
 	retryFirst   = 2 * time.Second // after attempts that failed
 	retryMost    = time.Minute
 	maxNoted     = 65536 // reported blocks waiting to be looked at; of more, a round takes care
-	membersFresh = 2 * time.Second
-	maxQueued    = 65536 // tasks; what does not fit the next round finds again
+	maxQueued    = 65536 // blocks of one class; walks wait for room, and the next scan finds what else does not fit
 	maxLostNamed = 16
 	countFresh   = 30 * time.Second
 	rateOver     = 10 * time.Second
 	balanceEvery = 30
 	hearWithin   = 15 * time.Second // after it began, a leader expects nodes to be heard from
 	lookTimeout  = 5 * time.Second
-	careBatches  = 4 // copied at the same time
 	classes      = 6
 	classLast    = 0 // one copy is left
 	classFew     = 1
@@ -74,43 +82,49 @@ const (
 	classBalance = 5
 	scanPage     = 512
 	scanBetween  = 5 * time.Millisecond // between pages, so that a round is no burden
+	// scanRest, for each block that a scan has counted, is the pause before the next: about three times what it took.
+	scanRest = 50 * time.Microsecond
 )
 
-// care is one term's care for the blocks of a group. Only run's goroutine changes what is not under mu.
+// care is one term's replication manager for the blocks of a group. See [care.run] for its goroutines.
 type care struct {
 	cfg   CareConfig
 	log   *slog.Logger
 	r     replica.Replica
 	began time.Time
-	kick  chan struct{}
-	queue [classes][]task
+	index blockIndex
+	view  atomic.Pointer[memberView] // for readers without mu
 	// groups is how many there are, as of the last page. Each balances its own blocks, as if it had that part of every store.
 	groups atomic.Uint32
 
-	members   map[dc.NodeID]Member
-	spaces    map[dc.NodeID]*space
-	looked    time.Time
-	due       bool
-	dueAt     time.Time // of the next round, at the latest
-	retry     time.Duration
-	ticks     int
-	balancing bool
-	balanceAt file.BlockID // where the search for blocks to move goes on
-	passed    time.Time    // when everything let through so far has passed the throttle
+	wakeChecker, wakeFinder, wakeScanner, wakeWorker chan struct{}
 
-	mu     sync.Mutex
-	known  map[dc.NodeID]Member                // members, for status
-	holds  map[dc.NodeID]int64                 // bytes that nodes should hold by the last round and what was moved since
-	noted  map[file.BlockID]map[dc.NodeID]bool // reported: to be looked at, with the nodes whose copies are in doubt
-	bad    map[file.BadCopy]bool               // found to be bad by reading, and not put right yet; in a round: whether it was met
-	status counts
-}
+	polled    map[dc.NodeID]bool // nodes that are asked for their space; only watch uses it
+	balanceAt file.BlockID       // where the search for blocks to move goes on; only scan uses it
+	balancing atomic.Bool
 
-// space is what is known of a node's store, and what is on the way to it.
-type space struct {
-	file.Store
-	known  bool
-	coming int64 // bytes
+	// mu also covers planning, which does no I/O.
+	mu         sync.Mutex
+	members    map[dc.NodeID]Member // those of view
+	nodes      map[dc.NodeID]*nodeState
+	targets    *targetList
+	avoidUntil time.Time // the latest of any node
+	entries    map[file.BlockID]*entry
+	queue      [classes]classQueue
+	batches    int // under way
+	walks      []*walk
+	retries    map[file.BlockID]bool // to be looked at again at retryAt
+	retryAt    time.Time
+	retry      time.Duration
+	dueAt      time.Time // of the next scan
+	restUntil  time.Time // no scan starts earlier
+	scanning   bool
+	recount    bool                                // blocks were moved during the last scan
+	checking   bool                                // a page of noted blocks is being looked at
+	holds      map[dc.NodeID]int64                 // bytes that nodes should hold by the last round and what was moved since
+	noted      map[file.BlockID]map[dc.NodeID]bool // reported: to be looked at, with the nodes whose copies are in doubt
+	bad        map[file.BadCopy]bool               // found to be bad by reading, and not put right yet; in a round: whether it was met
+	status     counts
 }
 
 // counts is what status tells.
@@ -122,15 +136,12 @@ type counts struct {
 	wanted           int
 	counted          time.Time
 	countTook        time.Duration
-	queued           uint64
-	queuedBytes      uint64
-	moving           uint64
 	done, failed     uint64
 	doneBytes        uint64
 	recent           [2]uint64 // bytes in the window before and in this one
 	recentAt         time.Time
 	busyFrom, busyAt time.Time // copying, without a pause of a window
-	doing, lastErr   string
+	lastErr          string
 }
 
 func newCare(cfg CareConfig, r replica.Replica, log *slog.Logger) *care {
@@ -143,10 +154,22 @@ func newCare(cfg CareConfig, r replica.Replica, log *slog.Logger) *care {
 	if cfg.Allowed == nil {
 		cfg.Allowed = func() error { return nil }
 	}
-	return &care{
-		cfg: cfg, r: r, began: time.Now(), log: log.With("group", r.Group().String()), kick: make(chan struct{}, 1), due: true, dueAt: time.Now().Add(roundEvery),
-		members: map[dc.NodeID]Member{}, spaces: map[dc.NodeID]*space{}, noted: map[file.BlockID]map[dc.NodeID]bool{}, bad: map[file.BadCopy]bool{},
+	c := &care{
+		cfg: cfg, r: r, began: time.Now(), log: log.With("group", r.Group().String()),
+		wakeChecker: make(chan struct{}, 1), wakeFinder: make(chan struct{}, 1),
+		wakeScanner: make(chan struct{}, 1), wakeWorker: make(chan struct{}, 1),
+		polled: map[dc.NodeID]bool{}, nodes: map[dc.NodeID]*nodeState{}, entries: map[file.BlockID]*entry{},
+		retries: map[file.BlockID]bool{}, noted: map[file.BlockID]map[dc.NodeID]bool{}, bad: map[file.BadCopy]bool{},
 		retry: retryFirst, status: counts{copies: map[int]uint64{}, recentAt: time.Now()},
+	}
+	c.view.Store(&memberView{})
+	return c
+}
+
+func wake(ch chan<- struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
 	}
 }
 
@@ -154,8 +177,13 @@ func newCare(cfg CareConfig, r replica.Replica, log *slog.Logger) *care {
 func (c *care) note(id file.BlockID, node dc.NodeID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.noteLocked(id, node)
+}
+
+func (c *care) noteLocked(id file.BlockID, node dc.NodeID) {
 	if c.noted[id] == nil {
 		if len(c.noted) >= maxNoted {
+			c.dueAfterLocked(0)
 			return
 		}
 		c.noted[id] = map[dc.NodeID]bool{}
@@ -163,151 +191,97 @@ func (c *care) note(id file.BlockID, node dc.NodeID) {
 	if node != 0 {
 		c.noted[id][node] = true
 	}
-	select {
-	case c.kick <- struct{}{}:
-	default:
-	}
+	wake(c.wakeChecker)
 }
 
 // recheck has a round begin soon.
-func (c *care) recheck() {
-	c.mu.Lock()
-	c.dueAt = time.Time{}
-	c.mu.Unlock()
+func (c *care) recheck() { c.dueAfter(0) }
+
+// run cares until ctx ends. Nothing that finds work waits for the copies, and the copies wait for no scan:
+//
+//   - watch follows the members and their free space.
+//   - buildIndex reads which node has which blocks.
+//   - find queues the blocks of nodes that are gone or draining, by the index.
+//   - checkNoted queues blocks that were reported, and those whose copy failed.
+//   - scan counts all blocks, queues what the others have missed, and balances.
+//   - work copies what is queued.
+func (c *care) run(ctx context.Context) {
+	var all sync.WaitGroup
+	defer all.Wait()
+	listed := make(chan struct{})
+	all.Go(func() { c.watch(ctx, listed) })
+	all.Go(func() { c.buildIndex(ctx) })
 	select {
-	case c.kick <- struct{}{}:
-	default:
+	case <-ctx.Done():
+		return
+	case <-listed:
 	}
+	all.Go(func() { c.find(ctx) })
+	all.Go(func() { c.checkNoted(ctx) })
+	all.Go(func() { c.scan(ctx) })
+	c.work(ctx)
 }
 
-// run cares until ctx ends. It works off what is queued in waves, so that what is more urgent comes in between.
-func (c *care) run(ctx context.Context) {
+// scan makes a round when one is due, and balances when nothing else is to be done. A change of members makes the next
+// round due, but never restarts one.
+func (c *care) scan(ctx context.Context) {
 	tick := time.NewTicker(c.cfg.Every)
 	defer tick.Stop()
-	for ctx.Err() == nil {
-		if err := c.look(ctx); err != nil {
-			c.say("cannot list the nodes: " + err.Error())
-		} else if c.step(ctx) {
-			continue
+	for ticks := 0; ctx.Err() == nil; {
+		c.mu.Lock()
+		now, idle := time.Now(), len(c.entries) == 0 && len(c.walks) == 0
+		due := (!now.Before(c.dueAt) || c.recount && idle) && !now.Before(c.restUntil)
+		idle = idle && !c.recount
+		c.mu.Unlock()
+		switch {
+		case due:
+			if c.round(ctx) == nil {
+				continue
+			}
+			pause(ctx, c.cfg.Every)
+		case idle && (ticks >= balanceEvery || c.balancing.Load()):
+			if c.balance(ctx) {
+				continue
+			}
+			ticks = 0
 		}
 		select {
 		case <-ctx.Done():
 		case <-tick.C:
-			c.ticks++
-		case <-c.kick:
+			ticks++
+		case <-c.wakeScanner:
 		}
 	}
-}
-
-// step does the most urgent thing; false if there is nothing to do now.
-func (c *care) step(ctx context.Context) bool {
-	if c.takeNoted(ctx) {
-		return true
-	}
-	c.mu.Lock()
-	now := time.Now()
-	round := c.due || now.After(c.dueAt)
-	c.mu.Unlock()
-	switch {
-	case round && c.queuedTasks() == 0 || c.due:
-		return c.round(ctx) == nil
-	case c.queuedTasks() > 0:
-		c.work(ctx)
-		return true
-	case c.ticks >= balanceEvery || c.balancing:
-		c.ticks = 0
-		return c.balance(ctx)
-	}
-	c.doing("")
-	return false
-}
-
-// look asks who is there. What has changed makes a round due.
-func (c *care) look(ctx context.Context) error {
-	if time.Since(c.looked) < min(membersFresh, c.cfg.Every) {
-		return nil
-	}
-	attempt, cancel := context.WithTimeout(ctx, lookTimeout)
-	defer cancel()
-	members, err := c.cfg.Members(attempt)
-	if err != nil {
-		return err
-	}
-	now := make(map[dc.NodeID]Member, len(members))
-	changed := len(members) != len(c.members)
-	for _, m := range members {
-		now[m.Node] = m
-		changed = changed || c.members[m.Node] != m
-	}
-	c.mu.Lock()
-	c.members, c.known = now, now
-	c.mu.Unlock()
-	if changed {
-		c.due, c.retry = true, retryFirst
-		for i := range c.queue {
-			c.queue[i] = nil
-		}
-	}
-	c.lookSpaces(ctx)
-	c.looked = time.Now()
-	return nil
-}
-
-// lookSpaces asks the nodes that are up how much room they have.
-func (c *care) lookSpaces(ctx context.Context) {
-	var wg sync.WaitGroup
-	var mu sync.Mutex
-	found := map[dc.NodeID]*space{}
-	for id, m := range c.members {
-		if !m.Up || m.Removed {
-			continue
-		}
-		wg.Go(func() {
-			st, err := c.cfg.Stores.StoreSpace(ctx, id)
-			mu.Lock()
-			defer mu.Unlock()
-			found[id] = &space{Store: st, known: err == nil}
-		})
-	}
-	wg.Wait()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for id, now := range found {
-		// A node that did not answer was no place for copies, though it may never have counted as down.
-		if was := c.spaces[id]; was != nil && !was.known && now.known {
-			c.dueAt = time.Time{}
-		}
-	}
-	c.spaces = found
-}
-
-func (c *care) queuedTasks() int {
-	n := 0
-	for _, q := range c.queue {
-		n += len(q)
-	}
-	return n
 }
 
 // say notes an error for status, and logs it when it is a new one.
 func (c *care) say(text string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.sayLocked(text)
+}
+
+func (c *care) sayLocked(text string) {
 	if text != "" && text != c.status.lastErr {
 		c.log.Info("block replication failed", "err", text)
 	}
 	c.status.lastErr = text
 }
 
-func (c *care) doing(what string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.status.doing = what
-	c.status.queued, c.status.queuedBytes = 0, 0
-	for _, q := range c.queue {
-		c.status.queued += uint64(len(q))
-		for _, t := range q {
-			c.status.queuedBytes += uint64(t.bytes)
+var doings = [classes]string{"repairing", "repairing", "repairing", "draining", "tidying", "balancing"}
+
+// doingLocked names the most urgent work for status.
+func (c *care) doingLocked() string {
+	for class, q := range c.queue {
+		if q.blocks+q.running > 0 {
+			return doings[class]
 		}
 	}
+	switch {
+	case c.scanning || c.checking || len(c.walks)+len(c.noted) > 0 || c.recount && time.Now().After(c.restUntil):
+		return "counting"
+	case c.balancing.Load():
+		return doings[classBalance]
+	}
+	return ""
 }

@@ -25,41 +25,60 @@ const (
 // balance queues blocks of the fullest node for the emptiest. It goes by what the rows say, kept up to date move by move: what the stores say lags behind, and less
 // than that would have moved. It tells whether there is something to do.
 func (c *care) balance(ctx context.Context) bool {
+	c.mu.Lock()
 	full, empty, mean, ok := c.extremes()
-	spread := c.share(full) - c.share(empty)
-	if !ok || spread < balanceEnd || !c.balancing && spread < balanceBegin || c.cfg.Allowed() != nil {
-		c.balancing = false
-		c.doing("")
+	spread, began := c.share(full)-c.share(empty), c.balancing.Load()
+	if !ok || spread < balanceEnd || !began && spread < balanceBegin || c.cfg.Allowed() != nil {
+		c.mu.Unlock()
+		c.balancing.Store(false)
 		return false
 	}
-	c.mu.Lock()
-	old := time.Since(c.status.counted) > countForBalance
-	c.mu.Unlock()
-	if !c.balancing && old {
-		c.due, c.ticks = true, balanceEvery
-		return true
+	if !began && time.Since(c.status.counted) > countForBalance {
+		c.dueAfterLocked(0)
+		resting := time.Now().Before(c.restUntil)
+		c.mu.Unlock()
+		return !resting
 	}
-	if !c.balancing {
-		c.log.Info("blocks move from the fullest node to the emptiest", "from", full.String(), "to", empty.String())
-	}
-	c.balancing = true
 	// What brings one of the two to the mean of all, at most: nothing moves that would have to move back.
 	part := min(c.share(full)-mean, mean-c.share(empty))
-	room := int64(part * float64(min(c.spaces[full].Used+c.spaces[full].Free, c.spaces[empty].Used+c.spaces[empty].Free)) / c.parts())
-	left := min(room, balanceMost)
+	capacity := min(c.nodes[full].Used+c.nodes[full].Free, c.nodes[empty].Used+c.nodes[empty].Free)
+	room := int64(part * float64(capacity) / c.parts())
+	c.mu.Unlock()
+	if !began {
+		c.log.Info("blocks move from the fullest node to the emptiest", "from", full.String(), "to", empty.String())
+	}
+	c.balancing.Store(true)
+	queued, err := c.queueShifts(ctx, full, empty, min(room, balanceMost))
+	if err != nil || queued == 0 && c.balanceAt.IsZero() { // nothing fits in the whole of them: another time
+		c.balancing.Store(false)
+		return false
+	}
+	return queued == 0 // otherwise it goes on when they have moved
+}
+
+// queueShifts queues blocks of up to left bytes in all to move from one node to another, and tells how many.
+func (c *care) queueShifts(ctx context.Context, from, to dc.NodeID, left int64) (queued int, err error) {
 	for range balancePages {
-		page, err := c.page(ctx, c.members, c.balanceAt, nil, scanPage)
-		if err != nil {
-			return false
-		}
-		for _, h := range page {
-			c.balanceAt = h.Block
-			if t, ok := c.shift(h, full, empty); ok && left >= int64(t.bytes) { // a block more than that would only change places
-				left -= int64(t.bytes)
-				c.queue[classBalance] = append(c.queue[classBalance], t)
+		ids, _ := c.index.list(from, c.balanceAt, scanPage)
+		var page []held
+		if len(ids) > 0 {
+			c.balanceAt = ids[len(ids)-1]
+			if page, err = c.inspect(ctx, c.view.Load().members, ids); err != nil {
+				return queued, err
 			}
 		}
-		if len(page) < scanPage {
+		c.mu.Lock()
+		for _, h := range page {
+			h.shiftFrom, h.shiftTo = from, to
+			// A block more than that would only change places.
+			if t, ok := c.planNow(h); ok && left >= int64(t.bytes) && c.entries[h.Block] == nil {
+				left -= int64(t.bytes)
+				queued++
+				c.pushLocked(&entry{held: h, class: classBalance}, t)
+			}
+		}
+		c.mu.Unlock()
+		if len(ids) < scanPage {
 			c.balanceAt = file.BlockID{}
 			break
 		}
@@ -67,22 +86,15 @@ func (c *care) balance(ctx context.Context) bool {
 			break
 		}
 	}
-	if c.queuedTasks() == 0 {
-		c.balancing = !c.balanceAt.IsZero() // nothing fits in the whole of them: another time
-		c.doing("")
-		return c.balancing
-	}
-	return true
+	return queued, nil
 }
 
-// share is how much of what a node can hold is taken by blocks that it should hold, from 0 to 1.
+// share is how much of what a node can hold is taken by blocks that it should hold, from 0 to 1. c.mu must be held.
 func (c *care) share(n dc.NodeID) float64 {
-	s := c.spaces[n]
+	s := c.nodes[n]
 	if s == nil || s.Used+s.Free <= 0 {
 		return 1
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
 	return float64(c.holds[n]) * c.parts() / float64(s.Used+s.Free)
 }
 
@@ -92,7 +104,7 @@ func (c *care) parts() float64 { return float64(max(c.groups.Load(), 1)) }
 func (c *care) extremes() (full, empty dc.NodeID, mean float64, ok bool) {
 	n := 0
 	for id, m := range c.members {
-		if s := c.spaces[id]; !m.open() || s == nil || !s.known {
+		if s := c.nodes[id]; !m.open() || s == nil || !s.known {
 			continue
 		}
 		n++
@@ -110,7 +122,7 @@ func (c *care) extremes() (full, empty dc.NodeID, mean float64, ok bool) {
 // shift plans the move of a whole block's copy from one node to another, if that makes nothing worse.
 func (c *care) shift(h held, from, to dc.NodeID) (task, bool) {
 	i := slices.Index(h.Nodes, from)
-	if i < 0 || slices.Contains(h.Nodes, to) || slices.Contains(h.pending, to) || len(h.up) != len(h.Nodes) || !c.room(to, h.Bytes) {
+	if i < 0 || slices.Contains(h.Nodes, to) || len(h.up) != len(h.Nodes) || !c.accepts(h, to, time.Now()) {
 		return task{}, false
 	}
 	rest := drop(h.Nodes, from)

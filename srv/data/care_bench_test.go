@@ -72,12 +72,12 @@ func BenchmarkRound(b *testing.B) {
 	c := newCare(CareConfig{Stores: allThere{}, Members: func(context.Context) ([]Member, error) {
 		return []Member{{Node: 1, Up: true}, {Node: 2, Up: true}, {Node: 3, Up: true}, {Node: 4, Up: true}}, nil
 	}}, m, slog.New(slog.DiscardHandler))
-	if err := c.look(b.Context()); err != nil {
+	if err := c.look(b.Context(), c.cfg.Members); err != nil {
 		b.Fatal(err)
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		if err := c.round(b.Context()); err != nil || c.status.blocks != blocks || c.queuedTasks() != 0 {
+		if err := c.round(b.Context()); err != nil || c.status.blocks != blocks || len(c.entries) != 0 {
 			b.Fatal(c.status.blocks, err)
 		}
 	}

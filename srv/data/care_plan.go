@@ -4,9 +4,10 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -32,42 +33,51 @@ type held struct {
 	data.Holding
 	up      []dc.NodeID // nodes that are up and have it
 	bad     []dc.NodeID // nodes that are up and have not, or not as it should be
-	pending []dc.NodeID // nodes that have yet to delete a copy
 	unasked error       // why a node that is up has not said whether it has it
 	deleted bool        // while its nodes were asked: what they said means nothing
+
+	excluded           []dc.NodeID // nodes that have yet to delete a copy, or have just failed to fetch one
+	batched            []dc.NodeID // targets of batches that the block could join
+	shiftFrom, shiftTo dc.NodeID   // set if the block is to move for balance
 }
 
 // round goes through all blocks, counts them, and queues what they need.
 func (c *care) round(ctx context.Context) error {
-	c.doing("counting")
 	c.mu.Lock()
-	c.due, c.dueAt = false, time.Now().Add(roundEvery)
+	c.scanning, c.recount, c.dueAt = true, false, time.Now().Add(roundEvery)
 	c.mu.Unlock()
-	for i := range c.queue {
-		c.queue[i] = nil
-	}
 	n, began := counts{copies: map[int]uint64{}, wanted: c.wanted()}, time.Now()
+	defer func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.scanning, c.restUntil = false, time.Now().Add(min(time.Duration(n.blocks)*scanRest, roundEvery))
+	}()
 	holds, doubt := map[dc.NodeID]int64{}, false
 	var unasked error
 	c.unmet()
 	for from := (file.BlockID{}); ; {
-		page, err := c.page(ctx, c.members, from, nil, scanPage)
+		members := c.view.Load().members
+		page, err := c.rows(from, nil, scanPage)
+		if err == nil {
+			c.ask(ctx, members, page, began)
+			err = cmp.Or(c.markDeleted(page), ctx.Err())
+		}
 		if err != nil {
-			c.mu.Lock()
-			c.dueAt = time.Time{}
-			c.mu.Unlock()
+			c.dueAfter(0)
 			c.say("cannot count the blocks: " + err.Error())
 			return err
 		}
+		c.mu.Lock()
 		for _, h := range page {
 			from = h.Block
 			c.count(&n, h)
-			doubt, unasked = doubt || inDoubt(c.members, h), cmp.Or(unasked, h.unasked)
+			doubt, unasked = doubt || inDoubt(members, h), cmp.Or(unasked, h.unasked)
 			for _, node := range h.Nodes {
 				holds[node] += int64(h.Bytes)
 			}
 			c.enqueue(h)
 		}
+		c.mu.Unlock()
 		if len(page) < scanPage {
 			break
 		}
@@ -77,13 +87,13 @@ func (c *care) round(ctx context.Context) error {
 	}
 	if doubt && began.Sub(c.began) < hearWithin { // nobody is to be alarmed by nodes that were only starting when members were looked at
 		c.dueAfter(retryFirst)
-	} else {
-		c.publish(n, holds, time.Since(began))
-		if unasked != nil {
-			c.say(unasked.Error())
-		}
+		return nil
 	}
-	c.doing("")
+	c.publish(n, holds, time.Since(began))
+	if unasked != nil { // the node may answer again without ever having counted as down
+		c.say(unasked.Error())
+		c.dueAfter(retryFirst)
+	}
 	return nil
 }
 
@@ -102,20 +112,21 @@ func (c *care) publish(n counts, holds map[dc.NodeID]int64, took time.Duration) 
 }
 
 // wanted is how many copies a block should have: three, or as many as there are nodes that are to stay.
-func (c *care) wanted() int {
-	n := 0
-	for _, m := range c.members {
-		if !m.gone() && !m.Drain {
-			n++
-		}
-	}
-	return min(n, file.Replicas)
-}
+func (c *care) wanted() int { return min(c.view.Load().staying, file.Replicas) }
 
 // page reads blocks, up to limit of those after from or those of ids, and asks the nodes that are up for them.
 func (c *care) page(ctx context.Context, members map[dc.NodeID]Member, from file.BlockID, ids []file.BlockID, limit int) ([]held, error) {
-	var page []held
-	err := c.r.Local(func(rd storage.Reader) error {
+	page, err := c.rows(from, ids, limit)
+	if err != nil {
+		return nil, err
+	}
+	c.ask(ctx, members, page, time.Now())
+	return page, cmp.Or(c.markDeleted(page), ctx.Err())
+}
+
+// rows reads the rows of ids or, if that is nil, up to limit rows after from.
+func (c *care) rows(from file.BlockID, ids []file.BlockID, limit int) (page []held, err error) {
+	err = c.r.Local(func(rd storage.Reader) error {
 		c.groups.Store(data.LoadShare(rd).GetGroups())
 		var all []data.Holding
 		if ids == nil {
@@ -126,23 +137,23 @@ func (c *care) page(ctx context.Context, members map[dc.NodeID]Member, from file
 				all = append(all, h)
 			}
 		}
-		for _, h := range all {
-			x := held{Holding: h}
-			if len(h.Nodes) != file.Replicas || slices.ContainsFunc(h.Nodes, func(n dc.NodeID) bool { return !members[n].open() }) {
-				for n := range members {
-					if data.AwaitsDeletion(rd, h.Block.Bytes(), n) {
-						x.pending = append(x.pending, n)
-					}
-				}
-			}
-			page = append(page, x)
+		page = make([]held, len(all))
+		for i, h := range all {
+			page[i].Holding = h
 		}
 		return nil
 	})
-	if err != nil {
-		return nil, err
-	}
+	return page, err
+}
+
+// silentFor is how long a node that let a question time out is not asked again, so that it does not delay every page.
+const silentFor = 10 * time.Second
+
+// ask has the nodes that are up say which blocks of a page they have, all at the same time. A node that has let a
+// question time out lately, and after since, is left out.
+func (c *care) ask(ctx context.Context, members map[dc.NodeID]Member, page []held, since time.Time) {
 	asked := map[dc.NodeID][]int{}
+	c.mu.Lock()
 	for i, h := range page {
 		for _, n := range h.Nodes {
 			_ = c.isBad(h.Block, n)
@@ -151,28 +162,53 @@ func (c *care) page(ctx context.Context, members map[dc.NodeID]Member, from file
 			}
 		}
 	}
+	c.mu.Unlock()
+	var all errgroup.Group
+	all.SetLimit(maxAsking)
 	for n, which := range asked {
-		blocks := make([]file.BlockID, len(which))
-		for i, at := range which {
-			blocks[i] = page[at].Block
-		}
-		sizes, err := c.cfg.Stores.HaveBlocks(ctx, n, blocks)
-		if err != nil {
-			err = fmt.Errorf("%s is up, but did not report its blocks: %w", cmp.Or(members[n].Name, n.String()), err)
-			for _, at := range which { // neither good nor bad
-				page[at].unasked = err
+		all.Go(func() error {
+			sizes, err := c.have(ctx, n, page, which, since)
+			if err != nil {
+				err = fmt.Errorf("%s is up, but did not report its blocks: %w", cmp.Or(members[n].Name, n.String()), err)
 			}
-			continue
-		}
-		for i, at := range which {
-			if h := &page[at]; int(sizes[i]) == h.Bytes && !c.isBad(h.Block, n) {
-				h.up = append(h.up, n)
-			} else {
-				h.bad = append(h.bad, n)
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			for i, at := range which {
+				switch h := &page[at]; {
+				case err != nil: // neither good nor bad
+					h.unasked = err
+				case int(sizes[i]) == h.Bytes && !c.isBad(h.Block, n):
+					h.up = append(h.up, n)
+				default:
+					h.bad = append(h.bad, n)
+				}
 			}
-		}
+			return nil
+		})
 	}
-	return page, cmp.Or(c.markDeleted(page), ctx.Err())
+	_ = all.Wait()
+}
+
+// have asks one node for the sizes of some blocks of a page.
+func (c *care) have(ctx context.Context, n dc.NodeID, page []held, which []int, since time.Time) ([]uint32, error) {
+	c.mu.Lock()
+	node, began := c.nodes[n], time.Now()
+	silent := node.silentAt.After(since) && began.Sub(node.silentAt) < silentFor
+	c.mu.Unlock()
+	if silent {
+		return nil, dc.Errorf(dc.Unavailable, "block.have", n.String(), "no answer a moment ago")
+	}
+	blocks := make([]file.BlockID, len(which))
+	for i, at := range which {
+		blocks[i] = page[at].Block
+	}
+	sizes, err := c.cfg.Stores.HaveBlocks(ctx, n, blocks)
+	if err != nil && time.Since(began) >= findTimeout/2 {
+		c.mu.Lock()
+		node.silentAt = time.Now()
+		c.mu.Unlock()
+	}
+	return sizes, err
 }
 
 // markDeleted looks again at the rows of blocks that some node has not: files are overwritten and removed while nodes are asked.
@@ -190,10 +226,8 @@ func (c *care) markDeleted(page []held) error {
 	})
 }
 
-// isBad tells whether a copy was read and found bad, and notes that it was met.
+// isBad tells whether a copy was read and found bad, and notes that it was met. c.mu must be held.
 func (c *care) isBad(id file.BlockID, n dc.NodeID) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
 	_, bad := c.bad[file.BadCopy{Block: id, Node: n}]
 	if bad {
 		c.bad[file.BadCopy{Block: id, Node: n}] = true
@@ -214,7 +248,7 @@ func (c *care) forgetUnmet() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for b, met := range c.bad {
-		if m := c.known[b.Node]; !met && m.Up {
+		if m := c.members[b.Node]; !met && m.Up {
 			delete(c.bad, b)
 		}
 	}
@@ -252,40 +286,16 @@ func (c *care) count(n *counts, h held) {
 	}
 }
 
-// enqueue plans what a block needs next.
-func (c *care) enqueue(h held) {
-	t, ok := c.plan(h)
-	if !ok {
-		// A node that has yet to delete a copy may be the only one that could take it.
-		if len(h.bad) > 0 || slices.ContainsFunc(h.pending, func(n dc.NodeID) bool { return c.members[n].open() }) {
-			c.dueAfter(retryMost)
-		}
-		return
-	}
-	if c.queuedTasks() >= maxQueued {
-		for last := classes - 1; ; last-- { // the least urgent makes room; the next round finds it again
-			if last <= t.class {
-				c.dueAfter(0)
-				return
-			}
-			if n := len(c.queue[last]); n > 0 {
-				c.queue[last] = c.queue[last][:n-1]
-				c.dueAfter(0)
-				break
-			}
-		}
-	}
-	if s := c.spaces[t.target]; s != nil {
-		s.coming += int64(t.bytes)
-	}
-	c.queue[t.class] = append(c.queue[t.class], t)
-}
-
 func (c *care) dueAfter(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.dueAfterLocked(d)
+}
+
+func (c *care) dueAfterLocked(d time.Duration) {
 	if at := time.Now().Add(d); at.Before(c.dueAt) {
 		c.dueAt = at
+		wake(c.wakeScanner)
 	}
 }
 
@@ -302,7 +312,7 @@ func (c *care) plan(h held) (task, bool) {
 		t.class = classLast
 	}
 	for _, n := range h.bad {
-		if m := c.members[n]; m.Drain || !c.room(n, h.Bytes) || slices.Contains(h.pending, n) {
+		if !c.accepts(h, n, time.Now()) {
 			continue
 		}
 		if t.target = n; len(keep) >= file.Replicas {
@@ -377,13 +387,13 @@ func drop(nodes []dc.NodeID, n dc.NodeID) []dc.NodeID {
 
 // room tells whether a node is known to have room for a block and all that is on the way to it.
 func (c *care) room(n dc.NodeID, bytes int) bool {
-	s := c.spaces[n]
+	s := c.nodes[n]
 	return s != nil && s.known && s.Free-s.coming > int64(bytes)+dc.MaxBlockBytes
 }
 
 // use is how full a node's store is, from 0 to 1, with what is on the way to it.
 func (c *care) use(n dc.NodeID) float64 {
-	s := c.spaces[n]
+	s := c.nodes[n]
 	if s == nil || s.Used+s.Free <= 0 {
 		return 1
 	}
@@ -402,32 +412,6 @@ func (c *care) shared(n dc.NodeID, others []dc.NodeID) (zones, racks int) {
 		}
 	}
 	return zones, racks
-}
-
-// target chooses a node to hold a block beside others, none of except: one that is open, has room and no deletion of it pending; that shares least with the others, and of
-// two of those, taken at random, the emptier.
-func (c *care) target(h held, others, except []dc.NodeID) (dc.NodeID, bool) {
-	var best []dc.NodeID
-	bestZones, bestRacks := 0, 0
-	for id, m := range c.members {
-		if !m.open() || slices.Contains(except, id) || slices.Contains(h.pending, id) || !c.room(id, h.Bytes) {
-			continue
-		}
-		zones, racks := c.shared(id, others)
-		if d := cmp.Or(cmp.Compare(zones, bestZones), cmp.Compare(racks, bestRacks)); len(best) == 0 || d < 0 {
-			best, bestZones, bestRacks = []dc.NodeID{id}, zones, racks
-		} else if d == 0 {
-			best = append(best, id)
-		}
-	}
-	if len(best) == 0 {
-		return 0, false
-	}
-	a, b := best[rand.IntN(len(best))], best[rand.IntN(len(best))]
-	if c.use(b) < c.use(a) {
-		a = b
-	}
-	return a, true
 }
 
 // worst is the node that can best be done without: that shares most, then the fullest.

@@ -41,6 +41,32 @@ func (s *Service) Locate(ctx context.Context, q *dcpb.DataLocateRequest) (*dcpb.
 	return out, err
 }
 
+// Stored lists a page of the blocks that the calling node should have, as far as the index knows them.
+func (s *Service) Stored(_ context.Context, q *dcpb.DataStoredRequest) (*dcpb.DataStoredReply, error) {
+	c, err := s.caring("list stored blocks", q.Header)
+	if err != nil {
+		return nil, err
+	}
+	var after file.BlockID
+	if len(q.After) > 0 {
+		if after, err = file.ParseBlockID(q.After); err != nil {
+			return nil, err
+		}
+	}
+	out := &dcpb.DataStoredReply{}
+	if c == nil {
+		return out, nil
+	}
+	ids, _ := c.index.list(rpc.Principal(q.Header).Node, after, dc.MaxScanPage)
+	for _, id := range ids {
+		out.Blocks = append(out.Blocks, id.Bytes())
+	}
+	if len(ids) == dc.MaxScanPage {
+		out.Next = out.Blocks[len(ids)-1]
+	}
+	return out, nil
+}
+
 // Bad takes reports of bad copies.
 func (s *Service) Bad(_ context.Context, q *dcpb.DataBadRequest) (*dcpb.DataBadReply, error) {
 	const op = "report block"
@@ -99,24 +125,10 @@ func (s *Service) thin(g dc.GroupID, blocks ...*dcpb.DataLocation) {
 }
 
 // enough is how many copies a block can have now.
-func (c *care) enough() int {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	n := 0
-	for _, m := range c.known {
-		if m.open() {
-			n++
-		}
-	}
-	return min(n, file.Replicas)
-}
+func (c *care) enough() int { return min(c.view.Load().open, file.Replicas) }
 
 // hasRemoved tells whether a node has been removed for ever.
-func (c *care) hasRemoved(n dc.NodeID) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.known[n].Removed
-}
+func (c *care) hasRemoved(n dc.NodeID) bool { return c.view.Load().members[n].Removed }
 
 // Care tells how blocks are.
 func (s *Service) Care(_ context.Context, q *dcpb.DataCareRequest) (*dcpb.DataCareReply, error) {
@@ -149,8 +161,13 @@ func (c *care) tell() *dcpb.DataCareReply {
 	defer c.mu.Unlock()
 	s := &c.status
 	out := &dcpb.DataCareReply{
-		Blocks: s.blocks, Bytes: s.bytes, Lost: s.lost, Short: s.short, Queued: s.queued, QueuedBytes: s.queuedBytes, Moving: s.moving, Rate: s.rate(),
-		Done: s.done, DoneBytes: s.doneBytes, Failed: s.failed, Doing: s.doing, LastError: s.lastErr, Wanted: uint64(s.wanted), RateLimit: c.cfg.Rate,
+		Blocks: s.blocks, Bytes: s.bytes, Lost: s.lost, Short: s.short, Rate: s.rate(),
+		Done: s.done, DoneBytes: s.doneBytes, Failed: s.failed, Doing: c.doingLocked(), LastError: s.lastErr,
+		Wanted: uint64(s.wanted), RateLimit: c.cfg.Rate,
+	}
+	for _, q := range c.queue {
+		out.Queued, out.QueuedBytes = out.Queued+uint64(q.blocks), out.QueuedBytes+uint64(q.bytes)
+		out.Moving += uint64(q.running)
 	}
 	if !s.counted.IsZero() {
 		out.CountedMs = s.counted.UnixMilli()
@@ -164,12 +181,12 @@ func (c *care) tell() *dcpb.DataCareReply {
 	for _, id := range s.lostBlocks {
 		out.LostBlocks = append(out.LostBlocks, id.String())
 	}
-	for id, m := range c.known {
+	for id, m := range c.members {
 		if m.Removed {
 			continue
 		}
 		st := &dcpb.DataStore{Node: uint64(id), Name: m.Name, State: m.state()}
-		if sp := c.spaces[id]; sp != nil && sp.known {
+		if sp := c.nodes[id]; sp != nil && sp.known {
 			st.Known, st.Used, st.Free, st.Blocks = true, sp.Used, sp.Free, sp.Blocks
 		}
 		out.Stores = append(out.Stores, st)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"time"
 
 	"missingos/srv/dc"
@@ -30,8 +29,14 @@ func (c *care) takeNoted(ctx context.Context) bool {
 		noted[id], ids = nodes, append(ids, id)
 		delete(c.noted, id)
 	}
+	c.checking = true
 	c.mu.Unlock()
-	page, err := c.page(ctx, c.members, file.BlockID{}, ids, scanPage)
+	defer func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.checking = false
+	}()
+	page, err := c.inspect(ctx, c.view.Load().members, ids)
 	if err != nil {
 		c.say("cannot check the reported blocks: " + err.Error())
 		c.dueAfter(0)
@@ -46,14 +51,19 @@ func (c *care) takeNoted(ctx context.Context) bool {
 			switch {
 			case err != nil: // it could not say: as bad as it was reported to be, until it is fetched anew or found good then
 				c.foundBad(h.Block, n)
-				c.dueAfter(c.retry)
+				c.dueAfter(retryFirst)
 			case each[0] != nil:
 				c.log.Warn("a copy of a block is bad", "block", h.Block.String(), "holder", n.String(), "err", each[0])
 				c.foundBad(h.Block, n)
 				h.up, h.bad = drop(h.up, n), append(h.bad, n)
 			}
 		}
+		c.mu.Lock()
 		c.enqueue(h)
+		if len(noted[h.Block]) > 0 && h.unasked != nil { // the report could not be checked
+			c.dueAfterLocked(silentFor)
+		}
+		c.mu.Unlock()
 	}
 	return true
 }
@@ -66,180 +76,194 @@ func (c *care) foundBad(id file.BlockID, n dc.NodeID) {
 	}
 }
 
-// A batch is what one node does at a time.
-type batch struct {
-	target  dc.NodeID
-	tasks   []task
-	bytes   int
-	refused bool // some block was not relocated, and still needs that
-}
+// An outcome is what became of a task.
+type outcome int
 
-// next takes a few batches of the most urgent class that has tasks, together what the rate lets through in a second, one block at least.
-func (c *care) next() []*batch {
-	for class := range c.queue {
-		q := c.queue[class]
-		if len(q) == 0 {
-			continue
-		}
-		var batches []*batch
-		total := 0
-		open := map[dc.NodeID]*batch{}
-		var rest []task
-		for i, t := range q {
-			if c.cfg.Rate > 0 && total > 0 && t.target != 0 && int64(total+t.bytes) > c.cfg.Rate {
-				rest = append(rest, q[i:]...)
-				break
-			}
-			b := open[t.target]
-			if b != nil && (len(b.tasks) == file.MaxFetch || b.bytes+t.bytes > file.MaxFetchBytes) {
-				b = nil
-			}
-			if b == nil {
-				if len(batches) == careBatches {
-					rest = append(rest, q[i:]...)
-					break
-				}
-				b = &batch{target: t.target}
-				open[t.target] = b
-				batches = append(batches, b)
-			}
-			b.tasks = append(b.tasks, t)
-			if t.target != 0 {
-				b.bytes += t.bytes
-				total += t.bytes
-			}
-		}
-		c.queue[class] = rest
-		return batches
-	}
-	return nil
-}
+const (
+	taskFailed    outcome = iota // it is tried again after a pause
+	taskDone                     // the copy is made and the row changed
+	taskOutdated                 // the block is not as it was found, and is looked at again
+	taskMisplaced                // its target cannot take it, but another node may
+)
 
-// work does one wave: a few batches at the same time, no faster than the rate.
-func (c *care) work(ctx context.Context) {
-	if c.throttled(ctx) != nil {
-		return
-	}
-	batches := c.next()
-	total, tasks := 0, 0
-	for _, b := range batches {
-		total += b.bytes
-		tasks += len(b.tasks)
-	}
-	c.doing(doings[batches[0].tasks[0].class])
-	c.mu.Lock()
-	c.status.moving = uint64(tasks)
-	if s := &c.status; time.Since(s.busyAt) > rateOver {
-		s.recent, s.recentAt, s.busyFrom = [2]uint64{}, time.Now(), time.Now()
-	}
-	c.mu.Unlock()
-	if c.cfg.Rate > 0 {
-		c.passed = time.Now().Add(time.Duration(float64(total) / float64(c.cfg.Rate) * float64(time.Second)))
-	}
-	var wg sync.WaitGroup
-	var mu sync.Mutex
-	failed := false
-	for _, b := range batches {
-		wg.Go(func() {
-			err := c.do(ctx, b)
-			mu.Lock()
-			defer mu.Unlock()
-			failed = failed || b.refused
-			if err != nil && ctx.Err() == nil {
-				failed = true
-				c.say(err.Error())
-			}
-		})
-	}
-	wg.Wait()
-	c.mu.Lock()
-	c.status.moving, c.status.busyAt = 0, time.Now()
-	c.mu.Unlock()
-	if failed {
-		c.dueAfter(c.retry)
-		c.retry = min(2*c.retry, retryMost)
-	} else if c.queuedTasks() == 0 {
-		c.retry = retryFirst
-	}
-}
-
-var doings = [classes]string{"repairing", "repairing", "repairing", "draining", "tidying", "balancing"}
-
-// throttled waits until what was let through has had its time.
-func (c *care) throttled(ctx context.Context) error {
-	if d := time.Until(c.passed); d > 0 {
-		pause(ctx, d)
-	}
-	return ctx.Err()
-}
+// maxExcluded is how many targets are tried for a block without a pause.
+const maxExcluded = 3
 
 // do has one node fetch blocks and then names it in their rows.
-func (c *care) do(ctx context.Context, b *batch) error {
+func (c *care) do(ctx context.Context, b *batch) {
+	outcomes := make([]outcome, len(b.tasks))
 	until := c.r.Clock() + file.RelocateWithin.Milliseconds()
-	each := make([]error, len(b.tasks))
-	if b.target != 0 {
-		if slices.ContainsFunc(b.tasks, func(t task) bool { return t.now != nil }) {
-			if err := c.cfg.Allowed(); err != nil { // before anything is copied in vain
-				return err
-			}
-		}
-		fetch := make([]file.Fetch, len(b.tasks))
-		for i, t := range b.tasks {
-			fetch[i] = file.Fetch{Block: t.block, Bytes: t.bytes, From: slices.DeleteFunc(slices.Clone(t.from), func(n dc.NodeID) bool { return n == b.target })}
-		}
-		var err error
-		if each, err = c.cfg.Stores.FetchBlocks(ctx, b.target, fetch); err != nil {
-			c.tally(nil, len(b.tasks))
-			return err
-		}
+	var failed int
+	live, err := c.confirm(ctx, b, outcomes)
+	if err == nil && b.target != 0 && len(live) > 0 {
+		all := len(live)
+		live, err = c.fetch(ctx, b, live, outcomes)
+		failed = all - len(live)
 	}
 	relocate := &command.DataRelocate{UntilMs: until}
-	var moved, done []task
-	var errs []error
-	for i, t := range b.tasks {
-		switch {
-		case each[i] != nil:
-			errs = append(errs, each[i])
-		case t.now == nil:
-			done = append(done, t)
-		default:
-			relocate.Moves = append(relocate.Moves, &command.DataMove{Block: t.block.Bytes(), Was: numbers(t.was), Now: numbers(t.now), Gone: numbers(t.gone)})
-			moved = append(moved, t)
+	var moved []int
+	for _, i := range live {
+		t := b.tasks[i]
+		if t.now == nil {
+			outcomes[i] = taskDone
+			continue
 		}
+		relocate.Moves = append(relocate.Moves, &command.DataMove{
+			Block: t.block.Bytes(), Was: numbers(t.was), Now: numbers(t.now), Gone: numbers(t.gone),
+		})
+		moved = append(moved, i)
 	}
 	if len(moved) > 0 {
-		res, err := c.relocate(ctx, relocate)
-		if err != nil {
-			c.tally(done, len(errs)+len(moved))
-			return err
+		res, refused := c.relocate(ctx, relocate)
+		if refused != nil {
+			err, failed = refused, failed+len(moved)
 		}
-		for i, t := range moved {
-			if i < len(res.Moved) && res.Moved[i] {
-				done = append(done, t)
-				c.held(t)
-			} else if t.class < classBalance && c.stillHeld(t.block) { // a slot was frozen, or the row has changed
-				b.refused = true
+		for at, i := range moved { // a move is left out if a slot was frozen or the row has changed
+			if at < len(res.GetMoved()) && res.Moved[at] {
+				outcomes[i] = taskDone
 			}
 		}
 	}
-	for _, t := range done { // there may be more to do for it
-		if t.class < classBalance && t.copies < file.Replicas-1 {
-			c.note(t.block, 0)
-		}
-	}
-	c.tally(done, len(errs))
-	return errors.Join(errs[:min(len(errs), 3)]...)
-}
-
-func (c *care) stillHeld(id file.BlockID) (held bool) {
-	err := c.r.Local(func(rd storage.Reader) error { _, held = data.Held(rd, id); return nil })
-	return held || err != nil
-}
-
-// held notes who should hold a block now.
-func (c *care) held(t task) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.finishLocked(b, outcomes, failed)
+	if err != nil && ctx.Err() == nil {
+		c.sayLocked(err.Error())
+	}
+}
+
+// confirm selects the tasks of a batch that still apply, since a block can wait in the queue for long.
+func (c *care) confirm(ctx context.Context, b *batch, outcomes []outcome) (live []int, err error) {
+	if slices.ContainsFunc(b.tasks, func(t task) bool { return t.now != nil }) {
+		if err := c.cfg.Allowed(); err != nil { // before anything is copied in vain
+			return nil, err
+		}
+	}
+	if b.target == 0 {
+		return c.confirmDrops(ctx, b, outcomes)
+	}
+	err = c.r.Local(func(rd storage.Reader) error {
+		for i, t := range b.tasks {
+			switch h, _ := data.Held(rd, t.block); {
+			case !slices.Equal(h.Nodes, t.was):
+				outcomes[i] = taskOutdated
+			case data.AwaitsDeletion(rd, t.block.Bytes(), b.target):
+				outcomes[i] = taskMisplaced
+			default:
+				live = append(live, i)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return live, nil
+}
+
+// confirmDrops plans again, from what the holders say now: no copy is given up because of an old answer.
+func (c *care) confirmDrops(ctx context.Context, b *batch, outcomes []outcome) (live []int, err error) {
+	ids := make([]file.BlockID, len(b.tasks))
+	for i, t := range b.tasks {
+		ids[i] = t.block
+	}
+	page, err := c.inspect(ctx, c.view.Load().members, ids)
+	if err != nil {
+		return nil, err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, h := range page {
+		i := slices.Index(ids, h.Block)
+		if t, ok := c.planNow(h); ok && t.target == 0 {
+			b.tasks[i], live = t, append(live, i)
+		}
+	}
+	return live, nil
+}
+
+// fetch has the target fetch the blocks of some tasks, and selects those that are on its disk then.
+func (c *care) fetch(ctx context.Context, b *batch, which []int, outcomes []outcome) (fetched []int, err error) {
+	blocks := make([]file.Fetch, len(which))
+	for at, i := range which {
+		t := b.tasks[i]
+		blocks[at] = file.Fetch{Block: t.block, Bytes: t.bytes, From: drop(t.from, b.target)}
+	}
+	each, err := c.cfg.Stores.FetchBlocks(ctx, b.target, blocks)
+	if err != nil {
+		for _, i := range which {
+			outcomes[i] = taskMisplaced
+		}
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.avoidUntil = time.Now().Add(retryFirst)
+		c.nodes[b.target].avoidUntil = c.avoidUntil
+		return nil, err
+	}
+	var errs []error
+	for at, i := range which {
+		if each[at] == nil {
+			fetched = append(fetched, i)
+			continue
+		}
+		if errs = append(errs, each[at]); errors.Is(each[at], dc.NoSpace) {
+			outcomes[i] = taskMisplaced
+		}
+	}
+	return fetched, errors.Join(errs[:min(len(errs), 3)]...)
+}
+
+// finishLocked frees the nodes of a batch and sees to what each of its blocks needs next.
+func (c *care) finishLocked(b *batch, outcomes []outcome, failed int) {
+	c.batches--
+	if b.target != 0 {
+		c.nodes[b.source].send.batches--
+		c.nodes[b.target].receive.batches--
+		c.nodes[b.target].coming -= int64(b.bytes)
+	}
+	var done []task
+	for i, t := range b.tasks {
+		e := c.entries[t.block]
+		delete(c.entries, t.block)
+		c.queue[e.class].running--
+		switch o := outcomes[i]; {
+		case o == taskDone:
+			done = append(done, t)
+			c.held(t)
+			if e.again || t.class < classBalance && (t.copies < file.Replicas-1 || t.target == 0) {
+				c.noteLocked(t.block, 0) // there may be more to do for it
+			}
+		case o == taskOutdated || e.again && t.class == classBalance:
+			c.noteLocked(t.block, 0)
+		case t.class == classBalance:
+			c.balancing.Store(false) // until the next look at the balance
+		case o == taskMisplaced && len(e.excluded) < maxExcluded:
+			e.excluded = append(e.excluded, b.target)
+			c.enqueue(e.held)
+			if e.again {
+				c.retryLaterLocked(t.block)
+			}
+		default:
+			c.retryLaterLocked(t.block)
+		}
+	}
+	c.tally(done, failed)
+	c.status.busyAt = time.Now()
+	c.recount = c.recount || c.scanning && len(done) > 0
+	if len(c.entries)+len(c.retries) == 0 {
+		c.retry = retryFirst
+	}
+	wake(c.wakeWorker)
+}
+
+// held notes who should hold a block now. c.mu must be held.
+func (c *care) held(t task) {
+	if t.now == nil {
+		return
+	}
+	if s := c.nodes[t.target]; s != nil { // until the node reports it
+		s.Used, s.Free = s.Used+int64(t.bytes), s.Free-int64(t.bytes)
+	}
 	if c.holds == nil {
 		return
 	}
@@ -266,10 +290,8 @@ func numbers(nodes []dc.NodeID) []uint64 {
 	return all
 }
 
-// tally counts what came of tasks.
+// tally counts what came of tasks. c.mu must be held.
 func (c *care) tally(done []task, failed int) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
 	s := &c.status
 	s.failed += uint64(failed)
 	for _, t := range done {

@@ -228,9 +228,7 @@ func (c *care) check(ctx context.Context, q *dcpb.DataCheckRequest) (*dcpb.DataC
 // for each page, as they may also be down.
 func (c *care) heardPage(ctx context.Context, from file.BlockID, limit int) (map[dc.NodeID]Member, []held, error) {
 	for {
-		c.mu.Lock()
-		members, late := c.known, time.Since(c.began) > hearWithin
-		c.mu.Unlock()
+		members, late := c.view.Load().members, time.Since(c.began) > hearWithin
 		page, err := c.page(ctx, members, from, nil, limit)
 		doubt := members == nil || slices.ContainsFunc(page, func(h held) bool { return inDoubt(members, h) })
 		if err != nil || !doubt || late {

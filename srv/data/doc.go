@@ -18,5 +18,5 @@
 // Nodes trust each other with blocks: a node of the cluster may read and delete any block by its name; who may read a file is decided where
 // its block names are given out.
 //
-// Lock order: opens.mu only, held briefly. It does not route to leaders, and does not repair blocks that have lost a replica.
+// Lock order: opens.mu, care.mu and blockIndex.mu are held briefly, and never together. It does not route to leaders.
 package data

@@ -72,11 +72,8 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t.worn.init()
 	t.spare(s.cfg.Grace)
 	t.applied.Store(1) // what earlier leaders left
-	if s.cfg.Care.Stores != nil && s.cfg.Care.Members != nil {
+	if s.cfg.Care.Stores != nil && (s.cfg.Care.Members != nil || s.cfg.Care.Watch != nil) {
 		t.care = newCare(s.cfg.Care, r, s.cfg.Log)
-		var caring sync.WaitGroup
-		caring.Go(func() { t.care.run(ctx) })
-		defer caring.Wait()
 	}
 	t.load.busy = s.cfg.Planner.busy()
 	if t.load.began = time.Now(); s.cfg.Planner.Fleet != nil {
@@ -87,6 +84,9 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	s.leases(r.Group()).Lead()
 	defer s.leases(r.Group()).Resign()
 	var beside sync.WaitGroup
+	if t.care != nil { // only now, when it hears every change that its index does not read
+		beside.Go(func() { t.care.run(ctx) })
+	}
 	beside.Go(func() { t.locks.run(ctx, s.cfg.Log) })
 	beside.Go(func() { s.tendLoans(ctx, r, t) })
 	beside.Go(func() { s.tendMoves(ctx, r, t) })

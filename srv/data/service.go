@@ -131,6 +131,9 @@ func (s *Service) applied(g dc.GroupID, _ dc.Index, events []any) {
 	}
 	t.applied.Add(1)
 	t.unsent.hear(events)
+	if t.care != nil {
+		t.care.hear(events)
+	}
 	if !slices.ContainsFunc(events, func(e any) bool { _, ok := e.(data.Orphaned); return ok }) {
 		return
 	}

@@ -4292,6 +4292,110 @@ func (x *DataHeldReply) GetReleased() uint64 {
 	return 0
 }
 
+type DataStoredRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	After         []byte                 `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"` // the last answer's next; empty for the start
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataStoredRequest) Reset() {
+	*x = DataStoredRequest{}
+	mi := &file_data_service_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataStoredRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataStoredRequest) ProtoMessage() {}
+
+func (x *DataStoredRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataStoredRequest.ProtoReflect.Descriptor instead.
+func (*DataStoredRequest) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *DataStoredRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *DataStoredRequest) GetAfter() []byte {
+	if x != nil {
+		return x.After
+	}
+	return nil
+}
+
+type DataStoredReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Blocks        [][]byte               `protobuf:"bytes,1,rep,name=blocks,proto3" json:"blocks,omitempty"`
+	Next          []byte                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // empty at the end
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataStoredReply) Reset() {
+	*x = DataStoredReply{}
+	mi := &file_data_service_proto_msgTypes[59]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataStoredReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataStoredReply) ProtoMessage() {}
+
+func (x *DataStoredReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[59]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataStoredReply.ProtoReflect.Descriptor instead.
+func (*DataStoredReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{59}
+}
+
+func (x *DataStoredReply) GetBlocks() [][]byte {
+	if x != nil {
+		return x.Blocks
+	}
+	return nil
+}
+
+func (x *DataStoredReply) GetNext() []byte {
+	if x != nil {
+		return x.Next
+	}
+	return nil
+}
+
 type DataLocateRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -4303,7 +4407,7 @@ type DataLocateRequest struct {
 
 func (x *DataLocateRequest) Reset() {
 	*x = DataLocateRequest{}
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4315,7 +4419,7 @@ func (x *DataLocateRequest) String() string {
 func (*DataLocateRequest) ProtoMessage() {}
 
 func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4328,7 +4432,7 @@ func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateRequest.ProtoReflect.Descriptor instead.
 func (*DataLocateRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{58}
+	return file_data_service_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DataLocateRequest) GetHeader() *Header {
@@ -4362,7 +4466,7 @@ type DataLocateReply struct {
 
 func (x *DataLocateReply) Reset() {
 	*x = DataLocateReply{}
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4374,7 +4478,7 @@ func (x *DataLocateReply) String() string {
 func (*DataLocateReply) ProtoMessage() {}
 
 func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4387,7 +4491,7 @@ func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateReply.ProtoReflect.Descriptor instead.
 func (*DataLocateReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{59}
+	return file_data_service_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataLocateReply) GetPlaces() []*DataPlace {
@@ -4413,7 +4517,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4425,7 +4529,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4438,7 +4542,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{60}
+	return file_data_service_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DataPlace) GetNodes() []uint64 {
@@ -4458,7 +4562,7 @@ type DataBadRequest struct {
 
 func (x *DataBadRequest) Reset() {
 	*x = DataBadRequest{}
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4470,7 +4574,7 @@ func (x *DataBadRequest) String() string {
 func (*DataBadRequest) ProtoMessage() {}
 
 func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4483,7 +4587,7 @@ func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadRequest.ProtoReflect.Descriptor instead.
 func (*DataBadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{61}
+	return file_data_service_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DataBadRequest) GetHeader() *Header {
@@ -4510,7 +4614,7 @@ type DataBad struct {
 
 func (x *DataBad) Reset() {
 	*x = DataBad{}
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4522,7 +4626,7 @@ func (x *DataBad) String() string {
 func (*DataBad) ProtoMessage() {}
 
 func (x *DataBad) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4535,7 +4639,7 @@ func (x *DataBad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBad.ProtoReflect.Descriptor instead.
 func (*DataBad) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{62}
+	return file_data_service_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataBad) GetBlock() []byte {
@@ -4560,7 +4664,7 @@ type DataBadReply struct {
 
 func (x *DataBadReply) Reset() {
 	*x = DataBadReply{}
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4572,7 +4676,7 @@ func (x *DataBadReply) String() string {
 func (*DataBadReply) ProtoMessage() {}
 
 func (x *DataBadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4585,7 +4689,7 @@ func (x *DataBadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadReply.ProtoReflect.Descriptor instead.
 func (*DataBadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{63}
+	return file_data_service_proto_rawDescGZIP(), []int{65}
 }
 
 type DataCareRequest struct {
@@ -4597,7 +4701,7 @@ type DataCareRequest struct {
 
 func (x *DataCareRequest) Reset() {
 	*x = DataCareRequest{}
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4609,7 +4713,7 @@ func (x *DataCareRequest) String() string {
 func (*DataCareRequest) ProtoMessage() {}
 
 func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4622,7 +4726,7 @@ func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareRequest.ProtoReflect.Descriptor instead.
 func (*DataCareRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{64}
+	return file_data_service_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataCareRequest) GetHeader() *Header {
@@ -4653,15 +4757,15 @@ type DataCareReply struct {
 	LastError     string                 `protobuf:"bytes,17,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
 	LostBlocks    []string               `protobuf:"bytes,18,rep,name=lost_blocks,json=lostBlocks,proto3" json:"lost_blocks,omitempty"` // some of them
 	Wanted        uint64                 `protobuf:"varint,19,opt,name=wanted,proto3" json:"wanted,omitempty"`                          // copies that a block should have
-	RateLimit     int64                  `protobuf:"varint,20,opt,name=rate_limit,json=rateLimit,proto3" json:"rate_limit,omitempty"`
-	Planner       *DataPlannerReply      `protobuf:"bytes,21,opt,name=planner,proto3" json:"planner,omitempty"` // only in the sum that a daemon tells dcctl
+	RateLimit     int64                  `protobuf:"varint,20,opt,name=rate_limit,json=rateLimit,proto3" json:"rate_limit,omitempty"`   // bytes a second for each node
+	Planner       *DataPlannerReply      `protobuf:"bytes,21,opt,name=planner,proto3" json:"planner,omitempty"`                         // only in the sum that a daemon tells dcctl
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataCareReply) Reset() {
 	*x = DataCareReply{}
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4673,7 +4777,7 @@ func (x *DataCareReply) String() string {
 func (*DataCareReply) ProtoMessage() {}
 
 func (x *DataCareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4686,7 +4790,7 @@ func (x *DataCareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareReply.ProtoReflect.Descriptor instead.
 func (*DataCareReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{65}
+	return file_data_service_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DataCareReply) GetBlocks() uint64 {
@@ -4846,7 +4950,7 @@ type DataCopies struct {
 
 func (x *DataCopies) Reset() {
 	*x = DataCopies{}
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4858,7 +4962,7 @@ func (x *DataCopies) String() string {
 func (*DataCopies) ProtoMessage() {}
 
 func (x *DataCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4871,7 +4975,7 @@ func (x *DataCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCopies.ProtoReflect.Descriptor instead.
 func (*DataCopies) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{66}
+	return file_data_service_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DataCopies) GetCopies() uint32 {
@@ -4903,7 +5007,7 @@ type DataStore struct {
 
 func (x *DataStore) Reset() {
 	*x = DataStore{}
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4915,7 +5019,7 @@ func (x *DataStore) String() string {
 func (*DataStore) ProtoMessage() {}
 
 func (x *DataStore) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4928,7 +5032,7 @@ func (x *DataStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStore.ProtoReflect.Descriptor instead.
 func (*DataStore) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{67}
+	return file_data_service_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DataStore) GetNode() uint64 {
@@ -4993,7 +5097,7 @@ type DataCheckRequest struct {
 
 func (x *DataCheckRequest) Reset() {
 	*x = DataCheckRequest{}
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5005,7 +5109,7 @@ func (x *DataCheckRequest) String() string {
 func (*DataCheckRequest) ProtoMessage() {}
 
 func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5018,7 +5122,7 @@ func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckRequest.ProtoReflect.Descriptor instead.
 func (*DataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{68}
+	return file_data_service_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DataCheckRequest) GetHeader() *Header {
@@ -5067,7 +5171,7 @@ type DataCheckReply struct {
 
 func (x *DataCheckReply) Reset() {
 	*x = DataCheckReply{}
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5079,7 +5183,7 @@ func (x *DataCheckReply) String() string {
 func (*DataCheckReply) ProtoMessage() {}
 
 func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5092,7 +5196,7 @@ func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckReply.ProtoReflect.Descriptor instead.
 func (*DataCheckReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{69}
+	return file_data_service_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DataCheckReply) GetNext() []byte {
@@ -5128,7 +5232,7 @@ type DataFinding struct {
 
 func (x *DataFinding) Reset() {
 	*x = DataFinding{}
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5140,7 +5244,7 @@ func (x *DataFinding) String() string {
 func (*DataFinding) ProtoMessage() {}
 
 func (x *DataFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5153,7 +5257,7 @@ func (x *DataFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFinding.ProtoReflect.Descriptor instead.
 func (*DataFinding) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{70}
+	return file_data_service_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DataFinding) GetWhat() string {
@@ -5202,7 +5306,7 @@ type DataFileLock struct {
 
 func (x *DataFileLock) Reset() {
 	*x = DataFileLock{}
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5214,7 +5318,7 @@ func (x *DataFileLock) String() string {
 func (*DataFileLock) ProtoMessage() {}
 
 func (x *DataFileLock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5227,7 +5331,7 @@ func (x *DataFileLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFileLock.ProtoReflect.Descriptor instead.
 func (*DataFileLock) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{71}
+	return file_data_service_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DataFileLock) GetIno() uint64 {
@@ -5319,7 +5423,7 @@ type DataLockRequest struct {
 
 func (x *DataLockRequest) Reset() {
 	*x = DataLockRequest{}
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5331,7 +5435,7 @@ func (x *DataLockRequest) String() string {
 func (*DataLockRequest) ProtoMessage() {}
 
 func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5344,7 +5448,7 @@ func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockRequest.ProtoReflect.Descriptor instead.
 func (*DataLockRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{72}
+	return file_data_service_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DataLockRequest) GetHeader() *Header {
@@ -5439,7 +5543,7 @@ type DataLockReply struct {
 
 func (x *DataLockReply) Reset() {
 	*x = DataLockReply{}
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5451,7 +5555,7 @@ func (x *DataLockReply) String() string {
 func (*DataLockReply) ProtoMessage() {}
 
 func (x *DataLockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5464,7 +5568,7 @@ func (x *DataLockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockReply.ProtoReflect.Descriptor instead.
 func (*DataLockReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{73}
+	return file_data_service_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DataLockReply) GetUnknown() bool {
@@ -5533,7 +5637,7 @@ type DataKeepLocksRequest struct {
 
 func (x *DataKeepLocksRequest) Reset() {
 	*x = DataKeepLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5545,7 +5649,7 @@ func (x *DataKeepLocksRequest) String() string {
 func (*DataKeepLocksRequest) ProtoMessage() {}
 
 func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5558,7 +5662,7 @@ func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{74}
+	return file_data_service_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DataKeepLocksRequest) GetHeader() *Header {
@@ -5635,7 +5739,7 @@ type DataKeepLocksReply struct {
 
 func (x *DataKeepLocksReply) Reset() {
 	*x = DataKeepLocksReply{}
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5647,7 +5751,7 @@ func (x *DataKeepLocksReply) String() string {
 func (*DataKeepLocksReply) ProtoMessage() {}
 
 func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5660,7 +5764,7 @@ func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksReply.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{75}
+	return file_data_service_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DataKeepLocksReply) GetEpoch() uint64 {
@@ -5694,7 +5798,7 @@ type DataLocksRequest struct {
 
 func (x *DataLocksRequest) Reset() {
 	*x = DataLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5706,7 +5810,7 @@ func (x *DataLocksRequest) String() string {
 func (*DataLocksRequest) ProtoMessage() {}
 
 func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5719,7 +5823,7 @@ func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{76}
+	return file_data_service_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DataLocksRequest) GetHeader() *Header {
@@ -5748,7 +5852,7 @@ type DataLocksReply struct {
 
 func (x *DataLocksReply) Reset() {
 	*x = DataLocksReply{}
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5760,7 +5864,7 @@ func (x *DataLocksReply) String() string {
 func (*DataLocksReply) ProtoMessage() {}
 
 func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5773,7 +5877,7 @@ func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksReply.ProtoReflect.Descriptor instead.
 func (*DataLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{77}
+	return file_data_service_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DataLocksReply) GetHeld() []*DataFileLock {
@@ -5820,7 +5924,7 @@ type BlockPutRequest struct {
 
 func (x *BlockPutRequest) Reset() {
 	*x = BlockPutRequest{}
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5832,7 +5936,7 @@ func (x *BlockPutRequest) String() string {
 func (*BlockPutRequest) ProtoMessage() {}
 
 func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5845,7 +5949,7 @@ func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutRequest.ProtoReflect.Descriptor instead.
 func (*BlockPutRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{78}
+	return file_data_service_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *BlockPutRequest) GetHeader() *Header {
@@ -5913,7 +6017,7 @@ type BlockPutReply struct {
 
 func (x *BlockPutReply) Reset() {
 	*x = BlockPutReply{}
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5925,7 +6029,7 @@ func (x *BlockPutReply) String() string {
 func (*BlockPutReply) ProtoMessage() {}
 
 func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5938,7 +6042,7 @@ func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutReply.ProtoReflect.Descriptor instead.
 func (*BlockPutReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{79}
+	return file_data_service_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *BlockPutReply) GetSynced() bool {
@@ -5961,7 +6065,7 @@ type BlockReadRequest struct {
 
 func (x *BlockReadRequest) Reset() {
 	*x = BlockReadRequest{}
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5973,7 +6077,7 @@ func (x *BlockReadRequest) String() string {
 func (*BlockReadRequest) ProtoMessage() {}
 
 func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5986,7 +6090,7 @@ func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadRequest.ProtoReflect.Descriptor instead.
 func (*BlockReadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{80}
+	return file_data_service_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *BlockReadRequest) GetHeader() *Header {
@@ -6034,7 +6138,7 @@ type BlockReadReply struct {
 
 func (x *BlockReadReply) Reset() {
 	*x = BlockReadReply{}
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6046,7 +6150,7 @@ func (x *BlockReadReply) String() string {
 func (*BlockReadReply) ProtoMessage() {}
 
 func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6059,7 +6163,7 @@ func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadReply.ProtoReflect.Descriptor instead.
 func (*BlockReadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{81}
+	return file_data_service_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *BlockReadReply) GetData() []byte {
@@ -6086,7 +6190,7 @@ type BlockDeleteRequest struct {
 
 func (x *BlockDeleteRequest) Reset() {
 	*x = BlockDeleteRequest{}
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6098,7 +6202,7 @@ func (x *BlockDeleteRequest) String() string {
 func (*BlockDeleteRequest) ProtoMessage() {}
 
 func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6111,7 +6215,7 @@ func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteRequest.ProtoReflect.Descriptor instead.
 func (*BlockDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{82}
+	return file_data_service_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *BlockDeleteRequest) GetHeader() *Header {
@@ -6136,7 +6240,7 @@ type BlockDeleteReply struct {
 
 func (x *BlockDeleteReply) Reset() {
 	*x = BlockDeleteReply{}
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6148,7 +6252,7 @@ func (x *BlockDeleteReply) String() string {
 func (*BlockDeleteReply) ProtoMessage() {}
 
 func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6161,7 +6265,7 @@ func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteReply.ProtoReflect.Descriptor instead.
 func (*BlockDeleteReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{83}
+	return file_data_service_proto_rawDescGZIP(), []int{85}
 }
 
 type BlockSyncRequest struct {
@@ -6173,7 +6277,7 @@ type BlockSyncRequest struct {
 
 func (x *BlockSyncRequest) Reset() {
 	*x = BlockSyncRequest{}
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6185,7 +6289,7 @@ func (x *BlockSyncRequest) String() string {
 func (*BlockSyncRequest) ProtoMessage() {}
 
 func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6198,7 +6302,7 @@ func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncRequest.ProtoReflect.Descriptor instead.
 func (*BlockSyncRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{84}
+	return file_data_service_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *BlockSyncRequest) GetHeader() *Header {
@@ -6216,7 +6320,7 @@ type BlockSyncReply struct {
 
 func (x *BlockSyncReply) Reset() {
 	*x = BlockSyncReply{}
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6228,7 +6332,7 @@ func (x *BlockSyncReply) String() string {
 func (*BlockSyncReply) ProtoMessage() {}
 
 func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6241,7 +6345,7 @@ func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncReply.ProtoReflect.Descriptor instead.
 func (*BlockSyncReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{85}
+	return file_data_service_proto_rawDescGZIP(), []int{87}
 }
 
 type BlockSpaceRequest struct {
@@ -6253,7 +6357,7 @@ type BlockSpaceRequest struct {
 
 func (x *BlockSpaceRequest) Reset() {
 	*x = BlockSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6265,7 +6369,7 @@ func (x *BlockSpaceRequest) String() string {
 func (*BlockSpaceRequest) ProtoMessage() {}
 
 func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6278,7 +6382,7 @@ func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceRequest.ProtoReflect.Descriptor instead.
 func (*BlockSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{86}
+	return file_data_service_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *BlockSpaceRequest) GetHeader() *Header {
@@ -6300,7 +6404,7 @@ type BlockSpaceReply struct {
 
 func (x *BlockSpaceReply) Reset() {
 	*x = BlockSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6312,7 +6416,7 @@ func (x *BlockSpaceReply) String() string {
 func (*BlockSpaceReply) ProtoMessage() {}
 
 func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6325,7 +6429,7 @@ func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceReply.ProtoReflect.Descriptor instead.
 func (*BlockSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{87}
+	return file_data_service_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *BlockSpaceReply) GetFree() int64 {
@@ -6366,7 +6470,7 @@ type BlockHaveRequest struct {
 
 func (x *BlockHaveRequest) Reset() {
 	*x = BlockHaveRequest{}
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6378,7 +6482,7 @@ func (x *BlockHaveRequest) String() string {
 func (*BlockHaveRequest) ProtoMessage() {}
 
 func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6391,7 +6495,7 @@ func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveRequest.ProtoReflect.Descriptor instead.
 func (*BlockHaveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{88}
+	return file_data_service_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *BlockHaveRequest) GetHeader() *Header {
@@ -6417,7 +6521,7 @@ type BlockHaveReply struct {
 
 func (x *BlockHaveReply) Reset() {
 	*x = BlockHaveReply{}
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6429,7 +6533,7 @@ func (x *BlockHaveReply) String() string {
 func (*BlockHaveReply) ProtoMessage() {}
 
 func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6442,7 +6546,7 @@ func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveReply.ProtoReflect.Descriptor instead.
 func (*BlockHaveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{89}
+	return file_data_service_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *BlockHaveReply) GetSizes() []uint32 {
@@ -6462,7 +6566,7 @@ type BlockFetchRequest struct {
 
 func (x *BlockFetchRequest) Reset() {
 	*x = BlockFetchRequest{}
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6474,7 +6578,7 @@ func (x *BlockFetchRequest) String() string {
 func (*BlockFetchRequest) ProtoMessage() {}
 
 func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6487,7 +6591,7 @@ func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchRequest.ProtoReflect.Descriptor instead.
 func (*BlockFetchRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{90}
+	return file_data_service_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *BlockFetchRequest) GetHeader() *Header {
@@ -6515,7 +6619,7 @@ type BlockFetch struct {
 
 func (x *BlockFetch) Reset() {
 	*x = BlockFetch{}
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6527,7 +6631,7 @@ func (x *BlockFetch) String() string {
 func (*BlockFetch) ProtoMessage() {}
 
 func (x *BlockFetch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6540,7 +6644,7 @@ func (x *BlockFetch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetch.ProtoReflect.Descriptor instead.
 func (*BlockFetch) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{91}
+	return file_data_service_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *BlockFetch) GetBlock() []byte {
@@ -6573,7 +6677,7 @@ type BlockFetchReply struct {
 
 func (x *BlockFetchReply) Reset() {
 	*x = BlockFetchReply{}
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6585,7 +6689,7 @@ func (x *BlockFetchReply) String() string {
 func (*BlockFetchReply) ProtoMessage() {}
 
 func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6598,7 +6702,7 @@ func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchReply.ProtoReflect.Descriptor instead.
 func (*BlockFetchReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{92}
+	return file_data_service_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *BlockFetchReply) GetBlocks() []*BlockFetched {
@@ -6618,7 +6722,7 @@ type BlockFetched struct {
 
 func (x *BlockFetched) Reset() {
 	*x = BlockFetched{}
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6630,7 +6734,7 @@ func (x *BlockFetched) String() string {
 func (*BlockFetched) ProtoMessage() {}
 
 func (x *BlockFetched) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6643,7 +6747,7 @@ func (x *BlockFetched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetched.ProtoReflect.Descriptor instead.
 func (*BlockFetched) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{93}
+	return file_data_service_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *BlockFetched) GetKind() int32 {
@@ -6670,7 +6774,7 @@ type BlockVerifyRequest struct {
 
 func (x *BlockVerifyRequest) Reset() {
 	*x = BlockVerifyRequest{}
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6682,7 +6786,7 @@ func (x *BlockVerifyRequest) String() string {
 func (*BlockVerifyRequest) ProtoMessage() {}
 
 func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6695,7 +6799,7 @@ func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyRequest.ProtoReflect.Descriptor instead.
 func (*BlockVerifyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{94}
+	return file_data_service_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *BlockVerifyRequest) GetHeader() *Header {
@@ -6721,7 +6825,7 @@ type BlockVerifyReply struct {
 
 func (x *BlockVerifyReply) Reset() {
 	*x = BlockVerifyReply{}
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6733,7 +6837,7 @@ func (x *BlockVerifyReply) String() string {
 func (*BlockVerifyReply) ProtoMessage() {}
 
 func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6746,7 +6850,7 @@ func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyReply.ProtoReflect.Descriptor instead.
 func (*BlockVerifyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{95}
+	return file_data_service_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *BlockVerifyReply) GetKinds() []int32 {
@@ -6767,7 +6871,7 @@ type BlockListRequest struct {
 
 func (x *BlockListRequest) Reset() {
 	*x = BlockListRequest{}
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6779,7 +6883,7 @@ func (x *BlockListRequest) String() string {
 func (*BlockListRequest) ProtoMessage() {}
 
 func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6792,7 +6896,7 @@ func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListRequest.ProtoReflect.Descriptor instead.
 func (*BlockListRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{96}
+	return file_data_service_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *BlockListRequest) GetHeader() *Header {
@@ -6826,7 +6930,7 @@ type BlockListReply struct {
 
 func (x *BlockListReply) Reset() {
 	*x = BlockListReply{}
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6838,7 +6942,7 @@ func (x *BlockListReply) String() string {
 func (*BlockListReply) ProtoMessage() {}
 
 func (x *BlockListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6851,7 +6955,7 @@ func (x *BlockListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListReply.ProtoReflect.Descriptor instead.
 func (*BlockListReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{97}
+	return file_data_service_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *BlockListReply) GetBlocks() [][]byte {
@@ -6877,7 +6981,7 @@ type BlockCollectRequest struct {
 
 func (x *BlockCollectRequest) Reset() {
 	*x = BlockCollectRequest{}
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6889,7 +6993,7 @@ func (x *BlockCollectRequest) String() string {
 func (*BlockCollectRequest) ProtoMessage() {}
 
 func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6902,7 +7006,7 @@ func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectRequest.ProtoReflect.Descriptor instead.
 func (*BlockCollectRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{98}
+	return file_data_service_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *BlockCollectRequest) GetHeader() *Header {
@@ -6921,7 +7025,7 @@ type BlockCollectReply struct {
 
 func (x *BlockCollectReply) Reset() {
 	*x = BlockCollectReply{}
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6933,7 +7037,7 @@ func (x *BlockCollectReply) String() string {
 func (*BlockCollectReply) ProtoMessage() {}
 
 func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6946,7 +7050,7 @@ func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectReply.ProtoReflect.Descriptor instead.
 func (*BlockCollectReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{99}
+	return file_data_service_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *BlockCollectReply) GetDeleted() int64 {
@@ -7315,7 +7419,13 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04held\x18\x01 \x03(\bR\x04held\x12\x1c\n" +
 	"\telsewhere\x18\x02 \x03(\bR\telsewhere\x12\x18\n" +
 	"\aordered\x18\x03 \x03(\bR\aordered\x12\x1a\n" +
-	"\breleased\x18\x04 \x01(\x04R\breleased\"d\n" +
+	"\breleased\x18\x04 \x01(\x04R\breleased\"P\n" +
+	"\x11DataStoredRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
+	"\x05after\x18\x02 \x01(\fR\x05after\"=\n" +
+	"\x0fDataStoredReply\x12\x16\n" +
+	"\x06blocks\x18\x01 \x03(\fR\x06blocks\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\fR\x04next\"d\n" +
 	"\x11DataLocateRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x16\n" +
 	"\x06blocks\x18\x02 \x03(\fR\x06blocks\x12\x10\n" +
@@ -7520,7 +7630,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\xdf\x12\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\x9b\x13\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
@@ -7546,6 +7656,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\vRemoveXattr\x12\x17.dc.v1.DataXattrRequest\x1a\x14.dc.v1.DataAttrReply\x12:\n" +
 	"\x06Report\x12\x18.dc.v1.DataReportRequest\x1a\x16.dc.v1.DataReportReply\x124\n" +
 	"\x04Held\x12\x16.dc.v1.DataHeldRequest\x1a\x14.dc.v1.DataHeldReply\x12:\n" +
+	"\x06Stored\x12\x18.dc.v1.DataStoredRequest\x1a\x16.dc.v1.DataStoredReply\x12:\n" +
 	"\x06Locate\x12\x18.dc.v1.DataLocateRequest\x1a\x16.dc.v1.DataLocateReply\x121\n" +
 	"\x03Bad\x12\x15.dc.v1.DataBadRequest\x1a\x13.dc.v1.DataBadReply\x124\n" +
 	"\x04Care\x12\x16.dc.v1.DataCareRequest\x1a\x14.dc.v1.DataCareReply\x12>\n" +
@@ -7591,7 +7702,7 @@ func file_data_service_proto_rawDescGZIP() []byte {
 }
 
 var file_data_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 100)
+var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 102)
 var file_data_service_proto_goTypes = []any{
 	(DataLockOp)(0),              // 0: dc.v1.DataLockOp
 	(*DataAttr)(nil),             // 1: dc.v1.DataAttr
@@ -7652,244 +7763,249 @@ var file_data_service_proto_goTypes = []any{
 	(*DataReportReply)(nil),      // 56: dc.v1.DataReportReply
 	(*DataHeldRequest)(nil),      // 57: dc.v1.DataHeldRequest
 	(*DataHeldReply)(nil),        // 58: dc.v1.DataHeldReply
-	(*DataLocateRequest)(nil),    // 59: dc.v1.DataLocateRequest
-	(*DataLocateReply)(nil),      // 60: dc.v1.DataLocateReply
-	(*DataPlace)(nil),            // 61: dc.v1.DataPlace
-	(*DataBadRequest)(nil),       // 62: dc.v1.DataBadRequest
-	(*DataBad)(nil),              // 63: dc.v1.DataBad
-	(*DataBadReply)(nil),         // 64: dc.v1.DataBadReply
-	(*DataCareRequest)(nil),      // 65: dc.v1.DataCareRequest
-	(*DataCareReply)(nil),        // 66: dc.v1.DataCareReply
-	(*DataCopies)(nil),           // 67: dc.v1.DataCopies
-	(*DataStore)(nil),            // 68: dc.v1.DataStore
-	(*DataCheckRequest)(nil),     // 69: dc.v1.DataCheckRequest
-	(*DataCheckReply)(nil),       // 70: dc.v1.DataCheckReply
-	(*DataFinding)(nil),          // 71: dc.v1.DataFinding
-	(*DataFileLock)(nil),         // 72: dc.v1.DataFileLock
-	(*DataLockRequest)(nil),      // 73: dc.v1.DataLockRequest
-	(*DataLockReply)(nil),        // 74: dc.v1.DataLockReply
-	(*DataKeepLocksRequest)(nil), // 75: dc.v1.DataKeepLocksRequest
-	(*DataKeepLocksReply)(nil),   // 76: dc.v1.DataKeepLocksReply
-	(*DataLocksRequest)(nil),     // 77: dc.v1.DataLocksRequest
-	(*DataLocksReply)(nil),       // 78: dc.v1.DataLocksReply
-	(*BlockPutRequest)(nil),      // 79: dc.v1.BlockPutRequest
-	(*BlockPutReply)(nil),        // 80: dc.v1.BlockPutReply
-	(*BlockReadRequest)(nil),     // 81: dc.v1.BlockReadRequest
-	(*BlockReadReply)(nil),       // 82: dc.v1.BlockReadReply
-	(*BlockDeleteRequest)(nil),   // 83: dc.v1.BlockDeleteRequest
-	(*BlockDeleteReply)(nil),     // 84: dc.v1.BlockDeleteReply
-	(*BlockSyncRequest)(nil),     // 85: dc.v1.BlockSyncRequest
-	(*BlockSyncReply)(nil),       // 86: dc.v1.BlockSyncReply
-	(*BlockSpaceRequest)(nil),    // 87: dc.v1.BlockSpaceRequest
-	(*BlockSpaceReply)(nil),      // 88: dc.v1.BlockSpaceReply
-	(*BlockHaveRequest)(nil),     // 89: dc.v1.BlockHaveRequest
-	(*BlockHaveReply)(nil),       // 90: dc.v1.BlockHaveReply
-	(*BlockFetchRequest)(nil),    // 91: dc.v1.BlockFetchRequest
-	(*BlockFetch)(nil),           // 92: dc.v1.BlockFetch
-	(*BlockFetchReply)(nil),      // 93: dc.v1.BlockFetchReply
-	(*BlockFetched)(nil),         // 94: dc.v1.BlockFetched
-	(*BlockVerifyRequest)(nil),   // 95: dc.v1.BlockVerifyRequest
-	(*BlockVerifyReply)(nil),     // 96: dc.v1.BlockVerifyReply
-	(*BlockListRequest)(nil),     // 97: dc.v1.BlockListRequest
-	(*BlockListReply)(nil),       // 98: dc.v1.BlockListReply
-	(*BlockCollectRequest)(nil),  // 99: dc.v1.BlockCollectRequest
-	(*BlockCollectReply)(nil),    // 100: dc.v1.BlockCollectReply
-	(*Header)(nil),               // 101: dc.v1.Header
+	(*DataStoredRequest)(nil),    // 59: dc.v1.DataStoredRequest
+	(*DataStoredReply)(nil),      // 60: dc.v1.DataStoredReply
+	(*DataLocateRequest)(nil),    // 61: dc.v1.DataLocateRequest
+	(*DataLocateReply)(nil),      // 62: dc.v1.DataLocateReply
+	(*DataPlace)(nil),            // 63: dc.v1.DataPlace
+	(*DataBadRequest)(nil),       // 64: dc.v1.DataBadRequest
+	(*DataBad)(nil),              // 65: dc.v1.DataBad
+	(*DataBadReply)(nil),         // 66: dc.v1.DataBadReply
+	(*DataCareRequest)(nil),      // 67: dc.v1.DataCareRequest
+	(*DataCareReply)(nil),        // 68: dc.v1.DataCareReply
+	(*DataCopies)(nil),           // 69: dc.v1.DataCopies
+	(*DataStore)(nil),            // 70: dc.v1.DataStore
+	(*DataCheckRequest)(nil),     // 71: dc.v1.DataCheckRequest
+	(*DataCheckReply)(nil),       // 72: dc.v1.DataCheckReply
+	(*DataFinding)(nil),          // 73: dc.v1.DataFinding
+	(*DataFileLock)(nil),         // 74: dc.v1.DataFileLock
+	(*DataLockRequest)(nil),      // 75: dc.v1.DataLockRequest
+	(*DataLockReply)(nil),        // 76: dc.v1.DataLockReply
+	(*DataKeepLocksRequest)(nil), // 77: dc.v1.DataKeepLocksRequest
+	(*DataKeepLocksReply)(nil),   // 78: dc.v1.DataKeepLocksReply
+	(*DataLocksRequest)(nil),     // 79: dc.v1.DataLocksRequest
+	(*DataLocksReply)(nil),       // 80: dc.v1.DataLocksReply
+	(*BlockPutRequest)(nil),      // 81: dc.v1.BlockPutRequest
+	(*BlockPutReply)(nil),        // 82: dc.v1.BlockPutReply
+	(*BlockReadRequest)(nil),     // 83: dc.v1.BlockReadRequest
+	(*BlockReadReply)(nil),       // 84: dc.v1.BlockReadReply
+	(*BlockDeleteRequest)(nil),   // 85: dc.v1.BlockDeleteRequest
+	(*BlockDeleteReply)(nil),     // 86: dc.v1.BlockDeleteReply
+	(*BlockSyncRequest)(nil),     // 87: dc.v1.BlockSyncRequest
+	(*BlockSyncReply)(nil),       // 88: dc.v1.BlockSyncReply
+	(*BlockSpaceRequest)(nil),    // 89: dc.v1.BlockSpaceRequest
+	(*BlockSpaceReply)(nil),      // 90: dc.v1.BlockSpaceReply
+	(*BlockHaveRequest)(nil),     // 91: dc.v1.BlockHaveRequest
+	(*BlockHaveReply)(nil),       // 92: dc.v1.BlockHaveReply
+	(*BlockFetchRequest)(nil),    // 93: dc.v1.BlockFetchRequest
+	(*BlockFetch)(nil),           // 94: dc.v1.BlockFetch
+	(*BlockFetchReply)(nil),      // 95: dc.v1.BlockFetchReply
+	(*BlockFetched)(nil),         // 96: dc.v1.BlockFetched
+	(*BlockVerifyRequest)(nil),   // 97: dc.v1.BlockVerifyRequest
+	(*BlockVerifyReply)(nil),     // 98: dc.v1.BlockVerifyReply
+	(*BlockListRequest)(nil),     // 99: dc.v1.BlockListRequest
+	(*BlockListReply)(nil),       // 100: dc.v1.BlockListReply
+	(*BlockCollectRequest)(nil),  // 101: dc.v1.BlockCollectRequest
+	(*BlockCollectReply)(nil),    // 102: dc.v1.BlockCollectReply
+	(*Header)(nil),               // 103: dc.v1.Header
 }
 var file_data_service_proto_depIdxs = []int32{
 	1,   // 0: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
 	3,   // 1: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
 	1,   // 2: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
-	101, // 3: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
+	103, // 3: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
 	5,   // 4: dc.v1.DataLeasesRequest.released:type_name -> dc.v1.DataClaim
-	101, // 5: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
+	103, // 5: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
 	5,   // 6: dc.v1.DataLeasesReply.recalled:type_name -> dc.v1.DataClaim
-	101, // 7: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
-	101, // 8: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
-	101, // 9: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
-	101, // 10: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
+	103, // 7: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
+	103, // 8: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
+	103, // 9: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
+	103, // 10: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
 	1,   // 11: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
 	12,  // 12: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
 	3,   // 13: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
 	14,  // 14: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
-	101, // 15: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	103, // 15: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
 	1,   // 16: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
 	16,  // 17: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
 	3,   // 18: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
 	3,   // 19: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	101, // 20: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	101, // 21: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	101, // 22: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	103, // 20: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	103, // 21: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	103, // 22: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
 	25,  // 23: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
 	26,  // 24: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
-	101, // 25: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
+	103, // 25: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
 	26,  // 26: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
-	101, // 27: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
-	101, // 28: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
-	101, // 29: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
-	101, // 30: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
-	101, // 31: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
-	101, // 32: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
+	103, // 27: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
+	103, // 28: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	103, // 29: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	103, // 30: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	103, // 31: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	103, // 32: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
 	39,  // 33: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
 	41,  // 34: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
 	39,  // 35: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
-	101, // 36: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
-	101, // 37: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
-	101, // 38: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	101, // 39: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
-	101, // 40: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
-	101, // 41: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	101, // 42: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	103, // 36: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	103, // 37: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	103, // 38: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	103, // 39: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	103, // 40: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	103, // 41: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	103, // 42: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
 	50,  // 43: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
 	51,  // 44: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	101, // 45: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	103, // 45: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
 	50,  // 46: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	101, // 47: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	101, // 48: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	101, // 49: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	101, // 50: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
-	61,  // 51: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	101, // 52: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
-	63,  // 53: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	101, // 54: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
-	67,  // 55: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
-	68,  // 56: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
-	30,  // 57: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
-	101, // 58: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
-	71,  // 59: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	101, // 60: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
-	0,   // 61: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
-	72,  // 62: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
-	72,  // 63: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
-	72,  // 64: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	101, // 65: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
-	72,  // 66: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	101, // 67: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
-	72,  // 68: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
-	72,  // 69: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	101, // 70: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	101, // 71: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	101, // 72: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	101, // 73: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	101, // 74: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	101, // 75: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	101, // 76: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
-	92,  // 77: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
-	94,  // 78: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	101, // 79: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	101, // 80: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	101, // 81: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	9,   // 82: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	10,  // 83: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	11,  // 84: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	13,  // 85: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	15,  // 86: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	40,  // 87: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
-	10,  // 88: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	19,  // 89: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	10,  // 90: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	23,  // 91: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	45,  // 92: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	46,  // 93: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	47,  // 94: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	47,  // 95: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	48,  // 96: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	49,  // 97: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	52,  // 98: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	53,  // 99: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	54,  // 100: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	22,  // 101: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	19,  // 102: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	55,  // 103: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	57,  // 104: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	59,  // 105: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	62,  // 106: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	65,  // 107: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 108: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	6,   // 109: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
-	69,  // 110: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	73,  // 111: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	73,  // 112: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	73,  // 113: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
-	75,  // 114: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	77,  // 115: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	33,  // 116: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	35,  // 117: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	31,  // 118: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	27,  // 119: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	29,  // 120: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	37,  // 121: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	43,  // 122: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	79,  // 123: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	79,  // 124: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	81,  // 125: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	81,  // 126: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	83,  // 127: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	85,  // 128: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	87,  // 129: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	89,  // 130: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	91,  // 131: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	95,  // 132: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	97,  // 133: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	99,  // 134: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 135: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 136: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	14,  // 137: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	14,  // 138: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	17,  // 139: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	42,  // 140: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	18,  // 141: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	20,  // 142: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	21,  // 143: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	24,  // 144: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 145: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 146: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 147: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 148: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 149: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 150: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 151: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 152: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 153: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	2,   // 154: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 155: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	56,  // 156: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	58,  // 157: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	60,  // 158: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	64,  // 159: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	66,  // 160: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	8,   // 161: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	7,   // 162: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
-	70,  // 163: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	74,  // 164: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	74,  // 165: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	74,  // 166: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	76,  // 167: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	78,  // 168: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	34,  // 169: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	36,  // 170: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	32,  // 171: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	28,  // 172: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	30,  // 173: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	38,  // 174: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	44,  // 175: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	80,  // 176: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	80,  // 177: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	82,  // 178: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	82,  // 179: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	84,  // 180: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	86,  // 181: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	88,  // 182: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	90,  // 183: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	93,  // 184: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	96,  // 185: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	98,  // 186: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	100, // 187: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	135, // [135:188] is the sub-list for method output_type
-	82,  // [82:135] is the sub-list for method input_type
-	82,  // [82:82] is the sub-list for extension type_name
-	82,  // [82:82] is the sub-list for extension extendee
-	0,   // [0:82] is the sub-list for field type_name
+	103, // 47: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	103, // 48: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	103, // 49: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	103, // 50: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
+	103, // 51: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	63,  // 52: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
+	103, // 53: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	65,  // 54: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
+	103, // 55: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	69,  // 56: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
+	70,  // 57: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
+	30,  // 58: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
+	103, // 59: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	73,  // 60: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
+	103, // 61: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	0,   // 62: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
+	74,  // 63: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
+	74,  // 64: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
+	74,  // 65: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
+	103, // 66: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	74,  // 67: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
+	103, // 68: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	74,  // 69: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
+	74,  // 70: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
+	103, // 71: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	103, // 72: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	103, // 73: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	103, // 74: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	103, // 75: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	103, // 76: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	103, // 77: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	94,  // 78: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
+	96,  // 79: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
+	103, // 80: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	103, // 81: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	103, // 82: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	9,   // 83: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	10,  // 84: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	11,  // 85: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	13,  // 86: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	15,  // 87: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	40,  // 88: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
+	10,  // 89: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	19,  // 90: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	10,  // 91: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	23,  // 92: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	45,  // 93: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	46,  // 94: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	47,  // 95: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	47,  // 96: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	48,  // 97: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	49,  // 98: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	52,  // 99: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	53,  // 100: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	54,  // 101: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	22,  // 102: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	19,  // 103: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	55,  // 104: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	57,  // 105: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	59,  // 106: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
+	61,  // 107: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	64,  // 108: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	67,  // 109: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	4,   // 110: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	6,   // 111: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
+	71,  // 112: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	75,  // 113: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	75,  // 114: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	75,  // 115: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	77,  // 116: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	79,  // 117: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	33,  // 118: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	35,  // 119: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	31,  // 120: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	27,  // 121: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	29,  // 122: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	37,  // 123: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	43,  // 124: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	81,  // 125: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	81,  // 126: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	83,  // 127: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	83,  // 128: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	85,  // 129: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	87,  // 130: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	89,  // 131: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	91,  // 132: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	93,  // 133: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	97,  // 134: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	99,  // 135: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	101, // 136: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 137: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 138: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	14,  // 139: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	14,  // 140: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	17,  // 141: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	42,  // 142: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	18,  // 143: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	20,  // 144: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	21,  // 145: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	24,  // 146: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 147: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 148: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 149: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 150: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 151: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 152: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 153: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 154: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 155: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	2,   // 156: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 157: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	56,  // 158: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	58,  // 159: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	60,  // 160: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
+	62,  // 161: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	66,  // 162: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	68,  // 163: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	8,   // 164: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	7,   // 165: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	72,  // 166: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	76,  // 167: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	76,  // 168: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	76,  // 169: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	78,  // 170: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	80,  // 171: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	34,  // 172: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	36,  // 173: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	32,  // 174: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	28,  // 175: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	30,  // 176: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	38,  // 177: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	44,  // 178: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	82,  // 179: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	82,  // 180: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	84,  // 181: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	84,  // 182: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	86,  // 183: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	88,  // 184: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	90,  // 185: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	92,  // 186: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	95,  // 187: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	98,  // 188: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	100, // 189: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	102, // 190: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	137, // [137:191] is the sub-list for method output_type
+	83,  // [83:137] is the sub-list for method input_type
+	83,  // [83:83] is the sub-list for extension type_name
+	83,  // [83:83] is the sub-list for extension extendee
+	0,   // [0:83] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
@@ -7908,7 +8024,7 @@ func file_data_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_service_proto_rawDesc), len(file_data_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   100,
+			NumMessages:   102,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -45,6 +45,7 @@ const (
 	Data_RemoveXattr_FullMethodName = "/dc.v1.Data/RemoveXattr"
 	Data_Report_FullMethodName      = "/dc.v1.Data/Report"
 	Data_Held_FullMethodName        = "/dc.v1.Data/Held"
+	Data_Stored_FullMethodName      = "/dc.v1.Data/Stored"
 	Data_Locate_FullMethodName      = "/dc.v1.Data/Locate"
 	Data_Bad_FullMethodName         = "/dc.v1.Data/Bad"
 	Data_Care_FullMethodName        = "/dc.v1.Data/Care"
@@ -96,6 +97,9 @@ type DataClient interface {
 	Report(ctx context.Context, in *DataReportRequest, opts ...grpc.CallOption) (*DataReportReply, error)
 	// Held tells which of a node's blocks are referenced.
 	Held(ctx context.Context, in *DataHeldRequest, opts ...grpc.CallOption) (*DataHeldReply, error)
+	// Stored lists blocks that the calling node should have. It may leave some out, so it is a reason to keep a block and
+	// never one to delete it.
+	Stored(ctx context.Context, in *DataStoredRequest, opts ...grpc.CallOption) (*DataStoredReply, error)
 	// Locate tells where blocks are now, to a reader whose locations were old.
 	Locate(ctx context.Context, in *DataLocateRequest, opts ...grpc.CallOption) (*DataLocateReply, error)
 	// Bad reports copies of blocks that are damaged or missing. They are looked at before that is believed.
@@ -372,6 +376,16 @@ func (c *dataClient) Held(ctx context.Context, in *DataHeldRequest, opts ...grpc
 	return out, nil
 }
 
+func (c *dataClient) Stored(ctx context.Context, in *DataStoredRequest, opts ...grpc.CallOption) (*DataStoredReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataStoredReply)
+	err := c.cc.Invoke(ctx, Data_Stored_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *dataClient) Locate(ctx context.Context, in *DataLocateRequest, opts ...grpc.CallOption) (*DataLocateReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DataLocateReply)
@@ -586,6 +600,9 @@ type DataServer interface {
 	Report(context.Context, *DataReportRequest) (*DataReportReply, error)
 	// Held tells which of a node's blocks are referenced.
 	Held(context.Context, *DataHeldRequest) (*DataHeldReply, error)
+	// Stored lists blocks that the calling node should have. It may leave some out, so it is a reason to keep a block and
+	// never one to delete it.
+	Stored(context.Context, *DataStoredRequest) (*DataStoredReply, error)
 	// Locate tells where blocks are now, to a reader whose locations were old.
 	Locate(context.Context, *DataLocateRequest) (*DataLocateReply, error)
 	// Bad reports copies of blocks that are damaged or missing. They are looked at before that is believed.
@@ -700,6 +717,9 @@ func (UnimplementedDataServer) Report(context.Context, *DataReportRequest) (*Dat
 }
 func (UnimplementedDataServer) Held(context.Context, *DataHeldRequest) (*DataHeldReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Held not implemented")
+}
+func (UnimplementedDataServer) Stored(context.Context, *DataStoredRequest) (*DataStoredReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Stored not implemented")
 }
 func (UnimplementedDataServer) Locate(context.Context, *DataLocateRequest) (*DataLocateReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Locate not implemented")
@@ -1190,6 +1210,24 @@ func _Data_Held_Handler(srv interface{}, ctx context.Context, dec func(interface
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Data_Stored_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataStoredRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Stored(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Stored_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Stored(ctx, req.(*DataStoredRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Data_Locate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DataLocateRequest)
 	if err := dec(in); err != nil {
@@ -1601,6 +1639,10 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Held",
 			Handler:    _Data_Held_Handler,
+		},
+		{
+			MethodName: "Stored",
+			Handler:    _Data_Stored_Handler,
 		},
 		{
 			MethodName: "Locate",

@@ -3,7 +3,6 @@ package node
 import (
 	"cmp"
 	"context"
-	"errors"
 	"path/filepath"
 	"time"
 
@@ -60,7 +59,10 @@ func (n *Node) openData(r *rooms) error {
 		Repairs: func() error { return n.directory.allows(mendedFiles) },
 		Compact: data.CompactConfig{Blocks: files, Allowed: func() error { return n.directory.allows(compactFiles) }},
 		Planner: data.PlannerConfig{Fleet: files, Allowed: func() error { return n.directory.allows(dataPlanner) }},
-		Care:    data.CareConfig{Stores: files, Members: n.members, Rate: n.cfg.RepairRate, Allowed: func() error { return n.directory.allows(movedBlocks) }},
+		Care: data.CareConfig{
+			Stores: files, Watch: n.watchMembers, Rate: n.cfg.RepairRate,
+			Allowed: func() error { return n.directory.allows(movedBlocks) },
+		},
 	}).Kind()
 	r.run = append(r.run, func(ctx context.Context) { n.collect(ctx, blocks, files) }, func(ctx context.Context) { n.scrub(ctx, blocks) })
 	return nil
@@ -146,23 +148,20 @@ func (n *Node) scrub(ctx context.Context, blocks *data.Blocks) {
 	}
 }
 
-// members gives the nodes as meta's leader sees them.
-func (n *Node) members(ctx context.Context) ([]data.Member, error) {
-	st, err := n.meta.ClusterStatus(ctx)
-	if err != nil {
-		return nil, err
+// watchMembers returns a function that gives the nodes that have changed at meta's leader since its last call.
+func (n *Node) watchMembers() func(context.Context) ([]data.Member, error) {
+	view := n.meta.NewNodeView()
+	return func(ctx context.Context) ([]data.Member, error) {
+		changed, err := view.Refresh(ctx)
+		members := make([]data.Member, len(changed))
+		for i, x := range changed {
+			members[i] = data.Member{
+				Node: x.ID, Name: x.Name, Up: x.Up, Dead: x.Dead, Drain: x.Drain, Removed: x.Removed,
+				Zone: x.Zone, Rack: x.Rack, Store: x.Store, HasStore: x.HasStore,
+			}
+		}
+		return members, err
 	}
-	if len(st.Nodes) == 0 {
-		return nil, errors.New("the meta group's leader lists no nodes")
-	}
-	all := make([]data.Member, 0, len(st.Nodes))
-	for _, x := range st.Nodes {
-		all = append(all, data.Member{
-			Node: dc.NodeID(x.Id), Name: x.Name, Up: x.State == "up" || x.State == "draining", Dead: x.Dead, Drain: x.Drain, Removed: x.State == "removed",
-			Zone: x.Labels["zone"], Rack: x.Labels["rack"],
-		})
-	}
-	return all, nil
 }
 
 // domain tells what a node fails together with.

@@ -42,8 +42,8 @@ type Config struct {
 	// SnapshotRate is how many bytes a second the states may take that this node sends to replicas that are far behind, and as many those that it
 	// receives. 0 means 32 MiB; less than 0 is no limit.
 	SnapshotRate int64
-	// RepairRate is how many bytes a second copies of blocks may take that are made or moved for the sake of safety or balance, in the whole cluster: what the node
-	// that leads the data group was told counts. 0 means 32 MiB; less than 0 is no limit.
+	// RepairRate is how many bytes a second each node may send, and how many it may receive, to repair or balance
+	// blocks. The setting of the nodes that lead the data groups counts. 0 means 32 MiB; less than 0 is no limit.
 	RepairRate int64
 	// ScrubEvery is how long reading all blocks of this node takes, to find bad ones. 0 means a week, less than 0 never.
 	ScrubEvery time.Duration

@@ -365,10 +365,14 @@ func (b *blockRows) write(tx storage.Tx) {
 		r := b.rows[id]
 		if r.row.Refs > 0 {
 			tx.Set(blockKey([]byte(id)), encode(r.row))
+			if !r.stored {
+				emitPlaced(tx, []byte(id), nil, r.row.Nodes)
+			}
 			continue
 		}
 		if r.stored {
 			tx.Delete(blockKey([]byte(id)))
+			emitPlaced(tx, []byte(id), r.row.Nodes, nil)
 		}
 		if b.moved {
 			continue

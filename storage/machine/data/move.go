@@ -142,6 +142,7 @@ func (o *operation) arrive(c *command.DataArrive) (*command.DataResult, error) {
 func (o *operation) takeRows(c *command.DataArrive) {
 	for _, b := range c.Blocks {
 		if row, ok := loadBlock(o.tx, b.Block); ok && !slices.Equal(row.Nodes, b.Nodes) {
+			emitPlaced(o.tx, b.Block, row.Nodes, b.Nodes)
 			row.Nodes = b.Nodes
 			o.tx.Set(blockKey(b.Block), encode(row))
 		}

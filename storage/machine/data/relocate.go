@@ -38,6 +38,7 @@ func (o *operation) move(m *command.DataMove) bool {
 			o.tx.Set(garbageKey(dc.NodeID(n), m.Block), nil)
 		}
 	}
+	emitPlaced(o.tx, m.Block, row.Nodes, m.Now)
 	row.Nodes = m.Now
 	o.tx.Set(blockKey(m.Block), encode(row))
 	return true

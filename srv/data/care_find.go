@@ -1,0 +1,177 @@
+package data
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/storage"
+	"missingos/storage/machine/data"
+)
+
+// findTimeout is how long a holder that does not answer can delay repairs. The other holders are enough to copy from.
+const findTimeout = 2 * time.Second
+
+// A walk goes through the indexed blocks of a node that is gone or draining.
+//
+// A walk waits while its class of the queue is full. A node that is gone therefore has a second walk, for classLast,
+// which skips the blocks with more than one copy left and so runs ahead.
+type walk struct {
+	node  dc.NodeID
+	class int
+	after file.BlockID
+}
+
+// startWalksLocked replaces the walks of a node whose state has changed. Those of other nodes go on.
+func (c *care) startWalksLocked(m Member) {
+	c.walks = slices.DeleteFunc(c.walks, func(w *walk) bool { return w.node == m.Node })
+	switch {
+	case m.gone():
+		c.walks = append(c.walks, &walk{node: m.Node, class: classLast}, &walk{node: m.Node, class: classFew})
+	case m.Drain:
+		c.walks = append(c.walks, &walk{node: m.Node, class: classDrain})
+	}
+}
+
+// find queues the blocks of nodes that are gone or draining. Each walk has a page in turn, so none can starve another.
+func (c *care) find(ctx context.Context) {
+	c.repeat(ctx, c.wakeFinder, func() (progress bool) {
+		c.mu.Lock()
+		walks := slices.Clone(c.walks)
+		c.mu.Unlock()
+		for _, w := range walks {
+			progress = ctx.Err() == nil && c.advance(ctx, w) || progress
+		}
+		return progress
+	})
+}
+
+// checkNoted queues the blocks that were reported or are to be tried again. It runs beside find, because reading a
+// reported copy can take long.
+func (c *care) checkNoted(ctx context.Context) {
+	c.repeat(ctx, c.wakeChecker, func() bool {
+		c.takeRetries()
+		return c.takeNoted(ctx)
+	})
+}
+
+// repeat calls step until ctx ends. After a step without progress it waits to be woken, for cfg.Every at most.
+func (c *care) repeat(ctx context.Context, woken <-chan struct{}, step func() (progress bool)) {
+	tick := time.NewTicker(c.cfg.Every)
+	defer tick.Stop()
+	for ctx.Err() == nil {
+		if step() {
+			continue
+		}
+		select {
+		case <-ctx.Done():
+		case <-tick.C:
+		case <-woken:
+		}
+	}
+}
+
+// advance queues what the next page of a walk needs, and tells whether there was one.
+func (c *care) advance(ctx context.Context, w *walk) bool {
+	c.mu.Lock()
+	full := c.queue[w.class].blocks > maxQueued-scanPage
+	c.mu.Unlock()
+	if full {
+		return false
+	}
+	members := c.view.Load().members
+	ids, last := c.index.list(w.node, w.after, scanPage)
+	look, err := ids, error(nil)
+	if w.class == classLast {
+		look, err = c.withOneCopy(members, ids)
+	}
+	var page []held
+	if err == nil && len(look) > 0 {
+		page, err = c.inspect(ctx, members, look)
+	}
+	if err != nil {
+		c.say("cannot check the blocks of " + w.node.String() + ": " + err.Error())
+		return false
+	}
+	if len(ids) > 0 {
+		w.after = ids[len(ids)-1]
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, h := range page {
+		c.enqueue(h)
+	}
+	if last {
+		c.walks = slices.DeleteFunc(c.walks, func(o *walk) bool { return o == w })
+	}
+	return len(ids) > 0
+}
+
+// withOneCopy selects the blocks whose rows name exactly one node that is not gone.
+func (c *care) withOneCopy(members map[dc.NodeID]Member, ids []file.BlockID) (selected []file.BlockID, err error) {
+	if len(ids) == 0 {
+		return nil, nil
+	}
+	err = c.r.Local(func(rd storage.Reader) error {
+		for _, id := range ids {
+			if h, ok := data.Held(rd, id); ok && len(keep(members, held{Holding: h})) == 1 {
+				selected = append(selected, id)
+			}
+		}
+		return nil
+	})
+	return selected, err
+}
+
+// inspect reads the rows of blocks and asks their nodes for them.
+func (c *care) inspect(ctx context.Context, members map[dc.NodeID]Member, ids []file.BlockID) ([]held, error) {
+	page, err := c.rows(file.BlockID{}, ids, len(ids))
+	if err != nil {
+		return nil, err
+	}
+	attempt, cancel := context.WithTimeout(ctx, findTimeout)
+	defer cancel()
+	c.ask(attempt, members, page, time.Time{})
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	return page, c.markDeleted(page)
+}
+
+// retryLaterLocked has a block looked at again after a pause, which grows while attempts keep failing.
+func (c *care) retryLaterLocked(id file.BlockID) {
+	if len(c.retries) == 0 {
+		c.retryAt = time.Now().Add(c.retry)
+	}
+	if len(c.retries) < maxNoted {
+		c.retries[id] = true
+		return
+	}
+	c.dueAfterLocked(c.retry)
+}
+
+// takeRetries notes the blocks whose pause is over.
+func (c *care) takeRetries() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.retries) == 0 || time.Now().Before(c.retryAt) {
+		return
+	}
+	if len(c.retries) == maxNoted { // some may have been left out, and the index finds them sooner than a scan
+		walking := map[dc.NodeID]bool{}
+		for _, w := range c.walks {
+			walking[w.node] = true
+		}
+		for n, m := range c.members {
+			if m.leaving() && !walking[n] {
+				c.startWalksLocked(m)
+			}
+		}
+	}
+	for id := range c.retries {
+		c.noteLocked(id, 0)
+	}
+	c.retries, c.retry = map[file.BlockID]bool{}, min(2*c.retry, retryMost)
+}

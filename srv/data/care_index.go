@@ -1,0 +1,199 @@
+package data
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/storage"
+	"missingos/storage/machine/data"
+)
+
+const (
+	indexPage = 2048 // rows that are read at a time to build the index
+	chunkBits = 16   // the low bits of a sequence number, in which the ids of a chunk differ
+)
+
+// blockIndex lists the blocks of each node. It lives in the leader's memory: a new leader builds it from the block
+// rows, and data.Placed events keep it current. It only says where to look. Every decision is made from the row.
+type blockIndex struct {
+	mu       sync.Mutex
+	nodes    map[dc.NodeID]*blockSet
+	built    file.BlockID // the rows up to this one are in the index
+	complete bool
+	// While a page is being read, events wait in deferred. Applied first, they would be undone by the older page.
+	reading  bool
+	deferred []data.Placed
+}
+
+// build adds the next page of rows. Only one goroutine may call it.
+func (x *blockIndex) build(local func(func(storage.Reader) error) error) (complete bool, err error) {
+	x.mu.Lock()
+	x.reading = true
+	from := x.built
+	x.mu.Unlock()
+	var page []data.Holding
+	err = local(func(rd storage.Reader) error { page = data.Holdings(rd, from, indexPage); return nil })
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if err == nil {
+		for _, h := range page {
+			for _, n := range h.Nodes {
+				x.addLocked(n, h.Block)
+			}
+			x.built = h.Block
+		}
+		x.complete = len(page) < indexPage
+	}
+	for _, e := range x.deferred {
+		x.applyLocked(e)
+	}
+	x.reading, x.deferred = false, nil
+	return x.complete, err
+}
+
+// apply takes in a committed change.
+func (x *blockIndex) apply(e data.Placed) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.reading {
+		x.deferred = append(x.deferred, e)
+		return
+	}
+	x.applyLocked(e)
+}
+
+func (x *blockIndex) applyLocked(e data.Placed) {
+	for _, n := range e.Was {
+		if set := x.nodes[dc.NodeID(n)]; set != nil && !slices.Contains(e.Now, n) {
+			if set.remove(e.Block); len(set.chunks) == 0 {
+				delete(x.nodes, dc.NodeID(n))
+			}
+		}
+	}
+	for _, n := range e.Now {
+		x.addLocked(dc.NodeID(n), e.Block)
+	}
+}
+
+func (x *blockIndex) addLocked(n dc.NodeID, id file.BlockID) {
+	if x.nodes == nil {
+		x.nodes = map[dc.NodeID]*blockSet{}
+	}
+	if x.nodes[n] == nil {
+		x.nodes[n] = &blockSet{}
+	}
+	x.nodes[n].add(id)
+}
+
+// list gives up to limit of a node's blocks after one, in order, and tells whether they are its last. While the index
+// is being built it stops where the index does, so a caller that continues later misses nothing.
+func (x *blockIndex) list(n dc.NodeID, after file.BlockID, limit int) (ids []file.BlockID, last bool) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if set := x.nodes[n]; set != nil {
+		ids = set.after(after, limit)
+	}
+	if !x.complete {
+		return slices.DeleteFunc(ids, func(id file.BlockID) bool { return id.Compare(x.built) > 0 }), false
+	}
+	return ids, len(ids) < limit
+}
+
+// blockSet is an ordered set of block ids. A writer numbers its blocks in sequence and gives them to few nodes, so
+// most ids share a chunk with many others and take two bytes.
+type blockSet struct{ chunks []blockChunk }
+
+type blockChunk struct {
+	base file.BlockID // with the low bits zero
+	low  []uint16     // sorted, never empty
+}
+
+func (s *blockSet) find(id file.BlockID) (base file.BlockID, at int, found bool) {
+	base = id
+	base.Seq = id.Seq >> chunkBits << chunkBits
+	at, found = slices.BinarySearchFunc(s.chunks, base, func(c blockChunk, base file.BlockID) int {
+		return c.base.Compare(base)
+	})
+	return base, at, found
+}
+
+func (s *blockSet) add(id file.BlockID) {
+	base, at, found := s.find(id)
+	if !found {
+		s.chunks = slices.Insert(s.chunks, at, blockChunk{base: base})
+	}
+	c := &s.chunks[at]
+	if i, found := slices.BinarySearch(c.low, uint16(id.Seq)); !found {
+		c.low = slices.Insert(c.low, i, uint16(id.Seq))
+	}
+}
+
+func (s *blockSet) remove(id file.BlockID) {
+	_, at, found := s.find(id)
+	if !found {
+		return
+	}
+	c := &s.chunks[at]
+	if i, found := slices.BinarySearch(c.low, uint16(id.Seq)); found {
+		c.low = slices.Delete(c.low, i, i+1)
+	}
+	if len(c.low) == 0 {
+		s.chunks = slices.Delete(s.chunks, at, at+1)
+	}
+}
+
+func (s *blockSet) after(id file.BlockID, limit int) (ids []file.BlockID) {
+	base, at, _ := s.find(id)
+	for _, c := range s.chunks[at:] {
+		low := c.low
+		if c.base == base {
+			i, found := slices.BinarySearch(low, uint16(id.Seq))
+			if found {
+				i++
+			}
+			low = low[i:]
+		}
+		for _, l := range low {
+			if len(ids) == limit {
+				return ids
+			}
+			ids = append(ids, file.BlockID{Node: c.base.Node, Boot: c.base.Boot, Seq: c.base.Seq | uint64(l)})
+		}
+	}
+	return ids
+}
+
+// buildIndex reads all block rows once. It asks no node.
+func (c *care) buildIndex(ctx context.Context) {
+	for {
+		complete, err := c.index.build(c.r.Local)
+		wake(c.wakeFinder)
+		wait := scanBetween
+		if err != nil {
+			c.say("cannot index the blocks: " + err.Error())
+			wait = retryFirst
+		}
+		if complete || !pause(ctx, wait) {
+			return
+		}
+	}
+}
+
+// hear takes in committed events. It runs on the apply path.
+func (c *care) hear(events []any) {
+	for _, e := range events {
+		placed, ok := e.(data.Placed)
+		if !ok {
+			continue
+		}
+		c.index.apply(placed)
+		// A late writer or an arriving slot can name a node after the walk over its blocks has passed.
+		members := c.view.Load().members
+		if slices.ContainsFunc(placed.Now, func(n uint64) bool { return members[dc.NodeID(n)].leaving() }) {
+			c.note(placed.Block, 0)
+		}
+	}
+}

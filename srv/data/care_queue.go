@@ -1,0 +1,295 @@
+package data
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+const (
+	maxBatches     = 256 // under way in one group
+	maxNodeBatches = 4   // under way from one node, and to one node
+	// dispatchEvery is how often waiting copies are checked against the rate. A node keeps unused time for twice as
+	// long, so the wait costs it nothing.
+	dispatchEvery = 50 * time.Millisecond
+)
+
+// A budget limits what one node sends, or receives, for one group.
+type budget struct {
+	freeAt  time.Time // when what it was given has had its time at the rate
+	batches int       // under way
+}
+
+func (b *budget) ready(now time.Time) bool { return b.batches < maxNodeBatches && !b.freeAt.After(now) }
+
+func (b *budget) spend(now time.Time, bytes int, rate int64) {
+	if rate <= 0 {
+		return
+	}
+	if earliest := now.Add(-2 * dispatchEvery); b.freeAt.Before(earliest) {
+		b.freeAt = earliest
+	}
+	b.freeAt = b.freeAt.Add(time.Duration(float64(bytes) / float64(rate) * float64(time.Second)))
+}
+
+// nodeRate is this group's part of what a node may send, and receive, in a second; 0 is no limit. Groups do not
+// know of each other's copies, so each takes an equal part.
+func (c *care) nodeRate() int64 {
+	if c.cfg.Rate < 0 {
+		return 0
+	}
+	return max(c.cfg.Rate/int64(max(c.groups.Load(), 1)), 1)
+}
+
+// An entry is a block that needs work. It holds what was found, not what to do: that is planned when the work starts,
+// with the members of that moment.
+type entry struct {
+	held
+	class   int
+	running bool
+	again   bool // it was found again while running
+}
+
+// A lane holds the entries of one class that are to be copied from one node. Source 0 is for those that need no copy.
+type lane struct {
+	source  dc.NodeID
+	entries []*entry // those that c.entries no longer points to are skipped
+}
+
+// classQueue holds the waiting entries of one class. Its lanes take turns.
+type classQueue struct {
+	lanes   map[dc.NodeID]*lane
+	turns   []*lane
+	blocks  int // waiting
+	bytes   int64
+	running int
+}
+
+// A batch is what one node fetches from one other at a time.
+type batch struct {
+	source, target dc.NodeID
+	tasks          []task
+	bytes          int
+}
+
+// enqueue queues a block if it needs something that can be done now. c.mu must be held.
+func (c *care) enqueue(h held) {
+	old := c.entries[h.Block]
+	if old != nil && old.running {
+		leaving := slices.ContainsFunc(h.Nodes, func(n dc.NodeID) bool { return c.members[n].leaving() })
+		old.again = old.again || leaving || len(h.bad) > 0
+		return
+	}
+	t, ok := c.planNow(h)
+	if old != nil && ok && old.class == t.class { // it keeps its place
+		old.held = h
+		return
+	}
+	if old != nil {
+		c.dequeueLocked(old)
+	}
+	switch {
+	case !ok:
+		c.postponeLocked(h)
+	case c.queue[t.class].blocks >= maxQueued:
+		c.dueAfterLocked(0) // the next scan finds it again
+	default:
+		c.pushLocked(&entry{held: h, class: t.class}, t)
+	}
+}
+
+// planNow plans for a block with the members as they are now. c.mu must be held.
+func (c *care) planNow(h held) (task, bool) {
+	down := func(n dc.NodeID) bool { return !c.members[n].Up || c.members[n].Removed }
+	if slices.ContainsFunc(h.up, down) {
+		h.up = slices.DeleteFunc(slices.Clone(h.up), down)
+	}
+	if h.shiftTo != 0 {
+		return c.shift(h, h.shiftFrom, h.shiftTo)
+	}
+	return c.plan(h)
+}
+
+// postponeLocked has a block that nothing can be done for tried again, if it needs work and the obstacle may pass
+// without a scan: no holder has answered, or the nodes that could take it are avoided for now.
+func (c *care) postponeLocked(h held) {
+	if h.deleted || h.shiftTo != 0 {
+		return
+	}
+	keep := keep(c.members, h)
+	needy := len(keep) < file.Replicas || slices.ContainsFunc(keep, func(n dc.NodeID) bool { return c.members[n].Drain })
+	sourceless := !slices.ContainsFunc(h.up, func(n dc.NodeID) bool { return c.members[n].Up })
+	if needy && len(keep) > 0 && (sourceless || len(h.bad)+len(h.excluded) > 0 || time.Now().Before(c.avoidUntil)) {
+		c.retryLaterLocked(h.Block)
+	}
+}
+
+func (c *care) pushLocked(e *entry, t task) {
+	var source dc.NodeID
+	if t.target != 0 {
+		source = t.from[rand.IntN(len(t.from))]
+	}
+	q := &c.queue[e.class]
+	if q.lanes == nil {
+		q.lanes = map[dc.NodeID]*lane{}
+	}
+	l := q.lanes[source]
+	if l == nil {
+		l = &lane{source: source}
+		q.lanes[source], q.turns = l, append(q.turns, l)
+	}
+	l.entries = append(l.entries, e)
+	q.blocks, q.bytes = q.blocks+1, q.bytes+int64(e.Bytes)
+	c.entries[e.Block] = e
+	wake(c.wakeWorker)
+}
+
+func (c *care) dequeueLocked(e *entry) {
+	q := &c.queue[e.class]
+	q.blocks, q.bytes = q.blocks-1, q.bytes-int64(e.Bytes)
+	delete(c.entries, e.Block)
+	if q.blocks == maxQueued-scanPage {
+		wake(c.wakeFinder)
+	}
+}
+
+// work starts batches as nodes become ready for them, until ctx ends. No batch waits for another.
+func (c *care) work(ctx context.Context) {
+	var running sync.WaitGroup
+	defer running.Wait()
+	for ctx.Err() == nil {
+		c.mu.Lock()
+		batches, waiting := c.dispatchLocked(time.Now())
+		if len(c.entries) == 0 {
+			wake(c.wakeScanner)
+		}
+		c.mu.Unlock()
+		for _, b := range batches {
+			running.Go(func() { c.do(ctx, b) })
+		}
+		var later <-chan time.Time
+		if waiting {
+			later = time.After(dispatchEvery)
+		}
+		select {
+		case <-ctx.Done():
+		case <-later:
+		case <-c.wakeWorker:
+		}
+	}
+}
+
+// dispatchLocked gives each lane a turn, the most urgent class first, and tells whether entries are left waiting.
+// A node that a class waits for is not used for a less urgent one.
+func (c *care) dispatchLocked(now time.Time) (batches []*batch, waiting bool) {
+	reserved := map[dc.NodeID]bool{}
+	for class := range c.queue {
+		q := &c.queue[class]
+		var awaited []dc.NodeID
+		for n := len(q.turns); n > 0 && c.batches < maxBatches; n-- {
+			l := q.turns[0]
+			q.turns = q.turns[1:]
+			started, target := c.takeLocked(l, now, reserved)
+			if batches = append(batches, started...); len(l.entries) == 0 {
+				delete(q.lanes, l.source)
+				continue
+			}
+			q.turns, awaited = append(q.turns, l), append(awaited, l.source, target)
+		}
+		waiting = waiting || len(q.turns) > 0
+		if slices.ContainsFunc(c.queue[class+1:], func(q classQueue) bool { return len(q.turns) > 0 }) {
+			for _, n := range awaited {
+				reserved[n] = n != 0
+			}
+		}
+	}
+	return batches, waiting
+}
+
+// takeLocked makes batches of the first entries of a lane, together what the rate allows in a second and one block at
+// least. If it stops at a busy target, it names that.
+func (c *care) takeLocked(l *lane, now time.Time, reserved map[dc.NodeID]bool) (batches []*batch, busy dc.NodeID) {
+	source := c.nodes[l.source]
+	if source != nil && c.members[l.source].Up && (reserved[l.source] || !source.send.ready(now)) {
+		return nil, 0
+	}
+	most, total := file.MaxFetchBytes, 0
+	if rate := c.nodeRate(); rate > 0 {
+		most = int(min(rate, file.MaxFetchBytes))
+	}
+	var targets []dc.NodeID
+	for range file.MaxFetch {
+		if len(l.entries) == 0 {
+			return batches, 0
+		}
+		e := l.entries[0]
+		if t, ok := c.replanLocked(e, l.source, targets); ok {
+			at := slices.Index(targets, t.target)
+			if t.target != 0 && total > 0 && total+t.bytes > most {
+				return batches, 0
+			}
+			if at < 0 {
+				if t.target != 0 && (reserved[t.target] || !c.nodes[t.target].receive.ready(now)) {
+					return batches, t.target
+				}
+				if c.batches == maxBatches || source != nil && source.send.batches == maxNodeBatches {
+					return batches, 0
+				}
+				at, targets = len(batches), append(targets, t.target)
+				batches = append(batches, c.openBatchLocked(l.source, t.target, now))
+			}
+			c.startLocked(batches[at], e, t, now)
+			total += t.bytes
+		}
+		l.entries[0], l.entries = nil, l.entries[1:]
+	}
+	wake(c.wakeWorker) // the lane may have more that can start
+	return batches, 0
+}
+
+// replanLocked plans an entry at the head of a lane. If it no longer belongs there, it is queued elsewhere or dropped.
+func (c *care) replanLocked(e *entry, source dc.NodeID, batched []dc.NodeID) (task, bool) {
+	if c.entries[e.Block] != e {
+		return task{}, false
+	}
+	h := e.held
+	h.batched = batched
+	t, ok := c.planNow(h)
+	if ok && t.class == e.class && (t.target == 0 && source == 0 || t.target != 0 && slices.Contains(t.from, source)) {
+		return t, true
+	}
+	c.dequeueLocked(e)
+	c.enqueue(e.held)
+	return task{}, false
+}
+
+func (c *care) openBatchLocked(source, target dc.NodeID, now time.Time) *batch {
+	if s := &c.status; c.batches == 0 && now.Sub(s.busyAt) > rateOver {
+		s.recent, s.recentAt, s.busyFrom = [2]uint64{}, now, now
+	}
+	c.batches++
+	if target != 0 {
+		c.nodes[source].send.batches++
+		c.nodes[target].receive.batches++
+	}
+	return &batch{source: source, target: target}
+}
+
+func (c *care) startLocked(b *batch, e *entry, t task, now time.Time) {
+	c.dequeueLocked(e)
+	e.running, c.entries[e.Block] = true, e
+	c.queue[e.class].running++
+	if b.target != 0 {
+		t.from = append([]dc.NodeID{b.source}, drop(t.from, b.source)...) // the others only if it fails
+		b.bytes += t.bytes
+		c.nodes[b.target].coming += int64(t.bytes)
+		c.nodes[b.source].send.spend(now, t.bytes, c.nodeRate())
+		c.nodes[b.target].receive.spend(now, t.bytes, c.nodeRate())
+	}
+	b.tasks = append(b.tasks, t)
+}
