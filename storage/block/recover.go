@@ -89,6 +89,10 @@ func (s *Store) loadIdentity() error {
 		s.marked.Store(binary.LittleEndian.Uint64(b) == identityCompressed)
 	}
 	s.boot++
+	// A store that is restored from an old copy repeats the count, so the sequence starts at a random number.
+	var start [8]byte
+	_, _ = rand.Read(start[:])
+	s.seq.Store(binary.LittleEndian.Uint64(start[:]) >> 1)
 	if s.marked.Load() {
 		return s.writeIdentity(identityCompressed)
 	}
