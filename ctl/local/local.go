@@ -45,6 +45,8 @@ const (
 	startTimeout = 60 * time.Second
 	readyTimeout = 3 * time.Minute
 	stopTimeout  = 25 * time.Second
+
+	quorumTimeout = 10 * time.Second // for a single node that is started again
 )
 
 // Cluster is a local cluster's directory.
@@ -277,12 +279,17 @@ func (c *Cluster) waitReady(ctx context.Context) error {
 	return nil
 }
 
-// waitMount waits until node n's mount answers. The look is done in a goroutine of its own because a dead mount may hang it.
+// waitMount waits until node n's mount answers with the help of a quorum.
 func (c *Cluster) waitMount(ctx context.Context, n int) error {
-	return c.poll(ctx, startTimeout, n, func(ctx context.Context) (string, bool) {
+	return c.waitFile(ctx, n, ".dc/stat", startTimeout)
+}
+
+// waitFile waits until a file of node n's mount answers. It looks in a goroutine, because a dead mount may hang it.
+func (c *Cluster) waitFile(ctx context.Context, n int, name string, limit time.Duration) error {
+	return c.poll(ctx, limit, n, func(ctx context.Context) (string, bool) {
 		got := make(chan error, 1)
 		go func() {
-			_, err := os.Stat(filepath.Join(c.Mount(n), ".dc/stat"))
+			_, err := os.Stat(filepath.Join(c.Mount(n), name))
 			got <- err
 		}()
 		select {

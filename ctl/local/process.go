@@ -124,7 +124,7 @@ func (c *Cluster) Pause(n int) error { return c.signal(n, syscall.SIGSTOP) }
 // Resume undoes Pause.
 func (c *Cluster) Resume(n int) error { return c.signal(n, syscall.SIGCONT) }
 
-// Start runs node n's daemon again and waits until its mount answers.
+// Start runs node n's daemon again and waits until its mount answers. It waits only briefly for a quorum.
 func (c *Cluster) Start(ctx context.Context, n int) error {
 	if err := c.check(n); err != nil {
 		return err
@@ -132,7 +132,16 @@ func (c *Cluster) Start(ctx context.Context, n int) error {
 	if err := c.start(ctx, n); err != nil {
 		return err
 	}
-	return c.waitMount(ctx, n)
+	if err := c.waitFile(ctx, n, ".dc", startTimeout); err != nil {
+		return err
+	}
+	// The quorum may need a node that the caller starts next.
+	err := c.waitFile(ctx, n, ".dc/stat", quorumTimeout)
+	if err != nil && ctx.Err() == nil && c.running(n) {
+		c.say("node %d is running, but has no quorum yet", n)
+		return nil
+	}
+	return err
 }
 
 func (c *Cluster) waitGone(ctx context.Context, n int) error {
