@@ -95,6 +95,18 @@ func writeStatus(w io.Writer, st *dcpb.AdminStatusReply) {
 	fmt.Fprintln(w)
 	writeGroups(w, st)
 	writeLinks(w, st)
+	writeNotices(w, st)
+}
+
+// writeNotices says which nodes were started from an old copy of their directory, or a second time.
+func writeNotices(w io.Writer, st *dcpb.AdminStatusReply) {
+	gap := "\n"
+	for _, n := range st.Nodes {
+		for _, notice := range n.Notices {
+			fmt.Fprintf(w, "%s%s: %s\n", gap, n.Name, notice)
+			gap = ""
+		}
+	}
 }
 
 // writeLinks says who cannot reach whom.

@@ -44,6 +44,8 @@ func run(args []string, stdout, stderr io.Writer) int {
 		err = join(ctx, rest, stdout, stderr)
 	case "run":
 		err = serve(ctx, rest, stderr)
+	case "accept-rollback":
+		err = acceptRollback(rest, stderr)
 	case "version", "--version":
 		fmt.Fprintf(stdout, "dcd %s (%s)\n", node.Version, node.Commit)
 	case "help", "-h", "-help", "--help":
@@ -138,6 +140,20 @@ func join(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	fmt.Fprintf(stderr, "node %s (%s) joined cluster %s; start it with: dcd run --dir %s\n", id.Node, id.Name, id.Cluster, f.dir)
 	fmt.Fprintln(stdout, id.Node)
+	return nil
+}
+
+func acceptRollback(args []string, stderr io.Writer) error {
+	f := newFlags("accept-rollback", stderr)
+	if err := f.parse(args); err != nil {
+		return err
+	}
+	groups, err := node.AcceptRollback(f.dir)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(stderr, "the old replicas of %s will vote again; writes that only their lost state had are gone\n"+
+		"start the node with: dcd run --dir %s\n", strings.Join(groups, ", "), f.dir)
 	return nil
 }
 

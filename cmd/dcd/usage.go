@@ -6,6 +6,8 @@ usage:
   dcd init [flags]              create a new cluster with this machine as its first node
   dcd join --token T [flags]    add this machine to a cluster; "dcctl node token" creates the token
   dcd run [flags]               run the node and mount /dc
+  dcd accept-rollback [--dir D] let the replicas of a stopped node vote although it was started from an old copy;
+                                only for groups that have lost their majority, because writes may be lost
   dcd version                   print the version
 
 flags of init, join and run:

@@ -246,6 +246,7 @@ type AdminNode struct {
 	Blocks        uint64                 `protobuf:"varint,14,opt,name=blocks,proto3" json:"blocks,omitempty"`     // of /dc/data that it stores
 	Waits         []string               `protobuf:"bytes,15,rep,name=waits,proto3" json:"waits,omitempty"`        // why a drain is not done: one text a group
 	Dead          bool                   `protobuf:"varint,16,opt,name=dead,proto3" json:"dead,omitempty"`         // silent for longer than the grace: what it holds is placed elsewhere
+	Notices       []string               `protobuf:"bytes,17,rep,name=notices,proto3" json:"notices,omitempty"`    // for the operator: the node was started from an old copy, or a second time
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -390,6 +391,13 @@ func (x *AdminNode) GetDead() bool {
 		return x.Dead
 	}
 	return false
+}
+
+func (x *AdminNode) GetNotices() []string {
+	if x != nil {
+		return x.Notices
+	}
+	return nil
 }
 
 type AdminGroup struct {
@@ -1624,7 +1632,7 @@ const file_admin_proto_rawDesc = "" +
 	"\tAdminLink\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x04R\x02to\x12\x14\n" +
-	"\x05state\x18\x03 \x01(\tR\x05state\"\xf5\x03\n" +
+	"\x05state\x18\x03 \x01(\tR\x05state\"\x8f\x04\n" +
 	"\tAdminNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1644,7 +1652,8 @@ const file_admin_proto_rawDesc = "" +
 	"\aleaders\x18\r \x01(\rR\aleaders\x12\x16\n" +
 	"\x06blocks\x18\x0e \x01(\x04R\x06blocks\x12\x14\n" +
 	"\x05waits\x18\x0f \x03(\tR\x05waits\x12\x12\n" +
-	"\x04dead\x18\x10 \x01(\bR\x04dead\x1a9\n" +
+	"\x04dead\x18\x10 \x01(\bR\x04dead\x12\x18\n" +
+	"\anotices\x18\x11 \x03(\tR\anotices\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd0\x02\n" +

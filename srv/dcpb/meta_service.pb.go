@@ -26,6 +26,8 @@ const (
 type ClockRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Mark          *Mark                  `protobuf:"bytes,2,opt,name=mark,proto3" json:"mark,omitempty"`          // the caller's
+	Stopping      bool                   `protobuf:"varint,3,opt,name=stopping,proto3" json:"stopping,omitempty"` // the caller is about to stop, and wants a mark that covers every write so far
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -67,6 +69,20 @@ func (x *ClockRequest) GetHeader() *Header {
 	return nil
 }
 
+func (x *ClockRequest) GetMark() *Mark {
+	if x != nil {
+		return x.Mark
+	}
+	return nil
+}
+
+func (x *ClockRequest) GetStopping() bool {
+	if x != nil {
+		return x.Stopping
+	}
+	return false
+}
+
 type ClockReply struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	UnixMs    int64                  `protobuf:"varint,1,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
@@ -74,6 +90,8 @@ type ClockReply struct {
 	// The answering node's faulty links, and those to the caller that its peers have reported to it.
 	Links         []*AdminLink `protobuf:"bytes,3,rep,name=links,proto3" json:"links,omitempty"`
 	Rechecking    bool         `protobuf:"varint,4,opt,name=rechecking,proto3" json:"rechecking,omitempty"` // the answering node is about to decide whether its link to the caller is faulty
+	Mark          *Mark        `protobuf:"bytes,5,opt,name=mark,proto3" json:"mark,omitempty"`              // the answering node's
+	Notices       []string     `protobuf:"bytes,6,rep,name=notices,proto3" json:"notices,omitempty"`        // see AdminNode
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -134,6 +152,20 @@ func (x *ClockReply) GetRechecking() bool {
 		return x.Rechecking
 	}
 	return false
+}
+
+func (x *ClockReply) GetMark() *Mark {
+	if x != nil {
+		return x.Mark
+	}
+	return nil
+}
+
+func (x *ClockReply) GetNotices() []string {
+	if x != nil {
+		return x.Notices
+	}
+	return nil
 }
 
 type JoinRequest struct {
@@ -675,6 +707,7 @@ type MetaHeartbeatRequest struct {
 	Blocks          uint64                 `protobuf:"varint,10,opt,name=blocks,proto3" json:"blocks,omitempty"`                     // of /dc/data that the node stores
 	Links           []*AdminLink           `protobuf:"bytes,11,rep,name=links,proto3" json:"links,omitempty"`                        // from this node, that fail or are slow
 	UptimeMs        int64                  `protobuf:"varint,12,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"` // of the daemon
+	Notices         []string               `protobuf:"bytes,13,rep,name=notices,proto3" json:"notices,omitempty"`                    // see AdminNode
 	Store           *MetaStore             `protobuf:"bytes,20,opt,name=store,proto3" json:"store,omitempty"`
 	Cursor          *MetaCursor            `protobuf:"bytes,21,opt,name=cursor,proto3" json:"cursor,omitempty"` // of the last reply; without one, the reply lists all nodes that are down or full
 	unknownFields   protoimpl.UnknownFields
@@ -793,6 +826,13 @@ func (x *MetaHeartbeatRequest) GetUptimeMs() int64 {
 		return x.UptimeMs
 	}
 	return 0
+}
+
+func (x *MetaHeartbeatRequest) GetNotices() []string {
+	if x != nil {
+		return x.Notices
+	}
+	return nil
 }
 
 func (x *MetaHeartbeatRequest) GetStore() *MetaStore {
@@ -3118,9 +3158,11 @@ var File_meta_service_proto protoreflect.FileDescriptor
 
 const file_meta_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12meta_service.proto\x12\x05dc.v1\x1a\vadmin.proto\x1a\trpc.proto\"5\n" +
+	"\x12meta_service.proto\x12\x05dc.v1\x1a\vadmin.proto\x1a\x0egreeting.proto\x1a\trpc.proto\"r\n" +
 	"\fClockRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\x8c\x01\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1f\n" +
+	"\x04mark\x18\x02 \x01(\v2\v.dc.v1.MarkR\x04mark\x12\x1a\n" +
+	"\bstopping\x18\x03 \x01(\bR\bstopping\"\xc7\x01\n" +
 	"\n" +
 	"ClockReply\x12\x17\n" +
 	"\aunix_ms\x18\x01 \x01(\x03R\x06unixMs\x12\x1d\n" +
@@ -3129,7 +3171,9 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x05links\x18\x03 \x03(\v2\x10.dc.v1.AdminLinkR\x05links\x12\x1e\n" +
 	"\n" +
 	"rechecking\x18\x04 \x01(\bR\n" +
-	"rechecking\"\x7f\n" +
+	"rechecking\x12\x1f\n" +
+	"\x04mark\x18\x05 \x01(\v2\v.dc.v1.MarkR\x04mark\x12\x18\n" +
+	"\anotices\x18\x06 \x03(\tR\anotices\"\x7f\n" +
 	"\vJoinRequest\x12\x16\n" +
 	"\x06secret\x18\x01 \x01(\fR\x06secret\x12\x10\n" +
 	"\x03csr\x18\x02 \x01(\fR\x03csr\x12\x12\n" +
@@ -3177,7 +3221,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"-\n" +
 	"\x11MetaRegisterReply\x12\x18\n" +
-	"\acluster\x18\x01 \x01(\tR\acluster\"\xed\x03\n" +
+	"\acluster\x18\x01 \x01(\tR\acluster\"\x87\x04\n" +
 	"\x14MetaHeartbeatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -3193,7 +3237,8 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x06blocks\x18\n" +
 	" \x01(\x04R\x06blocks\x12&\n" +
 	"\x05links\x18\v \x03(\v2\x10.dc.v1.AdminLinkR\x05links\x12\x1b\n" +
-	"\tuptime_ms\x18\f \x01(\x03R\buptimeMs\x12&\n" +
+	"\tuptime_ms\x18\f \x01(\x03R\buptimeMs\x12\x18\n" +
+	"\anotices\x18\r \x03(\tR\anotices\x12&\n" +
 	"\x05store\x18\x14 \x01(\v2\x10.dc.v1.MetaStoreR\x05store\x12)\n" +
 	"\x06cursor\x18\x15 \x01(\v2\x11.dc.v1.MetaCursorR\x06cursor\"a\n" +
 	"\tMetaStore\x12\x1d\n" +
@@ -3478,107 +3523,110 @@ var file_meta_service_proto_goTypes = []any{
 	nil,                                 // 47: dc.v1.MetaRegisterRequest.SetLabelsEntry
 	nil,                                 // 48: dc.v1.MetaSetNodeRequest.SetLabelsEntry
 	(*Header)(nil),                      // 49: dc.v1.Header
-	(*AdminLink)(nil),                   // 50: dc.v1.AdminLink
-	(*Receiving)(nil),                   // 51: dc.v1.Receiving
-	(*AdminNode)(nil),                   // 52: dc.v1.AdminNode
-	(*AdminGroup)(nil),                  // 53: dc.v1.AdminGroup
+	(*Mark)(nil),                        // 50: dc.v1.Mark
+	(*AdminLink)(nil),                   // 51: dc.v1.AdminLink
+	(*Receiving)(nil),                   // 52: dc.v1.Receiving
+	(*AdminNode)(nil),                   // 53: dc.v1.AdminNode
+	(*AdminGroup)(nil),                  // 54: dc.v1.AdminGroup
 }
 var file_meta_service_proto_depIdxs = []int32{
 	49, // 0: dc.v1.ClockRequest.header:type_name -> dc.v1.Header
-	50, // 1: dc.v1.ClockReply.links:type_name -> dc.v1.AdminLink
-	4,  // 2: dc.v1.JoinReply.map:type_name -> dc.v1.MetaMap
-	5,  // 3: dc.v1.MetaMap.nodes:type_name -> dc.v1.MetaMapNode
-	6,  // 4: dc.v1.MetaMap.groups:type_name -> dc.v1.MetaMapGroup
-	46, // 5: dc.v1.MetaMapNode.labels:type_name -> dc.v1.MetaMapNode.LabelsEntry
-	49, // 6: dc.v1.MetaRegisterRequest.header:type_name -> dc.v1.Header
-	47, // 7: dc.v1.MetaRegisterRequest.set_labels:type_name -> dc.v1.MetaRegisterRequest.SetLabelsEntry
-	49, // 8: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
-	15, // 9: dc.v1.MetaHeartbeatRequest.replicas:type_name -> dc.v1.MetaReplicaState
-	50, // 10: dc.v1.MetaHeartbeatRequest.links:type_name -> dc.v1.AdminLink
-	10, // 11: dc.v1.MetaHeartbeatRequest.store:type_name -> dc.v1.MetaStore
-	11, // 12: dc.v1.MetaHeartbeatRequest.cursor:type_name -> dc.v1.MetaCursor
-	49, // 13: dc.v1.MetaNodeChangesRequest.header:type_name -> dc.v1.Header
-	11, // 14: dc.v1.MetaNodeChangesRequest.cursor:type_name -> dc.v1.MetaCursor
-	11, // 15: dc.v1.MetaNodeChangesReply.cursor:type_name -> dc.v1.MetaCursor
-	14, // 16: dc.v1.MetaNodeChangesReply.nodes:type_name -> dc.v1.MetaNodeState
-	10, // 17: dc.v1.MetaNodeState.store:type_name -> dc.v1.MetaStore
-	16, // 18: dc.v1.MetaReplicaState.members:type_name -> dc.v1.MetaMember
-	51, // 19: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
-	18, // 20: dc.v1.MetaHeartbeatReply.moves:type_name -> dc.v1.MetaMove
-	11, // 21: dc.v1.MetaHeartbeatReply.cursor:type_name -> dc.v1.MetaCursor
-	49, // 22: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
-	4,  // 23: dc.v1.MetaWatchReply.map:type_name -> dc.v1.MetaMap
-	49, // 24: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
-	52, // 25: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
-	53, // 26: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
-	50, // 27: dc.v1.MetaStatusReply.links:type_name -> dc.v1.AdminLink
-	49, // 28: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
-	49, // 29: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
-	4,  // 30: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
-	49, // 31: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
-	48, // 32: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
-	5,  // 33: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
-	49, // 34: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
-	5,  // 35: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
-	49, // 36: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
-	49, // 37: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
-	49, // 38: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
-	49, // 39: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
-	35, // 40: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
-	49, // 41: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
-	35, // 42: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
-	49, // 43: dc.v1.MetaSetPermRequest.header:type_name -> dc.v1.Header
-	49, // 44: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
-	49, // 45: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
-	7,  // 46: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
-	9,  // 47: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
-	19, // 48: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
-	21, // 49: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
-	12, // 50: dc.v1.Meta.NodeChanges:input_type -> dc.v1.MetaNodeChangesRequest
-	23, // 51: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
-	25, // 52: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
-	27, // 53: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
-	29, // 54: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
-	31, // 55: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
-	33, // 56: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
-	44, // 57: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
-	44, // 58: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
-	44, // 59: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
-	36, // 60: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
-	37, // 61: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
-	39, // 62: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
-	41, // 63: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
-	42, // 64: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
-	42, // 65: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
-	0,  // 66: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
-	2,  // 67: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
-	8,  // 68: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
-	17, // 69: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
-	20, // 70: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
-	22, // 71: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
-	13, // 72: dc.v1.Meta.NodeChanges:output_type -> dc.v1.MetaNodeChangesReply
-	24, // 73: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
-	26, // 74: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
-	28, // 75: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
-	30, // 76: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
-	32, // 77: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
-	34, // 78: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
-	45, // 79: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
-	45, // 80: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
-	45, // 81: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
-	38, // 82: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
-	38, // 83: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
-	40, // 84: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
-	38, // 85: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
-	43, // 86: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
-	43, // 87: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
-	1,  // 88: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
-	3,  // 89: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
-	68, // [68:90] is the sub-list for method output_type
-	46, // [46:68] is the sub-list for method input_type
-	46, // [46:46] is the sub-list for extension type_name
-	46, // [46:46] is the sub-list for extension extendee
-	0,  // [0:46] is the sub-list for field type_name
+	50, // 1: dc.v1.ClockRequest.mark:type_name -> dc.v1.Mark
+	51, // 2: dc.v1.ClockReply.links:type_name -> dc.v1.AdminLink
+	50, // 3: dc.v1.ClockReply.mark:type_name -> dc.v1.Mark
+	4,  // 4: dc.v1.JoinReply.map:type_name -> dc.v1.MetaMap
+	5,  // 5: dc.v1.MetaMap.nodes:type_name -> dc.v1.MetaMapNode
+	6,  // 6: dc.v1.MetaMap.groups:type_name -> dc.v1.MetaMapGroup
+	46, // 7: dc.v1.MetaMapNode.labels:type_name -> dc.v1.MetaMapNode.LabelsEntry
+	49, // 8: dc.v1.MetaRegisterRequest.header:type_name -> dc.v1.Header
+	47, // 9: dc.v1.MetaRegisterRequest.set_labels:type_name -> dc.v1.MetaRegisterRequest.SetLabelsEntry
+	49, // 10: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
+	15, // 11: dc.v1.MetaHeartbeatRequest.replicas:type_name -> dc.v1.MetaReplicaState
+	51, // 12: dc.v1.MetaHeartbeatRequest.links:type_name -> dc.v1.AdminLink
+	10, // 13: dc.v1.MetaHeartbeatRequest.store:type_name -> dc.v1.MetaStore
+	11, // 14: dc.v1.MetaHeartbeatRequest.cursor:type_name -> dc.v1.MetaCursor
+	49, // 15: dc.v1.MetaNodeChangesRequest.header:type_name -> dc.v1.Header
+	11, // 16: dc.v1.MetaNodeChangesRequest.cursor:type_name -> dc.v1.MetaCursor
+	11, // 17: dc.v1.MetaNodeChangesReply.cursor:type_name -> dc.v1.MetaCursor
+	14, // 18: dc.v1.MetaNodeChangesReply.nodes:type_name -> dc.v1.MetaNodeState
+	10, // 19: dc.v1.MetaNodeState.store:type_name -> dc.v1.MetaStore
+	16, // 20: dc.v1.MetaReplicaState.members:type_name -> dc.v1.MetaMember
+	52, // 21: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
+	18, // 22: dc.v1.MetaHeartbeatReply.moves:type_name -> dc.v1.MetaMove
+	11, // 23: dc.v1.MetaHeartbeatReply.cursor:type_name -> dc.v1.MetaCursor
+	49, // 24: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
+	4,  // 25: dc.v1.MetaWatchReply.map:type_name -> dc.v1.MetaMap
+	49, // 26: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
+	53, // 27: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
+	54, // 28: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
+	51, // 29: dc.v1.MetaStatusReply.links:type_name -> dc.v1.AdminLink
+	49, // 30: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
+	49, // 31: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
+	4,  // 32: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
+	49, // 33: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
+	48, // 34: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
+	5,  // 35: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
+	49, // 36: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
+	5,  // 37: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
+	49, // 38: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
+	49, // 39: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
+	49, // 40: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
+	49, // 41: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
+	35, // 42: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
+	49, // 43: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
+	35, // 44: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
+	49, // 45: dc.v1.MetaSetPermRequest.header:type_name -> dc.v1.Header
+	49, // 46: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
+	49, // 47: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
+	7,  // 48: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
+	9,  // 49: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
+	19, // 50: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
+	21, // 51: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
+	12, // 52: dc.v1.Meta.NodeChanges:input_type -> dc.v1.MetaNodeChangesRequest
+	23, // 53: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
+	25, // 54: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
+	27, // 55: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
+	29, // 56: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
+	31, // 57: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
+	33, // 58: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
+	44, // 59: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
+	44, // 60: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
+	44, // 61: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
+	36, // 62: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
+	37, // 63: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
+	39, // 64: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
+	41, // 65: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
+	42, // 66: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
+	42, // 67: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
+	0,  // 68: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
+	2,  // 69: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
+	8,  // 70: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
+	17, // 71: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
+	20, // 72: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
+	22, // 73: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
+	13, // 74: dc.v1.Meta.NodeChanges:output_type -> dc.v1.MetaNodeChangesReply
+	24, // 75: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
+	26, // 76: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
+	28, // 77: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
+	30, // 78: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
+	32, // 79: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
+	34, // 80: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
+	45, // 81: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
+	45, // 82: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
+	45, // 83: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
+	38, // 84: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
+	38, // 85: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
+	40, // 86: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
+	38, // 87: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
+	43, // 88: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
+	43, // 89: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
+	1,  // 90: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
+	3,  // 91: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
+	70, // [70:92] is the sub-list for method output_type
+	48, // [48:70] is the sub-list for method input_type
+	48, // [48:48] is the sub-list for extension type_name
+	48, // [48:48] is the sub-list for extension extendee
+	0,  // [0:48] is the sub-list for field type_name
 }
 
 func init() { file_meta_service_proto_init() }
@@ -3587,6 +3635,7 @@ func file_meta_service_proto_init() {
 		return
 	}
 	file_admin_proto_init()
+	file_greeting_proto_init()
 	file_rpc_proto_init()
 	file_meta_service_proto_msgTypes[20].OneofWrappers = []any{}
 	file_meta_service_proto_msgTypes[27].OneofWrappers = []any{}

@@ -64,6 +64,7 @@ func (t *term) adminNodeLocked(n *command.MetaNode) *dcpb.AdminNode {
 	a := &dcpb.AdminNode{Id: n.Id, Name: n.Name, Address: n.Address, State: "down", Version: n.Version, Labels: n.Labels, Drain: n.Drain, Decommission: n.Decommission}
 	if b := t.beats[dc.NodeID(n.Id)]; b != nil {
 		a.FreeBytes, a.TotalBytes, a.SeenMs, a.Blocks = b.req.FreeBytes, b.req.TotalBytes, b.clock, b.req.Blocks
+		a.Notices = b.req.Notices
 		if time.Since(b.at) < downAfter {
 			a.State = "up"
 		}

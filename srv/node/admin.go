@@ -57,11 +57,12 @@ func (n *Node) knownStatus(reply *dcpb.AdminStatusReply) {
 	m := n.directory.snapshot()
 	for _, rec := range m.Nodes {
 		node := &dcpb.AdminNode{Id: rec.Id, Name: rec.Name, Address: rec.Address, State: "unknown", Version: rec.Version, Labels: rec.Labels}
+		node.Notices = n.greeter.noticesOf(dc.NodeID(rec.Id))
 		switch {
 		case rec.Removed:
 			node.State = "removed"
 		case rec.Id == uint64(n.id.Node):
-			node.State = "up"
+			node.State, node.Notices = "up", n.notices()
 			node.FreeBytes, node.TotalBytes = n.space.sizes()
 		}
 		reply.Nodes = append(reply.Nodes, node)

@@ -8,7 +8,6 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 
@@ -35,6 +34,7 @@ type conns struct {
 	self  string // where this node listens, told with every request
 	find  func(dc.NodeID) (address string, err error)
 	dial  func(network, address string) (net.Conn, error) // optional
+	greet rpc.Greeting
 
 	mu     sync.Mutex
 	open   map[dc.NodeID]*conn
@@ -85,6 +85,7 @@ func (c *conns) remote(n dc.NodeID) (grpc.ClientConnInterface, error) {
 		old.Close() // the node is elsewhere now: calls to the old address fail, and are retried
 	}
 	small := rpc.MuxConfig{Dial: func(ctx context.Context) (net.Conn, error) { return c.connect(ctx, address) }, TLS: c.id.Client(n), Address: c.self}
+	small.Greet = c.greet
 	now := &conn{address, cc, rpc.NewMux(cc, small)}
 	c.open[n] = now
 	return now.Mux, nil
@@ -99,7 +100,7 @@ func (c *conns) connect(ctx context.Context, address string) (net.Conn, error) {
 
 func (c *conns) options(n dc.NodeID) []grpc.DialOption {
 	return []grpc.DialOption{
-		grpc.WithTransportCredentials(credentials.NewTLS(c.id.Client(n))),
+		grpc.WithTransportCredentials(rpc.ClientCredentials(c.id.Client(n), c.greet)),
 		grpc.WithContextDialer(c.connect),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},

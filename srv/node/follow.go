@@ -170,6 +170,11 @@ func (d *directory) sources() []dc.NodeID {
 			rest = append(rest, id)
 		}
 	}
+	for id := range d.heard {
+		if d.nodes[id] == nil { // a map from an old copy of the directory may name none of today's nodes
+			rest = append(rest, id)
+		}
+	}
 	rand.Shuffle(len(meta), func(i, j int) { meta[i], meta[j] = meta[j], meta[i] })
 	rand.Shuffle(len(rest), func(i, j int) { rest[i], rest[j] = rest[j], rest[i] })
 	return slices.Concat(own, meta, rest[:min(len(rest), maxOtherSources)])

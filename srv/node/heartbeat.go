@@ -70,6 +70,7 @@ func (n *Node) beat(ctx context.Context, cursor *dcpb.MetaCursor) (*dcpb.MetaHea
 	req.FreeBytes, req.TotalBytes = n.space.sizes()
 	req.Links, req.UptimeMs = n.links.faults(), time.Since(n.links.began).Milliseconds()
 	req.Full = n.space.full.Load()
+	req.Notices = n.notices()
 	store := n.blocks.Stats()
 	req.Blocks = uint64(store.Blocks)
 	req.Store = &dcpb.MetaStore{UsedBytes: store.Bytes, FreeBytes: store.Free, Blocks: int64(store.Blocks)}

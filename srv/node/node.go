@@ -41,6 +41,8 @@ type Node struct {
 	directory *directory
 	clock     *clock
 	links     *links
+	history   *history
+	greeter   *greeter
 	local     *rpc.Local
 	conns     *conns
 	server    *grpc.Server
@@ -130,10 +132,15 @@ func (n *Node) open() (net.Listener, error) {
 	n.local = rpc.NewLocal()
 	n.conns = &conns{id: n.id, local: n.local, self: n.address, find: n.directory.address, dial: n.cfg.Dial, open: map[dc.NodeID]*conn{}}
 	n.closes("connections", func(context.Context) error { n.conns.Close(); return nil })
+	if err := n.openGreeter(); err != nil {
+		return nil, err
+	}
+	n.conns.greet = n.greeter.greet
 	g := &gate{id: n.id, directory: n.directory}
 	admit := &rpc.Admit{Peer: g.peer, Open: openMethods(), Observe: n.metrics.observe, Log: n.log}
 	carried := rpc.NewLocal() // what small calls may ask: the same as of the server, Raft included, which n.local does without
 	n.small = rpc.NewMuxServer(carried, admitted(g, admit))
+	n.small.Greet = n.greeter.greet
 	n.strangers, n.joins = newStrangers(lis.Addr()), newJoinServer(admit)
 	n.server = newServer(n.id, g, admit, n.small, n.strangers)
 	n.clock = n.newClock()
@@ -153,7 +160,7 @@ func (n *Node) open() (net.Listener, error) {
 	care := &membership{self: n.id.Node, directory: n.directory, meta: n.meta, log: n.log}
 	n.replicas = &replicas{
 		self: n.id.Node, dir: filepath.Join(n.cfg.Dir, groupsDir), host: host, lead: care.lead, timed: n.clock.ready, grow: n.mayGrow, allows: n.directory.allows, fatal: n.cfg.Fatal, log: n.log, open: map[dc.GroupID]*member{},
-		bootID: n.cfg.BootID, incarnations: n.directory.allowsIncarnations,
+		bootID: n.cfg.BootID, incarnations: n.directory.allowsIncarnations, suspended: n.history.suspended,
 	}
 	n.metrics.watch(n)
 	if n.rooms, err = n.openRooms(); err != nil {
@@ -163,7 +170,7 @@ func (n *Node) open() (net.Listener, error) {
 	both := registrars{n.server, carried, n.local}
 	host.Register(registrars{n.server, carried})
 	dcpb.RegisterJoinServer(registrars{n.server, n.joins}, &joiner{meta: n.meta})
-	dcpb.RegisterClockServer(both, probeServer{n.clock, n.links})
+	dcpb.RegisterClockServer(both, probeServer{n.clock, n})
 	for _, kind := range n.rooms.kinds {
 		kind.Register(both)
 	}
@@ -184,11 +191,17 @@ func (n *Node) serve(ctx context.Context, lis net.Listener) error {
 	n.closes("server", func(ctx context.Context) error {
 		return stopServer(ctx, n.server.Stop, n.joins.Stop, n.small.Close)
 	})
+	n.closes("marks", n.exchangeLastMarks)
 	n.closes("replicas", n.replicas.Close)
 	n.closers = append(n.closers, n.rooms.closers...)
+	if err := n.meetPeers(ctx); err != nil {
+		return err
+	}
 	if err := n.openReplicas(); err != nil {
 		return err
 	}
+	n.loops.Go(func() { n.advanceMarks(ctx) })
+	n.loops.Go(func() { n.watchRollback(ctx) })
 	n.loops.Go(func() { n.directory.follow(ctx, n.conns) })
 	n.loops.Go(func() { n.clock.run(ctx) })
 	n.loops.Go(func() { n.probe(ctx) })

@@ -31,16 +31,22 @@ const (
 // probeServer answers probes. A probe asks for the time, because nodes of every version answer that.
 type probeServer struct {
 	*clock
-	links *links
+	n *Node
 }
 
-// Wall adds the state of this node's links.
+// Wall adds the state of this node's links, and exchanges marks with the caller.
 func (p probeServer) Wall(ctx context.Context, req *dcpb.ClockRequest) (*dcpb.ClockReply, error) {
 	reply, err := p.clock.Wall(ctx, req)
 	if err != nil {
 		return nil, err
 	}
-	p.links.answer(rpc.Principal(req.Header).Node, reply)
+	caller := rpc.Principal(req.Header).Node
+	p.n.greeter.hear(caller, req.Mark)
+	if req.Stopping {
+		p.n.advanceMark()
+	}
+	p.n.links.answer(caller, reply)
+	reply.Mark, reply.Notices = p.n.history.mark(), p.n.notices()
 	return reply, nil
 }
 
@@ -135,12 +141,19 @@ func (n *Node) peers() []dc.NodeID {
 	return slices.DeleteFunc(slices.Compact(all), func(id dc.NodeID) bool { return id == n.id.Node })
 }
 
-func (n *Node) askPeer(ctx context.Context, peer dc.NodeID) (reply *dcpb.ClockReply, err error) {
+func (n *Node) askPeer(ctx context.Context, peer dc.NodeID) (*dcpb.ClockReply, error) {
+	return n.probePeer(ctx, peer, false)
+}
+
+func (n *Node) probePeer(ctx context.Context, peer dc.NodeID, stopping bool) (reply *dcpb.ClockReply, err error) {
 	call := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-		reply, err = dcpb.NewClockClient(cc).Wall(ctx, &dcpb.ClockRequest{Header: h})
+		req := &dcpb.ClockRequest{Header: h, Mark: n.history.mark(), Stopping: stopping}
+		reply, err = dcpb.NewClockClient(cc).Wall(ctx, req)
 		return err
 	}
 	err = n.client.OnNode(ctx, peer, call)
+	n.greeter.hear(peer, reply.GetMark())
+	n.greeter.hearNotices(peer, reply.GetNotices())
 	return reply, err
 }
 

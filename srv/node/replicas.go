@@ -38,7 +38,8 @@ type replicas struct {
 	fatal  func(error)
 	log    *slog.Logger
 
-	incarnations dc.Gate // see [directory.allowsIncarnations]
+	incarnations dc.Gate               // see [directory.allowsIncarnations]
+	suspended    func(dc.GroupID) bool // optional: the replica comes from an old copy and must stay closed
 
 	change sync.Mutex // one open, close or destroy at a time; taken before mu
 
@@ -142,7 +143,7 @@ func (r *replicas) ensure(rec *dcpb.MetaMapGroup, founder bool) error {
 	r.change.Lock()
 	defer r.change.Unlock()
 	g := dc.GroupID(rec.Id)
-	if _, ok := r.member(g); ok {
+	if _, ok := r.member(g); ok || r.suspended != nil && r.suspended(g) {
 		return nil
 	}
 	kind, ok := r.kinds[rec.Kind]

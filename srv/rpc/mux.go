@@ -56,6 +56,8 @@ type MuxConfig struct {
 	TLS  *tls.Config
 	// Address is where the caller listens, if it does; the node's interceptors find it in the metadata, under AddressKey.
 	Address string
+	// Greet, if set, runs on each new connection before any call.
+	Greet Greeting
 }
 
 // AddressKey is the metadata of a request that tells where its sender listens.

@@ -30,6 +30,9 @@ const (
 
 // A MuxServer serves the calls that other nodes' Muxes send. It must be closed.
 type MuxServer struct {
+	// Greet, if set before the credentials are made, runs on each new connection of a node before any call.
+	Greet Greeting
+
 	services *Local
 	admit    grpc.UnaryServerInterceptor
 
@@ -53,7 +56,7 @@ func (s *MuxServer) Credentials(settings *tls.Config) credentials.TransportCrede
 // nil, and never reach the gRPC server.
 func (s *MuxServer) CredentialsWithStrangers(settings *tls.Config, strangers *Strangers) credentials.TransportCredentials {
 	settings = settings.Clone()
-	settings.NextProtos = []string{wireProtocol, "h2"}
+	settings.NextProtos = s.Greet.offer(wireProtocol, "h2")
 	return sharedPort{credentials.NewTLS(settings), settings, s, strangers}
 }
 
@@ -74,11 +77,14 @@ func (p sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInf
 		return nil, nil, err
 	}
 	info := credentials.TLSInfo{State: conn.ConnectionState(), CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}}
+	if err := p.server.Greet.run(context.Background(), conn, info.State, under); err != nil {
+		return nil, nil, err
+	}
 	switch {
-	case info.State.NegotiatedProtocol != wireProtocol && len(info.State.PeerCertificates) == 0 && p.strangers != nil:
+	case !isWire(info.State) && len(info.State.PeerCertificates) == 0 && p.strangers != nil:
 		p.strangers.take(conn, raw)
 		return nil, nil, credentials.ErrConnDispatched
-	case info.State.NegotiatedProtocol != wireProtocol:
+	case !isWire(info.State):
 		return conn, info, nil
 	case len(info.State.PeerCertificates) == 0:
 		return nil, nil, errors.New("only nodes of this cluster may open a multiplexed connection")

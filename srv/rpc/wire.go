@@ -48,11 +48,14 @@ func dialWire(ctx context.Context, cfg MuxConfig) (*wire, error) {
 		return nil, err
 	}
 	settings := cfg.TLS.Clone()
-	settings.NextProtos = []string{wireProtocol, "h2"}
+	settings.NextProtos = cfg.Greet.offer(wireProtocol, "h2")
 	under := &watchedConn{Conn: raw}
 	w := &wire{conn: tls.Client(under, settings), cork: corkOf(raw)}
-	if err = w.conn.HandshakeContext(ctx); err == nil && w.conn.ConnectionState().NegotiatedProtocol != wireProtocol {
+	if err = w.conn.HandshakeContext(ctx); err == nil && !isWire(w.conn.ConnectionState()) {
 		err = errNoWire
+	}
+	if err == nil {
+		err = cfg.Greet.run(ctx, w.conn, w.conn.ConnectionState(), under)
 	}
 	if err == nil {
 		under.watch()
@@ -105,6 +108,14 @@ type watchedConn struct {
 	net.Conn
 	watched       bool
 	read, written time.Time // when each deadline was last moved
+	closed        func()    // optional; set before the connection is shared
+}
+
+func (c *watchedConn) Close() error {
+	if c.closed != nil {
+		c.closed()
+	}
+	return c.Conn.Close()
 }
 
 // watch begins that. Until then deadlines are those of the handshake, or gRPC's business.

@@ -1,0 +1,307 @@
+package node
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"missingos/srv/client"
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+	"missingos/srv/pki"
+	"missingos/srv/rpc"
+)
+
+const (
+	maxGreetingBytes = 4 * dc.KiB
+	// askTimeout bounds the question of who listens at an address. A greeting that asks must still end within the
+	// timeout of a handshake.
+	askTimeout = 2 * time.Second
+)
+
+var (
+	errOnlyAsking = errors.New("the connection only asks which daemon listens")
+	errOldCopy    = errors.New("this node was started from an old copy of its directory and is closing its replicas")
+)
+
+// A greeter decides, before a connection carries any call, whether both ends are the one current daemon of their node.
+// See docs/design/cluster.md#old-copies-and-clones.
+type greeter struct {
+	id      *pki.Identity
+	address string
+	started time.Duration // by client.BootTime
+	history *history
+	marks   *peerMarks
+	find    func(dc.NodeID) (address string, err error)
+	connect func(ctx context.Context, address string) (net.Conn, error)
+	end     func(error) // ends the node
+	log     *slog.Logger
+
+	// accusation is set from when a peer knows a mark that the directory lacks until the replicas are closed.
+	accusation atomic.Pointer[accusation]
+	accused    chan struct{} // holds a token when accusation has been set
+	refused    atomic.Bool   // this daemon is the later of two
+	twin       atomic.Pointer[twin]
+
+	mu    sync.Mutex
+	peers map[dc.NodeID]*peerDaemon
+}
+
+type accusation struct {
+	witness dc.NodeID
+	seen    *dcpb.Mark
+}
+
+// A twin is a later daemon with this node's identity.
+type twin struct {
+	address string
+	at      time.Time
+}
+
+// A daemon is one run of a node.
+type daemon struct {
+	id      uint64
+	address string
+	started time.Duration // by this machine's client.BootTime
+}
+
+// A peerDaemon is the daemon that is accepted for another node.
+type peerDaemon struct {
+	admitting sync.Mutex // one decision at a time; held while asking an address, and taken before mu
+
+	mu sync.Mutex
+	daemon
+	valid   context.Context // of the daemon's connections
+	replace context.CancelFunc
+	notices []string
+}
+
+// greet is the [rpc.Greeting] of both ends. Each round is sent and received before it is acted on, so that closing the
+// connection cannot discard what the other end still has to read.
+func (g *greeter) greet(conn io.ReadWriter, state tls.ConnectionState) (context.Context, error) {
+	peer, ok := g.id.Peer(state)
+	if !ok {
+		return nil, errors.New("the peer presented no node certificate of this cluster")
+	}
+	other, asking, err := g.hello(conn, false)
+	switch {
+	case err != nil:
+		return nil, err
+	case peer == g.id.Node:
+		g.meetTwin(other)
+		return nil, errOnlyAsking
+	case asking:
+		return nil, errOnlyAsking
+	case g.refused.Load():
+		return nil, errors.New("this daemon is the later of two with one identity")
+	}
+	valid, original := g.admit(peer, other)
+	seen, verdict := g.marks.latest(peer), &dcpb.Verdict{}
+	if err := exchange(conn, &dcpb.Verdict{Original: original, Seen: seen}, verdict); err != nil {
+		return nil, err
+	}
+	if original != "" {
+		return nil, fmt.Errorf("node %s already runs at %s", peer, original)
+	}
+	if err := g.obey(peer, verdict); err != nil {
+		return nil, err
+	}
+	if err := g.history.begin(); err != nil { // a full disk must not cut the node off
+		g.log.Warn("cannot record this run: an older copy of the directory may go unnoticed", "err", err)
+	}
+	mark := &dcpb.Mark{}
+	if err := exchange(conn, g.history.mark(), mark); err != nil {
+		return nil, err
+	}
+	if seen != nil && mark.Epoch > seen.Epoch {
+		g.log.Warn("a node was started from an old copy of its directory", "peer", peer.String())
+	}
+	g.hear(peer, mark)
+	return valid, valid.Err()
+}
+
+// hello holds the first round.
+func (g *greeter) hello(conn io.ReadWriter, onlyAsking bool) (other daemon, asking bool, err error) {
+	in, uptime := &dcpb.Hello{}, client.BootTime()-g.started
+	out := &dcpb.Hello{Daemon: g.history.daemon, Address: g.address, UptimeNs: int64(uptime), OnlyAsking: onlyAsking}
+	if err := exchange(conn, out, in); err != nil {
+		return daemon{}, false, err
+	}
+	if in.Daemon == 0 {
+		return daemon{}, false, errors.New("the greeting names no daemon")
+	}
+	return daemon{in.Daemon, in.Address, client.BootTime() - time.Duration(in.UptimeNs)}, in.OnlyAsking, nil
+}
+
+// obey acts on a peer's verdict about this node.
+func (g *greeter) obey(peer dc.NodeID, v *dcpb.Verdict) error {
+	if v.Original != "" {
+		err := g.laterDaemon(v.Original)
+		g.refused.Store(true)
+		g.end(err)
+		return err
+	}
+	if !g.history.covers(v.Seen) && g.accusation.CompareAndSwap(nil, &accusation{peer, v.Seen}) {
+		select {
+		case g.accused <- struct{}{}:
+		default:
+		}
+	}
+	// The accusation may have been another peer's, and may end at any moment: covers has the last word.
+	if g.accusation.Load() != nil || !g.history.covers(v.Seen) {
+		return errOldCopy
+	}
+	return nil
+}
+
+func (g *greeter) laterDaemon(original string) error {
+	return dc.Errorf(dc.Exists, "run", g.id.Node.String(),
+		"node %s is already running at %s, and this daemon was started later from a copy of its directory; "+
+			"to add a node, use `dcd join` with an empty directory; to move this one, stop the other daemon first",
+		g.id.Name, original)
+}
+
+// admit accepts d as the daemon of a node and closes the connections of its predecessor, unless an earlier daemon still
+// answers at another address. In that case it gives that address.
+func (g *greeter) admit(n dc.NodeID, d daemon) (valid context.Context, original string) {
+	p := g.peer(n)
+	p.admitting.Lock()
+	defer p.admitting.Unlock()
+	p.mu.Lock()
+	known, valid := p.daemon, p.valid
+	p.mu.Unlock()
+	if known.id == d.id {
+		return valid, ""
+	}
+	if known.id == 0 {
+		known.address, _ = g.find(n) // empty for a node that is not in the map yet
+	}
+	if known.address != "" && known.address != d.address {
+		if rival, ok := g.ask(n, known.address, askTimeout); ok && rival.id != d.id && rival.started <= d.started {
+			g.log.Warn("refusing a second daemon with the identity of a running node",
+				"peer", n.String(), "address", d.address, "original", known.address)
+			return nil, known.address
+		}
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.replace != nil {
+		p.replace()
+	}
+	p.daemon = d
+	p.valid, p.replace = context.WithCancel(context.Background())
+	return p.valid, ""
+}
+
+// ask finds the daemon of node n that listens at an address.
+func (g *greeter) ask(n dc.NodeID, address string, timeout time.Duration) (found daemon, ok bool) {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	raw, err := g.connect(ctx, address)
+	if err != nil {
+		return daemon{}, false
+	}
+	defer raw.Close()
+	greet := func(conn io.ReadWriter, _ tls.ConnectionState) (context.Context, error) {
+		found, _, _ = g.hello(conn, true)
+		return nil, errOnlyAsking
+	}
+	_, _, _ = rpc.ClientCredentials(g.id.Client(n), greet).ClientHandshake(ctx, n.String(), raw)
+	return found, found.id != 0
+}
+
+// checkAlone fails if this node still runs at the address that it last had. It needs no other node.
+func (g *greeter) checkAlone() error {
+	last, err := g.find(g.id.Node)
+	if err != nil || last == g.address {
+		return nil
+	}
+	if _, ok := g.ask(g.id.Node, last, dialTimeout); ok {
+		return g.laterDaemon(last)
+	}
+	return nil
+}
+
+// meetTwin notes a daemon with this node's identity that has asked who listens here.
+func (g *greeter) meetTwin(d daemon) {
+	if d.id != g.history.daemon && d.started > g.started {
+		g.twin.Store(&twin{d.address, time.Now()})
+		g.log.Warn("refusing a second daemon with the identity of this node", "address", d.address)
+	}
+}
+
+func (g *greeter) peer(n dc.NodeID) *peerDaemon {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.peers[n] == nil {
+		g.peers[n] = &peerDaemon{}
+	}
+	return g.peers[n]
+}
+
+// hear remembers a mark, if it is one of the daemon that is accepted for n. m may be nil.
+func (g *greeter) hear(n dc.NodeID, m *dcpb.Mark) {
+	if m.GetRun() == 0 {
+		return
+	}
+	p := g.peer(n)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if m.Daemon == p.id {
+		g.marks.remember(n, m)
+	}
+}
+
+// hearNotices keeps what n says about itself, for a status without a leader of meta.
+func (g *greeter) hearNotices(n dc.NodeID, notices []string) {
+	p := g.peer(n)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.notices = notices
+}
+
+func (g *greeter) noticesOf(n dc.NodeID) []string {
+	g.mu.Lock()
+	p := g.peers[n]
+	g.mu.Unlock()
+	if p == nil {
+		return nil
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.notices
+}
+
+// exchange sends one message and receives one. Each has two bytes of length, big-endian, before it.
+func exchange(conn io.ReadWriter, out, in proto.Message) error {
+	b, err := proto.Marshal(out)
+	if err != nil {
+		return err
+	}
+	if _, err := conn.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(b))), b...)); err != nil {
+		return err
+	}
+	var head [2]byte
+	if _, err := io.ReadFull(conn, head[:]); err != nil {
+		return err
+	}
+	size := int(binary.BigEndian.Uint16(head[:]))
+	if size > maxGreetingBytes {
+		return fmt.Errorf("a greeting of %d bytes exceeds the limit of %d", size, maxGreetingBytes)
+	}
+	b = make([]byte, size)
+	if _, err := io.ReadFull(conn, b); err != nil {
+		return err
+	}
+	return proto.Unmarshal(b, in)
+}

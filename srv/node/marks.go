@@ -1,0 +1,101 @@
+package node
+
+import (
+	"context"
+	"time"
+
+	"missingos/srv/client"
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+)
+
+const (
+	// markEvery is how often the mark advances while the node writes.
+	markEvery = time.Second
+	// lastMarksTimeout is how long a stopping node waits for the marks of its peers.
+	lastMarksTimeout = time.Second
+)
+
+// openGreeter reads the marks, and refuses to go on if this node is running elsewhere.
+func (n *Node) openGreeter() (err error) {
+	if n.history, err = openHistory(n.cfg.Dir, n.log); err != nil {
+		return err
+	}
+	marks, err := openPeerMarks(n.cfg.Dir, n.log)
+	if err != nil {
+		return err
+	}
+	n.closes("history", func(context.Context) error { n.history.close(); return marks.close() })
+	n.greeter = &greeter{
+		id: n.id, address: n.address, started: client.BootTime(), history: n.history, marks: marks,
+		find: n.directory.address, connect: n.conns.connect, end: n.end, log: n.log,
+		accused: make(chan struct{}, 1), peers: map[dc.NodeID]*peerDaemon{},
+	}
+	return n.greeter.checkAlone()
+}
+
+// meetPeers greets the reachable peers before any replica is opened. Otherwise an old copy could vote for a peer that
+// does not know better, a moment before it meets one that does.
+func (n *Node) meetPeers(ctx context.Context) error {
+	n.exchangeMarks(ctx, false)
+	select {
+	case err := <-n.ended:
+		return err
+	default:
+		return n.suspendReplicas()
+	}
+}
+
+// exchangeMarks probes all peers once.
+func (n *Node) exchangeMarks(ctx context.Context, stopping bool) {
+	ask := func(ctx context.Context, peer dc.NodeID) (*dcpb.ClockReply, error) {
+		return n.probePeer(ctx, peer, stopping)
+	}
+	prober{peers: n.peers, ask: ask}.askAll(ctx)
+}
+
+// advanceMarks keeps this node's mark ahead of any copy that lacks its writes, until ctx ends.
+func (n *Node) advanceMarks(ctx context.Context) {
+	var before, last uint64
+	every(ctx, markEvery, func() {
+		if err := n.greeter.marks.sync(); err != nil {
+			n.log.Warn("cannot sync the marks of peers", "err", err)
+		}
+		// The mark advances once more after the last write, which may not have been on disk when it first did.
+		now := n.writeDigest()
+		if (now != last || last != before) && n.history.mark() != nil {
+			n.advanceMark()
+			n.exchangeMarks(ctx, false)
+		}
+		before, last = last, now
+	})
+}
+
+func (n *Node) advanceMark() {
+	if err := n.history.advance(); err != nil {
+		n.log.Warn("cannot advance the mark: an older copy of the directory may go unnoticed", "err", err)
+	}
+}
+
+// writeDigest changes when a replica gets an entry or a term, or the store gets a block.
+func (n *Node) writeDigest() uint64 {
+	const prime = 1099511628211 // of FNV
+	digest := uint64(n.blocks.Stats().Blocks)
+	for _, m := range n.replicas.all() {
+		st := m.group.Status()
+		digest = (digest*prime+uint64(st.Term))*prime + uint64(st.LastIndex)
+	}
+	return digest
+}
+
+// exchangeLastMarks runs after the replicas have closed, so that a clean stop leaves no write unmarked at either end.
+func (n *Node) exchangeLastMarks(ctx context.Context) error {
+	if n.aborted || n.greeter.refused.Load() {
+		return nil
+	}
+	n.advanceMark()
+	ctx, cancel := context.WithTimeout(ctx, lastMarksTimeout)
+	defer cancel()
+	n.exchangeMarks(ctx, true)
+	return nil
+}
