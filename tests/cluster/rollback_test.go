@@ -155,6 +155,18 @@ func TestAnOldCopyDoesNotHelpToLoseAWrite(t *testing.T) {
 	if kept := c.quarantined(2); len(kept) != 6 {
 		t.Errorf("the old states of 6 groups should be kept, found %v", kept)
 	}
+	// The leader lists the lost replica as a voter until it has replaced it, so its report must be as new as node 2's.
+	c.Wait("the new replica of meta to vote", func(st *dcpb.MetaStatusReply) string {
+		for _, g := range st.Groups {
+			for _, r := range g.Replicas {
+				if g.Name == "meta" && r.Node == 2 && r.Role == "voter" && r.Applied > 0 && r.Applied <= g.Commit {
+					return ""
+				}
+			}
+		}
+		return "it does not"
+	})
+	c.put(t, 1, "commits the promotion")
 	c.Kill(1)
 	c.has(t, 3, "only on 1 and 2")
 }
