@@ -21,7 +21,7 @@ func TestOnlyARequestToStopInterruptsABoundedOperation(t *testing.T) {
 	room := newMemory("t")
 	room.extra["slow"] = f
 	dir, _ := mount(t, room)
-	_, stopHandling := signal.NotifyContext(context.Background(), unix.SIGINT)
+	_, stopHandling := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGHUP)
 	defer stopHandling()
 
 	thread, result := make(chan int, 1), make(chan error, 1)
@@ -42,7 +42,7 @@ func TestOnlyARequestToStopInterruptsABoundedOperation(t *testing.T) {
 		}
 	}
 
-	send(unix.SIGURG, unix.SIGCHLD, unix.SIGWINCH)
+	send(unix.SIGURG, unix.SIGCHLD, unix.SIGWINCH, unix.SIGHUP)
 	select {
 	case err := <-result:
 		t.Fatalf("the open ended with %v while it was being served", err)

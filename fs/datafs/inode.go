@@ -154,6 +154,9 @@ func (n *inode) sawLocked(a file.Attr) file.Attr {
 	} else {
 		n.last = a
 	}
+	if a.Version == n.order.baseAttr.Version { // the same bytes; a later compaction is recognized by this ctime
+		n.order.baseAttr = a
+	}
 	if n.content != nil && n.content.Attr.Version != a.Version {
 		n.content = nil
 	}

@@ -20,7 +20,7 @@ type writeOrder struct {
 	// The file as it was when the oldest unpublished write was made, and after each commit of this node since.
 	baseAttr    file.Attr
 	baseContent *file.Content // nil: not known
-	sentMtime   int64         // of a commit that was sent and whose outcome is unknown, or 0
+	sentCtime   int64         // of a commit that was sent and whose outcome is unknown, or 0
 }
 
 // mayBufferLocked tells whether a write can be taken now, and under which grant.
@@ -94,15 +94,14 @@ func (n *inode) ordered() bool {
 	return !ok || buffer != 0 && buffer == n.order.buffer
 }
 
-// commitInOrder has send commit c, which sets the file's mtime, unless that would undo another node's later change.
-// The claim can be lost while c is on its way, so c holds only for the revision of the file that was checked. The
-// caller has the turn.
+// commitInOrder has send commit c, unless that would undo another node's later change. The claim can be lost while c
+// is on its way, so c holds only for the revision of the file that was checked. The caller has the turn.
 func (n *inode) commitInOrder(
-	ctx context.Context, c file.Commit, mtime int64, send func(file.Commit) (file.Attr, error),
+	ctx context.Context, c file.Commit, send func(file.Commit) (file.Attr, error),
 ) (file.Attr, error) {
 	for {
 		var err error
-		if c.IfUnchanged, err = n.beforeCommit(ctx, mtime); err != nil {
+		if c.IfUnchanged, err = n.beforeCommit(ctx, c.Mtime); err != nil {
 			return file.Attr{}, err
 		}
 		a, refusal := send(c)
@@ -122,7 +121,7 @@ func (n *inode) commitInOrder(
 
 // beforeCommit gives a revision of the file to which the unpublished writes can be applied, or none while there are no
 // claims. It returns dc.Stale if they would undo another node's later change. The caller has the turn.
-func (n *inode) beforeCommit(ctx context.Context, mtime int64) (file.Revision, error) {
+func (n *inode) beforeCommit(ctx context.Context, ctime int64) (file.Revision, error) {
 	n.mu.Lock()
 	checked := n.last // read first: a claim that still holds afterwards covers it
 	n.mu.Unlock()
@@ -144,7 +143,7 @@ func (n *inode) beforeCommit(ctx context.Context, mtime int64) (file.Revision, e
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.order.sentMtime = mtime
+	n.order.sentCtime = ctime
 	if _, _, claims := n.claimed(); !claims {
 		return file.Revision{}, nil
 	}
@@ -178,7 +177,7 @@ func (n *inode) adopt(ctx context.Context) (overtaken bool, err error) {
 				"the file since",
 			n.counted)
 	}
-	n.order = writeOrder{buffer: buffer, baseAttr: a, baseContent: c, sentMtime: n.order.sentMtime}
+	n.order = writeOrder{buffer: buffer, baseAttr: a, baseContent: c, sentCtime: n.order.sentCtime}
 	return false, nil
 }
 
@@ -189,7 +188,7 @@ func (n *inode) overtaken(ctx context.Context, c *file.Content) (bool, error) {
 	o, runs := n.order, slices.Concat(n.flushing.runs, n.dirty.runs)
 	n.mu.Unlock()
 	was, is := o.baseAttr, c.Attr
-	if was.Revision().SameBytes(is.Revision()) || o.sentMtime != 0 && is.Mtime == o.sentMtime {
+	if was.Revision().SameBytes(is.Revision()) || o.sentCtime != 0 && is.Ctime == o.sentCtime {
 		return false, nil
 	}
 	for _, r := range runs {

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -141,14 +142,7 @@ func TestADelayedCommitUndoesNothing(t *testing.T) { // not parallel: a fork's c
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			sent, arrive := make(chan struct{}), make(chan struct{})
-			var first sync.Once
-			delay := func(ctx context.Context, request any, deliver func(context.Context) error) error {
-				if q, ok := request.(*dcpb.DataCommitRequest); ok && string(q.Inline) == "aa" {
-					first.Do(func() { close(sent); <-arrive })
-				}
-				return deliver(ctx)
-			}
-			c := datatest.New(t, 3, datatest.Through(delay))
+			c := datatest.New(t, 3, datatest.Through(delayCommit("aa", sent, arrive)))
 			a, b := mount(t, c, 2)+"/f", mount(t, c, 1)+"/f"
 			write(t, a, "......")
 			early := open(t, a, unix.O_WRONLY, 0)
@@ -171,4 +165,35 @@ func syncAt(t *testing.T, fd int, text string, off int64) {
 	t.Helper()
 	_, err := unix.Pwrite(fd, []byte(text), off)
 	check(t, errors.Join(err, unix.Fsync(fd)))
+}
+
+// tar and cp -p set the times in the commit, and two nodes may well set the same.
+func TestADelayedCommitWithTimesUndoesNothing(t *testing.T) { // not parallel: a fork's close would publish
+	sent, arrive := make(chan struct{}), make(chan struct{})
+	c := datatest.New(t, 3, datatest.Through(delayCommit("aa", sent, arrive)))
+	a, b := mount(t, c, 2)+"/f", mount(t, c, 1)+"/f"
+	write(t, a, "......")
+	put(t, open(t, a, unix.O_WRONLY, 0), "aa")
+	fixed, dated := time.Unix(5, 0), make(chan error, 1)
+	go func() { dated <- os.Chtimes(a, fixed, fixed) }()
+	<-sent
+	heal := sync.OnceFunc(func() { c.Deafen(2, false); close(arrive) })
+	defer heal()
+	c.Deafen(2, true)
+	syncAt(t, open(t, b, unix.O_WRONLY, 0), "B", 1)
+	check(t, os.Chtimes(b, fixed, fixed))
+	heal()
+	<-dated
+	wantContent(t, b, ".B....")
+}
+
+// delayCommit holds the first commit of the given inline bytes from when it closes sent until arrive is closed.
+func delayCommit(inline string, sent chan<- struct{}, arrive <-chan struct{}) datatest.Between {
+	var first sync.Once
+	return func(ctx context.Context, request any, deliver func(context.Context) error) error {
+		if q, ok := request.(*dcpb.DataCommitRequest); ok && string(q.Inline) == inline {
+			first.Do(func() { close(sent); <-arrive })
+		}
+		return deliver(ctx)
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -132,12 +133,12 @@ func (n *inode) publishBefore(ctx context.Context, set file.SetAttr) (a file.Att
 // commit sends c, as ctx's writer. If nothing is to follow it, times that wait go with it, provided that they are the same user's, under the same fence.
 func (n *inode) commit(ctx context.Context, c *file.Commit, last bool) (file.Attr, error) {
 	writer, _ := dc.PrincipalOf(ctx)
-	t, mtime := n.times, c.Mtime
+	t, dated := n.times, *c
 	alone := t == nil || !last || len(n.flushingTail) > 0 || t.uid != writer.UID || t.fence != dc.FenceOf(ctx)
 	if !alone {
-		mtime = *t.set.Mtime
+		dated.Mtime = time.Now().UnixNano() // of the change of times
 	}
-	return n.commitInOrder(ctx, *c, mtime, func(c file.Commit) (file.Attr, error) {
+	return n.commitInOrder(ctx, dated, func(c file.Commit) (file.Attr, error) {
 		if alone {
 			return n.fs.cfg.Service.Commit(ctx, c)
 		}
@@ -220,7 +221,7 @@ func (n *inode) committed(commit *file.Commit, attr file.Attr, runs int) {
 // newsLocked takes in the outcome of a commit of our own.
 func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 	n.content = n.content.After(commit, attr)
-	n.order.baseAttr, n.order.baseContent, n.order.sentMtime = attr, n.content, 0
+	n.order.baseAttr, n.order.baseContent, n.order.sentCtime = attr, n.content, 0
 	if attr.Version == n.paged+1 && !n.bypassed.Load() {
 		n.paged++
 	}

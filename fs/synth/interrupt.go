@@ -45,14 +45,16 @@ func (o *operation) watchInterrupt(ctx context.Context) {
 	}
 }
 
-// askedToStop tells whether one of stopSignals waits for a thread. It says yes for a thread that it cannot see.
+// askedToStop tells whether one of stopSignals waits for a thread. Of those that the process handles only SIGINT
+// counts: a server that reloads or drains goes on with its calls. It says yes for a thread that it cannot see.
 func askedToStop(thread uint32) bool {
-	var masks [3]uint64
-	for i, name := range [...]string{"SigPnd", "ShdPnd", "SigBlk"} {
-		var err error
-		if masks[i], err = strconv.ParseUint(string(statusLine(thread, name)), 16, 64); err != nil {
-			return true
-		}
+	unseen := false
+	mask := func(name string) uint64 {
+		signals, err := strconv.ParseUint(string(statusLine(thread, name)), 16, 64)
+		unseen = unseen || err != nil
+		return signals
 	}
-	return (masks[0]|masks[1])&^masks[2]&stopSignals != 0
+	pending := (mask("SigPnd") | mask("ShdPnd")) &^ mask("SigBlk")
+	handled := mask("SigCgt") &^ (1 << (unix.SIGINT - 1))
+	return unseen || pending&^handled&stopSignals != 0
 }

@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"slices"
 
@@ -161,7 +162,7 @@ func (d *Data) Commit(ctx context.Context, c file.Commit) (file.Attr, error) {
 // CommitTimes is [Data.Commit], and sets the times of a as well, of which Mtime must be given, if that can be done in one command: set tells.
 func (d *Data) CommitTimes(ctx context.Context, c file.Commit, a file.SetAttr) (_ file.Attr, set bool, err error) {
 	q := commitRequest(c)
-	q.Mtime, q.SetAtime, q.SetMtime = d.now(), a.Atime, a.Mtime
+	q.Mtime, q.SetAtime, q.SetMtime = cmp.Or(c.Mtime, d.now()), a.Atime, a.Mtime
 	out, err := d.commit(ctx, c, q)
 	return attrOf(out.GetAttr()), out.GetTimesSet(), err
 }
