@@ -23,10 +23,14 @@ RELEASE_COMMIT ?= e29cfaa
 SOURCES := cmd consensus ctl fs scheduler srv storage tests
 # Packages where goroutines meet: their tests also run under the race detector.
 RACE := ./srv/... ./consensus/... ./storage/... ./scheduler/... ./fs/...
+LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m
+LONG_COMPUTE := missingos/tests/sim missingos/storage/machine/data
+LONG_DAEMONS := missingos/tests/linear missingos/tests/script missingos/tests/chaos
 
 .DEFAULT_GOAL := help
 .PHONY: help deps build up down demo check test race test-long lint gen
-.PHONY: deps-mount test-script test-packages api-baseline compat-fixture bench bench-cell bench-groups bench-scale bench-peers clean
+.PHONY: deps-mount test-script test-packages long-compute long-daemons long-packages api-baseline compat-fixture
+.PHONY: bench bench-cell bench-groups bench-scale bench-peers clean
 
 help: ## this text
 	@echo "Missing OS $(VERSION): N Linux machines, one computer."
@@ -69,7 +73,17 @@ race: deps ## the tests of the core packages under the race detector
 
 test-long: build ## every test with its long schedule, chaos with real processes, programs that people run (90 minutes)
 	@tests/tools/deps long
-	DC_LONG=1 $(TEST) -tags long -timeout 120m ./...
+	@$(MAKE) --no-print-directory --keep-going -j3 long-compute long-daemons long-packages
+
+# These only compute, so they take the processor time that the others leave.
+long-compute:
+	nice -n 19 $(LONG_TEST) $(LONG_COMPUTE)
+
+long-daemons:
+	$(LONG_TEST) -p 1 $(LONG_DAEMONS)
+
+long-packages:
+	$(LONG_TEST) $(filter-out $(LONG_COMPUTE) $(LONG_DAEMONS),$(shell PATH='$(PATH)' $(GO) list -tags long ./...))
 	DC_TEST_GROUPS=3 $(TEST) ./fs/datafs
 	tests/software/run bin
 

@@ -291,7 +291,7 @@ func TestMetaElectsANodeThatAStaleReplicaDoesNotKnow(t *testing.T) {
 	c := Start(t, 3)
 	c.Stop(3)
 	c.moveMetaWhile(t, c.heartbeatsOf(t, 3)) // a group does not move while a replica counts as down
-	c.put(t, 4, "before") // with node 3 down, this needs node 4
+	c.put(t, 4, "before")                    // with node 3 down, this needs node 4
 	for i := 1; i <= c.Len(); i++ {
 		c.Kill(i)
 	}
