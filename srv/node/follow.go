@@ -112,6 +112,14 @@ func (d *directory) confirm(version uint64) {
 	}
 }
 
+// lagging tells whether the map lacks a version that meta's leader has named. A stream that ends then may have been
+// open for long without working, such as one from a replica that has been replaced.
+func (d *directory) lagging() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.version < d.awaited
+}
+
 const (
 	watchRetry    = 100 * time.Millisecond
 	maxWatchRetry = 2 * time.Second
@@ -141,7 +149,9 @@ func (d *directory) follow(ctx context.Context, nodes client.Nodes) {
 			d.log.Debug("map stream ended", "node", n, "err", err)
 			if time.Since(started) > maxWatchRetry {
 				retry = watchRetry
-				break // it worked for a while: begin with the best source again
+				if !d.lagging() {
+					break // it worked for a while: begin with the best source again
+				}
 			}
 		}
 		select {

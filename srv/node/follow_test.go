@@ -5,14 +5,17 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/grpc"
 	"pgregory.net/rapid"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/rpc"
 )
 
 // directoryOf is node 1's directory in a cluster whose meta group is on node 2.
@@ -95,6 +98,49 @@ func TestAMapThatKeepsUpWithConstantChangeIsFresh(t *testing.T) {
 		}
 		if d.fresh(mapFreshness) || resyncs == 0 {
 			t.Errorf("stuck: fresh %t after %d new streams, want false and some", d.fresh(mapFreshness), resyncs)
+		}
+	})
+}
+
+// mapSource is a replica of meta that sends its changes and then stays silent.
+type mapSource struct {
+	dcpb.UnimplementedMetaServer
+	changes []*dcpb.MetaWatchReply
+}
+
+func (s mapSource) Watch(_ *dcpb.MetaWatchRequest, out grpc.ServerStreamingServer[dcpb.MetaWatchReply]) error {
+	for _, change := range s.changes {
+		if err := out.Send(change); err != nil {
+			return err
+		}
+	}
+	<-out.Context().Done()
+	return out.Context().Err()
+}
+
+type mapSources map[dc.NodeID]mapSource
+
+func (s mapSources) Conn(n dc.NodeID) (grpc.ClientConnInterface, error) {
+	conn := rpc.NewLocal()
+	dcpb.RegisterMetaServer(conn, s[n])
+	return conn, nil
+}
+
+func TestANodeStopsFollowingItsOwnReplicaOfMetaWhenThatIsStuck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := directoryOf(t.TempDir(), 2)
+		groups := []*dcpb.MetaMapGroup{{Id: uint64(dc.MetaGroup), Nodes: []uint64{1, 2}}}
+		d.apply(&dcpb.MetaWatchReply{Map: &dcpb.MetaMap{Version: 2, Groups: groups}})
+		sources := mapSources{2: {changes: []*dcpb.MetaWatchReply{nodeChange(3, &dcpb.MetaMapNode{Id: 3})}}}
+		var following sync.WaitGroup
+		following.Go(func() { d.follow(t.Context(), sources) })
+		t.Cleanup(following.Wait)
+		for range 10 {
+			d.confirm(3)
+			time.Sleep(heartbeatEvery)
+		}
+		if got := d.snapshot().Version; got != 3 {
+			t.Errorf("the map has version %d, want 3", got)
 		}
 	})
 }
