@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	health "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
@@ -196,14 +197,21 @@ func TestCallsInProcessBehaveLikeCallsOverASocket(t *testing.T) {
 func TestStreamEndsWithItsContext(t *testing.T) {
 	for name, cc := range conns(t) {
 		t.Run(name, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Millisecond)
-			defer cancel()
-			s, err := health.NewHealthClient(cc).Watch(ctx, &health.HealthCheckRequest{Service: "hang"})
-			if err != nil {
-				t.Fatal(err)
-			}
-			if _, err := s.Recv(); !errors.Is(FromStatus(err), dc.Unavailable) {
-				t.Errorf("got %v, want the deadline as unavailable", err)
+			// The deadline must pass while the stream is open. If it passes earlier, a longer one is tried.
+			for timeout := 30 * time.Millisecond; ; timeout *= 2 {
+				ctx, cancel := context.WithTimeout(t.Context(), timeout)
+				t.Cleanup(cancel)
+				s, err := health.NewHealthClient(cc).Watch(ctx, &health.HealthCheckRequest{Service: "hang"})
+				if status.Code(err) == codes.DeadlineExceeded && timeout < time.Minute {
+					continue
+				}
+				if err != nil {
+					t.Fatal(err)
+				}
+				if _, err := s.Recv(); !errors.Is(FromStatus(err), dc.Unavailable) {
+					t.Errorf("got %v, want the deadline as unavailable", err)
+				}
+				return
 			}
 		})
 	}
