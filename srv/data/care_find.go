@@ -133,7 +133,7 @@ func (c *care) inspect(ctx context.Context, members map[dc.NodeID]Member, ids []
 	}
 	attempt, cancel := context.WithTimeout(ctx, findTimeout)
 	defer cancel()
-	c.ask(attempt, members, page, time.Time{})
+	c.ask(attempt, members, page, nil)
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}

@@ -16,8 +16,9 @@ import (
 )
 
 const (
-	maxAsking    = 64 // nodes that are asked at the same time, for a page of blocks or for their space
-	targetsTried = 16 // usable nodes that are compared for one copy, at most
+	maxAsking      = 64  // nodes that are asked at the same time, for a page of blocks or for their space
+	targetsTried   = 16  // usable nodes that are compared for one copy, at most
+	targetsVisited = 256 // nodes of a tier that are looked at to find them, at most
 )
 
 // A memberView is the members at one moment. It is never changed.
@@ -86,6 +87,8 @@ func (c *care) look(ctx context.Context, changes func(context.Context) ([]Member
 		if !c.polled[m.Node] {
 			c.setStoreLocked(m.Node, m.Store, m.Up && !m.Removed)
 		}
+		// A new leader of meta counts a node's silence from the start of its own term.
+		m.Dead = m.Dead || c.members[m.Node].Dead && !m.Up
 		if m.Store, m.HasStore = (file.Store{}), false; c.members[m.Node] != m {
 			changed = append(changed, m)
 		}
@@ -96,7 +99,7 @@ func (c *care) look(ctx context.Context, changes func(context.Context) ([]Member
 	if len(changed) > 0 {
 		c.setMembersLocked(changed)
 	}
-	if c.targets == nil {
+	if c.targets == nil || c.targets.stale {
 		c.targets = newTargetList(c.members, c.usableLocked)
 	}
 	return nil
@@ -129,10 +132,11 @@ func (c *care) setStoreLocked(n dc.NodeID, store file.Store, known bool) {
 	}
 }
 
-// usableLocked tells whether a node is known to have room for a block, apart from what is on the way to it.
+// usableLocked tells whether a node is known to have room for any block, apart from what is on the way to it. It
+// agrees with [care.room], so a node that has been too full for a block makes a scan due when it has room again.
 func (c *care) usableLocked(n dc.NodeID) bool {
 	s := c.nodes[n]
-	return s.known && s.Free > dc.MaxBlockBytes
+	return s.known && s.Free > 2*dc.MaxBlockBytes
 }
 
 func (c *care) setMembersLocked(changed []Member) {
@@ -175,6 +179,7 @@ type targetList struct {
 	nodes []dc.NodeID
 	zones map[string]nodeRange
 	racks map[[2]string]nodeRange
+	stale bool // copies have filled one of the nodes
 }
 
 type nodeRange struct{ from, to int }
@@ -263,6 +268,9 @@ func (c *care) target(h held, others, except []dc.NodeID) (dc.NodeID, bool) {
 	fits := func(n dc.NodeID) bool {
 		return !slices.Contains(except, n) && c.accepts(h, n, now)
 	}
+	if len(h.excluded) >= maxExcluded { // their whole rack or zone may be unable to fetch it
+		others = slices.Concat(others, h.excluded)
+	}
 	for _, t := range c.targets.tiers(c.members, others) {
 		for _, n := range h.batched {
 			if zones, racks := c.shared(n, others); zones == t.zones && racks == t.racks && fits(n) {
@@ -270,7 +278,7 @@ func (c *care) target(h held, others, except []dc.NodeID) (dc.NodeID, bool) {
 			}
 		}
 		var idle, busy dc.NodeID
-		for i, first, tried := 0, rand.IntN(t.size), 0; i < t.size && tried < targetsTried; i++ {
+		for i, first, tried := 0, rand.IntN(t.size), 0; i < min(t.size, targetsVisited) && tried < targetsTried; i++ {
 			n := c.targets.node(t, (first+i)%t.size)
 			if !fits(n) {
 				continue
@@ -288,6 +296,9 @@ func (c *care) target(h held, others, except []dc.NodeID) (dc.NodeID, bool) {
 		}
 		if n := cmp.Or(idle, busy); n != 0 {
 			return n, true
+		}
+		if t.size > targetsVisited { // one of the rest may have room
+			c.dueAfterLocked(retryFirst)
 		}
 	}
 	return 0, false

@@ -54,12 +54,13 @@ func (c *care) round(ctx context.Context) error {
 	}()
 	holds, doubt := map[dc.NodeID]int64{}, false
 	var unasked error
+	silent := silences{}
 	c.unmet()
 	for from := (file.BlockID{}); ; {
 		members := c.view.Load().members
 		page, err := c.rows(from, nil, scanPage)
 		if err == nil {
-			c.ask(ctx, members, page, began)
+			c.ask(ctx, members, page, silent)
 			err = cmp.Or(c.markDeleted(page), ctx.Err())
 		}
 		if err != nil {
@@ -120,7 +121,7 @@ func (c *care) page(ctx context.Context, members map[dc.NodeID]Member, from file
 	if err != nil {
 		return nil, err
 	}
-	c.ask(ctx, members, page, time.Now())
+	c.ask(ctx, members, page, silences{})
 	return page, cmp.Or(c.markDeleted(page), ctx.Err())
 }
 
@@ -149,9 +150,13 @@ func (c *care) rows(from file.BlockID, ids []file.BlockID, limit int) (page []he
 // silentFor is how long a node that let a question time out is not asked again, so that it does not delay every page.
 const silentFor = 10 * time.Second
 
+// silences is when nodes last let a question of one caller time out. c.mu guards it.
+type silences map[dc.NodeID]time.Time
+
 // ask has the nodes that are up say which blocks of a page they have, all at the same time. A node that has let a
-// question time out lately, and after since, is left out.
-func (c *care) ask(ctx context.Context, members map[dc.NodeID]Member, page []held, since time.Time) {
+// question time out lately is left out. If own is not nil, only the questions that are noted there count: a caller
+// that reports lost blocks must not go by the shorter deadline of a walk.
+func (c *care) ask(ctx context.Context, members map[dc.NodeID]Member, page []held, own silences) {
 	asked := map[dc.NodeID][]int{}
 	c.mu.Lock()
 	for i, h := range page {
@@ -167,7 +172,7 @@ func (c *care) ask(ctx context.Context, members map[dc.NodeID]Member, page []hel
 	all.SetLimit(maxAsking)
 	for n, which := range asked {
 		all.Go(func() error {
-			sizes, err := c.have(ctx, n, page, which, since)
+			sizes, err := c.have(ctx, n, page, which, own)
 			if err != nil {
 				err = fmt.Errorf("%s is up, but did not report its blocks: %w", cmp.Or(members[n].Name, n.String()), err)
 			}
@@ -190,12 +195,15 @@ func (c *care) ask(ctx context.Context, members map[dc.NodeID]Member, page []hel
 }
 
 // have asks one node for the sizes of some blocks of a page.
-func (c *care) have(ctx context.Context, n dc.NodeID, page []held, which []int, since time.Time) ([]uint32, error) {
+func (c *care) have(ctx context.Context, n dc.NodeID, page []held, which []int, own silences) ([]uint32, error) {
 	c.mu.Lock()
 	node, began := c.nodes[n], time.Now()
-	silent := node.silentAt.After(since) && began.Sub(node.silentAt) < silentFor
+	silentAt := node.silentAt
+	if own != nil {
+		silentAt = own[n]
+	}
 	c.mu.Unlock()
-	if silent {
+	if began.Sub(silentAt) < silentFor {
 		return nil, dc.Errorf(dc.Unavailable, "block.have", n.String(), "no answer a moment ago")
 	}
 	blocks := make([]file.BlockID, len(which))
@@ -205,7 +213,9 @@ func (c *care) have(ctx context.Context, n dc.NodeID, page []held, which []int, 
 	sizes, err := c.cfg.Stores.HaveBlocks(ctx, n, blocks)
 	if err != nil && time.Since(began) >= findTimeout/2 {
 		c.mu.Lock()
-		node.silentAt = time.Now()
+		if node.silentAt = time.Now(); own != nil {
+			own[n] = node.silentAt
+		}
 		c.mu.Unlock()
 	}
 	return sizes, err

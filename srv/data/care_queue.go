@@ -85,6 +85,9 @@ func (c *care) enqueue(h held) {
 		old.again = old.again || leaving || len(h.bad) > 0
 		return
 	}
+	if old != nil && slices.ContainsFunc(old.bad, func(n dc.NodeID) bool { return slices.Contains(h.up, n) }) {
+		c.retryLaterLocked(h.Block) // h may be older than the finding that the copy is bad
+	}
 	t, ok := c.planNow(h)
 	if old != nil && ok && old.class == t.class { // it keeps its place
 		old.held = h
@@ -124,7 +127,8 @@ func (c *care) postponeLocked(h held) {
 	keep := keep(c.members, h)
 	needy := len(keep) < file.Replicas || slices.ContainsFunc(keep, func(n dc.NodeID) bool { return c.members[n].Drain })
 	sourceless := !slices.ContainsFunc(h.up, func(n dc.NodeID) bool { return c.members[n].Up })
-	if needy && len(keep) > 0 && (sourceless || len(h.bad)+len(h.excluded) > 0 || time.Now().Before(c.avoidUntil)) {
+	obstacle := sourceless || len(h.bad) > 0 || time.Now().Before(c.avoidUntil)
+	if len(h.excluded) > 0 || needy && len(keep) > 0 && obstacle {
 		c.retryLaterLocked(h.Block)
 	}
 }

@@ -206,9 +206,7 @@ func (c *care) fetch(ctx context.Context, b *batch, which []int, outcomes []outc
 			fetched = append(fetched, i)
 			continue
 		}
-		if errs = append(errs, each[at]); errors.Is(each[at], dc.NoSpace) {
-			outcomes[i] = taskMisplaced
-		}
+		errs, outcomes[i] = append(errs, each[at]), taskMisplaced
 	}
 	return fetched, errors.Join(errs[:min(len(errs), 3)]...)
 }
@@ -263,6 +261,7 @@ func (c *care) held(t task) {
 	}
 	if s := c.nodes[t.target]; s != nil { // until the node reports it
 		s.Used, s.Free = s.Used+int64(t.bytes), s.Free-int64(t.bytes)
+		c.targets.stale = c.targets.stale || !c.usableLocked(t.target)
 	}
 	if c.holds == nil {
 		return

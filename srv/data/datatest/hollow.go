@@ -27,6 +27,8 @@ type HollowConfig struct {
 	// Have and Fetch, if set, are called when a node is asked for blocks or told to fetch some. They may block or fail.
 	Have  func(ctx context.Context, node dc.NodeID, ids []file.BlockID) error
 	Fetch func(ctx context.Context, node dc.NodeID, blocks []file.Fetch) error
+	// FetchOne, if set, gives the result for each block of a call to fetch that succeeds.
+	FetchOne func(node dc.NodeID, block file.Fetch) error
 }
 
 // A Hollow is one data group, with the real state machine and replication manager, whose nodes store nothing: each
@@ -173,7 +175,13 @@ func (s hollowStores) FetchBlocks(ctx context.Context, n dc.NodeID, blocks []fil
 			return nil, err
 		}
 	}
-	return make([]error, len(blocks)), nil
+	each := make([]error, len(blocks))
+	if fetch := s.h.cfg.FetchOne; fetch != nil {
+		for i, b := range blocks {
+			each[i] = fetch(n, b)
+		}
+	}
+	return each, nil
 }
 
 func (hollowStores) VerifyBlocks(_ context.Context, _ dc.NodeID, ids []file.BlockID) ([]error, error) {
