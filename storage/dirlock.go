@@ -23,5 +23,9 @@ func openManaged(opt badger.Options) (*badger.DB, error) {
 		_ = unix.Flock(fd, unix.LOCK_UN) // unlike close, this also covers a child's copy
 		_ = dir.Close()
 	}
-	return badger.OpenManaged(opt)
+	db, err := badger.OpenManaged(opt)
+	if l, ok := opt.Logger.(*badgerLog); ok && err == nil {
+		l.db.Store(db)
+	}
+	return db, err
 }

@@ -308,6 +308,9 @@ type badgerLog struct {
 	cfg  *Config
 	path string
 	step atomic.Pointer[func()] // see flatten
+
+	db       atomic.Pointer[badger.DB] // nil until it is open
+	refusals atomic.Int32              // of merges, in a row
 }
 
 func (l *badgerLog) Errorf(f string, args ...any) {

@@ -2,7 +2,6 @@ package storage
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,7 +9,6 @@ import (
 	"runtime/debug"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/dgraph-io/badger/v4"
 	"github.com/dgraph-io/badger/v4/pb"
@@ -42,9 +40,6 @@ const (
 	workedMessage = "Discard stats:"                     // a worker has finished
 	failedMessage = "[Compactor: %d] LOG Compact FAILED" // from the goroutine that runs the merge
 )
-
-// mergeRetry is the pause after a refused merge. Badger would repeat it twenty times a second.
-const mergeRetry = time.Second
 
 // A merge is what the workers of a running merge have reported.
 type merge struct {
@@ -102,12 +97,7 @@ func (l *badgerLog) Debugf(format string, args ...any) {
 
 // checkMerge returns an error if the changes to a manifest would lose rows.
 func checkMerge(changes []*pb.ManifestChange) error {
-	var inputs []uint64
-	for _, c := range changes {
-		if c.Op == pb.ManifestChange_DELETE {
-			inputs = append(inputs, c.Id)
-		}
-	}
+	inputs := tablesOf(changes, pb.ManifestChange_DELETE)
 	if len(inputs) == 0 {
 		return nil // a memtable was written, or the manifest is being rewritten
 	}
@@ -115,14 +105,13 @@ func checkMerge(changes []*pb.ManifestChange) error {
 	if m.owner == nil {
 		return nil // the database is not a shard's
 	}
-	err := m.check(inputs, len(changes)-len(inputs))
-	if isCorrupt(err) {
-		m.owner.condemn(err)
+	created := len(changes) - len(inputs)
+	if err := m.check(inputs, created); err != nil {
+		m.owner.refused(err, created)
+		return err
 	}
-	if err != nil {
-		time.Sleep(cmp.Or(m.owner.cfg.hooks.mergeRetry, mergeRetry))
-	}
-	return err
+	m.owner.refusals.Store(0)
+	return nil
 }
 
 func (m merge) check(inputs []uint64, created int) error {
@@ -152,12 +141,16 @@ func (m merge) check(inputs []uint64, created int) error {
 // generations maps each *generation that is in use to its *Shard.
 var generations sync.Map
 
-// condemn takes the database's replica out of service.
-func (l *badgerLog) condemn(cause error) {
+// condemn takes the database's replica out of service. If level 0 is full it stops the shard: an Apply may be waiting
+// for this merge, and neither a rebuild nor Close can begin before it returns.
+func (l *badgerLog) condemn(cause error, level0Full bool) {
 	for key, value := range generations.Range {
 		if g, s := key.(*generation), value.(*Shard); g.path == l.path {
 			if g.condemn(cause); s.isCurrent(g) {
 				_ = s.replaceOrFail(cause)
+				if level0Full {
+					s.fail(fmt.Errorf("writes wait for the compaction of a damaged table: %w", cause))
+				}
 			}
 			return
 		}

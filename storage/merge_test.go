@@ -5,15 +5,12 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"path/filepath"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/dgraph-io/badger/v4/table"
-	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
 )
@@ -93,20 +90,15 @@ func TestBadgersCompactorsLoseNothingWhileTheyCannotCreateTables(t *testing.T) {
 	dir := t.TempDir()
 	cfg, refused := soleReplica(t)
 	s := mustOpen(t, dir, cfg)
-	reopen := func(awake bool) {
-		s.apply.Lock()
-		defer s.apply.Unlock()
-		must(t, s.reopen(awake, time.Minute))
-	}
 	for round := 1; round <= wakeTables; round++ {
 		s.Apply([]Entry{damageEntry(round)})
-		reopen(false)
+		reopenNow(t, s, false)
 	}
 	must(t, s.Checkpoint())
 	// Badger removes unknown tables when it opens, so the name is taken afterwards, while merges are held up.
 
 	merges.Lock()
-	reopen(true)
+	reopenNow(t, s, true)
 	unblock := blockTables(t, s, 0, 1)
 	merges.Unlock()
 	awaitGarbage(t, "the tables are never merged", func() bool { return s.gen.db.Levels()[0].NumTables == 0 })
@@ -155,14 +147,7 @@ func TestAFailedWriteToTheManifestStopsTheShard(t *testing.T) {
 	readOnly, err := os.Open(manifest)
 	must(t, err)
 	defer readOnly.Close()
-	want, err := readOnly.Stat()
-	must(t, err)
-	for _, link := range filesLike(t, "/proc/self/fd", "*") {
-		fd, _ := strconv.Atoi(filepath.Base(link))
-		if got, err := os.Stat(link); err == nil && os.SameFile(got, want) && fd != int(readOnly.Fd()) {
-			must(t, unix.Dup3(int(readOnly.Fd()), fd, unix.O_CLOEXEC))
-		}
-	}
+	redirectWrites(t, manifest, readOnly)
 	if err := s.gen.flatten(func() bool { return false }); err == nil || stopped.Load() == 0 {
 		t.Errorf("got %v, and the shard was stopped %d times", err, stopped.Load())
 	}

@@ -206,6 +206,9 @@ func Open(dir string, m Machine, cfg Config) (*Shard, error) {
 		return nil, dc.Wrap(err, "storage.open", dir)
 	}
 	path := filepath.Join(dir, name)
+	if err := undoFailedMerge(path, s.cfg.Log); err != nil {
+		return nil, dc.Wrap(err, "storage.open", dir)
+	}
 	rec, shelved, err := onShelf(path)
 	if err != nil {
 		return nil, dc.Wrap(err, "storage.open", dir)

@@ -1,0 +1,63 @@
+package storage
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/dgraph-io/badger/v4"
+)
+
+const (
+	// mergeRetry is the pause after a refused merge. Badger would repeat it twenty times a second.
+	mergeRetry = time.Second
+	// mergeRetryDoublings is how often the pause doubles while merges are refused in a row.
+	mergeRetryDoublings = 8
+	// maxRefusals in a row end the process if there are maxStrayTables files that only a restart removes.
+	maxRefusals    = 10
+	maxStrayTables = 10
+)
+
+// refused is called by a merge that checkMerge has refused, after it created some tables. It pauses the merge.
+func (l *badgerLog) refused(cause error, created int) {
+	refusals, db := int(l.refusals.Add(1)), l.db.Load()
+	full := db != nil && level0Full(db)
+	switch {
+	case isCorrupt(cause):
+		l.condemn(cause, full)
+	case db != nil && refusals >= maxRefusals && strayTables(db)-created >= maxStrayTables:
+		// Badger keeps the file, and often its descriptor and mapping, when it fails to fill a table.
+		l.cfg.Fatal(&Fault{fmt.Errorf("%d compactions have failed and left files that only a restart removes: %w",
+			refusals, cause)})
+	}
+	// Closing waits for this pause, and so do writes once level 0 fills up. Without compactors the caller is flatten,
+	// which gives up after one refusal.
+	for range 1 << min(refusals-1, mergeRetryDoublings) {
+		time.Sleep(cmp.Or(l.cfg.hooks.mergeRetry, mergeRetry))
+		if db == nil || db.IsClosed() || db.Opts().NumCompactors == 0 || !full && level0Full(db) {
+			return
+		}
+	}
+}
+
+// level0Full tells whether Badger writes no further memtable until level 0 is merged.
+func level0Full(db *badger.DB) bool {
+	return db.Levels()[0].NumTables >= db.Opts().NumLevelZeroTablesStall
+}
+
+// strayTables counts the table files that are in no level.
+func strayTables(db *badger.DB) int {
+	files, _ := os.ReadDir(db.Opts().Dir)
+	stray := 0
+	for _, f := range files {
+		if f.Type().IsRegular() && filepath.Ext(f.Name()) == ".sst" {
+			stray++
+		}
+	}
+	for _, level := range db.Levels() {
+		stray -= level.NumTables
+	}
+	return stray
+}
