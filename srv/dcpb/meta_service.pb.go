@@ -26,8 +26,9 @@ const (
 type ClockRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Mark          *Mark                  `protobuf:"bytes,2,opt,name=mark,proto3" json:"mark,omitempty"`          // the caller's
-	Stopping      bool                   `protobuf:"varint,3,opt,name=stopping,proto3" json:"stopping,omitempty"` // the caller is about to stop, and wants a mark that covers every write so far
+	Mark          *Mark                  `protobuf:"bytes,2,opt,name=mark,proto3" json:"mark,omitempty"`                                      // the caller's
+	Stopping      bool                   `protobuf:"varint,3,opt,name=stopping,proto3" json:"stopping,omitempty"`                             // the caller is about to stop, and wants a mark that covers every write so far
+	ConfirmGroup  uint64                 `protobuf:"varint,4,opt,name=confirm_group,json=confirmGroup,proto3" json:"confirm_group,omitempty"` // if set, the answering node is to prove that it leads this group
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -83,6 +84,13 @@ func (x *ClockRequest) GetStopping() bool {
 	return false
 }
 
+func (x *ClockRequest) GetConfirmGroup() uint64 {
+	if x != nil {
+		return x.ConfirmGroup
+	}
+	return 0
+}
+
 type ClockReply struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	UnixMs    int64                  `protobuf:"varint,1,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
@@ -92,6 +100,7 @@ type ClockReply struct {
 	Rechecking    bool         `protobuf:"varint,4,opt,name=rechecking,proto3" json:"rechecking,omitempty"` // the answering node is about to decide whether its link to the caller is faulty
 	Mark          *Mark        `protobuf:"bytes,5,opt,name=mark,proto3" json:"mark,omitempty"`              // the answering node's
 	Notices       []string     `protobuf:"bytes,6,rep,name=notices,proto3" json:"notices,omitempty"`        // see AdminNode
+	Confirmed     bool         `protobuf:"varint,7,opt,name=confirmed,proto3" json:"confirmed,omitempty"`   // after the request arrived, a majority of confirm_group confirmed this node as its leader
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -166,6 +175,13 @@ func (x *ClockReply) GetNotices() []string {
 		return x.Notices
 	}
 	return nil
+}
+
+func (x *ClockReply) GetConfirmed() bool {
+	if x != nil {
+		return x.Confirmed
+	}
+	return false
 }
 
 type JoinRequest struct {
@@ -3158,11 +3174,12 @@ var File_meta_service_proto protoreflect.FileDescriptor
 
 const file_meta_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12meta_service.proto\x12\x05dc.v1\x1a\vadmin.proto\x1a\x0egreeting.proto\x1a\trpc.proto\"r\n" +
+	"\x12meta_service.proto\x12\x05dc.v1\x1a\vadmin.proto\x1a\x0egreeting.proto\x1a\trpc.proto\"\x97\x01\n" +
 	"\fClockRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1f\n" +
 	"\x04mark\x18\x02 \x01(\v2\v.dc.v1.MarkR\x04mark\x12\x1a\n" +
-	"\bstopping\x18\x03 \x01(\bR\bstopping\"\xc7\x01\n" +
+	"\bstopping\x18\x03 \x01(\bR\bstopping\x12#\n" +
+	"\rconfirm_group\x18\x04 \x01(\x04R\fconfirmGroup\"\xe5\x01\n" +
 	"\n" +
 	"ClockReply\x12\x17\n" +
 	"\aunix_ms\x18\x01 \x01(\x03R\x06unixMs\x12\x1d\n" +
@@ -3173,7 +3190,8 @@ const file_meta_service_proto_rawDesc = "" +
 	"rechecking\x18\x04 \x01(\bR\n" +
 	"rechecking\x12\x1f\n" +
 	"\x04mark\x18\x05 \x01(\v2\v.dc.v1.MarkR\x04mark\x12\x18\n" +
-	"\anotices\x18\x06 \x03(\tR\anotices\"\x7f\n" +
+	"\anotices\x18\x06 \x03(\tR\anotices\x12\x1c\n" +
+	"\tconfirmed\x18\a \x01(\bR\tconfirmed\"\x7f\n" +
 	"\vJoinRequest\x12\x16\n" +
 	"\x06secret\x18\x01 \x01(\fR\x06secret\x12\x10\n" +
 	"\x03csr\x18\x02 \x01(\fR\x03csr\x12\x12\n" +

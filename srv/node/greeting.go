@@ -43,6 +43,7 @@ type greeter struct {
 	history *history
 	marks   *peerMarks
 	find    func(dc.NodeID) (address string, err error)
+	removed func(dc.NodeID) bool
 	connect func(ctx context.Context, address string) (net.Conn, error)
 	end     func(error) // ends the node
 	log     *slog.Logger
@@ -120,11 +121,8 @@ func (g *greeter) greet(conn io.ReadWriter, state tls.ConnectionState) (context.
 		g.log.Warn("cannot record this run: an older copy of the directory may go unnoticed", "err", err)
 	}
 	mark := &dcpb.Mark{}
-	if err := exchange(conn, g.history.mark(), mark); err != nil {
+	if err := exchange(conn, g.history.publicMark(), mark); err != nil {
 		return nil, err
-	}
-	if seen != nil && mark.Epoch > seen.Epoch {
-		g.log.Warn("a node was started from an old copy of its directory", "peer", peer.String())
 	}
 	g.hear(peer, mark)
 	return valid, valid.Err()
@@ -145,6 +143,9 @@ func (g *greeter) hello(conn io.ReadWriter, onlyAsking bool) (other daemon, aski
 
 // obey acts on a peer's verdict about this node.
 func (g *greeter) obey(peer dc.NodeID, v *dcpb.Verdict) error {
+	if g.removed(peer) {
+		return nil // the connection serves only to tell the peer that it was removed
+	}
 	if v.Original != "" {
 		err := g.laterDaemon(v.Original)
 		g.refused.Store(true)
@@ -162,6 +163,11 @@ func (g *greeter) obey(peer dc.NodeID, v *dcpb.Verdict) error {
 		return errOldCopy
 	}
 	return nil
+}
+
+// suspended tells whether this node's replica of a group must stay closed.
+func (g *greeter) suspended(group dc.GroupID) bool {
+	return g.accusation.Load() != nil || g.history.suspended(group) // an accusation ends after it is recorded
 }
 
 func (g *greeter) laterDaemon(original string) error {
@@ -257,9 +263,13 @@ func (g *greeter) hear(n dc.NodeID, m *dcpb.Mark) {
 	p := g.peer(n)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if m.Daemon == p.id {
-		g.marks.remember(n, m)
+	if m.Daemon != p.id {
+		return
 	}
+	if seen := g.marks.latest(n); seen != nil && m.Epoch > seen.Epoch {
+		g.log.Warn("a node was started from an old copy of its directory", "peer", n.String())
+	}
+	g.marks.remember(n, m)
 }
 
 // hearNotices keeps what n says about itself, for a status without a leader of meta.

@@ -37,6 +37,9 @@ type history struct {
 	daemon uint64 // the random id of this run
 
 	durable atomic.Pointer[dcpb.History] // replaced, never changed
+	// public says that peers may learn this run's marks. A peer that knows one takes every other directory of the node
+	// for an old copy, so a run that is refused, or has only suspended replicas, gives out none.
+	public atomic.Bool
 
 	writing sync.Mutex // held during a change, including its fsync; readers do not take it
 	closed  bool
@@ -117,6 +120,15 @@ func (h *history) close() {
 // mark gives this run's latest mark; nil before begin.
 func (h *history) mark() *dcpb.Mark { return h.markIn(h.durable.Load()) }
 
+// publicMark gives the mark that peers are told, or nil.
+func (h *history) publicMark() *dcpb.Mark {
+	m := h.mark() // first: rollBack clears public before it begins an epoch
+	if !h.public.Load() {
+		return nil
+	}
+	return m
+}
+
 func (h *history) markIn(s *dcpb.History) *dcpb.Mark {
 	if len(s.Runs) == 0 || s.Runs[len(s.Runs)-1].Daemon != h.daemon {
 		return nil
@@ -172,6 +184,7 @@ func (h *history) covers(seen *dcpb.Mark) bool {
 
 // rollBack suspends the replicas of groups and begins an epoch after that of seen, in one step.
 func (h *history) rollBack(witness dc.NodeID, seen *dcpb.Mark, groups []dc.GroupID) error {
+	h.public.Store(false)
 	return h.change(func(s *dcpb.History) bool {
 		s.Epoch = max(s.Epoch, seen.Epoch) + 1
 		s.Runs = []*dcpb.Mark{{Epoch: s.Epoch, Run: 1, Daemon: h.daemon}}
@@ -192,6 +205,7 @@ func (h *history) suspended(g dc.GroupID) bool {
 
 // release ends the suspension of g.
 func (h *history) release(g dc.GroupID) error {
+	h.public.Store(true)
 	return h.change(func(s *dcpb.History) bool {
 		s.Suspended = slices.DeleteFunc(s.Suspended, func(id uint64) bool { return id == uint64(g) })
 		return true

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"missingos/srv/client"
@@ -14,6 +15,9 @@ const (
 	markEvery = time.Second
 	// lastMarksTimeout is how long a stopping node waits for the marks of its peers.
 	lastMarksTimeout = time.Second
+	// meetTimeout is how long a starting node waits for a silent peer. If the node has moved, the peer may spend
+	// askTimeout on the previous address before it answers.
+	meetTimeout = askTimeout + time.Second
 )
 
 // openGreeter reads the marks, and refuses to go on if this node is running elsewhere.
@@ -28,7 +32,7 @@ func (n *Node) openGreeter() (err error) {
 	n.closes("history", func(context.Context) error { n.history.close(); return marks.close() })
 	n.greeter = &greeter{
 		id: n.id, address: n.address, started: client.BootTime(), history: n.history, marks: marks,
-		find: n.directory.address, connect: n.conns.connect, end: n.end, log: n.log,
+		find: n.directory.address, removed: n.directory.removed, connect: n.conns.connect, end: n.end, log: n.log,
 		accused: make(chan struct{}, 1), peers: map[dc.NodeID]*peerDaemon{},
 	}
 	return n.greeter.checkAlone()
@@ -37,13 +41,38 @@ func (n *Node) openGreeter() (err error) {
 // meetPeers greets the reachable peers before any replica is opened. Otherwise an old copy could vote for a peer that
 // does not know better, a moment before it meets one that does.
 func (n *Node) meetPeers(ctx context.Context) error {
-	n.exchangeMarks(ctx, false)
+	met := n.meet(ctx, n.peers())
 	select {
 	case err := <-n.ended:
 		return err
 	default:
-		return n.suspendReplicas()
 	}
+	if err := n.suspendReplicas(); err != nil {
+		return err
+	}
+	if len(n.history.durable.Load().Suspended) == 0 {
+		n.history.public.Store(true)
+		n.meet(ctx, met) // so that they know this run before it votes
+	}
+	return nil
+}
+
+// meet probes peers once, and gives those that have answered.
+func (n *Node) meet(ctx context.Context, peers []dc.NodeID) (met []dc.NodeID) {
+	ctx, cancel := context.WithTimeout(ctx, meetTimeout)
+	defer cancel()
+	var asking sync.WaitGroup
+	errs := make([]error, len(peers))
+	for i, peer := range peers {
+		asking.Go(func() { _, errs[i] = n.askPeer(ctx, peer) })
+	}
+	asking.Wait()
+	for i, peer := range peers {
+		if errs[i] == nil {
+			met = append(met, peer)
+		}
+	}
+	return met
 }
 
 // exchangeMarks probes all peers once.
@@ -63,7 +92,7 @@ func (n *Node) advanceMarks(ctx context.Context) {
 		}
 		// The mark advances once more after the last write, which may not have been on disk when it first did.
 		now := n.writeDigest()
-		if (now != last || last != before) && n.history.mark() != nil {
+		if (now != last || last != before) && n.history.publicMark() != nil {
 			n.advanceMark()
 			n.exchangeMarks(ctx, false)
 		}

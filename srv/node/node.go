@@ -160,7 +160,7 @@ func (n *Node) open() (net.Listener, error) {
 	care := &membership{self: n.id.Node, directory: n.directory, meta: n.meta, log: n.log}
 	n.replicas = &replicas{
 		self: n.id.Node, dir: filepath.Join(n.cfg.Dir, groupsDir), host: host, lead: care.lead, timed: n.clock.ready, grow: n.mayGrow, allows: n.directory.allows, fatal: n.cfg.Fatal, log: n.log, open: map[dc.GroupID]*member{},
-		bootID: n.cfg.BootID, incarnations: n.directory.allowsIncarnations, suspended: n.history.suspended,
+		bootID: n.cfg.BootID, incarnations: n.directory.allowsIncarnations, greeter: n.greeter,
 	}
 	n.metrics.watch(n)
 	if n.rooms, err = n.openRooms(); err != nil {
@@ -197,11 +197,11 @@ func (n *Node) serve(ctx context.Context, lis net.Listener) error {
 	if err := n.meetPeers(ctx); err != nil {
 		return err
 	}
+	n.loops.Go(func() { n.watchRollback(ctx) })
 	if err := n.openReplicas(); err != nil {
 		return err
 	}
 	n.loops.Go(func() { n.advanceMarks(ctx) })
-	n.loops.Go(func() { n.watchRollback(ctx) })
 	n.loops.Go(func() { n.directory.follow(ctx, n.conns) })
 	n.loops.Go(func() { n.clock.run(ctx) })
 	n.loops.Go(func() { n.probe(ctx) })

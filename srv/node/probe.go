@@ -45,8 +45,12 @@ func (p probeServer) Wall(ctx context.Context, req *dcpb.ClockRequest) (*dcpb.Cl
 	if req.Stopping {
 		p.n.advanceMark()
 	}
+	if req.ConfirmGroup != 0 {
+		m, ok := p.n.replicas.member(dc.GroupID(req.ConfirmGroup))
+		reply.Confirmed = ok && m.group.ReadBarrier(ctx) == nil
+	}
 	p.n.links.answer(caller, reply)
-	reply.Mark, reply.Notices = p.n.history.mark(), p.n.notices()
+	reply.Mark, reply.Notices = p.n.history.publicMark(), p.n.notices()
 	return reply, nil
 }
 
@@ -147,7 +151,7 @@ func (n *Node) askPeer(ctx context.Context, peer dc.NodeID) (*dcpb.ClockReply, e
 
 func (n *Node) probePeer(ctx context.Context, peer dc.NodeID, stopping bool) (reply *dcpb.ClockReply, err error) {
 	call := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-		req := &dcpb.ClockRequest{Header: h, Mark: n.history.mark(), Stopping: stopping}
+		req := &dcpb.ClockRequest{Header: h, Mark: n.history.publicMark(), Stopping: stopping}
 		reply, err = dcpb.NewClockClient(cc).Wall(ctx, req)
 		return err
 	}

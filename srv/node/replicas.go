@@ -38,8 +38,8 @@ type replicas struct {
 	fatal  func(error)
 	log    *slog.Logger
 
-	incarnations dc.Gate               // see [directory.allowsIncarnations]
-	suspended    func(dc.GroupID) bool // optional: the replica comes from an old copy and must stay closed
+	incarnations dc.Gate  // see [directory.allowsIncarnations]
+	greeter      *greeter // optional: knows whether the node was started from an old copy
 
 	change sync.Mutex // one open, close or destroy at a time; taken before mu
 
@@ -143,7 +143,7 @@ func (r *replicas) ensure(rec *dcpb.MetaMapGroup, founder bool) error {
 	r.change.Lock()
 	defer r.change.Unlock()
 	g := dc.GroupID(rec.Id)
-	if _, ok := r.member(g); ok || r.suspended != nil && r.suspended(g) {
+	if _, ok := r.member(g); ok || r.greeter != nil && r.greeter.suspended(g) {
 		return nil
 	}
 	kind, ok := r.kinds[rec.Kind]
@@ -167,6 +167,11 @@ func (r *replicas) ensure(rec *dcpb.MetaMapGroup, founder bool) error {
 			return err
 		}
 	}
+	if !founder && r.mayHaveLost(g) {
+		if err := r.markLost(g); err != nil {
+			return err
+		}
+	}
 	if !small[rec.Kind] {
 		m.grow = func() error { return r.grow(g) }
 	}
@@ -187,6 +192,9 @@ func (r *replicas) ensure(rec *dcpb.MetaMapGroup, founder bool) error {
 	}
 	if m.group, err = r.host.Open(cfg); err != nil {
 		return errors.Join(err, m.shard.Close())
+	}
+	if r.greeter != nil {
+		r.greeter.history.public.Store(true)
 	}
 	if kind.Opened != nil {
 		kind.Opened(m)

@@ -12,6 +12,9 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc"
+
+	"missingos/consensus"
 	"missingos/consensus/logstore"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -22,8 +25,6 @@ import (
 // is replaced by an empty one only when its group has a leader without it. If a group has lost its majority in this
 // way, its old replicas are all that is left, and only the operator may decide to use them.
 const (
-	// leaderSettle is how long meta may still name a leader that depended on a replica which is now suspended.
-	leaderSettle    = 3 * time.Second
 	recoverEvery    = time.Second
 	remindEvery     = time.Minute
 	noticeLife      = 24 * time.Hour
@@ -59,12 +60,11 @@ func AcceptRollback(dir string) (groups []string, err error) {
 
 // watchRollback acts on accusations, and recovers from them, until ctx ends.
 func (n *Node) watchRollback(ctx context.Context) {
-	wait := leaderSettle
 	var reminded time.Time
 	for {
 		var retry <-chan time.Time
 		if s := n.history.durable.Load(); len(s.Suspended) > 0 || s.BlocksUnchecked {
-			retry = time.After(wait)
+			retry = time.After(recoverEvery)
 		}
 		select {
 		case <-ctx.Done():
@@ -74,10 +74,8 @@ func (n *Node) watchRollback(ctx context.Context) {
 				n.end(err)
 				return
 			}
-			wait = leaderSettle
 			n.loops.Go(func() { n.register(ctx) }) // the other daemon may have recorded its address
 		case <-retry:
-			wait = recoverEvery
 			n.replaceSuspended(ctx)
 			left := n.history.durable.Load().Suspended
 			if len(left) > 0 && time.Since(reminded) >= remindEvery && ctx.Err() == nil {
@@ -91,13 +89,19 @@ func (n *Node) watchRollback(ctx context.Context) {
 	}
 }
 
-// suspendReplicas closes all replicas and keeps them closed, if a peer has accused this node.
-func (n *Node) suspendReplicas() error {
+// suspendReplicas closes all replicas and keeps them closed, if a peer has accused this node. If it fails, the
+// accusation stays, so that nothing is opened before the node ends.
+func (n *Node) suspendReplicas() (err error) {
 	a := n.greeter.accusation.Load()
 	if a == nil {
 		return nil
 	}
-	defer n.greeter.accusation.Store(nil)
+	defer func() {
+		if err == nil {
+			n.greeter.accusation.Store(nil)
+			n.directory.announce() // host has opened nothing meanwhile
+		}
+	}()
 	if n.history.covers(a.seen) {
 		return nil // it was made while the previous one was being handled
 	}
@@ -143,15 +147,15 @@ func (n *Node) replaceSuspended(ctx context.Context) {
 	if len(n.history.durable.Load().Suspended) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	asking, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	st, err := n.meta.ClusterStatus(ctx)
+	st, err := n.meta.ClusterStatus(asking)
 	if err != nil || !n.directory.fresh(mapFreshness) {
 		return
 	}
 	for _, led := range st.Groups {
-		g := dc.GroupID(led.Id)
-		if !n.history.suspended(g) || led.Leader == 0 || dc.NodeID(led.Leader) == n.id.Node {
+		g, leader := dc.GroupID(led.Id), dc.NodeID(led.Leader)
+		if !n.history.suspended(g) || leader == 0 || !n.confirmLeader(ctx, g, leader) {
 			continue
 		}
 		if err := n.quarantine(g); err != nil {
@@ -160,6 +164,19 @@ func (n *Node) replaceSuspended(ctx context.Context) {
 		}
 		n.directory.announce() // host opens an empty replica, if the map wants one here
 	}
+}
+
+// confirmLeader tells whether a majority of g follows leader now. Meta still names a leader for some seconds after it
+// has died or lost its majority.
+func (n *Node) confirmLeader(ctx context.Context, g dc.GroupID, leader dc.NodeID) (confirmed bool) {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	err := n.client.OnNode(ctx, leader, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+		reply, err := dcpb.NewClockClient(cc).Wall(ctx, &dcpb.ClockRequest{Header: h, ConfirmGroup: uint64(g)})
+		confirmed = reply.GetConfirmed()
+		return err
+	})
+	return err == nil && confirmed
 }
 
 // quarantine moves a suspended replica away and drops its log and vote. The suspension ends last, so that the next
@@ -174,7 +191,7 @@ func (n *Node) quarantine(g dc.GroupID) error {
 	if closed {
 		return dc.Errorf(dc.Unavailable, "quarantine", g.String(), "this node is shutting down")
 	}
-	if _, err := os.Stat(r.path(g)); !errors.Is(err, fs.ErrNotExist) {
+	if r.hasState(g) {
 		path, err := r.aside(g)
 		if err == nil {
 			err = os.Rename(r.path(g), path)
@@ -183,6 +200,8 @@ func (n *Node) quarantine(g dc.GroupID) error {
 			return dc.Wrap(err, "quarantine", g.String())
 		}
 		n.log.Warn("rebuilding a replica from an old copy; its state is kept", "group", g.String(), "path", path)
+	} else if err := os.RemoveAll(r.path(g)); err != nil { // it must not displace the state that is kept
+		return dc.Wrap(err, "quarantine", g.String())
 	}
 	if err := logstore.SyncDir(r.dir); err != nil {
 		return dc.Wrap(err, "quarantine", g.String())
@@ -190,7 +209,31 @@ func (n *Node) quarantine(g dc.GroupID) error {
 	if err := r.host.Drop(g); err != nil {
 		return err
 	}
+	if err := r.markLost(g); err != nil {
+		return err
+	}
 	return n.history.release(g)
+}
+
+func (r *replicas) hasState(g dc.GroupID) bool {
+	_, err := os.Stat(filepath.Join(r.path(g), "shard"))
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// mayHaveLost tells whether a replica that is about to be made may have existed in a state that the node has lost. An
+// old copy does not know which groups the node gained after the copy was made.
+func (r *replicas) mayHaveLost(g dc.GroupID) bool {
+	return r.greeter != nil && r.greeter.history.durable.Load().Epoch > 0 &&
+		!r.hasState(g) && !consensus.MarkedWrong(filepath.Join(r.path(g), "raft"))
+}
+
+// markLost keeps the next replica of g from taking the Raft id of an earlier one.
+func (r *replicas) markLost(g dc.GroupID) error {
+	err := consensus.MarkLost(filepath.Join(r.path(g), "raft"))
+	if err == nil {
+		err = errors.Join(logstore.SyncDir(r.path(g)), logstore.SyncDir(r.dir))
+	}
+	return dc.Wrap(err, "mark replica as lost", g.String())
 }
 
 // checkBlocks has the data groups look for the copies that this node has lost. Asking for their status starts a scan

@@ -277,6 +277,37 @@ func TestAMajorityOfOldCopiesWaitsForTheOperator(t *testing.T) {
 	c.has(t, 2, "kept by node 1")
 }
 
+func TestTheNewerDirectoriesCanBePutBack(t *testing.T) {
+	t.Parallel()
+	c := Start(t, 3)
+	old, newer := map[int]string{}, map[int]string{}
+	for i := 2; i <= 3; i++ {
+		c.Stop(i)
+		old[i] = c.backup(i)
+		c.Restart(i)
+		c.WaitWhole()
+	}
+	c.put(t, 1, "after the backup")
+	for i := 2; i <= 3; i++ {
+		c.Stop(i)
+		newer[i] = c.backup(i)
+		c.restore(i, old[i])
+	}
+	for i := 2; i <= 3; i++ {
+		c.Restart(i)
+		c.waitNotice(t, 1, i, "suspended")
+	}
+	for i := 2; i <= 3; i++ {
+		c.Stop(i)
+		c.restore(i, newer[i])
+	}
+	for i := 2; i <= 3; i++ {
+		c.Restart(i)
+	}
+	c.noAlarm(t)
+	c.has(t, 2, "after the backup")
+}
+
 func TestTheLaterOfTwoDaemonsIsRefused(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 3)
@@ -330,6 +361,20 @@ func TestTheLaterOfTwoDaemonsIsRefused(t *testing.T) {
 		})
 	}
 	atAddress(clone.Address())
+	c.Wait("the clone to vote", func(st *dcpb.MetaStatusReply) string {
+		if got := strings.Join(st.Nodes[1].Notices, "\n"); !strings.Contains(got, "old copy") ||
+			strings.Contains(got, "suspended") {
+			return got
+		}
+		return ""
+	})
+	eventually(t, "a peer to learn the clone's epoch", func(context.Context) error {
+		marks, err := os.ReadFile(filepath.Join(c.nodes[0].dir, "peers"))
+		if err == nil && marks[2*64+8] == 0 { // a slot has 64 bytes, and the epoch follows the node's id
+			err = errors.New("it has not")
+		}
+		return err
+	})
 	c.Heal()
 	refused(ended(clone))
 	if err := clone.Abort(t.Context()); err != nil {
@@ -385,4 +430,30 @@ func TestTheBlocksThatAnOldCopyLacksAreCopiedUnasked(t *testing.T) {
 	c.Restart(2)
 	c.waitRecovered(t, 2)
 	eventually(t, "the block to be copied again", stored)
+}
+
+func TestALeaderWithoutAMajorityDoesNotConfirmItself(t *testing.T) {
+	t.Parallel()
+	c := Start(t, 3)
+	confirms := func(ctx context.Context, i int) (confirmed bool) {
+		call := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+			req := &dcpb.ClockRequest{Header: h, ConfirmGroup: uint64(dc.MetaGroup)}
+			reply, err := dcpb.NewClockClient(cc).Wall(ctx, req)
+			confirmed = reply.GetConfirmed()
+			return err
+		}
+		return c.Client(i).OnNode(ctx, dc.NodeID(i), call) == nil && confirmed
+	}
+	c.WaitWhole()
+	leader := 0
+	eventually(t, "the leader to confirm itself", func(ctx context.Context) error {
+		if leader = leader%3 + 1; !confirms(ctx, leader) {
+			return errors.New("no node has")
+		}
+		return nil
+	})
+	c.Isolate(leader)
+	if confirms(t.Context(), leader) {
+		t.Fatal("a leader that is cut off confirms itself")
+	}
 }
