@@ -60,6 +60,7 @@ type Shared struct {
 	writing  bool   // somebody is the writer
 	buf      []byte // for the batch after next
 	cache    cache
+	tail     tail
 
 	// The writer's own.
 	end    int64 // where the last segment goes on
@@ -123,6 +124,8 @@ func OpenShared(cfg SharedConfig) (*Shared, error) {
 		}
 		return nil, err
 	}
+	s.tail.timer = time.NewTimer(idleCheck)
+	s.tail.timer.Stop()
 	go s.run()
 	return s, nil
 }
@@ -242,13 +245,26 @@ func (s *Shared) writeOwn(b *batch) {
 // run writes the batches that callers leave, until the log closes.
 func (s *Shared) run() {
 	defer close(s.done)
+	defer s.tail.timer.Stop()
 	for open := true; open; {
-		if _, open = <-s.wake; !open {
+		due := false
+		select {
+		case <-s.tail.timer.C:
+			due = true
+		case _, open = <-s.wake:
+		}
+		if !open {
 			s.callers.Wait()
 		}
 		s.mu.Lock()
+		if due {
+			s.markIfIdleLocked()
+		}
 		for s.next != nil && !s.writing {
 			s.writeNextLocked()
+		}
+		if !open {
+			s.markLocked()
 		}
 		s.mu.Unlock()
 	}
@@ -265,6 +281,9 @@ func (s *Shared) writeNextLocked() {
 	s.publish(b, err)
 	s.move()
 	s.mu.Lock()
+	if len(b.ops) > 0 {
+		s.tail.wrote()
+	}
 	if s.writing = false; cap(b.buf) <= keptBytes {
 		s.buf = b.buf[:0]
 	}
@@ -275,7 +294,8 @@ func (s *Shared) write(b *batch) error {
 	s.began.Store(time.Now().UnixNano())
 	defer s.began.Store(0)
 	seal := record{kind: kindSeal}
-	if s.end+int64(len(b.buf)+seal.size()) > s.cfg.SegmentBytes {
+	// A lone marker stays in the segment of the write before it, even if that is full.
+	if len(b.ops) > 0 && s.end+int64(len(b.buf)+seal.size()) > s.cfg.SegmentBytes {
 		if err := s.roll(); err != nil {
 			return err
 		}

@@ -330,12 +330,20 @@ func TestDamageIsRefused(t *testing.T) {
 func TestATornTailIsCutOff(t *testing.T) {
 	disk := simdisk.New()
 	s := openShared(t, disk)
+	var killed *simdisk.Disk // before the write is synced
+	disk.Watch(func(op, _ string) error {
+		if op == "sync" && killed == nil {
+			killed = disk.Kill()
+		}
+		return nil
+	})
 	if err := s.Open(1).StoreLogs([]*raft.Log{{Index: 1, Data: []byte("a")}, {Index: 2, Data: []byte("b")}}); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+	disk = killed
 	names, _ := disk.List()
 	b := disk.Bytes(names[0])
 	disk.Flip(names[0], bytes.LastIndexByte(b, 'b'))
