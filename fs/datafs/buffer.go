@@ -19,6 +19,8 @@ type buffer struct {
 	runs  []run
 	bytes int64
 	sent  map[int64]*early // by their offsets, full runs that were sent early; nil for those that have changed since
+
+	scattered bool // a write began before the end of an earlier one
 }
 
 func (b *buffer) empty() bool { return len(b.runs) == 0 }
@@ -37,6 +39,7 @@ func (b *buffer) write(off int64, p []byte) {
 		b.extend(last, off, p) // in order: the common case
 		return
 	}
+	b.scattered = !b.empty()
 	end := off + int64(len(p))
 	i, _ := slices.BinarySearchFunc(b.runs, off, func(r run, off int64) int {
 		if r.end() <= off {

@@ -20,13 +20,58 @@ func isFresh(a file.Attr) bool { return time.Since(time.Unix(0, a.Ctime)) < time
 // them in their page, which the kernel reads whole or not at all.
 func (n *inode) endangers(ctx context.Context, off int64) (bool, error) {
 	a, err := n.fs.cfg.Service.Stat(ctx, n.ino, 0) // as a rule from memory; another node may have made it longer
-	if err != nil || off < a.Size {
-		return true, err
-	}
+	return pageStart(off) < a.Size, err
+}
+
+func pageStart(off int64) int64 { return off - off%int64(os.Getpagesize()) }
+
+// syncIfEndangering puts the blocks of c on disk if the file has grown into their first page since they were stored.
+// It is called once c names its revision, which n.last is not older than. The caller has the turn.
+func (n *inode) syncIfEndangering(ctx context.Context, c file.Commit, blocks [][]byte) error {
 	n.mu.Lock()
-	defer n.mu.Unlock()
-	streaming := a.Version == n.streamed && !n.everSynced // the page is of the commit before, which endangered nothing
-	return !streaming && off-off%int64(os.Getpagesize()) < a.Size, nil
+	size := n.last.Size
+	n.mu.Unlock()
+	if len(blocks) == 0 || pageStart(c.Pieces[0].Off) >= size {
+		return nil
+	}
+	for i, l := range c.Blocks {
+		if l.Durable {
+			continue
+		}
+		var err error
+		if c.Blocks[i], err = n.fs.cfg.Service.MakeDurable(ctx, n.ino, l, blocks[i]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// takeWholePages moves what later holds to b, except for a partial last page if later was written from front to back.
+// The next commit of a stream then begins a page, and endangers nothing.
+func (b *buffer) takeWholePages(later *buffer) {
+	var rest buffer
+	if !later.empty() && !later.scattered {
+		r := &later.runs[len(later.runs)-1]
+		_, sent := later.sent[r.off]
+		if keep := pageStart(r.end()) - r.off; !sent && keep >= 0 && keep < int64(len(r.data)) {
+			rest.write(r.off+keep, r.data[keep:])
+			r.data, later.bytes = r.data[:keep], later.bytes-rest.bytes
+			if keep == 0 {
+				later.runs = later.runs[:len(later.runs)-1]
+			}
+		}
+	}
+	b.absorb(later)
+	*later = rest
+}
+
+// noteOthersLocked has an fsync go through the whole file if others have written to it since the last one. It returns
+// the revision that this fsync covers.
+func (n *inode) noteOthersLocked() file.Revision {
+	if !n.tracked.SameBytes(n.last.Revision()) && isFresh(n.last) {
+		n.fresh = true
+	}
+	return n.last.Revision()
 }
 
 // syncSource makes a file durable whose blocks are about to take the place of another's bytes, whoever wrote them.

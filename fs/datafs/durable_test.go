@@ -94,7 +94,8 @@ func TestBlocksThatEndangerOlderBytesAreOnDiskFirstAndNoOthers(t *testing.T) {
 		do          func(path string, fd int)
 		want        string
 	}{
-		{"a new file in parts", 0, 0, func(_ string, fd int) { put(fd, 0); put(fd, odd); put(fd, 2*odd) }, "ccc"},
+		{"a new file in parts", 0, 0, func(_ string, fd int) { put(fd, 0); put(fd, 2*pages); put(fd, 4*pages) }, "ccc"},
+		{"parts that share pages", 0, 0, func(_ string, fd int) { put(fd, 0); put(fd, odd); put(fd, 2*odd) }, "cdcdc"},
 		{"on after fsync", 0, 0, func(_ string, fd int) { put(fd, 0); check(t, unix.Fsync(fd)); put(fd, odd); check(t, unix.Fsync(fd)) }, "csdc"},
 		{"a new file that is synced", 0, 0, func(_ string, fd int) {
 			_, err := unix.Write(fd, []byte(pattern(odd)))

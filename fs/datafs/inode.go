@@ -35,14 +35,15 @@ type inode struct {
 	// noCapabilities and noSetID are privilegeChanges+1 as of when the file was last found without those.
 	privilegeChanges, noCapabilities, noSetID atomic.Uint64
 
-	bypassed atomic.Bool // a task has opened it for writing, of which the pages of the node's own mount know nothing
-	stirred  atomic.Bool // see stir
-	stirring sync.Once
-	locked   atomic.Bool           // a lock has been asked for
-	locking  chan struct{}         // holds a token while somebody uses owners
-	owners   map[file.Lock]*handle // through which each owner (see allOf) locked last
-	times    *lastTimes            // to be set with the last commit; of who has the turn
-	syncing  bool                  // who has the turn publishes for an fsync
+	bypassed  atomic.Bool // a task has opened it for writing, of which the pages of the node's own mount know nothing
+	stirred   atomic.Bool // see stir
+	stirring  sync.Once
+	locked    atomic.Bool           // a lock has been asked for
+	locking   chan struct{}         // holds a token while somebody uses owners
+	owners    map[file.Lock]*handle // through which each owner (see allOf) locked last
+	times     *lastTimes            // to be set with the last commit; of who has the turn
+	syncing   bool                  // who has the turn publishes for an fsync
+	streaming bool                  // who has the turn publishes only because the buffer fills
 
 	mu       sync.Mutex
 	last     file.Attr     // of the highest version heard of
@@ -62,8 +63,7 @@ type inode struct {
 	unsynced           []file.Location    // the last blocks committed, of those that may not be on disk
 	commits, synced    int                // how many blocks have been committed, and how many of those are on disk
 	durable            file.BlockID       // the last that was on disk before its commit
-	streamed           uint64             // the version that the last of the others made
-	everSynced         bool               // since it was opened here
+	tracked            file.Revision      // up to here, unsynced and fresh account for all blocks that are not on disk
 	fresh              bool               // opened soon after a change, or cloned into, by when its blocks may not be on disk
 	clones             int                // into it
 	nameless           bool
@@ -79,7 +79,7 @@ func (f *FS) acquire(c *file.Content) *inode {
 	if n == nil {
 		n = &inode{fs: f, ino: c.Attr.Ino, turn: make(chan struct{}, 1)}
 		n.locking, n.owners, n.paged = make(chan struct{}, 1), map[file.Lock]*handle{}, c.Attr.Version
-		n.fresh = isFresh(c.Attr)
+		n.fresh, n.tracked = isFresh(c.Attr), c.Attr.Revision()
 		f.inodes[n.ino] = n
 		select {
 		case f.firstOpen <- struct{}{}:
@@ -367,6 +367,8 @@ func (n *inode) flushBehind() {
 		defer n.end()
 		ctx, cancel := context.WithTimeout(context.Background(), dc.OpTimeout)
 		defer cancel()
+		n.streaming = true
+		defer func() { n.streaming = false }()
 		if err := n.publish(ctx); err != nil {
 			n.fs.cfg.Log.Warn("written data could not be published yet", "inode", uint64(n.ino), "err", err)
 		}
@@ -418,23 +420,27 @@ func (n *inode) flush(ctx context.Context) error {
 
 // sync publishes everything and makes it durable. What was refused for good (dc.Stale) does not keep what was published before from becoming durable.
 func (n *inode) sync(ctx context.Context) error {
-	n.mu.Lock()
-	n.everSynced = true
-	n.mu.Unlock()
 	if err := n.begin(ctx); err != nil {
 		return err
 	}
 	n.syncing = true
+	wrote := n.dirtySince(0)
 	refused := n.publish(ctx)
 	n.syncing = false
 	n.end()
 	if refused != nil && dc.KindOf(refused) != dc.Stale {
 		return refused
 	}
+	if !wrote || refused != nil { // else the commit has told what others wrote
+		if err := n.refresh(ctx); err != nil {
+			return err
+		}
+	}
 	n.mu.Lock()
+	covered := n.noteOthersLocked()
 	blocks, upTo, clones := slices.Clone(n.unsynced), n.commits, n.clones
 	all := n.commits-n.synced > len(n.unsynced)
-	if c := n.content; n.fresh && (c == nil || c.From > 0 || c.To < c.Attr.Size) {
+	if c := n.content; n.fresh && (c == nil || c.Attr.Version != covered.Version || c.From > 0 || c.To < c.Attr.Size) {
 		all = true
 	} else if n.fresh { // the content tells of all its blocks, this node's among them
 		blocks = nil
@@ -456,6 +462,9 @@ func (n *inode) sync(ctx context.Context) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.synced, n.fresh = max(n.synced, upTo), n.fresh && n.clones != clones
+	if covered.Version > n.tracked.Version {
+		n.tracked = covered
+	}
 	n.keepUnsyncedLocked()
 	return refused
 }

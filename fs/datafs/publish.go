@@ -24,7 +24,11 @@ func (n *inode) publish(ctx context.Context) error {
 	if ctx = n.guardLocked(ctx); n.forfeit {
 		n.dropLocked()
 	}
-	n.flushing.absorb(&n.dirty)
+	if n.streaming && n.dirty.end() > n.last.Size {
+		n.flushing.takeWholePages(&n.dirty)
+	} else {
+		n.flushing.absorb(&n.dirty)
+	}
 	behind := len(n.flushingTail) > 0 && len(n.tail) > 0 // appends wait behind some that failed
 	if len(n.flushingTail) == 0 && len(n.tail) > 0 {
 		n.flushingTail, n.tail = n.tail, nil
@@ -77,7 +81,7 @@ func (n *inode) publishRuns(ctx context.Context) error {
 	last := len(runs) == len(n.flushing.runs)
 	if r := runs[0]; len(runs) == 1 && len(r.data) <= dc.InlineFileBytes && (c == nil || fitsInline(c, r.off, len(r.data))) {
 		commit.InlineOff, commit.Inline = r.off, r.data
-		attr, err := n.commit(ctx, commit, last)
+		attr, err := n.commit(ctx, commit, nil, last)
 		if err == nil {
 			n.committed(commit, attr, len(runs))
 			return nil
@@ -100,7 +104,7 @@ func (n *inode) publishRuns(ctx context.Context) error {
 	if err := n.upload(ctx, blocks, commit, durable || n.syncing && len(blocks) == 1); err != nil { // many are synced together, afterwards
 		return err
 	}
-	attr, err := n.commit(ctx, commit, last)
+	attr, err := n.commit(ctx, commit, blocks, last)
 	if err != nil {
 		return err
 	}
@@ -131,7 +135,7 @@ func (n *inode) publishBefore(ctx context.Context, set file.SetAttr) (a file.Att
 }
 
 // commit sends c, as ctx's writer. If nothing is to follow it, times that wait go with it, provided that they are the same user's, under the same fence.
-func (n *inode) commit(ctx context.Context, c *file.Commit, last bool) (file.Attr, error) {
+func (n *inode) commit(ctx context.Context, c *file.Commit, blocks [][]byte, last bool) (file.Attr, error) {
 	writer, _ := dc.PrincipalOf(ctx)
 	t, dated := n.times, *c
 	alone := t == nil || !last || len(n.flushingTail) > 0 || t.uid != writer.UID || t.fence != dc.FenceOf(ctx)
@@ -139,6 +143,9 @@ func (n *inode) commit(ctx context.Context, c *file.Commit, last bool) (file.Att
 		dated.Mtime = time.Now().UnixNano() // of the change of times
 	}
 	return n.commitInOrder(ctx, dated, func(c file.Commit) (file.Attr, error) {
+		if err := n.syncIfEndangering(ctx, c, blocks); err != nil {
+			return file.Attr{}, err
+		}
 		if alone {
 			return n.fs.cfg.Service.Commit(ctx, c)
 		}
@@ -210,6 +217,9 @@ func (n *inode) committed(commit *file.Commit, attr file.Attr, runs int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.newsLocked(commit, attr)
+	if n.mtime == commit.Mtime { // what is left needs a time of its own, to make another revision
+		n.mtime++
+	}
 	rest := n.flushing.runs[runs:]
 	n.flushing = buffer{runs: rest}
 	for _, r := range rest {
@@ -222,6 +232,10 @@ func (n *inode) committed(commit *file.Commit, attr file.Attr, runs int) {
 func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 	n.content = n.content.After(commit, attr)
 	n.order.baseAttr, n.order.baseContent, n.order.sentCtime = attr, n.content, 0
+	if attr.Version == n.tracked.Version+1 ||
+		attr.Version == n.last.Version+1 && n.tracked.SameBytes(n.last.Revision()) {
+		n.tracked = attr.Revision()
+	}
 	if attr.Version == n.paged+1 && !n.bypassed.Load() {
 		n.paged++
 	}
@@ -232,7 +246,7 @@ func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 		if l.Durable {
 			n.durable = l.Block
 		} else {
-			n.unsynced, n.commits, n.streamed = append(n.unsynced, l), n.commits+1, attr.Version
+			n.unsynced, n.commits = append(n.unsynced, l), n.commits+1
 		}
 	}
 	n.keepUnsyncedLocked()
