@@ -6,6 +6,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/dgraph-io/badger/v4"
+
 	"missingos/srv/dc"
 )
 
@@ -55,6 +57,9 @@ func (r reader) intact() {
 
 // panicked takes the value of a panic inside Badger, or nil, for damage, and panics with a *Fault.
 func (r reader) panicked(p any) {
+	if p == badger.ErrDBClosed || p == badger.ErrDiscardedTxn { // no damage
+		panic(&Fault{p.(error)})
+	}
 	switch p := p.(type) {
 	case nil:
 		return

@@ -362,10 +362,26 @@ func BenchmarkTableRead(b *testing.B) {
 			r.Get([]byte(damageKey(i % damageRows)))
 		}
 	})
+	b.Run("miss", func(b *testing.B) {
+		for i := 0; b.Loop(); i++ {
+			r.Get([]byte(damageKey(i%damageRows) + "x"))
+		}
+	})
 	b.Run("scan", func(b *testing.B) {
 		for b.Loop() {
 			for range r.Scan(Span{Start: []byte("k"), End: []byte("l")}) {
 			}
+		}
+	})
+	b.Run("memtable", func(b *testing.B) { // for comparison
+		s.Apply([]Entry{entry(3, "set new 1")})
+		if err := s.writeRecent(); err != nil {
+			b.Fatal(err)
+		}
+		r := s.gen.reader(3)
+		defer r.close()
+		for b.Loop() {
+			r.Get([]byte("new"))
 		}
 	})
 }

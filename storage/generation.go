@@ -72,7 +72,7 @@ func badgerOptions(path string, cfg *Config, awake bool) badger.Options {
 		WithNumGoroutines(1).
 		WithBlockCacheSize(0).WithCompression(options.None).
 		WithIndexCacheSize(0).
-		WithChecksumVerificationMode(options.OnBlockRead). // safe only with mismatch.go
+		WithChecksumVerificationMode(options.OnBlockRead). // safe only with iterator.go and merge.go
 		WithValueLogFileSize(1 << 20).
 		WithValueThreshold(chunkBytes + 1*dc.KiB). // values never reach it: the value log stays empty
 		WithDetectConflicts(false).
@@ -205,7 +205,7 @@ func (g *generation) findLarge(applied dc.Index) {
 	g.large = map[string]int{}
 	txn := g.db.NewTransactionAt(math.MaxUint64, false)
 	defer txn.Discard()
-	it := txn.NewIterator(badger.IteratorOptions{Prefix: []byte(chunkPrefix), AllVersions: true})
+	it := newIterator(txn, []byte(chunkPrefix), false)
 	defer it.Close()
 	var last []byte
 	for it.Rewind(); it.Valid(); it.Next() { // the newest version of a key comes first
@@ -229,7 +229,7 @@ func (g *generation) findLarge(applied dc.Index) {
 func (g *generation) lastApplied(boot string, l *ledger) error {
 	txn := g.db.NewTransactionAt(math.MaxUint64, false)
 	defer txn.Discard()
-	it := txn.NewIterator(badger.IteratorOptions{Prefix: []byte(appliedKey), AllVersions: true})
+	it := newIterator(txn, []byte(appliedKey), false)
 	defer it.Close()
 	for it.Rewind(); it.Valid(); it.Next() {
 		value, err := it.Item().ValueCopy(nil)

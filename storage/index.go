@@ -20,8 +20,8 @@ import (
 // copy in the process's own memory.
 //
 // The one moment at which our code can see a new table before any reader is when Badger decodes the checksum of its
-// index with package proto, so that decoder is wrapped. It also decodes the checksums of blocks, where Badger would
-// take an error for the end of the table. The tests in index_test.go fail if either stops working.
+// index with package proto, so that decoder is wrapped. It also decodes the checksums of blocks, where a compaction
+// would not notice an error. The tests in index_test.go fail if either stops working.
 func init() {
 	methods := new(pb.Checksum).ProtoReflect().ProtoMethods()
 	unmarshal := methods.Unmarshal
@@ -29,7 +29,7 @@ func init() {
 		out, err = unmarshal(in)
 		sum := in.Message.Interface().(*pb.Checksum)
 		if err != nil || sum.Algo != pb.Checksum_CRC32C {
-			sum.Algo, sum.Sum = pb.Checksum_CRC32C, math.MaxUint64 // matches nothing; see mismatch.go
+			sum.Algo, sum.Sum = pb.Checksum_CRC32C, math.MaxUint64 // matches nothing; see mismatch in merge.go
 			return out, nil
 		}
 		// Only the checksum of the index is followed by nothing but its length.

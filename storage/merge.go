@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"runtime"
 	"runtime/debug"
 	"strings"
 	"sync"
@@ -13,6 +14,7 @@ import (
 	"github.com/dgraph-io/badger/v4"
 	"github.com/dgraph-io/badger/v4/pb"
 	"github.com/dgraph-io/badger/v4/table"
+	"github.com/dgraph-io/badger/v4/y"
 	"google.golang.org/protobuf/runtime/protoiface"
 )
 
@@ -32,6 +34,30 @@ func init() {
 		}
 		return marshal(in)
 	}
+	y.ErrChecksumMismatch = mismatch{}
+}
+
+// mismatch replaces the error that Badger formats, and then drops, when a merge reads a block with a wrong checksum.
+type mismatch struct{}
+
+func (mismatch) Error() string {
+	if calledFrom(".(*levelsController).subcompact") {
+		reportToMerge(func(m *merge) { m.badBlock = true })
+	}
+	return "checksum mismatch"
+}
+
+// calledFrom tells whether the name of a function on the stack contains part.
+func calledFrom(part string) bool {
+	var callers [64]uintptr
+	frames := runtime.CallersFrames(callers[:runtime.Callers(0, callers[:])])
+	for more := true; more; {
+		var frame runtime.Frame
+		if frame, more = frames.Next(); strings.Contains(frame.Function, part) {
+			return true
+		}
+	}
+	return false
 }
 
 // The beginnings of Badger's log messages about a merge.

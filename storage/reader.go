@@ -49,7 +49,7 @@ func (r reader) item(key []byte) (_ *badger.Item, there bool) {
 	r.advance()
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // tables are mapped, and the disk may fail to read a page
 	defer func() { r.panicked(recover()) }()
-	item, err := r.txn.Get(key)
+	item, err := lookup(r.txn, key)
 	r.intact()
 	if err != nil && !errors.Is(err, badger.ErrKeyNotFound) {
 		panic(&Fault{fmt.Errorf("read key %q: %w", key, err)})
@@ -128,7 +128,7 @@ func (r reader) stored(s Span, yield func(key []byte, meta byte, value []byte) b
 }
 
 func (r reader) iterate(s Span, yield func(key []byte, meta byte, value []byte) bool) {
-	it := r.txn.NewIterator(badger.IteratorOptions{Reverse: s.Reverse, Prefix: sharedPrefix(s), AllVersions: true})
+	it := newIterator(r.txn, sharedPrefix(s), s.Reverse)
 	defer it.Close()
 	v, from := version{keysOnly: s.KeysOnly}, s.Start
 	defer func() { r.garbage.add(v.skipped) }()

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dgraph-io/badger/v4"
+
 	"missingos/srv/dc"
 	"missingos/storage/segment"
 	"missingos/storage/tuple"
@@ -142,9 +144,9 @@ func (g *generation) pieces(r reader, key []byte, fn func(key []byte, meta byte,
 	if !ok {
 		return nil
 	}
-	item, err := r.txn.Get(segmentKey(id))
-	if err != nil {
-		return err
+	item, there := r.item(segmentKey(id))
+	if !there {
+		return badger.ErrKeyNotFound
 	}
 	row, err := item.ValueCopy(nil)
 	for end := segmentLength(row, true); err == nil && at < end; {
