@@ -42,12 +42,14 @@ func (p probe) run(s *Shard) (rows []string, err error) {
 // probes look each row up, scan a few rows from it in both directions, and scan all rows.
 func probes(t *testing.T, s *Shard, rows int) (all []probe) {
 	scan := func(span Span) {
-		all = append(all, probe{name: fmt.Sprintf("scan %s to %s, reverse %v", span.Start, span.End, span.Reverse),
+		all = append(all, probe{
+			name: fmt.Sprintf("scan %s to %s, reverse %v", span.Start, span.End, span.Reverse),
 			read: func(r reader, found func(key, value []byte)) {
 				for key, value := range r.Scan(span) {
 					found(key, value)
 				}
-			}})
+			},
+		})
 	}
 	for i := range rows {
 		key := []byte(damageKey(i))
