@@ -32,8 +32,8 @@ func init() {
 			sum.Algo, sum.Sum = pb.Checksum_CRC32C, math.MaxUint64 // matches nothing; see mismatch in merge.go
 			return out, nil
 		}
-		// Only the checksum of the index is followed by nothing but its length.
-		if cap(in.Buf) == len(in.Buf)+4 && calledFrom("/table.OpenTable") {
+		// The checksum of the index is followed by nothing but its length. So is that of a decompressed block.
+		if cap(in.Buf) == len(in.Buf)+4 && calledFrom("/table.OpenTable") && calledFrom(".(*Table).initIndex") {
 			err = detachIndex(in.Buf)
 		}
 		return out, err
