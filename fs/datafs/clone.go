@@ -34,19 +34,13 @@ func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (ui
 	if err := to.beforeChange(ctx, &in.InHeader); err != nil {
 		return 0, f.status(ctx, err)
 	}
-	replaces, err := to.inode.endangers(ctx, c.ToOff)
-	if err == nil && replaces && c.From.Slot() == c.To.Slot() { // else it is copied, as any write
-		err = from.inode.syncSource(ctx)
-	}
-	if err == nil {
-		ctx, err = to.guard(ctx)
-	}
+	ctx, err := to.guard(ctx)
 	if err != nil {
 		return 0, f.status(ctx, err)
 	}
 	n, err := to.inode.clone(dc.WithFence(ctx, to.condition()), c)
 	switch {
-	case dc.KindOf(err) == dc.Unsupported: // the next call publishes it, so it had better fill a block
+	case dc.KindOf(err) == dc.Unsupported, dc.KindOf(err) == dc.Conflict: // the next call publishes it, so it had better fill a block
 		n, err = to.inode.copyFrom(ctx, from.inode, to, c, dc.MaxBlockBytes)
 	case err == nil && n == 0:
 		n, err = to.inode.copyFrom(ctx, from.inode, to, c, dc.InlineFileBytes)
@@ -66,6 +60,9 @@ func (n *inode) clone(ctx context.Context, c file.Clone) (done int64, err error)
 	if err := n.concerns(dc.FenceOf(ctx), n.publish(ctx)); err != nil {
 		return 0, err
 	}
+	if err := n.fs.guardClone(ctx, &c); err != nil {
+		return 0, err
+	}
 	for done < c.Len {
 		part := c
 		part.FromOff, part.ToOff, part.Len = c.FromOff+done, c.ToOff+done, c.Len-done
@@ -77,6 +74,9 @@ func (n *inode) clone(ctx context.Context, c file.Clone) (done int64, err error)
 			return 0, err
 		}
 		n.replaced(attr)
+		if c.IfTo.Version != 0 {
+			c.IfTo = attr.Revision()
+		}
 		if done += m; m == 0 {
 			break
 		}

@@ -74,13 +74,22 @@ func (n *inode) noteOthersLocked() file.Revision {
 	return n.last.Revision()
 }
 
-// syncSource makes a file durable whose blocks are about to take the place of another's bytes, whoever wrote them.
-func (n *inode) syncSource(ctx context.Context) error {
-	a, err := n.fs.cfg.Service.Stat(ctx, n.ino, 0)
-	if err != nil || !isFresh(a) {
+// guardClone makes the source of c durable if its blocks will replace bytes of the target, whoever wrote them.
+// It makes c depend on what it has seen: the source as it was synced, or a target that has no such bytes.
+func (f *FS) guardClone(ctx context.Context, c *file.Clone) error {
+	target, err := f.cfg.Service.Stat(ctx, c.To, 0)
+	if err != nil || pageStart(c.ToOff) >= target.Size {
+		c.IfTo = target.Revision()
 		return err
 	}
-	return n.fs.cfg.Service.SyncBlocks(ctx, n.ino, nil)
+	if c.From.Slot() != c.To.Slot() { // it is copied, as any write
+		return nil
+	}
+	source, err := f.cfg.Service.Stat(ctx, c.From, 0)
+	if c.IfFrom = source.Revision(); err != nil || !isFresh(source) {
+		return err
+	}
+	return f.cfg.Service.SyncBlocks(ctx, c.From, nil)
 }
 
 // syncReplacing makes the file of a name durable that is about to take the place of another.

@@ -311,6 +311,8 @@ func (d *Data) Clone(ctx context.Context, c file.Clone) (n int64, to file.Attr, 
 			"the files are in different slots; copy the data instead")
 	}
 	q := &dcpb.DataCloneRequest{From: uint64(c.From), FromOff: c.FromOff, To: uint64(c.To), ToOff: c.ToOff, Len: c.Len, Mtime: c.Mtime}
+	q.IfFromVersion, q.IfFromCtime = c.IfFrom.Version, c.IfFrom.Ctime
+	q.IfToVersion, q.IfToCtime = c.IfTo.Version, c.IfTo.Ctime
 	own, out, err := d.change(ctx, []file.Ino{c.To, c.From}, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		q.Header = h
 		return s.Clone(ctx, q)

@@ -150,9 +150,7 @@ func (s *Service) Commit(ctx context.Context, q *dcpb.DataCommitRequest) (*dcpb.
 	if q.SetMtime != nil && s.cfg.Compact.allowed() == nil {
 		c.Times = &command.DataTimes{Atime: q.SetAtime, Mtime: *q.SetMtime}
 	}
-	if q.IfVersion != 0 && s.cfg.Format012.Check() == nil {
-		c.IfUnchanged = &command.DataRevision{Version: q.IfVersion, Ctime: q.IfCtime}
-	}
+	c.IfUnchanged = s.condition(q.IfVersion, q.IfCtime)
 	g := dc.GroupID(q.Header.GetGroup())
 	s.slowDown(ctx, g, file.Ino(q.Ino), q.Blocks)
 	out, err := s.change(ctx, "write", q.Header, q.Mtime, &command.DataCommand{Op: &command.DataCommand_Commit{Commit: c}})
@@ -161,6 +159,14 @@ func (s *Service) Commit(ctx context.Context, q *dcpb.DataCommitRequest) (*dcpb.
 		s.wear(g, out.Attr, len(q.Pieces), q.Blocks...)
 	}
 	return out, err
+}
+
+// condition gives the revision that a request names, or nil if it names none or a replica might not know conditions.
+func (s *Service) condition(version uint64, ctime int64) *command.DataRevision {
+	if version == 0 || s.cfg.Format012.Check() != nil {
+		return nil
+	}
+	return &command.DataRevision{Version: version, Ctime: ctime}
 }
 
 // Append adds data at the end of a file.
@@ -182,6 +188,7 @@ func (s *Service) Append(ctx context.Context, q *dcpb.DataAppendRequest) (*dcpb.
 func (s *Service) Clone(ctx context.Context, q *dcpb.DataCloneRequest) (*dcpb.DataAttrReply, error) {
 	return s.change(ctx, "clone", q.Header, q.Mtime, &command.DataCommand{Op: &command.DataCommand_Clone{Clone: &command.DataClone{
 		From: q.From, FromOff: q.FromOff, To: q.To, ToOff: q.ToOff, Len: q.Len,
+		IfFrom: s.condition(q.IfFromVersion, q.IfFromCtime), IfTo: s.condition(q.IfToVersion, q.IfToCtime),
 	}}})
 }
 

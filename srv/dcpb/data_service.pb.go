@@ -3977,6 +3977,10 @@ type DataCloneRequest struct {
 	ToOff         int64                  `protobuf:"varint,5,opt,name=to_off,json=toOff,proto3" json:"to_off,omitempty"`
 	Len           int64                  `protobuf:"varint,6,opt,name=len,proto3" json:"len,omitempty"`
 	Mtime         int64                  `protobuf:"fixed64,7,opt,name=mtime,proto3" json:"mtime,omitempty"`
+	IfFromVersion uint64                 `protobuf:"varint,8,opt,name=if_from_version,json=ifFromVersion,proto3" json:"if_from_version,omitempty"` // with if_from_ctime, file.Clone.IfFrom; 0: no condition
+	IfFromCtime   int64                  `protobuf:"fixed64,9,opt,name=if_from_ctime,json=ifFromCtime,proto3" json:"if_from_ctime,omitempty"`
+	IfToVersion   uint64                 `protobuf:"varint,10,opt,name=if_to_version,json=ifToVersion,proto3" json:"if_to_version,omitempty"` // with if_to_ctime, file.Clone.IfTo
+	IfToCtime     int64                  `protobuf:"fixed64,11,opt,name=if_to_ctime,json=ifToCtime,proto3" json:"if_to_ctime,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4056,6 +4060,34 @@ func (x *DataCloneRequest) GetLen() int64 {
 func (x *DataCloneRequest) GetMtime() int64 {
 	if x != nil {
 		return x.Mtime
+	}
+	return 0
+}
+
+func (x *DataCloneRequest) GetIfFromVersion() uint64 {
+	if x != nil {
+		return x.IfFromVersion
+	}
+	return 0
+}
+
+func (x *DataCloneRequest) GetIfFromCtime() int64 {
+	if x != nil {
+		return x.IfFromCtime
+	}
+	return 0
+}
+
+func (x *DataCloneRequest) GetIfToVersion() uint64 {
+	if x != nil {
+		return x.IfToVersion
+	}
+	return 0
+}
+
+func (x *DataCloneRequest) GetIfToCtime() int64 {
+	if x != nil {
+		return x.IfToCtime
 	}
 	return 0
 }
@@ -7396,7 +7428,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05block\x18\x04 \x01(\v2\x13.dc.v1.DataLocationR\x05block\x12\x12\n" +
 	"\x04fold\x18\x05 \x01(\x04R\x04fold\x12\x19\n" +
 	"\bfold_len\x18\x06 \x01(\x03R\afoldLen\x12\x14\n" +
-	"\x05mtime\x18\a \x01(\x10R\x05mtime\"\xb7\x01\n" +
+	"\x05mtime\x18\a \x01(\x10R\x05mtime\"\xc7\x02\n" +
 	"\x10DataCloneRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x04R\x04from\x12\x19\n" +
@@ -7404,7 +7436,12 @@ const file_data_service_proto_rawDesc = "" +
 	"\x02to\x18\x04 \x01(\x04R\x02to\x12\x15\n" +
 	"\x06to_off\x18\x05 \x01(\x03R\x05toOff\x12\x10\n" +
 	"\x03len\x18\x06 \x01(\x03R\x03len\x12\x14\n" +
-	"\x05mtime\x18\a \x01(\x10R\x05mtime\"\x80\x01\n" +
+	"\x05mtime\x18\a \x01(\x10R\x05mtime\x12&\n" +
+	"\x0fif_from_version\x18\b \x01(\x04R\rifFromVersion\x12\"\n" +
+	"\rif_from_ctime\x18\t \x01(\x10R\vifFromCtime\x12\"\n" +
+	"\rif_to_version\x18\n" +
+	" \x01(\x04R\vifToVersion\x12\x1e\n" +
+	"\vif_to_ctime\x18\v \x01(\x10R\tifToCtime\"\x80\x01\n" +
 	"\x11DataReportRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x16\n" +

@@ -2290,6 +2290,8 @@ type DataClone struct {
 	To            uint64                 `protobuf:"varint,3,opt,name=to,proto3" json:"to,omitempty"`
 	ToOff         int64                  `protobuf:"varint,4,opt,name=to_off,json=toOff,proto3" json:"to_off,omitempty"`
 	Len           int64                  `protobuf:"varint,5,opt,name=len,proto3" json:"len,omitempty"`
+	IfFrom        *DataRevision          `protobuf:"bytes,6,opt,name=if_from,json=ifFrom,proto3" json:"if_from,omitempty"` // as DataCommit.if_unchanged
+	IfTo          *DataRevision          `protobuf:"bytes,7,opt,name=if_to,json=ifTo,proto3" json:"if_to,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2357,6 +2359,20 @@ func (x *DataClone) GetLen() int64 {
 		return x.Len
 	}
 	return 0
+}
+
+func (x *DataClone) GetIfFrom() *DataRevision {
+	if x != nil {
+		return x.IfFrom
+	}
+	return nil
+}
+
+func (x *DataClone) GetIfTo() *DataRevision {
+	if x != nil {
+		return x.IfTo
+	}
+	return nil
 }
 
 // DataLockEpoch begins an epoch of locks: the leader that proposes it knows none and waits for the registered sessions to claim theirs.
@@ -4294,13 +4310,15 @@ const file_data_proto_rawDesc = "" +
 	"\x05block\x18\x01 \x01(\fR\x05block\x12\x10\n" +
 	"\x03was\x18\x02 \x03(\x04R\x03was\x12\x10\n" +
 	"\x03now\x18\x03 \x03(\x04R\x03now\x12\x12\n" +
-	"\x04gone\x18\x04 \x03(\x04R\x04gone\"s\n" +
+	"\x04gone\x18\x04 \x03(\x04R\x04gone\"\xdb\x01\n" +
 	"\tDataClone\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x19\n" +
 	"\bfrom_off\x18\x02 \x01(\x03R\afromOff\x12\x0e\n" +
 	"\x02to\x18\x03 \x01(\x04R\x02to\x12\x15\n" +
 	"\x06to_off\x18\x04 \x01(\x03R\x05toOff\x12\x10\n" +
-	"\x03len\x18\x05 \x01(\x03R\x03len\"\x0f\n" +
+	"\x03len\x18\x05 \x01(\x03R\x03len\x124\n" +
+	"\aif_from\x18\x06 \x01(\v2\x1b.dc.command.v1.DataRevisionR\x06ifFrom\x120\n" +
+	"\x05if_to\x18\a \x01(\v2\x1b.dc.command.v1.DataRevisionR\x04ifTo\"\x0f\n" +
 	"\rDataLockEpoch\"S\n" +
 	"\x0fDataLockSession\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x04R\asession\x12\x12\n" +
@@ -4573,26 +4591,28 @@ var file_data_proto_depIdxs = []int32{
 	49, // 38: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
 	23, // 39: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
 	25, // 40: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	33, // 41: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
-	33, // 42: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
-	32, // 43: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
-	38, // 44: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
-	39, // 45: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
-	0,  // 46: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
-	1,  // 47: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
-	33, // 48: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
-	11, // 49: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
-	41, // 50: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
-	43, // 51: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	32, // 52: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
-	8,  // 53: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
-	45, // 54: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
-	3,  // 55: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	56, // [56:56] is the sub-list for method output_type
-	56, // [56:56] is the sub-list for method input_type
-	56, // [56:56] is the sub-list for extension type_name
-	56, // [56:56] is the sub-list for extension extendee
-	0,  // [0:56] is the sub-list for field type_name
+	14, // 41: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
+	14, // 42: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
+	33, // 43: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
+	33, // 44: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
+	32, // 45: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
+	38, // 46: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
+	39, // 47: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
+	0,  // 48: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
+	1,  // 49: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
+	33, // 50: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
+	11, // 51: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
+	41, // 52: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
+	43, // 53: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	32, // 54: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
+	8,  // 55: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
+	45, // 56: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
+	3,  // 57: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	58, // [58:58] is the sub-list for method output_type
+	58, // [58:58] is the sub-list for method input_type
+	58, // [58:58] is the sub-list for extension type_name
+	58, // [58:58] is the sub-list for extension extendee
+	0,  // [0:58] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }

@@ -240,6 +240,7 @@ type Clone struct {
 	FromOff, ToOff int64
 	Len            int64
 	Mtime          int64
+	IfFrom, IfTo   Revision // conditions on the two files, like Commit.IfUnchanged
 }
 
 // An Append adds data at the end of the file, wherever that is when the append takes effect.

@@ -1,6 +1,7 @@
 package data
 
 import (
+	"cmp"
 	"math"
 
 	"missingos/srv/dc"
@@ -22,6 +23,9 @@ func (o *operation) clone(c *command.DataClone) (*command.DataResult, error) {
 	}
 	if c.From == c.To {
 		from = to
+	}
+	if err := cmp.Or(checkRevision(op, from, c.IfFrom), checkRevision(op, to, c.IfTo)); err != nil {
+		return nil, err
 	}
 	n := min(c.Len, from.Size-c.FromOff)
 	switch {

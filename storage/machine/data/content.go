@@ -20,11 +20,8 @@ func (o *operation) commit(c *command.DataCommit) (*command.DataResult, error) {
 	if err != nil {
 		return nil, err
 	}
-	if r := c.IfUnchanged; r != nil {
-		known := file.Revision{Version: r.Version, Ctime: r.Ctime}
-		if !known.SameBytes(file.Revision{Version: in.Version, Ctime: in.Ctime}) {
-			return nil, dc.Errorf(dc.Conflict, op, inoOf(in).String(), "the file has changed since version %d", r.Version)
-		}
+	if err := checkRevision(op, in, c.IfUnchanged); err != nil {
+		return nil, err
 	}
 	end := c.Size
 	if c.HasInline {
@@ -64,6 +61,15 @@ func (o *operation) commit(c *command.DataCommit) (*command.DataResult, error) {
 	res := answer(in)
 	res.TimesSet = timed
 	return res, nil
+}
+
+// checkRevision refuses a command that names a revision if the file's bytes may have changed since.
+func checkRevision(op string, in *command.DataInode, r *command.DataRevision) error {
+	now := file.Revision{Version: in.Version, Ctime: in.Ctime}
+	if r == nil || now.SameBytes(file.Revision{Version: r.Version, Ctime: r.Ctime}) {
+		return nil
+	}
+	return dc.Errorf(dc.Conflict, op, inoOf(in).String(), "the file has changed since version %d", r.Version)
 }
 
 // append adds data at the end of the file, which is known only now.
