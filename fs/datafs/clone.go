@@ -40,7 +40,8 @@ func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (ui
 	}
 	n, err := to.inode.clone(dc.WithFence(ctx, to.condition()), c)
 	switch {
-	case dc.KindOf(err) == dc.Unsupported, dc.KindOf(err) == dc.Conflict: // the next call publishes it, so it had better fill a block
+	case dc.KindOf(err) == dc.Unsupported, dc.KindOf(err) == dc.Conflict:
+		// The next call publishes it, so it had better fill a block.
 		n, err = to.inode.copyFrom(ctx, from.inode, to, c, dc.MaxBlockBytes)
 	case err == nil && n == 0:
 		n, err = to.inode.copyFrom(ctx, from.inode, to, c, dc.InlineFileBytes)
