@@ -311,6 +311,8 @@ type badgerLog struct {
 
 	db       atomic.Pointer[badger.DB] // nil until it is open
 	refusals atomic.Int32              // of merges, in a row
+
+	refusedTables atomic.Int32 // made by refused merges, which remove them after their pause
 }
 
 func (l *badgerLog) Errorf(f string, args ...any) {

@@ -24,10 +24,12 @@ const (
 func (l *badgerLog) refused(cause error, created int) {
 	refusals, db := int(l.refusals.Add(1)), l.db.Load()
 	full := db != nil && level0Full(db)
+	kept := int(l.refusedTables.Add(int32(created)))
+	defer l.refusedTables.Add(-int32(created))
 	switch {
 	case isCorrupt(cause):
 		l.condemn(cause, full)
-	case db != nil && refusals >= maxRefusals && strayTables(db)-created >= maxStrayTables:
+	case db != nil && refusals >= maxRefusals && strayTables(db)-kept >= maxStrayTables:
 		// Badger keeps the file, and often its descriptor and mapping, when it fails to fill a table.
 		l.cfg.Fatal(&Fault{fmt.Errorf("%d compactions have failed and left files that only a restart removes: %w",
 			refusals, cause)})
@@ -36,7 +38,7 @@ func (l *badgerLog) refused(cause error, created int) {
 	// which gives up after one refusal.
 	for range 1 << min(refusals-1, mergeRetryDoublings) {
 		time.Sleep(cmp.Or(l.cfg.hooks.mergeRetry, mergeRetry))
-		if db == nil || db.IsClosed() || db.Opts().NumCompactors == 0 || !full && level0Full(db) {
+		if db == nil || db.IsClosed() || db.Opts().NumCompactors == 0 || level0Full(db) {
 			return
 		}
 	}
