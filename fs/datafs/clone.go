@@ -75,6 +75,7 @@ func (n *inode) clone(ctx context.Context, c file.Clone) (done int64, err error)
 			return 0, err
 		}
 		n.replaced(attr)
+		c.Mtime++ // each part is a revision of its own
 		if c.IfTo.Version != 0 {
 			c.IfTo = attr.Revision()
 		}

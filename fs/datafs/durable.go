@@ -13,8 +13,11 @@ import (
 // A commit is on disk when it returns, and its blocks a second later. A power cut of all nodes between the two may cost what nobody has synced, but not what that
 // took the place of: such blocks go to disk before their commit (docs/design/blocks.md#sync-before-commit).
 
+// freshFor is how long after a write its blocks are not assumed to be on disk.
+const freshFor = time.Minute
+
 // isFresh tells whether blocks of a file may not be on disk yet.
-func isFresh(a file.Attr) bool { return time.Since(time.Unix(0, a.Ctime)) < time.Minute }
+func isFresh(a file.Attr) bool { return time.Since(time.Unix(0, a.Ctime)) < freshFor }
 
 // endangers tells whether losing blocks that are written from off on would cost bytes that may have been synced: those that they replace, or those before
 // them in their page, which the kernel reads whole or not at all.
@@ -63,6 +66,13 @@ func (b *buffer) takeWholePages(later *buffer) {
 	}
 	b.absorb(later)
 	*later = rest
+}
+
+// trackOwnLocked takes in a change by this node, before n.last does. It is tracked if no other change came before it.
+func (n *inode) trackOwnLocked(a file.Attr) {
+	if a.Version == n.tracked.Version+1 || a.Version == n.last.Version+1 && n.tracked.SameBytes(n.last.Revision()) {
+		n.tracked = a.Revision()
+	}
 }
 
 // noteOthersLocked has an fsync go through the whole file if others have written to it since the last one. It returns

@@ -116,6 +116,10 @@ func TestBlocksThatEndangerOlderBytesAreOnDiskFirstAndNoOthers(t *testing.T) {
 			put(fd, 2*odd)
 		}, "cdc"},
 		{"on after a cut", pages, 0, func(_ string, fd int) { put(fd, pages); check(t, unix.Ftruncate(fd, 5000)); put(fd, 5000) }, "cdc"},
+		{"cut between fsyncs", 0, 0, func(_ string, fd int) {
+			put(fd, 0)
+			check(t, errors.Join(unix.Fsync(fd), unix.Ftruncate(fd, 5000), unix.Fsync(fd)))
+		}, "cs"},
 		{"cloned over from what was open before it was written", odd, 0, func(_ string, fd int) {
 			check(t, unix.Fsync(open(t, a+"/temp", unix.O_RDONLY, 0)))
 			service.take()

@@ -100,6 +100,7 @@ func (n *inode) publishRuns(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	durable = durable || time.Since(timeOf(mtime)) > freshFor/2 // after an outage; others judge by the write's time
 	blocks := pack(runs, commit)
 	if err := n.upload(ctx, blocks, commit, durable || n.syncing && len(blocks) == 1); err != nil { // many are synced together, afterwards
 		return err
@@ -232,10 +233,7 @@ func (n *inode) committed(commit *file.Commit, attr file.Attr, runs int) {
 func (n *inode) newsLocked(commit *file.Commit, attr file.Attr) {
 	n.content = n.content.After(commit, attr)
 	n.order.baseAttr, n.order.baseContent, n.order.sentCtime = attr, n.content, 0
-	if attr.Version == n.tracked.Version+1 ||
-		attr.Version == n.last.Version+1 && n.tracked.SameBytes(n.last.Revision()) {
-		n.tracked = attr.Revision()
-	}
+	n.trackOwnLocked(attr)
 	if attr.Version == n.paged+1 && !n.bypassed.Load() {
 		n.paged++
 	}
