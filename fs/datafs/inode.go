@@ -398,7 +398,7 @@ func (n *inode) setAttr(ctx context.Context, set file.SetAttr) (file.Attr, error
 	defer n.mu.Unlock()
 	if a.Version >= n.last.Version {
 		empty := set.Size != nil && *set.Size == 0 && a.Version == n.last.Version+1
-		if set.Size != nil && *set.Size != n.last.Size { // else the new version may be another node's
+		if set.Size != nil {
 			n.trackOwnLocked(a)
 		}
 		n.last = a
