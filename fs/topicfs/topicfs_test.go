@@ -216,7 +216,8 @@ func TestDeadLetters(t *testing.T) {
 	m := members(t, 1)[0]
 	m.expect(t, `mkdir t dead t/groups/g; printf 'poison\nfine\n' >> t/log
 printf 'max-deliveries 2\ndead-letter dead\n' > t/groups/g/ctl
-for i in 1 2 3; do read -r x < t/groups/g/take; echo "$x"; echo "$x" > t/groups/g/nack; done; cat dead/log; grep dead t/groups/g/stat`,
+for i in 1 2 3; do read -r x < t/groups/g/take; echo "$x"; echo "$x" > t/groups/g/nack; done
+until grep -q . dead/log; do sleep 0.01; done; cat dead/log; grep dead t/groups/g/stat`,
 		"0-1\tpoison\n0-2\tpoison\n1-3\tfine\npoison\ndead 1")
 	m.refuse(t, `echo dead-letter nowhere > t/groups/g/ctl`, `no such topic`)
 	m.refuse(t, `echo dead-letter t > t/groups/g/ctl`, `round for ever`)
