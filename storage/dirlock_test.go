@@ -3,12 +3,11 @@ package storage
 import (
 	"os"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 )
 
-// A child that the daemon has forked, and that has not called exec yet, keeps the lock of a closed Badger directory.
+// A child that the daemon has forked, and that has not called exec yet, would keep a lock that Badger had taken.
 func TestAShardOpensWhileAChildStillHasItsDirectoryLock(t *testing.T) {
 	s := mustOpen(t, t.TempDir(), shelfConfig(t))
 	defer mustClose(t, s)
@@ -21,7 +20,7 @@ func TestAShardOpensWhileAChildStillHasItsDirectoryLock(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	time.AfterFunc(100*time.Millisecond, func() { _ = child.Close() })
+	defer child.Close()
 	if got := value(t, s, "a"); got != "1" {
 		t.Errorf("got %q", got)
 	}

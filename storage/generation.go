@@ -76,6 +76,7 @@ func badgerOptions(path string, cfg *Config, awake bool) badger.Options {
 		WithValueLogFileSize(1 << 20).
 		WithValueThreshold(chunkBytes + 1*dc.KiB). // values never reach it: the value log stays empty
 		WithDetectConflicts(false).
+		WithBypassLockGuard(true). // see lockDir
 		WithMetricsEnabled(false).
 		WithCompactL0OnClose(false)
 	opt.TableSizeMultiplier = 1
@@ -85,6 +86,15 @@ func badgerOptions(path string, cfg *Config, awake bool) badger.Options {
 		opt = opt.WithNumLevelZeroTables(0) // or Flatten leaves a shard alone whose few tables are all in level 0
 	}
 	return opt
+}
+
+// openManaged opens a Badger directory, and tells its logger of the database.
+func openManaged(opt badger.Options) (*badger.DB, error) {
+	db, err := badger.OpenManaged(opt)
+	if l, ok := opt.Logger.(*badgerLog); ok && err == nil {
+		l.db.Store(db)
+	}
+	return db, err
 }
 
 // newGeneration makes the generation at path, with its files closed.

@@ -140,6 +140,7 @@ type Restored struct{}
 // Disk full: Badger retries a failed flush for ever and then blocks Apply, and a write to a memory-mapped log on a full disk
 // kills the process (SIGBUS). The node therefore refuses writes while space is still left; see the reserve in srv/node.
 type Shard struct {
+	unlock  func() // the directory
 	dir     string
 	cfg     Config
 	machine Machine
@@ -181,7 +182,7 @@ type Shard struct {
 }
 
 // Open opens the shard in dir, creating it if there is none. A shard is open once at a time.
-func Open(dir string, m Machine, cfg Config) (*Shard, error) {
+func Open(dir string, m Machine, cfg Config) (_ *Shard, err error) {
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
 	}
@@ -192,6 +193,14 @@ func Open(dir string, m Machine, cfg Config) (*Shard, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, dc.Wrap(err, "storage.open", dir)
 	}
+	if s.unlock, err = lockDir(dir); err != nil {
+		return nil, dc.Wrap(err, "storage.open", dir)
+	}
+	defer func() {
+		if err != nil {
+			s.unlock()
+		}
+	}()
 	name, err := readCurrent(dir)
 	if err != nil {
 		return nil, dc.Wrap(err, "storage.open", dir)
@@ -469,6 +478,7 @@ func (s *Shard) Close() error {
 	g.unrefLocked()
 	s.mu.Unlock()
 	s.open.Wait()
+	s.unlock()
 	return errors.Join(err, g.closeErr)
 }
 

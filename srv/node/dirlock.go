@@ -15,8 +15,17 @@ import (
 
 const lockPatience = time.Second
 
-// lockDir takes dir for this process, for as long as the returned file is open.
-func lockDir(dir string) (*os.File, error) {
+// A dirLock is the open lock file of a node's directory.
+type dirLock struct{ *os.File }
+
+// Close unlocks first. Closing alone leaves the lock with any copy of the descriptor, such as a new child's.
+func (l *dirLock) Close() error {
+	_ = unix.Flock(int(l.Fd()), unix.LOCK_UN) // closing reports a bad descriptor
+	return l.File.Close()
+}
+
+// lockDir takes dir for this process, until the result is closed.
+func lockDir(dir string) (*dirLock, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, dc.Wrap(err, "open directory", dir)
 	}
@@ -47,5 +56,5 @@ func lockDir(dir string) (*os.File, error) {
 		_ = f.Close()
 		return nil, dc.Wrap(err, "lock directory", dir)
 	}
-	return f, nil
+	return &dirLock{f}, nil
 }

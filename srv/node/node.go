@@ -36,7 +36,7 @@ type Node struct {
 	address string // that others reach this node by
 	log     *slog.Logger
 
-	lock      *os.File
+	lock      *dirLock
 	space     *space
 	directory *directory
 	clock     *clock
