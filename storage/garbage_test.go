@@ -65,6 +65,16 @@ func awaitGarbage(t *testing.T, failure string, done func() bool) {
 	}
 }
 
+// awaitCompaction waits for the first compaction of garbage. It does not scan, since a compaction gives way to readers.
+func awaitCompaction(t *testing.T, s *Shard) {
+	t.Helper()
+	awaitGarbage(t, "nothing is compacted", func() bool {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return s.gen.garbage.compacted > 0
+	})
+}
+
 func TestDeletionsAloneGetTheirTombstonesCompacted(t *testing.T) {
 	t.Parallel()
 	s := mustOpen(t, t.TempDir(), testConfig(t))
@@ -72,6 +82,7 @@ func TestDeletionsAloneGetTheirTombstonesCompacted(t *testing.T) {
 	const rows = 3 * compactionCost / deleteCost
 	applyRows(s, "set k%d v", rows)
 	applyNext(s, "set other 1", "clear k")
+	awaitCompaction(t, s)
 	awaitGarbage(t, "the tombstones stay", func() bool { return skippedBy(t, s, "k", false) == 0 })
 	if value(t, s, "other") != "1" || value(t, s, "k7") != "" {
 		t.Error("the state has changed")
@@ -105,6 +116,7 @@ func TestScansGetTheGarbageInTheirWayCompacted(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
+				awaitCompaction(t, s)
 				awaitGarbage(t, "the garbage stays", func() bool { return skippedBy(t, s, "k", reverse) == 0 })
 			})
 		}
