@@ -12,6 +12,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/srv/dc"
 )
 
 // A syscallTest is one promise of the system call interface. It runs in a directory of its own, as a sees it, with b the same on another node.
@@ -408,8 +410,11 @@ var cloneTests = []syscallTest{
 			if err != nil || n == 0 {
 				t.Fatalf("%d bytes, %v, with %d left", n, err, left)
 			}
-			left -= n
+			if left -= n; left > dc.InlineFileBytes { // bytes that are copied go a block at a time
+				t.Fatalf("the first call has left %d bytes", left)
+			}
 		}
+		check(t, unix.Fsync(to)) // the end of the source may lie in its inode, and is then copied like a write
 		wantContent(t, b+"/g", p)
 		_, err := unix.Pwrite(to, []byte("other"), 5_000_000)
 		check(t, errors.Join(err, unix.Fsync(to)))
