@@ -71,7 +71,7 @@ test-packages:
 race: deps ## the tests of the core packages under the race detector
 	CGO_ENABLED=1 $(TEST) -race -timeout 20m $(RACE)
 
-test-long: build ## every test with its long schedule, chaos with real processes, programs that people run (90 minutes)
+test-long: build ## every test with its long schedule, chaos with real processes, programs that people run (an hour)
 	@tests/tools/deps long
 	@$(MAKE) --no-print-directory --keep-going -j3 long-compute long-daemons long-packages
 
