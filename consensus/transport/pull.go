@@ -35,7 +35,9 @@ func (t *Transport) Pull(ctx context.Context, n dc.NodeID, p *PullRequest) (*Str
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	p.From = uint64(t.cfg.Node)
+	stall := time.AfterFunc(pullStall, cancel)
 	stream, err := c.Pull(ctx, p)
+	stall.Stop()
 	if err != nil {
 		cancel()
 		return nil, err

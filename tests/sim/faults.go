@@ -100,10 +100,24 @@ var faults = []fault{
 	}},
 	{"snapshot", func(w *world, n dc.NodeID) func() {
 		if p := w.process(n); p != nil {
-			_ = p.group.Snapshot() // so may a change that is under way
+			takeSnapshot(p.group)
 		}
 		return func() {}
 	}},
+}
+
+// takeSnapshot asks for a snapshot and waits for it for a while. The replica may be restoring one from a node that
+// another fault has stopped, and that fault ends only after this call has returned.
+func takeSnapshot(g *consensus.Group) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		_ = g.Snapshot() // refused during a change of members
+	}()
+	select {
+	case <-done:
+	case <-time.After(10 * time.Second):
+	}
 }
 
 // down kills a node until it ends.

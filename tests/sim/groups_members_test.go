@@ -84,7 +84,7 @@ func (c *cluster) handOver(g *realGroup, to dc.NodeID) {
 
 func (c *cluster) snapshot(g *realGroup, n dc.NodeID) {
 	if r := c.replica(c.process(n), g); r != nil {
-		_ = r.group.Snapshot() // refused during a change of members
+		takeSnapshot(r.group)
 	}
 }
 
