@@ -34,3 +34,32 @@ func (v Version) Before(o Version) bool {
 }
 
 func (v Version) String() string { return fmt.Sprintf("%d.%d.%d", v[0], v[1], v[2]) }
+
+var (
+	// FormatVersion is the release whose formats this program writes once the cluster is finalized.
+	FormatVersion = Version{0, 12, 0}
+	// PreviousFormatVersion is the release whose formats it writes until then, and which can run again until then.
+	PreviousFormatVersion = Version{0, 11, 0}
+)
+
+const runningSeparator = "-running-"
+
+// UnfinalizedVersion is what a node registers until the cluster is finalized. [ParseVersion] reads it as the previous
+// release, whose leader of meta would otherwise refuse its own node for being older than all members.
+func UnfinalizedVersion(running string) string {
+	return PreviousFormatVersion.String() + runningSeparator + running
+}
+
+// RunningVersion is the version that a node runs, given what it has registered.
+func RunningVersion(registered string) string {
+	if _, running, ok := strings.Cut(registered, runningSeparator); ok {
+		return running
+	}
+	return registered
+}
+
+// KnowsFormat tells whether a node that has registered a version can read the formats of a release.
+func KnowsFormat(registered string, format Version) bool {
+	v, ok := ParseVersion(RunningVersion(registered))
+	return !ok || !v.Before(format)
+}

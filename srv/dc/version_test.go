@@ -20,3 +20,21 @@ func TestVersions(t *testing.T) {
 		}
 	}
 }
+
+func TestAnUnfinalizedNodeCountsAsThePreviousRelease(t *testing.T) {
+	for _, running := range []string{"0.12.0", "0.12.1-rc1", "dev"} {
+		registered := UnfinalizedVersion(running)
+		if v, ok := ParseVersion(registered); !ok || v != PreviousFormatVersion {
+			t.Errorf("%q is read as %v, %v", registered, v, ok)
+		}
+		if RunningVersion(registered) != running || RunningVersion(running) != running {
+			t.Errorf("%q is said to run %q", registered, RunningVersion(registered))
+		}
+		if !KnowsFormat(registered, FormatVersion) {
+			t.Errorf("%q is said not to know the formats of %s", registered, FormatVersion)
+		}
+	}
+	if KnowsFormat("0.11.9", FormatVersion) {
+		t.Errorf("0.11.9 is said to know the formats of %s", FormatVersion)
+	}
+}

@@ -76,7 +76,9 @@ type AdminStatusReply struct {
 	Stale         bool                   `protobuf:"varint,5,opt,name=stale,proto3" json:"stale,omitempty"`    // no quorum of meta: the last known state
 	Nodes         []*AdminNode           `protobuf:"bytes,6,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	Groups        []*AdminGroup          `protobuf:"bytes,7,rep,name=groups,proto3" json:"groups,omitempty"`
-	Links         []*AdminLink           `protobuf:"bytes,8,rep,name=links,proto3" json:"links,omitempty"` // those that fail or are slow; if stale, only those of the answering node
+	Links         []*AdminLink           `protobuf:"bytes,8,rep,name=links,proto3" json:"links,omitempty"`                                       // those that fail or are slow; if stale, only those of the answering node
+	FormatVersion string                 `protobuf:"bytes,30,opt,name=format_version,json=formatVersion,proto3" json:"format_version,omitempty"` // the release whose formats the cluster writes
+	Finalized     bool                   `protobuf:"varint,31,opt,name=finalized,proto3" json:"finalized,omitempty"`                             // it is the release of the answering daemon
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -165,6 +167,20 @@ func (x *AdminStatusReply) GetLinks() []*AdminLink {
 		return x.Links
 	}
 	return nil
+}
+
+func (x *AdminStatusReply) GetFormatVersion() string {
+	if x != nil {
+		return x.FormatVersion
+	}
+	return ""
+}
+
+func (x *AdminStatusReply) GetFinalized() bool {
+	if x != nil {
+		return x.Finalized
+	}
+	return false
 }
 
 // AdminLink is a direction between two nodes in which calls fail or are very slow.
@@ -901,6 +917,7 @@ type AdminTokenRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	TtlMs         int64                  `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"` // 0: one hour
+	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"`               // how many nodes it admits; 0: one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -949,10 +966,18 @@ func (x *AdminTokenRequest) GetTtlMs() int64 {
 	return 0
 }
 
+func (x *AdminTokenRequest) GetUses() uint32 {
+	if x != nil {
+		return x.Uses
+	}
+	return 0
+}
+
 type AdminTokenReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Token         string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
 	ExpiresMs     int64                  `protobuf:"varint,2,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
+	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"` // as in the request; 0 from a daemon that does not know the field
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -997,6 +1022,13 @@ func (x *AdminTokenReply) GetToken() string {
 func (x *AdminTokenReply) GetExpiresMs() int64 {
 	if x != nil {
 		return x.ExpiresMs
+	}
+	return 0
+}
+
+func (x *AdminTokenReply) GetUses() uint32 {
+	if x != nil {
+		return x.Uses
 	}
 	return 0
 }
@@ -1619,7 +1651,7 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"\vadmin.proto\x12\x05dc.v1\x1a\x12data_service.proto\x1a\trpc.proto\";\n" +
 	"\x12AdminStatusRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\x81\x02\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xc6\x02\n" +
 	"\x10AdminStatusReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x12\n" +
@@ -1628,7 +1660,9 @@ const file_admin_proto_rawDesc = "" +
 	"\x05stale\x18\x05 \x01(\bR\x05stale\x12&\n" +
 	"\x05nodes\x18\x06 \x03(\v2\x10.dc.v1.AdminNodeR\x05nodes\x12)\n" +
 	"\x06groups\x18\a \x03(\v2\x11.dc.v1.AdminGroupR\x06groups\x12&\n" +
-	"\x05links\x18\b \x03(\v2\x10.dc.v1.AdminLinkR\x05links\"E\n" +
+	"\x05links\x18\b \x03(\v2\x10.dc.v1.AdminLinkR\x05links\x12%\n" +
+	"\x0eformat_version\x18\x1e \x01(\tR\rformatVersion\x12\x1c\n" +
+	"\tfinalized\x18\x1f \x01(\bR\tfinalized\"E\n" +
 	"\tAdminLink\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x04R\x02to\x12\x14\n" +
@@ -1700,14 +1734,16 @@ const file_admin_proto_rawDesc = "" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x10\n" +
 	"\x03sum\x18\x04 \x01(\fR\x03sum\x12\x10\n" +
 	"\x03err\x18\x05 \x01(\tR\x03err\x12\x18\n" +
-	"\adiffers\x18\x06 \x01(\bR\adiffers\"Q\n" +
+	"\adiffers\x18\x06 \x01(\bR\adiffers\"e\n" +
 	"\x11AdminTokenRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x15\n" +
-	"\x06ttl_ms\x18\x02 \x01(\x03R\x05ttlMs\"F\n" +
+	"\x06ttl_ms\x18\x02 \x01(\x03R\x05ttlMs\x12\x12\n" +
+	"\x04uses\x18\x1e \x01(\rR\x04uses\"Z\n" +
 	"\x0fAdminTokenReply\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x1d\n" +
 	"\n" +
-	"expires_ms\x18\x02 \x01(\x03R\texpiresMs\"\x88\x01\n" +
+	"expires_ms\x18\x02 \x01(\x03R\texpiresMs\x12\x12\n" +
+	"\x04uses\x18\x1e \x01(\rR\x04uses\"\x88\x01\n" +
 	"\x11AdminDrainRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +

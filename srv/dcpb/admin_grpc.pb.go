@@ -40,7 +40,7 @@ const (
 type AdminClient interface {
 	// Status describes the whole cluster as this node knows it; it answers also without a quorum (stale is then set).
 	Status(ctx context.Context, in *AdminStatusRequest, opts ...grpc.CallOption) (*AdminStatusReply, error)
-	// Token makes a one-use join token.
+	// Token makes a join token.
 	Token(ctx context.Context, in *AdminTokenRequest, opts ...grpc.CallOption) (*AdminTokenReply, error)
 	// Drain sets or clears a node's drain mark.
 	Drain(ctx context.Context, in *AdminDrainRequest, opts ...grpc.CallOption) (*AdminDrainReply, error)
@@ -195,7 +195,7 @@ func (c *adminClient) DataPlanner(ctx context.Context, in *DataPlannerRequest, o
 type AdminServer interface {
 	// Status describes the whole cluster as this node knows it; it answers also without a quorum (stale is then set).
 	Status(context.Context, *AdminStatusRequest) (*AdminStatusReply, error)
-	// Token makes a one-use join token.
+	// Token makes a join token.
 	Token(context.Context, *AdminTokenRequest) (*AdminTokenReply, error)
 	// Drain sets or clears a node's drain mark.
 	Drain(context.Context, *AdminDrainRequest) (*AdminDrainReply, error)

@@ -421,6 +421,8 @@ type DataLeasesRequest struct {
 	Open          []uint64               `protobuf:"varint,6,rep,packed,name=open,proto3" json:"open,omitempty"`          // of the inodes revoked, those that are open
 	Opened        uint64                 `protobuf:"varint,7,opt,name=opened,proto3" json:"opened,omitempty"`             // the number of the session's last open
 	Released      []*DataClaim           `protobuf:"bytes,8,rep,name=released,proto3" json:"released,omitempty"`          // answers to recalls, and claims that are no longer needed
+	Reclaimed     bool                   `protobuf:"varint,9,opt,name=reclaimed,proto3" json:"reclaimed,omitempty"`       // the node has, from this connection, all claims that it relies on
+	End           bool                   `protobuf:"varint,10,opt,name=end,proto3" json:"end,omitempty"`                  // in the first message: the node is stopping, and gives up the claims of the replaced connection too
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -511,6 +513,116 @@ func (x *DataLeasesRequest) GetReleased() []*DataClaim {
 	return nil
 }
 
+func (x *DataLeasesRequest) GetReclaimed() bool {
+	if x != nil {
+		return x.Reclaimed
+	}
+	return false
+}
+
+func (x *DataLeasesRequest) GetEnd() bool {
+	if x != nil {
+		return x.End
+	}
+	return false
+}
+
+type DataHandOverRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Term          uint64                 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"` // in which the sender has led
+	Sessions      []uint64               `protobuf:"varint,3,rep,packed,name=sessions,proto3" json:"sessions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataHandOverRequest) Reset() {
+	*x = DataHandOverRequest{}
+	mi := &file_data_service_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataHandOverRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataHandOverRequest) ProtoMessage() {}
+
+func (x *DataHandOverRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataHandOverRequest.ProtoReflect.Descriptor instead.
+func (*DataHandOverRequest) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *DataHandOverRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *DataHandOverRequest) GetTerm() uint64 {
+	if x != nil {
+		return x.Term
+	}
+	return 0
+}
+
+func (x *DataHandOverRequest) GetSessions() []uint64 {
+	if x != nil {
+		return x.Sessions
+	}
+	return nil
+}
+
+type DataHandOverReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataHandOverReply) Reset() {
+	*x = DataHandOverReply{}
+	mi := &file_data_service_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataHandOverReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataHandOverReply) ProtoMessage() {}
+
+func (x *DataHandOverReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataHandOverReply.ProtoReflect.Descriptor instead.
+func (*DataHandOverReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{5}
+}
+
 // DataClaim names claims on one file, in a recall or a release.
 type DataClaim struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -525,7 +637,7 @@ type DataClaim struct {
 
 func (x *DataClaim) Reset() {
 	*x = DataClaim{}
-	mi := &file_data_service_proto_msgTypes[4]
+	mi := &file_data_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -537,7 +649,7 @@ func (x *DataClaim) String() string {
 func (*DataClaim) ProtoMessage() {}
 
 func (x *DataClaim) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[4]
+	mi := &file_data_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -550,7 +662,7 @@ func (x *DataClaim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataClaim.ProtoReflect.Descriptor instead.
 func (*DataClaim) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{4}
+	return file_data_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DataClaim) GetIno() uint64 {
@@ -600,7 +712,7 @@ type DataClaimRequest struct {
 
 func (x *DataClaimRequest) Reset() {
 	*x = DataClaimRequest{}
-	mi := &file_data_service_proto_msgTypes[5]
+	mi := &file_data_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -612,7 +724,7 @@ func (x *DataClaimRequest) String() string {
 func (*DataClaimRequest) ProtoMessage() {}
 
 func (x *DataClaimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[5]
+	mi := &file_data_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -625,7 +737,7 @@ func (x *DataClaimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataClaimRequest.ProtoReflect.Descriptor instead.
 func (*DataClaimRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{5}
+	return file_data_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DataClaimRequest) GetHeader() *Header {
@@ -665,7 +777,7 @@ type DataClaimReply struct {
 
 func (x *DataClaimReply) Reset() {
 	*x = DataClaimReply{}
-	mi := &file_data_service_proto_msgTypes[6]
+	mi := &file_data_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -677,7 +789,7 @@ func (x *DataClaimReply) String() string {
 func (*DataClaimReply) ProtoMessage() {}
 
 func (x *DataClaimReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[6]
+	mi := &file_data_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -690,7 +802,7 @@ func (x *DataClaimReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataClaimReply.ProtoReflect.Descriptor instead.
 func (*DataClaimReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{6}
+	return file_data_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DataClaimReply) GetSerial() uint64 {
@@ -716,7 +828,7 @@ type DataLeasesReply struct {
 
 func (x *DataLeasesReply) Reset() {
 	*x = DataLeasesReply{}
-	mi := &file_data_service_proto_msgTypes[7]
+	mi := &file_data_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -728,7 +840,7 @@ func (x *DataLeasesReply) String() string {
 func (*DataLeasesReply) ProtoMessage() {}
 
 func (x *DataLeasesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[7]
+	mi := &file_data_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -741,7 +853,7 @@ func (x *DataLeasesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLeasesReply.ProtoReflect.Descriptor instead.
 func (*DataLeasesReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{7}
+	return file_data_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DataLeasesReply) GetConnection() uint64 {
@@ -804,7 +916,7 @@ type DataLookupRequest struct {
 
 func (x *DataLookupRequest) Reset() {
 	*x = DataLookupRequest{}
-	mi := &file_data_service_proto_msgTypes[8]
+	mi := &file_data_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -816,7 +928,7 @@ func (x *DataLookupRequest) String() string {
 func (*DataLookupRequest) ProtoMessage() {}
 
 func (x *DataLookupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[8]
+	mi := &file_data_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -829,7 +941,7 @@ func (x *DataLookupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLookupRequest.ProtoReflect.Descriptor instead.
 func (*DataLookupRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{8}
+	return file_data_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DataLookupRequest) GetHeader() *Header {
@@ -864,7 +976,7 @@ type DataStatRequest struct {
 
 func (x *DataStatRequest) Reset() {
 	*x = DataStatRequest{}
-	mi := &file_data_service_proto_msgTypes[9]
+	mi := &file_data_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -876,7 +988,7 @@ func (x *DataStatRequest) String() string {
 func (*DataStatRequest) ProtoMessage() {}
 
 func (x *DataStatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[9]
+	mi := &file_data_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -889,7 +1001,7 @@ func (x *DataStatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStatRequest.ProtoReflect.Descriptor instead.
 func (*DataStatRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{9}
+	return file_data_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DataStatRequest) GetHeader() *Header {
@@ -928,7 +1040,7 @@ type DataOpenRequest struct {
 
 func (x *DataOpenRequest) Reset() {
 	*x = DataOpenRequest{}
-	mi := &file_data_service_proto_msgTypes[10]
+	mi := &file_data_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -940,7 +1052,7 @@ func (x *DataOpenRequest) String() string {
 func (*DataOpenRequest) ProtoMessage() {}
 
 func (x *DataOpenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[10]
+	mi := &file_data_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -953,7 +1065,7 @@ func (x *DataOpenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataOpenRequest.ProtoReflect.Descriptor instead.
 func (*DataOpenRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{10}
+	return file_data_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DataOpenRequest) GetHeader() *Header {
@@ -1018,7 +1130,7 @@ type DataExtent struct {
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_service_proto_msgTypes[11]
+	mi := &file_data_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1030,7 +1142,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[11]
+	mi := &file_data_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1043,7 +1155,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{11}
+	return file_data_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DataExtent) GetOff() int64 {
@@ -1093,7 +1205,7 @@ type DataContentRequest struct {
 
 func (x *DataContentRequest) Reset() {
 	*x = DataContentRequest{}
-	mi := &file_data_service_proto_msgTypes[12]
+	mi := &file_data_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1105,7 +1217,7 @@ func (x *DataContentRequest) String() string {
 func (*DataContentRequest) ProtoMessage() {}
 
 func (x *DataContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[12]
+	mi := &file_data_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1118,7 +1230,7 @@ func (x *DataContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataContentRequest.ProtoReflect.Descriptor instead.
 func (*DataContentRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{12}
+	return file_data_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DataContentRequest) GetHeader() *Header {
@@ -1166,7 +1278,7 @@ type DataContentReply struct {
 
 func (x *DataContentReply) Reset() {
 	*x = DataContentReply{}
-	mi := &file_data_service_proto_msgTypes[13]
+	mi := &file_data_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1178,7 +1290,7 @@ func (x *DataContentReply) String() string {
 func (*DataContentReply) ProtoMessage() {}
 
 func (x *DataContentReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[13]
+	mi := &file_data_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1191,7 +1303,7 @@ func (x *DataContentReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataContentReply.ProtoReflect.Descriptor instead.
 func (*DataContentReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{13}
+	return file_data_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DataContentReply) GetAttr() *DataAttr {
@@ -1269,7 +1381,7 @@ type DataListRequest struct {
 
 func (x *DataListRequest) Reset() {
 	*x = DataListRequest{}
-	mi := &file_data_service_proto_msgTypes[14]
+	mi := &file_data_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1281,7 +1393,7 @@ func (x *DataListRequest) String() string {
 func (*DataListRequest) ProtoMessage() {}
 
 func (x *DataListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[14]
+	mi := &file_data_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1294,7 +1406,7 @@ func (x *DataListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataListRequest.ProtoReflect.Descriptor instead.
 func (*DataListRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{14}
+	return file_data_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DataListRequest) GetHeader() *Header {
@@ -1335,7 +1447,7 @@ type DataEntry struct {
 
 func (x *DataEntry) Reset() {
 	*x = DataEntry{}
-	mi := &file_data_service_proto_msgTypes[15]
+	mi := &file_data_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1347,7 +1459,7 @@ func (x *DataEntry) String() string {
 func (*DataEntry) ProtoMessage() {}
 
 func (x *DataEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[15]
+	mi := &file_data_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1360,7 +1472,7 @@ func (x *DataEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataEntry.ProtoReflect.Descriptor instead.
 func (*DataEntry) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{15}
+	return file_data_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DataEntry) GetName() []byte {
@@ -1387,7 +1499,7 @@ type DataListReply struct {
 
 func (x *DataListReply) Reset() {
 	*x = DataListReply{}
-	mi := &file_data_service_proto_msgTypes[16]
+	mi := &file_data_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1399,7 +1511,7 @@ func (x *DataListReply) String() string {
 func (*DataListReply) ProtoMessage() {}
 
 func (x *DataListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[16]
+	mi := &file_data_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1412,7 +1524,7 @@ func (x *DataListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataListReply.ProtoReflect.Descriptor instead.
 func (*DataListReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{16}
+	return file_data_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DataListReply) GetEntries() []*DataEntry {
@@ -1439,7 +1551,7 @@ type DataReadlinkReply struct {
 
 func (x *DataReadlinkReply) Reset() {
 	*x = DataReadlinkReply{}
-	mi := &file_data_service_proto_msgTypes[17]
+	mi := &file_data_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1451,7 +1563,7 @@ func (x *DataReadlinkReply) String() string {
 func (*DataReadlinkReply) ProtoMessage() {}
 
 func (x *DataReadlinkReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[17]
+	mi := &file_data_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1464,7 +1576,7 @@ func (x *DataReadlinkReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReadlinkReply.ProtoReflect.Descriptor instead.
 func (*DataReadlinkReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{17}
+	return file_data_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DataReadlinkReply) GetTarget() []byte {
@@ -1492,7 +1604,7 @@ type DataXattrRequest struct {
 
 func (x *DataXattrRequest) Reset() {
 	*x = DataXattrRequest{}
-	mi := &file_data_service_proto_msgTypes[18]
+	mi := &file_data_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1504,7 +1616,7 @@ func (x *DataXattrRequest) String() string {
 func (*DataXattrRequest) ProtoMessage() {}
 
 func (x *DataXattrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[18]
+	mi := &file_data_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1517,7 +1629,7 @@ func (x *DataXattrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataXattrRequest.ProtoReflect.Descriptor instead.
 func (*DataXattrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{18}
+	return file_data_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DataXattrRequest) GetHeader() *Header {
@@ -1550,7 +1662,7 @@ type DataXattrReply struct {
 
 func (x *DataXattrReply) Reset() {
 	*x = DataXattrReply{}
-	mi := &file_data_service_proto_msgTypes[19]
+	mi := &file_data_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1562,7 +1674,7 @@ func (x *DataXattrReply) String() string {
 func (*DataXattrReply) ProtoMessage() {}
 
 func (x *DataXattrReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[19]
+	mi := &file_data_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1575,7 +1687,7 @@ func (x *DataXattrReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataXattrReply.ProtoReflect.Descriptor instead.
 func (*DataXattrReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{19}
+	return file_data_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DataXattrReply) GetValue() []byte {
@@ -1594,7 +1706,7 @@ type DataListXattrReply struct {
 
 func (x *DataListXattrReply) Reset() {
 	*x = DataListXattrReply{}
-	mi := &file_data_service_proto_msgTypes[20]
+	mi := &file_data_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1606,7 +1718,7 @@ func (x *DataListXattrReply) String() string {
 func (*DataListXattrReply) ProtoMessage() {}
 
 func (x *DataListXattrReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[20]
+	mi := &file_data_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1619,7 +1731,7 @@ func (x *DataListXattrReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataListXattrReply.ProtoReflect.Descriptor instead.
 func (*DataListXattrReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{20}
+	return file_data_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DataListXattrReply) GetNames() []string {
@@ -1642,7 +1754,7 @@ type DataSetXattrRequest struct {
 
 func (x *DataSetXattrRequest) Reset() {
 	*x = DataSetXattrRequest{}
-	mi := &file_data_service_proto_msgTypes[21]
+	mi := &file_data_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1654,7 +1766,7 @@ func (x *DataSetXattrRequest) String() string {
 func (*DataSetXattrRequest) ProtoMessage() {}
 
 func (x *DataSetXattrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[21]
+	mi := &file_data_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1667,7 +1779,7 @@ func (x *DataSetXattrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetXattrRequest.ProtoReflect.Descriptor instead.
 func (*DataSetXattrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{21}
+	return file_data_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DataSetXattrRequest) GetHeader() *Header {
@@ -1715,7 +1827,7 @@ type DataSpaceRequest struct {
 
 func (x *DataSpaceRequest) Reset() {
 	*x = DataSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[22]
+	mi := &file_data_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1727,7 +1839,7 @@ func (x *DataSpaceRequest) String() string {
 func (*DataSpaceRequest) ProtoMessage() {}
 
 func (x *DataSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[22]
+	mi := &file_data_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1740,7 +1852,7 @@ func (x *DataSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpaceRequest.ProtoReflect.Descriptor instead.
 func (*DataSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{22}
+	return file_data_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DataSpaceRequest) GetHeader() *Header {
@@ -1776,7 +1888,7 @@ type DataSpaceReply struct {
 
 func (x *DataSpaceReply) Reset() {
 	*x = DataSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[23]
+	mi := &file_data_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1788,7 +1900,7 @@ func (x *DataSpaceReply) String() string {
 func (*DataSpaceReply) ProtoMessage() {}
 
 func (x *DataSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[23]
+	mi := &file_data_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1801,7 +1913,7 @@ func (x *DataSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpaceReply.ProtoReflect.Descriptor instead.
 func (*DataSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{23}
+	return file_data_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DataSpaceReply) GetUsed() int64 {
@@ -1892,7 +2004,7 @@ type DataSlot struct {
 
 func (x *DataSlot) Reset() {
 	*x = DataSlot{}
-	mi := &file_data_service_proto_msgTypes[24]
+	mi := &file_data_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1904,7 +2016,7 @@ func (x *DataSlot) String() string {
 func (*DataSlot) ProtoMessage() {}
 
 func (x *DataSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[24]
+	mi := &file_data_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1917,7 +2029,7 @@ func (x *DataSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSlot.ProtoReflect.Descriptor instead.
 func (*DataSlot) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{24}
+	return file_data_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DataSlot) GetSlot() uint32 {
@@ -1953,7 +2065,7 @@ type DataSlotUse struct {
 
 func (x *DataSlotUse) Reset() {
 	*x = DataSlotUse{}
-	mi := &file_data_service_proto_msgTypes[25]
+	mi := &file_data_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1965,7 +2077,7 @@ func (x *DataSlotUse) String() string {
 func (*DataSlotUse) ProtoMessage() {}
 
 func (x *DataSlotUse) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[25]
+	mi := &file_data_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1978,7 +2090,7 @@ func (x *DataSlotUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSlotUse.ProtoReflect.Descriptor instead.
 func (*DataSlotUse) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{25}
+	return file_data_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DataSlotUse) GetSlot() uint32 {
@@ -2019,7 +2131,7 @@ type DataWeighRequest struct {
 
 func (x *DataWeighRequest) Reset() {
 	*x = DataWeighRequest{}
-	mi := &file_data_service_proto_msgTypes[26]
+	mi := &file_data_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2031,7 +2143,7 @@ func (x *DataWeighRequest) String() string {
 func (*DataWeighRequest) ProtoMessage() {}
 
 func (x *DataWeighRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[26]
+	mi := &file_data_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2044,7 +2156,7 @@ func (x *DataWeighRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataWeighRequest.ProtoReflect.Descriptor instead.
 func (*DataWeighRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{26}
+	return file_data_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DataWeighRequest) GetHeader() *Header {
@@ -2071,7 +2183,7 @@ type DataWeighReply struct {
 
 func (x *DataWeighReply) Reset() {
 	*x = DataWeighReply{}
-	mi := &file_data_service_proto_msgTypes[27]
+	mi := &file_data_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2083,7 +2195,7 @@ func (x *DataWeighReply) String() string {
 func (*DataWeighReply) ProtoMessage() {}
 
 func (x *DataWeighReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[27]
+	mi := &file_data_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2096,7 +2208,7 @@ func (x *DataWeighReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataWeighReply.ProtoReflect.Descriptor instead.
 func (*DataWeighReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{27}
+	return file_data_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DataWeighReply) GetMeasured() bool {
@@ -2124,7 +2236,7 @@ type DataPlannerRequest struct {
 
 func (x *DataPlannerRequest) Reset() {
 	*x = DataPlannerRequest{}
-	mi := &file_data_service_proto_msgTypes[28]
+	mi := &file_data_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2136,7 +2248,7 @@ func (x *DataPlannerRequest) String() string {
 func (*DataPlannerRequest) ProtoMessage() {}
 
 func (x *DataPlannerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[28]
+	mi := &file_data_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2149,7 +2261,7 @@ func (x *DataPlannerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlannerRequest.ProtoReflect.Descriptor instead.
 func (*DataPlannerRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{28}
+	return file_data_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DataPlannerRequest) GetHeader() *Header {
@@ -2185,7 +2297,7 @@ type DataPlannerReply struct {
 
 func (x *DataPlannerReply) Reset() {
 	*x = DataPlannerReply{}
-	mi := &file_data_service_proto_msgTypes[29]
+	mi := &file_data_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2197,7 +2309,7 @@ func (x *DataPlannerReply) String() string {
 func (*DataPlannerReply) ProtoMessage() {}
 
 func (x *DataPlannerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[29]
+	mi := &file_data_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2210,7 +2322,7 @@ func (x *DataPlannerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlannerReply.ProtoReflect.Descriptor instead.
 func (*DataPlannerReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{29}
+	return file_data_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DataPlannerReply) GetOff() bool {
@@ -2252,7 +2364,7 @@ type DataMoveRequest struct {
 
 func (x *DataMoveRequest) Reset() {
 	*x = DataMoveRequest{}
-	mi := &file_data_service_proto_msgTypes[30]
+	mi := &file_data_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2264,7 +2376,7 @@ func (x *DataMoveRequest) String() string {
 func (*DataMoveRequest) ProtoMessage() {}
 
 func (x *DataMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[30]
+	mi := &file_data_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2277,7 +2389,7 @@ func (x *DataMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMoveRequest.ProtoReflect.Descriptor instead.
 func (*DataMoveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{30}
+	return file_data_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DataMoveRequest) GetHeader() *Header {
@@ -2309,7 +2421,7 @@ type DataMoveReply struct {
 
 func (x *DataMoveReply) Reset() {
 	*x = DataMoveReply{}
-	mi := &file_data_service_proto_msgTypes[31]
+	mi := &file_data_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2321,7 +2433,7 @@ func (x *DataMoveReply) String() string {
 func (*DataMoveReply) ProtoMessage() {}
 
 func (x *DataMoveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[31]
+	mi := &file_data_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2334,7 +2446,7 @@ func (x *DataMoveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMoveReply.ProtoReflect.Descriptor instead.
 func (*DataMoveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{31}
+	return file_data_service_proto_rawDescGZIP(), []int{33}
 }
 
 type DataCommandRequest struct {
@@ -2347,7 +2459,7 @@ type DataCommandRequest struct {
 
 func (x *DataCommandRequest) Reset() {
 	*x = DataCommandRequest{}
-	mi := &file_data_service_proto_msgTypes[32]
+	mi := &file_data_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2359,7 +2471,7 @@ func (x *DataCommandRequest) String() string {
 func (*DataCommandRequest) ProtoMessage() {}
 
 func (x *DataCommandRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[32]
+	mi := &file_data_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2372,7 +2484,7 @@ func (x *DataCommandRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommandRequest.ProtoReflect.Descriptor instead.
 func (*DataCommandRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{32}
+	return file_data_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DataCommandRequest) GetHeader() *Header {
@@ -2398,7 +2510,7 @@ type DataCommandReply struct {
 
 func (x *DataCommandReply) Reset() {
 	*x = DataCommandReply{}
-	mi := &file_data_service_proto_msgTypes[33]
+	mi := &file_data_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2410,7 +2522,7 @@ func (x *DataCommandReply) String() string {
 func (*DataCommandReply) ProtoMessage() {}
 
 func (x *DataCommandReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[33]
+	mi := &file_data_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2423,7 +2535,7 @@ func (x *DataCommandReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommandReply.ProtoReflect.Descriptor instead.
 func (*DataCommandReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{33}
+	return file_data_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DataCommandReply) GetResult() []byte {
@@ -2446,7 +2558,7 @@ type DataSpreadRequest struct {
 
 func (x *DataSpreadRequest) Reset() {
 	*x = DataSpreadRequest{}
-	mi := &file_data_service_proto_msgTypes[34]
+	mi := &file_data_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2458,7 +2570,7 @@ func (x *DataSpreadRequest) String() string {
 func (*DataSpreadRequest) ProtoMessage() {}
 
 func (x *DataSpreadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[34]
+	mi := &file_data_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2471,7 +2583,7 @@ func (x *DataSpreadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpreadRequest.ProtoReflect.Descriptor instead.
 func (*DataSpreadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{34}
+	return file_data_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DataSpreadRequest) GetHeader() *Header {
@@ -2517,7 +2629,7 @@ type DataSpreadReply struct {
 
 func (x *DataSpreadReply) Reset() {
 	*x = DataSpreadReply{}
-	mi := &file_data_service_proto_msgTypes[35]
+	mi := &file_data_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2529,7 +2641,7 @@ func (x *DataSpreadReply) String() string {
 func (*DataSpreadReply) ProtoMessage() {}
 
 func (x *DataSpreadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[35]
+	mi := &file_data_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2542,7 +2654,7 @@ func (x *DataSpreadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpreadReply.ProtoReflect.Descriptor instead.
 func (*DataSpreadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{35}
+	return file_data_service_proto_rawDescGZIP(), []int{37}
 }
 
 type DataKnowsRequest struct {
@@ -2559,7 +2671,7 @@ type DataKnowsRequest struct {
 
 func (x *DataKnowsRequest) Reset() {
 	*x = DataKnowsRequest{}
-	mi := &file_data_service_proto_msgTypes[36]
+	mi := &file_data_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2571,7 +2683,7 @@ func (x *DataKnowsRequest) String() string {
 func (*DataKnowsRequest) ProtoMessage() {}
 
 func (x *DataKnowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[36]
+	mi := &file_data_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2584,7 +2696,7 @@ func (x *DataKnowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKnowsRequest.ProtoReflect.Descriptor instead.
 func (*DataKnowsRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{36}
+	return file_data_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DataKnowsRequest) GetHeader() *Header {
@@ -2638,7 +2750,7 @@ type DataKnowsReply struct {
 
 func (x *DataKnowsReply) Reset() {
 	*x = DataKnowsReply{}
-	mi := &file_data_service_proto_msgTypes[37]
+	mi := &file_data_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2650,7 +2762,7 @@ func (x *DataKnowsReply) String() string {
 func (*DataKnowsReply) ProtoMessage() {}
 
 func (x *DataKnowsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[37]
+	mi := &file_data_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2663,7 +2775,7 @@ func (x *DataKnowsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKnowsReply.ProtoReflect.Descriptor instead.
 func (*DataKnowsReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{37}
+	return file_data_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataKnowsReply) GetKnown() bool {
@@ -2686,7 +2798,7 @@ type DataStop struct {
 
 func (x *DataStop) Reset() {
 	*x = DataStop{}
-	mi := &file_data_service_proto_msgTypes[38]
+	mi := &file_data_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2698,7 +2810,7 @@ func (x *DataStop) String() string {
 func (*DataStop) ProtoMessage() {}
 
 func (x *DataStop) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[38]
+	mi := &file_data_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2711,7 +2823,7 @@ func (x *DataStop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStop.ProtoReflect.Descriptor instead.
 func (*DataStop) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{38}
+	return file_data_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DataStop) GetIno() uint64 {
@@ -2753,7 +2865,7 @@ type DataTallyRequest struct {
 
 func (x *DataTallyRequest) Reset() {
 	*x = DataTallyRequest{}
-	mi := &file_data_service_proto_msgTypes[39]
+	mi := &file_data_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2765,7 +2877,7 @@ func (x *DataTallyRequest) String() string {
 func (*DataTallyRequest) ProtoMessage() {}
 
 func (x *DataTallyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[39]
+	mi := &file_data_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2778,7 +2890,7 @@ func (x *DataTallyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTallyRequest.ProtoReflect.Descriptor instead.
 func (*DataTallyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{39}
+	return file_data_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataTallyRequest) GetHeader() *Header {
@@ -2815,7 +2927,7 @@ type DataLinked struct {
 
 func (x *DataLinked) Reset() {
 	*x = DataLinked{}
-	mi := &file_data_service_proto_msgTypes[40]
+	mi := &file_data_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2827,7 +2939,7 @@ func (x *DataLinked) String() string {
 func (*DataLinked) ProtoMessage() {}
 
 func (x *DataLinked) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[40]
+	mi := &file_data_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2840,7 +2952,7 @@ func (x *DataLinked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLinked.ProtoReflect.Descriptor instead.
 func (*DataLinked) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{40}
+	return file_data_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataLinked) GetIno() uint64 {
@@ -2886,7 +2998,7 @@ type DataTallyReply struct {
 
 func (x *DataTallyReply) Reset() {
 	*x = DataTallyReply{}
-	mi := &file_data_service_proto_msgTypes[41]
+	mi := &file_data_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2898,7 +3010,7 @@ func (x *DataTallyReply) String() string {
 func (*DataTallyReply) ProtoMessage() {}
 
 func (x *DataTallyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[41]
+	mi := &file_data_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2911,7 +3023,7 @@ func (x *DataTallyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTallyReply.ProtoReflect.Descriptor instead.
 func (*DataTallyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{41}
+	return file_data_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DataTallyReply) GetFiles() int64 {
@@ -2974,7 +3086,7 @@ type DataPathRequest struct {
 
 func (x *DataPathRequest) Reset() {
 	*x = DataPathRequest{}
-	mi := &file_data_service_proto_msgTypes[42]
+	mi := &file_data_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2986,7 +3098,7 @@ func (x *DataPathRequest) String() string {
 func (*DataPathRequest) ProtoMessage() {}
 
 func (x *DataPathRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[42]
+	mi := &file_data_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2999,7 +3111,7 @@ func (x *DataPathRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPathRequest.ProtoReflect.Descriptor instead.
 func (*DataPathRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{42}
+	return file_data_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DataPathRequest) GetHeader() *Header {
@@ -3033,7 +3145,7 @@ type DataPathReply struct {
 
 func (x *DataPathReply) Reset() {
 	*x = DataPathReply{}
-	mi := &file_data_service_proto_msgTypes[43]
+	mi := &file_data_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3045,7 +3157,7 @@ func (x *DataPathReply) String() string {
 func (*DataPathReply) ProtoMessage() {}
 
 func (x *DataPathReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[43]
+	mi := &file_data_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3058,7 +3170,7 @@ func (x *DataPathReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPathReply.ProtoReflect.Descriptor instead.
 func (*DataPathReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{43}
+	return file_data_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DataPathReply) GetPath() []byte {
@@ -3098,7 +3210,7 @@ type DataMakeRequest struct {
 
 func (x *DataMakeRequest) Reset() {
 	*x = DataMakeRequest{}
-	mi := &file_data_service_proto_msgTypes[44]
+	mi := &file_data_service_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3110,7 +3222,7 @@ func (x *DataMakeRequest) String() string {
 func (*DataMakeRequest) ProtoMessage() {}
 
 func (x *DataMakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[44]
+	mi := &file_data_service_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3123,7 +3235,7 @@ func (x *DataMakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMakeRequest.ProtoReflect.Descriptor instead.
 func (*DataMakeRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{44}
+	return file_data_service_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DataMakeRequest) GetHeader() *Header {
@@ -3237,7 +3349,7 @@ type DataLinkRequest struct {
 
 func (x *DataLinkRequest) Reset() {
 	*x = DataLinkRequest{}
-	mi := &file_data_service_proto_msgTypes[45]
+	mi := &file_data_service_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3249,7 +3361,7 @@ func (x *DataLinkRequest) String() string {
 func (*DataLinkRequest) ProtoMessage() {}
 
 func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[45]
+	mi := &file_data_service_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3262,7 +3374,7 @@ func (x *DataLinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLinkRequest.ProtoReflect.Descriptor instead.
 func (*DataLinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{45}
+	return file_data_service_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DataLinkRequest) GetHeader() *Header {
@@ -3313,7 +3425,7 @@ type DataUnlinkRequest struct {
 
 func (x *DataUnlinkRequest) Reset() {
 	*x = DataUnlinkRequest{}
-	mi := &file_data_service_proto_msgTypes[46]
+	mi := &file_data_service_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3325,7 +3437,7 @@ func (x *DataUnlinkRequest) String() string {
 func (*DataUnlinkRequest) ProtoMessage() {}
 
 func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[46]
+	mi := &file_data_service_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3338,7 +3450,7 @@ func (x *DataUnlinkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUnlinkRequest.ProtoReflect.Descriptor instead.
 func (*DataUnlinkRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{46}
+	return file_data_service_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DataUnlinkRequest) GetHeader() *Header {
@@ -3391,7 +3503,7 @@ type DataRenameRequest struct {
 
 func (x *DataRenameRequest) Reset() {
 	*x = DataRenameRequest{}
-	mi := &file_data_service_proto_msgTypes[47]
+	mi := &file_data_service_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3403,7 +3515,7 @@ func (x *DataRenameRequest) String() string {
 func (*DataRenameRequest) ProtoMessage() {}
 
 func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[47]
+	mi := &file_data_service_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3416,7 +3528,7 @@ func (x *DataRenameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRenameRequest.ProtoReflect.Descriptor instead.
 func (*DataRenameRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{47}
+	return file_data_service_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DataRenameRequest) GetHeader() *Header {
@@ -3487,7 +3599,7 @@ type DataSetAttrRequest struct {
 
 func (x *DataSetAttrRequest) Reset() {
 	*x = DataSetAttrRequest{}
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3499,7 +3611,7 @@ func (x *DataSetAttrRequest) String() string {
 func (*DataSetAttrRequest) ProtoMessage() {}
 
 func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[48]
+	mi := &file_data_service_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3512,7 +3624,7 @@ func (x *DataSetAttrRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttrRequest.ProtoReflect.Descriptor instead.
 func (*DataSetAttrRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{48}
+	return file_data_service_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataSetAttrRequest) GetHeader() *Header {
@@ -3603,7 +3715,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3615,7 +3727,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[49]
+	mi := &file_data_service_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3628,7 +3740,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{49}
+	return file_data_service_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -3664,7 +3776,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3676,7 +3788,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[50]
+	mi := &file_data_service_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3689,7 +3801,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{50}
+	return file_data_service_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -3743,7 +3855,7 @@ type DataCommitRequest struct {
 
 func (x *DataCommitRequest) Reset() {
 	*x = DataCommitRequest{}
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3755,7 +3867,7 @@ func (x *DataCommitRequest) String() string {
 func (*DataCommitRequest) ProtoMessage() {}
 
 func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[51]
+	mi := &file_data_service_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3768,7 +3880,7 @@ func (x *DataCommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommitRequest.ProtoReflect.Descriptor instead.
 func (*DataCommitRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{51}
+	return file_data_service_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataCommitRequest) GetHeader() *Header {
@@ -3891,7 +4003,7 @@ type DataAppendRequest struct {
 
 func (x *DataAppendRequest) Reset() {
 	*x = DataAppendRequest{}
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3903,7 +4015,7 @@ func (x *DataAppendRequest) String() string {
 func (*DataAppendRequest) ProtoMessage() {}
 
 func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[52]
+	mi := &file_data_service_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3916,7 +4028,7 @@ func (x *DataAppendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppendRequest.ProtoReflect.Descriptor instead.
 func (*DataAppendRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{52}
+	return file_data_service_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataAppendRequest) GetHeader() *Header {
@@ -3987,7 +4099,7 @@ type DataCloneRequest struct {
 
 func (x *DataCloneRequest) Reset() {
 	*x = DataCloneRequest{}
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3999,7 +4111,7 @@ func (x *DataCloneRequest) String() string {
 func (*DataCloneRequest) ProtoMessage() {}
 
 func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[53]
+	mi := &file_data_service_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4012,7 +4124,7 @@ func (x *DataCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCloneRequest.ProtoReflect.Descriptor instead.
 func (*DataCloneRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{53}
+	return file_data_service_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataCloneRequest) GetHeader() *Header {
@@ -4104,7 +4216,7 @@ type DataReportRequest struct {
 
 func (x *DataReportRequest) Reset() {
 	*x = DataReportRequest{}
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4116,7 +4228,7 @@ func (x *DataReportRequest) String() string {
 func (*DataReportRequest) ProtoMessage() {}
 
 func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[54]
+	mi := &file_data_service_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4129,7 +4241,7 @@ func (x *DataReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportRequest.ProtoReflect.Descriptor instead.
 func (*DataReportRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{54}
+	return file_data_service_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DataReportRequest) GetHeader() *Header {
@@ -4169,7 +4281,7 @@ type DataReportReply struct {
 
 func (x *DataReportReply) Reset() {
 	*x = DataReportReply{}
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4181,7 +4293,7 @@ func (x *DataReportReply) String() string {
 func (*DataReportReply) ProtoMessage() {}
 
 func (x *DataReportReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[55]
+	mi := &file_data_service_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4194,7 +4306,7 @@ func (x *DataReportReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataReportReply.ProtoReflect.Descriptor instead.
 func (*DataReportReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{55}
+	return file_data_service_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DataReportReply) GetGroups() uint32 {
@@ -4214,7 +4326,7 @@ type DataHeldRequest struct {
 
 func (x *DataHeldRequest) Reset() {
 	*x = DataHeldRequest{}
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4226,7 +4338,7 @@ func (x *DataHeldRequest) String() string {
 func (*DataHeldRequest) ProtoMessage() {}
 
 func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[56]
+	mi := &file_data_service_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4239,7 +4351,7 @@ func (x *DataHeldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldRequest.ProtoReflect.Descriptor instead.
 func (*DataHeldRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{56}
+	return file_data_service_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DataHeldRequest) GetHeader() *Header {
@@ -4268,7 +4380,7 @@ type DataHeldReply struct {
 
 func (x *DataHeldReply) Reset() {
 	*x = DataHeldReply{}
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4280,7 +4392,7 @@ func (x *DataHeldReply) String() string {
 func (*DataHeldReply) ProtoMessage() {}
 
 func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[57]
+	mi := &file_data_service_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4293,7 +4405,7 @@ func (x *DataHeldReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataHeldReply.ProtoReflect.Descriptor instead.
 func (*DataHeldReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{57}
+	return file_data_service_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DataHeldReply) GetHeld() []bool {
@@ -4334,7 +4446,7 @@ type DataStoredRequest struct {
 
 func (x *DataStoredRequest) Reset() {
 	*x = DataStoredRequest{}
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4346,7 +4458,7 @@ func (x *DataStoredRequest) String() string {
 func (*DataStoredRequest) ProtoMessage() {}
 
 func (x *DataStoredRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[58]
+	mi := &file_data_service_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4359,7 +4471,7 @@ func (x *DataStoredRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStoredRequest.ProtoReflect.Descriptor instead.
 func (*DataStoredRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{58}
+	return file_data_service_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DataStoredRequest) GetHeader() *Header {
@@ -4386,7 +4498,7 @@ type DataStoredReply struct {
 
 func (x *DataStoredReply) Reset() {
 	*x = DataStoredReply{}
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4398,7 +4510,7 @@ func (x *DataStoredReply) String() string {
 func (*DataStoredReply) ProtoMessage() {}
 
 func (x *DataStoredReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[59]
+	mi := &file_data_service_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4411,7 +4523,7 @@ func (x *DataStoredReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStoredReply.ProtoReflect.Descriptor instead.
 func (*DataStoredReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{59}
+	return file_data_service_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DataStoredReply) GetBlocks() [][]byte {
@@ -4439,7 +4551,7 @@ type DataLocateRequest struct {
 
 func (x *DataLocateRequest) Reset() {
 	*x = DataLocateRequest{}
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4451,7 +4563,7 @@ func (x *DataLocateRequest) String() string {
 func (*DataLocateRequest) ProtoMessage() {}
 
 func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[60]
+	mi := &file_data_service_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4464,7 +4576,7 @@ func (x *DataLocateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateRequest.ProtoReflect.Descriptor instead.
 func (*DataLocateRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{60}
+	return file_data_service_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DataLocateRequest) GetHeader() *Header {
@@ -4498,7 +4610,7 @@ type DataLocateReply struct {
 
 func (x *DataLocateReply) Reset() {
 	*x = DataLocateReply{}
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4510,7 +4622,7 @@ func (x *DataLocateReply) String() string {
 func (*DataLocateReply) ProtoMessage() {}
 
 func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[61]
+	mi := &file_data_service_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4523,7 +4635,7 @@ func (x *DataLocateReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocateReply.ProtoReflect.Descriptor instead.
 func (*DataLocateReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{61}
+	return file_data_service_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DataLocateReply) GetPlaces() []*DataPlace {
@@ -4549,7 +4661,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4561,7 +4673,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[62]
+	mi := &file_data_service_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4574,7 +4686,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{62}
+	return file_data_service_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DataPlace) GetNodes() []uint64 {
@@ -4594,7 +4706,7 @@ type DataBadRequest struct {
 
 func (x *DataBadRequest) Reset() {
 	*x = DataBadRequest{}
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4606,7 +4718,7 @@ func (x *DataBadRequest) String() string {
 func (*DataBadRequest) ProtoMessage() {}
 
 func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[63]
+	mi := &file_data_service_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4619,7 +4731,7 @@ func (x *DataBadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadRequest.ProtoReflect.Descriptor instead.
 func (*DataBadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{63}
+	return file_data_service_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DataBadRequest) GetHeader() *Header {
@@ -4646,7 +4758,7 @@ type DataBad struct {
 
 func (x *DataBad) Reset() {
 	*x = DataBad{}
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4658,7 +4770,7 @@ func (x *DataBad) String() string {
 func (*DataBad) ProtoMessage() {}
 
 func (x *DataBad) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[64]
+	mi := &file_data_service_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4671,7 +4783,7 @@ func (x *DataBad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBad.ProtoReflect.Descriptor instead.
 func (*DataBad) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{64}
+	return file_data_service_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DataBad) GetBlock() []byte {
@@ -4696,7 +4808,7 @@ type DataBadReply struct {
 
 func (x *DataBadReply) Reset() {
 	*x = DataBadReply{}
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4708,7 +4820,7 @@ func (x *DataBadReply) String() string {
 func (*DataBadReply) ProtoMessage() {}
 
 func (x *DataBadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[65]
+	mi := &file_data_service_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4721,7 +4833,7 @@ func (x *DataBadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBadReply.ProtoReflect.Descriptor instead.
 func (*DataBadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{65}
+	return file_data_service_proto_rawDescGZIP(), []int{67}
 }
 
 type DataCareRequest struct {
@@ -4734,7 +4846,7 @@ type DataCareRequest struct {
 
 func (x *DataCareRequest) Reset() {
 	*x = DataCareRequest{}
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4746,7 +4858,7 @@ func (x *DataCareRequest) String() string {
 func (*DataCareRequest) ProtoMessage() {}
 
 func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[66]
+	mi := &file_data_service_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4759,7 +4871,7 @@ func (x *DataCareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareRequest.ProtoReflect.Descriptor instead.
 func (*DataCareRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{66}
+	return file_data_service_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DataCareRequest) GetHeader() *Header {
@@ -4805,7 +4917,7 @@ type DataCareReply struct {
 
 func (x *DataCareReply) Reset() {
 	*x = DataCareReply{}
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4817,7 +4929,7 @@ func (x *DataCareReply) String() string {
 func (*DataCareReply) ProtoMessage() {}
 
 func (x *DataCareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[67]
+	mi := &file_data_service_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4830,7 +4942,7 @@ func (x *DataCareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCareReply.ProtoReflect.Descriptor instead.
 func (*DataCareReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{67}
+	return file_data_service_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DataCareReply) GetBlocks() uint64 {
@@ -4990,7 +5102,7 @@ type DataCopies struct {
 
 func (x *DataCopies) Reset() {
 	*x = DataCopies{}
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5002,7 +5114,7 @@ func (x *DataCopies) String() string {
 func (*DataCopies) ProtoMessage() {}
 
 func (x *DataCopies) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[68]
+	mi := &file_data_service_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5015,7 +5127,7 @@ func (x *DataCopies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCopies.ProtoReflect.Descriptor instead.
 func (*DataCopies) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{68}
+	return file_data_service_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DataCopies) GetCopies() uint32 {
@@ -5047,7 +5159,7 @@ type DataStore struct {
 
 func (x *DataStore) Reset() {
 	*x = DataStore{}
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5059,7 +5171,7 @@ func (x *DataStore) String() string {
 func (*DataStore) ProtoMessage() {}
 
 func (x *DataStore) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[69]
+	mi := &file_data_service_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5072,7 +5184,7 @@ func (x *DataStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataStore.ProtoReflect.Descriptor instead.
 func (*DataStore) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{69}
+	return file_data_service_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DataStore) GetNode() uint64 {
@@ -5137,7 +5249,7 @@ type DataCheckRequest struct {
 
 func (x *DataCheckRequest) Reset() {
 	*x = DataCheckRequest{}
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5149,7 +5261,7 @@ func (x *DataCheckRequest) String() string {
 func (*DataCheckRequest) ProtoMessage() {}
 
 func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[70]
+	mi := &file_data_service_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5162,7 +5274,7 @@ func (x *DataCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckRequest.ProtoReflect.Descriptor instead.
 func (*DataCheckRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{70}
+	return file_data_service_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DataCheckRequest) GetHeader() *Header {
@@ -5211,7 +5323,7 @@ type DataCheckReply struct {
 
 func (x *DataCheckReply) Reset() {
 	*x = DataCheckReply{}
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5223,7 +5335,7 @@ func (x *DataCheckReply) String() string {
 func (*DataCheckReply) ProtoMessage() {}
 
 func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[71]
+	mi := &file_data_service_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5236,7 +5348,7 @@ func (x *DataCheckReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCheckReply.ProtoReflect.Descriptor instead.
 func (*DataCheckReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{71}
+	return file_data_service_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DataCheckReply) GetNext() []byte {
@@ -5272,7 +5384,7 @@ type DataFinding struct {
 
 func (x *DataFinding) Reset() {
 	*x = DataFinding{}
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5284,7 +5396,7 @@ func (x *DataFinding) String() string {
 func (*DataFinding) ProtoMessage() {}
 
 func (x *DataFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[72]
+	mi := &file_data_service_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5297,7 +5409,7 @@ func (x *DataFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFinding.ProtoReflect.Descriptor instead.
 func (*DataFinding) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{72}
+	return file_data_service_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DataFinding) GetWhat() string {
@@ -5346,7 +5458,7 @@ type DataFileLock struct {
 
 func (x *DataFileLock) Reset() {
 	*x = DataFileLock{}
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5358,7 +5470,7 @@ func (x *DataFileLock) String() string {
 func (*DataFileLock) ProtoMessage() {}
 
 func (x *DataFileLock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[73]
+	mi := &file_data_service_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5371,7 +5483,7 @@ func (x *DataFileLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFileLock.ProtoReflect.Descriptor instead.
 func (*DataFileLock) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{73}
+	return file_data_service_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DataFileLock) GetIno() uint64 {
@@ -5463,7 +5575,7 @@ type DataLockRequest struct {
 
 func (x *DataLockRequest) Reset() {
 	*x = DataLockRequest{}
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5475,7 +5587,7 @@ func (x *DataLockRequest) String() string {
 func (*DataLockRequest) ProtoMessage() {}
 
 func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[74]
+	mi := &file_data_service_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5488,7 +5600,7 @@ func (x *DataLockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockRequest.ProtoReflect.Descriptor instead.
 func (*DataLockRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{74}
+	return file_data_service_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DataLockRequest) GetHeader() *Header {
@@ -5583,7 +5695,7 @@ type DataLockReply struct {
 
 func (x *DataLockReply) Reset() {
 	*x = DataLockReply{}
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5595,7 +5707,7 @@ func (x *DataLockReply) String() string {
 func (*DataLockReply) ProtoMessage() {}
 
 func (x *DataLockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[75]
+	mi := &file_data_service_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5608,7 +5720,7 @@ func (x *DataLockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockReply.ProtoReflect.Descriptor instead.
 func (*DataLockReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{75}
+	return file_data_service_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DataLockReply) GetUnknown() bool {
@@ -5677,7 +5789,7 @@ type DataKeepLocksRequest struct {
 
 func (x *DataKeepLocksRequest) Reset() {
 	*x = DataKeepLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5689,7 +5801,7 @@ func (x *DataKeepLocksRequest) String() string {
 func (*DataKeepLocksRequest) ProtoMessage() {}
 
 func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[76]
+	mi := &file_data_service_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5702,7 +5814,7 @@ func (x *DataKeepLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{76}
+	return file_data_service_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DataKeepLocksRequest) GetHeader() *Header {
@@ -5779,7 +5891,7 @@ type DataKeepLocksReply struct {
 
 func (x *DataKeepLocksReply) Reset() {
 	*x = DataKeepLocksReply{}
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5791,7 +5903,7 @@ func (x *DataKeepLocksReply) String() string {
 func (*DataKeepLocksReply) ProtoMessage() {}
 
 func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[77]
+	mi := &file_data_service_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5804,7 +5916,7 @@ func (x *DataKeepLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeepLocksReply.ProtoReflect.Descriptor instead.
 func (*DataKeepLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{77}
+	return file_data_service_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DataKeepLocksReply) GetEpoch() uint64 {
@@ -5838,7 +5950,7 @@ type DataLocksRequest struct {
 
 func (x *DataLocksRequest) Reset() {
 	*x = DataLocksRequest{}
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5850,7 +5962,7 @@ func (x *DataLocksRequest) String() string {
 func (*DataLocksRequest) ProtoMessage() {}
 
 func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[78]
+	mi := &file_data_service_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5863,7 +5975,7 @@ func (x *DataLocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksRequest.ProtoReflect.Descriptor instead.
 func (*DataLocksRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{78}
+	return file_data_service_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *DataLocksRequest) GetHeader() *Header {
@@ -5892,7 +6004,7 @@ type DataLocksReply struct {
 
 func (x *DataLocksReply) Reset() {
 	*x = DataLocksReply{}
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5904,7 +6016,7 @@ func (x *DataLocksReply) String() string {
 func (*DataLocksReply) ProtoMessage() {}
 
 func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[79]
+	mi := &file_data_service_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5917,7 +6029,7 @@ func (x *DataLocksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocksReply.ProtoReflect.Descriptor instead.
 func (*DataLocksReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{79}
+	return file_data_service_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DataLocksReply) GetHeld() []*DataFileLock {
@@ -5964,7 +6076,7 @@ type BlockPutRequest struct {
 
 func (x *BlockPutRequest) Reset() {
 	*x = BlockPutRequest{}
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5976,7 +6088,7 @@ func (x *BlockPutRequest) String() string {
 func (*BlockPutRequest) ProtoMessage() {}
 
 func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[80]
+	mi := &file_data_service_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5989,7 +6101,7 @@ func (x *BlockPutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutRequest.ProtoReflect.Descriptor instead.
 func (*BlockPutRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{80}
+	return file_data_service_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *BlockPutRequest) GetHeader() *Header {
@@ -6057,7 +6169,7 @@ type BlockPutReply struct {
 
 func (x *BlockPutReply) Reset() {
 	*x = BlockPutReply{}
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6069,7 +6181,7 @@ func (x *BlockPutReply) String() string {
 func (*BlockPutReply) ProtoMessage() {}
 
 func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[81]
+	mi := &file_data_service_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6082,7 +6194,7 @@ func (x *BlockPutReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockPutReply.ProtoReflect.Descriptor instead.
 func (*BlockPutReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{81}
+	return file_data_service_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *BlockPutReply) GetSynced() bool {
@@ -6105,7 +6217,7 @@ type BlockReadRequest struct {
 
 func (x *BlockReadRequest) Reset() {
 	*x = BlockReadRequest{}
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6117,7 +6229,7 @@ func (x *BlockReadRequest) String() string {
 func (*BlockReadRequest) ProtoMessage() {}
 
 func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[82]
+	mi := &file_data_service_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6130,7 +6242,7 @@ func (x *BlockReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadRequest.ProtoReflect.Descriptor instead.
 func (*BlockReadRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{82}
+	return file_data_service_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *BlockReadRequest) GetHeader() *Header {
@@ -6178,7 +6290,7 @@ type BlockReadReply struct {
 
 func (x *BlockReadReply) Reset() {
 	*x = BlockReadReply{}
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6190,7 +6302,7 @@ func (x *BlockReadReply) String() string {
 func (*BlockReadReply) ProtoMessage() {}
 
 func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[83]
+	mi := &file_data_service_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6203,7 +6315,7 @@ func (x *BlockReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockReadReply.ProtoReflect.Descriptor instead.
 func (*BlockReadReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{83}
+	return file_data_service_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *BlockReadReply) GetData() []byte {
@@ -6230,7 +6342,7 @@ type BlockDeleteRequest struct {
 
 func (x *BlockDeleteRequest) Reset() {
 	*x = BlockDeleteRequest{}
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6242,7 +6354,7 @@ func (x *BlockDeleteRequest) String() string {
 func (*BlockDeleteRequest) ProtoMessage() {}
 
 func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[84]
+	mi := &file_data_service_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6255,7 +6367,7 @@ func (x *BlockDeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteRequest.ProtoReflect.Descriptor instead.
 func (*BlockDeleteRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{84}
+	return file_data_service_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *BlockDeleteRequest) GetHeader() *Header {
@@ -6280,7 +6392,7 @@ type BlockDeleteReply struct {
 
 func (x *BlockDeleteReply) Reset() {
 	*x = BlockDeleteReply{}
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6292,7 +6404,7 @@ func (x *BlockDeleteReply) String() string {
 func (*BlockDeleteReply) ProtoMessage() {}
 
 func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[85]
+	mi := &file_data_service_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6305,7 +6417,7 @@ func (x *BlockDeleteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockDeleteReply.ProtoReflect.Descriptor instead.
 func (*BlockDeleteReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{85}
+	return file_data_service_proto_rawDescGZIP(), []int{87}
 }
 
 type BlockSyncRequest struct {
@@ -6317,7 +6429,7 @@ type BlockSyncRequest struct {
 
 func (x *BlockSyncRequest) Reset() {
 	*x = BlockSyncRequest{}
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6329,7 +6441,7 @@ func (x *BlockSyncRequest) String() string {
 func (*BlockSyncRequest) ProtoMessage() {}
 
 func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[86]
+	mi := &file_data_service_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6342,7 +6454,7 @@ func (x *BlockSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncRequest.ProtoReflect.Descriptor instead.
 func (*BlockSyncRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{86}
+	return file_data_service_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *BlockSyncRequest) GetHeader() *Header {
@@ -6360,7 +6472,7 @@ type BlockSyncReply struct {
 
 func (x *BlockSyncReply) Reset() {
 	*x = BlockSyncReply{}
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6372,7 +6484,7 @@ func (x *BlockSyncReply) String() string {
 func (*BlockSyncReply) ProtoMessage() {}
 
 func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[87]
+	mi := &file_data_service_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6385,7 +6497,7 @@ func (x *BlockSyncReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSyncReply.ProtoReflect.Descriptor instead.
 func (*BlockSyncReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{87}
+	return file_data_service_proto_rawDescGZIP(), []int{89}
 }
 
 type BlockSpaceRequest struct {
@@ -6397,7 +6509,7 @@ type BlockSpaceRequest struct {
 
 func (x *BlockSpaceRequest) Reset() {
 	*x = BlockSpaceRequest{}
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6409,7 +6521,7 @@ func (x *BlockSpaceRequest) String() string {
 func (*BlockSpaceRequest) ProtoMessage() {}
 
 func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[88]
+	mi := &file_data_service_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6422,7 +6534,7 @@ func (x *BlockSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceRequest.ProtoReflect.Descriptor instead.
 func (*BlockSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{88}
+	return file_data_service_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *BlockSpaceRequest) GetHeader() *Header {
@@ -6444,7 +6556,7 @@ type BlockSpaceReply struct {
 
 func (x *BlockSpaceReply) Reset() {
 	*x = BlockSpaceReply{}
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6456,7 +6568,7 @@ func (x *BlockSpaceReply) String() string {
 func (*BlockSpaceReply) ProtoMessage() {}
 
 func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[89]
+	mi := &file_data_service_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6469,7 +6581,7 @@ func (x *BlockSpaceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockSpaceReply.ProtoReflect.Descriptor instead.
 func (*BlockSpaceReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{89}
+	return file_data_service_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *BlockSpaceReply) GetFree() int64 {
@@ -6510,7 +6622,7 @@ type BlockHaveRequest struct {
 
 func (x *BlockHaveRequest) Reset() {
 	*x = BlockHaveRequest{}
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6522,7 +6634,7 @@ func (x *BlockHaveRequest) String() string {
 func (*BlockHaveRequest) ProtoMessage() {}
 
 func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[90]
+	mi := &file_data_service_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6535,7 +6647,7 @@ func (x *BlockHaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveRequest.ProtoReflect.Descriptor instead.
 func (*BlockHaveRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{90}
+	return file_data_service_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *BlockHaveRequest) GetHeader() *Header {
@@ -6561,7 +6673,7 @@ type BlockHaveReply struct {
 
 func (x *BlockHaveReply) Reset() {
 	*x = BlockHaveReply{}
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6573,7 +6685,7 @@ func (x *BlockHaveReply) String() string {
 func (*BlockHaveReply) ProtoMessage() {}
 
 func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[91]
+	mi := &file_data_service_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6586,7 +6698,7 @@ func (x *BlockHaveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockHaveReply.ProtoReflect.Descriptor instead.
 func (*BlockHaveReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{91}
+	return file_data_service_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *BlockHaveReply) GetSizes() []uint32 {
@@ -6606,7 +6718,7 @@ type BlockFetchRequest struct {
 
 func (x *BlockFetchRequest) Reset() {
 	*x = BlockFetchRequest{}
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6618,7 +6730,7 @@ func (x *BlockFetchRequest) String() string {
 func (*BlockFetchRequest) ProtoMessage() {}
 
 func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[92]
+	mi := &file_data_service_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6631,7 +6743,7 @@ func (x *BlockFetchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchRequest.ProtoReflect.Descriptor instead.
 func (*BlockFetchRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{92}
+	return file_data_service_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *BlockFetchRequest) GetHeader() *Header {
@@ -6659,7 +6771,7 @@ type BlockFetch struct {
 
 func (x *BlockFetch) Reset() {
 	*x = BlockFetch{}
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6671,7 +6783,7 @@ func (x *BlockFetch) String() string {
 func (*BlockFetch) ProtoMessage() {}
 
 func (x *BlockFetch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[93]
+	mi := &file_data_service_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6684,7 +6796,7 @@ func (x *BlockFetch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetch.ProtoReflect.Descriptor instead.
 func (*BlockFetch) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{93}
+	return file_data_service_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *BlockFetch) GetBlock() []byte {
@@ -6717,7 +6829,7 @@ type BlockFetchReply struct {
 
 func (x *BlockFetchReply) Reset() {
 	*x = BlockFetchReply{}
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6729,7 +6841,7 @@ func (x *BlockFetchReply) String() string {
 func (*BlockFetchReply) ProtoMessage() {}
 
 func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[94]
+	mi := &file_data_service_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6742,7 +6854,7 @@ func (x *BlockFetchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetchReply.ProtoReflect.Descriptor instead.
 func (*BlockFetchReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{94}
+	return file_data_service_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *BlockFetchReply) GetBlocks() []*BlockFetched {
@@ -6762,7 +6874,7 @@ type BlockFetched struct {
 
 func (x *BlockFetched) Reset() {
 	*x = BlockFetched{}
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6774,7 +6886,7 @@ func (x *BlockFetched) String() string {
 func (*BlockFetched) ProtoMessage() {}
 
 func (x *BlockFetched) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[95]
+	mi := &file_data_service_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6787,7 +6899,7 @@ func (x *BlockFetched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockFetched.ProtoReflect.Descriptor instead.
 func (*BlockFetched) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{95}
+	return file_data_service_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *BlockFetched) GetKind() int32 {
@@ -6814,7 +6926,7 @@ type BlockVerifyRequest struct {
 
 func (x *BlockVerifyRequest) Reset() {
 	*x = BlockVerifyRequest{}
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6826,7 +6938,7 @@ func (x *BlockVerifyRequest) String() string {
 func (*BlockVerifyRequest) ProtoMessage() {}
 
 func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[96]
+	mi := &file_data_service_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6839,7 +6951,7 @@ func (x *BlockVerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyRequest.ProtoReflect.Descriptor instead.
 func (*BlockVerifyRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{96}
+	return file_data_service_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *BlockVerifyRequest) GetHeader() *Header {
@@ -6865,7 +6977,7 @@ type BlockVerifyReply struct {
 
 func (x *BlockVerifyReply) Reset() {
 	*x = BlockVerifyReply{}
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6877,7 +6989,7 @@ func (x *BlockVerifyReply) String() string {
 func (*BlockVerifyReply) ProtoMessage() {}
 
 func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[97]
+	mi := &file_data_service_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6890,7 +7002,7 @@ func (x *BlockVerifyReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockVerifyReply.ProtoReflect.Descriptor instead.
 func (*BlockVerifyReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{97}
+	return file_data_service_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *BlockVerifyReply) GetKinds() []int32 {
@@ -6911,7 +7023,7 @@ type BlockListRequest struct {
 
 func (x *BlockListRequest) Reset() {
 	*x = BlockListRequest{}
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6923,7 +7035,7 @@ func (x *BlockListRequest) String() string {
 func (*BlockListRequest) ProtoMessage() {}
 
 func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[98]
+	mi := &file_data_service_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6936,7 +7048,7 @@ func (x *BlockListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListRequest.ProtoReflect.Descriptor instead.
 func (*BlockListRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{98}
+	return file_data_service_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *BlockListRequest) GetHeader() *Header {
@@ -6970,7 +7082,7 @@ type BlockListReply struct {
 
 func (x *BlockListReply) Reset() {
 	*x = BlockListReply{}
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6982,7 +7094,7 @@ func (x *BlockListReply) String() string {
 func (*BlockListReply) ProtoMessage() {}
 
 func (x *BlockListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[99]
+	mi := &file_data_service_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6995,7 +7107,7 @@ func (x *BlockListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockListReply.ProtoReflect.Descriptor instead.
 func (*BlockListReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{99}
+	return file_data_service_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *BlockListReply) GetBlocks() [][]byte {
@@ -7021,7 +7133,7 @@ type BlockCollectRequest struct {
 
 func (x *BlockCollectRequest) Reset() {
 	*x = BlockCollectRequest{}
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7033,7 +7145,7 @@ func (x *BlockCollectRequest) String() string {
 func (*BlockCollectRequest) ProtoMessage() {}
 
 func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[100]
+	mi := &file_data_service_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7046,7 +7158,7 @@ func (x *BlockCollectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectRequest.ProtoReflect.Descriptor instead.
 func (*BlockCollectRequest) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{100}
+	return file_data_service_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *BlockCollectRequest) GetHeader() *Header {
@@ -7065,7 +7177,7 @@ type BlockCollectReply struct {
 
 func (x *BlockCollectReply) Reset() {
 	*x = BlockCollectReply{}
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7077,7 +7189,7 @@ func (x *BlockCollectReply) String() string {
 func (*BlockCollectReply) ProtoMessage() {}
 
 func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
-	mi := &file_data_service_proto_msgTypes[101]
+	mi := &file_data_service_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7090,7 +7202,7 @@ func (x *BlockCollectReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockCollectReply.ProtoReflect.Descriptor instead.
 func (*BlockCollectReply) Descriptor() ([]byte, []int) {
-	return file_data_service_proto_rawDescGZIP(), []int{101}
+	return file_data_service_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *BlockCollectReply) GetDeleted() int64 {
@@ -7137,7 +7249,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\n" +
 	"connection\x18\x01 \x01(\x06R\n" +
 	"connection\x12\x18\n" +
-	"\arefused\x18\x02 \x03(\x04R\arefused\"\x84\x02\n" +
+	"\arefused\x18\x02 \x03(\x04R\arefused\"\xb4\x02\n" +
 	"\x11DataLeasesRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x1a\n" +
@@ -7146,7 +7258,15 @@ const file_data_service_proto_rawDesc = "" +
 	"\facknowledged\x18\x05 \x01(\x04R\facknowledged\x12\x12\n" +
 	"\x04open\x18\x06 \x03(\x04R\x04open\x12\x16\n" +
 	"\x06opened\x18\a \x01(\x04R\x06opened\x12,\n" +
-	"\breleased\x18\b \x03(\v2\x10.dc.v1.DataClaimR\breleased\"y\n" +
+	"\breleased\x18\b \x03(\v2\x10.dc.v1.DataClaimR\breleased\x12\x1c\n" +
+	"\treclaimed\x18\t \x01(\bR\treclaimed\x12\x10\n" +
+	"\x03end\x18\n" +
+	" \x01(\bR\x03end\"l\n" +
+	"\x13DataHandOverRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
+	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1a\n" +
+	"\bsessions\x18\x03 \x03(\x04R\bsessions\"\x13\n" +
+	"\x11DataHandOverReply\"y\n" +
 	"\tDataClaim\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x14\n" +
 	"\x05modes\x18\x02 \x01(\rR\x05modes\x12\x16\n" +
@@ -7677,7 +7797,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\x9b\x13\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\xdd\x13\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
@@ -7707,7 +7827,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06Locate\x12\x18.dc.v1.DataLocateRequest\x1a\x16.dc.v1.DataLocateReply\x121\n" +
 	"\x03Bad\x12\x15.dc.v1.DataBadRequest\x1a\x13.dc.v1.DataBadReply\x124\n" +
 	"\x04Care\x12\x16.dc.v1.DataCareRequest\x1a\x14.dc.v1.DataCareReply\x12>\n" +
-	"\x06Leases\x12\x18.dc.v1.DataLeasesRequest\x1a\x16.dc.v1.DataLeasesReply(\x010\x01\x127\n" +
+	"\x06Leases\x12\x18.dc.v1.DataLeasesRequest\x1a\x16.dc.v1.DataLeasesReply(\x010\x01\x12@\n" +
+	"\bHandOver\x12\x1a.dc.v1.DataHandOverRequest\x1a\x18.dc.v1.DataHandOverReply\x127\n" +
 	"\x05Claim\x12\x17.dc.v1.DataClaimRequest\x1a\x15.dc.v1.DataClaimReply\x127\n" +
 	"\x05Check\x12\x17.dc.v1.DataCheckRequest\x1a\x15.dc.v1.DataCheckReply\x124\n" +
 	"\x04Lock\x12\x16.dc.v1.DataLockRequest\x1a\x14.dc.v1.DataLockReply\x129\n" +
@@ -7749,310 +7870,315 @@ func file_data_service_proto_rawDescGZIP() []byte {
 }
 
 var file_data_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 102)
+var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 104)
 var file_data_service_proto_goTypes = []any{
 	(DataLockOp)(0),              // 0: dc.v1.DataLockOp
 	(*DataAttr)(nil),             // 1: dc.v1.DataAttr
 	(*DataAttrReply)(nil),        // 2: dc.v1.DataAttrReply
 	(*DataGrant)(nil),            // 3: dc.v1.DataGrant
 	(*DataLeasesRequest)(nil),    // 4: dc.v1.DataLeasesRequest
-	(*DataClaim)(nil),            // 5: dc.v1.DataClaim
-	(*DataClaimRequest)(nil),     // 6: dc.v1.DataClaimRequest
-	(*DataClaimReply)(nil),       // 7: dc.v1.DataClaimReply
-	(*DataLeasesReply)(nil),      // 8: dc.v1.DataLeasesReply
-	(*DataLookupRequest)(nil),    // 9: dc.v1.DataLookupRequest
-	(*DataStatRequest)(nil),      // 10: dc.v1.DataStatRequest
-	(*DataOpenRequest)(nil),      // 11: dc.v1.DataOpenRequest
-	(*DataExtent)(nil),           // 12: dc.v1.DataExtent
-	(*DataContentRequest)(nil),   // 13: dc.v1.DataContentRequest
-	(*DataContentReply)(nil),     // 14: dc.v1.DataContentReply
-	(*DataListRequest)(nil),      // 15: dc.v1.DataListRequest
-	(*DataEntry)(nil),            // 16: dc.v1.DataEntry
-	(*DataListReply)(nil),        // 17: dc.v1.DataListReply
-	(*DataReadlinkReply)(nil),    // 18: dc.v1.DataReadlinkReply
-	(*DataXattrRequest)(nil),     // 19: dc.v1.DataXattrRequest
-	(*DataXattrReply)(nil),       // 20: dc.v1.DataXattrReply
-	(*DataListXattrReply)(nil),   // 21: dc.v1.DataListXattrReply
-	(*DataSetXattrRequest)(nil),  // 22: dc.v1.DataSetXattrRequest
-	(*DataSpaceRequest)(nil),     // 23: dc.v1.DataSpaceRequest
-	(*DataSpaceReply)(nil),       // 24: dc.v1.DataSpaceReply
-	(*DataSlot)(nil),             // 25: dc.v1.DataSlot
-	(*DataSlotUse)(nil),          // 26: dc.v1.DataSlotUse
-	(*DataWeighRequest)(nil),     // 27: dc.v1.DataWeighRequest
-	(*DataWeighReply)(nil),       // 28: dc.v1.DataWeighReply
-	(*DataPlannerRequest)(nil),   // 29: dc.v1.DataPlannerRequest
-	(*DataPlannerReply)(nil),     // 30: dc.v1.DataPlannerReply
-	(*DataMoveRequest)(nil),      // 31: dc.v1.DataMoveRequest
-	(*DataMoveReply)(nil),        // 32: dc.v1.DataMoveReply
-	(*DataCommandRequest)(nil),   // 33: dc.v1.DataCommandRequest
-	(*DataCommandReply)(nil),     // 34: dc.v1.DataCommandReply
-	(*DataSpreadRequest)(nil),    // 35: dc.v1.DataSpreadRequest
-	(*DataSpreadReply)(nil),      // 36: dc.v1.DataSpreadReply
-	(*DataKnowsRequest)(nil),     // 37: dc.v1.DataKnowsRequest
-	(*DataKnowsReply)(nil),       // 38: dc.v1.DataKnowsReply
-	(*DataStop)(nil),             // 39: dc.v1.DataStop
-	(*DataTallyRequest)(nil),     // 40: dc.v1.DataTallyRequest
-	(*DataLinked)(nil),           // 41: dc.v1.DataLinked
-	(*DataTallyReply)(nil),       // 42: dc.v1.DataTallyReply
-	(*DataPathRequest)(nil),      // 43: dc.v1.DataPathRequest
-	(*DataPathReply)(nil),        // 44: dc.v1.DataPathReply
-	(*DataMakeRequest)(nil),      // 45: dc.v1.DataMakeRequest
-	(*DataLinkRequest)(nil),      // 46: dc.v1.DataLinkRequest
-	(*DataUnlinkRequest)(nil),    // 47: dc.v1.DataUnlinkRequest
-	(*DataRenameRequest)(nil),    // 48: dc.v1.DataRenameRequest
-	(*DataSetAttrRequest)(nil),   // 49: dc.v1.DataSetAttrRequest
-	(*DataLocation)(nil),         // 50: dc.v1.DataLocation
-	(*DataPiece)(nil),            // 51: dc.v1.DataPiece
-	(*DataCommitRequest)(nil),    // 52: dc.v1.DataCommitRequest
-	(*DataAppendRequest)(nil),    // 53: dc.v1.DataAppendRequest
-	(*DataCloneRequest)(nil),     // 54: dc.v1.DataCloneRequest
-	(*DataReportRequest)(nil),    // 55: dc.v1.DataReportRequest
-	(*DataReportReply)(nil),      // 56: dc.v1.DataReportReply
-	(*DataHeldRequest)(nil),      // 57: dc.v1.DataHeldRequest
-	(*DataHeldReply)(nil),        // 58: dc.v1.DataHeldReply
-	(*DataStoredRequest)(nil),    // 59: dc.v1.DataStoredRequest
-	(*DataStoredReply)(nil),      // 60: dc.v1.DataStoredReply
-	(*DataLocateRequest)(nil),    // 61: dc.v1.DataLocateRequest
-	(*DataLocateReply)(nil),      // 62: dc.v1.DataLocateReply
-	(*DataPlace)(nil),            // 63: dc.v1.DataPlace
-	(*DataBadRequest)(nil),       // 64: dc.v1.DataBadRequest
-	(*DataBad)(nil),              // 65: dc.v1.DataBad
-	(*DataBadReply)(nil),         // 66: dc.v1.DataBadReply
-	(*DataCareRequest)(nil),      // 67: dc.v1.DataCareRequest
-	(*DataCareReply)(nil),        // 68: dc.v1.DataCareReply
-	(*DataCopies)(nil),           // 69: dc.v1.DataCopies
-	(*DataStore)(nil),            // 70: dc.v1.DataStore
-	(*DataCheckRequest)(nil),     // 71: dc.v1.DataCheckRequest
-	(*DataCheckReply)(nil),       // 72: dc.v1.DataCheckReply
-	(*DataFinding)(nil),          // 73: dc.v1.DataFinding
-	(*DataFileLock)(nil),         // 74: dc.v1.DataFileLock
-	(*DataLockRequest)(nil),      // 75: dc.v1.DataLockRequest
-	(*DataLockReply)(nil),        // 76: dc.v1.DataLockReply
-	(*DataKeepLocksRequest)(nil), // 77: dc.v1.DataKeepLocksRequest
-	(*DataKeepLocksReply)(nil),   // 78: dc.v1.DataKeepLocksReply
-	(*DataLocksRequest)(nil),     // 79: dc.v1.DataLocksRequest
-	(*DataLocksReply)(nil),       // 80: dc.v1.DataLocksReply
-	(*BlockPutRequest)(nil),      // 81: dc.v1.BlockPutRequest
-	(*BlockPutReply)(nil),        // 82: dc.v1.BlockPutReply
-	(*BlockReadRequest)(nil),     // 83: dc.v1.BlockReadRequest
-	(*BlockReadReply)(nil),       // 84: dc.v1.BlockReadReply
-	(*BlockDeleteRequest)(nil),   // 85: dc.v1.BlockDeleteRequest
-	(*BlockDeleteReply)(nil),     // 86: dc.v1.BlockDeleteReply
-	(*BlockSyncRequest)(nil),     // 87: dc.v1.BlockSyncRequest
-	(*BlockSyncReply)(nil),       // 88: dc.v1.BlockSyncReply
-	(*BlockSpaceRequest)(nil),    // 89: dc.v1.BlockSpaceRequest
-	(*BlockSpaceReply)(nil),      // 90: dc.v1.BlockSpaceReply
-	(*BlockHaveRequest)(nil),     // 91: dc.v1.BlockHaveRequest
-	(*BlockHaveReply)(nil),       // 92: dc.v1.BlockHaveReply
-	(*BlockFetchRequest)(nil),    // 93: dc.v1.BlockFetchRequest
-	(*BlockFetch)(nil),           // 94: dc.v1.BlockFetch
-	(*BlockFetchReply)(nil),      // 95: dc.v1.BlockFetchReply
-	(*BlockFetched)(nil),         // 96: dc.v1.BlockFetched
-	(*BlockVerifyRequest)(nil),   // 97: dc.v1.BlockVerifyRequest
-	(*BlockVerifyReply)(nil),     // 98: dc.v1.BlockVerifyReply
-	(*BlockListRequest)(nil),     // 99: dc.v1.BlockListRequest
-	(*BlockListReply)(nil),       // 100: dc.v1.BlockListReply
-	(*BlockCollectRequest)(nil),  // 101: dc.v1.BlockCollectRequest
-	(*BlockCollectReply)(nil),    // 102: dc.v1.BlockCollectReply
-	(*Header)(nil),               // 103: dc.v1.Header
+	(*DataHandOverRequest)(nil),  // 5: dc.v1.DataHandOverRequest
+	(*DataHandOverReply)(nil),    // 6: dc.v1.DataHandOverReply
+	(*DataClaim)(nil),            // 7: dc.v1.DataClaim
+	(*DataClaimRequest)(nil),     // 8: dc.v1.DataClaimRequest
+	(*DataClaimReply)(nil),       // 9: dc.v1.DataClaimReply
+	(*DataLeasesReply)(nil),      // 10: dc.v1.DataLeasesReply
+	(*DataLookupRequest)(nil),    // 11: dc.v1.DataLookupRequest
+	(*DataStatRequest)(nil),      // 12: dc.v1.DataStatRequest
+	(*DataOpenRequest)(nil),      // 13: dc.v1.DataOpenRequest
+	(*DataExtent)(nil),           // 14: dc.v1.DataExtent
+	(*DataContentRequest)(nil),   // 15: dc.v1.DataContentRequest
+	(*DataContentReply)(nil),     // 16: dc.v1.DataContentReply
+	(*DataListRequest)(nil),      // 17: dc.v1.DataListRequest
+	(*DataEntry)(nil),            // 18: dc.v1.DataEntry
+	(*DataListReply)(nil),        // 19: dc.v1.DataListReply
+	(*DataReadlinkReply)(nil),    // 20: dc.v1.DataReadlinkReply
+	(*DataXattrRequest)(nil),     // 21: dc.v1.DataXattrRequest
+	(*DataXattrReply)(nil),       // 22: dc.v1.DataXattrReply
+	(*DataListXattrReply)(nil),   // 23: dc.v1.DataListXattrReply
+	(*DataSetXattrRequest)(nil),  // 24: dc.v1.DataSetXattrRequest
+	(*DataSpaceRequest)(nil),     // 25: dc.v1.DataSpaceRequest
+	(*DataSpaceReply)(nil),       // 26: dc.v1.DataSpaceReply
+	(*DataSlot)(nil),             // 27: dc.v1.DataSlot
+	(*DataSlotUse)(nil),          // 28: dc.v1.DataSlotUse
+	(*DataWeighRequest)(nil),     // 29: dc.v1.DataWeighRequest
+	(*DataWeighReply)(nil),       // 30: dc.v1.DataWeighReply
+	(*DataPlannerRequest)(nil),   // 31: dc.v1.DataPlannerRequest
+	(*DataPlannerReply)(nil),     // 32: dc.v1.DataPlannerReply
+	(*DataMoveRequest)(nil),      // 33: dc.v1.DataMoveRequest
+	(*DataMoveReply)(nil),        // 34: dc.v1.DataMoveReply
+	(*DataCommandRequest)(nil),   // 35: dc.v1.DataCommandRequest
+	(*DataCommandReply)(nil),     // 36: dc.v1.DataCommandReply
+	(*DataSpreadRequest)(nil),    // 37: dc.v1.DataSpreadRequest
+	(*DataSpreadReply)(nil),      // 38: dc.v1.DataSpreadReply
+	(*DataKnowsRequest)(nil),     // 39: dc.v1.DataKnowsRequest
+	(*DataKnowsReply)(nil),       // 40: dc.v1.DataKnowsReply
+	(*DataStop)(nil),             // 41: dc.v1.DataStop
+	(*DataTallyRequest)(nil),     // 42: dc.v1.DataTallyRequest
+	(*DataLinked)(nil),           // 43: dc.v1.DataLinked
+	(*DataTallyReply)(nil),       // 44: dc.v1.DataTallyReply
+	(*DataPathRequest)(nil),      // 45: dc.v1.DataPathRequest
+	(*DataPathReply)(nil),        // 46: dc.v1.DataPathReply
+	(*DataMakeRequest)(nil),      // 47: dc.v1.DataMakeRequest
+	(*DataLinkRequest)(nil),      // 48: dc.v1.DataLinkRequest
+	(*DataUnlinkRequest)(nil),    // 49: dc.v1.DataUnlinkRequest
+	(*DataRenameRequest)(nil),    // 50: dc.v1.DataRenameRequest
+	(*DataSetAttrRequest)(nil),   // 51: dc.v1.DataSetAttrRequest
+	(*DataLocation)(nil),         // 52: dc.v1.DataLocation
+	(*DataPiece)(nil),            // 53: dc.v1.DataPiece
+	(*DataCommitRequest)(nil),    // 54: dc.v1.DataCommitRequest
+	(*DataAppendRequest)(nil),    // 55: dc.v1.DataAppendRequest
+	(*DataCloneRequest)(nil),     // 56: dc.v1.DataCloneRequest
+	(*DataReportRequest)(nil),    // 57: dc.v1.DataReportRequest
+	(*DataReportReply)(nil),      // 58: dc.v1.DataReportReply
+	(*DataHeldRequest)(nil),      // 59: dc.v1.DataHeldRequest
+	(*DataHeldReply)(nil),        // 60: dc.v1.DataHeldReply
+	(*DataStoredRequest)(nil),    // 61: dc.v1.DataStoredRequest
+	(*DataStoredReply)(nil),      // 62: dc.v1.DataStoredReply
+	(*DataLocateRequest)(nil),    // 63: dc.v1.DataLocateRequest
+	(*DataLocateReply)(nil),      // 64: dc.v1.DataLocateReply
+	(*DataPlace)(nil),            // 65: dc.v1.DataPlace
+	(*DataBadRequest)(nil),       // 66: dc.v1.DataBadRequest
+	(*DataBad)(nil),              // 67: dc.v1.DataBad
+	(*DataBadReply)(nil),         // 68: dc.v1.DataBadReply
+	(*DataCareRequest)(nil),      // 69: dc.v1.DataCareRequest
+	(*DataCareReply)(nil),        // 70: dc.v1.DataCareReply
+	(*DataCopies)(nil),           // 71: dc.v1.DataCopies
+	(*DataStore)(nil),            // 72: dc.v1.DataStore
+	(*DataCheckRequest)(nil),     // 73: dc.v1.DataCheckRequest
+	(*DataCheckReply)(nil),       // 74: dc.v1.DataCheckReply
+	(*DataFinding)(nil),          // 75: dc.v1.DataFinding
+	(*DataFileLock)(nil),         // 76: dc.v1.DataFileLock
+	(*DataLockRequest)(nil),      // 77: dc.v1.DataLockRequest
+	(*DataLockReply)(nil),        // 78: dc.v1.DataLockReply
+	(*DataKeepLocksRequest)(nil), // 79: dc.v1.DataKeepLocksRequest
+	(*DataKeepLocksReply)(nil),   // 80: dc.v1.DataKeepLocksReply
+	(*DataLocksRequest)(nil),     // 81: dc.v1.DataLocksRequest
+	(*DataLocksReply)(nil),       // 82: dc.v1.DataLocksReply
+	(*BlockPutRequest)(nil),      // 83: dc.v1.BlockPutRequest
+	(*BlockPutReply)(nil),        // 84: dc.v1.BlockPutReply
+	(*BlockReadRequest)(nil),     // 85: dc.v1.BlockReadRequest
+	(*BlockReadReply)(nil),       // 86: dc.v1.BlockReadReply
+	(*BlockDeleteRequest)(nil),   // 87: dc.v1.BlockDeleteRequest
+	(*BlockDeleteReply)(nil),     // 88: dc.v1.BlockDeleteReply
+	(*BlockSyncRequest)(nil),     // 89: dc.v1.BlockSyncRequest
+	(*BlockSyncReply)(nil),       // 90: dc.v1.BlockSyncReply
+	(*BlockSpaceRequest)(nil),    // 91: dc.v1.BlockSpaceRequest
+	(*BlockSpaceReply)(nil),      // 92: dc.v1.BlockSpaceReply
+	(*BlockHaveRequest)(nil),     // 93: dc.v1.BlockHaveRequest
+	(*BlockHaveReply)(nil),       // 94: dc.v1.BlockHaveReply
+	(*BlockFetchRequest)(nil),    // 95: dc.v1.BlockFetchRequest
+	(*BlockFetch)(nil),           // 96: dc.v1.BlockFetch
+	(*BlockFetchReply)(nil),      // 97: dc.v1.BlockFetchReply
+	(*BlockFetched)(nil),         // 98: dc.v1.BlockFetched
+	(*BlockVerifyRequest)(nil),   // 99: dc.v1.BlockVerifyRequest
+	(*BlockVerifyReply)(nil),     // 100: dc.v1.BlockVerifyReply
+	(*BlockListRequest)(nil),     // 101: dc.v1.BlockListRequest
+	(*BlockListReply)(nil),       // 102: dc.v1.BlockListReply
+	(*BlockCollectRequest)(nil),  // 103: dc.v1.BlockCollectRequest
+	(*BlockCollectReply)(nil),    // 104: dc.v1.BlockCollectReply
+	(*Header)(nil),               // 105: dc.v1.Header
 }
 var file_data_service_proto_depIdxs = []int32{
 	1,   // 0: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
 	3,   // 1: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
 	1,   // 2: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
-	103, // 3: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
-	5,   // 4: dc.v1.DataLeasesRequest.released:type_name -> dc.v1.DataClaim
-	103, // 5: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
-	5,   // 6: dc.v1.DataLeasesReply.recalled:type_name -> dc.v1.DataClaim
-	103, // 7: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
-	103, // 8: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
-	103, // 9: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
-	103, // 10: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
-	1,   // 11: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
-	12,  // 12: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
-	3,   // 13: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
-	14,  // 14: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
-	103, // 15: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
-	1,   // 16: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
-	16,  // 17: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
-	3,   // 18: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
-	3,   // 19: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	103, // 20: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	103, // 21: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	103, // 22: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
-	25,  // 23: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
-	26,  // 24: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
-	103, // 25: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
-	26,  // 26: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
-	103, // 27: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
-	103, // 28: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
-	103, // 29: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
-	103, // 30: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
-	103, // 31: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
-	103, // 32: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
-	39,  // 33: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
-	41,  // 34: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
-	39,  // 35: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
-	103, // 36: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
-	103, // 37: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
-	103, // 38: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	103, // 39: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
-	103, // 40: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
-	103, // 41: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	103, // 42: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
-	50,  // 43: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
-	51,  // 44: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	103, // 45: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
-	50,  // 46: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	103, // 47: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	103, // 48: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	103, // 49: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	103, // 50: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
-	103, // 51: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
-	63,  // 52: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	103, // 53: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
-	65,  // 54: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	103, // 55: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
-	69,  // 56: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
-	70,  // 57: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
-	30,  // 58: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
-	103, // 59: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
-	73,  // 60: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	103, // 61: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
-	0,   // 62: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
-	74,  // 63: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
-	74,  // 64: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
-	74,  // 65: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	103, // 66: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
-	74,  // 67: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	103, // 68: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
-	74,  // 69: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
-	74,  // 70: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	103, // 71: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	103, // 72: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	103, // 73: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	103, // 74: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	103, // 75: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	103, // 76: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	103, // 77: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
-	94,  // 78: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
-	96,  // 79: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	103, // 80: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	103, // 81: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	103, // 82: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	9,   // 83: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	10,  // 84: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	11,  // 85: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	13,  // 86: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	15,  // 87: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	40,  // 88: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
-	10,  // 89: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	19,  // 90: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	10,  // 91: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	23,  // 92: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	45,  // 93: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	46,  // 94: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	47,  // 95: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	47,  // 96: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	48,  // 97: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	49,  // 98: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	52,  // 99: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	53,  // 100: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	54,  // 101: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	22,  // 102: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	19,  // 103: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	55,  // 104: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	57,  // 105: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	59,  // 106: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
-	61,  // 107: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	64,  // 108: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	67,  // 109: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 110: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	6,   // 111: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
-	71,  // 112: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	75,  // 113: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	75,  // 114: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	75,  // 115: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
-	77,  // 116: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	79,  // 117: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	33,  // 118: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	35,  // 119: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	31,  // 120: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	27,  // 121: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	29,  // 122: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	37,  // 123: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	43,  // 124: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	81,  // 125: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	81,  // 126: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	83,  // 127: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	83,  // 128: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	85,  // 129: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	87,  // 130: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	89,  // 131: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	91,  // 132: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	93,  // 133: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	97,  // 134: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	99,  // 135: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	101, // 136: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 137: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 138: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	14,  // 139: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	14,  // 140: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	17,  // 141: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	42,  // 142: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	18,  // 143: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	20,  // 144: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	21,  // 145: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	24,  // 146: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 147: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 148: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 149: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 150: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 151: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 152: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 153: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 154: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 155: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	2,   // 156: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 157: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	56,  // 158: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	58,  // 159: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	60,  // 160: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
-	62,  // 161: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	66,  // 162: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	68,  // 163: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	8,   // 164: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	7,   // 165: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
-	72,  // 166: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	76,  // 167: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	76,  // 168: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	76,  // 169: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	78,  // 170: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	80,  // 171: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	34,  // 172: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	36,  // 173: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	32,  // 174: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	28,  // 175: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	30,  // 176: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	38,  // 177: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	44,  // 178: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	82,  // 179: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	82,  // 180: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	84,  // 181: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	84,  // 182: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	86,  // 183: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	88,  // 184: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	90,  // 185: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	92,  // 186: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	95,  // 187: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	98,  // 188: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	100, // 189: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	102, // 190: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	137, // [137:191] is the sub-list for method output_type
-	83,  // [83:137] is the sub-list for method input_type
-	83,  // [83:83] is the sub-list for extension type_name
-	83,  // [83:83] is the sub-list for extension extendee
-	0,   // [0:83] is the sub-list for field type_name
+	105, // 3: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
+	7,   // 4: dc.v1.DataLeasesRequest.released:type_name -> dc.v1.DataClaim
+	105, // 5: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
+	105, // 6: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
+	7,   // 7: dc.v1.DataLeasesReply.recalled:type_name -> dc.v1.DataClaim
+	105, // 8: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
+	105, // 9: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
+	105, // 10: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
+	105, // 11: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
+	1,   // 12: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
+	14,  // 13: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
+	3,   // 14: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
+	16,  // 15: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
+	105, // 16: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	1,   // 17: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
+	18,  // 18: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
+	3,   // 19: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
+	3,   // 20: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
+	105, // 21: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	105, // 22: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	105, // 23: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	27,  // 24: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
+	28,  // 25: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
+	105, // 26: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
+	28,  // 27: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
+	105, // 28: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
+	105, // 29: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	105, // 30: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	105, // 31: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	105, // 32: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	105, // 33: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
+	41,  // 34: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
+	43,  // 35: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
+	41,  // 36: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
+	105, // 37: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	105, // 38: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	105, // 39: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	105, // 40: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	105, // 41: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	105, // 42: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	105, // 43: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	52,  // 44: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
+	53,  // 45: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
+	105, // 46: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	52,  // 47: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
+	105, // 48: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	105, // 49: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	105, // 50: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	105, // 51: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
+	105, // 52: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	65,  // 53: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
+	105, // 54: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	67,  // 55: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
+	105, // 56: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	71,  // 57: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
+	72,  // 58: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
+	32,  // 59: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
+	105, // 60: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	75,  // 61: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
+	105, // 62: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	0,   // 63: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
+	76,  // 64: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
+	76,  // 65: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
+	76,  // 66: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
+	105, // 67: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	76,  // 68: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
+	105, // 69: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	76,  // 70: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
+	76,  // 71: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
+	105, // 72: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	105, // 73: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	105, // 74: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	105, // 75: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	105, // 76: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	105, // 77: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	105, // 78: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	96,  // 79: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
+	98,  // 80: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
+	105, // 81: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	105, // 82: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	105, // 83: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	11,  // 84: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	12,  // 85: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	13,  // 86: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	15,  // 87: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	17,  // 88: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	42,  // 89: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
+	12,  // 90: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	21,  // 91: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	12,  // 92: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	25,  // 93: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	47,  // 94: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	48,  // 95: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	49,  // 96: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	49,  // 97: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	50,  // 98: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	51,  // 99: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	54,  // 100: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	55,  // 101: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	56,  // 102: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	24,  // 103: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	21,  // 104: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	57,  // 105: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	59,  // 106: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	61,  // 107: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
+	63,  // 108: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	66,  // 109: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	69,  // 110: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	4,   // 111: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	5,   // 112: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
+	8,   // 113: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
+	73,  // 114: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	77,  // 115: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	77,  // 116: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	77,  // 117: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	79,  // 118: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	81,  // 119: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	35,  // 120: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	37,  // 121: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	33,  // 122: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	29,  // 123: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	31,  // 124: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	39,  // 125: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	45,  // 126: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	83,  // 127: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	83,  // 128: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	85,  // 129: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	85,  // 130: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	87,  // 131: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	89,  // 132: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	91,  // 133: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	93,  // 134: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	95,  // 135: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	99,  // 136: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	101, // 137: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	103, // 138: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 139: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 140: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	16,  // 141: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	16,  // 142: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	19,  // 143: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	44,  // 144: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	20,  // 145: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	22,  // 146: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	23,  // 147: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	26,  // 148: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 149: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 150: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 151: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 152: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 153: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 154: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 155: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 156: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 157: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	2,   // 158: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 159: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	58,  // 160: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	60,  // 161: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	62,  // 162: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
+	64,  // 163: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	68,  // 164: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	70,  // 165: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	10,  // 166: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	6,   // 167: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
+	9,   // 168: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	74,  // 169: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	78,  // 170: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	78,  // 171: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	78,  // 172: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	80,  // 173: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	82,  // 174: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	36,  // 175: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	38,  // 176: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	34,  // 177: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	30,  // 178: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	32,  // 179: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	40,  // 180: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	46,  // 181: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	84,  // 182: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	84,  // 183: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	86,  // 184: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	86,  // 185: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	88,  // 186: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	90,  // 187: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	92,  // 188: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	94,  // 189: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	97,  // 190: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	100, // 191: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	102, // 192: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	104, // 193: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	139, // [139:194] is the sub-list for method output_type
+	84,  // [84:139] is the sub-list for method input_type
+	84,  // [84:84] is the sub-list for extension type_name
+	84,  // [84:84] is the sub-list for extension extendee
+	0,   // [0:84] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
@@ -8061,17 +8187,17 @@ func file_data_service_proto_init() {
 		return
 	}
 	file_rpc_proto_init()
-	file_data_service_proto_msgTypes[28].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[44].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[48].OneofWrappers = []any{}
-	file_data_service_proto_msgTypes[51].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[30].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[46].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[50].OneofWrappers = []any{}
+	file_data_service_proto_msgTypes[53].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_service_proto_rawDesc), len(file_data_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   102,
+			NumMessages:   104,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

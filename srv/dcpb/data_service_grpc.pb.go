@@ -50,6 +50,7 @@ const (
 	Data_Bad_FullMethodName         = "/dc.v1.Data/Bad"
 	Data_Care_FullMethodName        = "/dc.v1.Data/Care"
 	Data_Leases_FullMethodName      = "/dc.v1.Data/Leases"
+	Data_HandOver_FullMethodName    = "/dc.v1.Data/HandOver"
 	Data_Claim_FullMethodName       = "/dc.v1.Data/Claim"
 	Data_Check_FullMethodName       = "/dc.v1.Data/Check"
 	Data_Lock_FullMethodName        = "/dc.v1.Data/Lock"
@@ -108,6 +109,8 @@ type DataClient interface {
 	Care(ctx context.Context, in *DataCareRequest, opts ...grpc.CallOption) (*DataCareReply, error)
 	// Leases is a node's connection for its leases on files: what it asks for while the stream is open is granted to it, and revoked through the stream.
 	Leases(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[DataLeasesRequest, DataLeasesReply], error)
+	// HandOver tells a leader which sessions may still have leases from the leader before it. Since 0.12.
+	HandOver(ctx context.Context, in *DataHandOverRequest, opts ...grpc.CallOption) (*DataHandOverReply, error)
 	// Claim grants claims on a file to the caller's lease connection, after it has recalled conflicting ones. Since 0.12.
 	Claim(ctx context.Context, in *DataClaimRequest, opts ...grpc.CallOption) (*DataClaimReply, error)
 	// Check checks a part of the metadata, or compares it with what the nodes have.
@@ -429,6 +432,16 @@ func (c *dataClient) Leases(ctx context.Context, opts ...grpc.CallOption) (grpc.
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Data_LeasesClient = grpc.BidiStreamingClient[DataLeasesRequest, DataLeasesReply]
 
+func (c *dataClient) HandOver(ctx context.Context, in *DataHandOverRequest, opts ...grpc.CallOption) (*DataHandOverReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataHandOverReply)
+	err := c.cc.Invoke(ctx, Data_HandOver_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *dataClient) Claim(ctx context.Context, in *DataClaimRequest, opts ...grpc.CallOption) (*DataClaimReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DataClaimReply)
@@ -611,6 +624,8 @@ type DataServer interface {
 	Care(context.Context, *DataCareRequest) (*DataCareReply, error)
 	// Leases is a node's connection for its leases on files: what it asks for while the stream is open is granted to it, and revoked through the stream.
 	Leases(grpc.BidiStreamingServer[DataLeasesRequest, DataLeasesReply]) error
+	// HandOver tells a leader which sessions may still have leases from the leader before it. Since 0.12.
+	HandOver(context.Context, *DataHandOverRequest) (*DataHandOverReply, error)
 	// Claim grants claims on a file to the caller's lease connection, after it has recalled conflicting ones. Since 0.12.
 	Claim(context.Context, *DataClaimRequest) (*DataClaimReply, error)
 	// Check checks a part of the metadata, or compares it with what the nodes have.
@@ -732,6 +747,9 @@ func (UnimplementedDataServer) Care(context.Context, *DataCareRequest) (*DataCar
 }
 func (UnimplementedDataServer) Leases(grpc.BidiStreamingServer[DataLeasesRequest, DataLeasesReply]) error {
 	return status.Error(codes.Unimplemented, "method Leases not implemented")
+}
+func (UnimplementedDataServer) HandOver(context.Context, *DataHandOverRequest) (*DataHandOverReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method HandOver not implemented")
 }
 func (UnimplementedDataServer) Claim(context.Context, *DataClaimRequest) (*DataClaimReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Claim not implemented")
@@ -1289,6 +1307,24 @@ func _Data_Leases_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Data_LeasesServer = grpc.BidiStreamingServer[DataLeasesRequest, DataLeasesReply]
 
+func _Data_HandOver_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataHandOverRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).HandOver(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_HandOver_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).HandOver(ctx, req.(*DataHandOverRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Data_Claim_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DataClaimRequest)
 	if err := dec(in); err != nil {
@@ -1655,6 +1691,10 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Care",
 			Handler:    _Data_Care_Handler,
+		},
+		{
+			MethodName: "HandOver",
+			Handler:    _Data_HandOver_Handler,
 		},
 		{
 			MethodName: "Claim",

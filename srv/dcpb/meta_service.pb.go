@@ -29,6 +29,7 @@ type ClockRequest struct {
 	Mark          *Mark                  `protobuf:"bytes,2,opt,name=mark,proto3" json:"mark,omitempty"`                                      // the caller's
 	Stopping      bool                   `protobuf:"varint,3,opt,name=stopping,proto3" json:"stopping,omitempty"`                             // the caller is about to stop, and wants a mark that covers every write so far
 	ConfirmGroup  uint64                 `protobuf:"varint,4,opt,name=confirm_group,json=confirmGroup,proto3" json:"confirm_group,omitempty"` // if set, the answering node is to prove that it leads this group
+	Locate        *Locate                `protobuf:"bytes,30,opt,name=locate,proto3" json:"locate,omitempty"`                                 // if set, the reply has addresses
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -91,23 +92,76 @@ func (x *ClockRequest) GetConfirmGroup() uint64 {
 	return 0
 }
 
+func (x *ClockRequest) GetLocate() *Locate {
+	if x != nil {
+		return x.Locate
+	}
+	return nil
+}
+
+// Locate asks where some nodes listen.
+type Locate struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Nodes         []uint64               `protobuf:"varint,1,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Locate) Reset() {
+	*x = Locate{}
+	mi := &file_meta_service_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Locate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Locate) ProtoMessage() {}
+
+func (x *Locate) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_service_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Locate.ProtoReflect.Descriptor instead.
+func (*Locate) Descriptor() ([]byte, []int) {
+	return file_meta_service_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Locate) GetNodes() []uint64 {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
 type ClockReply struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	UnixMs    int64                  `protobuf:"varint,1,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
 	LinkState string                 `protobuf:"bytes,2,opt,name=link_state,json=linkState,proto3" json:"link_state,omitempty"` // of calls from the answering node to the caller: unreachable, slow, or empty
 	// The answering node's faulty links, and those to the caller that its peers have reported to it.
-	Links         []*AdminLink `protobuf:"bytes,3,rep,name=links,proto3" json:"links,omitempty"`
-	Rechecking    bool         `protobuf:"varint,4,opt,name=rechecking,proto3" json:"rechecking,omitempty"` // the answering node is about to decide whether its link to the caller is faulty
-	Mark          *Mark        `protobuf:"bytes,5,opt,name=mark,proto3" json:"mark,omitempty"`              // the answering node's
-	Notices       []string     `protobuf:"bytes,6,rep,name=notices,proto3" json:"notices,omitempty"`        // see AdminNode
-	Confirmed     bool         `protobuf:"varint,7,opt,name=confirmed,proto3" json:"confirmed,omitempty"`   // after the request arrived, a majority of confirm_group confirmed this node as its leader
+	Links         []*AdminLink      `protobuf:"bytes,3,rep,name=links,proto3" json:"links,omitempty"`
+	Rechecking    bool              `protobuf:"varint,4,opt,name=rechecking,proto3" json:"rechecking,omitempty"`                                                                          // the answering node is about to decide whether its link to the caller is faulty
+	Mark          *Mark             `protobuf:"bytes,5,opt,name=mark,proto3" json:"mark,omitempty"`                                                                                       // the answering node's
+	Notices       []string          `protobuf:"bytes,6,rep,name=notices,proto3" json:"notices,omitempty"`                                                                                 // see AdminNode
+	Confirmed     bool              `protobuf:"varint,7,opt,name=confirmed,proto3" json:"confirmed,omitempty"`                                                                            // after the request arrived, a majority of confirm_group confirmed this node as its leader
+	Addresses     map[uint64]string `protobuf:"bytes,30,rep,name=addresses,proto3" json:"addresses,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // of the nodes to locate and those that hold meta, as far as they are known
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ClockReply) Reset() {
 	*x = ClockReply{}
-	mi := &file_meta_service_proto_msgTypes[1]
+	mi := &file_meta_service_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -119,7 +173,7 @@ func (x *ClockReply) String() string {
 func (*ClockReply) ProtoMessage() {}
 
 func (x *ClockReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[1]
+	mi := &file_meta_service_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -132,7 +186,7 @@ func (x *ClockReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockReply.ProtoReflect.Descriptor instead.
 func (*ClockReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{1}
+	return file_meta_service_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ClockReply) GetUnixMs() int64 {
@@ -184,20 +238,28 @@ func (x *ClockReply) GetConfirmed() bool {
 	return false
 }
 
+func (x *ClockReply) GetAddresses() map[uint64]string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
 type JoinRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Secret        []byte                 `protobuf:"bytes,1,opt,name=secret,proto3" json:"secret,omitempty"` // of the token
 	Csr           []byte                 `protobuf:"bytes,2,opt,name=csr,proto3" json:"csr,omitempty"`       // PKCS 10, DER
 	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	Address       string                 `protobuf:"bytes,4,opt,name=address,proto3" json:"address,omitempty"` // where the joining node will listen
-	Version       string                 `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"` // what it runs
+	Address       string                 `protobuf:"bytes,4,opt,name=address,proto3" json:"address,omitempty"`                     // where the joining node will listen
+	Version       string                 `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`                     // what it runs
+	CallBack      bool                   `protobuf:"varint,30,opt,name=call_back,json=callBack,proto3" json:"call_back,omitempty"` // it listens at the address now, and proves there that it has the key of csr
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_meta_service_proto_msgTypes[2]
+	mi := &file_meta_service_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -209,7 +271,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[2]
+	mi := &file_meta_service_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -222,7 +284,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{2}
+	return file_meta_service_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *JoinRequest) GetSecret() []byte {
@@ -260,6 +322,13 @@ func (x *JoinRequest) GetVersion() string {
 	return ""
 }
 
+func (x *JoinRequest) GetCallBack() bool {
+	if x != nil {
+		return x.CallBack
+	}
+	return false
+}
+
 type JoinReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Cluster       string                 `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
@@ -274,7 +343,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_meta_service_proto_msgTypes[3]
+	mi := &file_meta_service_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -286,7 +355,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[3]
+	mi := &file_meta_service_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -299,7 +368,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{3}
+	return file_meta_service_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *JoinReply) GetCluster() string {
@@ -356,7 +425,7 @@ type MetaMap struct {
 
 func (x *MetaMap) Reset() {
 	*x = MetaMap{}
-	mi := &file_meta_service_proto_msgTypes[4]
+	mi := &file_meta_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -368,7 +437,7 @@ func (x *MetaMap) String() string {
 func (*MetaMap) ProtoMessage() {}
 
 func (x *MetaMap) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[4]
+	mi := &file_meta_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -381,7 +450,7 @@ func (x *MetaMap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMap.ProtoReflect.Descriptor instead.
 func (*MetaMap) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{4}
+	return file_meta_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *MetaMap) GetVersion() uint64 {
@@ -415,13 +484,14 @@ type MetaMapNode struct {
 	Labels        map[string]string      `protobuf:"bytes,6,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Version       string                 `protobuf:"bytes,7,opt,name=version,proto3" json:"version,omitempty"`
 	JoinedMs      int64                  `protobuf:"varint,8,opt,name=joined_ms,json=joinedMs,proto3" json:"joined_ms,omitempty"`
+	KeyHash       []byte                 `protobuf:"bytes,40,opt,name=key_hash,json=keyHash,proto3" json:"key_hash,omitempty"` // SHA-256 of the node's public key; empty if it is not recorded
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetaMapNode) Reset() {
 	*x = MetaMapNode{}
-	mi := &file_meta_service_proto_msgTypes[5]
+	mi := &file_meta_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -433,7 +503,7 @@ func (x *MetaMapNode) String() string {
 func (*MetaMapNode) ProtoMessage() {}
 
 func (x *MetaMapNode) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[5]
+	mi := &file_meta_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -446,7 +516,7 @@ func (x *MetaMapNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMapNode.ProtoReflect.Descriptor instead.
 func (*MetaMapNode) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{5}
+	return file_meta_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *MetaMapNode) GetId() uint64 {
@@ -505,6 +575,13 @@ func (x *MetaMapNode) GetJoinedMs() int64 {
 	return 0
 }
 
+func (x *MetaMapNode) GetKeyHash() []byte {
+	if x != nil {
+		return x.KeyHash
+	}
+	return nil
+}
+
 type MetaMapGroup struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -514,13 +591,14 @@ type MetaMapGroup struct {
 	Bootstrap     uint64                 `protobuf:"varint,5,opt,name=bootstrap,proto3" json:"bootstrap,omitempty"`
 	Want          uint32                 `protobuf:"varint,6,opt,name=want,proto3" json:"want,omitempty"`
 	Version       uint64                 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`
+	Format        string                 `protobuf:"bytes,20,opt,name=format,proto3" json:"format,omitempty"` // only of the meta group: the cluster's format version, if that is 0.12.0 or later
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetaMapGroup) Reset() {
 	*x = MetaMapGroup{}
-	mi := &file_meta_service_proto_msgTypes[6]
+	mi := &file_meta_service_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -532,7 +610,7 @@ func (x *MetaMapGroup) String() string {
 func (*MetaMapGroup) ProtoMessage() {}
 
 func (x *MetaMapGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[6]
+	mi := &file_meta_service_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -545,7 +623,7 @@ func (x *MetaMapGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMapGroup.ProtoReflect.Descriptor instead.
 func (*MetaMapGroup) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{6}
+	return file_meta_service_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *MetaMapGroup) GetId() uint64 {
@@ -597,6 +675,13 @@ func (x *MetaMapGroup) GetVersion() uint64 {
 	return 0
 }
 
+func (x *MetaMapGroup) GetFormat() string {
+	if x != nil {
+		return x.Format
+	}
+	return ""
+}
+
 type MetaRegisterRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -609,7 +694,7 @@ type MetaRegisterRequest struct {
 
 func (x *MetaRegisterRequest) Reset() {
 	*x = MetaRegisterRequest{}
-	mi := &file_meta_service_proto_msgTypes[7]
+	mi := &file_meta_service_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -621,7 +706,7 @@ func (x *MetaRegisterRequest) String() string {
 func (*MetaRegisterRequest) ProtoMessage() {}
 
 func (x *MetaRegisterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[7]
+	mi := &file_meta_service_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -634,7 +719,7 @@ func (x *MetaRegisterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRegisterRequest.ProtoReflect.Descriptor instead.
 func (*MetaRegisterRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{7}
+	return file_meta_service_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *MetaRegisterRequest) GetHeader() *Header {
@@ -674,7 +759,7 @@ type MetaRegisterReply struct {
 
 func (x *MetaRegisterReply) Reset() {
 	*x = MetaRegisterReply{}
-	mi := &file_meta_service_proto_msgTypes[8]
+	mi := &file_meta_service_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -686,7 +771,7 @@ func (x *MetaRegisterReply) String() string {
 func (*MetaRegisterReply) ProtoMessage() {}
 
 func (x *MetaRegisterReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[8]
+	mi := &file_meta_service_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -699,7 +784,7 @@ func (x *MetaRegisterReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRegisterReply.ProtoReflect.Descriptor instead.
 func (*MetaRegisterReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{8}
+	return file_meta_service_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *MetaRegisterReply) GetCluster() string {
@@ -726,13 +811,14 @@ type MetaHeartbeatRequest struct {
 	Notices         []string               `protobuf:"bytes,13,rep,name=notices,proto3" json:"notices,omitempty"`                    // see AdminNode
 	Store           *MetaStore             `protobuf:"bytes,20,opt,name=store,proto3" json:"store,omitempty"`
 	Cursor          *MetaCursor            `protobuf:"bytes,21,opt,name=cursor,proto3" json:"cursor,omitempty"` // of the last reply; without one, the reply lists all nodes that are down or full
+	Certificate     *CertReport            `protobuf:"bytes,40,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
 
 func (x *MetaHeartbeatRequest) Reset() {
 	*x = MetaHeartbeatRequest{}
-	mi := &file_meta_service_proto_msgTypes[9]
+	mi := &file_meta_service_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -744,7 +830,7 @@ func (x *MetaHeartbeatRequest) String() string {
 func (*MetaHeartbeatRequest) ProtoMessage() {}
 
 func (x *MetaHeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[9]
+	mi := &file_meta_service_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -757,7 +843,7 @@ func (x *MetaHeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaHeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*MetaHeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{9}
+	return file_meta_service_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *MetaHeartbeatRequest) GetHeader() *Header {
@@ -865,6 +951,13 @@ func (x *MetaHeartbeatRequest) GetCursor() *MetaCursor {
 	return nil
 }
 
+func (x *MetaHeartbeatRequest) GetCertificate() *CertReport {
+	if x != nil {
+		return x.Certificate
+	}
+	return nil
+}
+
 // MetaStore is the space of a node's block store.
 type MetaStore struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -877,7 +970,7 @@ type MetaStore struct {
 
 func (x *MetaStore) Reset() {
 	*x = MetaStore{}
-	mi := &file_meta_service_proto_msgTypes[10]
+	mi := &file_meta_service_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -889,7 +982,7 @@ func (x *MetaStore) String() string {
 func (*MetaStore) ProtoMessage() {}
 
 func (x *MetaStore) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[10]
+	mi := &file_meta_service_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -902,7 +995,7 @@ func (x *MetaStore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaStore.ProtoReflect.Descriptor instead.
 func (*MetaStore) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{10}
+	return file_meta_service_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *MetaStore) GetUsedBytes() int64 {
@@ -937,7 +1030,7 @@ type MetaCursor struct {
 
 func (x *MetaCursor) Reset() {
 	*x = MetaCursor{}
-	mi := &file_meta_service_proto_msgTypes[11]
+	mi := &file_meta_service_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -949,7 +1042,7 @@ func (x *MetaCursor) String() string {
 func (*MetaCursor) ProtoMessage() {}
 
 func (x *MetaCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[11]
+	mi := &file_meta_service_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -962,7 +1055,7 @@ func (x *MetaCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaCursor.ProtoReflect.Descriptor instead.
 func (*MetaCursor) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{11}
+	return file_meta_service_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MetaCursor) GetEpoch() uint64 {
@@ -989,7 +1082,7 @@ type MetaNodeChangesRequest struct {
 
 func (x *MetaNodeChangesRequest) Reset() {
 	*x = MetaNodeChangesRequest{}
-	mi := &file_meta_service_proto_msgTypes[12]
+	mi := &file_meta_service_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1001,7 +1094,7 @@ func (x *MetaNodeChangesRequest) String() string {
 func (*MetaNodeChangesRequest) ProtoMessage() {}
 
 func (x *MetaNodeChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[12]
+	mi := &file_meta_service_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1014,7 +1107,7 @@ func (x *MetaNodeChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaNodeChangesRequest.ProtoReflect.Descriptor instead.
 func (*MetaNodeChangesRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{12}
+	return file_meta_service_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MetaNodeChangesRequest) GetHeader() *Header {
@@ -1041,7 +1134,7 @@ type MetaNodeChangesReply struct {
 
 func (x *MetaNodeChangesReply) Reset() {
 	*x = MetaNodeChangesReply{}
-	mi := &file_meta_service_proto_msgTypes[13]
+	mi := &file_meta_service_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1053,7 +1146,7 @@ func (x *MetaNodeChangesReply) String() string {
 func (*MetaNodeChangesReply) ProtoMessage() {}
 
 func (x *MetaNodeChangesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[13]
+	mi := &file_meta_service_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1066,7 +1159,7 @@ func (x *MetaNodeChangesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaNodeChangesReply.ProtoReflect.Descriptor instead.
 func (*MetaNodeChangesReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{13}
+	return file_meta_service_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MetaNodeChangesReply) GetCursor() *MetaCursor {
@@ -1101,7 +1194,7 @@ type MetaNodeState struct {
 
 func (x *MetaNodeState) Reset() {
 	*x = MetaNodeState{}
-	mi := &file_meta_service_proto_msgTypes[14]
+	mi := &file_meta_service_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1113,7 +1206,7 @@ func (x *MetaNodeState) String() string {
 func (*MetaNodeState) ProtoMessage() {}
 
 func (x *MetaNodeState) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[14]
+	mi := &file_meta_service_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1126,7 +1219,7 @@ func (x *MetaNodeState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaNodeState.ProtoReflect.Descriptor instead.
 func (*MetaNodeState) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{14}
+	return file_meta_service_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *MetaNodeState) GetId() uint64 {
@@ -1212,7 +1305,7 @@ type MetaReplicaState struct {
 
 func (x *MetaReplicaState) Reset() {
 	*x = MetaReplicaState{}
-	mi := &file_meta_service_proto_msgTypes[15]
+	mi := &file_meta_service_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1224,7 +1317,7 @@ func (x *MetaReplicaState) String() string {
 func (*MetaReplicaState) ProtoMessage() {}
 
 func (x *MetaReplicaState) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[15]
+	mi := &file_meta_service_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1237,7 +1330,7 @@ func (x *MetaReplicaState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaReplicaState.ProtoReflect.Descriptor instead.
 func (*MetaReplicaState) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{15}
+	return file_meta_service_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MetaReplicaState) GetGroup() uint64 {
@@ -1327,7 +1420,7 @@ type MetaMember struct {
 
 func (x *MetaMember) Reset() {
 	*x = MetaMember{}
-	mi := &file_meta_service_proto_msgTypes[16]
+	mi := &file_meta_service_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1339,7 +1432,7 @@ func (x *MetaMember) String() string {
 func (*MetaMember) ProtoMessage() {}
 
 func (x *MetaMember) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[16]
+	mi := &file_meta_service_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1352,7 +1445,7 @@ func (x *MetaMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMember.ProtoReflect.Descriptor instead.
 func (*MetaMember) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{16}
+	return file_meta_service_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MetaMember) GetNode() uint64 {
@@ -1379,15 +1472,16 @@ type MetaHeartbeatReply struct {
 	Drop       []uint64               `protobuf:"varint,4,rep,packed,name=drop,proto3" json:"drop,omitempty"`                            // groups that work without the replica that the node has: it may be destroyed
 	Cursor     *MetaCursor            `protobuf:"bytes,20,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	// If partial, full_nodes and down_nodes cover only changed_nodes; other nodes are as at the request's cursor.
-	Partial       bool     `protobuf:"varint,21,opt,name=partial,proto3" json:"partial,omitempty"`
-	ChangedNodes  []uint64 `protobuf:"varint,22,rep,packed,name=changed_nodes,json=changedNodes,proto3" json:"changed_nodes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Partial        bool     `protobuf:"varint,21,opt,name=partial,proto3" json:"partial,omitempty"`
+	ChangedNodes   []uint64 `protobuf:"varint,22,rep,packed,name=changed_nodes,json=changedNodes,proto3" json:"changed_nodes,omitempty"`
+	AuthorityEpoch uint64   `protobuf:"varint,40,opt,name=authority_epoch,json=authorityEpoch,proto3" json:"authority_epoch,omitempty"` // a node whose certificate has a lower one renews it
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *MetaHeartbeatReply) Reset() {
 	*x = MetaHeartbeatReply{}
-	mi := &file_meta_service_proto_msgTypes[17]
+	mi := &file_meta_service_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1399,7 +1493,7 @@ func (x *MetaHeartbeatReply) String() string {
 func (*MetaHeartbeatReply) ProtoMessage() {}
 
 func (x *MetaHeartbeatReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[17]
+	mi := &file_meta_service_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1412,7 +1506,7 @@ func (x *MetaHeartbeatReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaHeartbeatReply.ProtoReflect.Descriptor instead.
 func (*MetaHeartbeatReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{17}
+	return file_meta_service_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MetaHeartbeatReply) GetMapVersion() uint64 {
@@ -1478,6 +1572,13 @@ func (x *MetaHeartbeatReply) GetChangedNodes() []uint64 {
 	return nil
 }
 
+func (x *MetaHeartbeatReply) GetAuthorityEpoch() uint64 {
+	if x != nil {
+		return x.AuthorityEpoch
+	}
+	return 0
+}
+
 type MetaMove struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
@@ -1488,7 +1589,7 @@ type MetaMove struct {
 
 func (x *MetaMove) Reset() {
 	*x = MetaMove{}
-	mi := &file_meta_service_proto_msgTypes[18]
+	mi := &file_meta_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1500,7 +1601,7 @@ func (x *MetaMove) String() string {
 func (*MetaMove) ProtoMessage() {}
 
 func (x *MetaMove) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[18]
+	mi := &file_meta_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1513,7 +1614,7 @@ func (x *MetaMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMove.ProtoReflect.Descriptor instead.
 func (*MetaMove) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{18}
+	return file_meta_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MetaMove) GetGroup() uint64 {
@@ -1540,7 +1641,7 @@ type MetaWatchRequest struct {
 
 func (x *MetaWatchRequest) Reset() {
 	*x = MetaWatchRequest{}
-	mi := &file_meta_service_proto_msgTypes[19]
+	mi := &file_meta_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1552,7 +1653,7 @@ func (x *MetaWatchRequest) String() string {
 func (*MetaWatchRequest) ProtoMessage() {}
 
 func (x *MetaWatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[19]
+	mi := &file_meta_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1565,7 +1666,7 @@ func (x *MetaWatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaWatchRequest.ProtoReflect.Descriptor instead.
 func (*MetaWatchRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{19}
+	return file_meta_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *MetaWatchRequest) GetHeader() *Header {
@@ -1594,7 +1695,7 @@ type MetaWatchReply struct {
 
 func (x *MetaWatchReply) Reset() {
 	*x = MetaWatchReply{}
-	mi := &file_meta_service_proto_msgTypes[20]
+	mi := &file_meta_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1606,7 +1707,7 @@ func (x *MetaWatchReply) String() string {
 func (*MetaWatchReply) ProtoMessage() {}
 
 func (x *MetaWatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[20]
+	mi := &file_meta_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1619,7 +1720,7 @@ func (x *MetaWatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaWatchReply.ProtoReflect.Descriptor instead.
 func (*MetaWatchReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{20}
+	return file_meta_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *MetaWatchReply) GetReset_() bool {
@@ -1656,7 +1757,7 @@ type MetaStatusRequest struct {
 
 func (x *MetaStatusRequest) Reset() {
 	*x = MetaStatusRequest{}
-	mi := &file_meta_service_proto_msgTypes[21]
+	mi := &file_meta_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1668,7 +1769,7 @@ func (x *MetaStatusRequest) String() string {
 func (*MetaStatusRequest) ProtoMessage() {}
 
 func (x *MetaStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[21]
+	mi := &file_meta_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1681,7 +1782,7 @@ func (x *MetaStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaStatusRequest.ProtoReflect.Descriptor instead.
 func (*MetaStatusRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{21}
+	return file_meta_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MetaStatusRequest) GetHeader() *Header {
@@ -1717,7 +1818,7 @@ type MetaStatusReply struct {
 
 func (x *MetaStatusReply) Reset() {
 	*x = MetaStatusReply{}
-	mi := &file_meta_service_proto_msgTypes[22]
+	mi := &file_meta_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1729,7 +1830,7 @@ func (x *MetaStatusReply) String() string {
 func (*MetaStatusReply) ProtoMessage() {}
 
 func (x *MetaStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[22]
+	mi := &file_meta_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1742,7 +1843,7 @@ func (x *MetaStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaStatusReply.ProtoReflect.Descriptor instead.
 func (*MetaStatusReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{22}
+	return file_meta_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *MetaStatusReply) GetCluster() string {
@@ -1778,13 +1879,14 @@ type MetaMintTokenRequest struct {
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Hash          []byte                 `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"` // SHA-256 of the secret
 	TtlMs         int64                  `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"` // how many nodes it admits; 0: one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetaMintTokenRequest) Reset() {
 	*x = MetaMintTokenRequest{}
-	mi := &file_meta_service_proto_msgTypes[23]
+	mi := &file_meta_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1796,7 +1898,7 @@ func (x *MetaMintTokenRequest) String() string {
 func (*MetaMintTokenRequest) ProtoMessage() {}
 
 func (x *MetaMintTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[23]
+	mi := &file_meta_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1809,7 +1911,7 @@ func (x *MetaMintTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMintTokenRequest.ProtoReflect.Descriptor instead.
 func (*MetaMintTokenRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{23}
+	return file_meta_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *MetaMintTokenRequest) GetHeader() *Header {
@@ -1833,17 +1935,25 @@ func (x *MetaMintTokenRequest) GetTtlMs() int64 {
 	return 0
 }
 
+func (x *MetaMintTokenRequest) GetUses() uint32 {
+	if x != nil {
+		return x.Uses
+	}
+	return 0
+}
+
 type MetaMintTokenReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ExpiresMs     int64                  `protobuf:"varint,1,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
 	CaCertificate []byte                 `protobuf:"bytes,2,opt,name=ca_certificate,json=caCertificate,proto3" json:"ca_certificate,omitempty"`
+	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"` // as in the request; 0 from a leader that does not know the field
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetaMintTokenReply) Reset() {
 	*x = MetaMintTokenReply{}
-	mi := &file_meta_service_proto_msgTypes[24]
+	mi := &file_meta_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1855,7 +1965,7 @@ func (x *MetaMintTokenReply) String() string {
 func (*MetaMintTokenReply) ProtoMessage() {}
 
 func (x *MetaMintTokenReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[24]
+	mi := &file_meta_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1868,7 +1978,7 @@ func (x *MetaMintTokenReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMintTokenReply.ProtoReflect.Descriptor instead.
 func (*MetaMintTokenReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{24}
+	return file_meta_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MetaMintTokenReply) GetExpiresMs() int64 {
@@ -1885,6 +1995,13 @@ func (x *MetaMintTokenReply) GetCaCertificate() []byte {
 	return nil
 }
 
+func (x *MetaMintTokenReply) GetUses() uint32 {
+	if x != nil {
+		return x.Uses
+	}
+	return 0
+}
+
 type MetaAdmitRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1893,13 +2010,14 @@ type MetaAdmitRequest struct {
 	Name          string                 `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
 	Address       string                 `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`
 	Version       string                 `protobuf:"bytes,6,opt,name=version,proto3" json:"version,omitempty"`
+	CallBack      bool                   `protobuf:"varint,30,opt,name=call_back,json=callBack,proto3" json:"call_back,omitempty"` // see JoinRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetaAdmitRequest) Reset() {
 	*x = MetaAdmitRequest{}
-	mi := &file_meta_service_proto_msgTypes[25]
+	mi := &file_meta_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1911,7 +2029,7 @@ func (x *MetaAdmitRequest) String() string {
 func (*MetaAdmitRequest) ProtoMessage() {}
 
 func (x *MetaAdmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[25]
+	mi := &file_meta_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1924,7 +2042,7 @@ func (x *MetaAdmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAdmitRequest.ProtoReflect.Descriptor instead.
 func (*MetaAdmitRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{25}
+	return file_meta_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MetaAdmitRequest) GetHeader() *Header {
@@ -1969,6 +2087,13 @@ func (x *MetaAdmitRequest) GetVersion() string {
 	return ""
 }
 
+func (x *MetaAdmitRequest) GetCallBack() bool {
+	if x != nil {
+		return x.CallBack
+	}
+	return false
+}
+
 type MetaAdmitReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Cluster       string                 `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
@@ -1983,7 +2108,7 @@ type MetaAdmitReply struct {
 
 func (x *MetaAdmitReply) Reset() {
 	*x = MetaAdmitReply{}
-	mi := &file_meta_service_proto_msgTypes[26]
+	mi := &file_meta_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1995,7 +2120,7 @@ func (x *MetaAdmitReply) String() string {
 func (*MetaAdmitReply) ProtoMessage() {}
 
 func (x *MetaAdmitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[26]
+	mi := &file_meta_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2008,7 +2133,7 @@ func (x *MetaAdmitReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAdmitReply.ProtoReflect.Descriptor instead.
 func (*MetaAdmitReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{26}
+	return file_meta_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *MetaAdmitReply) GetCluster() string {
@@ -2066,7 +2191,7 @@ type MetaSetNodeRequest struct {
 
 func (x *MetaSetNodeRequest) Reset() {
 	*x = MetaSetNodeRequest{}
-	mi := &file_meta_service_proto_msgTypes[27]
+	mi := &file_meta_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2078,7 +2203,7 @@ func (x *MetaSetNodeRequest) String() string {
 func (*MetaSetNodeRequest) ProtoMessage() {}
 
 func (x *MetaSetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[27]
+	mi := &file_meta_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2091,7 +2216,7 @@ func (x *MetaSetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSetNodeRequest.ProtoReflect.Descriptor instead.
 func (*MetaSetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{27}
+	return file_meta_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *MetaSetNodeRequest) GetHeader() *Header {
@@ -2138,7 +2263,7 @@ type MetaSetNodeReply struct {
 
 func (x *MetaSetNodeReply) Reset() {
 	*x = MetaSetNodeReply{}
-	mi := &file_meta_service_proto_msgTypes[28]
+	mi := &file_meta_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2150,7 +2275,7 @@ func (x *MetaSetNodeReply) String() string {
 func (*MetaSetNodeReply) ProtoMessage() {}
 
 func (x *MetaSetNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[28]
+	mi := &file_meta_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2163,7 +2288,7 @@ func (x *MetaSetNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSetNodeReply.ProtoReflect.Descriptor instead.
 func (*MetaSetNodeReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{28}
+	return file_meta_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *MetaSetNodeReply) GetNode() *MetaMapNode {
@@ -2183,7 +2308,7 @@ type MetaRemoveNodeRequest struct {
 
 func (x *MetaRemoveNodeRequest) Reset() {
 	*x = MetaRemoveNodeRequest{}
-	mi := &file_meta_service_proto_msgTypes[29]
+	mi := &file_meta_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2195,7 +2320,7 @@ func (x *MetaRemoveNodeRequest) String() string {
 func (*MetaRemoveNodeRequest) ProtoMessage() {}
 
 func (x *MetaRemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[29]
+	mi := &file_meta_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2208,7 +2333,7 @@ func (x *MetaRemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*MetaRemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{29}
+	return file_meta_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *MetaRemoveNodeRequest) GetHeader() *Header {
@@ -2234,7 +2359,7 @@ type MetaRemoveNodeReply struct {
 
 func (x *MetaRemoveNodeReply) Reset() {
 	*x = MetaRemoveNodeReply{}
-	mi := &file_meta_service_proto_msgTypes[30]
+	mi := &file_meta_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2246,7 +2371,7 @@ func (x *MetaRemoveNodeReply) String() string {
 func (*MetaRemoveNodeReply) ProtoMessage() {}
 
 func (x *MetaRemoveNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[30]
+	mi := &file_meta_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2259,7 +2384,7 @@ func (x *MetaRemoveNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRemoveNodeReply.ProtoReflect.Descriptor instead.
 func (*MetaRemoveNodeReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{30}
+	return file_meta_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *MetaRemoveNodeReply) GetNode() *MetaMapNode {
@@ -2284,7 +2409,7 @@ type MetaMoveGroupRequest struct {
 
 func (x *MetaMoveGroupRequest) Reset() {
 	*x = MetaMoveGroupRequest{}
-	mi := &file_meta_service_proto_msgTypes[31]
+	mi := &file_meta_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2296,7 +2421,7 @@ func (x *MetaMoveGroupRequest) String() string {
 func (*MetaMoveGroupRequest) ProtoMessage() {}
 
 func (x *MetaMoveGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[31]
+	mi := &file_meta_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2309,7 +2434,7 @@ func (x *MetaMoveGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMoveGroupRequest.ProtoReflect.Descriptor instead.
 func (*MetaMoveGroupRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{31}
+	return file_meta_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *MetaMoveGroupRequest) GetHeader() *Header {
@@ -2369,7 +2494,7 @@ type MetaMoveGroupReply struct {
 
 func (x *MetaMoveGroupReply) Reset() {
 	*x = MetaMoveGroupReply{}
-	mi := &file_meta_service_proto_msgTypes[32]
+	mi := &file_meta_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2381,7 +2506,7 @@ func (x *MetaMoveGroupReply) String() string {
 func (*MetaMoveGroupReply) ProtoMessage() {}
 
 func (x *MetaMoveGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[32]
+	mi := &file_meta_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2394,7 +2519,7 @@ func (x *MetaMoveGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMoveGroupReply.ProtoReflect.Descriptor instead.
 func (*MetaMoveGroupReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{32}
+	return file_meta_service_proto_rawDescGZIP(), []int{33}
 }
 
 type MetaGroupStartedRequest struct {
@@ -2407,7 +2532,7 @@ type MetaGroupStartedRequest struct {
 
 func (x *MetaGroupStartedRequest) Reset() {
 	*x = MetaGroupStartedRequest{}
-	mi := &file_meta_service_proto_msgTypes[33]
+	mi := &file_meta_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2419,7 +2544,7 @@ func (x *MetaGroupStartedRequest) String() string {
 func (*MetaGroupStartedRequest) ProtoMessage() {}
 
 func (x *MetaGroupStartedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[33]
+	mi := &file_meta_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2432,7 +2557,7 @@ func (x *MetaGroupStartedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroupStartedRequest.ProtoReflect.Descriptor instead.
 func (*MetaGroupStartedRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{33}
+	return file_meta_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MetaGroupStartedRequest) GetHeader() *Header {
@@ -2457,7 +2582,7 @@ type MetaGroupStartedReply struct {
 
 func (x *MetaGroupStartedReply) Reset() {
 	*x = MetaGroupStartedReply{}
-	mi := &file_meta_service_proto_msgTypes[34]
+	mi := &file_meta_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2469,7 +2594,7 @@ func (x *MetaGroupStartedReply) String() string {
 func (*MetaGroupStartedReply) ProtoMessage() {}
 
 func (x *MetaGroupStartedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[34]
+	mi := &file_meta_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2482,7 +2607,7 @@ func (x *MetaGroupStartedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroupStartedReply.ProtoReflect.Descriptor instead.
 func (*MetaGroupStartedReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{34}
+	return file_meta_service_proto_rawDescGZIP(), []int{35}
 }
 
 type MetaDescriptor struct {
@@ -2502,7 +2627,7 @@ type MetaDescriptor struct {
 
 func (x *MetaDescriptor) Reset() {
 	*x = MetaDescriptor{}
-	mi := &file_meta_service_proto_msgTypes[35]
+	mi := &file_meta_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2514,7 +2639,7 @@ func (x *MetaDescriptor) String() string {
 func (*MetaDescriptor) ProtoMessage() {}
 
 func (x *MetaDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[35]
+	mi := &file_meta_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2527,7 +2652,7 @@ func (x *MetaDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDescriptor.ProtoReflect.Descriptor instead.
 func (*MetaDescriptor) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{35}
+	return file_meta_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MetaDescriptor) GetKind() string {
@@ -2605,7 +2730,7 @@ type MetaCreateDescriptorRequest struct {
 
 func (x *MetaCreateDescriptorRequest) Reset() {
 	*x = MetaCreateDescriptorRequest{}
-	mi := &file_meta_service_proto_msgTypes[36]
+	mi := &file_meta_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2617,7 +2742,7 @@ func (x *MetaCreateDescriptorRequest) String() string {
 func (*MetaCreateDescriptorRequest) ProtoMessage() {}
 
 func (x *MetaCreateDescriptorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[36]
+	mi := &file_meta_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2630,7 +2755,7 @@ func (x *MetaCreateDescriptorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaCreateDescriptorRequest.ProtoReflect.Descriptor instead.
 func (*MetaCreateDescriptorRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{36}
+	return file_meta_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *MetaCreateDescriptorRequest) GetHeader() *Header {
@@ -2672,7 +2797,7 @@ type MetaDescriptorRequest struct {
 
 func (x *MetaDescriptorRequest) Reset() {
 	*x = MetaDescriptorRequest{}
-	mi := &file_meta_service_proto_msgTypes[37]
+	mi := &file_meta_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2684,7 +2809,7 @@ func (x *MetaDescriptorRequest) String() string {
 func (*MetaDescriptorRequest) ProtoMessage() {}
 
 func (x *MetaDescriptorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[37]
+	mi := &file_meta_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2697,7 +2822,7 @@ func (x *MetaDescriptorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDescriptorRequest.ProtoReflect.Descriptor instead.
 func (*MetaDescriptorRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{37}
+	return file_meta_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MetaDescriptorRequest) GetHeader() *Header {
@@ -2730,7 +2855,7 @@ type MetaDescriptorReply struct {
 
 func (x *MetaDescriptorReply) Reset() {
 	*x = MetaDescriptorReply{}
-	mi := &file_meta_service_proto_msgTypes[38]
+	mi := &file_meta_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2742,7 +2867,7 @@ func (x *MetaDescriptorReply) String() string {
 func (*MetaDescriptorReply) ProtoMessage() {}
 
 func (x *MetaDescriptorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[38]
+	mi := &file_meta_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2755,7 +2880,7 @@ func (x *MetaDescriptorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDescriptorReply.ProtoReflect.Descriptor instead.
 func (*MetaDescriptorReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{38}
+	return file_meta_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *MetaDescriptorReply) GetDescriptor_() *MetaDescriptor {
@@ -2777,7 +2902,7 @@ type MetaListDescriptorsRequest struct {
 
 func (x *MetaListDescriptorsRequest) Reset() {
 	*x = MetaListDescriptorsRequest{}
-	mi := &file_meta_service_proto_msgTypes[39]
+	mi := &file_meta_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2789,7 +2914,7 @@ func (x *MetaListDescriptorsRequest) String() string {
 func (*MetaListDescriptorsRequest) ProtoMessage() {}
 
 func (x *MetaListDescriptorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[39]
+	mi := &file_meta_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2802,7 +2927,7 @@ func (x *MetaListDescriptorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaListDescriptorsRequest.ProtoReflect.Descriptor instead.
 func (*MetaListDescriptorsRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{39}
+	return file_meta_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MetaListDescriptorsRequest) GetHeader() *Header {
@@ -2842,7 +2967,7 @@ type MetaListDescriptorsReply struct {
 
 func (x *MetaListDescriptorsReply) Reset() {
 	*x = MetaListDescriptorsReply{}
-	mi := &file_meta_service_proto_msgTypes[40]
+	mi := &file_meta_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2854,7 +2979,7 @@ func (x *MetaListDescriptorsReply) String() string {
 func (*MetaListDescriptorsReply) ProtoMessage() {}
 
 func (x *MetaListDescriptorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[40]
+	mi := &file_meta_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2867,7 +2992,7 @@ func (x *MetaListDescriptorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaListDescriptorsReply.ProtoReflect.Descriptor instead.
 func (*MetaListDescriptorsReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{40}
+	return file_meta_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MetaListDescriptorsReply) GetDescriptors() []*MetaDescriptor {
@@ -2892,7 +3017,7 @@ type MetaSetPermRequest struct {
 
 func (x *MetaSetPermRequest) Reset() {
 	*x = MetaSetPermRequest{}
-	mi := &file_meta_service_proto_msgTypes[41]
+	mi := &file_meta_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2904,7 +3029,7 @@ func (x *MetaSetPermRequest) String() string {
 func (*MetaSetPermRequest) ProtoMessage() {}
 
 func (x *MetaSetPermRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[41]
+	mi := &file_meta_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2917,7 +3042,7 @@ func (x *MetaSetPermRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSetPermRequest.ProtoReflect.Descriptor instead.
 func (*MetaSetPermRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{41}
+	return file_meta_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *MetaSetPermRequest) GetHeader() *Header {
@@ -2973,7 +3098,7 @@ type MetaDropRequest struct {
 
 func (x *MetaDropRequest) Reset() {
 	*x = MetaDropRequest{}
-	mi := &file_meta_service_proto_msgTypes[42]
+	mi := &file_meta_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2985,7 +3110,7 @@ func (x *MetaDropRequest) String() string {
 func (*MetaDropRequest) ProtoMessage() {}
 
 func (x *MetaDropRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[42]
+	mi := &file_meta_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2998,7 +3123,7 @@ func (x *MetaDropRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDropRequest.ProtoReflect.Descriptor instead.
 func (*MetaDropRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{42}
+	return file_meta_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *MetaDropRequest) GetHeader() *Header {
@@ -3030,7 +3155,7 @@ type MetaDropReply struct {
 
 func (x *MetaDropReply) Reset() {
 	*x = MetaDropReply{}
-	mi := &file_meta_service_proto_msgTypes[43]
+	mi := &file_meta_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3042,7 +3167,7 @@ func (x *MetaDropReply) String() string {
 func (*MetaDropReply) ProtoMessage() {}
 
 func (x *MetaDropReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[43]
+	mi := &file_meta_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3055,7 +3180,7 @@ func (x *MetaDropReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDropReply.ProtoReflect.Descriptor instead.
 func (*MetaDropReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{43}
+	return file_meta_service_proto_rawDescGZIP(), []int{44}
 }
 
 type MetaGroupsRequest struct {
@@ -3068,7 +3193,7 @@ type MetaGroupsRequest struct {
 
 func (x *MetaGroupsRequest) Reset() {
 	*x = MetaGroupsRequest{}
-	mi := &file_meta_service_proto_msgTypes[44]
+	mi := &file_meta_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3080,7 +3205,7 @@ func (x *MetaGroupsRequest) String() string {
 func (*MetaGroupsRequest) ProtoMessage() {}
 
 func (x *MetaGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[44]
+	mi := &file_meta_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3093,7 +3218,7 @@ func (x *MetaGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroupsRequest.ProtoReflect.Descriptor instead.
 func (*MetaGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{44}
+	return file_meta_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *MetaGroupsRequest) GetHeader() *Header {
@@ -3121,7 +3246,7 @@ type MetaGroupsReply struct {
 
 func (x *MetaGroupsReply) Reset() {
 	*x = MetaGroupsReply{}
-	mi := &file_meta_service_proto_msgTypes[45]
+	mi := &file_meta_service_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3133,7 +3258,7 @@ func (x *MetaGroupsReply) String() string {
 func (*MetaGroupsReply) ProtoMessage() {}
 
 func (x *MetaGroupsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_service_proto_msgTypes[45]
+	mi := &file_meta_service_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3146,7 +3271,7 @@ func (x *MetaGroupsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroupsReply.ProtoReflect.Descriptor instead.
 func (*MetaGroupsReply) Descriptor() ([]byte, []int) {
-	return file_meta_service_proto_rawDescGZIP(), []int{45}
+	return file_meta_service_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *MetaGroupsReply) GetGroups() []uint64 {
@@ -3174,12 +3299,16 @@ var File_meta_service_proto protoreflect.FileDescriptor
 
 const file_meta_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12meta_service.proto\x12\x05dc.v1\x1a\vadmin.proto\x1a\x0egreeting.proto\x1a\trpc.proto\"\x97\x01\n" +
+	"\x12meta_service.proto\x12\x05dc.v1\x1a\vadmin.proto\x1a\n" +
+	"cert.proto\x1a\x0egreeting.proto\x1a\trpc.proto\x1a\rupgrade.proto\"\xbe\x01\n" +
 	"\fClockRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1f\n" +
 	"\x04mark\x18\x02 \x01(\v2\v.dc.v1.MarkR\x04mark\x12\x1a\n" +
 	"\bstopping\x18\x03 \x01(\bR\bstopping\x12#\n" +
-	"\rconfirm_group\x18\x04 \x01(\x04R\fconfirmGroup\"\xe5\x01\n" +
+	"\rconfirm_group\x18\x04 \x01(\x04R\fconfirmGroup\x12%\n" +
+	"\x06locate\x18\x1e \x01(\v2\r.dc.v1.LocateR\x06locate\"\x1e\n" +
+	"\x06Locate\x12\x14\n" +
+	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\xe3\x02\n" +
 	"\n" +
 	"ClockReply\x12\x17\n" +
 	"\aunix_ms\x18\x01 \x01(\x03R\x06unixMs\x12\x1d\n" +
@@ -3191,13 +3320,18 @@ const file_meta_service_proto_rawDesc = "" +
 	"rechecking\x12\x1f\n" +
 	"\x04mark\x18\x05 \x01(\v2\v.dc.v1.MarkR\x04mark\x12\x18\n" +
 	"\anotices\x18\x06 \x03(\tR\anotices\x12\x1c\n" +
-	"\tconfirmed\x18\a \x01(\bR\tconfirmed\"\x7f\n" +
+	"\tconfirmed\x18\a \x01(\bR\tconfirmed\x12>\n" +
+	"\taddresses\x18\x1e \x03(\v2 .dc.v1.ClockReply.AddressesEntryR\taddresses\x1a<\n" +
+	"\x0eAddressesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9c\x01\n" +
 	"\vJoinRequest\x12\x16\n" +
 	"\x06secret\x18\x01 \x01(\fR\x06secret\x12\x10\n" +
 	"\x03csr\x18\x02 \x01(\fR\x03csr\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x04 \x01(\tR\aaddress\x12\x18\n" +
-	"\aversion\x18\x05 \x01(\tR\aversion\"\xb8\x01\n" +
+	"\aversion\x18\x05 \x01(\tR\aversion\x12\x1b\n" +
+	"\tcall_back\x18\x1e \x01(\bR\bcallBack\"\xb8\x01\n" +
 	"\tJoinReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x12\n" +
@@ -3208,7 +3342,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\aMetaMap\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12(\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x12.dc.v1.MetaMapNodeR\x05nodes\x12+\n" +
-	"\x06groups\x18\x03 \x03(\v2\x13.dc.v1.MetaMapGroupR\x06groups\"\xa5\x02\n" +
+	"\x06groups\x18\x03 \x03(\v2\x13.dc.v1.MetaMapGroupR\x06groups\"\xc0\x02\n" +
 	"\vMetaMapNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -3217,10 +3351,11 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x05drain\x18\x05 \x01(\bR\x05drain\x126\n" +
 	"\x06labels\x18\x06 \x03(\v2\x1e.dc.v1.MetaMapNode.LabelsEntryR\x06labels\x12\x18\n" +
 	"\aversion\x18\a \x01(\tR\aversion\x12\x1b\n" +
-	"\tjoined_ms\x18\b \x01(\x03R\bjoinedMs\x1a9\n" +
+	"\tjoined_ms\x18\b \x01(\x03R\bjoinedMs\x12\x19\n" +
+	"\bkey_hash\x18( \x01(\fR\akeyHash\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa8\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc0\x01\n" +
 	"\fMetaMapGroup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -3228,7 +3363,8 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x05nodes\x18\x04 \x03(\x04R\x05nodes\x12\x1c\n" +
 	"\tbootstrap\x18\x05 \x01(\x04R\tbootstrap\x12\x12\n" +
 	"\x04want\x18\x06 \x01(\rR\x04want\x12\x18\n" +
-	"\aversion\x18\a \x01(\x04R\aversion\"\xf8\x01\n" +
+	"\aversion\x18\a \x01(\x04R\aversion\x12\x16\n" +
+	"\x06format\x18\x14 \x01(\tR\x06format\"\xf8\x01\n" +
 	"\x13MetaRegisterRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +
@@ -3239,7 +3375,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"-\n" +
 	"\x11MetaRegisterReply\x12\x18\n" +
-	"\acluster\x18\x01 \x01(\tR\acluster\"\x87\x04\n" +
+	"\acluster\x18\x01 \x01(\tR\acluster\"\xbc\x04\n" +
 	"\x14MetaHeartbeatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -3258,7 +3394,8 @@ const file_meta_service_proto_rawDesc = "" +
 	"\tuptime_ms\x18\f \x01(\x03R\buptimeMs\x12\x18\n" +
 	"\anotices\x18\r \x03(\tR\anotices\x12&\n" +
 	"\x05store\x18\x14 \x01(\v2\x10.dc.v1.MetaStoreR\x05store\x12)\n" +
-	"\x06cursor\x18\x15 \x01(\v2\x11.dc.v1.MetaCursorR\x06cursor\"a\n" +
+	"\x06cursor\x18\x15 \x01(\v2\x11.dc.v1.MetaCursorR\x06cursor\x123\n" +
+	"\vcertificate\x18( \x01(\v2\x11.dc.v1.CertReportR\vcertificate\"a\n" +
 	"\tMetaStore\x12\x1d\n" +
 	"\n" +
 	"used_bytes\x18\x01 \x01(\x03R\tusedBytes\x12\x1d\n" +
@@ -3304,7 +3441,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\n" +
 	"MetaMember\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x14\n" +
-	"\x05voter\x18\x02 \x01(\bR\x05voter\"\xb2\x02\n" +
+	"\x05voter\x18\x02 \x01(\bR\x05voter\"\xdb\x02\n" +
 	"\x12MetaHeartbeatReply\x12\x1f\n" +
 	"\vmap_version\x18\x01 \x01(\x04R\n" +
 	"mapVersion\x12\x18\n" +
@@ -3317,7 +3454,8 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x04drop\x18\x04 \x03(\x04R\x04drop\x12)\n" +
 	"\x06cursor\x18\x14 \x01(\v2\x11.dc.v1.MetaCursorR\x06cursor\x12\x18\n" +
 	"\apartial\x18\x15 \x01(\bR\apartial\x12#\n" +
-	"\rchanged_nodes\x18\x16 \x03(\x04R\fchangedNodes\"0\n" +
+	"\rchanged_nodes\x18\x16 \x03(\x04R\fchangedNodes\x12'\n" +
+	"\x0fauthority_epoch\x18( \x01(\x04R\x0eauthorityEpoch\"0\n" +
 	"\bMetaMove\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x04R\x02to\"^\n" +
@@ -3339,22 +3477,25 @@ const file_meta_service_proto_rawDesc = "" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12&\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x10.dc.v1.AdminNodeR\x05nodes\x12)\n" +
 	"\x06groups\x18\x03 \x03(\v2\x11.dc.v1.AdminGroupR\x06groups\x12&\n" +
-	"\x05links\x18\x04 \x03(\v2\x10.dc.v1.AdminLinkR\x05links\"h\n" +
+	"\x05links\x18\x04 \x03(\v2\x10.dc.v1.AdminLinkR\x05links\"|\n" +
 	"\x14MetaMintTokenRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x15\n" +
-	"\x06ttl_ms\x18\x03 \x01(\x03R\x05ttlMs\"Z\n" +
+	"\x06ttl_ms\x18\x03 \x01(\x03R\x05ttlMs\x12\x12\n" +
+	"\x04uses\x18\x1e \x01(\rR\x04uses\"n\n" +
 	"\x12MetaMintTokenReply\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\x01 \x01(\x03R\texpiresMs\x12%\n" +
-	"\x0eca_certificate\x18\x02 \x01(\fR\rcaCertificate\"\xa7\x01\n" +
+	"\x0eca_certificate\x18\x02 \x01(\fR\rcaCertificate\x12\x12\n" +
+	"\x04uses\x18\x1e \x01(\rR\x04uses\"\xc4\x01\n" +
 	"\x10MetaAdmitRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x10\n" +
 	"\x03csr\x18\x03 \x01(\fR\x03csr\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x05 \x01(\tR\aaddress\x12\x18\n" +
-	"\aversion\x18\x06 \x01(\tR\aversion\"\xbd\x01\n" +
+	"\aversion\x18\x06 \x01(\tR\aversion\x12\x1b\n" +
+	"\tcall_back\x18\x1e \x01(\bR\bcallBack\"\xbd\x01\n" +
 	"\x0eMetaAdmitReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x12\n" +
@@ -3446,8 +3587,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x0fMetaGroupsReply\x12\x16\n" +
 	"\x06groups\x18\x01 \x03(\x04R\x06groups\x12\x16\n" +
 	"\x06coming\x18\x02 \x01(\bR\x06coming\x12\x14\n" +
-	"\x05nodes\x18\x03 \x01(\rR\x05nodes2\xdb\n" +
-	"\n" +
+	"\x05nodes\x18\x03 \x01(\rR\x05nodes2\xd0\v\n" +
 	"\x04Meta\x12@\n" +
 	"\bRegister\x12\x1a.dc.v1.MetaRegisterRequest\x1a\x18.dc.v1.MetaRegisterReply\x12C\n" +
 	"\tHeartbeat\x12\x1b.dc.v1.MetaHeartbeatRequest\x1a\x19.dc.v1.MetaHeartbeatReply\x129\n" +
@@ -3471,7 +3611,9 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x0fListDescriptors\x12!.dc.v1.MetaListDescriptorsRequest\x1a\x1f.dc.v1.MetaListDescriptorsReply\x12@\n" +
 	"\aSetPerm\x12\x19.dc.v1.MetaSetPermRequest\x1a\x1a.dc.v1.MetaDescriptorReply\x12<\n" +
 	"\fMarkDropping\x12\x16.dc.v1.MetaDropRequest\x1a\x14.dc.v1.MetaDropReply\x12@\n" +
-	"\x10RemoveDescriptor\x12\x16.dc.v1.MetaDropRequest\x1a\x14.dc.v1.MetaDropReply27\n" +
+	"\x10RemoveDescriptor\x12\x16.dc.v1.MetaDropRequest\x1a\x14.dc.v1.MetaDropReply\x128\n" +
+	"\bFinalize\x12\x16.dc.v1.FinalizeRequest\x1a\x14.dc.v1.FinalizeReply\x129\n" +
+	"\tFinalized\x12\x16.dc.v1.FinalizeRequest\x1a\x14.dc.v1.FinalizeReply27\n" +
 	"\x05Clock\x12.\n" +
 	"\x04Wall\x12\x13.dc.v1.ClockRequest\x1a\x11.dc.v1.ClockReply24\n" +
 	"\x04Join\x12,\n" +
@@ -3489,162 +3631,174 @@ func file_meta_service_proto_rawDescGZIP() []byte {
 	return file_meta_service_proto_rawDescData
 }
 
-var file_meta_service_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
+var file_meta_service_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_meta_service_proto_goTypes = []any{
 	(*ClockRequest)(nil),                // 0: dc.v1.ClockRequest
-	(*ClockReply)(nil),                  // 1: dc.v1.ClockReply
-	(*JoinRequest)(nil),                 // 2: dc.v1.JoinRequest
-	(*JoinReply)(nil),                   // 3: dc.v1.JoinReply
-	(*MetaMap)(nil),                     // 4: dc.v1.MetaMap
-	(*MetaMapNode)(nil),                 // 5: dc.v1.MetaMapNode
-	(*MetaMapGroup)(nil),                // 6: dc.v1.MetaMapGroup
-	(*MetaRegisterRequest)(nil),         // 7: dc.v1.MetaRegisterRequest
-	(*MetaRegisterReply)(nil),           // 8: dc.v1.MetaRegisterReply
-	(*MetaHeartbeatRequest)(nil),        // 9: dc.v1.MetaHeartbeatRequest
-	(*MetaStore)(nil),                   // 10: dc.v1.MetaStore
-	(*MetaCursor)(nil),                  // 11: dc.v1.MetaCursor
-	(*MetaNodeChangesRequest)(nil),      // 12: dc.v1.MetaNodeChangesRequest
-	(*MetaNodeChangesReply)(nil),        // 13: dc.v1.MetaNodeChangesReply
-	(*MetaNodeState)(nil),               // 14: dc.v1.MetaNodeState
-	(*MetaReplicaState)(nil),            // 15: dc.v1.MetaReplicaState
-	(*MetaMember)(nil),                  // 16: dc.v1.MetaMember
-	(*MetaHeartbeatReply)(nil),          // 17: dc.v1.MetaHeartbeatReply
-	(*MetaMove)(nil),                    // 18: dc.v1.MetaMove
-	(*MetaWatchRequest)(nil),            // 19: dc.v1.MetaWatchRequest
-	(*MetaWatchReply)(nil),              // 20: dc.v1.MetaWatchReply
-	(*MetaStatusRequest)(nil),           // 21: dc.v1.MetaStatusRequest
-	(*MetaStatusReply)(nil),             // 22: dc.v1.MetaStatusReply
-	(*MetaMintTokenRequest)(nil),        // 23: dc.v1.MetaMintTokenRequest
-	(*MetaMintTokenReply)(nil),          // 24: dc.v1.MetaMintTokenReply
-	(*MetaAdmitRequest)(nil),            // 25: dc.v1.MetaAdmitRequest
-	(*MetaAdmitReply)(nil),              // 26: dc.v1.MetaAdmitReply
-	(*MetaSetNodeRequest)(nil),          // 27: dc.v1.MetaSetNodeRequest
-	(*MetaSetNodeReply)(nil),            // 28: dc.v1.MetaSetNodeReply
-	(*MetaRemoveNodeRequest)(nil),       // 29: dc.v1.MetaRemoveNodeRequest
-	(*MetaRemoveNodeReply)(nil),         // 30: dc.v1.MetaRemoveNodeReply
-	(*MetaMoveGroupRequest)(nil),        // 31: dc.v1.MetaMoveGroupRequest
-	(*MetaMoveGroupReply)(nil),          // 32: dc.v1.MetaMoveGroupReply
-	(*MetaGroupStartedRequest)(nil),     // 33: dc.v1.MetaGroupStartedRequest
-	(*MetaGroupStartedReply)(nil),       // 34: dc.v1.MetaGroupStartedReply
-	(*MetaDescriptor)(nil),              // 35: dc.v1.MetaDescriptor
-	(*MetaCreateDescriptorRequest)(nil), // 36: dc.v1.MetaCreateDescriptorRequest
-	(*MetaDescriptorRequest)(nil),       // 37: dc.v1.MetaDescriptorRequest
-	(*MetaDescriptorReply)(nil),         // 38: dc.v1.MetaDescriptorReply
-	(*MetaListDescriptorsRequest)(nil),  // 39: dc.v1.MetaListDescriptorsRequest
-	(*MetaListDescriptorsReply)(nil),    // 40: dc.v1.MetaListDescriptorsReply
-	(*MetaSetPermRequest)(nil),          // 41: dc.v1.MetaSetPermRequest
-	(*MetaDropRequest)(nil),             // 42: dc.v1.MetaDropRequest
-	(*MetaDropReply)(nil),               // 43: dc.v1.MetaDropReply
-	(*MetaGroupsRequest)(nil),           // 44: dc.v1.MetaGroupsRequest
-	(*MetaGroupsReply)(nil),             // 45: dc.v1.MetaGroupsReply
-	nil,                                 // 46: dc.v1.MetaMapNode.LabelsEntry
-	nil,                                 // 47: dc.v1.MetaRegisterRequest.SetLabelsEntry
-	nil,                                 // 48: dc.v1.MetaSetNodeRequest.SetLabelsEntry
-	(*Header)(nil),                      // 49: dc.v1.Header
-	(*Mark)(nil),                        // 50: dc.v1.Mark
-	(*AdminLink)(nil),                   // 51: dc.v1.AdminLink
-	(*Receiving)(nil),                   // 52: dc.v1.Receiving
-	(*AdminNode)(nil),                   // 53: dc.v1.AdminNode
-	(*AdminGroup)(nil),                  // 54: dc.v1.AdminGroup
+	(*Locate)(nil),                      // 1: dc.v1.Locate
+	(*ClockReply)(nil),                  // 2: dc.v1.ClockReply
+	(*JoinRequest)(nil),                 // 3: dc.v1.JoinRequest
+	(*JoinReply)(nil),                   // 4: dc.v1.JoinReply
+	(*MetaMap)(nil),                     // 5: dc.v1.MetaMap
+	(*MetaMapNode)(nil),                 // 6: dc.v1.MetaMapNode
+	(*MetaMapGroup)(nil),                // 7: dc.v1.MetaMapGroup
+	(*MetaRegisterRequest)(nil),         // 8: dc.v1.MetaRegisterRequest
+	(*MetaRegisterReply)(nil),           // 9: dc.v1.MetaRegisterReply
+	(*MetaHeartbeatRequest)(nil),        // 10: dc.v1.MetaHeartbeatRequest
+	(*MetaStore)(nil),                   // 11: dc.v1.MetaStore
+	(*MetaCursor)(nil),                  // 12: dc.v1.MetaCursor
+	(*MetaNodeChangesRequest)(nil),      // 13: dc.v1.MetaNodeChangesRequest
+	(*MetaNodeChangesReply)(nil),        // 14: dc.v1.MetaNodeChangesReply
+	(*MetaNodeState)(nil),               // 15: dc.v1.MetaNodeState
+	(*MetaReplicaState)(nil),            // 16: dc.v1.MetaReplicaState
+	(*MetaMember)(nil),                  // 17: dc.v1.MetaMember
+	(*MetaHeartbeatReply)(nil),          // 18: dc.v1.MetaHeartbeatReply
+	(*MetaMove)(nil),                    // 19: dc.v1.MetaMove
+	(*MetaWatchRequest)(nil),            // 20: dc.v1.MetaWatchRequest
+	(*MetaWatchReply)(nil),              // 21: dc.v1.MetaWatchReply
+	(*MetaStatusRequest)(nil),           // 22: dc.v1.MetaStatusRequest
+	(*MetaStatusReply)(nil),             // 23: dc.v1.MetaStatusReply
+	(*MetaMintTokenRequest)(nil),        // 24: dc.v1.MetaMintTokenRequest
+	(*MetaMintTokenReply)(nil),          // 25: dc.v1.MetaMintTokenReply
+	(*MetaAdmitRequest)(nil),            // 26: dc.v1.MetaAdmitRequest
+	(*MetaAdmitReply)(nil),              // 27: dc.v1.MetaAdmitReply
+	(*MetaSetNodeRequest)(nil),          // 28: dc.v1.MetaSetNodeRequest
+	(*MetaSetNodeReply)(nil),            // 29: dc.v1.MetaSetNodeReply
+	(*MetaRemoveNodeRequest)(nil),       // 30: dc.v1.MetaRemoveNodeRequest
+	(*MetaRemoveNodeReply)(nil),         // 31: dc.v1.MetaRemoveNodeReply
+	(*MetaMoveGroupRequest)(nil),        // 32: dc.v1.MetaMoveGroupRequest
+	(*MetaMoveGroupReply)(nil),          // 33: dc.v1.MetaMoveGroupReply
+	(*MetaGroupStartedRequest)(nil),     // 34: dc.v1.MetaGroupStartedRequest
+	(*MetaGroupStartedReply)(nil),       // 35: dc.v1.MetaGroupStartedReply
+	(*MetaDescriptor)(nil),              // 36: dc.v1.MetaDescriptor
+	(*MetaCreateDescriptorRequest)(nil), // 37: dc.v1.MetaCreateDescriptorRequest
+	(*MetaDescriptorRequest)(nil),       // 38: dc.v1.MetaDescriptorRequest
+	(*MetaDescriptorReply)(nil),         // 39: dc.v1.MetaDescriptorReply
+	(*MetaListDescriptorsRequest)(nil),  // 40: dc.v1.MetaListDescriptorsRequest
+	(*MetaListDescriptorsReply)(nil),    // 41: dc.v1.MetaListDescriptorsReply
+	(*MetaSetPermRequest)(nil),          // 42: dc.v1.MetaSetPermRequest
+	(*MetaDropRequest)(nil),             // 43: dc.v1.MetaDropRequest
+	(*MetaDropReply)(nil),               // 44: dc.v1.MetaDropReply
+	(*MetaGroupsRequest)(nil),           // 45: dc.v1.MetaGroupsRequest
+	(*MetaGroupsReply)(nil),             // 46: dc.v1.MetaGroupsReply
+	nil,                                 // 47: dc.v1.ClockReply.AddressesEntry
+	nil,                                 // 48: dc.v1.MetaMapNode.LabelsEntry
+	nil,                                 // 49: dc.v1.MetaRegisterRequest.SetLabelsEntry
+	nil,                                 // 50: dc.v1.MetaSetNodeRequest.SetLabelsEntry
+	(*Header)(nil),                      // 51: dc.v1.Header
+	(*Mark)(nil),                        // 52: dc.v1.Mark
+	(*AdminLink)(nil),                   // 53: dc.v1.AdminLink
+	(*CertReport)(nil),                  // 54: dc.v1.CertReport
+	(*Receiving)(nil),                   // 55: dc.v1.Receiving
+	(*AdminNode)(nil),                   // 56: dc.v1.AdminNode
+	(*AdminGroup)(nil),                  // 57: dc.v1.AdminGroup
+	(*FinalizeRequest)(nil),             // 58: dc.v1.FinalizeRequest
+	(*FinalizeReply)(nil),               // 59: dc.v1.FinalizeReply
 }
 var file_meta_service_proto_depIdxs = []int32{
-	49, // 0: dc.v1.ClockRequest.header:type_name -> dc.v1.Header
-	50, // 1: dc.v1.ClockRequest.mark:type_name -> dc.v1.Mark
-	51, // 2: dc.v1.ClockReply.links:type_name -> dc.v1.AdminLink
-	50, // 3: dc.v1.ClockReply.mark:type_name -> dc.v1.Mark
-	4,  // 4: dc.v1.JoinReply.map:type_name -> dc.v1.MetaMap
-	5,  // 5: dc.v1.MetaMap.nodes:type_name -> dc.v1.MetaMapNode
-	6,  // 6: dc.v1.MetaMap.groups:type_name -> dc.v1.MetaMapGroup
-	46, // 7: dc.v1.MetaMapNode.labels:type_name -> dc.v1.MetaMapNode.LabelsEntry
-	49, // 8: dc.v1.MetaRegisterRequest.header:type_name -> dc.v1.Header
-	47, // 9: dc.v1.MetaRegisterRequest.set_labels:type_name -> dc.v1.MetaRegisterRequest.SetLabelsEntry
-	49, // 10: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
-	15, // 11: dc.v1.MetaHeartbeatRequest.replicas:type_name -> dc.v1.MetaReplicaState
-	51, // 12: dc.v1.MetaHeartbeatRequest.links:type_name -> dc.v1.AdminLink
-	10, // 13: dc.v1.MetaHeartbeatRequest.store:type_name -> dc.v1.MetaStore
-	11, // 14: dc.v1.MetaHeartbeatRequest.cursor:type_name -> dc.v1.MetaCursor
-	49, // 15: dc.v1.MetaNodeChangesRequest.header:type_name -> dc.v1.Header
-	11, // 16: dc.v1.MetaNodeChangesRequest.cursor:type_name -> dc.v1.MetaCursor
-	11, // 17: dc.v1.MetaNodeChangesReply.cursor:type_name -> dc.v1.MetaCursor
-	14, // 18: dc.v1.MetaNodeChangesReply.nodes:type_name -> dc.v1.MetaNodeState
-	10, // 19: dc.v1.MetaNodeState.store:type_name -> dc.v1.MetaStore
-	16, // 20: dc.v1.MetaReplicaState.members:type_name -> dc.v1.MetaMember
-	52, // 21: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
-	18, // 22: dc.v1.MetaHeartbeatReply.moves:type_name -> dc.v1.MetaMove
-	11, // 23: dc.v1.MetaHeartbeatReply.cursor:type_name -> dc.v1.MetaCursor
-	49, // 24: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
-	4,  // 25: dc.v1.MetaWatchReply.map:type_name -> dc.v1.MetaMap
-	49, // 26: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
-	53, // 27: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
-	54, // 28: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
-	51, // 29: dc.v1.MetaStatusReply.links:type_name -> dc.v1.AdminLink
-	49, // 30: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
-	49, // 31: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
-	4,  // 32: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
-	49, // 33: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
-	48, // 34: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
-	5,  // 35: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
-	49, // 36: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
-	5,  // 37: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
-	49, // 38: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
-	49, // 39: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
-	49, // 40: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
-	49, // 41: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
-	35, // 42: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
-	49, // 43: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
-	35, // 44: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
-	49, // 45: dc.v1.MetaSetPermRequest.header:type_name -> dc.v1.Header
-	49, // 46: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
-	49, // 47: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
-	7,  // 48: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
-	9,  // 49: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
-	19, // 50: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
-	21, // 51: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
-	12, // 52: dc.v1.Meta.NodeChanges:input_type -> dc.v1.MetaNodeChangesRequest
-	23, // 53: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
-	25, // 54: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
-	27, // 55: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
-	29, // 56: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
-	31, // 57: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
-	33, // 58: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
-	44, // 59: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
-	44, // 60: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
-	44, // 61: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
-	36, // 62: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
-	37, // 63: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
-	39, // 64: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
-	41, // 65: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
-	42, // 66: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
-	42, // 67: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
-	0,  // 68: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
-	2,  // 69: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
-	8,  // 70: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
-	17, // 71: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
-	20, // 72: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
-	22, // 73: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
-	13, // 74: dc.v1.Meta.NodeChanges:output_type -> dc.v1.MetaNodeChangesReply
-	24, // 75: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
-	26, // 76: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
-	28, // 77: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
-	30, // 78: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
-	32, // 79: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
-	34, // 80: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
-	45, // 81: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
-	45, // 82: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
-	45, // 83: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
-	38, // 84: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
-	38, // 85: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
-	40, // 86: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
-	38, // 87: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
-	43, // 88: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
-	43, // 89: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
-	1,  // 90: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
-	3,  // 91: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
-	70, // [70:92] is the sub-list for method output_type
-	48, // [48:70] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	51, // 0: dc.v1.ClockRequest.header:type_name -> dc.v1.Header
+	52, // 1: dc.v1.ClockRequest.mark:type_name -> dc.v1.Mark
+	1,  // 2: dc.v1.ClockRequest.locate:type_name -> dc.v1.Locate
+	53, // 3: dc.v1.ClockReply.links:type_name -> dc.v1.AdminLink
+	52, // 4: dc.v1.ClockReply.mark:type_name -> dc.v1.Mark
+	47, // 5: dc.v1.ClockReply.addresses:type_name -> dc.v1.ClockReply.AddressesEntry
+	5,  // 6: dc.v1.JoinReply.map:type_name -> dc.v1.MetaMap
+	6,  // 7: dc.v1.MetaMap.nodes:type_name -> dc.v1.MetaMapNode
+	7,  // 8: dc.v1.MetaMap.groups:type_name -> dc.v1.MetaMapGroup
+	48, // 9: dc.v1.MetaMapNode.labels:type_name -> dc.v1.MetaMapNode.LabelsEntry
+	51, // 10: dc.v1.MetaRegisterRequest.header:type_name -> dc.v1.Header
+	49, // 11: dc.v1.MetaRegisterRequest.set_labels:type_name -> dc.v1.MetaRegisterRequest.SetLabelsEntry
+	51, // 12: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
+	16, // 13: dc.v1.MetaHeartbeatRequest.replicas:type_name -> dc.v1.MetaReplicaState
+	53, // 14: dc.v1.MetaHeartbeatRequest.links:type_name -> dc.v1.AdminLink
+	11, // 15: dc.v1.MetaHeartbeatRequest.store:type_name -> dc.v1.MetaStore
+	12, // 16: dc.v1.MetaHeartbeatRequest.cursor:type_name -> dc.v1.MetaCursor
+	54, // 17: dc.v1.MetaHeartbeatRequest.certificate:type_name -> dc.v1.CertReport
+	51, // 18: dc.v1.MetaNodeChangesRequest.header:type_name -> dc.v1.Header
+	12, // 19: dc.v1.MetaNodeChangesRequest.cursor:type_name -> dc.v1.MetaCursor
+	12, // 20: dc.v1.MetaNodeChangesReply.cursor:type_name -> dc.v1.MetaCursor
+	15, // 21: dc.v1.MetaNodeChangesReply.nodes:type_name -> dc.v1.MetaNodeState
+	11, // 22: dc.v1.MetaNodeState.store:type_name -> dc.v1.MetaStore
+	17, // 23: dc.v1.MetaReplicaState.members:type_name -> dc.v1.MetaMember
+	55, // 24: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
+	19, // 25: dc.v1.MetaHeartbeatReply.moves:type_name -> dc.v1.MetaMove
+	12, // 26: dc.v1.MetaHeartbeatReply.cursor:type_name -> dc.v1.MetaCursor
+	51, // 27: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
+	5,  // 28: dc.v1.MetaWatchReply.map:type_name -> dc.v1.MetaMap
+	51, // 29: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
+	56, // 30: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
+	57, // 31: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
+	53, // 32: dc.v1.MetaStatusReply.links:type_name -> dc.v1.AdminLink
+	51, // 33: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
+	51, // 34: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
+	5,  // 35: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
+	51, // 36: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
+	50, // 37: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
+	6,  // 38: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
+	51, // 39: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
+	6,  // 40: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
+	51, // 41: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
+	51, // 42: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
+	51, // 43: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
+	51, // 44: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
+	36, // 45: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
+	51, // 46: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
+	36, // 47: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
+	51, // 48: dc.v1.MetaSetPermRequest.header:type_name -> dc.v1.Header
+	51, // 49: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
+	51, // 50: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
+	8,  // 51: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
+	10, // 52: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
+	20, // 53: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
+	22, // 54: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
+	13, // 55: dc.v1.Meta.NodeChanges:input_type -> dc.v1.MetaNodeChangesRequest
+	24, // 56: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
+	26, // 57: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
+	28, // 58: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
+	30, // 59: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
+	32, // 60: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
+	34, // 61: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
+	45, // 62: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
+	45, // 63: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
+	45, // 64: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
+	37, // 65: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
+	38, // 66: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
+	40, // 67: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
+	42, // 68: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
+	43, // 69: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
+	43, // 70: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
+	58, // 71: dc.v1.Meta.Finalize:input_type -> dc.v1.FinalizeRequest
+	58, // 72: dc.v1.Meta.Finalized:input_type -> dc.v1.FinalizeRequest
+	0,  // 73: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
+	3,  // 74: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
+	9,  // 75: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
+	18, // 76: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
+	21, // 77: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
+	23, // 78: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
+	14, // 79: dc.v1.Meta.NodeChanges:output_type -> dc.v1.MetaNodeChangesReply
+	25, // 80: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
+	27, // 81: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
+	29, // 82: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
+	31, // 83: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
+	33, // 84: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
+	35, // 85: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
+	46, // 86: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
+	46, // 87: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
+	46, // 88: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
+	39, // 89: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
+	39, // 90: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
+	41, // 91: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
+	39, // 92: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
+	44, // 93: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
+	44, // 94: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
+	59, // 95: dc.v1.Meta.Finalize:output_type -> dc.v1.FinalizeReply
+	59, // 96: dc.v1.Meta.Finalized:output_type -> dc.v1.FinalizeReply
+	2,  // 97: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
+	4,  // 98: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
+	75, // [75:99] is the sub-list for method output_type
+	51, // [51:75] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_meta_service_proto_init() }
@@ -3653,18 +3807,20 @@ func file_meta_service_proto_init() {
 		return
 	}
 	file_admin_proto_init()
+	file_cert_proto_init()
 	file_greeting_proto_init()
 	file_rpc_proto_init()
-	file_meta_service_proto_msgTypes[20].OneofWrappers = []any{}
-	file_meta_service_proto_msgTypes[27].OneofWrappers = []any{}
-	file_meta_service_proto_msgTypes[41].OneofWrappers = []any{}
+	file_upgrade_proto_init()
+	file_meta_service_proto_msgTypes[21].OneofWrappers = []any{}
+	file_meta_service_proto_msgTypes[28].OneofWrappers = []any{}
+	file_meta_service_proto_msgTypes[42].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meta_service_proto_rawDesc), len(file_meta_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   49,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -41,6 +41,8 @@ const (
 	Meta_SetPerm_FullMethodName          = "/dc.v1.Meta/SetPerm"
 	Meta_MarkDropping_FullMethodName     = "/dc.v1.Meta/MarkDropping"
 	Meta_RemoveDescriptor_FullMethodName = "/dc.v1.Meta/RemoveDescriptor"
+	Meta_Finalize_FullMethodName         = "/dc.v1.Meta/Finalize"
+	Meta_Finalized_FullMethodName        = "/dc.v1.Meta/Finalized"
 )
 
 // MetaClient is the client API for Meta service.
@@ -80,6 +82,10 @@ type MetaClient interface {
 	SetPerm(ctx context.Context, in *MetaSetPermRequest, opts ...grpc.CallOption) (*MetaDescriptorReply, error)
 	MarkDropping(ctx context.Context, in *MetaDropRequest, opts ...grpc.CallOption) (*MetaDropReply, error)
 	RemoveDescriptor(ctx context.Context, in *MetaDropRequest, opts ...grpc.CallOption) (*MetaDropReply, error)
+	// Finalize raises the cluster's format version to that of the leader's release.
+	Finalize(ctx context.Context, in *FinalizeRequest, opts ...grpc.CallOption) (*FinalizeReply, error)
+	// Finalized waits until no Finalize is under way, and tells the format version, which is empty before 0.12.0.
+	Finalized(ctx context.Context, in *FinalizeRequest, opts ...grpc.CallOption) (*FinalizeReply, error)
 }
 
 type metaClient struct {
@@ -299,6 +305,26 @@ func (c *metaClient) RemoveDescriptor(ctx context.Context, in *MetaDropRequest, 
 	return out, nil
 }
 
+func (c *metaClient) Finalize(ctx context.Context, in *FinalizeRequest, opts ...grpc.CallOption) (*FinalizeReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FinalizeReply)
+	err := c.cc.Invoke(ctx, Meta_Finalize_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *metaClient) Finalized(ctx context.Context, in *FinalizeRequest, opts ...grpc.CallOption) (*FinalizeReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FinalizeReply)
+	err := c.cc.Invoke(ctx, Meta_Finalized_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MetaServer is the server API for Meta service.
 // All implementations must embed UnimplementedMetaServer
 // for forward compatibility.
@@ -336,6 +362,10 @@ type MetaServer interface {
 	SetPerm(context.Context, *MetaSetPermRequest) (*MetaDescriptorReply, error)
 	MarkDropping(context.Context, *MetaDropRequest) (*MetaDropReply, error)
 	RemoveDescriptor(context.Context, *MetaDropRequest) (*MetaDropReply, error)
+	// Finalize raises the cluster's format version to that of the leader's release.
+	Finalize(context.Context, *FinalizeRequest) (*FinalizeReply, error)
+	// Finalized waits until no Finalize is under way, and tells the format version, which is empty before 0.12.0.
+	Finalized(context.Context, *FinalizeRequest) (*FinalizeReply, error)
 	mustEmbedUnimplementedMetaServer()
 }
 
@@ -405,6 +435,12 @@ func (UnimplementedMetaServer) MarkDropping(context.Context, *MetaDropRequest) (
 }
 func (UnimplementedMetaServer) RemoveDescriptor(context.Context, *MetaDropRequest) (*MetaDropReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemoveDescriptor not implemented")
+}
+func (UnimplementedMetaServer) Finalize(context.Context, *FinalizeRequest) (*FinalizeReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Finalize not implemented")
+}
+func (UnimplementedMetaServer) Finalized(context.Context, *FinalizeRequest) (*FinalizeReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Finalized not implemented")
 }
 func (UnimplementedMetaServer) mustEmbedUnimplementedMetaServer() {}
 func (UnimplementedMetaServer) testEmbeddedByValue()              {}
@@ -780,6 +816,42 @@ func _Meta_RemoveDescriptor_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Meta_Finalize_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FinalizeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).Finalize(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_Finalize_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).Finalize(ctx, req.(*FinalizeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Meta_Finalized_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FinalizeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MetaServer).Finalized(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Meta_Finalized_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MetaServer).Finalized(ctx, req.(*FinalizeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Meta_ServiceDesc is the grpc.ServiceDesc for Meta service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -862,6 +934,14 @@ var Meta_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RemoveDescriptor",
 			Handler:    _Meta_RemoveDescriptor_Handler,
+		},
+		{
+			MethodName: "Finalize",
+			Handler:    _Meta_Finalize_Handler,
+		},
+		{
+			MethodName: "Finalized",
+			Handler:    _Meta_Finalized_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

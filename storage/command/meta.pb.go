@@ -23,6 +23,58 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type MetaAuthority_Phase int32
+
+const (
+	MetaAuthority_PHASE_UNSPECIFIED MetaAuthority_Phase = 0 // no rotation is under way
+	MetaAuthority_PHASE_PREPARING   MetaAuthority_Phase = 1 // nodes accept only recorded keys; the old authority still signs
+	MetaAuthority_PHASE_REISSUING   MetaAuthority_Phase = 2 // nodes accept only recorded keys; the new authority signs
+	MetaAuthority_PHASE_RETIRING    MetaAuthority_Phase = 3 // nodes accept only the new authority
+)
+
+// Enum value maps for MetaAuthority_Phase.
+var (
+	MetaAuthority_Phase_name = map[int32]string{
+		0: "PHASE_UNSPECIFIED",
+		1: "PHASE_PREPARING",
+		2: "PHASE_REISSUING",
+		3: "PHASE_RETIRING",
+	}
+	MetaAuthority_Phase_value = map[string]int32{
+		"PHASE_UNSPECIFIED": 0,
+		"PHASE_PREPARING":   1,
+		"PHASE_REISSUING":   2,
+		"PHASE_RETIRING":    3,
+	}
+)
+
+func (x MetaAuthority_Phase) Enum() *MetaAuthority_Phase {
+	p := new(MetaAuthority_Phase)
+	*p = x
+	return p
+}
+
+func (x MetaAuthority_Phase) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (MetaAuthority_Phase) Descriptor() protoreflect.EnumDescriptor {
+	return file_meta_proto_enumTypes[0].Descriptor()
+}
+
+func (MetaAuthority_Phase) Type() protoreflect.EnumType {
+	return &file_meta_proto_enumTypes[0]
+}
+
+func (x MetaAuthority_Phase) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use MetaAuthority_Phase.Descriptor instead.
+func (MetaAuthority_Phase) EnumDescriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{19, 0}
+}
+
 type MetaNode_State int32
 
 const (
@@ -56,11 +108,11 @@ func (x MetaNode_State) String() string {
 }
 
 func (MetaNode_State) Descriptor() protoreflect.EnumDescriptor {
-	return file_meta_proto_enumTypes[0].Descriptor()
+	return file_meta_proto_enumTypes[1].Descriptor()
 }
 
 func (MetaNode_State) Type() protoreflect.EnumType {
-	return &file_meta_proto_enumTypes[0]
+	return &file_meta_proto_enumTypes[1]
 }
 
 func (x MetaNode_State) Number() protoreflect.EnumNumber {
@@ -69,7 +121,7 @@ func (x MetaNode_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MetaNode_State.Descriptor instead.
 func (MetaNode_State) EnumDescriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{15, 0}
+	return file_meta_proto_rawDescGZIP(), []int{20, 0}
 }
 
 // MetaCommand is one replicated command.
@@ -78,6 +130,9 @@ type MetaCommand struct {
 	Version uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	// Types that are valid to be assigned to Op:
 	//
+	//	*MetaCommand_RecordKey
+	//	*MetaCommand_BeginRotation
+	//	*MetaCommand_AdvanceRotation
 	//	*MetaCommand_Init
 	//	*MetaCommand_MintToken
 	//	*MetaCommand_Admit
@@ -91,6 +146,7 @@ type MetaCommand struct {
 	//	*MetaCommand_RemoveDescriptor
 	//	*MetaCommand_AddGroup
 	//	*MetaCommand_SetPerm
+	//	*MetaCommand_Finalize
 	Op            isMetaCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -136,6 +192,33 @@ func (x *MetaCommand) GetVersion() uint32 {
 func (x *MetaCommand) GetOp() isMetaCommand_Op {
 	if x != nil {
 		return x.Op
+	}
+	return nil
+}
+
+func (x *MetaCommand) GetRecordKey() *MetaRecordKey {
+	if x != nil {
+		if x, ok := x.Op.(*MetaCommand_RecordKey); ok {
+			return x.RecordKey
+		}
+	}
+	return nil
+}
+
+func (x *MetaCommand) GetBeginRotation() *MetaBeginRotation {
+	if x != nil {
+		if x, ok := x.Op.(*MetaCommand_BeginRotation); ok {
+			return x.BeginRotation
+		}
+	}
+	return nil
+}
+
+func (x *MetaCommand) GetAdvanceRotation() *MetaAdvanceRotation {
+	if x != nil {
+		if x, ok := x.Op.(*MetaCommand_AdvanceRotation); ok {
+			return x.AdvanceRotation
+		}
 	}
 	return nil
 }
@@ -257,8 +340,29 @@ func (x *MetaCommand) GetSetPerm() *MetaSetPerm {
 	return nil
 }
 
+func (x *MetaCommand) GetFinalize() *MetaFinalize {
+	if x != nil {
+		if x, ok := x.Op.(*MetaCommand_Finalize); ok {
+			return x.Finalize
+		}
+	}
+	return nil
+}
+
 type isMetaCommand_Op interface {
 	isMetaCommand_Op()
+}
+
+type MetaCommand_RecordKey struct {
+	RecordKey *MetaRecordKey `protobuf:"bytes,40,opt,name=record_key,json=recordKey,proto3,oneof"` // since 0.12.0, like the next two
+}
+
+type MetaCommand_BeginRotation struct {
+	BeginRotation *MetaBeginRotation `protobuf:"bytes,41,opt,name=begin_rotation,json=beginRotation,proto3,oneof"`
+}
+
+type MetaCommand_AdvanceRotation struct {
+	AdvanceRotation *MetaAdvanceRotation `protobuf:"bytes,42,opt,name=advance_rotation,json=advanceRotation,proto3,oneof"`
 }
 
 type MetaCommand_Init struct {
@@ -313,6 +417,16 @@ type MetaCommand_SetPerm struct {
 	SetPerm *MetaSetPerm `protobuf:"bytes,14,opt,name=set_perm,json=setPerm,proto3,oneof"` // since 0.12.0
 }
 
+type MetaCommand_Finalize struct {
+	Finalize *MetaFinalize `protobuf:"bytes,30,opt,name=finalize,proto3,oneof"` // since 0.12.0
+}
+
+func (*MetaCommand_RecordKey) isMetaCommand_Op() {}
+
+func (*MetaCommand_BeginRotation) isMetaCommand_Op() {}
+
+func (*MetaCommand_AdvanceRotation) isMetaCommand_Op() {}
+
 func (*MetaCommand_Init) isMetaCommand_Op() {}
 
 func (*MetaCommand_MintToken) isMetaCommand_Op() {}
@@ -339,6 +453,8 @@ func (*MetaCommand_AddGroup) isMetaCommand_Op() {}
 
 func (*MetaCommand_SetPerm) isMetaCommand_Op() {}
 
+func (*MetaCommand_Finalize) isMetaCommand_Op() {}
+
 // MetaInit makes the cluster: its first node and its groups, each to be bootstrapped by that node. Again with the same cluster it does nothing.
 type MetaInit struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -347,6 +463,7 @@ type MetaInit struct {
 	CaKey         []byte                 `protobuf:"bytes,3,opt,name=ca_key,json=caKey,proto3" json:"ca_key,omitempty"`    // PKCS 8, DER
 	Node          *MetaNode              `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
 	Groups        []*MetaGroup           `protobuf:"bytes,5,rep,name=groups,proto3" json:"groups,omitempty"`
+	Format        string                 `protobuf:"bytes,20,opt,name=format,proto3" json:"format,omitempty"` // see MetaGroup
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -416,18 +533,71 @@ func (x *MetaInit) GetGroups() []*MetaGroup {
 	return nil
 }
 
+func (x *MetaInit) GetFormat() string {
+	if x != nil {
+		return x.Format
+	}
+	return ""
+}
+
+// MetaFinalize sets the cluster's format version.
+type MetaFinalize struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Format        string                 `protobuf:"bytes,1,opt,name=format,proto3" json:"format,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaFinalize) Reset() {
+	*x = MetaFinalize{}
+	mi := &file_meta_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaFinalize) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaFinalize) ProtoMessage() {}
+
+func (x *MetaFinalize) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaFinalize.ProtoReflect.Descriptor instead.
+func (*MetaFinalize) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *MetaFinalize) GetFormat() string {
+	if x != nil {
+		return x.Format
+	}
+	return ""
+}
+
 // MetaMintToken makes a join token known by its hash.
 type MetaMintToken struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Hash          []byte                 `protobuf:"bytes,1,opt,name=hash,proto3" json:"hash,omitempty"` // SHA-256 of the secret
 	ExpiresMs     int64                  `protobuf:"varint,2,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
+	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"` // how many nodes it admits; 0: one; since 0.12.0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetaMintToken) Reset() {
 	*x = MetaMintToken{}
-	mi := &file_meta_proto_msgTypes[2]
+	mi := &file_meta_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -439,7 +609,7 @@ func (x *MetaMintToken) String() string {
 func (*MetaMintToken) ProtoMessage() {}
 
 func (x *MetaMintToken) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[2]
+	mi := &file_meta_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -452,7 +622,7 @@ func (x *MetaMintToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMintToken.ProtoReflect.Descriptor instead.
 func (*MetaMintToken) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{2}
+	return file_meta_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *MetaMintToken) GetHash() []byte {
@@ -469,6 +639,13 @@ func (x *MetaMintToken) GetExpiresMs() int64 {
 	return 0
 }
 
+func (x *MetaMintToken) GetUses() uint32 {
+	if x != nil {
+		return x.Uses
+	}
+	return 0
+}
+
 // MetaAdmit consumes a token and makes a node. The same key may repeat it (an answer was lost) and gets the same node.
 type MetaAdmit struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -476,13 +653,14 @@ type MetaAdmit struct {
 	KeyHash       []byte                 `protobuf:"bytes,2,opt,name=key_hash,json=keyHash,proto3" json:"key_hash,omitempty"` // SHA-256 of the joining node's public key
 	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	Address       string                 `protobuf:"bytes,4,opt,name=address,proto3" json:"address,omitempty"`
+	ReleaseToken  bool                   `protobuf:"varint,30,opt,name=release_token,json=releaseToken,proto3" json:"release_token,omitempty"` // a token that is used up no longer counts as stored; since 0.12.0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetaAdmit) Reset() {
 	*x = MetaAdmit{}
-	mi := &file_meta_proto_msgTypes[3]
+	mi := &file_meta_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -494,7 +672,7 @@ func (x *MetaAdmit) String() string {
 func (*MetaAdmit) ProtoMessage() {}
 
 func (x *MetaAdmit) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[3]
+	mi := &file_meta_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -507,7 +685,7 @@ func (x *MetaAdmit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaAdmit.ProtoReflect.Descriptor instead.
 func (*MetaAdmit) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{3}
+	return file_meta_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *MetaAdmit) GetHash() []byte {
@@ -538,6 +716,13 @@ func (x *MetaAdmit) GetAddress() string {
 	return ""
 }
 
+func (x *MetaAdmit) GetReleaseToken() bool {
+	if x != nil {
+		return x.ReleaseToken
+	}
+	return false
+}
+
 // MetaRegister tells what a starting node is now.
 type MetaRegister struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -551,7 +736,7 @@ type MetaRegister struct {
 
 func (x *MetaRegister) Reset() {
 	*x = MetaRegister{}
-	mi := &file_meta_proto_msgTypes[4]
+	mi := &file_meta_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -563,7 +748,7 @@ func (x *MetaRegister) String() string {
 func (*MetaRegister) ProtoMessage() {}
 
 func (x *MetaRegister) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[4]
+	mi := &file_meta_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -576,7 +761,7 @@ func (x *MetaRegister) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRegister.ProtoReflect.Descriptor instead.
 func (*MetaRegister) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{4}
+	return file_meta_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *MetaRegister) GetNode() uint64 {
@@ -620,7 +805,7 @@ type MetaSetNode struct {
 
 func (x *MetaSetNode) Reset() {
 	*x = MetaSetNode{}
-	mi := &file_meta_proto_msgTypes[5]
+	mi := &file_meta_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -632,7 +817,7 @@ func (x *MetaSetNode) String() string {
 func (*MetaSetNode) ProtoMessage() {}
 
 func (x *MetaSetNode) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[5]
+	mi := &file_meta_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -645,7 +830,7 @@ func (x *MetaSetNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSetNode.ProtoReflect.Descriptor instead.
 func (*MetaSetNode) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{5}
+	return file_meta_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *MetaSetNode) GetNode() uint64 {
@@ -687,7 +872,7 @@ type MetaRemoveNode struct {
 
 func (x *MetaRemoveNode) Reset() {
 	*x = MetaRemoveNode{}
-	mi := &file_meta_proto_msgTypes[6]
+	mi := &file_meta_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -699,7 +884,7 @@ func (x *MetaRemoveNode) String() string {
 func (*MetaRemoveNode) ProtoMessage() {}
 
 func (x *MetaRemoveNode) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[6]
+	mi := &file_meta_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -712,7 +897,7 @@ func (x *MetaRemoveNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRemoveNode.ProtoReflect.Descriptor instead.
 func (*MetaRemoveNode) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{6}
+	return file_meta_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *MetaRemoveNode) GetNode() uint64 {
@@ -729,6 +914,166 @@ func (x *MetaRemoveNode) GetIfEmpty() bool {
 	return false
 }
 
+// MetaRecordKey records the key of a node that has none. A recorded key never changes.
+type MetaRecordKey struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	KeyHash       []byte                 `protobuf:"bytes,2,opt,name=key_hash,json=keyHash,proto3" json:"key_hash,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaRecordKey) Reset() {
+	*x = MetaRecordKey{}
+	mi := &file_meta_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaRecordKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaRecordKey) ProtoMessage() {}
+
+func (x *MetaRecordKey) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaRecordKey.ProtoReflect.Descriptor instead.
+func (*MetaRecordKey) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *MetaRecordKey) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *MetaRecordKey) GetKeyHash() []byte {
+	if x != nil {
+		return x.KeyHash
+	}
+	return nil
+}
+
+// MetaBeginRotation begins to replace the authority, unless that is under way, and deletes all join tokens.
+type MetaBeginRotation struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaBeginRotation) Reset() {
+	*x = MetaBeginRotation{}
+	mi := &file_meta_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaBeginRotation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaBeginRotation) ProtoMessage() {}
+
+func (x *MetaBeginRotation) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaBeginRotation.ProtoReflect.Descriptor instead.
+func (*MetaBeginRotation) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{9}
+}
+
+// MetaAdvanceRotation ends the present phase of a rotation.
+type MetaAdvanceRotation struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	IfEpoch uint64                 `protobuf:"varint,1,opt,name=if_epoch,json=ifEpoch,proto3" json:"if_epoch,omitempty"`
+	// The rest is for the end of PHASE_PREPARING: the new authority, and MetaAuthority.covers.
+	CaCert        []byte `protobuf:"bytes,2,opt,name=ca_cert,json=caCert,proto3" json:"ca_cert,omitempty"`
+	CaKey         []byte `protobuf:"bytes,3,opt,name=ca_key,json=caKey,proto3" json:"ca_key,omitempty"`
+	Covers        uint64 `protobuf:"varint,4,opt,name=covers,proto3" json:"covers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaAdvanceRotation) Reset() {
+	*x = MetaAdvanceRotation{}
+	mi := &file_meta_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaAdvanceRotation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaAdvanceRotation) ProtoMessage() {}
+
+func (x *MetaAdvanceRotation) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaAdvanceRotation.ProtoReflect.Descriptor instead.
+func (*MetaAdvanceRotation) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *MetaAdvanceRotation) GetIfEpoch() uint64 {
+	if x != nil {
+		return x.IfEpoch
+	}
+	return 0
+}
+
+func (x *MetaAdvanceRotation) GetCaCert() []byte {
+	if x != nil {
+		return x.CaCert
+	}
+	return nil
+}
+
+func (x *MetaAdvanceRotation) GetCaKey() []byte {
+	if x != nil {
+		return x.CaKey
+	}
+	return nil
+}
+
+func (x *MetaAdvanceRotation) GetCovers() uint64 {
+	if x != nil {
+		return x.Covers
+	}
+	return 0
+}
+
 // MetaPlace says which nodes should hold a group, if its record still has the given version.
 type MetaPlace struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -743,7 +1088,7 @@ type MetaPlace struct {
 
 func (x *MetaPlace) Reset() {
 	*x = MetaPlace{}
-	mi := &file_meta_proto_msgTypes[7]
+	mi := &file_meta_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -755,7 +1100,7 @@ func (x *MetaPlace) String() string {
 func (*MetaPlace) ProtoMessage() {}
 
 func (x *MetaPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[7]
+	mi := &file_meta_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -768,7 +1113,7 @@ func (x *MetaPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaPlace.ProtoReflect.Descriptor instead.
 func (*MetaPlace) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{7}
+	return file_meta_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *MetaPlace) GetGroup() uint64 {
@@ -816,7 +1161,7 @@ type MetaGroupStarted struct {
 
 func (x *MetaGroupStarted) Reset() {
 	*x = MetaGroupStarted{}
-	mi := &file_meta_proto_msgTypes[8]
+	mi := &file_meta_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -828,7 +1173,7 @@ func (x *MetaGroupStarted) String() string {
 func (*MetaGroupStarted) ProtoMessage() {}
 
 func (x *MetaGroupStarted) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[8]
+	mi := &file_meta_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -841,7 +1186,7 @@ func (x *MetaGroupStarted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroupStarted.ProtoReflect.Descriptor instead.
 func (*MetaGroupStarted) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{8}
+	return file_meta_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MetaGroupStarted) GetGroup() uint64 {
@@ -865,7 +1210,7 @@ type MetaCreateDescriptor struct {
 
 func (x *MetaCreateDescriptor) Reset() {
 	*x = MetaCreateDescriptor{}
-	mi := &file_meta_proto_msgTypes[9]
+	mi := &file_meta_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -877,7 +1222,7 @@ func (x *MetaCreateDescriptor) String() string {
 func (*MetaCreateDescriptor) ProtoMessage() {}
 
 func (x *MetaCreateDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[9]
+	mi := &file_meta_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -890,7 +1235,7 @@ func (x *MetaCreateDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaCreateDescriptor.ProtoReflect.Descriptor instead.
 func (*MetaCreateDescriptor) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{9}
+	return file_meta_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MetaCreateDescriptor) GetKind() string {
@@ -946,7 +1291,7 @@ type MetaMarkDropping struct {
 
 func (x *MetaMarkDropping) Reset() {
 	*x = MetaMarkDropping{}
-	mi := &file_meta_proto_msgTypes[10]
+	mi := &file_meta_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -958,7 +1303,7 @@ func (x *MetaMarkDropping) String() string {
 func (*MetaMarkDropping) ProtoMessage() {}
 
 func (x *MetaMarkDropping) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[10]
+	mi := &file_meta_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -971,7 +1316,7 @@ func (x *MetaMarkDropping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaMarkDropping.ProtoReflect.Descriptor instead.
 func (*MetaMarkDropping) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{10}
+	return file_meta_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MetaMarkDropping) GetKind() string {
@@ -998,7 +1343,7 @@ type MetaRemoveDescriptor struct {
 
 func (x *MetaRemoveDescriptor) Reset() {
 	*x = MetaRemoveDescriptor{}
-	mi := &file_meta_proto_msgTypes[11]
+	mi := &file_meta_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1010,7 +1355,7 @@ func (x *MetaRemoveDescriptor) String() string {
 func (*MetaRemoveDescriptor) ProtoMessage() {}
 
 func (x *MetaRemoveDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[11]
+	mi := &file_meta_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1023,7 +1368,7 @@ func (x *MetaRemoveDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaRemoveDescriptor.ProtoReflect.Descriptor instead.
 func (*MetaRemoveDescriptor) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{11}
+	return file_meta_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *MetaRemoveDescriptor) GetKind() string {
@@ -1057,7 +1402,7 @@ type MetaSetPerm struct {
 
 func (x *MetaSetPerm) Reset() {
 	*x = MetaSetPerm{}
-	mi := &file_meta_proto_msgTypes[12]
+	mi := &file_meta_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1069,7 +1414,7 @@ func (x *MetaSetPerm) String() string {
 func (*MetaSetPerm) ProtoMessage() {}
 
 func (x *MetaSetPerm) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[12]
+	mi := &file_meta_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1082,7 +1427,7 @@ func (x *MetaSetPerm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaSetPerm.ProtoReflect.Descriptor instead.
 func (*MetaSetPerm) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{12}
+	return file_meta_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MetaSetPerm) GetKind() string {
@@ -1153,7 +1498,7 @@ type MetaResult struct {
 
 func (x *MetaResult) Reset() {
 	*x = MetaResult{}
-	mi := &file_meta_proto_msgTypes[13]
+	mi := &file_meta_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1165,7 +1510,7 @@ func (x *MetaResult) String() string {
 func (*MetaResult) ProtoMessage() {}
 
 func (x *MetaResult) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[13]
+	mi := &file_meta_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1178,7 +1523,7 @@ func (x *MetaResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaResult.ProtoReflect.Descriptor instead.
 func (*MetaResult) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{13}
+	return file_meta_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MetaResult) GetNode() *MetaNode {
@@ -1212,14 +1557,15 @@ type MetaCluster struct {
 	LastGroup      uint64                 `protobuf:"varint,5,opt,name=last_group,json=lastGroup,proto3" json:"last_group,omitempty"`
 	LastDescriptor uint64                 `protobuf:"varint,6,opt,name=last_descriptor,json=lastDescriptor,proto3" json:"last_descriptor,omitempty"`
 	CreatedMs      int64                  `protobuf:"varint,7,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	Tokens         uint32                 `protobuf:"varint,8,opt,name=tokens,proto3" json:"tokens,omitempty"` // stored now
+	Tokens         uint32                 `protobuf:"varint,8,opt,name=tokens,proto3" json:"tokens,omitempty"`       // stored now
+	Authority      *MetaAuthority         `protobuf:"bytes,40,opt,name=authority,proto3" json:"authority,omitempty"` // absent until the first rotation
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
 func (x *MetaCluster) Reset() {
 	*x = MetaCluster{}
-	mi := &file_meta_proto_msgTypes[14]
+	mi := &file_meta_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1231,7 +1577,7 @@ func (x *MetaCluster) String() string {
 func (*MetaCluster) ProtoMessage() {}
 
 func (x *MetaCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[14]
+	mi := &file_meta_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1244,7 +1590,7 @@ func (x *MetaCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaCluster.ProtoReflect.Descriptor instead.
 func (*MetaCluster) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{14}
+	return file_meta_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MetaCluster) GetCluster() string {
@@ -1303,6 +1649,90 @@ func (x *MetaCluster) GetTokens() uint32 {
 	return 0
 }
 
+func (x *MetaCluster) GetAuthority() *MetaAuthority {
+	if x != nil {
+		return x.Authority
+	}
+	return nil
+}
+
+// MetaAuthority is the state of the authority's rotation.
+type MetaAuthority struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Phase         MetaAuthority_Phase    `protobuf:"varint,1,opt,name=phase,proto3,enum=dc.command.v1.MetaAuthority_Phase" json:"phase,omitempty"`
+	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`         // rises with each phase that begins; every certificate carries it
+	Rotations     uint32                 `protobuf:"varint,3,opt,name=rotations,proto3" json:"rotations,omitempty"` // completed
+	BeganMs       int64                  `protobuf:"varint,4,opt,name=began_ms,json=beganMs,proto3" json:"began_ms,omitempty"`
+	Covers        uint64                 `protobuf:"varint,5,opt,name=covers,proto3" json:"covers,omitempty"` // nodes whose removal has at most this raft index never got the key
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaAuthority) Reset() {
+	*x = MetaAuthority{}
+	mi := &file_meta_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaAuthority) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaAuthority) ProtoMessage() {}
+
+func (x *MetaAuthority) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaAuthority.ProtoReflect.Descriptor instead.
+func (*MetaAuthority) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *MetaAuthority) GetPhase() MetaAuthority_Phase {
+	if x != nil {
+		return x.Phase
+	}
+	return MetaAuthority_PHASE_UNSPECIFIED
+}
+
+func (x *MetaAuthority) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *MetaAuthority) GetRotations() uint32 {
+	if x != nil {
+		return x.Rotations
+	}
+	return 0
+}
+
+func (x *MetaAuthority) GetBeganMs() int64 {
+	if x != nil {
+		return x.BeganMs
+	}
+	return 0
+}
+
+func (x *MetaAuthority) GetCovers() uint64 {
+	if x != nil {
+		return x.Covers
+	}
+	return 0
+}
+
 // MetaNode is a node. The record of a removed node stays: its certificate is refused for ever.
 type MetaNode struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1323,7 +1753,7 @@ type MetaNode struct {
 
 func (x *MetaNode) Reset() {
 	*x = MetaNode{}
-	mi := &file_meta_proto_msgTypes[15]
+	mi := &file_meta_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1335,7 +1765,7 @@ func (x *MetaNode) String() string {
 func (*MetaNode) ProtoMessage() {}
 
 func (x *MetaNode) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[15]
+	mi := &file_meta_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1348,7 +1778,7 @@ func (x *MetaNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaNode.ProtoReflect.Descriptor instead.
 func (*MetaNode) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{15}
+	return file_meta_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *MetaNode) GetId() uint64 {
@@ -1434,13 +1864,14 @@ type MetaToken struct {
 	ExpiresMs     int64                  `protobuf:"varint,1,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
 	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"` // admitted with it; 0: unspent
 	KeyHash       []byte                 `protobuf:"bytes,3,opt,name=key_hash,json=keyHash,proto3" json:"key_hash,omitempty"`
+	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"` // that are left; 0: one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetaToken) Reset() {
 	*x = MetaToken{}
-	mi := &file_meta_proto_msgTypes[16]
+	mi := &file_meta_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1452,7 +1883,7 @@ func (x *MetaToken) String() string {
 func (*MetaToken) ProtoMessage() {}
 
 func (x *MetaToken) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[16]
+	mi := &file_meta_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1465,7 +1896,7 @@ func (x *MetaToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaToken.ProtoReflect.Descriptor instead.
 func (*MetaToken) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{16}
+	return file_meta_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *MetaToken) GetExpiresMs() int64 {
@@ -1489,6 +1920,13 @@ func (x *MetaToken) GetKeyHash() []byte {
 	return nil
 }
 
+func (x *MetaToken) GetUses() uint32 {
+	if x != nil {
+		return x.Uses
+	}
+	return 0
+}
+
 // MetaGroup is a group and where it should be.
 type MetaGroup struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1501,13 +1939,14 @@ type MetaGroup struct {
 	Version       uint64                 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`     // raft index of the last change
 	Pinned        bool                   `protobuf:"varint,8,opt,name=pinned,proto3" json:"pinned,omitempty"`       // placed by a person: not moved for evenness or a better spread
 	Prefer        uint64                 `protobuf:"varint,9,opt,name=prefer,proto3" json:"prefer,omitempty"`       // the node that should lead while it can; 0: any
+	Format        string                 `protobuf:"bytes,20,opt,name=format,proto3" json:"format,omitempty"`       // only of the meta group: the cluster's format version, if that is 0.12.0 or later
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MetaGroup) Reset() {
 	*x = MetaGroup{}
-	mi := &file_meta_proto_msgTypes[17]
+	mi := &file_meta_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1519,7 +1958,7 @@ func (x *MetaGroup) String() string {
 func (*MetaGroup) ProtoMessage() {}
 
 func (x *MetaGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[17]
+	mi := &file_meta_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1532,7 +1971,7 @@ func (x *MetaGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaGroup.ProtoReflect.Descriptor instead.
 func (*MetaGroup) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{17}
+	return file_meta_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MetaGroup) GetId() uint64 {
@@ -1598,6 +2037,13 @@ func (x *MetaGroup) GetPrefer() uint64 {
 	return 0
 }
 
+func (x *MetaGroup) GetFormat() string {
+	if x != nil {
+		return x.Format
+	}
+	return ""
+}
+
 // MetaDescriptor names a table or topic.
 type MetaDescriptor struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1616,7 +2062,7 @@ type MetaDescriptor struct {
 
 func (x *MetaDescriptor) Reset() {
 	*x = MetaDescriptor{}
-	mi := &file_meta_proto_msgTypes[18]
+	mi := &file_meta_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1628,7 +2074,7 @@ func (x *MetaDescriptor) String() string {
 func (*MetaDescriptor) ProtoMessage() {}
 
 func (x *MetaDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_meta_proto_msgTypes[18]
+	mi := &file_meta_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1641,7 +2087,7 @@ func (x *MetaDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetaDescriptor.ProtoReflect.Descriptor instead.
 func (*MetaDescriptor) Descriptor() ([]byte, []int) {
-	return file_meta_proto_rawDescGZIP(), []int{18}
+	return file_meta_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *MetaDescriptor) GetKind() string {
@@ -1712,9 +2158,13 @@ var File_meta_proto protoreflect.FileDescriptor
 const file_meta_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"meta.proto\x12\rdc.command.v1\"\xdf\x06\n" +
+	"meta.proto\x12\rdc.command.v1\"\xf5\b\n" +
 	"\vMetaCommand\x12\x18\n" +
-	"\aversion\x18\x01 \x01(\rR\aversion\x12-\n" +
+	"\aversion\x18\x01 \x01(\rR\aversion\x12=\n" +
+	"\n" +
+	"record_key\x18( \x01(\v2\x1c.dc.command.v1.MetaRecordKeyH\x00R\trecordKey\x12I\n" +
+	"\x0ebegin_rotation\x18) \x01(\v2 .dc.command.v1.MetaBeginRotationH\x00R\rbeginRotation\x12O\n" +
+	"\x10advance_rotation\x18* \x01(\v2\".dc.command.v1.MetaAdvanceRotationH\x00R\x0fadvanceRotation\x12-\n" +
 	"\x04init\x18\x02 \x01(\v2\x17.dc.command.v1.MetaInitH\x00R\x04init\x12=\n" +
 	"\n" +
 	"mint_token\x18\x03 \x01(\v2\x1c.dc.command.v1.MetaMintTokenH\x00R\tmintToken\x120\n" +
@@ -1730,23 +2180,29 @@ const file_meta_proto_rawDesc = "" +
 	"\rmark_dropping\x18\v \x01(\v2\x1f.dc.command.v1.MetaMarkDroppingH\x00R\fmarkDropping\x12R\n" +
 	"\x11remove_descriptor\x18\f \x01(\v2#.dc.command.v1.MetaRemoveDescriptorH\x00R\x10removeDescriptor\x127\n" +
 	"\tadd_group\x18\r \x01(\v2\x18.dc.command.v1.MetaGroupH\x00R\baddGroup\x127\n" +
-	"\bset_perm\x18\x0e \x01(\v2\x1a.dc.command.v1.MetaSetPermH\x00R\asetPermB\x04\n" +
-	"\x02op\"\xb3\x01\n" +
+	"\bset_perm\x18\x0e \x01(\v2\x1a.dc.command.v1.MetaSetPermH\x00R\asetPerm\x129\n" +
+	"\bfinalize\x18\x1e \x01(\v2\x1b.dc.command.v1.MetaFinalizeH\x00R\bfinalizeB\x04\n" +
+	"\x02op\"\xcb\x01\n" +
 	"\bMetaInit\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x17\n" +
 	"\aca_cert\x18\x02 \x01(\fR\x06caCert\x12\x15\n" +
 	"\x06ca_key\x18\x03 \x01(\fR\x05caKey\x12+\n" +
 	"\x04node\x18\x04 \x01(\v2\x17.dc.command.v1.MetaNodeR\x04node\x120\n" +
-	"\x06groups\x18\x05 \x03(\v2\x18.dc.command.v1.MetaGroupR\x06groups\"B\n" +
+	"\x06groups\x18\x05 \x03(\v2\x18.dc.command.v1.MetaGroupR\x06groups\x12\x16\n" +
+	"\x06format\x18\x14 \x01(\tR\x06format\"&\n" +
+	"\fMetaFinalize\x12\x16\n" +
+	"\x06format\x18\x01 \x01(\tR\x06format\"V\n" +
 	"\rMetaMintToken\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x12\x1d\n" +
 	"\n" +
-	"expires_ms\x18\x02 \x01(\x03R\texpiresMs\"h\n" +
+	"expires_ms\x18\x02 \x01(\x03R\texpiresMs\x12\x12\n" +
+	"\x04uses\x18\x1e \x01(\rR\x04uses\"\x8d\x01\n" +
 	"\tMetaAdmit\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x12\x19\n" +
 	"\bkey_hash\x18\x02 \x01(\fR\akeyHash\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x18\n" +
-	"\aaddress\x18\x04 \x01(\tR\aaddress\"\xdf\x01\n" +
+	"\aaddress\x18\x04 \x01(\tR\aaddress\x12#\n" +
+	"\rrelease_token\x18\x1e \x01(\bR\freleaseToken\"\xdf\x01\n" +
 	"\fMetaRegister\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +
@@ -1769,7 +2225,16 @@ const file_meta_proto_rawDesc = "" +
 	"\r_decommission\"?\n" +
 	"\x0eMetaRemoveNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x19\n" +
-	"\bif_empty\x18\x02 \x01(\bR\aifEmpty\"\xa6\x01\n" +
+	"\bif_empty\x18\x02 \x01(\bR\aifEmpty\">\n" +
+	"\rMetaRecordKey\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x19\n" +
+	"\bkey_hash\x18\x02 \x01(\fR\akeyHash\"\x13\n" +
+	"\x11MetaBeginRotation\"x\n" +
+	"\x13MetaAdvanceRotation\x12\x19\n" +
+	"\bif_epoch\x18\x01 \x01(\x04R\aifEpoch\x12\x17\n" +
+	"\aca_cert\x18\x02 \x01(\fR\x06caCert\x12\x15\n" +
+	"\x06ca_key\x18\x03 \x01(\fR\x05caKey\x12\x16\n" +
+	"\x06covers\x18\x04 \x01(\x04R\x06covers\"\xa6\x01\n" +
 	"\tMetaPlace\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1d\n" +
 	"\n" +
@@ -1814,7 +2279,7 @@ const file_meta_proto_rawDesc = "" +
 	"\x05group\x18\x02 \x01(\v2\x18.dc.command.v1.MetaGroupR\x05group\x12=\n" +
 	"\n" +
 	"descriptor\x18\x03 \x01(\v2\x1d.dc.command.v1.MetaDescriptorR\n" +
-	"descriptor\"\xf3\x01\n" +
+	"descriptor\"\xaf\x02\n" +
 	"\vMetaCluster\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x17\n" +
 	"\aca_cert\x18\x02 \x01(\fR\x06caCert\x12\x15\n" +
@@ -1825,7 +2290,19 @@ const file_meta_proto_rawDesc = "" +
 	"\x0flast_descriptor\x18\x06 \x01(\x04R\x0elastDescriptor\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\a \x01(\x03R\tcreatedMs\x12\x16\n" +
-	"\x06tokens\x18\b \x01(\rR\x06tokens\"\xde\x03\n" +
+	"\x06tokens\x18\b \x01(\rR\x06tokens\x12:\n" +
+	"\tauthority\x18( \x01(\v2\x1c.dc.command.v1.MetaAuthorityR\tauthority\"\x8e\x02\n" +
+	"\rMetaAuthority\x128\n" +
+	"\x05phase\x18\x01 \x01(\x0e2\".dc.command.v1.MetaAuthority.PhaseR\x05phase\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1c\n" +
+	"\trotations\x18\x03 \x01(\rR\trotations\x12\x19\n" +
+	"\bbegan_ms\x18\x04 \x01(\x03R\abeganMs\x12\x16\n" +
+	"\x06covers\x18\x05 \x01(\x04R\x06covers\"\\\n" +
+	"\x05Phase\x12\x15\n" +
+	"\x11PHASE_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fPHASE_PREPARING\x10\x01\x12\x13\n" +
+	"\x0fPHASE_REISSUING\x10\x02\x12\x12\n" +
+	"\x0ePHASE_RETIRING\x10\x03\"\xde\x03\n" +
 	"\bMetaNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1845,12 +2322,13 @@ const file_meta_proto_rawDesc = "" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fSTATE_ACTIVE\x10\x01\x12\x11\n" +
-	"\rSTATE_REMOVED\x10\x02\"Y\n" +
+	"\rSTATE_REMOVED\x10\x02\"m\n" +
 	"\tMetaToken\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\x01 \x01(\x03R\texpiresMs\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x19\n" +
-	"\bkey_hash\x18\x03 \x01(\fR\akeyHash\"\xd5\x01\n" +
+	"\bkey_hash\x18\x03 \x01(\fR\akeyHash\x12\x12\n" +
+	"\x04uses\x18\x1e \x01(\rR\x04uses\"\xed\x01\n" +
 	"\tMetaGroup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -1860,7 +2338,8 @@ const file_meta_proto_rawDesc = "" +
 	"\tbootstrap\x18\x06 \x01(\x04R\tbootstrap\x12\x18\n" +
 	"\aversion\x18\a \x01(\x04R\aversion\x12\x16\n" +
 	"\x06pinned\x18\b \x01(\bR\x06pinned\x12\x16\n" +
-	"\x06prefer\x18\t \x01(\x04R\x06prefer\"\xd1\x01\n" +
+	"\x06prefer\x18\t \x01(\x04R\x06prefer\x12\x16\n" +
+	"\x06format\x18\x14 \x01(\tR\x06format\"\xd1\x01\n" +
 	"\x0eMetaDescriptor\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
@@ -1885,61 +2364,73 @@ func file_meta_proto_rawDescGZIP() []byte {
 	return file_meta_proto_rawDescData
 }
 
-var file_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_meta_proto_goTypes = []any{
-	(MetaNode_State)(0),          // 0: dc.command.v1.MetaNode.State
-	(*MetaCommand)(nil),          // 1: dc.command.v1.MetaCommand
-	(*MetaInit)(nil),             // 2: dc.command.v1.MetaInit
-	(*MetaMintToken)(nil),        // 3: dc.command.v1.MetaMintToken
-	(*MetaAdmit)(nil),            // 4: dc.command.v1.MetaAdmit
-	(*MetaRegister)(nil),         // 5: dc.command.v1.MetaRegister
-	(*MetaSetNode)(nil),          // 6: dc.command.v1.MetaSetNode
-	(*MetaRemoveNode)(nil),       // 7: dc.command.v1.MetaRemoveNode
-	(*MetaPlace)(nil),            // 8: dc.command.v1.MetaPlace
-	(*MetaGroupStarted)(nil),     // 9: dc.command.v1.MetaGroupStarted
-	(*MetaCreateDescriptor)(nil), // 10: dc.command.v1.MetaCreateDescriptor
-	(*MetaMarkDropping)(nil),     // 11: dc.command.v1.MetaMarkDropping
-	(*MetaRemoveDescriptor)(nil), // 12: dc.command.v1.MetaRemoveDescriptor
-	(*MetaSetPerm)(nil),          // 13: dc.command.v1.MetaSetPerm
-	(*MetaResult)(nil),           // 14: dc.command.v1.MetaResult
-	(*MetaCluster)(nil),          // 15: dc.command.v1.MetaCluster
-	(*MetaNode)(nil),             // 16: dc.command.v1.MetaNode
-	(*MetaToken)(nil),            // 17: dc.command.v1.MetaToken
-	(*MetaGroup)(nil),            // 18: dc.command.v1.MetaGroup
-	(*MetaDescriptor)(nil),       // 19: dc.command.v1.MetaDescriptor
-	nil,                          // 20: dc.command.v1.MetaRegister.SetLabelsEntry
-	nil,                          // 21: dc.command.v1.MetaSetNode.SetLabelsEntry
-	nil,                          // 22: dc.command.v1.MetaNode.LabelsEntry
+	(MetaAuthority_Phase)(0),     // 0: dc.command.v1.MetaAuthority.Phase
+	(MetaNode_State)(0),          // 1: dc.command.v1.MetaNode.State
+	(*MetaCommand)(nil),          // 2: dc.command.v1.MetaCommand
+	(*MetaInit)(nil),             // 3: dc.command.v1.MetaInit
+	(*MetaFinalize)(nil),         // 4: dc.command.v1.MetaFinalize
+	(*MetaMintToken)(nil),        // 5: dc.command.v1.MetaMintToken
+	(*MetaAdmit)(nil),            // 6: dc.command.v1.MetaAdmit
+	(*MetaRegister)(nil),         // 7: dc.command.v1.MetaRegister
+	(*MetaSetNode)(nil),          // 8: dc.command.v1.MetaSetNode
+	(*MetaRemoveNode)(nil),       // 9: dc.command.v1.MetaRemoveNode
+	(*MetaRecordKey)(nil),        // 10: dc.command.v1.MetaRecordKey
+	(*MetaBeginRotation)(nil),    // 11: dc.command.v1.MetaBeginRotation
+	(*MetaAdvanceRotation)(nil),  // 12: dc.command.v1.MetaAdvanceRotation
+	(*MetaPlace)(nil),            // 13: dc.command.v1.MetaPlace
+	(*MetaGroupStarted)(nil),     // 14: dc.command.v1.MetaGroupStarted
+	(*MetaCreateDescriptor)(nil), // 15: dc.command.v1.MetaCreateDescriptor
+	(*MetaMarkDropping)(nil),     // 16: dc.command.v1.MetaMarkDropping
+	(*MetaRemoveDescriptor)(nil), // 17: dc.command.v1.MetaRemoveDescriptor
+	(*MetaSetPerm)(nil),          // 18: dc.command.v1.MetaSetPerm
+	(*MetaResult)(nil),           // 19: dc.command.v1.MetaResult
+	(*MetaCluster)(nil),          // 20: dc.command.v1.MetaCluster
+	(*MetaAuthority)(nil),        // 21: dc.command.v1.MetaAuthority
+	(*MetaNode)(nil),             // 22: dc.command.v1.MetaNode
+	(*MetaToken)(nil),            // 23: dc.command.v1.MetaToken
+	(*MetaGroup)(nil),            // 24: dc.command.v1.MetaGroup
+	(*MetaDescriptor)(nil),       // 25: dc.command.v1.MetaDescriptor
+	nil,                          // 26: dc.command.v1.MetaRegister.SetLabelsEntry
+	nil,                          // 27: dc.command.v1.MetaSetNode.SetLabelsEntry
+	nil,                          // 28: dc.command.v1.MetaNode.LabelsEntry
 }
 var file_meta_proto_depIdxs = []int32{
-	2,  // 0: dc.command.v1.MetaCommand.init:type_name -> dc.command.v1.MetaInit
-	3,  // 1: dc.command.v1.MetaCommand.mint_token:type_name -> dc.command.v1.MetaMintToken
-	4,  // 2: dc.command.v1.MetaCommand.admit:type_name -> dc.command.v1.MetaAdmit
-	5,  // 3: dc.command.v1.MetaCommand.register:type_name -> dc.command.v1.MetaRegister
-	6,  // 4: dc.command.v1.MetaCommand.set_node:type_name -> dc.command.v1.MetaSetNode
-	7,  // 5: dc.command.v1.MetaCommand.remove_node:type_name -> dc.command.v1.MetaRemoveNode
-	8,  // 6: dc.command.v1.MetaCommand.place:type_name -> dc.command.v1.MetaPlace
-	9,  // 7: dc.command.v1.MetaCommand.group_started:type_name -> dc.command.v1.MetaGroupStarted
-	10, // 8: dc.command.v1.MetaCommand.create_descriptor:type_name -> dc.command.v1.MetaCreateDescriptor
-	11, // 9: dc.command.v1.MetaCommand.mark_dropping:type_name -> dc.command.v1.MetaMarkDropping
-	12, // 10: dc.command.v1.MetaCommand.remove_descriptor:type_name -> dc.command.v1.MetaRemoveDescriptor
-	18, // 11: dc.command.v1.MetaCommand.add_group:type_name -> dc.command.v1.MetaGroup
-	13, // 12: dc.command.v1.MetaCommand.set_perm:type_name -> dc.command.v1.MetaSetPerm
-	16, // 13: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
-	18, // 14: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
-	20, // 15: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
-	21, // 16: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
-	16, // 17: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
-	18, // 18: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
-	19, // 19: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
-	0,  // 20: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
-	22, // 21: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	10, // 0: dc.command.v1.MetaCommand.record_key:type_name -> dc.command.v1.MetaRecordKey
+	11, // 1: dc.command.v1.MetaCommand.begin_rotation:type_name -> dc.command.v1.MetaBeginRotation
+	12, // 2: dc.command.v1.MetaCommand.advance_rotation:type_name -> dc.command.v1.MetaAdvanceRotation
+	3,  // 3: dc.command.v1.MetaCommand.init:type_name -> dc.command.v1.MetaInit
+	5,  // 4: dc.command.v1.MetaCommand.mint_token:type_name -> dc.command.v1.MetaMintToken
+	6,  // 5: dc.command.v1.MetaCommand.admit:type_name -> dc.command.v1.MetaAdmit
+	7,  // 6: dc.command.v1.MetaCommand.register:type_name -> dc.command.v1.MetaRegister
+	8,  // 7: dc.command.v1.MetaCommand.set_node:type_name -> dc.command.v1.MetaSetNode
+	9,  // 8: dc.command.v1.MetaCommand.remove_node:type_name -> dc.command.v1.MetaRemoveNode
+	13, // 9: dc.command.v1.MetaCommand.place:type_name -> dc.command.v1.MetaPlace
+	14, // 10: dc.command.v1.MetaCommand.group_started:type_name -> dc.command.v1.MetaGroupStarted
+	15, // 11: dc.command.v1.MetaCommand.create_descriptor:type_name -> dc.command.v1.MetaCreateDescriptor
+	16, // 12: dc.command.v1.MetaCommand.mark_dropping:type_name -> dc.command.v1.MetaMarkDropping
+	17, // 13: dc.command.v1.MetaCommand.remove_descriptor:type_name -> dc.command.v1.MetaRemoveDescriptor
+	24, // 14: dc.command.v1.MetaCommand.add_group:type_name -> dc.command.v1.MetaGroup
+	18, // 15: dc.command.v1.MetaCommand.set_perm:type_name -> dc.command.v1.MetaSetPerm
+	4,  // 16: dc.command.v1.MetaCommand.finalize:type_name -> dc.command.v1.MetaFinalize
+	22, // 17: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
+	24, // 18: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
+	26, // 19: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
+	27, // 20: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
+	22, // 21: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
+	24, // 22: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
+	25, // 23: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
+	21, // 24: dc.command.v1.MetaCluster.authority:type_name -> dc.command.v1.MetaAuthority
+	0,  // 25: dc.command.v1.MetaAuthority.phase:type_name -> dc.command.v1.MetaAuthority.Phase
+	1,  // 26: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
+	28, // 27: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
+	28, // [28:28] is the sub-list for method output_type
+	28, // [28:28] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_meta_proto_init() }
@@ -1948,6 +2439,9 @@ func file_meta_proto_init() {
 		return
 	}
 	file_meta_proto_msgTypes[0].OneofWrappers = []any{
+		(*MetaCommand_RecordKey)(nil),
+		(*MetaCommand_BeginRotation)(nil),
+		(*MetaCommand_AdvanceRotation)(nil),
 		(*MetaCommand_Init)(nil),
 		(*MetaCommand_MintToken)(nil),
 		(*MetaCommand_Admit)(nil),
@@ -1961,17 +2455,18 @@ func file_meta_proto_init() {
 		(*MetaCommand_RemoveDescriptor)(nil),
 		(*MetaCommand_AddGroup)(nil),
 		(*MetaCommand_SetPerm)(nil),
+		(*MetaCommand_Finalize)(nil),
 	}
-	file_meta_proto_msgTypes[5].OneofWrappers = []any{}
-	file_meta_proto_msgTypes[7].OneofWrappers = []any{}
-	file_meta_proto_msgTypes[12].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[6].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[11].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[16].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meta_proto_rawDesc), len(file_meta_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   22,
+			NumEnums:      2,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
