@@ -2,6 +2,7 @@ version: v2
 modules:
   - path: srv/dcpb
   - path: srv/dc/work
+  - path: srv/cut/cutpb
   - path: storage/command
   - path: consensus/transport
 lint:
