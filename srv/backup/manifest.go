@@ -1,0 +1,203 @@
+package backup
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"time"
+
+	"missingos/srv/dc"
+)
+
+// The names in a repository.
+const (
+	configName     = "repository"
+	configCopyName = "repository.copy"
+	catalogName    = "catalog"
+	checkpointName = "checkpoint"
+	manifestPrefix = "backups/"
+	objectPrefix   = "data/"
+)
+
+const (
+	format           = 1
+	documentMagic    = "missingos-backup"
+	maxDocumentBytes = dc.GiB
+	idTimeLayout     = "20060102T150405Z"
+)
+
+var (
+	idPattern     = regexp.MustCompile(`^([0-9]{6,9})-[0-9]{8}T[0-9]{6}Z$`) // a backup's number and time
+	objectPattern = regexp.MustCompile(`^data/[0-9a-f]{16}-[0-9a-f]{8}$`)   // a run's random id and a counter
+
+	errForeign = errors.New("it was not written by dcctl backup")
+)
+
+// A config describes a repository. It never changes.
+type config struct {
+	ID         string   `json:"id"`
+	Cluster    string   `json:"cluster"`
+	Recipients []string `json:"recipients"` // sorted
+}
+
+// A catalog lists the backups, so that the loss of a manifest is noticed. A backup that it lacks is still valid.
+type catalog struct {
+	Repository string   `json:"repository"`
+	Backups    []string `json:"backups"`
+}
+
+// A Manifest describes one backup. It is not encrypted, and holds no names or values of users' data.
+type Manifest struct {
+	ID         string    `json:"id"`
+	Repository string    `json:"repository"`
+	Cluster    string    `json:"cluster"`
+	Version    string    `json:"version"`
+	Time       time.Time `json:"time"` // of the cut
+	Groups     []Group   `json:"groups"`
+	BlockCount int64     `json:"block_count"`
+	BlockBytes int64     `json:"block_bytes"`
+	BlockIndex Rows      `json:"block_index"`
+	Packs      []Pack    `json:"packs"`
+	// Key is a frame with the key of the rows' fingerprints, encrypted like the rows. KeyID is a hash of that key.
+	Key   []byte `json:"key"`
+	KeyID string `json:"key_id"`
+	// Full says that the backup was asked not to build on earlier ones.
+	Full         bool  `json:"full,omitzero"`
+	WrittenBytes int64 `json:"written_bytes"` // of objects, by the run that finished it
+}
+
+// A Group is the state of one Raft group. Index, Term and Clock (Unix milliseconds) are those of its last log entry.
+type Group struct {
+	ID    dc.GroupID `json:"id"`
+	Name  string     `json:"name"`
+	Kind  string     `json:"kind"`
+	Index dc.Index   `json:"index"`
+	Term  dc.Term    `json:"term"`
+	Clock int64      `json:"clock"`
+	Rows  Rows       `json:"rows"`
+}
+
+// Rows is a sequence of rows in key order.
+type Rows struct {
+	Count int64 `json:"count"`
+	Bytes int64 `json:"bytes"` // of keys and values
+	// Sum is the SHA-256 of the rows' fingerprints. It is empty if the top layer is unfinished, as in a checkpoint.
+	Sum    string  `json:"sum"`
+	Layers []Layer `json:"layers"` // the lowest first
+}
+
+// A Layer turns the rows of the layers below it into other rows.
+type Layer struct {
+	Edits []Object `json:"edits"` // what to copy, skip and insert; never encrypted
+	Rows  []Object `json:"rows"`  // the inserted rows
+	Bytes int64    `json:"bytes"` // of their keys and values
+}
+
+// An Object is a file of frames.
+type Object struct {
+	Name string `json:"name"`
+	Size int64  `json:"size"`
+}
+
+// A Pack is an object that holds blocks.
+type Pack struct {
+	Object
+	Bytes int64 `json:"bytes"` // of all its blocks, uncompressed
+}
+
+// Bytes returns the size of the backup's rows and blocks, uncompressed.
+func (m *Manifest) Bytes() int64 {
+	n := m.BlockBytes
+	for _, g := range m.Groups {
+		n += g.Rows.Bytes
+	}
+	return n
+}
+
+// StoredBytes returns the size of the objects that the backup needs. Other backups may share them.
+func (m *Manifest) StoredBytes() (n int64) {
+	for _, o := range m.objects() {
+		n += o.Size
+	}
+	return n
+}
+
+func (m *Manifest) objects() []Object {
+	all := m.BlockIndex.objects()
+	for _, g := range m.Groups {
+		all = append(all, g.Rows.objects()...)
+	}
+	for _, p := range m.Packs {
+		all = append(all, p.Object)
+	}
+	return all
+}
+
+func (r Rows) objects() (all []Object) {
+	for _, l := range r.Layers {
+		all = append(append(all, l.Edits...), l.Rows...)
+	}
+	return all
+}
+
+// valid tells whether it is safe to follow the manifest's names and sizes.
+func (m *Manifest) valid() bool {
+	return numberOf(m.ID) > 0 && !slices.ContainsFunc(m.objects(), func(o Object) bool {
+		return !objectPattern.MatchString(o.Name) || o.Size <= 0
+	})
+}
+
+// numberOf returns the number in a backup's id, or 0 if it is no id. Numbers order backups, whatever the clocks do.
+func numberOf(id string) int {
+	match := idPattern.FindStringSubmatch(id)
+	if match == nil {
+		return 0
+	}
+	n, _ := strconv.Atoi(match[1]) // at most nine digits
+	return n
+}
+
+// A document is stored as three lines: the magic, its kind and the format; JSON; and the SHA-256 of those two.
+type document interface{ kind() string }
+
+func (*config) kind() string   { return "repository" }
+func (*catalog) kind() string  { return "catalog" }
+func (*Manifest) kind() string { return "manifest" }
+
+func encodeDocument(d document) ([]byte, error) {
+	body, err := json.Marshal(d)
+	text := fmt.Appendf(nil, "%s %s %d\n%s\n", documentMagic, d.kind(), format, body)
+	return fmt.Appendf(text, "%x\n", sha256.Sum256(text)), err
+}
+
+// decodeDocument fills d. The error is dc.Unsupported for a newer format.
+func decodeDocument(text []byte, d document) error {
+	prefix := []byte(documentMagic + " " + d.kind() + " ")
+	rest, ours := bytes.CutPrefix(text, prefix)
+	if !ours && !bytes.HasPrefix(prefix, text) {
+		return errForeign
+	}
+	word, rest, _ := bytes.Cut(rest, []byte("\n"))
+	if version, err := strconv.Atoi(string(word)); err == nil && version > format {
+		return dc.Errorf(dc.Unsupported, "", "", "has format %d, but this version reads only up to %d; use a newer one",
+			version, format)
+	}
+	body, sum, _ := bytes.Cut(rest, []byte("\n"))
+	if len(sum) <= 2*sha256.Size {
+		return errTruncated
+	} else if string(sum) != fmt.Sprintf("%x\n", sha256.Sum256(text[:len(text)-len(sum)])) {
+		return errChecksum
+	}
+	if json.Unmarshal(body, d) != nil {
+		return errMalformed
+	}
+	if m, ok := d.(*Manifest); ok && !m.valid() {
+		return errMalformed
+	}
+	return nil
+}

@@ -1,0 +1,106 @@
+package backup
+
+import (
+	"context"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+)
+
+// Progress counts bytes while a command runs. Any goroutine may read it.
+type Progress struct {
+	Done  atomic.Int64
+	Total atomic.Int64 // an estimate; 0 until it is known
+}
+
+// workers is how many frames are compressed or decompressed at a time.
+func workers() int { return min(runtime.GOMAXPROCS(0), 8) }
+
+// inOrder runs work concurrently on the items that produce emits, and passes them to consume in their order, in one
+// goroutine. A few more items than there are workers are under way, so that waiting for I/O does not idle the CPUs.
+func inOrder[T any](
+	ctx context.Context,
+	produce func(ctx context.Context, emit func(T) error) error,
+	work func(ctx context.Context, item T) error,
+	consume func(item T) error,
+) error {
+	type task struct {
+		item T
+		done chan struct{} // closed if work has succeeded
+	}
+	g, ctx := errgroup.WithContext(ctx)
+	tasks := make(chan task, workers()+2)
+	g.Go(func() error {
+		defer close(tasks)
+		return produce(ctx, func(item T) error {
+			t := task{item, make(chan struct{})}
+			select {
+			case tasks <- t:
+			case <-ctx.Done():
+				return context.Cause(ctx)
+			}
+			g.Go(func() error {
+				err := work(ctx, item)
+				if err == nil {
+					close(t.done)
+				}
+				return err
+			})
+			return nil
+		})
+	})
+	g.Go(func() error {
+		for t := range tasks {
+			select {
+			case <-t.done:
+			case <-ctx.Done():
+				return context.Cause(ctx)
+			}
+			if err := consume(t.item); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return g.Wait()
+}
+
+// A throttle limits the bytes per second of all its callers together.
+type throttle struct {
+	rate int64 // 0 for no limit
+
+	mu   sync.Mutex
+	paid time.Time // when the bytes so far will have been waited for
+}
+
+// throttleSlack is the shortest sleep, and the most unused time that can be made up for later.
+const throttleSlack = 20 * time.Millisecond
+
+func (t *throttle) wait(ctx context.Context, bytes int) error {
+	if t.rate <= 0 {
+		return nil
+	}
+	t.mu.Lock()
+	if earliest := time.Now().Add(-throttleSlack); t.paid.Before(earliest) {
+		t.paid = earliest
+	}
+	t.paid = t.paid.Add(time.Duration(int64(bytes) * int64(time.Second) / t.rate))
+	delay := time.Until(t.paid)
+	t.mu.Unlock()
+	if delay < throttleSlack {
+		return nil
+	}
+	return sleep(ctx, delay)
+}
+
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}

@@ -1,0 +1,94 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"missingos/srv/dc"
+)
+
+// Pruned is the result of Prune.
+type Pruned struct {
+	Removed    []string `json:"removed"` // ids of backups
+	Kept       int      `json:"kept"`
+	FreedBytes int64    `json:"freed_bytes"`
+}
+
+// Prune removes all but the newest keep backups, and the objects that neither those nor an unfinished backup need. It
+// removes nothing if the newest backup is incomplete, or if the manifest of one that it should keep cannot be read.
+// Manifests go before objects, so every backup that is listed after a crash is whole. It leaves foreign files alone.
+func (w *Writer) Prune(ctx context.Context, keep int) (Pruned, error) {
+	if keep < 1 {
+		return Pruned{}, dc.Errorf(dc.Invalid, "", "", "at least one backup must be kept, not %d", keep)
+	}
+	l, err := w.repo.list(ctx)
+	if err != nil {
+		return Pruned{}, err
+	}
+	first := max(len(l.backups)-keep, 0)
+	result, kept := Pruned{Removed: append([]string{}, l.backups[:first]...)}, l.backups[first:]
+	garbage, err := w.findGarbage(ctx, l, kept)
+	if isDamage(err) {
+		return Pruned{}, fmt.Errorf("%w; nothing was removed: make a new backup first, and remove a manifest that is "+
+			"damaged by hand", err)
+	} else if err != nil {
+		return Pruned{}, err
+	}
+	// A writer that takes over after this point builds only on what is kept, so it needs none of the garbage.
+	if err := w.lock.Check(ctx); err != nil {
+		return Pruned{}, err
+	}
+	if len(result.Removed) > 0 {
+		if err := w.putCatalog(ctx, kept); err != nil {
+			return Pruned{}, err
+		}
+	}
+	var manifests []string
+	for _, id := range result.Removed {
+		manifests = append(manifests, manifestPrefix+id)
+	}
+	for _, names := range [][]string{manifests, garbage} {
+		if err := w.repo.store.Remove(ctx, names...); err != nil {
+			return Pruned{}, err
+		}
+		for _, name := range names {
+			result.FreedBytes += l.sizes[name]
+		}
+	}
+	result.Kept = len(kept)
+	return result, nil
+}
+
+// findGarbage returns the objects that neither the kept backups nor the checkpoint need.
+func (w *Writer) findGarbage(ctx context.Context, l *listing, kept []string) ([]string, error) {
+	newest := l.find("")
+	if newest != "" && !slices.Contains(kept, newest) {
+		return nil, dc.Errorf(dc.NotFound, "", w.repo.path(manifestPrefix+newest), "is missing")
+	}
+	garbage := maps.Clone(l.sizes)
+	maps.DeleteFunc(garbage, func(name string, _ int64) bool { return !objectPattern.MatchString(name) })
+	spare := func(m *Manifest) {
+		for _, o := range m.objects() {
+			delete(garbage, o.Name)
+		}
+	}
+	for _, id := range kept {
+		m, err := w.repo.readManifest(ctx, id)
+		if err != nil {
+			return nil, err
+		}
+		if err := w.repo.present(l, m.objects()...); err != nil && id == newest {
+			return nil, err
+		} else if err != nil {
+			w.warn("%v; backup %s is kept, but cannot be restored", err, id)
+		}
+		spare(m)
+	}
+	m, err := w.checkpoint(ctx, l)
+	if m != nil {
+		spare(m)
+	}
+	return slices.Sorted(maps.Keys(garbage)), err
+}

@@ -1,0 +1,167 @@
+package backup
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"slices"
+	"strings"
+
+	"missingos/srv/cut"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+)
+
+// A Backup is one backup, ready to be read. Its methods are safe for concurrent use. Each checks what it reads before
+// it passes it on, and that nothing was left out before it returns nil. An error of fn is returned as it is.
+type Backup struct {
+	*Manifest
+	repo *Repository
+	key  []byte
+}
+
+// Backup opens the backup with the given id or number, or for "" the newest. It checks that all its objects are there
+// and that the identities can decrypt it. It never falls back to an older backup.
+func (r *Repository) Backup(ctx context.Context, name string) (*Backup, error) {
+	l, err := r.list(ctx)
+	if err != nil {
+		return nil, err
+	}
+	id := l.find(name)
+	if id == "" && name == "" {
+		return nil, dc.Errorf(dc.NotFound, "", r.store.String(), "has no finished backup")
+	} else if id == "" {
+		return nil, dc.Errorf(dc.NotFound, "", r.store.String(), "has no backup %q; `dcctl backup ls` lists them", name)
+	}
+	m, err := r.readManifest(ctx, id)
+	if err == nil {
+		err = r.present(l, m.objects()...)
+	}
+	if err != nil {
+		return nil, err
+	}
+	key, err := r.keyOf(m)
+	if err != nil {
+		return nil, err
+	}
+	return &Backup{m, r, key}, nil
+}
+
+// keyOf returns the key of the fingerprints of a backup's groups. The error is dc.Denied if no identity fits.
+func (r *Repository) keyOf(m *Manifest) ([]byte, error) {
+	f, err := parseFrame(m.Key, "", 0)
+	var key []byte
+	if err == nil {
+		key, err = new(frameBuffers).decode(f, r.identities)
+	}
+	switch recipients := strings.Join(r.config.Recipients, ", "); {
+	case err == errIdentity && len(r.identities) == 0:
+		return nil, dc.Errorf(dc.Denied, "", r.store.String(),
+			"is encrypted: give the private key with --identity FILE; the recipients are %.200s", recipients)
+	case err == errIdentity:
+		return nil, dc.Errorf(dc.Denied, "", r.store.String(),
+			"is encrypted to other keys than those of --identity; the recipients are %.200s", recipients)
+	case err != nil || len(key) != sha256.Size:
+		return nil, r.damaged(manifestPrefix+m.ID, errMalformed)
+	}
+	return key, nil
+}
+
+// deriveKey returns a key for fingerprints that differs from one repository to the next.
+func (r *Repository) deriveKey(secret []byte) []byte {
+	key := sha256.Sum256(append([]byte(r.config.ID), secret...))
+	return key[:]
+}
+
+// Rows calls fn with a group's rows in key order. fn may keep a row, but must not change it.
+func (b *Backup) Rows(ctx context.Context, group dc.GroupID, fn func(cut.Row) error) error {
+	i := slices.IndexFunc(b.Groups, func(g Group) bool { return g.ID == group })
+	if i < 0 {
+		return dc.Errorf(dc.NotFound, "", b.repo.path(manifestPrefix+b.ID), "has no group %d", uint64(group))
+	}
+	return b.repo.scan(ctx, b.Groups[i].Rows, b.key, func(e *entry) error { return fn(e.row) })
+}
+
+// BlockList calls fn for each block, in the order of their ids.
+func (b *Backup) BlockList(ctx context.Context, fn func(id file.BlockID, size int) error) error {
+	return b.repo.scanIndex(ctx, b.BlockIndex, func(l location) error { return fn(l.id, l.size) })
+}
+
+// A frameRead is the blocks that follow each other in the index and are in one frame.
+type frameRead struct {
+	locations []location
+	buffers   *frameBuffers
+	data      [][]byte
+}
+
+// Blocks calls fn with each block, in the order of their ids and from one goroutine. data is valid until fn returns.
+func (b *Backup) Blocks(ctx context.Context, fn func(id file.BlockID, data []byte) error) error {
+	produce := func(ctx context.Context, emit func(*frameRead) error) error {
+		var run []location
+		err := b.repo.scanIndex(ctx, b.BlockIndex, func(l location) (err error) {
+			if len(run) > 0 && run[0].frameLocation != l.frameLocation {
+				err, run = emit(&frameRead{locations: run}), nil
+			}
+			run = append(run, l)
+			return err
+		})
+		if err != nil || len(run) == 0 {
+			return err
+		}
+		return emit(&frameRead{locations: run})
+	}
+	return inOrder(ctx, produce, b.repo.readBlocks, func(read *frameRead) error {
+		defer bufferPool.Put(read.buffers)
+		for i, l := range read.locations {
+			if err := fn(l.id, read.data[i]); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+func (r *Repository) readBlocks(ctx context.Context, read *frameRead) error {
+	at, b := read.locations[0].frameLocation, bufferPool.Get().(*frameBuffers)
+	read.buffers, b.stored = b, slices.Grow(b.stored[:0], at.length)[:at.length]
+	n, err := r.store.ReadAt(ctx, at.pack, b.stored, at.offset)
+	if err != nil {
+		return err
+	}
+	f, err := parseFrame(b.stored[:n], at.pack, at.offset)
+	var content []byte
+	if err == nil {
+		content, err = b.decode(f, r.identities)
+	}
+	for err == nil && len(read.data) < len(read.locations) {
+		var id file.BlockID
+		var data []byte
+		id, data, content, err = takeBlock(content)
+		if want := read.locations[len(read.data)]; err == nil && id == want.id && len(data) == want.size {
+			read.data = append(read.data, data)
+		}
+	}
+	if err != nil {
+		return r.damaged(at.pack, err)
+	}
+	return nil
+}
+
+// blockHeaderBytes precede each block in a frame of a pack: its id and its size.
+const blockHeaderBytes = file.BlockIDBytes + 4
+
+func appendBlock(content []byte, id file.BlockID, data []byte) []byte {
+	return append(binary.BigEndian.AppendUint32(id.Append(content), uint32(len(data))), data...)
+}
+
+func takeBlock(content []byte) (id file.BlockID, data, rest []byte, err error) {
+	if len(content) < blockHeaderBytes {
+		return id, nil, nil, errMalformed
+	}
+	size, rest := binary.BigEndian.Uint32(content[file.BlockIDBytes:]), content[blockHeaderBytes:]
+	if uint64(size) > uint64(len(rest)) {
+		return id, nil, nil, errMalformed
+	}
+	id, err = file.ParseBlockID(content[:file.BlockIDBytes])
+	return id, rest[:size:size], rest[size:], err
+}

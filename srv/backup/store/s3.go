@@ -1,0 +1,153 @@
+package store
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"strings"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/s3utils"
+	"golang.org/x/sync/errgroup"
+
+	"missingos/srv/dc"
+)
+
+const (
+	readAttempts    = 3 // the client retries requests, but not a body that breaks off
+	parallelRemoves = 8
+)
+
+// A bucket is a store below a prefix of an S3 bucket.
+type bucket struct {
+	client *minio.Client
+	name   string
+	prefix string // empty, or with a slash at its end
+}
+
+func openS3(location string, getenv func(string) string) (Store, error) {
+	name, prefix, _ := strings.Cut(location, "/")
+	if strings.Contains(name, "@") || strings.Contains(name, ":") { // not quoted, since it may hold a password
+		return nil, dc.Errorf(dc.Invalid, "", "", "s3://BUCKET/PREFIX takes neither a server nor credentials: "+
+			"set AWS_ENDPOINT_URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+	}
+	if err := s3utils.CheckValidBucketName(name); err != nil {
+		return nil, dc.Errorf(dc.Invalid, "", "s3://"+location, "%w", err)
+	}
+	b := &bucket{name: name}
+	for part := range strings.SplitSeq(prefix, "/") {
+		if part == "." || part == ".." {
+			return nil, dc.Errorf(dc.Invalid, "", "s3://"+location, "a prefix cannot contain %q", part)
+		} else if part != "" {
+			b.prefix += part + "/"
+		}
+	}
+	var err error
+	if b.client, err = newClient(getenv); err != nil {
+		return nil, dc.Errorf(dc.Invalid, "", b.String(), "%w", err)
+	}
+	return b, nil
+}
+
+func (b *bucket) String() string { return strings.TrimSuffix("s3://"+b.name+"/"+b.prefix, "/") }
+
+// Put sends one plain request with Content-MD5, which all servers understand. Not all understand chunked signatures.
+func (b *bucket) Put(ctx context.Context, name string, data []byte) error {
+	_, err := b.client.PutObject(ctx, b.name, b.prefix+name, bytes.NewReader(data), int64(len(data)),
+		minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true, DisableContentSha256: true})
+	return b.explain(ctx, "write", name, err)
+}
+
+func (b *bucket) ReadAt(ctx context.Context, name string, p []byte, offset int64) (n int, err error) {
+	if len(p) == 0 {
+		return 0, nil
+	}
+	var opts minio.GetObjectOptions
+	if err := opts.SetRange(offset, offset+int64(len(p))-1); err != nil {
+		return 0, b.explain(ctx, "read", name, err)
+	}
+	for range readAttempts {
+		body, info, _, getErr := minio.Core{Client: b.client}.GetObject(ctx, b.name, b.prefix+name, opts)
+		if minio.ToErrorResponse(getErr).StatusCode == http.StatusRequestedRangeNotSatisfiable {
+			return 0, nil
+		} else if getErr != nil {
+			return 0, b.explain(ctx, "read", name, getErr)
+		}
+		want := len(p)
+		if info.Size >= 0 && info.Size < int64(want) {
+			want = int(info.Size)
+		}
+		n, err = io.ReadFull(body, p[:want])
+		body.Close()
+		if err == nil {
+			break
+		}
+	}
+	return n, b.explain(ctx, "read", name, err)
+}
+
+func (b *bucket) List(ctx context.Context, fn func(name string, sizeBytes int64) error) error {
+	return b.list(ctx, "", func(name string, info minio.ObjectInfo) error {
+		if strings.HasPrefix(name, leasePrefix) {
+			return nil
+		}
+		return fn(name, info.Size)
+	})
+}
+
+// list calls fn for the objects whose names begin with prefix. It leaves out the markers of empty folders.
+func (b *bucket) list(ctx context.Context, prefix string, fn func(name string, info minio.ObjectInfo) error) error {
+	opts := minio.ListObjectsOptions{Prefix: b.prefix + prefix, Recursive: true}
+	for info := range b.client.ListObjectsIter(ctx, b.name, opts) {
+		if info.Err != nil {
+			return b.explain(ctx, "list", prefix, info.Err)
+		}
+		if strings.HasSuffix(info.Key, "/") {
+			continue
+		}
+		if err := fn(strings.TrimPrefix(info.Key, b.prefix), info); err != nil {
+			return err
+		}
+	}
+	return ctx.Err() // a cancelled listing just ends
+}
+
+func (b *bucket) Remove(ctx context.Context, names ...string) error {
+	g, removing := errgroup.WithContext(ctx)
+	g.SetLimit(parallelRemoves)
+	for _, name := range names {
+		g.Go(func() error {
+			err := b.client.RemoveObject(removing, b.name, b.prefix+name, minio.RemoveObjectOptions{})
+			if minio.ToErrorResponse(err).Code == minio.NoSuchKey {
+				return nil
+			}
+			return b.explain(removing, "remove", name, err)
+		})
+	}
+	return g.Wait()
+}
+
+// explain gives an error of the client a kind, and says what to check.
+func (b *bucket) explain(ctx context.Context, op, name string, err error) error {
+	if err == nil {
+		return nil
+	} else if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	path, server := b.String()+"/"+name, b.client.EndpointURL().Host
+	answer, answered := errors.AsType[minio.ErrorResponse](err)
+	switch {
+	case !answered:
+		return dc.Errorf(dc.Unavailable, op, path, "%w; check AWS_ENDPOINT_URL and the network", err)
+	case answer.Code == minio.NoSuchBucket:
+		return dc.Errorf(dc.Invalid, "", b.String(), "%s has no bucket %q; create it first", server, b.name)
+	case answer.Code == minio.NoSuchKey:
+		return dc.Errorf(dc.NotFound, "", path, "is missing")
+	case answer.StatusCode == http.StatusForbidden || answer.StatusCode == http.StatusUnauthorized:
+		return dc.Errorf(dc.Denied, op, path,
+			"%s answers %s: %w (check the access key, its permissions and AWS_REGION)", server, answer.Code, err)
+	}
+	return dc.Errorf(dc.Unavailable, op, path, "%s answers %s: %w", server, answer.Code, err)
+}

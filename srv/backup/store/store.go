@@ -1,0 +1,54 @@
+// Package store keeps named objects in a directory or in an S3 bucket. It is the place that a backup is written to,
+// and knows nothing of what the objects hold.
+//
+// Names are relative and separated by slashes. An object appears whole or not at all. Writers exclude each other with
+// a [Lock], whose own files no listing shows. Readers take no lock and write nothing.
+package store
+
+import (
+	"context"
+	"strings"
+
+	"missingos/srv/dc"
+)
+
+// A Store holds objects. Its methods are safe for concurrent use.
+type Store interface {
+	// String names the store for people. It contains no credentials.
+	String() string
+	// Put creates or replaces an object, which is durable when Put returns. The caller must hold the lock.
+	Put(ctx context.Context, name string, data []byte) error
+	// ReadAt fills p from an offset of an object. It returns less than len(p) only at the end of the object, which is
+	// no error. The error is dc.NotFound if there is no such object.
+	ReadAt(ctx context.Context, name string, p []byte, offset int64) (int, error)
+	// List calls fn for each object, in the order of their names. A directory that does not exist has no objects.
+	List(ctx context.Context, fn func(name string, sizeBytes int64) error) error
+	// Remove removes objects durably. It is no error if one does not exist.
+	Remove(ctx context.Context, names ...string) error
+	// Lock takes the lock without waiting. The error is dc.Busy if another holds it.
+	Lock(ctx context.Context) (Lock, error)
+}
+
+// A Lock is the right to write to a store. It ends with its process at the latest.
+type Lock interface {
+	// Check returns an error unless the lock has been held without interruption.
+	Check(ctx context.Context) error
+	// Unlock releases the lock. Call it once.
+	Unlock()
+}
+
+// Open returns the store at dest, which is a directory or s3://BUCKET/PREFIX. It neither creates nor contacts anything.
+// getenv supplies the AWS_ variables.
+func Open(dest string, getenv func(string) string) (Store, error) {
+	scheme, rest, isURL := strings.Cut(dest, "://")
+	switch {
+	case isURL && strings.EqualFold(scheme, "s3"):
+		return openS3(rest, getenv)
+	case isURL && !strings.Contains(scheme, "/"):
+		return nil, dc.Errorf(dc.Invalid, "", "", "%s:// is not supported: name a directory or s3://BUCKET/PREFIX, "+
+			"and set AWS_ENDPOINT_URL for a server other than Amazon's", scheme)
+	case dest == "" || strings.HasPrefix(dest, "s3:"):
+		return nil, dc.Errorf(dc.Invalid, "", "", "%q is neither a directory nor s3://BUCKET/PREFIX", dest)
+	}
+	return openDir(dest)
+}

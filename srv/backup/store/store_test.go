@@ -1,0 +1,185 @@
+package store
+
+import (
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/johannesboyne/gofakes3"
+	"github.com/johannesboyne/gofakes3/backend/s3mem"
+
+	"missingos/srv/backup/store/storetest"
+	"missingos/srv/dc"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func open(t *testing.T, dest string, env map[string]string) Store {
+	t.Helper()
+	s, err := Open(dest, func(name string) string { return env[name] })
+	must(t, err)
+	return s
+}
+
+func list(t *testing.T, s Store) map[string]int64 {
+	t.Helper()
+	sizes := map[string]int64{}
+	must(t, s.List(t.Context(), func(name string, size int64) error { sizes[name] = size; return nil }))
+	return sizes
+}
+
+func TestDirectory(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "new", "backups")
+	conform(t, open(t, dir, nil))
+	must(t, filepath.WalkDir(dir, func(path string, e fs.DirEntry, _ error) error {
+		info, err := e.Info()
+		if err == nil && info.Mode().Perm()&0o077 != 0 {
+			t.Errorf("%s has mode %v", path, info.Mode())
+		}
+		return err
+	}))
+}
+
+func TestBucket(t *testing.T) {
+	env := storetest.S3(t)
+	must(t, open(t, "s3://backups/a b+c2", env).Put(t.Context(), "neighbour", []byte("x")))
+	conform(t, open(t, "s3://backups//a b+c/", env))
+	err := open(t, "s3://absent", env).List(t.Context(), nil)
+	if err == nil || errors.Is(err, dc.NotFound) || !strings.Contains(err.Error(), `no bucket "absent"`) {
+		t.Errorf("listing a bucket that does not exist: %v", err)
+	}
+}
+
+// conform checks what every store must do.
+func conform(t *testing.T, s Store) {
+	ctx := t.Context()
+	lock, err := s.Lock(ctx)
+	must(t, err)
+	if got := list(t, s); len(got) > 0 {
+		t.Errorf("a new store has %v", got)
+	}
+	if _, err := s.Lock(ctx); !errors.Is(err, dc.Busy) {
+		t.Errorf("a second lock: %v", err)
+	}
+	must(t, lock.Check(ctx))
+	for _, name := range []string{"top", "data/a", "data/b", "top"} {
+		must(t, s.Put(ctx, name, []byte("0123456789")))
+	}
+	for offset, want := range map[int64]string{0: "0123", 6: "6789", 8: "89", 10: "", 99: ""} {
+		p := make([]byte, 4)
+		if n, err := s.ReadAt(ctx, "data/a", p, offset); err != nil || string(p[:n]) != want {
+			t.Errorf("at %d: got %q, %v; want %q", offset, p[:n], err, want)
+		}
+	}
+	must(t, s.Remove(ctx, "data/b", "data/never"))
+	if _, err := s.ReadAt(ctx, "data/b", make([]byte, 1), 0); !errors.Is(err, dc.NotFound) {
+		t.Errorf("reading what was removed: %v", err)
+	}
+	if got := list(t, s); !maps.Equal(got, map[string]int64{"top": 10, "data/a": 10}) {
+		t.Errorf("the store has %v", got)
+	}
+	lock.Unlock()
+	lock, err = s.Lock(ctx)
+	must(t, err)
+	lock.Unlock()
+}
+
+func TestADirectoryLockCleansUpAndNoticesItsRemoval(t *testing.T) {
+	dir := Dir(t.TempDir())
+	must(t, os.WriteFile(dir.path(partialPrefix+"1"), nil, 0o600))
+	lock, err := dir.Lock(t.Context())
+	must(t, err)
+	defer lock.Unlock()
+	must(t, os.Remove(dir.path(lockName)))
+	if left, _ := os.ReadDir(string(dir)); len(left) > 0 {
+		t.Errorf("%v is left", left)
+	}
+	if err := lock.Check(t.Context()); !errors.Is(err, dc.Stale) {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestTheLeaseOfAKilledRunEnds(t *testing.T) {
+	ctx, clock := t.Context(), gofakes3.FixedTimeSource(time.Unix(1e9, 0))
+	s := open(t, "s3://backups", storetest.Serve(t, s3mem.New(s3mem.WithTimeSource(clock))))
+	must(t, s.Put(ctx, leasePrefix+pidSpace()+"-2147483647-X", []byte("a pid that nothing has")))
+	first, err := s.Lock(ctx)
+	must(t, err)
+	defer first.Unlock()
+	first.(*lease).stop()
+	first.(*lease).renewing.Wait()
+	clock.Advance(leaseExpiry - time.Second)
+	if _, err := s.Lock(ctx); !errors.Is(err, dc.Busy) {
+		t.Errorf("before the lease has expired: %v", err)
+	}
+	clock.Advance(time.Second)
+	second, err := s.Lock(ctx)
+	must(t, err)
+	defer second.Unlock()
+	if err := first.Check(ctx); !errors.Is(err, dc.Stale) {
+		t.Errorf("the first holder finds %v", err)
+	}
+	second.(*lease).mu.Lock()
+	second.(*lease).renewed = time.Now().Add(-leaseValidity)
+	second.(*lease).mu.Unlock()
+	if err := second.Check(ctx); !errors.Is(err, dc.Stale) {
+		t.Errorf("a holder that has not renewed finds %v", err)
+	}
+}
+
+func TestCredentialsComeFromTheEnvironmentOrTheFile(t *testing.T) {
+	home := t.TempDir()
+	must(t, os.Mkdir(home+"/.aws", 0o700))
+	must(t, os.WriteFile(home+"/.aws/credentials", []byte("\ufeff[default]\r\naws_access_key_id=A\r\n"+
+		"AWS_SECRET_ACCESS_KEY = s#1 # comment\r\n[b]\naws_access_key_id = B\naws_secret_access_key = s2\n"+
+		"[program]\ncredential_process = /bin/false x\n"), 0o600))
+	for _, tc := range []struct {
+		env  map[string]string
+		want string // empty for an error
+	}{
+		{map[string]string{"AWS_ACCESS_KEY_ID": "E", "AWS_SECRET_ACCESS_KEY": "s0"}, "E s0"},
+		{map[string]string{"AWS_ACCESS_KEY_ID": "E"}, ""},
+		{map[string]string{}, "A s#1"},
+		{map[string]string{"AWS_PROFILE": "b"}, "B s2"},
+		{map[string]string{"AWS_PROFILE": "program"}, ""},
+		{map[string]string{"AWS_SHARED_CREDENTIALS_FILE": home + "/none"}, ""},
+	} {
+		tc.env["HOME"] = home
+		got := ""
+		if creds, err := findCredentials(func(name string) string { return tc.env[name] }); err == nil {
+			value, _ := creds.GetWithContext(nil)
+			got = value.AccessKeyID + " " + value.SecretAccessKey
+		}
+		if got != tc.want {
+			t.Errorf("%v: got %q, want %q", tc.env, got, tc.want)
+		}
+	}
+}
+
+// FuzzOpen relies on Open contacting nothing.
+func FuzzOpen(f *testing.F) {
+	for _, dest := range []string{"", "s3:/b", "s3://", "s3://id:hunter2@backups", "s3://backups/../x", "ftp://h"} {
+		f.Add(dest)
+	}
+	env := map[string]string{
+		"AWS_ENDPOINT_URL": "http://127.0.0.1:1", "AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test",
+	}
+	f.Fuzz(func(t *testing.T, dest string) {
+		s, err := Open(dest, func(name string) string { return env[name] })
+		if _, isDir := s.(Dir); err == nil && isDir == strings.HasPrefix(strings.ToLower(dest), "s3://") {
+			t.Errorf("%q is %#v", dest, s)
+		} else if strings.HasPrefix(dest, "s3://id:hunter2@") && strings.Contains(err.Error(), "hunter2") {
+			t.Errorf("the error shows the password: %v", err)
+		}
+	})
+}

@@ -1,0 +1,186 @@
+package backup
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	mathrand "math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"filippo.io/age"
+
+	"missingos/srv/backup/store"
+	"missingos/srv/dc"
+)
+
+const (
+	secretKeyPrefix = "AGE-SECRET-KEY-"
+	maxRecipients   = 20 // every frame carries a key for each
+	lockRetry       = time.Second
+)
+
+// WriterConfig says how to write to a repository.
+type WriterConfig struct {
+	// Cluster is the id of the cluster to back up. If it is empty, the repository must exist and can only be pruned.
+	Cluster string
+	// Recipients are age public keys. They must be the same for all backups of a repository.
+	Recipients []string
+	// Wait is how long to wait for another writer to finish.
+	Wait time.Duration
+	// Rate limits the bytes per second that are read from the source; 0 is no limit.
+	Rate int64
+	// Full stores everything again instead of building on earlier backups.
+	Full bool
+	// Progress, if not nil, is updated by Create.
+	Progress *Progress
+	// Warn, if not nil, is told of damage that the writer works around.
+	Warn func(message string)
+}
+
+// A Writer creates and prunes backups. It holds the store's lock until it is closed. Use it from one goroutine.
+type Writer struct {
+	repo       *Repository
+	cfg        WriterConfig
+	recipients []age.Recipient
+	lock       store.Lock
+}
+
+// OpenWriter locks the repository in a store, and creates it if the store is empty. If the store holds anything else,
+// or backups of another cluster or for other recipients, it is refused before anything is written.
+func OpenWriter(ctx context.Context, s store.Store, cfg WriterConfig) (_ *Writer, err error) {
+	w := &Writer{cfg: cfg}
+	if w.cfg.Recipients, w.recipients, err = parseRecipients(cfg.Recipients); err != nil {
+		return nil, err
+	}
+	if cfg.Progress == nil {
+		w.cfg.Progress = new(Progress)
+	}
+	if err := w.open(ctx, s); err != nil {
+		return nil, err
+	}
+	if w.lock, err = waitForLock(ctx, s, cfg.Wait); err != nil {
+		return nil, err
+	}
+	if w.repo == nil {
+		err = w.open(ctx, s) // another writer may have been first
+	}
+	if w.repo == nil && err == nil {
+		w.repo = &Repository{store: s, config: config{rand.Text(), cfg.Cluster, w.cfg.Recipients}}
+		err = w.put(ctx, configName, &w.repo.config)
+	}
+	if err != nil {
+		w.Close()
+		return nil, err
+	}
+	return w, nil
+}
+
+// Close releases the lock.
+func (w *Writer) Close() { w.lock.Unlock() }
+
+// parseRecipients returns the keys in their canonical form and order, and parsed.
+func parseRecipients(words []string) (names []string, recipients []age.Recipient, err error) {
+	for _, word := range words {
+		if strings.Contains(strings.ToUpper(word), secretKeyPrefix) {
+			return nil, nil, dc.Errorf(dc.Invalid, "", "",
+				"--encrypt-to was given a private key; it takes the public one, which `age-keygen -y FILE` prints")
+		}
+		parsed, err := age.ParseRecipients(strings.NewReader(strings.TrimSpace(word)))
+		if err != nil {
+			return nil, nil, dc.Errorf(dc.Invalid, "", "",
+				"%.80q is not an age recipient; `age-keygen -y FILE` prints one, which begins with age1", word)
+		}
+		for _, r := range parsed {
+			if name := fmt.Sprint(r); !slices.Contains(names, name) {
+				names, recipients = append(names, name), append(recipients, r)
+			}
+		}
+	}
+	if len(names) > maxRecipients {
+		return nil, nil, dc.Errorf(dc.Invalid, "", "", "at most %d recipients are possible", maxRecipients)
+	} else if len(names) > 0 {
+		if _, err := age.Encrypt(io.Discard, recipients...); err != nil { // post-quantum keys do not mix with others
+			return nil, nil, dc.Errorf(dc.Invalid, "", "", "--encrypt-to: %w", err)
+		}
+	}
+	slices.Sort(names)
+	return names, recipients, nil
+}
+
+// open sets repo, unless the store is empty and the repository is to be created.
+func (w *Writer) open(ctx context.Context, s store.Store) error {
+	r, err := Open(ctx, s, nil)
+	refuse := func(format string, args ...any) error { return dc.Errorf(dc.Conflict, "", s.String(), format, args...) }
+	switch creating := w.cfg.Cluster != ""; {
+	case creating && errors.Is(err, dc.NotFound):
+		return nil
+	case creating && errors.Is(err, dc.NotEmpty):
+		return fmt.Errorf("%w; name a new or empty directory", err)
+	case err != nil:
+		return err
+	case !creating:
+	case r.config.Cluster != w.cfg.Cluster:
+		return refuse("holds backups of another cluster, %s, and this is %s; name a new or empty directory",
+			r.config.Cluster, w.cfg.Cluster)
+	case slices.Equal(r.config.Recipients, w.cfg.Recipients):
+	case !r.Encrypted():
+		return refuse("holds backups that are not encrypted; name a new or empty directory for encrypted ones")
+	default:
+		return refuse("holds encrypted backups, and all must have the same recipients; name a new or empty directory, "+
+			"or use --encrypt-to %s", strings.Join(r.config.Recipients, " --encrypt-to "))
+	}
+	w.repo = r
+	return nil
+}
+
+func waitForLock(ctx context.Context, s store.Store, wait time.Duration) (store.Lock, error) {
+	for deadline := time.Now().Add(wait); ; {
+		lock, err := s.Lock(ctx)
+		if !errors.Is(err, dc.Busy) {
+			return lock, err
+		} else if !time.Now().Before(deadline) {
+			return nil, fmt.Errorf("%w, also after %v; try again later, or raise --wait", err, wait)
+		}
+		// At random, so that two that withdrew from each other do not meet again.
+		if err := sleep(ctx, min(mathrand.N(lockRetry), time.Until(deadline))); err != nil {
+			return nil, err
+		}
+	}
+}
+
+func (w *Writer) put(ctx context.Context, name string, d document) error {
+	text, err := encodeDocument(d)
+	if err != nil {
+		return err
+	}
+	return w.repo.store.Put(ctx, name, text)
+}
+
+func (w *Writer) putCatalog(ctx context.Context, ids []string) error {
+	return w.put(ctx, catalogName, &catalog{w.repo.config.ID, ids})
+}
+
+func (w *Writer) warn(format string, args ...any) {
+	if w.cfg.Warn != nil {
+		w.cfg.Warn(fmt.Sprintf(format, args...))
+	}
+}
+
+// checkpoint returns the manifest of an unfinished backup that is newer than all finished ones, or nil.
+func (w *Writer) checkpoint(ctx context.Context, l *listing) (*Manifest, error) {
+	if _, exists := l.sizes[checkpointName]; !exists {
+		return nil, nil
+	}
+	m, err := w.repo.readManifestAt(ctx, checkpointName)
+	if isDamage(err) {
+		w.warn("%v; the unfinished backup is dropped", err)
+		return nil, nil
+	} else if err != nil || numberOf(m.ID) <= numberOf(l.find("")) {
+		return nil, err
+	}
+	return m, nil
+}
