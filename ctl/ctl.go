@@ -62,6 +62,7 @@ func (e exitError) Error() string { return fmt.Sprintf("exit status %d", int(e))
 func Commands() []*Command {
 	return slices.Concat(
 		clusterCommands(), nodeCommands(), groupCommands(),
+		backupCommands(),
 		dataCommands(), kvCommands(), topicCommands(), lockCommands(), jobCommands(), procCommands(),
 		logCommands(), metricsCommands(), traceCommands(), localCommands(), helpCommands(),
 	)

@@ -1,0 +1,203 @@
+package ctl
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/grpc"
+
+	"missingos/srv/backup"
+	"missingos/srv/backup/store"
+	"missingos/srv/cut"
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+)
+
+type createOptions struct {
+	pruneOptions
+	recipients []string
+	rate       int64
+	full       bool
+}
+
+func backupCreateCommand() *Command {
+	return &Command{
+		Noun: "backup", Verb: "create", Args: "DEST", Short: "back up the whole cluster while it is in use",
+		Long: "Stores the state of all trees at one instant, compressed and checksummed. Only what has changed since " +
+			"the last backup in DEST is written, and a run that was interrupted continues when you repeat it. Run it " +
+			"as root on any node. Unless it runs on a terminal or with --json, it prints only warnings and errors. " +
+			"`dcd restore` makes a new cluster from a backup.\n" + destinationHelp + " It must be new, empty, " +
+			"or hold backups of this cluster with the same recipients.",
+		Example: "dcctl backup create /mnt/backups/dc\n" +
+			"dcctl backup create s3://backups/dc --encrypt-to \"$(age-keygen -y key.txt)\" --rate 50M --keep 14",
+		Flags: func(fs *flag.FlagSet) any {
+			o := new(createOptions)
+			o.addFlags(fs, "afterwards remove all but the newest `N` backups")
+			fs.Func("encrypt-to", "encrypt to this age `recipient` (age1...); repeatable", func(word string) error {
+				o.recipients = append(o.recipients, word)
+				return nil
+			})
+			fs.Func("rate", "read at most this many `bytes` a second from the cluster, such as 50M",
+				func(word string) (err error) {
+					o.rate, err = parseRate(word)
+					return err
+				})
+			fs.BoolVar(&o.full, "full", false, "store everything again instead of building on earlier backups")
+			return o
+		},
+		Run: runBackupCreate,
+	}
+}
+
+var ratePattern = regexp.MustCompile(`^([0-9]+(?:\.[0-9]+)?) ?(?:([kKmMgG])(?:i?B|i)?|B)?(?:/s)?$`)
+
+// parseRate reads bytes per second, as in 500K, 1.5G or 50MiB/s. The units are powers of 1024, and 0 is no limit.
+func parseRate(word string) (int64, error) {
+	match := ratePattern.FindStringSubmatch(word)
+	if match == nil {
+		return 0, errors.New("write bytes per second with K, M or G, such as 50M")
+	}
+	rate, _ := strconv.ParseFloat(match[1], 64) // infinite if it is out of range
+	rate *= map[string]float64{"": 1, "K": dc.KiB, "M": dc.MiB, "G": dc.GiB}[strings.ToUpper(match[2])]
+	if rate > 0 && rate < dc.KiB {
+		return 0, errors.New("that is less than 1K a second; add a unit, as in 50M")
+	}
+	return int64(min(rate, 1<<50)), nil
+}
+
+// A createdBackup is the JSON form of the result.
+type createdBackup struct {
+	listedBackup
+	Seconds float64        `json:"seconds"`
+	Pruned  *backup.Pruned `json:"pruned,omitempty"`
+}
+
+func runBackupCreate(ctx context.Context, env *Env, opts any, args []string) error {
+	o, started := opts.(*createOptions), time.Now()
+	dest, err := env.openDestination(args)
+	if err != nil {
+		return err
+	}
+	cc, cluster, err := env.connectForBackup(ctx)
+	if err != nil {
+		return err
+	}
+	defer cc.Close()
+	if dir, ok := dest.(store.Dir); ok && insideTree(string(dir)) {
+		return fmt.Errorf("%s is inside /dc, so the backup would be lost with the cluster; name a directory on "+
+			"another disk, or s3://BUCKET/PREFIX", dir)
+	}
+	var progress backup.Progress
+	stop := env.showBackupProgress("backing up", "waiting for "+dest.String()+" and the cluster", &progress)
+	defer stop()
+	w, err := backup.OpenWriter(ctx, dest, backup.WriterConfig{
+		Cluster: cluster, Recipients: o.recipients, Wait: o.wait, Rate: o.rate, Full: o.full,
+		Progress: &progress, Warn: env.warnOfBackup,
+	})
+	if err != nil {
+		return err
+	}
+	defer w.Close()
+	m, err := storeCut(ctx, cc, w)
+	if stop(); err != nil && ctx.Err() != nil {
+		return errors.New("the backup was interrupted; run the same command again to continue it")
+	} else if err != nil {
+		return err
+	}
+	record := cut.Record{Time: m.Time, Destination: dest.String(), Name: m.ID, Bytes: m.Bytes()}
+	if err := cut.SetLast(ctx, cc, record); err != nil {
+		env.warnOfBackup(fmt.Sprintf("the backup is complete, but `dcctl doctor` will not know of it: %v", err))
+	}
+	result := createdBackup{listedBackup: describeBackup(m, len(o.recipients) > 0)}
+	if o.keep > 0 {
+		pruned, err := w.Prune(ctx, o.keep)
+		if err != nil {
+			return fmt.Errorf("backup %s is complete, but older ones were not pruned: %w", m.ID, err)
+		}
+		result.Pruned = &pruned
+	}
+	result.Seconds = float64(time.Since(started).Milliseconds()) / 1000
+	return printCreated(env, result)
+}
+
+func storeCut(ctx context.Context, cc *grpc.ClientConn, w *backup.Writer) (*backup.Manifest, error) {
+	c, err := cut.Take(ctx, cc)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	return w.Create(ctx, backup.Describe(c), c)
+}
+
+func printCreated(env *Env, b createdBackup) error {
+	if env.JSON {
+		return json.NewEncoder(env.Stdout).Encode(b)
+	} else if screen(env.Stdout) == nil && screen(env.Stderr) == nil { // cron mails whatever is printed
+		return nil
+	}
+	fmt.Fprintf(env.Stdout, "created %s: %s of data, wrote %s in %.1f s\n",
+		b.ID, backupSize(b.Bytes), backupSize(b.WrittenBytes), b.Seconds)
+	if b.Pruned != nil {
+		printPruned(env, *b.Pruned)
+	}
+	return nil
+}
+
+// connectForBackup returns a connection to a node that will make a cut for this user, and the id of its cluster.
+func (e *Env) connectForBackup(ctx context.Context) (cc *grpc.ClientConn, cluster string, err error) {
+	err = e.withAdmin(ctx, func(ctx context.Context, c dcpb.AdminClient) error {
+		st, err := c.Status(ctx, &dcpb.AdminStatusRequest{Header: &dcpb.Header{}})
+		cluster = st.GetCluster()
+		return err
+	})
+	if err != nil && e.Getenv("DC_TASK") != "" {
+		return nil, "", fmt.Errorf("%w; a backup job needs `host: true`, since a sandbox hides the node", err)
+	} else if err != nil {
+		return nil, "", err
+	}
+	err = errors.New("the node has stopped")
+	for _, socket := range e.sockets() {
+		if err = probe(ctx, socket); err != nil {
+			continue
+		}
+		if cc, err = dialAdmin(socket); err != nil {
+			break
+		}
+		// This fails for the wrong user and for an old daemon, before anything is created in the destination.
+		if _, err = cut.Last(ctx, cc); err == nil {
+			return cc, cluster, nil
+		}
+		cc.Close()
+		break
+	}
+	return nil, "", err
+}
+
+// insideTree tells whether an absolute path, which need not exist, leads into a mount of /dc.
+func insideTree(path string) bool {
+	for ; path != "/"; path = filepath.Dir(path) {
+		if resolved, err := filepath.EvalSymlinks(path); err == nil {
+			path = resolved
+			break
+		}
+	}
+	for ; path != "/"; path = filepath.Dir(path) {
+		var fs unix.Statfs_t
+		if unix.Statfs(path, &fs) != nil || fs.Type != unix.FUSE_SUPER_MAGIC {
+			return false
+		} else if _, err := os.Lstat(filepath.Join(path, ".dc", "errors")); err == nil {
+			return true
+		}
+	}
+	return false
+}
