@@ -147,6 +147,9 @@ func (s *step) createAs(id uint64, c *command.JobsSubmit, run uint32) *openJob {
 func (j *openJob) takeName(from *work.Job) {
 	j.s.Set(nameKey(rowName, j.Name), tuple.AppendUint(nil, j.Id))
 	j.Child = from.GetChild()
+	if from != nil && from.Reason == RestoreReason { // only now does it begin to expire
+		j.s.Set(key(rowEnded, uint64(from.EndedMs), from.Id), nil)
+	}
 }
 
 // resize sets the count of a job whose spec says it.

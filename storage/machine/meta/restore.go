@@ -1,0 +1,42 @@
+package meta
+
+import (
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/edit"
+)
+
+// Restore makes the state of a backup that of a new cluster. It keeps the groups and the descriptors, and removes
+// everything else: nodes, tokens and the authority. Then it applies init, the encoded first command of the new
+// cluster, and places all groups on that command's node.
+func Restore(e *edit.Editor, init []byte) {
+	var old *command.MetaCluster
+	var groups []*command.MetaGroup
+	e.View(func(r storage.Reader) {
+		old, _ = Cluster(r)
+		groups = slices.Collect(Groups(r))
+	})
+	e.Each(storage.Span{KeysOnly: true}, func(tx storage.Tx, key, _ []byte) {
+		if key[0] != rowName && key[0] != rowDescriptor {
+			tx.Delete(key)
+		}
+	})
+	e.Do(func(tx storage.Tx) {
+		if _, err := (Machine{}).Apply(tx, init); err != nil {
+			e.Fail(err)
+			return
+		}
+		c, _ := Cluster(tx)
+		c.LastGroup, c.LastDescriptor = old.LastGroup, old.LastDescriptor
+		tx.Set(clusterKey, encode(c))
+		for _, g := range groups {
+			if dc.GroupID(g.Id) != dc.MetaGroup { // its record stays as a new cluster has it
+				g.Nodes, g.Bootstrap, g.Pinned, g.Prefer = []uint64{c.LastNode}, 0, false, 0
+				putGroup(tx, g)
+			}
+		}
+	})
+}
