@@ -46,6 +46,8 @@ type Group struct {
 	prop  *proposer
 	reads *reader
 
+	handedOver atomic.Uint64 // see HandedOver
+
 	incarnation transport.Incarnation // set before the lane opens
 	superseded  chan dc.NodeID        // members whose node may have a new replica
 
@@ -244,6 +246,7 @@ func (g *Group) follow(notify <-chan bool) {
 func (g *Group) beginTerm() (end func()) {
 	ctx, cancel := context.WithCancel(g.ctx)
 	term := g.raft.CurrentTerm()
+	g.handedOver.Store(0)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

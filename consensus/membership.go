@@ -167,6 +167,7 @@ func (g *Group) change(ctx context.Context, f raft.IndexFuture) error {
 
 // Transfer hands leadership to the voter that is furthest.
 func (g *Group) Transfer(ctx context.Context) error {
+	g.handedOver.Store(g.raft.CurrentTerm())
 	return g.change(ctx, transferFuture{g.raft.LeadershipTransfer()})
 }
 
@@ -186,8 +187,12 @@ func (g *Group) TransferTo(ctx context.Context, n dc.NodeID) error {
 			g.cfg.ID, p.LastIndex, p.Term, last, g.raft.CurrentTerm())
 	}
 	id := transport.ServerID(n, transport.Incarnation(p.Incarnation))
+	g.handedOver.Store(g.raft.CurrentTerm())
 	return g.change(ctx, transferFuture{g.raft.LeadershipTransferToServer(id, serverAddress(n))})
 }
+
+// HandedOver is the term of this replica's latest leadership, if it has tried to hand that over, and otherwise zero.
+func (g *Group) HandedOver() dc.Term { return dc.Term(g.handedOver.Load()) }
 
 // transferFuture lets change wait for a future without an index.
 type transferFuture struct{ raft.Future }

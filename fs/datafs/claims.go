@@ -108,6 +108,10 @@ func (h *handle) claim(ctx context.Context, made bool) error {
 		return err
 	}
 	n.use(h, true)
+	if modes, _, ok := n.claimed(); ok && err == nil && modes&h.claims != h.claims {
+		// The leader has changed since the grant, and Reclaim may have passed this handle over.
+		_ = n.fs.reclaim(ctx, []*inode{n}) // keepClaims tries again
+	}
 	return nil
 }
 
@@ -321,12 +325,7 @@ func (f *FS) keepClaims(ctx context.Context) (open bool) {
 		defer f.reclaiming.Store(false)
 		ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
 		defer cancel()
-		var group errgroup.Group
-		group.SetLimit(reclaimWorkers)
-		for _, n := range all {
-			group.Go(func() error { return n.reclaim(ctx) })
-		}
-		if err := group.Wait(); err != nil {
+		if err := f.reclaim(ctx, all); err != nil {
 			f.cfg.Log.Debug("cannot renew the claims on open files", "err", err)
 		}
 	})
@@ -347,16 +346,42 @@ func (n *inode) missingClaims() (missing file.Claim, writes bool) {
 	return n.neededLocked(func(h *handle) bool { return n.users[h] }) &^ modes, n.counted > 0 && buffer == 0
 }
 
-func (n *inode) reclaim(ctx context.Context) error {
-	missing, writes := n.missingClaims()
-	if writes {
-		missing |= file.ClaimBuffer
+// Reclaim implements file.ClaimHolder.
+func (c claimHolder) Reclaim(ctx context.Context) error {
+	c.fs.mu.Lock()
+	all := slices.Collect(maps.Values(c.fs.inodes))
+	c.fs.mu.Unlock()
+	return c.fs.reclaim(ctx, all)
+}
+
+// reclaim gets back the claims that files have lost.
+func (f *FS) reclaim(ctx context.Context, files []*inode) error {
+	var claiming errgroup.Group
+	claiming.SetLimit(reclaimWorkers)
+	var cached []*inode
+	for _, n := range files {
+		missing, writes := n.missingClaims()
+		if writes {
+			missing |= file.ClaimBuffer
+		}
+		if missing != 0 {
+			claiming.Go(func() error { return f.claims.Claim(ctx, n.ino, missing, true) })
+		}
+		if missing&file.ClaimCache != 0 {
+			cached = append(cached, n)
+		}
 	}
-	if err := n.fs.claims.Claim(ctx, n.ino, missing, true); err != nil {
-		return err
+	err := claiming.Wait()
+	if len(cached) > 0 {
+		// This reads attributes, which a new leader may hold back until all nodes have reclaimed.
+		f.blocks.background(func(ctx context.Context) {
+			var following errgroup.Group
+			following.SetLimit(reclaimWorkers)
+			for _, n := range cached {
+				following.Go(func() error { n.followChange(ctx); return nil })
+			}
+			_ = following.Wait()
+		})
 	}
-	if missing&file.ClaimCache != 0 {
-		n.followChange(ctx)
-	}
-	return nil
+	return err
 }

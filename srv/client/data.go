@@ -89,9 +89,11 @@ func NewData(c *Client, cfg DataConfig) *Data {
 // Close gives up this node's locks and leases and waits until writes that nobody waits for any more have ended; each is bounded by a few seconds.
 func (d *Data) Close() {
 	d.locks.close()
+	var closing sync.WaitGroup
 	for i := range d.groups {
-		d.groups[i].leases.close()
+		closing.Go(d.groups[i].leases.close)
 	}
+	closing.Wait()
 	d.writes.Wait()
 }
 

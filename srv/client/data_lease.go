@@ -29,6 +29,10 @@ type leaseKeeper struct {
 	kick  chan struct{} // there is use for a connection, or for a renewal
 	start sync.Once
 	done  sync.WaitGroup
+
+	// Of run, and of close after that.
+	last  uint64    // the latest connection
+	broke time.Time // when it ended, if its leases were in use then
 }
 
 func (k *leaseKeeper) init(d *Data, g *dataGroup) {
@@ -41,6 +45,7 @@ func (k *leaseKeeper) close() {
 	k.stop()
 	k.done.Wait()
 	k.group.cache.disconnect()
+	k.farewell()
 }
 
 // want is called when something could have been answered from memory under a lease.
@@ -54,8 +59,10 @@ func (k *leaseKeeper) want() {
 
 // run connects whenever there is use for it.
 func (k *leaseKeeper) run() {
-	var last uint64
 	for {
+		if k.awaited() {
+			nudge(k.kick)
+		}
 		select {
 		case <-k.ctx.Done():
 			return
@@ -64,10 +71,13 @@ func (k *leaseKeeper) run() {
 		g, err := k.group.find(k.ctx)
 		if err == nil {
 			err = k.d.c.Stream(k.ctx, g, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-				return k.connection(ctx, cc, h, &last)
+				return k.connection(ctx, cc, h)
 			})
 		}
 		wait := leaseBackoff
+		if time.Since(k.broke) < 2*leaseBackoff { // a new leader is probably about to begin
+			wait = leaseBackoff / 5
+		}
 		if dc.KindOf(err) == dc.Unsupported {
 			wait = leaseRefused
 		}
@@ -77,8 +87,8 @@ func (k *leaseKeeper) run() {
 	}
 }
 
-// connection runs one connection until it breaks. last is the number of the one before, and then its own.
-func (k *leaseKeeper) connection(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header, last *uint64) error {
+// connection runs one connection until it breaks.
+func (k *leaseKeeper) connection(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
 	defer k.giveUp() // before Stream tries again: the next connection replaces this one, and the leader then waits for none of its leases
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -88,7 +98,7 @@ func (k *leaseKeeper) connection(ctx context.Context, cc grpc.ClientConnInterfac
 	if err != nil {
 		return err
 	}
-	if err := stream.Send(&dcpb.DataLeasesRequest{Header: h, Session: k.d.session, Replaces: *last}); err != nil {
+	if err := stream.Send(&dcpb.DataLeasesRequest{Header: h, Session: k.d.session, Replaces: k.last}); err != nil {
 		_, err = stream.Recv() // says why
 		return err
 	}
@@ -99,7 +109,9 @@ func (k *leaseKeeper) connection(ctx context.Context, cc grpc.ClientConnInterfac
 	if !late.Stop() {
 		return dc.Errorf(dc.Unavailable, "lease", "", "the leader answered too late")
 	}
-	*last = hello.Connection
+	follows := k.awaited()
+	k.last = hello.Connection
+	defer k.noteBreak()
 	c := &leaseConnection{d: k.d, group: k.group, cache: k.group.cache, id: hello.Connection, ttl: time.Duration(hello.TtlMs) * time.Millisecond, stream: stream, sent: map[uint64]time.Duration{}}
 	k.group.cache.connected(c.id)
 	var renewing sync.WaitGroup
@@ -107,6 +119,9 @@ func (k *leaseKeeper) connection(ctx context.Context, cc grpc.ClientConnInterfac
 		defer cancel()
 		c.renew(ctx, k.kick)
 	})
+	if follows {
+		renewing.Go(func() { c.reclaim(ctx) })
+	}
 	defer renewing.Wait()
 	defer cancel()
 	return c.hear(k.ctx)

@@ -81,7 +81,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	}
 	defer s.leaders.Begin(r.Group(), t)()
 	s.leases(r.Group()).Lead()
-	defer s.leases(r.Group()).Resign()
+	defer s.resign(ctx, r)
 	var beside sync.WaitGroup
 	if t.care != nil { // only now, when it hears every change that its index does not read
 		beside.Go(func() { t.care.run(ctx) })

@@ -171,6 +171,10 @@ func (s *Service) Leases(stream grpc.BidiStreamingServer[dcpb.DataLeasesRequest,
 	if err != nil {
 		return err
 	}
+	if first.End {
+		conn.End()
+		return nil
+	}
 	defer conn.Stop()
 	v := &leaseStream{stream: stream, conn: conn, replica: r, open: open}
 	if err := v.send(&dcpb.DataLeasesReply{Connection: conn.ID, TtlMs: uint32(s.leases(r.Group()).TTL().Milliseconds())}); err != nil {
@@ -243,6 +247,9 @@ func (v *leaseStream) hear(renew chan<- uint64) error {
 			v.open.opened(v.conn.Session, m.Opened, file.Ino(ino))
 		}
 		v.released(m.Released)
+		if m.Reclaimed {
+			v.conn.Reclaimed()
+		}
 		if m.Acknowledged > 0 {
 			v.conn.Acknowledge(m.Acknowledged)
 		}

@@ -54,6 +54,8 @@ type Config struct {
 
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
 	Format012 dc.Gate
+	// HandOver, if set, calls HandOver on the leader of a group.
+	HandOver func(ctx context.Context, g dc.GroupID, term dc.Term, sessions []uint64) error
 }
 
 // Service serves the data groups that this node leads.

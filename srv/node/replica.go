@@ -227,3 +227,11 @@ func (s stateMachine) Restore(ctx context.Context, atLeast dc.Index, fetch conse
 		return fetch(ctx, consensus.Pull{Format: uint32(p.Format), At: p.At, After: p.After})
 	})
 }
+
+var _ replica.Succession = (*member)(nil)
+
+// Term implements replica.Succession.
+func (m *member) Term() dc.Term { return m.group.Status().Term }
+
+// HandedOver implements replica.Succession.
+func (m *member) HandedOver() dc.Term { return m.group.HandedOver() }

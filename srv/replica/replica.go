@@ -33,6 +33,14 @@ type Replica interface {
 	Clock() int64
 }
 
+// A Succession is a Replica whose leadership can be handed over.
+type Succession interface {
+	// Term is the group's term as this replica knows it.
+	Term() dc.Term
+	// HandedOver is the term of this replica's latest leadership if it has tried to hand that over, and otherwise zero.
+	HandedOver() dc.Term
+}
+
 // Replicas finds the replica a request names. It returns dc.NotLeader (with the leader if known) for a group that has no replica
 // here or whose replica does not lead.
 type Replicas interface {

@@ -36,6 +36,8 @@ type Table struct {
 	claims   map[file.Ino]*fileClaims
 	serial   uint64 // numbers grants and recalls of claims
 
+	succession succession
+
 	waiting atomic.Int64 // changes pending, all of them
 }
 
@@ -75,7 +77,7 @@ func (t *Table) Lead() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := time.Now()
-	t.leading = true
+	t.leading, t.succession = true, succession{reclaimed: map[uint64]bool{}}
 	t.heir = &Conn{table: t, until: now.Add(t.ttl), held: map[file.Ino]struct{}{}, gone: make(chan struct{})}
 	c := &change{done: make(chan struct{}), holders: 1}
 	if now.Sub(t.changed.lossy) < 2*t.ttl { // 2 TTL: see docs/design/mount.md#leases
@@ -98,6 +100,10 @@ const everything file.Ino = 0
 func (t *Table) Resign() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.resignLocked()
+}
+
+func (t *Table) resignLocked() {
 	t.leading = false
 	for _, c := range t.conns {
 		c.endLocked()

@@ -38,4 +38,6 @@ type ClaimHolder interface {
 	Recall(ctx context.Context, ino Ino, recalled Claim, stop func())
 	// InUse gives the claims that the node cannot give up. It must not block or call the client.
 	InUse(ino Ino) Claim
+	// Reclaim gets back all claims that the node relies on and has lost.
+	Reclaim(ctx context.Context) error
 }
