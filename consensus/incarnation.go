@@ -56,7 +56,7 @@ func (g *Group) incarnate() error {
 	logLost := term == 0 && (last > 0 || g.cfg.Machine.Applied() > 0)
 	if logLost {
 		g.log.Error("this replica has lost its log: it can return only as a new member, " +
-			"which needs a majority of the other voters and all nodes upgraded")
+			"which needs a majority of the other voters and a finalized upgrade")
 	}
 	if stored == 0 { // a replica that has an incarnation has seen the gate open
 		lost := marked || logLost

@@ -96,6 +96,9 @@ func writeStatus(w io.Writer, st *dcpb.AdminStatusReply) {
 	writeGroups(w, st)
 	writeLinks(w, st)
 	writeNotices(w, st)
+	if st.FormatVersion != "" && !st.Finalized {
+		fmt.Fprintf(w, "\nThe upgrade is not finalized. %s\n", upgradeNextStep(st))
+	}
 }
 
 // writeNotices says which nodes were started from an old copy of their directory, or a second time.

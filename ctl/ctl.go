@@ -61,7 +61,7 @@ func (e exitError) Error() string { return fmt.Sprintf("exit status %d", int(e))
 // Commands lists every command, in the order of the help.
 func Commands() []*Command {
 	return slices.Concat(
-		clusterCommands(), nodeCommands(), groupCommands(),
+		clusterCommands(), nodeCommands(), restartCommands(), upgradeCommands(), groupCommands(),
 		backupCommands(),
 		dataCommands(), kvCommands(), topicCommands(), lockCommands(), jobCommands(), procCommands(),
 		logCommands(), metricsCommands(), traceCommands(), localCommands(), helpCommands(),

@@ -271,5 +271,6 @@ func (m *Meta) ClusterStatus(ctx context.Context) (*dcpb.MetaStatusReply, error)
 		reply, err = dcpb.NewMetaClient(cc).Status(ctx, &dcpb.MetaStatusRequest{Header: h})
 		return err
 	})
+	showRunningVersions(reply)
 	return reply, err
 }

@@ -71,6 +71,7 @@ func (m *Meta) nodePage(ctx context.Context, first string, limit int) (reply *dc
 		return err
 	}
 	err = m.c.Query(ctx, dc.MetaGroup, call)
+	showRunningVersions(reply)
 	return reply, err
 }
 

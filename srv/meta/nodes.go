@@ -54,6 +54,8 @@ func (s *Service) Admit(ctx context.Context, req *dcpb.MetaAdmitRequest) (*dcpb.
 	if err != nil {
 		return nil, err
 	}
+	t.finalizing.RLock()
+	defer t.finalizing.RUnlock()
 	if err := t.checkVersion(ctx, "join", req.Version); err != nil {
 		return nil, err
 	}

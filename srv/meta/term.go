@@ -47,6 +47,8 @@ type term struct {
 	started time.Time
 	woken   chan struct{} // holds one token when the controller should look at once
 
+	finalizing sync.RWMutex // Finalize holds it from reading the members until its command is decided
+
 	mu         sync.Mutex
 	beats      map[dc.NodeID]*beat
 	moves      map[dc.NodeID][]*dcpb.MetaMove // to answer the next heartbeat with

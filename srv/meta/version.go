@@ -12,9 +12,10 @@ import (
 // unsaid is what a node runs that does not say so when it joins.
 var unsaid = dc.Version{0, 2, 0}
 
-// checkVersion refuses a node whose version is older than what every node runs, itself included if it is a member: what they write it may not know.
+// checkVersion refuses a node that may not know what the cluster writes: one that is older than the format version or,
+// without one, older than what all members have registered.
 func (t *term) checkVersion(ctx context.Context, op, version string) error {
-	mine, ok := dc.ParseVersion(version)
+	mine, ok := dc.ParseVersion(dc.RunningVersion(version))
 	if version == "" {
 		mine, ok = unsaid, true
 	}
@@ -22,6 +23,13 @@ func (t *term) checkVersion(ctx context.Context, op, version string) error {
 		return nil
 	}
 	return t.replica.View(ctx, func(r storage.Reader) error {
+		if format, finalized := dc.ParseVersion(meta.Format(r)); finalized {
+			if mine.Before(format) {
+				return dc.Errorf(dc.Unsupported, op, "", "this node runs version %s, but the cluster is finalized "+
+					"and writes the formats of %s: install %s on it", mine, format, format)
+			}
+			return nil
+		}
 		for n := range meta.Nodes(r) { // nearly always the first node settles it
 			v, says := dc.ParseVersion(n.Version)
 			if says && n.State == command.MetaNode_STATE_ACTIVE && !mine.Before(v) {

@@ -53,6 +53,7 @@ func (a *adminServer) Status(ctx context.Context, _ *dcpb.AdminStatusRequest) (*
 func (n *Node) newStatus() *dcpb.AdminStatusReply {
 	return &dcpb.AdminStatusReply{
 		Cluster: n.id.Cluster, Version: Version + " (" + Commit + ")", Node: n.id.Name, Mount: n.mountPath(),
+		FormatVersion: n.directory.formatVersion().String(), Finalized: n.directory.finalized.Load(),
 	}
 }
 
@@ -61,7 +62,8 @@ func (n *Node) knownStatus(reply *dcpb.AdminStatusReply) {
 	reply.Stale, reply.Links = true, n.links.faults()
 	m := n.directory.snapshot()
 	for _, rec := range m.Nodes {
-		node := &dcpb.AdminNode{Id: rec.Id, Name: rec.Name, Address: rec.Address, State: "unknown", Version: rec.Version, Labels: rec.Labels}
+		node := &dcpb.AdminNode{Id: rec.Id, Name: rec.Name, Address: rec.Address, State: "unknown", Labels: rec.Labels}
+		node.Version = dc.RunningVersion(rec.Version)
 		node.Notices = n.greeter.noticesOf(dc.NodeID(rec.Id))
 		switch {
 		case rec.Removed:
@@ -172,6 +174,7 @@ func newAdminServer(n *Node) *grpc.Server {
 		return rpc.ToStatus(next(srv, s))
 	}))
 	dcpb.RegisterAdminServer(daemonServices{s, n.id.Node}, &adminServer{n.trees.admin, n})
+	dcpb.RegisterUpgradeServer(daemonServices{s, n.id.Node}, upgradeServer{n: n})
 	return s
 }
 

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -78,6 +79,9 @@ type Config struct {
 	BootID string
 	// Fatal is told of failures after which the process must not go on. It should not return. Default: log, and exit with status 1.
 	Fatal func(error)
+	// CheckInstalled, if set, lets `dcctl node restart` end Run with ErrReexec. It fails unless the binary that would
+	// run then starts with this daemon's flags, and gives its version.
+	CheckInstalled func(context.Context) (version string, err error)
 	// StopTimeout bounds a clean end. 0 means 20 seconds.
 	StopTimeout time.Duration
 	Log         *slog.Logger

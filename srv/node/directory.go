@@ -53,6 +53,9 @@ type directory struct {
 	oldest atomic.Pointer[release] // of nodes; stored under mu
 	urgent chan struct{}           // holds one token when the map should be saved without delay
 
+	finalized   atomic.Bool // the gate of this release; it never closes
+	onFinalized func()      // optional: called when a map says so, to make that durable and set finalized
+
 	mu        sync.Mutex
 	version   uint64
 	nodes     map[dc.NodeID]*dcpb.MetaMapNode

@@ -83,8 +83,8 @@ func (v directoryView) Named(name string) (tree.Member, bool) {
 
 func (v directoryView) describe(rec *dcpb.MetaMapNode) tree.Member {
 	m := tree.Member{
-		ID: dc.NodeID(rec.Id), Name: rec.Name, Address: rec.Address, Version: rec.Version, Labels: rec.Labels,
-		Drain: rec.Drain, Removed: rec.Removed,
+		ID: dc.NodeID(rec.Id), Name: rec.Name, Address: rec.Address, Version: dc.RunningVersion(rec.Version),
+		Labels: rec.Labels, Drain: rec.Drain, Removed: rec.Removed,
 	}
 	// This node's own probes come first, because what meta's leader said is not updated without a quorum.
 	if l := v.n.links.link(m.ID); m.ID != v.n.id.Node && l.reply == nil {

@@ -6,16 +6,33 @@ import (
 	"missingos/srv/tree"
 )
 
-// Nodes say at each start what they run, so a [tree.Feature] can be judged also while some are down. The leader of the
-// meta group admits and registers no node that is older than all others, so what was allowed once stays so. The
-// features of a tree are in its wiring file.
+// The formats of 0.12 have one gate, which the operator opens (format.go). A [tree.Feature] of an earlier release is
+// allowed once every member, up or down, has registered a version that has it. The leader of the meta group admits and
+// registers no node that is older than all others, so what was allowed once stays so. The features of a tree are in its
+// wiring file.
 var fencedWrites = tree.Feature{Name: "writes under a fencing token", Since: dc.Version{0, 2, 0}}
 
-// format012 is the one gate for everything that 0.12 adds to logs, states and requests.
-var format012 = tree.Feature{Name: "the formats of 0.12", Since: dc.Version{0, 12, 0}}
+var errNotFinalized = dc.Errorf(dc.Unsupported, "", "", "this needs the formats of %s, and the upgrade is not "+
+	"finalized: when all nodes run that version, run `dcctl upgrade finalize`", dc.FormatVersion)
 
-// allowsFormat012 is the [dc.Gate] that every service and the client of this node get.
-func (n *Node) allowsFormat012() error { return n.directory.allows(format012) }
+// allowsFormat012 is the [dc.Gate] that every service and the client of this node get. Every small write asks, so it
+// takes no lock.
+func (n *Node) allowsFormat012() error { return n.directory.allowsFormat012() }
+
+func (d *directory) allowsFormat012() error {
+	if d.finalized.Load() {
+		return nil
+	}
+	return errNotFinalized
+}
+
+// registeredVersion is the version that this node registers.
+func (n *Node) registeredVersion() string {
+	if n.directory.finalized.Load() {
+		return Version
+	}
+	return dc.UnfinalizedVersion(Version)
+}
 
 func (d *directory) gate(f tree.Feature) dc.Gate { return func() error { return d.allows(f) } }
 

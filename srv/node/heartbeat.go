@@ -151,7 +151,7 @@ func (n *Node) dropReplicas(ctx context.Context, groups []uint64) {
 func (n *Node) register(ctx context.Context) {
 	for ctx.Err() == nil {
 		attempt, cancel := context.WithTimeout(ctx, registerTimeout)
-		err := n.meta.Register(attempt, n.address, Version, n.cfg.Labels)
+		err := n.meta.Register(attempt, n.address, n.registeredVersion(), n.cfg.Labels)
 		cancel()
 		if err == nil {
 			n.log.Info("registered", "address", n.address)

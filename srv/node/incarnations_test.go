@@ -11,24 +11,23 @@ import (
 
 func TestOnlyAConfirmedMapGivesAReplicaTheBareID(t *testing.T) {
 	for _, c := range []struct {
-		version   string
+		finalized bool
 		confirmed bool
 		want      error
 	}{
-		{"0.12.0", false, nil},
-		{"0.12.0", true, nil},
-		{"0.11.0", false, errMapUnconfirmed},
-		{"0.11.0", true, dc.Unsupported},
-		{"", false, errMapUnconfirmed},
-		{"", true, nil},
+		{true, false, nil},
+		{true, true, nil},
+		{false, false, errMapUnconfirmed},
+		{false, true, dc.Unsupported},
 	} {
-		known := &dcpb.MetaMap{Version: 1, Nodes: []*dcpb.MetaMapNode{{Id: 2, Version: c.version}}}
+		known := &dcpb.MetaMap{Version: 1, Nodes: []*dcpb.MetaMapNode{{Id: 2, Version: "0.12.0"}}}
 		d := newDirectory(1, t.TempDir(), known, slog.New(slog.DiscardHandler))
+		d.finalized.Store(c.finalized)
 		if c.confirmed {
 			d.confirm(1)
 		}
 		if err := d.allowsIncarnations(); !errors.Is(err, c.want) {
-			t.Errorf("version %q, confirmed %v: got %v, want %v", c.version, c.confirmed, err, c.want)
+			t.Errorf("finalized %v, confirmed %v: got %v, want %v", c.finalized, c.confirmed, err, c.want)
 		}
 	}
 }

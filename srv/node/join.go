@@ -27,6 +27,15 @@ const joinTimeout = 15 * time.Second
 
 // Init makes dir the first node of a new cluster.
 func Init(dir, listen, name, mount string) (*pki.Identity, error) {
+	return initCluster(dir, listen, name, mount, dc.FormatVersion.String())
+}
+
+// InitUnfinalized is Init for tests. The cluster is like one of the previous release whose nodes have been upgraded.
+func InitUnfinalized(dir, listen, name, mount string) (*pki.Identity, error) {
+	return initCluster(dir, listen, name, mount, "")
+}
+
+func initCluster(dir, listen, name, mount, format string) (*pki.Identity, error) {
 	unlock, name, err := claim(dir, name)
 	if err != nil {
 		return nil, err
@@ -63,6 +72,7 @@ func Init(dir, listen, name, mount string) (*pki.Identity, error) {
 	address := advertised(listen)
 	first, err := marshalSummed(&command.MetaInit{
 		Cluster: cluster, CaCert: caCert, CaKey: caKey, Node: &command.MetaNode{Id: 1, Name: name, Address: address},
+		Format: format,
 	})
 	if err != nil {
 		return nil, dc.Wrap(err, "init", dir)
@@ -74,6 +84,7 @@ func Init(dir, listen, name, mount string) (*pki.Identity, error) {
 		Nodes:  []*dcpb.MetaMapNode{{Id: 1, Name: name, Address: address}},
 		Groups: []*dcpb.MetaMapGroup{{Id: uint64(dc.MetaGroup), Name: "meta", Kind: dc.KindMeta, Nodes: []uint64{1}}},
 	}
+	m.Groups[0].Format = format
 	return id, settle(dir, id, m, stored{Listen: listen, Mount: mount})
 }
 
@@ -141,6 +152,11 @@ func settle(dir string, id *pki.Identity, m *dcpb.MetaMap, s stored) error {
 	}
 	if err := s.save(dir); err != nil {
 		return err
+	}
+	if finalizedMap(m) {
+		if err := saveFormat(dir); err != nil {
+			return err
+		}
 	}
 	return id.Save(dir)
 }

@@ -44,6 +44,8 @@ type Node struct {
 	links     *links
 	quorums   *quorumWatch
 	history   *history
+	format    *format
+	daemon    daemonServer
 	greeter   *greeter
 	local     *rpc.Local
 	conns     *conns
@@ -80,6 +82,7 @@ func Start(cfg Config) (_ *Node, err error) {
 		return nil, err
 	}
 	n := &Node{ended: make(chan error, 1)}
+	n.daemon.n = n
 	ctx, stop := context.WithCancel(context.Background())
 	n.stop = stop
 	defer func() {
@@ -123,6 +126,9 @@ func (n *Node) open() (net.Listener, error) {
 		return nil, err
 	}
 	n.directory = newDirectory(n.id.Node, n.cfg.Dir, known, n.log)
+	if n.format, err = openFormat(n.directory, known); err != nil {
+		return nil, err
+	}
 	lis := n.cfg.Listener
 	if lis == nil {
 		if lis, err = net.Listen("tcp", n.cfg.Listen); err != nil {
@@ -179,6 +185,7 @@ func (n *Node) open() (net.Listener, error) {
 
 // serve starts everything.
 func (n *Node) serve(ctx context.Context, lis net.Listener) error {
+	n.format.start(n.trees.store)
 	n.loops.Go(func() { _ = n.server.Serve(lis) })
 	n.loops.Go(func() { _ = n.joins.Serve(n.strangers) })
 	n.closes(closeReplicas, "server", func(ctx context.Context) error {
@@ -201,6 +208,7 @@ func (n *Node) serve(ctx context.Context, lis net.Listener) error {
 	n.loops.Go(func() { n.found(ctx) })
 	n.loops.Go(func() { n.host(ctx) })
 	n.loops.Go(func() { n.register(ctx) })
+	n.loops.Go(func() { n.format.resolve(ctx, n.meta.Finalized) })
 	n.loops.Go(func() { n.space.watch(ctx) })
 	n.loops.Go(func() { n.compare(ctx) })
 	n.loops.Go(func() { n.scrubReplicas(ctx) })
@@ -424,6 +432,7 @@ func Run(ctx context.Context, cfg Config) error {
 		n.keepTasks = errors.Is(context.Cause(ctx), ErrRestart)
 		n.log.Info("stopping", "tasks_stay", n.keepTasks)
 	case err = <-n.ended:
+		n.keepTasks = errors.Is(err, ErrReexec)
 	}
 	closing, cancel := context.WithTimeout(context.Background(), n.cfg.StopTimeout)
 	defer cancel()

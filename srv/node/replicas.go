@@ -58,10 +58,9 @@ var errMapUnconfirmed = errors.New("an empty replica is not made before the clus
 // may show it closed when it has long been open, and a replica made by that map would reuse its node's bare id. So the
 // gate counts as closed only by a confirmed map. Waiting costs nothing: members change only while meta has a leader.
 func (d *directory) allowsIncarnations() error {
-	confirmed := d.fresh(mapFreshness) // first, so that the versions are those of the confirmed map or a later one
-	known := d.oldest.Load() != nil
-	err := d.allows(format012)
-	if !confirmed && (err != nil || !known) {
+	confirmed := d.fresh(mapFreshness) // first, so that the gate is that of the confirmed map or a later one
+	err := d.allowsFormat012()
+	if !confirmed && err != nil {
 		return errMapUnconfirmed
 	}
 	return err

@@ -57,6 +57,8 @@ func (n *Node) openTrees(services grpc.ServiceRegistrar) error {
 	env := n.newEnv()
 	relay := tree.NewRelay(env.Fanout)
 	dcpb.RegisterRelayServer(services, relay)
+	n.daemon.fanout = env.Fanout
+	dcpb.RegisterDaemonServer(daemonServices{registrars{services, relay}, n.id.Node}, &n.daemon)
 	for _, t := range n.trees.list {
 		parts, err := t.Open(env)
 		if err != nil {

@@ -82,18 +82,22 @@ func (s *Store) loadIdentity() error {
 		return err
 	case len(b) != identityBytes || crc32.Checksum(b[:20], castagnoli) != binary.LittleEndian.Uint32(b[20:]):
 		return fmt.Errorf("%s is damaged", path)
-	case binary.LittleEndian.Uint64(b) != identityMagic && binary.LittleEndian.Uint64(b) != identityCompressed:
+	case !slices.Contains([]uint64{identityMagic, identityCompressed, identityFinalized}, binary.LittleEndian.Uint64(b)):
 		return fmt.Errorf("%s was written by a later version of dcd: run that version", path)
 	default:
 		s.salt, s.boot = binary.LittleEndian.Uint64(b[8:]), binary.LittleEndian.Uint32(b[16:])
-		s.marked.Store(binary.LittleEndian.Uint64(b) == identityCompressed)
+		s.marked.Store(binary.LittleEndian.Uint64(b) != identityMagic)
+		s.finalized = binary.LittleEndian.Uint64(b) == identityFinalized
 	}
 	s.boot++
 	// A store that is restored from an old copy repeats the count, so the sequence starts at a random number.
 	var start [8]byte
 	_, _ = rand.Read(start[:])
 	s.seq.Store(binary.LittleEndian.Uint64(start[:]) >> 1)
-	if s.marked.Load() {
+	switch {
+	case s.finalized:
+		return s.writeIdentity(identityFinalized)
+	case s.marked.Load():
 		return s.writeIdentity(identityCompressed)
 	}
 	return s.writeIdentity(identityMagic)

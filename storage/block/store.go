@@ -66,6 +66,8 @@ type Store struct {
 
 	markMu sync.Mutex
 	marked atomic.Bool // the identity says that records may be compressed
+	// finalized is under markMu. See RefuseOlder.
+	finalized bool
 
 	syncMu sync.Mutex
 	synced uint64 // puts made durable

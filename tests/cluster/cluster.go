@@ -27,6 +27,8 @@ type Cluster struct {
 	log *slog.Logger
 	cfg func(*node.Config)
 
+	unfinalized bool
+
 	mu    sync.Mutex
 	nodes []*member
 }
@@ -47,6 +49,9 @@ func Configure(f func(*node.Config)) Option {
 		c.cfg = func(cfg *node.Config) { before(cfg); f(cfg) }
 	}
 }
+
+// Unfinalized makes a cluster that writes the formats of the previous release until it is finalized.
+func Unfinalized() Option { return func(c *Cluster) { c.unfinalized = true } }
 
 // Start makes a cluster of n nodes and waits until every group has as many voters as it should and n nodes give, all level.
 func Start(t testing.TB, n int, opts ...Option) *Cluster {
@@ -83,7 +88,9 @@ func (c *Cluster) Add() int {
 	m.address = lis.Addr().String()
 	_ = lis.Close() // only to find a free port; run takes it again
 	name := fmt.Sprint("node", i)
-	if i == 1 {
+	if i == 1 && c.unfinalized {
+		_, err = node.InitUnfinalized(m.dir, m.address, name, "")
+	} else if i == 1 {
 		_, err = node.Init(m.dir, m.address, name, "")
 	} else {
 		ctx, cancel := context.WithTimeout(context.Background(), patience)

@@ -64,10 +64,14 @@ func upgrade(t *testing.T, release string, rebooted bool) {
 
 	m.startToday(boot, offset)
 	compare(t, release, "read", m.run(release, "read"))
+	if rebooted { // so that the writes are checked with the gate open and with it closed
+		m.finalize()
+	}
 	compare(t, release, "continue", m.run(release, "continue"))
 	m.stop(syscall.SIGKILL)
 
 	m.startToday(boot, offset)
+	m.finalize()
 	compare(t, release, "reread", m.run(release, "reread"))
 	m.stop(syscall.SIGINT)
 

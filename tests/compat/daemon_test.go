@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -14,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"missingos/ctl"
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/node"
 )
@@ -111,7 +113,7 @@ func (m *machine) start(program string, args ...string) {
 	})
 }
 
-// startToday runs today's code, and waits until the cluster knows its version, which opens the format gate.
+// startToday runs today's code, and waits until the cluster knows its version.
 func (m *machine) startToday(bootID string, clockOffset time.Duration) {
 	m.t.Helper()
 	config, err := json.Marshal(daemonConfig{Dir: m.dir, Mount: m.mount, BootID: bootID, ClockOffset: clockOffset})
@@ -125,6 +127,19 @@ func (m *machine) startToday(bootID string, clockOffset time.Duration) {
 			return fmt.Errorf("its status is\n%s", status)
 		}
 		return err
+	})
+}
+
+// finalize opens the format gate.
+func (m *machine) finalize() {
+	m.t.Helper()
+	m.await("the upgrade is finalized", func() error {
+		var out bytes.Buffer
+		env := &ctl.Env{Stdout: &out, Stderr: &out, Getenv: func(string) string { return "" }}
+		if ctl.Main(m.t.Context(), env, []string{"--dir", m.dir, "upgrade", "finalize"}) != ctl.ExitDone {
+			return errors.New(out.String())
+		}
+		return nil
 	})
 }
 

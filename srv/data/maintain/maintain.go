@@ -50,6 +50,12 @@ func (n *Node) Usage() *dcpb.MetaStore {
 	return &dcpb.MetaStore{UsedBytes: s.Bytes, FreeBytes: s.Free, Blocks: int64(s.Blocks)}
 }
 
+// RefuseOlder sets whether the previous release refuses the store.
+func (n *Node) RefuseOlder(refuse bool) error { return n.Store.RefuseOlder(refuse) }
+
+// RefusesOlder tells whether it does.
+func (n *Node) RefusesOlder() bool { return n.Store.RefusesOlder() }
+
 // Recount has the data groups look for the copies that this node has lost, and tells whether that is done. Asking for
 // their status starts a scan unless there was a recent one, so it is done when all have scanned since the loss was
 // found, or the hourly scan has had its turn.

@@ -16,7 +16,7 @@ func (b *set) nodesTree() tree.Tree {
 			Local: func() (replica.Replica, bool) { return env.Replicas.Local(dc.MetaGroup) },
 			Known: env.Map, Complaints: env.ReportedLinks, DeadAfter: b.core.DeadAfter, Log: env.Log,
 			Format012: env.Format012, TopicGroups: env.Gate(topicSegments), KVGroups: env.Gate(kvSpread),
-			DataGroups: env.Gate(dataSpread),
+			DataGroups: env.Gate(dataSpread), Finalize: finalizeOn{env.Fanout}.step,
 		}).Kind()
 		kind.UsesReserve = true
 		return tree.Parts{Dirs: map[string]synth.Dir{"nodes": nodefs.New(env.Meta)}, Kinds: []replica.Kind{kind}}, nil

@@ -63,6 +63,8 @@ func apply(tx storage.Tx, c *command.MetaCommand) (*command.MetaResult, error) {
 		return removeDescriptor(tx, op.RemoveDescriptor)
 	case *command.MetaCommand_SetPerm:
 		return setPerm(tx, op.SetPerm)
+	case *command.MetaCommand_Finalize:
+		return finalize(tx, op.Finalize)
 	case *command.MetaCommand_AddGroup:
 		return addGroup(tx, op.AddGroup)
 	}
@@ -84,7 +86,10 @@ func initCluster(tx storage.Tx, op *command.MetaInit) (*command.MetaResult, erro
 	putNode(tx, n)
 	for _, g := range op.Groups {
 		c.LastGroup = max(c.LastGroup, g.Id)
-		putGroup(tx, proto.CloneOf(g))
+		if g = proto.CloneOf(g); dc.GroupID(g.Id) == dc.MetaGroup {
+			g.Format = op.Format
+		}
+		putGroup(tx, g)
 	}
 	tx.Set(clusterKey, encode(c))
 	return &command.MetaResult{Node: n}, nil

@@ -1,0 +1,41 @@
+package builtin
+
+import (
+	"context"
+	"path/filepath"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+	"missingos/srv/tree"
+	"missingos/storage/block"
+)
+
+// finalizeStepTimeout is how long a node has for a step of finalizing, which syncs a file or two.
+const finalizeStepTimeout = 10 * time.Second
+
+// RefuseOlder makes the previous release refuse the directory of a node that is not running.
+func RefuseOlder(nodeDir string) error { return block.RefuseOlder(filepath.Join(nodeDir, blocksDir)) }
+
+// finalizeOn implements meta.Config.Finalize.
+type finalizeOn struct{ fanout *tree.Fanout }
+
+func (f finalizeOn) step(
+	ctx context.Context, step dcpb.DaemonFinalizeRequest_Step, nodes []*dcpb.MetaMapNode,
+) map[dc.NodeID]error {
+	call := tree.Call{
+		Method: dcpb.Daemon_Finalize_FullMethodName, Request: &dcpb.DaemonFinalizeRequest{Step: step},
+		Timeout: finalizeStepTimeout,
+	}
+	for _, n := range nodes {
+		call.Nodes = append(call.Nodes, tree.Member{
+			ID: dc.NodeID(n.Id), Name: n.Name, Address: n.Address, Version: dc.RunningVersion(n.Version),
+		})
+	}
+	failed := map[dc.NodeID]error{}
+	_, missing := tree.Gather[dcpb.DaemonFinalizeReply](ctx, f.fanout, call)
+	for _, m := range missing {
+		failed[m.Node.ID] = m.Err
+	}
+	return failed
+}
