@@ -117,6 +117,7 @@ var sections = []section{
 	{"metrics", metricsCosts},
 	{"log", syslogAndSearch},
 	{"failover", failover},
+	{"restart", rollingRestart},
 	{"bulk", bulkByShell},
 	{"ranges", rangeChanges},
 }

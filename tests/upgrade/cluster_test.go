@@ -1,0 +1,277 @@
+//go:build long
+
+package upgrade
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+)
+
+const (
+	releaseCommit          = "e29cfaa"
+	oldVersion, newVersion = "0.11.0", "0.12.0"
+
+	stepTimeout = 3 * time.Minute
+)
+
+// A cluster is three machines on this one. Each has binaries of its own.
+type cluster struct {
+	t     *testing.T
+	root  string
+	nodes []*machine
+}
+
+type machine struct {
+	name, home, address string
+	daemon              *exec.Cmd // nil while it is stopped
+	exited              chan struct{}
+}
+
+func (m *machine) dir() string   { return m.home + "/dir" }
+func (m *machine) mount() string { return m.home + "/dc" }
+func (m *machine) log() string   { return m.home + "/log" }
+
+func (m *machine) command(ctx context.Context) *exec.Cmd {
+	return exec.CommandContext(ctx, m.home+"/dcd", "run", "--dir", m.dir(), "--reserve", "1M")
+}
+
+// newCluster starts a cluster of the last release.
+func newCluster(t *testing.T) *cluster {
+	release := releaseBinaries(t)
+	root, err := os.MkdirTemp("", "dc-upgrade-") // the name of t.TempDir can be too long for a socket
+	must(t, err)
+	c := &cluster{t: t, root: root}
+	t.Cleanup(c.close)
+	must(t, os.Chmod(root, 0o755))
+	run(t, "", "cp", "-r", release, filepath.Join(root, oldVersion))
+	build(t, "../..", filepath.Join(root, newVersion), newVersion)
+	for _, name := range []string{"first", "second", "third"} {
+		m := &machine{name: name, home: filepath.Join(root, name), address: freeAddress(t)}
+		must(t, os.MkdirAll(m.mount(), 0o755))
+		c.install(oldVersion, m)
+		args := []string{"init"}
+		if len(c.nodes) > 0 {
+			args = []string{"join", "--token", strings.TrimSpace(c.output(oldVersion, "node", "token"))}
+		}
+		args = append(args, "--dir", m.dir(), "--name", name, "--listen", m.address, "--mount", m.mount())
+		run(t, "", m.home+"/dcd", args...)
+		c.nodes = append(c.nodes, m)
+		c.start(m)
+		c.awaitHealth()
+	}
+	return c
+}
+
+// releaseBinaries builds the last release, unless an earlier run has.
+func releaseBinaries(t *testing.T) string {
+	if dir := os.Getenv("DC_RELEASE_BIN"); dir != "" {
+		return dir
+	}
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		cache = t.TempDir()
+	}
+	dir := filepath.Join(cache, "missingos", "release-"+releaseCommit)
+	if _, err := os.Stat(dir); err == nil {
+		return dir
+	}
+	if exec.Command("git", "cat-file", "-e", releaseCommit).Run() != nil &&
+		run(t, "", "git", "rev-parse", "--is-shallow-repository") == "true\n" {
+		t.Skipf("this clone is shallow and lacks the release, commit %s: run `git fetch --unshallow`", releaseCommit)
+	}
+	must(t, os.MkdirAll(filepath.Dir(dir), 0o755))
+	work, err := os.MkdirTemp(filepath.Dir(dir), "build-")
+	must(t, err)
+	defer os.RemoveAll(work)
+	run(t, "../..", "git", "archive", "-o", work+"/source.tar", releaseCommit)
+	run(t, work, "tar", "-xf", "source.tar")
+	build(t, work, work+"/bin", oldVersion)
+	if err := os.Rename(work+"/bin", dir); !os.IsExist(err) { // another run may have been faster
+		must(t, err)
+	}
+	return dir
+}
+
+func build(t *testing.T, source, out, version string) {
+	run(t, source, "go", "build", "-buildvcs=false", "-ldflags", "-s -w -X missingos/srv/node.Version="+version,
+		"-o", out+"/", "./cmd/dcd", "./cmd/dcctl", "./cmd/dc-shim")
+}
+
+// freeAddress is on a loopback address that no outgoing connection uses, so its port stays free while a node is down.
+func freeAddress(t *testing.T) string {
+	lis, err := net.Listen("tcp", fmt.Sprintf("127.26.%d.%d:0", os.Getpid()/250%250, os.Getpid()%250+1))
+	must(t, err)
+	defer lis.Close()
+	return lis.Addr().String()
+}
+
+// install replaces binaries by rename, as a package manager does.
+func (c *cluster) install(version string, nodes ...*machine) {
+	for _, m := range nodes {
+		for _, name := range []string{"dcd", "dc-shim"} {
+			_ = os.Remove(m.home + "/next") // rename leaves it if both names are of one file
+			must(c.t, os.Link(filepath.Join(c.root, version, name), m.home+"/next"))
+			must(c.t, os.Rename(m.home+"/next", filepath.Join(m.home, name)))
+		}
+	}
+}
+
+func (c *cluster) start(m *machine) {
+	log, err := os.OpenFile(m.log(), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
+	must(c.t, err)
+	defer log.Close()
+	daemon, exited := m.command(context.Background()), make(chan struct{})
+	daemon.Stdout, daemon.Stderr = log, log
+	must(c.t, daemon.Start())
+	m.daemon, m.exited = daemon, exited
+	go func() {
+		_ = daemon.Wait() // it ends by a signal
+		close(exited)
+	}()
+}
+
+func (c *cluster) stop(sig syscall.Signal, nodes ...*machine) {
+	for _, m := range nodes {
+		_ = m.daemon.Process.Signal(sig) // it may have ended already
+	}
+	for _, m := range nodes {
+		select {
+		case <-m.exited:
+		case <-time.After(stepTimeout):
+			c.t.Errorf("%s still runs %v after the signal %q", m.name, stepTimeout, sig)
+			_ = m.daemon.Process.Kill()
+			<-m.exited
+		}
+		m.daemon = nil
+	}
+}
+
+func (c *cluster) close() {
+	for _, m := range c.nodes {
+		if m.daemon != nil {
+			c.stop(syscall.SIGINT, m)
+		}
+		_ = syscall.Unmount(m.mount(), syscall.MNT_DETACH) // after a clean stop nothing is mounted
+		if log, _ := os.ReadFile(m.log()); c.t.Failed() {
+			c.t.Logf("the end of the log of %s:\n%s", m.name, log[max(0, len(log)-6000):])
+		}
+	}
+	must(c.t, os.RemoveAll(c.root))
+}
+
+// dcctl is a command of that version for the first node.
+func (c *cluster) dcctl(ctx context.Context, version string, args ...string) *exec.Cmd {
+	args = append([]string{"--dir", c.nodes[0].dir()}, args...)
+	return exec.CommandContext(ctx, filepath.Join(c.root, version, "dcctl"), args...)
+}
+
+// output runs a dcctl that must succeed.
+func (c *cluster) output(version string, args ...string) string {
+	c.t.Helper()
+	var stderr strings.Builder
+	cmd := c.dcctl(c.t.Context(), version, args...)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		c.t.Fatalf("dcctl %q: %v\n%s%s", args, err, out, &stderr)
+	}
+	return string(out)
+}
+
+// refused runs a dcctl that must fail, with a message that matches why.
+func (c *cluster) refused(why string, args ...string) {
+	c.t.Helper()
+	if out, err := c.dcctl(c.t.Context(), newVersion, args...).CombinedOutput(); err == nil ||
+		!regexp.MustCompile(why).Match(out) {
+		c.t.Fatalf("dcctl %q: got %v, %q; want a refusal with %q", args, err, out, why)
+	}
+}
+
+func (c *cluster) await(what string, check func() error) {
+	c.t.Helper()
+	for deadline := time.Now().Add(stepTimeout); ; time.Sleep(100 * time.Millisecond) {
+		err := check()
+		for _, m := range c.nodes {
+			select {
+			case <-m.exited:
+				if m.daemon != nil {
+					c.t.Fatalf("waiting until %s: %s has ended with %v", what, m.name, m.daemon.ProcessState)
+				}
+			default:
+			}
+		}
+		if err == nil {
+			return
+		}
+		if time.Now().After(deadline) {
+			c.t.Fatalf("waiting until %s: %v", what, err)
+		}
+	}
+}
+
+// awaitHealth waits until every node votes in every group and runs the version that is given for it, if any is.
+func (c *cluster) awaitHealth(versions ...string) {
+	c.t.Helper()
+	c.await(fmt.Sprint("the cluster is healthy ", versions), func() error {
+		var st struct {
+			Nodes []struct {
+				State, Version string
+				Notices        []string
+			}
+			Groups []struct {
+				Leader   string
+				Replicas []struct{ Role, Health string }
+			}
+		}
+		out, err := c.dcctl(c.t.Context(), newVersion, "status", "--json").Output()
+		if err = cmp.Or(err, json.Unmarshal(out, &st)); err != nil {
+			return err
+		}
+		healthy := len(st.Nodes) == len(c.nodes) && len(st.Groups) > 1
+		for i, n := range st.Nodes {
+			if len(n.Notices) > 0 {
+				c.t.Fatalf("the status has the notices %q", n.Notices)
+			}
+			healthy = healthy && n.State == "up" && (versions == nil || n.Version == versions[i])
+		}
+		for _, g := range st.Groups {
+			healthy = healthy && g.Leader != "0" && len(g.Replicas) == len(c.nodes)
+			for _, r := range g.Replicas {
+				healthy = healthy && r.Role == "voter" && r.Health == "ok"
+			}
+		}
+		if !healthy {
+			return fmt.Errorf("the status is %+v", st)
+		}
+		return nil
+	})
+}
+
+func run(t *testing.T, dir, program string, args ...string) string {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), program, args...)
+	cmd.Dir = dir
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%s %q: %v\n%s", program, args, err, out)
+	}
+	return string(out)
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
