@@ -10,6 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"missingos/consensus/transport"
 	"missingos/srv/dc"
 )
@@ -115,10 +117,10 @@ func (g *Group) compare(ctx context.Context) (*Compared, error) {
 }
 
 // mark puts an entry without commands into the log and returns when it is applied here.
-func (g *Group) mark(ctx context.Context) (dc.Index, error) {
-	clock := g.Clock()
-	g.fsm.stamp(clock)
-	f := g.raft.Apply(encodeEntry(clock, nil), 0)
+func (g *Group) mark(ctx context.Context) (dc.Index, error) { return g.marked(ctx, g.prop.send(nil)) }
+
+// marked waits until an entry without commands is applied here, and gives its index.
+func (g *Group) marked(ctx context.Context, f raft.ApplyFuture) (dc.Index, error) {
 	if err := g.wait(ctx, func() error { return g.answer(f) }); err != nil {
 		return 0, g.proposalError(err)
 	}

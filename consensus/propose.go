@@ -36,6 +36,7 @@ type proposer struct {
 	g     *Group
 	wake  chan struct{}
 	slots chan struct{} // entries in flight
+	turn  chan struct{} // held while a batch is handed to Raft, and during a Pause
 
 	mu    sync.Mutex
 	queue []*proposal
@@ -44,7 +45,10 @@ type proposer struct {
 }
 
 func newProposer(g *Group) *proposer {
-	return &proposer{g: g, wake: make(chan struct{}, 1), slots: make(chan struct{}, maxInFlight), room: make(chan struct{})}
+	return &proposer{
+		g: g, wake: make(chan struct{}, 1), slots: make(chan struct{}, maxInFlight), turn: make(chan struct{}, 1),
+		room: make(chan struct{}),
+	}
 }
 
 // Propose replicates one command and returns the state machine's answer. It blocks until the command is applied here or ctx ends.
@@ -148,12 +152,15 @@ func (r *proposer) run() {
 			case <-r.g.ctx.Done():
 				return
 			}
+			r.turn <- struct{}{} // a Pause gives it back within its limit
 			batch := r.take()
 			if batch == nil {
+				<-r.turn
 				<-r.slots
 				break
 			}
 			f := r.send(batch)
+			<-r.turn
 			wg.Go(func() {
 				defer func() { <-r.slots }()
 				r.finish(batch, f)
