@@ -226,6 +226,11 @@ func (r *reading) failed(ctx context.Context, n dc.NodeID, err error) {
 	}
 }
 
+// ReadCopy reads a block from its beginning as [Data.ReadBlock] does, but asks only the given nodes, and each once.
+func (d *Data) ReadCopy(ctx context.Context, id file.BlockID, nodes []dc.NodeID, dst []byte) (int, error) {
+	return d.readOneOf(ctx, id, nodes, 0, dst)
+}
+
 // ReadFrom reads bytes of a block from one node's store, as [Data.ReadBlock].
 func (d *Data) ReadFrom(ctx context.Context, n dc.NodeID, id file.BlockID, off int64, dst []byte) (int, error) {
 	if d.rank(n) == rankSelf {

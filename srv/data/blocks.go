@@ -34,6 +34,7 @@ type Blocks struct {
 	opened time.Time
 	peers  Peers // nil until SetPeers
 	kept   kept
+	retain func(file.BlockID) bool
 
 	unwanted atomic.Pointer[map[file.BlockID]time.Time] // blocks that the last scan found in no file, and since when scans have
 }
@@ -42,8 +43,16 @@ var _ dcpb.BlockServer = (*Blocks)(nil)
 
 // NewBlocks makes the block service of a store, which the caller closes after the node has stopped serving.
 func NewBlocks(store *block.Store) *Blocks {
-	return &Blocks{store: store, puts: make(chan struct{}, maxPuts), passes: make(chan struct{}, maxPasses), opened: time.Now()}
+	return &Blocks{
+		store: store, puts: make(chan struct{}, maxPuts), passes: make(chan struct{}, maxPasses), opened: time.Now(),
+		retain: func(file.BlockID) bool { return false },
+	}
 }
+
+// SetRetain names a function that is asked about each block that is to be deleted. If it returns true the block stays,
+// although the order counts as done, and it is for the caller to order the deletion again. SetRetain must be called
+// before the service serves.
+func (b *Blocks) SetRetain(retain func(file.BlockID) bool) { b.retain = retain }
 
 // SetPeers says how the service reaches the others. It must be called before the service serves; without, it deletes what it is told to.
 func (b *Blocks) SetPeers(p Peers) { b.peers = p }
@@ -118,6 +127,7 @@ func (b *Blocks) Delete(ctx context.Context, q *dcpb.BlockDeleteRequest) (*dcpb.
 	if err := ctx.Err(); err != nil {
 		return nil, dc.Wrap(err, "block.delete", "")
 	}
+	gone, ordered = slices.DeleteFunc(gone, b.retain), slices.DeleteFunc(ordered, b.retain)
 	want := len(gone) + len(ordered)
 	n, err := b.kept.remove(gone, ordered, asked, b.store.Delete)
 	if err == nil && n < want {
@@ -212,7 +222,7 @@ func (b *Blocks) CollectOrphans(ctx context.Context, h Holder, age time.Duration
 		for i, id := range page {
 			surplus := holds[i] >= file.Elsewhere && time.Since(b.opened) > file.KeepFetched // what was fetched before is not known
 			switch {
-			case holds[i] == file.Here || !surplus && !orphan(id, asked):
+			case holds[i] == file.Here || !surplus && !orphan(id, asked) || b.retain(id):
 			case age == 0 && holds[i] != file.Elsewhere: // no move will name it, however lately it was fetched
 				unnamed = append(unnamed, id)
 			default:

@@ -175,6 +175,11 @@ func newAdminServer(n *Node) *grpc.Server {
 	}))
 	dcpb.RegisterAdminServer(daemonServices{s, n.id.Node}, &adminServer{n.trees.admin, n})
 	dcpb.RegisterUpgradeServer(daemonServices{s, n.id.Node}, upgradeServer{n: n})
+	for _, t := range n.trees.opened {
+		if t.RegisterAdmin != nil {
+			t.RegisterAdmin(daemonServices{s, n.id.Node})
+		}
+	}
 	return s
 }
 

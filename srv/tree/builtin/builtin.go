@@ -8,12 +8,14 @@ import (
 	"missingos/fs/datafs"
 	"missingos/scheduler/driver"
 	"missingos/srv/client"
+	"missingos/srv/data"
 	"missingos/srv/logs"
 	"missingos/srv/metrics"
 	"missingos/srv/proc"
 	"missingos/srv/trace"
 	"missingos/srv/tree"
 	"missingos/srv/web"
+	"missingos/storage/block"
 )
 
 // Settings are the settings of the trees. cmd/dcd fills them from flags, and the node passes them on unread. The zero
@@ -41,6 +43,8 @@ type set struct {
 
 	locks  *client.Lock
 	data   *client.Data
+	store  *block.Store
+	blocks *data.Blocks // serves store
 	files  datafs.Files // /dc/data by path
 	tables *client.KV
 	topics *client.Topics
@@ -60,6 +64,7 @@ func Trees(settings Settings, core Core) []tree.Tree {
 		b.nodesTree(),
 		b.lockTree(),
 		b.dataTree(),
+		b.backupTree(),
 		b.kvTree(),
 		b.topicsTree(),
 		b.jobsTree(),

@@ -58,6 +58,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 	})
 	blocks := data.NewBlocks(store)
 	blocks.SetPeers(b.data)
+	b.store, b.blocks = store, blocks
 	files := datafs.New(datafs.Config{
 		Service: b.data, Path: filepath.Join(env.Mountpoint, "data"), Door: env.Door, Node: env.Node, Log: env.Log,
 	})

@@ -1,0 +1,8 @@
+// Package service is the daemon's side of a backup. docs/design/backup.md has the design.
+//
+// The [Coordinator] answers dcctl on the admin socket. It makes a cut, renews its leases on all nodes, and finds the
+// nodes that can serve its rows and blocks. Every node runs a [Member], which pauses the groups that it leads, holds
+// the states of its replicas, and keeps blocks from being deleted while it has a lease.
+//
+// Nothing here is replicated, and no lock is held while another is taken or another node is called.
+package service

@@ -1,0 +1,192 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"google.golang.org/grpc"
+
+	"missingos/srv/cut/cutpb"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
+	"missingos/srv/tree"
+)
+
+// A source is the nodes that hold one group of a cut.
+type source struct {
+	group    *cutpb.Group
+	released atomic.Bool
+
+	mu    sync.Mutex
+	nodes []dc.NodeID // in the order in which they are asked
+}
+
+// prefer moves a node to the front, if it is there.
+func (s *source) prefer(n dc.NodeID) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if i := slices.Index(s.nodes, n); i > 0 {
+		s.nodes[0], s.nodes[i] = n, s.nodes[0]
+	}
+}
+
+func (s *source) order() []dc.NodeID {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.nodes)
+}
+
+func (c *Coordinator) source(req *cutpb.PageRequest) (*source, error) {
+	c.mu.Lock()
+	cut := c.cuts[req.Cut]
+	c.mu.Unlock()
+	if cut == nil {
+		return nil, dc.Errorf(dc.Stale, "backup", "", "the cut has ended, because the daemon has restarted or "+
+			"dcctl was stopped for %v; run the backup again", leaseTime)
+	}
+	g := dc.GroupID(req.Group)
+	if s := cut.sources[g]; s != nil && !s.released.Load() {
+		return s, nil
+	}
+	return nil, dc.Errorf(dc.Invalid, "backup", g.String(), "the cut has no such group, or has released it")
+}
+
+// A pageCall asks one node for a page.
+type pageCall func(ctx context.Context, node cutpb.MemberClient, req *cutpb.PageRequest) error
+
+// readPage asks the holders of a group in turn, and waits for those that do not answer.
+func (c *Coordinator) readPage(ctx context.Context, s *source, req *cutpb.PageRequest, call pageCall) error {
+	ask := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+		page := &cutpb.PageRequest{Header: h, Cut: req.Cut, Group: req.Group, Index: s.group.Index, After: req.After}
+		return call(ctx, cutpb.NewMemberClient(cc), page)
+	}
+	return retry(ctx, func() (final bool, err error) {
+		final = true
+		var causes []string
+		for _, n := range s.order() {
+			attempt, cancel := context.WithTimeout(ctx, slowCallTimeout)
+			err := c.env.Client.OnNode(attempt, n, ask)
+			cancel()
+			if err == nil {
+				s.prefer(n)
+				return true, nil
+			}
+			final = final && dc.KindOf(err) != dc.Unavailable
+			causes = append(causes, fmt.Sprintf("%s: %v", c.nodeName(n), err))
+		}
+		return final, dc.Errorf(dc.Unavailable, "backup", "", "no replica of group %s has the cut any more; "+
+			"run the backup again (%s)", s.group.Name, strings.Join(causes, "; "))
+	})
+}
+
+func (c *Coordinator) nodeName(n dc.NodeID) string {
+	if m, ok := c.env.Directory.Member(n); ok {
+		return m.Name
+	}
+	return n.String()
+}
+
+// Rows implements cutpb.BackupServer.
+func (c *Coordinator) Rows(ctx context.Context, req *cutpb.PageRequest) (reply *cutpb.RowsReply, err error) {
+	s, err := c.source(req)
+	if err != nil {
+		return nil, err
+	}
+	err = c.readPage(ctx, s, req, func(ctx context.Context, node cutpb.MemberClient, req *cutpb.PageRequest) error {
+		stream, err := node.Rows(ctx, req)
+		if err != nil {
+			return err
+		}
+		if reply, err = stream.Recv(); err != nil {
+			return err
+		}
+		if _, err := stream.Recv(); !errors.Is(err, io.EOF) { // so that the call does not count as cancelled
+			return err
+		}
+		return nil
+	})
+	return reply, err
+}
+
+// Blocks implements cutpb.BackupServer.
+func (c *Coordinator) Blocks(ctx context.Context, req *cutpb.PageRequest) (reply *cutpb.BlocksReply, err error) {
+	s, err := c.source(req)
+	if err != nil {
+		return nil, err
+	}
+	if s.group.Kind != dc.KindData {
+		return nil, dc.Errorf(dc.Invalid, "backup", s.group.Name, "only data groups have blocks")
+	}
+	err = c.readPage(ctx, s, req, func(ctx context.Context, node cutpb.MemberClient, req *cutpb.PageRequest) error {
+		page, err := node.Blocks(ctx, req)
+		reply = page
+		return err
+	})
+	return reply, err
+}
+
+// ReadBlock implements cutpb.BackupServer. If the nodes that had the block at the cut fail, it asks all who has it. The
+// data groups cannot say, since they forget a block when its file is deleted.
+func (c *Coordinator) ReadBlock(ctx context.Context, req *cutpb.ReadBlockRequest) (*cutpb.ReadBlockReply, error) {
+	id, err := file.ParseBlockID(req.Block.GetId())
+	if size := req.Block.GetSize(); err != nil || size == 0 || size > dc.MaxBlockBytes {
+		return nil, dc.Errorf(dc.Invalid, "backup", "", "a block needs an id and 1 to %d bytes", dc.MaxBlockBytes)
+	}
+	select {
+	case c.reading <- struct{}{}:
+		defer func() { <-c.reading }()
+	case <-ctx.Done():
+		return nil, dc.Wrap(ctx.Err(), "backup", "")
+	}
+	var nodes []dc.NodeID
+	for _, n := range req.Block.Nodes {
+		nodes = append(nodes, dc.NodeID(n))
+	}
+	content := make([]byte, req.Block.Size)
+	err = retry(ctx, func() (final bool, err error) {
+		if err = c.readCopy(ctx, id, nodes, content); err == nil {
+			return true, nil
+		}
+		others, complete := c.findCopies(ctx, req, nodes)
+		if len(others) > 0 {
+			nodes = append(nodes, others...)
+			err = c.readCopy(ctx, id, nodes, content)
+		}
+		return complete && dc.KindOf(err) != dc.Unavailable, err
+	})
+	if err != nil {
+		return nil, dc.Errorf(dc.KindOf(err), "backup", "", "no node has an intact copy of block %s "+
+			"(dcctl data check names the files that have lost blocks): %w", id, err)
+	}
+	return &cutpb.ReadBlockReply{Data: content}, nil
+}
+
+func (c *Coordinator) readCopy(ctx context.Context, id file.BlockID, nodes []dc.NodeID, dst []byte) error {
+	ctx, cancel := context.WithTimeout(ctx, slowCallTimeout)
+	defer cancel()
+	n, err := c.blocks.ReadCopy(ctx, id, nodes, dst)
+	if err == nil && n != len(dst) {
+		return dc.Errorf(dc.Corrupt, "", "", "it has %d bytes instead of %d", n, len(dst))
+	}
+	return err
+}
+
+// findCopies lists the nodes that have a block, other than the known ones, and tells whether all have answered.
+func (c *Coordinator) findCopies(
+	ctx context.Context, req *cutpb.ReadBlockRequest, known []dc.NodeID,
+) (others []dc.NodeID, complete bool) {
+	call := tree.Call{Method: cutpb.Member_Has_FullMethodName, Request: req, Nodes: c.upMembers()}
+	missing := tree.Each(ctx, c.env.Fanout, call, func(n tree.Member, reply *cutpb.HasReply) {
+		if reply.Has && !slices.Contains(known, n.ID) {
+			others = append(others, n.ID)
+		}
+	})
+	return others, len(missing) == 0
+}

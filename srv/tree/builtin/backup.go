@@ -1,0 +1,34 @@
+package builtin
+
+import (
+	"context"
+	"path/filepath"
+
+	"missingos/srv/cut/service"
+	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
+	"missingos/srv/tree"
+)
+
+// backupTree serves `dcctl backup`. It has no directory below /dc.
+func (b *set) backupTree() tree.Tree {
+	return tree.Tree{Name: "backup", Open: func(env *tree.Env) (tree.Parts, error) {
+		member := service.NewMember(service.MemberConfig{
+			Dir: filepath.Join(env.Dir, "backup"), Replicas: env.Replicas, Store: b.store, Disk: env.Disk, Log: env.Log,
+			Delete: func(ctx context.Context, ids []file.BlockID) error {
+				req := &dcpb.BlockDeleteRequest{}
+				for _, id := range ids {
+					req.Blocks = append(req.Blocks, id.Bytes())
+				}
+				_, err := b.blocks.Delete(ctx, req)
+				return err
+			},
+		})
+		b.blocks.SetRetain(member.Retain)
+		env.Registry.MustRegister(member.Metrics()...)
+		return tree.Parts{
+			Register: member.Register, RegisterAdmin: service.NewCoordinator(env, b.data).Register,
+			Run: []tree.Loop{member.Run},
+		}, nil
+	}}
+}
