@@ -65,7 +65,7 @@ func FuzzBlocks(f *testing.F) {
 func FuzzLayer(f *testing.F) {
 	row := cut.AppendRow(nil, cut.Row{Key: []byte("k"), Value: []byte("v")})
 	f.Add(append([]byte{1<<opBits | opInsert}, make([]byte, fingerprintBytes)...), row)
-	f.Add([]byte{9<<opBits | opCopy, 1<<opBits | opSkip}, row)
+	f.Add([]byte{9<<opBits + opCopy, 1<<opBits | opSkip}, row)
 	f.Fuzz(func(t *testing.T, edits, rows []byte) {
 		s := newMemory()
 		object := func(name string, content []byte) []Object {
