@@ -19,7 +19,8 @@ import (
 const (
 	authorityLife = 30 * 365 * 24 * time.Hour
 	nodeLife      = 10 * 365 * 24 * time.Hour
-	clockSkew     = 24 * time.Hour // how far behind a node's clock may be and still accept a fresh certificate
+	// clockSkew is how long before its issue a certificate begins. It cannot change: the time of issue is read from it.
+	clockSkew = 24 * time.Hour
 )
 
 // Authority is the cluster's certificate authority. It is safe for concurrent use.
@@ -84,25 +85,29 @@ func (a *Authority) Marshal() (certDER, keyDER []byte, err error) {
 }
 
 // Sign makes node's certificate for the key of a certificate request (PKCS 10, DER), whose other wishes are ignored. The request proves
-// that its sender has the key.
+// that its sender has the key. The certificate lasts ten years, for a node that may not be able to renew it.
 func (a *Authority) Sign(csrDER []byte, node dc.NodeID) (certDER []byte, err error) {
+	return a.Issue(csrDER, Terms{Node: node, Issued: time.Now(), Lifetime: nodeLife})
+}
+
+// Issue is like Sign, with the given terms.
+func (a *Authority) Issue(csrDER []byte, terms Terms) (certDER []byte, err error) {
 	csr, err := ParseRequest(csrDER)
 	if err != nil {
 		return nil, err
 	}
-	now := time.Now()
 	template := &x509.Certificate{
 		SerialNumber:          serial(),
-		Subject:               pkix.Name{CommonName: node.String()},
-		URIs:                  []*url.URL{nodeURI(a.cluster, node)},
-		NotBefore:             now.Add(-clockSkew),
-		NotAfter:              now.Add(nodeLife),
+		Subject:               terms.subject(),
+		URIs:                  []*url.URL{nodeURI(a.cluster, terms.Node)},
+		NotBefore:             terms.Issued.Add(-clockSkew),
+		NotAfter:              terms.Expires(),
 		KeyUsage:              x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
 		BasicConstraintsValid: true,
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, csr.PublicKey, a.key)
-	return der, dc.Wrap(err, "sign certificate", node.String())
+	return der, dc.Wrap(err, "sign certificate", terms.Node.String())
 }
 
 // NewRequest makes a certificate request (PKCS 10, DER) for key.

@@ -13,7 +13,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"time"
+	"sync/atomic"
 
 	"missingos/srv/dc"
 )
@@ -31,10 +31,9 @@ type Identity struct {
 	Node    dc.NodeID
 	Name    string
 
-	key    ed25519.PrivateKey
-	leaf   *x509.Certificate
-	issuer *x509.Certificate
-	roots  *x509.CertPool
+	key     ed25519.PrivateKey
+	current atomic.Pointer[Certificate]
+	roster  *Roster // nil unless a node runs with this identity
 
 	unsummed bool // it was loaded from a record without a checksum
 }
@@ -52,46 +51,54 @@ func (r nodeRecord) sum() string {
 	return fmt.Sprintf("%08x", crc32.ChecksumIEEE(fields))
 }
 
-// NewIdentity joins a key with the certificate that was made for it, and checks that they belong together.
+// NewIdentity joins a key with the certificate that was made for it, and checks that they belong together. The
+// certificate may have expired.
 func NewIdentity(cluster string, node dc.NodeID, name string, key ed25519.PrivateKey, certDER, issuerDER []byte) (*Identity, error) {
-	leaf, err := x509.ParseCertificate(certDER)
+	id := &Identity{Cluster: cluster, Node: node, Name: name, key: key}
+	c, err := id.ParseCertificate(certDER, issuerDER)
 	if err != nil {
-		return nil, dc.Errorf(dc.Corrupt, "node certificate", node.String(), "%w", err)
+		return nil, err
 	}
-	issuer, err := x509.ParseCertificate(issuerDER)
-	if err != nil {
-		return nil, dc.Errorf(dc.Corrupt, "authority certificate", cluster, "%w", err)
-	}
-	id := &Identity{Cluster: cluster, Node: node, Name: name, key: key, leaf: leaf, issuer: issuer, roots: x509.NewCertPool()}
-	id.roots.AddCert(issuer)
-	got, err := id.verify([]*x509.Certificate{leaf})
-	if err == nil && got != node {
-		err = dc.Errorf(dc.Invalid, "", "", "it names %s", got)
-	}
-	if pub, ok := leaf.PublicKey.(ed25519.PublicKey); err == nil && (!ok || !pub.Equal(key.Public())) {
-		err = errors.New("it was made for another key")
-	}
-	if err != nil {
-		return nil, dc.Errorf(dc.Corrupt, "node certificate", node.String(), "%w", err)
-	}
+	id.Use(c)
 	return id, nil
 }
 
-// verify checks a peer's chain against the cluster's authority and gives the node it names.
-func (id *Identity) verify(chain []*x509.Certificate) (dc.NodeID, error) {
-	if len(chain) == 0 {
-		return 0, errors.New("the peer presented no certificate")
+// ParseCertificate checks that a certificate is for this node and its key, and that the issuer has signed it.
+func (id *Identity) ParseCertificate(certDER, issuerDER []byte) (*Certificate, error) {
+	issuer, err := x509.ParseCertificate(issuerDER)
+	if err == nil {
+		err = issuer.CheckSignatureFrom(issuer)
 	}
-	_, err := chain[0].Verify(x509.VerifyOptions{
-		Roots:       id.roots,
-		CurrentTime: time.Now(),
-		KeyUsages:   []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
-	})
 	if err != nil {
-		return 0, err
+		return nil, dc.Errorf(dc.Corrupt, "authority certificate", id.Cluster, "%w", err)
 	}
-	return nodeOf(chain[0], id.Cluster)
+	c := &Certificate{issuer: issuer}
+	if c.leaf, err = x509.ParseCertificate(certDER); err == nil {
+		c.Terms, err = termsOf(c.leaf, id.Cluster)
+	}
+	switch {
+	case err != nil:
+	case c.Node != id.Node:
+		err = fmt.Errorf("it names %s", c.Node)
+	case !id.key.Public().(ed25519.PublicKey).Equal(c.leaf.PublicKey):
+		err = errors.New("it was made for another key")
+	default:
+		err = c.leaf.CheckSignatureFrom(issuer)
+	}
+	if err != nil {
+		return nil, dc.Errorf(dc.Corrupt, "node certificate", id.Node.String(), "%w", err)
+	}
+	return c, nil
 }
+
+// Certificate gives the one that is in use.
+func (id *Identity) Certificate() *Certificate { return id.current.Load() }
+
+// Use makes all later handshakes show c and trust its authority, also those with settings that were made before.
+func (id *Identity) Use(c *Certificate) { id.current.Store(c) }
+
+// Request makes a certificate request for the node's key.
+func (id *Identity) Request() ([]byte, error) { return NewRequest(id.key) }
 
 // CreateKey gives the key in dir, made now if there is none, so that a join that is repeated asks for the same node.
 func CreateKey(dir string) (ed25519.PrivateKey, error) {
@@ -117,12 +124,17 @@ func CreateKey(dir string) (ed25519.PrivateKey, error) {
 // Save writes the certificates and the record of the node beside the key, which [CreateKey] has stored. The record comes last: with it
 // the directory is a node's.
 func (id *Identity) Save(dir string) error {
-	certs := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: id.leaf.Raw})
-	certs = append(certs, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: id.issuer.Raw})...)
-	if err := WriteFile(filepath.Join(dir, certFile), certs); err != nil {
+	if err := id.Certificate().Save(dir); err != nil {
 		return err
 	}
 	return id.saveRecord(dir)
+}
+
+// Save replaces the certificates in a node's directory, both at once.
+func (c *Certificate) Save(dir string) error {
+	certs := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.leaf.Raw})
+	certs = append(certs, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.issuer.Raw})...)
+	return WriteFile(filepath.Join(dir, certFile), certs)
 }
 
 // AddChecksum writes the record of the node again if it was loaded without a checksum.
@@ -199,19 +211,17 @@ func loadKeys(dir string, record nodeRecord) (*Identity, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := id.issuer.CheckSignatureFrom(id.issuer); err != nil { // verifying a chain takes its root on trust
-		return nil, dc.Errorf(dc.Corrupt, "authority certificate", record.Cluster, "%w", err)
-	}
 	id.unsummed = record.Sum == ""
 	return id, nil
 }
 
 // Fingerprint is SHA-256 of the authority's certificate.
-func (id *Identity) Fingerprint() [sha256.Size]byte { return sha256.Sum256(id.issuer.Raw) }
+func (id *Identity) Fingerprint() [sha256.Size]byte { return id.Certificate().Authority().Fingerprint }
 
 // certificate is what the node shows: itself and the authority, which a joining node compares with its token.
-func (id *Identity) certificate() tls.Certificate {
-	return tls.Certificate{Certificate: [][]byte{id.leaf.Raw, id.issuer.Raw}, PrivateKey: id.key, Leaf: id.leaf}
+func (id *Identity) certificate() (*tls.Certificate, error) {
+	c := id.Certificate()
+	return &tls.Certificate{Certificate: [][]byte{c.leaf.Raw, c.issuer.Raw}, PrivateKey: id.key, Leaf: c.leaf}, nil
 }
 
 // WriteFile replaces path with data, readable by its owner only, durably and all at once.

@@ -159,7 +159,9 @@ func TestAForgedAuthorityInTheChainIsNotBelieved(t *testing.T) {
 	mallory := member(t, evil, 1)
 	// Mallory shows her own certificate followed by the true authority's, which is public.
 	conf := mallory.Server(func(dc.NodeID) error { return nil })
-	conf.Certificates[0].Certificate[1] = n1.issuer.Raw
+	shown, _ := mallory.certificate()
+	shown.Certificate[1] = a.cert.Raw
+	conf.Certificates, conf.GetCertificate = []tls.Certificate{*shown}, nil
 	if _, _, err := shake(t, conf, Pinned(n1.Fingerprint())); err == nil {
 		t.Error("a certificate that the pinned authority has not signed was accepted")
 	}
@@ -184,10 +186,10 @@ func TestIdentityRefusesWhatDoesNotBelongTogether(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := NewIdentity(a.cluster, 1, "", otherKey, id.leaf.Raw, a.cert.Raw); err == nil {
+	if _, err := NewIdentity(a.cluster, 1, "", otherKey, id.Certificate().leaf.Raw, a.cert.Raw); err == nil {
 		t.Error("a certificate of another key was accepted")
 	}
-	if _, err := NewIdentity(a.cluster, 2, "", id.key, id.leaf.Raw, a.cert.Raw); err == nil {
+	if _, err := NewIdentity(a.cluster, 2, "", id.key, id.Certificate().leaf.Raw, a.cert.Raw); err == nil {
 		t.Error("a certificate of another node was accepted")
 	}
 	if _, err := LoadIdentity(t.TempDir()); !errors.Is(err, dc.NotFound) {
@@ -196,7 +198,7 @@ func TestIdentityRefusesWhatDoesNotBelongTogether(t *testing.T) {
 	if _, err := a.Sign([]byte("nonsense"), 3); !errors.Is(err, dc.Invalid) {
 		t.Errorf("a broken request gave %v, want invalid", err)
 	}
-	if _, err := x509.ParseCertificate(id.leaf.Raw); err != nil {
+	if _, err := x509.ParseCertificate(id.Certificate().leaf.Raw); err != nil {
 		t.Error(err)
 	}
 }

@@ -3,7 +3,6 @@ package pki
 import (
 	"crypto/sha256"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 
@@ -14,10 +13,10 @@ import (
 // certificate must show this cluster's, of a node that refuse does not object to.
 func (id *Identity) Server(refuse func(dc.NodeID) error) *tls.Config {
 	return &tls.Config{
-		MinVersion:   tls.VersionTLS13,
-		Certificates: []tls.Certificate{id.certificate()},
-		NextProtos:   []string{"h2"},
-		ClientAuth:   tls.RequestClientCert,
+		MinVersion:     tls.VersionTLS13,
+		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return id.certificate() },
+		NextProtos:     []string{"h2"},
+		ClientAuth:     tls.RequestClientCert,
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			if len(cs.PeerCertificates) == 0 {
 				return nil
@@ -35,11 +34,14 @@ func (id *Identity) Server(refuse func(dc.NodeID) error) *tls.Config {
 func (id *Identity) Client(peer dc.NodeID) *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,
-		Certificates:       []tls.Certificate{id.certificate()},
 		NextProtos:         []string{"h2"},
 		ServerName:         peer.String(),
 		InsecureSkipVerify: true, // names of hosts mean nothing here; VerifyConnection checks the chain and the node
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			return id.certificate()
+		},
 		VerifyConnection: func(cs tls.ConnectionState) error {
+			id.compare(cs.PeerCertificates)
 			n, err := id.verify(cs.PeerCertificates)
 			if err == nil && n != peer {
 				err = fmt.Errorf("this is node %s, not %s", n, peer)
@@ -47,6 +49,35 @@ func (id *Identity) Client(peer dc.NodeID) *tls.Config {
 			return err
 		},
 	}
+}
+
+// Anonymous gives the settings for asking any node for a new certificate. They show none. The peer must have the
+// recorded key of its node, whatever its certificate is, or else a certificate of the authority that this node knows.
+func (id *Identity) Anonymous() *tls.Config {
+	return &tls.Config{
+		MinVersion:         tls.VersionTLS13,
+		NextProtos:         []string{"h2"},
+		InsecureSkipVerify: true, // VerifyConnection checks the key
+		VerifyConnection: func(cs tls.ConnectionState) error {
+			_, recorded, err := id.identify(cs.PeerCertificates)
+			if err != nil || recorded {
+				return err
+			}
+			return id.Certificate().vouchesFor(cs.PeerCertificates[0])
+		},
+	}
+}
+
+// Verify repeats the check of a peer's certificate, with what this node trusts now.
+func (id *Identity) Verify(cs tls.ConnectionState) error {
+	_, err := id.verify(cs.PeerCertificates)
+	return err
+}
+
+// Recorded gives the node at the other end of a connection, and whether it has shown the key that is recorded for it.
+func (id *Identity) Recorded(cs tls.ConnectionState) (dc.NodeID, bool) {
+	peer, recorded, _ := id.identify(cs.PeerCertificates)
+	return peer.Node, recorded
 }
 
 // Peer gives the node at the other end of a connection made with [Identity.Server]; false for a peer without a certificate.
@@ -67,12 +98,10 @@ func Pinned(fingerprint [sha256.Size]byte) *tls.Config {
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			chain := cs.PeerCertificates
 			if len(chain) < 2 || sha256.Sum256(chain[len(chain)-1].Raw) != fingerprint {
-				return errors.New("the node at that address belongs to another cluster than the join token")
+				return errors.New("the node at that address belongs to another cluster than the join token, " +
+					"or the token was made before `dcctl cert rotate`")
 			}
-			roots := x509.NewCertPool()
-			roots.AddCert(chain[len(chain)-1])
-			_, err := chain[0].Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}})
-			return err
+			return chain[0].CheckSignatureFrom(chain[len(chain)-1]) // not its dates: this machine's clock may be wrong
 		},
 	}
 }
