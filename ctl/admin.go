@@ -39,6 +39,11 @@ func (e *Env) sockets() []string {
 
 // withAdmin calls f with an admin client of the first node that answers.
 func (e *Env) withAdmin(ctx context.Context, f func(ctx context.Context, c dcpb.AdminClient) error) error {
+	return e.withConn(ctx, func(ctx context.Context, cc *grpc.ClientConn) error { return f(ctx, dcpb.NewAdminClient(cc)) })
+}
+
+// withConn calls f with a connection to the admin socket of the first node that answers.
+func (e *Env) withConn(ctx context.Context, f func(ctx context.Context, cc *grpc.ClientConn) error) error {
 	if _, own := ctx.Deadline(); !own {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, adminTimeout)
@@ -63,7 +68,7 @@ func (e *Env) withAdmin(ctx context.Context, f func(ctx context.Context, c dcpb.
 			return err
 		}
 		defer cc.Close()
-		return rpc.FromStatus(f(ctx, dcpb.NewAdminClient(cc)))
+		return rpc.FromStatus(f(ctx, cc))
 	}
 	return fmt.Errorf("no node answers: %w", last)
 }

@@ -62,7 +62,7 @@ func (e exitError) Error() string { return fmt.Sprintf("exit status %d", int(e))
 func Commands() []*Command {
 	return slices.Concat(
 		clusterCommands(), nodeCommands(), restartCommands(), upgradeCommands(), groupCommands(),
-		backupCommands(),
+		certCommands(), backupCommands(),
 		dataCommands(), kvCommands(), topicCommands(), lockCommands(), jobCommands(), procCommands(),
 		logCommands(), metricsCommands(), traceCommands(), localCommands(), helpCommands(),
 	)

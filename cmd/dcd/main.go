@@ -166,6 +166,7 @@ func serve(ctx context.Context, args []string, stderr io.Writer) error {
 	deadAfter := f.Duration("dead-after", 0, "how long a silent node keeps its replicas; default 5m")
 	compareEvery := f.Duration("compare-every", 0, "how often replicas are scrubbed and, if written to, compared; default 1h, negative: never")
 	sessionTTL := f.Duration("session-ttl", 0, "how long this node's locks outlive its silence, 3s to 5m; default 10s")
+	certLifetime := f.Duration("cert-lifetime", 0, "how long this node's certificates last, 3s to 8760h; default 720h")
 	rate := f.String("snapshot-rate", "", "bytes a second that state sent to replicas far behind may take, and as many received; default: 32M")
 	repair := f.String("repair-rate", "", "bytes per second and node for repairing blocks; default: 32M")
 	scrubEvery := f.Duration("scrub-every", 0, "how long reading all blocks takes, to find bad ones; default 168h, negative: never")
@@ -204,7 +205,7 @@ func serve(ctx context.Context, args []string, stderr io.Writer) error {
 	return runNode(ctx, node.Config{
 		Dir: f.dir, Listen: f.listen, Mount: f.mount, NoMount: *noMount, Metrics: *metrics, ReserveBytes: reserveBytes, DeadAfter: *deadAfter, CompareEvery: *compareEvery, Labels: labels,
 		SnapshotRate: int64(snapshotRate), RepairRate: int64(repairRate), ScrubEvery: *scrubEvery, StoreBytes: int64(storeBytes), SessionTTL: *sessionTTL,
-		Shim: shimCommand(), Trees: *trees, NoPprof: !*pprof,
+		Shim: shimCommand(), Trees: *trees, NoPprof: !*pprof, CertLifetime: *certLifetime,
 		Log: slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level})),
 	})
 }

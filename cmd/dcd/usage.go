@@ -33,6 +33,7 @@ flags of run:
   --store-size SIZE      disk space that blocks of files may use (default: all but the reserve)
   --dead-after TIME      how long a node may be silent before its replicas are replaced (default 5m)
   --session-ttl TIME     how long this node keeps its locks while it is silent, 3s to 5m (default 10s)
+  --cert-lifetime TIME   how long this node's certificates last; they renew by themselves (default 720h)
   --compare-every TIME   how often replicas are scrubbed and, if changed, compared (default 1h; negative: never)
   --scrub-every TIME     how often every block is read and verified (default 168h; negative: never)
   --snapshot-rate SIZE   bytes per second for sending Raft snapshots, and for receiving them (default 32M)

@@ -26,6 +26,7 @@ func (s *Service) Heartbeat(_ context.Context, req *dcpb.MetaHeartbeatRequest) (
 	t.nodes.hear(p.Node, b)
 	reply := &dcpb.MetaHeartbeatReply{MapVersion: t.mapVersion, Removed: t.nodes.removed(p.Node), Moves: t.moves[p.Node]}
 	delete(t.moves, p.Node)
+	reply.AuthorityEpoch = t.epoch.Load()
 	for _, r := range req.Replicas {
 		if g := dc.GroupID(r.Group); t.superfluousLocked(g, p.Node) {
 			reply.Drop = append(reply.Drop, r.Group)

@@ -77,11 +77,7 @@ func (s *Service) Admit(ctx context.Context, req *dcpb.MetaAdmitRequest) (*dcpb.
 	err = t.replica.View(ctx, func(r storage.Reader) error {
 		c, _ := meta.Cluster(r)
 		reply.Cluster, reply.CaCertificate = c.Cluster, c.CaCert
-		ca, err := pki.LoadAuthority(c.Cluster, c.CaCert, c.CaKey)
-		if err != nil {
-			return err
-		}
-		reply.Certificate, err = ca.Sign(req.Csr, dc.NodeID(res.Node.Id))
+		reply.Certificate, err = s.issue(c, req.Csr, dc.NodeID(res.Node.Id), pki.DefaultLifetime)
 		return err
 	})
 	if err != nil {

@@ -35,6 +35,10 @@ type Config struct {
 	KVGroups, DataGroups func() error
 	Log                  *slog.Logger // default: discard
 
+	// Node is this node, and IssueTime the time that it puts into certificates (default: time.Now).
+	Node      dc.NodeID
+	IssueTime func() time.Time
+
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
 	Format012 dc.Gate
 	// Finalize has nodes take a step of finalizing, and gives the error of each that did not. Service.Finalize needs it.
@@ -70,6 +74,9 @@ func New(cfg Config) *Service {
 	if cfg.Complaints == nil {
 		cfg.Complaints = func() []*dcpb.AdminLink { return nil }
 	}
+	if cfg.IssueTime == nil {
+		cfg.IssueTime = time.Now
+	}
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
@@ -79,12 +86,15 @@ func New(cfg Config) *Service {
 // Kind says how a node runs the meta group.
 func (s *Service) Kind() replica.Kind {
 	return replica.Kind{
-		Name:     dc.KindMeta,
-		Machine:  meta.New,
-		Lead:     s.lead,
-		Opened:   func(replica.Replica) { s.hub.restart() },
-		Applied:  func(_ dc.GroupID, _ dc.Index, events []any) { s.hub.publish(events) },
-		Register: func(r grpc.ServiceRegistrar) { dcpb.RegisterMetaServer(r, s) },
+		Name:    dc.KindMeta,
+		Machine: meta.New,
+		Lead:    s.lead,
+		Opened:  func(replica.Replica) { s.hub.restart() },
+		Applied: func(_ dc.GroupID, _ dc.Index, events []any) { s.hub.publish(events) },
+		Register: func(r grpc.ServiceRegistrar) {
+			dcpb.RegisterMetaServer(r, s)
+			dcpb.RegisterAuthorityServer(r, authorityServer{s: s})
+		},
 	}
 }
 

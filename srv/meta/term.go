@@ -43,7 +43,8 @@ type toldLoad struct {
 // A term is this node's time as leader of the meta group.
 type term struct {
 	replica replica.Replica
-	isMade  atomic.Bool // see made
+	isMade  atomic.Bool   // see made
+	epoch   atomic.Uint64 // of the authority, as heartbeats are told
 	started time.Time
 	woken   chan struct{} // holds one token when the controller should look at once
 
@@ -108,6 +109,9 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	for {
 		if err := s.control(ctx, t); err != nil && ctx.Err() == nil && !errors.Is(err, dc.NotLeader) {
 			s.cfg.Log.Warn("cannot complete the placement of replicas", "err", err)
+		}
+		if err := s.advanceRotation(ctx, t); err != nil && ctx.Err() == nil && !errors.Is(err, dc.NotLeader) {
+			s.cfg.Log.Warn("cannot advance the rotation of the authority", "err", err)
 		}
 		// A new leader is woken by the first heartbeat of every node. The rest keeps that from being a pass for each.
 		rest := time.NewTimer(t.restAfterPass())

@@ -210,7 +210,7 @@ func (s *mapStream) gather(batch, change *dcpb.MetaMap) {
 func mapNode(n *command.MetaNode) *dcpb.MetaMapNode {
 	return &dcpb.MetaMapNode{
 		Id: n.Id, Name: n.Name, Address: n.Address, Removed: n.State == command.MetaNode_STATE_REMOVED, Drain: n.Drain,
-		Labels: n.Labels, Version: n.Version, JoinedMs: n.JoinedMs,
+		Labels: n.Labels, Version: n.Version, JoinedMs: n.JoinedMs, KeyHash: n.KeyHash,
 	}
 }
 

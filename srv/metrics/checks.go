@@ -90,6 +90,12 @@ func (ob *observer) checkNode(o *observation) {
 		ob.raise(o, 0, alert(Warning, "node-copied", name, strings.Join(notices, "; "),
 			"make sure that only one daemon runs from this node's directory, and that no old copy of it is started"))
 	}
+	if failure := ob.env.RenewalFailure; failure != nil {
+		if why := failure(); why != "" {
+			ob.raise(o, 0, alert(Warning, "certificate-renewal", name, "it cannot renew its certificate: "+why,
+				"see `dcctl cert status`; check its disk, and that it reaches the nodes that hold the meta group"))
+		}
+	}
 	for _, l := range ob.env.Links() {
 		peer := ob.nodeName(dc.NodeID(l.To))
 		a := alert(Warning, "link-down", name+"->"+peer, name+" cannot reach "+peer,

@@ -180,6 +180,7 @@ func newAdminServer(n *Node) *grpc.Server {
 			t.RegisterAdmin(daemonServices{s, n.id.Node})
 		}
 	}
+	dcpb.RegisterAuthorityServer(daemonServices{s, n.id.Node}, certAdmin{n: n})
 	return s
 }
 
@@ -203,6 +204,7 @@ func mayAdminister(ctx context.Context, method string) error {
 		return dc.Errorf(dc.Denied, "admit", method, "the caller is unknown")
 	}
 	look := method == dcpb.Admin_Status_FullMethodName || method == dcpb.Admin_DataStatus_FullMethodName
+	look = look || method == dcpb.Authority_Status_FullMethodName
 	if look || who.uid == 0 || int(who.uid) == os.Geteuid() {
 		return nil
 	}

@@ -61,6 +61,8 @@ type Config struct {
 	// SessionTTL is how long this node's locks and ephemeral files outlive its silence, from dc.MinSessionTTL to dc.MaxSessionTTL. 0 means
 	// dc.SessionTTL. A change holds from the next session on.
 	SessionTTL time.Duration
+	// CertLifetime is how long this node's certificates last, from pki.MinLifetime to pki.MaxLifetime. 0 means 30 days.
+	CertLifetime time.Duration
 	// Labels are set on the node's record when it starts; an empty value removes one. Others, set through the tree, stay.
 	Labels map[string]string
 	// Shim is the command of a program that runs shim.Main, for the tasks of jobs. Without it this node runs no tasks.
@@ -104,6 +106,9 @@ func (c *Config) Validate() error {
 	if c.DeadAfter < 0 || c.StopTimeout < 0 {
 		errs = append(errs, dc.Errorf(dc.Invalid, "configure", "",
 			"--dead-after and the stop timeout cannot be negative"))
+	}
+	if c.CertLifetime != 0 {
+		errs = append(errs, dc.Wrap(pki.CheckLifetime(c.CertLifetime), "configure", "--cert-lifetime"))
 	}
 	if c.SessionTTL != 0 && (c.SessionTTL < dc.MinSessionTTL || c.SessionTTL > dc.MaxSessionTTL) {
 		errs = append(errs, dc.Errorf(dc.Invalid, "configure", "--session-ttl", "%s is not between %s and %s",

@@ -37,6 +37,7 @@ func (n *Node) newEnv() *tree.Env {
 			return reply
 		},
 		Links: n.links.faults, Notices: n.notices,
+		IssueTime: n.issueTime, RenewalFailure: n.certs.failure,
 		Dirs:  n.dirs,
 		HTTP:  func() map[string]http.Handler { return maps.Clone(n.trees.http) },
 		Ready: n.ready, Ending: n.ending,

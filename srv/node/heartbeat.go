@@ -39,6 +39,7 @@ func (n *Node) beats(ctx context.Context) error {
 			n.log.Debug("heartbeat", "err", err)
 		default:
 			n.directory.confirm(reply.MapVersion)
+			n.certs.hear(reply.AuthorityEpoch)
 			if unusable.update(reply) {
 				n.space.hear(without(unusable.full, []uint64{uint64(n.id.Node)})) // of itself it knows better
 				n.directory.hearDown(unusable.down)
@@ -70,7 +71,7 @@ func (n *Node) beat(ctx context.Context, cursor *dcpb.MetaCursor) (*dcpb.MetaHea
 	req.FreeBytes, req.TotalBytes = n.space.sizes()
 	req.Links, req.UptimeMs = n.links.faults(), time.Since(n.links.began).Milliseconds()
 	req.Full = n.space.full.Load()
-	req.Notices = n.notices()
+	req.Notices, req.Certificate = n.notices(), n.certs.report()
 	req.Store = n.trees.store.Usage()
 	req.Blocks = uint64(req.Store.Blocks)
 	var info unix.Sysinfo_t

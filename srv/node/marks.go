@@ -42,6 +42,9 @@ func (n *Node) openGreeter() (err error) {
 // does not know better, a moment before it meets one that does.
 func (n *Node) meetPeers(ctx context.Context) error {
 	met := n.meet(ctx, n.peers())
+	if n.certs.catchUp(ctx) {
+		met = n.meet(ctx, n.peers())
+	}
 	select {
 	case err := <-n.ended:
 		return err

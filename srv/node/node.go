@@ -41,6 +41,7 @@ type Node struct {
 	space     *space
 	directory *directory
 	clock     *clock
+	certs     *certs
 	links     *links
 	quorums   *quorumWatch
 	history   *history
@@ -154,6 +155,7 @@ func (n *Node) open() (net.Listener, error) {
 	n.strangers, n.joins = newStrangers(lis.Addr()), newJoinServer(admit)
 	n.server = newServer(n.id, g, admit, n.small, n.strangers)
 	n.clock = n.newClock()
+	n.openCerts()
 	n.links = newLinks(n.id.Node, n.log)
 	n.quorums = &quorumWatch{log: n.log, names: n.directory.groupNames, logged: map[uint64]bool{}}
 	n.client = client.New(client.Config{
@@ -203,6 +205,7 @@ func (n *Node) serve(ctx context.Context, lis net.Listener) error {
 	n.loops.Go(func() { n.advanceMarks(ctx) })
 	n.loops.Go(func() { n.directory.follow(ctx, n.conns) })
 	n.loops.Go(func() { n.clock.run(ctx) })
+	n.loops.Go(func() { n.certs.run(ctx) })
 	n.loops.Go(func() { n.probe(ctx) })
 	n.loops.Go(func() { n.watchQuorums(ctx) })
 	n.loops.Go(func() { n.found(ctx) })

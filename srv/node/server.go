@@ -79,9 +79,9 @@ func (g *gate) stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, n
 	return next(srv, ss)
 }
 
-// openMethods are those without a header: joining, and Raft's own, which check the sender themselves.
+// openMethods are those without a header: joining, renewing, and Raft's own, which check the sender themselves.
 func openMethods() map[string]bool {
-	open := map[string]bool{dcpb.Join_Join_FullMethodName: true}
+	open := map[string]bool{dcpb.Join_Join_FullMethodName: true, dcpb.Renewal_Renew_FullMethodName: true}
 	d := transport.Raft_ServiceDesc
 	for _, m := range d.Methods {
 		open["/"+d.ServiceName+"/"+m.MethodName] = true

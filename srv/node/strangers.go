@@ -26,8 +26,8 @@ func newStrangers(addr net.Addr) *rpc.Strangers {
 		rpc.StrangerLimits{Handshakes: maxHandshakes, Connections: maxStrangers, Life: strangerLife})
 }
 
-// newJoinServer makes the server of connections without a certificate. Only the join service may be added to it; any
-// other call is refused without reading its message.
+// newJoinServer makes the server of connections without a certificate. Only joining and renewing may be added to it;
+// any other call is refused without reading its message.
 func newJoinServer(admit *rpc.Admit) *grpc.Server {
 	return grpc.NewServer(
 		grpc.UnaryInterceptor(admit.Unary),

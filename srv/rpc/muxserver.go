@@ -32,6 +32,8 @@ const (
 type MuxServer struct {
 	// Greet, if set before the credentials are made, runs on each new connection of a node before any call.
 	Greet Greeting
+	// Peers, if set before the server accepts connections, gets each connection of a node.
+	Peers *Peers
 
 	services *Local
 	admit    grpc.UnaryServerInterceptor
@@ -78,6 +80,9 @@ func (p sharedPort) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInf
 	}
 	info := credentials.TLSInfo{State: conn.ConnectionState(), CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}}
 	if err := p.server.Greet.run(context.Background(), conn, info.State, under); err != nil {
+		return nil, nil, err
+	}
+	if err := p.server.Peers.add(under, info.State); err != nil {
 		return nil, nil, err
 	}
 	switch {

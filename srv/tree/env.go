@@ -76,6 +76,10 @@ type Env struct {
 	Links func() []*dcpb.AdminLink
 	// Notices are this node's lines in `dcctl status`: it was started from an old copy, or a second time.
 	Notices func() []string
+	// IssueTime is the time that this node puts into the certificates that it signs.
+	IssueTime func() time.Time
+	// RenewalFailure says why this node keeps failing to renew its certificate; empty if it does not. It may be nil.
+	RenewalFailure func() string
 
 	// Dirs returns the names of the directories below /dc, of the trees that have been opened so far.
 	Dirs func() []string

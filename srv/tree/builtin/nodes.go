@@ -17,6 +17,7 @@ func (b *set) nodesTree() tree.Tree {
 			Known: env.Map, Complaints: env.ReportedLinks, DeadAfter: b.core.DeadAfter, Log: env.Log,
 			Format012: env.Format012, TopicGroups: env.Gate(topicSegments), KVGroups: env.Gate(kvSpread),
 			DataGroups: env.Gate(dataSpread), Finalize: finalizeOn{env.Fanout}.step,
+			Node: env.Node, IssueTime: env.IssueTime,
 		}).Kind()
 		kind.UsesReserve = true
 		return tree.Parts{Dirs: map[string]synth.Dir{"nodes": nodefs.New(env.Meta)}, Kinds: []replica.Kind{kind}}, nil

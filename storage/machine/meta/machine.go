@@ -51,6 +51,12 @@ func apply(tx storage.Tx, c *command.MetaCommand) (*command.MetaResult, error) {
 		return setNode(tx, op.SetNode)
 	case *command.MetaCommand_RemoveNode:
 		return removeNode(tx, op.RemoveNode)
+	case *command.MetaCommand_RecordKey:
+		return recordKey(tx, op.RecordKey)
+	case *command.MetaCommand_BeginRotation:
+		return beginRotation(tx)
+	case *command.MetaCommand_AdvanceRotation:
+		return advanceRotation(tx, op.AdvanceRotation)
 	case *command.MetaCommand_Place:
 		return place(tx, op.Place)
 	case *command.MetaCommand_GroupStarted:

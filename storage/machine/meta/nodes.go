@@ -24,6 +24,9 @@ func mintToken(tx storage.Tx, op *command.MetaMintToken) (*command.MetaResult, e
 	if err != nil {
 		return nil, err
 	}
+	if err := refuseWhileRotating(c, "mint token"); err != nil {
+		return nil, err
+	}
 	var expired [][]byte
 	for key, value := range tx.Scan(prefix([]byte{rowToken})) {
 		var t command.MetaToken
