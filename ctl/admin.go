@@ -21,22 +21,6 @@ const (
 	adminTimeout    = 20 * time.Second
 )
 
-// sockets lists the admin sockets to try: the directory's own, or those of a local cluster's nodes in it.
-func (e *Env) sockets() []string {
-	dirs := []string{e.Dir}
-	if e.Dir == "" {
-		dirs = []string{defaultDir, defaultLocalDir}
-	}
-	var found []string
-	for _, d := range dirs {
-		for _, pattern := range []string{filepath.Join(d, socketName), filepath.Join(d, "n*", socketName)} {
-			matches, _ := filepath.Glob(pattern) // the pattern is well-formed unless d has brackets; then nothing matches
-			found = append(found, matches...)
-		}
-	}
-	return found
-}
-
 // withAdmin calls f with an admin client of the first node that answers.
 func (e *Env) withAdmin(ctx context.Context, f func(ctx context.Context, c dcpb.AdminClient) error) error {
 	return e.withConn(ctx, func(ctx context.Context, cc *grpc.ClientConn) error { return f(ctx, dcpb.NewAdminClient(cc)) })
@@ -44,18 +28,14 @@ func (e *Env) withAdmin(ctx context.Context, f func(ctx context.Context, c dcpb.
 
 // withConn calls f with a connection to the admin socket of the first node that answers.
 func (e *Env) withConn(ctx context.Context, f func(ctx context.Context, cc *grpc.ClientConn) error) error {
+	sockets, err := e.awaitSockets(ctx)
+	if err != nil {
+		return err
+	}
 	if _, own := ctx.Deadline(); !own {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, adminTimeout)
 		defer cancel()
-	}
-	sockets := e.sockets()
-	if len(sockets) == 0 {
-		where := e.Dir
-		if where == "" {
-			where = defaultDir + " or ./" + defaultLocalDir
-		}
-		return fmt.Errorf("no node runs at %s (%s is missing); check that dcd is running and that --dir is right", where, socketName)
 	}
 	var last error
 	for _, s := range sockets {
@@ -101,17 +81,15 @@ func dialAdmin(socket string) (*grpc.ClientConn, error) {
 // mount finds where /dc is: the flag, what a node says, or /dc.
 func (e *Env) mount() (string, error) {
 	if e.Mount != "" {
-		return filepath.Clean(e.Mount), nil
+		return filepath.Clean(e.Mount), e.awaitMount(e.Mount)
 	}
 	if e.Dir == "" {
-		if _, err := os.Stat("/dc/.dc"); err == nil {
+		if _, err := os.Stat("/dc/.dc"); err == nil && !starting(defaultDir) {
 			return "/dc", nil
 		}
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), adminTimeout)
-	defer cancel()
 	var mount string
-	err := e.withAdmin(ctx, func(ctx context.Context, c dcpb.AdminClient) error {
+	err := e.withAdmin(context.Background(), func(ctx context.Context, c dcpb.AdminClient) error {
 		st, err := c.Status(ctx, &dcpb.AdminStatusRequest{Header: &dcpb.Header{}})
 		mount = st.GetMount()
 		return err

@@ -215,6 +215,7 @@ type (
 // inTree makes a path absolute: as it is if it is one or exists from here, else below the mount.
 func (e *Env) inTree(path string) (string, error) {
 	if filepath.IsAbs(path) {
+		e.awaitPath(path)
 		return path, nil
 	}
 	mount, err := e.mount()

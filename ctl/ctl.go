@@ -26,6 +26,9 @@ type Env struct {
 	// Dir and Mount are the global flags --dir and --mount; empty when not given.
 	Dir, Mount string
 	JSON       bool
+
+	interrupted <-chan struct{} // ends the wait for a daemon that is starting
+	impatient   bool            // do not wait for one
 }
 
 // A Command is one verb of one noun. Single-word commands have no Verb.
@@ -70,6 +73,7 @@ func Commands() []*Command {
 
 // Main runs dcctl with its arguments (without the program's name) and returns the exit status.
 func Main(ctx context.Context, env *Env, args []string) int {
+	env.interrupted, env.impatient = ctx.Done(), false
 	args, err := globalFlags(env, args)
 	if err != nil {
 		fmt.Fprintln(env.Stderr, "dcctl:", err)
@@ -203,6 +207,7 @@ func report(env *Env, cmd *Command, err error) int {
 		}
 		return ExitUsage
 	}
+	env.impatient = true
 	fmt.Fprintln(env.Stderr, "dcctl:", explain(env, err))
 	return ExitFailed
 }

@@ -12,36 +12,12 @@ import (
 )
 
 func nodeCommands() []*Command {
-	type tokenOpts struct{ ttl time.Duration }
 	return []*Command{
 		{
 			Noun: "node", Verb: "ls", Short: "list the nodes", Long: "With plain tools: ls /dc/nodes; cat /dc/nodes/*/status",
 			Example: "dcctl node ls", Run: runNodeLs,
 		},
-		{
-			Noun: "node", Verb: "token",
-			Short:   "create a token that lets one node join the cluster",
-			Long:    "Pass the token to `dcd join --token` on the new machine. It can be used once.",
-			Example: "dcctl node token\ndcd join --dir /var/lib/dc --listen 10.0.0.2:7770 --name second --token ...",
-			Flags: func(fs *flag.FlagSet) any {
-				o := &tokenOpts{}
-				fs.DurationVar(&o.ttl, "ttl", time.Hour, "how long the token is valid")
-				return o
-			},
-			Run: func(ctx context.Context, env *Env, opts any, args []string) error {
-				if len(args) > 0 {
-					return usagef("node token takes no arguments")
-				}
-				return env.withAdmin(ctx, func(ctx context.Context, c dcpb.AdminClient) error {
-					r, err := c.Token(ctx, &dcpb.AdminTokenRequest{Header: &dcpb.Header{}, TtlMs: opts.(*tokenOpts).ttl.Milliseconds()})
-					if err == nil {
-						fmt.Fprintln(env.Stdout, r.Token)
-						fmt.Fprintln(env.Stderr, "dcctl: valid for one node until", time.UnixMilli(r.ExpiresMs).UTC().Format(time.RFC3339))
-					}
-					return err
-				})
-			},
-		},
+		nodeTokenCommand(),
 		emptyCommand("drain", "move a node's tasks, leaderships and replicas to other nodes",
 			"Leaderships move at once. Replicas move one by one, as long as other nodes can take them, and tasks "+
 				"move as their jobs allow. Blocks of /dc/data are copied to other nodes before they are deleted; "+

@@ -11,7 +11,6 @@ import (
 	"os"
 	"strconv"
 	"strings"
-	"time"
 
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc"
@@ -19,8 +18,6 @@ import (
 )
 
 const defaultDir = "/var/lib/dc"
-
-const joinTimeout = 60 * time.Second
 
 func main() {
 	if len(os.Args) > 1 && os.Args[1] == "shim" { // a task's own process, started by the daemon: nothing else may run in it before
@@ -69,7 +66,7 @@ type usageError struct{ error }
 // flags are what all verbs share.
 type flags struct {
 	*flag.FlagSet
-	dir, listen, name, mount, token string
+	dir, listen, advertise, name, mount, token string
 }
 
 func newFlags(verb string, stderr io.Writer) *flags {
@@ -78,6 +75,7 @@ func newFlags(verb string, stderr io.Writer) *flags {
 	f.Usage = func() { fmt.Fprint(stderr, usage) }
 	f.StringVar(&f.dir, "dir", defaultDir, "the node's directory")
 	f.StringVar(&f.listen, "listen", "", "host:port for other nodes")
+	f.Func("advertise", "host:port that other nodes dial", f.setAdvertise)
 	f.StringVar(&f.mount, "mount", "", "where to mount the tree")
 	return f
 }
@@ -105,42 +103,6 @@ func (f *flags) parse(args []string) error {
 		}
 	})
 	return err
-}
-
-func initNode(args []string, stdout, stderr io.Writer) error {
-	f := newFlags("init", stderr)
-	f.StringVar(&f.name, "name", "", "the node's name; default: this machine's")
-	if err := f.parse(args); err != nil {
-		return err
-	}
-	id, err := node.Init(f.dir, f.listen, f.name, f.mount)
-	if err != nil {
-		return err
-	}
-	fmt.Fprintf(stderr, "created cluster %s with node %s (%s); start it with: dcd run --dir %s\n", id.Cluster, id.Node, id.Name, f.dir)
-	fmt.Fprintln(stdout, id.Node)
-	return nil
-}
-
-func join(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	f := newFlags("join", stderr)
-	f.StringVar(&f.name, "name", "", "the node's name; default: this machine's")
-	f.StringVar(&f.token, "token", "", "a token that \"dcctl node token\" has made")
-	if err := f.parse(args); err != nil {
-		return err
-	}
-	if f.token == "" {
-		return usageError{errors.New("--token is missing; create one with \"dcctl node token\" on a node of the cluster")}
-	}
-	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
-	defer cancel()
-	id, err := node.Join(ctx, f.dir, f.token, f.listen, f.name, f.mount)
-	if err != nil {
-		return err
-	}
-	fmt.Fprintf(stderr, "node %s (%s) joined cluster %s; start it with: dcd run --dir %s\n", id.Node, id.Name, id.Cluster, f.dir)
-	fmt.Fprintln(stdout, id.Node)
-	return nil
 }
 
 func acceptRollback(args []string, stderr io.Writer) error {
@@ -173,6 +135,7 @@ func serve(ctx context.Context, args []string, stderr io.Writer) error {
 	storeSize := f.String("store-size", "", "bytes that blocks of files may take here; default: what the disk has above its reserve")
 	labels := map[string]string{}
 	f.Func("label", "KEY=VALUE[,KEY=VALUE...], may be given again: rack and zone say what fails together", func(s string) error { return parseLabels(labels, s) })
+	peers := peerFlag(f)
 	trees := treeFlags(f)
 	verbose := f.Bool("verbose", false, "log every request")
 	if err := f.parse(args); err != nil {
@@ -205,6 +168,7 @@ func serve(ctx context.Context, args []string, stderr io.Writer) error {
 	return runNode(ctx, node.Config{
 		Dir: f.dir, Listen: f.listen, Mount: f.mount, NoMount: *noMount, Metrics: *metrics, ReserveBytes: reserveBytes, DeadAfter: *deadAfter, CompareEvery: *compareEvery, Labels: labels,
 		SnapshotRate: int64(snapshotRate), RepairRate: int64(repairRate), ScrubEvery: *scrubEvery, StoreBytes: int64(storeBytes), SessionTTL: *sessionTTL,
+		Advertise: f.advertise, Peers: *peers,
 		Shim: shimCommand(), Trees: *trees, NoPprof: !*pprof, CertLifetime: *certLifetime,
 		Log: slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level})),
 	})

@@ -12,13 +12,19 @@ usage:
 
 flags of init, join and run:
   --dir DIRECTORY        the node's data directory (default /var/lib/dc)
-  --listen HOST:PORT     the address that other nodes connect to
+  --listen HOST:PORT     where to listen for other nodes; saved (default: all interfaces, port 7770)
+  --advertise HOST:PORT  the address that other nodes dial; saved; a host name is resolved at each connection
+                         (default, or "auto": that of --listen, or this machine's address towards the cluster)
   --mount PATH           where to mount the tree
 
 flags of init and join:
   --name NAME            the node's name (default: the host name)
 
+flags of join:
+  --no-call-back         join without the check that the cluster can reach this node
+
 flags of run:
+  --peer HOST:PORT       another node's address, for when addresses have changed; may be repeated
   --no-mount             do not mount the tree
   --metrics HOST:PORT    serve Prometheus metrics at this address
   --pprof=false          do not serve Go profiles at /debug/pprof/ of the --metrics address
@@ -48,9 +54,9 @@ signals:
   SIGQUIT    print the stacks of all goroutines and exit
 
 example:
-  first#   dcd init --dir /var/lib/dc --listen 10.0.0.1:7770 && dcd run --dir /var/lib/dc
+  first#   dcd init && dcd run &
   first#   dcctl node token
-  second#  dcd join --dir /var/lib/dc --listen 10.0.0.2:7770 --token dct1.... && dcd run --dir /var/lib/dc
+  second#  dcd join --token dct1.... && dcd run &
 
 exit status: 0 done, 1 failed, 2 wrong usage
 `

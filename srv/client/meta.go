@@ -208,13 +208,23 @@ func (m *Meta) RemoveNode(ctx context.Context, node string) error {
 
 // MintToken stores the hash of a join token's secret and tells when it expires.
 func (m *Meta) MintToken(ctx context.Context, hash []byte, life time.Duration) (expires time.Time, err error) {
+	return m.MintTokenFor(ctx, hash, life, 0)
+}
+
+// MintTokenFor is MintToken for a token that admits several nodes; 0 uses mean one.
+func (m *Meta) MintTokenFor(ctx context.Context, hash []byte, life time.Duration, uses uint32) (time.Time, error) {
 	var reply *dcpb.MetaMintTokenReply
-	err = m.c.Mutate(ctx, dc.MetaGroup, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-		reply, err = dcpb.NewMetaClient(cc).MintToken(ctx, &dcpb.MetaMintTokenRequest{Header: h, Hash: hash, TtlMs: life.Milliseconds()})
+	mint := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
+		req := &dcpb.MetaMintTokenRequest{Header: h, Hash: hash, TtlMs: life.Milliseconds(), Uses: uses}
+		reply, err = dcpb.NewMetaClient(cc).MintToken(ctx, req)
 		return err
-	})
-	if err != nil {
+	}
+	if err := m.c.Mutate(ctx, dc.MetaGroup, mint); err != nil {
 		return time.Time{}, err
+	}
+	if uses > 1 && reply.Uses != uses {
+		return time.Time{}, dc.Errorf(dc.Unsupported, "mint token", "",
+			"a token can admit several nodes only when all nodes are upgraded and `dcctl upgrade finalize` has run")
 	}
 	return time.UnixMilli(reply.ExpiresMs), nil
 }
@@ -223,7 +233,10 @@ func (m *Meta) MintToken(ctx context.Context, hash []byte, life time.Duration) (
 func (m *Meta) Admit(ctx context.Context, req *dcpb.JoinRequest, hash []byte) (*dcpb.JoinReply, error) {
 	var reply *dcpb.MetaAdmitReply
 	err := m.c.Mutate(ctx, dc.MetaGroup, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-		reply, err = dcpb.NewMetaClient(cc).Admit(ctx, &dcpb.MetaAdmitRequest{Header: h, Hash: hash, Csr: req.Csr, Name: req.Name, Address: req.Address, Version: req.Version})
+		reply, err = dcpb.NewMetaClient(cc).Admit(ctx, &dcpb.MetaAdmitRequest{
+			Header: h, Hash: hash, Csr: req.Csr, Name: req.Name, Address: req.Address, Version: req.Version,
+			CallBack: req.CallBack,
+		})
 		return err
 	})
 	if err != nil {

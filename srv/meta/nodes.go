@@ -31,14 +31,20 @@ func (s *Service) MintToken(ctx context.Context, req *dcpb.MetaMintTokenRequest)
 	if len(req.Hash) == 0 {
 		return nil, dc.Errorf(dc.Invalid, "mint token", "", "the request has no hash")
 	}
+	uses, err := s.tokenUses(req.Uses)
+	if err != nil {
+		return nil, err
+	}
 	expires := t.replica.Clock() + life.Milliseconds()
 	_, err = t.do(ctx, rpc.RequestID(req.Header), &command.MetaCommand{
-		Op: &command.MetaCommand_MintToken{MintToken: &command.MetaMintToken{Hash: req.Hash, ExpiresMs: expires}},
+		Op: &command.MetaCommand_MintToken{
+			MintToken: &command.MetaMintToken{Hash: req.Hash, ExpiresMs: expires, Uses: uses},
+		},
 	})
 	if err != nil {
 		return nil, err
 	}
-	reply := &dcpb.MetaMintTokenReply{ExpiresMs: expires}
+	reply := &dcpb.MetaMintTokenReply{ExpiresMs: expires, Uses: req.Uses}
 	err = t.replica.Local(func(r storage.Reader) error {
 		if c, ok := meta.Cluster(r); ok {
 			reply.CaCertificate = c.CaCert
@@ -63,8 +69,12 @@ func (s *Service) Admit(ctx context.Context, req *dcpb.MetaAdmitRequest) (*dcpb.
 	if err != nil {
 		return nil, err
 	}
+	if err := s.checkJoiner(ctx, t, req, pki.KeyHash(csr)); err != nil {
+		return nil, err
+	}
 	res, err := t.do(ctx, rpc.RequestID(req.Header), &command.MetaCommand{Op: &command.MetaCommand_Admit{Admit: &command.MetaAdmit{
 		Hash: req.Hash, KeyHash: pki.KeyHash(csr), Name: req.Name, Address: req.Address,
+		ReleaseToken: s.cfg.Format012.Check() == nil,
 	}}})
 	if err != nil {
 		return nil, err

@@ -104,11 +104,12 @@ func (a *adminServer) Token(ctx context.Context, req *dcpb.AdminTokenRequest) (*
 		}
 	}
 	t := pki.NewToken(a.n.id.Fingerprint(), addresses)
-	expires, err := a.n.meta.MintToken(ctx, pki.Hash(t.Secret[:]), time.Duration(req.TtlMs)*time.Millisecond)
+	life := time.Duration(req.TtlMs) * time.Millisecond
+	expires, err := a.n.meta.MintTokenFor(ctx, pki.Hash(t.Secret[:]), life, req.Uses)
 	if err != nil {
 		return nil, err
 	}
-	return &dcpb.AdminTokenReply{Token: t.String(), ExpiresMs: expires.UnixMilli()}, nil
+	return &dcpb.AdminTokenReply{Token: t.String(), ExpiresMs: expires.UnixMilli(), Uses: req.Uses}, nil
 }
 
 // Drain sets or clears a node's drain mark, or begins to decommission it.

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -36,6 +37,10 @@ type Config struct {
 	Dir    string
 	Listen string // host:port of the port between nodes; port 0 takes a free one
 	Mount  string // where to mount the tree
+	// Advertise is the host:port that other nodes dial, if that is not Listen. AdvertiseAuto forgets a saved one.
+	Advertise string
+	// Peers are addresses of other nodes, for when those that this node knows are wrong. They are not saved.
+	Peers []string
 	// NoMount runs the node without a tree of its own.
 	NoMount bool
 	// Metrics is a host:port for Prometheus metrics over HTTP; empty for none.
@@ -103,6 +108,10 @@ func (c *Config) Validate() error {
 			errs = append(errs, dc.Errorf(dc.Invalid, "configure", a.flag, "expected host:port: %w", err))
 		}
 	}
+	errs = append(errs, checkAdvertise(c.Advertise))
+	for _, peer := range c.Peers {
+		errs = append(errs, dc.Wrap(CheckAddress(peer), "configure", "--peer"))
+	}
 	if c.DeadAfter < 0 || c.StopTimeout < 0 {
 		errs = append(errs, dc.Errorf(dc.Invalid, "configure", "",
 			"--dead-after and the stop timeout cannot be negative"))
@@ -126,16 +135,21 @@ func (c *Config) trees() []tree.Tree {
 	return append(builtin.Trees(c.Trees, core), c.ExtraTrees...)
 }
 
-// stored is the configuration file of a node: what Init or Join was told. Flags of Run override it.
+// stored is the configuration file of a node: what Init or Join was told, and the addresses that Run was last given.
 type stored struct {
-	Sum     string `json:"sum,omitempty"` // of the other fields; first, so that its line can be deleted
-	Version int    `json:"version"`
-	Listen  string `json:"listen"`
-	Mount   string `json:"mount,omitempty"`
+	Sum       string `json:"sum,omitempty"` // of the other fields; first, so that its line can be deleted
+	Version   int    `json:"version"`
+	Listen    string `json:"listen"`
+	Mount     string `json:"mount,omitempty"`
+	Advertise string `json:"advertise,omitempty"`
 }
 
 func (s stored) sum() string {
-	return fmt.Sprintf("%08x", crc32.ChecksumIEEE(fmt.Appendf(nil, "%d %q %q", s.Version, s.Listen, s.Mount)))
+	fields := fmt.Appendf(nil, "%d %q %q", s.Version, s.Listen, s.Mount)
+	if s.Advertise != "" {
+		fields = fmt.Appendf(fields, " %q", s.Advertise)
+	}
+	return fmt.Sprintf("%08x", crc32.ChecksumIEEE(fields))
 }
 
 func storedPath(dir string) string { return filepath.Join(dir, "config.json") }
@@ -175,11 +189,9 @@ func (c *Config) fill() error {
 	if err != nil {
 		return err
 	}
-	if c.Listen == "" {
-		c.Listen = s.Listen
-	}
-	if c.Listen == "" {
-		c.Listen = DefaultListen
+	c.Listen = cmp.Or(c.Listen, s.Listen, DefaultListen)
+	if c.Advertise = cmp.Or(c.Advertise, s.Advertise); c.Advertise == AdvertiseAuto {
+		c.Advertise = ""
 	}
 	if c.Mount == "" {
 		c.Mount = s.Mount
@@ -206,26 +218,4 @@ func (c *Config) fill() error {
 		}
 	}
 	return nil
-}
-
-// advertised is the address that other nodes reach a listener by: its own, or for one on all interfaces that of the first interface that is up.
-func advertised(address string) string {
-	host, port, err := net.SplitHostPort(address)
-	if err != nil {
-		return address
-	}
-	if ip := net.ParseIP(host); host != "" && (ip == nil || !ip.IsUnspecified()) {
-		return address
-	}
-	host = "127.0.0.1"
-	addrs, err := net.InterfaceAddrs()
-	if err == nil {
-		for _, a := range addrs {
-			if n, ok := a.(*net.IPNet); ok && n.IP.IsGlobalUnicast() && n.IP.To4() != nil {
-				host = n.IP.String()
-				break
-			}
-		}
-	}
-	return net.JoinHostPort(host, port)
 }

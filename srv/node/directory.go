@@ -59,7 +59,8 @@ type directory struct {
 	mu        sync.Mutex
 	version   uint64
 	nodes     map[dc.NodeID]*dcpb.MetaMapNode
-	heard     map[dc.NodeID]string // addresses that nodes gave themselves, since their record last changed its
+	heard     map[dc.NodeID]string // addresses that nodes gave themselves, where the map has another
+	contacts  []dc.NodeID          // the nodes that answered the last search
 	groups    map[dc.GroupID]*dcpb.MetaMapGroup
 	down      []uint64      // nodes that meta's leader has not heard of lately, sorted
 	taking    []dc.NodeID   // what takers gives; nil after a change
@@ -79,17 +80,17 @@ func newDirectory(self dc.NodeID, dir string, m *dcpb.MetaMap, log *slog.Logger)
 		self: self, dir: dir, log: log, urgent: make(chan struct{}, 1),
 		nodes: map[dc.NodeID]*dcpb.MetaMapNode{}, heard: map[dc.NodeID]string{}, groups: map[dc.GroupID]*dcpb.MetaMapGroup{}, changed: make(chan struct{}),
 	}
-	d.mergeLocked(m, nil)
+	d.mergeLocked(m)
 	return d
 }
 
-// mergeLocked takes the records of m; before is what was known of nodes.
-func (d *directory) mergeLocked(m *dcpb.MetaMap, before map[dc.NodeID]*dcpb.MetaMapNode) {
+// mergeLocked takes the records of m.
+func (d *directory) mergeLocked(m *dcpb.MetaMap) {
 	oldest, search := d.oldest.Load(), len(d.nodes) == 0
 	for _, n := range m.Nodes {
 		id := dc.NodeID(n.Id)
 		search = search || changesOldest(oldest, d.nodes[id], n)
-		if before[id].GetAddress() != n.Address {
+		if n.Removed || d.heard[id] == n.Address {
 			delete(d.heard, id)
 		}
 		d.nodes[id] = n
@@ -171,12 +172,15 @@ func (d *directory) node(n dc.NodeID) (*dcpb.MetaMapNode, bool) {
 	return rec, ok
 }
 
-// hear notes where a node says it listens. It goes before the map until the map says something new: a node that comes back elsewhere must be
-// found to elect the leader of meta that will record it.
+// hear notes where a node itself says that it listens. That goes before the map until the two agree: a node that comes
+// back elsewhere must be found to elect the leader of meta that will record it, and a map may be catching up.
 func (d *directory) hear(n dc.NodeID, address string) {
+	if address == "" || len(address) > dc.MaxNameBytes {
+		return
+	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.nodes[n].GetAddress() == address {
+	if rec := d.nodes[n]; rec.GetAddress() == address || rec.GetRemoved() {
 		delete(d.heard, n)
 	} else if d.heard[n] != address {
 		d.heard[n] = address

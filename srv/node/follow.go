@@ -19,7 +19,6 @@ func (d *directory) apply(reply *dcpb.MetaWatchReply) bool {
 		d.onFinalized() // first, so that the gate is open for whoever sees this map
 	}
 	d.mu.Lock()
-	before := d.nodes
 	if reply.Reset_ {
 		if reply.Map.Version < d.version {
 			d.mu.Unlock()
@@ -35,7 +34,7 @@ func (d *directory) apply(reply *dcpb.MetaWatchReply) bool {
 			default:
 			}
 		}
-		d.mergeLocked(reply.Map, before)
+		d.mergeLocked(reply.Map)
 		close(d.changed)
 		d.changed = make(chan struct{})
 	}
@@ -165,8 +164,8 @@ func (d *directory) follow(ctx context.Context, nodes client.Nodes) {
 	}
 }
 
-// sources lists whom to ask for the map: this node if it holds meta, the others that should, then
-// everybody else, who knows at least an older map.
+// sources lists whom to ask for the map: this node if it holds meta, the others that should, those that a search
+// has found, then everybody else, who knows at least an older map.
 func (d *directory) sources() []dc.NodeID {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -190,7 +189,8 @@ func (d *directory) sources() []dc.NodeID {
 	}
 	rand.Shuffle(len(meta), func(i, j int) { meta[i], meta[j] = meta[j], meta[i] })
 	rand.Shuffle(len(rest), func(i, j int) { rest[i], rest[j] = rest[j], rest[i] })
-	return slices.Concat(own, meta, rest[:min(len(rest), maxOtherSources)])
+	found := slices.DeleteFunc(slices.Clone(d.contacts), func(id dc.NodeID) bool { return slices.Contains(meta, id) })
+	return slices.Concat(own, meta, found, rest[:min(len(rest), maxOtherSources)])
 }
 
 // maxOtherSources bounds how many nodes without a replica of meta are asked in one round.

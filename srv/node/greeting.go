@@ -43,6 +43,7 @@ type greeter struct {
 	history *history
 	marks   *peerMarks
 	find    func(dc.NodeID) (address string, err error)
+	located func(n dc.NodeID, address string) // is told the address of each daemon that is accepted
 	removed func(dc.NodeID) bool
 	connect func(ctx context.Context, address string) (net.Conn, error)
 	end     func(error) // ends the node
@@ -125,6 +126,9 @@ func (g *greeter) greet(conn io.ReadWriter, state tls.ConnectionState) (context.
 		return nil, err
 	}
 	g.hear(peer, mark)
+	if valid.Err() == nil {
+		g.located(peer, other.address)
+	}
 	return valid, valid.Err()
 }
 
@@ -178,7 +182,7 @@ func (g *greeter) laterDaemon(original string) error {
 }
 
 // admit accepts d as the daemon of a node and closes the connections of its predecessor, unless an earlier daemon still
-// answers at another address. In that case it gives that address.
+// answers at the address that the node had. In that case it gives that address.
 func (g *greeter) admit(n dc.NodeID, d daemon) (valid context.Context, original string) {
 	p := g.peer(n)
 	p.admitting.Lock()
@@ -192,7 +196,8 @@ func (g *greeter) admit(n dc.NodeID, d daemon) (valid context.Context, original 
 	if known.id == 0 {
 		known.address, _ = g.find(n) // empty for a node that is not in the map yet
 	}
-	if known.address != "" && known.address != d.address {
+	// A clone may advertise the address of its original, since that is saved in the directory.
+	if known.address != "" && (known.address != d.address || known.id != 0) {
 		if rival, ok := g.ask(n, known.address, askTimeout); ok && rival.id != d.id && rival.started <= d.started {
 			g.log.Warn("refusing a second daemon with the identity of a running node",
 				"peer", n.String(), "address", d.address, "original", known.address)
@@ -226,16 +231,15 @@ func (g *greeter) ask(n dc.NodeID, address string, timeout time.Duration) (found
 	return found, found.id != 0
 }
 
-// checkAlone fails if this node still runs at the address that it last had. It needs no other node.
-func (g *greeter) checkAlone() error {
-	last, err := g.find(g.id.Node)
-	if err != nil || last == g.address {
-		return nil
+// checkAlone fails if another daemon of this node answers at address, and tells whether this one does. It needs no
+// other node.
+func (g *greeter) checkAlone(address string) (reached bool, err error) {
+	found, ok := g.ask(g.id.Node, address, dialTimeout)
+	if ok && found.id != g.history.daemon {
+		g.refused.Store(true)
+		return false, g.laterDaemon(address)
 	}
-	if _, ok := g.ask(g.id.Node, last, dialTimeout); ok {
-		return g.laterDaemon(last)
-	}
-	return nil
+	return ok, nil
 }
 
 // meetTwin notes a daemon with this node's identity that has asked who listens here.

@@ -1,9 +1,12 @@
 package node
 
 import (
+	"cmp"
 	"context"
+	"crypto/ed25519"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"time"
@@ -13,6 +16,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/meta"
 	"missingos/srv/pki"
 	"missingos/srv/rpc"
 	"missingos/storage/command"
@@ -25,25 +29,66 @@ const bootstrapFile = "bootstrap"
 // joinTimeout bounds the conversation with one node that is asked to admit this one.
 const joinTimeout = 15 * time.Second
 
+// callBackAttempts is how often a joining node asks to be called back. The cluster waits only briefly for each call.
+const callBackAttempts = 3
+
+// A Setup describes a directory that is to become a node. Only Dir is needed.
+type Setup struct {
+	Dir       string
+	Name      string // default: the host name
+	Listen    string // default: all interfaces, at the port of Advertise or of DefaultListen
+	Advertise string // the host:port that other nodes dial; default: Listen, or an address of this machine
+	Mount     string
+	// NoCallBack joins without listening, and so without the proof that the cluster can reach the node.
+	NoCallBack bool
+}
+
 // Init makes dir the first node of a new cluster.
 func Init(dir, listen, name, mount string) (*pki.Identity, error) {
-	return initCluster(dir, listen, name, mount, dc.FormatVersion.String())
+	id, _, err := Setup{Dir: dir, Listen: listen, Name: name, Mount: mount}.Init()
+	return id, err
+}
+
+// Init makes s.Dir the first node of a new cluster, and tells the address that other nodes will dial.
+func (s Setup) Init() (_ *pki.Identity, address string, _ error) {
+	return s.initAs(dc.FormatVersion.String())
 }
 
 // InitUnfinalized is Init for tests. The cluster is like one of the previous release whose nodes have been upgraded.
 func InitUnfinalized(dir, listen, name, mount string) (*pki.Identity, error) {
-	return initCluster(dir, listen, name, mount, "")
+	id, _, err := Setup{Dir: dir, Listen: listen, Name: name, Mount: mount}.initAs("")
+	return id, err
 }
 
-func initCluster(dir, listen, name, mount, format string) (*pki.Identity, error) {
+func (s Setup) initAs(format string) (_ *pki.Identity, address string, _ error) {
+	config, err := s.config()
+	if err != nil {
+		return nil, "", err
+	}
+	address = cmp.Or(config.Advertise, advertised(config.Listen, "", nil))
+	id, err := createCluster(s.Dir, s.Name, address, format, config)
+	return id, address, err
+}
+
+// config is the configuration file of the new node.
+func (s Setup) config() (stored, error) {
+	c := Config{Dir: s.Dir, Listen: s.Listen, Advertise: s.Advertise}
+	if err := c.Validate(); err != nil {
+		return stored{}, err
+	}
+	config := stored{Listen: cmp.Or(s.Listen, DefaultListen), Mount: s.Mount}
+	if _, port, err := net.SplitHostPort(s.Advertise); err == nil {
+		config.Listen, config.Advertise = cmp.Or(s.Listen, ":"+port), s.Advertise
+	}
+	return config, nil
+}
+
+func createCluster(dir, name, address, format string, config stored) (*pki.Identity, error) {
 	unlock, name, err := claim(dir, name)
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
-	if listen == "" {
-		listen = DefaultListen
-	}
 	cluster := pki.NewClusterID()
 	ca, err := pki.NewAuthority(cluster)
 	if err != nil {
@@ -69,7 +114,6 @@ func initCluster(dir, listen, name, mount, format string) (*pki.Identity, error)
 	if err != nil {
 		return nil, err
 	}
-	address := advertised(listen)
 	first, err := marshalSummed(&command.MetaInit{
 		Cluster: cluster, CaCert: caCert, CaKey: caKey, Node: &command.MetaNode{Id: 1, Name: name, Address: address},
 		Format: format,
@@ -85,40 +129,91 @@ func initCluster(dir, listen, name, mount, format string) (*pki.Identity, error)
 		Groups: []*dcpb.MetaMapGroup{{Id: uint64(dc.MetaGroup), Name: "meta", Kind: dc.KindMeta, Nodes: []uint64{1}}},
 	}
 	m.Groups[0].Format = format
-	return id, settle(dir, id, m, stored{Listen: listen, Mount: mount})
+	return id, settle(dir, id, m, config)
 }
 
-// Join makes dir a node of the cluster that issued token. An interrupted join may be repeated with the same token.
+// Join makes dir a node of the cluster that issued token, without a call back. See [Setup.Join].
 func Join(ctx context.Context, dir, token, listen, name, mount string) (*pki.Identity, error) {
+	id, _, err := Setup{Dir: dir, Listen: listen, Name: name, Mount: mount, NoCallBack: true}.Join(ctx, token)
+	return id, err
+}
+
+// Join makes s.Dir a node of the cluster that issued token, and tells the address that other nodes will dial. A join
+// that was refused or interrupted may be repeated with the same token.
+func (s Setup) Join(ctx context.Context, token string) (_ *pki.Identity, address string, _ error) {
 	t, err := pki.ParseToken(token)
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
-	unlock, name, err := claim(dir, name)
+	config, err := s.config()
 	if err != nil {
-		return nil, err
+		return nil, "", err
+	}
+	unlock, name, err := claim(s.Dir, s.Name)
+	if err != nil {
+		return nil, "", err
 	}
 	defer unlock()
-	if listen == "" {
-		listen = DefaultListen
-	}
-	key, err := pki.CreateKey(dir)
+	key, err := pki.CreateKey(s.Dir)
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
-	csr, err := pki.NewRequest(key)
-	if err != nil {
-		return nil, err
+	req := &dcpb.JoinRequest{Secret: t.Secret[:], Name: name, Version: Version, CallBack: !s.NoCallBack}
+	if req.Csr, err = pki.NewRequest(key); err != nil {
+		return nil, "", err
 	}
-	reply, err := ask(ctx, t, &dcpb.JoinRequest{Secret: t.Secret[:], Csr: csr, Name: name, Address: advertised(listen), Version: Version})
+	reply, err := askToJoin(ctx, t, req, config, key)
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	id, err := pki.NewIdentity(reply.Cluster, dc.NodeID(reply.Node), reply.Name, key, reply.Certificate, reply.CaCertificate)
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
-	return id, settle(dir, id, reply.Map, stored{Listen: listen, Mount: mount})
+	return id, req.Address, settle(s.Dir, id, reply.Map, config)
+}
+
+// askToJoin sets the address of req and sends it. It listens meanwhile if the request asks for a call back.
+func askToJoin(
+	ctx context.Context, t pki.Token, req *dcpb.JoinRequest, config stored, key ed25519.PrivateKey,
+) (reply *dcpb.JoinReply, err error) {
+	listen, bound := config.Listen, ""
+	if req.CallBack {
+		lis, err := net.Listen("tcp", listen)
+		if err != nil {
+			return nil, dc.Errorf(dc.Busy, "join", "",
+				"%w: choose a free port and an address of this machine with --listen; the token is still valid", err)
+		}
+		stop, err := pki.AnswerCallBacks(lis, key)
+		if err != nil {
+			return nil, errors.Join(err, lis.Close())
+		}
+		defer stop()
+		listen, bound = withPortOf(listen, lis.Addr()), lis.Addr().String()
+	}
+	if req.Address = config.Advertise; req.Address == "" {
+		req.Address = advertised(listen, "", t.Addresses)
+	}
+	if meta.IsLoopback(req.Address) { // the leader checks this too, unless it runs 0.11
+		if err := meta.AllowLoopback(ctx, req.Address, t.Addresses); err != nil {
+			return nil, err
+		}
+	}
+	for range callBackAttempts {
+		if reply, err = ask(ctx, t, req); !errors.Is(err, dc.Again) {
+			return reply, err
+		}
+	}
+	return nil, fmt.Errorf("%w\nThis node listened at %s. %s The token is still valid.",
+		err, bound, callBackAdvice(bound, req.Address))
+}
+
+func callBackAdvice(bound, address string) string {
+	if meta.IsLoopback(bound) && !meta.IsLoopback(address) {
+		return "Other machines cannot connect to that: leave out --listen, and give --advertise " + address + "."
+	}
+	return "Open that TCP port in the firewall, or give an address that the other nodes can reach with " +
+		"--advertise HOST:PORT."
 }
 
 // claim locks dir for making it a node's and checks the name.
@@ -174,8 +269,13 @@ func ask(ctx context.Context, t pki.Token, req *dcpb.JoinRequest) (*dcpb.JoinRep
 		}
 		errs = append(errs, fmt.Errorf("%s: %w", address, err))
 	}
-	return nil, dc.Errorf(dc.Unavailable, "join", "", "no node of the cluster could be reached: %w",
-		errors.Join(errs...))
+	advice := "Check that these nodes run, and that the firewall lets this machine connect to them."
+	if meta.IsLoopback(t.Addresses[0]) {
+		advice = "The cluster uses loopback addresses, so only its own machine can join. To change that, restart " +
+			"its nodes with --listen and an address of that machine, and make a new token."
+	}
+	return nil, dc.Errorf(dc.Unavailable, "join", "", "no node of the cluster could be reached: %w\n%s",
+		errors.Join(errs...), advice)
 }
 
 func askOne(ctx context.Context, address string, t pki.Token, req *dcpb.JoinRequest) (*dcpb.JoinReply, error) {

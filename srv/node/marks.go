@@ -20,7 +20,7 @@ const (
 	meetTimeout = askTimeout + time.Second
 )
 
-// openGreeter reads the marks, and refuses to go on if this node is running elsewhere.
+// openGreeter reads the marks.
 func (n *Node) openGreeter() (err error) {
 	if n.history, err = openHistory(n.cfg.Dir, n.log); err != nil {
 		return err
@@ -33,14 +33,15 @@ func (n *Node) openGreeter() (err error) {
 	n.greeter = &greeter{
 		id: n.id, address: n.address, started: client.BootTime(), history: n.history, marks: marks,
 		find: n.directory.address, removed: n.directory.removed, connect: n.conns.connect, end: n.end, log: n.log,
-		accused: make(chan struct{}, 1), peers: map[dc.NodeID]*peerDaemon{},
+		located: n.directory.hear, accused: make(chan struct{}, 1), peers: map[dc.NodeID]*peerDaemon{},
 	}
-	return n.greeter.checkAlone()
+	return nil
 }
 
 // meetPeers greets the reachable peers before any replica is opened. Otherwise an old copy could vote for a peer that
 // does not know better, a moment before it meets one that does.
 func (n *Node) meetPeers(ctx context.Context) error {
+	n.findAtStart(ctx)
 	met := n.meet(ctx, n.peers())
 	if n.certs.catchUp(ctx) {
 		met = n.meet(ctx, n.peers())

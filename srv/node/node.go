@@ -97,6 +97,8 @@ func Start(cfg Config) (_ *Node, err error) {
 		return nil, err
 	}
 	n.closes(closeFiles, "directory lock", func(context.Context) error { return n.lock.Close() })
+	started := markStarting(cfg.Dir)
+	n.closes(closeUsers, "start", func(context.Context) error { started(); return nil })
 	n.trees.list = cfg.trees()
 	cfg.Log = n.trees.wrapLog(cfg.Log)
 	if err := cfg.fill(); err != nil {
@@ -112,7 +114,11 @@ func Start(cfg Config) (_ *Node, err error) {
 	if err != nil {
 		return nil, err
 	}
-	return n, n.serve(ctx, lis)
+	if err := n.serve(ctx, lis); err != nil {
+		return n, err
+	}
+	n.loops.Go(func() { n.awaitMap(ctx); started() })
+	return n, nil
 }
 
 // open makes the parts, bottom up, without starting anything but the listener.
@@ -137,7 +143,7 @@ func (n *Node) open() (net.Listener, error) {
 		}
 	}
 	n.closes(closeFiles, "listener", func(context.Context) error { _ = lis.Close(); return nil })
-	n.address = advertised(lis.Addr().String())
+	n.address = n.chooseAddress(lis.Addr())
 	n.metrics, n.spans = newMetrics(), span.NewRecorder()
 	n.local = rpc.NewLocal()
 	n.local.Log = n.log
@@ -195,9 +201,14 @@ func (n *Node) serve(ctx context.Context, lis net.Listener) error {
 	})
 	n.closes(closeReplicas, "marks", n.exchangeLastMarks)
 	n.closes(closeReplicas, "replicas", n.replicas.Close)
+	if err := n.checkAddress(lis.Addr()); err != nil {
+		return err
+	}
 	if err := n.meetPeers(ctx); err != nil {
 		return err
 	}
+	n.saveAddresses()
+	n.loops.Go(func() { n.findNodes(ctx) })
 	n.loops.Go(func() { n.watchRollback(ctx) })
 	if err := n.openReplicas(); err != nil {
 		return err

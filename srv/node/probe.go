@@ -49,6 +49,9 @@ func (p probeServer) Wall(ctx context.Context, req *dcpb.ClockRequest) (*dcpb.Cl
 		m, ok := p.n.replicas.member(dc.GroupID(req.ConfirmGroup))
 		reply.Confirmed = ok && m.group.ReadBarrier(ctx) == nil
 	}
+	if req.Locate != nil {
+		reply.Addresses = p.n.directory.locate(req.Locate.Nodes)
+	}
 	p.n.links.answer(caller, reply)
 	reply.Mark, reply.Notices = p.n.history.publicMark(), p.n.notices()
 	return reply, nil

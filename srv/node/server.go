@@ -59,7 +59,7 @@ func (g *gate) refuse(ctx context.Context) error {
 	if g.directory.removed(n) {
 		return dc.Errorf(dc.Stale, "admit", n.String(), "the node has been removed from the cluster")
 	}
-	if told := metadata.ValueFromIncomingContext(ctx, rpc.AddressKey); len(told) == 1 && len(told[0]) <= dc.MaxNameBytes {
+	if told := metadata.ValueFromIncomingContext(ctx, rpc.AddressKey); len(told) == 1 {
 		g.directory.hear(n, told[0])
 	}
 	return nil

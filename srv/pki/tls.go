@@ -30,7 +30,7 @@ func (id *Identity) Server(refuse func(dc.NodeID) error) *tls.Config {
 	}
 }
 
-// Client gives the settings for calling one node: the peer must prove to be that node.
+// Client gives the settings for calling one node: the peer must prove to be that node, or any node if peer is 0.
 func (id *Identity) Client(peer dc.NodeID) *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,
@@ -43,7 +43,7 @@ func (id *Identity) Client(peer dc.NodeID) *tls.Config {
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			id.compare(cs.PeerCertificates)
 			n, err := id.verify(cs.PeerCertificates)
-			if err == nil && n != peer {
+			if err == nil && peer != 0 && n != peer {
 				err = fmt.Errorf("this is node %s, not %s", n, peer)
 			}
 			return err

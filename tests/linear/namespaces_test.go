@@ -67,6 +67,15 @@ func (s *site) path(node int, names ...string) string {
 }
 
 func startSite(t *testing.T) *site {
+	s := newSite(t)
+	for node := 1; node <= 3; node++ {
+		s.startNode(node)
+	}
+	return s
+}
+
+// newSite builds the binaries and the network.
+func newSite(t *testing.T) *site {
 	if os.Geteuid() != 0 {
 		t.Skip("network namespaces need root")
 	}
@@ -93,7 +102,6 @@ func startSite(t *testing.T) *site {
 		s.nets[node] = newNamespace(t)
 		s.nets[0].sh("ip link add name port%d up master hub type veth peer name eth0 netns %s", node, s.nets[node].pid)
 		s.nets[node].sh("ip link set lo up; ip address add %s/24 dev eth0; ip link set eth0 up", address(node))
-		s.startNode(node)
 	}
 	return s
 }

@@ -13,12 +13,14 @@ import (
 //	c                   MetaCluster
 //	n<id>               MetaNode
 //	t<hash>             MetaToken
+//	j<hash><key hash>   MetaToken: the use of a token by one node
 //	g<id>               MetaGroup
 //	d<kind><name>       the id of the descriptor with that name
 //	i<kind><id>         MetaDescriptor
 const (
 	rowNode       = 'n'
 	rowToken      = 't'
+	rowTokenUse   = 'j'
 	rowGroup      = 'g'
 	rowName       = 'd'
 	rowDescriptor = 'i'

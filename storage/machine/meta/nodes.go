@@ -45,7 +45,7 @@ func mintToken(tx storage.Tx, op *command.MetaMintToken) (*command.MetaResult, e
 	}
 	c.Tokens = c.Tokens - uint32(len(expired)) + 1
 	tx.Set(clusterKey, encode(c))
-	tx.Set(tokenKey(op.Hash), encode(&command.MetaToken{ExpiresMs: op.ExpiresMs}))
+	tx.Set(tokenKey(op.Hash), encode(&command.MetaToken{ExpiresMs: op.ExpiresMs, Uses: op.Uses}))
 	return &command.MetaResult{}, nil
 }
 
@@ -55,19 +55,12 @@ func admit(tx storage.Tx, op *command.MetaAdmit) (*command.MetaResult, error) {
 	if err != nil {
 		return nil, err
 	}
-	var t command.MetaToken
-	if !load(tx, tokenKey(op.Hash), &t) {
-		return nil, dc.Errorf(dc.Denied, "join", "", "the cluster does not know this join token (mistyped, or expired long ago): make a new one with `dcctl node token`")
+	t, repeated, err := findToken(tx, op.Hash, op.KeyHash, tx.Clock())
+	if err != nil {
+		return nil, err
 	}
-	if t.ExpiresMs <= tx.Clock() {
-		return nil, dc.Errorf(dc.Denied, "join", "", "the join token has expired: make a new one with `dcctl node token`")
-	}
-	if t.Node != 0 {
-		n, ok := Node(tx, dc.NodeID(t.Node))
-		if ok && bytes.Equal(t.KeyHash, op.KeyHash) && n.State == command.MetaNode_STATE_ACTIVE {
-			return &command.MetaResult{Node: n}, nil // the answer was lost
-		}
-		return nil, dc.Errorf(dc.Denied, "join", "", "the join token has been used already: a token admits one node once, make a new one with `dcctl node token`")
+	if repeated != nil {
+		return &command.MetaResult{Node: repeated}, nil // the answer was lost
 	}
 	if err := nameFree(tx, op.Name); err != nil {
 		return nil, err
@@ -76,9 +69,8 @@ func admit(tx storage.Tx, op *command.MetaAdmit) (*command.MetaResult, error) {
 	n := &command.MetaNode{
 		Id: c.LastNode, Name: op.Name, Address: op.Address, State: command.MetaNode_STATE_ACTIVE, JoinedMs: tx.Clock(), KeyHash: op.KeyHash,
 	}
-	t.Node, t.KeyHash = n.Id, op.KeyHash
+	spendToken(tx, c, t, op)
 	tx.Set(clusterKey, encode(c))
-	tx.Set(tokenKey(op.Hash), encode(&t))
 	putNode(tx, n)
 	return &command.MetaResult{Node: n}, nil
 }

@@ -1,0 +1,95 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/node"
+)
+
+const joinTimeout = 60 * time.Second
+
+func initNode(args []string, stdout, stderr io.Writer) error {
+	f := newFlags("init", stderr)
+	f.StringVar(&f.name, "name", "", "the node's name; default: this machine's")
+	if err := f.parse(args); err != nil {
+		return err
+	}
+	id, address, err := f.setup().Init()
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(stderr, "created cluster %s with node %s (%s) at %s; start it with: dcd run --dir %s\n",
+		id.Cluster, id.Node, id.Name, address, f.dir)
+	fmt.Fprintln(stdout, id.Node)
+	return nil
+}
+
+func join(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	f := newFlags("join", stderr)
+	f.StringVar(&f.name, "name", "", "the node's name; default: this machine's")
+	f.StringVar(&f.token, "token", "", "a token that \"dcctl node token\" has made")
+	noCallBack := f.Bool("no-call-back", false, "join without the check that the cluster can reach this node")
+	if err := f.parse(args); err != nil {
+		return err
+	}
+	if f.token == "" {
+		return usageError{errors.New(`--token is missing; create one with "dcctl node token" on a node of the cluster`)}
+	}
+	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
+	defer cancel()
+	setup := f.setup()
+	setup.NoCallBack = *noCallBack
+	progress := time.AfterFunc(time.Second, func() { tellTerminal(stderr, "waiting for the cluster to answer") })
+	id, address, err := setup.Join(ctx, f.token)
+	progress.Stop()
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(stderr, "node %s (%s) joined cluster %s with the address %s; start it with: dcd run --dir %s\n",
+		id.Node, id.Name, id.Cluster, address, f.dir)
+	fmt.Fprintln(stdout, id.Node)
+	return nil
+}
+
+func tellTerminal(w io.Writer, line string) {
+	if f, ok := w.(*os.File); ok {
+		if _, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS); err == nil {
+			fmt.Fprintln(f, line)
+		}
+	}
+}
+
+// setup describes the node that the flags ask for.
+func (f *flags) setup() node.Setup {
+	return node.Setup{Dir: f.dir, Name: f.name, Listen: f.listen, Advertise: f.advertise, Mount: f.mount}
+}
+
+func (f *flags) setAdvertise(address string) error {
+	if f.advertise = address; address == "" || address == node.AdvertiseAuto {
+		return nil
+	}
+	return node.CheckAddress(address)
+}
+
+// peerFlag adds --peer, which may be repeated or hold several addresses with commas between them.
+func peerFlag(f *flags) *[]string {
+	var peers []string
+	f.Func("peer", "host:port of another node, for when addresses have changed", func(list string) error {
+		for _, address := range strings.FieldsFunc(list, func(r rune) bool { return r == ',' || r == ' ' }) {
+			if err := node.CheckAddress(address); err != nil {
+				return err
+			}
+			peers = append(peers, address)
+		}
+		return nil
+	})
+	return &peers
+}

@@ -1,0 +1,181 @@
+package ctl
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// startGrace is how long a command waits without any sign of a daemon. One that was started in the background a
+	// moment ago may not have reached its directory yet.
+	startGrace = 3 * time.Second
+	// startLimit is how long a command waits for a daemon that says that it is starting.
+	startLimit = 2 * time.Minute
+	startPoll  = 25 * time.Millisecond
+)
+
+var errNoDaemon = errors.New("no daemon runs")
+
+// roots are the directories in which a node or a local cluster is looked for, best first.
+func (e *Env) roots() []string {
+	if e.Dir != "" {
+		return []string{e.Dir}
+	}
+	return []string{defaultDir, defaultLocalDir}
+}
+
+// nodeDirs are root itself and the nodes of a local cluster in it.
+func nodeDirs(root string) []string {
+	nodes, _ := filepath.Glob(filepath.Join(root, "n*")) // if root has brackets, nothing matches
+	return append([]string{root}, nodes...)
+}
+
+// await polls until ready. It gives errNoDaemon after startGrace in which no daemon was starting.
+func (e *Env) await(ctx context.Context, ready func() bool) error {
+	began := time.Now()
+	sign, told := began, !writesToTerminal(e.Stderr)
+	for !ready() {
+		if slices.ContainsFunc(e.roots(), anyStarting) {
+			if sign = time.Now(); !told && sign.Sub(began) > time.Second {
+				told = true
+				fmt.Fprintln(e.Stderr, "dcctl: waiting for the daemon to start")
+			}
+		}
+		switch {
+		case e.impatient || time.Since(sign) > startGrace:
+			return errNoDaemon
+		case time.Since(began) > startLimit:
+			return fmt.Errorf("the daemon is still starting after %s; see its log", startLimit)
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-e.interrupted:
+			return context.Canceled
+		case <-time.After(startPoll):
+		}
+	}
+	return nil
+}
+
+// awaitSockets gives the admin sockets of the daemons that run, as soon as there is one.
+func (e *Env) awaitSockets(ctx context.Context) (sockets []string, err error) {
+	err = e.await(ctx, func() bool {
+		for _, root := range e.roots() {
+			waiting := false
+			for _, dir := range nodeDirs(root) {
+				socket := filepath.Join(dir, socketName)
+				if open := accepts(socket); starting(dir) {
+					waiting = true
+				} else if open {
+					sockets = append(sockets, socket)
+				}
+			}
+			if waiting {
+				break // the next root holds another cluster
+			}
+		}
+		return len(sockets) > 0
+	})
+	if errors.Is(err, errNoDaemon) {
+		err = fmt.Errorf("no node runs at %s (nothing listens on %s); check that dcd is running and that --dir is right",
+			strings.Join(e.roots(), " or "), socketName)
+	}
+	return sockets, err
+}
+
+// awaitMount waits until the tree is mounted at a path that the user has named.
+func (e *Env) awaitMount(mount string) error {
+	var absent error
+	err := e.await(context.Background(), func() bool {
+		absent = unmounted(mount)
+		return absent == nil && !starting(e.roots()[0])
+	})
+	if errors.Is(err, errNoDaemon) {
+		if absent == nil {
+			return nil
+		}
+		return fmt.Errorf("nothing is mounted at %s (%v); check that dcd is running and that --mount is right",
+			mount, absent)
+	}
+	return err
+}
+
+// unmounted says why mount looks like a mount point without its daemon, or nil.
+func unmounted(mount string) error {
+	_, err := os.Stat(filepath.Join(mount, ".dc"))
+	if errors.Is(err, syscall.ENOTCONN) {
+		return err
+	}
+	if errors.Is(err, os.ErrNotExist) {
+		if entries, _ := os.ReadDir(mount); len(entries) == 0 {
+			return err
+		}
+	}
+	return nil
+}
+
+// awaitPath gives a daemon that is starting the time to mount the tree, if path may lie in it.
+func (e *Env) awaitPath(path string) {
+	if _, err := os.Stat(filepath.Dir(path)); errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ENOTCONN) {
+		_, _ = e.mount() // opening the path reports what is still wrong
+	}
+}
+
+// accepts tells whether a daemon has socket open. Errors such as a lack of permission are for the call to report.
+func accepts(socket string) bool {
+	if _, err := os.Stat(socket); errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
+		return false
+	}
+	conn, err := net.DialTimeout("unix", socket, time.Second)
+	if err == nil {
+		_ = conn.Close()
+	}
+	return !errors.Is(err, syscall.ECONNREFUSED) && !errors.Is(err, os.ErrNotExist)
+}
+
+func anyStarting(root string) bool { return slices.ContainsFunc(nodeDirs(root), starting) }
+
+// starting tells whether a daemon is starting on dir. It then holds a read lock on the directory (srv/node).
+func starting(dir string) bool {
+	d, err := os.OpenFile(dir, os.O_RDONLY|syscall.O_DIRECTORY, 0)
+	if err != nil {
+		return false
+	}
+	defer d.Close()
+	lock := unix.Flock_t{Type: unix.F_WRLCK}
+	return unix.FcntlFlock(d.Fd(), unix.F_OFD_GETLK, &lock) == nil && lock.Type != unix.F_UNLCK
+}
+
+func writesToTerminal(w io.Writer) bool {
+	f, ok := w.(*os.File)
+	if !ok {
+		return false
+	}
+	_, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS)
+	return err == nil
+}
+
+// sockets lists the admin sockets that exist now, without waiting for a daemon.
+func (e *Env) sockets() (found []string) {
+	for _, root := range e.roots() {
+		for _, dir := range nodeDirs(root) {
+			socket := filepath.Join(dir, socketName)
+			if _, err := os.Lstat(socket); err == nil {
+				found = append(found, socket)
+			}
+		}
+	}
+	return found
+}

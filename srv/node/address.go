@@ -1,0 +1,187 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/meta"
+)
+
+// AdvertiseAuto, as Config.Advertise, has the node choose its address as if none had ever been given.
+const AdvertiseAuto = "auto"
+
+// routeTimeout bounds the name lookups for choosing this machine's address.
+const routeTimeout = 2 * time.Second
+
+// CheckAddress says why other machines could not dial address, as far as its form shows, or nil.
+func CheckAddress(address string) error {
+	invalid := func(why string) error {
+		return dc.Errorf(dc.Invalid, "", "", "invalid address %q: %s", address, why)
+	}
+	host, port, err := net.SplitHostPort(address)
+	if err != nil || host == "" || len(address) > dc.MaxNameBytes {
+		return invalid("expected HOST:PORT, such as 10.0.0.1:7770, db1.example.com:7770 or [fd00::1]:7770")
+	}
+	if number, err := strconv.ParseUint(port, 10, 16); err != nil || number == 0 {
+		return invalid("the port must be a number from 1 to 65535")
+	}
+	if ip, err := netip.ParseAddr(host); err == nil {
+		if ip = ip.Unmap(); ip.IsUnspecified() || ip.IsMulticast() || ip.Zone() != "" {
+			return invalid("it does not name one machine for all others")
+		}
+		return nil
+	}
+	const nameBytes = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789.-_"
+	if strings.Trim(host, nameBytes) != "" || strings.Trim(host, "0123456789.") == "" {
+		return invalid("the host is neither an IP address nor a host name")
+	}
+	return nil
+}
+
+func checkAdvertise(address string) error {
+	if address == "" || address == AdvertiseAuto {
+		return nil
+	}
+	return dc.Wrap(CheckAddress(address), "configure", "--advertise")
+}
+
+// advertised is the address that other nodes dial to reach a listener. That is listen itself, unless it stands for all
+// interfaces. last is the node's previous address, if any, and peers are addresses of other nodes.
+func advertised(listen, last string, peers []string) string {
+	host, port, err := net.SplitHostPort(listen)
+	if err != nil || host != "" && !net.ParseIP(host).IsUnspecified() {
+		return listen
+	}
+	previous, _ := netip.ParseAddrPort(last)
+	ip := chooseIP(previous.Addr(), interfaceIPs(), func() netip.Addr { return sourceIP(peers) })
+	return net.JoinHostPort(ip.String(), port)
+}
+
+// chooseIP picks this machine's address. It never asks for the host name, which /etc/hosts may map to 127.0.1.1.
+func chooseIP(previous netip.Addr, own []netip.Addr, source func() netip.Addr) netip.Addr {
+	if slices.Contains(own, previous) {
+		return previous
+	}
+	if ip := source(); ip.IsValid() {
+		return ip
+	}
+	if len(own) > 0 {
+		return own[max(0, slices.IndexFunc(own, netip.Addr.Is4))]
+	}
+	return cmp.Or(previous, netip.AddrFrom4([4]byte{127, 0, 0, 1})) // the network may not be up yet
+}
+
+// interfaceIPs lists the global addresses of the interfaces that are up, those with a carrier first.
+func interfaceIPs() []netip.Addr {
+	var running, others []netip.Addr
+	interfaces, _ := net.Interfaces() // on failure, the machine counts as having none
+	for _, i := range interfaces {
+		addrs, _ := i.Addrs()
+		for _, a := range addrs {
+			p, err := netip.ParsePrefix(a.String())
+			switch {
+			case err != nil || !p.Addr().IsGlobalUnicast() || i.Flags&net.FlagUp == 0:
+			case i.Flags&net.FlagRunning != 0:
+				running = append(running, p.Addr())
+			default:
+				others = append(others, p.Addr())
+			}
+		}
+	}
+	return append(running, others...)
+}
+
+// sourceIP is the address from which the kernel would connect to one of peers, or the zero value. It is a loopback
+// address only if all of them are.
+func sourceIP(peers []string) netip.Addr {
+	ctx, cancel := context.WithTimeout(context.Background(), routeTimeout)
+	defer cancel()
+	local := !slices.ContainsFunc(peers, func(peer string) bool { return !meta.IsLoopback(peer) })
+	for _, peer := range peers {
+		conn, err := new(net.Dialer).DialContext(ctx, "udp", peer) // finds the route and sends nothing
+		if err != nil {
+			continue
+		}
+		source, _ := netip.ParseAddrPort(conn.LocalAddr().String())
+		_ = conn.Close()
+		if ip := source.Addr(); local || !ip.IsLoopback() && ip.Zone() == "" {
+			return ip
+		}
+	}
+	return netip.Addr{}
+}
+
+// withPortOf gives the host of listen, which may be a name, with the port that its listener has got.
+func withPortOf(listen string, bound net.Addr) string {
+	host, _, _ := net.SplitHostPort(listen)
+	_, port, _ := net.SplitHostPort(bound.String())
+	return net.JoinHostPort(host, port)
+}
+
+// chooseAddress gives the address that this run advertises.
+func (n *Node) chooseAddress(bound net.Addr) string {
+	if n.cfg.Advertise != "" {
+		return n.cfg.Advertise
+	}
+	listen := withPortOf(n.cfg.Listen, bound)
+	if n.cfg.Listener != nil {
+		listen = bound.String()
+	}
+	return advertised(listen, n.directory.recorded(n.id.Node), slices.Concat(n.cfg.Peers, n.metaAddresses()))
+}
+
+// metaAddresses are those of the other nodes that hold meta.
+func (n *Node) metaAddresses() (addresses []string) {
+	for _, id := range n.directory.Replicas(dc.MetaGroup) {
+		if address, err := n.directory.address(id); err == nil && id != n.id.Node {
+			addresses = append(addresses, address)
+		}
+	}
+	return addresses
+}
+
+// checkAddress fails if this node still runs elsewhere, at its previous address or at the one that it advertises. It
+// warns of an address that other nodes will hardly reach. The node's server must be running.
+func (n *Node) checkAddress(bound net.Addr) error {
+	if last := n.directory.recorded(n.id.Node); last != "" && last != n.address {
+		if _, err := n.greeter.checkAlone(last); err != nil {
+			return err
+		}
+	}
+	if n.address != bound.String() {
+		reached, err := n.greeter.checkAlone(n.address)
+		if err != nil {
+			return err
+		}
+		if !reached {
+			n.log.Warn("this node cannot reach itself at the address that it advertises; unless a NAT is the "+
+				"reason, check --advertise and --listen", "address", n.address, "listen", bound.String())
+		}
+	}
+	remote := func(address string) bool { return !meta.IsLoopback(address) }
+	local := !remote(n.address) || !remote(bound.String())
+	if local && slices.ContainsFunc(append(n.metaAddresses(), n.address), remote) {
+		n.log.Warn("this node uses a loopback address, which other machines cannot reach; check --advertise, "+
+			"--listen and /etc/hosts", "address", n.address, "listen", bound.String())
+	}
+	return nil
+}
+
+// saveAddresses keeps --listen and --advertise for the next start.
+func (n *Node) saveAddresses() {
+	s, err := loadStored(n.cfg.Dir)
+	if err == nil && (s.Listen != n.cfg.Listen || s.Advertise != n.cfg.Advertise) {
+		s.Listen, s.Advertise = n.cfg.Listen, n.cfg.Advertise
+		err = s.save(n.cfg.Dir)
+	}
+	if err != nil {
+		n.log.Warn("cannot save --listen and --advertise: give them again at the next start", "err", err)
+	}
+}

@@ -1,0 +1,82 @@
+package node
+
+import (
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+
+	"missingos/srv/dcpb"
+)
+
+var (
+	goodAddresses = []string{"10.0.0.1:7770", "[fd00::1]:1", "db-1.example.com:65535", "localhost:7770"}
+	badAddresses  = []string{
+		"", "host", ":7770", "0.0.0.0:7770", "[::]:7770", "[::ffff:0.0.0.0]:1", "224.0.0.1:7770", "[fe80::1%eth0]:7770",
+		"fd00::1:7770", "host:0", "host:65536", "host:http", "a,b:1", "a b:1", "10.0.0.256:1", "http://host:1",
+		strings.Repeat("x", 300) + ":1",
+	}
+)
+
+func TestCheckAddress(t *testing.T) {
+	for _, address := range slices.Concat(goodAddresses, badAddresses) {
+		if err := CheckAddress(address); (err == nil) != slices.Contains(goodAddresses, address) {
+			t.Errorf("%q: %v", address, err)
+		}
+	}
+}
+
+// An address goes into a join token, between commas, and into the target of a gRPC client.
+func FuzzCheckAddress(f *testing.F) {
+	for _, address := range slices.Concat(goodAddresses, badAddresses) {
+		f.Add(address)
+	}
+	f.Fuzz(func(t *testing.T, address string) {
+		_, _, err := net.SplitHostPort(address)
+		if CheckAddress(address) == nil && (err != nil || strings.ContainsAny(address, ", \n/%?#")) {
+			t.Errorf("%q is accepted", address)
+		}
+	})
+}
+
+func TestChooseIP(t *testing.T) {
+	parse := func(s string) netip.Addr { ip, _ := netip.ParseAddr(s); return ip }
+	for _, test := range []struct{ name, previous, own, source, want string }{
+		{"the previous one stays", "10.0.0.2", "192.168.0.2 10.0.0.2", "192.168.0.2", "10.0.0.2"},
+		{"towards the cluster", "10.0.0.9", "192.168.0.2 10.0.0.2", "10.0.0.2", "10.0.0.2"},
+		{"a loopback address does not stay", "127.0.0.1", "10.0.0.2", "", "10.0.0.2"},
+		{"IPv4 first", "", "fd00::2 10.0.0.2", "", "10.0.0.2"},
+		{"only IPv6", "", "fd00::2", "", "fd00::2"},
+		{"the network is not up yet", "10.0.0.2", "", "", "10.0.0.2"},
+		{"no network", "", "", "", "127.0.0.1"},
+	} {
+		var own []netip.Addr
+		for s := range strings.FieldsSeq(test.own) {
+			own = append(own, parse(s))
+		}
+		got := chooseIP(parse(test.previous), own, func() netip.Addr { return parse(test.source) })
+		if got.String() != test.want {
+			t.Errorf("%s: got %s, want %s", test.name, got, test.want)
+		}
+	}
+}
+
+func TestAMapThatCatchesUpDoesNotReplaceANodesOwnWord(t *testing.T) {
+	record := func(version uint64, address string) *dcpb.MetaMap {
+		return &dcpb.MetaMap{Version: version, Nodes: []*dcpb.MetaMapNode{{Id: 2, Address: address}}}
+	}
+	d := newDirectory(1, t.TempDir(), record(1, "first:1"), slog.New(slog.DiscardHandler))
+	d.hear(2, "third:1")
+	for i, step := range []struct {
+		recorded, want string
+		disputed       []string
+	}{{"second:1", "third:1", []string{"second:1"}}, {"third:1", "third:1", nil}, {"fourth:1", "fourth:1", nil}} {
+		d.apply(&dcpb.MetaWatchReply{Map: record(uint64(2+i), step.recorded)})
+		if got, _ := d.address(2); got != step.want || !slices.Equal(d.disputed(), step.disputed) {
+			t.Errorf("with %s in the map: got %s and %q to check, want %s and %q",
+				step.recorded, got, d.disputed(), step.want, step.disputed)
+		}
+	}
+}

@@ -1,0 +1,62 @@
+package meta
+
+import (
+	"bytes"
+
+	"missingos/srv/dc"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/tuple"
+)
+
+func tokenUsesKey(hash []byte) []byte { return tuple.AppendString([]byte{rowTokenUse}, string(hash)) }
+
+// CheckToken says why the token with this hash would not admit the node with this key at a time in Unix milliseconds,
+// or nil.
+func CheckToken(r storage.Reader, hash, keyHash []byte, now int64) error {
+	_, _, err := findToken(r, hash, keyHash, now)
+	return err
+}
+
+// findToken gives a token that has a use left, or the node that it has admitted with this key before.
+func findToken(r storage.Reader, hash, keyHash []byte, now int64) (*command.MetaToken, *command.MetaNode, error) {
+	refuse := func(why string) (*command.MetaToken, *command.MetaNode, error) {
+		return nil, nil, dc.Errorf(dc.Denied, "join", "", "%s make a new one with `dcctl node token`", why)
+	}
+	t := &command.MetaToken{}
+	if !load(r, append(tokenUsesKey(hash), keyHash...), t) && !load(r, tokenKey(hash), t) {
+		for range r.Scan(prefix(tokenUsesKey(hash))) {
+			return refuse("the join token has been used already, by as many nodes as it admits:")
+		}
+		return refuse("the cluster does not know this join token (mistyped, or expired long ago):")
+	}
+	if t.ExpiresMs <= now {
+		return refuse("the join token has expired:")
+	}
+	if t.Node == 0 {
+		return t, nil, nil
+	}
+	n, ok := Node(r, dc.NodeID(t.Node))
+	if ok && bytes.Equal(t.KeyHash, keyHash) && n.State == command.MetaNode_STATE_ACTIVE {
+		return nil, n, nil
+	}
+	return refuse("the join token has been used already: a token admits one node once,")
+}
+
+// spendToken takes a use of t for the newest node of c. Each use gets a row, which stays like the node's record, so
+// that a token which is used up no longer counts towards maxTokens.
+func spendToken(tx storage.Tx, c *command.MetaCluster, t *command.MetaToken, op *command.MetaAdmit) {
+	use := encode(&command.MetaToken{ExpiresMs: t.ExpiresMs, Node: c.LastNode, KeyHash: op.KeyHash})
+	if !op.ReleaseToken && t.Uses == 0 {
+		tx.Set(tokenKey(op.Hash), use) // the format of 0.11
+		return
+	}
+	tx.Set(append(tokenUsesKey(op.Hash), op.KeyHash...), use)
+	if t.Uses > 1 {
+		t.Uses--
+		tx.Set(tokenKey(op.Hash), encode(t))
+		return
+	}
+	tx.Delete(tokenKey(op.Hash))
+	c.Tokens--
+}
