@@ -188,7 +188,7 @@ func (r *restart) step(ctx context.Context, n *dcpb.AdminNode, run uint64) (reas
 	now, err := r.describe(ctx, n)
 	switch {
 	case err != nil && !errors.Is(err, dc.Unsupported):
-		return n.Name + " is not back; see its log", nil
+		return n.Name + " is not back yet", nil
 	case now.GetRun() != run && now.GetNotReady() != "" && !r.force:
 		return n.Name + " " + now.NotReady, nil
 	case now.GetRun() != run:
