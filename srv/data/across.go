@@ -33,7 +33,7 @@ const (
 // A caller that is refused goes on under another request id, and an earlier attempt under this one may have been applied. So every refusal is the log's answer to c.
 func (s *Service) across(ctx context.Context, r replica.Replica, h *dcpb.Header, c *command.DataCommand, id dc.RequestID) (*command.DataResult, error) {
 	var share data.Share
-	if data.Borrows(c) {
+	if data.Borrows(c) || c.GetRepair() != nil {
 		err := r.Local(func(rd storage.Reader) error {
 			if share = data.LoadShare(rd); share.Spread() && c.GetMake() != nil {
 				s.chooseSlot(rd, r.Group(), share, c.GetMake())

@@ -168,9 +168,12 @@ func (s *Service) mend(ctx context.Context, r replica.Replica, m *command.DataRe
 		f.Text += "; " + err.Error()
 		return nil
 	}
-	res, err := propose(ctx, r, r.NewID(), &command.DataCommand{Version: data.TreeVersion, Now: time.Now().UnixNano(), Op: &command.DataCommand_Repair{Repair: m}})
+	c := &command.DataCommand{
+		Version: data.TreeVersion, Now: time.Now().UnixNano(), Op: &command.DataCommand_Repair{Repair: m},
+	}
+	res, err := s.across(ctx, r, nil, c, r.NewID())
 	if errors.Is(err, dc.WrongEpoch) {
-		f.Text += "; it cannot be repaired within one group"
+		f.Text += "; it was being changed or moved, so it is left for the next check"
 		return nil
 	}
 	if err != nil {

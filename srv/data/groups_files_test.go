@@ -429,19 +429,26 @@ func (x tree) forge(ino file.Ino, name string, change func([]*command.DataRow) [
 	ask(&command.DataCommand{Op: &command.DataCommand_Settle{Settle: s}})
 }
 
-func TestTheCheckFindsANameThatHasOnlyOneHalfAndLeavesIt(t *testing.T) {
+func TestTheCheckFindsANameThatHasOnlyOneHalfAndRepairsIt(t *testing.T) {
 	spread(t, func(x tree) {
 		time.Sleep(time.Minute)
 		unnamed := x.ino("1/g")
 		x.lose(x.ino("0/d"), "", func([]byte) bool { return true })
 		x.lose(x.ino("1"), "g", func(k []byte) bool { return strings.HasSuffix(string(k), "g") && len(k) == 12 })
-		x.findings(true)
 		found := strings.Join(x.findings(false), "\n")
-		if strings.Count(found, "\n") != 1 || !strings.Contains(found, `"d": inode`) || !strings.Contains(found, `has no entry "g"`) {
+		if !strings.Contains(found, `"d": inode`) || !strings.Contains(found, `has no entry "g"`) {
 			x.t.Errorf("the check finds\n%s", found)
 		}
-		_, err := x.d.Stat(x.ctx(), unnamed, 0)
-		x.must(err)
+		x.findings(true)
+		if left := x.findings(false); len(left) > 0 {
+			x.t.Errorf("after the repair the check finds %q", left)
+		}
+		if _, err := x.find("0/d"); !errors.Is(err, dc.NotFound) {
+			x.t.Errorf("the name of the lost directory: %v, want that it is gone", err)
+		}
+		if got := x.ino(file.LostAndFound + "/g"); got != unnamed {
+			x.t.Errorf("lost+found has %s, want %s", got, unnamed)
+		}
 	})
 }
 
