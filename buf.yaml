@@ -5,5 +5,6 @@ modules:
   - path: srv/cut/cutpb
   - path: storage/command
   - path: consensus/transport
+  - path: srv/recovery/recoverypb
 lint:
   use: [STANDARD]

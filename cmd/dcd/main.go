@@ -43,6 +43,8 @@ func run(args []string, stdout, stderr io.Writer) int {
 		err = serve(ctx, rest, stderr)
 	case "accept-rollback":
 		err = acceptRollback(rest, stderr)
+	case "recover":
+		err = recoverCluster(ctx, rest, stdout, stderr)
 	case "version", "--version":
 		fmt.Fprintf(stdout, "dcd %s (%s)\n", node.Version, node.Commit)
 	case "help", "-h", "-help", "--help":

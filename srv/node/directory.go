@@ -16,6 +16,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/pki"
+	"missingos/srv/recovery/recoverypb"
 )
 
 const mapFile = "map"
@@ -53,8 +54,9 @@ type directory struct {
 	oldest atomic.Pointer[release] // of nodes; stored under mu
 	urgent chan struct{}           // holds one token when the map should be saved without delay
 
-	finalized   atomic.Bool // the gate of this release; it never closes
-	onFinalized func()      // optional: called when a map says so, to make that durable and set finalized
+	finalized   atomic.Bool                       // the gate of this release; it never closes
+	onFinalized func()                            // optional: called when a map says so, to make that durable and set finalized
+	recovery    atomic.Pointer[recoverypb.Record] // nil unless this node has survived a recovery
 
 	mu        sync.Mutex
 	version   uint64
@@ -195,7 +197,7 @@ func (d *directory) address(n dc.NodeID) (string, error) {
 	defer d.mu.Unlock()
 	rec, ok := d.nodes[n]
 	switch {
-	case ok && rec.Removed:
+	case d.removedLocked(n):
 		return "", dc.Errorf(dc.Unavailable, "connect", n.String(), "it has been removed from the cluster")
 	case d.heard[n] != "":
 		return d.heard[n], nil
@@ -207,8 +209,9 @@ func (d *directory) address(n dc.NodeID) (string, error) {
 
 // removed tells whether n is known to have been removed.
 func (d *directory) removed(n dc.NodeID) bool {
-	rec, ok := d.node(n)
-	return ok && rec.Removed
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.removedLocked(n)
 }
 
 // snapshot gives the whole map, by id. It is shared, and must not be changed.

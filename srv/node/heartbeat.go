@@ -33,8 +33,7 @@ func (n *Node) beats(ctx context.Context) error {
 		reply, err := n.beat(ctx, unusable.cursor)
 		switch {
 		case errors.Is(err, dc.Stale), err == nil && reply.Removed:
-			return dc.Errorf(dc.Stale, "run", n.id.Node.String(),
-				"this node has been removed from the cluster; its directory %s can no longer be used", n.cfg.Dir)
+			return n.recordRemoval()
 		case err != nil:
 			n.log.Debug("heartbeat", "err", err)
 		default:

@@ -133,6 +133,9 @@ func (n *Node) open() (net.Listener, error) {
 		return nil, err
 	}
 	n.directory = newDirectory(n.id.Node, n.cfg.Dir, known, n.log)
+	if err := n.directory.checkMayRun(); err != nil {
+		return nil, err
+	}
 	if n.format, err = openFormat(n.directory, known); err != nil {
 		return nil, err
 	}
@@ -188,6 +191,7 @@ func (n *Node) open() (net.Listener, error) {
 	host.Register(registrars{n.server, carried})
 	dcpb.RegisterJoinServer(daemonServices{registrars{n.server, n.joins}, n.id.Node}, &joiner{meta: n.meta})
 	dcpb.RegisterClockServer(daemonServices{both, n.id.Node}, probeServer{n.clock, n})
+	n.serveRecovery()
 	return lis, n.openTrees(both)
 }
 
@@ -227,6 +231,7 @@ func (n *Node) serve(ctx context.Context, lis net.Listener) error {
 	n.loops.Go(func() { n.compare(ctx) })
 	n.loops.Go(func() { n.scrubReplicas(ctx) })
 	n.loops.Go(func() { n.reviveReplicas(ctx) })
+	n.loops.Go(func() { n.removeLostNodes(ctx) })
 	n.loops.Go(func() {
 		if err := n.beats(ctx); err != nil {
 			n.end(err)

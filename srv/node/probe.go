@@ -62,7 +62,7 @@ func (n *Node) probe(ctx context.Context) {
 	var moving sync.WaitGroup
 	defer moving.Wait()
 	changes, peers := n.directory.changes(), n.peers()
-	p := prober{links: n.links, ask: n.askPeer}
+	p := prober{links: n.links, ask: n.askPeerAsMember}
 	p.peers = func() []dc.NodeID {
 		select {
 		case <-changes:

@@ -30,12 +30,14 @@ type Run struct {
 	index  dc.Index
 	clock  int64
 	events []any
+
+	machine editable
 }
 
 // New starts m on an empty state.
 func New(m storage.Machine) *Run {
-	r := &Run{clock: StartClock}
-	r.shard = storage.NewVolatile(m, func(_ dc.Index, events []any) { r.events = append(r.events, events...) })
+	r := &Run{clock: StartClock, machine: editable{Machine: m}}
+	r.shard = storage.NewVolatile(&r.machine, func(_ dc.Index, events []any) { r.events = append(r.events, events...) })
 	return r
 }
 

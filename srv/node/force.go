@@ -1,0 +1,173 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+
+	"google.golang.org/protobuf/proto"
+
+	"missingos/consensus"
+	"missingos/consensus/logstore"
+	"missingos/srv/dc"
+	"missingos/srv/recovery/recoverypb"
+	"missingos/storage"
+	"missingos/storage/command"
+	metamachine "missingos/storage/machine/meta"
+)
+
+// replayBatch is how many entries of a forced replica's log are applied together.
+const replayBatch = 64
+
+// Force applies a replica's whole log and then the request's changes, and makes it the only voter of its group. It
+// leaves the replica closed. After a failure or a crash the group still has no leader, and can be forced again.
+func (s *survivor) Force(ctx context.Context, req *recoverypb.ForceRequest) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.dropPreviewsLocked()
+	r, g := s.replicas, dc.GroupID(req.Group)
+	r.change.Lock()
+	defer r.change.Unlock()
+	m, err := s.machineOf(req.Kind)
+	if err == nil {
+		err = s.closeForForce(ctx, req)
+	}
+	if err == nil && req.Empty && r.hasState(g) {
+		err = s.setAside(g)
+	}
+	to := consensus.Position{Index: dc.Index(req.To.GetIndex()), Term: dc.Term(req.To.GetTerm())}
+	if err == nil {
+		err = s.rewrite(g, editing{m, req}, to)
+	}
+	if err == nil {
+		err = errors.Join(logstore.SyncDir(r.path(g)), logstore.SyncDir(r.dir))
+	}
+	if err == nil {
+		err = r.host.Force(g, s.raftDir(g), to)
+	}
+	if err == nil {
+		r.log.Warn("RECOVERY: the replica goes on as the only voter of its group", "group", g.String(),
+			"after", req.IfLast.GetIndex(), "empty", req.Empty)
+	}
+	return dc.Wrap(err, "recover", g.String())
+}
+
+// closeForForce checks that a request still fits the replica, and closes that.
+func (s *survivor) closeForForce(ctx context.Context, req *recoverypb.ForceRequest) error {
+	r, g := s.replicas, dc.GroupID(req.Group)
+	r.mu.Lock()
+	closed := r.closed
+	r.mu.Unlock()
+	switch {
+	case closed:
+		return dc.Errorf(dc.Unavailable, "", "", "node %s is shutting down", r.self)
+	case g == 0 || req.To.GetTerm() == 0 || req.To.GetIndex() <= req.IfLast.GetIndex():
+		return dc.Errorf(dc.Invalid, "", "", "the request is malformed")
+	case s.directory.recovery.Load() == nil:
+		return dc.Errorf(dc.Invalid, "", "", "node %s has not shut out the lost nodes", r.self)
+	case s.leader(ctx, g) != 0:
+		return dc.Errorf(dc.Conflict, "", "", "the group has a leader again")
+	}
+	if m, open := r.member(g); open {
+		r.mu.Lock()
+		delete(r.open, g)
+		r.mu.Unlock()
+		abrupt, cancel := context.WithCancel(ctx)
+		cancel() // it has no leadership to hand over
+		if err := m.close(abrupt); err != nil {
+			r.log.Warn("replica closed with an error", "group", g.String(), "err", err)
+		}
+	}
+	log, err := s.inspect(g)
+	if err == nil && !proto.Equal(positionOf(log.Last), req.IfLast) {
+		return dc.Errorf(dc.Conflict, "", "", "the log on %s has changed since it was examined", r.self)
+	}
+	return err
+}
+
+// setAside keeps a state that cannot be used, for inspection.
+func (s *survivor) setAside(g dc.GroupID) error {
+	path, err := s.replicas.aside(g)
+	if err != nil {
+		return err
+	}
+	return os.Rename(filepath.Join(s.replicas.path(g), "shard"), path)
+}
+
+// rewrite brings a closed replica's state to the entry at to, durably.
+func (s *survivor) rewrite(g dc.GroupID, m editing, to consensus.Position) (err error) {
+	log, err := s.inspect(g)
+	if err != nil {
+		return err
+	}
+	shard, err := s.openShard(g, m)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, shard.Close()) }()
+	var batch []storage.Entry
+	if !m.req.Empty {
+		for e, err := range entriesAfter(log, shard.Mark()) {
+			if err != nil {
+				return err
+			}
+			if batch = append(batch, e); len(batch) == replayBatch {
+				shard.Apply(batch) // a failure of the shard shows in the last entry
+				batch = nil
+			}
+		}
+	}
+	edit := storage.Entry{Index: to.Index, Term: to.Term, Commands: [][]byte{command.Encode(dc.RequestID{}, nil)}}
+	results := shard.Apply(append(batch, edit))
+	return results[len(batch)][0].Err
+}
+
+// editing is a group's state machine, for which one entry is the changes of a request. That entry is in no log. Other
+// replicas get its result in a snapshot, so it needs no command that their version would have to know.
+type editing struct {
+	storage.Machine
+	req *recoverypb.ForceRequest
+}
+
+func (m editing) Apply(tx storage.Tx, body []byte) ([]byte, error) {
+	if uint64(tx.Index()) != m.req.To.Index {
+		return m.Machine.Apply(tx, body)
+	}
+	for _, row := range m.req.Changes {
+		if row.Deleted {
+			tx.Delete(row.Key)
+		} else {
+			tx.Set(row.Key, row.Value)
+		}
+	}
+	if m.req.Meta != nil {
+		metamachine.Recover(tx, metaRecovery(m.req.Meta))
+	}
+	return nil, nil
+}
+
+func metaRecovery(c *recoverypb.MetaChange) metamachine.Recovery {
+	r := metamachine.Recovery{LastNode: c.LastNode, LastGroup: c.LastGroup, LastDescriptor: c.LastDescriptor}
+	for _, n := range c.Map.GetNodes() {
+		state := command.MetaNode_STATE_ACTIVE
+		if n.Removed {
+			state = command.MetaNode_STATE_REMOVED
+		}
+		r.Nodes = append(r.Nodes, &command.MetaNode{
+			Id: n.Id, Name: n.Name, Address: n.Address, State: state, Drain: n.Drain, Labels: n.Labels,
+			Version: n.Version, JoinedMs: n.JoinedMs,
+		})
+	}
+	for _, g := range c.Map.GetGroups() {
+		r.Groups = append(r.Groups, &command.MetaGroup{
+			Id: g.Id, Name: g.Name, Kind: g.Kind, Want: g.Want, Nodes: g.Nodes, Bootstrap: g.Bootstrap,
+		})
+	}
+	for _, d := range c.Descriptors {
+		r.Descriptors = append(r.Descriptors, &command.MetaDescriptor{
+			Kind: d.Kind, Name: d.Name, Id: d.Id, Group: d.Group, CreatedMs: d.CreatedMs, Mode: d.Mode,
+		})
+	}
+	return r
+}

@@ -1,0 +1,138 @@
+package data
+
+import (
+	"bytes"
+	"cmp"
+	"iter"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/storage"
+	"missingos/storage/command"
+)
+
+// Inode numbers that lost entries may have given out are skipped, since another group's entry or a running mount may
+// still name them. With one group the numbers stay within 32 bits; with several, the slot is above that anyway.
+const (
+	skippedInodes       = 1 << 24
+	skippedSpreadInodes = 1 << 36
+)
+
+// A Layout is what the data groups know together: how many they are, and the latest place of each slot.
+type Layout struct {
+	share Share  // without a number
+	seq   uint64 // the highest of any group
+}
+
+// MergeLayouts reads the states of all data groups.
+func MergeLayouts(all []storage.GroupState) Layout {
+	var l Layout
+	for _, g := range all {
+		l.seq = max(l.seq, loadUsage(g).Seq)
+		s := LoadShare(g)
+		if !s.Spread() {
+			continue
+		}
+		if !l.share.Spread() {
+			l.share = Share{&command.DataShare{}}
+		}
+		l.share.Groups, l.share.Dirs = max(l.share.Groups, s.Groups), cmp.Or(l.share.Dirs, s.Dirs)
+		for _, p := range s.Places {
+			if p.Epoch > l.share.place(uint16(p.Slot)).Epoch {
+				l.share.setPlace(p)
+			}
+		}
+	}
+	return l
+}
+
+// GroupOf gives the number of the group that a slot belongs to.
+func (l Layout) GroupOf(slot uint16) int {
+	if !l.share.Spread() {
+		return 0
+	}
+	return int(l.share.place(slot).Group)
+}
+
+// Recover edits the state of data/number, which may have lost its latest entries or all, so that it agrees with the
+// layout. It gives up the slots that it has forgotten to have released. It returns those that it has forgotten to
+// have taken, of which it may have any part of the rows. Later epochs of file locks are above floor.
+func Recover(tx storage.Tx, number int, l Layout, floor uint64) (taken []uint16) {
+	o := newOperation(tx, &command.DataCommand{})
+	u := o.space()
+	u.Seq += skippedInodes
+	tx.Set(epochKey(), encode(&command.DataLocks{Epoch: floor}))
+	if l.share.Spread() {
+		u.Seq = l.seq + skippedSpreadInodes
+		taken = o.adoptLayout(uint32(number), l.share)
+	}
+	o.finish()
+	return taken
+}
+
+func (o *operation) adoptLayout(number uint32, all Share) (taken []uint16) {
+	if !o.share.Spread() {
+		o.share = Share{&command.DataShare{Number: number}}
+	}
+	o.share.Groups, o.share.Dirs = all.Groups, cmp.Or(o.share.Dirs, all.Dirs)
+	for _, p := range all.Places {
+		slot := uint16(p.Slot)
+		if p.Epoch <= o.share.place(slot).Epoch {
+			continue
+		}
+		had := o.share.Has(slot)
+		o.share.setPlace(p)
+		if l := o.share.Leaving; l != nil && l.Slot == p.Slot {
+			o.share.Leaving = nil
+		}
+		switch {
+		case !o.share.Has(slot):
+			o.share.Released++
+			for o.clear(slot) {
+			}
+		case !had:
+			taken = append(taken, slot)
+		}
+	}
+	o.putShare()
+	return taken
+}
+
+// Relocate records that a block is on nodes that its row does not name. A lost entry may have moved it there.
+func Relocate(tx storage.Tx, id file.BlockID, nodes []dc.NodeID) {
+	row, ok := loadBlock(tx, id.Bytes())
+	if !ok {
+		return
+	}
+	row.Nodes = nil
+	for _, n := range nodes {
+		row.Nodes = append(row.Nodes, uint64(n))
+		tx.Delete(garbageKey(n, id.Bytes()))
+	}
+	tx.Set(blockKey(id.Bytes()), encode(row))
+}
+
+// BytesIn yields the inode and the length of each extent that lies in one of the blocks, by inode.
+func BytesIn(rd storage.Reader, blocks map[file.BlockID]bool) iter.Seq2[file.Ino, int64] {
+	return func(yield func(file.Ino, int64) bool) {
+		for k, v := range rd.Scan(prefix(key(kindExtent, 0))) {
+			if e := loadExtent(k, v); blocks[e.blockID()] && !yield(inoIn(k), e.len) {
+				return
+			}
+		}
+	}
+}
+
+// Names yields all directory entries that a group stores.
+func Names(rd storage.Reader) iter.Seq[*command.DataName] {
+	return func(yield func(*command.DataName) bool) {
+		for k, v := range rd.Scan(prefix(key(kindDentry, 0))) {
+			var d command.DataDentry
+			decode("directory entry", v, &d)
+			name := bytes.Clone(k[prefixBytes+8:])
+			if !yield(&command.DataName{Dir: uint64(inoIn(k)), Name: name, Ino: d.Ino, Type: d.Type}) {
+				return
+			}
+		}
+	}
+}

@@ -1,0 +1,271 @@
+package kv
+
+import (
+	"bytes"
+	"cmp"
+	"maps"
+	"math"
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/tuple"
+)
+
+// Recover edits the state of group self, which may have lost its latest entries or all, so that it agrees with the
+// other kv groups in all: every range of a table is served by exactly one group, and no move to self is under way.
+// Later revisions, moves and intents are above floor. It returns the tables of which self takes ranges that it did not
+// serve; it may have any part of their rows.
+func Recover(tx storage.Tx, self dc.GroupID, all []storage.GroupState, floor uint64) (taken []uint64) {
+	a := applier{tx: &unpackingTx{tx, unpacked{stored: tx}}, version: Version}
+	state := loadState(tx)
+	state.Revision = max(state.Revision+1, floor)
+	state.Moves, state.Intents = max(state.Moves, floor), max(state.Intents, floor)
+	tx.Set(stateKey, encode(state))
+	if m := Outgoing(tx); m != nil {
+		_, _ = a.goOn(command.KVMoveStep_CALL_OFF, m) // as its next leader would; it changes nothing if it is too late
+	}
+	shared := sharedTables(all)
+	for _, id := range slices.Sorted(maps.Keys(shared)) {
+		if t := shared[id]; slices.Contains(t.groups, self) && a.recoverTable(self, t) {
+			taken = append(taken, id)
+		}
+	}
+	for _, other := range all {
+		source := uint64(other.Group)
+		if moves := loadState(other).Moves; other.Group != self && moves > concluded(tx, source) {
+			tx.Set(concludedKey(source), tuple.AppendUint(nil, moves))
+		}
+	}
+	return taken
+}
+
+// A sharedTable is what all groups know of a table that has members.
+type sharedTable struct {
+	id      uint64
+	all     []storage.GroupState
+	groups  []dc.GroupID     // the home first
+	latest  *command.KVTable // the record of the highest edition
+	dropped bool
+}
+
+func sharedTables(all []storage.GroupState) map[uint64]*sharedTable {
+	shared := map[uint64]*sharedTable{}
+	for _, g := range all {
+		for id, record := range Tables(g, 0) {
+			if record.Home == 0 && len(record.Members) == 0 {
+				continue
+			}
+			t := shared[id]
+			if t == nil {
+				home := cmp.Or(dc.GroupID(record.Home), g.Group)
+				t = &sharedTable{id: id, all: all, groups: []dc.GroupID{home}, latest: record}
+				shared[id] = t
+			}
+			for _, member := range append([]uint64{uint64(g.Group)}, record.Members...) {
+				if !slices.Contains(t.groups, dc.GroupID(member)) {
+					t.groups = append(t.groups, dc.GroupID(member))
+				}
+			}
+			if t.dropped = t.dropped || record.Dropped; record.Edition > t.latest.Edition {
+				t.latest = record
+			}
+		}
+	}
+	return shared
+}
+
+// A claim is a reason for a group to serve a span. Of two, the one of higher rank wins.
+type claim struct {
+	Span
+	group dc.GroupID
+	rank  int64 // the epoch, or one of the following
+}
+
+const (
+	rankSafe     = math.MaxInt64 // the group has kept its majority, so what it says is true
+	rankArriving = 0             // it has a part of the rows
+	rankMember   = -1            // it has none
+)
+
+// claims lists the claims on the table's ranges.
+func (t *sharedTable) claims() (claims []claim) {
+	for _, id := range t.groups {
+		g, ok := t.state(uint64(id))
+		if !ok {
+			continue
+		}
+		if g.Forced {
+			claims = append(claims, claim{Span{}, id, rankMember})
+		}
+		open, err := Open(g, "", t.id)
+		if err != nil || !open.Known {
+			continue
+		}
+		for r := range open.Ranges(Span{}) {
+			switch {
+			case !g.Forced && t.staysSafe(g, r):
+				claims = append(claims, claim{r.Span(), id, rankSafe})
+			case !g.Forced:
+			case r.Readable(), r.State == command.KVRange_RELEASED:
+				claims = append(claims, claim{r.Span(), id, int64(r.Epoch)})
+			case r.State == command.KVRange_ARRIVING:
+				claims = append(claims, claim{r.Span(), id, rankArriving})
+			}
+		}
+	}
+	return claims
+}
+
+// staysSafe tells whether a range of g, which is not forced, ends up in such a group without any edit.
+func (t *sharedTable) staysSafe(g storage.GroupState, r *Range) bool {
+	switch r.State {
+	case command.KVRange_RELEASED:
+		target, ok := t.state(Outgoing(g).GetTarget())
+		return ok && !target.Forced
+	case command.KVRange_ARRIVING:
+		source, ok := t.state(r.Source)
+		if !ok || !source.Forced {
+			return ok
+		}
+		m := Outgoing(source)
+		return m.GetId() == r.Move && m.GetRange().GetState() == command.KVRange_RELEASED
+	}
+	return r.Readable()
+}
+
+func (t *sharedTable) state(id uint64) (storage.GroupState, bool) {
+	i := slices.IndexFunc(t.all, func(g storage.GroupState) bool { return g.Group == dc.GroupID(id) })
+	if i < 0 {
+		return storage.GroupState{}, false
+	}
+	return t.all[i], true
+}
+
+// An award is a span that a group is to serve, or is not.
+type award struct {
+	Span
+	own bool
+}
+
+// awards divides all routes into the spans that self wins and the others. epoch is above all that self may win.
+func awards(claims []claim, self dc.GroupID) (all []award, epoch uint64) {
+	starts := [][]byte{nil}
+	for _, c := range claims {
+		if starts = append(starts, c.Start, c.End); c.rank != rankSafe {
+			epoch = max(epoch, uint64(c.rank+1))
+		}
+	}
+	slices.SortFunc(starts, bytes.Compare)
+	for _, start := range slices.CompactFunc(starts, bytes.Equal) {
+		best := claim{rank: rankMember - 1}
+		for _, c := range claims {
+			if c.rank > best.rank && c.Has(start) {
+				best = c
+			}
+		}
+		own := best.group == self
+		if n := len(all); n > 0 && all[n-1].own == own {
+			continue
+		} else if n > 0 {
+			all[n-1].End = start
+		}
+		all = append(all, award{Span{Start: start}, own})
+	}
+	return all, epoch
+}
+
+func (a applier) recoverTable(self dc.GroupID, t *sharedTable) (taken bool) {
+	tell := &command.KVTell{
+		Table: t.id, Home: uint64(t.groups[0]), Edition: t.latest.Edition, Settings: Settings(t.latest),
+		Hashed: t.latest.Hashed, Dropped: t.dropped,
+	}
+	_, _ = a.tell(tell) // it fails only for a dropped table, as the next line does
+	s, err := a.stage("", t.id)
+	if err != nil {
+		return false
+	}
+	if self == t.groups[0] {
+		s.Record.Home, s.Record.Members, s.Record.Told, s.amended = 0, nil, 0, true
+		for _, member := range t.groups[1:] {
+			s.Record.Members = append(s.Record.Members, uint64(member))
+		}
+	}
+	spans, epoch := awards(t.claims(), self)
+	s.takeBack(spans)
+	for _, span := range spans {
+		for at := span.Start; ; {
+			g := s.RangeAt(at)
+			if span.own != g.Readable() || g.State == command.KVRange_ARRIVING {
+				g = s.cut(g, span.Span)
+				taken = taken || span.own && g.State != command.KVRange_RELEASED
+				s.reassign(g, span.own, epoch)
+			}
+			if at = g.End; len(at) == 0 || !span.Has(at) {
+				break
+			}
+		}
+	}
+	for g := range s.Ranges(Span{}) {
+		if g.State == command.KVRange_RELEASED && Outgoing(s.tx) == nil {
+			s.abandon(g)
+		}
+	}
+	s.flush()
+	return taken
+}
+
+// takeBack forgets the move of a released range of which the group is to serve a part after all.
+func (s *stage) takeBack(spans []award) {
+	m := Outgoing(s.tx)
+	if m.GetTable() != s.id || m.GetRange().GetState() != command.KVRange_RELEASED {
+		return
+	}
+	moved := Span{m.Start, m.End}
+	if slices.ContainsFunc(spans, func(a award) bool { return a.own && (a.Has(m.Start) || moved.Has(a.Start)) }) {
+		s.tx.Delete(outgoingKey)
+	}
+}
+
+// cut divides a range at the bounds of a span that it overlaps, and gives the part within.
+func (s *stage) cut(g *Range, to Span) *Range {
+	if bytes.Compare(to.Start, g.Start) > 0 {
+		left := g
+		g = s.divide(left, to.Start)
+		s.recount(left)
+	}
+	if len(to.End) > 0 && g.Span().Has(to.End) {
+		s.recount(s.divide(g, to.End))
+	}
+	s.recount(g)
+	return g
+}
+
+func (s *stage) recount(g *Range) {
+	g.Rows, g.Bytes = 0, 0
+	p := Part{s.id, s.Record.Hashed, []Span{g.Span()}}
+	for k, v := range s.tx.Scan(p.stored(rowRow)[0]) {
+		if p.holds(k) {
+			g.tally(pathOf(k), v, true, +1)
+		}
+	}
+}
+
+// reassign has the group serve a range whose totals are exact, or purge it.
+func (s *stage) reassign(g *Range, own bool, epoch uint64) {
+	if g.Readable() {
+		s.Record.Rows -= uint64(g.Rows)
+		s.Record.Bytes -= uint64(g.Bytes)
+	}
+	g.Source, g.Move = 0, 0
+	if !own {
+		s.abandon(g)
+		return
+	}
+	g.State, g.Epoch, g.Cursor = command.KVRange_SERVED, epoch, nil
+	s.renew(g)
+	s.Record.Rows += uint64(g.Rows)
+	s.Record.Bytes += uint64(g.Bytes)
+	s.Record.Oldest = s.state.Revision // the range's history may be missing too
+}

@@ -1,0 +1,76 @@
+package meta
+
+import (
+	"fmt"
+
+	"missingos/srv/dc"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/tuple"
+)
+
+// Public tells whether a row holds no secret: it is that of a node, a group or a descriptor.
+func Public(key []byte) bool {
+	return len(key) > 0 && (key[0] == rowNode || key[0] == rowGroup || key[0] == rowName || key[0] == rowDescriptor)
+}
+
+// A Recovery is what the survivors of a lost majority know. The state may lack any of it.
+type Recovery struct {
+	// Nodes are added, or give their state, address and version to the stored record.
+	Nodes []*command.MetaNode
+	// Groups are added, or give their nodes and their founder to the stored record.
+	Groups []*command.MetaGroup
+	// Descriptors are added unless their id is known.
+	Descriptors []*command.MetaDescriptor
+	// No id up to these is given out any more.
+	LastNode, LastGroup, LastDescriptor uint64
+}
+
+// Recover edits a state that may have lost its latest entries. Every node and group gets the version of the entry,
+// so that the new map is later than any that a node has.
+func Recover(tx storage.Tx, r Recovery) {
+	c, ok := Cluster(tx)
+	if !ok {
+		return
+	}
+	c.LastNode, c.LastGroup = max(c.LastNode, r.LastNode), max(c.LastGroup, r.LastGroup)
+	c.LastDescriptor = max(c.LastDescriptor, r.LastDescriptor)
+	tx.Set(clusterKey, encode(c))
+	for _, n := range r.Nodes {
+		if stored, ok := Node(tx, dc.NodeID(n.Id)); ok {
+			stored.State, stored.Address, stored.Version = n.State, n.Address, n.Version
+			n = stored
+		}
+		putNode(tx, n)
+	}
+	for _, g := range r.Groups {
+		if stored, ok := Group(tx, dc.GroupID(g.Id)); ok {
+			stored.Nodes, stored.Bootstrap, stored.Prefer = g.Nodes, g.Bootstrap, 0
+			g = stored
+		}
+		putGroup(tx, g)
+	}
+	for _, d := range r.Descriptors {
+		if _, known := Descriptor(tx, d.Kind, d.Id); known {
+			continue
+		}
+		for name, i := d.Name, 2; ; i++ {
+			if _, taken := Named(tx, d.Kind, d.Name); !taken {
+				break
+			}
+			d.Name = fmt.Sprintf("%s.%d", name, i)
+		}
+		tx.Set(descriptorKey(d.Kind, d.Id), encode(d))
+		tx.Set(nameKey(d.Kind, d.Name), tuple.AppendUint(nil, d.Id))
+	}
+}
+
+// Descriptors gives all of a kind by id, also those that are being dropped.
+func Descriptors(r storage.Reader, kind string) (all []*command.MetaDescriptor) {
+	for _, value := range r.Scan(prefix(tuple.AppendString([]byte{rowDescriptor}, kind))) {
+		d := &command.MetaDescriptor{}
+		decode(value, d)
+		all = append(all, d)
+	}
+	return all
+}
