@@ -26,6 +26,18 @@ func (l *dirLock) Close() error {
 
 // lockDir takes dir for this process, until the result is closed.
 func lockDir(dir string) (*dirLock, error) {
+	lock, err := lockAnyDir(dir)
+	if err != nil {
+		return nil, err
+	}
+	if err := refuseUnfinishedRestore(dir); err != nil {
+		return nil, errors.Join(err, lock.Close())
+	}
+	return lock, nil
+}
+
+// lockAnyDir is lockDir without the refusal of an unfinished restore.
+func lockAnyDir(dir string) (*dirLock, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, dc.Wrap(err, "open directory", dir)
 	}

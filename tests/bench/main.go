@@ -120,6 +120,7 @@ var sections = []section{
 	{"restart", rollingRestart},
 	{"bulk", bulkByShell},
 	{"ranges", rangeChanges},
+	{"backup", backups},
 }
 
 func sectionNames() []string {

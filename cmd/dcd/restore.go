@@ -1,0 +1,174 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/backup"
+	"missingos/srv/backup/store"
+	"missingos/srv/dc"
+	"missingos/srv/node"
+	"missingos/srv/restore"
+)
+
+const restoreUsage = `usage: dcd restore --from DEST [flags]
+
+Creates a new cluster of one node with the content of a backup. Start it with "dcd run", and add machines with
+"dcd join". Jobs are stopped and locks are free. Nothing is overwritten, and an interrupted restore can be run again.
+
+flags:
+  --from DEST            the directory or s3://BUCKET/PREFIX that "dcctl backup create" wrote to
+  --backup ID            a backup of "dcctl backup ls" (default: the newest)
+  --identity FILE        the age identity that decrypts the backup (default: $DC_BACKUP_IDENTITY)
+  --dir DIRECTORY        the node's data directory, which must be empty or new (default /var/lib/dc)
+  --listen HOST:PORT     the address to listen at
+  --advertise HOST:PORT  the address that other nodes dial
+  --name NAME            the node's name (default: the host name)
+  --mount PATH           where to mount the tree
+  --reserve SIZE         disk space that the node will keep free, as for "dcd run" (default: 5% of the disk)
+  --no-space-check       begin although the uncompressed content does not fit on the disk
+
+example:
+  dcd restore --from /mnt/backups/dc --dir /var/lib/dc --listen 10.0.0.1:7770 && dcd run --dir /var/lib/dc
+
+exit status: 0 done, 1 failed, 2 wrong usage
+`
+
+// Progress replaces one line on a terminal, and adds a line elsewhere.
+const (
+	terminalProgressEvery = time.Second
+	logProgressEvery      = 30 * time.Second
+)
+
+func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (err error) {
+	f := newFlags("restore", stderr)
+	f.Usage = func() { fmt.Fprint(stderr, restoreUsage) }
+	f.StringVar(&f.name, "name", "", "the node's name; default: this machine's")
+	from := f.String("from", "", "where the backups are")
+	which := f.String("backup", "", "which backup; default: the newest")
+	identity := f.String("identity", os.Getenv("DC_BACKUP_IDENTITY"), "the age identity that decrypts the backup")
+	reserve := f.String("reserve", "", "bytes of the disk to leave free; default: 5% of it")
+	noSpaceCheck := f.Bool("no-space-check", false, "begin although the uncompressed content does not fit")
+	if err := f.parse(args); err != nil {
+		return err
+	}
+	if *from == "" {
+		return usageError{errors.New(`--from is missing; give the destination of "dcctl backup create"`)}
+	}
+	reserveBytes, err := parseSize("--reserve", *reserve)
+	if err != nil {
+		return usageError{err}
+	}
+	limitMemory()
+	dir, err := f.setup().BeginRestore()
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if err != nil && ctx.Err() != nil {
+			err = errors.New("the restore was interrupted and has left nothing behind; run it again")
+		}
+		err = errors.Join(err, dir.Close())
+	}()
+	b, err := openBackup(ctx, *from, *which, *identity)
+	if err == nil && !*noSpaceCheck {
+		err = checkSpace(dir, b, reserveBytes)
+	}
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(stderr, "restoring backup %s of cluster %s, made at %s: %s\n",
+		b.ID, b.Cluster, b.Time.UTC().Format(time.RFC3339), sizeText(uint64(b.Bytes())))
+	var done atomic.Int64
+	stop := showProgress(stderr, &done, int64(b.Bytes()))
+	result, err := restore.Run(ctx, b, dir, &done)
+	if stop(); err != nil {
+		return err
+	}
+	id, err := dir.Finish(ctx)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(stderr, "revisions and fencing tokens continue above %d\n", result.Floor)
+	if len(result.StoppedJobs) > 0 {
+		fmt.Fprintf(stderr, "these jobs are stopped until you run \"dcctl job start NAME\": %s\n",
+			strings.Join(result.StoppedJobs, " "))
+	}
+	fmt.Fprintf(stderr, "created cluster %s with node %s (%s) at %s; start it with: dcd run --dir %s\n",
+		id.Cluster, id.Node, id.Name, dir.Address(), f.dir)
+	fmt.Fprintln(stdout, id.Node)
+	return nil
+}
+
+func openBackup(ctx context.Context, from, which, identityFile string) (*backup.Backup, error) {
+	identities, err := backup.ReadIdentities(identityFile)
+	if err != nil {
+		return nil, err
+	}
+	st, err := store.Open(from, os.Getenv)
+	if err != nil {
+		return nil, err
+	}
+	backups, err := backup.Open(ctx, st, identities)
+	if err != nil {
+		return nil, err
+	}
+	b, err := backups.Backup(ctx, which)
+	if err != nil {
+		return nil, err
+	}
+	return b, restore.Check(b, node.Version, time.Now())
+}
+
+func checkSpace(dir *node.Restoring, b *backup.Backup, reserveBytes uint64) error {
+	free, reserve, err := dir.Space(reserveBytes)
+	if need := restore.DiskBytes(b); err == nil && need+reserve > free {
+		return dc.Errorf(dc.NoSpace, "restore backup "+b.ID, "",
+			"it needs up to %s and the node keeps %s free (--reserve), but the disk has %s; use a larger disk, or "+
+				"--no-space-check if the files compress well", sizeText(need), sizeText(reserve), sizeText(free))
+	}
+	return err
+}
+
+// showProgress reports on done until stop is called.
+func showProgress(w io.Writer, done *atomic.Int64, totalBytes int64) (stop func()) {
+	every, form, clear := logProgressEvery, "%s\n", ""
+	if f, ok := w.(*os.File); ok {
+		if _, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS); err == nil {
+			every, form, clear = terminalProgressEvery, "\r%s\x1b[K", "\r\x1b[K"
+		}
+	}
+	ended, began := make(chan struct{}), time.Now()
+	var showing sync.WaitGroup
+	showing.Go(func() {
+		for tick := time.Tick(every); ; {
+			select {
+			case <-ended:
+				fmt.Fprint(w, clear)
+				return
+			case <-tick:
+				n := min(done.Load(), totalBytes)
+				fmt.Fprintf(w, form, fmt.Sprintf("%d%%, %s of %s, %s/s", 100*n/max(totalBytes, 1), sizeText(uint64(n)),
+					sizeText(uint64(totalBytes)), sizeText(uint64(float64(n)/time.Since(began).Seconds()))))
+			}
+		}
+	})
+	return func() { close(ended); showing.Wait() }
+}
+
+func sizeText(bytes uint64) string {
+	value, units := float64(bytes)/dc.KiB, "KMGTP"
+	for value >= dc.KiB && len(units) > 1 {
+		value, units = value/dc.KiB, units[1:]
+	}
+	return fmt.Sprintf("%.1f %ciB", value, units[0])
+}

@@ -1,0 +1,146 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// patience bounds each command and each wait.
+const patience = 3 * time.Minute
+
+var long = os.Getenv("DC_LONG") != ""
+
+// build puts the binaries into PATH.
+func build(t *testing.T) {
+	bin := t.TempDir()
+	cmd := exec.Command("go", "build", "-ldflags=-s -w", "-o", bin+"/", "./cmd/dcd", "./cmd/dcctl")
+	cmd.Dir = "../.."
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("go build: %v\n%s", err, out)
+	}
+	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+	t.Setenv("LC_ALL", "C")
+}
+
+// A node is a daemon's directory and its mount.
+type node struct {
+	t          *testing.T
+	dir, mount string
+}
+
+func (n node) path(format string, args ...any) string {
+	return filepath.Join(n.mount, fmt.Sprintf(format, args...))
+}
+
+// try runs a bash script in which dcctl talks to the node, and $M is its mount.
+func (n node) try(script string) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, "bash", "-ec", script)
+	cmd.Env = append(os.Environ(), "DC_DIR="+n.dir, "DC_MOUNT="+n.mount, "M="+n.mount)
+	cmd.WaitDelay = time.Second
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		err = fmt.Errorf("%s: %w\n%s", script, err, out)
+	}
+	return strings.TrimSpace(string(out)), err
+}
+
+func (n node) sh(script string) string {
+	n.t.Helper()
+	out, err := n.try(script)
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	return out
+}
+
+func (n node) expect(script, want string) {
+	n.t.Helper()
+	if got := n.sh(script); got != want {
+		n.t.Errorf("%s: got %q, want %q", script, got, want)
+	}
+}
+
+// refuses runs a script that must fail and say why.
+func (n node) refuses(script, why string) {
+	n.t.Helper()
+	if out, err := n.try(script); err == nil || !strings.Contains(out, why) {
+		n.t.Errorf("%s: got %q (failed: %t), want a failure with %q", script, out, err != nil, why)
+	}
+}
+
+func (n node) await(script string) {
+	n.t.Helper()
+	eventually(n.t, func() error { _, err := n.try(script); return err })
+}
+
+func eventually(t *testing.T, check func() error) {
+	t.Helper()
+	for until := time.Now().Add(patience); ; time.Sleep(100 * time.Millisecond) {
+		if err := check(); err == nil {
+			return
+		} else if time.Now().After(until) {
+			t.Fatal(err)
+		}
+	}
+}
+
+// up starts a cluster of three nodes.
+func up(t *testing.T) (nodes []node, down func()) {
+	dir := t.TempDir()
+	for _, name := range []string{"n1", "n2", "n3"} {
+		nodes = append(nodes, node{t, filepath.Join(dir, name), filepath.Join(dir, name, "dc")})
+	}
+	down = func() { node{t: t, dir: dir}.sh("dcctl local down") }
+	t.Cleanup(down)
+	node{t, dir, nodes[0].mount}.sh("dcctl local up")
+	return nodes, down
+}
+
+func newNode(t *testing.T) node {
+	dir := t.TempDir()
+	return node{t, filepath.Join(dir, "node"), filepath.Join(dir, "dc")}
+}
+
+// setupFlags are those of `dcd restore` and `dcd join`.
+func (n node) setupFlags(name string) string {
+	return fmt.Sprintf(" --dir %s --mount %s --listen 127.0.0.1:0 --name %s", n.dir, n.mount, name)
+}
+
+// run starts the node's daemon and waits for its mount. stop sends it a signal and waits for its end.
+func (n node) run() (stop func(os.Signal)) {
+	n.t.Helper()
+	log, err := os.Create(n.dir + ".log")
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	defer log.Close()
+	n.sh("mkdir -p $M")
+	cmd := exec.Command("dcd", "run", "--dir", n.dir)
+	cmd.Stdout, cmd.Stderr = log, log
+	if err := cmd.Start(); err != nil {
+		n.t.Fatal(err)
+	}
+	stop = func(s os.Signal) {
+		if cmd.ProcessState == nil {
+			_ = cmd.Process.Signal(s)
+			_ = cmd.Wait()
+			_, _ = n.try("umount -l $M || fusermount3 -uz $M") // a killed daemon leaves it
+		}
+	}
+	n.t.Cleanup(func() {
+		if stop(syscall.SIGINT); n.t.Failed() {
+			n.t.Logf("the end of the log of %s:\n%s", n.dir, n.sh("tail -n 30 "+log.Name()))
+		}
+	})
+	n.await("ls $M/kv")
+	return stop
+}
