@@ -65,7 +65,7 @@ func (e exitError) Error() string { return fmt.Sprintf("exit status %d", int(e))
 func Commands() []*Command {
 	return slices.Concat(
 		clusterCommands(), nodeCommands(), restartCommands(), upgradeCommands(), groupCommands(),
-		certCommands(), backupCommands(),
+		certCommands(), backupCommands(), doctorCommands(),
 		dataCommands(), kvCommands(), topicCommands(), lockCommands(), jobCommands(), procCommands(),
 		logCommands(), metricsCommands(), traceCommands(), localCommands(), helpCommands(),
 	)

@@ -24,6 +24,7 @@ func TestAnOrdinaryUsersLocalClusterWorksOrNamesTheCause(t *testing.T) {
 	for _, tt := range []struct{ name, mode, setpriv, command, want string }{
 		{"usual", "666", "", "dcctl local up && echo v > .dc-local/dc/lock/f && cat .dc-local/n2/dc/lock/f", "\nv\n"},
 		{"closed device", "600", "", "dcctl local up", "may not open /dev/fuse, which has mode 0600"},
+		{"doctor", "600", "", "dcctl doctor; echo status $?", "run `chmod 666 /dev/fuse`"},
 		{"no new privileges", "666", "--no-new-privs", "dcctl local up", "this process has no_new_privs set"},
 		{"root's mount point", "666", "", "dcctl local up --mount ../theirs", "may not write to the mount point"},
 	} {

@@ -73,6 +73,7 @@ func Trees(settings Settings, core Core) []tree.Tree {
 		b.logTree(),
 		b.metricsTree(),
 		b.traceTree(),
+		b.doctorTree(),
 		b.webTree(),   // after all that have HTTP handlers
 		b.tasksTree(), // last
 	}

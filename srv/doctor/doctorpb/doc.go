@@ -1,0 +1,2 @@
+// Package doctorpb is the generated code of doctor.proto.
+package doctorpb

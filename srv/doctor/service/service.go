@@ -1,0 +1,102 @@
+// Package service has every node examine itself for `dcctl doctor`. It runs nothing in the background, and needs no
+// quorum.
+package service
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"missingos/scheduler/driver"
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+	"missingos/srv/doctor"
+	"missingos/srv/doctor/doctorpb"
+	"missingos/srv/rpc"
+	"missingos/srv/tree"
+)
+
+const (
+	// maxPeers is how many nodes each node calls. Up to one more than that, all pairs are tried.
+	maxPeers    = 128
+	peerTimeout = 4 * time.Second
+	nodeTimeout = peerTimeout + 3*time.Second
+)
+
+// A Service examines this node, and asks the others.
+type Service struct {
+	doctorpb.UnimplementedDoctorServer
+	doctorpb.UnimplementedNodeServer
+	Env   *tree.Env
+	Tasks *driver.Driver // nil if the node runs no tasks
+}
+
+// Register adds what other nodes call.
+func (s *Service) Register(r grpc.ServiceRegistrar) { doctorpb.RegisterNodeServer(r, s) }
+
+// RegisterAdmin adds what dcctl calls.
+func (s *Service) RegisterAdmin(r grpc.ServiceRegistrar) { doctorpb.RegisterDoctorServer(r, s) }
+
+// ExamineAll implements doctorpb.DoctorServer.
+func (s *Service) ExamineAll(_ *doctorpb.ExamineRequest, out doctorpb.Doctor_ExamineAllServer) error {
+	answers, missing := tree.Gather[doctorpb.Facts](out.Context(), s.Env.Fanout, tree.Call{
+		Method: doctorpb.Node_Examine_FullMethodName, Request: &doctorpb.ExamineRequest{}, Timeout: nodeTimeout,
+	})
+	for _, a := range answers {
+		if err := out.Send(a.Reply); err != nil {
+			return err
+		}
+	}
+	for _, m := range missing {
+		facts := &doctorpb.Facts{Node: m.Node.Name, NoAnswer: m.Err.Error(), TooOld: errors.Is(m.Err, dc.Unsupported)}
+		if err := out.Send(facts); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Examine implements doctorpb.NodeServer.
+func (s *Service) Examine(ctx context.Context, req *doctorpb.ExamineRequest) (*doctorpb.Facts, error) {
+	env := s.Env
+	if err := env.Authorize(rpc.Principal(req.Header), dc.VerbAdmin, "doctor"); err != nil {
+		return nil, err
+	}
+	measured := make(chan *doctorpb.Facts, 1)
+	go func() { measured <- doctor.Machine(env.Dir) }()
+	peers := choosePeers(env.Directory.Members(), env.Node)
+	_, missing := tree.Gather[dcpb.ClockReply](dc.WithPrincipal(ctx, dc.System(env.Node)), env.Fanout, tree.Call{
+		Method: dcpb.Clock_Wall_FullMethodName, Request: &dcpb.ClockRequest{}, Nodes: peers, Timeout: peerTimeout,
+	})
+
+	facts := <-measured
+	facts.Node, facts.Peers, facts.ClockAheadMs = env.Name, uint32(len(peers)), env.ClockOffset().Milliseconds()
+	facts.Disk.ReserveBytes, facts.MissingControllers = env.Disk().Reserve, nil
+	if env.NoMount {
+		facts.FuseProblem = ""
+	}
+	if s.Tasks != nil {
+		facts.RunsTasks = true
+		facts.Sandboxes, facts.MissingControllers = s.Tasks.Sandboxes(), s.Tasks.MissingControllers()
+	}
+	for _, m := range missing {
+		facts.Unreachable = append(facts.Unreachable,
+			&doctorpb.Unreachable{Node: m.Node.Name, Address: m.Node.Address, Reason: m.Err.Error()})
+	}
+	return facts, nil
+}
+
+// choosePeers returns the other members or, if they are too many, some at even distances from self. Every member is
+// then called by as many nodes as it calls. The result is never nil, which would mean all nodes.
+func choosePeers(members []tree.Member, self dc.NodeID) []tree.Member {
+	own := slices.IndexFunc(members, func(m tree.Member) bool { return m.ID == self })
+	others := len(members) - 1
+	peers := make([]tree.Member, min(others, maxPeers))
+	for i := range peers {
+		peers[i] = members[(own+1+i*others/len(peers))%len(members)]
+	}
+	return peers
+}
