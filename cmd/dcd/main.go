@@ -43,6 +43,8 @@ func run(args []string, stdout, stderr io.Writer) int {
 		err = serve(ctx, rest, stderr)
 	case "accept-rollback":
 		err = acceptRollback(rest, stderr)
+	case "restore":
+		err = restoreNode(ctx, rest, stdout, stderr)
 	case "recover":
 		err = recoverCluster(ctx, rest, stdout, stderr)
 	case "version", "--version":

@@ -8,6 +8,7 @@ usage:
   dcd run [flags]               run the node and mount /dc
   dcd accept-rollback [--dir D] let the replicas of a stopped node vote although it was started from an old copy;
                                 only for groups that have lost their majority, because writes may be lost
+  dcd restore --from DEST       create a new cluster with the content of a backup; see "dcd restore --help"
   dcd recover [flags]           make a cluster out of the survivors of a lost majority; see "dcd recover --help"
   dcd version                   print the version
 

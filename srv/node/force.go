@@ -156,12 +156,12 @@ func metaRecovery(c *recoverypb.MetaChange) metamachine.Recovery {
 		}
 		r.Nodes = append(r.Nodes, &command.MetaNode{
 			Id: n.Id, Name: n.Name, Address: n.Address, State: state, Drain: n.Drain, Labels: n.Labels,
-			Version: n.Version, JoinedMs: n.JoinedMs,
+			Version: n.Version, JoinedMs: n.JoinedMs, KeyHash: n.KeyHash,
 		})
 	}
 	for _, g := range c.Map.GetGroups() {
 		r.Groups = append(r.Groups, &command.MetaGroup{
-			Id: g.Id, Name: g.Name, Kind: g.Kind, Want: g.Want, Nodes: g.Nodes, Bootstrap: g.Bootstrap,
+			Id: g.Id, Name: g.Name, Kind: g.Kind, Want: g.Want, Nodes: g.Nodes, Bootstrap: g.Bootstrap, Format: g.Format,
 		})
 	}
 	for _, d := range c.Descriptors {

@@ -66,7 +66,7 @@ func (s Setup) initAs(format string) (_ *pki.Identity, address string, _ error) 
 		return nil, "", err
 	}
 	address = cmp.Or(config.Advertise, advertised(config.Listen, "", nil))
-	id, err := createCluster(s.Dir, s.Name, address, format, config)
+	id, err := createCluster(s.Dir, 1, s.Name, address, format, config)
 	return id, address, err
 }
 
@@ -83,7 +83,8 @@ func (s Setup) config() (stored, error) {
 	return config, nil
 }
 
-func createCluster(dir, name, address, format string, config stored) (*pki.Identity, error) {
+// createCluster makes dir the only node of a new cluster, with the id node.
+func createCluster(dir string, node dc.NodeID, name, address, format string, config stored) (*pki.Identity, error) {
 	unlock, name, err := claim(dir, name)
 	if err != nil {
 		return nil, err
@@ -106,17 +107,17 @@ func createCluster(dir, name, address, format string, config stored) (*pki.Ident
 	if err != nil {
 		return nil, err
 	}
-	cert, err := ca.Sign(csr, 1)
+	cert, err := ca.Sign(csr, node)
 	if err != nil {
 		return nil, err
 	}
-	id, err := pki.NewIdentity(cluster, 1, name, key, cert, caCert)
+	id, err := pki.NewIdentity(cluster, node, name, key, cert, caCert)
 	if err != nil {
 		return nil, err
 	}
 	first, err := marshalSummed(&command.MetaInit{
-		Cluster: cluster, CaCert: caCert, CaKey: caKey, Node: &command.MetaNode{Id: 1, Name: name, Address: address},
-		Format: format,
+		Cluster: cluster, CaCert: caCert, CaKey: caKey, Format: format,
+		Node: &command.MetaNode{Id: uint64(node), Name: name, Address: address},
 	})
 	if err != nil {
 		return nil, dc.Wrap(err, "init", dir)
@@ -125,10 +126,11 @@ func createCluster(dir, name, address, format string, config stored) (*pki.Ident
 		return nil, err
 	}
 	m := &dcpb.MetaMap{
-		Nodes:  []*dcpb.MetaMapNode{{Id: 1, Name: name, Address: address}},
-		Groups: []*dcpb.MetaMapGroup{{Id: uint64(dc.MetaGroup), Name: "meta", Kind: dc.KindMeta, Nodes: []uint64{1}}},
+		Nodes: []*dcpb.MetaMapNode{{Id: uint64(node), Name: name, Address: address}},
+		Groups: []*dcpb.MetaMapGroup{{
+			Id: uint64(dc.MetaGroup), Name: "meta", Kind: dc.KindMeta, Nodes: []uint64{uint64(node)}, Format: format,
+		}},
 	}
-	m.Groups[0].Format = format
 	return id, settle(dir, id, m, config)
 }
 

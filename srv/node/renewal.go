@@ -118,6 +118,7 @@ func (c *certs) poll(ctx context.Context, req *dcpb.CertSignRequest) (*pki.Certi
 	return next, err
 }
 
+// pollAddresses gives some addresses from the map, and those of --peer, since all in the map may be out of date.
 func (c *certs) pollAddresses() []string {
 	d := c.n.directory
 	holds := d.Replicas(dc.MetaGroup)
@@ -132,7 +133,9 @@ func (c *certs) pollAddresses() []string {
 			others = append(others, address)
 		}
 	}
-	return slices.Concat(sample(holders, maxPolled), sample(others, maxPolled))
+	all := slices.Concat(sample(holders, maxPolled), sample(others, maxPolled), c.n.cfg.Peers)
+	slices.Sort(all)
+	return slices.Compact(all)
 }
 
 func (c *certs) askAnonymously(ctx context.Context, address string, req *dcpb.CertSignRequest) (o offer) {

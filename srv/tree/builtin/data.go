@@ -33,7 +33,8 @@ var (
 	compression = tree.Feature{Name: "compressed blocks", Since: dc.Version{0, 10, 0}}
 )
 
-const blocksDir = "blocks"
+// BlocksDir returns where a node keeps the blocks of files.
+func BlocksDir(nodeDir string) string { return filepath.Join(nodeDir, "blocks") }
 
 // dataTree is /dc/data, with this node's block store.
 func (b *set) dataTree() tree.Tree { return tree.Tree{Name: "data", Open: b.openData} }
@@ -42,7 +43,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 	// Blocks leave more free than the node's reserve, so that a disk full of blocks stops no group from growing.
 	reserve, mayCompress := env.Disk().Reserve, env.Gate(compression)
 	store, err := block.Open(block.Config{
-		Dir: filepath.Join(env.Dir, blocksDir), Node: env.Node, Fatal: env.Fatal, Log: env.Log,
+		Dir: BlocksDir(env.Dir), Node: env.Node, Fatal: env.Fatal, Log: env.Log,
 		ReserveBytes: int64(reserve + min(reserve/4, dc.GiB)), MaxBytes: b.core.StoreBytes,
 		Compress: func() bool { return env.VersionsKnown() && mayCompress() == nil },
 	})

@@ -2,7 +2,6 @@ package builtin
 
 import (
 	"context"
-	"path/filepath"
 	"time"
 
 	"missingos/srv/dc"
@@ -15,7 +14,7 @@ import (
 const finalizeStepTimeout = 10 * time.Second
 
 // RefuseOlder makes the previous release refuse the directory of a node that is not running.
-func RefuseOlder(nodeDir string) error { return block.RefuseOlder(filepath.Join(nodeDir, blocksDir)) }
+func RefuseOlder(nodeDir string) error { return block.RefuseOlder(BlocksDir(nodeDir)) }
 
 // finalizeOn implements meta.Config.Finalize.
 type finalizeOn struct{ fanout *tree.Fanout }

@@ -49,14 +49,7 @@ func beginRotation(tx storage.Tx) (*command.MetaResult, error) {
 					"or remove it with `dcctl node rm %[1]s`", n.Name)
 		}
 	}
-	var tokens [][]byte
-	for key := range tx.Scan(prefix([]byte{rowToken})) {
-		tokens = append(tokens, bytes.Clone(key))
-	}
-	for _, key := range tokens {
-		tx.Delete(key)
-	}
-	c.Tokens = 0
+	dropTokens(tx, c)
 	if c.Authority == nil {
 		c.Authority = &command.MetaAuthority{}
 	}

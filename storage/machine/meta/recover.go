@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"cmp"
 	"fmt"
 
 	"missingos/srv/dc"
@@ -16,9 +17,9 @@ func Public(key []byte) bool {
 
 // A Recovery is what the survivors of a lost majority know. The state may lack any of it.
 type Recovery struct {
-	// Nodes are added, or give their state, address and version to the stored record.
+	// Nodes are added, or give their state, address and version to the stored record, and the key if it has none.
 	Nodes []*command.MetaNode
-	// Groups are added, or give their nodes and their founder to the stored record.
+	// Groups are added, or give their nodes and their founder to the stored record, and the format if it has none.
 	Groups []*command.MetaGroup
 	// Descriptors are added unless their id is known.
 	Descriptors []*command.MetaDescriptor
@@ -27,7 +28,7 @@ type Recovery struct {
 }
 
 // Recover edits a state that may have lost its latest entries. Every node and group gets the version of the entry,
-// so that the new map is later than any that a node has.
+// so that the new map is later than any that a node has. Join tokens end, since a lost entry may have spent them.
 func Recover(tx storage.Tx, r Recovery) {
 	c, ok := Cluster(tx)
 	if !ok {
@@ -35,10 +36,14 @@ func Recover(tx storage.Tx, r Recovery) {
 	}
 	c.LastNode, c.LastGroup = max(c.LastNode, r.LastNode), max(c.LastGroup, r.LastGroup)
 	c.LastDescriptor = max(c.LastDescriptor, r.LastDescriptor)
+	dropTokens(tx, c)
 	tx.Set(clusterKey, encode(c))
 	for _, n := range r.Nodes {
 		if stored, ok := Node(tx, dc.NodeID(n.Id)); ok {
 			stored.State, stored.Address, stored.Version = n.State, n.Address, n.Version
+			if len(stored.KeyHash) == 0 {
+				stored.KeyHash = n.KeyHash
+			}
 			n = stored
 		}
 		putNode(tx, n)
@@ -46,6 +51,7 @@ func Recover(tx storage.Tx, r Recovery) {
 	for _, g := range r.Groups {
 		if stored, ok := Group(tx, dc.GroupID(g.Id)); ok {
 			stored.Nodes, stored.Bootstrap, stored.Prefer = g.Nodes, g.Bootstrap, 0
+			stored.Format = cmp.Or(stored.Format, g.Format)
 			g = stored
 		}
 		putGroup(tx, g)

@@ -60,3 +60,17 @@ func spendToken(tx storage.Tx, c *command.MetaCluster, t *command.MetaToken, op 
 	tx.Delete(tokenKey(op.Hash))
 	c.Tokens--
 }
+
+// dropTokens removes all join tokens and the records of their uses. The caller stores c.
+func dropTokens(tx storage.Tx, c *command.MetaCluster) {
+	var keys [][]byte
+	for _, row := range []byte{rowToken, rowTokenUse} {
+		for key := range tx.Scan(prefix([]byte{row})) {
+			keys = append(keys, bytes.Clone(key))
+		}
+	}
+	for _, key := range keys {
+		tx.Delete(key)
+	}
+	c.Tokens = 0
+}
