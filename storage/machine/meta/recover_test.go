@@ -1,0 +1,39 @@
+package meta
+
+import (
+	"testing"
+
+	"missingos/srv/dc"
+	"missingos/storage"
+	"missingos/storage/command"
+)
+
+func TestRecoverEndsJoinTokens(t *testing.T) {
+	s := fresh(t)
+	token := mint("h", s.Clock()+1000)
+	token.GetMintToken().Uses = 2
+	s.must(token)
+	s.must(join("h", "k2", "second"))
+	s.Edit(func(tx storage.Tx) { Recover(tx, Recovery{}) })
+	s.fails(join("h", "k2", "second"), dc.Denied)
+	s.fails(join("h", "k3", "third"), dc.Denied)
+	if c, _ := Cluster(s.Copy()); c.Tokens != 0 {
+		t.Errorf("%d tokens are counted, want 0", c.Tokens)
+	}
+}
+
+func TestRecoverRestoresALostKeyAndFormat(t *testing.T) {
+	s := fresh(t)
+	for _, key := range []string{"first", "other", ""} {
+		s.Edit(func(tx storage.Tx) {
+			Recover(tx, Recovery{
+				Nodes:  []*command.MetaNode{{Id: 1, State: command.MetaNode_STATE_ACTIVE, KeyHash: []byte(key)}},
+				Groups: []*command.MetaGroup{{Id: uint64(dc.MetaGroup), Nodes: []uint64{1}, Format: key}},
+			})
+		})
+		rows := s.Copy()
+		if n, _ := Node(rows, 1); string(n.KeyHash) != "first" || Format(rows) != "first" {
+			t.Errorf("after %q: key %q and format %q, want the first ones", key, n.KeyHash, Format(rows))
+		}
+	}
+}
