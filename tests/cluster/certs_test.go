@@ -293,6 +293,25 @@ func TestNodesThatWereOffForAYearGetBackIn(t *testing.T) {
 	c.has(t, 3, "one was off")
 }
 
+func TestANodeWithAnExpiredCertificateFindsMovedNodesThroughAPeer(t *testing.T) {
+	t.Parallel()
+	var days calendar
+	c := Start(t, 3, days.option())
+	c.waitRenewed(t, days.now(), 1, 2, 3)
+	c.stop()
+	days.pass(aYear)
+	for i := 1; i <= 3; i++ {
+		c.moveTo(i, 20+i)
+	}
+	c.Restart(1)
+	c.restartWith(2, peers(c.nodes[0].address))
+	c.waitRenewed(t, days.now(), 1, 2)
+	c.restartWith(3, peers(c.nodes[0].address))
+	c.waitRenewed(t, days.now(), 3)
+	c.waitAddresses("a year and a move")
+	c.writes(t, 3, "moved")
+}
+
 func TestAnOldCopyGetsBackInAfterAYearAndTwoRotations(t *testing.T) {
 	onlyLong(t)
 	t.Parallel()
