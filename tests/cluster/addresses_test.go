@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -53,18 +54,25 @@ func (c *Cluster) waitAddresses(after string) {
 	})
 }
 
-func (c *Cluster) waitMetaLeader(t *testing.T, i int) {
+// handOverMeta makes node i lead meta in place of node from. While a replica is down, only a drain moves a leader.
+func (c *Cluster) handOverMeta(t *testing.T, from, i int) {
 	t.Helper()
-	move := client.GroupMove{Group: "meta", Leader: fmt.Sprint("n", i)}
-	if err := c.Meta(i).MoveGroup(t.Context(), move); err != nil {
-		t.Fatal(err)
+	drain := func(on bool) {
+		eventually(t, "the drain to be set", func(ctx context.Context) error {
+			return c.Meta(i).Drain(ctx, fmt.Sprint("n", from), on)
+		})
 	}
+	eventually(t, "the leader to be chosen", func(ctx context.Context) error {
+		return c.Meta(i).MoveGroup(ctx, client.GroupMove{Group: "meta", Leader: fmt.Sprint("n", i)})
+	})
+	drain(true)
 	c.Wait("meta to be led by the node", func(st *dcpb.MetaStatusReply) string {
 		if leader := st.Groups[0].Leader; leader != uint64(i) {
 			return fmt.Sprint("node ", leader, " leads")
 		}
 		return ""
 	})
+	drain(false)
 }
 
 func TestNodesFindEachOtherAfterAddressesChange(t *testing.T) {
@@ -77,7 +85,7 @@ func TestNodesFindEachOtherAfterAddressesChange(t *testing.T) {
 	c.Stop(2)
 	c.moveTo(2, 12)
 	c.Restart(2)
-	c.waitMetaLeader(t, 2)
+	c.handOverMeta(t, 1, 2)
 	c.moveTo(3, 13)
 	c.Restart(3)
 	c.waitAddresses("two have moved")
