@@ -11,6 +11,12 @@ TEST := env -u MAKEFLAGS -u MFLAGS -u MAKELEVEL $(GO) test -vet=off -count=1
 VERSION ?= 0.12.0
 COMMIT ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
 LDFLAGS := -s -w -X missingos/srv/node.Version=$(VERSION) -X missingos/srv/node.Commit=$(COMMIT)
+LDFLAGS += -X missingos/ctl.version=$(VERSION) -X missingos/ctl.commit=$(COMMIT)
+# The architectures of `make package`, and where `make install` puts the files.
+ARCHS ?= amd64 arm64
+PREFIX ?= /usr/local
+PACKAGING := cmd/dcd/packaging
+INSTALL := PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' $(PACKAGING)/install
 # The local three-node cluster: its state, and where its first node mounts (root: /dc; others: a directory of their own).
 DIR ?= $(CURDIR)/.dc-local
 NODES ?= 3
@@ -34,6 +40,7 @@ LONG_DAEMONS := missingos/tests/linear missingos/tests/script missingos/tests/ch
 .DEFAULT_GOAL := help
 .PHONY: help deps build up down demo check test race test-long lint gen
 .PHONY: deps-mount test-script test-packages long-compute long-daemons long-packages api-baseline compat-fixture
+.PHONY: share install uninstall package test-package
 .PHONY: bench bench-cell bench-groups bench-scale bench-peers clean
 
 help: ## this text
@@ -41,7 +48,7 @@ help: ## this text
 	@echo
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
 	@echo
-	@echo "  Variables: NODES=$(NODES) DIR=$(DIR) MOUNT=$(MOUNT)"
+	@echo "  Variables: NODES=$(NODES) DIR=$(DIR) MOUNT=$(MOUNT) PREFIX=$(PREFIX) ARCHS='$(ARCHS)'"
 
 deps: ## install what a fresh machine lacks (fuse3 and the tools that the tests use) and fetch the modules
 	@tests/tools/deps
@@ -52,6 +59,32 @@ deps-mount:
 
 build: ## bin/dcd, bin/dcctl and bin/dc-shim, static, with version and commit
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/...
+
+# The manual and the completion scripts, which are made from the help of the programs.
+share: build
+	mkdir -p bin/share && rm -rf bin/share/* && cp -r docs/man bin/share/source
+	bin/dcctl help --man bin/share/source
+	bin/dcd help | $(GO) -C $(PACKAGING) run ./man $(VERSION) '$(CURDIR)/bin/share/source' '$(CURDIR)/bin/share'
+	bin/dcctl completion bash >bin/share/dcctl.bash
+	bin/dcctl completion zsh >bin/share/dcctl.zsh
+
+install: share ## install the programs, the systemd unit, the manual and shell completion below DESTDIR and PREFIX
+	$(INSTALL) bin
+
+uninstall: ## remove them again; the settings file and the node's data stay
+	$(INSTALL) --remove
+
+package: share ## dist/*.deb, *.rpm and *.tar.gz for each of ARCHS
+	set -e; for arch in $(ARCHS); do \
+		GOOS=linux GOARCH=$$arch $(GO) build -ldflags '$(LDFLAGS)' -o bin/linux-$$arch/ ./cmd/...; \
+		GO='$(GO)' $(PACKAGING)/package $$arch $(VERSION); \
+	done
+
+test-package: ## install the deb on two machines with systemd, in namespaces; lintian (needs root)
+	@tests/tools/deps package
+	$(GO) -C $(PACKAGING) test ./man
+	$(MAKE) --no-print-directory package ARCHS=$$($(GO) env GOARCH)
+	tests/package/run $(VERSION)
 
 up: deps-mount build ## start a three-node cluster on this machine, mounted at /dc
 	bin/dcctl local up --nodes $(NODES) --dir $(DIR) --mount $(MOUNT)
@@ -147,4 +180,4 @@ bench-peers: build ## the same load on three dcd and on etcd, Redis, NATS, Glust
 	bin/bench-peers -bin bin $(BENCHFLAGS)
 
 clean: down ## stop the local cluster and remove its data and the binaries
-	rm -rf $(DIR) bin
+	rm -rf $(DIR) bin dist

@@ -67,7 +67,8 @@ func Commands() []*Command {
 		clusterCommands(), nodeCommands(), restartCommands(), upgradeCommands(), groupCommands(),
 		certCommands(), backupCommands(), doctorCommands(),
 		dataCommands(), kvCommands(), topicCommands(), lockCommands(), jobCommands(), procCommands(),
-		logCommands(), metricsCommands(), traceCommands(), localCommands(), helpCommands(),
+		logCommands(), metricsCommands(), traceCommands(), localCommands(),
+		[]*Command{demoCommand(), completionCommand(), versionCommand()}, helpCommands(),
 	)
 }
 

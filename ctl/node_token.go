@@ -13,7 +13,7 @@ import (
 )
 
 // joinCommand is what a new machine runs, before the token.
-const joinCommand = "dcd join --token "
+const joinCommand = "dcd join --start --token "
 
 type tokenOptions struct {
 	ttl  time.Duration

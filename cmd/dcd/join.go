@@ -16,20 +16,23 @@ import (
 
 const joinTimeout = 60 * time.Second
 
-func initNode(args []string, stdout, stderr io.Writer) error {
+func initNode(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	f := newFlags("init", stderr)
 	f.StringVar(&f.name, "name", "", "the node's name; default: this machine's")
+	start := startFlag(f)
 	if err := f.parse(args); err != nil {
+		return err
+	}
+	if err := start.prepare(ctx, f); err != nil {
 		return err
 	}
 	id, address, err := f.setup().Init()
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(stderr, "created cluster %s with node %s (%s) at %s; start it with: dcd run --dir %s\n",
-		id.Cluster, id.Node, id.Name, address, f.dir)
 	fmt.Fprintln(stdout, id.Node)
-	return nil
+	done := fmt.Sprintf("created cluster %s with node %s (%s) at %s", id.Cluster, id.Node, id.Name, address)
+	return start.finish(ctx, stderr, done, f.dir)
 }
 
 func join(ctx context.Context, args []string, stdout, stderr io.Writer) error {
@@ -37,26 +40,29 @@ func join(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	f.StringVar(&f.name, "name", "", "the node's name; default: this machine's")
 	f.StringVar(&f.token, "token", "", "a token that \"dcctl node token\" has made")
 	noCallBack := f.Bool("no-call-back", false, "join without the check that the cluster can reach this node")
+	start := startFlag(f)
 	if err := f.parse(args); err != nil {
 		return err
 	}
 	if f.token == "" {
 		return usageError{errors.New(`--token is missing; create one with "dcctl node token" on a node of the cluster`)}
 	}
-	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
+	if err := start.prepare(ctx, f); err != nil {
+		return err
+	}
+	joining, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	setup := f.setup()
 	setup.NoCallBack = *noCallBack
 	progress := time.AfterFunc(time.Second, func() { tellTerminal(stderr, "waiting for the cluster to answer") })
-	id, address, err := setup.Join(ctx, f.token)
+	id, address, err := setup.Join(joining, f.token)
 	progress.Stop()
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(stderr, "node %s (%s) joined cluster %s with the address %s; start it with: dcd run --dir %s\n",
-		id.Node, id.Name, id.Cluster, address, f.dir)
 	fmt.Fprintln(stdout, id.Node)
-	return nil
+	done := fmt.Sprintf("node %s (%s) joined cluster %s with the address %s", id.Node, id.Name, id.Cluster, address)
+	return start.finish(ctx, stderr, done, f.dir)
 }
 
 func tellTerminal(w io.Writer, line string) {

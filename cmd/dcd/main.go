@@ -36,7 +36,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 	var err error
 	switch verb, rest := args[0], args[1:]; verb {
 	case "init":
-		err = initNode(rest, stdout, stderr)
+		err = initNode(ctx, rest, stdout, stderr)
 	case "join":
 		err = join(ctx, rest, stdout, stderr)
 	case "run":
@@ -47,6 +47,8 @@ func run(args []string, stdout, stderr io.Writer) int {
 		err = restoreNode(ctx, rest, stdout, stderr)
 	case "recover":
 		err = recoverCluster(ctx, rest, stdout, stderr)
+	case "cleanup":
+		err = cleanup(rest, stderr)
 	case "version", "--version":
 		fmt.Fprintf(stdout, "dcd %s (%s)\n", node.Version, node.Commit)
 	case "help", "-h", "-help", "--help":
@@ -62,6 +64,9 @@ func run(args []string, stdout, stderr io.Writer) int {
 		return 2
 	}
 	fmt.Fprintf(stderr, "dcd: %v\n", err)
+	if errors.As(err, new(noRestartError)) {
+		return exitNoRestart
+	}
 	return 1
 }
 
@@ -84,6 +89,14 @@ func newFlags(verb string, stderr io.Writer) *flags {
 	return f
 }
 
+// lookupEnv is replaced by the test that lists the flags.
+var lookupEnv = os.LookupEnv
+
+// variableOf returns the environment variable that stands in for a flag.
+func variableOf(flag string) string {
+	return "DCD_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
+}
+
 // parse takes flags over environment.
 func (f *flags) parse(args []string) error {
 	if err := f.FlagSet.Parse(args); err != nil {
@@ -99,8 +112,8 @@ func (f *flags) parse(args []string) error {
 	f.Visit(func(fl *flag.Flag) { given[fl.Name] = true })
 	var err error
 	f.VisitAll(func(fl *flag.Flag) {
-		key := "DCD_" + strings.ToUpper(strings.ReplaceAll(fl.Name, "-", "_"))
-		if v, ok := os.LookupEnv(key); ok && !given[fl.Name] && err == nil {
+		key := variableOf(fl.Name)
+		if v, ok := lookupEnv(key); ok && !given[fl.Name] && err == nil {
 			if serr := f.Set(fl.Name, v); serr != nil {
 				err = usageError{fmt.Errorf("%s: %w", key, serr)}
 			}
@@ -141,6 +154,7 @@ func serve(ctx context.Context, args []string, stderr io.Writer) error {
 	f.Func("label", "KEY=VALUE[,KEY=VALUE...], may be given again: rack and zone say what fails together", func(s string) error { return parseLabels(labels, s) })
 	peers := peerFlag(f)
 	trees := treeFlags(f)
+	delegated := f.Bool("delegated", false, "run tasks below the daemon's own cgroup")
 	verbose := f.Bool("verbose", false, "log every request")
 	if err := f.parse(args); err != nil {
 		return err
@@ -169,7 +183,7 @@ func serve(ctx context.Context, args []string, stderr io.Writer) error {
 		level = slog.LevelDebug
 	}
 	limitMemory()
-	return runNode(ctx, node.Config{
+	return runService(ctx, *delegated, node.Config{
 		Dir: f.dir, Listen: f.listen, Mount: f.mount, NoMount: *noMount, Metrics: *metrics, ReserveBytes: reserveBytes, DeadAfter: *deadAfter, CompareEvery: *compareEvery, Labels: labels,
 		SnapshotRate: int64(snapshotRate), RepairRate: int64(repairRate), ScrubEvery: *scrubEvery, StoreBytes: int64(storeBytes), SessionTTL: *sessionTTL,
 		Advertise: f.advertise, Peers: *peers,

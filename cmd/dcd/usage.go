@@ -10,6 +10,8 @@ usage:
                                 only for groups that have lost their majority, because writes may be lost
   dcd restore --from DEST       create a new cluster with the content of a backup; see "dcd restore --help"
   dcd recover [flags]           make a cluster out of the survivors of a lost majority; see "dcd recover --help"
+  dcd cleanup [--dir D]         remove a killed daemon's mount; the systemd unit runs it after every stop, and it then
+                                also prepares the tasks' cgroups for the next daemon, unless --keep-limits is given
   dcd version                   print the version
 
 flags of init, join and run:
@@ -21,6 +23,7 @@ flags of init, join and run:
 
 flags of init and join:
   --name NAME            the node's name (default: the host name)
+  --start                enable and start dcd.service, if systemd runs and has that unit
 
 flags of join:
   --no-call-back         join without the check that the cluster can reach this node
@@ -46,6 +49,18 @@ flags of run:
   --scrub-every TIME     how often every block is read and verified (default 168h; negative: never)
   --snapshot-rate SIZE   bytes per second for sending Raft snapshots, and for receiving them (default 32M)
   --repair-rate SIZE     bytes per second and node for repairing and rebalancing blocks (default 32M)
+  --metrics-interval TIME
+                         how often metrics are sampled (default 10s)
+  --metrics-block TIME   how often samples are sealed into a file and copied to /dc/data (default 30m)
+  --metrics-retention TIME
+                         how long samples are kept (default 7d)
+  --metrics-retention-bytes SIZE
+                         disk space for samples (default 1G)
+  --metrics-max-series N
+                         series that this node records (default 20000)
+  --metrics-max-job-series N
+                         series of one job that this node records (default 5000)
+  --delegated            run tasks below the daemon's own cgroup; for dcd.service, which has Delegate=yes
   --verbose              log every request
 
 Every flag can also be set in the environment: --listen as DCD_LISTEN, and so on.
@@ -60,5 +75,5 @@ example:
   first#   dcctl node token
   second#  dcd join --token dct1.... && dcd run &
 
-exit status: 0 done, 1 failed, 2 wrong usage
+exit status: 0 done, 1 failed, 2 wrong usage; under systemd also 78, a restart cannot help
 `

@@ -97,8 +97,8 @@ type group struct {
 	V1 map[string]string // by controller
 }
 
-// nodeGroup makes the groups of a node's tasks, as far as that is allowed.
-func nodeGroup(name string) group {
+// nodeGroup makes the groups of a node's tasks, as far as that is allowed. delegated is Config.Cgroup.
+func nodeGroup(name, delegated string) group {
 	h, g := detect(), group{V1: map[string]string{}}
 	for c, base := range h.v1 {
 		if dir := filepath.Join(base, cgroupRoot, name); os.MkdirAll(dir, 0o755) == nil {
@@ -108,7 +108,11 @@ func nodeGroup(name string) group {
 	if h.v2 == "" {
 		return g
 	}
-	for _, base := range []string{h.v2, filepath.Join(h.v2, ownGroups()[""])} { // an ordinary user may have been given the second
+	bases := []string{h.v2, filepath.Join(h.v2, ownGroups()[""])} // an ordinary user may have been given the second
+	if delegated != "" {
+		bases = []string{delegated}
+	}
+	for _, base := range bases {
 		dir, shims := filepath.Join(base, cgroupRoot, name), filepath.Join(base, cgroupRoot, shimsGroup)
 		if os.MkdirAll(shims, 0o755) == nil && canEnter(shims) && os.MkdirAll(dir, 0o755) == nil {
 			g.V2 = dir

@@ -41,6 +41,8 @@ type Config struct {
 	Tree func(t *Task, device int, left []byte, tie func(bool) error) (Tree, error)
 	// Data is /dc/data as an owner sees it, for images.
 	Data func(ctx context.Context, owner *work.Owner) fs.FS
+	// Cgroup is what Delegate returned: the v2 cgroup below which tasks run. By default they run below the root.
+	Cgroup string
 	// NoSandbox runs tasks as an ordinary user's daemon does.
 	NoSandbox bool
 	Log       *slog.Logger
@@ -57,6 +59,7 @@ type Driver struct {
 	cfg     Config
 	boot    string
 	group   group
+	former  group    // where a daemon without Config.Cgroup kept this node's tasks; empty if this daemon does too
 	shims   *os.File // their cgroup; nil if there is none
 	sandbox bool
 	runtime []string // nil: no images
@@ -97,9 +100,13 @@ func New(cfg Config) (_ *Driver, err error) {
 		return nil, dc.Wrap(err, "tasks", "")
 	}
 	sum := sha256.Sum256([]byte(filepath.Join(cfg.Dir, tasksDir)))
+	name := hex.EncodeToString(sum[:6])
 	d := &Driver{
-		cfg: cfg, boot: strings.TrimSpace(string(boot)), group: nodeGroup(hex.EncodeToString(sum[:6])),
+		cfg: cfg, boot: strings.TrimSpace(string(boot)), group: nodeGroup(name, cfg.Cgroup),
 		images: image.NewStore(filepath.Join(cfg.Dir, imagesDir)), closing: make(chan struct{}), live: map[string]*Process{},
+	}
+	if cfg.Cgroup != "" {
+		d.former.V2 = filepath.Join(detect().v2, cgroupRoot, name)
 	}
 	if d.group.V2 != "" {
 		if d.shims, err = os.Open(filepath.Join(d.group.V2, "..", shimsGroup)); err != nil {
@@ -149,7 +156,7 @@ func (d *Driver) Close() {
 	}
 	d.follows.Wait()
 	d.shims.Close()
-	for _, dir := range d.group.dirs() {
+	for _, dir := range slices.Concat(d.group.dirs(), d.former.dirs()) {
 		_ = unix.Rmdir(dir) // unless tasks are in it
 	}
 }

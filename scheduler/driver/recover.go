@@ -42,7 +42,7 @@ func startTime(pid int) int64 { return stat(pid)[22] }
 // Recover takes over the tasks that an earlier daemon has left running, and begins to kill whatever else is in this node's cgroups. It is called once, first.
 func (d *Driver) Recover() (adopted []*Process) {
 	inGroups := map[string]bool{}
-	for _, dir := range d.group.dirs() {
+	for _, dir := range slices.Concat(d.group.dirs(), d.former.dirs()) {
 		for _, name := range subgroups(dir) {
 			inGroups[name] = true
 		}
@@ -70,6 +70,9 @@ func (d *Driver) Recover() (adopted []*Process) {
 	for name := range inGroups {
 		p := d.newProcess("stray." + name)
 		p.Group = d.group.child(name)
+		if slices.Contains(subgroups(d.former.V2), name) {
+			p.Group.V2 = d.former.child(name).V2
+		}
 		p.follow()
 	}
 	return adopted
@@ -114,6 +117,7 @@ func (p *Process) adopt() (err error) {
 			return err
 		}
 	}
+	p.limitAgain()
 	if p.conn, err = p.dial(); err != nil {
 		return err
 	}

@@ -89,6 +89,8 @@ type Config struct {
 	// CheckInstalled, if set, lets `dcctl node restart` end Run with ErrReexec. It fails unless the binary that would
 	// run then starts with this daemon's flags, and gives its version.
 	CheckInstalled func(context.Context) (version string, err error)
+	// Report, if set, is given a line about the node's state: first when Start is done, and then whenever it changes.
+	Report func(status string)
 	// StopTimeout bounds a clean end. 0 means 20 seconds.
 	StopTimeout time.Duration
 	Log         *slog.Logger

@@ -28,8 +28,6 @@ const (
 	maxPolled = 3
 )
 
-var errRemoved = errors.New("this node has been removed from the cluster")
-
 // renewalServer passes on the requests of nodes whose certificates are refused. It need not know who asks: a
 // certificate is of use only to whoever has its key.
 type renewalServer struct {
@@ -80,7 +78,7 @@ func (c *certs) accept(reply *dcpb.CertSignReply, err error) (*pki.Certificate, 
 		return nil, err
 	}
 	if reply.Removed {
-		return nil, errRemoved
+		return nil, ErrRemoved
 	}
 	next, err := c.n.id.ParseCertificate(reply.Certificate, reply.CaCertificate)
 	if err == nil && !c.improves(next) {
@@ -111,7 +109,7 @@ func (c *certs) poll(ctx context.Context, req *dcpb.CertSignRequest) (*pki.Certi
 	own.cert, own.err = c.accept(c.sign(ctx, req))
 	asking.Wait()
 	next, err := choose(c.n.id.Certificate(), append(offers, own))
-	if errors.Is(err, errRemoved) {
+	if errors.Is(err, ErrRemoved) {
 		c.n.end(dc.Errorf(dc.Stale, "run", c.n.id.Node.String(),
 			"%w; its directory %s can no longer be used", err, c.n.cfg.Dir))
 	}
@@ -172,7 +170,7 @@ func choose(own *pki.Certificate, offers []offer) (*pki.Certificate, error) {
 	for _, o := range offers {
 		counts := o.recorded && !counted[o.from]
 		switch {
-		case errors.Is(o.err, errRemoved):
+		case errors.Is(o.err, ErrRemoved):
 			if counts {
 				removals++
 			}
@@ -190,7 +188,7 @@ func choose(own *pki.Certificate, offers []offer) (*pki.Certificate, error) {
 	}
 	switch {
 	case removals > 0 && removals >= newAuthorities:
-		return nil, errRemoved
+		return nil, ErrRemoved
 	case len(certs) == 0:
 		return nil, cmp.Or(failure, errors.New("no node whose key this node knows has answered"))
 	}

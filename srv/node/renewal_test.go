@@ -32,7 +32,7 @@ func TestWhichOfferAReturningNodeTakes(t *testing.T) {
 	present, rotated, other := certificates(3, 3), certificates(5, 6), certificates(3, 99)
 	own, renewed, earlier, latest, sameEpoch, false99 := present[0], present[1], rotated[0], rotated[1], other[0], other[1]
 	by := func(n dc.NodeID, c *pki.Certificate) offer { return offer{from: n, recorded: true, cert: c} }
-	removed := func(n dc.NodeID) offer { return offer{from: n, recorded: true, err: errRemoved} }
+	removed := func(n dc.NodeID) offer { return offer{from: n, recorded: true, err: ErrRemoved} }
 	for _, tt := range []struct {
 		name    string
 		offers  []offer
@@ -49,10 +49,10 @@ func TestWhichOfferAReturningNodeTakes(t *testing.T) {
 		{name: "another authority of the same epoch", offers: []offer{by(2, sameEpoch)}},
 		{"removed, which one holder has missed", []offer{by(2, renewed), removed(3)}, nil, true},
 		{"removed, says one against two", []offer{removed(2), by(3, latest), by(4, latest)}, latest, false},
-		{name: "removed, says an unknown node", offers: []offer{{from: 9, err: errRemoved}}},
+		{name: "removed, says an unknown node", offers: []offer{{from: 9, err: ErrRemoved}}},
 	} {
 		got, err := choose(own, tt.offers)
-		if got != tt.want || errors.Is(err, errRemoved) != tt.removed || (got == nil) == (err == nil) {
+		if got != tt.want || errors.Is(err, ErrRemoved) != tt.removed || (got == nil) == (err == nil) {
 			t.Errorf("%s: got %+v, %v", tt.name, got, err)
 		}
 	}

@@ -21,6 +21,9 @@ const (
 	removedFile  = "removed"  // of a node that has been told of its removal
 )
 
+// ErrRemoved is in the error with which a node ends that is no longer a member.
+var ErrRemoved = errors.New("this node has been removed from the cluster")
+
 // removedLocked tells whether n has been removed, or shut out by a recovery.
 func (d *directory) removedLocked(n dc.NodeID) bool {
 	rec, known := d.nodes[n]
@@ -76,8 +79,7 @@ func (d *directory) saveRecovery(record *recoverypb.Record) error {
 }
 
 func (d *directory) removedError() error {
-	return dc.Errorf(dc.Stale, "run", d.self.String(),
-		"this node has been removed from the cluster; its directory %s can no longer be used", d.dir)
+	return dc.Errorf(dc.Stale, "run", d.self.String(), "%w; its directory %s can no longer be used", ErrRemoved, d.dir)
 }
 
 // recordRemoval keeps the node from starting again, and gives the error with which it ends.

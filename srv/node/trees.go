@@ -160,6 +160,9 @@ func (n *Node) runTrees() error {
 		run(t.RunMounted)
 	}
 	n.trees.serving.Store(true)
+	if n.cfg.Report != nil {
+		run([]tree.Loop{n.report})
+	}
 	return nil
 }
 

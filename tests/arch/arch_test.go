@@ -244,7 +244,7 @@ func TestTopLevelIsAsPlanned(t *testing.T) {
 		t.Fatal(err)
 	}
 	allowed := []string{
-		"cmd", "fs", "srv", "ctl", "storage", "consensus", "scheduler", "docs", "tests", "bin",
+		"cmd", "fs", "srv", "ctl", "storage", "consensus", "scheduler", "docs", "tests", "bin", "dist",
 		"go.mod", "go.sum", "Makefile", "README.md", "LICENSE", "CONTRIBUTING.md", "buf.yaml", "buf.gen.yaml",
 	}
 	for _, e := range entries {

@@ -26,6 +26,8 @@ type Settings struct {
 	// Syslog is the HOST:PORT at which /dc/log receives syslog messages; "" is none.
 	Syslog  string
 	Metrics metrics.Settings
+	// TaskCgroup is the directory of the delegated cgroup below which tasks run; "" is none.
+	TaskCgroup string
 }
 
 // Core are the settings of trees that node.Config has as fields of its own, and documents.

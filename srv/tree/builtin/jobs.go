@@ -48,7 +48,7 @@ func (b *set) jobsTree() tree.Tree {
 }
 
 func (b *set) newDriver(env *tree.Env) (*driver.Driver, error) {
-	cfg := driver.Config{Dir: env.Dir, Shim: b.core.Shim, Log: env.Log, Spans: env.Spans}
+	cfg := driver.Config{Dir: env.Dir, Shim: b.core.Shim, Log: env.Log, Spans: env.Spans, Cgroup: b.settings.TaskCgroup}
 	cfg.Data = func(ctx context.Context, o *work.Owner) fs.FS {
 		return b.files.FS(dc.WithPrincipal(ctx, dc.Principal{UID: o.Uid, GID: o.Gid, Groups: o.Groups, Node: env.Node}))
 	}

@@ -1,0 +1,33 @@
+# Completion of dcctl for bash, printed by `dcctl completion bash`.
+
+# _dcctl_choices START sets choices to what may follow START, and fails if no command starts that way.
+_dcctl_choices() {
+	case $1 in
+	# COMMANDS
+	*) return 1 ;;
+	esac
+}
+
+_dcctl() {
+	local current=${COMP_WORDS[COMP_CWORD]} start= is_value= word choices
+	COMPREPLY=()
+	_dcctl_choices ''
+	for word in "${COMP_WORDS[@]:1:COMP_CWORD-1}"; do
+		case $is_value$word in
+		--) return ;;
+		--dir | --mount | =) is_value=1 ;;
+		1=) ;; # bash splits --dir=D into three words
+		-* | help) ;;
+		*)
+			[[ -z $is_value ]] && _dcctl_choices "$start$word" && start+="$word "
+			is_value=
+			;;
+		esac
+	done
+	[[ -z $is_value ]] || return 0
+	for word in "${choices[@]%%:*}"; do
+		if [[ $word == "$current"* && ($word != -* || $current == -*) ]]; then COMPREPLY+=("$word"); fi
+	done
+}
+
+complete -o default -F _dcctl dcctl
