@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"missingos/srv/cut/cutpb"
@@ -19,6 +20,8 @@ const (
 	// silentWait is how long a cut waits for a node that does not answer and is not known to be down. Such a node may
 	// be deleting its copies of blocks.
 	silentWait = 15 * time.Second
+	// maxNamed is how many nodes an error names.
+	maxNamed = 5
 )
 
 // An attempt is one try to make a cut. See docs/design/backup.md#the-cut.
@@ -99,14 +102,26 @@ func (a *attempt) open(ctx context.Context, needAll bool) error {
 		}
 	}
 	if !led[uint64(dc.MetaGroup)] {
-		return unavailable("group meta has no leader")
+		return noLeader(dc.KindMeta, missing)
 	}
 	for _, g := range a.env.Map().Groups {
 		if !led[g.Id] {
-			return unavailable("group %s has no leader", g.Name)
+			return noLeader(g.Name, missing)
 		}
 	}
 	return silent
+}
+
+// noLeader names some of the nodes that did not answer, because the leader may be among them.
+func noLeader(group string, missing []tree.Missing) error {
+	if len(missing) == 0 {
+		return unavailable("group %s has no leader", group)
+	}
+	names := strings.Join(tree.Names(missing[:min(len(missing), maxNamed)]), ", ")
+	if len(missing) > maxNamed {
+		names += fmt.Sprintf(" and %d more", len(missing)-maxNamed)
+	}
+	return unavailable("group %s has no leader; no answer from %s", group, names)
 }
 
 func (a *attempt) pause(ctx context.Context) error {

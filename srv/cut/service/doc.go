@@ -4,5 +4,5 @@
 // nodes that can serve its rows and blocks. Every node runs a [Member], which pauses the groups that it leads, holds
 // the states of its replicas, and keeps blocks from being deleted while it has a lease.
 //
-// Nothing here is replicated, and no lock is held while another is taken or another node is called.
+// Nothing here is replicated. No lock is held while another node is called. A Member's lock comes before a shard's.
 package service

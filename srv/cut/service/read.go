@@ -162,8 +162,8 @@ func (c *Coordinator) ReadBlock(ctx context.Context, req *cutpb.ReadBlockRequest
 		return complete && dc.KindOf(err) != dc.Unavailable, err
 	})
 	if err != nil {
-		return nil, dc.Errorf(dc.KindOf(err), "backup", "", "no node has an intact copy of block %s "+
-			"(dcctl data check names the files that have lost blocks): %w", id, err)
+		return nil, dc.Errorf(dc.KindOf(err), "backup", "", "cannot read block %s (%w); remove or replace the "+
+			"files that `dcctl data check --read` names, if any, and run the backup again", id, err)
 	}
 	return &cutpb.ReadBlockReply{Data: content}, nil
 }
