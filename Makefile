@@ -64,7 +64,9 @@ build: ## bin/dcd, bin/dcctl and bin/dc-shim, static, with version and commit
 share: build
 	mkdir -p bin/share && rm -rf bin/share/* && cp -r docs/man bin/share/source
 	bin/dcctl help --man bin/share/source
-	bin/dcd help | $(GO) -C $(PACKAGING) run ./man $(VERSION) '$(CURDIR)/bin/share/source' '$(CURDIR)/bin/share'
+	{ bin/dcd help; for verb in $$(bin/dcd help | sed -n 's/.*see "dcd \(.*\) --help".*/\1/p'); do \
+		printf '\n# dcd %s\n\n' $$verb; bin/dcd $$verb --help 2>&1; done; } | \
+		$(GO) -C $(PACKAGING) run ./man $(VERSION) '$(CURDIR)/bin/share/source' '$(CURDIR)/bin/share'
 	bin/dcctl completion bash >bin/share/dcctl.bash
 	bin/dcctl completion zsh >bin/share/dcctl.zsh
 

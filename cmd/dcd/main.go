@@ -56,18 +56,19 @@ func run(args []string, stdout, stderr io.Writer) int {
 	default:
 		err = usageError{fmt.Errorf("unknown command %q", verb)}
 	}
-	switch {
-	case err == nil, errors.Is(err, flag.ErrHelp):
+	if err == nil || errors.Is(err, flag.ErrHelp) {
 		return 0
-	case errors.As(err, new(usageError)):
-		fmt.Fprintf(stderr, "dcd: %v\nRun \"dcd help\" for usage.\n", err)
-		return 2
 	}
+	status := 1
 	fmt.Fprintf(stderr, "dcd: %v\n", err)
-	if errors.As(err, new(noRestartError)) {
-		return exitNoRestart
+	if errors.As(err, new(usageError)) {
+		fmt.Fprintln(stderr, `Run "dcd help" for usage.`)
+		status = 2
 	}
-	return 1
+	if args[0] == "run" {
+		return reportFailure(err, status)
+	}
+	return status
 }
 
 type usageError struct{ error }

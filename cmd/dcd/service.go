@@ -12,8 +12,8 @@ import (
 	"missingos/srv/pki"
 )
 
-// exitNoRestart is the exit status for a noRestartError. It is EX_CONFIG of sysexits.h, and the unit names it in
-// RestartPreventExitStatus.
+// exitNoRestart is EX_CONFIG of sysexits.h, and the unit names it in RestartPreventExitStatus. The unit cannot name
+// the 2 of wrong usage there, because a Go program also exits with 2 when it crashes.
 const exitNoRestart = 78
 
 // A noRestartError tells a service manager that starting the daemon again cannot help.
@@ -40,14 +40,24 @@ func runService(signalled context.Context, delegated bool, cfg node.Config) (err
 	warn(systemd.Status("opening " + cfg.Dir))
 	cfg.Report = func(status string) { warn(systemd.Ready(status)) }
 	defer context.AfterFunc(signalled, func() { warn(systemd.Stopping("stopping")) })()
-	if err = runNode(signalled, cfg); err == nil {
-		return nil
-	}
-	warn(systemd.Status(err.Error()))
-	if !pki.Exists(cfg.Dir) || errors.Is(err, node.ErrRemoved) || cfg.Validate() != nil {
+	err = runNode(signalled, cfg)
+	if err != nil && (!pki.Exists(cfg.Dir) || errors.Is(err, node.ErrRemoved) || cfg.Validate() != nil) {
 		return noRestartError{err}
 	}
 	return err
+}
+
+// reportFailure tells the service manager why `dcd run` has failed, and returns the exit status. That is the given one
+// unless there is a manager and a restart cannot help.
+func reportFailure(err error, status int) int {
+	if !systemd.Supervised() {
+		return status
+	}
+	_ = systemd.Status(err.Error()) // the log has it too
+	if errors.As(err, new(usageError)) || errors.As(err, new(noRestartError)) {
+		return exitNoRestart
+	}
+	return status
 }
 
 // cleanup is `dcd cleanup`, which the unit runs after the daemon has ended in any way.

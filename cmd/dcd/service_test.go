@@ -54,7 +54,7 @@ func TestTheSettingsFileAndTheHelpHaveEveryFlagOfRun(t *testing.T) {
 	}
 }
 
-func TestAServiceManagerIsToldNotToRestartAMachineThatIsNoNode(t *testing.T) {
+func TestAServiceManagerIsToldWhenARestartCannotHelp(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "n")
 	manager, err := net.ListenPacket("unixgram", socket)
 	if err != nil {
@@ -62,11 +62,13 @@ func TestAServiceManagerIsToldNotToRestartAMachineThatIsNoNode(t *testing.T) {
 	}
 	defer manager.Close()
 	t.Setenv("NOTIFY_SOCKET", socket)
-	if status := run([]string{"run", "--dir", t.TempDir(), "--no-mount"}, io.Discard, io.Discard); status != 78 {
-		t.Errorf("status %d, want 78", status)
+	for _, flag := range []string{"--no-mount", "--reserve=lots"} {
+		if status := run([]string{"run", "--dir", t.TempDir(), flag}, io.Discard, io.Discard); status != 78 {
+			t.Errorf("%s: status %d, want 78", flag, status)
+		}
 	}
 	_ = manager.SetDeadline(time.Now().Add(time.Minute))
-	for _, want := range []string{"^STATUS=opening ", "^STATUS=.*dcd init"} {
+	for _, want := range []string{"^STATUS=opening ", "^STATUS=.*dcd init", "^STATUS=--reserve lots"} {
 		buf := make([]byte, 1000)
 		if n, _, err := manager.ReadFrom(buf); err != nil || !regexp.MustCompile(want).Match(buf[:n]) {
 			t.Errorf("got %q, %v; want %s", buf[:n], err, want)

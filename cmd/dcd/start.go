@@ -84,6 +84,10 @@ func (s *starter) finish(ctx context.Context, stderr io.Writer, done, dir string
 		return fmt.Errorf("%w\nThe node is created. See why it does not run with \"journalctl -u dcd\", "+
 			"and start it with \"systemctl enable --now dcd\"", err)
 	}
-	fmt.Fprintf(stderr, "%s is running and starts at boot; see \"dcctl status\"\n", systemd.UnitName)
+	status := "dcctl status"
+	if dir != defaultDir {
+		status += " --dir " + dir
+	}
+	fmt.Fprintf(stderr, "%s is running and starts at boot; see %q\n", systemd.UnitName, status)
 	return nil
 }

@@ -21,6 +21,7 @@ scripts:
 contents:
   - {src: root/usr, dst: /usr, type: tree}
   - {src: root/etc/default/dcd, dst: /etc/default/dcd, type: config|noreplace}
+  - {src: packaging/needrestart.conf, dst: /etc/needrestart/conf.d/dcd.conf, type: config, packager: deb}
   - {src: copyright, dst: /usr/share/doc/missingos/copyright, packager: deb}
   - {src: changelog.gz, dst: /usr/share/doc/missingos/changelog.gz, packager: deb}
   - {src: packaging/lintian-overrides, dst: /usr/share/lintian/overrides/missingos, packager: deb}

@@ -6,10 +6,14 @@ import (
 )
 
 // helpToRoff converts the help of dcd or dcctl. Prose is filled to the width of the terminal, indented lines in two
-// columns become a list, and other indented lines stay as they are.
+// columns become a list, and other indented lines stay as they are. A paragraph "# TITLE" begins a subsection.
 func helpToRoff(help string) string {
 	var b strings.Builder
 	for paragraph := range strings.SplitSeq(strings.Trim(help, "\n"), "\n\n") {
+		if title, ok := strings.CutPrefix(paragraph, "# "); ok {
+			b.WriteString(".SS " + literal(title) + "\n")
+			continue
+		}
 		b.WriteString(".PP\n")
 		lines, isExample := strings.Split(paragraph, "\n"), strings.HasPrefix(paragraph, "example")
 		for len(lines) > 0 {

@@ -25,7 +25,9 @@ func TestPages(t *testing.T) {
 	}
 }
 
-const help = `flags:
+const help = `# dcd verb
+
+flags:
   --a N      the first
              flag
   --bb TIME  the second
@@ -40,7 +42,7 @@ func TestHelp(t *testing.T) {
 	got := helpToRoff(help)
 	for _, want := range []string{
 		`\fB\-\-a N\fR` + "\nthe first\nflag\n", `\fB\-\-ccc TIME\fR` + "\nthe third\n",
-		`\fB\-\-quite\-long\-flag\fR` + "\nthe fourth\n", ".EX\n  x   # y\n.EE\n",
+		`\fB\-\-quite\-long\-flag\fR` + "\nthe fourth\n", ".EX\n  x   # y\n.EE\n", ".SS dcd verb\n",
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("want %q in:\n%s", want, got)
