@@ -48,6 +48,16 @@ func (m *machine) command(ctx context.Context) *exec.Cmd {
 
 // newCluster starts a cluster of the last release.
 func newCluster(t *testing.T) *cluster {
+	c := withoutNodes(t)
+	c.add("first", oldVersion, "init")
+	for _, name := range []string{"second", "third"} {
+		c.add(name, oldVersion, "join", "--token", strings.TrimSpace(c.output(oldVersion, "node", "token")))
+	}
+	return c
+}
+
+// withoutNodes builds the binaries of both versions.
+func withoutNodes(t *testing.T) *cluster {
 	release := releaseBinaries(t)
 	root, err := os.MkdirTemp("", "dc-upgrade-") // the name of t.TempDir can be too long for a socket
 	must(t, err)
@@ -56,21 +66,20 @@ func newCluster(t *testing.T) *cluster {
 	must(t, os.Chmod(root, 0o755))
 	run(t, "", "cp", "-r", release, filepath.Join(root, oldVersion))
 	build(t, "../..", filepath.Join(root, newVersion), newVersion)
-	for _, name := range []string{"first", "second", "third"} {
-		m := &machine{name: name, home: filepath.Join(root, name), address: freeAddress(t)}
-		must(t, os.MkdirAll(m.mount(), 0o755))
-		c.install(oldVersion, m)
-		args := []string{"init"}
-		if len(c.nodes) > 0 {
-			args = []string{"join", "--token", strings.TrimSpace(c.output(oldVersion, "node", "token"))}
-		}
-		args = append(args, "--dir", m.dir(), "--name", name, "--listen", m.address, "--mount", m.mount())
-		run(t, "", m.home+"/dcd", args...)
-		c.nodes = append(c.nodes, m)
-		c.start(m)
-		c.awaitHealth()
-	}
 	return c
+}
+
+// add makes a node with dcd init or dcd join of a version, and starts it.
+func (c *cluster) add(name, version string, args ...string) *machine {
+	m := &machine{name: name, home: filepath.Join(c.root, name), address: freeAddress(c.t)}
+	must(c.t, os.MkdirAll(m.mount(), 0o755))
+	c.install(version, m)
+	args = append(args, "--dir", m.dir(), "--name", name, "--listen", m.address, "--mount", m.mount())
+	run(c.t, "", m.home+"/dcd", args...)
+	c.nodes = append(c.nodes, m)
+	c.start(m)
+	c.awaitHealth()
+	return m
 }
 
 // releaseBinaries builds the last release, unless an earlier run has.
