@@ -233,12 +233,16 @@ func (c *creation) storeRows(ctx context.Context, g *Group, old Rows) error {
 	if err != nil {
 		return err
 	}
+	add := func(row cut.Row) error { return d.add(ctx, row) }
 	var checked int64
 	err = c.source.Rows(ctx, g.ID, nil, func(row cut.Row) error {
-		if err := c.account(ctx, rowBytes(row)); err != nil {
-			return err
+		err := c.account(ctx, rowBytes(row))
+		if err == nil && g.Kind == dc.KindKV {
+			err = splitPack(row, add)
+		} else if err == nil {
+			err = add(row)
 		}
-		if err := d.add(ctx, row); err != nil || d.out.bytes-checked < rowFrameBytes {
+		if err != nil || d.out.bytes-checked < rowFrameBytes {
 			return err
 		}
 		if checked = d.out.bytes; !c.checkpointDue() {

@@ -79,7 +79,8 @@ func (b *Backup) Rows(ctx context.Context, group dc.GroupID, fn func(cut.Row) er
 	if i < 0 {
 		return dc.Errorf(dc.NotFound, "", b.repo.path(manifestPrefix+b.ID), "has no group %d", uint64(group))
 	}
-	return b.repo.scan(ctx, b.Groups[i].Rows, b.key, func(e *entry) error { return fn(e.row) })
+	join := joinPieces(fn)
+	return b.repo.scan(ctx, b.Groups[i].Rows, b.key, func(e *entry) error { return join(e.row) })
 }
 
 // BlockList calls fn for each block, in the order of their ids.
