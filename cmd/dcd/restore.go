@@ -35,7 +35,7 @@ flags:
   --name NAME            the node's name (default: the host name)
   --mount PATH           where to mount the tree
   --reserve SIZE         disk space that the node will keep free, as for "dcd run" (default: 5% of the disk)
-  --no-space-check       begin although the uncompressed content does not fit on the disk
+  --no-space-check       begin although the files would not fit uncompressed; it still stops at the reserve
 
 example:
   dcd restore --from /mnt/backups/dc --dir /var/lib/dc --listen 10.0.0.1:7770 && dcd run --dir /var/lib/dc
@@ -57,7 +57,7 @@ func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (
 	which := f.String("backup", "", "which backup; default: the newest")
 	identity := f.String("identity", os.Getenv("DC_BACKUP_IDENTITY"), "the age identity that decrypts the backup")
 	reserve := f.String("reserve", "", "bytes of the disk to leave free; default: 5% of it")
-	noSpaceCheck := f.Bool("no-space-check", false, "begin although the uncompressed content does not fit")
+	noSpaceCheck := f.Bool("no-space-check", false, "begin although the files would not fit uncompressed")
 	if err := f.parse(args); err != nil {
 		return err
 	}
@@ -80,18 +80,20 @@ func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (
 		err = errors.Join(err, dir.Close())
 	}()
 	b, err := openBackup(ctx, *from, *which, *identity)
-	if err == nil && !*noSpaceCheck {
-		err = checkSpace(dir, b, reserveBytes)
-	}
 	if err != nil {
+		return err
+	}
+	if reserveBytes, err = checkSpace(dir, b, reserveBytes, !*noSpaceCheck); err != nil {
 		return err
 	}
 	fmt.Fprintf(stderr, "restoring backup %s of cluster %s, made at %s: %s\n",
 		b.ID, b.Cluster, b.Time.UTC().Format(time.RFC3339), sizeText(uint64(b.Bytes())))
 	var done atomic.Int64
 	stop := showProgress(stderr, &done, int64(b.Bytes()))
-	result, err := restore.Run(ctx, b, dir, &done)
-	if stop(); err != nil {
+	result, err := restore.Run(ctx, b, dir, reserveBytes, &done)
+	if stop(); errors.Is(err, dc.NoSpace) {
+		return fmt.Errorf("%w; use a larger disk or a smaller --reserve", err)
+	} else if err != nil {
 		return err
 	}
 	id, err := dir.Finish(ctx)
@@ -129,14 +131,24 @@ func openBackup(ctx context.Context, from, which, identityFile string) (*backup.
 	return b, restore.Check(b, node.Version, time.Now())
 }
 
-func checkSpace(dir *node.Restoring, b *backup.Backup, reserveBytes uint64) error {
+// checkSpace fails if the backup's rows, and optionally its uncompressed blocks, do not fit above the node's reserve.
+// It returns that reserve, of which reserveBytes is the flag.
+func checkSpace(dir *node.Restoring, b *backup.Backup, reserveBytes uint64, withBlocks bool) (uint64, error) {
 	free, reserve, err := dir.Space(reserveBytes)
-	if need := restore.DiskBytes(b); err == nil && need+reserve > free {
-		return dc.Errorf(dc.NoSpace, "restore backup "+b.ID, "",
-			"it needs up to %s and the node keeps %s free (--reserve), but the disk has %s; use a larger disk, or "+
-				"--no-space-check if the files compress well", sizeText(need), sizeText(reserve), sizeText(free))
+	rows, blocks := restore.DiskBytes(b)
+	advice := "use a larger disk or a smaller --reserve"
+	switch {
+	case err != nil || rows+blocks+reserve <= free:
+		return reserve, err
+	case rows+reserve > free:
+	case withBlocks:
+		advice += ", or --no-space-check if the files compress well"
+	default:
+		return reserve, nil
 	}
-	return err
+	return 0, dc.Errorf(dc.NoSpace, "restore backup "+b.ID, "",
+		"it needs up to %s and the node keeps %s free, but the disk has %s; %s",
+		sizeText(rows+blocks), sizeText(reserve), sizeText(free), advice)
 }
 
 // showProgress reports on done until stop is called.

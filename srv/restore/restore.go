@@ -56,29 +56,36 @@ func Check(b *backup.Backup, version string, now time.Time) error {
 	if len(b.Groups) == 0 || b.Groups[0].ID != dc.MetaGroup {
 		return dc.Errorf(dc.Corrupt, op, "", "it does not have the group meta")
 	}
-	for _, g := range b.Groups {
-		// A log's clock cannot go back, and a log refuses requests that are much older than its clock.
-		if made := time.UnixMilli(g.Clock); made.Sub(now) > dc.DedupeWindow/2 {
-			return dc.Errorf(dc.Invalid, op, "", "it was made at %s, but this machine's clock says %s; set the clock",
-				made.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
-		}
+	// A log's clock cannot go back, and a log refuses requests that are much older than its clock.
+	if made := latest(b, now); made.Sub(now) > dc.DedupeWindow/2 {
+		return dc.Errorf(dc.Invalid, op, "", "it was made at %s, but this machine's clock says %s; set the clock",
+			made.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 	}
 	return nil
 }
 
-// What the disk needs beyond the content, at most: for a block's header and alignment, and for a row's entry in a table.
+// latest returns now, or the clock of a group of the backup if that is later.
+func latest(b *backup.Backup, now time.Time) time.Time {
+	for _, g := range b.Groups {
+		if clock := time.UnixMilli(g.Clock); clock.After(now) {
+			now = clock
+		}
+	}
+	return now
+}
+
+// The most that the disk needs beyond the content: for a block's header and alignment, and a row's entry in a table.
 const (
 	blockOverhead = 4*dc.KiB + 512
 	rowOverhead   = 32
 )
 
-// DiskBytes returns the space that a restored backup takes if none of its blocks compress.
-func DiskBytes(b *backup.Backup) uint64 {
-	size := uint64(b.Bytes()) + uint64(b.BlockCount)*blockOverhead
+// DiskBytes returns the space that the rows of a restored backup take, and its blocks if none of them compress.
+func DiskBytes(b *backup.Backup) (rows, blocks uint64) {
 	for _, g := range b.Groups {
-		size += uint64(g.Rows.Count) * rowOverhead
+		rows += uint64(g.Rows.Bytes) + uint64(g.Rows.Count)*rowOverhead
 	}
-	return size
+	return rows, uint64(b.BlockBytes) + uint64(b.BlockCount)*blockOverhead
 }
 
 type restorer struct {
@@ -93,15 +100,20 @@ type restorer struct {
 }
 
 // Run writes the content of a backup that has passed [Check] into t. It adds the bytes of rows and blocks to done as
-// it reads them. After an error, t holds nothing of use.
-func Run(ctx context.Context, b *backup.Backup, t Target, done *atomic.Int64) (_ Result, err error) {
-	r := &restorer{backup: b, target: t, done: done, now: time.Now()}
-	r.result.Floor = dc.CounterFloor(r.now)
+// it reads them. It fails with dc.NoSpace if the blocks leave no room for the rows and reserveBytes. After an error, t
+// holds nothing of use.
+func Run(
+	ctx context.Context, b *backup.Backup, t Target, reserveBytes uint64, done *atomic.Int64,
+) (_ Result, err error) {
+	r := &restorer{backup: b, target: t, done: done}
+	r.readClock()
 	if err := r.group(ctx, b.Groups[0]); err != nil {
 		return Result{}, err
 	}
+	rowBytes, _ := DiskBytes(b)
 	r.blocks, err = block.Open(block.Config{
-		Dir: t.BlocksDir(), Node: r.node, ReserveBytes: 1, Compress: func() bool { return true },
+		Dir: t.BlocksDir(), Node: r.node, ReserveBytes: int64(reserveBytes + rowBytes),
+		Compress: func() bool { return true },
 	})
 	if err != nil {
 		return Result{}, err
@@ -114,8 +126,7 @@ func Run(ctx context.Context, b *backup.Backup, t Target, done *atomic.Int64) (_
 	if err := r.storeBlocks(ctx); err != nil {
 		return Result{}, err
 	}
-	r.now = time.Now() // the old cluster may have run until now
-	r.result.Floor = dc.CounterFloor(r.now)
+	r.readClock() // the old cluster may have run until now
 	for _, g := range b.Groups[1:] {
 		if err := r.group(ctx, g); err != nil {
 			return Result{}, err
@@ -123,6 +134,13 @@ func Run(ctx context.Context, b *backup.Backup, t Target, done *atomic.Int64) (_
 	}
 	slices.Sort(r.result.StoppedJobs)
 	return r.result, nil
+}
+
+// readClock sets the time and the floor. A machine's clock that is behind the backup's does not lower the floor: the
+// backup may be of a cluster that has just been restored, whose counters have used up the floor's margin.
+func (r *restorer) readClock() {
+	r.now = time.Now()
+	r.result.Floor = dc.CounterFloor(latest(r.backup, r.now))
 }
 
 func (r *restorer) storeBlocks(ctx context.Context) error {

@@ -196,7 +196,7 @@ func checkRefusals(t *testing.T, dest string, b taken) {
 
 	n.refuses(from(t.TempDir()), "backup")
 	n.refuses(from(dest)+" --backup 999", "999")
-	n.refuses(from(dest)+" --reserve 1000T", "--no-space-check")
+	n.refuses(from(dest)+" --reserve 1000T --no-space-check", "a smaller --reserve")
 	untouched()
 	for _, damage := range []string{
 		"truncate -s -1 $f",

@@ -49,13 +49,16 @@ func Restore(e *edit.Editor, floor uint64) (stopped []string) {
 	return stopped
 }
 
-// stopWithoutNodes ends a job whose nodes will never report.
+// stopWithoutNodes ends a job whose nodes will never report. The output of its running tasks was only on those nodes,
+// and is recorded as empty so that readers do not ask them.
 func (j *openJob) stopWithoutNodes() {
 	j.stop(false, RestoreReason)
 	for _, page := range keysUnder(j.s, key(rowPage, j.Id)) {
 		for _, t := range load[work.Tasks](j.s, page).Tasks {
 			if t.Active() {
-				j.leave(j.task(t.Index), &work.Outcome{What: work.Outcome_STOPPED, Exit: -1, Reason: RestoreReason})
+				j.leave(j.task(t.Index), &work.Outcome{
+					What: work.Outcome_STOPPED, Exit: -1, Reason: RestoreReason, Sealed: &work.Sealed{},
+				})
 			}
 		}
 	}
