@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"iter"
+	"slices"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -22,11 +23,13 @@ const (
 type Layout struct {
 	share Share  // without a number
 	seq   uint64 // the highest of any group
+	// forgotten has, by source, the moves that a safe target waits for and a forced source does not remember.
+	forgotten map[uint32]*command.DataLeave
 }
 
 // MergeLayouts reads the states of all data groups.
 func MergeLayouts(all []storage.GroupState) Layout {
-	var l Layout
+	l := Layout{forgotten: map[uint32]*command.DataLeave{}}
 	for _, g := range all {
 		l.seq = max(l.seq, loadUsage(g).Seq)
 		s := LoadShare(g)
@@ -43,7 +46,50 @@ func MergeLayouts(all []storage.GroupState) Layout {
 			}
 		}
 	}
+	for _, g := range all {
+		s := LoadShare(g)
+		for _, p := range s.GetPlaces() {
+			if isAttempt(p) && p.Group != s.Number && !remembered(all, p) {
+				l.decide(all, p, s.Number, g.Forced)
+			}
+		}
+	}
 	return l
+}
+
+// isAttempt tells whether a place is that of a move without an outcome. A move has an epoch, and its outcome the next.
+func isAttempt(p *command.DataPlace) bool { return p.Epoch%2 == 1 }
+
+// remembered tells whether the source of an attempt will end it by itself.
+func remembered(all []storage.GroupState, p *command.DataPlace) bool {
+	return slices.ContainsFunc(all, func(g storage.GroupState) bool {
+		s := LoadShare(g)
+		return s.Spread() && s.Number == p.Group && (!g.Forced || s.place(uint16(p.Slot)).Epoch >= p.Epoch)
+	})
+}
+
+// decide gives an outcome to an attempt that its source has forgotten. The slot stays there if the source has rows of
+// it, and otherwise the target takes what has arrived.
+func (l Layout) decide(all []storage.GroupState, p *command.DataPlace, target uint32, forced bool) {
+	slot := uint16(p.Slot)
+	keeps := func(g storage.GroupState) bool {
+		s := LoadShare(g)
+		return s.GetNumber() == p.Group && s.Has(slot) && len(SlotKeys(g, slot, "")) > 0
+	}
+	if l.share.place(slot).Epoch == p.Epoch { // otherwise an interrupted recovery has decided
+		outcome := &command.DataPlace{Slot: p.Slot, Group: target, Epoch: p.Epoch + 1}
+		if slices.ContainsFunc(all, keeps) {
+			outcome.Group = p.Group
+		}
+		l.share.setPlace(outcome)
+	}
+	if !forced {
+		leave := &command.DataLeave{Step: command.DataLeave_STEP_CANCEL, Slot: p.Slot, To: target, Epoch: p.Epoch}
+		if l.share.place(slot).Group == target {
+			leave.Step = command.DataLeave_STEP_RELEASE
+		}
+		l.forgotten[p.Group] = leave
+	}
 }
 
 // GroupOf gives the number of the group that a slot belongs to.
@@ -55,19 +101,34 @@ func (l Layout) GroupOf(slot uint16) int {
 }
 
 // Recover edits the state of data/number, which may have lost its latest entries or all, so that it agrees with the
-// layout. It gives up the slots that it has forgotten to have released. It returns those that it has forgotten to
-// have taken, of which it may have any part of the rows. Later epochs of file locks are above floor.
-func Recover(tx storage.Tx, number int, l Layout, floor uint64) (taken []uint16) {
+// layout. It gives up the slots that it has forgotten to have released. It returns the slots of which their group may
+// have any part of the rows. Later epochs of file locks are above floor.
+func Recover(tx storage.Tx, number int, l Layout, floor uint64) (incomplete []uint16) {
 	o := newOperation(tx, &command.DataCommand{})
 	u := o.space()
 	u.Seq += skippedInodes
 	tx.Set(epochKey(), encode(&command.DataLocks{Epoch: floor}))
 	if l.share.Spread() {
 		u.Seq = l.seq + skippedSpreadInodes
-		taken = o.adoptLayout(uint32(number), l.share)
+		incomplete = o.adoptLayout(uint32(number), l.share)
+	}
+	if leave := l.forgotten[uint32(number)]; leave != nil {
+		if old := o.share.Leaving; old != nil && !o.share.Has(uint16(old.Slot)) {
+			o.clearAll(uint16(old.Slot)) // that move was finished before the forgotten one began
+		}
+		o.share.Leaving = leave // the next leader tells the target
+		o.putShare()
+		if leave.Step == command.DataLeave_STEP_RELEASE {
+			incomplete = append(incomplete, uint16(leave.Slot))
+		}
 	}
 	o.finish()
-	return taken
+	return incomplete
+}
+
+func (o *operation) clearAll(slot uint16) {
+	for o.clear(slot) {
+	}
 }
 
 func (o *operation) adoptLayout(number uint32, all Share) (taken []uint16) {
@@ -77,6 +138,9 @@ func (o *operation) adoptLayout(number uint32, all Share) (taken []uint16) {
 	o.share.Groups, o.share.Dirs = all.Groups, cmp.Or(o.share.Dirs, all.Dirs)
 	for _, p := range all.Places {
 		slot := uint16(p.Slot)
+		if isAttempt(p) { // only its two groups take part in it
+			p = &command.DataPlace{Slot: p.Slot, Group: p.Group, Epoch: p.Epoch - 1}
+		}
 		if p.Epoch <= o.share.place(slot).Epoch {
 			continue
 		}
@@ -88,8 +152,7 @@ func (o *operation) adoptLayout(number uint32, all Share) (taken []uint16) {
 		switch {
 		case !o.share.Has(slot):
 			o.share.Released++
-			for o.clear(slot) {
-			}
+			o.clearAll(slot)
 		case !had:
 			taken = append(taken, slot)
 		}

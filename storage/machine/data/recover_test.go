@@ -45,6 +45,67 @@ func TestAForcedGroupFollowsTheLatestPlacesOfSlots(t *testing.T) {
 	}
 }
 
+func TestAMoveThatItsSourceHasForgottenIsEnded(t *testing.T) {
+	const slot = 2 * file.MaxGroups
+	ino := file.Ino(slot)<<file.SeqBits | 5
+	group := func(share *command.DataShare) *storagetest.Run {
+		run := storagetest.New(New())
+		run.Edit(func(tx storage.Tx) {
+			tx.Set(shareKey(), encode(share))
+			tx.Set(inodeKey(ino), encode(&command.DataInode{Ino: uint64(ino), Mode: file.Regular, Nlink: 1}))
+		})
+		return run
+	}
+	for _, c := range []struct{ sourceLost, targetForced bool }{{}, {false, true}, {true, false}, {true, true}} {
+		source := group(&command.DataShare{Groups: 2})
+		if c.sourceLost {
+			source = storagetest.New(New())
+		}
+		target := group(&command.DataShare{Number: 1, Groups: 2, Places: []*command.DataPlace{{Slot: slot, Epoch: 1}}})
+		runs := []*storagetest.Run{source, target}
+		for range 2 { // as after an interrupted recovery
+			all := []storage.GroupState{
+				{Reader: source.Copy(), Forced: true}, {Reader: target.Copy(), Forced: c.targetForced},
+			}
+			layout := MergeLayouts(all)
+			for number, run := range runs {
+				if all[number].Forced {
+					run.Edit(func(tx storage.Tx) { Recover(tx, number, layout, 1) })
+				}
+			}
+		}
+		endMove(t, source, target)
+		for number, run := range runs {
+			rows, want := run.Copy(), (number == 1) == c.sourceLost
+			has, stored := LoadShare(rows).Has(slot), len(SlotKeys(rows, slot, "")) > 0
+			if has != want || stored != want {
+				t.Errorf("%+v: data/%d has the slot: %v, and its rows: %v; want %v", c, number, has, stored, want)
+			}
+		}
+	}
+}
+
+// endMove does what a new leader of the source does with a move that has an outcome.
+func endMove(t *testing.T, source, target *storagetest.Run) {
+	l := LoadShare(source.Copy()).Leaving
+	if l == nil {
+		return
+	}
+	arrive := &command.DataArrive{Step: command.DataArrive_STEP_DROP, Slot: l.Slot, Epoch: l.Epoch}
+	if l.Step == command.DataLeave_STEP_RELEASE {
+		arrive.Step = command.DataArrive_STEP_TAKE
+	}
+	l.Step = command.DataLeave_STEP_END
+	for run, c := range map[*storagetest.Run]*command.DataCommand{
+		target: {Version: SpreadVersion, Op: &command.DataCommand_Arrive{Arrive: arrive}},
+		source: {Version: SpreadVersion, Op: &command.DataCommand_Leave{Leave: l}},
+	} {
+		if _, err := run.Apply(encode(c)); err != nil {
+			t.Fatalf("the move cannot be ended: %v", err)
+		}
+	}
+}
+
 func TestARelocatedBlockIsNoGarbage(t *testing.T) {
 	id, run := file.BlockID{Node: 1, Seq: 1}, storagetest.New(New())
 	run.Edit(func(tx storage.Tx) {

@@ -14,10 +14,10 @@ import (
 )
 
 // Recover edits the state of group self, which may have lost its latest entries or all, so that it agrees with the
-// other kv groups in all: every range of a table is served by exactly one group, and no move to self is under way.
-// Later revisions, moves and intents are above floor. It returns the tables of which self takes ranges that it did not
-// serve; it may have any part of their rows.
-func Recover(tx storage.Tx, self dc.GroupID, all []storage.GroupState, floor uint64) (taken []uint64) {
+// other kv groups in all: once its next leader has ended its move, every range of a table is served by exactly one
+// group. Later revisions, moves and intents are above floor. It returns the tables of which a range is now served by a
+// group that may have any part of its rows.
+func Recover(tx storage.Tx, self dc.GroupID, all []storage.GroupState, floor uint64) (incomplete []uint64) {
 	a := applier{tx: &unpackingTx{tx, unpacked{stored: tx}}, version: Version}
 	state := loadState(tx)
 	state.Revision = max(state.Revision+1, floor)
@@ -26,19 +26,50 @@ func Recover(tx storage.Tx, self dc.GroupID, all []storage.GroupState, floor uin
 	if m := Outgoing(tx); m != nil {
 		_, _ = a.goOn(command.KVMoveStep_CALL_OFF, m) // as its next leader would; it changes nothing if it is too late
 	}
-	shared := sharedTables(all)
-	for _, id := range slices.Sorted(maps.Keys(shared)) {
-		if t := shared[id]; slices.Contains(t.groups, self) && a.recoverTable(self, t) {
-			taken = append(taken, id)
+	var tables []*sharedTable
+	for _, t := range sharedTables(all) {
+		if slices.Contains(t.groups, self) {
+			t.findClaims()
+			tables = append(tables, t)
+		}
+		if t.forgotten[self] != nil {
+			tx.Delete(outgoingKey) // it was finished before the forgotten move began
 		}
 	}
+	for _, t := range tables {
+		if a.recoverTable(self, t) {
+			incomplete = append(incomplete, t.id)
+		}
+	}
+	a.settleForgottenIntents(self, all)
 	for _, other := range all {
 		source := uint64(other.Group)
 		if moves := loadState(other).Moves; other.Group != self && moves > concluded(tx, source) {
 			tx.Set(concludedKey(source), tuple.AppendUint(nil, moves))
 		}
 	}
-	return taken
+	return incomplete
+}
+
+// settleForgottenIntents ends the renames whose targets no longer have a receipt, and would refuse them for ever. The
+// old names stay.
+func (a applier) settleForgottenIntents(self dc.GroupID, all []storage.GroupState) {
+	for _, intent := range slices.Collect(Intents(a.tx)) {
+		if target, ok := stateOf(all, intent.Target); ok {
+			v, _ := target.Get(receiptKey(uint64(self), 0))
+			if forgotten, _, _ := tuple.TakeUint(v); intent.Id <= forgotten {
+				_, _ = a.settle(&command.KVSettle{Id: intent.Id}) // it cannot fail
+			}
+		}
+	}
+}
+
+func stateOf(all []storage.GroupState, id uint64) (storage.GroupState, bool) {
+	i := slices.IndexFunc(all, func(g storage.GroupState) bool { return g.Group == dc.GroupID(id) })
+	if i < 0 {
+		return storage.GroupState{}, false
+	}
+	return all[i], true
 }
 
 // A sharedTable is what all groups know of a table that has members.
@@ -48,9 +79,15 @@ type sharedTable struct {
 	groups  []dc.GroupID     // the home first
 	latest  *command.KVTable // the record of the highest edition
 	dropped bool
+
+	claims []claim
+	// forgotten has, by source, the moves that a safe target waits for and a forced source does not remember. The range
+	// of each is RELEASED if the target is to adopt what it has, and otherwise SERVED.
+	forgotten map[dc.GroupID]*command.KVMove
 }
 
-func sharedTables(all []storage.GroupState) map[uint64]*sharedTable {
+// sharedTables gives them by id.
+func sharedTables(all []storage.GroupState) []*sharedTable {
 	shared := map[uint64]*sharedTable{}
 	for _, g := range all {
 		for id, record := range Tables(g, 0) {
@@ -63,7 +100,7 @@ func sharedTables(all []storage.GroupState) map[uint64]*sharedTable {
 				t = &sharedTable{id: id, all: all, groups: []dc.GroupID{home}, latest: record}
 				shared[id] = t
 			}
-			for _, member := range append([]uint64{uint64(g.Group)}, record.Members...) {
+			for _, member := range slices.Concat([]uint64{uint64(g.Group)}, record.Members, sources(g, id)) {
 				if !slices.Contains(t.groups, dc.GroupID(member)) {
 					t.groups = append(t.groups, dc.GroupID(member))
 				}
@@ -73,7 +110,26 @@ func sharedTables(all []storage.GroupState) map[uint64]*sharedTable {
 			}
 		}
 	}
-	return shared
+	return slices.SortedFunc(maps.Values(shared), func(a, b *sharedTable) int { return cmp.Compare(a.id, b.id) })
+}
+
+// rangesOf gives the ranges that a group has recorded for a table.
+func rangesOf(g storage.Reader, table uint64) []*Range {
+	open, err := Open(g, "", table)
+	if err != nil || !open.Known {
+		return nil
+	}
+	return slices.Collect(open.Ranges(Span{}))
+}
+
+// sources gives the groups from which ranges of a table are arriving in g.
+func sources(g storage.Reader, table uint64) (groups []uint64) {
+	for _, r := range rangesOf(g, table) {
+		if r.State == command.KVRange_ARRIVING {
+			groups = append(groups, r.Source)
+		}
+	}
+	return groups
 }
 
 // A claim is a reason for a group to serve a span. Of two, the one of higher rank wins.
@@ -89,58 +145,67 @@ const (
 	rankMember   = -1            // it has none
 )
 
-// claims lists the claims on the table's ranges.
-func (t *sharedTable) claims() (claims []claim) {
+func (s Span) overlaps(t Span) bool { return s.Has(t.Start) || t.Has(s.Start) }
+
+// findClaims lists the claims on the table's ranges, and decides the forgotten moves.
+func (t *sharedTable) findClaims() {
+	t.forgotten = map[dc.GroupID]*command.KVMove{}
 	for _, id := range t.groups {
-		g, ok := t.state(uint64(id))
+		g, ok := stateOf(t.all, uint64(id))
 		if !ok {
 			continue
 		}
 		if g.Forced {
-			claims = append(claims, claim{Span{}, id, rankMember})
+			t.claims = append(t.claims, claim{Span{}, id, rankMember})
 		}
-		open, err := Open(g, "", t.id)
-		if err != nil || !open.Known {
-			continue
-		}
-		for r := range open.Ranges(Span{}) {
+		for _, r := range rangesOf(g, t.id) {
 			switch {
-			case !g.Forced && t.staysSafe(g, r):
-				claims = append(claims, claim{r.Span(), id, rankSafe})
 			case !g.Forced:
+				t.claimSafely(g, r)
 			case r.Readable(), r.State == command.KVRange_RELEASED:
-				claims = append(claims, claim{r.Span(), id, int64(r.Epoch)})
+				t.claims = append(t.claims, claim{r.Span(), id, int64(r.Epoch)})
 			case r.State == command.KVRange_ARRIVING:
-				claims = append(claims, claim{r.Span(), id, rankArriving})
+				t.claims = append(t.claims, claim{r.Span(), id, rankArriving})
 			}
 		}
 	}
-	return claims
+	for _, m := range t.forgotten {
+		moved := Span{m.Start, m.End}
+		if !slices.ContainsFunc(t.claims, func(c claim) bool { return c.rank > rankArriving && c.overlaps(moved) }) {
+			m.Range.State = command.KVRange_RELEASED // a part of the rows is better than none
+			t.claims = append(t.claims, claim{moved, dc.GroupID(m.Target), rankSafe})
+		}
+	}
 }
 
-// staysSafe tells whether a range of g, which is not forced, ends up in such a group without any edit.
-func (t *sharedTable) staysSafe(g storage.GroupState, r *Range) bool {
+// claimSafely claims a range of g, which is not forced, if it ends up in such a group without any edit.
+func (t *sharedTable) claimSafely(g storage.GroupState, r *Range) {
+	stays := r.Readable()
 	switch r.State {
 	case command.KVRange_RELEASED:
-		target, ok := t.state(Outgoing(g).GetTarget())
-		return ok && !target.Forced
+		target, ok := stateOf(t.all, Outgoing(g).GetTarget())
+		stays = ok && !target.Forced
 	case command.KVRange_ARRIVING:
-		source, ok := t.state(r.Source)
-		if !ok || !source.Forced {
-			return ok
+		source, ok := stateOf(t.all, r.Source)
+		if !ok {
+			return
 		}
-		m := Outgoing(source)
-		return m.GetId() == r.Move && m.GetRange().GetState() == command.KVRange_RELEASED
+		switch m := Outgoing(source); {
+		case m.GetId() == r.Move:
+			calledOff := source.Forced || m.Range.State == command.KVRange_SERVED
+			stays = m.Range.State == command.KVRange_RELEASED || !calledOff
+		case source.Forced:
+			t.forgotten[source.Group] = &command.KVMove{
+				Id: r.Move, Source: r.Source, Target: uint64(g.Group), Table: t.id, Start: r.Start, End: r.End,
+				Hashed: t.latest.Hashed, Range: &command.KVRange{State: command.KVRange_SERVED},
+			}
+		default: // the move has ended since g was read
+			stays = true
+		}
 	}
-	return r.Readable()
-}
-
-func (t *sharedTable) state(id uint64) (storage.GroupState, bool) {
-	i := slices.IndexFunc(t.all, func(g storage.GroupState) bool { return g.Group == dc.GroupID(id) })
-	if i < 0 {
-		return storage.GroupState{}, false
+	if stays {
+		t.claims = append(t.claims, claim{r.Span(), g.Group, rankSafe})
 	}
-	return t.all[i], true
 }
 
 // An award is a span that a group is to serve, or is not.
@@ -176,7 +241,7 @@ func awards(claims []claim, self dc.GroupID) (all []award, epoch uint64) {
 	return all, epoch
 }
 
-func (a applier) recoverTable(self dc.GroupID, t *sharedTable) (taken bool) {
+func (a applier) recoverTable(self dc.GroupID, t *sharedTable) (incomplete bool) {
 	tell := &command.KVTell{
 		Table: t.id, Home: uint64(t.groups[0]), Edition: t.latest.Edition, Settings: Settings(t.latest),
 		Hashed: t.latest.Hashed, Dropped: t.dropped,
@@ -192,14 +257,14 @@ func (a applier) recoverTable(self dc.GroupID, t *sharedTable) (taken bool) {
 			s.Record.Members = append(s.Record.Members, uint64(member))
 		}
 	}
-	spans, epoch := awards(t.claims(), self)
+	spans, epoch := awards(t.claims, self)
 	s.takeBack(spans)
 	for _, span := range spans {
 		for at := span.Start; ; {
 			g := s.RangeAt(at)
 			if span.own != g.Readable() || g.State == command.KVRange_ARRIVING {
 				g = s.cut(g, span.Span)
-				taken = taken || span.own && g.State != command.KVRange_RELEASED
+				incomplete = incomplete || span.own && g.State != command.KVRange_RELEASED
 				s.reassign(g, span.own, epoch)
 			}
 			if at = g.End; len(at) == 0 || !span.Has(at) {
@@ -212,8 +277,23 @@ func (a applier) recoverTable(self dc.GroupID, t *sharedTable) (taken bool) {
 			s.abandon(g)
 		}
 	}
+	if m := t.forgotten[self]; m != nil {
+		s.resume(m, epoch)
+		incomplete = incomplete || m.Range.State == command.KVRange_RELEASED
+	}
 	s.flush()
-	return taken
+	return incomplete
+}
+
+// resume records a forgotten move as released or called off, so that the next leader tells its target.
+func (s *stage) resume(m *command.KVMove, epoch uint64) {
+	if m.Range.State == command.KVRange_RELEASED {
+		g := s.cut(s.RangeAt(m.Start), Span{m.Start, m.End})
+		g.State, g.Epoch = command.KVRange_RELEASED, epoch
+		s.amend(g)
+		m.Range, m.Revision, m.Oldest = g.KVRange, s.state.Revision, s.state.Revision
+	}
+	s.tx.Set(outgoingKey, encode(m))
 }
 
 // takeBack forgets the move of a released range of which the group is to serve a part after all.
@@ -223,7 +303,7 @@ func (s *stage) takeBack(spans []award) {
 		return
 	}
 	moved := Span{m.Start, m.End}
-	if slices.ContainsFunc(spans, func(a award) bool { return a.own && (a.Has(m.Start) || moved.Has(a.Start)) }) {
+	if slices.ContainsFunc(spans, func(a award) bool { return a.own && a.overlaps(moved) }) {
 		s.tx.Delete(outgoingKey)
 	}
 }

@@ -2,12 +2,13 @@ package kv
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
-	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/storagetest"
+	"missingos/storage/tuple"
 )
 
 var wholeMove = []command.KVMoveStep_Step{
@@ -62,18 +63,25 @@ func TestExactlyOneGroupServesARangeAfterARecovery(t *testing.T) {
 	}
 }
 
-func recoverMove(t *testing.T, source, target int, both bool) {
-	const floor = 1 << 60
-	g := &twoGroups{T: t, source: afterSteps(t, source).source, target: afterSteps(t, target).target}
-	runs := []*storagetest.Run{g.source, g.target}
+// recoverBoth edits the groups that are forced.
+func (g *twoGroups) recoverBoth(source, target bool) {
 	all := []storage.GroupState{
-		{Reader: g.source.Copy(), Group: 1, Forced: both || source <= target},
-		{Reader: g.target.Copy(), Group: 2, Forced: both || target < source},
+		{Reader: g.source.Copy(), Group: 1, Forced: source}, {Reader: g.target.Copy(), Group: 2, Forced: target},
 	}
-	for i, run := range runs {
+	for i, run := range []*storagetest.Run{g.source, g.target} {
 		if all[i].Forced {
-			run.Edit(func(tx storage.Tx) { Recover(tx, dc.GroupID(i+1), all, floor) })
+			run.Edit(func(tx storage.Tx) { Recover(tx, all[i].Group, all, recoveryFloor) })
 		}
+	}
+}
+
+const recoveryFloor = 1 << 60
+
+func recoverMove(t *testing.T, source, target int, both bool) {
+	g := &twoGroups{T: t, source: afterSteps(t, source).source, target: afterSteps(t, target).target}
+	runs, sourceForced := []*storagetest.Run{g.source, g.target}, both || source <= target
+	for range 2 { // as after an interrupted recovery
+		g.recoverBoth(sourceForced, both || target < source)
 	}
 	g.endMove()
 	kept, rows := false, uint64(0)
@@ -86,24 +94,43 @@ func recoverMove(t *testing.T, source, target int, both bool) {
 				}
 			}
 			rows -= open.Record.Rows
+			if from := sources(r, table); len(from) > 0 {
+				t.Errorf("a range is still arriving from %v", from)
+			}
 		})
 	}
 	if rows != 0 {
 		t.Errorf("the table's totals are off by %d rows", int64(rows))
 	}
 	// The row is lost only if the source has given it away, or is lost, and the target has not received it.
-	if want := target >= 3 || source >= 0 && (source < 5 || source < 7 && all[0].Forced); want && !kept {
+	if want := target >= 3 || source >= 0 && (source < 5 || source < 7 && sourceForced); want && !kept {
 		t.Error("the row is lost")
 	}
 	if rights := g.rights(); rights != "rw/" && rights != "/rw" {
 		t.Errorf("the rights of source and target are %s, want one group to have all", rights)
 	}
-	if res := must(t, g.source, put("b", "1")); all[0].Forced && res.Revision <= floor {
-		t.Errorf("the next revision is %d, want it above %d", res.Revision, floor)
+	if res := must(t, g.source, put("b", "1")); sourceForced && res.Revision <= recoveryFloor {
+		t.Errorf("the next revision is %d, want it above %d", res.Revision, recoveryFloor)
 	}
 	look(g.source, func(r Rows) {
 		if record, _ := Totals(r, table); len(record.Members) != 1 || record.Home != 0 {
 			t.Errorf("the home's record is %v, want it to name the member", record)
 		}
 	})
+}
+
+func TestARecoveryEndsARenameThatItsTargetHasForgotten(t *testing.T) {
+	for forgotten, wantOpen := range []int{1, 0} {
+		g := newTwoGroups(t)
+		must(t, g.source, &command.KVLend{
+			Target: 2, Rename: &command.KVRename{Table: table, From: []byte("a"), To: []byte("y")},
+		})
+		g.target.Edit(func(tx storage.Tx) { tx.Set(receiptKey(1, 0), tuple.AppendUint(nil, uint64(forgotten))) })
+		g.recoverBoth(true, false)
+		look(g.source, func(r Rows) {
+			if open := len(slices.Collect(Intents(r))); open != wantOpen || Row(r, table, []byte("a")) == nil {
+				t.Errorf("with %d forgotten: %d intents are open, want %d and the old name", forgotten, open, wantOpen)
+			}
+		})
+	}
 }
