@@ -74,6 +74,23 @@ func (c *Cluster) waitRecovered(t *testing.T, i int) {
 		}
 		return err
 	})
+	// A leader lists the old replica as a voter until it has replaced it, so its report must be as new as the node's.
+	c.Wait("the new replicas to vote", func(st *dcpb.MetaStatusReply) string {
+		for _, n := range st.Nodes {
+			notices := strings.Join(n.Notices, "\n")
+			if n.Id == uint64(i) && (!strings.Contains(notices, "old copy") || strings.Contains(notices, "suspended")) {
+				return "the last heartbeat is of the old replicas"
+			}
+		}
+		for _, g := range st.Groups {
+			for _, r := range g.Replicas {
+				if r.Node == uint64(i) && (r.Role != "voter" || r.Applied == 0 || r.Applied > g.Commit) {
+					return g.String()
+				}
+			}
+		}
+		return ""
+	})
 	c.WaitWhole()
 }
 
@@ -155,17 +172,6 @@ func TestAnOldCopyDoesNotHelpToLoseAWrite(t *testing.T) {
 	if kept := c.quarantined(2); len(kept) != 6 {
 		t.Errorf("the old states of 6 groups should be kept, found %v", kept)
 	}
-	// The leader lists the lost replica as a voter until it has replaced it, so its report must be as new as node 2's.
-	c.Wait("the new replica of meta to vote", func(st *dcpb.MetaStatusReply) string {
-		for _, g := range st.Groups {
-			for _, r := range g.Replicas {
-				if g.Name == "meta" && r.Node == 2 && r.Role == "voter" && r.Applied > 0 && r.Applied <= g.Commit {
-					return ""
-				}
-			}
-		}
-		return "it does not"
-	})
 	c.put(t, 1, "commits the promotion")
 	c.Kill(1)
 	c.has(t, 3, "only on 1 and 2")
