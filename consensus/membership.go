@@ -167,8 +167,19 @@ func (g *Group) change(ctx context.Context, f raft.IndexFuture) error {
 
 // Transfer hands leadership to the voter that is furthest.
 func (g *Group) Transfer(ctx context.Context) error {
-	g.handedOver.Store(g.raft.CurrentTerm())
-	return g.change(ctx, transferFuture{g.raft.LeadershipTransfer()})
+	return g.transfer(ctx, g.raft.LeadershipTransfer)
+}
+
+// transfer runs a transfer of leadership, and notes it for HandedOver. That takes the term in which this replica began
+// to lead: Raft's may be a later one already, whose leader is another.
+func (g *Group) transfer(ctx context.Context, begin func() raft.Future) error {
+	lead, _ := g.leading()
+	first := g.handedOver.CompareAndSwap(0, lead.term) // before the term can end
+	err := g.change(ctx, transferFuture{begin()})
+	if err != nil && first {
+		g.handedOver.CompareAndSwap(lead.term, 0)
+	}
+	return err
 }
 
 // transferLag is how many entries a node may be behind and still be handed the leadership: a group takes no writes until its heir has caught up.
@@ -187,11 +198,10 @@ func (g *Group) TransferTo(ctx context.Context, n dc.NodeID) error {
 			g.cfg.ID, p.LastIndex, p.Term, last, g.raft.CurrentTerm())
 	}
 	id := transport.ServerID(n, transport.Incarnation(p.Incarnation))
-	g.handedOver.Store(g.raft.CurrentTerm())
-	return g.change(ctx, transferFuture{g.raft.LeadershipTransferToServer(id, serverAddress(n))})
+	return g.transfer(ctx, func() raft.Future { return g.raft.LeadershipTransferToServer(id, serverAddress(n)) })
 }
 
-// HandedOver is the term of this replica's latest leadership, if it has tried to hand that over, and otherwise zero.
+// HandedOver is the term of this replica's latest leadership if it is handing that over or has, and otherwise zero.
 func (g *Group) HandedOver() dc.Term { return dc.Term(g.handedOver.Load()) }
 
 // transferFuture lets change wait for a future without an index.

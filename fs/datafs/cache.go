@@ -30,6 +30,7 @@ type blockCache struct {
 	ctx     context.Context
 	stop    context.CancelFunc
 	running sync.WaitGroup
+	closing sync.RWMutex  // keeps additions to running apart from the wait for it
 	ahead   chan struct{} // a token for each fetch that nobody waits for yet
 
 	mu     sync.Mutex
@@ -61,12 +62,20 @@ func newBlockCache(blocks Content, node dc.NodeID) *blockCache {
 }
 
 func (c *blockCache) close() {
+	c.closing.Lock()
 	c.stop()
+	c.closing.Unlock()
 	c.running.Wait()
 }
 
 // background runs do for dc.OpTimeout at most, and until the room closes.
 func (c *blockCache) background(do func(context.Context)) {
+	c.closing.RLock()
+	defer c.closing.RUnlock()
+	if c.ctx.Err() != nil { // claims are recalled and reclaimed until the client closes, which is later
+		go do(c.ctx)
+		return
+	}
 	c.running.Go(func() {
 		ctx, cancel := context.WithTimeout(c.ctx, dc.OpTimeout)
 		defer cancel()

@@ -16,12 +16,16 @@ const handOverTimeout = 500 * time.Millisecond
 func (s *Service) resign(ctx context.Context, r replica.Replica) {
 	sessions, complete := s.leases(r.Group()).HandOver()
 	succession, ok := r.(replica.Succession)
-	if !ok || !complete || s.cfg.HandOver == nil || succession.HandedOver() == 0 {
+	if !ok || !complete || s.cfg.HandOver == nil {
+		return
+	}
+	term := succession.HandedOver()
+	if term == 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), handOverTimeout)
 	defer cancel()
-	if err := s.cfg.HandOver(ctx, r.Group(), succession.HandedOver(), sessions); err != nil {
+	if err := s.cfg.HandOver(ctx, r.Group(), term, sessions); err != nil {
 		s.cfg.Log.Debug("the next leader waits until this one's leases expire", "group", r.Group(), "err", err)
 	}
 }
@@ -32,8 +36,8 @@ func (s *Service) HandOver(_ context.Context, q *dcpb.DataHandOverRequest) (*dcp
 	if err != nil {
 		return nil, err
 	}
-	if succession, ok := r.(replica.Succession); ok && succession.Term() == dc.Term(q.Term)+1 {
-		s.leases(r.Group()).Inherit(q.Sessions)
+	if succession, ok := r.(replica.Succession); ok {
+		s.leases(r.Group()).Inherit(q.Sessions, func() bool { return succession.Term() == dc.Term(q.Term)+1 })
 	}
 	return &dcpb.DataHandOverReply{}, nil
 }

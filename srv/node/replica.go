@@ -231,7 +231,10 @@ func (s stateMachine) Restore(ctx context.Context, atLeast dc.Index, fetch conse
 var _ replica.Succession = (*member)(nil)
 
 // Term implements replica.Succession.
-func (m *member) Term() dc.Term { return m.group.Status().Term }
+func (m *member) Term() dc.Term {
+	_, term := m.group.Leader()
+	return term
+}
 
 // HandedOver implements replica.Succession.
 func (m *member) HandedOver() dc.Term { return m.group.HandedOver() }

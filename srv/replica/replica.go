@@ -35,9 +35,9 @@ type Replica interface {
 
 // A Succession is a Replica whose leadership can be handed over.
 type Succession interface {
-	// Term is the group's term as this replica knows it.
+	// Term is the group's term as this replica knows it. It does not block.
 	Term() dc.Term
-	// HandedOver is the term of this replica's latest leadership if it has tried to hand that over, and otherwise zero.
+	// HandedOver is the term of this replica's latest leadership if it is handing that over or has, and otherwise 0.
 	HandedOver() dc.Term
 }
 

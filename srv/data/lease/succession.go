@@ -25,12 +25,13 @@ func (t *Table) HandOver() (sessions []uint64, ok bool) {
 	return sessions, ok
 }
 
-// Inherit takes the result of HandOver from the leader of the term just before this one.
-func (t *Table) Inherit(sessions []uint64) {
+// Inherit takes another leader's result of HandOver, if adjacent says that its term was the one just before this one.
+// That is called under the lock, so that no later term can begin in between.
+func (t *Table) Inherit(sessions []uint64, adjacent func() bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	s := &t.succession
-	if t.heir == nil || s.awaited != nil {
+	if t.heir == nil || s.awaited != nil || !adjacent() {
 		return
 	}
 	s.awaited = map[uint64]bool{}

@@ -18,6 +18,8 @@ func connectSession(t *testing.T, table *Table, session uint64) *Conn {
 	return c
 }
 
+func inherit(table *Table, sessions ...uint64) { table.Inherit(sessions, func() bool { return true }) }
+
 // changeWaits makes a change, and tells how long it could not be seen.
 func changeWaits(t *testing.T, table *Table, ino file.Ino) time.Duration {
 	t.Helper()
@@ -36,16 +38,17 @@ func TestANewLeaderWaitsUntilAllHoldersHaveSpoken(t *testing.T) {
 		events func(next *Table, a, b *Conn)
 		waits  time.Duration
 	}{
-		{"all", func(next *Table, a, b *Conn) { a.Reclaimed(); next.Inherit([]uint64{1, 2}); b.Reclaimed() }, 0},
-		{"one stops", func(next *Table, a, b *Conn) { next.Inherit([]uint64{1, 2}); a.Reclaimed(); b.End() }, 0},
-		{"no holders", func(next *Table, _, _ *Conn) { next.Inherit(nil) }, 0},
-		{"one has only connected", func(next *Table, a, _ *Conn) { next.Inherit([]uint64{1, 2}); a.Reclaimed() }, TTL},
+		{"all", func(next *Table, a, b *Conn) { a.Reclaimed(); inherit(next, 1, 2); b.Reclaimed() }, 0},
+		{"one stops", func(next *Table, a, b *Conn) { inherit(next, 1, 2); a.Reclaimed(); b.End() }, 0},
+		{"no holders", func(next *Table, _, _ *Conn) { inherit(next) }, 0},
+		{"one has only connected", func(next *Table, a, _ *Conn) { inherit(next, 1, 2); a.Reclaimed() }, TTL},
 		{"no predecessor", func(_ *Table, a, b *Conn) { a.Reclaimed(); b.Reclaimed() }, TTL},
+		{"a leader in between", func(next *Table, _, _ *Conn) { next.Inherit(nil, func() bool { return false }) }, TTL},
 		{"in an earlier term", func(next *Table, a, b *Conn) {
 			a.Reclaimed()
 			next.Resign()
 			next.Lead()
-			next.Inherit([]uint64{1})
+			inherit(next, 1)
 			a.Reclaimed()
 		}, TTL},
 	} {

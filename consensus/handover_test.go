@@ -1,0 +1,27 @@
+package consensus
+
+import "testing"
+
+func TestOnlyALeaderThatLeavesHasHandedOver(t *testing.T) {
+	_, alone := newCluster(t, 1, fast).leader()
+	if err := alone.group.Transfer(t.Context()); err == nil || alone.group.HandedOver() != 0 {
+		t.Errorf("a transfer without another member: %v, and the term %d is handed over", err, alone.group.HandedOver())
+	}
+
+	c := newCluster(t, 3, fast)
+	eventually(t, func() bool {
+		_, m := c.leader()
+		g := m.group
+		_, term := g.Leader()
+		if g.Transfer(t.Context()) != nil || g.HandedOver() != term {
+			return false
+		}
+		eventually(t, func() bool { _, now := g.Leader(); return now > term })
+		// A late request must not make it speak for the next term. Only a new leadership of its own may change that.
+		err := g.Transfer(t.Context())
+		if got := g.HandedOver(); err != nil && got != term && got != 0 {
+			t.Errorf("it has led in the term %d, and claims to have handed over %d", term, got)
+		}
+		return true
+	})
+}
