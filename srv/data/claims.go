@@ -82,13 +82,17 @@ func (s *Service) beforeChange(ctx context.Context, h *dcpb.Header, c *command.D
 }
 
 // afterChange has other nodes' kernels drop what they cache of c's file. It waits no longer than a lease lasts.
-func (s *Service) afterChange(ctx context.Context, h *dcpb.Header, c *command.DataCommand) {
-	if ino, content := orderedWithWrites(c); content {
-		t := s.leases(dc.GroupID(h.GetGroup()))
-		ctx, cancel := context.WithTimeout(ctx, t.TTL())
-		defer cancel()
-		t.AfterChange(ctx, rpc.Principal(h).Node, ino)
+// It fails if the term ends first, so that the caller repeats its request and the next leader does it.
+func (s *Service) afterChange(ctx context.Context, h *dcpb.Header, c *command.DataCommand) error {
+	ino, content := orderedWithWrites(c)
+	if !content {
+		return nil
 	}
+	t := s.leases(dc.GroupID(h.GetGroup()))
+	ctx, cancel := context.WithTimeout(ctx, t.TTL())
+	defer cancel()
+	t.AfterChange(ctx, rpc.Principal(h).Node, ino)
+	return t.Lasts()
 }
 
 // sendRecalls tells the node which claims are wanted back, and which directories have moved.

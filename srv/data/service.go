@@ -1,6 +1,7 @@
 package data
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -176,7 +177,8 @@ func (s *Service) view(ctx context.Context, op string, h *dcpb.Header, fn func(s
 	}
 	l := s.look(h)
 	err = r.View(ctx, func(rd storage.Reader) error { return fn(rd, who, l) })
-	if wait := l.table.Settle(ctx, l.inos...); wait != nil {
+	// The end of the term ends the wait, but not the leases.
+	if wait := cmp.Or(l.table.Settle(ctx, l.inos...), l.table.Lasts()); wait != nil {
 		return nil, wait
 	}
 	if err != nil {
@@ -225,7 +227,9 @@ func (s *Service) change(ctx context.Context, op string, h *dcpb.Header, now int
 	if err != nil {
 		return nil, err
 	}
-	s.afterChange(ctx, h, c)
+	if err := s.afterChange(ctx, h, c); err != nil {
+		return nil, err
+	}
 	out := reply(res)
 	s.fresh(ctx, r, h, out)
 	return out, nil
