@@ -42,7 +42,7 @@ func restartCommands() []*Command {
 		Flags: func(fs *flag.FlagSet) any {
 			o := &restartOptions{}
 			fs.BoolVar(&o.rolling, "rolling", false, "restart all nodes, one at a time")
-			fs.BoolVar(&o.force, "force", false, "restart NODE although others are down, and do not wait for it to catch up")
+			fs.BoolVar(&o.force, "force", false, "restart NODE even if others are down; do not wait for it")
 			fs.DurationVar(&o.timeout, "timeout", 5*time.Minute, "how long to wait for each node")
 			return o
 		},
