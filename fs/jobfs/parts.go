@@ -37,20 +37,21 @@ func stream(key string, open func() func(context.Context) ([]byte, error)) synth
 
 // table is a file of a heading and the pages that next gives, up to an empty one.
 func table(key, heading string, open func() func(context.Context) ([]byte, error)) synth.File {
-	return synth.Stream(key, synth.StreamSpec{Open: func(context.Context, uint32) (synth.Source, error) {
-		next, before := open(), []byte("# "+heading+"\n")
+	return synth.Listing(key, func(context.Context) synth.Source {
+		next, before, ended := open(), []byte("# "+heading+"\n"), false
 		return synth.Pages(func(ctx context.Context) ([]byte, error) {
+			if ended {
+				return nil, io.EOF
+			}
 			rows, err := next(ctx)
 			if err != nil {
 				return nil, err
 			}
-			if len(rows) == 0 {
-				err = io.EOF
-			}
+			ended = len(rows) == 0
 			rows, before = append(before, rows...), nil
-			return rows, err
-		}), nil
-	}})
+			return rows, nil
+		})
+	})
 }
 
 // numbered is a directory whose names are numbers, listed in their order.

@@ -25,7 +25,7 @@ const (
 func control(c Cluster) synth.Dir {
 	listing := func(name string, q query) synth.Named {
 		start := func(ctx context.Context) synth.Source { return q.run(ctx, c) }
-		return synth.Named{Name: name, Node: listingFile(controlKey+"/"+name, start)}
+		return synth.Named{Name: name, Node: synth.Listing(controlKey+"/"+name, start)}
 	}
 	clone := synth.Clone(controlKey+"/query", synth.CloneSpec{
 		AsOpener: true, Question: true, Usage: queryUsage, Max: maxQueryBytes,

@@ -1,4 +1,4 @@
-package procfs
+package synth
 
 import (
 	"context"
@@ -8,7 +8,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"missingos/fs/synth"
 	"missingos/srv/dc"
 )
 
@@ -20,25 +19,35 @@ const (
 	fillWait = 500 * time.Millisecond
 )
 
-// listingFile is a file whose content is made while it is read. It is no synth.Stream, because head(1) and the shell's
-// read seek back in regular files.
-func listingFile(key string, start func(context.Context) synth.Source) synth.Node {
-	open := func(ctx context.Context, opener dc.Principal, flags uint32) (synth.Handle, error) {
-		if flags&unix.O_ACCMODE != unix.O_RDONLY {
-			return nil, dc.Errorf(dc.Denied, "open", key, "the file is read-only")
-		}
-		return &listingHandle{key: key, start: start, opener: opener, turn: make(chan struct{}, 1)}, nil
+// Listing is a read-only file whose content is made while it is read, and ends. Unlike a [Stream] it has offsets,
+// because head(1) and the shell's read seek back in regular files. The source must repeat its end or its error, and
+// give no bytes with either.
+func Listing(key string, start func(context.Context) Source) File {
+	return &listingFile{key: key, start: start}
+}
+
+type listingFile struct {
+	key   string
+	start func(context.Context) Source
+}
+
+func (f *listingFile) Key() string                        { return f.key }
+func (f *listingFile) Attr(context.Context) (Attr, error) { return Attr{Mode: 0o444}, nil }
+
+func (f *listingFile) Open(ctx context.Context, flags uint32) (Handle, error) {
+	if flags&unix.O_ACCMODE != unix.O_RDONLY {
+		return nil, dc.Errorf(dc.Denied, "open", f.key, "the file is read-only")
 	}
-	return &file{key: key, attr: synth.Attr{Mode: 0o444}, open: open}
+	opener, _ := dc.PrincipalOf(WithGroups(ctx))
+	return &listingHandle{listingFile: f, opener: opener, turn: make(chan struct{}, 1)}, nil
 }
 
 type listingHandle struct {
-	key    string
-	start  func(context.Context) synth.Source
+	*listingFile
 	opener dc.Principal
 
 	turn   chan struct{} // holds a token during a read, and guards the rest
-	source synth.Source  // nil before the first read
+	source Source        // nil before the first read
 	window []byte        // the latest part of the listing
 	base   int64         // the offset of window
 }
