@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 	"time"
+	"unicode/utf8"
 
 	"google.golang.org/grpc"
 
@@ -57,6 +58,9 @@ func NewMeta(c *Client) *Meta {
 
 // CreateDescriptor names a new table or topic for the caller; dc.Exists if the name is taken.
 func (m *Meta) CreateDescriptor(ctx context.Context, kind, name string, mode uint32) (Descriptor, error) {
+	if !utf8.ValidString(name) {
+		return Descriptor{}, dc.Errorf(dc.Invalid, "mkdir", "", "the name of a %s must be UTF-8, not %q", kind, name)
+	}
 	var reply *dcpb.MetaDescriptorReply
 	asked := time.Now()
 	err := m.c.Mutate(ctx, dc.MetaGroup, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
@@ -74,6 +78,9 @@ func (m *Meta) CreateDescriptor(ctx context.Context, kind, name string, mode uin
 // Descriptor finds a table or topic by name; dc.NotFound if there is none. An answer up to a second old may come from the cache; that there is none
 // never does.
 func (m *Meta) Descriptor(ctx context.Context, kind, name string) (Descriptor, error) {
+	if !utf8.ValidString(name) { // a request could not carry it
+		return Descriptor{}, dc.Errorf(dc.NotFound, "lookup", "", "there is no %s %q", kind, name)
+	}
 	m.mu.Lock()
 	d, ok := m.cache[descriptorName{kind, name}]
 	m.mu.Unlock()
