@@ -2,6 +2,7 @@ package synth
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"os"
 	"strings"
@@ -143,6 +144,10 @@ func (d *Door) Status(ctx context.Context, err error) fuse.Status {
 	kind := dc.KindOf(err)
 	if ctx.Err() == context.Canceled && (kind == dc.Unavailable || kind == dc.Internal) {
 		kind = dc.Interrupted // whatever the room made of it, the caller gave up
+	}
+	// A protobuf string cannot carry such a name, and the library's error has no exported type.
+	if kind == dc.Internal && strings.Contains(err.Error(), "contains invalid UTF-8") {
+		kind, err = dc.Invalid, errors.New("invalid UTF-8: names in this tree must be UTF-8")
 	}
 	switch kind {
 	case dc.NoAttr, dc.Again, dc.Interrupted, dc.Deadlock:
