@@ -16,8 +16,9 @@ import (
 const joinCommand = "dcd join --start --token "
 
 type tokenOptions struct {
-	ttl  time.Duration
-	uses int
+	ttl   time.Duration
+	uses  int
+	flags *flag.FlagSet
 }
 
 func nodeTokenCommand() *Command {
@@ -26,12 +27,12 @@ func nodeTokenCommand() *Command {
 		Short: "print the command that joins a machine to the cluster",
 		Long: "Run the command as root on the new machine. Its token admits one machine, or as many as --uses says. " +
 			"A join that is refused does not spend the token.\n" +
-			"The command goes to standard error. Standard output gets the token alone, unless it is a terminal. " +
-			"With --json it gets the fields token, command, uses and expires.",
+			"The command goes to standard error, and standard output gets the token alone. With both --uses and " +
+			"--json, it gets an object with the fields token, command, uses and expires instead.",
 		Example: "dcctl node token\ndcctl node token --uses 20 --ttl 8h\n" +
-			"ssh second " + joinCommand + "$(dcctl node token)",
+			"dcctl node token --uses 1 --json | jq -r .command\nssh second " + joinCommand + "$(dcctl node token)",
 		Flags: func(fs *flag.FlagSet) any {
-			o := &tokenOptions{}
+			o := &tokenOptions{flags: fs}
 			fs.DurationVar(&o.ttl, "ttl", time.Hour, "how long the token is valid")
 			fs.IntVar(&o.uses, "uses", 1, "the `number` of machines that the token admits")
 			return o
@@ -61,7 +62,9 @@ func runNodeToken(ctx context.Context, env *Env, opts any, args []string) error 
 		return errors.New("the daemon is too old for --uses: upgrade the cluster, or make a token for each machine")
 	}
 	command, expires := joinCommand+reply.Token, time.UnixMilli(reply.ExpiresMs).UTC().Format(time.RFC3339)
-	if env.JSON {
+	hasUses := false
+	o.flags.Visit(func(f *flag.Flag) { hasUses = hasUses || f.Name == "uses" })
+	if env.JSON && hasUses { // scripts for 0.11, which has no --uses, expect the token alone also with --json
 		return json.NewEncoder(env.Stdout).Encode(struct {
 			Token   string `json:"token"`
 			Command string `json:"command"`
@@ -69,10 +72,8 @@ func runNodeToken(ctx context.Context, env *Env, opts any, args []string) error 
 			Expires string `json:"expires"`
 		}{reply.Token, command, o.uses, expires})
 	}
-	if !writesToTerminal(env.Stdout) {
-		if _, err := fmt.Fprintln(env.Stdout, reply.Token); err != nil {
-			return err
-		}
+	if _, err := fmt.Fprintln(env.Stdout, reply.Token); err != nil {
+		return err
 	}
 	nodes, where := "one node", "the new machine"
 	if o.uses > 1 {
