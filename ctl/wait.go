@@ -23,6 +23,8 @@ const (
 	// startLimit is how long a command waits for a daemon that says that it is starting.
 	startLimit = 2 * time.Minute
 	startPoll  = 25 * time.Millisecond
+
+	startingFile = "starting"
 )
 
 var errNoDaemon = errors.New("no daemon runs")
@@ -147,15 +149,15 @@ func accepts(socket string) bool {
 
 func anyStarting(root string) bool { return slices.ContainsFunc(nodeDirs(root), starting) }
 
-// starting tells whether a daemon is starting on dir. It then holds a read lock on the directory (srv/node).
+// starting tells whether a daemon is starting on dir. It then holds a write lock on a file there (srv/node).
 func starting(dir string) bool {
-	d, err := os.OpenFile(dir, os.O_RDONLY|syscall.O_DIRECTORY, 0)
+	f, err := os.OpenFile(filepath.Join(dir, startingFile), os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
 		return false
 	}
-	defer d.Close()
-	lock := unix.Flock_t{Type: unix.F_WRLCK}
-	return unix.FcntlFlock(d.Fd(), unix.F_OFD_GETLK, &lock) == nil && lock.Type != unix.F_UNLCK
+	defer f.Close()
+	lock := unix.Flock_t{Type: unix.F_RDLCK} // ignores read locks, which any user can take
+	return unix.FcntlFlock(f.Fd(), unix.F_OFD_GETLK, &lock) == nil && lock.Type != unix.F_UNLCK
 }
 
 func writesToTerminal(w io.Writer) bool {

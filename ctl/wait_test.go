@@ -16,15 +16,29 @@ import (
 
 // beginStart marks dir as a starting daemon does, until the result is closed.
 func beginStart(t *testing.T, dir string) *os.File {
-	d, err := os.Open(dir)
+	return holdLock(t, filepath.Join(dir, startingFile), os.O_CREATE|os.O_WRONLY, unix.F_WRLCK)
+}
+
+func holdLock(t *testing.T, path string, flags int, kind int16) *os.File {
+	d, err := os.OpenFile(path, flags, 0o644)
 	if err == nil {
-		err = unix.FcntlFlock(d.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_RDLCK})
+		err = unix.FcntlFlock(d.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: kind})
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = d.Close() })
 	return d
+}
+
+func TestAUserWhoCanOnlyReadCannotMakeCommandsWait(t *testing.T) {
+	dir := t.TempDir()
+	_ = beginStart(t, dir).Close()
+	holdLock(t, dir, os.O_RDONLY, unix.F_RDLCK)
+	holdLock(t, filepath.Join(dir, startingFile), os.O_RDONLY, unix.F_RDLCK)
+	if starting(dir) {
+		t.Error("a read lock counts as a daemon that is starting")
+	}
 }
 
 func TestACommandWaitsOnlyForADaemonThatIsStarting(t *testing.T) {

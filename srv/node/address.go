@@ -17,6 +17,8 @@ import (
 // AdvertiseAuto, as Config.Advertise, has the node choose its address as if none had ever been given.
 const AdvertiseAuto = "auto"
 
+const listenAdvice = "choose a free port and an address of this machine with --listen"
+
 // routeTimeout bounds the name lookups for choosing this machine's address.
 const routeTimeout = 2 * time.Second
 
@@ -131,11 +133,50 @@ func (n *Node) chooseAddress(bound net.Addr) string {
 		return n.cfg.Advertise
 	}
 	listen := withPortOf(n.cfg.Listen, bound)
-	if n.cfg.Listener != nil {
+	if n.cfg.Listener != nil || n.knownByIP(bound.String()) {
 		listen = bound.String()
 	}
-	return advertised(listen, n.directory.recorded(n.id.Node), slices.Concat(n.cfg.Peers, n.metaAddresses()))
+	return advertised(listen, n.directory.recorded(n.id.Node), n.otherAddresses())
 }
+
+// knownByIP tells whether this node keeps advertising the address that it is bound to, although --listen may be a name.
+// Version 0.11 does that, so the other nodes may be unable to resolve the name.
+func (n *Node) knownByIP(bound string) bool {
+	rec, _ := n.directory.node(n.id.Node)
+	if rec.GetAddress() != bound {
+		return false
+	}
+	saved, _ := loadStored(n.cfg.Dir) // fill has checked it
+	return saved.Listen == n.cfg.Listen || !dc.KnowsFormat(rec.Version, dc.FormatVersion)
+}
+
+// localAddress is the node's port at an IP address of this machine, for tasks to listen on. The advertised host may not
+// be one: it can be the outside of a NAT, or a name that /etc/hosts maps to 127.0.1.1.
+func (n *Node) localAddress(bound net.Addr) string {
+	listener, _ := netip.ParseAddrPort(bound.String())
+	if !listener.Addr().IsUnspecified() {
+		return bound.String()
+	}
+	if n.cfg.Advertise == "" {
+		return n.address
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), routeTimeout)
+	defer cancel()
+	host, _, _ := net.SplitHostPort(n.address)
+	named, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host) // only the other nodes must be able to resolve it
+	own := interfaceIPs()
+	ip := chooseIP(netip.Addr{}, own, func() netip.Addr {
+		for _, ip := range named {
+			if slices.Contains(own, ip.Unmap()) {
+				return ip.Unmap()
+			}
+		}
+		return sourceIP(n.otherAddresses())
+	})
+	return netip.AddrPortFrom(ip, listener.Port()).String()
+}
+
+func (n *Node) otherAddresses() []string { return slices.Concat(n.cfg.Peers, n.metaAddresses()) }
 
 // metaAddresses are those of the other nodes that hold meta.
 func (n *Node) metaAddresses() (addresses []string) {

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"missingos/srv/dcpb"
+	"missingos/srv/pki"
 )
 
 var (
@@ -58,6 +59,27 @@ func TestChooseIP(t *testing.T) {
 		}
 		got := chooseIP(parse(test.previous), own, func() netip.Addr { return parse(test.source) })
 		if got.String() != test.want {
+			t.Errorf("%s: got %s, want %s", test.name, got, test.want)
+		}
+	}
+}
+
+func TestAnUpgradeDoesNotTurnAnAddressIntoAName(t *testing.T) {
+	const name, ip = "db1:7770", "10.0.0.1:7770"
+	for _, test := range []struct{ name, version, recorded, saved, want string }{
+		{"the first start after 0.11", "0.11.0", ip, DefaultListen, ip},
+		{"later starts", "dev", ip, name, ip},
+		{"the name is newly given", "dev", ip, ip, name},
+		{"the node has moved", "dev", "10.0.0.2:7770", name, name},
+		{"a node that has always had the name", "dev", name, name, name},
+	} {
+		n := &Node{cfg: Config{Dir: t.TempDir(), Listen: name}, id: &pki.Identity{Node: 1}}
+		if err := (stored{Listen: test.saved}).save(n.cfg.Dir); err != nil {
+			t.Fatal(err)
+		}
+		m := &dcpb.MetaMap{Nodes: []*dcpb.MetaMapNode{{Id: 1, Address: test.recorded, Version: test.version}}}
+		n.directory = newDirectory(1, n.cfg.Dir, m, slog.New(slog.DiscardHandler))
+		if got := n.chooseAddress(net.TCPAddrFromAddrPort(netip.MustParseAddrPort(ip))); got != test.want {
 			t.Errorf("%s: got %s, want %s", test.name, got, test.want)
 		}
 	}

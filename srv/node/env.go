@@ -16,7 +16,7 @@ import (
 func (n *Node) newEnv() *tree.Env {
 	members := directoryView{n}
 	return &tree.Env{
-		Node: n.id.Node, Name: n.id.Name, Cluster: n.id.Cluster, Address: n.address, Version: Version,
+		Node: n.id.Node, Name: n.id.Name, Cluster: n.id.Cluster, Address: n.onHost, Version: Version,
 		Dir: n.cfg.Dir, Mountpoint: n.cfg.Mount, NoMount: n.cfg.NoMount,
 		Door: n.trees.mount.Door, Mounted: n.mounted.Load,
 		Log: n.log, Registry: n.metrics.registry, Fatal: n.cfg.Fatal, Spans: n.spans,

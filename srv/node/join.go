@@ -183,8 +183,7 @@ func askToJoin(
 	if req.CallBack {
 		lis, err := net.Listen("tcp", listen)
 		if err != nil {
-			return nil, dc.Errorf(dc.Busy, "join", "",
-				"%w: choose a free port and an address of this machine with --listen; the token is still valid", err)
+			return nil, dc.Errorf(dc.Busy, "join", "", "%w; %s. The token is still valid.", err, listenAdvice)
 		}
 		stop, err := pki.AnswerCallBacks(lis, key)
 		if err != nil {
@@ -271,19 +270,20 @@ func ask(ctx context.Context, t pki.Token, req *dcpb.JoinRequest) (*dcpb.JoinRep
 		}
 		errs = append(errs, fmt.Errorf("%s: %w", address, err))
 	}
-	advice := "Check that these nodes run, and that the firewall lets this machine connect to them."
+	advice := "Check that the cluster runs and has a quorum, and that the firewall lets this machine connect to it."
 	if meta.IsLoopback(t.Addresses[0]) {
-		advice = "The cluster uses loopback addresses, so only its own machine can join. To change that, restart " +
-			"its nodes with --listen and an address of that machine, and make a new token."
+		advice += "\nIt uses loopback addresses, so only its own machine can join. To change that, restart its " +
+			"nodes with --listen and an address of that machine, and make a new token."
 	}
-	return nil, dc.Errorf(dc.Unavailable, "join", "", "no node of the cluster could be reached: %w\n%s",
+	return nil, dc.Errorf(dc.Unavailable, "join", "", "no node of the cluster could admit this one: %w\n%s",
 		errors.Join(errs...), advice)
 }
 
 func askOne(ctx context.Context, address string, t pki.Token, req *dcpb.JoinRequest) (*dcpb.JoinReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
-	cc, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(credentials.NewTLS(pki.Pinned(t.Fingerprint))))
+	cc, err := grpc.NewClient("passthrough:///"+address, grpc.WithNoProxy(), // the daemon will use none either
+		grpc.WithTransportCredentials(credentials.NewTLS(pki.Pinned(t.Fingerprint))))
 	if err != nil {
 		return nil, dc.Wrap(err, "join", address)
 	}

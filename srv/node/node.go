@@ -35,6 +35,7 @@ type Node struct {
 	cfg     Config
 	id      *pki.Identity
 	address string // that others reach this node by
+	onHost  string // the same, but with an IP address of this machine
 	log     *slog.Logger
 
 	lock      *dirLock
@@ -97,8 +98,6 @@ func Start(cfg Config) (_ *Node, err error) {
 		return nil, err
 	}
 	n.closes(closeFiles, "directory lock", func(context.Context) error { return n.lock.Close() })
-	started := markStarting(cfg.Dir)
-	n.closes(closeUsers, "start", func(context.Context) error { started(); return nil })
 	n.trees.list = cfg.trees()
 	cfg.Log = n.trees.wrapLog(cfg.Log)
 	if err := cfg.fill(); err != nil {
@@ -108,6 +107,8 @@ func Start(cfg Config) (_ *Node, err error) {
 	if n.id, err = pki.LoadIdentity(cfg.Dir); err != nil {
 		return nil, err
 	}
+	started := markStarting(cfg.Dir)
+	n.closes(closeUsers, "start", func(context.Context) error { started(); return nil })
 	n.log = n.log.With("node", n.id.Node.String())
 	ctx = asDaemon(ctx, n.id.Node)
 	lis, err := n.open()
@@ -142,11 +143,12 @@ func (n *Node) open() (net.Listener, error) {
 	lis := n.cfg.Listener
 	if lis == nil {
 		if lis, err = net.Listen("tcp", n.cfg.Listen); err != nil {
-			return nil, dc.Errorf(dc.Busy, "listen", n.cfg.Listen, "%w", err)
+			return nil, dc.Errorf(dc.Busy, "listen", n.cfg.Listen, "%w; %s", err, listenAdvice)
 		}
 	}
 	n.closes(closeFiles, "listener", func(context.Context) error { _ = lis.Close(); return nil })
 	n.address = n.chooseAddress(lis.Addr())
+	n.onHost = n.localAddress(lis.Addr())
 	n.metrics, n.spans = newMetrics(), span.NewRecorder()
 	n.local = rpc.NewLocal()
 	n.local.Log = n.log

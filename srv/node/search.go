@@ -34,6 +34,9 @@ const (
 	// lonelySearches in a row must find nobody before that is logged, since other nodes may be starting too.
 	lonelySearches = 2
 	maxLoggedTries = 8
+	// peersEvery is the number of searches in a row after which any node visits its --peer addresses. It may be the only
+	// link between holders of meta.
+	peersEvery = 3
 )
 
 // findAtStart searches once if addresses may have changed, so that the node greets its peers before it votes.
@@ -48,7 +51,7 @@ func (n *Node) findAtStart(ctx context.Context) {
 
 // findNodes searches whenever there is a reason, until ctx ends.
 func (n *Node) findNodes(ctx context.Context) {
-	pause, lonely := searchEvery, 0
+	pause, lonely, searches := searchEvery, 0, 0
 	var warned time.Time
 	for {
 		select {
@@ -57,10 +60,14 @@ func (n *Node) findNodes(ctx context.Context) {
 		case <-time.After(jitter(pause)):
 		}
 		s, lost := n.newSearch(), !n.directory.fresh(mapFreshness)
-		if lost {
-			s.findMeta(ctx)
-		} else {
+		switch searches++; {
+		case !lost:
+			searches = 0
 			s.findStragglers(ctx)
+		case searches%peersEvery == 0:
+			s.findMeta(ctx, n.cfg.Peers...)
+		default:
+			s.findMeta(ctx)
 		}
 		if pause = min(2*pause, maxSearchPause); len(s.tried) == 0 && !lost {
 			pause = searchEvery
@@ -110,8 +117,8 @@ func (s *search) findMeta(ctx context.Context, extra ...string) {
 		s.ask(ctx, id)
 	}
 	s.steps.Wait()
-	// A node that reaches any holder of meta leaves the rest to the holders. Otherwise all nodes of a large cluster
-	// would connect to their --peer whenever meta elects a leader.
+	// A node that reaches any holder of meta leaves the rest to the holders for a while. Otherwise all nodes of a large
+	// cluster would connect to their --peer whenever meta elects a leader.
 	answers := func(id dc.NodeID) bool { return s.answered[id] || id == self }
 	silent := func(id dc.NodeID) bool { return !answers(id) }
 	if !slices.ContainsFunc(holders, answers) || slices.Contains(holders, self) &&

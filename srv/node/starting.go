@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"os"
+	"path/filepath"
 	"sync"
 	"time"
 
@@ -12,18 +13,24 @@ import (
 // startWait is how long a node that serves still counts as starting while it has not heard from the leader of meta.
 const startWait = 5 * time.Second
 
-// markStarting tells dcctl that a daemon is starting on dir, until done is called. The sign is a read lock on the
-// directory itself (fcntl(2), open file description locks): any user can test for it without taking it, and it ends
-// with the process. Where it cannot be had, dcctl waits only as long as it does for no daemon at all.
+// startingFile is locked while the daemon starts. It is always empty.
+const startingFile = "starting"
+
+// markStarting tells dcctl that a daemon is starting on dir, until done is called. The sign is a write lock (fcntl(2),
+// open file description locks): any user can test for it, only the daemon's user can take it, and it ends with the
+// process. Where it cannot be had, dcctl waits only as long as it does for no daemon at all.
 func markStarting(dir string) (done func()) {
-	d, err := os.Open(dir)
+	path := filepath.Join(dir, startingFile)
+	_ = os.Remove(path) // any user may hold a read lock on the last run's file
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return func() {}
 	}
-	_ = unix.FcntlFlock(d.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_RDLCK})
+	_ = unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK})
+	_ = f.Chmod(0o644)
 	return sync.OnceFunc(func() {
-		_ = unix.FcntlFlock(d.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_UNLCK}) // a new child may share d
-		_ = d.Close()
+		_ = unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_UNLCK}) // a new child may share f
+		_ = f.Close()
 	})
 }
 

@@ -22,7 +22,7 @@ type Env struct {
 	Node    dc.NodeID
 	Name    string // of this node
 	Cluster string
-	Address string // host:port at which other nodes reach this one
+	Address string // ip:port of this node on its own machine; what other nodes dial is in Directory
 	Version string
 	// Dir is the node's directory. A tree keeps its files in a subdirectory of its own.
 	Dir string

@@ -127,11 +127,9 @@ func TestACloneWithTheAddressOfItsOriginalIsRefused(t *testing.T) {
 	}
 }
 
-// Nobody calls a node without replicas, and it knows none of the new addresses.
-func TestANodeThatStayedIsFoundByThoseThatMoved(t *testing.T) {
-	onlyLong(t)
-	t.Parallel()
-	c := Start(t, 3)
+// addIdle adds a fourth node, which holds no replica.
+func (c *Cluster) addIdle(t *testing.T) int {
+	t.Helper()
 	idle := c.Add()
 	if err := c.Meta(1).Drain(t.Context(), "n4", true); err != nil {
 		t.Fatal(err)
@@ -144,6 +142,34 @@ func TestANodeThatStayedIsFoundByThoseThatMoved(t *testing.T) {
 		}
 		return ""
 	})
+	return idle
+}
+
+func TestHoldersOfMetaFindEachOtherThroughANodeThatHoldsNone(t *testing.T) {
+	onlyLong(t)
+	t.Parallel()
+	c := Start(t, 3)
+	link := c.addIdle(t)
+	c.stop()
+	for i := 1; i <= link; i++ {
+		c.moveTo(i, 10+i)
+	}
+	// The link has met node 1 before node 2 starts, and node 2 knows nobody.
+	c.restartWith(link, peers(c.nodes[1].address))
+	c.restartWith(1, peers(c.nodes[link-1].address))
+	c.Restart(2)
+	eventually(t, "meta to have a leader", func(ctx context.Context) error {
+		_, err := c.Meta(1).ClusterStatus(ctx)
+		return err
+	})
+}
+
+// Nobody calls a node without replicas, and it knows none of the new addresses.
+func TestANodeThatStayedIsFoundByThoseThatMoved(t *testing.T) {
+	onlyLong(t)
+	t.Parallel()
+	c := Start(t, 3)
+	idle := c.addIdle(t)
 	c.Stop(idle)
 	for i := 1; i <= 3; i++ {
 		c.Stop(i)

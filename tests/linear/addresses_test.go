@@ -22,7 +22,7 @@ type lab struct{ *site }
 func newLab(t *testing.T) lab {
 	l := lab{newSite(t)}
 	for node := 1; node <= 3; node++ {
-		l.nets[node].sh("mkdir -p %s", l.path(node))
+		l.nets[node].sh("mkdir -p %s", l.path(node, "dc"))
 	}
 	l.name(1, 2, 3)
 	return l
@@ -69,11 +69,12 @@ func (l lab) run(node int, args string) (stop func()) {
 		l.t.Fatal(err)
 	}
 	defer log.Close()
-	daemon := l.dcd(node, "run --no-mount "+args)
+	daemon := l.dcd(node, "run --mount "+l.path(node, "dc")+" "+args)
 	daemon.Stderr = log
 	if err := daemon.Start(); err != nil {
 		l.t.Fatal(err)
 	}
+	l.daemons[node] = daemon.Process
 	stop = func() {
 		_ = daemon.Process.Signal(syscall.SIGINT)
 		defer time.AfterFunc(time.Minute, func() { _ = daemon.Process.Kill() }).Stop()
@@ -81,6 +82,21 @@ func (l lab) run(node int, args string) (stop func()) {
 	}
 	l.t.Cleanup(stop)
 	return stop
+}
+
+// taskAddress is the address that a task on a node is told to listen on.
+func (l lab) taskAddress(node int) string {
+	mount := fmt.Sprintf("/proc/%d/root%s", l.daemons[node].Pid, l.path(node, "dc"))
+	spec := fmt.Sprintf("name: where\ncpu: 0.1\nconstraints: [node == host%d]\ncommand: [printenv, DC_ADDRESS]\n", node)
+	if err := os.WriteFile(mount+"/jobs/new", []byte(spec), 0); err != nil {
+		l.t.Fatal(err)
+	}
+	var out string
+	await(l.t, "the output of the task", func() bool {
+		out, _ = l.dcctl(node, "--mount", mount, "job", "logs", "where")
+		return out != ""
+	})
+	return strings.TrimSpace(strings.TrimPrefix(out, "0|"))
 }
 
 // renumber replaces a machine's address. Packets for the old one are lost.
@@ -129,6 +145,9 @@ func TestAddressesBetweenMachines(t *testing.T) {
 	l.nets[3].sh("ip link delete other")
 	stop[2], stop[3] = l.run(2, ""), l.run(3, "")
 	l.awaitAddresses("10.77.0.1:7770", "host2:7770", "10.77.0.3:7770")
+	if got := l.taskAddress(2); got != "10.77.0.2" {
+		t.Errorf("a task on host2, which is 127.0.1.1 there, gets the address %q", got)
+	}
 
 	// The name of node 2 follows it while all daemons run. The cluster then has a majority only with it.
 	l.renumber(2, "10.77.0.12/24")
