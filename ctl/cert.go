@@ -137,7 +137,7 @@ func certProblems(st *dcpb.CertStatusReply) (problems []string) {
 	}
 	for _, n := range st.Nodes {
 		if n.Up && n.Failure != "" {
-			problems = append(problems, fmt.Sprintf("%s cannot renew its certificate: %s; see its log", n.Name, n.Failure))
+			problems = append(problems, fmt.Sprintf("%s cannot renew its certificate: %s", n.Name, n.Failure))
 		}
 	}
 	return problems

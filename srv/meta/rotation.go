@@ -152,14 +152,22 @@ func (a authorityServer) Status(ctx context.Context, req *dcpb.CertStatusRequest
 		case removed && n.Record > c.Authority.GetCovers():
 			reply.RemovedNodes = append(reply.RemovedNodes, n.Name)
 		case !removed && !req.WithoutNodes:
-			b, report := t.beats[dc.NodeID(n.Id)], t.reportLocked(dc.NodeID(n.Id))
-			reply.Nodes = append(reply.Nodes, &dcpb.CertNode{
-				Id: n.Id, Name: n.Name, Up: b != nil && time.Since(b.at) < downAfter, ExpiresMs: report.GetExpiresMs(),
-				Current: report.GetEpoch() >= c.Authority.GetEpoch(), Failure: report.GetFailure(),
-			})
+			reply.Nodes = append(reply.Nodes, t.certNodeLocked(n, c))
 		}
 	}
 	return reply, nil
+}
+
+func (t *term) certNodeLocked(n *command.MetaNode, c *command.MetaCluster) *dcpb.CertNode {
+	b, report := t.beats[dc.NodeID(n.Id)], t.reportLocked(dc.NodeID(n.Id))
+	node := &dcpb.CertNode{
+		Id: n.Id, Name: n.Name, Up: b != nil && time.Since(b.at) < downAfter, ExpiresMs: report.GetExpiresMs(),
+		Current: report.GetEpoch() >= c.Authority.GetEpoch(), Failure: report.GetFailure(),
+	}
+	if report.GetEpoch() > c.Authority.GetEpoch() && !meta.Rotating(c) {
+		node.Failure = "the meta group has lost the rotation that issued it: run `dcctl cert rotate`"
+	}
+	return node
 }
 
 // DescribeAuthority gives an authority's part of a status.

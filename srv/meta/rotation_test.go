@@ -126,20 +126,27 @@ func TestARotationWaitsForEveryNodeThatIsUpAndSurvivesItsLeaders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		type reports = map[dc.NodeID]*dcpb.CertReport
 		const currentMap = 1 << 30
-		at := func(epoch uint64) *dcpb.CertReport { return &dcpb.CertReport{Epoch: epoch, MapVersion: currentMap} }
+		var base uint64 // the epoch before that of the rotation's first step
+		at := func(step uint64) *dcpb.CertReport {
+			return &dcpb.CertReport{Epoch: base + step, MapVersion: currentMap}
+		}
 		a := newAuthorityTest(t, Config{})
+		rotate := func() {
+			a.must(a.rotate())
+			base = uint64(a.after(nil).Rotation.BeganMs) - 1
+		}
 		a.must(a.recordKey())
 		a.must(a.client(1).RemoveNode(t.Context(), "third"))
 		before := a.after(nil)
 		if !slices.Equal(before.RemovedNodes, []string{"third"}) {
 			t.Errorf("removed nodes: %v", before.RemovedNodes)
 		}
-		a.must(a.rotate())
+		rotate()
 		for step := range uint64(3) {
 			a.replica.Resign()
 			a.replica.Lead()
 			synctest.Wait()
-			for _, second := range []*dcpb.CertReport{at(step), {Epoch: step + 1, MapVersion: 1}} {
+			for _, second := range []*dcpb.CertReport{at(step), {Epoch: base + step + 1, MapVersion: 1}} {
 				st := a.after(reports{1: at(step + 1), 2: second})
 				if r := st.Rotation; uint64(r.GetStep()) != step+1 || !slices.Equal(r.WaitingFor, []string{"second"}) {
 					t.Fatalf("step %d with the report %v: %v", step+1, second, r)
@@ -155,13 +162,13 @@ func TestARotationWaitsForEveryNodeThatIsUpAndSurvivesItsLeaders(t *testing.T) {
 		}
 
 		// A node that is down does not hold up the next, and one that is removed after the key was made needs a third.
-		a.must(a.rotate())
+		rotate()
 		for range 2 * rotationSkipsAfter / time.Second {
-			a.after(reports{1: at(4)})
+			a.after(reports{1: at(1)})
 		}
 		a.must(a.client(1).RemoveNode(t.Context(), "second"))
-		a.after(reports{1: at(5)})
-		st := a.after(reports{1: at(6)})
+		a.after(reports{1: at(2)})
+		st := a.after(reports{1: at(3)})
 		if st.Rotation != nil || !slices.Equal(st.RemovedNodes, []string{"second"}) {
 			t.Errorf("after the second rotation: %v", st)
 		}

@@ -20,7 +20,7 @@ type certAdmin struct {
 	n *Node
 }
 
-// Status asks meta's leader; without its answer, it describes this node's own certificate.
+// Status asks meta's leader; without its answer, it describes only this node's own certificate.
 func (a certAdmin) Status(ctx context.Context, req *dcpb.CertStatusRequest) (reply *dcpb.CertStatusReply, _ error) {
 	n := a.n
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
@@ -35,15 +35,22 @@ func (a certAdmin) Status(ctx context.Context, req *dcpb.CertStatusRequest) (rep
 		return reply, nil
 	}
 	n.log.Debug("certificate status without meta", "err", err)
-	own := n.id.Certificate()
-	return &dcpb.CertStatusReply{
-		Stale: true, Authority: meta.DescribeAuthority(own.Authority()),
+	own, oldLeader := n.id.Certificate(), errors.Is(err, dc.Unsupported) // release 0.11 does not know the call
+	reply = &dcpb.CertStatusReply{
+		Stale: !oldLeader, Authority: meta.DescribeAuthority(own.Authority()),
 		Renewing: n.allowsFormat012() == nil, NowMs: n.clock.now().UnixMilli(),
 		Nodes: []*dcpb.CertNode{{
 			Id: uint64(n.id.Node), Name: n.id.Name, Up: true, ExpiresMs: own.Expires().UnixMilli(),
 			Current: own.Epoch >= n.certs.epoch.Load(), Failure: n.certs.failure(),
 		}},
-	}, nil
+	}
+	for _, rec := range n.directory.snapshot().Nodes {
+		if id := dc.NodeID(rec.Id); oldLeader && id != n.id.Node && !rec.Removed {
+			other := &dcpb.CertNode{Id: rec.Id, Name: rec.Name, Up: !n.directory.isDown(id), Current: true}
+			reply.Nodes = append(reply.Nodes, other)
+		}
+	}
+	return reply, nil
 }
 
 // Rotate has meta's leader begin a rotation.

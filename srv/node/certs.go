@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -41,6 +42,7 @@ type certs struct {
 	inbound  *rpc.Peers
 	failures prometheus.Counter
 	wake     chan struct{} // holds one token when a renewal may be due
+	entered  chan struct{} // holds one token when the node has entered a phase, for which meta's leader waits
 
 	epoch   atomic.Uint64             // of the authority, as meta's leader last named it
 	newer   atomic.Pointer[pki.Terms] // of a peer that may refuse this node; taken by the next attempt
@@ -59,7 +61,7 @@ type renewalFailure struct {
 func (n *Node) openCerts() {
 	c := &certs{
 		n: n, lifetime: cmp.Or(n.cfg.CertLifetime, pki.DefaultLifetime), share: rand.Float64(),
-		inbound: &rpc.Peers{Verify: n.id.Verify}, wake: make(chan struct{}, 1),
+		inbound: &rpc.Peers{Verify: n.id.Verify}, wake: make(chan struct{}, 1), entered: make(chan struct{}, 1),
 		failures: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "dc_certificate_renewal_failures_total", Help: "Attempts to renew the node's certificate that failed.",
 		}),
@@ -67,7 +69,7 @@ func (n *Node) openCerts() {
 	n.certs, n.small.Peers = c, c.inbound
 	n.id.SetRoster(pki.Roster{
 		KeyHash: n.directory.keyHash, Now: n.clock.now,
-		Outdated: func(peer pki.Terms) { c.newer.Store(&peer); c.signal() },
+		Outdated: func(peer pki.Terms) { c.newer.Store(&peer); signal(c.wake) },
 	})
 	dcpb.RegisterRenewalServer(daemonServices{n.joins, n.id.Node}, renewalServer{certs: c})
 	n.metrics.registry.MustRegister(c.failures, prometheus.NewGaugeFunc(prometheus.GaugeOpts{
@@ -79,6 +81,13 @@ func (n *Node) openCerts() {
 func (d *directory) keyHash(n dc.NodeID) []byte {
 	rec, _ := d.node(n)
 	return rec.GetKeyHash()
+}
+
+// hasAllKeys tells whether the map has the key of every member.
+func (d *directory) hasAllKeys() bool {
+	return !slices.ContainsFunc(d.snapshot().Nodes, func(n *dcpb.MetaMapNode) bool {
+		return !n.Removed && len(n.KeyHash) == 0
+	})
 }
 
 // size gives the map's version and its number of nodes.
@@ -108,7 +117,7 @@ func (c *certs) report() *dcpb.CertReport {
 		c.closeToAllButMembers() // by a map of at least that version
 	}
 	if c.needed() {
-		c.signal()
+		signal(c.wake)
 	} else if c.n.directory.fresh(mapFreshness) {
 		c.failing.Store(nil)
 	}
@@ -120,13 +129,14 @@ func (c *certs) report() *dcpb.CertReport {
 // hear takes the epoch from the reply to a heartbeat.
 func (c *certs) hear(epoch uint64) {
 	if c.epoch.Store(epoch); epoch > c.n.id.Certificate().Epoch {
-		c.signal()
+		signal(c.wake)
 	}
 }
 
-func (c *certs) signal() {
+// signal leaves a token in a channel that holds one.
+func signal(tokens chan<- struct{}) {
 	select {
-	case c.wake <- struct{}{}:
+	case tokens <- struct{}{}:
 	default:
 	}
 }
@@ -140,10 +150,12 @@ func (c *certs) failure() string {
 	return fmt.Sprintf("%.500v", f.err)
 }
 
-func (c *certs) needed() bool {
+func (c *certs) needed() bool { return c.unsaved.Load() || c.replaceable() }
+
+// replaceable tells whether the node should ask for another certificate.
+func (c *certs) replaceable() bool {
 	own := c.n.id.Certificate()
-	return c.outdated() || c.unsaved.Load() || c.epoch.Load() > own.Epoch ||
-		c.n.allowsFormat012() == nil && c.due(own.Terms)
+	return c.outdated() || c.epoch.Load() > own.Epoch || c.n.allowsFormat012() == nil && c.due(own.Terms)
 }
 
 // outdated tells whether a peer has shown a certificate by which it may refuse this node's.
@@ -221,10 +233,12 @@ func (c *certs) fail(err error) {
 // rotation or a removal, so it compares the answers of several nodes.
 func (c *certs) renew(ctx context.Context) error {
 	own, outdated := c.n.id.Certificate(), c.outdated()
-	c.newer.Store(nil)
-	if c.unsaved.Load() && c.save(own) == nil {
-		return nil
+	if c.unsaved.Load() {
+		if err := c.save(own); !c.replaceable() {
+			return err
+		}
 	}
+	c.newer.Store(nil)
 	csr, err := c.n.id.Request()
 	if err != nil {
 		return err
@@ -257,20 +271,28 @@ func (c *certs) askHolder(ctx context.Context, req *dcpb.CertSignRequest) (*pki.
 			return nil, err
 		}
 	}
-	return c.accept(c.sign(ctx, req))
+	next, err := c.accept(c.sign(ctx, req))
+	if err == nil && next.KeysOnly && !c.n.directory.hasAllKeys() {
+		// This node would refuse a member, perhaps the only one that could send it the later map.
+		return nil, errors.New("this node's cluster map does not have the keys of all members yet")
+	}
+	return next, err
 }
 
 // use puts a certificate into service even if it cannot be saved: a full disk must not lock the node out.
 func (c *certs) use(next *pki.Certificate) error {
 	before := c.n.id.Certificate()
 	c.n.id.Use(next)
-	switch {
-	case next.Epoch > before.Epoch+1:
-		// This node has missed a phase, so its map may still have removed nodes as members.
-		c.inbound.Close(func(tls.ConnectionState) bool { return true })
-		c.n.conns.prune(func(dc.NodeID) bool { return true })
-	case next.Epoch > before.Epoch:
-		c.closeToAllButMembers()
+	if next.Epoch > before.Epoch {
+		defer signal(c.entered)
+		firstPhase := !before.KeysOnly && next.Authority().Fingerprint == before.Authority().Fingerprint
+		if firstPhase || next.Epoch == before.Epoch+1 {
+			c.closeToAllButMembers()
+		} else {
+			// This node has missed a phase, so its map may still have removed nodes as members.
+			c.inbound.Close(func(tls.ConnectionState) bool { return true })
+			c.n.conns.prune(func(dc.NodeID) bool { return true })
+		}
 	}
 	c.n.log.Info("certificate renewed", "expires", next.Expires(), "epoch", next.Epoch)
 	return c.save(next)
@@ -300,10 +322,13 @@ func (c *certs) catchUp(ctx context.Context) bool {
 		return false
 	}
 	before := c.n.id.Certificate()
-	if err := c.renew(ctx); err != nil {
+	err := c.renew(ctx)
+	if err != nil {
 		c.fail(err)
 	}
 	if c.n.id.Certificate() == before {
+		c.n.log.Warn("this node's certificate is out of date, and no node has renewed it yet; if this lasts, restart "+
+			"it with `dcd run --peer HOST:PORT`, naming a node that was a member when it last ran", "err", err)
 		return false
 	}
 	c.n.conns.prune(func(dc.NodeID) bool { return true }) // they would pause before they dial again

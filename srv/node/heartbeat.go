@@ -59,6 +59,7 @@ func (n *Node) beats(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(pause):
+		case <-n.certs.entered:
 		}
 	}
 }

@@ -103,11 +103,7 @@ func createCluster(dir string, node dc.NodeID, name, address, format string, con
 	if err != nil {
 		return nil, err
 	}
-	csr, err := pki.NewRequest(key)
-	if err != nil {
-		return nil, err
-	}
-	cert, err := ca.Sign(csr, node)
+	cert, keyHash, err := firstCertificate(ca, key, node, format != "")
 	if err != nil {
 		return nil, err
 	}
@@ -117,7 +113,7 @@ func createCluster(dir string, node dc.NodeID, name, address, format string, con
 	}
 	first, err := marshalSummed(&command.MetaInit{
 		Cluster: cluster, CaCert: caCert, CaKey: caKey, Format: format,
-		Node: &command.MetaNode{Id: uint64(node), Name: name, Address: address},
+		Node: &command.MetaNode{Id: uint64(node), Name: name, Address: address, KeyHash: keyHash},
 	})
 	if err != nil {
 		return nil, dc.Wrap(err, "init", dir)
@@ -126,7 +122,7 @@ func createCluster(dir string, node dc.NodeID, name, address, format string, con
 		return nil, err
 	}
 	m := &dcpb.MetaMap{
-		Nodes: []*dcpb.MetaMapNode{{Id: uint64(node), Name: name, Address: address}},
+		Nodes: []*dcpb.MetaMapNode{{Id: uint64(node), Name: name, Address: address, KeyHash: keyHash}},
 		Groups: []*dcpb.MetaMapGroup{{
 			Id: uint64(dc.MetaGroup), Name: "meta", Kind: dc.KindMeta, Nodes: []uint64{uint64(node)}, Format: format,
 		}},

@@ -44,6 +44,7 @@ func (n *Node) meetPeers(ctx context.Context) error {
 	n.findAtStart(ctx)
 	met := n.meet(ctx, n.peers())
 	if n.certs.catchUp(ctx) {
+		n.findAtStart(ctx)
 		met = n.meet(ctx, n.peers())
 	}
 	select {

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -63,6 +64,8 @@ func OpenStopped(dir string, machine func(kind string) storage.Machine) (_ *Stop
 	if err := d.loadRecovery(); err != nil {
 		return nil, err
 	}
+	// During a rotation, the other survivors may have certificates of another authority.
+	id.SetRoster(pki.Roster{KeyHash: d.keyHash, Now: time.Now, Outdated: func(pki.Terms) {}})
 	host := consensus.NewHost(consensus.HostConfig{
 		Node: id.Node, LogDir: filepath.Join(dir, logDir),
 		Fatal: func(error) {}, // the call that met the failure returns it too

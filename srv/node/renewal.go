@@ -3,6 +3,7 @@ package node
 import (
 	"cmp"
 	"context"
+	"crypto/ed25519"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -27,6 +28,27 @@ const (
 	// maxPolled is how many holders of meta, and how many other nodes, a node without contact asks in one attempt.
 	maxPolled = 3
 )
+
+// firstCertificate signs the key of a cluster's first node, and gives the hash to record for it. Release 0.11 records
+// none and cannot renew, so neither does a cluster that is not finalized.
+func firstCertificate(
+	ca *pki.Authority, key ed25519.PrivateKey, node dc.NodeID, finalized bool,
+) (cert, keyHash []byte, err error) {
+	der, err := pki.NewRequest(key)
+	if err != nil {
+		return nil, nil, err
+	}
+	if !finalized {
+		cert, err = ca.Sign(der, node)
+		return cert, nil, err
+	}
+	csr, err := pki.ParseRequest(der)
+	if err != nil {
+		return nil, nil, err
+	}
+	cert, err = ca.Issue(der, pki.Terms{Node: node, Issued: time.Now(), Lifetime: pki.DefaultLifetime})
+	return cert, pki.KeyHash(csr), err
+}
 
 // renewalServer passes on the requests of nodes whose certificates are refused. It need not know who asks: a
 // certificate is of use only to whoever has its key.
@@ -157,9 +179,9 @@ func (c *certs) askAnonymously(ctx context.Context, address string, req *dcpb.Ce
 	return o
 }
 
-// choose picks the best of the offers to the holder of own. Only nodes with a recorded key are believed about a new
-// authority or a removal, each counts once, and the authority that most of them name wins. Any new authority wins over
-// the present one, which nodes that were off together would otherwise confirm to each other for ever.
+// choose picks the best of the offers to the holder of own. Only nodes with a recorded key are believed about a later
+// epoch or a removal, each counts once, and the authority that most of them name wins. Any new authority wins over the
+// present one, which nodes that were off together would otherwise confirm to each other for ever.
 func choose(own *pki.Certificate, offers []offer) (*pki.Certificate, error) {
 	present := own.Authority().Fingerprint
 	votes := map[[sha256.Size]byte]int{}
@@ -177,7 +199,7 @@ func choose(own *pki.Certificate, offers []offer) (*pki.Certificate, error) {
 		case o.err != nil:
 			failure = cmp.Or(failure, o.err)
 			continue
-		case o.cert.Authority().Fingerprint == present:
+		case o.cert.Authority().Fingerprint == present && (o.recorded || o.cert.Epoch == own.Epoch):
 			certs = append(certs, o.cert)
 		case counts && o.cert.Epoch > own.Epoch:
 			certs = append(certs, o.cert)

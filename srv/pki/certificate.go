@@ -27,7 +27,7 @@ type Terms struct {
 	Node     dc.NodeID
 	Issued   time.Time
 	Lifetime time.Duration
-	// Epoch counts the phases of all rotations of the authority so far.
+	// Epoch rises with each phase of a rotation of the authority, and by one within a rotation.
 	Epoch uint64
 	// KeysOnly makes the holder accept exactly the peers whose keys are recorded, whoever signed their certificates.
 	KeysOnly bool

@@ -54,7 +54,9 @@ func beginRotation(tx storage.Tx) (*command.MetaResult, error) {
 		c.Authority = &command.MetaAuthority{}
 	}
 	c.Authority.Phase, c.Authority.BeganMs = command.MetaAuthority_PHASE_PREPARING, tx.Clock()
-	c.Authority.Epoch++
+	// A recovery or an old copy may have taken this state back to before epochs that nodes have seen. The time is above
+	// those too.
+	c.Authority.Epoch = max(c.Authority.Epoch+1, uint64(max(tx.Clock(), 0)))
 	tx.Set(clusterKey, encode(c))
 	return &command.MetaResult{}, nil
 }

@@ -36,14 +36,16 @@ func TestNobodyJoinsWithATokenFromBeforeTheEndOfARotation(t *testing.T) {
 	s.must(recordKeyOp(1, "k"))
 	s.must(mint("before", s.Clock()+1e6))
 	s.fails(advanceOp(0), dc.Conflict)
-	for epoch := uint64(1); epoch <= 3; epoch++ {
-		s.must(beginOp()) // only the first begins anything
+	s.must(beginOp())
+	first := uint64(s.Clock()) // above the epochs of rotations that the state may have lost
+	for epoch := first; epoch < first+3; epoch++ {
+		s.must(beginOp()) // it begins nothing more
 		s.fails(mint("during", s.Clock()+1e6), dc.Busy)
 		s.fails(join("before", "k2", "second"), dc.Denied)
 		s.fails(advanceOp(epoch-1), dc.Conflict)
 		s.must(advanceOp(epoch))
 	}
-	s.fails(advanceOp(3), dc.Conflict)
+	s.fails(advanceOp(first+2), dc.Conflict)
 	s.fails(join("before", "k2", "second"), dc.Denied)
 	s.must(mint("after", s.Clock()+1e6))
 	s.must(join("after", "k2", "second"))
