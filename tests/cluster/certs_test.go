@@ -280,6 +280,9 @@ func TestNodesThatWereOffForAYearGetBackIn(t *testing.T) {
 	c.Restart(3)
 	c.waitRenewed(t, days.now(), 3)
 	c.writes(t, 3, "one was off")
+	if os.Getenv("DC_LONG") == "" {
+		return
+	}
 
 	for i := 1; i <= 3; i++ {
 		c.Kill(i)
@@ -294,6 +297,7 @@ func TestNodesThatWereOffForAYearGetBackIn(t *testing.T) {
 }
 
 func TestANodeWithAnExpiredCertificateFindsMovedNodesThroughAPeer(t *testing.T) {
+	onlyLong(t)
 	t.Parallel()
 	var days calendar
 	c := Start(t, 3, days.option())
@@ -344,6 +348,32 @@ func TestAnOldCopyGetsBackInAfterAYearAndTwoRotations(t *testing.T) {
 	c.Stop(1)
 	c.writes(t, 3, "after")
 	c.has(t, 3, "before")
+}
+
+// A recovery, or `dcd accept-rollback`, can take meta back to before a rotation whose certificates the nodes have.
+func TestOneRotationRepairsAMetaGroupThatHasLostOne(t *testing.T) {
+	onlyLong(t)
+	t.Parallel()
+	c := Start(t, 1)
+	c.Stop(1)
+	old := c.backup(1)
+	c.Restart(1)
+	c.rotate(t)
+	c.Stop(1)
+	lost := c.identity(1)
+	if err := lost.Certificate().Save(old); err != nil {
+		t.Fatal(err)
+	}
+	c.restore(1, old)
+	c.Restart(1)
+	c.waitCerts(t, "the advice", func(st *dcpb.CertStatusReply) bool {
+		return strings.Contains(st.Nodes[0].Failure, "dcctl cert rotate")
+	})
+	c.rotate(t)
+	if c.identity(1).Fingerprint() == lost.Fingerprint() {
+		t.Fatal("the node still trusts the authority that meta has lost")
+	}
+	c.writes(t, c.Add(), "after")
 }
 
 // The node that returns has a dead battery, and is needed for the quorum.

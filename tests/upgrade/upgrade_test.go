@@ -34,6 +34,7 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 	c.awaitHealth(newVersion, oldVersion, newVersion)
 	l.goesOn()
 	c.refused("second runs 0.11.0", "upgrade", "finalize")
+	c.checkCertificatesWait(second)
 	c.refused("cannot be asked to restart", "node", "restart", second.name)
 	c.install(newVersion, second)
 	c.stop(syscall.SIGTERM, second)
@@ -57,6 +58,7 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 	c.upgradeAll(func(*machine) {})
 	c.checkNotFinalized()
 	c.output(newVersion, "upgrade", "finalize")
+	c.checkRotation()
 	for _, m := range c.nodes {
 		must(t, os.Chmod(m.mount()+"/kv/load", 0o750))
 	}
