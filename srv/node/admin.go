@@ -78,7 +78,7 @@ func (n *Node) knownStatus(reply *dcpb.AdminStatusReply) {
 		g := &dcpb.AdminGroup{Id: rec.Id, Name: rec.Name, Kind: rec.Kind, Want: rec.Want}
 		own := &dcpb.MetaReplicaState{}
 		if member, ok := n.replicas.member(dc.GroupID(rec.Id)); ok {
-			own = member.state()
+			own = member.state(n.id.Node)
 			g.Leader, g.Term, g.Commit = own.Leader, own.Term, own.Commit
 		}
 		for _, id := range rec.Nodes {

@@ -18,7 +18,7 @@ import (
 
 const (
 	heartbeatEvery   = time.Second
-	firstHeartbeats  = 100 * time.Millisecond // until the map is confirmed
+	firstHeartbeats  = 100 * time.Millisecond // until the map is confirmed and, at the start, leaders are reported
 	heartbeatTimeout = 3 * time.Second
 	registerTimeout  = 10 * time.Second
 )
@@ -49,7 +49,7 @@ func (n *Node) beats(ctx context.Context) error {
 			n.dropReplicas(ctx, reply.Drop)
 		}
 		pause := heartbeatEvery
-		if n.directory.fresh(mapFreshness) {
+		if n.directory.fresh(mapFreshness) && (n.leadersReported.Load() || time.Since(n.links.began) > startWait) {
 			hurry = firstHeartbeats
 		} else {
 			// Backing off keeps a leader that has fallen behind from getting ten times the heartbeats for it.
@@ -81,14 +81,19 @@ func (n *Node) beat(ctx context.Context, cursor *dcpb.MetaCursor) (*dcpb.MetaHea
 		req.Load = float64(info.Loads[0]) / (1 << 16)
 	}
 	for _, m := range n.replicas.all() {
-		req.Replicas = append(req.Replicas, m.state())
+		req.Replicas = append(req.Replicas, m.state(n.id.Node))
 	}
-	return n.meta.Heartbeat(ctx, req)
+	reply, err := n.meta.Heartbeat(ctx, req)
+	if err == nil && !slices.ContainsFunc(req.Replicas, func(r *dcpb.MetaReplicaState) bool { return r.Leader == 0 }) {
+		n.leadersReported.Store(true)
+	}
+	return reply, err
 }
 
-// state describes a replica for meta's leader.
-func (m *member) state() *dcpb.MetaReplicaState {
+// state describes the replica of node self for meta's leader.
+func (m *member) state(self dc.NodeID) *dcpb.MetaReplicaState {
 	st := m.group.Status()
+	st.Leader = reportedLeader(st, self)
 	s := &dcpb.MetaReplicaState{
 		Group: uint64(m.id), Leader: uint64(st.Leader), Term: uint64(st.Term), Commit: uint64(st.Commit), Applied: uint64(st.Applied),
 	}
@@ -109,6 +114,15 @@ func (m *member) state() *dcpb.MetaReplicaState {
 		}
 	}
 	return s
+}
+
+// reportedLeader is zero while self is elected but not ready. It names no members yet, so meta's leader would believe
+// that the group has none, and have the replicas destroyed that are to leave.
+func reportedLeader(st consensus.Status, self dc.NodeID) dc.NodeID {
+	if st.Leader == self && !st.Leading {
+		return 0
+	}
+	return st.Leader
 }
 
 // reportedMembers include one that is leaving: whoever is not named has its replica destroyed, and the removal may never be committed.

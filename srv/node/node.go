@@ -69,6 +69,8 @@ type Node struct {
 		meta   *client.Meta
 	}
 
+	leadersReported atomic.Bool // a heartbeat has named a leader for each open replica
+
 	stop      context.CancelFunc
 	loops     sync.WaitGroup
 	ended     chan error // why the node cannot go on; holds one

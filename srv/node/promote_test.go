@@ -196,3 +196,19 @@ func TestANodeIsReportedAsAMemberUntilItsRemovalIsCommitted(t *testing.T) {
 		}
 	})
 }
+
+// Meta's leader takes a leader's word for who the members are, and one that is not ready names none.
+func TestALeaderIsNotReportedBeforeItIsReady(t *testing.T) {
+	for _, c := range []struct {
+		status consensus.Status
+		want   dc.NodeID
+	}{
+		{consensus.Status{Leader: 1}, 0},
+		{consensus.Status{Leader: 1, Leading: true}, 1},
+		{consensus.Status{Leader: 2}, 2},
+	} {
+		if got := reportedLeader(c.status, 1); got != c.want {
+			t.Errorf("node 1 with %+v reports leader %d, want %d", c.status, got, c.want)
+		}
+	}
+}

@@ -34,12 +34,13 @@ func markStarting(dir string) (done func()) {
 	})
 }
 
-// awaitMap returns when the leader of meta has confirmed the map, or after startWait.
+// awaitMap returns when the leader of meta has confirmed the map and has heard who leads this node's groups, or after
+// startWait.
 func (n *Node) awaitMap(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, startWait)
 	defer cancel()
 	every(ctx, 20*time.Millisecond, func() {
-		if n.directory.fresh(mapFreshness) {
+		if n.directory.fresh(mapFreshness) && n.leadersReported.Load() {
 			cancel()
 		}
 	})
