@@ -24,20 +24,24 @@ const coins = 24
 var accounts = []string{"a", "i", "r"}
 
 const openBank = `
+(
+	mkdir $M/kv/bank $M/kv/ledger $M/topics/ledger
+	printf 'history 1h\nsplit h\nsplit q\n' > $M/kv/bank/.dc/ctl
+	dcctl kv spread bank
+	echo 'partitions 2' > $M/topics/ledger/.dc/ctl
+) &
 dcctl data spread --groups 3 --dirs all
 slot() { echo $(( $(stat -c %i $1) >> 52 )); }
 cd $M/data
 g=0
 for account in a i r; do
-	until mkdir try$((++n)); dcctl data slots | grep -Eq "^$(slot try$n) +data/$g" && [ $(slot try$n) != 0 ]; do
+	until mkdir try$((++n)); s=$(slot try$n); [ $s != 0 ] && dcctl data slots | grep -Eq "^$s +data/$g"; do
 		rmdir try$n
 	done
 	mv try$n $account; g=$((g + 1))
 done
-mkdir ledger $M/kv/bank $M/kv/ledger $M/topics/ledger
-printf 'history 1h\nsplit h\nsplit q\n' > $M/kv/bank/.dc/ctl
-dcctl kv spread bank
-echo 'partitions 2' > $M/topics/ledger/.dc/ctl`
+mkdir ledger
+wait $!`
 
 // content is that of a coin's file, or of a step's. Most are too large to be stored in their inode.
 func content(n int) []byte {

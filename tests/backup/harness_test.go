@@ -93,16 +93,16 @@ func eventually(t *testing.T, check func() error) {
 	}
 }
 
-// up starts a cluster of three nodes.
-func up(t *testing.T) (nodes []node, down func()) {
+// up starts a cluster of three nodes. lose kills them.
+func up(t *testing.T) (nodes []node, lose func()) {
 	dir := t.TempDir()
 	for _, name := range []string{"n1", "n2", "n3"} {
 		nodes = append(nodes, node{t, filepath.Join(dir, name), filepath.Join(dir, name, "dc")})
 	}
-	down = func() { node{t: t, dir: dir}.sh("dcctl local down") }
-	t.Cleanup(down)
-	node{t, dir, nodes[0].mount}.sh("dcctl local up")
-	return nodes, down
+	all := node{t, dir, nodes[0].mount}
+	t.Cleanup(func() { all.sh("dcctl local down") })
+	all.sh("dcctl local up")
+	return nodes, func() { all.sh("for n in 1 2 3; do dcctl local kill $n; done; dcctl local down") }
 }
 
 func newNode(t *testing.T) node {
@@ -115,16 +115,30 @@ func (n node) setupFlags(name string) string {
 	return fmt.Sprintf(" --dir %s --mount %s --listen 127.0.0.1:0 --name %s", n.dir, n.mount, name)
 }
 
-// run starts the node's daemon and waits for its mount. stop sends it a signal and waits for its end.
+// token returns a join token of the node's cluster.
+func (n node) token() string {
+	n.t.Helper()
+	return n.sh("dcctl node token 2> /dev/null | grep -o 'dct[^ ]*' | head -n 1")
+}
+
+// run starts the node's daemon and waits for its mount.
 func (n node) run() (stop func(os.Signal)) {
+	n.t.Helper()
+	n.sh("mkdir -p $M")
+	stop = n.start()
+	n.await("ls $M/kv")
+	return stop
+}
+
+// start starts the node's daemon, which logs to $DC_DIR.log. stop sends it a signal and waits for its end.
+func (n node) start(flags ...string) (stop func(os.Signal)) {
 	n.t.Helper()
 	log, err := os.Create(n.dir + ".log")
 	if err != nil {
 		n.t.Fatal(err)
 	}
 	defer log.Close()
-	n.sh("mkdir -p $M")
-	cmd := exec.Command("dcd", "run", "--dir", n.dir)
+	cmd := exec.Command("dcd", append([]string{"run", "--dir", n.dir}, flags...)...)
 	cmd.Stdout, cmd.Stderr = log, log
 	if err := cmd.Start(); err != nil {
 		n.t.Fatal(err)
@@ -141,6 +155,5 @@ func (n node) run() (stop func(os.Signal)) {
 			n.t.Logf("the end of the log of %s:\n%s", n.dir, n.sh("tail -n 30 "+log.Name()))
 		}
 	})
-	n.await("ls $M/kv")
 	return stop
 }

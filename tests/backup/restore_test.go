@@ -6,10 +6,14 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
 	"filippo.io/age"
+
+	"missingos/srv/pki"
 )
 
 // A taken is a backup, and the steps of the ledger between which it was made.
@@ -26,7 +30,7 @@ func TestABackupUnderLoadRestoresWhole(t *testing.T) {
 		t.Skip("runs real daemons")
 	}
 	build(t)
-	old, down := up(t)
+	old, lose := up(t)
 	release := prepare(old[0])
 	bank := startBank(t, old)
 	plain, encrypted := filepath.Join(t.TempDir(), "plain"), filepath.Join(t.TempDir(), "encrypted")
@@ -41,25 +45,35 @@ func TestABackupUnderLoadRestoresWhole(t *testing.T) {
 	bank.stop()
 	fence, ack := release()
 	before := give(old[0]) // after the backups
-	token := old[0].sh("dcctl node token 2> /dev/null | grep -o 'dct[^ ]*' | head -n 1")
-	down()
+	token := old[0].token()
+	lose()
 
-	t.Run("refusals", func(t *testing.T) { checkRefusals(t, plain, backups[0]) })
+	var refusing sync.WaitGroup
+	defer refusing.Wait()
+	refusing.Go(func() { t.Run("refusals", func(t *testing.T) { checkRefusals(t, plain) }) })
 	for i, b := range backups {
 		t.Run(fmt.Sprint("backup", i), func(t *testing.T) {
 			n := newNode(t)
-			n.sh("dcd restore " + b.flags + n.setupFlags("first"))
+			restore := "dcd restore " + b.flags + n.setupFlags("first")
+			if i == 0 {
+				killRestore(n, restore)
+			}
+			n.sh(restore)
+			n.refuses(restore, "not empty")
 			stop := n.run()
+			if status, _ := n.try("dcctl status"); strings.Contains(status, "is to join") {
+				t.Errorf("the only node is not a member of its groups:\n%s", status)
+			}
 			audit(n, b.least, b.most)
 			checkJobs(n)
 			checkLocksAndTopics(n, fence, ack)
 			before = checkNumbers(n, before)
 			n.await("dcctl data check --read")
-			n.expect("ls $M/nodes", "first")
-			n.refuses("dcd join --token "+token+newNode(t).setupFlags("stranger"), "dcd: ")
+			if i == 0 {
+				checkOldClusterStaysOut(n, old[1].dir, token)
+			}
 			if long && i == 0 {
-				second := growAndLose(n, stop)
-				audit(second, b.least, b.most)
+				audit(growAndLose(n, stop), b.least, b.most)
 			}
 		})
 	}
@@ -98,13 +112,14 @@ read -r done < $M/topics/queue/groups/workers/take; echo "$done" > $M/topics/que
 		for _, f := range held {
 			_ = f.Close()
 		}
-		n.sh("for job in web tick; do echo kill > $M/jobs/$job/ctl; done")
+		n.sh("for job in web tick; do echo kill > $M/jobs/$job/ctl; done; cat $M/jobs/{web,tick/runs/2}/wait")
 		return fence, ack
 	}
 }
 
 func fencedWrite(fence string) string {
-	return fmt.Sprintf(`exec 3<> $M/kv/fenced/.dc/txn; echo '{"fence":%q,"do":[{"put":"k","value":"v"}]}' >&3; cat <&3`, fence)
+	return fmt.Sprintf(`exec 3<> $M/kv/fenced/.dc/txn
+echo '{"fence":%q,"do":[{"put":"k","value":"v"}]}' >&3; cat <&3`, fence)
 }
 
 func number(n node, attribute, path string) uint64 {
@@ -131,7 +146,7 @@ func newIdentity(t *testing.T) (recipient, file string) {
 func take(b *bank, dest, createFlags, restoreFlags string) taken {
 	b.busy()
 	least := int(b.steps.Load())
-	out := b.nodes[1].sh("dcctl backup create --json " + createFlags + " " + dest + " 2> " + dest + ".log || cat " + dest + ".log")
+	out := b.nodes[1].sh(fmt.Sprintf("dcctl backup create --json %s %s 2> %[2]s.log || cat %[2]s.log", createFlags, dest))
 	var made struct{ ID string }
 	if err := json.Unmarshal([]byte(out), &made); err != nil {
 		b.t.Fatalf("%v: %s", err, out)
@@ -160,6 +175,7 @@ func checkNumbers(n node, before given) given {
 
 func checkJobs(n node) {
 	n.expect("grep -h '^phase' $M/jobs/{web,tick,later}/status $M/jobs/tick/runs/2/status | uniq", "phase stopped")
+	n.expect("cat $M/jobs/web/tasks/0/stdout", "") // it was on a node of the old cluster
 	n.sh("grep -q 'restored from a backup' $M/jobs/later/status; dcctl job start web; dcctl job start tick")
 	n.await("grep -qx 'running 1' $M/jobs/web/status")
 	n.expect("grep '^phase' $M/jobs/tick/status", "phase running")
@@ -172,16 +188,33 @@ func checkLocksAndTopics(n node, fence, ack string) {
 	n.refuses("echo "+ack+" > $M/topics/queue/groups/workers/ack", "Stale file handle")
 }
 
+// checkOldClusterStaysOut points a join token and a node of the old cluster at the restored one.
+func checkOldClusterStaysOut(n node, oldDir, oldToken string) {
+	address := n.sh("dcctl status --json | jq -r '.nodes[0].address'")
+	token, err := pki.ParseToken(oldToken)
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	token.Addresses = []string{address}
+	n.refuses("dcd join --token "+token.String()+newNode(n.t).setupFlags("stranger"), "another cluster")
+
+	old := node{n.t, oldDir, filepath.Join(oldDir, "dc")}
+	stop := old.start("--no-mount", "--peer", address)
+	defer stop(syscall.SIGKILL)
+	old.await("grep -q 'node runs' $DC_DIR.log") // it has visited its --peer by then
+	n.expect("ls $M/nodes", "first")
+}
+
 // growAndLose lets two nodes join, waits until they have everything, and kills the first.
 func growAndLose(first node, stop func(os.Signal)) node {
 	var joined node
 	for _, name := range []string{"second", "third"} {
 		joined = newNode(first.t)
-		first.sh("dcd join --token $(dcctl node token 2> /dev/null | grep -o 'dct[^ ]*' | head -n 1)" +
-			joined.setupFlags(name))
+		first.sh("dcd join --token " + first.token() + joined.setupFlags(name))
 		joined.run()
 	}
-	first.await(`dcctl status --json | jq -e '[.groups[] | [.replicas[] | select(.role == "voter")] | length] | min == 3'
+	first.await(`
+dcctl status --json | jq -e '[.groups[] | [.replicas[] | select(.role == "voter")] | length] | min == 3'
 dcctl status; dcctl data status; dcctl data check`)
 	first.sh("echo kill > $M/jobs/web/ctl; cat $M/jobs/web/wait")
 	stop(syscall.SIGKILL)
@@ -189,7 +222,7 @@ dcctl status; dcctl data status; dcctl data check`)
 	return joined
 }
 
-func checkRefusals(t *testing.T, dest string, b taken) {
+func checkRefusals(t *testing.T, dest string) {
 	n, spare := newNode(t), filepath.Join(t.TempDir(), "copy")
 	from := func(dest string) string { return "dcd restore --from " + dest + n.setupFlags("first") }
 	untouched := func() { t.Helper(); n.sh("[ ! -e $DC_DIR ]") }
@@ -211,14 +244,13 @@ f=$(find %[2]s -type f -printf '%%s %%p\n' | sort -n | tail -n 1 | cut -d' ' -f2
 	}
 
 	n.refuses("mkdir $DC_DIR; echo mine > $DC_DIR/notes; "+from(dest), `not empty (it has "notes")`)
-	n.expect("ls -A $DC_DIR; cat $DC_DIR/notes; rm $DC_DIR/notes", "notes\nmine")
+	n.expect("ls -A $DC_DIR; cat $DC_DIR/notes", "notes\nmine")
+}
 
-	// A restore is killed when it has made the node's identity. If it finishes first, that is tried again.
-	restore := "dcd restore " + b.flags + n.setupFlags("first")
+// killRestore kills a restore when it has made the node's identity. If it finishes first, that is tried again.
+func killRestore(n node, restore string) {
 	n.await("rm -rf $DC_DIR; " + restore + ` &
 until [ -e $DC_DIR/restoring.tmp/node.json ] || ! kill -0 $!; do :; done; kill -9 $!; wait; [ -e $DC_DIR/RESTORING ]`)
 	n.refuses("dcd run --dir $DC_DIR --no-mount", "has not finished")
 	n.refuses("dcd init --dir $DC_DIR", "has not finished")
-	n.sh(restore)
-	n.refuses(restore, "not empty")
 }
