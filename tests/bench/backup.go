@@ -2,7 +2,10 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	cryptorand "crypto/rand"
+	"errors"
 	"flag"
 	"fmt"
 	"io/fs"
@@ -10,126 +13,161 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"syscall"
+	"slices"
 	"time"
 )
 
 var backupMiB = flag.Int("backup-mib", 1000, "the files of the section backup, in MiB; it has 1,000 rows for each")
 
+const (
+	backupRounds = 3 // of each timed command; the median counts
+	sampleEvery  = 20 * time.Millisecond
+)
+
 // backups measures backup and restore of large files and of rows: with a tenth of the data, with all of it, and after
-// 1% has changed.
+// 1% has changed. A backup has everything in its cluster, so each kind of data gets a new one.
 func backups(ctx context.Context, b *bench) error {
 	if _, err := exec.LookPath("zstd"); err != nil {
 		return fmt.Errorf("install zstd, which this section compares with: %w", err)
 	}
-	r := &backupRun{bench: b, ctx: ctx, dir: filepath.Join(b.tmp, "backup")}
-	if err := os.MkdirAll(filepath.Join(r.dir, "plain"), 0o755); err != nil {
-		return err
+	for _, measure := range []func(*backupRun){
+		(*backupRun).files,
+		func(r *backupRun) { r.rows("rows", "shuf") },
+		func(r *backupRun) { r.rows("packed rows", "cat") },
+	} {
+		r := &backupRun{bench: &bench{tmp: filepath.Join(b.tmp, "backup")}, ctx: ctx, out: &b.table}
+		if r.err = r.up(ctx, ""); r.cluster == nil {
+			return r.err
+		}
+		measure(r)
+		if err := errors.Join(r.err, r.cluster.Down(context.WithoutCancel(ctx)), os.RemoveAll(r.tmp)); err != nil {
+			return err
+		}
 	}
-	r.files()
-	r.rows()
-	if r.err != nil {
-		return r.err
-	}
-	return os.RemoveAll(r.dir)
+	return nil
 }
 
 // A backupRun does nothing after its first error.
 type backupRun struct {
 	*bench
 	ctx context.Context
-	dir string
+	out *table
 	err error
 }
 
 // A cost is what a script took.
 type cost struct {
 	took       time.Duration
-	rssMiB     int64 // the peak of its largest process
-	daemonsMiB int64 // the most by which the daemons grew meanwhile
+	cpu        time.Duration // of the script and the daemons
+	memoryMiB  int64         // the peak of the anonymous memory of the script's first process
+	daemonsMiB int64         // the most by which the resident memory of all daemons grew meanwhile
 }
+
+// A step is a timed script, and one that removes the result of its last run.
+type step struct{ clear, run string }
+
+var (
+	backupStep  = step{"rm -rf dest", "exec dcctl backup create dest"}
+	restoreStep = step{"rm -rf out", "exec dcd restore --from dest --dir out --listen 127.0.0.1:0 --name restored"}
+	packStep    = step{"rm -f plain.zst", "tar c plain | zstd -q > plain.zst; sync plain.zst"}
+	unpackStep  = step{"rm -rf out; mkdir out", "zstd -dc plain.zst | tar x -C out; sync out/plain/*"}
+)
 
 func (r *backupRun) files() {
 	const parts = 10
 	each := *backupMiB / parts << 20
 	add := func(from, to int) {
+		r.sh("mkdir -p plain $M/data/files")
 		for i := from; i < to && r.err == nil; i++ {
-			r.err = writeMixed(filepath.Join(r.dir, "plain", fmt.Sprint(i)), each)
-			r.sh(fmt.Sprintf("mkdir -p $M/data/$T; cp plain/%d $M/data/$T; sync $M/data/$T/%[1]d", i))
+			r.err = writeMixed(filepath.Join(r.tmp, "plain", fmt.Sprint(i)), each)
+			r.sh(fmt.Sprintf("cp plain/%d $M/data/files; sync $M/data/files/%[1]d", i))
 		}
 	}
 	add(0, 1)
-	smallBackup, smallRestore := r.roundTrip()
+	small := r.medians(backupStep, restoreStep)
 	add(1, parts)
-	pack := r.sh("tar c plain | zstd -q > plain.zst; sync plain.zst")
-	unpack := r.sh("mkdir out; zstd -dc plain.zst | tar x -C out; sync out/plain/*")
-	backup, restore := r.roundTrip()
+	all := r.medians(backupStep, restoreStep, packStep, unpackStep)
 	speed := func(what string, c, floor cost) {
 		r.show(what, fmt.Sprintf("%.0f MiB", float64(parts*each>>20)/c.took.Seconds()),
-			fmt.Sprintf("%.2f of the speed of tar", floor.took.Seconds()/c.took.Seconds()))
+			fmt.Sprintf("%.2f of the speed of tar; %s of CPU", floor.took.Seconds()/c.took.Seconds(), short(c.cpu)))
 	}
-	speed("files: tar | zstd, sync", pack, pack)
-	speed("files: dcctl backup create", backup, pack)
-	speed("files: zstd -d | tar x, sync", unpack, unpack)
-	speed("files: dcd restore", restore, unpack)
-	r.memory("files", smallBackup, backup, smallRestore, restore)
-	r.increment("files", fmt.Sprintf(`for f in $M/data/$T/*; do for at in $(shuf -i 0-%d -n %d); do
+	speed("files: tar | zstd, sync", all[2], all[2])
+	speed("files: dcctl backup create", all[0], all[2])
+	speed("files: zstd -d | tar x, sync", all[3], all[3])
+	speed("files: dcd restore", all[1], all[3])
+	r.memory("files", small, all)
+	r.increment("files", fmt.Sprintf(`for f in $M/data/files/*; do for at in $(shuf -i 0-%d -n %d); do
 dd if=/dev/urandom of=$f bs=64K seek=$at count=1 iflag=fullblock conv=notrunc status=none; done; done`,
-		each>>16-1, max(each>>16/100, 1)))
-	r.sh("rm -r $M/data/$T plain plain.zst out")
+		each>>16-1, max((each>>16+50)/100, 1)))
 }
 
-func (r *backupRun) rows() {
+// rows measures a table whose keys are loaded through the filter order. Those that come in order are stored in packs.
+func (r *backupRun) rows(what, order string) {
 	rows := *backupMiB * 1000
 	load := func(keys string) string { // with values of 80 characters that compress by a quarter
-		return keys + ` > keys; head -c $((60 * $(wc -l < keys))) /dev/urandom | base64 -w 80 | paste keys - > tsv
-cat tsv > $M/kv/$T/.dc/load`
+		return keys + " | " + order + ` > keys
+head -c $((60 * $(wc -l < keys))) /dev/urandom | base64 -w 80 | paste keys - > tsv
+cat tsv > $M/kv/rows/.dc/load`
 	}
-	r.sh("mkdir $M/kv/$T; " + load(fmt.Sprintf("seq -f %%020.0f %d", rows/10)))
-	smallBackup, smallRestore := r.roundTrip()
+	r.sh("mkdir $M/kv/rows; " + load(fmt.Sprintf("seq -f %%020.0f %d", rows/10)))
+	small := r.medians(backupStep, restoreStep)
 	r.sh(load(fmt.Sprintf("seq -f %%020.0f %d %d", rows/10+1, rows)))
-	backup, restore := r.roundTrip()
-	r.show("rows: dcctl backup create", fmt.Sprintf("%.0f", float64(rows)/backup.took.Seconds()), "")
-	r.show("rows: dcd restore", fmt.Sprintf("%.0f", float64(rows)/restore.took.Seconds()), "")
-	r.memory("rows", smallBackup, backup, smallRestore, restore)
-	r.increment("rows", load(fmt.Sprintf("seq -f %%020.0f %d | shuf -n %d | sort", rows, rows/100)))
-	r.sh("echo drop > $M/kv/$T/.dc/ctl")
+	all := r.medians(backupStep, restoreStep)
+	for i, command := range []string{": dcctl backup create", ": dcd restore"} {
+		r.show(what+command, fmt.Sprintf("%.0f", float64(rows)/all[i].took.Seconds()), short(all[i].cpu)+" of CPU")
+	}
+	r.memory(what, small, all)
+	r.increment(what, load(fmt.Sprintf("seq -f %%020.0f %d | shuf -n %d | sort", rows, rows/100)))
 }
 
-// roundTrip makes a full backup in "dest" and restores it.
-func (r *backupRun) roundTrip() (backup, restore cost) {
-	r.sh("rm -rf dest; sync")
-	backup = r.sh("dcctl backup create dest")
-	restore = r.sh("dcd restore --from dest --dir restored --listen 127.0.0.1:0 --name restored")
-	r.sh("rm -r restored")
-	return backup, restore
+// medians runs the steps in turn, several times. For each it returns the run of the median duration, with the
+// greatest memory of any run.
+func (r *backupRun) medians(steps ...step) (medians []cost) {
+	runs := make([][]cost, len(steps))
+	for range backupRounds {
+		for i, s := range steps {
+			r.sh(s.clear + "; sync -f .")
+			runs[i] = append(runs[i], r.sh(s.run))
+		}
+	}
+	for _, all := range runs {
+		slices.SortFunc(all, func(a, b cost) int { return cmp.Compare(a.took, b.took) })
+		median := all[len(all)/2]
+		for _, c := range all {
+			median.memoryMiB = max(median.memoryMiB, c.memoryMiB)
+			median.daemonsMiB = max(median.daemonsMiB, c.daemonsMiB)
+		}
+		medians = append(medians, median)
+	}
+	return medians
 }
 
 // increment runs a script that changes 1% of the data, and shows by how much the next backup makes "dest" grow.
 func (r *backupRun) increment(what, change string) {
 	full := r.storedBytes()
 	r.sh(change)
-	c := r.sh("dcctl backup create dest")
-	r.show(what+": backup after a 1% change", fmt.Sprintf("%.2f%%", 100*float64(r.storedBytes()-full)/float64(full)),
+	c := r.sh(backupStep.run)
+	r.show(what+": backup after 1% changed", fmt.Sprintf("%.2f%%", 100*float64(r.storedBytes()-full)/float64(full)),
 		fmt.Sprintf("of the full %d MiB, in %s", full>>20, short(c.took)))
 }
 
-func (r *backupRun) memory(what string, smallBackup, backup, smallRestore, restore cost) {
-	r.show(what+": memory of backup create", fmt.Sprintf("%d MiB", backup.rssMiB),
-		fmt.Sprintf("%d MiB with a tenth; all daemons grew by %d and %d MiB",
-			smallBackup.rssMiB, backup.daemonsMiB, smallBackup.daemonsMiB))
-	r.show(what+": memory of dcd restore", fmt.Sprintf("%d MiB", restore.rssMiB),
-		fmt.Sprintf("%d MiB with a tenth", smallRestore.rssMiB))
+// memory compares the costs of a backup and a restore, in that order, with a tenth of the data and with all.
+func (r *backupRun) memory(what string, small, all []cost) {
+	r.show(what+": memory of backup create", fmt.Sprintf("%d MiB", all[0].memoryMiB),
+		fmt.Sprintf("%d MiB with a tenth; all daemons grew by %d MiB, and %d MiB with a tenth",
+			small[0].memoryMiB, all[0].daemonsMiB, small[0].daemonsMiB))
+	r.show(what+": memory of dcd restore", fmt.Sprintf("%d MiB", all[1].memoryMiB),
+		fmt.Sprintf("%d MiB with a tenth", small[1].memoryMiB))
 }
 
 func (r *backupRun) show(what, figure, note string) {
 	if r.err == nil {
-		r.table.figure("backup", what, figure, note)
+		r.out.figure("backup", what, figure, note)
 	}
 }
 
 func (r *backupRun) storedBytes() (sum int64) {
-	_ = filepath.Walk(filepath.Join(r.dir, "dest"), func(_ string, info fs.FileInfo, err error) error {
+	_ = filepath.Walk(filepath.Join(r.tmp, "dest"), func(_ string, info fs.FileInfo, err error) error {
 		if err == nil && !info.IsDir() {
 			sum += info.Size()
 		}
@@ -138,55 +176,55 @@ func (r *backupRun) storedBytes() (sum int64) {
 	return sum
 }
 
-// sh runs a script in the run's directory. $M is the first node's mount, and $T a name for this run.
+// sh runs a script in the run's directory. $M is the first node's mount.
 func (r *backupRun) sh(script string) (c cost) {
 	if r.err != nil {
 		return c
 	}
 	var out bytes.Buffer
 	cmd := exec.CommandContext(r.ctx, "bash", "-eo", "pipefail", "-c", script)
-	cmd.Dir, cmd.Stdout, cmd.Stderr = r.dir, &out, &out
-	cmd.Env = append(os.Environ(),
-		"DC_DIR="+r.cluster.NodeDir(1), "M="+r.cluster.Mount(1), fmt.Sprint("T=backup", os.Getpid()))
+	cmd.Dir, cmd.Stdout, cmd.Stderr = r.tmp, &out, &out
+	cmd.Env = append(os.Environ(), "DC_DIR="+r.cluster.NodeDir(1), "M="+r.cluster.Mount(1))
 	before, _ := r.usage()
 	began, ended := time.Now(), make(chan error, 1)
-	go func() { ended <- cmd.Run() }()
-	for tick := time.Tick(50 * time.Millisecond); ; {
+	if r.err = cmd.Start(); r.err != nil {
+		return c
+	}
+	go func() { ended <- cmd.Wait() }()
+	for tick := time.Tick(sampleEvery); ; {
 		select {
 		case <-tick:
 			now, _ := r.usage()
 			c.daemonsMiB = max(c.daemonsMiB, (now.rss-before.rss)>>20)
+			c.memoryMiB = max(c.memoryMiB, anonymousBytes(cmd.Process.Pid)>>20)
 		case err := <-ended:
-			if err != nil {
+			if c.took = time.Since(began); err != nil {
 				r.err = fmt.Errorf("%s: %w\n%s", script, err, &out)
 				return c
 			}
-			c.took, c.rssMiB = time.Since(began), cmd.ProcessState.SysUsage().(*syscall.Rusage).Maxrss>>10
+			after, _ := r.usage()
+			c.cpu = cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime() + after.cpu - before.cpu
 			return c
 		}
 	}
 }
 
-// writeMixed writes a file in which 8 MiB of random bytes and 8 MiB of lines like those of a log take turns.
+// anonymousBytes is the resident memory of a process without its mapped files, which are page cache. It is zero once
+// the process has ended.
+func anonymousBytes(pid int) int64 {
+	var size, resident, shared int64 // in pages; see proc_pid_statm(5)
+	statm, _ := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
+	_, _ = fmt.Sscan(string(statm), &size, &resident, &shared)
+	return (resident - shared) * int64(os.Getpagesize())
+}
+
+// writeMixed writes a file whose first half is random bytes, and whose second half is lines like those of a log.
 func writeMixed(path string, sizeBytes int) error {
-	f, err := os.Create(path)
-	if err != nil {
-		return err
+	content := make([]byte, sizeBytes/2, sizeBytes+100)
+	_, _ = cryptorand.Read(content) // it never fails
+	for len(content) < sizeBytes {
+		content = fmt.Appendf(content, "10.0.%d.%d GET /orders/%d status=200 bytes=%d\n",
+			rand.IntN(4), rand.IntN(256), rand.IntN(1e6), rand.IntN(1e4))
 	}
-	defer f.Close()
-	random := rand.NewChaCha8([32]byte(fmt.Appendf(nil, "%032d", rand.Uint64())))
-	piece := make([]byte, 0, 2<<20)
-	for mib := range sizeBytes >> 20 {
-		if piece = piece[:0]; mib/8%2 == 0 {
-			_, _ = random.Read(piece[:1<<20])
-		}
-		for mib/8%2 == 1 && len(piece) < 1<<20 {
-			piece = fmt.Appendf(piece, "10.0.%d.%d GET /orders/%d status=200 bytes=%d\n",
-				rand.IntN(4), rand.IntN(256), rand.IntN(1e6), rand.IntN(1e4))
-		}
-		if _, err := f.Write(piece[:1<<20]); err != nil {
-			return err
-		}
-	}
-	return f.Sync()
+	return os.WriteFile(path, content[:sizeBytes], 0o644)
 }
