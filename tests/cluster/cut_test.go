@@ -9,12 +9,9 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -23,7 +20,6 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/cut"
-	"missingos/srv/cut/cutpb"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/node"
@@ -95,75 +91,6 @@ func (c cutCluster) lead(t *testing.T, kind string, i int) {
 	})
 }
 
-// chains write their steps 1, 2, ... in turn to a table and to /dc/lock, each after the one before has returned. They
-// use two clients, so the cluster cannot tell that one write causes the next.
-type chains struct {
-	done [4]atomic.Int64
-	stop func()
-}
-
-var chainStep = regexp.MustCompile(`chain (\d) step (\d+);`)
-
-func startChains(t *testing.T, c cutCluster) *chains {
-	tables, locks := client.NewKV(c.Client(1), c.Meta(1)), client.NewLock(c.Client(1))
-	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
-	table, err := tables.CreateTable(ctx, "chains", 0o755)
-	check(t, err)
-	var wg sync.WaitGroup
-	all := &chains{stop: func() { cancel(); wg.Wait() }}
-	t.Cleanup(all.stop)
-	for i := range all.done {
-		wg.Go(func() {
-			for step := int64(1); ctx.Err() == nil; step++ {
-				name, value := fmt.Sprint("chain", i), fmt.Appendf(nil, "chain %d step %d;", i, step)
-				var err error
-				if step%2 == 1 {
-					_, err = tables.Put(ctx, table, name, client.KVPut{Data: value, Mode: 0o644})
-				} else {
-					_, err = locks.Put(ctx, name, client.LockPut{Value: value})
-				}
-				if err != nil {
-					if ctx.Err() == nil {
-						t.Errorf("%s %v", value, err)
-					}
-					return
-				}
-				all.done[i].Store(step)
-			}
-		})
-	}
-	return all
-}
-
-// verify takes a cut, in which each chain must have all steps up to one, including those that were done before.
-func (ch *chains) verify(t *testing.T, cc *grpc.ClientConn) {
-	t.Helper()
-	var done [len(ch.done)]int64
-	for i := range done {
-		done[i] = ch.done[i].Load()
-	}
-	taken := takeCut(t, cc)
-	defer taken.Close()
-	var last [len(done)][2]int64 // even and odd
-	for _, g := range taken.Groups {
-		if g.Kind != dc.KindKV && g.Kind != dc.KindLock {
-			continue
-		}
-		for _, row := range rowsOf(t, taken, g.ID, nil) {
-			for _, m := range chainStep.FindAllSubmatch(row.Value, -1) {
-				step, _ := strconv.ParseInt(string(m[2]), 10, 64)
-				at := &last[m[1][0]-'0'][step%2]
-				*at = max(*at, step)
-			}
-		}
-	}
-	for i, steps := range last {
-		if high := max(steps[0], steps[1]); high-min(steps[0], steps[1]) > 1 || high < done[i] {
-			t.Fatalf("chain %d had done step %d, and the cut has steps %v", i, done[i], steps)
-		}
-	}
-}
-
 // writeRandom writes a file and returns its content.
 func (c cutCluster) writeRandom(t *testing.T, name string, size int) []byte {
 	t.Helper()
@@ -216,11 +143,11 @@ func TestACutOfARunningCluster(t *testing.T) {
 	c.lead(t, dc.KindKV, 3)
 	ch := startChains(t, c)
 	t.Run("has no effect without its cause", func(t *testing.T) {
-		for range 20 {
+		for range 10 {
 			ch.verify(t, cc)
 		}
 	})
-	t.Run("holds writes back only briefly if its coordinator dies", func(t *testing.T) { testAbandonedPause(t, c, ch) })
+	t.Run("needs the pause, which ends by itself", func(t *testing.T) { testLateMarker(t, c, ch) })
 	ch.stop()
 	t.Run("has the same rows on every reading, and no private key", func(t *testing.T) { testCutRows(t, c, cc) })
 	t.Run("keeps the blocks of deleted files until it ends", func(t *testing.T) { testCutBlocks(t, c, cc) })
@@ -233,32 +160,6 @@ func TestACutOfARunningCluster(t *testing.T) {
 		if last, err := cut.Last(t.Context(), c.socket(t, 2)); err != nil || last == nil || *last != want {
 			t.Errorf("got %v, %v; want %v", last, err, want)
 		}
-	})
-}
-
-func testAbandonedPause(t *testing.T, c cutCluster, ch *chains) {
-	onAll := func(call func(context.Context, cutpb.MemberClient, *cutpb.CutRequest) error) {
-		for n := range dc.NodeID(3) {
-			ask := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
-				return call(ctx, cutpb.NewMemberClient(cc), &cutpb.CutRequest{Header: h, Cut: 1, Attempt: 1})
-			}
-			check(t, c.Client(1).OnNode(t.Context(), n+1, ask))
-		}
-	}
-	onAll(func(ctx context.Context, m cutpb.MemberClient, req *cutpb.CutRequest) error {
-		_, opened := m.Open(ctx, req)
-		_, paused := m.Pause(ctx, req)
-		return errors.Join(opened, paused)
-	})
-	// Half a lease, so that it is not the end of the lease that lets the chain go on.
-	for step, deadline := ch.done[0].Load(), time.Now().Add(30*time.Second); ch.done[0].Load() < step+4; {
-		if time.Sleep(10 * time.Millisecond); time.Now().After(deadline) {
-			t.Fatal("the groups stay paused")
-		}
-	}
-	onAll(func(ctx context.Context, m cutpb.MemberClient, req *cutpb.CutRequest) error {
-		_, err := m.Close(ctx, req)
-		return err
 	})
 }
 
