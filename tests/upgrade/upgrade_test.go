@@ -19,6 +19,7 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 	l := startLoad(c)
 	l.goesOn()
 	c.refused("first runs 0.11.0, second runs 0.11.0, third runs 0.11.0", "upgrade", "finalize")
+	c.refused("the daemon is older than 0.12", "backup", "create", c.root+"/refused")
 
 	t.Log("forward, node by node")
 	c.upgradeAll(func(next *machine) {
@@ -27,6 +28,7 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 	})
 	l.goesOn()
 	c.checkNotFinalized()
+	l.backUpAndRestore()
 
 	t.Log("back on one node, and forward again")
 	c.install(oldVersion, second)
@@ -35,6 +37,7 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 	l.goesOn()
 	c.refused("second runs 0.11.0", "upgrade", "finalize")
 	c.checkCertificatesWait(second)
+	c.refused("node second runs a version before 0.12", "backup", "create", c.root+"/refused")
 	c.refused("cannot be asked to restart", "node", "restart", second.name)
 	c.install(newVersion, second)
 	c.stop(syscall.SIGTERM, second)
