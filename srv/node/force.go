@@ -5,20 +5,26 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"missingos/consensus"
 	"missingos/consensus/logstore"
 	"missingos/srv/dc"
+	"missingos/srv/pki"
 	"missingos/srv/recovery/recoverypb"
 	"missingos/storage"
 	"missingos/storage/command"
 	metamachine "missingos/storage/machine/meta"
 )
 
-// replayBatch is how many entries of a forced replica's log are applied together.
-const replayBatch = 64
+const (
+	// replayBatch is how many entries of a forced replica's log are applied together.
+	replayBatch = 64
+	// skippedEpochs is more than the epochs of two survivors' certificates can differ while they accept each other.
+	skippedEpochs = 10
+)
 
 // Force applies a replica's whole log and then the request's changes, and makes it the only voter of its group. It
 // leaves the replica closed. After a failure or a crash the group still has no leader, and can be forced again.
@@ -29,7 +35,7 @@ func (s *survivor) Force(ctx context.Context, req *recoverypb.ForceRequest) erro
 	r, g := s.replicas, dc.GroupID(req.Group)
 	r.change.Lock()
 	defer r.change.Unlock()
-	m, err := s.machineOf(req.Kind)
+	m, err := s.newEditing(req)
 	if err == nil {
 		err = s.closeForForce(ctx, req)
 	}
@@ -38,7 +44,7 @@ func (s *survivor) Force(ctx context.Context, req *recoverypb.ForceRequest) erro
 	}
 	to := consensus.Position{Index: dc.Index(req.To.GetIndex()), Term: dc.Term(req.To.GetTerm())}
 	if err == nil {
-		err = s.rewrite(g, editing{m, req}, to)
+		err = s.rewrite(g, m, to)
 	}
 	if err == nil {
 		err = errors.Join(logstore.SyncDir(r.path(g)), logstore.SyncDir(r.dir))
@@ -127,7 +133,28 @@ func (s *survivor) rewrite(g dc.GroupID, m editing, to consensus.Position) (err 
 // replicas get its result in a snapshot, so it needs no command that their version would have to know.
 type editing struct {
 	storage.Machine
-	req *recoverypb.ForceRequest
+	req     *recoverypb.ForceRequest
+	cluster *command.MetaCluster // for an empty meta group
+}
+
+// newEditing gives an empty meta group a new authority, as in the middle of a rotation, which its leader finishes.
+// Until then the survivors know each other by the keys in their maps.
+func (s *survivor) newEditing(req *recoverypb.ForceRequest) (m editing, err error) {
+	m.req = req
+	if m.Machine, err = s.machineOf(req.Kind); err != nil || req.Meta == nil || !req.Empty {
+		return m, err
+	}
+	ca, err := pki.NewAuthority(s.id.Cluster)
+	if err != nil {
+		return m, err
+	}
+	now := time.Now().UnixMilli()
+	m.cluster = &command.MetaCluster{Cluster: s.id.Cluster, CreatedMs: now, Authority: &command.MetaAuthority{
+		Phase: command.MetaAuthority_PHASE_REISSUING, Epoch: s.id.Certificate().Epoch + skippedEpochs,
+		Covers: req.To.GetIndex(), BeganMs: now,
+	}}
+	m.cluster.CaCert, m.cluster.CaKey, err = ca.Marshal()
+	return m, err
 }
 
 func (m editing) Apply(tx storage.Tx, body []byte) ([]byte, error) {
@@ -142,13 +169,15 @@ func (m editing) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 		}
 	}
 	if m.req.Meta != nil {
-		metamachine.Recover(tx, metaRecovery(m.req.Meta))
+		metamachine.Recover(tx, metaRecovery(m.req.Meta, m.cluster))
 	}
 	return nil, nil
 }
 
-func metaRecovery(c *recoverypb.MetaChange) metamachine.Recovery {
-	r := metamachine.Recovery{LastNode: c.LastNode, LastGroup: c.LastGroup, LastDescriptor: c.LastDescriptor}
+func metaRecovery(c *recoverypb.MetaChange, cluster *command.MetaCluster) metamachine.Recovery {
+	r := metamachine.Recovery{
+		Cluster: cluster, LastNode: c.LastNode, LastGroup: c.LastGroup, LastDescriptor: c.LastDescriptor,
+	}
 	for _, n := range c.Map.GetNodes() {
 		state := command.MetaNode_STATE_ACTIVE
 		if n.Removed {

@@ -25,7 +25,6 @@ import (
 // is closed.
 type Stopped struct {
 	*survivor
-	id   *pki.Identity
 	lock *dirLock
 }
 
@@ -71,7 +70,7 @@ func OpenStopped(dir string, machine func(kind string) storage.Machine) (_ *Stop
 		Fatal: func(error) {}, // the call that met the failure returns it too
 	})
 	r := &replicas{self: id.Node, dir: filepath.Join(dir, groupsDir), host: host, log: quiet}
-	return &Stopped{&survivor{replicas: r, directory: d, history: history, machine: machine}, id, lock}, nil
+	return &Stopped{&survivor{id: id, replicas: r, directory: d, history: history, machine: machine}, lock}, nil
 }
 
 // Identity is the node's.
@@ -97,7 +96,7 @@ type recoveryServer struct {
 }
 
 func (n *Node) serveRecovery() {
-	s := &survivor{replicas: n.replicas, directory: n.directory, history: n.history}
+	s := &survivor{id: n.id, replicas: n.replicas, directory: n.directory, history: n.history}
 	s.machine = func(name string) storage.Machine {
 		if kind, ok := n.replicas.kinds[name]; ok {
 			return kind.Machine()

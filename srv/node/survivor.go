@@ -11,6 +11,7 @@ import (
 
 	"missingos/consensus"
 	"missingos/srv/dc"
+	"missingos/srv/pki"
 	"missingos/srv/recovery/recoverypb"
 	"missingos/storage"
 	metamachine "missingos/storage/machine/meta"
@@ -27,6 +28,7 @@ const (
 // A survivor shows this node's replicas to `dcd recover`, and changes them for it. It works in the same way in a
 // running daemon and on the directory of a stopped one. See docs/design/recovery.md.
 type survivor struct {
+	id        *pki.Identity
 	replicas  *replicas
 	directory *directory
 	history   *history

@@ -63,7 +63,9 @@ func (p *Plan) edit(ctx context.Context) error {
 		case dc.KindKV:
 			g.holds = heldBy(g, tables)
 			p.change(g, func(tx storage.Tx) { p.noteTakenRanges(g, tables, kv.Recover(tx, id, all, floor)) })
-		case dc.KindMeta, dc.KindData:
+		case dc.KindMeta:
+			g.holds = []string{"the names, owners and modes of tables and topics", "the certificate authority"}
+		case dc.KindData:
 		default:
 			return dc.Errorf(dc.Unsupported, "recover", g.Name, "this version of dcd does not know groups of its kind")
 		}

@@ -1,6 +1,7 @@
 package recovery
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -59,10 +60,11 @@ func Prepare(ctx context.Context, cfg Config) (_ *Plan, err error) {
 	}()
 	defer catchFault(&err)
 	cfg.Progress("looking for the other nodes")
-	if err := p.survey(ctx); err != nil {
+	surveyErr := p.survey(ctx)
+	if err := cmp.Or(p.checkLostNames(), surveyErr); err != nil { // a mistyped name makes the survey fail
 		return nil, err
 	}
-	if err := errors.Join(p.checkNodes(), p.checkNeeded()); err != nil {
+	if err := cmp.Or(p.checkNodes(), p.checkNeeded(), p.checkAuthority()); err != nil {
 		return nil, err
 	}
 	p.record = p.newRecord()
@@ -79,11 +81,15 @@ func (p *Plan) checkNodes() error {
 			return dc.Errorf(dc.Stale, "recover", "", "node %s (%s) has been removed from the cluster", n, rec.Name)
 		}
 	}
+	return nil
+}
+
+func (p *Plan) checkLostNames() error {
 	for _, name := range p.cfg.Lost {
 		named := func(rec *dcpb.MetaMapNode) bool {
 			return (name == rec.Name || name == dc.NodeID(rec.Id).String()) && dc.NodeID(rec.Id) != p.self
 		}
-		if !slices.ContainsFunc(p.known.Nodes, named) {
+		if p.known != nil && !slices.ContainsFunc(p.known.Nodes, named) {
 			return dc.Errorf(dc.NotFound, "recover", "", "--lost names %q, which is no other node of this cluster", name)
 		}
 	}
@@ -105,6 +111,17 @@ func (p *Plan) checkNeeded() error {
 	return dc.Errorf(dc.Invalid, "recover", "",
 		"no group has lost its majority: %d of %d nodes answer, counting this one; start it with `dcd run`, and "+
 			"remove nodes that are gone for good with `dcctl node rm`", len(p.members), len(p.members)+len(p.lost))
+}
+
+// checkAuthority fails if the authority is lost with meta, and the survivors could not take certificates of a new one.
+func (p *Plan) checkAuthority() error {
+	keyless := func(n *dcpb.MetaMapNode) bool { return p.survives(dc.NodeID(n.Id)) && len(n.KeyHash) == 0 }
+	if g := p.groups[0]; g.outcome != Lost || g.Format != "" && !slices.ContainsFunc(p.known.Nodes, keyless) {
+		return nil
+	}
+	return dc.Errorf(dc.Unsupported, "recover", "",
+		"no node that answers has a usable replica of meta, and its certificate authority cannot be replaced "+
+			"because the upgrade was not finalized: start a node that has a replica, or use `dcd restore` with a backup")
 }
 
 // newRecord shuts out all nodes but the survivors. If meta is forced, that includes the next 50 to 150 ids, since the
@@ -185,8 +202,11 @@ func (p *Plan) apply(ctx context.Context) error {
 		if !g.forced() {
 			continue
 		}
+		if err := ctx.Err(); err != nil {
+			return dc.Wrap(err, "recover", "")
+		}
 		p.cfg.Progress("recovering " + g.Name)
-		if err := errors.Join(ctx.Err(), p.members[p.holder(g)].Force(ctx, p.forceRequest(g))); err != nil {
+		if err := p.members[p.holder(g)].Force(ctx, p.forceRequest(g)); err != nil {
 			return err
 		}
 	}

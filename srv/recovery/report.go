@@ -49,7 +49,8 @@ type Group struct {
 	From  string    `json:"from,omitempty"`
 	Index uint64    `json:"index,omitempty"`
 	Time  time.Time `json:"time,omitzero"`
-	// Held are the paths of the trees, tables, topics and directories that were in a lost group, wholly or in part.
+	// Held are the paths of the trees, tables, topics and directories that were in a lost group, wholly or in part. For
+	// meta they are descriptions.
 	Held []string `json:"held,omitempty"`
 }
 
@@ -107,7 +108,8 @@ func (r *Report) Print(out io.Writer) error {
 	section(w, "Files that lose blocks, where reading will fail with EIO", r.Files, shownPaths, func(f File) string {
 		return fmt.Sprintf("%s\t%d bytes lost", printable(f.Path), f.LostBytes)
 	})
-	if len(r.Files) == 0 {
+	filesLost := func(g Group) bool { return g.Outcome == Lost && strings.HasPrefix(g.Name, dc.KindData+"/") }
+	if len(r.Files) == 0 && !slices.ContainsFunc(groups, filesLost) {
 		fmt.Fprintln(w, "\nNo file loses blocks.")
 	}
 	return w.Flush()

@@ -84,10 +84,9 @@ func (p *Plan) discover(ctx context.Context) error {
 		if stored != nil {
 			return nil
 		}
-		if len(p.groups) == 0 || p.groups[0].best == nil {
-			return dc.Errorf(dc.NotFound, "recover", "",
-				"no node that answers has a usable replica of meta, which holds the cluster's authority and the names "+
-					"of its tables and topics: start a node that has one, or use `dcd restore` with a backup")
+		if len(p.groups) == 0 {
+			return dc.Errorf(dc.NotFound, "recover", p.cfg.Local.Dir(),
+				"the node has no map of the cluster: run this on another survivor")
 		}
 		stored = meta.StoredMap(p.groups[0].state)
 	}
@@ -104,7 +103,8 @@ func (p *Plan) surveyMembers(ctx context.Context) error {
 	return all.Wait()
 }
 
-// mergeMaps takes the records of the survivors' latest map, and from the others and stored those that it lacks.
+// mergeMaps takes the records of the survivors' latest map, and from the others and stored those that it lacks. Of a
+// group it takes the latest record, since an interrupted recovery may have moved meta to a node that no map names.
 func (p *Plan) mergeMaps(stored *dcpb.MetaMap) {
 	var all []*dcpb.MetaMap
 	for _, n := range p.survivors() {
@@ -117,7 +117,9 @@ func (p *Plan) mergeMaps(stored *dcpb.MetaMap) {
 			nodes[n.Id] = n
 		}
 		for _, g := range m.GetGroups() {
-			groups[g.Id] = g
+			if g.Version >= groups[g.Id].GetVersion() {
+				groups[g.Id] = g
+			}
 		}
 	}
 	p.known = &dcpb.MetaMap{Version: all[len(all)-1].Version, Nodes: byKey(nodes), Groups: byKey(groups)}

@@ -17,6 +17,8 @@ func Public(key []byte) bool {
 
 // A Recovery is what the survivors of a lost majority know. The state may lack any of it.
 type Recovery struct {
+	// Cluster is the record with which an empty state begins. A state that has one keeps it.
+	Cluster *command.MetaCluster
 	// Nodes are added, or give their state, address and version to the stored record, and the key if it has none.
 	Nodes []*command.MetaNode
 	// Groups are added, or give their nodes and their founder to the stored record, and the format if it has none.
@@ -31,8 +33,10 @@ type Recovery struct {
 // so that the new map is later than any that a node has. Join tokens end, since a lost entry may have spent them.
 func Recover(tx storage.Tx, r Recovery) {
 	c, ok := Cluster(tx)
-	if !ok {
+	if !ok && r.Cluster == nil {
 		return
+	} else if !ok {
+		c = r.Cluster
 	}
 	c.LastNode, c.LastGroup = max(c.LastNode, r.LastNode), max(c.LastGroup, r.LastGroup)
 	c.LastDescriptor = max(c.LastDescriptor, r.LastDescriptor)

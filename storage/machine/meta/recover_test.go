@@ -6,6 +6,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/storagetest"
 )
 
 func TestRecoverEndsJoinTokens(t *testing.T) {
@@ -34,6 +35,18 @@ func TestRecoverRestoresALostKeyAndFormat(t *testing.T) {
 		rows := s.Copy()
 		if n, _ := Node(rows, 1); string(n.KeyHash) != "first" || Format(rows) != "first" {
 			t.Errorf("after %q: key %q and format %q, want the first ones", key, n.KeyHash, Format(rows))
+		}
+	}
+}
+
+func TestRecoverGivesOnlyAnEmptyStateANewAuthority(t *testing.T) {
+	run := storagetest.New(New())
+	for _, key := range []string{"first", "second"} {
+		run.Edit(func(tx storage.Tx) {
+			Recover(tx, Recovery{Cluster: &command.MetaCluster{CaKey: []byte(key)}, LastNode: 100})
+		})
+		if c, _ := Cluster(run.Copy()); string(c.CaKey) != "first" || c.LastNode != 100 {
+			t.Errorf("after %q the cluster's record is %v, want the first key and the last node 100", key, c)
 		}
 	}
 }
