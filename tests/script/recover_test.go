@@ -38,7 +38,7 @@ func TestRecoverLargerClusters(t *testing.T) {
 				"PATH=" + c.bin + ":" + os.Getenv("PATH"), "HOME=" + dir, "TMPDIR=" + dir, "TERM=dumb", "LC_ALL=C",
 				"DC_DIR=" + c.dir, fmt.Sprintf("T=%s-%d", session.Name, serial.Add(1)),
 			}
-			if err := play(dir, env, string(session.Data), func() {}); err != nil {
+			if err := playWithin(5*sessionTimeout, dir, env, string(session.Data), func() {}); err != nil {
 				t.Error(err)
 			}
 		})

@@ -80,6 +80,10 @@ func script(steps []step, mark string) string {
 
 // play runs a session and reports where it differs from what is written. When it takes too long it is killed, after release was called.
 func play(dir string, env []string, text string, release func()) error {
+	return playWithin(sessionTimeout, dir, env, text, release)
+}
+
+func playWithin(limit time.Duration, dir string, env []string, text string, release func()) error {
 	steps, err := parseSession(text)
 	if err != nil {
 		return err
@@ -101,7 +105,7 @@ func play(dir string, env []string, text string, release func()) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	timer := time.AfterFunc(sessionTimeout, func() {
+	timer := time.AfterFunc(limit, func() {
 		release()
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
 	})
@@ -128,7 +132,7 @@ func compare(steps []step, printed, mark string, hung bool) error {
 		if !ended {
 			why := "ended the session"
 			if hung {
-				why = fmt.Sprintf("hangs: not done when the session had taken %v", sessionTimeout)
+				why = "hangs: not done when the session's time was up"
 			}
 			fmt.Fprintf(&b, "line %d: $ %s\n  %s\n  got:\n%s\n", s.line, s.command, why, indent(got))
 			break
