@@ -44,7 +44,19 @@ func (d Dir) Put(ctx context.Context, name string, data []byte) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	path := d.path(name)
+	return explainWrite(d.path(name), d.replace(d.path(name), data))
+}
+
+// explainWrite gives the error of a full disk its kind.
+func explainWrite(path string, err error) error {
+	if errno, _ := errors.AsType[unix.Errno](err); errno == unix.ENOSPC || errno == unix.EDQUOT {
+		return dc.Errorf(dc.NoSpace, "write", path,
+			"%w; free some space, as `dcctl backup prune` does, and run the command again", errno)
+	}
+	return err
+}
+
+func (d Dir) replace(path string, data []byte) error {
 	if err := makeDirs(filepath.Dir(path)); err != nil {
 		return err
 	}
@@ -63,10 +75,6 @@ func (d Dir) Put(ctx context.Context, name string, data []byte) error {
 	}
 	if err != nil {
 		_ = os.Remove(f.Name()) // or else the next Lock removes it
-		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
-			return dc.Errorf(dc.NoSpace, "write", path,
-				"%w; free some space and run the command again", errors.Unwrap(err))
-		}
 		return err
 	}
 	return syncDir(filepath.Dir(path))
@@ -112,7 +120,9 @@ func (d Dir) ReadAt(ctx context.Context, name string, p []byte, offset int64) (i
 	defer f.Close()
 	n, err := f.ReadAt(p, offset)
 	if err == io.EOF {
-		err = nil
+		return n, nil
+	} else if errors.Is(err, unix.EIO) { // a bad sector, or a filesystem's own checksum
+		return n, dc.Errorf(dc.Corrupt, "", d.path(name), "is damaged or its disk has failed: %w", unix.EIO)
 	}
 	return n, err
 }

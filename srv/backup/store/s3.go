@@ -90,7 +90,7 @@ func (b *bucket) ReadAt(ctx context.Context, name string, p []byte, offset int64
 
 func (b *bucket) List(ctx context.Context, fn func(name string, sizeBytes int64) error) error {
 	return b.list(ctx, "", func(name string, info minio.ObjectInfo) error {
-		if strings.HasPrefix(name, leasePrefix) {
+		if leasePattern.MatchString(name) {
 			return nil
 		}
 		return fn(name, info.Size)
@@ -147,7 +147,11 @@ func (b *bucket) explain(ctx context.Context, op, name string, err error) error 
 		return dc.Errorf(dc.NotFound, "", path, "is missing")
 	case answer.StatusCode == http.StatusForbidden || answer.StatusCode == http.StatusUnauthorized:
 		return dc.Errorf(dc.Denied, op, path,
-			"%s answers %s: %w (check the access key, its permissions and AWS_REGION)", server, answer.Code, err)
+			"%s answers %s: %w (check the access key and its permissions, AWS_ENDPOINT_URL and AWS_REGION)",
+			server, answer.Code, err)
+	case answer.StatusCode == http.StatusInsufficientStorage || strings.Contains(answer.Code, "Quota"):
+		return dc.Errorf(dc.NoSpace, op, path, "%s answers %s: %w (add space or raise the quota; even a prune needs "+
+			"room for its lock)", server, answer.Code, err)
 	}
 	return dc.Errorf(dc.Unavailable, op, path, "%s answers %s: %w", server, answer.Code, err)
 }

@@ -7,8 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"regexp"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -29,7 +29,10 @@ const (
 	unlockTimeout = 5 * time.Second
 )
 
-// A lease is the lock of a bucket. Its object is named PIDSPACE-PID-RANDOM.
+// leasePattern matches PIDSPACE-PID-RANDOM. Whatever else is below leasePrefix belongs to another program.
+var leasePattern = regexp.MustCompile(`^` + leasePrefix + `(\w+)-([0-9]+)-[A-Z2-7]{26,}$`)
+
+// A lease is the lock of a bucket.
 type lease struct {
 	bucket   *bucket
 	name     string
@@ -74,7 +77,9 @@ func (l *lease) write(ctx context.Context) error {
 func (l *lease) all(ctx context.Context) (map[string]time.Time, error) {
 	written := map[string]time.Time{}
 	err := l.bucket.list(ctx, leasePrefix, func(name string, info minio.ObjectInfo) error {
-		written[name] = info.LastModified
+		if leasePattern.MatchString(name) {
+			written[name] = info.LastModified
+		}
 		return nil
 	})
 	if _, listed := written[l.name]; err == nil && !listed {
@@ -105,10 +110,9 @@ func (l *lease) contend(ctx context.Context) error {
 
 // holderExited tells whether a lease belongs to a process of this machine that no longer exists.
 func holderExited(name string) bool {
-	rest, local := strings.CutPrefix(name, leasePrefix+pidSpace()+"-")
-	digits, _, _ := strings.Cut(rest, "-")
-	pid, err := strconv.ParseInt(digits, 10, 32)
-	return local && err == nil && pid > 0 && errors.Is(unix.Kill(int(pid), 0), unix.ESRCH)
+	match := leasePattern.FindStringSubmatch(name)
+	pid, err := strconv.ParseInt(match[2], 10, 32)
+	return match[1] == pidSpace() && err == nil && pid > 0 && errors.Is(unix.Kill(int(pid), 0), unix.ESRCH)
 }
 
 // renew rewrites the object until ctx ends or the lease has run out. A lease that has run out stays so.

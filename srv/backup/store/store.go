@@ -7,6 +7,7 @@ package store
 
 import (
 	"context"
+	"regexp"
 	"strings"
 
 	"missingos/srv/dc"
@@ -16,10 +17,11 @@ import (
 type Store interface {
 	// String names the store for people. It contains no credentials.
 	String() string
-	// Put creates or replaces an object, which is durable when Put returns. The caller must hold the lock.
+	// Put creates or replaces an object, which is durable when Put returns. The caller must hold the lock. The
+	// error is dc.NoSpace if the store is full.
 	Put(ctx context.Context, name string, data []byte) error
 	// ReadAt fills p from an offset of an object. It returns less than len(p) only at the end of the object, which is
-	// no error. The error is dc.NotFound if there is no such object.
+	// no error. The error is dc.NotFound if there is no such object, and dc.Corrupt if the disk cannot read it.
 	ReadAt(ctx context.Context, name string, p []byte, offset int64) (int, error)
 	// List calls fn for each object, in the order of their names. A directory that does not exist has no objects.
 	List(ctx context.Context, fn func(name string, sizeBytes int64) error) error
@@ -37,6 +39,9 @@ type Lock interface {
 	Unlock()
 }
 
+// remotePattern matches HOST:/PATH and USER@HOST:PATH. Taken for a directory, such a backup would stay on this machine.
+var remotePattern = regexp.MustCompile(`^[^/]*(:/|@[^/]*:)`)
+
 // Open returns the store at dest, which is a directory or s3://BUCKET/PREFIX. It neither creates nor contacts anything.
 // getenv supplies the AWS_ variables.
 func Open(dest string, getenv func(string) string) (Store, error) {
@@ -49,6 +54,9 @@ func Open(dest string, getenv func(string) string) (Store, error) {
 			"and set AWS_ENDPOINT_URL for a server other than Amazon's", scheme)
 	case dest == "" || strings.HasPrefix(dest, "s3:"):
 		return nil, dc.Errorf(dc.Invalid, "", "", "%q is neither a directory nor s3://BUCKET/PREFIX", dest)
+	case remotePattern.MatchString(dest):
+		return nil, dc.Errorf(dc.Invalid, "", "", "a directory of another machine must be mounted here first; "+
+			"for a local one with a colon in its name, begin with ./")
 	}
 	return openDir(dest)
 }

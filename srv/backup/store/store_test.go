@@ -1,6 +1,7 @@
 package store
 
 import (
+	"crypto/rand"
 	"errors"
 	"io/fs"
 	"maps"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/johannesboyne/gofakes3"
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
+	"golang.org/x/sys/unix"
 
 	"missingos/srv/backup/store/storetest"
 	"missingos/srv/dc"
@@ -112,7 +114,7 @@ func TestADirectoryLockCleansUpAndNoticesItsRemoval(t *testing.T) {
 func TestTheLeaseOfAKilledRunEnds(t *testing.T) {
 	ctx, clock := t.Context(), gofakes3.FixedTimeSource(time.Unix(1e9, 0))
 	s := open(t, "s3://backups", storetest.Serve(t, s3mem.New(s3mem.WithTimeSource(clock))))
-	must(t, s.Put(ctx, leasePrefix+pidSpace()+"-2147483647-X", []byte("a pid that nothing has")))
+	must(t, s.Put(ctx, leasePrefix+pidSpace()+"-2147483647-"+rand.Text(), []byte("a pid that nothing has")))
 	first, err := s.Lock(ctx)
 	must(t, err)
 	defer first.Unlock()
@@ -137,31 +139,70 @@ func TestTheLeaseOfAKilledRunEnds(t *testing.T) {
 	}
 }
 
-func TestCredentialsComeFromTheEnvironmentOrTheFile(t *testing.T) {
+func TestTheLocksOfAnotherProgramAreListedAndLeftAlone(t *testing.T) {
+	ctx, clock := t.Context(), gofakes3.FixedTimeSource(time.Unix(1e9, 0))
+	s := open(t, "s3://backups", storetest.Serve(t, s3mem.New(s3mem.WithTimeSource(clock))))
+	must(t, s.Put(ctx, leasePrefix+"front-door.jpg", []byte("mine")))
+	clock.Advance(time.Hour)
+	lock, err := s.Lock(ctx)
+	must(t, err)
+	defer lock.Unlock()
+	if got := list(t, s); !maps.Equal(got, map[string]int64{leasePrefix + "front-door.jpg": 4}) {
+		t.Errorf("the store has %v", got)
+	}
+}
+
+func TestErrorsOfTheDiskHaveTheirKinds(t *testing.T) {
+	dir := Dir(t.TempDir())
+	must(t, os.Symlink("/proc/self/mem", dir.path("bad"))) // reading its first page gives EIO
+	if _, err := dir.ReadAt(t.Context(), "bad", make([]byte, 1), 0); !errors.Is(err, dc.Corrupt) {
+		t.Errorf("reading a bad sector: %v", err)
+	}
+	for _, full := range []error{&fs.PathError{Err: unix.ENOSPC}, &os.LinkError{Err: unix.EDQUOT}} {
+		if err := explainWrite("f", full); !errors.Is(err, dc.NoSpace) {
+			t.Errorf("a full disk: %v", err)
+		}
+	}
+}
+
+func TestARemotePathIsNotTakenForALocalDirectory(t *testing.T) {
+	for dest, local := range map[string]bool{
+		"nas:/backups": false, "ada@nas:backups": false, "sftp:ada@nas:/backups": false,
+		"./nas:/backups": true, "/mnt/a@b:/c": true, "dc-2030-01-01T03:00": true,
+	} {
+		if _, err := Open(dest, nil); (err == nil) != local {
+			t.Errorf("%s: %v", dest, err)
+		}
+	}
+}
+
+func TestSettingsComeFromTheEnvironmentOrAProfile(t *testing.T) {
 	home := t.TempDir()
 	must(t, os.Mkdir(home+"/.aws", 0o700))
 	must(t, os.WriteFile(home+"/.aws/credentials", []byte("\ufeff[default]\r\naws_access_key_id=A\r\n"+
 		"AWS_SECRET_ACCESS_KEY = s#1 # comment\r\n[b]\naws_access_key_id = B\naws_secret_access_key = s2\n"+
-		"[program]\ncredential_process = /bin/false x\n"), 0o600))
+		"region = r2\n[program]\ncredential_process = /bin/false x\n"), 0o600))
+	must(t, os.WriteFile(home+"/.aws/config", []byte("[default]\nregion = r1\nsts =\n  endpoint_url = other\n"+
+		"[profile b]\nregion = r3\nendpoint_url = e2\nca_bundle = ca\n"), 0o600))
 	for _, tc := range []struct {
 		env  map[string]string
-		want string // empty for an error
+		want settings // zero for an error
 	}{
-		{map[string]string{"AWS_ACCESS_KEY_ID": "E", "AWS_SECRET_ACCESS_KEY": "s0"}, "E s0"},
-		{map[string]string{"AWS_ACCESS_KEY_ID": "E"}, ""},
-		{map[string]string{}, "A s#1"},
-		{map[string]string{"AWS_PROFILE": "b"}, "B s2"},
-		{map[string]string{"AWS_PROFILE": "program"}, ""},
-		{map[string]string{"AWS_SHARED_CREDENTIALS_FILE": home + "/none"}, ""},
+		{
+			map[string]string{"AWS_ACCESS_KEY_ID": "E", "AWS_SECRET_ACCESS_KEY": "s0\r", "AWS_ENDPOINT_URL": "e0\r"},
+			settings{"e0", "", "", "E", "s0", ""},
+		},
+		{map[string]string{"AWS_ACCESS_KEY_ID": "E"}, settings{}},
+		{map[string]string{}, settings{amazonEndpoint, "r1", "", "A", "s#1", ""}},
+		{map[string]string{"AWS_PROFILE": "b"}, settings{"e2", "r2", "ca", "B", "s2", ""}},
+		{map[string]string{"AWS_PROFILE": "b", "AWS_ENDPOINT_URL": "e0"}, settings{"e0", "r2", "ca", "B", "s2", ""}},
+		{map[string]string{"AWS_PROFILE": "program"}, settings{}},
+		{map[string]string{"AWS_SHARED_CREDENTIALS_FILE": home + "/none"}, settings{}},
 	} {
 		tc.env["HOME"] = home
-		got := ""
-		if creds, err := findCredentials(func(name string) string { return tc.env[name] }); err == nil {
-			value, _ := creds.GetWithContext(nil)
-			got = value.AccessKeyID + " " + value.SecretAccessKey
-		}
-		if got != tc.want {
-			t.Errorf("%v: got %q, want %q", tc.env, got, tc.want)
+		got, err := readSettings(func(name string) string { return tc.env[name] })
+		if got != tc.want || (err != nil) != (tc.want == settings{}) {
+			t.Errorf("%v: got %v, %v; want %v", tc.env, got, err, tc.want)
 		}
 	}
 }
