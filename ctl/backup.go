@@ -19,7 +19,8 @@ import (
 const defaultBackupWait = 2 * time.Minute
 
 const destinationHelp = "DEST is a directory or s3://BUCKET/PREFIX. For S3, set AWS_ACCESS_KEY_ID and " +
-	"AWS_SECRET_ACCESS_KEY or put them in ~/.aws/credentials, and set AWS_ENDPOINT_URL unless the server is Amazon's."
+	"AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL unless the server is Amazon's. Without those keys, the profile " +
+	"AWS_PROFILE or \"default\" in ~/.aws/credentials and ~/.aws/config is used."
 
 func backupCommands() []*Command {
 	return []*Command{

@@ -1,6 +1,7 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -43,10 +44,11 @@ func backupCreateCommand() *Command {
 		Flags: func(fs *flag.FlagSet) any {
 			o := new(createOptions)
 			o.addFlags(fs, "afterwards remove all but the newest `N` backups")
-			fs.Func("encrypt-to", "encrypt to this age `recipient` (age1...); repeatable", func(word string) error {
-				o.recipients = append(o.recipients, word)
-				return nil
-			})
+			fs.Func("encrypt-to", "encrypt to this age `recipient` (age1...), or to those in a file; repeatable",
+				func(word string) error {
+					o.recipients = append(o.recipients, word)
+					return nil
+				})
 			fs.Func("rate", "read at most this many `bytes` a second from the cluster, such as 50M",
 				func(word string) (err error) {
 					o.rate, err = parseRate(word)
@@ -83,16 +85,33 @@ type createdBackup struct {
 }
 
 func runBackupCreate(ctx context.Context, env *Env, opts any, args []string) error {
-	o, started := opts.(*createOptions), time.Now()
 	dest, err := env.openDestination(args)
 	if err != nil {
 		return err
 	}
-	cc, cluster, err := env.connectForBackup(ctx)
-	if err != nil {
-		return err
+	var createErr error // withConn would drop the advice that is wrapped around it
+	err = env.withConn(ctx, func(limited context.Context, cc *grpc.ClientConn) error {
+		st, err := dcpb.NewAdminClient(cc).Status(limited, &dcpb.AdminStatusRequest{Header: &dcpb.Header{}})
+		if err != nil {
+			return err
+		}
+		// This fails for the wrong user and for an old daemon, before anything is created in the destination.
+		if _, err := cut.Last(limited, cc); err != nil {
+			return err
+		}
+		createErr = opts.(*createOptions).create(ctx, env, cc, st.Cluster, dest)
+		return nil
+	})
+	if err != nil && env.Getenv("DC_TASK") != "" {
+		return fmt.Errorf("%w; a backup job must be root's and needs `host: true`, since a sandbox hides the node", err)
 	}
-	defer cc.Close()
+	return cmp.Or(err, createErr)
+}
+
+func (o *createOptions) create(
+	ctx context.Context, env *Env, cc *grpc.ClientConn, cluster string, dest store.Store,
+) error {
+	started := time.Now()
 	if dir, ok := dest.(store.Dir); ok && insideTree(string(dir)) {
 		return fmt.Errorf("%s is inside /dc, so the backup would be lost with the cluster; name a directory on "+
 			"another disk, or s3://BUCKET/PREFIX", dir)
@@ -120,8 +139,9 @@ func runBackupCreate(ctx context.Context, env *Env, opts any, args []string) err
 	}
 	result := createdBackup{listedBackup: describeBackup(m, len(o.recipients) > 0)}
 	if o.keep > 0 {
+		stop := env.showBackupProgress("", "pruning "+dest.String(), new(backup.Progress))
 		pruned, err := w.Prune(ctx, o.keep)
-		if err != nil {
+		if stop(); err != nil {
 			return fmt.Errorf("backup %s is complete, but older ones were not pruned: %w", m.ID, err)
 		}
 		result.Pruned = &pruned
@@ -151,36 +171,6 @@ func printCreated(env *Env, b createdBackup) error {
 		printPruned(env, *b.Pruned)
 	}
 	return nil
-}
-
-// connectForBackup returns a connection to a node that will make a cut for this user, and the id of its cluster.
-func (e *Env) connectForBackup(ctx context.Context) (cc *grpc.ClientConn, cluster string, err error) {
-	err = e.withAdmin(ctx, func(ctx context.Context, c dcpb.AdminClient) error {
-		st, err := c.Status(ctx, &dcpb.AdminStatusRequest{Header: &dcpb.Header{}})
-		cluster = st.GetCluster()
-		return err
-	})
-	if err != nil && e.Getenv("DC_TASK") != "" {
-		return nil, "", fmt.Errorf("%w; a backup job needs `host: true`, since a sandbox hides the node", err)
-	} else if err != nil {
-		return nil, "", err
-	}
-	err = errors.New("the node has stopped")
-	for _, socket := range e.sockets() {
-		if err = probe(ctx, socket); err != nil {
-			continue
-		}
-		if cc, err = dialAdmin(socket); err != nil {
-			break
-		}
-		// This fails for the wrong user and for an old daemon, before anything is created in the destination.
-		if _, err = cut.Last(ctx, cc); err == nil {
-			return cc, cluster, nil
-		}
-		cc.Close()
-		break
-	}
-	return nil, "", err
 }
 
 // insideTree tells whether an absolute path, which need not exist, leads into a mount of /dc.

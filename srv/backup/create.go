@@ -280,7 +280,12 @@ func (c *creation) saveCheckpoint(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.up.putAfter(ctx, checkpointName, text)
+	c.up.startAfter(ctx, func() error {
+		if err := c.lock.Check(ctx); err != nil { // the checkpoint may be another run's by now
+			return err
+		}
+		return c.repo.store.Put(ctx, checkpointName, text)
+	})
 	c.checkpointTime, c.checkpointBytes = time.Now(), c.up.written
 	return context.Cause(ctx)
 }

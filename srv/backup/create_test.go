@@ -5,8 +5,6 @@ import (
 	"errors"
 	"maps"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -258,18 +256,15 @@ func TestARunThatHasLostItsLockLeavesNoBackup(t *testing.T) {
 	}
 }
 
-func TestIdentityFilesAreReadAsEditorsSaveThem(t *testing.T) {
-	key, path := newIdentity(t).String(), filepath.Join(t.TempDir(), "key")
-	for text, valid := range map[string]bool{
-		"# comment\n" + key + "\n": true, "\ufeff" + key + "\r\n": true, "\n  " + key + " ": true,
-		"": false, key[:40]: false, "age1" + key: false,
-	} {
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
+func TestARunThatHasLostItsLockStopsAtItsNextCheckpoint(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
+		f.setRows(1, 0, 100, 1, 30_000)
+		f.cfg.Rate, f.cfg.Progress, f.store.lost = 100*dc.KiB, new(Progress), true
+		_, err := f.tryCreate()
+		_, checkpoint := f.store.objects[checkpointName]
+		if read := f.cfg.Progress.Done.Load(); !errors.Is(err, dc.Stale) || checkpoint || read > dc.MiB {
+			t.Errorf("got %v after %d bytes; checkpoint: %v", err, read, checkpoint)
 		}
-		_, err := ReadIdentities(path)
-		if (err == nil) != valid || err != nil && strings.Contains(err.Error(), key[16:30]) {
-			t.Errorf("%q: %v", text, err)
-		}
-	}
+	})
 }

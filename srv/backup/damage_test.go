@@ -80,6 +80,17 @@ func TestANewerManifestIsRefusedByEverything(t *testing.T) {
 	}
 }
 
+func TestADamagedFormatNumberIsNotTakenForANewerFormat(t *testing.T) {
+	f := newFixture(t, false)
+	m, _ := f.create()
+	name := manifestPrefix + m.ID
+	f.store.objects[name] = bytes.Replace(f.store.objects[name], []byte("manifest 1"), []byte("manifest 3"), 1)
+	if problems := f.verify(nil); !strings.Contains(problems, name+": is damaged") {
+		t.Errorf("verify says %q", problems)
+	}
+	f.create()
+}
+
 func TestPruneFreesWhatWasDeleted(t *testing.T) {
 	plainAndEncrypted(t, func(f *fixture) {
 		f.setRows(1, 0, 1000, 1, 1000)
@@ -123,6 +134,29 @@ func TestPruneIsSafeWhenKilled(t *testing.T) {
 	}
 }
 
+func TestPruneMakesRoomOnAFullDisk(t *testing.T) {
+	f := newFixture(t, false)
+	f.cfg.Full = true
+	states := f.history(4)
+	for changes, finished := 0, false; !finished; changes++ {
+		g := f.fork()
+		g.store.limit = g.store.size()
+		if _, err := g.tryCreate(); !errors.Is(err, dc.NoSpace) {
+			t.Fatalf("a backup to a full disk: %v", err)
+		}
+		g.store.changes = changes
+		_, err := g.prune(1)
+		g.store.changes = -1
+		g.must(g.compare("", states[3]))
+		if finished = !errors.Is(err, errKilled); !finished {
+			_, err = g.prune(1)
+		}
+		g.must(err)
+		g.mustVerify()
+		g.create()
+	}
+}
+
 func TestPruneKeepsOldBackupsWhileTheNewestIsIncomplete(t *testing.T) {
 	f := newFixture(t, false)
 	f.cfg.Full = true
@@ -141,22 +175,27 @@ func TestPruneKeepsOldBackupsWhileTheNewestIsIncomplete(t *testing.T) {
 	}
 }
 
-func TestVerifyBesideAPruneFindsNothingWrong(t *testing.T) {
-	f := newFixture(t, false)
-	f.cfg.Full = true
-	f.history(3)
-	pruned := f.fork()
-	_, err := pruned.prune(1)
-	f.must(err)
-	var once sync.Once
-	f.store.onRead = func(name string) {
-		if strings.HasPrefix(name, objectPrefix) {
-			once.Do(func() {
-				f.store.mu.Lock()
-				defer f.store.mu.Unlock()
-				f.store.objects = pruned.store.objects
-			})
+func TestVerifyBesideAPrune(t *testing.T) {
+	for newBackups, want := range []string{"", "dest: its backups were pruned while they were read"} {
+		f := newFixture(t, false)
+		f.cfg.Full = true
+		f.history(3)
+		pruned := f.fork()
+		pruned.history(newBackups)
+		_, err := pruned.prune(1)
+		f.must(err)
+		var once sync.Once
+		f.store.onRead = func(name string) {
+			if strings.HasPrefix(name, objectPrefix) {
+				once.Do(func() {
+					f.store.mu.Lock()
+					defer f.store.mu.Unlock()
+					f.store.objects = pruned.store.objects
+				})
+			}
+		}
+		if got, _, _ := strings.Cut(f.verify(nil), ";"); got != want {
+			t.Errorf("verify says %q, want %q", got, want)
 		}
 	}
-	f.mustVerify()
 }

@@ -29,6 +29,7 @@ type memory struct {
 	mu      sync.Mutex
 	objects map[string][]byte
 	written int
+	limit   int // on the size; 0 for none
 	locked  bool
 	lost    bool              // the lock
 	changes int               // that succeed before all fail; negative for no limit
@@ -47,6 +48,9 @@ func (m *memory) Put(_ context.Context, name string, data []byte) error {
 	defer m.mu.Unlock()
 	if m.changes == 0 {
 		return errKilled
+	}
+	if m.limit > 0 && m.size()+len(data) > m.limit {
+		return dc.NoSpace
 	}
 	if _, exists := m.objects[name]; exists && strings.Contains(name, "/") {
 		return fmt.Errorf("%s is overwritten", name)

@@ -171,8 +171,21 @@ func (*Manifest) kind() string { return "manifest" }
 
 func encodeDocument(d document) ([]byte, error) {
 	body, err := json.Marshal(d)
-	text := fmt.Appendf(nil, "%s %s %d\n%s\n", documentMagic, d.kind(), format, body)
-	return fmt.Appendf(text, "%x\n", sha256.Sum256(text)), err
+	if err != nil {
+		return nil, err
+	}
+	text := fmt.Appendf(nil, "%s %s %d\n%s\n%s", documentMagic, d.kind(), format, body, documentSum(d, body))
+	if len(text) > maxDocumentBytes { // it could not be read back
+		return nil, dc.Errorf(dc.TooLarge, "backup", "", "the %s exceeds the format's limit of 1 GiB", d.kind())
+	}
+	return text, nil
+}
+
+// documentSum returns the last line of a document in this format.
+func documentSum(d document, body []byte) string {
+	h := sha256.New()
+	fmt.Fprintf(h, "%s %s %d\n%s\n", documentMagic, d.kind(), format, body)
+	return fmt.Sprintf("%x\n", h.Sum(nil))
 }
 
 // decodeDocument fills d. The error is dc.Unsupported for a newer format.
@@ -183,14 +196,15 @@ func decodeDocument(text []byte, d document) error {
 		return errForeign
 	}
 	word, rest, _ := bytes.Cut(rest, []byte("\n"))
-	if version, err := strconv.Atoi(string(word)); err == nil && version > format {
+	body, sum, _ := bytes.Cut(rest, []byte("\n"))
+	intact := string(sum) == documentSum(d, body) // then another number is damage, not another format
+	if version, err := strconv.Atoi(string(word)); err == nil && version > format && !intact {
 		return dc.Errorf(dc.Unsupported, "", "", "has format %d, but this version reads only up to %d; use a newer one",
 			version, format)
 	}
-	body, sum, _ := bytes.Cut(rest, []byte("\n"))
 	if len(sum) <= 2*sha256.Size {
 		return errTruncated
-	} else if string(sum) != fmt.Sprintf("%x\n", sha256.Sum256(text[:len(text)-len(sum)])) {
+	} else if !intact || string(word) != strconv.Itoa(format) {
 		return errChecksum
 	}
 	if json.Unmarshal(body, d) != nil {

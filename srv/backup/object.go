@@ -49,8 +49,8 @@ func (u *uploader) start(task func() error) {
 	}()
 }
 
-// putAfter stores a document once everything that was started before it is durable.
-func (u *uploader) putAfter(ctx context.Context, name string, text []byte) {
+// startAfter runs a task once everything that was started before it is durable.
+func (u *uploader) startAfter(ctx context.Context, task func() error) {
 	earlier := slices.Clone(u.running)
 	u.start(func() error {
 		for _, done := range earlier {
@@ -59,7 +59,7 @@ func (u *uploader) putAfter(ctx context.Context, name string, text []byte) {
 		if err := context.Cause(ctx); err != nil {
 			return err
 		}
-		return u.store.Put(ctx, name, text)
+		return task()
 	})
 }
 

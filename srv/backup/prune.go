@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -40,25 +41,46 @@ func (w *Writer) Prune(ctx context.Context, keep int) (Pruned, error) {
 	if err := w.lock.Check(ctx); err != nil {
 		return Pruned{}, err
 	}
-	if len(result.Removed) > 0 {
-		if err := w.putCatalog(ctx, kept); err != nil {
-			return Pruned{}, err
-		}
-	}
 	var manifests []string
 	for _, id := range result.Removed {
 		manifests = append(manifests, manifestPrefix+id)
 	}
-	for _, names := range [][]string{manifests, garbage} {
-		if err := w.repo.store.Remove(ctx, names...); err != nil {
-			return Pruned{}, err
+	remove := func() error {
+		if err := w.repo.store.Remove(ctx, manifests...); err != nil {
+			return err
 		}
-		for _, name := range names {
-			result.FreedBytes += l.sizes[name]
-		}
+		return w.repo.store.Remove(ctx, garbage...)
+	}
+	if len(manifests) == 0 && l.catalogErr == nil {
+		err = remove()
+	} else {
+		err = w.shortenCatalog(ctx, kept, remove)
+	}
+	if err != nil {
+		return Pruned{}, err
+	}
+	for _, name := range slices.Concat(manifests, garbage) {
+		result.FreedBytes += l.sizes[name]
 	}
 	result.Kept = len(kept)
 	return result, nil
+}
+
+// shortenCatalog calls remove when the catalog no longer lists the backups that go. A full disk has no room for the new
+// catalog, so there is none until remove has made some.
+func (w *Writer) shortenCatalog(ctx context.Context, kept []string, remove func() error) error {
+	err := w.putCatalog(ctx, kept)
+	if err == nil {
+		return remove()
+	} else if !errors.Is(err, dc.NoSpace) {
+		return err
+	}
+	if err := w.repo.store.Remove(ctx, catalogName); err != nil {
+		return err
+	} else if err := remove(); err != nil {
+		return err
+	}
+	return w.putCatalog(ctx, kept)
 }
 
 // findGarbage returns the objects that neither the kept backups nor the checkpoint need.

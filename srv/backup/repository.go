@@ -2,12 +2,10 @@ package backup
 
 import (
 	"bufio"
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"io"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -29,36 +27,6 @@ type Repository struct {
 	store      store.Store
 	config     config
 	identities []age.Identity
-}
-
-// ReadIdentities reads a file of private keys as age-keygen writes it. An empty path gives none.
-func ReadIdentities(path string) ([]age.Identity, error) {
-	if path == "" {
-		return nil, nil
-	}
-	if strings.HasPrefix(path, secretKeyPrefix) {
-		return nil, dc.Errorf(dc.Invalid, "", "", "--identity takes the name of a file, not the key itself")
-	}
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	text, err := io.ReadAll(io.LimitReader(f, dc.MiB))
-	if err != nil {
-		return nil, err
-	}
-	// A key that was kept in a document or a password manager often comes back with spaces around it.
-	var trimmed bytes.Buffer
-	for line := range bytes.Lines(bytes.TrimPrefix(text, []byte("\ufeff"))) {
-		trimmed.Write(append(bytes.TrimSpace(line), '\n'))
-	}
-	identities, err := age.ParseIdentities(&trimmed)
-	if err != nil { // its text may quote a key
-		return nil, dc.Errorf(dc.Invalid, "", path, "is not an identity file: each line must be a comment or a whole "+
-			"key that begins with %s, as age-keygen writes it", secretKeyPrefix)
-	}
-	return identities, nil
 }
 
 // Open opens the repository in a store. Identities are needed only to read the content of encrypted backups. The error

@@ -38,6 +38,7 @@ type verification struct {
 	listing  *listing
 	objects  map[string]*checkedObject
 	checked  map[[sha256.Size]byte]bool // layers and sequences of rows, which backups share
+	noted    map[string]bool
 }
 
 type checkedObject struct {
@@ -58,8 +59,8 @@ func (r *Repository) Verify(ctx context.Context, progress *Progress) (Report, er
 	}
 	v := &verification{
 		Repository: r, progress: progress, listing: l, objects: map[string]*checkedObject{},
-		checked: map[[sha256.Size]byte]bool{},
-		report:  Report{Backups: []Verdict{}, Problems: []string{}, Content: !r.Encrypted() || len(r.identities) > 0},
+		checked: map[[sha256.Size]byte]bool{}, noted: map[string]bool{},
+		report: Report{Backups: []Verdict{}, Problems: []string{}, Content: !r.Encrypted() || len(r.identities) > 0},
 	}
 	if err := v.checkDocuments(ctx); err != nil {
 		return Report{}, err
@@ -80,15 +81,18 @@ func (r *Repository) Verify(ctx context.Context, progress *Progress) (Report, er
 		}
 		v.report.Backups = append(v.report.Backups, verdict)
 	}
-	if len(v.report.Backups) == 0 {
+	if len(v.report.Backups) == 0 && len(l.known()) > 0 {
+		return Report{}, dc.Errorf(dc.Stale, "", r.store.String(),
+			"its backups were pruned while they were read; run the command again for the newer ones")
+	} else if len(v.report.Backups) == 0 {
 		v.note(dc.Errorf(dc.NotFound, "", r.store.String(), "has no finished backup"))
 	}
 	return v.report, nil
 }
 
 func (v *verification) note(problem error) {
-	if text := problem.Error(); !slices.Contains(v.report.Problems, text) {
-		v.report.Problems = append(v.report.Problems, text)
+	if text := problem.Error(); !v.noted[text] {
+		v.noted[text], v.report.Problems = true, append(v.report.Problems, text)
 	}
 }
 

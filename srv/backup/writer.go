@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"io"
 	mathrand "math/rand/v2"
 	"slices"
 	"strings"
@@ -17,17 +16,13 @@ import (
 	"missingos/srv/dc"
 )
 
-const (
-	secretKeyPrefix = "AGE-SECRET-KEY-"
-	maxRecipients   = 20 // every frame carries a key for each
-	lockRetry       = time.Second
-)
+const lockRetry = time.Second
 
 // WriterConfig says how to write to a repository.
 type WriterConfig struct {
 	// Cluster is the id of the cluster to back up. If it is empty, the repository must exist and can only be pruned.
 	Cluster string
-	// Recipients are age public keys. They must be the same for all backups of a repository.
+	// Recipients are age public keys, or files of them. They must be the same for all backups of a repository.
 	Recipients []string
 	// Wait is how long to wait for another writer to finish.
 	Wait time.Duration
@@ -81,35 +76,6 @@ func OpenWriter(ctx context.Context, s store.Store, cfg WriterConfig) (_ *Writer
 
 // Close releases the lock.
 func (w *Writer) Close() { w.lock.Unlock() }
-
-// parseRecipients returns the keys in their canonical form and order, and parsed.
-func parseRecipients(words []string) (names []string, recipients []age.Recipient, err error) {
-	for _, word := range words {
-		if strings.Contains(strings.ToUpper(word), secretKeyPrefix) {
-			return nil, nil, dc.Errorf(dc.Invalid, "", "",
-				"--encrypt-to was given a private key; it takes the public one, which `age-keygen -y FILE` prints")
-		}
-		parsed, err := age.ParseRecipients(strings.NewReader(strings.TrimSpace(word)))
-		if err != nil {
-			return nil, nil, dc.Errorf(dc.Invalid, "", "",
-				"%.80q is not an age recipient; `age-keygen -y FILE` prints one, which begins with age1", word)
-		}
-		for _, r := range parsed {
-			if name := fmt.Sprint(r); !slices.Contains(names, name) {
-				names, recipients = append(names, name), append(recipients, r)
-			}
-		}
-	}
-	if len(names) > maxRecipients {
-		return nil, nil, dc.Errorf(dc.Invalid, "", "", "at most %d recipients are possible", maxRecipients)
-	} else if len(names) > 0 {
-		if _, err := age.Encrypt(io.Discard, recipients...); err != nil { // post-quantum keys do not mix with others
-			return nil, nil, dc.Errorf(dc.Invalid, "", "", "--encrypt-to: %w", err)
-		}
-	}
-	slices.Sort(names)
-	return names, recipients, nil
-}
 
 // open sets repo, unless the store is empty and the repository is to be created.
 func (w *Writer) open(ctx context.Context, s store.Store) error {
