@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime/debug"
 	"strconv"
 	"strings"
 	"time"
@@ -23,6 +24,9 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 )
+
+// backupGCPercent keeps the memory near what the buffers need. They hold no pointers, so collecting often costs little.
+const backupGCPercent = 50
 
 type createOptions struct {
 	pruneOptions
@@ -151,6 +155,7 @@ func (o *createOptions) create(
 }
 
 func storeCut(ctx context.Context, cc *grpc.ClientConn, w *backup.Writer) (*backup.Manifest, error) {
+	defer debug.SetGCPercent(debug.SetGCPercent(backupGCPercent))
 	c, err := cut.Take(ctx, cc)
 	if err != nil {
 		return nil, err
