@@ -33,6 +33,7 @@ RACE := ./fs/... ./storage/... ./srv/... ./scheduler/... ./consensus/...
 # repeat a few operations in every combination or with a crash at every step. `make race RACE_SKIP=` runs those tests.
 RACE_PURE := /storage/machine/|/scheduler$$|/scheduler/jobspec$$
 RACE_SKIP := ^TestMatrix$$|Crash(es)?A(t|fter)E(ach|very)|^TestPowerCutsLoseNothingCheckpointed$$
+RACE_SKIP := $(RACE_SKIP)|^TestAnyDamageToAnyFile|^TestAChangeOfOnePercent|^TestRowsAfterALongDeletion
 LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m
 LONG_COMPUTE := missingos/tests/sim missingos/storage/machine/data
 LONG_DAEMONS := missingos/tests/linear missingos/tests/script missingos/tests/chaos
