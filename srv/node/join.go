@@ -201,8 +201,8 @@ func askToJoin(
 			return reply, err
 		}
 	}
-	return nil, fmt.Errorf("%w\nThis node listened at %s. %s The token is still valid.",
-		err, bound, callBackAdvice(bound, req.Address))
+	advice := callBackAdvice(bound, req.Address) + " The token is still valid."
+	return nil, fmt.Errorf("%w\nThis node listened at %s. %s", err, bound, advice)
 }
 
 func callBackAdvice(bound, address string) string {
