@@ -120,6 +120,9 @@ func (o *createOptions) create(
 		return fmt.Errorf("%s is inside /dc, so the backup would be lost with the cluster; name a directory on "+
 			"another disk, or s3://BUCKET/PREFIX", dir)
 	}
+	if env.Getenv("GOGC") == "" {
+		defer debug.SetGCPercent(debug.SetGCPercent(backup.GCPercent))
+	}
 	var progress backup.Progress
 	stop := env.showBackupProgress("backing up", "waiting for "+dest.String()+" and the cluster", &progress)
 	defer stop()

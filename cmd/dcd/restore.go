@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"runtime/debug"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -68,7 +69,9 @@ func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (
 	if err != nil {
 		return usageError{err}
 	}
-	limitMemory()
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(backup.GCPercent)
+	}
 	dir, err := f.setup().BeginRestore()
 	if err != nil {
 		return err

@@ -16,6 +16,10 @@ type Progress struct {
 	Total atomic.Int64 // an estimate; 0 until it is known
 }
 
+// GCPercent suits a process that writes or reads a backup (see debug.SetGCPercent). Its heap is a fixed number of large
+// buffers, which are cheap to collect, and which Go's default would let grow to twice their size in a long run.
+const GCPercent = 30
+
 // workers is how many frames are compressed or decompressed at a time.
 func workers() int { return min(runtime.GOMAXPROCS(0), 8) }
 
