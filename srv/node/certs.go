@@ -323,7 +323,9 @@ func (c *certs) catchUp(ctx context.Context) bool {
 	}
 	before := c.n.id.Certificate()
 	err := c.renew(ctx)
-	if err != nil {
+	if errors.Is(err, ErrRemoved) {
+		return false // the node ends
+	} else if err != nil {
 		c.fail(err)
 	}
 	if c.n.id.Certificate() == before {
