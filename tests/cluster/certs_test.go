@@ -334,17 +334,20 @@ func TestAnOldCopyGetsBackInAfterAYearAndTwoRotations(t *testing.T) {
 	c.Restart(3)
 	c.waitRecovered(t, 3)
 	c.waitCurrent(t, 3)
-	// The status may still show the old replica as a voter. One that has a later write has replaced it.
-	before := c.group(t, "meta").Commit
-	c.put(t, 1, "later")
-	c.Wait("the new replica of meta to vote", func(st *dcpb.MetaStatusReply) string {
-		for _, r := range st.Groups[0].Replicas {
-			if r.Role != "voter" || r.Applied <= before || st.Groups[0].Commit <= before {
-				return st.Groups[0].String()
+	// The status has roles from the leader's heartbeat and progress from the replica's, so it can show the old
+	// replica's role beside the new one's progress. The second round sees a heartbeat from after the replacement.
+	for round := range 2 {
+		before := c.group(t, "meta").Commit
+		c.writes(t, 1, fmt.Sprint("later ", round))
+		c.Wait("the new replica of meta to vote", func(st *dcpb.MetaStatusReply) string {
+			for _, r := range st.Groups[0].Replicas {
+				if r.Role != "voter" || r.Applied <= before || st.Groups[0].Commit <= before {
+					return st.Groups[0].String()
+				}
 			}
-		}
-		return ""
-	})
+			return ""
+		})
+	}
 	c.Stop(1)
 	c.writes(t, 3, "after")
 	c.has(t, 3, "before")
