@@ -44,6 +44,7 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 	c.refused("second runs 0.11.0", "upgrade", "finalize")
 	c.start(second)
 	c.awaitHealth(newVersion, newVersion, newVersion)
+	l.goesOn()
 
 	t.Log("a refused finalize, then back on all nodes at once: a leader of 0.11 finds only records of today's code")
 	c.stop(syscall.SIGKILL, third)
