@@ -1,6 +1,10 @@
 package consensus
 
-import "testing"
+import (
+	"context"
+	"testing"
+	"time"
+)
 
 func TestOnlyALeaderThatLeavesHasHandedOver(t *testing.T) {
 	_, alone := newCluster(t, 1, fast).leader()
@@ -24,4 +28,27 @@ func TestOnlyALeaderThatLeavesHasHandedOver(t *testing.T) {
 		}
 		return true
 	})
+}
+
+func TestAwaitAppliedWaitsForAFollowerThatHasOnlyReceivedTheLog(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, Timing{Heartbeat: 4 * time.Second, Election: 4 * time.Second, Commit: fast.Commit})
+	c.stand(1)
+	_, leader := c.leader()
+	slow := c.nodes[2].machine
+	slow.mu.Lock()
+	for range appliedSlack + 1 {
+		c.propose("x")
+	}
+	waits := func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), 10*appliedPoll)
+		defer cancel()
+		leader.group.AwaitApplied(ctx, 2)
+		return ctx.Err() != nil
+	}
+	func() {
+		defer slow.mu.Unlock()
+		eventually(t, waits)
+	}()
+	eventually(t, func() bool { return !waits() })
 }

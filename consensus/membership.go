@@ -201,6 +201,25 @@ func (g *Group) TransferTo(ctx context.Context, n dc.NodeID) error {
 	return g.transfer(ctx, func() raft.Future { return g.raft.LeadershipTransferToServer(id, serverAddress(n)) })
 }
 
+const (
+	// appliedSlack is how many entries a follower of an idle group may not know to be committed.
+	appliedSlack = 2 * maxInFlight
+	appliedPoll  = 20 * time.Millisecond
+	appliedWait  = 2 * time.Second
+)
+
+// AwaitApplied gives node n a moment to apply what is committed now. Writes go on meanwhile, whereas they would wait
+// for that after a transfer to n. A replica that has just started receives the log much faster than it applies it.
+func (g *Group) AwaitApplied(ctx context.Context, n dc.NodeID) {
+	ctx, cancel := context.WithTimeout(ctx, appliedWait)
+	defer cancel()
+	for target := g.raft.CommitIndex(); ctx.Err() == nil; pause(ctx, appliedPoll) {
+		if p, err := g.progress(ctx, n); err != nil || p.Applied+appliedSlack >= target {
+			return
+		}
+	}
+}
+
 // HandedOver is the term of this replica's latest leadership if it is handing that over or has, and otherwise zero.
 func (g *Group) HandedOver() dc.Term { return dc.Term(g.handedOver.Load()) }
 

@@ -10,7 +10,7 @@ import (
 )
 
 // handOverTimeout bounds the search for the next leader, which delays the end of a term.
-const handOverTimeout = 500 * time.Millisecond
+const handOverTimeout = time.Second
 
 // resign ends the term's leases. After a planned change of leader it tells the next one who may still hold some.
 func (s *Service) resign(ctx context.Context, r replica.Replica) {

@@ -141,6 +141,7 @@ func (n *Node) handOver(ctx context.Context, g dc.GroupID, to dc.NodeID) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
+	m.group.AwaitApplied(ctx, to)
 	if err := m.group.TransferTo(ctx, to); err != nil {
 		n.log.Info("cannot hand over leadership", "group", g.String(), "to", to.String(), "err", err)
 	}
