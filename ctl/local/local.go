@@ -334,6 +334,9 @@ func (c *Cluster) poll(ctx context.Context, limit time.Duration, n int, ask func
 		}
 		select {
 		case <-ctx.Done():
+			if errors.Is(ctx.Err(), context.Canceled) {
+				return ctx.Err()
+			}
 			return fmt.Errorf("node %d: not ready after %v: %s", n, limit, text)
 		case <-time.After(100 * time.Millisecond):
 		}

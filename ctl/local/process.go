@@ -201,17 +201,10 @@ func (c *Cluster) stopNode(ctx context.Context, n int) error {
 	return c.Kill(context.WithoutCancel(ctx), n)
 }
 
-// detach takes away a FUSE mount that a dead daemon left at dir.
+// detach takes away the mounts that dead daemons have left at dir. A live one is another cluster's, such as that of
+// dcd.service at /dc, and stays.
 func detach(dir string) error {
-	b, err := os.ReadFile("/proc/self/mountinfo")
-	if err != nil {
-		return err
-	}
-	for line := range strings.Lines(string(b)) {
-		f := strings.Fields(line)
-		if len(f) < 5 || f[4] != dir || !strings.Contains(line, " - fuse") {
-			continue
-		}
+	for deadMount(dir) {
 		if err := unix.Unmount(dir, unix.MNT_DETACH); err == nil {
 			continue
 		}
@@ -220,6 +213,20 @@ func detach(dir string) error {
 		}
 	}
 	return nil
+}
+
+// deadMount tells whether dir is a FUSE mount without a daemon. A daemon that does not answer counts as alive.
+func deadMount(dir string) bool {
+	answer := make(chan error, 1)
+	go func() {
+		answer <- unix.Statx(unix.AT_FDCWD, dir, unix.AT_STATX_FORCE_SYNC, unix.STATX_MODE, &unix.Statx_t{})
+	}()
+	select {
+	case err := <-answer:
+		return errors.Is(err, unix.ENOTCONN) || errors.Is(err, unix.ECONNABORTED)
+	case <-time.After(stopTimeout):
+		return false
+	}
 }
 
 // NodeInfo is one line of List.
