@@ -209,7 +209,8 @@ func mayAdminister(ctx context.Context, method string) error {
 	if look || who.uid == 0 || int(who.uid) == os.Geteuid() {
 		return nil
 	}
-	return dc.Errorf(dc.Denied, "admit", method, "only root and the daemon's user (uid %d) may do this, not uid %d", os.Geteuid(), who.uid)
+	return dc.Errorf(dc.Denied, "", "", "only root and the daemon's user (uid %d) may do this, not uid %d",
+		os.Geteuid(), who.uid)
 }
 
 // ucred is who is at the other end of a unix socket, as the kernel says.
