@@ -3,10 +3,12 @@ package ctl
 import (
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"time"
 
+	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
@@ -19,6 +21,8 @@ const (
 	defaultLocalDir = ".dc-local"
 	socketName      = "dcd.sock"
 	adminTimeout    = 20 * time.Second
+	// longWait is the time limit above which a command says beforehand that it lacks a quorum.
+	longWait = time.Minute
 )
 
 // withAdmin calls f with an admin client of the first node that answers.
@@ -39,9 +43,13 @@ func (e *Env) withConn(ctx context.Context, f func(ctx context.Context, cc *grpc
 	}
 	var last error
 	for _, s := range sockets {
-		if err := probe(ctx, s); err != nil {
+		quorum, err := probe(ctx, s)
+		if err != nil {
 			last = err
 			continue
+		}
+		if deadline, _ := ctx.Deadline(); !quorum && time.Until(deadline) > longWait && writesToTerminal(e.Stderr) {
+			fmt.Fprintln(e.Stderr, "dcctl: the cluster has no quorum, so this may wait for a long time (see `dcctl status`)")
 		}
 		cc, err := dialAdmin(s)
 		if err != nil {
@@ -54,28 +62,43 @@ func (e *Env) withConn(ctx context.Context, f func(ctx context.Context, cc *grpc
 }
 
 // probe asks one socket for its status with a short limit, so that a paused or dead daemon does not stand in the way of a live one.
-func probe(ctx context.Context, socket string) error {
+func probe(ctx context.Context, socket string) (quorum bool, err error) {
 	cc, err := dialAdmin(socket)
 	if err != nil {
-		return err
+		return false, err
 	}
 	defer cc.Close()
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	_, err = dcpb.NewAdminClient(cc).Status(ctx, &dcpb.AdminStatusRequest{Header: &dcpb.Header{}})
+	st, err := dcpb.NewAdminClient(cc).Status(ctx, &dcpb.AdminStatusRequest{Header: &dcpb.Header{}})
 	if err != nil {
-		return fmt.Errorf("%s: %w", socket, err)
+		return false, fmt.Errorf("%s: %w", socket, err)
 	}
-	return nil
+	return !st.Stale, nil
 }
 
 func dialAdmin(socket string) (*grpc.ClientConn, error) {
-	abs, err := filepath.Abs(socket)
+	return grpc.NewClient("passthrough:///localhost", append(rpc.PlainErrors(), // not every path is a valid URL
+		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return dialSocket(ctx, socket) }),
+	)...)
+}
+
+// dialSocket reaches a path that is too long for a socket address through a descriptor, as the daemon does.
+func dialSocket(ctx context.Context, socket string) (net.Conn, error) {
+	path, err := filepath.Abs(socket)
 	if err != nil {
 		return nil, err
 	}
-	options := append(rpc.PlainErrors(), grpc.WithTransportCredentials(insecure.NewCredentials()))
-	return grpc.NewClient("unix://"+abs, options...)
+	if len(path) >= len(unix.RawSockaddrUnix{}.Path) {
+		f, err := os.OpenFile(path, unix.O_PATH, 0)
+		if err != nil {
+			return nil, err
+		}
+		defer f.Close()
+		path = fmt.Sprint("/proc/self/fd/", f.Fd())
+	}
+	return new(net.Dialer).DialContext(ctx, "unix", path)
 }
 
 // mount finds where /dc is: the flag, what a node says, or /dc.

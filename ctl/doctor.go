@@ -151,13 +151,17 @@ func examineAlone(env *Env, reason error) []doctor.Finding {
 	_, err := os.Stat(dir)
 	entries, _ := os.ReadDir(dir)
 	switch {
-	case errors.Is(reason, dc.Denied), errors.Is(reason, os.ErrPermission), errors.Is(err, os.ErrPermission):
+	case errors.Is(reason, dc.Denied), unix.Access(dir, unix.R_OK|unix.X_OK) == unix.EACCES:
 		daemon.Level, daemon.Text = doctor.Warning, "this user may not examine the cluster"
 		daemon.Advice = "Run `dcctl doctor` as root, or as the user of the daemon."
 		return []doctor.Finding{daemon}
 	case errors.Is(reason, dc.Unsupported):
 		daemon.Level, daemon.Advice = doctor.Warning, "Restart the daemon, so that it runs the installed version."
-	case len(entries) == 0 && unix.Access(dir, unix.R_OK) != unix.EACCES:
+	case errors.Is(reason, dc.Unavailable):
+		daemon.Advice = "Read its log, and restart it if it still does not answer: journalctl -u dcd"
+	case slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() == "cluster.json" }):
+		daemon.Advice = "Start the local cluster: dcctl local up --dir " + dir
+	case len(entries) == 0:
 		daemon.Level, daemon.Text = doctor.Warning, "there is no node in "+dir+", so only this machine is checked"
 		daemon.Advice = "Make one with `dcd init` or `dcd join`, or try `dcctl local up`."
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -39,8 +38,14 @@ func (e *Env) roots() []string {
 
 // nodeDirs are root itself and the nodes of a local cluster in it.
 func nodeDirs(root string) []string {
-	nodes, _ := filepath.Glob(filepath.Join(root, "n*")) // if root has brackets, nothing matches
-	return append([]string{root}, nodes...)
+	dirs := []string{root}
+	entries, _ := os.ReadDir(root)
+	for _, entry := range entries {
+		if strings.HasPrefix(entry.Name(), "n") {
+			dirs = append(dirs, filepath.Join(root, entry.Name()))
+		}
+	}
+	return dirs
 }
 
 // await polls until ready. It gives errNoDaemon after startGrace in which no daemon was starting.
@@ -140,7 +145,9 @@ func accepts(socket string) bool {
 	if _, err := os.Stat(socket); errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return false
 	}
-	conn, err := net.DialTimeout("unix", socket, time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	conn, err := dialSocket(ctx, socket)
 	if err == nil {
 		_ = conn.Close()
 	}
