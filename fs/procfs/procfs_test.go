@@ -129,6 +129,7 @@ func TestAListingIsMadeNoFasterThanItIsRead(t *testing.T) {
 }
 
 func TestAReadIsShortOnlyAtTheEndOrBeforeASilentNode(t *testing.T) {
+	const fillWait = 500 * time.Millisecond // as in synth.Listing
 	synctest.Test(t, func(t *testing.T) {
 		c := &fakeCluster{nodes: 3, processes: []proc.Process{{PID: 7}}, missing: []string{"n4"}}
 		ctx := as(t, 0, 1)
