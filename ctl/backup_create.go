@@ -25,9 +25,6 @@ import (
 	"missingos/srv/dcpb"
 )
 
-// backupGCPercent keeps the memory near what the buffers need. They hold no pointers, so collecting often costs little.
-const backupGCPercent = 50
-
 type createOptions struct {
 	pruneOptions
 	recipients []string
@@ -158,7 +155,6 @@ func (o *createOptions) create(
 }
 
 func storeCut(ctx context.Context, cc *grpc.ClientConn, w *backup.Writer) (*backup.Manifest, error) {
-	defer debug.SetGCPercent(debug.SetGCPercent(backupGCPercent))
 	c, err := cut.Take(ctx, cc)
 	if err != nil {
 		return nil, err
