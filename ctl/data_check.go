@@ -24,7 +24,8 @@ func dataCheckCommand() *Command {
 			"right. Checks the blocks: every node has the copies that it should have (findings: missing, few, " +
 			"lost) and no others (surplus, orphan). Copies from the last hour are not reported as orphans, " +
 			"because their file may still be open. With --read, the nodes also read every block to find " +
-			"corrupt copies. Each finding is one line: kind, place, description.\n" +
+			"corrupt copies. Each finding is one line: kind, place, description. Those of the kind \"file\" name " +
+			"the files that cannot be read.\n" +
 			"With --repair, dangling names are removed, link counts, parents and totals are corrected, and " +
 			"files without a name are moved to /dc/data/lost+found. Copies are created, repaired and deleted " +
 			"as needed, and the check runs again. Wrong extents and block references are only reported.\n" +

@@ -53,6 +53,8 @@ func (s *Service) Check(ctx context.Context, q *dcpb.DataCheckRequest) (*dcpb.Da
 	switch q.Part {
 	case checkInodes, checkEntries, checkReferences:
 		return s.checkRows(ctx, r, q)
+	case CheckFiles:
+		return checkFiles(ctx, r, q.From)
 	case checkBlocks:
 		if c == nil {
 			return nil, dc.Errorf(dc.Unsupported, op, "", "the replication manager is not running on this node")

@@ -162,8 +162,9 @@ func (c *Coordinator) ReadBlock(ctx context.Context, req *cutpb.ReadBlockRequest
 		return complete && dc.KindOf(err) != dc.Unavailable, err
 	})
 	if err != nil {
-		return nil, dc.Errorf(dc.KindOf(err), "backup", "", "cannot read block %s (%w); remove or replace the "+
-			"files that `dcctl data check --read` names, if any, and run the backup again", id, err)
+		return nil, dc.Errorf(dc.KindOf(err), "backup", "", "cannot read block %s (%w); bring back the nodes that "+
+			"are down, or remove the files in which `dcctl data check --read` finds lost blocks, and run the backup "+
+			"again a minute later", id, err)
 	}
 	return &cutpb.ReadBlockReply{Data: content}, nil
 }

@@ -95,6 +95,10 @@ func (a *admin) DataCheck(req *dcpb.AdminDataCheckRequest, out grpc.ServerStream
 func (a *admin) checkPart(ctx context.Context, groups int, part string, req *dcpb.AdminDataCheckRequest, out grpc.ServerStreamingServer[dcpb.AdminDataCheckReply]) error {
 	q := &dcpb.DataCheckRequest{Part: part, Read: req.Read, Repair: req.Repair}
 	checked := uint64(0)
+	var blocks unreadable
+	send := func(f *dcpb.DataFinding) error {
+		return out.Send(&dcpb.AdminDataCheckReply{Part: part, Checked: checked, Findings: []*dcpb.DataFinding{f}})
+	}
 	for group := 0; ; {
 		page, cancel := context.WithTimeout(ctx, checkPageTimeout)
 		r, err := a.n.Files.Check(page, group, q)
@@ -103,6 +107,12 @@ func (a *admin) checkPart(ctx context.Context, groups int, part string, req *dcp
 			return err
 		}
 		checked += r.Checked
+		if blocks.add(r.Findings); blocks.full() || len(r.Next) == 0 {
+			if err := a.nameFiles(ctx, group, blocks, send); err != nil {
+				return err
+			}
+			blocks = unreadable{}
+		}
 		if len(r.Next) == 0 {
 			group++
 		}

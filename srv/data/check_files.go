@@ -1,0 +1,56 @@
+package data
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
+	"missingos/srv/replica"
+	"missingos/storage"
+	"missingos/storage/machine/data"
+)
+
+const (
+	// CheckFiles is a part of a check that finds the files of some blocks. The request's From has their ids, one after
+	// the other. Each finding has a file's inode number as Where, and how much of it is in those blocks as Text.
+	CheckFiles = "files"
+	// maxCheckedFiles keeps a reply within the size of a message. Only copies that share blocks can exceed it.
+	maxCheckedFiles = 1 << 16
+)
+
+// checkFiles reads all extents of the group once.
+func checkFiles(ctx context.Context, r replica.Replica, ids []byte) (*dcpb.DataCheckReply, error) {
+	blocks := map[file.BlockID]bool{}
+	for raw := range slices.Chunk(ids, file.BlockIDBytes) {
+		id, err := file.ParseBlockID(raw)
+		if err != nil {
+			return nil, err
+		}
+		blocks[id] = true
+	}
+	out := &dcpb.DataCheckReply{}
+	err := r.View(ctx, func(rd storage.Reader) error {
+		var last file.Ino
+		var bytes int64
+		share := data.LoadShare(rd)
+		for ino, n := range data.BytesIn(rd, blocks) {
+			if !share.Has(ino.Slot()) { // its slot is being moved, and the other group reports it
+				continue
+			}
+			if ino != last {
+				if len(out.Findings) == maxCheckedFiles {
+					break
+				}
+				last, bytes = ino, 0
+				out.Findings = append(out.Findings, &dcpb.DataFinding{Where: strconv.FormatUint(uint64(ino), 10)})
+			}
+			bytes += n
+			out.Findings[len(out.Findings)-1].Text = fmt.Sprint(bytes, " bytes")
+		}
+		return nil
+	})
+	return out, err
+}
