@@ -225,6 +225,7 @@ func (n *Node) serve(ctx context.Context, lis net.Listener) error {
 	n.loops.Go(func() { n.directory.follow(ctx, n.conns) })
 	n.loops.Go(func() { n.clock.run(ctx) })
 	n.loops.Go(func() { n.certs.run(ctx) })
+	n.loops.Go(func() { n.checkpointMeta(ctx) })
 	n.loops.Go(func() { n.probe(ctx) })
 	n.loops.Go(func() { n.watchQuorums(ctx) })
 	n.loops.Go(func() { n.found(ctx) })

@@ -132,8 +132,7 @@ func (c *certs) poll(ctx context.Context, req *dcpb.CertSignRequest) (*pki.Certi
 	asking.Wait()
 	next, err := choose(c.n.id.Certificate(), append(offers, own))
 	if errors.Is(err, ErrRemoved) {
-		c.n.end(dc.Errorf(dc.Stale, "run", c.n.id.Node.String(),
-			"%w; its directory %s can no longer be used", err, c.n.cfg.Dir))
+		c.n.end(c.n.directory.removedError())
 	}
 	return next, err
 }

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -399,6 +400,39 @@ func TestRenewalNeedsNoQuorumAndNoRightClock(t *testing.T) {
 	c.Restart(3)
 	c.waitRenewed(t, days.now(), 3)
 	c.writes(t, 1, "after")
+}
+
+// A replica is at its last checkpoint after a power cut, and only a quorum takes it further.
+func TestANodeGetsBackInThroughAReplicaThatHasHadAPowerCut(t *testing.T) {
+	onlyLong(t)
+	t.Parallel()
+	c := Start(t, 3)
+	c.Stop(3)
+	c.rotate(t)
+	rotated := c.group(t, "meta").Commit
+	var path string
+	var checkpoint []byte
+	eventually(t, "node 1 to checkpoint the rotation", func(context.Context) (err error) {
+		shard := filepath.Join(c.nodes[0].dir, "groups", dc.MetaGroup.String(), "shard")
+		generation, _ := os.ReadFile(filepath.Join(shard, "CURRENT"))
+		path = filepath.Join(shard, strings.TrimSpace(string(generation)), "CHECKPOINT")
+		var record struct{ Index uint64 }
+		if checkpoint, err = os.ReadFile(path); err == nil {
+			err = json.Unmarshal(checkpoint, &record)
+		}
+		if err == nil && record.Index < rotated {
+			err = fmt.Errorf("it has %d of %d entries", record.Index, rotated)
+		}
+		return err
+	})
+	c.Kill(2)
+	c.Kill(1)
+	if err := os.WriteFile(path, checkpoint, 0o600); err != nil { // Kill has taken another
+		t.Fatal(err)
+	}
+	c.restartWith(1, func(cfg *node.Config) { cfg.BootID = "after the power cut" })
+	c.Restart(3)
+	c.writes(t, 3, "after")
 }
 
 func TestARotationSurvivesCrashesInEveryPhase(t *testing.T) {
