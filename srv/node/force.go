@@ -92,8 +92,12 @@ func (s *survivor) closeForForce(ctx context.Context, req *recoverypb.ForceReque
 	return err
 }
 
-// setAside keeps a state that cannot be used, for inspection.
+// setAside keeps a state that cannot be used, for inspection. The replica stays marked until it is forced. Otherwise a
+// run after a crash would apply the end of the log to an empty state, and take the result for the group's content.
 func (s *survivor) setAside(g dc.GroupID) error {
+	if err := consensus.MarkWrong(s.raftDir(g), "a recovery has set its state aside", nil); err != nil {
+		return err
+	}
 	path, err := s.replicas.aside(g)
 	if err != nil {
 		return err
