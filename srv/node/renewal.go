@@ -132,7 +132,7 @@ func (c *certs) poll(ctx context.Context, req *dcpb.CertSignRequest) (*pki.Certi
 	asking.Wait()
 	next, err := choose(c.n.id.Certificate(), append(offers, own))
 	if errors.Is(err, ErrRemoved) {
-		c.n.end(c.n.directory.removedError())
+		c.n.end(c.n.recordRemoval())
 	}
 	return next, err
 }
