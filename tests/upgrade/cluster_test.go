@@ -95,6 +95,9 @@ func releaseBinaries(t *testing.T) string {
 	if _, err := os.Stat(dir); err == nil {
 		return dir
 	}
+	if _, err := os.Stat("../../.git"); err != nil {
+		t.Skip("the release is built from git history, and this is no clone: set DC_RELEASE_BIN")
+	}
 	if exec.Command("git", "cat-file", "-e", releaseCommit).Run() != nil &&
 		run(t, "", "git", "rev-parse", "--is-shallow-repository") == "true\n" {
 		t.Skipf("this clone is shallow and lacks the release, commit %s: run `git fetch --unshallow`", releaseCommit)
