@@ -27,7 +27,9 @@ const (
 
 // withAdmin calls f with an admin client of the first node that answers.
 func (e *Env) withAdmin(ctx context.Context, f func(ctx context.Context, c dcpb.AdminClient) error) error {
-	return e.withConn(ctx, func(ctx context.Context, cc *grpc.ClientConn) error { return f(ctx, dcpb.NewAdminClient(cc)) })
+	return e.withConn(ctx, func(ctx context.Context, cc *grpc.ClientConn) error {
+		return f(ctx, dcpb.NewAdminClient(cc))
+	})
 }
 
 // withConn calls f with a connection to the admin socket of the first node that answers.
@@ -49,7 +51,8 @@ func (e *Env) withConn(ctx context.Context, f func(ctx context.Context, cc *grpc
 			continue
 		}
 		if deadline, _ := ctx.Deadline(); !quorum && time.Until(deadline) > longWait && writesToTerminal(e.Stderr) {
-			fmt.Fprintln(e.Stderr, "dcctl: the cluster has no quorum, so this may wait for a long time (see `dcctl status`)")
+			fmt.Fprintln(e.Stderr,
+				"dcctl: the cluster has no quorum, so this may wait for a long time (see `dcctl status`)")
 		}
 		cc, err := dialAdmin(s)
 		if err != nil {
@@ -80,7 +83,9 @@ func probe(ctx context.Context, socket string) (quorum bool, err error) {
 func dialAdmin(socket string) (*grpc.ClientConn, error) {
 	return grpc.NewClient("passthrough:///localhost", append(rpc.PlainErrors(), // not every path is a valid URL
 		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(),
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return dialSocket(ctx, socket) }),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			return dialSocket(ctx, socket)
+		}),
 	)...)
 }
 

@@ -89,7 +89,8 @@ func runCertStatus(ctx context.Context, env *Env, _ any, args []string) error {
 
 func writeCertStatus(w io.Writer, st *dcpb.CertStatusReply) error {
 	a := st.Authority
-	fmt.Fprintf(w, "authority %.16s  created %s  expires %s\n", a.Fingerprint, certTime(a.CreatedMs), certTime(a.ExpiresMs))
+	fmt.Fprintf(w, "authority %.16s  created %s  expires %s\n", a.Fingerprint, certTime(a.CreatedMs),
+		certTime(a.ExpiresMs))
 	switch {
 	case st.Stale:
 		fmt.Fprintln(w, "the leader of the meta group does not answer, so only this node is shown (see `dcctl status`)")

@@ -109,7 +109,8 @@ func examineNodes(ctx context.Context, cc *grpc.ClientConn) (nodes []*doctorpb.F
 
 func notChecked(check string, err error) doctor.Finding {
 	return doctor.Finding{
-		Check: check, Level: doctor.Warning, Text: "not checked: " + err.Error(), Advice: "Try again when the rest is well.",
+		Check: check, Level: doctor.Warning, Text: "not checked: " + err.Error(),
+		Advice: "Try again when the rest is well.",
 	}
 }
 

@@ -179,7 +179,10 @@ func (r *restart) node(ctx context.Context, n *dcpb.AdminNode) (restarted, error
 		return restarted{}, err
 	}
 	now := nodeIn(st, dc.NodeID(n.Id).String())
-	return restarted{n.Name, n.Version, now.GetVersion(), time.Since(began).Round(100 * time.Millisecond).Seconds()}, nil
+	return restarted{
+		n.Name, n.Version, now.GetVersion(),
+		time.Since(began).Round(100 * time.Millisecond).Seconds(),
+	}, nil
 }
 
 // step asks the daemon of a run to restart, if that still runs, and says what is missing until another run is ready.

@@ -174,7 +174,8 @@ func runFinalize(ctx context.Context, env *Env, _ any, args []string) error {
 	if reply.Already {
 		already = "already "
 	}
-	_, err = fmt.Fprintf(env.Stdout, "%sfinalized: the cluster writes the formats of %s\n", already, reply.FormatVersion)
+	_, err = fmt.Fprintf(env.Stdout, "%sfinalized: the cluster writes the formats of %s\n", already,
+		reply.FormatVersion)
 	return err
 }
 

@@ -117,7 +117,8 @@ func confirmRecovery(ctx context.Context, stderr io.Writer) error {
 func printNextSteps(w io.Writer, r *recovery.Report, dir, reportPath string) {
 	steps := []string{"start this node:  dcd run --dir " + dir + "  (or: systemctl start dcd)"}
 	if len(r.Survivors) > 1 {
-		steps = append(steps, "clear what the other survivors have cached of lost writes:  dcctl node restart --rolling")
+		steps = append(steps,
+			"clear what the other survivors have cached of lost writes:  dcctl node restart --rolling")
 	}
 	steps = append(steps,
 		"repair half-done renames, before the files are used:  dcctl data check --repair",

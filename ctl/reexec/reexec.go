@@ -22,7 +22,8 @@ type Program struct {
 	Env  []string
 }
 
-// Self describes this process. It must be called at the start, before the binary is replaced or the environment changed.
+// Self describes this process. It must be called at the start, before the binary is replaced or the environment
+// changed.
 func Self() Program {
 	p := Program{Args: os.Args, Env: os.Environ()}
 	p.Path, _ = os.Executable() // Check reports an empty path

@@ -19,8 +19,8 @@ import (
 	"missingos/srv/rpc"
 )
 
-// A successor is a data group whose leases never expire, so that only a hand-over ends a new leader's wait. Its one replica
-// succeeds itself.
+// A successor is a data group whose leases never expire, so that only a hand-over ends a new leader's wait. Its one
+// replica succeeds itself.
 type successor struct {
 	*replica.Memory
 	local *rpc.Local

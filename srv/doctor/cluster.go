@@ -20,7 +20,8 @@ func JudgeNetwork(nodes []*doctorpb.Facts) []Finding {
 		switch {
 		case f.TooOld:
 			answers.add(f.Node, Finding{
-				Check: "nodes", Level: Warning, Text: "not examined, because the daemon is too old", Advice: "Upgrade it.",
+				Check: "nodes", Level: Warning, Text: "not examined, because the daemon is too old",
+				Advice: "Upgrade it.",
 			})
 		case f.NoAnswer != "":
 			silent[f.Node] = true
@@ -36,7 +37,8 @@ func JudgeNetwork(nodes []*doctorpb.Facts) []Finding {
 		for _, u := range f.Unreachable {
 			if !silent[u.Node] {
 				links.add(f.Node, Finding{
-					Check: "network", Level: Problem, Text: fmt.Sprintf("cannot reach %s at %s (%s)", u.Node, u.Address, u.Reason),
+					Check: "network", Level: Problem,
+					Text:   fmt.Sprintf("cannot reach %s at %s (%s)", u.Node, u.Address, u.Reason),
 					Advice: "Check the firewall and the route, and that the node advertises the right address.",
 				})
 			}
@@ -60,7 +62,10 @@ func JudgeNetwork(nodes []*doctorpb.Facts) []Finding {
 func JudgeGroups(st *dcpb.AdminStatusReply) Finding {
 	const majority = "Start the nodes that are down. If a majority is gone for good, see `dcd help` for `dcd recover`."
 	if st.Stale {
-		return Finding{Check: "quorum", Level: Problem, Text: "the group meta has no leader that answers", Advice: majority}
+		return Finding{
+			Check: "quorum", Level: Problem, Text: "the group meta has no leader that answers",
+			Advice: majority,
+		}
 	}
 	var leaderless, weak []string
 	for _, g := range st.Groups {
@@ -72,7 +77,10 @@ func JudgeGroups(st *dcpb.AdminStatusReply) Finding {
 	}
 	switch {
 	case len(leaderless) > 0:
-		return Finding{Check: "quorum", Level: Problem, Text: "no leader in " + Abbreviate(leaderless), Advice: majority}
+		return Finding{
+			Check: "quorum", Level: Problem, Text: "no leader in " + Abbreviate(leaderless),
+			Advice: majority,
+		}
 	case len(weak) > 0:
 		return Finding{
 			Check: "quorum", Level: Warning, Text: "a replica is down or behind in " + Abbreviate(weak),

@@ -49,7 +49,9 @@ type machineCheck struct {
 var machineChecks = []machineCheck{
 	{"kernel", kernelFault, kernelSummary},
 	{"fuse", fuseFault, func([]*doctorpb.Facts) string { return "mounting is possible" }},
-	{"cgroups", cgroupFault, func([]*doctorpb.Facts) string { return "memory, processor and processes can be limited" }},
+	{"cgroups", cgroupFault, func([]*doctorpb.Facts) string {
+		return "memory, processor and processes can be limited"
+	}},
 	{"clocks", clockFault, clockSummary},
 	{"disk latency", latencyFault, latencySummary},
 	{"disk space", spaceFault, spaceSummary},
@@ -96,7 +98,9 @@ func (m *merger) or(check, well string) []Finding {
 	if len(m.findings) == 0 {
 		return []Finding{{Check: check, Level: OK, Text: well}}
 	}
-	slices.SortStableFunc(m.findings, func(a, b Finding) int { return strings.Compare(string(a.Level), string(b.Level)) })
+	slices.SortStableFunc(m.findings, func(a, b Finding) int {
+		return strings.Compare(string(a.Level), string(b.Level))
+	})
 	return m.findings
 }
 

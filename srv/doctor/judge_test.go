@@ -43,18 +43,30 @@ func TestEachFaultOfAMachineIsNamedWithItsNodes(t *testing.T) {
 	type facts = *doctorpb.Facts
 	for want, spoil := range map[string]func(facts){
 		"": func(facts) {},
-		"warning kernel [n2 n3] Linux 5.4.0 is too old for sandboxes": func(f facts) { f.Kernel, f.Sandboxes = "5.4.0", false },
-		"warning kernel [n2 n3] tasks run without a sandbox":          func(f facts) { f.Sandboxes = false },
-		"problem fuse [n2 n3] no device":                              func(f facts) { f.FuseProblem = "no device; make one" },
+		"warning kernel [n2 n3] Linux 5.4.0 is too old for sandboxes": func(f facts) {
+			f.Kernel, f.Sandboxes = "5.4.0", false
+		},
+		"warning kernel [n2 n3] tasks run without a sandbox": func(f facts) { f.Sandboxes = false },
+		"problem fuse [n2 n3] no device": func(f facts) {
+			f.FuseProblem = "no device; make one"
+		},
 		"warning cgroups [n2 n3] these limits of tasks are not enforced: pids": func(f facts) {
 			f.MissingControllers = []string{"pids"}
 		},
-		"problem clocks [n2 n3] the clock is 7s behind the cluster's time":     func(f facts) { f.ClockAheadMs = -7000 },
+		"problem clocks [n2 n3] the clock is 7s behind the cluster's time": func(f facts) {
+			f.ClockAheadMs = -7000
+		},
 		"warning clocks [n2 n3] the clock is 1.5s ahead of the cluster's time": func(f facts) { f.ClockAheadMs = 1500 },
-		"warning clocks [n2 n3] nothing keeps the clock synchronized":          func(f facts) { f.ClockSynchronized = false },
-		"warning disk latency [n2 n3] a sync takes 80 ms":                      func(f facts) { f.Disk.MedianSyncUs = 80_000 },
-		"problem disk latency [n2 n3] a sync took 2s or longer":                func(f facts) { f.Disk.LongestSyncUs = 3e6 },
-		"problem disk latency [n2 n3] cannot write to /d: EIO":                 func(f facts) { f.Disk.Error = "EIO" },
+		"warning clocks [n2 n3] nothing keeps the clock synchronized": func(f facts) {
+			f.ClockSynchronized = false
+		},
+		"warning disk latency [n2 n3] a sync takes 80 ms": func(f facts) {
+			f.Disk.MedianSyncUs = 80_000
+		},
+		"problem disk latency [n2 n3] a sync took 2s or longer": func(f facts) {
+			f.Disk.LongestSyncUs = 3e6
+		},
+		"problem disk latency [n2 n3] cannot write to /d: EIO": func(f facts) { f.Disk.Error = "EIO" },
 		"warning disk latency [n2 n3] the data directory is in memory, and is lost at a reboot": func(f facts) {
 			f.Disk.InMemory = true
 		},
@@ -84,7 +96,8 @@ func TestASilentNodeIsOneProblem(t *testing.T) {
 	nodes := healthy(3)
 	nodes[0].Unreachable = []*doctorpb.Unreachable{{Node: "n3"}}
 	nodes[2] = &doctorpb.Facts{Node: "n3", NoAnswer: "no answer"}
-	if got := faults(t, append(JudgeNetwork(nodes), JudgeMachines(nodes)...)...); got != "problem nodes [n3] no answer" {
+	if got := faults(t,
+		append(JudgeNetwork(nodes), JudgeMachines(nodes)...)...); got != "problem nodes [n3] no answer" {
 		t.Errorf("got %s", got)
 	}
 }
@@ -101,7 +114,8 @@ func TestFaultsOfTheCluster(t *testing.T) {
 			{Version: "0.12.1"}, {Version: "0.12.0", State: state},
 		}}, nextStep)
 	}
-	if got := faults(t, group(1, "ok"), versions("removed", ""), JudgeBackup(now.Add(-time.Hour), "/b", now)); got != "" {
+	if got := faults(t, group(1, "ok"), versions("removed", ""),
+		JudgeBackup(now.Add(-time.Hour), "/b", now)); got != "" {
 		t.Errorf("in a healthy cluster: %s", got)
 	}
 	for want, f := range map[string]Finding{

@@ -25,10 +25,11 @@ type finalizeStep = dcpb.DaemonFinalizeRequest_Step
 func TestFinalizeNeedsEveryMemberOnTheNewRelease(t *testing.T) {
 	var steps []finalizeStep
 	var secondFails map[finalizeStep]error
-	o, m := start(t, Config{Finalize: func(_ context.Context, s finalizeStep, _ []*dcpb.MetaMapNode) map[dc.NodeID]error {
-		steps = append(steps, s)
-		return map[dc.NodeID]error{2: secondFails[s]}
-	}})
+	o, m := start(t,
+		Config{Finalize: func(_ context.Context, s finalizeStep, _ []*dcpb.MetaMapNode) map[dc.NodeID]error {
+			steps = append(steps, s)
+			return map[dc.NodeID]error{2: secondFails[s]}
+		}})
 	addSecond(t, o, m)
 	register := func(node dc.NodeID, version string) {
 		t.Helper()
@@ -79,20 +80,21 @@ func TestFinalizeNeedsEveryMemberOnTheNewRelease(t *testing.T) {
 func TestAPreparedNodeIsToldOnlyTheEndOfAnAttempt(t *testing.T) {
 	told := make(chan bool, 1)
 	var o *one
-	o, m := start(t, Config{Finalize: func(_ context.Context, s finalizeStep, _ []*dcpb.MetaMapNode) map[dc.NodeID]error {
-		if s == stepPrepare {
-			go func() {
-				finalized, _ := o.client(1).Finalized(t.Context())
-				told <- finalized
-			}()
-			select {
-			case early := <-told:
-				told <- early
-			case <-time.After(50 * time.Millisecond): // it rightly waits
+	o, m := start(t,
+		Config{Finalize: func(_ context.Context, s finalizeStep, _ []*dcpb.MetaMapNode) map[dc.NodeID]error {
+			if s == stepPrepare {
+				go func() {
+					finalized, _ := o.client(1).Finalized(t.Context())
+					told <- finalized
+				}()
+				select {
+				case early := <-told:
+					told <- early
+				case <-time.After(50 * time.Millisecond): // it rightly waits
+				}
 			}
-		}
-		return nil
-	}})
+			return nil
+		}})
 	if _, err := m.Finalize(t.Context()); err != nil {
 		t.Fatal(err)
 	}

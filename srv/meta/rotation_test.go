@@ -50,7 +50,8 @@ func (a *authorityTest) must(err error) {
 func (a *authorityTest) header() *dcpb.Header {
 	id := a.replica.NewID()
 	return &dcpb.Header{
-		Principal: rpc.PrincipalHeader(dc.System(1)), Client: id.Client, Seq: id.Seq, Done: id.Done, IssuedMs: id.Issued,
+		Principal: rpc.PrincipalHeader(dc.System(1)), Client: id.Client, Seq: id.Seq, Done: id.Done,
+		IssuedMs: id.Issued,
 	}
 }
 
@@ -66,7 +67,8 @@ func (a *authorityTest) rotate() error {
 
 func (a *authorityTest) sign(n, keyOf dc.NodeID, minEpoch uint64) (*dcpb.CertSignReply, error) {
 	return a.Sign(a.t.Context(), &dcpb.CertSignRequest{
-		Header: a.header(), Node: uint64(n), Csr: a.csrs[keyOf], LifetimeMs: time.Hour.Milliseconds(), MinEpoch: minEpoch,
+		Header: a.header(), Node: uint64(n), Csr: a.csrs[keyOf], LifetimeMs: time.Hour.Milliseconds(),
+		MinEpoch: minEpoch,
 	})
 }
 

@@ -41,7 +41,8 @@ type Config struct {
 
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
 	Format012 dc.Gate
-	// Finalize has nodes take a step of finalizing, and gives the error of each that did not. Service.Finalize needs it.
+	// Finalize has nodes take a step of finalizing, and gives the error of each that did not. Service.Finalize needs
+	// it.
 	Finalize func(context.Context, dcpb.DaemonFinalizeRequest_Step, []*dcpb.MetaMapNode) map[dc.NodeID]error
 }
 

@@ -63,7 +63,8 @@ func (n *Node) openCerts() {
 		n: n, lifetime: cmp.Or(n.cfg.CertLifetime, pki.DefaultLifetime), share: rand.Float64(),
 		inbound: &rpc.Peers{Verify: n.id.Verify}, wake: make(chan struct{}, 1), entered: make(chan struct{}, 1),
 		failures: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "dc_certificate_renewal_failures_total", Help: "Attempts to renew the node's certificate that failed.",
+			Name: "dc_certificate_renewal_failures_total",
+			Help: "Attempts to renew the node's certificate that failed.",
 		}),
 	}
 	n.certs, n.small.Peers = c, c.inbound
@@ -244,7 +245,8 @@ func (c *certs) renew(ctx context.Context) error {
 		return err
 	}
 	req := &dcpb.CertSignRequest{
-		Node: uint64(own.Node), Csr: csr, LifetimeMs: c.lifetime.Milliseconds(), MinEpoch: max(own.Epoch, c.epoch.Load()),
+		Node: uint64(own.Node), Csr: csr, LifetimeMs: c.lifetime.Milliseconds(),
+		MinEpoch: max(own.Epoch, c.epoch.Load()),
 	}
 	var next *pki.Certificate
 	inContact := c.n.directory.fresh(mapFreshness)

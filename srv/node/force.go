@@ -194,7 +194,8 @@ func metaRecovery(c *recoverypb.MetaChange, cluster *command.MetaCluster) metama
 	}
 	for _, g := range c.Map.GetGroups() {
 		r.Groups = append(r.Groups, &command.MetaGroup{
-			Id: g.Id, Name: g.Name, Kind: g.Kind, Want: g.Want, Nodes: g.Nodes, Bootstrap: g.Bootstrap, Format: g.Format,
+			Id: g.Id, Name: g.Name, Kind: g.Kind, Want: g.Want, Nodes: g.Nodes, Bootstrap: g.Bootstrap,
+			Format: g.Format,
 		})
 	}
 	for _, d := range c.Descriptors {

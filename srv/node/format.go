@@ -25,9 +25,9 @@ const (
 	resolveEvery = time.Second
 )
 
-// A format is this node's part in finalizing (docs/design/upgrades.md#finalizing). A node is prepared while the previous
-// release refuses its directory although the gate is closed. It then asks for the outcome, and opens the gate or lets
-// that release in again.
+// A format is this node's part in finalizing (docs/design/upgrades.md#finalizing). A node is prepared while the
+// previous release refuses its directory although the gate is closed. It then asks for the outcome, and opens the gate
+// or lets that release in again.
 type format struct {
 	directory *directory
 	prepared  chan struct{} // holds a token when resolve has work

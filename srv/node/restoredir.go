@@ -77,7 +77,8 @@ func beginStaging(dir, mount string) error {
 	if err := clearRestore(dir, mount); err != nil {
 		return err
 	}
-	if err := errors.Join(os.WriteFile(filepath.Join(dir, restoreMark), nil, 0o600), logstore.SyncDir(dir)); err != nil {
+	if err := errors.Join(os.WriteFile(filepath.Join(dir, restoreMark), nil, 0o600),
+		logstore.SyncDir(dir)); err != nil {
 		return err
 	}
 	return os.Mkdir(filepath.Join(dir, stagingDir), 0o700)

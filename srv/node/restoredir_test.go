@@ -17,7 +17,11 @@ func TestARestoreRemovesOnlyWhatAnEarlierOneMade(t *testing.T) {
 		refused    bool
 	}{
 		{"killed while it was staging", "", []string{stagingDir + "/node.json"}, false},
-		{"killed while it moved its entries", "groups\nnode.json", []string{stagingDir + "/node.json", "groups/g1"}, false},
+		{
+			"killed while it moved its entries", "groups\nnode.json",
+			[]string{stagingDir + "/node.json", "groups/g1"},
+			false,
+		},
 		{"killed before it removed its mark", "groups\nnode.json", []string{"node.json", "groups/g1"}, false},
 		{"a file was added", "", []string{stagingDir + "/node.json", "groups/g1"}, true},
 	} {

@@ -34,8 +34,8 @@ const (
 	// lonelySearches in a row must find nobody before that is logged, since other nodes may be starting too.
 	lonelySearches = 2
 	maxLoggedTries = 8
-	// peersEvery is the number of searches in a row after which any node visits its --peer addresses. It may be the only
-	// link between holders of meta.
+	// peersEvery is the number of searches in a row after which any node visits its --peer addresses. It may be the
+	// only link between holders of meta.
 	peersEvery = 3
 )
 
@@ -218,7 +218,8 @@ func (n *Node) askAddresses(ctx context.Context, peer dc.NodeID, nodes []uint64)
 	defer cancel()
 	var reply *dcpb.ClockReply
 	call := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-		reply, err = dcpb.NewClockClient(cc).Wall(ctx, &dcpb.ClockRequest{Header: h, Locate: &dcpb.Locate{Nodes: nodes}})
+		reply, err = dcpb.NewClockClient(cc).Wall(ctx,
+			&dcpb.ClockRequest{Header: h, Locate: &dcpb.Locate{Nodes: nodes}})
 		return err
 	}
 	err := n.client.OnNode(ctx, peer, call)

@@ -48,7 +48,8 @@ func (d *directory) loadRecovery() error {
 	}
 	if err != nil {
 		return dc.Errorf(dc.Corrupt, "load", path,
-			"%w: copy it from another survivor, or delete it if `dcctl status` has shown the lost nodes as removed", err)
+			"%w: copy it from another survivor, or delete it if `dcctl status` has shown the lost nodes as removed",
+			err)
 	}
 	d.recovery.Store(record)
 	return nil

@@ -75,7 +75,9 @@ func (p *Plan) findBlocks(ctx context.Context, g *group) (
 			return lost, moved, nil
 		}
 		after = page[len(page)-1].Block
-		named, err := p.holders(ctx, page, func(h data.Holding, n dc.NodeID) bool { return slices.Contains(h.Nodes, n) })
+		named, err := p.holders(ctx, page, func(h data.Holding, n dc.NodeID) bool {
+			return slices.Contains(h.Nodes, n)
+		})
 		if err != nil {
 			return nil, nil, err
 		}

@@ -46,7 +46,12 @@ func TestJudge(t *testing.T) {
 		{"two of three", replicas{replica(1, 5, 2, 1, 2, 3), replica(2, 9, 2, 1, 2, 3)}, 0, Safe, 2},
 		{"one of two", replicas{replica(1, 9, 2, 1, 2)}, 0, MayLoseWrites, 1},
 		{"the only voter", replicas{replica(1, 9, 2, 1)}, 0, Safe, 1},
-		{"two of five", replicas{replica(1, 5, 2, 1, 2, 3, 4, 5), replica(2, 9, 2, 1, 2, 3, 4, 5)}, 0, MayLoseWrites, 2},
+		{
+			"two of five",
+			replicas{replica(1, 5, 2, 1, 2, 3, 4, 5), replica(2, 9, 2, 1, 2, 3, 4, 5)},
+			0, MayLoseWrites,
+			2,
+		},
 		{"a non-voter", replicas{replica(1, 5, 2, 1, 3, 4), replica(2, 9, 2, 1, 3, 4)}, 0, MayLoseWrites, 2},
 		{
 			"a majority only of an old configuration",
@@ -55,12 +60,18 @@ func TestJudge(t *testing.T) {
 		},
 		{
 			"a voter's node has a new replica",
-			replicas{with(replica(1, 5, 2, 1, 2, 3), func(r *recoverypb.Replica) { r.Id.Incarnation = 7 }), replica(2, 9, 2, 1, 2, 3)},
+			replicas{
+				with(replica(1, 5, 2, 1, 2, 3), func(r *recoverypb.Replica) { r.Id.Incarnation = 7 }),
+				replica(2, 9, 2, 1, 2, 3),
+			},
 			0, MayLoseWrites, 2,
 		},
 		{
 			"the later term beats the longer log",
-			replicas{with(replica(1, 20, 2, 1, 3, 4), appliedUpTo(4, 1)), with(replica(2, 9, 3, 2, 3, 4), appliedUpTo(4, 1))},
+			replicas{
+				with(replica(1, 20, 2, 1, 3, 4), appliedUpTo(4, 1)),
+				with(replica(2, 9, 3, 2, 3, 4), appliedUpTo(4, 1)),
+			},
 			0, MayLoseWrites, 2,
 		},
 		{

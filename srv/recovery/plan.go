@@ -90,7 +90,8 @@ func (p *Plan) checkLostNames() error {
 			return (name == rec.Name || name == dc.NodeID(rec.Id).String()) && dc.NodeID(rec.Id) != p.self
 		}
 		if p.known != nil && !slices.ContainsFunc(p.known.Nodes, named) {
-			return dc.Errorf(dc.NotFound, "recover", "", "--lost names %q, which is no other node of this cluster", name)
+			return dc.Errorf(dc.NotFound, "recover", "", "--lost names %q, which is no other node of this cluster",
+				name)
 		}
 	}
 	return nil

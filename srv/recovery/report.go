@@ -124,7 +124,8 @@ func (g Group) line() string {
 	case g.Time.IsZero():
 		return fmt.Sprintf("%s\t%s\tafter entry %d on %s", g.Name, g.Outcome, g.Index, g.From)
 	}
-	return fmt.Sprintf("%s\t%s\tafter entry %d on %s, of %s", g.Name, g.Outcome, g.Index, g.From, g.Time.Format(time.RFC3339))
+	return fmt.Sprintf("%s\t%s\tafter entry %d on %s, of %s", g.Name, g.Outcome, g.Index, g.From,
+		g.Time.Format(time.RFC3339))
 }
 
 func section[T any](w io.Writer, title string, items []T, most int, line func(T) string) {

@@ -205,7 +205,8 @@ func (p *Plan) whyLost(ctx context.Context, rec *dcpb.MetaMapNode) (reason strin
 		return err.Error(), nil
 	case silent:
 		return "", dc.Errorf(dc.Unavailable, "recover", "",
-			"node %s (%s) does not answer at %s: %w; start its daemon, or add it to --lost", n, rec.Name, rec.Address, err)
+			"node %s (%s) does not answer at %s: %w; start its daemon, or add it to --lost", n, rec.Name, rec.Address,
+			err)
 	}
 	return "", dc.Errorf(dc.Denied, "recover", "",
 		"something answers at %s, the address of node %s (%s), but: %w; if that node is lost, name all lost nodes "+

@@ -167,7 +167,9 @@ func (r *remote) has(ctx context.Context, blocks []file.BlockID) ([]bool, error)
 	for _, id := range blocks {
 		req.Blocks = append(req.Blocks, id.Bytes())
 	}
-	reply, err := call(ctx, r, func(ctx context.Context) (*dcpb.BlockHaveReply, error) { return r.blocks.Have(ctx, req) })
+	reply, err := call(ctx, r, func(ctx context.Context) (*dcpb.BlockHaveReply, error) {
+		return r.blocks.Have(ctx, req)
+	})
 	found := make([]bool, len(blocks))
 	for i := range min(len(blocks), len(reply.GetSizes())) {
 		found[i] = reply.Sizes[i] > 0

@@ -7,7 +7,8 @@ import (
 )
 
 // identityFinalized implies identityCompressed, and changes no format of the store. Release 0.11 reads the identity
-// before it opens a log or a replica, and exits if it is "of a later version". That protects the node's whole directory.
+// before it opens a log or a replica, and exits if it is "of a later version". That protects the node's whole
+// directory.
 const identityFinalized = 0x334449424344 // "DCBID3"
 
 // RefusesOlder tells whether releases before 0.12 refuse to open the store.

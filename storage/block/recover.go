@@ -82,7 +82,8 @@ func (s *Store) loadIdentity() error {
 		return err
 	case len(b) != identityBytes || crc32.Checksum(b[:20], castagnoli) != binary.LittleEndian.Uint32(b[20:]):
 		return fmt.Errorf("%s is damaged", path)
-	case !slices.Contains([]uint64{identityMagic, identityCompressed, identityFinalized}, binary.LittleEndian.Uint64(b)):
+	case !slices.Contains([]uint64{identityMagic, identityCompressed, identityFinalized},
+		binary.LittleEndian.Uint64(b)):
 		return fmt.Errorf("%s was written by a later version of dcd: run that version", path)
 	default:
 		s.salt, s.boot = binary.LittleEndian.Uint64(b[8:]), binary.LittleEndian.Uint32(b[16:])

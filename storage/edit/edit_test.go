@@ -58,7 +58,8 @@ func TestEachVisitsEveryImportedRowOnceInBoundedEntries(t *testing.T) {
 func TestImportReturnsTheErrorOfItsSourceAndRefusesDisorder(t *testing.T) {
 	failure := errors.New("the source broke")
 	load := func(rows storage.RowSource) error {
-		return storage.Import(t.Context(), filepath.Join(t.TempDir(), "shard"), storage.Mark{Index: 1, Term: 1}, 0, rows)
+		return storage.Import(t.Context(), filepath.Join(t.TempDir(), "shard"), storage.Mark{Index: 1, Term: 1}, 0,
+			rows)
 	}
 	if err := load(func(func([]byte, byte, []byte) error) error { return failure }); err != failure {
 		t.Errorf("got %v, want %v", err, failure)

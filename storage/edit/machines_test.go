@@ -60,7 +60,10 @@ func TestLocksAreFreeAndOnlyFilesRemain(t *testing.T) {
 	for session := uint64(1); session <= 3; session++ {
 		s.apply(lock.Command(&command.LockOpenSession{Node: session, Generation: 1, TtlMs: 1000}))
 		for i := range 70 { // more than one command releases
-			s.apply(lock.Command(&command.LockAcquire{Path: fmt.Sprint(i), Session: session, Exclusive: true, Wait: true}))
+			s.apply(lock.Command(&command.LockAcquire{
+				Path: fmt.Sprint(i), Session: session, Exclusive: true,
+				Wait: true,
+			}))
 		}
 	}
 	batch := &command.LockBatch{} // its history goes into a segment

@@ -146,7 +146,8 @@ func newIdentity(t *testing.T) (recipient, file string) {
 func take(b *bank, dest, createFlags, restoreFlags string) taken {
 	b.busy()
 	least := int(b.steps.Load())
-	out := b.nodes[1].sh(fmt.Sprintf("dcctl backup create --json %s %s 2> %[2]s.log || cat %[2]s.log", createFlags, dest))
+	out := b.nodes[1].sh(fmt.Sprintf("dcctl backup create --json %s %s 2> %[2]s.log || cat %[2]s.log", createFlags,
+		dest))
 	var made struct{ ID string }
 	if err := json.Unmarshal([]byte(out), &made); err != nil {
 		b.t.Fatalf("%v: %s", err, out)

@@ -128,7 +128,9 @@ func (c *Cluster) watchAs(
 // refuses checks that node to refuses an identity, while it serves its own.
 func (c *Cluster) refuses(t *testing.T, to uint64, id *pki.Identity, what string) {
 	t.Helper()
-	eventually(t, "the node to serve", func(ctx context.Context) error { return errOf(c.watchAs(ctx, c.identity(to), to)) })
+	eventually(t, "the node to serve", func(ctx context.Context) error {
+		return errOf(c.watchAs(ctx, c.identity(to), to))
+	})
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	if _, err := c.watchAs(ctx, id, to); err == nil {
@@ -241,7 +243,8 @@ func TestARotationMakesARemovedNodesKnowledgeWorthless(t *testing.T) {
 		c.refuses(t, 2, id, what)
 		csr, _ := id.Request()
 		req := &dcpb.CertSignRequest{Node: uint64(id.Node), Csr: csr, LifetimeMs: time.Hour.Milliseconds()}
-		if reply, _ := dcpb.NewRenewalClient(c.dial(1, pki.Pinned(current))).Renew(ctx, req); reply.GetCertificate() != nil {
+		if reply, _ := dcpb.NewRenewalClient(c.dial(1, pki.Pinned(current))).Renew(ctx,
+			req); reply.GetCertificate() != nil {
 			t.Errorf("%s gets a certificate", what)
 		}
 	}
@@ -457,7 +460,9 @@ func TestARotationSurvivesCrashesInEveryPhase(t *testing.T) {
 			}
 		}
 		c.waitCurrent(t, 3)
-		c.waitCerts(t, "the count", func(st *dcpb.CertStatusReply) bool { return int(st.Authority.Rotations) == round+1 })
+		c.waitCerts(t, "the count", func(st *dcpb.CertStatusReply) bool {
+			return int(st.Authority.Rotations) == round+1
+		})
 		for i := 1; i <= 3; i++ {
 			c.writes(t, i, fmt.Sprint(round, " by ", i))
 		}

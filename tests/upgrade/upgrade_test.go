@@ -155,7 +155,8 @@ func (c *cluster) checkOldIsRefused(m *machine) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), stepTimeout)
 	defer cancel()
 	old := m.command(ctx)
-	if out, err := old.CombinedOutput(); err == nil || !strings.Contains(string(out), "is of a later version: run that") {
+	if out, err := old.CombinedOutput(); err == nil ||
+		!strings.Contains(string(out), "is of a later version: run that") {
 		c.t.Fatalf("the release on a finalized node: %v\n%s", err, out)
 	}
 	if after := content(); after != before {

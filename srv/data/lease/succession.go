@@ -3,14 +3,15 @@ package lease
 import "time"
 
 // A succession ends a new leader's wait for its predecessor's leases early. The predecessor names the sessions that may
-// hold any. Each of them gives up its leases before it connects here, and says when it has its claims back. If a message
-// is missing, the leader waits for the time of a lease, as it does after a failure.
+// hold any. Each of them gives up its leases before it connects here, and says when it has its claims back. If a
+// message is missing, the leader waits for the time of a lease, as it does after a failure.
 type succession struct {
 	awaited   map[uint64]bool // nil until the predecessor has spoken
 	reclaimed map[uint64]bool // sessions that have spoken before it
 }
 
-// HandOver is Resign, and lists the sessions whose leases may still last. ok is false if those of an earlier leader may.
+// HandOver is Resign, and lists the sessions whose leases may still last. ok is false if those of an earlier leader
+// may.
 func (t *Table) HandOver() (sessions []uint64, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

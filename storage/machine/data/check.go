@@ -60,7 +60,8 @@ func (c *checker) find(what, where, format string, args ...any) {
 
 // doubt notes a finding that depends on another group. Its repair has to borrow the other half.
 func (c *checker) doubt(unless Half, where, format string, args ...any) {
-	c.found = append(c.found, Finding{What: "entry", Where: where, Text: fmt.Sprintf(format, args...), Mend: c.mend, Unless: &unless})
+	c.found = append(c.found,
+		Finding{What: "entry", Where: where, Text: fmt.Sprintf(format, args...), Mend: c.mend, Unless: &unless})
 }
 
 // CheckInodes checks up to limit inodes after one: their names, link counts and extents. next is the last one looked at, 0 when there is no more.

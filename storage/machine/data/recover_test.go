@@ -112,7 +112,8 @@ func TestARelocatedBlockIsNoGarbage(t *testing.T) {
 		tx.Set(blockKey(id.Bytes()), encode(&command.DataBlock{Refs: 1, Nodes: []uint64{2, 3}}))
 		tx.Set(garbageKey(1, id.Bytes()), nil)
 		Relocate(tx, id, nodesOf(&command.DataBlock{Nodes: []uint64{1}}))
-		if h, _ := Held(tx, id); len(h.Nodes) != 1 || h.Nodes[0] != 1 || h.Refs != 1 || AwaitsDeletion(tx, id.Bytes(), 1) {
+		if h, _ := Held(tx, id); len(h.Nodes) != 1 || h.Nodes[0] != 1 || h.Refs != 1 ||
+			AwaitsDeletion(tx, id.Bytes(), 1) {
 			t.Errorf("the block is %+v, want it on node 1 to stay", h)
 		}
 	})

@@ -2,7 +2,8 @@ package job
 
 import "missingos/storage"
 
-// skippedJobs is how many job ids [Recover] leaves out. Jobs without a name are called by their ids, so they stay small.
+// skippedJobs is how many job ids [Recover] leaves out. Jobs without a name are called by their ids, so they stay
+// small.
 const skippedJobs = 1000
 
 // Recover edits a state that may have lost its latest entries. Later fencing tokens are above floor.
