@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/hashicorp/raft"
 
@@ -94,6 +95,9 @@ func (g *Group) storedIndex() (uint64, error) {
 
 // self is this replica's Raft id.
 func (g *Group) self() raft.ServerID { return transport.ServerID(g.host.cfg.Node, g.incarnation) }
+
+// Votes tells whether this replica, and not a former one of its node, is a voter of the latest configuration it has.
+func (g *Group) Votes() bool { return slices.Contains(g.voterIDs(), g.self()) }
 
 func (g *Group) servers() []raft.Server { return g.raft.GetConfiguration().Configuration().Servers }
 

@@ -1293,7 +1293,7 @@ type MetaReplicaState struct {
 	Term          uint64                 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
 	Commit        uint64                 `protobuf:"varint,4,opt,name=commit,proto3" json:"commit,omitempty"`
 	Applied       uint64                 `protobuf:"varint,5,opt,name=applied,proto3" json:"applied,omitempty"`
-	Members       []*MetaMember          `protobuf:"bytes,6,rep,name=members,proto3" json:"members,omitempty"`                          // the configuration, told by the leader only
+	Members       []*MetaMember          `protobuf:"bytes,6,rep,name=members,proto3" json:"members,omitempty"`                          // the leader tells the configuration; a non-voter, only itself
 	Receiving     *Receiving             `protobuf:"bytes,7,opt,name=receiving,proto3" json:"receiving,omitempty"`                      // as AdminReplica has it
 	Differ        []uint64               `protobuf:"varint,8,rep,packed,name=differ,proto3" json:"differ,omitempty"`                    // members whose content is not the majority's, told by the leader only
 	ComparedMs    int64                  `protobuf:"varint,9,opt,name=compared_ms,json=comparedMs,proto3" json:"compared_ms,omitempty"` // when the leader compared it, Unix milliseconds; 0: not yet

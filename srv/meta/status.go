@@ -107,6 +107,15 @@ func (t *term) leftLocked(n dc.NodeID, groups []viewGroup) []string {
 	return left
 }
 
+// deniesVotingLocked tells whether n's replica of g has reported that it does not vote. The leader's report can be
+// older, or mean a replica that the node has lost.
+func (t *term) deniesVotingLocked(g dc.GroupID, n dc.NodeID) bool {
+	b := t.beats[n]
+	return b != nil && slices.ContainsFunc(b.replica(g).GetMembers(), func(m *dcpb.MetaMember) bool {
+		return dc.NodeID(m.Node) == n && !m.Voter
+	})
+}
+
 func (s *Service) adminGroupLocked(t *term, v *view, held map[dc.NodeID]int, vg viewGroup, g *command.MetaGroup) *dcpb.AdminGroup {
 	leader, r := t.leaderLocked(vg.id)
 	a := &dcpb.AdminGroup{
@@ -142,7 +151,7 @@ func (s *Service) adminGroupLocked(t *term, v *view, held map[dc.NodeID]int, vg 
 		switch {
 		case !slices.Contains(g.Nodes, m.Node):
 			add(m.Node, "leaving")
-		case m.Voter:
+		case m.Voter && !t.deniesVotingLocked(vg.id, dc.NodeID(m.Node)):
 			add(m.Node, "voter")
 		default:
 			add(m.Node, "non-voter")

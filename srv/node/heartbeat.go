@@ -112,6 +112,8 @@ func (m *member) state(self dc.NodeID) *dcpb.MetaReplicaState {
 				s.Differ = append(s.Differ, uint64(n))
 			}
 		}
+	} else if !m.group.Votes() {
+		s.Members = []*dcpb.MetaMember{{Node: uint64(self)}}
 	}
 	return s
 }
