@@ -85,6 +85,7 @@ type cloneHandle struct {
 
 	commitOnClose bool
 	committed     bool // a close has committed a request; guarded by the turn
+	interrupted   bool // the last request's commit was cancelled, and its outcome is unknown; guarded by the turn
 
 	// writing is true from a write until a close. A release without a close is the daemon's end, and the request may be half of one.
 	writing atomic.Bool
@@ -116,6 +117,7 @@ func (h *cloneHandle) Write(ctx context.Context, data []byte, _ int64) (int, err
 		}
 		h.answer, h.request = nil, nil
 	}
+	h.interrupted = false
 	if h.fence = dc.FenceOf(ctx); h.resumed {
 		h.request, h.resumed = nil, false
 	}
@@ -201,13 +203,21 @@ func (h *cloneHandle) answerOf(ctx context.Context) (*cursor, error) {
 	switch {
 	case answer != nil:
 		return answer, nil
+	case !dirty && h.interrupted: // a program that repeats the read after EINTR must not take the usage for an answer
+		return nil, dc.Errorf(dc.Unavailable, "read", PathOf(ctx, h.f.key),
+			"the request was interrupted, and may have taken effect")
 	case !dirty && !h.f.s.Empty:
 		return h.setAnswer(Bytes([]byte(h.f.s.Usage))), nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+	defer beginChange(ctx)()
+	if err := ctx.Err(); err != nil {
+		return nil, err // the next read commits the request
+	}
+	bounded, cancel := context.WithTimeout(ctx, dc.OpTimeout)
 	defer cancel()
-	src, err := h.commit(ctx)
+	src, err := h.commit(bounded)
 	if err != nil {
+		h.interrupted = dirty && ctx.Err() != nil
 		return nil, err
 	}
 	return h.setAnswer(src), nil

@@ -74,6 +74,9 @@ type operation struct {
 	arming sync.Once
 	armed  atomic.Pointer[context.Context]
 	stop   context.CancelFunc
+
+	mu       sync.Mutex
+	changing bool // see beginChange
 }
 
 // ended stands for an operation that ended before anybody asked.
@@ -110,6 +113,9 @@ func (o *operation) Deadline() (time.Time, bool) { return o.deadline, !o.deadlin
 func (o *operation) Value(key any) any {
 	if key == (span.Key{}) {
 		return &o.trace
+	}
+	if key == (operationKey{}) {
+		return o
 	}
 	if key == (dc.ProgressKey{}) && o.door.Progress != nil {
 		return func() { o.door.Progress(o.header) }

@@ -29,11 +29,8 @@ func (o *operation) watchInterrupt(ctx context.Context) {
 	case <-o.interrupt:
 	}
 	defer o.stop()
-	if o.deadline.IsZero() {
-		return
-	}
 	caller, _ := o.Context.Value(visitKey{}).(visit)
-	for wait := InterruptGrace; ; wait = stopSignalPoll {
+	for wait := InterruptGrace; !o.stopWaiting(); wait = stopSignalPoll {
 		select {
 		case <-ctx.Done():
 			return
@@ -43,6 +40,35 @@ func (o *operation) watchInterrupt(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// stopWaiting cancels the operation if it is a wait that any signal may end, and tells whether it did.
+func (o *operation) stopWaiting() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	waits := o.deadline.IsZero() && !o.changing
+	if waits {
+		o.stop()
+	}
+	return waits
+}
+
+type operationKey struct{}
+
+// beginChange makes signals treat the operation of ctx as a bounded one, until end is called. If ctx has not ended when
+// it returns, only a signal that asks the caller to stop can cancel the change.
+func beginChange(ctx context.Context) (end func()) {
+	o, ok := ctx.Value(operationKey{}).(*operation)
+	if !ok {
+		return func() {}
+	}
+	set := func(changing bool) {
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		o.changing = changing
+	}
+	set(true)
+	return func() { set(false) }
 }
 
 // askedToStop tells whether one of stopSignals waits for a thread. Of those that the process handles only SIGINT
