@@ -48,7 +48,9 @@ type inProcess struct {
 }
 
 func (p *inProcess) RegisterService(d *grpc.ServiceDesc, service any) {
-	p.service = service.(dcpb.MetaServer)
+	if meta, ok := service.(dcpb.MetaServer); ok {
+		p.service = meta
+	}
 	p.Local.RegisterService(d, service)
 }
 
