@@ -36,12 +36,14 @@ func TestNodesOfBothVersionsJoinAndMove(t *testing.T) {
 	third := c.add("third", oldVersion, "join", "--token", token(oldVersion, "--json"))
 	c.awaitHealth(newVersion, newVersion, oldVersion)
 
-	t.Log("all move, and the only --peer runs the release")
+	t.Log("all move; the release passes no addresses on, so each node is told of those that started before it")
 	c.stop(syscall.SIGTERM, c.nodes...)
+	var peers []string
 	for _, m := range []*machine{third, second, first} {
 		m.address = freeAddress(t)
 		t.Setenv("DCD_LISTEN", m.address)
-		t.Setenv("DCD_PEER", third.address)
+		peers = append(peers, m.address)
+		t.Setenv("DCD_PEER", strings.Join(peers, ","))
 		c.start(m)
 	}
 	c.awaitHealth(newVersion, newVersion, oldVersion)
