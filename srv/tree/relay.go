@@ -135,6 +135,9 @@ func (r *round) readRelay(
 	call := Call{Method: dcpb.Relay_Forward_FullMethodName, Request: req, Timeout: r.call.Timeout / relayShare}
 	newReply := func() proto.Message { return &dcpb.RelayReply{} }
 	err := r.fanout.stream(ctx, relay.ID, call, newReply, func(m proto.Message) error {
+		if err := context.Cause(ctx); err != nil {
+			return err // what follows may only say that the relay's calls were cancelled
+		}
 		silence.Stop()
 		defer silence.Reset(r.call.Timeout)
 		return receive(m.(*dcpb.RelayReply))

@@ -122,7 +122,7 @@ func TestAStreamThatHasBegunEndsWhenItsRelayStalls(t *testing.T) {
 	}
 	withRelay(t, atSecondMessage, func(ctx context.Context, t *testing.T, f *fleet) {
 		got, ends := streamOf(ctx, f, 3)
-		if got != "a" && got != "ab" || len(ends) != 1 || !errors.Is(ends[0], dc.Unavailable) || ctx.Err() != nil {
+		if got != "a" || len(ends) != 1 || !errors.Is(ends[0], dc.Unavailable) || ctx.Err() != nil {
 			t.Errorf("got %q and %v, and the caller's context has %v", got, ends, ctx.Err())
 		}
 	})
