@@ -209,7 +209,7 @@ func (e *Env) pinDaemon(ctx context.Context) (pinnedDaemon, error) {
 	return pinnedDaemon{}, fmt.Errorf("node %s has stopped answering; try again", first.Node)
 }
 
-// call connects anew, so that it does not wait out gRPC's pause after a failed connection.
+// call opens a new connection, so that it does not wait out gRPC's pause after a failed connection.
 func (d pinnedDaemon) call(
 	ctx context.Context, timeout time.Duration, f func(context.Context, *grpc.ClientConn) error,
 ) error {

@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// patience bounds each command and each wait.
-const patience = 3 * time.Minute
+// stepTimeout bounds each command and each wait.
+const stepTimeout = 3 * time.Minute
 
 var long = os.Getenv("DC_LONG") != ""
 
@@ -41,7 +41,7 @@ func (n node) path(format string, args ...any) string {
 
 // try runs a bash script in which dcctl talks to the node, and $M is its mount.
 func (n node) try(script string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), stepTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-ec", script)
 	cmd.Env = append(os.Environ(), "DC_DIR="+n.dir, "DC_MOUNT="+n.mount, "M="+n.mount)
@@ -84,7 +84,7 @@ func (n node) await(script string) {
 
 func eventually(t *testing.T, check func() error) {
 	t.Helper()
-	for until := time.Now().Add(patience); ; time.Sleep(100 * time.Millisecond) {
+	for until := time.Now().Add(stepTimeout); ; time.Sleep(100 * time.Millisecond) {
 		if err := check(); err == nil {
 			return
 		} else if time.Now().After(until) {
