@@ -258,15 +258,20 @@ func (f *locked) waiting(session, number uint64) *Wait {
 	return nil
 }
 
-// serveLocked grants what has become free, to the first in the queue first.
+// serveLocked grants what has become free, to the first in the queue first. A shared lock that is granted may
+// replace an exclusive one of its owner, which frees those bytes for waiters that were passed, so it looks again.
 func (t *Table) serveLocked(f *locked) {
-	t.unqueueLocked(f, func(w *Wait) bool {
-		if _, conflict := f.held.Conflict(w.Lock); conflict {
-			return false
-		}
-		f.held = f.held.Take(w.Lock)
-		return true
-	})
+	for again := true; again; {
+		again = false
+		t.unqueueLocked(f, func(w *Wait) bool {
+			if _, conflict := f.held.Conflict(w.Lock); conflict {
+				return false
+			}
+			f.held = f.held.Take(w.Lock)
+			again = again || !w.Lock.Exclusive
+			return true
+		})
+	}
 }
 
 // unqueueLocked takes from the queue, in its order, the places that which tells.

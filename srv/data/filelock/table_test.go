@@ -92,6 +92,20 @@ func TestADowngradeLetsReadersIn(t *testing.T) {
 	}
 }
 
+func TestADowngradeThatHadToWaitLetsEarlierReadersIn(t *testing.T) {
+	tab := &filelock.Table{}
+	take(t, tab, lock(1, 1, 0, 0))
+	take(t, tab, lock(2, 1, 1, 1))
+	read, downgrade := lock(3, 1, 0, 0), lock(1, 1, 0, 1)
+	read.Exclusive, downgrade.Exclusive = false, false
+	reader := queue(t, tab, read, 1)
+	queue(t, tab, downgrade, 1)
+	tab.Unlock(lock(2, 1, 1, 1))
+	if !served(reader) {
+		t.Fatal("the reader still waits, though byte 0 is only shared")
+	}
+}
+
 // As flock(2) says, a conversion is not atomic: two readers who both want to write do not wait for each other for ever.
 func TestAConversionOfAFlockGivesUpTheOldOne(t *testing.T) {
 	tab := &filelock.Table{}
