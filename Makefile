@@ -5,6 +5,9 @@ export PATH := $(PATH):/usr/local/go/bin:/usr/sbin:/sbin
 # The binaries, lint and the tests use the same compiler settings, so each package is compiled once for all of them.
 export CGO_ENABLED := 0
 export GOFLAGS := $(filter-out -trimpath,$(shell PATH='$(PATH)' $(GO) env GOFLAGS 2>/dev/null)) -trimpath
+# Property tests use one seed, so a commit always gets the same verdict. The long tests use a random seed.
+export RAPID_SEED ?= 1
+test-long: export RAPID_SEED = 0
 # Lint runs vet. Results are not cached, because the cache does not see the programs that a test builds or runs.
 # Tests that run make must not inherit the options of this one.
 TEST := env -u MAKEFLAGS -u MFLAGS -u MAKELEVEL $(GO) test -vet=off -count=1
