@@ -40,6 +40,8 @@ RACE_SKIP := $(RACE_SKIP)|^TestAnyDamageToAnyFile|^TestAChangeOfOnePercent|^Test
 LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m
 LONG_COMPUTE := missingos/tests/sim missingos/storage/machine/data
 LONG_DAEMONS := missingos/tests/linear missingos/tests/script missingos/tests/chaos
+# This keeps 3,000 replicas on one machine, whose elections do not settle while other tests take the processors.
+LONG_ALONE := missingos/tests/bench/groups
 
 .DEFAULT_GOAL := help
 .PHONY: help deps build up down demo check test race test-long lint gen
@@ -116,6 +118,7 @@ race: deps ## the tests of the core packages under the race detector
 
 test-long: build ## every test with its long schedule, chaos with real processes, programs that people run (an hour)
 	@tests/tools/deps long
+	$(LONG_TEST) $(LONG_ALONE)
 	@$(MAKE) --no-print-directory --keep-going -j3 long-compute long-daemons long-packages
 
 # These only compute, so they take the processor time that the others leave.
@@ -126,7 +129,8 @@ long-daemons:
 	$(LONG_TEST) -p 2 -failfast $(LONG_DAEMONS)
 
 long-packages:
-	$(LONG_TEST) $(filter-out $(LONG_COMPUTE) $(LONG_DAEMONS),$(shell PATH='$(PATH)' $(GO) list -tags long ./...))
+	$(LONG_TEST) $(filter-out $(LONG_ALONE) $(LONG_COMPUTE) $(LONG_DAEMONS), \
+		$(shell PATH='$(PATH)' $(GO) list -tags long ./...))
 	DC_TEST_GROUPS=3 $(TEST) ./fs/datafs
 	tests/software/run bin
 
