@@ -20,6 +20,9 @@ type Guest struct {
 	Groups   []uint32
 	// Grants are the paths below the root that it sees, and whether it may change them. Without any it sees all.
 	Grants map[string]bool
+	Via    *dc.Delegation
+	// RootID is the host's id of the task's uid and gid 0, or 0 if the task has no user namespace.
+	RootID uint32
 }
 
 // NewGuestDoor makes the door of a task's connection.

@@ -37,6 +37,11 @@ type Task struct {
 	GPUs    []uint32
 	Sbatch  bool // see work.Version
 	ByRoot  bool
+	Via     *dc.Delegation // of the task's requests to /dc
+	// Contained gives the task a user namespace, and enforces its disk.
+	Contained bool
+	// Secrets are the files of /run/secrets. They are never written to disk.
+	Secrets map[string][]byte `json:"-"`
 	// ImageNote is set by the driver. It says which settings of the image do not hold, also after the task has ended.
 	ImageNote string
 }

@@ -44,7 +44,11 @@ type Spec struct {
 	Env     map[string]string
 	Mounts  map[string]bool // by path below /dc: whether it may be changed
 	Ports   []Port
-	Metrics string // the name of the port whose /metrics is scraped
+	Metrics string   // the name of the port whose /metrics is scraped
+	Secrets []string // names in /dc/auth/secrets
+
+	Private         bool     // tasks have a network of their own
+	Connect, Accept []string // the services that they reach, and the jobs that reach them
 
 	Workdir               string
 	Stdin, Stdout, Stderr string // file name patterns: see [Spec.Path]

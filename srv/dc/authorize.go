@@ -7,6 +7,8 @@ type Verb string
 const (
 	VerbRead  Verb = "read"
 	VerbWrite Verb = "write"
+	// VerbExec is for executing a file, and for submitting a job or running a command in it.
+	VerbExec Verb = "exec"
 	// VerbUse is for a service that tells reads from writes itself, by the modes of its files.
 	VerbUse Verb = "use"
 	// VerbAdmin is for what only root and the daemons may do.
@@ -20,8 +22,12 @@ func Authorize(p Principal, verb Verb, path string) error {
 	switch {
 	case p.Node == 0:
 		return Errorf(Denied, "", path, "the request has no principal: it names no node")
-	case verb == VerbAdmin && p.UID != 0:
+	case p.Via != nil && p.Via.Anonymous:
+		return Errorf(Denied, "", path, "uid %d is not logged in on this node; run `dcctl login USER`", p.UID)
+	case verb != VerbAdmin || p.Privileged():
+		return nil
+	case p.Via == nil || p.Via.Believed:
 		return Errorf(Denied, "", path, "only root may do this, not uid %d", p.UID)
 	}
-	return nil
+	return Errorf(Denied, "", path, "only an administrator may do this, not uid %d", p.UID)
 }

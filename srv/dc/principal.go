@@ -11,6 +11,8 @@ type Principal struct {
 	PID      uint32
 	Command  string // the caller's command name, for showing only
 	Job      string // the job the caller is a task of, if any
+	// Via is nil for a daemon itself, and for callers on a node of 0.11.
+	Via *Delegation
 }
 
 // System is the principal of the daemon's own controllers.

@@ -263,6 +263,7 @@ type AdminNode struct {
 	Waits         []string               `protobuf:"bytes,15,rep,name=waits,proto3" json:"waits,omitempty"`        // why a drain is not done: one text a group
 	Dead          bool                   `protobuf:"varint,16,opt,name=dead,proto3" json:"dead,omitempty"`         // silent for longer than the grace: what it holds is placed elsewhere
 	Notices       []string               `protobuf:"bytes,17,rep,name=notices,proto3" json:"notices,omitempty"`    // for the operator: the node was started from an old copy, or a second time
+	Worker        bool                   `protobuf:"varint,50,opt,name=worker,proto3" json:"worker,omitempty"`     // it holds no replica, block or key of the cluster
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -414,6 +415,13 @@ func (x *AdminNode) GetNotices() []string {
 		return x.Notices
 	}
 	return nil
+}
+
+func (x *AdminNode) GetWorker() bool {
+	if x != nil {
+		return x.Worker
+	}
+	return false
 }
 
 type AdminGroup struct {
@@ -916,8 +924,10 @@ func (x *AdminComparedReplica) GetDiffers() bool {
 type AdminTokenRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	TtlMs         int64                  `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"` // 0: one hour
-	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"`               // how many nodes it admits; 0: one
+	TtlMs         int64                  `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`                                                                // 0: one hour
+	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"`                                                                              // how many nodes it admits; 0: one
+	Worker        bool                   `protobuf:"varint,50,opt,name=worker,proto3" json:"worker,omitempty"`                                                                          // it admits workers
+	Labels        map[string]string      `protobuf:"bytes,51,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // of the workers that it admits
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -973,11 +983,26 @@ func (x *AdminTokenRequest) GetUses() uint32 {
 	return 0
 }
 
+func (x *AdminTokenRequest) GetWorker() bool {
+	if x != nil {
+		return x.Worker
+	}
+	return false
+}
+
+func (x *AdminTokenRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
 type AdminTokenReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Token         string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
 	ExpiresMs     int64                  `protobuf:"varint,2,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
-	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"` // as in the request; 0 from a daemon that does not know the field
+	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"`     // as in the request; 0 from a daemon that does not know the field
+	Worker        bool                   `protobuf:"varint,50,opt,name=worker,proto3" json:"worker,omitempty"` // as in the request; false from a daemon that does not know the field
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1031,6 +1056,13 @@ func (x *AdminTokenReply) GetUses() uint32 {
 		return x.Uses
 	}
 	return 0
+}
+
+func (x *AdminTokenReply) GetWorker() bool {
+	if x != nil {
+		return x.Worker
+	}
+	return false
 }
 
 type AdminDrainRequest struct {
@@ -1666,7 +1698,7 @@ const file_admin_proto_rawDesc = "" +
 	"\tAdminLink\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x04R\x02to\x12\x14\n" +
-	"\x05state\x18\x03 \x01(\tR\x05state\"\x8f\x04\n" +
+	"\x05state\x18\x03 \x01(\tR\x05state\"\xa7\x04\n" +
 	"\tAdminNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1687,7 +1719,8 @@ const file_admin_proto_rawDesc = "" +
 	"\x06blocks\x18\x0e \x01(\x04R\x06blocks\x12\x14\n" +
 	"\x05waits\x18\x0f \x03(\tR\x05waits\x12\x12\n" +
 	"\x04dead\x18\x10 \x01(\bR\x04dead\x12\x18\n" +
-	"\anotices\x18\x11 \x03(\tR\anotices\x1a9\n" +
+	"\anotices\x18\x11 \x03(\tR\anotices\x12\x16\n" +
+	"\x06worker\x182 \x01(\bR\x06worker\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd0\x02\n" +
@@ -1734,16 +1767,22 @@ const file_admin_proto_rawDesc = "" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x10\n" +
 	"\x03sum\x18\x04 \x01(\fR\x03sum\x12\x10\n" +
 	"\x03err\x18\x05 \x01(\tR\x03err\x12\x18\n" +
-	"\adiffers\x18\x06 \x01(\bR\adiffers\"e\n" +
+	"\adiffers\x18\x06 \x01(\bR\adiffers\"\xf6\x01\n" +
 	"\x11AdminTokenRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x15\n" +
 	"\x06ttl_ms\x18\x02 \x01(\x03R\x05ttlMs\x12\x12\n" +
-	"\x04uses\x18\x1e \x01(\rR\x04uses\"Z\n" +
+	"\x04uses\x18\x1e \x01(\rR\x04uses\x12\x16\n" +
+	"\x06worker\x182 \x01(\bR\x06worker\x12<\n" +
+	"\x06labels\x183 \x03(\v2$.dc.v1.AdminTokenRequest.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"r\n" +
 	"\x0fAdminTokenReply\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\x02 \x01(\x03R\texpiresMs\x12\x12\n" +
-	"\x04uses\x18\x1e \x01(\rR\x04uses\"\x88\x01\n" +
+	"\x04uses\x18\x1e \x01(\rR\x04uses\x12\x16\n" +
+	"\x06worker\x182 \x01(\bR\x06worker\"\x88\x01\n" +
 	"\x11AdminDrainRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
@@ -1809,7 +1848,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_admin_proto_goTypes = []any{
 	(*AdminStatusRequest)(nil),       // 0: dc.v1.AdminStatusRequest
 	(*AdminStatusReply)(nil),         // 1: dc.v1.AdminStatusReply
@@ -1835,61 +1874,63 @@ var file_admin_proto_goTypes = []any{
 	(*AdminDataCheckRequest)(nil),    // 21: dc.v1.AdminDataCheckRequest
 	(*AdminDataCheckReply)(nil),      // 22: dc.v1.AdminDataCheckReply
 	nil,                              // 23: dc.v1.AdminNode.LabelsEntry
-	(*Header)(nil),                   // 24: dc.v1.Header
-	(*DataSpaceReply)(nil),           // 25: dc.v1.DataSpaceReply
-	(*DataFinding)(nil),              // 26: dc.v1.DataFinding
-	(*DataMoveRequest)(nil),          // 27: dc.v1.DataMoveRequest
-	(*DataPlannerRequest)(nil),       // 28: dc.v1.DataPlannerRequest
-	(*DataCareReply)(nil),            // 29: dc.v1.DataCareReply
-	(*DataMoveReply)(nil),            // 30: dc.v1.DataMoveReply
-	(*DataPlannerReply)(nil),         // 31: dc.v1.DataPlannerReply
+	nil,                              // 24: dc.v1.AdminTokenRequest.LabelsEntry
+	(*Header)(nil),                   // 25: dc.v1.Header
+	(*DataSpaceReply)(nil),           // 26: dc.v1.DataSpaceReply
+	(*DataFinding)(nil),              // 27: dc.v1.DataFinding
+	(*DataMoveRequest)(nil),          // 28: dc.v1.DataMoveRequest
+	(*DataPlannerRequest)(nil),       // 29: dc.v1.DataPlannerRequest
+	(*DataCareReply)(nil),            // 30: dc.v1.DataCareReply
+	(*DataMoveReply)(nil),            // 31: dc.v1.DataMoveReply
+	(*DataPlannerReply)(nil),         // 32: dc.v1.DataPlannerReply
 }
 var file_admin_proto_depIdxs = []int32{
-	24, // 0: dc.v1.AdminStatusRequest.header:type_name -> dc.v1.Header
+	25, // 0: dc.v1.AdminStatusRequest.header:type_name -> dc.v1.Header
 	3,  // 1: dc.v1.AdminStatusReply.nodes:type_name -> dc.v1.AdminNode
 	4,  // 2: dc.v1.AdminStatusReply.groups:type_name -> dc.v1.AdminGroup
 	2,  // 3: dc.v1.AdminStatusReply.links:type_name -> dc.v1.AdminLink
 	23, // 4: dc.v1.AdminNode.labels:type_name -> dc.v1.AdminNode.LabelsEntry
 	5,  // 5: dc.v1.AdminGroup.replicas:type_name -> dc.v1.AdminReplica
 	6,  // 6: dc.v1.AdminReplica.receiving:type_name -> dc.v1.Receiving
-	24, // 7: dc.v1.AdminCompareGroupRequest.header:type_name -> dc.v1.Header
+	25, // 7: dc.v1.AdminCompareGroupRequest.header:type_name -> dc.v1.Header
 	9,  // 8: dc.v1.AdminCompareGroupReply.replicas:type_name -> dc.v1.AdminComparedReplica
-	24, // 9: dc.v1.AdminTokenRequest.header:type_name -> dc.v1.Header
-	24, // 10: dc.v1.AdminDrainRequest.header:type_name -> dc.v1.Header
-	24, // 11: dc.v1.AdminRemoveRequest.header:type_name -> dc.v1.Header
-	24, // 12: dc.v1.AdminMoveGroupRequest.header:type_name -> dc.v1.Header
-	24, // 13: dc.v1.AdminDataStatusRequest.header:type_name -> dc.v1.Header
-	24, // 14: dc.v1.AdminDataGroupsRequest.header:type_name -> dc.v1.Header
-	25, // 15: dc.v1.AdminDataGroupsReply.groups:type_name -> dc.v1.DataSpaceReply
-	24, // 16: dc.v1.AdminDataCheckRequest.header:type_name -> dc.v1.Header
-	26, // 17: dc.v1.AdminDataCheckReply.findings:type_name -> dc.v1.DataFinding
-	0,  // 18: dc.v1.Admin.Status:input_type -> dc.v1.AdminStatusRequest
-	10, // 19: dc.v1.Admin.Token:input_type -> dc.v1.AdminTokenRequest
-	12, // 20: dc.v1.Admin.Drain:input_type -> dc.v1.AdminDrainRequest
-	16, // 21: dc.v1.Admin.MoveGroup:input_type -> dc.v1.AdminMoveGroupRequest
-	7,  // 22: dc.v1.Admin.CompareGroup:input_type -> dc.v1.AdminCompareGroupRequest
-	14, // 23: dc.v1.Admin.Remove:input_type -> dc.v1.AdminRemoveRequest
-	18, // 24: dc.v1.Admin.DataStatus:input_type -> dc.v1.AdminDataStatusRequest
-	21, // 25: dc.v1.Admin.DataCheck:input_type -> dc.v1.AdminDataCheckRequest
-	19, // 26: dc.v1.Admin.DataGroups:input_type -> dc.v1.AdminDataGroupsRequest
-	27, // 27: dc.v1.Admin.DataMove:input_type -> dc.v1.DataMoveRequest
-	28, // 28: dc.v1.Admin.DataPlanner:input_type -> dc.v1.DataPlannerRequest
-	1,  // 29: dc.v1.Admin.Status:output_type -> dc.v1.AdminStatusReply
-	11, // 30: dc.v1.Admin.Token:output_type -> dc.v1.AdminTokenReply
-	13, // 31: dc.v1.Admin.Drain:output_type -> dc.v1.AdminDrainReply
-	17, // 32: dc.v1.Admin.MoveGroup:output_type -> dc.v1.AdminMoveGroupReply
-	8,  // 33: dc.v1.Admin.CompareGroup:output_type -> dc.v1.AdminCompareGroupReply
-	15, // 34: dc.v1.Admin.Remove:output_type -> dc.v1.AdminRemoveReply
-	29, // 35: dc.v1.Admin.DataStatus:output_type -> dc.v1.DataCareReply
-	22, // 36: dc.v1.Admin.DataCheck:output_type -> dc.v1.AdminDataCheckReply
-	20, // 37: dc.v1.Admin.DataGroups:output_type -> dc.v1.AdminDataGroupsReply
-	30, // 38: dc.v1.Admin.DataMove:output_type -> dc.v1.DataMoveReply
-	31, // 39: dc.v1.Admin.DataPlanner:output_type -> dc.v1.DataPlannerReply
-	29, // [29:40] is the sub-list for method output_type
-	18, // [18:29] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	25, // 9: dc.v1.AdminTokenRequest.header:type_name -> dc.v1.Header
+	24, // 10: dc.v1.AdminTokenRequest.labels:type_name -> dc.v1.AdminTokenRequest.LabelsEntry
+	25, // 11: dc.v1.AdminDrainRequest.header:type_name -> dc.v1.Header
+	25, // 12: dc.v1.AdminRemoveRequest.header:type_name -> dc.v1.Header
+	25, // 13: dc.v1.AdminMoveGroupRequest.header:type_name -> dc.v1.Header
+	25, // 14: dc.v1.AdminDataStatusRequest.header:type_name -> dc.v1.Header
+	25, // 15: dc.v1.AdminDataGroupsRequest.header:type_name -> dc.v1.Header
+	26, // 16: dc.v1.AdminDataGroupsReply.groups:type_name -> dc.v1.DataSpaceReply
+	25, // 17: dc.v1.AdminDataCheckRequest.header:type_name -> dc.v1.Header
+	27, // 18: dc.v1.AdminDataCheckReply.findings:type_name -> dc.v1.DataFinding
+	0,  // 19: dc.v1.Admin.Status:input_type -> dc.v1.AdminStatusRequest
+	10, // 20: dc.v1.Admin.Token:input_type -> dc.v1.AdminTokenRequest
+	12, // 21: dc.v1.Admin.Drain:input_type -> dc.v1.AdminDrainRequest
+	16, // 22: dc.v1.Admin.MoveGroup:input_type -> dc.v1.AdminMoveGroupRequest
+	7,  // 23: dc.v1.Admin.CompareGroup:input_type -> dc.v1.AdminCompareGroupRequest
+	14, // 24: dc.v1.Admin.Remove:input_type -> dc.v1.AdminRemoveRequest
+	18, // 25: dc.v1.Admin.DataStatus:input_type -> dc.v1.AdminDataStatusRequest
+	21, // 26: dc.v1.Admin.DataCheck:input_type -> dc.v1.AdminDataCheckRequest
+	19, // 27: dc.v1.Admin.DataGroups:input_type -> dc.v1.AdminDataGroupsRequest
+	28, // 28: dc.v1.Admin.DataMove:input_type -> dc.v1.DataMoveRequest
+	29, // 29: dc.v1.Admin.DataPlanner:input_type -> dc.v1.DataPlannerRequest
+	1,  // 30: dc.v1.Admin.Status:output_type -> dc.v1.AdminStatusReply
+	11, // 31: dc.v1.Admin.Token:output_type -> dc.v1.AdminTokenReply
+	13, // 32: dc.v1.Admin.Drain:output_type -> dc.v1.AdminDrainReply
+	17, // 33: dc.v1.Admin.MoveGroup:output_type -> dc.v1.AdminMoveGroupReply
+	8,  // 34: dc.v1.Admin.CompareGroup:output_type -> dc.v1.AdminCompareGroupReply
+	15, // 35: dc.v1.Admin.Remove:output_type -> dc.v1.AdminRemoveReply
+	30, // 36: dc.v1.Admin.DataStatus:output_type -> dc.v1.DataCareReply
+	22, // 37: dc.v1.Admin.DataCheck:output_type -> dc.v1.AdminDataCheckReply
+	20, // 38: dc.v1.Admin.DataGroups:output_type -> dc.v1.AdminDataGroupsReply
+	31, // 39: dc.v1.Admin.DataMove:output_type -> dc.v1.DataMoveReply
+	32, // 40: dc.v1.Admin.DataPlanner:output_type -> dc.v1.DataPlannerReply
+	30, // [30:41] is the sub-list for method output_type
+	19, // [19:30] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -1905,7 +1946,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   24,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -6205,12 +6205,15 @@ func (x *BlockPutReply) GetSynced() bool {
 }
 
 type BlockReadRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Block         []byte                 `protobuf:"bytes,2,opt,name=block,proto3" json:"block,omitempty"`
-	Off           int64                  `protobuf:"varint,3,opt,name=off,proto3" json:"off,omitempty"`
-	Len           uint32                 `protobuf:"varint,4,opt,name=len,proto3" json:"len,omitempty"`
-	Verifies      bool                   `protobuf:"varint,5,opt,name=verifies,proto3" json:"verifies,omitempty"` // the reader will verify by the sums, so the node need not
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Header   *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Block    []byte                 `protobuf:"bytes,2,opt,name=block,proto3" json:"block,omitempty"`
+	Off      int64                  `protobuf:"varint,3,opt,name=off,proto3" json:"off,omitempty"`
+	Len      uint32                 `protobuf:"varint,4,opt,name=len,proto3" json:"len,omitempty"`
+	Verifies bool                   `protobuf:"varint,5,opt,name=verifies,proto3" json:"verifies,omitempty"` // the reader will verify by the sums, so the node need not
+	// A worker names the file that has the block, and where.
+	Ino           uint64 `protobuf:"varint,50,opt,name=ino,proto3" json:"ino,omitempty"`
+	FileOff       int64  `protobuf:"varint,51,opt,name=file_off,json=fileOff,proto3" json:"file_off,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6278,6 +6281,20 @@ func (x *BlockReadRequest) GetVerifies() bool {
 		return x.Verifies
 	}
 	return false
+}
+
+func (x *BlockReadRequest) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *BlockReadRequest) GetFileOff() int64 {
+	if x != nil {
+		return x.FileOff
+	}
+	return 0
 }
 
 type BlockReadReply struct {
@@ -7212,6 +7229,186 @@ func (x *BlockCollectReply) GetDeleted() int64 {
 	return 0
 }
 
+type DataPermitRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Ino           uint64                 `protobuf:"varint,2,opt,name=ino,proto3" json:"ino,omitempty"`
+	Below         []byte                 `protobuf:"bytes,3,opt,name=below,proto3" json:"below,omitempty"` // the path from ino down, when another group asks
+	Access        uint32                 `protobuf:"varint,4,opt,name=access,proto3" json:"access,omitempty"`
+	Subtree       bool                   `protobuf:"varint,5,opt,name=subtree,proto3" json:"subtree,omitempty"`
+	Block         []byte                 `protobuf:"bytes,6,opt,name=block,proto3" json:"block,omitempty"` // if set, the file must have this block at file_off
+	FileOff       int64                  `protobuf:"varint,7,opt,name=file_off,json=fileOff,proto3" json:"file_off,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataPermitRequest) Reset() {
+	*x = DataPermitRequest{}
+	mi := &file_data_service_proto_msgTypes[104]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataPermitRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataPermitRequest) ProtoMessage() {}
+
+func (x *DataPermitRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[104]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataPermitRequest.ProtoReflect.Descriptor instead.
+func (*DataPermitRequest) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{104}
+}
+
+func (x *DataPermitRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *DataPermitRequest) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataPermitRequest) GetBelow() []byte {
+	if x != nil {
+		return x.Below
+	}
+	return nil
+}
+
+func (x *DataPermitRequest) GetAccess() uint32 {
+	if x != nil {
+		return x.Access
+	}
+	return 0
+}
+
+func (x *DataPermitRequest) GetSubtree() bool {
+	if x != nil {
+		return x.Subtree
+	}
+	return false
+}
+
+func (x *DataPermitRequest) GetBlock() []byte {
+	if x != nil {
+		return x.Block
+	}
+	return nil
+}
+
+func (x *DataPermitRequest) GetFileOff() int64 {
+	if x != nil {
+		return x.FileOff
+	}
+	return 0
+}
+
+type DataPermitReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataPermitReply) Reset() {
+	*x = DataPermitReply{}
+	mi := &file_data_service_proto_msgTypes[105]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataPermitReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataPermitReply) ProtoMessage() {}
+
+func (x *DataPermitReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[105]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataPermitReply.ProtoReflect.Descriptor instead.
+func (*DataPermitReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{105}
+}
+
+func (x *DataPermitReply) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+type DataAncestorsReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Inodes        [][]byte               `protobuf:"bytes,1,rep,name=inodes,proto3" json:"inodes,omitempty"` // each a dc.command.v1.DataInode
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataAncestorsReply) Reset() {
+	*x = DataAncestorsReply{}
+	mi := &file_data_service_proto_msgTypes[106]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataAncestorsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataAncestorsReply) ProtoMessage() {}
+
+func (x *DataAncestorsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_data_service_proto_msgTypes[106]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataAncestorsReply.ProtoReflect.Descriptor instead.
+func (*DataAncestorsReply) Descriptor() ([]byte, []int) {
+	return file_data_service_proto_rawDescGZIP(), []int{106}
+}
+
+func (x *DataAncestorsReply) GetInodes() [][]byte {
+	if x != nil {
+		return x.Inodes
+	}
+	return nil
+}
+
 var File_data_service_proto protoreflect.FileDescriptor
 
 const file_data_service_proto_rawDesc = "" +
@@ -7731,13 +7928,15 @@ const file_data_service_proto_rawDesc = "" +
 	"\x04next\x18\a \x01(\x04R\x04next\x12\x12\n" +
 	"\x04sync\x18\b \x01(\bR\x04sync\"'\n" +
 	"\rBlockPutReply\x12\x16\n" +
-	"\x06synced\x18\x01 \x01(\bR\x06synced\"\x8f\x01\n" +
+	"\x06synced\x18\x01 \x01(\bR\x06synced\"\xbc\x01\n" +
 	"\x10BlockReadRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05block\x18\x02 \x01(\fR\x05block\x12\x10\n" +
 	"\x03off\x18\x03 \x01(\x03R\x03off\x12\x10\n" +
 	"\x03len\x18\x04 \x01(\rR\x03len\x12\x1a\n" +
-	"\bverifies\x18\x05 \x01(\bR\bverifies\"8\n" +
+	"\bverifies\x18\x05 \x01(\bR\bverifies\x12\x10\n" +
+	"\x03ino\x182 \x01(\x04R\x03ino\x12\x19\n" +
+	"\bfile_off\x183 \x01(\x03R\afileOff\"8\n" +
 	"\x0eBlockReadReply\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x12\n" +
 	"\x04sums\x18\x02 \x01(\fR\x04sums\"S\n" +
@@ -7788,7 +7987,19 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13BlockCollectRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"-\n" +
 	"\x11BlockCollectReply\x12\x18\n" +
-	"\adeleted\x18\x01 \x01(\x03R\adeleted*\xb7\x01\n" +
+	"\adeleted\x18\x01 \x01(\x03R\adeleted\"\xc5\x01\n" +
+	"\x11DataPermitRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
+	"\x03ino\x18\x02 \x01(\x04R\x03ino\x12\x14\n" +
+	"\x05below\x18\x03 \x01(\fR\x05below\x12\x16\n" +
+	"\x06access\x18\x04 \x01(\rR\x06access\x12\x18\n" +
+	"\asubtree\x18\x05 \x01(\bR\asubtree\x12\x14\n" +
+	"\x05block\x18\x06 \x01(\fR\x05block\x12\x19\n" +
+	"\bfile_off\x18\a \x01(\x03R\afileOff\"%\n" +
+	"\x0fDataPermitReply\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\fR\x04path\",\n" +
+	"\x12DataAncestorsReply\x12\x16\n" +
+	"\x06inodes\x18\x01 \x03(\fR\x06inodes*\xb7\x01\n" +
 	"\n" +
 	"DataLockOp\x12\x1c\n" +
 	"\x18DATA_LOCK_OP_UNSPECIFIED\x10\x00\x12\x14\n" +
@@ -7797,7 +8008,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\xdd\x13\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\xd9\x14\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
@@ -7842,7 +8053,9 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05Weigh\x12\x17.dc.v1.DataWeighRequest\x1a\x15.dc.v1.DataWeighReply\x12=\n" +
 	"\aPlanner\x12\x19.dc.v1.DataPlannerRequest\x1a\x17.dc.v1.DataPlannerReply\x127\n" +
 	"\x05Knows\x12\x17.dc.v1.DataKnowsRequest\x1a\x15.dc.v1.DataKnowsReply\x124\n" +
-	"\x04Path\x12\x16.dc.v1.DataPathRequest\x1a\x14.dc.v1.DataPathReply2\xcc\x05\n" +
+	"\x04Path\x12\x16.dc.v1.DataPathRequest\x1a\x14.dc.v1.DataPathReply\x12:\n" +
+	"\x06Permit\x12\x18.dc.v1.DataPermitRequest\x1a\x16.dc.v1.DataPermitReply\x12>\n" +
+	"\tAncestors\x12\x16.dc.v1.DataStatRequest\x1a\x19.dc.v1.DataAncestorsReply2\xcc\x05\n" +
 	"\x05Block\x127\n" +
 	"\x03Put\x12\x16.dc.v1.BlockPutRequest\x1a\x14.dc.v1.BlockPutReply(\x010\x01\x128\n" +
 	"\bPutSmall\x12\x16.dc.v1.BlockPutRequest\x1a\x14.dc.v1.BlockPutReply\x126\n" +
@@ -7870,7 +8083,7 @@ func file_data_service_proto_rawDescGZIP() []byte {
 }
 
 var file_data_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 104)
+var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 107)
 var file_data_service_proto_goTypes = []any{
 	(DataLockOp)(0),              // 0: dc.v1.DataLockOp
 	(*DataAttr)(nil),             // 1: dc.v1.DataAttr
@@ -7977,208 +8190,216 @@ var file_data_service_proto_goTypes = []any{
 	(*BlockListReply)(nil),       // 102: dc.v1.BlockListReply
 	(*BlockCollectRequest)(nil),  // 103: dc.v1.BlockCollectRequest
 	(*BlockCollectReply)(nil),    // 104: dc.v1.BlockCollectReply
-	(*Header)(nil),               // 105: dc.v1.Header
+	(*DataPermitRequest)(nil),    // 105: dc.v1.DataPermitRequest
+	(*DataPermitReply)(nil),      // 106: dc.v1.DataPermitReply
+	(*DataAncestorsReply)(nil),   // 107: dc.v1.DataAncestorsReply
+	(*Header)(nil),               // 108: dc.v1.Header
 }
 var file_data_service_proto_depIdxs = []int32{
 	1,   // 0: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
 	3,   // 1: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
 	1,   // 2: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
-	105, // 3: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
+	108, // 3: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
 	7,   // 4: dc.v1.DataLeasesRequest.released:type_name -> dc.v1.DataClaim
-	105, // 5: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
-	105, // 6: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
+	108, // 5: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
+	108, // 6: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
 	7,   // 7: dc.v1.DataLeasesReply.recalled:type_name -> dc.v1.DataClaim
-	105, // 8: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
-	105, // 9: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
-	105, // 10: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
-	105, // 11: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
+	108, // 8: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
+	108, // 9: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
+	108, // 10: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
+	108, // 11: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
 	1,   // 12: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
 	14,  // 13: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
 	3,   // 14: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
 	16,  // 15: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
-	105, // 16: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	108, // 16: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
 	1,   // 17: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
 	18,  // 18: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
 	3,   // 19: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
 	3,   // 20: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	105, // 21: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	105, // 22: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	105, // 23: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	108, // 21: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	108, // 22: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	108, // 23: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
 	27,  // 24: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
 	28,  // 25: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
-	105, // 26: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
+	108, // 26: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
 	28,  // 27: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
-	105, // 28: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
-	105, // 29: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
-	105, // 30: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
-	105, // 31: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
-	105, // 32: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
-	105, // 33: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
+	108, // 28: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
+	108, // 29: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	108, // 30: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	108, // 31: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	108, // 32: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	108, // 33: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
 	41,  // 34: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
 	43,  // 35: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
 	41,  // 36: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
-	105, // 37: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
-	105, // 38: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
-	105, // 39: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	105, // 40: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
-	105, // 41: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
-	105, // 42: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	105, // 43: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	108, // 37: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	108, // 38: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	108, // 39: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	108, // 40: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	108, // 41: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	108, // 42: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	108, // 43: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
 	52,  // 44: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
 	53,  // 45: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	105, // 46: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	108, // 46: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
 	52,  // 47: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	105, // 48: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	105, // 49: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	105, // 50: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	105, // 51: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
-	105, // 52: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	108, // 48: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	108, // 49: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	108, // 50: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	108, // 51: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
+	108, // 52: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
 	65,  // 53: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	105, // 54: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	108, // 54: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
 	67,  // 55: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	105, // 56: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	108, // 56: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
 	71,  // 57: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
 	72,  // 58: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
 	32,  // 59: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
-	105, // 60: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	108, // 60: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
 	75,  // 61: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	105, // 62: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	108, // 62: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
 	0,   // 63: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
 	76,  // 64: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
 	76,  // 65: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
 	76,  // 66: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	105, // 67: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	108, // 67: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
 	76,  // 68: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	105, // 69: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	108, // 69: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
 	76,  // 70: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
 	76,  // 71: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	105, // 72: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	105, // 73: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	105, // 74: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	105, // 75: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	105, // 76: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	105, // 77: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	105, // 78: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	108, // 72: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	108, // 73: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	108, // 74: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	108, // 75: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	108, // 76: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	108, // 77: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	108, // 78: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
 	96,  // 79: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
 	98,  // 80: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	105, // 81: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	105, // 82: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	105, // 83: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	11,  // 84: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	12,  // 85: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	13,  // 86: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	15,  // 87: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	17,  // 88: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	42,  // 89: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
-	12,  // 90: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	21,  // 91: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	12,  // 92: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	25,  // 93: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	47,  // 94: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	48,  // 95: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	49,  // 96: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	49,  // 97: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	50,  // 98: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	51,  // 99: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	54,  // 100: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	55,  // 101: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	56,  // 102: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	24,  // 103: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	21,  // 104: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	57,  // 105: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	59,  // 106: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	61,  // 107: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
-	63,  // 108: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	66,  // 109: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	69,  // 110: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 111: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	5,   // 112: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
-	8,   // 113: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
-	73,  // 114: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	77,  // 115: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	77,  // 116: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	77,  // 117: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
-	79,  // 118: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	81,  // 119: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	35,  // 120: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	37,  // 121: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	33,  // 122: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	29,  // 123: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	31,  // 124: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	39,  // 125: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	45,  // 126: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	83,  // 127: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	83,  // 128: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	85,  // 129: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	85,  // 130: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	87,  // 131: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	89,  // 132: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	91,  // 133: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	93,  // 134: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	95,  // 135: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	99,  // 136: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	101, // 137: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	103, // 138: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 139: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 140: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	16,  // 141: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	16,  // 142: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	19,  // 143: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	44,  // 144: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	20,  // 145: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	22,  // 146: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	23,  // 147: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	26,  // 148: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 149: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 150: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 151: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 152: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 153: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 154: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 155: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 156: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 157: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	2,   // 158: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 159: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	58,  // 160: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	60,  // 161: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	62,  // 162: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
-	64,  // 163: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	68,  // 164: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	70,  // 165: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	10,  // 166: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	6,   // 167: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
-	9,   // 168: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
-	74,  // 169: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	78,  // 170: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	78,  // 171: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	78,  // 172: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	80,  // 173: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	82,  // 174: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	36,  // 175: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	38,  // 176: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	34,  // 177: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	30,  // 178: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	32,  // 179: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	40,  // 180: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	46,  // 181: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	84,  // 182: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	84,  // 183: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	86,  // 184: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	86,  // 185: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	88,  // 186: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	90,  // 187: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	92,  // 188: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	94,  // 189: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	97,  // 190: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	100, // 191: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	102, // 192: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	104, // 193: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	139, // [139:194] is the sub-list for method output_type
-	84,  // [84:139] is the sub-list for method input_type
-	84,  // [84:84] is the sub-list for extension type_name
-	84,  // [84:84] is the sub-list for extension extendee
-	0,   // [0:84] is the sub-list for field type_name
+	108, // 81: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	108, // 82: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	108, // 83: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	108, // 84: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
+	11,  // 85: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	12,  // 86: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	13,  // 87: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	15,  // 88: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	17,  // 89: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	42,  // 90: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
+	12,  // 91: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	21,  // 92: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	12,  // 93: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	25,  // 94: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	47,  // 95: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	48,  // 96: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	49,  // 97: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	49,  // 98: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	50,  // 99: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	51,  // 100: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	54,  // 101: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	55,  // 102: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	56,  // 103: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	24,  // 104: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	21,  // 105: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	57,  // 106: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	59,  // 107: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	61,  // 108: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
+	63,  // 109: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	66,  // 110: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	69,  // 111: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	4,   // 112: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	5,   // 113: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
+	8,   // 114: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
+	73,  // 115: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	77,  // 116: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	77,  // 117: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	77,  // 118: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	79,  // 119: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	81,  // 120: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	35,  // 121: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	37,  // 122: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	33,  // 123: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	29,  // 124: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	31,  // 125: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	39,  // 126: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	45,  // 127: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	105, // 128: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
+	12,  // 129: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
+	83,  // 130: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	83,  // 131: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	85,  // 132: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	85,  // 133: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	87,  // 134: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	89,  // 135: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	91,  // 136: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	93,  // 137: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	95,  // 138: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	99,  // 139: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	101, // 140: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	103, // 141: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 142: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 143: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	16,  // 144: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	16,  // 145: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	19,  // 146: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	44,  // 147: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	20,  // 148: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	22,  // 149: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	23,  // 150: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	26,  // 151: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 152: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 153: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 154: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 155: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 156: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 157: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 158: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 159: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 160: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	2,   // 161: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 162: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	58,  // 163: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	60,  // 164: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	62,  // 165: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
+	64,  // 166: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	68,  // 167: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	70,  // 168: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	10,  // 169: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	6,   // 170: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
+	9,   // 171: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	74,  // 172: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	78,  // 173: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	78,  // 174: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	78,  // 175: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	80,  // 176: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	82,  // 177: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	36,  // 178: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	38,  // 179: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	34,  // 180: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	30,  // 181: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	32,  // 182: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	40,  // 183: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	46,  // 184: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	106, // 185: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
+	107, // 186: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
+	84,  // 187: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	84,  // 188: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	86,  // 189: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	86,  // 190: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	88,  // 191: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	90,  // 192: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	92,  // 193: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	94,  // 194: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	97,  // 195: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	100, // 196: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	102, // 197: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	104, // 198: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	142, // [142:199] is the sub-list for method output_type
+	85,  // [85:142] is the sub-list for method input_type
+	85,  // [85:85] is the sub-list for extension type_name
+	85,  // [85:85] is the sub-list for extension extendee
+	0,   // [0:85] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
@@ -8197,7 +8418,7 @@ func file_data_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_service_proto_rawDesc), len(file_data_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   104,
+			NumMessages:   107,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

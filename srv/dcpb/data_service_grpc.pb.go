@@ -65,6 +65,8 @@ const (
 	Data_Planner_FullMethodName     = "/dc.v1.Data/Planner"
 	Data_Knows_FullMethodName       = "/dc.v1.Data/Knows"
 	Data_Path_FullMethodName        = "/dc.v1.Data/Path"
+	Data_Permit_FullMethodName      = "/dc.v1.Data/Permit"
+	Data_Ancestors_FullMethodName   = "/dc.v1.Data/Ancestors"
 )
 
 // DataClient is the client API for Data service.
@@ -139,6 +141,10 @@ type DataClient interface {
 	Knows(ctx context.Context, in *DataKnowsRequest, opts ...grpc.CallOption) (*DataKnowsReply, error)
 	// Path climbs from an inode towards the root, as far as the group reaches.
 	Path(ctx context.Context, in *DataPathRequest, opts ...grpc.CallOption) (*DataPathReply, error)
+	// Permit checks that the caller may reach an inode and use it, and returns its path.
+	Permit(ctx context.Context, in *DataPermitRequest, opts ...grpc.CallOption) (*DataPermitReply, error)
+	// Ancestors gives a directory and those above it, as far as the group has them. Only daemons of members may ask.
+	Ancestors(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataAncestorsReply, error)
 }
 
 type dataClient struct {
@@ -582,6 +588,26 @@ func (c *dataClient) Path(ctx context.Context, in *DataPathRequest, opts ...grpc
 	return out, nil
 }
 
+func (c *dataClient) Permit(ctx context.Context, in *DataPermitRequest, opts ...grpc.CallOption) (*DataPermitReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataPermitReply)
+	err := c.cc.Invoke(ctx, Data_Permit_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) Ancestors(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataAncestorsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataAncestorsReply)
+	err := c.cc.Invoke(ctx, Data_Ancestors_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // DataServer is the server API for Data service.
 // All implementations must embed UnimplementedDataServer
 // for forward compatibility.
@@ -654,6 +680,10 @@ type DataServer interface {
 	Knows(context.Context, *DataKnowsRequest) (*DataKnowsReply, error)
 	// Path climbs from an inode towards the root, as far as the group reaches.
 	Path(context.Context, *DataPathRequest) (*DataPathReply, error)
+	// Permit checks that the caller may reach an inode and use it, and returns its path.
+	Permit(context.Context, *DataPermitRequest) (*DataPermitReply, error)
+	// Ancestors gives a directory and those above it, as far as the group has them. Only daemons of members may ask.
+	Ancestors(context.Context, *DataStatRequest) (*DataAncestorsReply, error)
 	mustEmbedUnimplementedDataServer()
 }
 
@@ -792,6 +822,12 @@ func (UnimplementedDataServer) Knows(context.Context, *DataKnowsRequest) (*DataK
 }
 func (UnimplementedDataServer) Path(context.Context, *DataPathRequest) (*DataPathReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Path not implemented")
+}
+func (UnimplementedDataServer) Permit(context.Context, *DataPermitRequest) (*DataPermitReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Permit not implemented")
+}
+func (UnimplementedDataServer) Ancestors(context.Context, *DataStatRequest) (*DataAncestorsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Ancestors not implemented")
 }
 func (UnimplementedDataServer) mustEmbedUnimplementedDataServer() {}
 func (UnimplementedDataServer) testEmbeddedByValue()              {}
@@ -1577,6 +1613,42 @@ func _Data_Path_Handler(srv interface{}, ctx context.Context, dec func(interface
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Data_Permit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataPermitRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Permit(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Permit_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Permit(ctx, req.(*DataPermitRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_Ancestors_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataStatRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Ancestors(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Ancestors_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Ancestors(ctx, req.(*DataStatRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Data_ServiceDesc is the grpc.ServiceDesc for Data service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1751,6 +1823,14 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Path",
 			Handler:    _Data_Path_Handler,
+		},
+		{
+			MethodName: "Permit",
+			Handler:    _Data_Permit_Handler,
+		},
+		{
+			MethodName: "Ancestors",
+			Handler:    _Data_Ancestors_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

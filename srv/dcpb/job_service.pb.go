@@ -1085,6 +1085,102 @@ func (x *AttemptsExecRequest) GetExec() *work.Exec {
 	return nil
 }
 
+type JobsPlacedRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Nodes         []uint64               `protobuf:"varint,2,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsPlacedRequest) Reset() {
+	*x = JobsPlacedRequest{}
+	mi := &file_job_service_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsPlacedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsPlacedRequest) ProtoMessage() {}
+
+func (x *JobsPlacedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsPlacedRequest.ProtoReflect.Descriptor instead.
+func (*JobsPlacedRequest) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *JobsPlacedRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *JobsPlacedRequest) GetNodes() []uint64 {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+type JobsPlaced struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Placed        []*work.Placed         `protobuf:"bytes,1,rep,name=placed,proto3" json:"placed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobsPlaced) Reset() {
+	*x = JobsPlaced{}
+	mi := &file_job_service_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobsPlaced) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobsPlaced) ProtoMessage() {}
+
+func (x *JobsPlaced) ProtoReflect() protoreflect.Message {
+	mi := &file_job_service_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobsPlaced.ProtoReflect.Descriptor instead.
+func (*JobsPlaced) Descriptor() ([]byte, []int) {
+	return file_job_service_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *JobsPlaced) GetPlaced() []*work.Placed {
+	if x != nil {
+		return x.Placed
+	}
+	return nil
+}
+
 var File_job_service_proto protoreflect.FileDescriptor
 
 const file_job_service_proto_rawDesc = "" +
@@ -1158,7 +1254,13 @@ const file_job_service_proto_rawDesc = "" +
 	"\x04look\x18\x02 \x01(\v2\x10.dc.work.v1.LookR\x04look\"b\n" +
 	"\x13AttemptsExecRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12$\n" +
-	"\x04exec\x18\x02 \x01(\v2\x10.dc.work.v1.ExecR\x04exec2\x8b\a\n" +
+	"\x04exec\x18\x02 \x01(\v2\x10.dc.work.v1.ExecR\x04exec\"P\n" +
+	"\x11JobsPlacedRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
+	"\x05nodes\x18\x02 \x03(\x04R\x05nodes\"8\n" +
+	"\n" +
+	"JobsPlaced\x12*\n" +
+	"\x06placed\x18\x01 \x03(\v2\x12.dc.work.v1.PlacedR\x06placed2\xc2\a\n" +
 	"\x04Jobs\x123\n" +
 	"\x06Submit\x12\x18.dc.v1.JobsSubmitRequest\x1a\x0f.dc.v1.JobsText\x122\n" +
 	"\x05Check\x12\x18.dc.v1.JobsSubmitRequest\x1a\x0f.dc.v1.JobsText\x121\n" +
@@ -1177,7 +1279,8 @@ const file_job_service_proto_rawDesc = "" +
 	"\x05Loads\x12\x10.dc.v1.JobsQuery\x1a\x10.dc.v1.JobsLoads\x12@\n" +
 	"\bRegister\x12\x1a.dc.v1.JobsRegisterRequest\x1a\x18.dc.v1.JobsRegisterReply\x122\n" +
 	"\x04Sync\x12\x16.dc.v1.JobsSyncRequest\x1a\x12.dc.work.v1.Orders\x123\n" +
-	"\x06Report\x12\x18.dc.v1.JobsReportRequest\x1a\x0f.dc.v1.JobsText2\x7f\n" +
+	"\x06Report\x12\x18.dc.v1.JobsReportRequest\x1a\x0f.dc.v1.JobsText\x125\n" +
+	"\x06Placed\x12\x18.dc.v1.JobsPlacedRequest\x1a\x11.dc.v1.JobsPlaced2\x7f\n" +
 	"\bAttempts\x125\n" +
 	"\x04Look\x12\x1a.dc.v1.AttemptsLookRequest\x1a\x11.dc.work.v1.Sight\x12<\n" +
 	"\x04Exec\x12\x1a.dc.v1.AttemptsExecRequest\x1a\x16.dc.work.v1.ExecOutput0\x012\x82\x01\n" +
@@ -1197,7 +1300,7 @@ func file_job_service_proto_rawDescGZIP() []byte {
 	return file_job_service_proto_rawDescData
 }
 
-var file_job_service_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_job_service_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_job_service_proto_goTypes = []any{
 	(*LeasesBeginRequest)(nil),   // 0: dc.v1.LeasesBeginRequest
 	(*LeasesBeginReply)(nil),     // 1: dc.v1.LeasesBeginReply
@@ -1220,104 +1323,111 @@ var file_job_service_proto_goTypes = []any{
 	(*JobsReportRequest)(nil),    // 18: dc.v1.JobsReportRequest
 	(*AttemptsLookRequest)(nil),  // 19: dc.v1.AttemptsLookRequest
 	(*AttemptsExecRequest)(nil),  // 20: dc.v1.AttemptsExecRequest
-	nil,                          // 21: dc.v1.JobsTasks.NodesEntry
-	nil,                          // 22: dc.v1.JobsEvents.NodesEntry
-	(*Header)(nil),               // 23: dc.v1.Header
-	(*work.Attempt)(nil),         // 24: dc.work.v1.Attempt
-	(*work.Control)(nil),         // 25: dc.work.v1.Control
-	(*work.Settings)(nil),        // 26: dc.work.v1.Settings
-	(*work.Job)(nil),             // 27: dc.work.v1.Job
-	(*work.Version)(nil),         // 28: dc.work.v1.Version
-	(*work.Task)(nil),            // 29: dc.work.v1.Task
-	(*work.Events)(nil),          // 30: dc.work.v1.Events
-	(*work.Endpoint)(nil),        // 31: dc.work.v1.Endpoint
-	(*work.Load)(nil),            // 32: dc.work.v1.Load
-	(*work.Node)(nil),            // 33: dc.work.v1.Node
-	(*work.Heartbeat)(nil),       // 34: dc.work.v1.Heartbeat
-	(*work.Outcome)(nil),         // 35: dc.work.v1.Outcome
-	(*work.Look)(nil),            // 36: dc.work.v1.Look
-	(*work.Exec)(nil),            // 37: dc.work.v1.Exec
-	(*work.Orders)(nil),          // 38: dc.work.v1.Orders
-	(*work.Sight)(nil),           // 39: dc.work.v1.Sight
-	(*work.ExecOutput)(nil),      // 40: dc.work.v1.ExecOutput
+	(*JobsPlacedRequest)(nil),    // 21: dc.v1.JobsPlacedRequest
+	(*JobsPlaced)(nil),           // 22: dc.v1.JobsPlaced
+	nil,                          // 23: dc.v1.JobsTasks.NodesEntry
+	nil,                          // 24: dc.v1.JobsEvents.NodesEntry
+	(*Header)(nil),               // 25: dc.v1.Header
+	(*work.Attempt)(nil),         // 26: dc.work.v1.Attempt
+	(*work.Control)(nil),         // 27: dc.work.v1.Control
+	(*work.Settings)(nil),        // 28: dc.work.v1.Settings
+	(*work.Job)(nil),             // 29: dc.work.v1.Job
+	(*work.Version)(nil),         // 30: dc.work.v1.Version
+	(*work.Task)(nil),            // 31: dc.work.v1.Task
+	(*work.Events)(nil),          // 32: dc.work.v1.Events
+	(*work.Endpoint)(nil),        // 33: dc.work.v1.Endpoint
+	(*work.Load)(nil),            // 34: dc.work.v1.Load
+	(*work.Node)(nil),            // 35: dc.work.v1.Node
+	(*work.Heartbeat)(nil),       // 36: dc.work.v1.Heartbeat
+	(*work.Outcome)(nil),         // 37: dc.work.v1.Outcome
+	(*work.Look)(nil),            // 38: dc.work.v1.Look
+	(*work.Exec)(nil),            // 39: dc.work.v1.Exec
+	(*work.Placed)(nil),          // 40: dc.work.v1.Placed
+	(*work.Orders)(nil),          // 41: dc.work.v1.Orders
+	(*work.Sight)(nil),           // 42: dc.work.v1.Sight
+	(*work.ExecOutput)(nil),      // 43: dc.work.v1.ExecOutput
 }
 var file_job_service_proto_depIdxs = []int32{
-	23, // 0: dc.v1.LeasesBeginRequest.header:type_name -> dc.v1.Header
-	23, // 1: dc.v1.LeasesRenewRequest.header:type_name -> dc.v1.Header
-	24, // 2: dc.v1.LeasesRenewRequest.attempts:type_name -> dc.work.v1.Attempt
-	23, // 3: dc.v1.JobsSubmitRequest.header:type_name -> dc.v1.Header
-	23, // 4: dc.v1.JobsControlRequest.header:type_name -> dc.v1.Header
-	25, // 5: dc.v1.JobsControlRequest.control:type_name -> dc.work.v1.Control
-	23, // 6: dc.v1.JobsConfigureRequest.header:type_name -> dc.v1.Header
-	26, // 7: dc.v1.JobsConfigureRequest.change:type_name -> dc.work.v1.Settings
-	23, // 8: dc.v1.JobsQuery.header:type_name -> dc.v1.Header
-	27, // 9: dc.v1.JobsList.jobs:type_name -> dc.work.v1.Job
-	28, // 10: dc.v1.JobsVersions.versions:type_name -> dc.work.v1.Version
-	29, // 11: dc.v1.JobsTasks.tasks:type_name -> dc.work.v1.Task
-	21, // 12: dc.v1.JobsTasks.nodes:type_name -> dc.v1.JobsTasks.NodesEntry
-	30, // 13: dc.v1.JobsEvents.events:type_name -> dc.work.v1.Events
-	22, // 14: dc.v1.JobsEvents.nodes:type_name -> dc.v1.JobsEvents.NodesEntry
-	31, // 15: dc.v1.JobsEndpoints.endpoints:type_name -> dc.work.v1.Endpoint
-	32, // 16: dc.v1.JobsLoads.loads:type_name -> dc.work.v1.Load
-	23, // 17: dc.v1.JobsRegisterRequest.header:type_name -> dc.v1.Header
-	33, // 18: dc.v1.JobsRegisterRequest.node:type_name -> dc.work.v1.Node
-	23, // 19: dc.v1.JobsSyncRequest.header:type_name -> dc.v1.Header
-	34, // 20: dc.v1.JobsSyncRequest.heartbeat:type_name -> dc.work.v1.Heartbeat
-	23, // 21: dc.v1.JobsReportRequest.header:type_name -> dc.v1.Header
-	35, // 22: dc.v1.JobsReportRequest.outcomes:type_name -> dc.work.v1.Outcome
-	23, // 23: dc.v1.AttemptsLookRequest.header:type_name -> dc.v1.Header
-	36, // 24: dc.v1.AttemptsLookRequest.look:type_name -> dc.work.v1.Look
-	23, // 25: dc.v1.AttemptsExecRequest.header:type_name -> dc.v1.Header
-	37, // 26: dc.v1.AttemptsExecRequest.exec:type_name -> dc.work.v1.Exec
-	5,  // 27: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
-	5,  // 28: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
-	5,  // 29: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
-	6,  // 30: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
-	7,  // 31: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
-	8,  // 32: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
-	8,  // 33: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
-	8,  // 34: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
-	8,  // 35: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
-	8,  // 36: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
-	8,  // 37: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
-	8,  // 38: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
-	8,  // 39: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
-	8,  // 40: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
-	8,  // 41: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
-	15, // 42: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
-	17, // 43: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
-	18, // 44: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
-	19, // 45: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
-	20, // 46: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
-	0,  // 47: dc.v1.Leases.Begin:input_type -> dc.v1.LeasesBeginRequest
-	2,  // 48: dc.v1.Leases.Renew:input_type -> dc.v1.LeasesRenewRequest
-	4,  // 49: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
-	4,  // 50: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
-	4,  // 51: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
-	4,  // 52: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
-	26, // 53: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
-	27, // 54: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
-	9,  // 55: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
-	9,  // 56: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
-	10, // 57: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
-	11, // 58: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
-	12, // 59: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
-	27, // 60: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
-	4,  // 61: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
-	13, // 62: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
-	14, // 63: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
-	16, // 64: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
-	38, // 65: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
-	4,  // 66: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
-	39, // 67: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
-	40, // 68: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
-	1,  // 69: dc.v1.Leases.Begin:output_type -> dc.v1.LeasesBeginReply
-	3,  // 70: dc.v1.Leases.Renew:output_type -> dc.v1.LeasesRenewReply
-	49, // [49:71] is the sub-list for method output_type
-	27, // [27:49] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	25, // 0: dc.v1.LeasesBeginRequest.header:type_name -> dc.v1.Header
+	25, // 1: dc.v1.LeasesRenewRequest.header:type_name -> dc.v1.Header
+	26, // 2: dc.v1.LeasesRenewRequest.attempts:type_name -> dc.work.v1.Attempt
+	25, // 3: dc.v1.JobsSubmitRequest.header:type_name -> dc.v1.Header
+	25, // 4: dc.v1.JobsControlRequest.header:type_name -> dc.v1.Header
+	27, // 5: dc.v1.JobsControlRequest.control:type_name -> dc.work.v1.Control
+	25, // 6: dc.v1.JobsConfigureRequest.header:type_name -> dc.v1.Header
+	28, // 7: dc.v1.JobsConfigureRequest.change:type_name -> dc.work.v1.Settings
+	25, // 8: dc.v1.JobsQuery.header:type_name -> dc.v1.Header
+	29, // 9: dc.v1.JobsList.jobs:type_name -> dc.work.v1.Job
+	30, // 10: dc.v1.JobsVersions.versions:type_name -> dc.work.v1.Version
+	31, // 11: dc.v1.JobsTasks.tasks:type_name -> dc.work.v1.Task
+	23, // 12: dc.v1.JobsTasks.nodes:type_name -> dc.v1.JobsTasks.NodesEntry
+	32, // 13: dc.v1.JobsEvents.events:type_name -> dc.work.v1.Events
+	24, // 14: dc.v1.JobsEvents.nodes:type_name -> dc.v1.JobsEvents.NodesEntry
+	33, // 15: dc.v1.JobsEndpoints.endpoints:type_name -> dc.work.v1.Endpoint
+	34, // 16: dc.v1.JobsLoads.loads:type_name -> dc.work.v1.Load
+	25, // 17: dc.v1.JobsRegisterRequest.header:type_name -> dc.v1.Header
+	35, // 18: dc.v1.JobsRegisterRequest.node:type_name -> dc.work.v1.Node
+	25, // 19: dc.v1.JobsSyncRequest.header:type_name -> dc.v1.Header
+	36, // 20: dc.v1.JobsSyncRequest.heartbeat:type_name -> dc.work.v1.Heartbeat
+	25, // 21: dc.v1.JobsReportRequest.header:type_name -> dc.v1.Header
+	37, // 22: dc.v1.JobsReportRequest.outcomes:type_name -> dc.work.v1.Outcome
+	25, // 23: dc.v1.AttemptsLookRequest.header:type_name -> dc.v1.Header
+	38, // 24: dc.v1.AttemptsLookRequest.look:type_name -> dc.work.v1.Look
+	25, // 25: dc.v1.AttemptsExecRequest.header:type_name -> dc.v1.Header
+	39, // 26: dc.v1.AttemptsExecRequest.exec:type_name -> dc.work.v1.Exec
+	25, // 27: dc.v1.JobsPlacedRequest.header:type_name -> dc.v1.Header
+	40, // 28: dc.v1.JobsPlaced.placed:type_name -> dc.work.v1.Placed
+	5,  // 29: dc.v1.Jobs.Submit:input_type -> dc.v1.JobsSubmitRequest
+	5,  // 30: dc.v1.Jobs.Check:input_type -> dc.v1.JobsSubmitRequest
+	5,  // 31: dc.v1.Jobs.Plan:input_type -> dc.v1.JobsSubmitRequest
+	6,  // 32: dc.v1.Jobs.Control:input_type -> dc.v1.JobsControlRequest
+	7,  // 33: dc.v1.Jobs.Configure:input_type -> dc.v1.JobsConfigureRequest
+	8,  // 34: dc.v1.Jobs.Get:input_type -> dc.v1.JobsQuery
+	8,  // 35: dc.v1.Jobs.List:input_type -> dc.v1.JobsQuery
+	8,  // 36: dc.v1.Jobs.Runs:input_type -> dc.v1.JobsQuery
+	8,  // 37: dc.v1.Jobs.Versions:input_type -> dc.v1.JobsQuery
+	8,  // 38: dc.v1.Jobs.Tasks:input_type -> dc.v1.JobsQuery
+	8,  // 39: dc.v1.Jobs.Events:input_type -> dc.v1.JobsQuery
+	8,  // 40: dc.v1.Jobs.Await:input_type -> dc.v1.JobsQuery
+	8,  // 41: dc.v1.Jobs.Why:input_type -> dc.v1.JobsQuery
+	8,  // 42: dc.v1.Jobs.Endpoints:input_type -> dc.v1.JobsQuery
+	8,  // 43: dc.v1.Jobs.Loads:input_type -> dc.v1.JobsQuery
+	15, // 44: dc.v1.Jobs.Register:input_type -> dc.v1.JobsRegisterRequest
+	17, // 45: dc.v1.Jobs.Sync:input_type -> dc.v1.JobsSyncRequest
+	18, // 46: dc.v1.Jobs.Report:input_type -> dc.v1.JobsReportRequest
+	21, // 47: dc.v1.Jobs.Placed:input_type -> dc.v1.JobsPlacedRequest
+	19, // 48: dc.v1.Attempts.Look:input_type -> dc.v1.AttemptsLookRequest
+	20, // 49: dc.v1.Attempts.Exec:input_type -> dc.v1.AttemptsExecRequest
+	0,  // 50: dc.v1.Leases.Begin:input_type -> dc.v1.LeasesBeginRequest
+	2,  // 51: dc.v1.Leases.Renew:input_type -> dc.v1.LeasesRenewRequest
+	4,  // 52: dc.v1.Jobs.Submit:output_type -> dc.v1.JobsText
+	4,  // 53: dc.v1.Jobs.Check:output_type -> dc.v1.JobsText
+	4,  // 54: dc.v1.Jobs.Plan:output_type -> dc.v1.JobsText
+	4,  // 55: dc.v1.Jobs.Control:output_type -> dc.v1.JobsText
+	28, // 56: dc.v1.Jobs.Configure:output_type -> dc.work.v1.Settings
+	29, // 57: dc.v1.Jobs.Get:output_type -> dc.work.v1.Job
+	9,  // 58: dc.v1.Jobs.List:output_type -> dc.v1.JobsList
+	9,  // 59: dc.v1.Jobs.Runs:output_type -> dc.v1.JobsList
+	10, // 60: dc.v1.Jobs.Versions:output_type -> dc.v1.JobsVersions
+	11, // 61: dc.v1.Jobs.Tasks:output_type -> dc.v1.JobsTasks
+	12, // 62: dc.v1.Jobs.Events:output_type -> dc.v1.JobsEvents
+	29, // 63: dc.v1.Jobs.Await:output_type -> dc.work.v1.Job
+	4,  // 64: dc.v1.Jobs.Why:output_type -> dc.v1.JobsText
+	13, // 65: dc.v1.Jobs.Endpoints:output_type -> dc.v1.JobsEndpoints
+	14, // 66: dc.v1.Jobs.Loads:output_type -> dc.v1.JobsLoads
+	16, // 67: dc.v1.Jobs.Register:output_type -> dc.v1.JobsRegisterReply
+	41, // 68: dc.v1.Jobs.Sync:output_type -> dc.work.v1.Orders
+	4,  // 69: dc.v1.Jobs.Report:output_type -> dc.v1.JobsText
+	22, // 70: dc.v1.Jobs.Placed:output_type -> dc.v1.JobsPlaced
+	42, // 71: dc.v1.Attempts.Look:output_type -> dc.work.v1.Sight
+	43, // 72: dc.v1.Attempts.Exec:output_type -> dc.work.v1.ExecOutput
+	1,  // 73: dc.v1.Leases.Begin:output_type -> dc.v1.LeasesBeginReply
+	3,  // 74: dc.v1.Leases.Renew:output_type -> dc.v1.LeasesRenewReply
+	52, // [52:75] is the sub-list for method output_type
+	29, // [29:52] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_job_service_proto_init() }
@@ -1332,7 +1442,7 @@ func file_job_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_job_service_proto_rawDesc), len(file_job_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   23,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

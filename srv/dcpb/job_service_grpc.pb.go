@@ -40,6 +40,7 @@ const (
 	Jobs_Register_FullMethodName  = "/dc.v1.Jobs/Register"
 	Jobs_Sync_FullMethodName      = "/dc.v1.Jobs/Sync"
 	Jobs_Report_FullMethodName    = "/dc.v1.Jobs/Report"
+	Jobs_Placed_FullMethodName    = "/dc.v1.Jobs/Placed"
 )
 
 // JobsClient is the client API for Jobs service.
@@ -67,6 +68,8 @@ type JobsClient interface {
 	Register(ctx context.Context, in *JobsRegisterRequest, opts ...grpc.CallOption) (*JobsRegisterReply, error)
 	Sync(ctx context.Context, in *JobsSyncRequest, opts ...grpc.CallOption) (*work.Orders, error)
 	Report(ctx context.Context, in *JobsReportRequest, opts ...grpc.CallOption) (*JobsText, error)
+	// Placed lists the jobs that have tasks on some nodes.
+	Placed(ctx context.Context, in *JobsPlacedRequest, opts ...grpc.CallOption) (*JobsPlaced, error)
 }
 
 type jobsClient struct {
@@ -257,6 +260,16 @@ func (c *jobsClient) Report(ctx context.Context, in *JobsReportRequest, opts ...
 	return out, nil
 }
 
+func (c *jobsClient) Placed(ctx context.Context, in *JobsPlacedRequest, opts ...grpc.CallOption) (*JobsPlaced, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(JobsPlaced)
+	err := c.cc.Invoke(ctx, Jobs_Placed_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // JobsServer is the server API for Jobs service.
 // All implementations must embed UnimplementedJobsServer
 // for forward compatibility.
@@ -282,6 +295,8 @@ type JobsServer interface {
 	Register(context.Context, *JobsRegisterRequest) (*JobsRegisterReply, error)
 	Sync(context.Context, *JobsSyncRequest) (*work.Orders, error)
 	Report(context.Context, *JobsReportRequest) (*JobsText, error)
+	// Placed lists the jobs that have tasks on some nodes.
+	Placed(context.Context, *JobsPlacedRequest) (*JobsPlaced, error)
 	mustEmbedUnimplementedJobsServer()
 }
 
@@ -345,6 +360,9 @@ func (UnimplementedJobsServer) Sync(context.Context, *JobsSyncRequest) (*work.Or
 }
 func (UnimplementedJobsServer) Report(context.Context, *JobsReportRequest) (*JobsText, error) {
 	return nil, status.Error(codes.Unimplemented, "method Report not implemented")
+}
+func (UnimplementedJobsServer) Placed(context.Context, *JobsPlacedRequest) (*JobsPlaced, error) {
+	return nil, status.Error(codes.Unimplemented, "method Placed not implemented")
 }
 func (UnimplementedJobsServer) mustEmbedUnimplementedJobsServer() {}
 func (UnimplementedJobsServer) testEmbeddedByValue()              {}
@@ -691,6 +709,24 @@ func _Jobs_Report_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Jobs_Placed_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(JobsPlacedRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobsServer).Placed(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Jobs_Placed_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobsServer).Placed(ctx, req.(*JobsPlacedRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Jobs_ServiceDesc is the grpc.ServiceDesc for Jobs service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -769,6 +805,10 @@ var Jobs_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Report",
 			Handler:    _Jobs_Report_Handler,
+		},
+		{
+			MethodName: "Placed",
+			Handler:    _Jobs_Placed_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

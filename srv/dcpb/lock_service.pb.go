@@ -1702,6 +1702,7 @@ type LockAcquireRequest struct {
 	Owner         uint64                 `protobuf:"varint,4,opt,name=owner,proto3" json:"owner,omitempty"`
 	Exclusive     bool                   `protobuf:"varint,5,opt,name=exclusive,proto3" json:"exclusive,omitempty"`
 	Wait          bool                   `protobuf:"varint,6,opt,name=wait,proto3" json:"wait,omitempty"`
+	RowKey        []byte                 `protobuf:"bytes,50,opt,name=row_key,json=rowKey,proto3" json:"row_key,omitempty"` // of a row's lock, whose name has only its hash
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1776,6 +1777,13 @@ func (x *LockAcquireRequest) GetWait() bool {
 		return x.Wait
 	}
 	return false
+}
+
+func (x *LockAcquireRequest) GetRowKey() []byte {
+	if x != nil {
+		return x.RowKey
+	}
+	return nil
 }
 
 type LockAcquireReply struct {
@@ -2344,7 +2352,8 @@ type LockHoldsRequest struct {
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Waiting       bool                   `protobuf:"varint,2,opt,name=waiting,proto3" json:"waiting,omitempty"`
 	Cursor        []byte                 `protobuf:"bytes,3,opt,name=cursor,proto3" json:"cursor,omitempty"`
-	Path          string                 `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"` // only who holds this lock, in one page; empty: all locks
+	Path          string                 `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`                    // only who holds this lock, in one page; empty: all locks
+	RowKey        []byte                 `protobuf:"bytes,50,opt,name=row_key,json=rowKey,proto3" json:"row_key,omitempty"` // as in LockAcquireRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2405,6 +2414,13 @@ func (x *LockHoldsRequest) GetPath() string {
 		return x.Path
 	}
 	return ""
+}
+
+func (x *LockHoldsRequest) GetRowKey() []byte {
+	if x != nil {
+		return x.RowKey
+	}
+	return nil
 }
 
 type LockHoldInfo struct {
@@ -3432,14 +3448,15 @@ const file_lock_service_proto_rawDesc = "" +
 	"\fLockTxnReply\x12\x12\n" +
 	"\x04then\x18\x01 \x01(\bR\x04then\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12)\n" +
-	"\x05reads\x18\x03 \x03(\v2\x13.dc.v1.LockFileInfoR\x05reads\"\xb1\x01\n" +
+	"\x05reads\x18\x03 \x03(\v2\x13.dc.v1.LockFileInfoR\x05reads\"\xca\x01\n" +
 	"\x12LockAcquireRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
 	"\asession\x18\x03 \x01(\x04R\asession\x12\x14\n" +
 	"\x05owner\x18\x04 \x01(\x04R\x05owner\x12\x1c\n" +
 	"\texclusive\x18\x05 \x01(\bR\texclusive\x12\x12\n" +
-	"\x04wait\x18\x06 \x01(\bR\x04wait\"(\n" +
+	"\x04wait\x18\x06 \x01(\bR\x04wait\x12\x17\n" +
+	"\arow_key\x182 \x01(\fR\x06rowKey\"(\n" +
 	"\x10LockAcquireReply\x12\x14\n" +
 	"\x05fence\x18\x01 \x01(\x04R\x05fence\"}\n" +
 	"\x10LockAwaitRequest\x12%\n" +
@@ -3478,12 +3495,13 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x15LockEndSessionRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x12\n" +
-	"\x04lost\x18\x03 \x01(\bR\x04lost\"\x7f\n" +
+	"\x04lost\x18\x03 \x01(\bR\x04lost\"\x98\x01\n" +
 	"\x10LockHoldsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\bR\awaiting\x12\x16\n" +
 	"\x06cursor\x18\x03 \x01(\fR\x06cursor\x12\x12\n" +
-	"\x04path\x18\x04 \x01(\tR\x04path\"\xe1\x01\n" +
+	"\x04path\x18\x04 \x01(\tR\x04path\x12\x17\n" +
+	"\arow_key\x182 \x01(\fR\x06rowKey\"\xe1\x01\n" +
 	"\fLockHoldInfo\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
 	"\asession\x18\x02 \x01(\x04R\asession\x12\x14\n" +

@@ -97,6 +97,7 @@ type LogReadRequest struct {
 	Reverse       bool   `protobuf:"varint,12,opt,name=reverse,proto3" json:"reverse,omitempty"`
 	MaxBytes      uint32 `protobuf:"varint,13,opt,name=max_bytes,json=maxBytes,proto3" json:"max_bytes,omitempty"`
 	WaitMs        uint32 `protobuf:"varint,14,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"` // for a line that matches, if there is none yet
+	Audit         bool   `protobuf:"varint,50,opt,name=audit,proto3" json:"audit,omitempty"`                 // the lines of /dc/auth/audit, which have a store of their own
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -227,6 +228,13 @@ func (x *LogReadRequest) GetWaitMs() uint32 {
 		return x.WaitMs
 	}
 	return 0
+}
+
+func (x *LogReadRequest) GetAudit() bool {
+	if x != nil {
+		return x.Audit
+	}
+	return false
 }
 
 type LogReadReply struct {
@@ -583,7 +591,7 @@ var File_log_service_proto protoreflect.FileDescriptor
 
 const file_log_service_proto_rawDesc = "" +
 	"\n" +
-	"\x11log_service.proto\x12\x05dc.v1\x1a\trpc.proto\"\xc5\x03\n" +
+	"\x11log_service.proto\x12\x05dc.v1\x1a\trpc.proto\"\xdb\x03\n" +
 	"\x0eLogReadRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12.\n" +
 	"\x04what\x18\x02 \x01(\x0e2\x1a.dc.v1.LogReadRequest.WhatR\x04what\x12\x14\n" +
@@ -599,7 +607,8 @@ const file_log_service_proto_rawDesc = "" +
 	"\x04grep\x18\v \x01(\tR\x04grep\x12\x18\n" +
 	"\areverse\x18\f \x01(\bR\areverse\x12\x1b\n" +
 	"\tmax_bytes\x18\r \x01(\rR\bmaxBytes\x12\x17\n" +
-	"\await_ms\x18\x0e \x01(\rR\x06waitMs\":\n" +
+	"\await_ms\x18\x0e \x01(\rR\x06waitMs\x12\x14\n" +
+	"\x05audit\x182 \x01(\bR\x05audit\":\n" +
 	"\x04What\x12\t\n" +
 	"\x05LINES\x10\x00\x12\b\n" +
 	"\x04SIZE\x10\x01\x12\b\n" +

@@ -485,6 +485,7 @@ type MetaMapNode struct {
 	Version       string                 `protobuf:"bytes,7,opt,name=version,proto3" json:"version,omitempty"`
 	JoinedMs      int64                  `protobuf:"varint,8,opt,name=joined_ms,json=joinedMs,proto3" json:"joined_ms,omitempty"`
 	KeyHash       []byte                 `protobuf:"bytes,40,opt,name=key_hash,json=keyHash,proto3" json:"key_hash,omitempty"` // SHA-256 of the node's public key; empty if it is not recorded
+	Worker        bool                   `protobuf:"varint,50,opt,name=worker,proto3" json:"worker,omitempty"`                 // it holds no replica, block or key of the cluster
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -580,6 +581,13 @@ func (x *MetaMapNode) GetKeyHash() []byte {
 		return x.KeyHash
 	}
 	return nil
+}
+
+func (x *MetaMapNode) GetWorker() bool {
+	if x != nil {
+		return x.Worker
+	}
+	return false
 }
 
 type MetaMapGroup struct {
@@ -812,6 +820,7 @@ type MetaHeartbeatRequest struct {
 	Store           *MetaStore             `protobuf:"bytes,20,opt,name=store,proto3" json:"store,omitempty"`
 	Cursor          *MetaCursor            `protobuf:"bytes,21,opt,name=cursor,proto3" json:"cursor,omitempty"` // of the last reply; without one, the reply lists all nodes that are down or full
 	Certificate     *CertReport            `protobuf:"bytes,40,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	HasLogins       bool                   `protobuf:"varint,50,opt,name=has_logins,json=hasLogins,proto3" json:"has_logins,omitempty"` // the node asks for auth_confirmed
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -956,6 +965,13 @@ func (x *MetaHeartbeatRequest) GetCertificate() *CertReport {
 		return x.Certificate
 	}
 	return nil
+}
+
+func (x *MetaHeartbeatRequest) GetHasLogins() bool {
+	if x != nil {
+		return x.HasLogins
+	}
+	return false
 }
 
 // MetaStore is the space of a node's block store.
@@ -1187,7 +1203,8 @@ type MetaNodeState struct {
 	Dead          bool                   `protobuf:"varint,6,opt,name=dead,proto3" json:"dead,omitempty"` // silent for longer than the grace period
 	Drain         bool                   `protobuf:"varint,7,opt,name=drain,proto3" json:"drain,omitempty"`
 	Removed       bool                   `protobuf:"varint,8,opt,name=removed,proto3" json:"removed,omitempty"`
-	Store         *MetaStore             `protobuf:"bytes,9,opt,name=store,proto3" json:"store,omitempty"` // absent if the node has not reported it to this leader
+	Store         *MetaStore             `protobuf:"bytes,9,opt,name=store,proto3" json:"store,omitempty"`     // absent if the node has not reported it to this leader
+	Worker        bool                   `protobuf:"varint,50,opt,name=worker,proto3" json:"worker,omitempty"` // it holds no replica, block or key of the cluster
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1283,6 +1300,13 @@ func (x *MetaNodeState) GetStore() *MetaStore {
 		return x.Store
 	}
 	return nil
+}
+
+func (x *MetaNodeState) GetWorker() bool {
+	if x != nil {
+		return x.Worker
+	}
+	return false
 }
 
 // MetaReplicaState is one replica as its node sees it.
@@ -1475,6 +1499,9 @@ type MetaHeartbeatReply struct {
 	Partial        bool     `protobuf:"varint,21,opt,name=partial,proto3" json:"partial,omitempty"`
 	ChangedNodes   []uint64 `protobuf:"varint,22,rep,packed,name=changed_nodes,json=changedNodes,proto3" json:"changed_nodes,omitempty"`
 	AuthorityEpoch uint64   `protobuf:"varint,40,opt,name=authority_epoch,json=authorityEpoch,proto3" json:"authority_epoch,omitempty"` // a node whose certificate has a lower one renews it
+	AuthVersion    uint64   `protobuf:"varint,50,opt,name=auth_version,json=authVersion,proto3" json:"auth_version,omitempty"`          // of the users, the policy and the mode
+	LoginsVersion  uint64   `protobuf:"varint,51,opt,name=logins_version,json=loginsVersion,proto3" json:"logins_version,omitempty"`    // of the logins on the calling node
+	AuthConfirmed  bool     `protobuf:"varint,52,opt,name=auth_confirmed,json=authConfirmed,proto3" json:"auth_confirmed,omitempty"`    // the leader has confirmed its leadership within the last second
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1577,6 +1604,27 @@ func (x *MetaHeartbeatReply) GetAuthorityEpoch() uint64 {
 		return x.AuthorityEpoch
 	}
 	return 0
+}
+
+func (x *MetaHeartbeatReply) GetAuthVersion() uint64 {
+	if x != nil {
+		return x.AuthVersion
+	}
+	return 0
+}
+
+func (x *MetaHeartbeatReply) GetLoginsVersion() uint64 {
+	if x != nil {
+		return x.LoginsVersion
+	}
+	return 0
+}
+
+func (x *MetaHeartbeatReply) GetAuthConfirmed() bool {
+	if x != nil {
+		return x.AuthConfirmed
+	}
+	return false
 }
 
 type MetaMove struct {
@@ -1879,7 +1927,9 @@ type MetaMintTokenRequest struct {
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Hash          []byte                 `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"` // SHA-256 of the secret
 	TtlMs         int64                  `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"` // how many nodes it admits; 0: one
+	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"`                                                                              // how many nodes it admits; 0: one
+	Worker        bool                   `protobuf:"varint,50,opt,name=worker,proto3" json:"worker,omitempty"`                                                                          // it admits workers
+	Labels        map[string]string      `protobuf:"bytes,51,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // of the workers that it admits
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1942,11 +1992,26 @@ func (x *MetaMintTokenRequest) GetUses() uint32 {
 	return 0
 }
 
+func (x *MetaMintTokenRequest) GetWorker() bool {
+	if x != nil {
+		return x.Worker
+	}
+	return false
+}
+
+func (x *MetaMintTokenRequest) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
 type MetaMintTokenReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ExpiresMs     int64                  `protobuf:"varint,1,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
 	CaCertificate []byte                 `protobuf:"bytes,2,opt,name=ca_certificate,json=caCertificate,proto3" json:"ca_certificate,omitempty"`
-	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"` // as in the request; 0 from a leader that does not know the field
+	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"`     // as in the request; 0 from a leader that does not know the field
+	Worker        bool                   `protobuf:"varint,50,opt,name=worker,proto3" json:"worker,omitempty"` // as in the request; false from a leader that does not know the field
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2000,6 +2065,13 @@ func (x *MetaMintTokenReply) GetUses() uint32 {
 		return x.Uses
 	}
 	return 0
+}
+
+func (x *MetaMintTokenReply) GetWorker() bool {
+	if x != nil {
+		return x.Worker
+	}
+	return false
 }
 
 type MetaAdmitRequest struct {
@@ -2791,6 +2863,7 @@ type MetaDescriptorRequest struct {
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Kind          string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	Id            uint64                 `protobuf:"varint,50,opt,name=id,proto3" json:"id,omitempty"` // instead of the name
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2844,6 +2917,13 @@ func (x *MetaDescriptorRequest) GetName() string {
 		return x.Name
 	}
 	return ""
+}
+
+func (x *MetaDescriptorRequest) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
 }
 
 type MetaDescriptorReply struct {
@@ -3342,7 +3422,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\aMetaMap\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12(\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x12.dc.v1.MetaMapNodeR\x05nodes\x12+\n" +
-	"\x06groups\x18\x03 \x03(\v2\x13.dc.v1.MetaMapGroupR\x06groups\"\xc0\x02\n" +
+	"\x06groups\x18\x03 \x03(\v2\x13.dc.v1.MetaMapGroupR\x06groups\"\xd8\x02\n" +
 	"\vMetaMapNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -3352,7 +3432,8 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x06labels\x18\x06 \x03(\v2\x1e.dc.v1.MetaMapNode.LabelsEntryR\x06labels\x12\x18\n" +
 	"\aversion\x18\a \x01(\tR\aversion\x12\x1b\n" +
 	"\tjoined_ms\x18\b \x01(\x03R\bjoinedMs\x12\x19\n" +
-	"\bkey_hash\x18( \x01(\fR\akeyHash\x1a9\n" +
+	"\bkey_hash\x18( \x01(\fR\akeyHash\x12\x16\n" +
+	"\x06worker\x182 \x01(\bR\x06worker\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc0\x01\n" +
@@ -3375,7 +3456,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"-\n" +
 	"\x11MetaRegisterReply\x12\x18\n" +
-	"\acluster\x18\x01 \x01(\tR\acluster\"\xbc\x04\n" +
+	"\acluster\x18\x01 \x01(\tR\acluster\"\xdb\x04\n" +
 	"\x14MetaHeartbeatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x1d\n" +
 	"\n" +
@@ -3395,7 +3476,9 @@ const file_meta_service_proto_rawDesc = "" +
 	"\anotices\x18\r \x03(\tR\anotices\x12&\n" +
 	"\x05store\x18\x14 \x01(\v2\x10.dc.v1.MetaStoreR\x05store\x12)\n" +
 	"\x06cursor\x18\x15 \x01(\v2\x11.dc.v1.MetaCursorR\x06cursor\x123\n" +
-	"\vcertificate\x18( \x01(\v2\x11.dc.v1.CertReportR\vcertificate\"a\n" +
+	"\vcertificate\x18( \x01(\v2\x11.dc.v1.CertReportR\vcertificate\x12\x1d\n" +
+	"\n" +
+	"has_logins\x182 \x01(\bR\thasLogins\"a\n" +
 	"\tMetaStore\x12\x1d\n" +
 	"\n" +
 	"used_bytes\x18\x01 \x01(\x03R\tusedBytes\x12\x1d\n" +
@@ -3411,7 +3494,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x06cursor\x18\x02 \x01(\v2\x11.dc.v1.MetaCursorR\x06cursor\"m\n" +
 	"\x14MetaNodeChangesReply\x12)\n" +
 	"\x06cursor\x18\x01 \x01(\v2\x11.dc.v1.MetaCursorR\x06cursor\x12*\n" +
-	"\x05nodes\x18\x02 \x03(\v2\x14.dc.v1.MetaNodeStateR\x05nodes\"\xd7\x01\n" +
+	"\x05nodes\x18\x02 \x03(\v2\x14.dc.v1.MetaNodeStateR\x05nodes\"\xef\x01\n" +
 	"\rMetaNodeState\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -3421,7 +3504,8 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x04dead\x18\x06 \x01(\bR\x04dead\x12\x14\n" +
 	"\x05drain\x18\a \x01(\bR\x05drain\x12\x18\n" +
 	"\aremoved\x18\b \x01(\bR\aremoved\x12&\n" +
-	"\x05store\x18\t \x01(\v2\x10.dc.v1.MetaStoreR\x05store\"\xd0\x02\n" +
+	"\x05store\x18\t \x01(\v2\x10.dc.v1.MetaStoreR\x05store\x12\x16\n" +
+	"\x06worker\x182 \x01(\bR\x06worker\"\xd0\x02\n" +
 	"\x10MetaReplicaState\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\x04R\x06leader\x12\x12\n" +
@@ -3441,7 +3525,7 @@ const file_meta_service_proto_rawDesc = "" +
 	"\n" +
 	"MetaMember\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x14\n" +
-	"\x05voter\x18\x02 \x01(\bR\x05voter\"\xdb\x02\n" +
+	"\x05voter\x18\x02 \x01(\bR\x05voter\"\xcc\x03\n" +
 	"\x12MetaHeartbeatReply\x12\x1f\n" +
 	"\vmap_version\x18\x01 \x01(\x04R\n" +
 	"mapVersion\x12\x18\n" +
@@ -3455,7 +3539,10 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x06cursor\x18\x14 \x01(\v2\x11.dc.v1.MetaCursorR\x06cursor\x12\x18\n" +
 	"\apartial\x18\x15 \x01(\bR\apartial\x12#\n" +
 	"\rchanged_nodes\x18\x16 \x03(\x04R\fchangedNodes\x12'\n" +
-	"\x0fauthority_epoch\x18( \x01(\x04R\x0eauthorityEpoch\"0\n" +
+	"\x0fauthority_epoch\x18( \x01(\x04R\x0eauthorityEpoch\x12!\n" +
+	"\fauth_version\x182 \x01(\x04R\vauthVersion\x12%\n" +
+	"\x0elogins_version\x183 \x01(\x04R\rloginsVersion\x12%\n" +
+	"\x0eauth_confirmed\x184 \x01(\bR\rauthConfirmed\"0\n" +
 	"\bMetaMove\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x04R\x02to\"^\n" +
@@ -3477,17 +3564,23 @@ const file_meta_service_proto_rawDesc = "" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12&\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x10.dc.v1.AdminNodeR\x05nodes\x12)\n" +
 	"\x06groups\x18\x03 \x03(\v2\x11.dc.v1.AdminGroupR\x06groups\x12&\n" +
-	"\x05links\x18\x04 \x03(\v2\x10.dc.v1.AdminLinkR\x05links\"|\n" +
+	"\x05links\x18\x04 \x03(\v2\x10.dc.v1.AdminLinkR\x05links\"\x90\x02\n" +
 	"\x14MetaMintTokenRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x15\n" +
 	"\x06ttl_ms\x18\x03 \x01(\x03R\x05ttlMs\x12\x12\n" +
-	"\x04uses\x18\x1e \x01(\rR\x04uses\"n\n" +
+	"\x04uses\x18\x1e \x01(\rR\x04uses\x12\x16\n" +
+	"\x06worker\x182 \x01(\bR\x06worker\x12?\n" +
+	"\x06labels\x183 \x03(\v2'.dc.v1.MetaMintTokenRequest.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x86\x01\n" +
 	"\x12MetaMintTokenReply\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\x01 \x01(\x03R\texpiresMs\x12%\n" +
 	"\x0eca_certificate\x18\x02 \x01(\fR\rcaCertificate\x12\x12\n" +
-	"\x04uses\x18\x1e \x01(\rR\x04uses\"\xc4\x01\n" +
+	"\x04uses\x18\x1e \x01(\rR\x04uses\x12\x16\n" +
+	"\x06worker\x182 \x01(\bR\x06worker\"\xc4\x01\n" +
 	"\x10MetaAdmitRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x10\n" +
@@ -3550,11 +3643,12 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x12\n" +
-	"\x04mode\x18\x04 \x01(\rR\x04mode\"f\n" +
+	"\x04mode\x18\x04 \x01(\rR\x04mode\"v\n" +
 	"\x15MetaDescriptorRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name\"L\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x0e\n" +
+	"\x02id\x182 \x01(\x04R\x02id\"L\n" +
 	"\x13MetaDescriptorReply\x125\n" +
 	"\n" +
 	"descriptor\x18\x01 \x01(\v2\x15.dc.v1.MetaDescriptorR\n" +
@@ -3631,7 +3725,7 @@ func file_meta_service_proto_rawDescGZIP() []byte {
 	return file_meta_service_proto_rawDescData
 }
 
-var file_meta_service_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
+var file_meta_service_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
 var file_meta_service_proto_goTypes = []any{
 	(*ClockRequest)(nil),                // 0: dc.v1.ClockRequest
 	(*Locate)(nil),                      // 1: dc.v1.Locate
@@ -3683,122 +3777,124 @@ var file_meta_service_proto_goTypes = []any{
 	nil,                                 // 47: dc.v1.ClockReply.AddressesEntry
 	nil,                                 // 48: dc.v1.MetaMapNode.LabelsEntry
 	nil,                                 // 49: dc.v1.MetaRegisterRequest.SetLabelsEntry
-	nil,                                 // 50: dc.v1.MetaSetNodeRequest.SetLabelsEntry
-	(*Header)(nil),                      // 51: dc.v1.Header
-	(*Mark)(nil),                        // 52: dc.v1.Mark
-	(*AdminLink)(nil),                   // 53: dc.v1.AdminLink
-	(*CertReport)(nil),                  // 54: dc.v1.CertReport
-	(*Receiving)(nil),                   // 55: dc.v1.Receiving
-	(*AdminNode)(nil),                   // 56: dc.v1.AdminNode
-	(*AdminGroup)(nil),                  // 57: dc.v1.AdminGroup
-	(*FinalizeRequest)(nil),             // 58: dc.v1.FinalizeRequest
-	(*FinalizeReply)(nil),               // 59: dc.v1.FinalizeReply
+	nil,                                 // 50: dc.v1.MetaMintTokenRequest.LabelsEntry
+	nil,                                 // 51: dc.v1.MetaSetNodeRequest.SetLabelsEntry
+	(*Header)(nil),                      // 52: dc.v1.Header
+	(*Mark)(nil),                        // 53: dc.v1.Mark
+	(*AdminLink)(nil),                   // 54: dc.v1.AdminLink
+	(*CertReport)(nil),                  // 55: dc.v1.CertReport
+	(*Receiving)(nil),                   // 56: dc.v1.Receiving
+	(*AdminNode)(nil),                   // 57: dc.v1.AdminNode
+	(*AdminGroup)(nil),                  // 58: dc.v1.AdminGroup
+	(*FinalizeRequest)(nil),             // 59: dc.v1.FinalizeRequest
+	(*FinalizeReply)(nil),               // 60: dc.v1.FinalizeReply
 }
 var file_meta_service_proto_depIdxs = []int32{
-	51, // 0: dc.v1.ClockRequest.header:type_name -> dc.v1.Header
-	52, // 1: dc.v1.ClockRequest.mark:type_name -> dc.v1.Mark
+	52, // 0: dc.v1.ClockRequest.header:type_name -> dc.v1.Header
+	53, // 1: dc.v1.ClockRequest.mark:type_name -> dc.v1.Mark
 	1,  // 2: dc.v1.ClockRequest.locate:type_name -> dc.v1.Locate
-	53, // 3: dc.v1.ClockReply.links:type_name -> dc.v1.AdminLink
-	52, // 4: dc.v1.ClockReply.mark:type_name -> dc.v1.Mark
+	54, // 3: dc.v1.ClockReply.links:type_name -> dc.v1.AdminLink
+	53, // 4: dc.v1.ClockReply.mark:type_name -> dc.v1.Mark
 	47, // 5: dc.v1.ClockReply.addresses:type_name -> dc.v1.ClockReply.AddressesEntry
 	5,  // 6: dc.v1.JoinReply.map:type_name -> dc.v1.MetaMap
 	6,  // 7: dc.v1.MetaMap.nodes:type_name -> dc.v1.MetaMapNode
 	7,  // 8: dc.v1.MetaMap.groups:type_name -> dc.v1.MetaMapGroup
 	48, // 9: dc.v1.MetaMapNode.labels:type_name -> dc.v1.MetaMapNode.LabelsEntry
-	51, // 10: dc.v1.MetaRegisterRequest.header:type_name -> dc.v1.Header
+	52, // 10: dc.v1.MetaRegisterRequest.header:type_name -> dc.v1.Header
 	49, // 11: dc.v1.MetaRegisterRequest.set_labels:type_name -> dc.v1.MetaRegisterRequest.SetLabelsEntry
-	51, // 12: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
+	52, // 12: dc.v1.MetaHeartbeatRequest.header:type_name -> dc.v1.Header
 	16, // 13: dc.v1.MetaHeartbeatRequest.replicas:type_name -> dc.v1.MetaReplicaState
-	53, // 14: dc.v1.MetaHeartbeatRequest.links:type_name -> dc.v1.AdminLink
+	54, // 14: dc.v1.MetaHeartbeatRequest.links:type_name -> dc.v1.AdminLink
 	11, // 15: dc.v1.MetaHeartbeatRequest.store:type_name -> dc.v1.MetaStore
 	12, // 16: dc.v1.MetaHeartbeatRequest.cursor:type_name -> dc.v1.MetaCursor
-	54, // 17: dc.v1.MetaHeartbeatRequest.certificate:type_name -> dc.v1.CertReport
-	51, // 18: dc.v1.MetaNodeChangesRequest.header:type_name -> dc.v1.Header
+	55, // 17: dc.v1.MetaHeartbeatRequest.certificate:type_name -> dc.v1.CertReport
+	52, // 18: dc.v1.MetaNodeChangesRequest.header:type_name -> dc.v1.Header
 	12, // 19: dc.v1.MetaNodeChangesRequest.cursor:type_name -> dc.v1.MetaCursor
 	12, // 20: dc.v1.MetaNodeChangesReply.cursor:type_name -> dc.v1.MetaCursor
 	15, // 21: dc.v1.MetaNodeChangesReply.nodes:type_name -> dc.v1.MetaNodeState
 	11, // 22: dc.v1.MetaNodeState.store:type_name -> dc.v1.MetaStore
 	17, // 23: dc.v1.MetaReplicaState.members:type_name -> dc.v1.MetaMember
-	55, // 24: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
+	56, // 24: dc.v1.MetaReplicaState.receiving:type_name -> dc.v1.Receiving
 	19, // 25: dc.v1.MetaHeartbeatReply.moves:type_name -> dc.v1.MetaMove
 	12, // 26: dc.v1.MetaHeartbeatReply.cursor:type_name -> dc.v1.MetaCursor
-	51, // 27: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
+	52, // 27: dc.v1.MetaWatchRequest.header:type_name -> dc.v1.Header
 	5,  // 28: dc.v1.MetaWatchReply.map:type_name -> dc.v1.MetaMap
-	51, // 29: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
-	56, // 30: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
-	57, // 31: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
-	53, // 32: dc.v1.MetaStatusReply.links:type_name -> dc.v1.AdminLink
-	51, // 33: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
-	51, // 34: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
-	5,  // 35: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
-	51, // 36: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
-	50, // 37: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
-	6,  // 38: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
-	51, // 39: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
-	6,  // 40: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
-	51, // 41: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
-	51, // 42: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
-	51, // 43: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
-	51, // 44: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
-	36, // 45: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
-	51, // 46: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
-	36, // 47: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
-	51, // 48: dc.v1.MetaSetPermRequest.header:type_name -> dc.v1.Header
-	51, // 49: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
-	51, // 50: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
-	8,  // 51: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
-	10, // 52: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
-	20, // 53: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
-	22, // 54: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
-	13, // 55: dc.v1.Meta.NodeChanges:input_type -> dc.v1.MetaNodeChangesRequest
-	24, // 56: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
-	26, // 57: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
-	28, // 58: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
-	30, // 59: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
-	32, // 60: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
-	34, // 61: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
-	45, // 62: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
-	45, // 63: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
-	45, // 64: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
-	37, // 65: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
-	38, // 66: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
-	40, // 67: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
-	42, // 68: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
-	43, // 69: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
-	43, // 70: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
-	58, // 71: dc.v1.Meta.Finalize:input_type -> dc.v1.FinalizeRequest
-	58, // 72: dc.v1.Meta.Finalized:input_type -> dc.v1.FinalizeRequest
-	0,  // 73: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
-	3,  // 74: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
-	9,  // 75: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
-	18, // 76: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
-	21, // 77: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
-	23, // 78: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
-	14, // 79: dc.v1.Meta.NodeChanges:output_type -> dc.v1.MetaNodeChangesReply
-	25, // 80: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
-	27, // 81: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
-	29, // 82: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
-	31, // 83: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
-	33, // 84: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
-	35, // 85: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
-	46, // 86: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
-	46, // 87: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
-	46, // 88: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
-	39, // 89: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
-	39, // 90: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
-	41, // 91: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
-	39, // 92: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
-	44, // 93: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
-	44, // 94: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
-	59, // 95: dc.v1.Meta.Finalize:output_type -> dc.v1.FinalizeReply
-	59, // 96: dc.v1.Meta.Finalized:output_type -> dc.v1.FinalizeReply
-	2,  // 97: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
-	4,  // 98: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
-	75, // [75:99] is the sub-list for method output_type
-	51, // [51:75] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	52, // 29: dc.v1.MetaStatusRequest.header:type_name -> dc.v1.Header
+	57, // 30: dc.v1.MetaStatusReply.nodes:type_name -> dc.v1.AdminNode
+	58, // 31: dc.v1.MetaStatusReply.groups:type_name -> dc.v1.AdminGroup
+	54, // 32: dc.v1.MetaStatusReply.links:type_name -> dc.v1.AdminLink
+	52, // 33: dc.v1.MetaMintTokenRequest.header:type_name -> dc.v1.Header
+	50, // 34: dc.v1.MetaMintTokenRequest.labels:type_name -> dc.v1.MetaMintTokenRequest.LabelsEntry
+	52, // 35: dc.v1.MetaAdmitRequest.header:type_name -> dc.v1.Header
+	5,  // 36: dc.v1.MetaAdmitReply.map:type_name -> dc.v1.MetaMap
+	52, // 37: dc.v1.MetaSetNodeRequest.header:type_name -> dc.v1.Header
+	51, // 38: dc.v1.MetaSetNodeRequest.set_labels:type_name -> dc.v1.MetaSetNodeRequest.SetLabelsEntry
+	6,  // 39: dc.v1.MetaSetNodeReply.node:type_name -> dc.v1.MetaMapNode
+	52, // 40: dc.v1.MetaRemoveNodeRequest.header:type_name -> dc.v1.Header
+	6,  // 41: dc.v1.MetaRemoveNodeReply.node:type_name -> dc.v1.MetaMapNode
+	52, // 42: dc.v1.MetaMoveGroupRequest.header:type_name -> dc.v1.Header
+	52, // 43: dc.v1.MetaGroupStartedRequest.header:type_name -> dc.v1.Header
+	52, // 44: dc.v1.MetaCreateDescriptorRequest.header:type_name -> dc.v1.Header
+	52, // 45: dc.v1.MetaDescriptorRequest.header:type_name -> dc.v1.Header
+	36, // 46: dc.v1.MetaDescriptorReply.descriptor:type_name -> dc.v1.MetaDescriptor
+	52, // 47: dc.v1.MetaListDescriptorsRequest.header:type_name -> dc.v1.Header
+	36, // 48: dc.v1.MetaListDescriptorsReply.descriptors:type_name -> dc.v1.MetaDescriptor
+	52, // 49: dc.v1.MetaSetPermRequest.header:type_name -> dc.v1.Header
+	52, // 50: dc.v1.MetaDropRequest.header:type_name -> dc.v1.Header
+	52, // 51: dc.v1.MetaGroupsRequest.header:type_name -> dc.v1.Header
+	8,  // 52: dc.v1.Meta.Register:input_type -> dc.v1.MetaRegisterRequest
+	10, // 53: dc.v1.Meta.Heartbeat:input_type -> dc.v1.MetaHeartbeatRequest
+	20, // 54: dc.v1.Meta.Watch:input_type -> dc.v1.MetaWatchRequest
+	22, // 55: dc.v1.Meta.Status:input_type -> dc.v1.MetaStatusRequest
+	13, // 56: dc.v1.Meta.NodeChanges:input_type -> dc.v1.MetaNodeChangesRequest
+	24, // 57: dc.v1.Meta.MintToken:input_type -> dc.v1.MetaMintTokenRequest
+	26, // 58: dc.v1.Meta.Admit:input_type -> dc.v1.MetaAdmitRequest
+	28, // 59: dc.v1.Meta.SetNode:input_type -> dc.v1.MetaSetNodeRequest
+	30, // 60: dc.v1.Meta.RemoveNode:input_type -> dc.v1.MetaRemoveNodeRequest
+	32, // 61: dc.v1.Meta.MoveGroup:input_type -> dc.v1.MetaMoveGroupRequest
+	34, // 62: dc.v1.Meta.GroupStarted:input_type -> dc.v1.MetaGroupStartedRequest
+	45, // 63: dc.v1.Meta.TopicGroups:input_type -> dc.v1.MetaGroupsRequest
+	45, // 64: dc.v1.Meta.KVGroups:input_type -> dc.v1.MetaGroupsRequest
+	45, // 65: dc.v1.Meta.DataGroups:input_type -> dc.v1.MetaGroupsRequest
+	37, // 66: dc.v1.Meta.CreateDescriptor:input_type -> dc.v1.MetaCreateDescriptorRequest
+	38, // 67: dc.v1.Meta.Descriptor:input_type -> dc.v1.MetaDescriptorRequest
+	40, // 68: dc.v1.Meta.ListDescriptors:input_type -> dc.v1.MetaListDescriptorsRequest
+	42, // 69: dc.v1.Meta.SetPerm:input_type -> dc.v1.MetaSetPermRequest
+	43, // 70: dc.v1.Meta.MarkDropping:input_type -> dc.v1.MetaDropRequest
+	43, // 71: dc.v1.Meta.RemoveDescriptor:input_type -> dc.v1.MetaDropRequest
+	59, // 72: dc.v1.Meta.Finalize:input_type -> dc.v1.FinalizeRequest
+	59, // 73: dc.v1.Meta.Finalized:input_type -> dc.v1.FinalizeRequest
+	0,  // 74: dc.v1.Clock.Wall:input_type -> dc.v1.ClockRequest
+	3,  // 75: dc.v1.Join.Join:input_type -> dc.v1.JoinRequest
+	9,  // 76: dc.v1.Meta.Register:output_type -> dc.v1.MetaRegisterReply
+	18, // 77: dc.v1.Meta.Heartbeat:output_type -> dc.v1.MetaHeartbeatReply
+	21, // 78: dc.v1.Meta.Watch:output_type -> dc.v1.MetaWatchReply
+	23, // 79: dc.v1.Meta.Status:output_type -> dc.v1.MetaStatusReply
+	14, // 80: dc.v1.Meta.NodeChanges:output_type -> dc.v1.MetaNodeChangesReply
+	25, // 81: dc.v1.Meta.MintToken:output_type -> dc.v1.MetaMintTokenReply
+	27, // 82: dc.v1.Meta.Admit:output_type -> dc.v1.MetaAdmitReply
+	29, // 83: dc.v1.Meta.SetNode:output_type -> dc.v1.MetaSetNodeReply
+	31, // 84: dc.v1.Meta.RemoveNode:output_type -> dc.v1.MetaRemoveNodeReply
+	33, // 85: dc.v1.Meta.MoveGroup:output_type -> dc.v1.MetaMoveGroupReply
+	35, // 86: dc.v1.Meta.GroupStarted:output_type -> dc.v1.MetaGroupStartedReply
+	46, // 87: dc.v1.Meta.TopicGroups:output_type -> dc.v1.MetaGroupsReply
+	46, // 88: dc.v1.Meta.KVGroups:output_type -> dc.v1.MetaGroupsReply
+	46, // 89: dc.v1.Meta.DataGroups:output_type -> dc.v1.MetaGroupsReply
+	39, // 90: dc.v1.Meta.CreateDescriptor:output_type -> dc.v1.MetaDescriptorReply
+	39, // 91: dc.v1.Meta.Descriptor:output_type -> dc.v1.MetaDescriptorReply
+	41, // 92: dc.v1.Meta.ListDescriptors:output_type -> dc.v1.MetaListDescriptorsReply
+	39, // 93: dc.v1.Meta.SetPerm:output_type -> dc.v1.MetaDescriptorReply
+	44, // 94: dc.v1.Meta.MarkDropping:output_type -> dc.v1.MetaDropReply
+	44, // 95: dc.v1.Meta.RemoveDescriptor:output_type -> dc.v1.MetaDropReply
+	60, // 96: dc.v1.Meta.Finalize:output_type -> dc.v1.FinalizeReply
+	60, // 97: dc.v1.Meta.Finalized:output_type -> dc.v1.FinalizeReply
+	2,  // 98: dc.v1.Clock.Wall:output_type -> dc.v1.ClockReply
+	4,  // 99: dc.v1.Join.Join:output_type -> dc.v1.JoinReply
+	76, // [76:100] is the sub-list for method output_type
+	52, // [52:76] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_meta_service_proto_init() }
@@ -3820,7 +3916,7 @@ func file_meta_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meta_service_proto_rawDesc), len(file_meta_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   51,
+			NumMessages:   52,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

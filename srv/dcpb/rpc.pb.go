@@ -33,6 +33,7 @@ type Principal struct {
 	Pid           uint32                 `protobuf:"varint,5,opt,name=pid,proto3" json:"pid,omitempty"`
 	Command       string                 `protobuf:"bytes,6,opt,name=command,proto3" json:"command,omitempty"`
 	Job           string                 `protobuf:"bytes,7,opt,name=job,proto3" json:"job,omitempty"`
+	Via           *Delegation            `protobuf:"bytes,8,opt,name=via,proto3" json:"via,omitempty"` // absent: the daemon, or a node of 0.11
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -116,6 +117,215 @@ func (x *Principal) GetJob() string {
 	return ""
 }
 
+func (x *Principal) GetVia() *Delegation {
+	if x != nil {
+		return x.Via
+	}
+	return nil
+}
+
+// Delegation is a dc.Delegation: by what right a node speaks for a principal.
+type Delegation struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	Subject       uint32                 `protobuf:"varint,2,opt,name=subject,proto3" json:"subject,omitempty"`
+	Login         uint64                 `protobuf:"varint,3,opt,name=login,proto3" json:"login,omitempty"`
+	JobId         uint64                 `protobuf:"varint,4,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	Version       uint32                 `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`
+	Parents       []string               `protobuf:"bytes,6,rep,name=parents,proto3" json:"parents,omitempty"`
+	Only          []*Grant               `protobuf:"bytes,7,rep,name=only,proto3" json:"only,omitempty"`
+	Admin         bool                   `protobuf:"varint,8,opt,name=admin,proto3" json:"admin,omitempty"`
+	Unchecked     bool                   `protobuf:"varint,9,opt,name=unchecked,proto3" json:"unchecked,omitempty"`
+	Anonymous     bool                   `protobuf:"varint,10,opt,name=anonymous,proto3" json:"anonymous,omitempty"`
+	Web           bool                   `protobuf:"varint,11,opt,name=web,proto3" json:"web,omitempty"`
+	Worker        bool                   `protobuf:"varint,12,opt,name=worker,proto3" json:"worker,omitempty"`
+	Believed      bool                   `protobuf:"varint,13,opt,name=believed,proto3" json:"believed,omitempty"`
+	Narrowed      bool                   `protobuf:"varint,14,opt,name=narrowed,proto3" json:"narrowed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Delegation) Reset() {
+	*x = Delegation{}
+	mi := &file_rpc_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Delegation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Delegation) ProtoMessage() {}
+
+func (x *Delegation) ProtoReflect() protoreflect.Message {
+	mi := &file_rpc_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Delegation.ProtoReflect.Descriptor instead.
+func (*Delegation) Descriptor() ([]byte, []int) {
+	return file_rpc_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Delegation) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *Delegation) GetSubject() uint32 {
+	if x != nil {
+		return x.Subject
+	}
+	return 0
+}
+
+func (x *Delegation) GetLogin() uint64 {
+	if x != nil {
+		return x.Login
+	}
+	return 0
+}
+
+func (x *Delegation) GetJobId() uint64 {
+	if x != nil {
+		return x.JobId
+	}
+	return 0
+}
+
+func (x *Delegation) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *Delegation) GetParents() []string {
+	if x != nil {
+		return x.Parents
+	}
+	return nil
+}
+
+func (x *Delegation) GetOnly() []*Grant {
+	if x != nil {
+		return x.Only
+	}
+	return nil
+}
+
+func (x *Delegation) GetAdmin() bool {
+	if x != nil {
+		return x.Admin
+	}
+	return false
+}
+
+func (x *Delegation) GetUnchecked() bool {
+	if x != nil {
+		return x.Unchecked
+	}
+	return false
+}
+
+func (x *Delegation) GetAnonymous() bool {
+	if x != nil {
+		return x.Anonymous
+	}
+	return false
+}
+
+func (x *Delegation) GetWeb() bool {
+	if x != nil {
+		return x.Web
+	}
+	return false
+}
+
+func (x *Delegation) GetWorker() bool {
+	if x != nil {
+		return x.Worker
+	}
+	return false
+}
+
+func (x *Delegation) GetBelieved() bool {
+	if x != nil {
+		return x.Believed
+	}
+	return false
+}
+
+func (x *Delegation) GetNarrowed() bool {
+	if x != nil {
+		return x.Narrowed
+	}
+	return false
+}
+
+// Grant is a dc.Grant.
+type Grant struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	Write         bool                   `protobuf:"varint,2,opt,name=write,proto3" json:"write,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Grant) Reset() {
+	*x = Grant{}
+	mi := &file_rpc_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Grant) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Grant) ProtoMessage() {}
+
+func (x *Grant) ProtoReflect() protoreflect.Message {
+	mi := &file_rpc_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Grant.ProtoReflect.Descriptor instead.
+func (*Grant) Descriptor() ([]byte, []int) {
+	return file_rpc_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Grant) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *Grant) GetWrite() bool {
+	if x != nil {
+		return x.Write
+	}
+	return false
+}
+
 // Header is what the servers need to know of every request.
 type Header struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -135,7 +345,7 @@ type Header struct {
 
 func (x *Header) Reset() {
 	*x = Header{}
-	mi := &file_rpc_proto_msgTypes[1]
+	mi := &file_rpc_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -147,7 +357,7 @@ func (x *Header) String() string {
 func (*Header) ProtoMessage() {}
 
 func (x *Header) ProtoReflect() protoreflect.Message {
-	mi := &file_rpc_proto_msgTypes[1]
+	mi := &file_rpc_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -160,7 +370,7 @@ func (x *Header) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Header.ProtoReflect.Descriptor instead.
 func (*Header) Descriptor() ([]byte, []int) {
-	return file_rpc_proto_rawDescGZIP(), []int{1}
+	return file_rpc_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Header) GetGroup() uint64 {
@@ -237,7 +447,7 @@ type Hold struct {
 
 func (x *Hold) Reset() {
 	*x = Hold{}
-	mi := &file_rpc_proto_msgTypes[2]
+	mi := &file_rpc_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -249,7 +459,7 @@ func (x *Hold) String() string {
 func (*Hold) ProtoMessage() {}
 
 func (x *Hold) ProtoReflect() protoreflect.Message {
-	mi := &file_rpc_proto_msgTypes[2]
+	mi := &file_rpc_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -262,7 +472,7 @@ func (x *Hold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hold.ProtoReflect.Descriptor instead.
 func (*Hold) Descriptor() ([]byte, []int) {
-	return file_rpc_proto_rawDescGZIP(), []int{2}
+	return file_rpc_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Hold) GetConnection() uint64 {
@@ -290,7 +500,7 @@ type Fence struct {
 
 func (x *Fence) Reset() {
 	*x = Fence{}
-	mi := &file_rpc_proto_msgTypes[3]
+	mi := &file_rpc_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -302,7 +512,7 @@ func (x *Fence) String() string {
 func (*Fence) ProtoMessage() {}
 
 func (x *Fence) ProtoReflect() protoreflect.Message {
-	mi := &file_rpc_proto_msgTypes[3]
+	mi := &file_rpc_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -315,7 +525,7 @@ func (x *Fence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fence.ProtoReflect.Descriptor instead.
 func (*Fence) Descriptor() ([]byte, []int) {
-	return file_rpc_proto_rawDescGZIP(), []int{3}
+	return file_rpc_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Fence) GetLock() string {
@@ -347,7 +557,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_rpc_proto_msgTypes[4]
+	mi := &file_rpc_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -359,7 +569,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_rpc_proto_msgTypes[4]
+	mi := &file_rpc_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -372,7 +582,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_rpc_proto_rawDescGZIP(), []int{4}
+	return file_rpc_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ErrorDetail) GetOp() string {
@@ -421,7 +631,7 @@ var File_rpc_proto protoreflect.FileDescriptor
 
 const file_rpc_proto_rawDesc = "" +
 	"\n" +
-	"\trpc.proto\x12\x05dc.v1\"\x99\x01\n" +
+	"\trpc.proto\x12\x05dc.v1\"\xbe\x01\n" +
 	"\tPrincipal\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
@@ -429,7 +639,28 @@ const file_rpc_proto_rawDesc = "" +
 	"\x04node\x18\x04 \x01(\x04R\x04node\x12\x10\n" +
 	"\x03pid\x18\x05 \x01(\rR\x03pid\x12\x18\n" +
 	"\acommand\x18\x06 \x01(\tR\acommand\x12\x10\n" +
-	"\x03job\x18\a \x01(\tR\x03job\"\x84\x02\n" +
+	"\x03job\x18\a \x01(\tR\x03job\x12#\n" +
+	"\x03via\x18\b \x01(\v2\x11.dc.v1.DelegationR\x03via\"\xf1\x02\n" +
+	"\n" +
+	"Delegation\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x18\n" +
+	"\asubject\x18\x02 \x01(\rR\asubject\x12\x14\n" +
+	"\x05login\x18\x03 \x01(\x04R\x05login\x12\x15\n" +
+	"\x06job_id\x18\x04 \x01(\x04R\x05jobId\x12\x18\n" +
+	"\aversion\x18\x05 \x01(\rR\aversion\x12\x18\n" +
+	"\aparents\x18\x06 \x03(\tR\aparents\x12 \n" +
+	"\x04only\x18\a \x03(\v2\f.dc.v1.GrantR\x04only\x12\x14\n" +
+	"\x05admin\x18\b \x01(\bR\x05admin\x12\x1c\n" +
+	"\tunchecked\x18\t \x01(\bR\tunchecked\x12\x1c\n" +
+	"\tanonymous\x18\n" +
+	" \x01(\bR\tanonymous\x12\x10\n" +
+	"\x03web\x18\v \x01(\bR\x03web\x12\x16\n" +
+	"\x06worker\x18\f \x01(\bR\x06worker\x12\x1a\n" +
+	"\bbelieved\x18\r \x01(\bR\bbelieved\x12\x1a\n" +
+	"\bnarrowed\x18\x0e \x01(\bR\bnarrowed\"1\n" +
+	"\x05Grant\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
+	"\x05write\x18\x02 \x01(\bR\x05write\"\x84\x02\n" +
 	"\x06Header\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12.\n" +
 	"\tprincipal\x18\x02 \x01(\v2\x10.dc.v1.PrincipalR\tprincipal\x12\x16\n" +
@@ -468,23 +699,27 @@ func file_rpc_proto_rawDescGZIP() []byte {
 	return file_rpc_proto_rawDescData
 }
 
-var file_rpc_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_rpc_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_rpc_proto_goTypes = []any{
 	(*Principal)(nil),   // 0: dc.v1.Principal
-	(*Header)(nil),      // 1: dc.v1.Header
-	(*Hold)(nil),        // 2: dc.v1.Hold
-	(*Fence)(nil),       // 3: dc.v1.Fence
-	(*ErrorDetail)(nil), // 4: dc.v1.ErrorDetail
+	(*Delegation)(nil),  // 1: dc.v1.Delegation
+	(*Grant)(nil),       // 2: dc.v1.Grant
+	(*Header)(nil),      // 3: dc.v1.Header
+	(*Hold)(nil),        // 4: dc.v1.Hold
+	(*Fence)(nil),       // 5: dc.v1.Fence
+	(*ErrorDetail)(nil), // 6: dc.v1.ErrorDetail
 }
 var file_rpc_proto_depIdxs = []int32{
-	0, // 0: dc.v1.Header.principal:type_name -> dc.v1.Principal
-	3, // 1: dc.v1.Header.fence:type_name -> dc.v1.Fence
-	2, // 2: dc.v1.Header.hold:type_name -> dc.v1.Hold
-	3, // [3:3] is the sub-list for method output_type
-	3, // [3:3] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	1, // 0: dc.v1.Principal.via:type_name -> dc.v1.Delegation
+	2, // 1: dc.v1.Delegation.only:type_name -> dc.v1.Grant
+	0, // 2: dc.v1.Header.principal:type_name -> dc.v1.Principal
+	5, // 3: dc.v1.Header.fence:type_name -> dc.v1.Fence
+	4, // 4: dc.v1.Header.hold:type_name -> dc.v1.Hold
+	5, // [5:5] is the sub-list for method output_type
+	5, // [5:5] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_rpc_proto_init() }
@@ -498,7 +733,7 @@ func file_rpc_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rpc_proto_rawDesc), len(file_rpc_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -26,8 +26,8 @@ func (n *Node) newEnv() *tree.Env {
 			return tree.Disk{Free: free, Total: total, Reserve: n.space.limit()}
 		},
 		Format012: n.allowsFormat012, Gate: n.directory.gate, VersionsKnown: n.directory.versionsKnown,
-		Authorize: dc.Authorize,
-		Client:    n.client, Meta: n.meta,
+		Authorize: dc.Authorize, Audit: n.trees.audit,
+		Client: n.client, Meta: n.meta,
 		Fanout:    &tree.Fanout{Self: n.id.Node, OnNode: n.client.OnNode, Members: members.Members},
 		Directory: members, Replicas: replicasView{n},
 		Map: n.directory.snapshot, Writable: n.directory.takers, ReportedLinks: n.links.reported,
@@ -85,7 +85,7 @@ func (v directoryView) Named(name string) (tree.Member, bool) {
 func (v directoryView) describe(rec *dcpb.MetaMapNode) tree.Member {
 	m := tree.Member{
 		ID: dc.NodeID(rec.Id), Name: rec.Name, Address: rec.Address, Version: dc.RunningVersion(rec.Version),
-		Labels: rec.Labels, Drain: rec.Drain, Removed: rec.Removed,
+		Labels: rec.Labels, Drain: rec.Drain, Removed: rec.Removed, Worker: rec.Worker,
 	}
 	// This node's own probes come first, because what meta's leader said is not updated without a quorum.
 	if l := v.n.links.link(m.ID); m.ID != v.n.id.Node && l.reply == nil {

@@ -28,6 +28,8 @@ type trees struct {
 	mount  fs.Config
 	admin  dcpb.AdminServer
 	store  tree.Store
+	// auditor is atomic because a tree may audit while later ones are being opened.
+	auditor atomic.Pointer[func(dc.AuditEvent)]
 
 	loops   sync.WaitGroup
 	serving atomic.Bool // from the end of Start to the beginning of Close
@@ -49,6 +51,13 @@ func (t *trees) wrapLog(log *slog.Logger) *slog.Logger {
 		}
 	}
 	return log
+}
+
+// audit implements tree.Env.Audit.
+func (t *trees) audit(e dc.AuditEvent) {
+	if store := t.auditor.Load(); store != nil {
+		(*store)(e)
+	}
 }
 
 // openTrees opens all trees and registers their services.
@@ -111,6 +120,9 @@ func (n *Node) addParts(parts tree.Parts, services, relay grpc.ServiceRegistrar)
 	}
 	if parts.Mount != nil {
 		parts.Mount(&n.trees.mount)
+	}
+	if parts.Audit != nil {
+		n.trees.auditor.Store(&parts.Audit)
 	}
 	if parts.CheckFence != nil {
 		n.replicas.holds = parts.CheckFence

@@ -9,15 +9,18 @@ import (
 func PrincipalHeader(p dc.Principal) *dcpb.Principal {
 	return &dcpb.Principal{
 		Uid: p.UID, Gid: p.GID, Groups: p.Groups, Node: uint64(p.Node), Pid: p.PID, Command: p.Command, Job: p.Job,
+		Via: delegationMessage(p.Via),
 	}
 }
 
 // Principal tells who a request speaks for. Services decide by it what the request may do.
-func Principal(h *dcpb.Header) dc.Principal {
-	p := h.GetPrincipal()
+func Principal(h *dcpb.Header) dc.Principal { return PrincipalFrom(h.GetPrincipal()) }
+
+// PrincipalFrom is the inverse of PrincipalHeader.
+func PrincipalFrom(p *dcpb.Principal) dc.Principal {
 	return dc.Principal{
 		UID: p.GetUid(), GID: p.GetGid(), Groups: p.GetGroups(), Node: dc.NodeID(p.GetNode()),
-		PID: p.GetPid(), Command: p.GetCommand(), Job: p.GetJob(),
+		PID: p.GetPid(), Command: p.GetCommand(), Job: p.GetJob(), Via: delegationFrom(p.GetVia()),
 	}
 }
 

@@ -9,10 +9,12 @@ import (
 
 	"missingos/fs"
 	"missingos/fs/synth"
+	"missingos/srv/auth/cache"
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/span"
 	"missingos/srv/dcpb"
+	"missingos/srv/guard"
 	"missingos/srv/replica"
 )
 
@@ -24,6 +26,7 @@ type Env struct {
 	Cluster string
 	Address string // ip:port of this node on its own machine; what other nodes dial is in Directory
 	Version string
+	Worker  bool // this node holds no replica, block or key of the cluster
 	// Dir is the node's directory. A tree keeps its files in a subdirectory of its own.
 	Dir string
 	// Mountpoint is where /dc is mounted, unless NoMount is set. The daemon must never open a file below it.
@@ -57,6 +60,12 @@ type Env struct {
 	VersionsKnown func() bool
 	// Authorize is the check that a request handler begins with.
 	Authorize func(p dc.Principal, verb dc.Verb, path string) error
+	// Auth is this node's copy of the policy and of its logins.
+	Auth *cache.Cache
+	// Standing tells for whom another node may speak. It may call the leaders of meta and jobs.
+	Standing guard.Standing
+	// Audit adds a line to /dc/auth/audit. It does not block.
+	Audit func(dc.AuditEvent)
 
 	Client *client.Client
 	Meta   *client.Meta
@@ -141,6 +150,7 @@ type Member struct {
 	Labels  map[string]string // shared: it must not be changed
 	Drain   bool
 	Removed bool
+	Worker  bool
 	// Down says that the node does not answer this node's probes or, if this node does not probe it, that the leader of
 	// the meta group had not heard from it when it last said so.
 	Down bool

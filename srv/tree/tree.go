@@ -12,6 +12,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/guard"
 	"missingos/srv/replica"
 )
 
@@ -43,6 +44,8 @@ type Parts struct {
 	// RegisterAdmin adds gRPC services to the admin socket, where only root and the daemon's user may call them. Their
 	// handlers call other nodes as the daemon.
 	RegisterAdmin func(grpc.ServiceRegistrar)
+	// Guard has the rows of the methods that the tree registers.
+	Guard guard.Table
 	// HTTP are handlers for the web listener, by http.ServeMux pattern. The listener puts the caller's principal into
 	// the context of each request.
 	HTTP map[string]http.Handler
@@ -72,6 +75,8 @@ type Parts struct {
 	// Admin answers the methods of the admin socket that the node does not answer itself.
 	Admin dcpb.AdminServer
 	Store Store
+	// Audit stores what Env.Audit is given.
+	Audit func(dc.AuditEvent)
 }
 
 // A Store keeps users' data on this node, outside of its replicas.

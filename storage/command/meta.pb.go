@@ -147,6 +147,9 @@ type MetaCommand struct {
 	//	*MetaCommand_AddGroup
 	//	*MetaCommand_SetPerm
 	//	*MetaCommand_Finalize
+	//	*MetaCommand_ChangeAuth
+	//	*MetaCommand_Login
+	//	*MetaCommand_PutSecret
 	Op            isMetaCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -349,6 +352,33 @@ func (x *MetaCommand) GetFinalize() *MetaFinalize {
 	return nil
 }
 
+func (x *MetaCommand) GetChangeAuth() *MetaChangeAuth {
+	if x != nil {
+		if x, ok := x.Op.(*MetaCommand_ChangeAuth); ok {
+			return x.ChangeAuth
+		}
+	}
+	return nil
+}
+
+func (x *MetaCommand) GetLogin() *MetaLogin {
+	if x != nil {
+		if x, ok := x.Op.(*MetaCommand_Login); ok {
+			return x.Login
+		}
+	}
+	return nil
+}
+
+func (x *MetaCommand) GetPutSecret() *MetaPutSecret {
+	if x != nil {
+		if x, ok := x.Op.(*MetaCommand_PutSecret); ok {
+			return x.PutSecret
+		}
+	}
+	return nil
+}
+
 type isMetaCommand_Op interface {
 	isMetaCommand_Op()
 }
@@ -421,6 +451,18 @@ type MetaCommand_Finalize struct {
 	Finalize *MetaFinalize `protobuf:"bytes,30,opt,name=finalize,proto3,oneof"` // since 0.12.0
 }
 
+type MetaCommand_ChangeAuth struct {
+	ChangeAuth *MetaChangeAuth `protobuf:"bytes,50,opt,name=change_auth,json=changeAuth,proto3,oneof"` // since 0.12.0, like the next two
+}
+
+type MetaCommand_Login struct {
+	Login *MetaLogin `protobuf:"bytes,51,opt,name=login,proto3,oneof"`
+}
+
+type MetaCommand_PutSecret struct {
+	PutSecret *MetaPutSecret `protobuf:"bytes,52,opt,name=put_secret,json=putSecret,proto3,oneof"`
+}
+
 func (*MetaCommand_RecordKey) isMetaCommand_Op() {}
 
 func (*MetaCommand_BeginRotation) isMetaCommand_Op() {}
@@ -455,6 +497,12 @@ func (*MetaCommand_SetPerm) isMetaCommand_Op() {}
 
 func (*MetaCommand_Finalize) isMetaCommand_Op() {}
 
+func (*MetaCommand_ChangeAuth) isMetaCommand_Op() {}
+
+func (*MetaCommand_Login) isMetaCommand_Op() {}
+
+func (*MetaCommand_PutSecret) isMetaCommand_Op() {}
+
 // MetaInit makes the cluster: its first node and its groups, each to be bootstrapped by that node. Again with the same cluster it does nothing.
 type MetaInit struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -464,6 +512,7 @@ type MetaInit struct {
 	Node          *MetaNode              `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
 	Groups        []*MetaGroup           `protobuf:"bytes,5,rep,name=groups,proto3" json:"groups,omitempty"`
 	Format        string                 `protobuf:"bytes,20,opt,name=format,proto3" json:"format,omitempty"` // see MetaGroup
+	Auth          *MetaChangeAuth        `protobuf:"bytes,50,opt,name=auth,proto3" json:"auth,omitempty"`     // the first users and the mode; since 0.12.0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -540,6 +589,13 @@ func (x *MetaInit) GetFormat() string {
 	return ""
 }
 
+func (x *MetaInit) GetAuth() *MetaChangeAuth {
+	if x != nil {
+		return x.Auth
+	}
+	return nil
+}
+
 // MetaFinalize sets the cluster's format version.
 type MetaFinalize struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -590,7 +646,9 @@ type MetaMintToken struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Hash          []byte                 `protobuf:"bytes,1,opt,name=hash,proto3" json:"hash,omitempty"` // SHA-256 of the secret
 	ExpiresMs     int64                  `protobuf:"varint,2,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
-	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"` // how many nodes it admits; 0: one; since 0.12.0
+	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"`                                                                              // how many nodes it admits; 0: one; since 0.12.0
+	Worker        bool                   `protobuf:"varint,50,opt,name=worker,proto3" json:"worker,omitempty"`                                                                          // it admits workers; since 0.12.0
+	Labels        map[string]string      `protobuf:"bytes,51,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // of the workers that it admits
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -644,6 +702,20 @@ func (x *MetaMintToken) GetUses() uint32 {
 		return x.Uses
 	}
 	return 0
+}
+
+func (x *MetaMintToken) GetWorker() bool {
+	if x != nil {
+		return x.Worker
+	}
+	return false
+}
+
+func (x *MetaMintToken) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
 }
 
 // MetaAdmit consumes a token and makes a node. The same key may repeat it (an answer was lost) and gets the same node.
@@ -1557,8 +1629,9 @@ type MetaCluster struct {
 	LastGroup      uint64                 `protobuf:"varint,5,opt,name=last_group,json=lastGroup,proto3" json:"last_group,omitempty"`
 	LastDescriptor uint64                 `protobuf:"varint,6,opt,name=last_descriptor,json=lastDescriptor,proto3" json:"last_descriptor,omitempty"`
 	CreatedMs      int64                  `protobuf:"varint,7,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	Tokens         uint32                 `protobuf:"varint,8,opt,name=tokens,proto3" json:"tokens,omitempty"`       // stored now
-	Authority      *MetaAuthority         `protobuf:"bytes,40,opt,name=authority,proto3" json:"authority,omitempty"` // absent until the first rotation
+	Tokens         uint32                 `protobuf:"varint,8,opt,name=tokens,proto3" json:"tokens,omitempty"`                           // stored now
+	Authority      *MetaAuthority         `protobuf:"bytes,40,opt,name=authority,proto3" json:"authority,omitempty"`                     // absent until the first rotation
+	SecretKeys     []*MetaSecretKey       `protobuf:"bytes,50,rep,name=secret_keys,json=secretKeys,proto3" json:"secret_keys,omitempty"` // the last one seals new secrets
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1656,6 +1729,13 @@ func (x *MetaCluster) GetAuthority() *MetaAuthority {
 	return nil
 }
 
+func (x *MetaCluster) GetSecretKeys() []*MetaSecretKey {
+	if x != nil {
+		return x.SecretKeys
+	}
+	return nil
+}
+
 // MetaAuthority is the state of the authority's rotation.
 type MetaAuthority struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1747,6 +1827,7 @@ type MetaNode struct {
 	KeyHash       []byte                 `protobuf:"bytes,9,opt,name=key_hash,json=keyHash,proto3" json:"key_hash,omitempty"`
 	Record        uint64                 `protobuf:"varint,10,opt,name=record,proto3" json:"record,omitempty"`             // raft index of the last change
 	Decommission  bool                   `protobuf:"varint,11,opt,name=decommission,proto3" json:"decommission,omitempty"` // to be removed when nothing is left on it
+	Worker        bool                   `protobuf:"varint,50,opt,name=worker,proto3" json:"worker,omitempty"`             // it holds no replica, block or key of the cluster; this never changes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1858,13 +1939,22 @@ func (x *MetaNode) GetDecommission() bool {
 	return false
 }
 
+func (x *MetaNode) GetWorker() bool {
+	if x != nil {
+		return x.Worker
+	}
+	return false
+}
+
 // MetaToken is a join token, spent or not.
 type MetaToken struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ExpiresMs     int64                  `protobuf:"varint,1,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
 	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"` // admitted with it; 0: unspent
 	KeyHash       []byte                 `protobuf:"bytes,3,opt,name=key_hash,json=keyHash,proto3" json:"key_hash,omitempty"`
-	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"` // that are left; 0: one
+	Uses          uint32                 `protobuf:"varint,30,opt,name=uses,proto3" json:"uses,omitempty"`                                                                              // that are left; 0: one
+	Worker        bool                   `protobuf:"varint,50,opt,name=worker,proto3" json:"worker,omitempty"`                                                                          // it admits workers
+	Labels        map[string]string      `protobuf:"bytes,51,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // of the workers that it admits
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1925,6 +2015,20 @@ func (x *MetaToken) GetUses() uint32 {
 		return x.Uses
 	}
 	return 0
+}
+
+func (x *MetaToken) GetWorker() bool {
+	if x != nil {
+		return x.Worker
+	}
+	return false
+}
+
+func (x *MetaToken) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
 }
 
 // MetaGroup is a group and where it should be.
@@ -2153,12 +2257,621 @@ func (x *MetaDescriptor) GetMode() uint32 {
 	return 0
 }
 
+// MetaAuth is the cluster's mode and policy.
+type MetaAuth struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Version       uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"` // rises with each change of users, groups, policy or mode
+	Enforce       bool                   `protobuf:"varint,2,opt,name=enforce,proto3" json:"enforce,omitempty"`
+	Policy        string                 `protobuf:"bytes,3,opt,name=policy,proto3" json:"policy,omitempty"`     // as it was written
+	Compiled      []byte                 `protobuf:"bytes,4,opt,name=compiled,proto3" json:"compiled,omitempty"` // a dc.v1.AuthRules
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaAuth) Reset() {
+	*x = MetaAuth{}
+	mi := &file_meta_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaAuth) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaAuth) ProtoMessage() {}
+
+func (x *MetaAuth) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaAuth.ProtoReflect.Descriptor instead.
+func (*MetaAuth) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *MetaAuth) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *MetaAuth) GetEnforce() bool {
+	if x != nil {
+		return x.Enforce
+	}
+	return false
+}
+
+func (x *MetaAuth) GetPolicy() string {
+	if x != nil {
+		return x.Policy
+	}
+	return ""
+}
+
+func (x *MetaAuth) GetCompiled() []byte {
+	if x != nil {
+		return x.Compiled
+	}
+	return nil
+}
+
+// MetaUser is a directory of /dc/auth/users.
+type MetaUser struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Uid           *uint32                `protobuf:"varint,2,opt,name=uid,proto3,oneof" json:"uid,omitempty"`
+	Gid           *uint32                `protobuf:"varint,3,opt,name=gid,proto3,oneof" json:"gid,omitempty"`
+	Gids          []uint32               `protobuf:"varint,4,rep,packed,name=gids,proto3" json:"gids,omitempty"` // supplementary groups
+	Keys          []byte                 `protobuf:"bytes,5,opt,name=keys,proto3" json:"keys,omitempty"`         // in the format of authorized_keys
+	Disabled      bool                   `protobuf:"varint,6,opt,name=disabled,proto3" json:"disabled,omitempty"`
+	MaxPriority   *uint32                `protobuf:"varint,7,opt,name=max_priority,json=maxPriority,proto3,oneof" json:"max_priority,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaUser) Reset() {
+	*x = MetaUser{}
+	mi := &file_meta_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaUser) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaUser) ProtoMessage() {}
+
+func (x *MetaUser) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaUser.ProtoReflect.Descriptor instead.
+func (*MetaUser) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *MetaUser) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MetaUser) GetUid() uint32 {
+	if x != nil && x.Uid != nil {
+		return *x.Uid
+	}
+	return 0
+}
+
+func (x *MetaUser) GetGid() uint32 {
+	if x != nil && x.Gid != nil {
+		return *x.Gid
+	}
+	return 0
+}
+
+func (x *MetaUser) GetGids() []uint32 {
+	if x != nil {
+		return x.Gids
+	}
+	return nil
+}
+
+func (x *MetaUser) GetKeys() []byte {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *MetaUser) GetDisabled() bool {
+	if x != nil {
+		return x.Disabled
+	}
+	return false
+}
+
+func (x *MetaUser) GetMaxPriority() uint32 {
+	if x != nil && x.MaxPriority != nil {
+		return *x.MaxPriority
+	}
+	return 0
+}
+
+// MetaUserGroup is a file of /dc/auth/groups.
+type MetaUserGroup struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Members       []string               `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaUserGroup) Reset() {
+	*x = MetaUserGroup{}
+	mi := &file_meta_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaUserGroup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaUserGroup) ProtoMessage() {}
+
+func (x *MetaUserGroup) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaUserGroup.ProtoReflect.Descriptor instead.
+func (*MetaUserGroup) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *MetaUserGroup) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MetaUserGroup) GetMembers() []string {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+// MetaChangeAuth stores what the leader has validated, if MetaAuth still has the given version.
+type MetaChangeAuth struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	IfVersion     uint64                 `protobuf:"varint,1,opt,name=if_version,json=ifVersion,proto3" json:"if_version,omitempty"`
+	Auth          *MetaAuth              `protobuf:"bytes,2,opt,name=auth,proto3" json:"auth,omitempty"`
+	PutUsers      []*MetaUser            `protobuf:"bytes,3,rep,name=put_users,json=putUsers,proto3" json:"put_users,omitempty"`
+	DeleteUsers   []string               `protobuf:"bytes,4,rep,name=delete_users,json=deleteUsers,proto3" json:"delete_users,omitempty"`
+	PutGroups     []*MetaUserGroup       `protobuf:"bytes,5,rep,name=put_groups,json=putGroups,proto3" json:"put_groups,omitempty"`
+	DeleteGroups  []string               `protobuf:"bytes,6,rep,name=delete_groups,json=deleteGroups,proto3" json:"delete_groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaChangeAuth) Reset() {
+	*x = MetaChangeAuth{}
+	mi := &file_meta_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaChangeAuth) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaChangeAuth) ProtoMessage() {}
+
+func (x *MetaChangeAuth) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaChangeAuth.ProtoReflect.Descriptor instead.
+func (*MetaChangeAuth) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *MetaChangeAuth) GetIfVersion() uint64 {
+	if x != nil {
+		return x.IfVersion
+	}
+	return 0
+}
+
+func (x *MetaChangeAuth) GetAuth() *MetaAuth {
+	if x != nil {
+		return x.Auth
+	}
+	return nil
+}
+
+func (x *MetaChangeAuth) GetPutUsers() []*MetaUser {
+	if x != nil {
+		return x.PutUsers
+	}
+	return nil
+}
+
+func (x *MetaChangeAuth) GetDeleteUsers() []string {
+	if x != nil {
+		return x.DeleteUsers
+	}
+	return nil
+}
+
+func (x *MetaChangeAuth) GetPutGroups() []*MetaUserGroup {
+	if x != nil {
+		return x.PutGroups
+	}
+	return nil
+}
+
+func (x *MetaChangeAuth) GetDeleteGroups() []string {
+	if x != nil {
+		return x.DeleteGroups
+	}
+	return nil
+}
+
+// MetaLogin is the login of one local uid on one node: the command and the stored record.
+type MetaLogin struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	LocalUid      uint32                 `protobuf:"varint,2,opt,name=local_uid,json=localUid,proto3" json:"local_uid,omitempty"`
+	User          string                 `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
+	KeyHash       []byte                 `protobuf:"bytes,4,opt,name=key_hash,json=keyHash,proto3" json:"key_hash,omitempty"` // SHA-256 of the public key that signed it
+	IssuedMs      int64                  `protobuf:"varint,5,opt,name=issued_ms,json=issuedMs,proto3" json:"issued_ms,omitempty"`
+	ExpiresMs     int64                  `protobuf:"varint,6,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
+	Only          []string               `protobuf:"bytes,7,rep,name=only,proto3" json:"only,omitempty"` // each is PATH or PATH:ro
+	Ended         bool                   `protobuf:"varint,8,opt,name=ended,proto3" json:"ended,omitempty"`
+	Id            uint64                 `protobuf:"varint,9,opt,name=id,proto3" json:"id,omitempty"` // raft index of the login; set by the state machine
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaLogin) Reset() {
+	*x = MetaLogin{}
+	mi := &file_meta_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaLogin) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaLogin) ProtoMessage() {}
+
+func (x *MetaLogin) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaLogin.ProtoReflect.Descriptor instead.
+func (*MetaLogin) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *MetaLogin) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *MetaLogin) GetLocalUid() uint32 {
+	if x != nil {
+		return x.LocalUid
+	}
+	return 0
+}
+
+func (x *MetaLogin) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *MetaLogin) GetKeyHash() []byte {
+	if x != nil {
+		return x.KeyHash
+	}
+	return nil
+}
+
+func (x *MetaLogin) GetIssuedMs() int64 {
+	if x != nil {
+		return x.IssuedMs
+	}
+	return 0
+}
+
+func (x *MetaLogin) GetExpiresMs() int64 {
+	if x != nil {
+		return x.ExpiresMs
+	}
+	return 0
+}
+
+func (x *MetaLogin) GetOnly() []string {
+	if x != nil {
+		return x.Only
+	}
+	return nil
+}
+
+func (x *MetaLogin) GetEnded() bool {
+	if x != nil {
+		return x.Ended
+	}
+	return false
+}
+
+func (x *MetaLogin) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+// MetaSecretKey is an AES-256 key that seals secrets.
+type MetaSecretKey struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	Rotations     uint32                 `protobuf:"varint,3,opt,name=rotations,proto3" json:"rotations,omitempty"` // MetaAuthority.rotations when it was made
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaSecretKey) Reset() {
+	*x = MetaSecretKey{}
+	mi := &file_meta_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaSecretKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaSecretKey) ProtoMessage() {}
+
+func (x *MetaSecretKey) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaSecretKey.ProtoReflect.Descriptor instead.
+func (*MetaSecretKey) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *MetaSecretKey) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *MetaSecretKey) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *MetaSecretKey) GetRotations() uint32 {
+	if x != nil {
+		return x.Rotations
+	}
+	return 0
+}
+
+// MetaSecret is a file of /dc/auth/secrets.
+type MetaSecret struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Uid           uint32                 `protobuf:"varint,2,opt,name=uid,proto3" json:"uid,omitempty"`  // the owner
+	Key           uint64                 `protobuf:"fixed64,3,opt,name=key,proto3" json:"key,omitempty"` // the id of the key that sealed it
+	Sealed        []byte                 `protobuf:"bytes,4,opt,name=sealed,proto3" json:"sealed,omitempty"`
+	ChangedMs     int64                  `protobuf:"varint,5,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaSecret) Reset() {
+	*x = MetaSecret{}
+	mi := &file_meta_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaSecret) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaSecret) ProtoMessage() {}
+
+func (x *MetaSecret) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaSecret.ProtoReflect.Descriptor instead.
+func (*MetaSecret) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *MetaSecret) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MetaSecret) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *MetaSecret) GetKey() uint64 {
+	if x != nil {
+		return x.Key
+	}
+	return 0
+}
+
+func (x *MetaSecret) GetSealed() []byte {
+	if x != nil {
+		return x.Sealed
+	}
+	return nil
+}
+
+func (x *MetaSecret) GetChangedMs() int64 {
+	if x != nil {
+		return x.ChangedMs
+	}
+	return 0
+}
+
+// MetaPutSecret stores or deletes a secret.
+type MetaPutSecret struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Secret        *MetaSecret            `protobuf:"bytes,1,opt,name=secret,proto3" json:"secret,omitempty"`
+	Delete        bool                   `protobuf:"varint,2,opt,name=delete,proto3" json:"delete,omitempty"`
+	NewKey        *MetaSecretKey         `protobuf:"bytes,3,opt,name=new_key,json=newKey,proto3" json:"new_key,omitempty"` // to be added first
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MetaPutSecret) Reset() {
+	*x = MetaPutSecret{}
+	mi := &file_meta_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MetaPutSecret) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MetaPutSecret) ProtoMessage() {}
+
+func (x *MetaPutSecret) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MetaPutSecret.ProtoReflect.Descriptor instead.
+func (*MetaPutSecret) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *MetaPutSecret) GetSecret() *MetaSecret {
+	if x != nil {
+		return x.Secret
+	}
+	return nil
+}
+
+func (x *MetaPutSecret) GetDelete() bool {
+	if x != nil {
+		return x.Delete
+	}
+	return false
+}
+
+func (x *MetaPutSecret) GetNewKey() *MetaSecretKey {
+	if x != nil {
+		return x.NewKey
+	}
+	return nil
+}
+
 var File_meta_proto protoreflect.FileDescriptor
 
 const file_meta_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"meta.proto\x12\rdc.command.v1\"\xf5\b\n" +
+	"meta.proto\x12\rdc.command.v1\"\xa8\n" +
+	"\n" +
 	"\vMetaCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12=\n" +
 	"\n" +
@@ -2181,22 +2894,33 @@ const file_meta_proto_rawDesc = "" +
 	"\x11remove_descriptor\x18\f \x01(\v2#.dc.command.v1.MetaRemoveDescriptorH\x00R\x10removeDescriptor\x127\n" +
 	"\tadd_group\x18\r \x01(\v2\x18.dc.command.v1.MetaGroupH\x00R\baddGroup\x127\n" +
 	"\bset_perm\x18\x0e \x01(\v2\x1a.dc.command.v1.MetaSetPermH\x00R\asetPerm\x129\n" +
-	"\bfinalize\x18\x1e \x01(\v2\x1b.dc.command.v1.MetaFinalizeH\x00R\bfinalizeB\x04\n" +
-	"\x02op\"\xcb\x01\n" +
+	"\bfinalize\x18\x1e \x01(\v2\x1b.dc.command.v1.MetaFinalizeH\x00R\bfinalize\x12@\n" +
+	"\vchange_auth\x182 \x01(\v2\x1d.dc.command.v1.MetaChangeAuthH\x00R\n" +
+	"changeAuth\x120\n" +
+	"\x05login\x183 \x01(\v2\x18.dc.command.v1.MetaLoginH\x00R\x05login\x12=\n" +
+	"\n" +
+	"put_secret\x184 \x01(\v2\x1c.dc.command.v1.MetaPutSecretH\x00R\tputSecretB\x04\n" +
+	"\x02op\"\xfe\x01\n" +
 	"\bMetaInit\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x17\n" +
 	"\aca_cert\x18\x02 \x01(\fR\x06caCert\x12\x15\n" +
 	"\x06ca_key\x18\x03 \x01(\fR\x05caKey\x12+\n" +
 	"\x04node\x18\x04 \x01(\v2\x17.dc.command.v1.MetaNodeR\x04node\x120\n" +
 	"\x06groups\x18\x05 \x03(\v2\x18.dc.command.v1.MetaGroupR\x06groups\x12\x16\n" +
-	"\x06format\x18\x14 \x01(\tR\x06format\"&\n" +
+	"\x06format\x18\x14 \x01(\tR\x06format\x121\n" +
+	"\x04auth\x182 \x01(\v2\x1d.dc.command.v1.MetaChangeAuthR\x04auth\"&\n" +
 	"\fMetaFinalize\x12\x16\n" +
-	"\x06format\x18\x01 \x01(\tR\x06format\"V\n" +
+	"\x06format\x18\x01 \x01(\tR\x06format\"\xeb\x01\n" +
 	"\rMetaMintToken\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\x02 \x01(\x03R\texpiresMs\x12\x12\n" +
-	"\x04uses\x18\x1e \x01(\rR\x04uses\"\x8d\x01\n" +
+	"\x04uses\x18\x1e \x01(\rR\x04uses\x12\x16\n" +
+	"\x06worker\x182 \x01(\bR\x06worker\x12@\n" +
+	"\x06labels\x183 \x03(\v2(.dc.command.v1.MetaMintToken.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8d\x01\n" +
 	"\tMetaAdmit\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x12\x19\n" +
 	"\bkey_hash\x18\x02 \x01(\fR\akeyHash\x12\x12\n" +
@@ -2279,7 +3003,7 @@ const file_meta_proto_rawDesc = "" +
 	"\x05group\x18\x02 \x01(\v2\x18.dc.command.v1.MetaGroupR\x05group\x12=\n" +
 	"\n" +
 	"descriptor\x18\x03 \x01(\v2\x1d.dc.command.v1.MetaDescriptorR\n" +
-	"descriptor\"\xaf\x02\n" +
+	"descriptor\"\xee\x02\n" +
 	"\vMetaCluster\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x17\n" +
 	"\aca_cert\x18\x02 \x01(\fR\x06caCert\x12\x15\n" +
@@ -2291,7 +3015,9 @@ const file_meta_proto_rawDesc = "" +
 	"\n" +
 	"created_ms\x18\a \x01(\x03R\tcreatedMs\x12\x16\n" +
 	"\x06tokens\x18\b \x01(\rR\x06tokens\x12:\n" +
-	"\tauthority\x18( \x01(\v2\x1c.dc.command.v1.MetaAuthorityR\tauthority\"\x8e\x02\n" +
+	"\tauthority\x18( \x01(\v2\x1c.dc.command.v1.MetaAuthorityR\tauthority\x12=\n" +
+	"\vsecret_keys\x182 \x03(\v2\x1c.dc.command.v1.MetaSecretKeyR\n" +
+	"secretKeys\"\x8e\x02\n" +
 	"\rMetaAuthority\x128\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\".dc.command.v1.MetaAuthority.PhaseR\x05phase\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1c\n" +
@@ -2302,7 +3028,7 @@ const file_meta_proto_rawDesc = "" +
 	"\x11PHASE_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fPHASE_PREPARING\x10\x01\x12\x13\n" +
 	"\x0fPHASE_REISSUING\x10\x02\x12\x12\n" +
-	"\x0ePHASE_RETIRING\x10\x03\"\xde\x03\n" +
+	"\x0ePHASE_RETIRING\x10\x03\"\xf6\x03\n" +
 	"\bMetaNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -2315,20 +3041,26 @@ const file_meta_proto_rawDesc = "" +
 	"\bkey_hash\x18\t \x01(\fR\akeyHash\x12\x16\n" +
 	"\x06record\x18\n" +
 	" \x01(\x04R\x06record\x12\"\n" +
-	"\fdecommission\x18\v \x01(\bR\fdecommission\x1a9\n" +
+	"\fdecommission\x18\v \x01(\bR\fdecommission\x12\x16\n" +
+	"\x06worker\x182 \x01(\bR\x06worker\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"C\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fSTATE_ACTIVE\x10\x01\x12\x11\n" +
-	"\rSTATE_REMOVED\x10\x02\"m\n" +
+	"\rSTATE_REMOVED\x10\x02\"\xfe\x01\n" +
 	"\tMetaToken\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\x01 \x01(\x03R\texpiresMs\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x19\n" +
 	"\bkey_hash\x18\x03 \x01(\fR\akeyHash\x12\x12\n" +
-	"\x04uses\x18\x1e \x01(\rR\x04uses\"\xed\x01\n" +
+	"\x04uses\x18\x1e \x01(\rR\x04uses\x12\x16\n" +
+	"\x06worker\x182 \x01(\bR\x06worker\x12<\n" +
+	"\x06labels\x183 \x03(\v2$.dc.command.v1.MetaToken.LabelsEntryR\x06labels\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xed\x01\n" +
 	"\tMetaGroup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -2350,7 +3082,62 @@ const file_meta_proto_rawDesc = "" +
 	"created_ms\x18\x06 \x01(\x03R\tcreatedMs\x12\x10\n" +
 	"\x03uid\x18\a \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\b \x01(\rR\x03gid\x12\x12\n" +
-	"\x04mode\x18\t \x01(\rR\x04modeB\x1bZ\x19missingos/storage/commandb\x06proto3"
+	"\x04mode\x18\t \x01(\rR\x04mode\"r\n" +
+	"\bMetaAuth\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x18\n" +
+	"\aenforce\x18\x02 \x01(\bR\aenforce\x12\x16\n" +
+	"\x06policy\x18\x03 \x01(\tR\x06policy\x12\x1a\n" +
+	"\bcompiled\x18\x04 \x01(\fR\bcompiled\"\xd9\x01\n" +
+	"\bMetaUser\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x15\n" +
+	"\x03uid\x18\x02 \x01(\rH\x00R\x03uid\x88\x01\x01\x12\x15\n" +
+	"\x03gid\x18\x03 \x01(\rH\x01R\x03gid\x88\x01\x01\x12\x12\n" +
+	"\x04gids\x18\x04 \x03(\rR\x04gids\x12\x12\n" +
+	"\x04keys\x18\x05 \x01(\fR\x04keys\x12\x1a\n" +
+	"\bdisabled\x18\x06 \x01(\bR\bdisabled\x12&\n" +
+	"\fmax_priority\x18\a \x01(\rH\x02R\vmaxPriority\x88\x01\x01B\x06\n" +
+	"\x04_uidB\x06\n" +
+	"\x04_gidB\x0f\n" +
+	"\r_max_priority\"=\n" +
+	"\rMetaUserGroup\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\amembers\x18\x02 \x03(\tR\amembers\"\x97\x02\n" +
+	"\x0eMetaChangeAuth\x12\x1d\n" +
+	"\n" +
+	"if_version\x18\x01 \x01(\x04R\tifVersion\x12+\n" +
+	"\x04auth\x18\x02 \x01(\v2\x17.dc.command.v1.MetaAuthR\x04auth\x124\n" +
+	"\tput_users\x18\x03 \x03(\v2\x17.dc.command.v1.MetaUserR\bputUsers\x12!\n" +
+	"\fdelete_users\x18\x04 \x03(\tR\vdeleteUsers\x12;\n" +
+	"\n" +
+	"put_groups\x18\x05 \x03(\v2\x1c.dc.command.v1.MetaUserGroupR\tputGroups\x12#\n" +
+	"\rdelete_groups\x18\x06 \x03(\tR\fdeleteGroups\"\xe1\x01\n" +
+	"\tMetaLogin\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1b\n" +
+	"\tlocal_uid\x18\x02 \x01(\rR\blocalUid\x12\x12\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\x12\x19\n" +
+	"\bkey_hash\x18\x04 \x01(\fR\akeyHash\x12\x1b\n" +
+	"\tissued_ms\x18\x05 \x01(\x03R\bissuedMs\x12\x1d\n" +
+	"\n" +
+	"expires_ms\x18\x06 \x01(\x03R\texpiresMs\x12\x12\n" +
+	"\x04only\x18\a \x03(\tR\x04only\x12\x14\n" +
+	"\x05ended\x18\b \x01(\bR\x05ended\x12\x0e\n" +
+	"\x02id\x18\t \x01(\x04R\x02id\"O\n" +
+	"\rMetaSecretKey\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x12\x1c\n" +
+	"\trotations\x18\x03 \x01(\rR\trotations\"{\n" +
+	"\n" +
+	"MetaSecret\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
+	"\x03uid\x18\x02 \x01(\rR\x03uid\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\x06R\x03key\x12\x16\n" +
+	"\x06sealed\x18\x04 \x01(\fR\x06sealed\x12\x1d\n" +
+	"\n" +
+	"changed_ms\x18\x05 \x01(\x03R\tchangedMs\"\x91\x01\n" +
+	"\rMetaPutSecret\x121\n" +
+	"\x06secret\x18\x01 \x01(\v2\x19.dc.command.v1.MetaSecretR\x06secret\x12\x16\n" +
+	"\x06delete\x18\x02 \x01(\bR\x06delete\x125\n" +
+	"\anew_key\x18\x03 \x01(\v2\x1c.dc.command.v1.MetaSecretKeyR\x06newKeyB\x1bZ\x19missingos/storage/commandb\x06proto3"
 
 var (
 	file_meta_proto_rawDescOnce sync.Once
@@ -2365,7 +3152,7 @@ func file_meta_proto_rawDescGZIP() []byte {
 }
 
 var file_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_meta_proto_goTypes = []any{
 	(MetaAuthority_Phase)(0),     // 0: dc.command.v1.MetaAuthority.Phase
 	(MetaNode_State)(0),          // 1: dc.command.v1.MetaNode.State
@@ -2393,9 +3180,19 @@ var file_meta_proto_goTypes = []any{
 	(*MetaToken)(nil),            // 23: dc.command.v1.MetaToken
 	(*MetaGroup)(nil),            // 24: dc.command.v1.MetaGroup
 	(*MetaDescriptor)(nil),       // 25: dc.command.v1.MetaDescriptor
-	nil,                          // 26: dc.command.v1.MetaRegister.SetLabelsEntry
-	nil,                          // 27: dc.command.v1.MetaSetNode.SetLabelsEntry
-	nil,                          // 28: dc.command.v1.MetaNode.LabelsEntry
+	(*MetaAuth)(nil),             // 26: dc.command.v1.MetaAuth
+	(*MetaUser)(nil),             // 27: dc.command.v1.MetaUser
+	(*MetaUserGroup)(nil),        // 28: dc.command.v1.MetaUserGroup
+	(*MetaChangeAuth)(nil),       // 29: dc.command.v1.MetaChangeAuth
+	(*MetaLogin)(nil),            // 30: dc.command.v1.MetaLogin
+	(*MetaSecretKey)(nil),        // 31: dc.command.v1.MetaSecretKey
+	(*MetaSecret)(nil),           // 32: dc.command.v1.MetaSecret
+	(*MetaPutSecret)(nil),        // 33: dc.command.v1.MetaPutSecret
+	nil,                          // 34: dc.command.v1.MetaMintToken.LabelsEntry
+	nil,                          // 35: dc.command.v1.MetaRegister.SetLabelsEntry
+	nil,                          // 36: dc.command.v1.MetaSetNode.SetLabelsEntry
+	nil,                          // 37: dc.command.v1.MetaNode.LabelsEntry
+	nil,                          // 38: dc.command.v1.MetaToken.LabelsEntry
 }
 var file_meta_proto_depIdxs = []int32{
 	10, // 0: dc.command.v1.MetaCommand.record_key:type_name -> dc.command.v1.MetaRecordKey
@@ -2415,22 +3212,34 @@ var file_meta_proto_depIdxs = []int32{
 	24, // 14: dc.command.v1.MetaCommand.add_group:type_name -> dc.command.v1.MetaGroup
 	18, // 15: dc.command.v1.MetaCommand.set_perm:type_name -> dc.command.v1.MetaSetPerm
 	4,  // 16: dc.command.v1.MetaCommand.finalize:type_name -> dc.command.v1.MetaFinalize
-	22, // 17: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
-	24, // 18: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
-	26, // 19: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
-	27, // 20: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
-	22, // 21: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
-	24, // 22: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
-	25, // 23: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
-	21, // 24: dc.command.v1.MetaCluster.authority:type_name -> dc.command.v1.MetaAuthority
-	0,  // 25: dc.command.v1.MetaAuthority.phase:type_name -> dc.command.v1.MetaAuthority.Phase
-	1,  // 26: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
-	28, // 27: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
-	28, // [28:28] is the sub-list for method output_type
-	28, // [28:28] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	29, // 17: dc.command.v1.MetaCommand.change_auth:type_name -> dc.command.v1.MetaChangeAuth
+	30, // 18: dc.command.v1.MetaCommand.login:type_name -> dc.command.v1.MetaLogin
+	33, // 19: dc.command.v1.MetaCommand.put_secret:type_name -> dc.command.v1.MetaPutSecret
+	22, // 20: dc.command.v1.MetaInit.node:type_name -> dc.command.v1.MetaNode
+	24, // 21: dc.command.v1.MetaInit.groups:type_name -> dc.command.v1.MetaGroup
+	29, // 22: dc.command.v1.MetaInit.auth:type_name -> dc.command.v1.MetaChangeAuth
+	34, // 23: dc.command.v1.MetaMintToken.labels:type_name -> dc.command.v1.MetaMintToken.LabelsEntry
+	35, // 24: dc.command.v1.MetaRegister.set_labels:type_name -> dc.command.v1.MetaRegister.SetLabelsEntry
+	36, // 25: dc.command.v1.MetaSetNode.set_labels:type_name -> dc.command.v1.MetaSetNode.SetLabelsEntry
+	22, // 26: dc.command.v1.MetaResult.node:type_name -> dc.command.v1.MetaNode
+	24, // 27: dc.command.v1.MetaResult.group:type_name -> dc.command.v1.MetaGroup
+	25, // 28: dc.command.v1.MetaResult.descriptor:type_name -> dc.command.v1.MetaDescriptor
+	21, // 29: dc.command.v1.MetaCluster.authority:type_name -> dc.command.v1.MetaAuthority
+	31, // 30: dc.command.v1.MetaCluster.secret_keys:type_name -> dc.command.v1.MetaSecretKey
+	0,  // 31: dc.command.v1.MetaAuthority.phase:type_name -> dc.command.v1.MetaAuthority.Phase
+	1,  // 32: dc.command.v1.MetaNode.state:type_name -> dc.command.v1.MetaNode.State
+	37, // 33: dc.command.v1.MetaNode.labels:type_name -> dc.command.v1.MetaNode.LabelsEntry
+	38, // 34: dc.command.v1.MetaToken.labels:type_name -> dc.command.v1.MetaToken.LabelsEntry
+	26, // 35: dc.command.v1.MetaChangeAuth.auth:type_name -> dc.command.v1.MetaAuth
+	27, // 36: dc.command.v1.MetaChangeAuth.put_users:type_name -> dc.command.v1.MetaUser
+	28, // 37: dc.command.v1.MetaChangeAuth.put_groups:type_name -> dc.command.v1.MetaUserGroup
+	32, // 38: dc.command.v1.MetaPutSecret.secret:type_name -> dc.command.v1.MetaSecret
+	31, // 39: dc.command.v1.MetaPutSecret.new_key:type_name -> dc.command.v1.MetaSecretKey
+	40, // [40:40] is the sub-list for method output_type
+	40, // [40:40] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_meta_proto_init() }
@@ -2456,17 +3265,21 @@ func file_meta_proto_init() {
 		(*MetaCommand_AddGroup)(nil),
 		(*MetaCommand_SetPerm)(nil),
 		(*MetaCommand_Finalize)(nil),
+		(*MetaCommand_ChangeAuth)(nil),
+		(*MetaCommand_Login)(nil),
+		(*MetaCommand_PutSecret)(nil),
 	}
 	file_meta_proto_msgTypes[6].OneofWrappers = []any{}
 	file_meta_proto_msgTypes[11].OneofWrappers = []any{}
 	file_meta_proto_msgTypes[16].OneofWrappers = []any{}
+	file_meta_proto_msgTypes[25].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meta_proto_rawDesc), len(file_meta_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   27,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

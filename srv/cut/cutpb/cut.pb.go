@@ -112,6 +112,7 @@ type Cut struct {
 	TimeMs        int64                  `protobuf:"varint,4,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	Groups        []*Group               `protobuf:"bytes,5,rep,name=groups,proto3" json:"groups,omitempty"`
 	Secret        []byte                 `protobuf:"bytes,6,opt,name=secret,proto3" json:"secret,omitempty"`
+	SecretKeys    []byte                 `protobuf:"bytes,50,opt,name=secret_keys,json=secretKeys,proto3" json:"secret_keys,omitempty"` // that open /dc/auth/secrets
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -184,6 +185,13 @@ func (x *Cut) GetGroups() []*Group {
 func (x *Cut) GetSecret() []byte {
 	if x != nil {
 		return x.Secret
+	}
+	return nil
+}
+
+func (x *Cut) GetSecretKeys() []byte {
+	if x != nil {
+		return x.SecretKeys
 	}
 	return nil
 }
@@ -1040,6 +1048,7 @@ type ResumeReply struct {
 	Failed        map[uint64]string      `protobuf:"bytes,2,rep,name=failed,proto3" json:"failed,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // why a paused group has no marker
 	Listed        []*Group               `protobuf:"bytes,3,rep,name=listed,proto3" json:"listed,omitempty"`                                                                            // from the leader of meta: the groups that exist at its marker
 	Secret        []byte                 `protobuf:"bytes,4,opt,name=secret,proto3" json:"secret,omitempty"`                                                                            // from the leader of meta
+	SecretKeys    []byte                 `protobuf:"bytes,50,opt,name=secret_keys,json=secretKeys,proto3" json:"secret_keys,omitempty"`                                                 // see Cut; from the leader of meta
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1098,6 +1107,13 @@ func (x *ResumeReply) GetListed() []*Group {
 func (x *ResumeReply) GetSecret() []byte {
 	if x != nil {
 		return x.Secret
+	}
+	return nil
+}
+
+func (x *ResumeReply) GetSecretKeys() []byte {
+	if x != nil {
+		return x.SecretKeys
 	}
 	return nil
 }
@@ -1341,14 +1357,16 @@ const file_cut_proto_rawDesc = "" +
 	"\tcut.proto\x12\tdc.cut.v1\x1a\trpc.proto\"\a\n" +
 	"\x05Empty\"'\n" +
 	"\vTakeRequest\x12\x18\n" +
-	"\arelease\x18\x01 \x03(\x04R\arelease\"\xa4\x01\n" +
+	"\arelease\x18\x01 \x03(\x04R\arelease\"\xc5\x01\n" +
 	"\x03Cut\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\tR\aversion\x12\x17\n" +
 	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\x12(\n" +
 	"\x06groups\x18\x05 \x03(\v2\x10.dc.cut.v1.GroupR\x06groups\x12\x16\n" +
-	"\x06secret\x18\x06 \x01(\fR\x06secret\"\xa3\x01\n" +
+	"\x06secret\x18\x06 \x01(\fR\x06secret\x12\x1f\n" +
+	"\vsecret_keys\x182 \x01(\fR\n" +
+	"secretKeys\"\xa3\x01\n" +
 	"\x05Group\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -1403,12 +1421,14 @@ const file_cut_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x10\n" +
 	"\x03cut\x18\x02 \x01(\x04R\x03cut\x12\x18\n" +
 	"\aattempt\x18\x03 \x01(\rR\aattempt\x12\x18\n" +
-	"\aabandon\x18\x04 \x01(\bR\aabandon\"\xf0\x01\n" +
+	"\aabandon\x18\x04 \x01(\bR\aabandon\"\x91\x02\n" +
 	"\vResumeReply\x12(\n" +
 	"\x06marked\x18\x01 \x03(\v2\x10.dc.cut.v1.GroupR\x06marked\x12:\n" +
 	"\x06failed\x18\x02 \x03(\v2\".dc.cut.v1.ResumeReply.FailedEntryR\x06failed\x12(\n" +
 	"\x06listed\x18\x03 \x03(\v2\x10.dc.cut.v1.GroupR\x06listed\x12\x16\n" +
-	"\x06secret\x18\x04 \x01(\fR\x06secret\x1a9\n" +
+	"\x06secret\x18\x04 \x01(\fR\x06secret\x12\x1f\n" +
+	"\vsecret_keys\x182 \x01(\fR\n" +
+	"secretKeys\x1a9\n" +
 	"\vFailedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8a\x01\n" +

@@ -1231,9 +1231,10 @@ type Version struct {
 	Spec   []byte                 `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`
 	Near   []*Version_Near        `protobuf:"bytes,4,rep,name=near,proto3" json:"near,omitempty"` // one for all tasks, or by task
 	// These are set behind the gate of 0.12.
-	Sbatch        bool     `protobuf:"varint,5,opt,name=sbatch,proto3" json:"sbatch,omitempty"`               // the spec's #SBATCH lines count
-	ByRoot        bool     `protobuf:"varint,6,opt,name=by_root,json=byRoot,proto3" json:"by_root,omitempty"` // root submitted it from outside any task, so it may run as the User of its image
-	Warnings      []string `protobuf:"bytes,7,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Sbatch        bool        `protobuf:"varint,5,opt,name=sbatch,proto3" json:"sbatch,omitempty"`               // the spec's #SBATCH lines count
+	ByRoot        bool        `protobuf:"varint,6,opt,name=by_root,json=byRoot,proto3" json:"by_root,omitempty"` // root submitted it from outside any task, so it may run as the User of its image
+	Warnings      []string    `protobuf:"bytes,7,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Delegation    *Delegation `protobuf:"bytes,8,opt,name=delegation,proto3" json:"delegation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1313,6 +1314,13 @@ func (x *Version) GetByRoot() bool {
 func (x *Version) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *Version) GetDelegation() *Delegation {
+	if x != nil {
+		return x.Delegation
 	}
 	return nil
 }
@@ -2721,6 +2729,8 @@ type Assignment struct {
 	Allocations   []*Allocation          `protobuf:"bytes,8,rep,name=allocations,proto3" json:"allocations,omitempty"`
 	Sbatch        bool                   `protobuf:"varint,9,opt,name=sbatch,proto3" json:"sbatch,omitempty"` // see Version
 	ByRoot        bool                   `protobuf:"varint,10,opt,name=by_root,json=byRoot,proto3" json:"by_root,omitempty"`
+	Delegation    *Delegation            `protobuf:"bytes,11,opt,name=delegation,proto3" json:"delegation,omitempty"` // see Version
+	Version       uint32                 `protobuf:"varint,12,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2825,6 +2835,20 @@ func (x *Assignment) GetByRoot() bool {
 	return false
 }
 
+func (x *Assignment) GetDelegation() *Delegation {
+	if x != nil {
+		return x.Delegation
+	}
+	return nil
+}
+
+func (x *Assignment) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
 type Allocation struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Task          uint32                 `protobuf:"varint,1,opt,name=task,proto3" json:"task,omitempty"`
@@ -2914,6 +2938,9 @@ type Endpoint struct {
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	Task          uint32                 `protobuf:"varint,2,opt,name=task,proto3" json:"task,omitempty"`
 	Node          string                 `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
+	ServicePort   uint32                 `protobuf:"varint,4,opt,name=service_port,json=servicePort,proto3" json:"service_port,omitempty"` // the number that the task listens on inside its private network
+	Private       bool                   `protobuf:"varint,5,opt,name=private,proto3" json:"private,omitempty"`                            // the address speaks mutual TLS
+	PortName      string                 `protobuf:"bytes,6,opt,name=port_name,json=portName,proto3" json:"port_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2965,6 +2992,27 @@ func (x *Endpoint) GetTask() uint32 {
 func (x *Endpoint) GetNode() string {
 	if x != nil {
 		return x.Node
+	}
+	return ""
+}
+
+func (x *Endpoint) GetServicePort() uint32 {
+	if x != nil {
+		return x.ServicePort
+	}
+	return 0
+}
+
+func (x *Endpoint) GetPrivate() bool {
+	if x != nil {
+		return x.Private
+	}
+	return false
+}
+
+func (x *Endpoint) GetPortName() string {
+	if x != nil {
+		return x.PortName
 	}
 	return ""
 }
@@ -3435,6 +3483,192 @@ func (x *ExecOutput) GetExit() int32 {
 	return 0
 }
 
+// A Delegation records on whose behalf a version of a job runs.
+type Delegation struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Subject       uint32                 `protobuf:"varint,1,opt,name=subject,proto3" json:"subject,omitempty"` // the submitter's uid for the rules of the policy
+	Parents       []string               `protobuf:"bytes,2,rep,name=parents,proto3" json:"parents,omitempty"`  // the jobs that submitted this one
+	Contained     bool                   `protobuf:"varint,3,opt,name=contained,proto3" json:"contained,omitempty"`
+	Narrowed      bool                   `protobuf:"varint,4,opt,name=narrowed,proto3" json:"narrowed,omitempty"` // its submitter had mounts or `login --only`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Delegation) Reset() {
+	*x = Delegation{}
+	mi := &file_work_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Delegation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Delegation) ProtoMessage() {}
+
+func (x *Delegation) ProtoReflect() protoreflect.Message {
+	mi := &file_work_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Delegation.ProtoReflect.Descriptor instead.
+func (*Delegation) Descriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *Delegation) GetSubject() uint32 {
+	if x != nil {
+		return x.Subject
+	}
+	return 0
+}
+
+func (x *Delegation) GetParents() []string {
+	if x != nil {
+		return x.Parents
+	}
+	return nil
+}
+
+func (x *Delegation) GetContained() bool {
+	if x != nil {
+		return x.Contained
+	}
+	return false
+}
+
+func (x *Delegation) GetNarrowed() bool {
+	if x != nil {
+		return x.Narrowed
+	}
+	return false
+}
+
+// Placed is a version of a job that has tasks on a node.
+type Placed struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	Job           uint64                 `protobuf:"varint,2,opt,name=job,proto3" json:"job,omitempty"`
+	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	Version       uint32                 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
+	Owner         *Owner                 `protobuf:"bytes,5,opt,name=owner,proto3" json:"owner,omitempty"`
+	Delegation    *Delegation            `protobuf:"bytes,6,opt,name=delegation,proto3" json:"delegation,omitempty"`
+	Mounts        map[string]bool        `protobuf:"bytes,7,rep,name=mounts,proto3" json:"mounts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // path below /dc: writable
+	Secrets       []string               `protobuf:"bytes,8,rep,name=secrets,proto3" json:"secrets,omitempty"`
+	Tasks         []uint32               `protobuf:"varint,9,rep,packed,name=tasks,proto3" json:"tasks,omitempty"`
+	Narrowed      bool                   `protobuf:"varint,10,opt,name=narrowed,proto3" json:"narrowed,omitempty"` // only mounts are allowed, even if there are none
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Placed) Reset() {
+	*x = Placed{}
+	mi := &file_work_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Placed) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Placed) ProtoMessage() {}
+
+func (x *Placed) ProtoReflect() protoreflect.Message {
+	mi := &file_work_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Placed.ProtoReflect.Descriptor instead.
+func (*Placed) Descriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *Placed) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *Placed) GetJob() uint64 {
+	if x != nil {
+		return x.Job
+	}
+	return 0
+}
+
+func (x *Placed) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Placed) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *Placed) GetOwner() *Owner {
+	if x != nil {
+		return x.Owner
+	}
+	return nil
+}
+
+func (x *Placed) GetDelegation() *Delegation {
+	if x != nil {
+		return x.Delegation
+	}
+	return nil
+}
+
+func (x *Placed) GetMounts() map[string]bool {
+	if x != nil {
+		return x.Mounts
+	}
+	return nil
+}
+
+func (x *Placed) GetSecrets() []string {
+	if x != nil {
+		return x.Secrets
+	}
+	return nil
+}
+
+func (x *Placed) GetTasks() []uint32 {
+	if x != nil {
+		return x.Tasks
+	}
+	return nil
+}
+
+func (x *Placed) GetNarrowed() bool {
+	if x != nil {
+		return x.Narrowed
+	}
+	return false
+}
+
 // Near are the nodes that hold an input, those with most of it first.
 type Version_Near struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3445,7 +3679,7 @@ type Version_Near struct {
 
 func (x *Version_Near) Reset() {
 	*x = Version_Near{}
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3457,7 +3691,7 @@ func (x *Version_Near) String() string {
 func (*Version_Near) ProtoMessage() {}
 
 func (x *Version_Near) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3492,7 +3726,7 @@ type Sight_File struct {
 
 func (x *Sight_File) Reset() {
 	*x = Sight_File{}
-	mi := &file_work_proto_msgTypes[36]
+	mi := &file_work_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3504,7 +3738,7 @@ func (x *Sight_File) String() string {
 func (*Sight_File) ProtoMessage() {}
 
 func (x *Sight_File) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[36]
+	mi := &file_work_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3648,7 +3882,7 @@ const file_work_proto_rawDesc = "" +
 	"\x06digest\x18\f \x01(\fR\x06digest\x12\x1c\n" +
 	"\teffective\x18\r \x01(\rR\teffective\x12\x1d\n" +
 	"\n" +
-	"healthy_ms\x18\x0e \x01(\x03R\thealthyMs\"\xe0\x01\n" +
+	"healthy_ms\x18\x0e \x01(\x03R\thealthyMs\"\x98\x02\n" +
 	"\aVersion\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\rR\x06number\x12\x12\n" +
@@ -3656,7 +3890,10 @@ const file_work_proto_rawDesc = "" +
 	"\x04near\x18\x04 \x03(\v2\x18.dc.work.v1.Version.NearR\x04near\x12\x16\n" +
 	"\x06sbatch\x18\x05 \x01(\bR\x06sbatch\x12\x17\n" +
 	"\aby_root\x18\x06 \x01(\bR\x06byRoot\x12\x1a\n" +
-	"\bwarnings\x18\a \x03(\tR\bwarnings\x1a\x1c\n" +
+	"\bwarnings\x18\a \x03(\tR\bwarnings\x126\n" +
+	"\n" +
+	"delegation\x18\b \x01(\v2\x16.dc.work.v1.DelegationR\n" +
+	"delegation\x1a\x1c\n" +
 	"\x04Near\x12\x14\n" +
 	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"\xb8\x06\n" +
 	"\x04Task\x12\x14\n" +
@@ -3838,7 +4075,7 @@ const file_work_proto_rawDesc = "" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x12\n" +
 	"\x04same\x18\x02 \x01(\bR\x04same\x12\x19\n" +
 	"\blease_ms\x18\x03 \x01(\x03R\aleaseMs\x128\n" +
-	"\vassignments\x18\x04 \x03(\v2\x16.dc.work.v1.AssignmentR\vassignments\"\xb6\x02\n" +
+	"\vassignments\x18\x04 \x03(\v2\x16.dc.work.v1.AssignmentR\vassignments\"\x88\x03\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
@@ -3851,7 +4088,11 @@ const file_work_proto_rawDesc = "" +
 	"\vallocations\x18\b \x03(\v2\x16.dc.work.v1.AllocationR\vallocations\x12\x16\n" +
 	"\x06sbatch\x18\t \x01(\bR\x06sbatch\x12\x17\n" +
 	"\aby_root\x18\n" +
-	" \x01(\bR\x06byRoot\"\x92\x01\n" +
+	" \x01(\bR\x06byRoot\x126\n" +
+	"\n" +
+	"delegation\x18\v \x01(\v2\x16.dc.work.v1.DelegationR\n" +
+	"delegation\x12\x18\n" +
+	"\aversion\x18\f \x01(\rR\aversion\"\x92\x01\n" +
 	"\n" +
 	"Allocation\x12\x12\n" +
 	"\x04task\x18\x01 \x01(\rR\x04task\x12\x18\n" +
@@ -3859,11 +4100,14 @@ const file_work_proto_rawDesc = "" +
 	"\x05fence\x18\x03 \x01(\x04R\x05fence\x12\x18\n" +
 	"\astarted\x18\x04 \x01(\bR\astarted\x12\x12\n" +
 	"\x04stop\x18\x05 \x01(\bR\x04stop\x12\x12\n" +
-	"\x04kill\x18\x06 \x01(\bR\x04kill\"L\n" +
+	"\x04kill\x18\x06 \x01(\bR\x04kill\"\xa6\x01\n" +
 	"\bEndpoint\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\rR\x04task\x12\x12\n" +
-	"\x04node\x18\x03 \x01(\tR\x04node\"r\n" +
+	"\x04node\x18\x03 \x01(\tR\x04node\x12!\n" +
+	"\fservice_port\x18\x04 \x01(\rR\vservicePort\x12\x18\n" +
+	"\aprivate\x18\x05 \x01(\bR\aprivate\x12\x1b\n" +
+	"\tport_name\x18\x06 \x01(\tR\bportName\"r\n" +
 	"\x04Load\x12$\n" +
 	"\x04node\x18\x01 \x01(\v2\x10.dc.work.v1.NodeR\x04node\x12\x1a\n" +
 	"\breserved\x18\x02 \x03(\x03R\breserved\x12\x12\n" +
@@ -3915,7 +4159,30 @@ const file_work_proto_rawDesc = "" +
 	"\x06stdout\x18\x01 \x01(\fR\x06stdout\x12\x16\n" +
 	"\x06stderr\x18\x02 \x01(\fR\x06stderr\x12\x17\n" +
 	"\x04exit\x18\x03 \x01(\x05H\x00R\x04exit\x88\x01\x01B\a\n" +
-	"\x05_exitB\x17Z\x15missingos/srv/dc/workb\x06proto3"
+	"\x05_exit\"z\n" +
+	"\n" +
+	"Delegation\x12\x18\n" +
+	"\asubject\x18\x01 \x01(\rR\asubject\x12\x18\n" +
+	"\aparents\x18\x02 \x03(\tR\aparents\x12\x1c\n" +
+	"\tcontained\x18\x03 \x01(\bR\tcontained\x12\x1a\n" +
+	"\bnarrowed\x18\x04 \x01(\bR\bnarrowed\"\xfc\x02\n" +
+	"\x06Placed\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x10\n" +
+	"\x03job\x18\x02 \x01(\x04R\x03job\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x18\n" +
+	"\aversion\x18\x04 \x01(\rR\aversion\x12'\n" +
+	"\x05owner\x18\x05 \x01(\v2\x11.dc.work.v1.OwnerR\x05owner\x126\n" +
+	"\n" +
+	"delegation\x18\x06 \x01(\v2\x16.dc.work.v1.DelegationR\n" +
+	"delegation\x126\n" +
+	"\x06mounts\x18\a \x03(\v2\x1e.dc.work.v1.Placed.MountsEntryR\x06mounts\x12\x18\n" +
+	"\asecrets\x18\b \x03(\tR\asecrets\x12\x14\n" +
+	"\x05tasks\x18\t \x03(\rR\x05tasks\x12\x1a\n" +
+	"\bnarrowed\x18\n" +
+	" \x01(\bR\bnarrowed\x1a9\n" +
+	"\vMountsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01B\x17Z\x15missingos/srv/dc/workb\x06proto3"
 
 var (
 	file_work_proto_rawDescOnce sync.Once
@@ -3930,7 +4197,7 @@ func file_work_proto_rawDescGZIP() []byte {
 }
 
 var file_work_proto_enumTypes = make([]protoimpl.EnumInfo, 10)
-var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_work_proto_goTypes = []any{
 	(Job_Kind)(0),        // 0: dc.work.v1.Job.Kind
 	(Job_Phase)(0),       // 1: dc.work.v1.Job.Phase
@@ -3975,56 +4242,64 @@ var file_work_proto_goTypes = []any{
 	(*Usage)(nil),        // 40: dc.work.v1.Usage
 	(*Exec)(nil),         // 41: dc.work.v1.Exec
 	(*ExecOutput)(nil),   // 42: dc.work.v1.ExecOutput
-	nil,                  // 43: dc.work.v1.Job.PlacedEntry
-	(*Version_Near)(nil), // 44: dc.work.v1.Version.Near
-	nil,                  // 45: dc.work.v1.Node.LabelsEntry
-	(*Sight_File)(nil),   // 46: dc.work.v1.Sight.File
+	(*Delegation)(nil),   // 43: dc.work.v1.Delegation
+	(*Placed)(nil),       // 44: dc.work.v1.Placed
+	nil,                  // 45: dc.work.v1.Job.PlacedEntry
+	(*Version_Near)(nil), // 46: dc.work.v1.Version.Near
+	nil,                  // 47: dc.work.v1.Node.LabelsEntry
+	(*Sight_File)(nil),   // 48: dc.work.v1.Sight.File
+	nil,                  // 49: dc.work.v1.Placed.MountsEntry
 }
 var file_work_proto_depIdxs = []int32{
 	0,  // 0: dc.work.v1.Job.kind:type_name -> dc.work.v1.Job.Kind
 	1,  // 1: dc.work.v1.Job.phase:type_name -> dc.work.v1.Job.Phase
 	11, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
 	2,  // 3: dc.work.v1.Job.update:type_name -> dc.work.v1.Job.Update
-	43, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
+	45, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
 	12, // 5: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
 	13, // 6: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
 	3,  // 7: dc.work.v1.Dependency.on:type_name -> dc.work.v1.Dependency.On
 	0,  // 8: dc.work.v1.Shape.kind:type_name -> dc.work.v1.Job.Kind
 	13, // 9: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
-	44, // 10: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
-	4,  // 11: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
-	5,  // 12: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
-	17, // 13: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
-	18, // 14: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
-	18, // 15: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
-	16, // 16: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
-	45, // 17: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
-	21, // 18: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
-	23, // 19: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
-	6,  // 20: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
-	27, // 21: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
-	28, // 22: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
-	29, // 23: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
-	5,  // 24: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
-	7,  // 25: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
-	8,  // 26: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
-	17, // 27: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
-	33, // 28: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
-	11, // 29: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
-	12, // 30: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
-	34, // 31: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
-	20, // 32: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
-	37, // 33: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
-	9,  // 34: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
-	18, // 35: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
-	46, // 36: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
-	40, // 37: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
-	37, // 38: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
-	39, // [39:39] is the sub-list for method output_type
-	39, // [39:39] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	46, // 10: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
+	43, // 11: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
+	4,  // 12: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
+	5,  // 13: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
+	17, // 14: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
+	18, // 15: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
+	18, // 16: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
+	16, // 17: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
+	47, // 18: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
+	21, // 19: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
+	23, // 20: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
+	6,  // 21: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
+	27, // 22: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
+	28, // 23: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
+	29, // 24: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
+	5,  // 25: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
+	7,  // 26: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
+	8,  // 27: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
+	17, // 28: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
+	33, // 29: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
+	11, // 30: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
+	12, // 31: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
+	34, // 32: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
+	43, // 33: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
+	20, // 34: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
+	37, // 35: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
+	9,  // 36: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
+	18, // 37: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
+	48, // 38: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
+	40, // 39: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
+	37, // 40: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
+	11, // 41: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
+	43, // 42: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
+	49, // 43: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
+	44, // [44:44] is the sub-list for method output_type
+	44, // [44:44] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_work_proto_init() }
@@ -4041,7 +4316,7 @@ func file_work_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_work_proto_rawDesc), len(file_work_proto_rawDesc)),
 			NumEnums:      10,
-			NumMessages:   37,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,101 @@
+package dc
+
+import (
+	"encoding/binary"
+	"time"
+)
+
+// Limits of users, logins, secrets and services.
+const (
+	MaxUsers         = 10_000
+	MaxUserKeys      = 16
+	MaxPolicyBytes   = 64 * KiB
+	MaxGrants        = 64 // paths of one login's --only
+	MaxJobDepth      = 8  // jobs above a job that was submitted by a job
+	MaxLogin         = 30 * 24 * time.Hour
+	MaxSecrets       = 1000
+	MaxSecretBytes   = 64 * KiB
+	MaxJobSecrets    = 16
+	MaxConnect       = 64   // names in a spec's connect, and in its accept
+	MaxRegistrations = 1024 // in /dc/svc/.dc/register, on one node
+
+	// LoginLease is how long a node honors its logins after it last confirmed them with the leader of meta.
+	LoginLease = 8 * time.Second
+	// StandingTTL is how long a member remembers which logins and jobs another node has.
+	StandingTTL = 5 * time.Second
+	// ContainedRoot is the host's uid and gid of a contained task's root.
+	ContainedRoot = 2_000_000_000
+)
+
+// A Delegation says by what right a node speaks for a principal. It is shared and must not be changed.
+type Delegation struct {
+	User    string // of a login
+	Subject uint32 // the uid that rules are matched with; if root has logged in as an administrator, the administrator's
+	Login   uint64 // the id of the login's record; 0 if there is none
+	JobID   uint64 // of Principal.Job
+	Version uint32 // of that job
+	Parents []string
+	// Narrowed limits the principal to the paths in Only.
+	Narrowed bool
+	Only     []Grant
+
+	Admin     bool // of the whole cluster
+	Unchecked bool // the caller's kernel has not checked modes for this uid
+	Anonymous bool // a local user without a login, where one is needed
+	Web       bool // a caller of the web listener
+	Worker    bool // the request came from a worker; the guard sets this, and relays keep it
+	Believed  bool // mode open without a login: Principal.UID stands for Subject
+}
+
+// A Grant allows reading a path below /dc with all below it, and changing it if Write is set.
+type Grant struct {
+	Path  string
+	Write bool
+}
+
+// An AuditEvent is one line of /dc/auth/audit.
+type AuditEvent struct {
+	Who               Principal
+	Act, Path, Result string
+}
+
+// Daemon tells whether p is a daemon itself, not a caller that it speaks for. Root on a node of 0.11 looks the same.
+func (p Principal) Daemon() bool { return p.Via == nil && p.UID == 0 && p.Job == "" }
+
+// Privileged tells whether p administers the cluster: a daemon, an administrator who is logged in, or root in mode open.
+func (p Principal) Privileged() bool {
+	if p.Via == nil || p.Via.Believed {
+		return p.UID == 0
+	}
+	return p.Via.Admin
+}
+
+// NeedsModes tells whether a service must check modes for p, because no trusted kernel has done so.
+func (p Principal) NeedsModes() bool { return p.Via != nil && (p.Via.Worker || p.Via.Unchecked) }
+
+// Identity is equal for principals that may share a batch or a cached decision. It leaves out the node and the process.
+func (p Principal) Identity() string {
+	var buf [96]byte
+	b := binary.AppendUvarint(buf[:0], uint64(p.UID))
+	b = binary.AppendUvarint(b, uint64(p.GID))
+	b = binary.AppendUvarint(b, uint64(len(p.Groups)))
+	for _, g := range p.Groups {
+		b = binary.AppendUvarint(b, uint64(g))
+	}
+	// A login's id and a job's version determine the rest of the delegation, except for these flags.
+	if v := p.Via; v != nil {
+		flags := byte(1)
+		for i, set := range [...]bool{v.Narrowed, v.Admin, v.Unchecked, v.Anonymous, v.Web, v.Worker, v.Believed} {
+			if set {
+				flags |= 2 << i
+			}
+		}
+		b = append(b, flags)
+		for _, n := range [...]uint64{uint64(v.Subject), v.Login, v.JobID, uint64(v.Version)} {
+			b = binary.AppendUvarint(b, n)
+		}
+	} else {
+		b = append(b, 0)
+	}
+	return string(append(b, p.Job...))
+}
