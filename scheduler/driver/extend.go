@@ -12,6 +12,12 @@ import (
 type Extension struct {
 	// Env returns variables for a task that is about to start. Those of its image and its spec go before them.
 	Env func(*Task) map[string]string
+	// Resolver returns the resolv.conf of a sandbox that is about to be built, or nil. The first that is not nil
+	// replaces the host's.
+	Resolver func(*Task) []byte
+	// Spawned is called when a new shim exists and its task has not begun. It may block briefly. An error fails the
+	// start. It is not called for a task that is adopted or gets a warm sandbox.
+	Spawned func(*Process) error
 	// Began is told of each task that is started or taken over from an earlier daemon. See also [Process.Done].
 	Began func(*Process)
 	// Wrote is told when a task may have new output. What it wrote last is announced by Ended only.
@@ -51,6 +57,30 @@ func (p *Process) ShimPID() (pid int) {
 		})
 	}
 	return pid
+}
+
+func (d *Driver) resolver(t *Task) []byte {
+	for _, e := range d.extensions {
+		if e.Resolver == nil {
+			continue
+		}
+		if text := e.Resolver(t); text != nil {
+			return text
+		}
+	}
+	return nil
+}
+
+func (p *Process) announceSpawned() error {
+	for _, e := range p.driver.extensions {
+		if e.Spawned == nil {
+			continue
+		}
+		if err := e.Spawned(p); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // announce calls one function of every extension that has it, unless the task's record was lost.

@@ -67,6 +67,9 @@ func (d *Driver) Start(ctx context.Context, t *Task) (*Process, error) {
 	if !d.sandbox && len(t.Spec.Mounts) > 0 || d.runtime == nil && t.Spec.Image != "" {
 		return nil, errors.New("this node cannot give it a sandbox, or run its image")
 	}
+	if t.Spec.Private && (!d.sandbox || t.Spec.Host) {
+		return nil, errors.New("a private network needs a sandbox, and the task has none on this node")
+	}
 	p := d.newProcess(t.Attempt.Name())
 	if err := os.Mkdir(p.dir, 0o700); err != nil {
 		return nil, err
@@ -90,8 +93,11 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	p.record = record{Task: t, Group: d.group.child(p.name), Brief: shim.Brief{
 		UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Time: s.Time, Grace: s.Grace, SegmentBytes: dc.MaxTaskOutput / shim.KeptSegments,
 		Expendable: s.Preemptible, Sandbox: d.sandbox && !s.Host, GPUs: len(t.GPUs) > 0, Hide: d.cfg.Dir,
-		Reusable: s.Count > 1 && !s.Kind.Endless() && s.Image == "",
+		Reusable: s.Count > 1 && !s.Kind.Endless() && s.Image == "" && !s.Private, PrivateNetwork: s.Private,
 	}}
+	if p.Sandbox {
+		p.Resolver = d.resolver(t)
+	}
 	if u, err := user.LookupId(strconv.FormatUint(uint64(p.UID), 10)); err == nil {
 		p.Account = map[string]string{"HOME": u.HomeDir, "USER": u.Username, "LOGNAME": u.Username}
 	}
@@ -200,6 +206,9 @@ func (p *Process) spawn() (err error) {
 	if p.Sandbox {
 		attr.Sys.Cloneflags = namespaces
 	}
+	if p.PrivateNetwork {
+		attr.Sys.Cloneflags |= unix.CLONE_NEWNET
+	}
 	if shims := p.driver.shims; shims != nil {
 		attr.Sys.UseCgroupFD, attr.Sys.CgroupFD = true, int(shims.Fd())
 	}
@@ -212,6 +221,9 @@ func (p *Process) spawn() (err error) {
 	p.shim.Boot, p.shim.Start = p.driver.boot, startTime(p.shim.PID)
 	if err = writeJSON(p.path(identityFile), p.shim); err == nil && p.Tree {
 		p.tree, err = p.driver.cfg.Tree(p.record.Task, fds[2], nil, p.berth.tie)
+	}
+	if err == nil {
+		err = p.announceSpawned()
 	}
 	if p.follow(); err != nil {
 		p.killShim()

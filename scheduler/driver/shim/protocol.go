@@ -54,6 +54,9 @@ type Brief struct {
 	Hide    string   // a directory of the host
 	Runtime []string // of an image: the OCI runtime and its options
 	Image   string   // its root, relative to the task's directory
+
+	PrivateNetwork bool   `json:",omitempty"` // the shim has a network namespace of its own
+	Resolver       []byte `json:",omitempty"` // replaces the host's resolv.conf
 }
 
 // An Order goes to a shim. The task begins with the first Deadline.

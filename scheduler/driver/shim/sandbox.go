@@ -108,14 +108,12 @@ func (b *builder) host(s *shim) {
 	}
 	if s.Runtime != nil { // it wants to see cgroups; that it cannot write to them keeps the task in ours
 		b.bind("/sys", root+"/sys")
+	} else if s.PrivateNetwork { // the host's would list the host's interfaces
+		b.mount("sysfs", root+"/sys", "sysfs", unix.MS_NOEXEC, "")
 	} else {
 		b.mount("/sys", root+"/sys", "", unix.MS_BIND, "")
 	}
-	if real, _ := filepath.EvalSymlinks("/etc/resolv.conf"); strings.HasPrefix(real, "/run/") {
-		text, _ := os.ReadFile(real)
-		b.do("mkdir", real, func() error { return os.MkdirAll(root+filepath.Dir(real), 0o755) })
-		b.do("copy", real, func() error { return os.WriteFile(root+real, text, 0o644) })
-	}
+	b.resolver(s.Resolver)
 	b.do("hide", "mounts of /dc", hideTrees)
 	if _, err := os.Lstat(root + s.Hide); s.Hide != "" && err == nil {
 		b.mount("dc", root+s.Hide, "tmpfs", 0, "mode=0")
