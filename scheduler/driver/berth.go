@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"os"
+	"reflect"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -125,6 +126,9 @@ func (d *Driver) enter(p *Process) {
 	p.startTrace()
 	d.mu.Lock()
 	d.live[p.name] = p
+	if !p.Sandbox {
+		d.unsandboxed.Add(1)
+	}
 	d.mu.Unlock()
 	p.announce(func(e Extension) func(*Process) { return e.Began })
 }
@@ -135,6 +139,9 @@ func (d *Driver) leave(p *Process) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	delete(d.live, p.name)
+	if !p.Sandbox {
+		d.unsandboxed.Add(-1)
+	}
 	close(p.done)
 }
 
@@ -195,7 +202,8 @@ var berthFiles = []string{socketFile, shim.WorkDir, shim.TempDir, identityFile}
 func (p *Process) succeed(t *Task) bool {
 	v := p.driver.take(func(v *vacancy) bool {
 		last := v.last.Task()
-		return last.Attempt.Job == t.Attempt.Job && bytes.Equal(last.Text, t.Text) && last.Sbatch == t.Sbatch
+		return last.Attempt.Job == t.Attempt.Job && bytes.Equal(last.Text, t.Text) && last.Sbatch == t.Sbatch &&
+			last.Contained == t.Contained && reflect.DeepEqual(last.Via, t.Via) // the tree goes on speaking for the first
 	})
 	if v == nil {
 		return false
@@ -214,7 +222,7 @@ func (p *Process) succeed(t *Task) bool {
 }
 
 func (p *Process) moveIn(t *Task, last *Process) error {
-	p.record = last.record
+	p.record, t.RootID = last.record, last.RootID
 	p.record.Task, p.Env, p.SpentMicros = t, nil, p.Group.cpu()
 	p.describe(nil, nil)
 	if err := writeJSON(p.path(shim.BriefFile), &p.record); err != nil {

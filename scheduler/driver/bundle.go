@@ -22,7 +22,8 @@ import (
 // bundle unpacks the task's image and writes what the runtime is to make of it.
 func (p *Process) bundle(ctx context.Context) error {
 	d, t := p.driver, p.Task()
-	img, err := d.images.Get(ctx, d.cfg.Data(ctx, t.Owner), strings.TrimPrefix(path.Clean(t.Spec.Image), jobspec.DataPath), t.Owner.Uid)
+	name := strings.TrimPrefix(path.Clean(t.Spec.Image), jobspec.DataPath)
+	img, err := d.images.GetMapped(ctx, d.cfg.Data(ctx, t.Owner), name, t.Owner.Uid, p.RootID)
 	if err == nil {
 		err = p.becomeUser(img)
 	}
@@ -85,7 +86,7 @@ func (p *Process) container(cwd string) *specs.Spec {
 	if low := []string{"CAP_NET_BIND_SERVICE"}; p.UID == 0 {
 		capabilities = &specs.LinuxCapabilities{Bounding: low, Effective: low, Permitted: low}
 	}
-	return &specs.Spec{
+	spec := &specs.Spec{
 		Version: "1.0.2", Root: &specs.Root{Path: "rootfs"}, Mounts: p.mounts(),
 		Process: &specs.Process{
 			User: specs.User{UID: p.UID, GID: p.GID, AdditionalGids: p.Groups}, Args: p.Command, Env: p.Env, Cwd: cwd, Capabilities: capabilities, NoNewPrivileges: true,
@@ -94,6 +95,27 @@ func (p *Process) container(cwd string) *specs.Spec {
 			Namespaces: []specs.LinuxNamespace{{Type: specs.MountNamespace}}, Seccomp: seccomp(),
 			ReadonlyPaths: []string{"/proc/sys", "/proc/sysrq-trigger", "/proc/irq", "/proc/bus", "/proc/fs", "/proc/acpi", "/proc/scsi", "/proc/1"},
 		},
+	}
+	if p.RootID != 0 {
+		p.addUserNamespace(spec)
+	}
+	return spec
+}
+
+// addUserNamespace has the runtime make the task's user namespace. Only the owner of the pid and network namespaces may
+// mount proc and sysfs, so the container gets the sandbox's.
+func (p *Process) addUserNamespace(spec *specs.Spec) {
+	linux := spec.Linux
+	linux.Namespaces = append(linux.Namespaces, specs.LinuxNamespace{Type: specs.UserNamespace})
+	for _, m := range shim.IDMappings(p.RootID) {
+		linux.UIDMappings = append(linux.UIDMappings,
+			specs.LinuxIDMapping{ContainerID: uint32(m.ContainerID), HostID: uint32(m.HostID), Size: uint32(m.Size)})
+	}
+	linux.GIDMappings = linux.UIDMappings
+	for i, m := range spec.Mounts {
+		if m.Type == "proc" || m.Type == "sysfs" {
+			spec.Mounts[i].Type, spec.Mounts[i].Source, spec.Mounts[i].Options = "bind", m.Destination, []string{"rbind"}
+		}
 	}
 }
 
@@ -104,7 +126,10 @@ func (p *Process) mounts() []specs.Mount {
 		{Destination: "/dev", Type: "tmpfs", Source: "tmpfs", Options: []string{"nosuid", "mode=755", "size=1m"}},
 	}
 	shared := []string{"/dev/pts", "/dev/shm", shim.SyslogPath, "/tmp", shim.WorkPath, shim.TreePath}
-	fromHost := []string{"/etc/resolv.conf", "/etc/hosts"}
+	if p.HasSecrets {
+		shared = append(shared, shim.SecretsPath)
+	}
+	fromHost := []string{shim.ResolverPath, "/etc/hosts"}
 	if p.GPUs {
 		fromHost = append(fromHost, shim.GPUDevices()...)
 	}

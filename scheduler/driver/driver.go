@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -67,7 +68,8 @@ type Driver struct {
 	closing chan struct{}
 	follows sync.WaitGroup
 
-	extensions []Extension
+	extensions  []Extension
+	unsandboxed atomic.Int64 // of the live tasks
 
 	mu     sync.Mutex
 	live   map[string]*Process

@@ -59,7 +59,11 @@ func (d *Driver) Look(l *work.Look) (sight *work.Sight, err error) {
 		sight.Span = &work.Span{}
 		sight.Data, sight.Span.Start, sight.Span.End, err = shim.ReadOutput(d.dir(name), shim.Streams[l.At], l.Offset, limit)
 	case l.At == work.Look_FILE || l.At == work.Look_DIR:
-		err = lookAtFile(filepath.Join(d.dir(name), shim.WorkDir), l, limit, sight)
+		var dir int
+		if dir, err = d.openWorkDir(name); err == nil {
+			defer unix.Close(dir)
+			err = lookAtFile(dir, l, limit, sight)
+		}
 	case l.At == work.Look_ENV:
 		if b, _ := d.brief(l.Attempt); b != nil {
 			sight.Data = []byte(strings.Join(b.Env, "\n") + "\n")
@@ -85,8 +89,8 @@ func (p *Process) Output(stream int, off int64, limit int) (data []byte, start, 
 }
 
 // lookAtFile shows directories and regular files. The task chooses what is there, so no link is followed and nothing is waited for.
-func lookAtFile(dir string, l *work.Look, limit int, sight *work.Sight) error {
-	fd, err := unix.Openat2(unix.AT_FDCWD, dir+path.Clean("/"+l.Path), &unix.OpenHow{
+func lookAtFile(dir int, l *work.Look, limit int, sight *work.Sight) error {
+	fd, err := unix.Openat2(dir, "."+path.Clean("/"+l.Path), &unix.OpenHow{
 		Flags: unix.O_RDONLY | unix.O_NONBLOCK | unix.O_NOCTTY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS,
 	})
 	if err != nil {

@@ -184,6 +184,8 @@ func (d *Driver) Prune(now time.Time, needed func(name string) bool) error {
 		unsealed, age := thin(d.dir(t.name)), now.Sub(t.at)
 		if kept[unsealed]++; kept[unsealed] > dc.MaxEndedTasks || age > dc.JobAge || !unsealed && age > dc.TaskFilesAge {
 			err = errors.Join(err, os.RemoveAll(d.dir(t.name)))
+		} else {
+			err = errors.Join(err, d.thinDisk(t.name))
 		}
 	}
 	used := map[string]bool{}

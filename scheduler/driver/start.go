@@ -44,6 +44,8 @@ type Task struct {
 	Secrets map[string][]byte `json:"-"`
 	// ImageNote is set by the driver. It says which settings of the image do not hold, also after the task has ended.
 	ImageNote string
+	// RootID is set by the driver. It is the host's id of the task's uid and gid 0, or 0 without a user namespace.
+	RootID uint32 `json:",omitempty"`
 }
 
 // A record is the file shim.BriefFile: the shim reads its part of it.
@@ -67,8 +69,8 @@ func (d *Driver) Start(ctx context.Context, t *Task) (*Process, error) {
 	if !d.sandbox && len(t.Spec.Mounts) > 0 || d.runtime == nil && t.Spec.Image != "" {
 		return nil, errors.New("this node cannot give it a sandbox, or run its image")
 	}
-	if t.Spec.Private && (!d.sandbox || t.Spec.Host) {
-		return nil, errors.New("a private network needs a sandbox, and the task has none on this node")
+	if err := d.checkSandbox(t); err != nil {
+		return nil, err
 	}
 	p := d.newProcess(t.Attempt.Name())
 	if err := os.Mkdir(p.dir, 0o700); err != nil {
@@ -93,8 +95,12 @@ func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	p.record = record{Task: t, Group: d.group.child(p.name), Brief: shim.Brief{
 		UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Time: s.Time, Grace: s.Grace, SegmentBytes: dc.MaxTaskOutput / shim.KeptSegments,
 		Expendable: s.Preemptible, Sandbox: d.sandbox && !s.Host, GPUs: len(t.GPUs) > 0, Hide: d.cfg.Dir,
-		Reusable: s.Count > 1 && !s.Kind.Endless() && s.Image == "" && !s.Private, PrivateNetwork: s.Private,
+		Reusable:       s.Count > 1 && !s.Kind.Endless() && s.Image == "" && !s.Private && len(s.Secrets) == 0,
+		PrivateNetwork: s.Private, HasSecrets: len(s.Secrets) > 0,
 	}}
+	if err := p.contain(ctx); err != nil {
+		return err
+	}
 	if p.Sandbox {
 		p.Resolver = d.resolver(t)
 	}
@@ -189,7 +195,9 @@ func (p *Process) spawn() (err error) {
 	fds, err := p.descriptors()
 	defer func() {
 		for _, fd := range fds {
-			_ = unix.Close(fd)
+			if fd >= 0 {
+				_ = unix.Close(fd)
+			}
 		}
 	}()
 	if err != nil {
@@ -231,23 +239,26 @@ func (p *Process) spawn() (err error) {
 	return err
 }
 
-// descriptors opens what a shim begins with: /dev/null, its listener, and the connection and mount of its tree.
+// descriptors opens what a shim begins with: /dev/null, its listener, the connection and mount of its tree, its disk and
+// its secrets. What it does not need is -1.
 func (p *Process) descriptors() (fds []int, err error) {
-	open := func(step func() (int, error)) {
-		if fd := 0; err == nil {
-			if fd, err = step(); err == nil {
-				fds = append(fds, fd)
+	open := func(needed bool, step func() (int, error)) {
+		fd := -1
+		if needed && err == nil {
+			if fd, err = step(); err != nil {
+				return
 			}
 		}
+		fds = append(fds, fd)
 	}
-	open(func() (int, error) { return unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0) })
-	open(func() (int, error) {
+	open(true, func() (int, error) { return unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0) })
+	open(true, func() (int, error) {
 		return p.socket(func(fd int, at unix.Sockaddr) error { return cmp.Or(unix.Bind(fd, at), unix.Listen(fd, 64)) })
 	})
-	if p.Tree {
-		open(func() (int, error) { return unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0) })
-		open(func() (int, error) { return mountTree(fds[2]) })
-	}
+	open(p.Tree, func() (int, error) { return unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0) })
+	open(p.Tree, func() (int, error) { return mountTree(fds[2]) })
+	open(p.DiskBytes > 0, func() (int, error) { return mountDisk(p.driver.diskImage(p.name), true) })
+	open(p.HasSecrets, p.secretsFile)
 	return fds, err
 }
 

@@ -5,6 +5,7 @@
 package image
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -55,6 +56,11 @@ func NewStore(dir string) *Store { return &Store{dir: dir, busy: map[string]chan
 // Get gives the image at name, which may end in :TAG or @DIGEST, as it is now.
 // Users share none: what one could read proves nothing of another.
 func (s *Store) Get(ctx context.Context, from fs.FS, name string, uid uint32) (*Image, error) {
+	return s.GetMapped(ctx, from, name, uid, 0)
+}
+
+// GetMapped is Get for a user namespace in which uid and gid 0 are the host's rootID, which then owns root's files.
+func (s *Store) GetMapped(ctx context.Context, from fs.FS, name string, uid, rootID uint32) (*Image, error) {
 	name, reference := jobspec.SplitImage(name, func(name string) bool {
 		_, err := fs.Stat(from, name)
 		return !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, dc.NotFound)
@@ -62,6 +68,9 @@ func (s *Store) Get(ctx context.Context, from fs.FS, name string, uid uint32) (*
 	key, err := fingerprint(from, name, reference, uid)
 	if err != nil {
 		return nil, err
+	}
+	if rootID != 0 {
+		key = fmt.Sprint(key, "-", rootID)
 	}
 	for wait := s.claim(key); wait != nil; wait = s.claim(key) {
 		select {
@@ -79,10 +88,24 @@ func (s *Store) Get(ctx context.Context, from fs.FS, name string, uid uint32) (*
 	if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o700)); err != nil {
 		return nil, err
 	}
-	if err := img.unpack(ctx, from, name, reference); err != nil {
+	if err = img.unpack(ctx, from, name, reference); err == nil && rootID != 0 {
+		err = replaceRoot(img.Root, int(rootID))
+	}
+	if err != nil {
 		return nil, errors.Join(err, os.RemoveAll(dir))
 	}
 	return img, img.commit(dir)
+}
+
+// replaceRoot replaces uid and gid 0 by rootID in a whole tree.
+func replaceRoot(tree string, rootID int) error {
+	return filepath.WalkDir(tree, func(name string, _ fs.DirEntry, err error) error {
+		var st unix.Stat_t
+		if err = cmp.Or(err, unix.Lstat(name, &st)); err != nil {
+			return err
+		}
+		return os.Lchown(name, cmp.Or(int(st.Uid), rootID), cmp.Or(int(st.Gid), rootID))
+	})
 }
 
 // claim gives nil if the key is the caller's now, and else what to wait for.

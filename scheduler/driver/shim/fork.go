@@ -57,6 +57,13 @@ func (f *forker) serve() {
 	}
 }
 
+// onThread runs call on the thread.
+func (f *forker) onThread(call func() error) error {
+	done := make(chan error)
+	f.calls <- func() { done <- call() }
+	return <-done
+}
+
 // confine runs on the thread, before its first fork.
 func (f *forker) confine() error {
 	for _, tasks := range f.old {
@@ -64,7 +71,17 @@ func (f *forker) confine() error {
 			return err
 		}
 	}
-	if f.brief.Sandbox && f.brief.Runtime == nil { // a runtime needs its privileges, and drops them itself
+	b := f.brief
+	if b.Contained {
+		taskRoot := "/"
+		if b.twoStages() {
+			taskRoot = rootInSite
+		}
+		if err := restrictSockets(taskRoot, b.Runtime != nil); err != nil {
+			return err
+		}
+	}
+	if b.Sandbox && b.Runtime == nil && !b.twoStages() { // a runtime or second stage needs privileges, and drops them
 		return dropPrivileges()
 	}
 	return nil
@@ -93,12 +110,11 @@ func (f *forker) fork(command []string, stdio []int) (pid int, ended chan unix.W
 	defer f.mu.Unlock()
 	// The thread cannot be stopped until exec is done, which takes as long as /dc does. A collection would stop all others meanwhile, and the lease with them.
 	defer debug.SetGCPercent(debug.SetGCPercent(-1))
-	done := make(chan struct{})
-	f.calls <- func() {
+	err = f.onThread(func() (err error) {
 		pid, err = f.forkHere(program, command, attr)
-		close(done)
-	}
-	if <-done; err != nil {
+		return err
+	})
+	if err != nil {
 		return 0, nil, err
 	}
 	f.waiters[pid] = make(chan unix.WaitStatus, 1)
@@ -115,7 +131,11 @@ func (f *forker) forkHere(program string, command []string, attr *syscall.ProcAt
 	if f.closed.Load() {
 		return 0, errors.New("the task is ending")
 	}
-	pid, err := syscall.ForkExec(program, command, attr)
+	forkExec := syscall.ForkExec
+	if f.brief.twoStages() {
+		forkExec = f.forkEntering
+	}
+	pid, err := forkExec(program, command, attr)
 	if err != nil && strings.HasSuffix(program, ScriptFile) {
 		program, _, _ = strings.Cut(string(f.brief.Script), "\n")
 	}

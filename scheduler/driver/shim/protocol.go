@@ -21,10 +21,11 @@ const (
 
 // Paths inside a sandbox.
 const (
-	TreePath   = "/dc"
-	WorkPath   = "/run/dc/task"
-	SyslogPath = "/dev/log"
-	bundlePath = "/run/dc/bundle"
+	TreePath    = "/dc"
+	WorkPath    = "/run/dc/task"
+	SyslogPath  = "/dev/log"
+	SecretsPath = "/run/secrets"
+	bundlePath  = "/run/dc/bundle"
 )
 
 // The descriptors that a shim is started with.
@@ -32,6 +33,8 @@ const (
 	listenerFD = 3 + iota
 	DeviceFD   // with Brief.Tree: the FUSE connection
 	mountFD    // and its mount, not attached anywhere
+	diskFD     // with Brief.DiskBytes: a mount of the task's disk, likewise
+	secretsFD  // with Brief.HasSecrets: a MemoryFile of the values by their names
 )
 
 // A Brief is what a shim is to run.
@@ -57,6 +60,10 @@ type Brief struct {
 
 	PrivateNetwork bool   `json:",omitempty"` // the shim has a network namespace of its own
 	Resolver       []byte `json:",omitempty"` // replaces the host's resolv.conf
+	HasSecrets     bool   `json:",omitempty"`
+	Contained      bool   `json:",omitempty"`
+	RootID         uint32 `json:",omitempty"` // the host's id of uid and gid 0 in the task's user namespace; 0: it has none
+	DiskBytes      int64  `json:",omitempty"` // the size of the file system for all that it writes; 0: the node's
 }
 
 // An Order goes to a shim. The task begins with the first Deadline.

@@ -13,8 +13,9 @@ import (
 
 // The new root is built on a tmpfs over /tmp, which is never taken from the host. The task's directory stays in reach as the working directory.
 const (
-	site = "/tmp"
-	root = site + "/root"
+	site       = "/tmp"
+	rootInSite = "/root"
+	root       = site + rootInSite
 )
 
 // own are the directories that a task does not get from the host.
@@ -55,12 +56,15 @@ func (s *shim) isolate() error {
 	b := &builder{}
 	b.mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")
 	b.mount("dc", site, "tmpfs", unix.MS_NOSUID, "mode=755")
-	b.mkdir(0o755, root)
+	b.mkdir(0o755, root, site+"/proc")
 	b.bind(root, root)
 	b.host(s)
 	b.devices(s.GPUs)
 	b.do("bind", SyslogPath, s.listenSyslog)
 	b.mkdir(0o755, root+filepath.Dir(WorkPath), root+WorkPath, root+bundlePath)
+	if s.HasSecrets {
+		b.mkdir(0o755, root+SecretsPath)
+	}
 	b.do("make read-only", "/", func() error {
 		return unix.MountSetattr(unix.AT_FDCWD, site, unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY | unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV})
 	})
@@ -69,15 +73,23 @@ func (s *shim) isolate() error {
 	})
 	b.private(s)
 	if s.Runtime != nil {
-		b.bundle(s.Image)
+		b.bundle(&s.Brief)
 		b.pivot(root)
 		return b.err
 	}
 	// Root needs no capability to write to /proc/sys.
 	b.mount("proc", root+"/proc", "proc", unix.MS_RDONLY|unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
+	if s.twoStages() { // for the maps of the user namespace
+		b.mount("proc", site+"/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
+	}
 	b.pivot(site)
+	if s.twoStages() { // the forker's thread keeps this root, and so may make one; its children change theirs
+		b.do("unshare", "the root", func() error {
+			return s.forker.onThread(func() error { return unix.Unshare(unix.CLONE_FS) })
+		})
+	}
 	// A process whose root is not its namespace's cannot make user namespaces (clone(2)). A filter cannot see the flags of clone3, which the forker needs.
-	b.do("chroot", "", func() error { return unix.Chroot(filepath.Base(root)) })
+	b.do("chroot", "", func() error { return unix.Chroot(rootInSite) })
 	b.do("chdir", WorkPath, func() error { return unix.Chdir(WorkPath) })
 	return b.err
 }
@@ -167,12 +179,20 @@ const TempDir = "tmp"
 
 // private mounts what the task may write to.
 func (b *builder) private(s *shim) {
-	b.mkdir(tempMode, TempDir)
-	b.bind(TempDir, root+"/tmp")
-	b.bind(WorkDir, root+WorkPath)
+	b.mkdir(tempMode, s.scratch(TempDir))
+	b.bind(s.scratch(TempDir), root+"/tmp")
+	b.bind(s.scratch(WorkDir), root+WorkPath)
+	if s.HasSecrets {
+		b.secrets(s)
+	}
 	b.mount("shm", root+"/dev/shm", "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "")
 	_ = unix.Mount("mqueue", root+"/dev/mqueue", "mqueue", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "") // not every kernel has them
 	b.mount("devpts", root+"/dev/pts", "devpts", unix.MS_NOSUID|unix.MS_NOEXEC, "newinstance,ptmxmode=0666")
+	if s.RootID != 0 { // sticky directories that the task's root owns, as on any machine
+		for _, dir := range []string{root + "/tmp", root + "/dev/shm"} {
+			b.do("chown", dir, func() error { return unix.Chown(dir, int(s.RootID), int(s.RootID)) })
+		}
+	}
 	if s.Tree {
 		b.do("mount", TreePath, func() error {
 			defer unix.Close(mountFD)
@@ -182,9 +202,11 @@ func (b *builder) private(s *shim) {
 }
 
 // bundle lays an overlay on an image, for the runtime to find.
-func (b *builder) bundle(image string) {
-	b.mkdir(0o755, BundleDir+"/rootfs", BundleDir+"/upper", BundleDir+"/work")
-	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%[2]s/work,volatile", image, BundleDir) // or its end syncs the whole disk
+func (b *builder) bundle(s *Brief) {
+	layers := s.scratch(BundleDir)
+	b.mkdir(0o755, BundleDir+"/rootfs", layers+"/upper", layers+"/work")
+	b.do("chown", "/", func() error { return unix.Chown(layers+"/upper", int(s.RootID), int(s.RootID)) })
+	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%[2]s/work,volatile", s.Image, layers) // or its end syncs the whole disk
 	b.mount("overlay", BundleDir+"/rootfs", "overlay", unix.MS_NOSUID|unix.MS_NODEV, options)
 	b.bind(BundleDir, root+bundlePath)
 	b.mount("proc", root+"/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")

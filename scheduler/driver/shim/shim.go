@@ -49,6 +49,9 @@ type shim struct {
 
 // Main is the whole life of a shim, and gives its exit status.
 func Main() int {
+	if os.Args[len(os.Args)-1] == enterArgument {
+		return enter()
+	}
 	s := &shim{orders: make(chan Order), daemons: make(chan *Conn), started: make(chan int), ended: make(chan Exit), wrote: make(chan struct{}, 1)}
 	if err := s.open(); err != nil {
 		fmt.Fprintf(os.Stderr, "dc-shim: dcd starts this program for each task; do not run it by hand (%v)\n", err)

@@ -77,11 +77,17 @@ func (s *shim) prepare() (err error) {
 		return err
 	}
 	unix.Umask(0o022)
-	err = os.Mkdir(WorkDir, workMode)
-	if err == nil && s.Script != nil {
-		err = errors.Join(os.WriteFile(WorkDir+"/"+ScriptFile, s.Script, scriptMode), s.give(WorkDir+"/"+ScriptFile))
+	if s.DiskBytes > 0 {
+		if err := mountDisk(); err != nil {
+			return err
+		}
 	}
-	if err = errors.Join(err, s.give(WorkDir), s.forker.open(&s.Brief)); err != nil {
+	work := s.scratch(WorkDir)
+	err = os.Mkdir(work, workMode)
+	if err == nil && s.Script != nil {
+		err = errors.Join(os.WriteFile(work+"/"+ScriptFile, s.Script, scriptMode), s.give(work+"/"+ScriptFile))
+	}
+	if err = errors.Join(err, s.give(work), s.forker.open(&s.Brief)); err != nil {
 		return err
 	}
 	if s.Sandbox {
@@ -94,7 +100,7 @@ func (s *shim) give(path string) error {
 	if os.Geteuid() != 0 {
 		return nil
 	}
-	return os.Chown(path, int(s.UID), int(s.GID))
+	return os.Chown(path, int(s.HostID(s.UID)), int(s.HostID(s.GID)))
 }
 
 // stdio makes the task's three descriptors, and begins to keep what comes out of them.
@@ -109,7 +115,7 @@ func (s *shim) stdio() (fds []int, err error) {
 		if err := unix.Pipe2(pipe[:], unix.O_CLOEXEC); err != nil {
 			return fds, err
 		}
-		_ = unix.Fchown(pipe[1], int(s.UID), int(s.GID)) // or /dev/stdout cannot be opened
+		_ = unix.Fchown(pipe[1], int(s.HostID(s.UID)), int(s.HostID(s.GID))) // or /dev/stdout cannot be opened
 		_ = unix.SetNonblock(pipe[0], true)
 		fds = append(fds, pipe[1])
 		k := &keeper{dir: s.dir, stream: stream, segment: s.SegmentBytes}

@@ -1,0 +1,100 @@
+package driver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/driver/shim"
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+)
+
+func (t *Task) contained() bool { return t.Contained && !t.Spec.Host }
+
+func (t *Task) hasID(id uint32) bool {
+	return t.Owner.Uid == id || t.Owner.Gid == id || slices.Contains(t.Owner.Groups, id)
+}
+
+// checkSandbox refuses a task that needs a sandbox and would get none, and secrets that cannot be delivered.
+func (d *Driver) checkSandbox(t *Task) error {
+	s := t.Spec
+	switch none := !d.sandbox || s.Host; {
+	case none && t.contained():
+		return errors.New("it must be contained, and this node cannot make sandboxes: see dcctl doctor")
+	case none && s.Private:
+		return errors.New("a private network needs a sandbox, and the task has none on this node")
+	case none && len(s.Secrets) > 0:
+		return errors.New("secrets need a sandbox, and the task has none on this node")
+	case t.contained() && t.hasID(dc.ContainedRoot):
+		return fmt.Errorf("the id %d is reserved for the root of contained tasks", dc.ContainedRoot)
+	}
+	for _, name := range s.Secrets {
+		if _, ok := t.Secrets[name]; !ok || !filepath.IsLocal(name) {
+			return fmt.Errorf("this node was not given the secret %q", name)
+		}
+	}
+	return nil
+}
+
+// contain fills in what confines a contained task (docs/design/containment.md). It gets a user namespace only if it has
+// an id 0, or its image may give it one. For any other task the namespace would map each of its ids to itself.
+func (p *Process) contain(ctx context.Context) error {
+	t := p.Task()
+	if p.Contained = t.contained(); !p.Contained {
+		return nil
+	}
+	if t.hasID(0) || t.ByRoot && t.Spec.Image != "" {
+		p.RootID, t.RootID = dc.ContainedRoot, dc.ContainedRoot
+	}
+	if p.DiskBytes = t.Spec.Need[work.Disk] * dc.MiB; p.DiskBytes == 0 {
+		return nil
+	}
+	p.Reusable = false
+	if err := makeDisk(ctx, p.driver.diskImage(p.name), p.DiskBytes); err != nil {
+		return fmt.Errorf("its disk cannot be made: %w", err)
+	}
+	return nil
+}
+
+// secretsFile returns a descriptor from which the shim reads the secrets, and takes them out of the task.
+func (p *Process) secretsFile() (int, error) {
+	t, named := p.Task(), map[string][]byte{}
+	for _, name := range t.Spec.Secrets {
+		named[name] = t.Secrets[name]
+	}
+	t.Secrets = nil
+	return shim.MemoryFile(named)
+}
+
+// ContainmentGaps lists what this node cannot do for contained tasks. Each entry has the form "fault; advice".
+func (d *Driver) ContainmentGaps() (gaps []string) {
+	if !d.sandbox {
+		return []string{"only tasks with host: true can run; run the daemon as root, where it may create namespaces"}
+	}
+	ids := shim.IDMappings(dc.ContainedRoot)
+	attr := &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWUSER, UidMappings: ids, GidMappings: ids}
+	if _, err := syscall.ForkExec("", nil, &syscall.ProcAttr{Sys: attr}); err != unix.ENOENT {
+		gaps = append(gaps, fmt.Sprintf("root's tasks cannot run, for want of user namespaces (%v); "+
+			"raise the sysctl user.max_user_namespaces, and run the daemon outside any user namespace", err))
+	}
+	if _, err := findMkfs(); err != nil {
+		gaps = append(gaps, "tasks with disk cannot run, because mke2fs is missing; install e2fsprogs")
+	} else if _, err := os.Stat(loopControl); err != nil {
+		gaps = append(gaps, "tasks with disk cannot run, because there are no loop devices; run modprobe loop")
+	}
+	if shim.LandlockABI() < shim.AbstractSocketsABI {
+		gaps = append(gaps, "tasks without a private network can reach the host's abstract sockets; "+
+			"install Linux 6.12 or later with Landlock")
+	}
+	if slices.ContainsFunc(d.Running(), func(p *Process) bool { return !p.Contained && !p.Task().Spec.Host }) {
+		gaps = append(gaps, "tasks that began in mode open are not contained; restart their jobs")
+	}
+	return gaps
+}

@@ -1,0 +1,197 @@
+package driver
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/driver/shim"
+	"missingos/srv/dc"
+)
+
+// The disk of a contained task is a sparse ext4 image on a loop device (docs/design/containment.md#disk). Its mounts are
+// attached nowhere on the host, so they and the device go away with their last descriptor.
+
+const (
+	imagePrefix = "disk."
+	loopControl = "/dev/loop-control"
+	diskWait    = 5 * time.Second // for another mount of an image to end
+)
+
+// diskImage names the image by this boot. It has no journal, so it must not be mounted after a power cut.
+func (d *Driver) diskImage(task string) string { return filepath.Join(d.dir(task), imagePrefix+d.boot) }
+
+// findMkfs also looks where a daemon with a short PATH would not.
+func findMkfs() (string, error) {
+	for _, name := range []string{"mke2fs", "/usr/sbin/mke2fs", "/sbin/mke2fs"} {
+		if path, err := exec.LookPath(name); err == nil {
+			return path, nil
+		}
+	}
+	return "", errors.New("mke2fs is missing: install e2fsprogs")
+}
+
+func makeDisk(ctx context.Context, image string, sizeBytes int64) error {
+	mkfs, err := findMkfs()
+	if err != nil {
+		return err
+	}
+	if err := cmp.Or(os.WriteFile(image, nil, 0o600), os.Truncate(image, sizeBytes)); err != nil {
+		return err
+	}
+	said, err := exec.CommandContext(ctx, mkfs, "-q", "-F", "-t", "ext4", "-T", "default", "-b", "4096", "-i", "8192",
+		"-m", "0", "-O", "^has_journal,^resize_inode,sparse_super2", "-E", "lazy_itable_init=1,nodiscard,num_backup_sb=0",
+		image).CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("mke2fs: %v: %.200s", err, bytes.TrimSpace(said))
+	}
+	return nil
+}
+
+// mountDisk returns a descriptor of a new mount of an image. The loop device keeps the image open, and with it a lock
+// that keeps a mount for writing apart from all others.
+func mountDisk(image string, writable bool) (int, error) {
+	mode, lock, flags := os.O_RDONLY, unix.LOCK_SH, []string{"ro"}
+	if writable {
+		mode, lock, flags = os.O_RDWR, unix.LOCK_EX, []string{"nobarrier", "noinit_itable"}
+	}
+	file, err := os.OpenFile(image, mode, 0)
+	if err != nil {
+		return 0, err
+	}
+	defer file.Close()
+	for end := time.Now().Add(diskWait); unix.Flock(int(file.Fd()), lock|unix.LOCK_NB) != nil; {
+		if time.Now().After(end) {
+			return 0, dc.Errorf(dc.Busy, "mount", "", "the task's disk is still in use; try again")
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+	device, err := attachLoop(file, mode)
+	if err != nil {
+		return 0, fmt.Errorf("loop device: %v", err)
+	}
+	defer device.Close()
+	config, err := unix.Fsopen("ext4", unix.FSOPEN_CLOEXEC)
+	if err != nil {
+		return 0, fmt.Errorf("ext4: %v", err)
+	}
+	defer unix.Close(config)
+	err = cmp.Or(
+		unix.FsconfigSetString(config, "source", device.Name()), unix.FsconfigSetString(config, "errors", "remount-ro"))
+	for _, flag := range flags {
+		err = cmp.Or(err, unix.FsconfigSetFlag(config, flag))
+	}
+	if err = cmp.Or(err, unix.FsconfigCreate(config)); err != nil {
+		return 0, fmt.Errorf("mount %s: %v", device.Name(), err)
+	}
+	return unix.Fsmount(config, unix.FSMOUNT_CLOEXEC, unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NODEV)
+}
+
+func attachLoop(file *os.File, mode int) (device *os.File, err error) {
+	control, err := os.OpenFile(loopControl, os.O_RDWR, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer control.Close()
+	config := &unix.LoopConfig{Fd: uint32(file.Fd()), Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_AUTOCLEAR}}
+	for range 1000 { // somebody else may take the free one first
+		number, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
+		if err != nil {
+			return nil, err
+		}
+		if device, err = os.OpenFile("/dev/loop"+strconv.Itoa(number), mode, 0); err == nil {
+			if err = unix.IoctlLoopConfigure(int(device.Fd()), config); err == nil {
+				return device, nil
+			}
+			device.Close()
+		}
+		if !errors.Is(err, unix.EBUSY) && !errors.Is(err, unix.ENXIO) {
+			return nil, err
+		}
+		time.Sleep(time.Millisecond)
+	}
+	return nil, unix.EBUSY
+}
+
+// openWorkDir returns a descriptor of an attempt's working directory.
+func (d *Driver) openWorkDir(task string) (int, error) {
+	const flags = unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC
+	if _, err := os.Lstat(d.diskImage(task)); err != nil {
+		return unix.Open(filepath.Join(d.dir(task), shim.WorkDir), flags, 0)
+	}
+	if p := d.process(task); p != nil {
+		if p.PID() == 0 { // its sandbox is being built
+			return 0, fs.ErrNotExist
+		}
+		pid := p.ShimPID()
+		if fd, err := unix.Open(fmt.Sprintf("/proc/%d/root%s", pid, shim.WorkPath), flags, 0); err == nil {
+			if p.ShimPID() == pid {
+				return fd, nil
+			}
+			_ = unix.Close(fd)
+		}
+	}
+	mount, err := mountDisk(d.diskImage(task), false)
+	if err != nil {
+		return 0, err
+	}
+	defer unix.Close(mount)
+	return unix.Openat(mount, shim.WorkDir, flags, 0)
+}
+
+// thinDisk gives the host back all space of an ended task's image that its working directory does not need. The
+// mount point is removed to mark that as done.
+func (d *Driver) thinDisk(task string) error {
+	entries, _ := os.ReadDir(d.dir(task))
+	var err error
+	for _, e := range entries {
+		path := filepath.Join(d.dir(task), e.Name())
+		switch {
+		case strings.HasPrefix(e.Name(), imagePrefix) && path != d.diskImage(task):
+			err = errors.Join(err, os.Remove(path))
+		case e.Name() == shim.DiskDir:
+			if failed := trimDisk(d.diskImage(task)); !errors.Is(failed, fs.ErrNotExist) {
+				err = errors.Join(err, failed)
+			}
+			err = errors.Join(err, os.Remove(path))
+		}
+	}
+	return err
+}
+
+func trimDisk(image string) error {
+	mount, err := mountDisk(image, true)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(mount)
+	root, err := os.OpenRoot("/proc/self/fd/" + strconv.Itoa(mount))
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	err = errors.Join(root.RemoveAll(shim.TempDir), root.RemoveAll(shim.BundleDir))
+	top, failed := root.Open(".")
+	if failed != nil {
+		return failed
+	}
+	defer top.Close()
+	const trim = 0xc0185879                // FITRIM
+	all := [3]uint64{0, math.MaxUint64, 0} // struct fstrim_range
+	// It fails if the host's file system cannot punch holes. The space then comes back with the whole directory.
+	_, _, _ = unix.Syscall(unix.SYS_IOCTL, top.Fd(), trim, uintptr(unsafe.Pointer(&all)))
+	return err
+}

@@ -1,0 +1,63 @@
+package driver
+
+import (
+	"bytes"
+	"strconv"
+
+	"missingos/scheduler/driver/shim"
+)
+
+// maxAncestors ends the search for a shim.
+const maxAncestors = 256
+
+// HostTask returns the task without a sandbox that a process or thread belongs to, or nil. One that has taken another
+// uid than its owner's belongs to none. While there are no such tasks it reads nothing. A nil Driver has none.
+func (d *Driver) HostTask(pid uint32) *Task {
+	if d == nil || d.unsandboxed.Load() == 0 {
+		return nil
+	}
+	self := readLineage(int(pid))
+	var candidates []*Process
+	d.mu.Lock()
+	for _, p := range d.live {
+		if t := p.Task(); t != nil && !p.Sandbox && int(t.Owner.Uid) == self.uid {
+			candidates = append(candidates, p)
+		}
+	}
+	d.mu.Unlock()
+	if len(candidates) == 0 || self.pid == 0 {
+		return nil
+	}
+	// A shim adopts orphans, so no process of its task can leave its descendants.
+	for at, steps := self, 0; at.parent > 1 && steps < maxAncestors; steps++ {
+		for _, p := range candidates {
+			if p.shim.PID == at.parent && p.ShimPID() == at.parent {
+				return p.Task()
+			}
+		}
+		parent := readLineage(at.parent)
+		// A parent that has ended meanwhile may have left its pid to a stranger.
+		if at = readLineage(at.pid); at.pid == 0 {
+			at = readLineage(self.pid)
+		} else if at.parent == parent.pid {
+			at = parent
+		}
+	}
+	return nil
+}
+
+// A lineage is zero if there is no such process.
+type lineage struct{ pid, parent, uid int }
+
+// readLineage reads /proc/PID/status, which takes none of the locks that a process may hold while it waits for /dc.
+func readLineage(pid int) lineage {
+	var buf [1024]byte
+	status := shim.ReadSmall("/proc/"+strconv.Itoa(pid)+"/status", buf[:])
+	last := func(key string) int {
+		_, rest, _ := bytes.Cut(status, []byte("\n"+key+":"))
+		line, _, _ := bytes.Cut(rest, []byte("\n"))
+		n, _ := strconv.Atoi(string(line[bytes.LastIndexByte(line, '\t')+1:]))
+		return n
+	}
+	return lineage{last("Tgid"), last("PPid"), last("Uid")} // the last uid is the one for file systems
+}

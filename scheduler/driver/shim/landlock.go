@@ -1,0 +1,72 @@
+package shim
+
+import (
+	"fmt"
+	"path/filepath"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// The versions of Landlock (landlock(7)) that can keep a task from Unix sockets that it has not made itself.
+const (
+	AbstractSocketsABI = 6 // Linux 6.12
+	SocketFilesABI     = 9 // Linux 7.1
+)
+
+// LandlockABI is the kernel's version of Landlock, or 0 if that is missing or turned off.
+func LandlockABI() int {
+	version, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_VERSION)
+	if errno != 0 {
+		return 0
+	}
+	return int(version)
+}
+
+// restrictSockets keeps what this thread starts from the host's Unix sockets, as far as the kernel can. taskRoot is the
+// task's root as this thread sees it. An image shows none of the host's files, and its runtime could not mount under
+// a rule about files.
+func restrictSockets(taskRoot string, image bool) error {
+	abi := LandlockABI()
+	if abi < AbstractSocketsABI {
+		return nil
+	}
+	attr := unix.LandlockRulesetAttr{Scoped: unix.LANDLOCK_SCOPE_ABSTRACT_UNIX_SOCKET}
+	allowed := map[string]uint64{}
+	if !image && abi >= SocketFilesABI {
+		// With any rule about files, moving one to another directory is refused unless it is allowed.
+		attr.Handled_access_fs = unix.LANDLOCK_ACCESS_FS_RESOLVE_UNIX | unix.LANDLOCK_ACCESS_FS_REFER
+		allowed[taskRoot] = unix.LANDLOCK_ACCESS_FS_REFER
+		allowed[filepath.Join(taskRoot, filepath.Dir(SyslogPath))] = unix.LANDLOCK_ACCESS_FS_RESOLVE_UNIX
+	}
+	ruleset, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET,
+		uintptr(unsafe.Pointer(&attr)), unsafe.Sizeof(attr), 0)
+	if errno != 0 {
+		return fmt.Errorf("landlock: %v", errno)
+	}
+	defer unix.Close(int(ruleset))
+	for dir, access := range allowed {
+		if err := allowBeneath(ruleset, dir, access); err != nil {
+			return fmt.Errorf("landlock: %s: %v", dir, err)
+		}
+	}
+	if _, _, errno := unix.Syscall(unix.SYS_LANDLOCK_RESTRICT_SELF, ruleset, 0, 0); errno != 0 {
+		return fmt.Errorf("landlock: %v", errno)
+	}
+	return nil
+}
+
+func allowBeneath(ruleset uintptr, dir string, access uint64) error {
+	fd, err := unix.Open(dir, unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	rule := unix.LandlockPathBeneathAttr{Allowed_access: access, Parent_fd: int32(fd)}
+	_, _, errno := unix.Syscall6(unix.SYS_LANDLOCK_ADD_RULE,
+		ruleset, unix.LANDLOCK_RULE_PATH_BENEATH, uintptr(unsafe.Pointer(&rule)), 0, 0, 0)
+	if errno != 0 {
+		return errno
+	}
+	return nil
+}

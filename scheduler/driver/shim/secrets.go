@@ -1,0 +1,22 @@
+package shim
+
+import (
+	"errors"
+	"os"
+
+	"golang.org/x/sys/unix"
+)
+
+// secrets fills SecretsPath. Unlike a tmpfs, a ramfs is never written to swap.
+func (b *builder) secrets(s *shim) {
+	const dir, flags = root + SecretsPath, unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
+	var values map[string][]byte
+	b.do("read", "its secrets", func() error { return takeMemoryFile(secretsFD, &values) })
+	b.mount("secrets", dir, "ramfs", flags, "mode=500")
+	b.do("chown", dir, func() error { return s.give(dir) })
+	for name, value := range values {
+		path := dir + "/" + name
+		b.do("write", path, func() error { return errors.Join(os.WriteFile(path, value, 0o400), s.give(path)) })
+	}
+	b.mount("", dir, "", unix.MS_REMOUNT|unix.MS_BIND|unix.MS_RDONLY|flags, "")
+}
