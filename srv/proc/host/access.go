@@ -94,10 +94,10 @@ func (h *Host) checkInspect(ctx context.Context, c caller, p *process) error {
 	if err := unix.Fstatat(p.dir, "environ", &st, 0); err != nil {
 		return err
 	}
-	if st.Uid != c.UID {
+	if clusterID(st.Uid) != c.UID || s.contained && st.Uid == 0 {
 		return dc.Errorf(dc.Denied, "", "", "only root may inspect it: it is not dumpable, or has exited")
 	}
-	if h.userNamespace == "" {
+	if h.userNamespace == "" || s.contained {
 		return nil
 	}
 	namespace, err := guarded(ctx, p, "ns/user", stuckAfter, func() (string, error) { return p.link("ns/user") })

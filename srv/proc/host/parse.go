@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"errors"
 	"strconv"
+
+	"missingos/srv/dc"
 )
 
 // tickMs is the unit of the times in /proc/PID/stat. USER_HZ is 100 on every architecture that Go supports.
@@ -24,6 +26,7 @@ type status struct {
 	tgid, ppid, threads         int
 	uids, gids                  [3]uint32
 	capabilities                uint64 // the permitted set
+	contained                   bool   // it is in the user namespace of a task, whose root is shown as 0
 	kernelThread                bool   // not known before Linux 6.4
 	rss, peakRSS, virtual, swap int64  // bytes
 	voluntary, involuntary      int64  // context switches
@@ -68,10 +71,22 @@ func parseStatus(text []byte) (s status, err error) {
 			s.involuntary = number(value)
 		}
 	}
+	for i := range s.uids {
+		s.contained = s.contained || s.uids[i] == dc.ContainedRoot || s.gids[i] == dc.ContainedRoot
+		s.uids[i], s.gids[i] = clusterID(s.uids[i]), clusterID(s.gids[i])
+	}
 	if required != 0b111 { // permissions depend on these three
 		return status{}, errFormat
 	}
 	return s, nil
+}
+
+// clusterID translates the host's id for the root of contained tasks to 0.
+func clusterID(id uint32) uint32 {
+	if id == dc.ContainedRoot {
+		return 0
+	}
+	return id
 }
 
 // unescapeName undoes the kernel's two escapes, \n and \\.
