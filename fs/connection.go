@@ -60,6 +60,7 @@ type connection struct {
 	server *fuse.ProtocolServer
 	served sync.WaitGroup
 	files  atomic.Int64 // that are open
+	rootID uint32       // the caller with this uid or gid is root: see idMap
 
 	mu      sync.Mutex
 	pending map[uint64]struct{}
@@ -68,7 +69,7 @@ type connection struct {
 func bytesOf[T any](v *T) []byte { return unsafe.Slice((*byte)(unsafe.Pointer(v)), unsafe.Sizeof(*v)) }
 
 // connect serves on a clone of device: when that is closed, however, the kernel fails what was read from it and not answered.
-func connect(device int, server *fuse.ProtocolServer, settings *fuse.InitIn) (*connection, error) {
+func connect(device int, server *fuse.ProtocolServer, settings *fuse.InitIn, rootID uint32) (*connection, error) {
 	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, err
@@ -78,6 +79,7 @@ func connect(device int, server *fuse.ProtocolServer, settings *fuse.InitIn) (*c
 		return nil, err
 	}
 	c := &connection{device: os.NewFile(uintptr(fd), "/dev/fuse"), server: server, pending: map[uint64]struct{}{}}
+	c.rootID = rootID
 	if c.raw, err = c.device.SyscallConn(); err != nil {
 		return nil, err
 	}
@@ -98,6 +100,12 @@ func (c *connection) serve() {
 		return
 	}
 	h := (*fuse.InHeader)(unsafe.Pointer(&request[0]))
+	if h.Uid == c.rootID {
+		h.Uid = 0
+	}
+	if h.Gid == c.rootID {
+		h.Gid = 0
+	}
 	c.mu.Lock()
 	c.pending[h.Unique] = struct{}{}
 	c.mu.Unlock()

@@ -40,11 +40,14 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 	if len(g.Grants) > 0 {
 		tree = newGrants(d, g, state.Writable)
 	}
+	if g.RootID != 0 {
+		tree = &idMap{tree, g.RootID}
+	}
 	options := mountOptions(m.cfg, m.log)
 	t := &ties{RawFileSystem: tree, synth: d.synth, tie: tie, held: map[tied]bool{}}
 	traced := newTracer(t, m.cfg.Spans, door, d.synth)
 	traced.guest = g
-	c, err := connect(device, fuse.NewProtocolServer(traced, options), m.server.KernelSettings())
+	c, err := connect(device, fuse.NewProtocolServer(traced, options), m.server.KernelSettings(), g.RootID)
 	if err != nil {
 		return nil, dc.Errorf(dc.Internal, "mount", g.Job, "%v", err)
 	}

@@ -57,6 +57,7 @@ func (b *set) newDriver(env *tree.Env) (*driver.Driver, error) {
 		cfg.Tree = func(t *driver.Task, device int, left []byte, tie func(bool) error) (driver.Tree, error) {
 			o := t.Owner
 			guest := &synth.Guest{Job: t.Job, UID: o.Uid, GID: o.Gid, Groups: o.Groups, Grants: t.Spec.Mounts}
+			guest.Via, guest.RootID = t.Via, t.RootID
 			served, err := env.Mounted().Serve(device, guest, left, tie)
 			if err != nil {
 				return nil, err
