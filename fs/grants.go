@@ -34,7 +34,7 @@ func way(prefix string, granted map[string]bool, children []synth.Named) synth.D
 			children = append(children, synth.Named{Name: name, Node: way(prefix+name+"/", granted, nil)})
 		}
 	}
-	return synth.Static(wayKey+prefix, children...)
+	return synth.Public(synth.Static(wayKey+prefix, children...))
 }
 
 // grants is the tree of a task with mounts. The kernel can name only nodes that it was given, so what is not granted needs no check. What is granted read-only

@@ -27,6 +27,7 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 		state = legacy{Writable: map[uint64]uint64{}}
 	}
 	door := synth.NewGuestDoor(m.cfg.Node, m.log, g)
+	door.SetAuth(synth.AuthConfig{Auth: m.cfg.Auth, Worker: m.cfg.Worker})
 	m.dog.guard(door)
 	root := newRoot(m.cfg, door)
 	if len(g.Grants) > 0 {

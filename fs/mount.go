@@ -50,6 +50,12 @@ type Config struct {
 	// Fatal is told when the mount hangs, after its connection has been cut. Its handlers will never end, so the process should. Optional.
 	Fatal func(error)
 	Log   *slog.Logger // optional
+	// Auth says whom callers speak for and what the policy allows. Without it the kernel's uids are believed.
+	Auth synth.Auth
+	// HostTask returns the task that a thread on this mount belongs to, or nil. Optional.
+	HostTask func(pid uint32) *synth.Guest
+	// Worker says that the node is a worker, whose daemon has no rights to files of its own.
+	Worker bool
 	// Spans records the requests of the mount and of tasks. Optional.
 	Spans *span.Recorder
 }
@@ -87,6 +93,7 @@ func Mount(cfg Config) (*Mounted, error) {
 	if door == nil {
 		door = synth.NewDoor(cfg.Node, log)
 	}
+	door.SetAuth(synth.AuthConfig{Auth: cfg.Auth, HostTask: cfg.HostTask, Worker: cfg.Worker})
 	dog := newWatchdog(cfg, log)
 	dog.guard(door)
 	files := synth.NewServer(door, newRoot(cfg, door))

@@ -84,9 +84,36 @@ func whoami(ctx context.Context) ([]synth.Pair, error) {
 	if u, err := user.LookupId(name); err == nil {
 		name = u.Username
 	}
+	if p.Via != nil && p.Via.Unchecked { // this machine may know the uid under another name
+		name = p.Via.User
+	}
 	pairs := []synth.Pair{{Key: "user", Value: name}, {Key: "uid", Value: p.UID}, {Key: "gid", Value: p.GID}, {Key: "node", Value: p.Node}}
+	pairs = append(pairs, loginOf(p)...)
 	if p.Job != "" {
 		pairs = append(pairs, synth.Pair{Key: "job", Value: p.Job})
 	}
 	return append(pairs, synth.Pair{Key: "pid", Value: p.PID}, synth.Pair{Key: "command", Value: p.Command}), nil
+}
+
+// loginOf is what whoami shows of a login. It is empty for a caller that needs none.
+func loginOf(p dc.Principal) []synth.Pair {
+	switch {
+	case p.Via != nil && p.Via.Anonymous:
+		return []synth.Pair{{Key: "login", Value: "none"}}
+	case p.Via == nil || p.Via.Login == 0:
+		return nil
+	}
+	pairs := []synth.Pair{{Key: "login", Value: p.Via.User}, {Key: "admin", Value: p.Via.Admin}}
+	var only []string
+	for _, g := range p.Via.Only {
+		if path := "/dc/" + g.Path; g.Write {
+			only = append(only, path)
+		} else {
+			only = append(only, path+":ro")
+		}
+	}
+	if only != nil {
+		pairs = append(pairs, synth.Pair{Key: "only", Value: only})
+	}
+	return pairs
 }

@@ -18,6 +18,9 @@ type revisions struct {
 	table client.Descriptor
 }
 
+// PolicyPath implements synth.PathMapper: each revision is the table.
+func (r revisions) PolicyPath(string) string { return "kv/" + r.table.Name }
+
 func (r revisions) Lookup(ctx context.Context, name string) (synth.Node, error) {
 	at, err := parseRevision(name)
 	if err != nil {
@@ -65,6 +68,9 @@ type pastDir struct {
 
 func (d *pastDir) Key() string                              { return d.key }
 func (d *pastDir) Attr(context.Context) (synth.Attr, error) { return d.attr, nil }
+
+// PolicyPath implements synth.PathMapper.
+func (d *pastDir) PolicyPath(name string) string { return policyPath(d.of.table, d.path, name) }
 
 func (d *pastDir) keyOf(name string, isDir bool) string {
 	if isDir {

@@ -167,6 +167,13 @@ func (d *dir) Key() string { return key(d.table, d.path, true) }
 // Name implements synth.IDKeyed, for the directory that is the table.
 func (d *dir) Name() string { return d.table.Name }
 
+// PolicyPath implements synth.PathMapper: the policy knows a row by its key, whatever escapes its name has.
+func (d *dir) PolicyPath(name string) string { return policyPath(d.table, d.path, name) }
+
+func policyPath(t client.Descriptor, dir, name string) string {
+	return "kv/" + t.Name + "/" + join(dir, segmentOf(name))
+}
+
 func (d *dir) Attr(ctx context.Context) (synth.Attr, error) {
 	if d.path == "" {
 		// Attributes of the descriptor; that the table still is there the row operations tell.

@@ -32,7 +32,7 @@ func storeCtl(k string, spec synth.CtlSpec) synth.File {
 	spec.Attr.UID = uint32(os.Geteuid())
 	for i, c := range spec.Commands {
 		spec.Commands[i].Do = func(ctx context.Context, args []string) error {
-			if p, _ := dc.PrincipalOf(ctx); p.UID == spec.Attr.UID && p.Job == "" {
+			if p, _ := dc.PrincipalOf(ctx); p.UID == spec.Attr.UID && p.Job == "" && (p.Via == nil || p.Via.Believed) {
 				p.UID = 0
 				ctx = dc.WithPrincipal(ctx, p)
 			}

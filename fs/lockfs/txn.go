@@ -29,7 +29,7 @@ type resultJSON struct {
 
 func txnFile(s Store, k string) synth.File {
 	return synth.Clone(k, synth.CloneSpec{
-		Usage: txnUsage, AsOpener: true, CommitOnClose: true,
+		Usage: txnUsage, AsOpener: true, CommitOnClose: true, SelfGuarded: true,
 		Commit: func(ctx context.Context, request []byte) (synth.Source, error) {
 			t, err := parseTxn(request)
 			if err != nil {

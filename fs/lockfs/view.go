@@ -3,6 +3,7 @@ package lockfs
 import (
 	"context"
 	"strconv"
+	"strings"
 
 	"missingos/fs/synth"
 	"missingos/srv/client"
@@ -24,6 +25,9 @@ type past struct {
 }
 
 func (p *past) Key() string { return p.key }
+
+// PolicyPath implements synth.PathMapper: each revision is the directory itself.
+func (p *past) PolicyPath(string) string { return strings.TrimSuffix("lock/"+p.base, "/") }
 
 func (p *past) Attr(context.Context) (synth.Attr, error) {
 	return synth.Attr{IsDir: true, Mode: 0o555}, nil
@@ -53,6 +57,9 @@ type viewDir struct {
 
 // Key ends in a slash, so that a name that is a file at another time is another inode.
 func (d *viewDir) Key() string { return d.key + "/" }
+
+// PolicyPath implements synth.PathMapper.
+func (d *viewDir) PolicyPath(name string) string { return "lock/" + join(d.path, name) }
 
 func (d *viewDir) Attr(ctx context.Context) (synth.Attr, error) {
 	f, err := d.view.Stat(ctx, d.path)

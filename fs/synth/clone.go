@@ -35,6 +35,8 @@ type CloneSpec struct {
 	CommitOnClose bool
 	// Question says that no request changes anything, so a task may write one under a read-only mount.
 	Question bool
+	// SelfGuarded says that the service judges each path that a request names, so the policy is not asked at the open.
+	SelfGuarded bool
 	// Empty says that reading without having written is a request too (a watch without conditions). Otherwise that reads Usage.
 	Empty bool
 	// Usage is the text that tells how to use the file, with a final newline.
@@ -67,6 +69,9 @@ func (f *cloneFile) Attr(context.Context) (Attr, error) { return f.s.Attr, nil }
 
 // Question implements [Questioner].
 func (f *cloneFile) Question() bool { return f.s.Question }
+
+// SelfGuarded implements [SelfGuarded].
+func (f *cloneFile) SelfGuarded() bool { return f.s.SelfGuarded }
 
 func (f *cloneFile) Open(ctx context.Context, flags uint32) (Handle, error) {
 	if f.s.AsOpener {
@@ -233,7 +238,7 @@ func (h *cloneHandle) commit(ctx context.Context) (Source, error) {
 	}
 	h.mu.Unlock()
 	if opener, ok := dc.PrincipalOf(h.opener); ok && h.f.s.AsOpener {
-		ctx = dc.WithPrincipal(ctx, opener)
+		ctx = AsOpener(ctx, opener)
 	}
 	ctx = span.WithBlocking(ctx, false) // the read that asks may wait by design, but the request is bounded
 	s := span.From(ctx).Start(span.Request)
@@ -276,6 +281,11 @@ func (h *cloneHandle) Release() {
 	}
 	ctx, cancel := context.WithTimeout(h.opener, dc.OpTimeout)
 	defer cancel()
+	if err := Authorize(ctx, dc.VerbUse, ""); err != nil { // the login has ended since the request was written
+		h.settle()
+		Report(ctx, dc.Wrap(err, "commit", PathOf(ctx, h.f.key)))
+		return
+	}
 	src, err := h.commit(ctx)
 	if err != nil {
 		Report(ctx, dc.Wrap(err, "commit", PathOf(ctx, h.f.key)))

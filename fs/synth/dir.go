@@ -17,6 +17,7 @@ import (
 // Positions are ordinals: 1 is after ".", 2 after "..", n+2 after the n-th child.
 type dirHandle struct {
 	dir     Dir
+	by      *Opener
 	release func() // of a [DirOpener]; nil for other directories
 
 	mu     sync.Mutex
@@ -48,14 +49,18 @@ type DirOpener interface {
 
 // OpenDir implements fuse.RawFileSystem.
 func (s *Server) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
-	d, st := s.dir(in.NodeId)
+	d, at, st := s.dir(in.NodeId)
 	if st != fuse.OK {
 		return st
 	}
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
+	by, err := s.mayOpen(ctx, at, unix.O_RDONLY)
+	if err != nil {
+		return s.door.Status(ctx, err)
+	}
 	s.settle(ctx, d.Key())
-	h := &dirHandle{dir: d, stride: 1}
+	h := &dirHandle{dir: d, by: by, stride: 1}
 	if o, ok := d.(DirOpener); ok {
 		h.dir, h.release = o.OpenDir(ctx)
 	}
@@ -99,8 +104,11 @@ func (s *Server) readDir(cancel <-chan struct{}, in *fuse.ReadIn, add func(fuse.
 	if !ok {
 		return fuse.EBADF
 	}
-	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
+	ctx, done, err := d.by.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
+	if err != nil {
+		return s.door.Status(ctx, err)
+	}
 	return s.door.Status(ctx, d.read(ctx, in.Offset, add))
 }
 

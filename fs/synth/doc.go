@@ -8,6 +8,8 @@
 //   - [Door]: what every request of a mount comes in through, as a ctx with a principal, a deadline and the kernel's
 //     interrupt, and every error goes out through, as an errno; the full texts stay readable at /dc/.dc/errors. The
 //     translation from kind to errno exists here and nowhere else.
+//   - [Auth], [Opener]: whom a caller speaks for, and what the policy lets it do. The [Server] asks at each open and
+//     each change of a name or an attribute, and again for an open file whenever logins or rules have changed.
 //   - [Server]: the fuse.RawFileSystem for all synthetic files of one mount: node table, handles, paged directories, locks.
 //   - Ready-made nodes: [Static], [Value], [Status], [Ctl], [Clone], [Stream]; and the [Source] that a stream or the
 //     answer of a clone file is read from.

@@ -1,6 +1,7 @@
 package synth
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -30,6 +31,8 @@ type Door struct {
 	log     *slog.Logger
 	guest   *Guest  // nil: the node's own mount
 	server  *Server // of the synthetic files; nil if there is none
+	auth    AuthConfig
+	own     atomic.Pointer[[]uint32] // see Own
 	errors  errorLog
 	names   commandNames
 	blocked atomic.Int64
@@ -50,15 +53,23 @@ func NewDoor(node dc.NodeID, log *slog.Logger) *Door {
 // block for ever, and an interrupt ends it at once. With a nil cancel nothing interrupts it: flushes and
 // releases must be made so. The CancelFunc must be called when the operation is over.
 func (d *Door) Context(cancel <-chan struct{}, h *fuse.InHeader, timeout time.Duration) (context.Context, context.CancelFunc) {
+	generation, caller := d.generation(), d.caller(h) // in this order, so that a change meanwhile is noticed
+	o := d.begin(cancel, h, timeout, d.identify(caller))
+	o.generation, o.caller = generation, caller
+	return o, o.end
+}
+
+// begin is [Door.Context] for a principal that is known.
+func (d *Door) begin(cancel <-chan struct{}, h *fuse.InHeader, timeout time.Duration, who dc.Principal) *operation {
 	ctx := context.WithValue(context.Background(), visitKey{}, visit{door: d, uid: h.Uid, pid: h.Pid})
-	ctx = dc.WithPrincipal(ctx, d.Principal(h))
+	ctx = dc.WithPrincipal(ctx, who)
 	o := &operation{Context: ctx, door: d, header: h, interrupt: cancel, trace: d.traceOf(h.Unique, timeout == 0)}
 	if timeout > 0 {
 		o.deadline = time.Now().Add(timeout)
 	} else if d.Waits != nil {
 		d.Waits(h, cancel)
 	}
-	return o, o.end
+	return o
 }
 
 // An operation is a ctx that gets its timer, and the goroutine that listens for an interrupt, only when somebody asks whether it has ended.
@@ -70,6 +81,11 @@ type operation struct {
 	interrupt <-chan struct{}
 	deadline  time.Time // zero: none
 	trace     span.Context
+
+	caller     dc.Principal          // before logins were looked at
+	generation uint64                // of the door's Auth when they were
+	opener     *Opener               // of the handle that a blocking operation waits on
+	refused    atomic.Pointer[error] // why the opener's check has ended it
 
 	arming sync.Once
 	armed  atomic.Pointer[context.Context]
@@ -94,7 +110,7 @@ func (o *operation) arm() context.Context {
 		} else {
 			ctx, o.stop = context.WithDeadline(o.Context, o.deadline)
 		}
-		if o.interrupt != nil {
+		if o.interrupt != nil || o.opener != nil {
 			go o.watchInterrupt(ctx)
 		}
 		o.armed.Store(&ctx)
@@ -133,22 +149,15 @@ func (o *operation) end() {
 	}
 }
 
-// Principal is who a request speaks for.
-func (d *Door) Principal(h *fuse.InHeader) dc.Principal {
-	if g := d.guest; g != nil {
-		return dc.Principal{UID: g.UID, GID: g.GID, Groups: g.Groups, Job: g.Job, Node: d.node, PID: h.Pid, Command: d.names.of(h.Pid)}
-	}
-	return dc.Principal{UID: h.Uid, GID: h.Gid, Node: d.node, PID: h.Pid, Command: d.names.of(h.Pid)}
-}
-
 // Status is the errno for err (nil: OK). It records err's text for the caller's /dc/.dc/errors, except for
 // what is no news: a missing attribute, nothing there yet, an interrupt. For a name that does not exist use [Errno] alone.
 func (d *Door) Status(ctx context.Context, err error) fuse.Status {
 	if err == nil {
 		return fuse.OK
 	}
+	err = cmp.Or(refusalOf(ctx), err)
 	kind := dc.KindOf(err)
-	if ctx.Err() == context.Canceled && (kind == dc.Unavailable || kind == dc.Internal) {
+	if refusalOf(ctx) == nil && ctx.Err() == context.Canceled && (kind == dc.Unavailable || kind == dc.Internal) {
 		kind = dc.Interrupted // whatever the room made of it, the caller gave up
 	}
 	// A protobuf string cannot carry such a name, and the library's error has no exported type.
@@ -182,17 +191,16 @@ func (d *Door) record(ctx context.Context, err error) {
 
 // Errors are the recent errors that the caller of ctx may see, newest first: their own, or everybody's for root.
 func (d *Door) Errors(ctx context.Context) []Mishap {
-	p, ok := dc.PrincipalOf(ctx)
-	if !ok {
+	if _, ok := dc.PrincipalOf(ctx); !ok {
 		return nil
 	}
-	return d.errors.list(p.UID)
+	return d.errors.list(LocalUID(ctx))
 }
 
 // ForgetErrors empties what [Door.Errors] gives the caller of ctx.
 func (d *Door) ForgetErrors(ctx context.Context) {
-	if p, ok := dc.PrincipalOf(ctx); ok {
-		d.errors.forget(p.UID)
+	if _, ok := dc.PrincipalOf(ctx); ok {
+		d.errors.forget(LocalUID(ctx))
 	}
 }
 

@@ -67,10 +67,11 @@ func (s procStatus) groups() (list []uint32) {
 
 // Privileged tells whether the kernel lets the caller pass over the modes and owners of all files: whether it has CAP_DAC_OVERRIDE and CAP_FOWNER in
 // the daemon's user namespace (capabilities(7)). A task has not, nor has a process that the daemon cannot see.
+// Capabilities do not count for root while it is logged in as another user, or needs a login and has none.
 func Privileged(ctx context.Context) bool {
 	const want = 1<<unix.CAP_DAC_OVERRIDE | 1<<unix.CAP_FOWNER
 	v, ok := ctx.Value(visitKey{}).(visit)
-	if !ok || v.door.guest != nil {
+	if p, _ := dc.PrincipalOf(ctx); !ok || v.door.guest != nil || unchecked(p) || anonymous(p) {
 		return false
 	}
 	has, err := strconv.ParseUint(string(statusLine(v.pid, "CapEff")), 16, 64)

@@ -23,10 +23,8 @@ const stopSignals = 1<<(unix.SIGHUP-1) | 1<<(unix.SIGINT-1) | 1<<(unix.SIGQUIT-1
 // watchInterrupt cancels the operation when its caller gives up. Other signals, such as SIGCHLD or the Go runtime's
 // SIGURG, do not end a bounded operation: Go and Python repeat a call after EINTR, which would make a change twice.
 func (o *operation) watchInterrupt(ctx context.Context) {
-	select {
-	case <-ctx.Done():
+	if !o.awaitInterrupt(ctx) {
 		return
-	case <-o.interrupt:
 	}
 	defer o.stop()
 	caller, _ := o.Context.Value(visitKey{}).(visit)

@@ -11,16 +11,21 @@ import (
 
 // Open implements fuse.RawFileSystem.
 func (s *Server) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
-	n, ok := s.node(in.NodeId)
-	if !ok {
-		return fuse.Status(Errno(dc.Stale))
+	at, st := s.target(in.NodeId)
+	if st != fuse.OK {
+		return st
 	}
+	n := at.Node
 	f, ok := n.(File)
 	if !ok {
 		return fuse.Status(unix.EISDIR)
 	}
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
+	by, err := s.mayOpen(ctx, at, in.Flags)
+	if err != nil {
+		return s.door.Status(ctx, err)
+	}
 	h, err := f.Open(ctx, in.Flags)
 	if err != nil {
 		return s.door.Status(ctx, err)
@@ -32,13 +37,15 @@ func (s *Server) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut
 			return s.door.Status(ctx, err)
 		}
 	}
-	s.opened(h, in.NodeId, n.Key(), &in.InHeader, in.Flags, out)
+	s.opened(h, by, in.NodeId, n.Key(), &in.InHeader, in.Flags, out)
 	return fuse.OK
 }
 
 // opened tells the kernel of a handle. Direct I/O keeps reads fresh whatever size the kernel believes; a stream has no positions either.
-func (s *Server) opened(h Handle, node uint64, key string, in *fuse.InHeader, flags uint32, out *fuse.OpenOut) {
-	fh, o := s.addHandle(h, node, key, in, flags)
+func (s *Server) opened(
+	h Handle, by *Opener, node uint64, key string, in *fuse.InHeader, flags uint32, out *fuse.OpenOut,
+) {
+	fh, o := s.addHandle(h, by, node, key, in, flags)
 	*out = fuse.OpenOut{Fh: fh, OpenFlags: fuse.FOPEN_DIRECT_IO | fuse.FOPEN_PARALLEL_DIRECT_WRITES}
 	if o.stream && o.replay == nil {
 		out.OpenFlags |= fuse.FOPEN_NONSEEKABLE | fuse.FOPEN_STREAM
@@ -59,8 +66,11 @@ func (s *Server) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse
 	if o.stream {
 		timeout = 0
 	}
-	ctx, done := s.door.Context(cancel, &in.InHeader, timeout)
+	ctx, done, err := o.by.Context(cancel, &in.InHeader, timeout)
 	defer done()
+	if err != nil {
+		return nil, s.door.Status(ctx, err)
+	}
 	if o.stream {
 		unblock, err := s.door.block("read")
 		if err != nil {
@@ -92,8 +102,11 @@ func (s *Server) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (u
 	if !ok {
 		return 0, fuse.EINVAL
 	}
-	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
+	ctx, done, err := o.by.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
+	if err != nil {
+		return 0, s.door.Status(ctx, err)
+	}
 	if o.nonBlocking {
 		ctx = withNonBlocking(ctx)
 	}
@@ -113,8 +126,15 @@ func (s *Server) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	if !ok {
 		return fuse.EBADF
 	}
-	ctx, done := s.door.Context(nil, &in.InHeader, dc.OpTimeout)
+	ctx, done, refused := o.by.Context(nil, &in.InHeader, dc.OpTimeout)
 	defer done()
+	if refused != nil {
+		s.unlockOwner(dc.WithPrincipal(ctx, dc.System(s.door.node)), o, in.LockOwner)
+		if _, commits := o.h.(Flusher); commits && o.writes {
+			return s.door.Status(ctx, refused)
+		}
+		return fuse.OK
+	}
 	defer s.unlockOwner(ctx, o, in.LockOwner) // the next holder must find what the flush commits
 	f, ok := o.h.(Flusher)
 	if !ok {
@@ -135,13 +155,15 @@ func (s *Server) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	}
 	if c, ok := o.h.(Closer); ok {
 		// A release names no caller; an error is the opener's.
-		ctx, done := s.door.Context(nil, &in.InHeader, dc.OpTimeout)
+		ctx, done, refused := o.by.Context(nil, &in.InHeader, dc.OpTimeout)
 		ctx = context.WithValue(ctx, visitKey{}, visit{door: s.door, uid: o.uid, pid: o.opener})
-		Report(ctx, c.Close(o.fenced(ctx)))
+		if refused == nil { // otherwise the last flush has reported it
+			Report(ctx, c.Close(o.fenced(ctx)))
+		}
 		done()
 	}
 	if in.ReleaseFlags&fuse.FUSE_RELEASE_FLOCK_UNLOCK != 0 {
-		ctx, done := s.door.Context(nil, &in.InHeader, dc.OpTimeout)
+		ctx, done := o.by.Cleanup(&in.InHeader)
 		s.completeWrites(ctx, o)
 		if err := s.unlockFile(ctx, o, in.LockOwner); err != nil {
 			Report(ctx, err)
@@ -166,8 +188,11 @@ func (s *Server) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	if !ok {
 		return fuse.OK
 	}
-	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
+	ctx, done, err := o.by.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
+	if err != nil {
+		return s.door.Status(ctx, err)
+	}
 	return s.door.Status(ctx, syncer.Sync(o.fenced(ctx)))
 }
 

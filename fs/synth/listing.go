@@ -62,7 +62,7 @@ func (h *listingHandle) Read(ctx context.Context, dst []byte, off int64) (int, e
 	}
 	if h.source == nil || off == 0 {
 		h.stop()
-		h.source, h.window, h.base = h.start(dc.WithPrincipal(ctx, h.opener)), nil, 0
+		h.source, h.window, h.base = h.start(AsOpener(ctx, h.opener)), nil, 0
 	}
 	if off < h.base {
 		return 0, dc.Errorf(dc.Invalid, "read", h.key,

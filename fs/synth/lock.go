@@ -3,6 +3,7 @@ package synth
 import (
 	"context"
 	"math"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -63,8 +64,11 @@ func (s *Server) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) f
 	if !ok {
 		return fuse.EBADF
 	}
-	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
+	ctx, done, err := o.by.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
+	if err != nil {
+		return s.door.Status(ctx, err)
+	}
 	if err := o.beforeLock(ctx); err != nil {
 		return s.door.Status(ctx, err)
 	}
@@ -106,31 +110,44 @@ func wholeFile(ctx context.Context, o *open, l locktable.Lock) error {
 
 // SetLk implements fuse.RawFileSystem: take a lock or fail, or give it up.
 func (s *Server) SetLk(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
-	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
-	defer done()
-	return s.setLock(ctx, in, false)
+	return s.setLock(cancel, in, dc.OpTimeout)
 }
 
 // SetLkw implements fuse.RawFileSystem: wait for a lock.
 func (s *Server) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
-	ctx, done := s.door.Context(cancel, &in.InHeader, 0)
-	defer done()
-	unblock, err := s.door.block("lock")
-	if err != nil {
-		return s.door.Status(ctx, err)
-	}
-	defer unblock()
-	return s.setLock(ctx, in, true)
+	return s.setLock(cancel, in, 0)
 }
 
-func (s *Server) setLock(ctx context.Context, in *fuse.LkIn, wait bool) fuse.Status {
+// setLock waits for the lock if timeout is 0. An opener that is refused can still give its lock up.
+func (s *Server) setLock(cancel <-chan struct{}, in *fuse.LkIn, timeout time.Duration) fuse.Status {
 	o, ok := s.handle(in.Fh)
 	if !ok {
 		return fuse.EBADF
 	}
+	ctx, done, err := o.by.Context(cancel, &in.InHeader, timeout)
+	defer done()
+	if err != nil && in.Lk.Typ == unix.F_UNLCK {
+		ctx, done := o.by.Cleanup(&in.InHeader)
+		defer done()
+		return s.lock(ctx, o, in, false)
+	}
+	if err != nil {
+		return s.door.Status(ctx, err)
+	}
+	if timeout == 0 {
+		unblock, err := s.door.block("lock")
+		if err != nil {
+			return s.door.Status(ctx, err)
+		}
+		defer unblock()
+	}
 	if err := o.beforeLock(ctx); err != nil {
 		return s.door.Status(ctx, err)
 	}
+	return s.lock(ctx, o, in, timeout == 0)
+}
+
+func (s *Server) lock(ctx context.Context, o *open, in *fuse.LkIn, wait bool) fuse.Status {
 	l, typ := LockOf(in)
 	if typ == unix.F_UNLCK {
 		s.completeWrites(ctx, o)

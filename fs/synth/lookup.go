@@ -14,13 +14,16 @@ import (
 
 // Lookup implements fuse.RawFileSystem.
 func (s *Server) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
-	d, st := s.dir(h.NodeId)
+	d, at, st := s.dir(h.NodeId)
 	if st != fuse.OK {
 		return st
 	}
 	ctx, done := s.door.Context(cancel, h, dc.OpTimeout)
 	defer done()
 	if err := fits(ctx, d, name); err != nil {
+		return s.door.Status(ctx, err)
+	}
+	if err := s.mayLookUp(ctx, at, name); err != nil {
 		return s.door.Status(ctx, err)
 	}
 	s.settle(ctx, d.Key())
@@ -31,14 +34,14 @@ func (s *Server) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, o
 		}
 		return s.door.Status(ctx, err)
 	}
-	return s.entry(ctx, n, out)
+	return s.entry(ctx, n, at.child(name), out)
 }
 
-// Enter answers a look-up in a directory of another server with n.
+// Enter answers a look-up in a directory of another server with n. The policy for n's path is left to its service.
 func (s *Server) Enter(cancel <-chan struct{}, h *fuse.InHeader, n Node, out *fuse.EntryOut) fuse.Status {
 	ctx, done := s.door.Context(cancel, h, dc.OpTimeout)
 	defer done()
-	return s.entry(ctx, n, out)
+	return s.entry(ctx, n, place{path: room(n.Key()), unknown: true}, out)
 }
 
 // fits says whether a directory's entry can have a name; the error names the limit and not the whole name.
@@ -51,15 +54,15 @@ func fits(ctx context.Context, d Dir, name string) error {
 }
 
 // entry tells the kernel of a node.
-func (s *Server) entry(ctx context.Context, n Node, out *fuse.EntryOut) fuse.Status {
-	a, err := n.Attr(ctx)
+func (s *Server) entry(ctx context.Context, n Node, at place, out *fuse.EntryOut) fuse.Status {
+	a, err := attrOf(ctx, target{n, at}, Node.Attr)
 	if err != nil {
 		if dc.KindOf(err) == dc.NotFound {
 			return fuse.ENOENT
 		}
 		return s.door.Status(ctx, err)
 	}
-	*out = fuse.EntryOut{NodeId: s.remember(n)}
+	*out = fuse.EntryOut{NodeId: s.remember(n, at)}
 	s.fill(&out.Attr, n.Key(), a)
 	return fuse.OK
 }
@@ -103,16 +106,28 @@ func stat(n Node, ctx context.Context) (Attr, error) {
 func (s *Server) attr(
 	ctx context.Context, id uint64, out *fuse.Attr, get func(Node, context.Context) (Attr, error),
 ) fuse.Status {
-	n, ok := s.node(id)
-	if !ok {
-		return fuse.Status(Errno(dc.Stale))
+	t, st := s.target(id)
+	if st != fuse.OK {
+		return st
 	}
-	a, err := get(n, ctx)
+	a, err := attrOf(ctx, t, get)
 	if err != nil {
 		return s.door.Status(ctx, err)
 	}
-	s.fill(out, n.Key(), a)
+	s.fill(out, t.Key(), a)
 	return fuse.OK
+}
+
+// attrOf shows the top directory of each tree also to a caller without a login, so that `ls -l /dc` works.
+func attrOf(ctx context.Context, t target, get func(Node, context.Context) (Attr, error)) (Attr, error) {
+	if p, _ := dc.PrincipalOf(ctx); anonymous(p) && !t.unknown && !strings.Contains(t.path, "/") {
+		a, err := get(t.Node, AsNode(ctx))
+		if dc.KindOf(err) == dc.Denied { // on a worker
+			return Attr{IsDir: true, Mode: 0o755}, nil
+		}
+		return a, err
+	}
+	return get(t.Node, ctx)
 }
 
 // Statx implements fuse.RawFileSystem. There is no birth time.
@@ -133,16 +148,32 @@ func (s *Server) Statx(cancel <-chan struct{}, in *fuse.StatxIn, out *fuse.Statx
 
 // SetAttr implements fuse.RawFileSystem: truncation, and for an [Attrser] modes, owners and times.
 func (s *Server) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
-	n, ok := s.node(in.NodeId)
-	if !ok {
-		return fuse.Status(Errno(dc.Stale))
+	t, st := s.target(in.NodeId)
+	if st != fuse.OK {
+		return st
 	}
-	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
+	ctx, done, err := s.beginSetAttr(cancel, t, in)
 	defer done()
-	if err := s.setAttr(ctx, n, in); err != nil {
+	if err == nil {
+		err = s.setAttr(ctx, t.Node, in)
+	}
+	if err != nil {
 		return s.door.Status(ctx, err)
 	}
 	return s.attr(ctx, in.NodeId, &out.Attr, Node.Attr)
+}
+
+// beginSetAttr checks ftruncate(2) as a write through its descriptor, and all else by the node's path.
+func (s *Server) beginSetAttr(
+	cancel <-chan struct{}, t target, in *fuse.SetAttrIn,
+) (context.Context, context.CancelFunc, error) {
+	if fh, ok := in.GetFh(); ok && in.Valid&fuse.FATTR_SIZE != 0 {
+		if o, ok := s.handle(fh); ok {
+			return o.by.Context(cancel, &in.InHeader, dc.OpTimeout)
+		}
+	}
+	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
+	return ctx, done, s.maySetAttr(ctx, t, in.Valid)
 }
 
 func (s *Server) setAttr(ctx context.Context, n Node, in *fuse.SetAttrIn) error {
@@ -211,21 +242,18 @@ func (s *Server) StatFs(_ <-chan struct{}, _ *fuse.InHeader, out *fuse.StatfsOut
 
 // xattrs gives the attributes of a node, if it has some and name is of a kind that synthetic files can have. The kernel asks for
 // security.* and system.* all the time.
-func (s *Server) xattrs(id uint64, name string) (Xattrs, fuse.Status) {
-	n, ok := s.node(id)
-	if !ok {
-		return nil, fuse.Status(Errno(dc.Stale))
+func (s *Server) xattrs(id uint64, name string) (Xattrs, target, fuse.Status) {
+	t, st := s.target(id)
+	if st != fuse.OK || strings.HasPrefix(name, "security.") || strings.HasPrefix(name, "system.") {
+		return nil, t, st
 	}
-	if strings.HasPrefix(name, "security.") || strings.HasPrefix(name, "system.") {
-		return nil, fuse.OK
-	}
-	x, _ := n.(Xattrs)
-	return x, fuse.OK
+	x, _ := t.Node.(Xattrs)
+	return x, t, fuse.OK
 }
 
 // GetXAttr implements fuse.RawFileSystem.
 func (s *Server) GetXAttr(cancel <-chan struct{}, h *fuse.InHeader, name string, dst []byte) (uint32, fuse.Status) {
-	x, st := s.xattrs(h.NodeId, name)
+	x, t, st := s.xattrs(h.NodeId, name)
 	if st != fuse.OK {
 		return 0, st
 	}
@@ -234,6 +262,9 @@ func (s *Server) GetXAttr(cancel <-chan struct{}, h *fuse.InHeader, name string,
 	}
 	ctx, done := s.door.Context(cancel, h, dc.OpTimeout)
 	defer done()
+	if err := s.may(ctx, "getxattr", t, dc.MayRead); err != nil {
+		return 0, s.door.Status(ctx, err)
+	}
 	value, err := x.Getxattr(ctx, name)
 	if err != nil {
 		return 0, s.door.Status(ctx, err)
@@ -243,7 +274,7 @@ func (s *Server) GetXAttr(cancel <-chan struct{}, h *fuse.InHeader, name string,
 
 // ListXAttr implements fuse.RawFileSystem.
 func (s *Server) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dst []byte) (uint32, fuse.Status) {
-	x, st := s.xattrs(h.NodeId, "")
+	x, _, st := s.xattrs(h.NodeId, "")
 	if st != fuse.OK || x == nil {
 		return 0, st
 	}
@@ -275,7 +306,7 @@ func (s *Server) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, name stri
 		defer done()
 		return s.door.Status(ctx, s.setFence(&in.InHeader, value))
 	}
-	x, st := s.xattrs(in.NodeId, name)
+	x, t, st := s.xattrs(in.NodeId, name)
 	if st != fuse.OK {
 		return st
 	}
@@ -284,6 +315,9 @@ func (s *Server) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, name stri
 	}
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
+	if err := s.may(ctx, "setxattr", t, dc.MayWrite); err != nil {
+		return s.door.Status(ctx, err)
+	}
 	return s.door.Status(ctx, x.Setxattr(ctx, name, value, in.Flags))
 }
 
@@ -294,7 +328,7 @@ func (s *Server) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, name stri
 		defer done()
 		return s.door.Status(ctx, s.setFence(h, nil))
 	}
-	x, st := s.xattrs(h.NodeId, name)
+	x, t, st := s.xattrs(h.NodeId, name)
 	if st != fuse.OK {
 		return st
 	}
@@ -303,5 +337,8 @@ func (s *Server) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, name stri
 	}
 	ctx, done := s.door.Context(cancel, h, dc.OpTimeout)
 	defer done()
+	if err := s.may(ctx, "removexattr", t, dc.MayWrite); err != nil {
+		return s.door.Status(ctx, err)
+	}
 	return s.door.Status(ctx, x.Removexattr(ctx, name))
 }

@@ -9,8 +9,10 @@ import (
 )
 
 // change runs a mutation of the directory that h names, after what every one of them checks.
-func (s *Server) change(cancel <-chan struct{}, h *fuse.InHeader, name string, fn func(ctx context.Context, d Dir) error) fuse.Status {
-	d, st := s.dir(h.NodeId)
+func (s *Server) change(
+	cancel <-chan struct{}, h *fuse.InHeader, op, name string, fn func(ctx context.Context, d Dir, at target) error,
+) fuse.Status {
+	d, at, st := s.dir(h.NodeId)
 	if st != fuse.OK {
 		return st
 	}
@@ -19,7 +21,10 @@ func (s *Server) change(cancel <-chan struct{}, h *fuse.InHeader, name string, f
 	if err := fits(ctx, d, name); err != nil {
 		return s.door.Status(ctx, err)
 	}
-	return s.door.Status(ctx, fn(ctx, d))
+	if err := s.mayChange(ctx, op, at, name); err != nil {
+		return s.door.Status(ctx, err)
+	}
+	return s.door.Status(ctx, fn(ctx, d, at))
 }
 
 // cannot is the error of a directory that lacks an operation.
@@ -30,10 +35,10 @@ func cannot(ctx context.Context, op string, d Dir, name, why string) error {
 // Mkdir implements fuse.RawFileSystem.
 func (s *Server) Mkdir(cancel <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
 	st := fuse.OK
-	failed := s.change(cancel, &in.InHeader, name, func(ctx context.Context, d Dir) error {
+	failed := s.change(cancel, &in.InHeader, "mkdir", name, func(ctx context.Context, d Dir, at target) error {
 		n, err := mkdir(ctx, d, name, in.Mode&0o7777, in.Umask&0o777)
 		if err == nil {
-			st = s.entry(ctx, n, out)
+			st = s.entry(ctx, n, at.child(name), out)
 		}
 		return err
 	})
@@ -55,7 +60,7 @@ func mkdir(ctx context.Context, d Dir, name string, mode, umask uint32) (Node, e
 
 // Unlink implements fuse.RawFileSystem.
 func (s *Server) Unlink(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
-	return s.change(cancel, h, name, func(ctx context.Context, d Dir) error {
+	return s.change(cancel, h, "unlink", name, func(ctx context.Context, d Dir, _ target) error {
 		u, ok := d.(Unlinker)
 		if !ok {
 			return cannot(ctx, "unlink", d, name, "files cannot be removed here")
@@ -66,7 +71,7 @@ func (s *Server) Unlink(cancel <-chan struct{}, h *fuse.InHeader, name string) f
 
 // Rmdir implements fuse.RawFileSystem.
 func (s *Server) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
-	return s.change(cancel, h, name, func(ctx context.Context, d Dir) error {
+	return s.change(cancel, h, "rmdir", name, func(ctx context.Context, d Dir, _ target) error {
 		r, ok := d.(Rmdirer)
 		if !ok {
 			return cannot(ctx, "rmdir", d, name, "directories cannot be removed here")
@@ -77,19 +82,22 @@ func (s *Server) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) fu
 
 // Rename implements fuse.RawFileSystem. Between rooms it is EXDEV, upon which mv(1) copies and removes.
 func (s *Server) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName string) fuse.Status {
-	to, st := s.dir(in.Newdir)
+	to, toAt, st := s.dir(in.Newdir)
 	if st != fuse.OK {
 		return st
 	}
-	from, st := s.dir(in.NodeId)
+	from, _, st := s.dir(in.NodeId)
 	if st != fuse.OK {
 		return st
 	}
 	if room(from.Key()) != room(to.Key()) {
 		return fuse.EXDEV
 	}
-	return s.change(cancel, &in.InHeader, name, func(ctx context.Context, d Dir) error {
+	return s.change(cancel, &in.InHeader, "rename", name, func(ctx context.Context, d Dir, at target) error {
 		if err := fits(ctx, to, newName); err != nil {
+			return err
+		}
+		if err := s.mayRename(ctx, at, name, toAt, newName); err != nil {
 			return err
 		}
 		r, ok := d.(Renamer)
@@ -103,20 +111,25 @@ func (s *Server) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName
 // Create implements fuse.RawFileSystem.
 func (s *Server) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
 	st := fuse.OK
-	failed := s.change(cancel, &in.InHeader, name, func(ctx context.Context, d Dir) error {
+	failed := s.change(cancel, &in.InHeader, "create", name, func(ctx context.Context, d Dir, at target) error {
 		c, ok := d.(Creator)
 		if !ok {
 			return cannot(ctx, "create", d, name, "files cannot be created here")
+		}
+		file := at.child(name)
+		by, err := s.mayOpen(ctx, target{place: file}, in.Flags)
+		if err != nil {
+			return err
 		}
 		n, h, err := c.Create(ctx, name, in.Flags, in.Mode&0o7777)
 		if err != nil {
 			return err
 		}
-		if st = s.entry(ctx, n, &out.EntryOut); st != fuse.OK {
+		if st = s.entry(ctx, n, file, &out.EntryOut); st != fuse.OK {
 			h.Release()
 			return nil
 		}
-		s.opened(h, out.NodeId, n.Key(), &in.InHeader, in.Flags, &out.OpenOut)
+		s.opened(h, by, out.NodeId, n.Key(), &in.InHeader, in.Flags, &out.OpenOut)
 		return nil
 	})
 	if failed != fuse.OK {

@@ -55,6 +55,7 @@ type Server struct {
 type entry struct {
 	node    Node
 	key     string
+	place   place
 	shared  bool   // found through byKey
 	lookups uint64 // how many of them the kernel has not forgotten
 }
@@ -62,6 +63,7 @@ type entry struct {
 // An open is a file handle that the kernel knows.
 type open struct {
 	h      Handle
+	by     *Opener
 	key    string
 	stream bool
 	// nonBlocking is what open(2) said. What fcntl(2) says later does not count: the Go runtime sets O_NONBLOCK on whatever epoll takes, and
@@ -162,16 +164,8 @@ func room(key string) string {
 }
 
 func (s *Server) node(id uint64) (Node, bool) {
-	if id == RootID {
-		return s.root, true
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	e, ok := s.nodes[id]
-	if !ok {
-		return nil, false
-	}
-	return e.node, true
+	t, st := s.target(id)
+	return t.Node, st == fuse.OK
 }
 
 // Key is that of a node which the kernel knows; "" for another id.
@@ -189,20 +183,20 @@ func (s *Server) IsQuestion(id uint64) bool {
 	return ok && q.Question()
 }
 
-func (s *Server) dir(id uint64) (Dir, fuse.Status) {
-	n, ok := s.node(id)
-	if !ok {
-		return nil, fuse.Status(Errno(dc.Stale))
+func (s *Server) dir(id uint64) (Dir, target, fuse.Status) {
+	t, st := s.target(id)
+	if st != fuse.OK {
+		return nil, t, st
 	}
-	d, ok := n.(Dir)
+	d, ok := t.Node.(Dir)
 	if !ok {
-		return nil, fuse.ENOTDIR
+		return nil, t, fuse.ENOTDIR
 	}
-	return d, fuse.OK
+	return d, t, fuse.OK
 }
 
 // remember counts one more look-up of n and gives its id.
-func (s *Server) remember(n Node) uint64 {
+func (s *Server) remember(n Node, at place) uint64 {
 	key := n.Key()
 	p, alone := n.(Parallel)
 	alone = alone && p.Parallel()
@@ -218,7 +212,7 @@ func (s *Server) remember(n Node) uint64 {
 		}
 	}
 	e := s.nodes[id]
-	e.node = n
+	e.node, e.place = n, at
 	e.lookups++
 	return id
 }
@@ -241,10 +235,12 @@ func (s *Server) Forget(id, n uint64) {
 	}
 }
 
-func (s *Server) addHandle(h Handle, node uint64, key string, in *fuse.InHeader, flags uint32) (uint64, *open) {
+func (s *Server) addHandle(
+	h Handle, by *Opener, node uint64, key string, in *fuse.InHeader, flags uint32,
+) (uint64, *open) {
 	st, ok := h.(Streamer)
 	o := &open{
-		h: h, key: key, stream: ok && st.Stream(), nonBlocking: flags&unix.O_NONBLOCK != 0,
+		h: h, by: by, key: key, stream: ok && st.Stream(), nonBlocking: flags&unix.O_NONBLOCK != 0,
 		node: node, opener: in.Pid, uid: in.Uid, writes: writes(flags),
 	}
 	if _, ok := h.(Conversation); ok && flags&unix.O_ACCMODE == unix.O_RDWR {

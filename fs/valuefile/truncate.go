@@ -158,7 +158,7 @@ func (h *Handle) Close(ctx context.Context) error {
 	defer h.unlock()
 	var err error
 	if h.writer.due != never {
-		ctx = dc.WithPrincipal(ctx, h.who)
+		ctx = synth.AsOpener(ctx, h.who)
 		err = h.truncateNow(ctx, h.writer.due)
 	}
 	h.letReadersGo(ctx)

@@ -124,7 +124,7 @@ func (h *Handle) begin(ctx context.Context) error {
 				return err
 			}
 		}
-		w.previous, w.made = new(w.base), w.made && !w.wrote && w.base.Revision == was
+		w.previous, w.made = w.base.forUndo(), w.made && !w.wrote && w.base.Revision == was
 		w.whole, w.kept = w.truncated, false
 	}
 	w.idle, w.lastWrite = 0, time.Time{}
@@ -133,9 +133,13 @@ func (h *Handle) begin(ctx context.Context) error {
 }
 
 // refresh fetches the value as it is now. It is fetched in the node's name, since a writer need not be allowed to
-// read, and is only ever written back.
+// read, and is only ever written back. A worker gets no data for such a writer, so nothing can be undone there.
 func (h *Handle) refresh(ctx context.Context) error {
-	v, err := h.store.Get(client.WithWait(dc.WithPrincipal(ctx, dc.System(h.who.Node)), false), true)
+	ctx = client.WithWait(synth.AsNode(ctx), false)
+	v, err := h.store.Get(ctx, true)
+	if dc.KindOf(err) == dc.Denied {
+		v, err = h.store.Get(ctx, false)
+	}
 	if err == nil {
 		h.writer.base = v
 	}
@@ -166,7 +170,7 @@ func (h *Handle) commit(ctx context.Context, c Change) error {
 		if err := h.refresh(ctx); err != nil {
 			return err
 		}
-		w.previous, w.base = new(w.base), ours
+		w.previous, w.base = w.base.forUndo(), ours
 		revision, err = h.store.Put(step, Change{How: client.KVReplace, Data: conditional.Result})
 	}
 	if err == nil {
@@ -199,6 +203,14 @@ func (h *Handle) undo(ctx context.Context, cause error) {
 	}
 	w.previous, w.base, w.tooLarge = nil, Version{}, cause
 	h.letReadersGo(ctx)
+}
+
+// forUndo returns a copy of v, or nil if it lacks the data to put back.
+func (v Version) forUndo() *Version {
+	if int64(len(v.Data)) != v.Size {
+		return nil
+	}
+	return &v
 }
 
 // keep makes the file and what has been written to it safe from an undo.

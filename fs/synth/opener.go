@@ -1,0 +1,150 @@
+package synth
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"missingos/srv/dc"
+)
+
+// An Opener is who has opened a file or directory. It repeats the check of the open whenever logins or the policy have
+// changed, so that a descriptor does not outlive the right to it. Its methods may be called concurrently.
+type Opener struct {
+	door   *Door
+	caller dc.Principal // before logins were looked at
+	uid    uint32       // of the principal that opened
+	check  func(context.Context) error
+	last   atomic.Pointer[verdict]
+}
+
+// A verdict is the result of an opener's check in one generation.
+type verdict struct {
+	generation uint64
+	who        dc.Principal
+	err        error
+}
+
+// NewOpener runs check for the request of ctx, which comes from [Door.Context], and keeps it for later requests on the
+// handle. Without an [Auth] nothing is checked.
+func (d *Door) NewOpener(ctx context.Context, check func(context.Context) error) (*Opener, error) {
+	o := &Opener{door: d, check: check}
+	op, ok := ctx.Value(operationKey{}).(*operation)
+	if !ok || d.auth.Auth == nil {
+		return o, nil
+	}
+	if err := check(ctx); err != nil {
+		return nil, err
+	}
+	who, _ := dc.PrincipalOf(ctx)
+	o.caller, o.uid = op.caller, who.UID
+	o.last.Store(&verdict{generation: op.generation, who: who})
+	return o, nil
+}
+
+// Context is [Door.Context] for a request on the handle; stop must be called even if the opener is refused. The
+// request speaks for the opener, as a descriptor that is passed on does elsewhere. Only in mode open, and between
+// callers without a login, does it speak for its own caller. With timeout 0 the ctx ends when the opener is refused,
+// and [Door.Status] then reports the refusal.
+func (o *Opener) Context(
+	cancel <-chan struct{}, h *fuse.InHeader, timeout time.Duration,
+) (ctx context.Context, stop context.CancelFunc, refused error) {
+	v := o.decide(cancel, h)
+	if v == nil {
+		ctx, stop = o.door.Context(cancel, h, timeout)
+		return ctx, stop, nil
+	}
+	op := o.door.begin(cancel, h, timeout, o.speaker(v, h))
+	if timeout == 0 {
+		op.opener = o
+	}
+	return op, op.end, v.err
+}
+
+// Cleanup is [Opener.Context] for giving up what the handle holds, which must work after a logout too. If the opener
+// is refused the request is the daemon's. Nothing interrupts it.
+func (o *Opener) Cleanup(h *fuse.InHeader) (context.Context, context.CancelFunc) {
+	ctx, stop, refused := o.Context(nil, h, dc.OpTimeout)
+	if refused != nil {
+		ctx = dc.WithPrincipal(ctx, dc.System(o.door.node))
+	}
+	return ctx, stop
+}
+
+func (o *Opener) speaker(v *verdict, h *fuse.InHeader) dc.Principal {
+	who := v.who
+	if believed(who) {
+		if caller := o.door.Principal(h); believed(caller) {
+			return caller
+		}
+	}
+	if h.Pid != 0 && h.Pid != who.PID {
+		who.PID, who.Command = h.Pid, o.door.names.of(h.Pid)
+	}
+	return who
+}
+
+// decide returns the verdict of the present generation, or nil if nothing is checked.
+func (o *Opener) decide(cancel <-chan struct{}, h *fuse.InHeader) *verdict {
+	last := o.last.Load()
+	if last == nil {
+		return nil
+	}
+	generation := o.door.generation()
+	if generation == last.generation {
+		return last
+	}
+	v := &verdict{generation: generation, who: o.door.identify(o.caller)}
+	op := o.door.begin(cancel, h, dc.OpTimeout, v.who)
+	defer op.end()
+	// The check may need the opener's groups, and not those of whoever has the descriptor now.
+	op.Context = context.WithValue(op.Context, visitKey{}, visit{door: o.door, uid: h.Uid, pid: o.caller.PID})
+	if v.who.UID == o.uid && v.who.Groups == nil && believed(v.who) == believed(last.who) {
+		v.who.Groups = last.who.Groups
+		op.Context = dc.WithPrincipal(op.Context, v.who)
+	}
+	if v.err = o.check(op); v.err == nil && v.who.UID != o.uid {
+		v.err = dc.Errorf(dc.Denied, "", "",
+			"the file was opened as uid %d, and its opener now acts as uid %d; open it again", o.uid, v.who.UID)
+	}
+	if v.err == nil || dc.KindOf(v.err) == dc.Denied { // other errors may pass by themselves
+		o.last.Store(v)
+	}
+	return v
+}
+
+// awaitInterrupt returns true when the kernel interrupts the operation, and false when ctx ends. It ends an operation
+// whose opener is refused meanwhile.
+func (o *operation) awaitInterrupt(ctx context.Context) bool {
+	for {
+		var changed <-chan struct{}
+		if o.opener != nil {
+			changed = o.door.auth.Auth.Changed() // before the check, so that no change falls between the two
+			header := fuse.InHeader{Caller: fuse.Caller{Pid: o.opener.caller.PID}}
+			if v := o.opener.decide(nil, &header); v.err != nil {
+				o.refused.Store(&v.err)
+				o.stop()
+				return false
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return false
+		case <-o.interrupt:
+			return true
+		case <-changed:
+		}
+	}
+}
+
+// refusalOf returns why the operation of ctx was ended for its opener, or nil.
+func refusalOf(ctx context.Context) error {
+	if o, ok := ctx.Value(operationKey{}).(*operation); ok {
+		if err := o.refused.Load(); err != nil {
+			return *err
+		}
+	}
+	return nil
+}
