@@ -1,0 +1,106 @@
+package account
+
+import (
+	"encoding/json"
+	"strconv"
+	"strings"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/policy"
+	"missingos/srv/dc/strict"
+)
+
+// DefaultLogin is how long a login lasts unless it says otherwise.
+const DefaultLogin = 8 * time.Hour
+
+// A User is a directory of /dc/auth/users.
+type User struct {
+	Name        string
+	UID, GID    uint32
+	GIDs        []uint32 // supplementary groups, for the modes of files
+	Groups      []string // of /dc/auth/groups
+	Keys        int
+	Disabled    bool
+	MaxPriority *uint32 // nil if it is not set
+}
+
+// A Session is a line of /dc/auth/sessions.
+type Session struct {
+	User     string    `json:"user"`
+	Node     string    `json:"node"`
+	LocalUID uint32    `json:"local_uid"`
+	Expires  time.Time `json:"expires"`
+	Only     []string  `json:"only,omitempty"`
+}
+
+// A Change is a write to a file of /dc/auth, a mkdir or a removal.
+type Change struct {
+	Path                 string // below /dc/auth
+	Text                 []byte
+	Append, Make, Remove bool
+	DryRun               bool // only say whether it would be accepted
+}
+
+// A Statement is what a user signs: that a local uid on a node may act as that user for a time.
+type Statement struct {
+	Cluster  string    `json:"cluster"`
+	Node     dc.NodeID `json:"node"`
+	LocalUID uint32    `json:"local_uid"`
+	User     string    `json:"user"`
+	Only     []string  `json:"only,omitempty"` // see ParseGrant; none means everything
+	Issued   time.Time `json:"issued"`
+	Expires  time.Time `json:"expires"`
+}
+
+// Encode gives the line that is signed, with its newline.
+func (s Statement) Encode() []byte {
+	b, _ := json.Marshal(s) // it fails only for years above 9999, and a caller then gets a line that does not parse
+	return append(b, '\n')
+}
+
+// ParseStatement reads what [Statement.Encode] gives, and checks the limits.
+func ParseStatement(line []byte) (Statement, error) {
+	s, err := strict.JSON[Statement](line)
+	if err != nil {
+		return s, err
+	}
+	switch life := s.Expires.Sub(s.Issued); {
+	case life <= 0 || life > dc.MaxLogin:
+		return s, dc.Errorf(dc.Invalid, "", "", "a login lasts up to %d days (MaxLogin)", dc.MaxLogin/(24*time.Hour))
+	case len(s.Only) > dc.MaxGrants:
+		return s, dc.Errorf(dc.Invalid, "", "", "a login is limited to at most %d paths (MaxGrants)", dc.MaxGrants)
+	}
+	for _, only := range s.Only {
+		if _, err := ParseGrant(only, nil); err != nil {
+			return s, err
+		}
+	}
+	return s, policy.CheckName(s.User)
+}
+
+// ParseGrant reads PATH, PATH:rw or PATH:ro. trees are the directories below /dc; nil allows any.
+func ParseGrant(word string, trees []string) (dc.Grant, error) {
+	path, readOnly := strings.CutSuffix(word, ":ro")
+	if !readOnly {
+		path = strings.TrimSuffix(word, ":rw")
+	}
+	path, err := policy.CleanPath(path, trees)
+	return dc.Grant{Path: path, Write: !readOnly}, err
+}
+
+// ParseLife reads how long a login is to last: 90m, 8h or 7d.
+func ParseLife(word string) (time.Duration, error) {
+	const day = 24 * time.Hour
+	life, err := time.ParseDuration(word)
+	if digits, ok := strings.CutSuffix(word, "d"); ok {
+		var days uint64
+		days, err = strconv.ParseUint(digits, 10, 16)
+		life = time.Duration(days) * day
+	}
+	if err != nil || life < time.Second || life > dc.MaxLogin {
+		return 0, dc.Errorf(dc.Invalid, "", "", "%.40q is not a duration from 1s to %dd (MaxLogin), such as 8h",
+			word, dc.MaxLogin/day)
+	}
+	return life.Truncate(time.Millisecond), nil
+}
