@@ -11,11 +11,21 @@ import (
 
 // Heartbeat notes that a node lives. Its work depends on the node's replicas and on what has changed since the
 // request's cursor, not on the size of the cluster.
-func (s *Service) Heartbeat(_ context.Context, req *dcpb.MetaHeartbeatRequest) (*dcpb.MetaHeartbeatReply, error) {
+func (s *Service) Heartbeat(ctx context.Context, req *dcpb.MetaHeartbeatRequest) (*dcpb.MetaHeartbeatReply, error) {
 	t, p, err := s.admit("heartbeat", req.Header, true)
 	if err != nil {
 		return nil, err
 	}
+	reply := t.hear(p, req)
+	if s.cfg.AuthVersions != nil {
+		if err := s.cfg.AuthVersions(ctx, p.Node, req.HasLogins, reply); err != nil {
+			return nil, err
+		}
+	}
+	return reply, nil
+}
+
+func (t *term) hear(p dc.Principal, req *dcpb.MetaHeartbeatRequest) *dcpb.MetaHeartbeatReply {
 	b := newBeat(t.replica.Clock(), req)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -36,7 +46,7 @@ func (s *Service) Heartbeat(_ context.Context, req *dcpb.MetaHeartbeatRequest) (
 	if previous == nil {
 		t.wake()
 	}
-	return reply, nil
+	return reply
 }
 
 // indexClaimsLocked updates t.claims for node n's new heartbeat; previous is nil for its first.

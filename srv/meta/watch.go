@@ -62,6 +62,9 @@ func (h *hub) publish(events []any) {
 			m.Version = max(m.Version, rec.Version)
 		}
 	}
+	if m.Version == 0 { // users, logins and secrets are not in the map
+		return
+	}
 	for w := range h.watchers {
 		select {
 		case w.changes <- m:

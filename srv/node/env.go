@@ -26,7 +26,7 @@ func (n *Node) newEnv() *tree.Env {
 			return tree.Disk{Free: free, Total: total, Reserve: n.space.limit()}
 		},
 		Format012: n.allowsFormat012, Gate: n.directory.gate, VersionsKnown: n.directory.versionsKnown,
-		Authorize: dc.Authorize, Audit: n.trees.audit,
+		Authorize: n.auth.Authorize, Auth: n.auth, Audit: n.trees.audit,
 		Client: n.client, Meta: n.meta,
 		Fanout:    &tree.Fanout{Self: n.id.Node, OnNode: n.client.OnNode, Members: members.Members},
 		Directory: members, Replicas: replicasView{n},

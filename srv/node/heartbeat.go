@@ -83,7 +83,12 @@ func (n *Node) beat(ctx context.Context, cursor *dcpb.MetaCursor) (*dcpb.MetaHea
 	for _, m := range n.replicas.all() {
 		req.Replicas = append(req.Replicas, m.state(n.id.Node))
 	}
+	req.HasLogins = n.auth.HasLogins()
+	sent := time.Now()
 	reply, err := n.meta.Heartbeat(ctx, req)
+	if err == nil {
+		n.auth.Hear(sent, reply)
+	}
 	if err == nil && !slices.ContainsFunc(req.Replicas, func(r *dcpb.MetaReplicaState) bool { return r.Leader == 0 }) {
 		n.leadersReported.Store(true)
 	}

@@ -41,6 +41,8 @@ type Setup struct {
 	Mount     string
 	// NoCallBack joins without listening, and so without the proof that the cluster can reach the node.
 	NoCallBack bool
+	// Enforce, if set, has Init make a cluster in mode enforce.
+	Enforce *FirstAdmin
 }
 
 // Init makes dir the first node of a new cluster.
@@ -66,7 +68,7 @@ func (s Setup) initAs(format string) (_ *pki.Identity, address string, _ error) 
 		return nil, "", err
 	}
 	address = cmp.Or(config.Advertise, advertised(config.Listen, "", nil))
-	id, err := createCluster(s.Dir, 1, s.Name, address, format, config)
+	id, err := createCluster(s.Dir, 1, s.Name, address, format, config, s.Enforce)
 	return id, address, err
 }
 
@@ -84,7 +86,9 @@ func (s Setup) config() (stored, error) {
 }
 
 // createCluster makes dir the only node of a new cluster, with the id node.
-func createCluster(dir string, node dc.NodeID, name, address, format string, config stored) (*pki.Identity, error) {
+func createCluster(
+	dir string, node dc.NodeID, name, address, format string, config stored, admin *FirstAdmin,
+) (*pki.Identity, error) {
 	unlock, name, err := claim(dir, name)
 	if err != nil {
 		return nil, err
@@ -111,8 +115,12 @@ func createCluster(dir string, node dc.NodeID, name, address, format string, con
 	if err != nil {
 		return nil, err
 	}
+	auth, err := admin.save(dir)
+	if err != nil {
+		return nil, err
+	}
 	first, err := marshalSummed(&command.MetaInit{
-		Cluster: cluster, CaCert: caCert, CaKey: caKey, Format: format,
+		Cluster: cluster, CaCert: caCert, CaKey: caKey, Format: format, Auth: auth,
 		Node: &command.MetaNode{Id: uint64(node), Name: name, Address: address, KeyHash: keyHash},
 	})
 	if err != nil {

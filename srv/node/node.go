@@ -16,6 +16,7 @@ import (
 
 	"missingos/consensus"
 	"missingos/fs"
+	"missingos/srv/auth/cache"
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/span"
@@ -59,6 +60,7 @@ type Node struct {
 	replicas  *replicas
 	client    *client.Client
 	meta      *client.Meta
+	auth      *cache.Cache
 	trees     trees
 	mounted   atomic.Pointer[fs.Mounted] // status requests can arrive before /dc is mounted
 	metrics   *metrics
@@ -177,6 +179,7 @@ func (n *Node) open() (net.Listener, error) {
 		Fences: n.directory.gate(fencedWrites), LockBatches: n.directory.gate(builtin.LockBatches),
 	})
 	n.meta = client.NewMeta(n.client)
+	n.openAuth()
 	n.lenient.client, n.lenient.meta = n.client.OrSystem(), n.meta.OrSystem()
 	host := consensus.NewHost(consensus.HostConfig{
 		Node: n.id.Node, LogDir: filepath.Join(n.cfg.Dir, logDir),
@@ -225,6 +228,7 @@ func (n *Node) serve(ctx context.Context, lis net.Listener) error {
 	n.loops.Go(func() { n.directory.follow(ctx, n.conns) })
 	n.loops.Go(func() { n.clock.run(ctx) })
 	n.loops.Go(func() { n.certs.run(ctx) })
+	n.loops.Go(func() { n.auth.Run(ctx) })
 	n.loops.Go(func() { n.checkpointMeta(ctx) })
 	n.loops.Go(func() { n.probe(ctx) })
 	n.loops.Go(func() { n.watchQuorums(ctx) })

@@ -82,7 +82,7 @@ func (r *Restoring) Address() string {
 // Found creates a cluster and its first node as [Setup.Init] does. It returns the encoded first command of meta, which
 // the caller applies in place of the node's first run.
 func (r *Restoring) Found(ctx context.Context, first dc.NodeID) (_ []byte, err error) {
-	r.id, err = createCluster(r.stage, first, r.setup.Name, r.Address(), dc.FormatVersion.String(), r.config)
+	r.id, err = createCluster(r.stage, first, r.setup.Name, r.Address(), dc.FormatVersion.String(), r.config, nil)
 	if err != nil {
 		return nil, err
 	}

@@ -132,7 +132,7 @@ func TestTheNodeImportsNoTree(t *testing.T) {
 		"consensus", "consensus/logstore", "consensus/transport", "fs", "fs/synth", "storage", "storage/command",
 		"srv/client", "srv/dcpb", "srv/pki", "srv/replica", "srv/rpc", "srv/tree", "srv/tree/builtin",
 		"srv/meta", "storage/machine/meta", // to found a cluster and to read its map
-		"srv/recovery/recoverypb", "srv/auth/cache", "srv/guard",
+		"srv/recovery/recoverypb", "srv/auth/authclient", "srv/auth/cache", "srv/guard",
 	}
 	for _, p := range packages(t) {
 		for _, imp := range p.Imports {

@@ -32,6 +32,7 @@ var fileKinds = map[string]outcome{
 	"node.json": refused, "node.key": refused, "node.crt": found, "config.json": refused,
 	"map": harmless, "lock": harmless, "bootstrap": rare, "history": rare, "peers": rare,
 	"format": found, "starting": harmless, "recovery": rare, "removed": rare,
+	"auth": rare, "admin.key": rare,
 	"metrics/head": harmless, "metrics/*.block": rare,
 	"log/*.log": found, "log/*.spare": rare,
 	"syslog/journal": harmless, "syslog/*.open": rare, "syslog/*.seg": rare, "syslog/settings": rare,

@@ -1,38 +1,228 @@
-// Package cache is a node's copy of the policy and of its own logins.
 package cache
 
 import (
+	"log/slog"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/policy"
-	"missingos/srv/dcpb"
+	"missingos/storage/machine/meta"
 )
 
-// A Cache answers at once and without a quorum. The nil *Cache is mode open without rules.
-type Cache struct{}
+// startWait is how long after the daemon's start callers wait for the first list of logins.
+const startWait = 3 * time.Second
 
-// Rules returns the present policy.
-func (c *Cache) Rules() *policy.Rules { return nil }
+// Config is what a cache needs. Dir, Node and Leader are required.
+type Config struct {
+	Dir    string // the node's directory
+	Node   dc.NodeID
+	Worker bool
+	Leader Leader
+	Now    func() time.Time // the cluster's time
+	Audit  func(dc.AuditEvent)
+	Log    *slog.Logger
+}
+
+// A Cache answers at once and without a quorum. The nil *Cache is mode open without rules.
+type Cache struct {
+	cfg      Config
+	started  time.Time
+	current  atomic.Pointer[snapshot]
+	wake     chan struct{} // holds a token while Run should fetch
+	fetching chan struct{} // holds a token during a fetch; taken before mu
+
+	mu      sync.Mutex // orders the writers of current
+	timer   *time.Timer
+	behind  bool // a fetch has begun and not succeeded
+	unsaved bool // the file lacks the current rules
+}
+
+// A snapshot is all that decisions depend on. It is replaced, never changed.
+type snapshot struct {
+	generation uint64
+	changed    chan struct{} // closed when the generation changes
+
+	rules        *policy.Rules
+	rulesVersion uint64
+
+	logins        map[uint32]login // by local uid; nil until they have been fetched
+	loginsVersion uint64
+	confirmed     time.Time // when the last request was sent whose answer confirmed the logins
+	stale         bool      // that is more than dc.LoginLease ago
+}
+
+type login struct {
+	principal dc.Principal
+	expires   time.Time
+}
+
+var (
+	believed  = &dc.Delegation{Believed: true}
+	anonymous = &dc.Delegation{Anonymous: true}
+	empty     = &snapshot{}
+)
+
+// Open makes a cache with the rules of the node's last run. The caller runs [Cache.Run].
+func Open(cfg Config) *Cache {
+	if cfg.Now == nil {
+		cfg.Now = time.Now
+	}
+	if cfg.Audit == nil {
+		cfg.Audit = func(dc.AuditEvent) {}
+	}
+	if cfg.Log == nil {
+		cfg.Log = slog.New(slog.DiscardHandler)
+	}
+	c := &Cache{cfg: cfg, started: time.Now(), wake: make(chan struct{}, 1), fetching: make(chan struct{}, 1)}
+	s := &snapshot{changed: make(chan struct{})}
+	if stored, err := ReadFile(cfg.Dir); err != nil {
+		cfg.Log.Error("users are refused until this node has fetched the policy again", "err", err)
+		s.rules, s.rulesVersion = lostRules(), unknownVersion
+	} else {
+		s.rules, s.rulesVersion = Compile(stored), stored.GetVersion()
+	}
+	c.current.Store(s)
+	return c
+}
+
+func (c *Cache) load() *snapshot {
+	if c == nil {
+		return empty
+	}
+	return c.current.Load()
+}
+
+// Rules returns the present policy. The pointer changes only when the rules do.
+func (c *Cache) Rules() *policy.Rules { return c.load().rules }
 
 // Generation changes with the rules, the logins, their expiry and their staleness.
-func (c *Cache) Generation() uint64 { return 0 }
+func (c *Cache) Generation() uint64 { return c.load().generation }
 
 // Changed returns a channel that is closed when the generation changes.
-func (c *Cache) Changed() <-chan struct{} { return nil }
+func (c *Cache) Changed() <-chan struct{} { return c.load().changed }
 
-// Identify says who a local caller is.
-func (c *Cache) Identify(p dc.Principal) dc.Principal { return p }
+// HasLogins tells whether somebody is logged in on this node.
+func (c *Cache) HasLogins() bool { return len(c.load().logins) > 0 }
 
-// Authorize checks that p's login still holds and that the policy allows the request. It audits a refusal.
+// needsLogins tells whether local callers are anonymous without a login.
+func (c *Cache) needsLogins(s *snapshot) bool { return c.cfg.Worker || s.rules.Enforce() }
+
+// Identify says who a local caller is, given the uid and gid that the kernel names. Groups are nil in the result unless
+// they come from a user's record. The principal of a task or of the web listener keeps its identity.
+func (c *Cache) Identify(p dc.Principal) dc.Principal {
+	if c == nil {
+		return p
+	}
+	s := c.load()
+	strict := c.needsLogins(s)
+	if p.Job != "" {
+		return identifyTask(p, strict)
+	}
+	if p.Via != nil && p.Via.Web {
+		return p
+	}
+	if strict && s.logins == nil {
+		s = c.awaitLogins(s)
+	}
+	l, ok := s.logins[p.UID]
+	switch {
+	case ok && c.cfg.Now().Before(l.expires):
+		if p.Via = l.principal.Via; strict || p.Via.Unchecked {
+			p.UID, p.GID, p.Groups = l.principal.UID, l.principal.GID, l.principal.Groups
+		}
+	case strict:
+		p.Via = anonymous
+	default:
+		p.Via = believed
+	}
+	return p
+}
+
+// identifyTask keeps a task of root from being root of the cluster where logins are needed, also if it began in mode open.
+func identifyTask(p dc.Principal, strict bool) dc.Principal {
+	if !strict || p.UID != 0 || !p.Privileged() {
+		return p
+	}
+	var v dc.Delegation
+	if p.Via != nil {
+		v = *p.Via
+	}
+	v.Believed, v.Admin = false, false
+	p.Via = &v
+	return p
+}
+
+// awaitLogins keeps a daemon that has just started from taking users who are logged in for anonymous.
+func (c *Cache) awaitLogins(s *snapshot) *snapshot {
+	for s.logins == nil && time.Since(c.started) < startWait {
+		select {
+		case <-s.changed:
+		case <-time.After(startWait - time.Since(c.started)):
+		}
+		s = c.load()
+	}
+	return s
+}
+
+// Authorize checks that p's login still holds and that the policy allows the request. It audits a refusal. The error
+// is of kind dc.Denied, or dc.Unavailable if this node could not confirm its logins for dc.LoginLease. A login on
+// another node is taken as it is: the guard has verified it.
 func (c *Cache) Authorize(p dc.Principal, verb dc.Verb, path string) error {
-	return dc.Authorize(p, verb, path)
+	return c.authorize(p, verb, path, false)
 }
 
 // AuthorizeBelow is Authorize for all that is under path.
 func (c *Cache) AuthorizeBelow(p dc.Principal, verb dc.Verb, path string) error {
-	return dc.Authorize(p, verb, path)
+	return c.authorize(p, verb, path, true)
 }
 
-// Hear takes the reply to a heartbeat that was sent at that time.
-func (c *Cache) Hear(time.Time, *dcpb.MetaHeartbeatReply) {}
+func (c *Cache) authorize(p dc.Principal, verb dc.Verb, path string, below bool) error {
+	if c == nil || p.Node == 0 {
+		return dc.Authorize(p, verb, path)
+	}
+	s := c.load()
+	why := ""
+	if p.Via != nil && p.Via.Login != 0 && meta.LoginNode(p.Via.Login) == c.cfg.Node && !policy.Public(verb, path, below) {
+		if !c.holds(s, p) {
+			why = "the login of " + p.Via.User + " has ended or changed; run `dcctl login`, and open the file again"
+		} else if c.needsLogins(s) && time.Since(s.confirmed) >= dc.LoginLease && !observes(verb, path) {
+			return dc.Errorf(dc.Unavailable, "", path, "this node could not confirm the login of %s with the leader of "+
+				"the meta group for %s (see `dcctl status`)", p.Via.User, dc.LoginLease)
+		}
+	}
+	if why == "" {
+		d := s.rules.Decide(p, verb, path, below)
+		if why = d.Why; d.Allow {
+			return nil
+		}
+	}
+	c.cfg.Audit(dc.AuditEvent{Who: p, Act: string(verb), Path: path, Result: why})
+	return dc.Errorf(dc.Denied, "", path, "%s", why)
+}
+
+// holds tells whether p's login on this node is still recorded, with at least p's rights.
+func (c *Cache) holds(s *snapshot, p dc.Principal) bool {
+	localUID := p.UID
+	if p.Via.Unchecked {
+		localUID = 0
+	}
+	l, ok := s.logins[localUID]
+	if !ok || !c.cfg.Now().Before(l.expires) {
+		return false
+	}
+	now := l.principal.Via
+	return now.Login == p.Via.Login && now.Subject == p.Via.Subject && l.principal.UID == p.UID &&
+		(now.Admin || !p.Via.Admin)
+}
+
+// observes tells the requests by which an outage is examined. They are served until the login expires.
+func observes(verb dc.Verb, path string) bool {
+	for _, tree := range [...]string{"log", "metrics", "nodes", "proc", "svc", "trace"} {
+		if policy.Within(path, tree) {
+			return verb == dc.VerbRead || verb == dc.VerbUse
+		}
+	}
+	return false
+}

@@ -7,6 +7,7 @@ import (
 
 	"missingos/fs/datafs"
 	"missingos/scheduler/driver"
+	"missingos/srv/auth"
 	"missingos/srv/client"
 	"missingos/srv/data"
 	"missingos/srv/logs"
@@ -43,6 +44,7 @@ type set struct {
 	settings Settings
 	core     Core
 
+	auth   *auth.Service
 	locks  *client.Lock
 	data   *client.Data
 	store  *block.Store
@@ -64,6 +66,7 @@ func Trees(settings Settings, core Core) []tree.Tree {
 	b := &set{settings: settings, core: core}
 	return []tree.Tree{
 		b.nodesTree(),
+		b.authTree(),
 		b.lockTree(),
 		b.dataTree(),
 		b.backupTree(),

@@ -17,6 +17,10 @@ import (
 //	g<id>               MetaGroup
 //	d<kind><name>       the id of the descriptor with that name
 //	i<kind><id>         MetaDescriptor
+//	a                   MetaAuth
+//	u<name>             MetaUser
+//	p<name>             MetaUserGroup
+//	l<node><uid>        MetaLogin
 const (
 	rowNode       = 'n'
 	rowToken      = 't'
@@ -24,6 +28,10 @@ const (
 	rowGroup      = 'g'
 	rowName       = 'd'
 	rowDescriptor = 'i'
+	rowAuth       = 'a'
+	rowUser       = 'u'
+	rowUserGroup  = 'p'
+	rowLogin      = 'l'
 )
 
 var clusterKey = []byte{'c'}

@@ -73,6 +73,10 @@ func apply(tx storage.Tx, c *command.MetaCommand) (*command.MetaResult, error) {
 		return finalize(tx, op.Finalize)
 	case *command.MetaCommand_AddGroup:
 		return addGroup(tx, op.AddGroup)
+	case *command.MetaCommand_ChangeAuth:
+		return changeAuth(tx, op.ChangeAuth)
+	case *command.MetaCommand_Login:
+		return login(tx, op.Login)
 	}
 	panic(fmt.Sprintf("meta: unknown command %T", c.Op))
 }
@@ -84,6 +88,11 @@ func initCluster(tx storage.Tx, op *command.MetaInit) (*command.MetaResult, erro
 			return nil, dc.Errorf(dc.Exists, "init", op.Cluster, "this group is of cluster %s already", old.Cluster)
 		}
 		return &command.MetaResult{}, nil
+	}
+	if op.Auth != nil {
+		if _, err := changeAuth(tx, op.Auth); err != nil {
+			return nil, err
+		}
 	}
 	c := &command.MetaCluster{Cluster: op.Cluster, CaCert: op.CaCert, CaKey: op.CaKey, CreatedMs: tx.Clock()}
 	c.LastNode = op.Node.Id

@@ -1,0 +1,205 @@
+package authfs
+
+import (
+	"bytes"
+	"context"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/fs/synth"
+	"missingos/srv/dc"
+)
+
+// DocumentSpec describes a [Document].
+type DocumentSpec struct {
+	Max  int // bytes that one descriptor may write
+	Read func(context.Context) ([]byte, error)
+	// Size is what stat shows. It is asked also for callers who may not read the file.
+	Size func(context.Context) int64
+	// MayWrite is asked when the file is opened for writing.
+	MayWrite func(context.Context) error
+	// Validate, if set, is given all complete lines after each write that ends one. It changes nothing.
+	Validate func(ctx context.Context, lines []byte, appends bool) error
+	// Commit replaces the content with text, or appends text to it.
+	Commit func(ctx context.Context, text []byte, appends bool) error
+}
+
+// Document is a file of mode 0666 whose new content takes effect all at once, at the last close or at fsync. An empty
+// or half policy is thus never in force between a truncation and the last write. Shells ignore errors of close, so each
+// write validates what has been written, and after a refused write the descriptor commits nothing.
+func Document(key string, s DocumentSpec) synth.File { return &document{key, s} }
+
+type document struct {
+	key string
+	DocumentSpec
+}
+
+func (d *document) Key() string { return d.key }
+
+func (d *document) Attr(ctx context.Context) (synth.Attr, error) {
+	return synth.Attr{Mode: 0o666, Size: d.Size(ctx)}, nil
+}
+
+func (d *document) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
+	if flags&unix.O_ACCMODE != unix.O_RDONLY || flags&unix.O_TRUNC != 0 {
+		if err := d.MayWrite(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return d.open(ctx, flags), nil
+}
+
+func (d *document) open(ctx context.Context, flags uint32) *documentHandle {
+	truncates := flags&unix.O_TRUNC != 0
+	return &documentHandle{
+		d: d, opener: caller(ctx), closes: synth.NewCloseTracker(ctx, d.key), atEnd: flags&unix.O_APPEND != 0,
+		appends: flags&unix.O_APPEND != 0 && !truncates, dirty: truncates,
+	}
+}
+
+// Truncate implements synth.Truncater, for truncate(2).
+func (d *document) Truncate(ctx context.Context, size int64, _ synth.Handle) error {
+	if size != 0 {
+		return d.errPartial()
+	}
+	if err := d.MayWrite(ctx); err != nil {
+		return err
+	}
+	return d.Commit(ctx, nil, false)
+}
+
+func (d *document) errPartial() error {
+	return dc.Errorf(dc.Invalid, "write", d.key, "the file can only be written from its start, or appended to")
+}
+
+type documentHandle struct {
+	d      *document
+	opener dc.Principal
+	atEnd  bool // the offsets of writes mean nothing
+
+	mu      sync.Mutex
+	closes  synth.CloseTracker
+	seen    []byte // by the last read at offset 0
+	text    []byte
+	appends bool          // text follows the stored content
+	dirty   bool          // there is something to commit
+	refused error         // of a write
+	settled chan struct{} // not nil from a close that may not be the last until the commit
+}
+
+func (h *documentHandle) Read(ctx context.Context, dst []byte, off int64) (_ int, err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if off == 0 || h.seen == nil {
+		if h.seen, err = h.d.Read(ctx); err != nil {
+			return 0, err
+		}
+	}
+	return copy(dst, h.seen[min(off, int64(len(h.seen))):]), nil
+}
+
+func (h *documentHandle) Write(ctx context.Context, data []byte, off int64) (int, error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.refused == nil {
+		h.refused = h.writeLocked(ctx, data, off)
+	}
+	if h.refused != nil {
+		h.settleLocked()
+		return 0, h.refused
+	}
+	h.closes.Wrote(ctx, off+int64(len(data)))
+	return len(data), nil
+}
+
+func (h *documentHandle) writeLocked(ctx context.Context, data []byte, off int64) error {
+	if !h.atEnd && off != int64(len(h.text)) {
+		return h.d.errPartial()
+	}
+	if len(h.text)+len(data) > h.d.Max {
+		return dc.Errorf(dc.TooLarge, "write", h.d.key, "the content exceeds the limit of %d bytes", h.d.Max)
+	}
+	h.text, h.dirty = append(h.text, data...), true
+	if h.d.Validate == nil || bytes.IndexByte(data, '\n') < 0 {
+		return nil
+	}
+	return h.d.Validate(dc.WithPrincipal(ctx, h.opener), h.text[:bytes.LastIndexByte(h.text, '\n')+1], h.appends)
+}
+
+// Resize implements synth.Resizer.
+func (h *documentHandle) Resize(_ context.Context, size int64) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if size > int64(len(h.text)) || size > 0 && h.appends {
+		return h.d.errPartial()
+	}
+	h.text, h.appends, h.dirty = h.text[:size], false, true
+	return nil
+}
+
+// Flush commits if this is the last close.
+func (h *documentHandle) Flush(ctx context.Context) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !h.dirty || h.refused != nil {
+		return nil
+	}
+	if h.closes.IsLast(ctx) {
+		return h.commitLocked(ctx)
+	}
+	if h.settled == nil {
+		h.settled = make(chan struct{})
+	}
+	return nil
+}
+
+// Sync implements synth.Syncer.
+func (h *documentHandle) Sync(ctx context.Context) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.refused != nil {
+		return h.refused
+	}
+	return h.commitLocked(ctx)
+}
+
+// Close implements synth.Closer. It commits what the last flush has taken for another close.
+func (h *documentHandle) Close(ctx context.Context) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.commitLocked(ctx)
+}
+
+func (h *documentHandle) commitLocked(ctx context.Context) error {
+	defer h.settleLocked()
+	if !h.dirty || h.refused != nil {
+		return nil
+	}
+	h.dirty = false
+	h.refused = h.d.Commit(dc.WithPrincipal(ctx, h.opener), h.text, h.appends)
+	if h.appends {
+		h.text = nil
+	}
+	return h.refused
+}
+
+// Settling implements synth.Settler.
+func (h *documentHandle) Settling() <-chan struct{} {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.settled
+}
+
+func (h *documentHandle) settleLocked() {
+	if h.settled != nil {
+		close(h.settled)
+		h.settled = nil
+	}
+}
+
+func (h *documentHandle) Release() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.settleLocked()
+}

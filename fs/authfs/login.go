@@ -1,0 +1,106 @@
+package authfs
+
+import (
+	"bytes"
+	"context"
+	"strings"
+	"time"
+
+	"missingos/fs/synth"
+	"missingos/srv/dc"
+	"missingos/srv/dc/account"
+	"missingos/srv/dc/policy"
+	"missingos/srv/dc/strict"
+)
+
+const loginUsage = `# dcctl login and dcctl logout use this file. Write one request, and read the answer:
+#   statement USER [for=8h] [only=PATH[:ro]]...   answers the line to be signed
+#   that line, and its signature by "ssh-keygen -Y sign -n dc-login"   logs in, and answers the session
+#   logout
+`
+
+func (t *tree) loginFile() synth.File {
+	return synth.Clone("auth/login", synth.CloneSpec{
+		Usage: loginUsage, Max: dc.MaxCtlBytes, AsOpener: true,
+		Commit: func(ctx context.Context, request []byte) (synth.Source, error) {
+			answer, err := t.answerLogin(ctx, request)
+			return synth.Bytes(answer), dc.Wrap(err, "login", "")
+		},
+	})
+}
+
+// localUID is the uid that the kernel has named for p.
+func localUID(p dc.Principal) uint32 {
+	if p.Via != nil && p.Via.Unchecked {
+		return 0
+	}
+	return p.UID
+}
+
+func (t *tree) answerLogin(ctx context.Context, request []byte) ([]byte, error) {
+	p := caller(ctx)
+	if p.Job != "" {
+		return nil, dc.Errorf(dc.Denied, "", "", "a task acts for its job, and cannot log in or out")
+	}
+	if bytes.HasPrefix(request, []byte("{")) {
+		return t.login(ctx, localUID(p), request)
+	}
+	words, err := strict.Words(request)
+	switch {
+	case err != nil:
+		return nil, err
+	case len(words) == 1 && words[0] == "logout":
+		if err := t.Service.Logout(ctx, localUID(p)); err != nil {
+			return nil, err
+		}
+		return nil, t.Cache.Refresh(ctx)
+	case len(words) >= 2 && words[0] == "statement":
+		return t.statement(localUID(p), words[1], words[2:])
+	}
+	return nil, dc.Errorf(dc.Invalid, "", "", "expected `statement USER`, a signed statement, or `logout`")
+}
+
+func (t *tree) statement(uid uint32, user string, options []string) (_ []byte, err error) {
+	if err := policy.CheckName(user); err != nil {
+		return nil, err
+	}
+	s := account.Statement{
+		Cluster: t.Cluster, Node: t.Node, LocalUID: uid, User: user, Issued: t.Now().UTC().Truncate(time.Millisecond),
+	}
+	life := account.DefaultLogin
+	for _, option := range options {
+		switch name, value, _ := strings.Cut(option, "="); name {
+		case "for":
+			life, err = account.ParseLife(value)
+		case "only":
+			_, err = account.ParseGrant(value, t.Trees())
+			s.Only = append(s.Only, value)
+		default:
+			err = dc.Errorf(dc.Invalid, "", "", "expected for=TIME or only=PATH, not %.80q", option)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	s.Expires = s.Issued.Add(life)
+	_, err = account.ParseStatement(s.Encode())
+	return s.Encode(), err
+}
+
+func (t *tree) login(ctx context.Context, uid uint32, request []byte) ([]byte, error) {
+	end := bytes.IndexByte(request, '\n') + 1
+	s, err := account.ParseStatement(request[:end])
+	if err != nil {
+		return nil, err
+	}
+	if s.LocalUID != uid {
+		return nil, dc.Errorf(dc.Denied, "", "", "the statement is for local uid %d, not for uid %d", s.LocalUID, uid)
+	}
+	if err := t.Service.Login(ctx, request[:end], request[end:]); err != nil {
+		return nil, err
+	}
+	session := account.Session{
+		User: s.User, Node: t.NodeName, LocalUID: uid, Expires: s.Expires.UTC().Truncate(time.Second), Only: s.Only,
+	}
+	return jsonLine(session), t.Cache.Refresh(ctx)
+}

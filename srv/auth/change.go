@@ -1,0 +1,107 @@
+package auth
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"strings"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/strict"
+	"missingos/srv/dcpb"
+	"missingos/srv/rpc"
+	"missingos/storage"
+	"missingos/storage/command"
+)
+
+// maxAuditedText is how much of what was written goes into the audit log.
+const maxAuditedText = 400
+
+// Change validates and stores a write to a file of /dc/auth, a mkdir or a removal.
+func (s *Service) Change(ctx context.Context, req *dcpb.AuthChangeRequest) (*dcpb.AuthDone, error) {
+	l, err := s.leading("change auth")
+	if err != nil {
+		return nil, err
+	}
+	if err := s.cfg.Format012.Check(); err != nil {
+		return nil, err
+	}
+	err = s.change(ctx, l, req)
+	if err != nil || !req.DryRun {
+		s.audit(rpc.Principal(req.Header), describe(req), "auth/"+req.Path, err)
+	}
+	return &dcpb.AuthDone{}, err
+}
+
+func (s *Service) change(ctx context.Context, l *leader, req *dcpb.AuthChangeRequest) error {
+	select {
+	case l.changing <- struct{}{}:
+		defer func() { <-l.changing }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	p, id := rpc.Principal(req.Header), rpc.RequestID(req.Header)
+	var st *state
+	var void []*command.MetaLogin
+	err := l.view(ctx, func(r storage.Reader) error {
+		if err := authorize(r, p, dc.VerbAdmin, req.Path); err != nil {
+			return err
+		}
+		st = loadState(r)
+		if dir, rest, _ := strings.Cut(req.Path, "/"); !req.DryRun && (dir == "users" || dir == resetAdminDir) {
+			user, _, _ := strings.Cut(rest, "/")
+			void = voidLogins(r, user, l.replica.Clock())
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if err = st.apply(req, p, s.cfg.Trees()); err == nil {
+		if err = st.checkLockout(); err == nil {
+			err = st.compile(l.replica.Clock())
+		}
+	}
+	switch {
+	case req.DryRun:
+		return err
+	case (req.Make || req.Remove) && (errors.Is(err, dc.Exists) || errors.Is(err, dc.NotFound)):
+		// An earlier attempt of this request may be the cause. A command that cannot succeed then gets its result.
+		again := l.proposeChange(ctx, id, &command.MetaChangeAuth{IfVersion: math.MaxUint64})
+		if !errors.Is(again, dc.Conflict) {
+			return again
+		}
+		return err
+	case err != nil:
+		return err
+	}
+	// Logins that a disabled user or a removed key has left behind must not come back with the user or the key.
+	if err := l.endLogins(ctx, void); err != nil {
+		return err
+	}
+	return l.proposeChange(ctx, id, st.change)
+}
+
+func (l *leader) proposeChange(ctx context.Context, id dc.RequestID, c *command.MetaChangeAuth) error {
+	return l.propose(ctx, id, &command.MetaCommand{Op: &command.MetaCommand_ChangeAuth{ChangeAuth: c}})
+}
+
+// describe names a change for the audit log. Keys are left out, because people write private ones by mistake.
+func describe(req *dcpb.AuthChangeRequest) string {
+	act := "write"
+	switch {
+	case req.Make:
+		return "create"
+	case req.Remove:
+		return "remove"
+	case req.Path == "ctl" || strings.HasSuffix(req.Path, "/ctl") && !strings.HasPrefix(req.Path, "groups/"):
+		return fmt.Sprintf("%.*s", maxAuditedText, strings.Join(strict.Fields(string(req.Text)), " "))
+	case req.Append:
+		act = "append"
+	}
+	if req.Path == "policy" || strings.HasPrefix(req.Path, "groups/") {
+		return fmt.Sprintf("%s %.*q", act, maxAuditedText, req.Text)
+	}
+	return act
+}

@@ -1,0 +1,26 @@
+package auth
+
+import (
+	"context"
+
+	"missingos/srv/dcpb"
+	"missingos/srv/guard"
+)
+
+// Guard says what a worker may call. The handlers judge the policy themselves, by the rules of their replica.
+func (s *Service) Guard() guard.Table {
+	return guard.Table{
+		dcpb.Auth_Rules_FullMethodName:    {Class: guard.Node},
+		dcpb.Auth_Standing_FullMethodName: {Class: guard.Node},
+		dcpb.Auth_Login_FullMethodName:    {Class: guard.Node},
+		dcpb.Auth_Logout_FullMethodName:   {Class: guard.Node, Check: checkLogout},
+		dcpb.Auth_Read_FullMethodName:     {Class: guard.User},
+	}
+}
+
+func checkLogout(_ context.Context, c *guard.Call) error {
+	if req, _ := c.Request.(*dcpb.AuthLogoutRequest); c.Worker && (req == nil || req.LocalUid == nil) {
+		return denied("a worker ends only its own logins; end others on a member")
+	}
+	return nil
+}

@@ -1,0 +1,52 @@
+package node
+
+import (
+	"path/filepath"
+
+	"google.golang.org/protobuf/proto"
+
+	"missingos/srv/auth/authclient"
+	"missingos/srv/auth/cache"
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+	"missingos/srv/pki"
+	"missingos/storage/command"
+)
+
+// AdminKeyFile, in the directory of a cluster's first node, is the private key of the first administrator if Init was
+// given one. The daemon never reads it.
+const AdminKeyFile = "admin.key"
+
+// FirstAdmin is what a cluster needs to begin in mode enforce.
+type FirstAdmin struct {
+	Change     *command.MetaChangeAuth // see auth.Founding
+	PrivateKey []byte                  // to be written to AdminKeyFile; may be nil
+}
+
+// save writes the key, and the rules by which the node refuses callers from its first moment. a may be nil.
+func (a *FirstAdmin) save(dir string) (*command.MetaChangeAuth, error) {
+	if a == nil {
+		return nil, nil
+	}
+	rules := &dcpb.AuthRules{}
+	if err := proto.Unmarshal(a.Change.GetAuth().GetCompiled(), rules); err != nil {
+		return nil, dc.Wrap(err, "init", dir)
+	}
+	if a.PrivateKey != nil {
+		if err := pki.WriteFile(filepath.Join(dir, AdminKeyFile), a.PrivateKey); err != nil {
+			return nil, err
+		}
+	}
+	return a.Change, cache.WriteFile(dir, rules)
+}
+
+func (n *Node) openAuth() {
+	self, _ := n.directory.node(n.id.Node)
+	n.auth = cache.Open(cache.Config{
+		Dir: n.cfg.Dir, Node: n.id.Node, Worker: self.GetWorker(), Leader: authclient.New(n.client),
+		Now: n.clock.now, Audit: n.trees.audit, Log: n.log,
+	})
+}
+
+// Auth is this node's copy of the policy and of its logins.
+func (n *Node) Auth() *cache.Cache { return n.auth }

@@ -1,0 +1,97 @@
+package builtin
+
+import (
+	"context"
+	"iter"
+
+	"missingos/fs"
+	"missingos/fs/authfs"
+	"missingos/fs/synth"
+	"missingos/srv/auth"
+	"missingos/srv/auth/authclient"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/tree"
+)
+
+// newAuthService makes the service of /dc/auth, which runs on the replicas of meta.
+func newAuthService(env *tree.Env) *auth.Service {
+	return auth.New(auth.Config{
+		Cluster: env.Cluster, Format012: env.Format012, Audit: env.Audit, Standing: env.Standing,
+		IssueTime: env.IssueTime, Trees: env.Dirs,
+	})
+}
+
+// authTree is /dc/auth. Once it serves, it uses all trees that have directories.
+func (b *set) authTree() tree.Tree {
+	return tree.Tree{Name: "auth", Open: func(env *tree.Env) (tree.Parts, error) {
+		service := authclient.New(env.Client)
+		service.Format012 = env.Format012
+		var trees map[string]synth.Dir
+		dir := authfs.New(authfs.Config{
+			Service: service, Cache: env.Auth,
+			Cluster: env.Cluster, Node: env.Node, NodeName: env.Name, Now: env.Now, Trees: env.Dirs,
+			Alone: func() bool { return len(env.Map().Nodes) <= 1 },
+			NodeNamed: func(name string) (dc.NodeID, bool) {
+				m, ok := env.Directory.Named(name)
+				return m.ID, ok
+			},
+			Task: b.taskOf,
+			Stat: func(ctx context.Context, names []string) iter.Seq[authfs.File] {
+				if names[0] == "data" {
+					return b.statData(ctx, names[1:])
+				}
+				return statSynthetic(ctx, trees[names[0]], names[1:])
+			},
+			Children: map[string]func() synth.Node{},
+		})
+		return tree.Parts{
+			Dirs:  map[string]synth.Dir{"auth": dir},
+			Guard: b.auth.Guard(),
+			Mount: func(cfg *fs.Config) { trees = cfg.Rooms },
+		}, nil
+	}}
+}
+
+// taskOf gives the principal of a job's tasks, as far as the job's public record tells it.
+func (b *set) taskOf(ctx context.Context, name string) (dc.Principal, error) {
+	job, err := b.jobs.Named(ctx, name)
+	owner := job.GetOwner()
+	return dc.Principal{
+		UID: owner.GetUid(), GID: owner.GetGid(), Groups: owner.GetGroups(), Job: name, Via: &dc.Delegation{Believed: true},
+	}, err
+}
+
+func statSynthetic(ctx context.Context, node synth.Node, names []string) iter.Seq[authfs.File] {
+	return func(yield func(authfs.File) bool) {
+		for i := 0; node != nil; i++ {
+			a, err := node.Attr(ctx)
+			if err != nil || !yield(authfs.File{Perm: dc.Perm{UID: a.UID, GID: a.GID, Mode: a.Mode}, IsDir: a.IsDir}) {
+				return
+			}
+			dir, ok := node.(synth.Dir)
+			if !ok || i == len(names) {
+				return
+			}
+			if node, err = dir.Lookup(ctx, names[i]); err != nil {
+				return
+			}
+		}
+	}
+}
+
+func (b *set) statData(ctx context.Context, names []string) iter.Seq[authfs.File] {
+	return func(yield func(authfs.File) bool) {
+		a, err := b.data.Stat(ctx, file.Root, 0)
+		for i := 0; err == nil; i++ {
+			f := authfs.File{
+				Perm:  dc.Perm{UID: a.UID, GID: a.GID, Mode: a.Mode &^ file.TypeMask},
+				IsDir: a.IsDir(), Opaque: a.ACL || a.Mode&file.TypeMask == file.Symlink,
+			}
+			if !yield(f) || i == len(names) {
+				return
+			}
+			a, err = b.data.Lookup(ctx, a.Ino, names[i])
+		}
+	}
+}

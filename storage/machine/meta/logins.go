@@ -1,0 +1,99 @@
+package meta
+
+import (
+	"iter"
+	"slices"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/tuple"
+)
+
+const (
+	// StatementLife is how long before and after its time of issue the leader accepts a signed login.
+	StatementLife = 2 * time.Minute
+	// keepLogin is how long after that time a record stays although it has ended, so that it cannot be replayed.
+	keepLogin = 2*StatementLife + time.Minute
+	// maxSweptLogins bounds the records that one login deletes.
+	maxSweptLogins = 64
+	// loginIndexBits is the lower part of a login's id, which grows with the log. The upper part is its node.
+	loginIndexBits = 40
+)
+
+// LoginNode is the node of the login with this id.
+func LoginNode(id uint64) dc.NodeID { return dc.NodeID(id >> loginIndexBits) }
+
+func loginKey(node uint64, uid uint32) []byte {
+	return tuple.AppendUint(tuple.AppendUint([]byte{rowLogin}, node), uint64(uid))
+}
+
+// Login reads the record of a local uid on a node. It may have ended or expired.
+func Login(r storage.Reader, node dc.NodeID, uid uint32) (*command.MetaLogin, bool) {
+	l := &command.MetaLogin{}
+	return l, load(r, loginKey(uint64(node), uid), l)
+}
+
+// Logins yields the records of a node, or of all nodes for 0, also those that have ended or expired.
+func Logins(r storage.Reader, node dc.NodeID) iter.Seq[*command.MetaLogin] {
+	start := []byte{rowLogin}
+	if node != 0 {
+		start = tuple.AppendUint(start, uint64(node))
+	}
+	return func(yield func(*command.MetaLogin) bool) {
+		for _, value := range r.Scan(prefix(start)) {
+			l := &command.MetaLogin{}
+			if decode(value, l); !yield(l) {
+				return
+			}
+		}
+	}
+}
+
+// DropLogins deletes all logins.
+func DropLogins(tx storage.Tx) {
+	for _, l := range slices.Collect(Logins(tx, 0)) {
+		tx.Delete(loginKey(l.Node, l.LocalUid))
+	}
+}
+
+// login records a login whose signature the leader has verified, in place of that of the same local uid.
+func login(tx storage.Tx, op *command.MetaLogin) (*command.MetaResult, error) {
+	if op.Ended {
+		return logout(tx, op), nil
+	}
+	node := dc.NodeID(op.Node)
+	if _, err := activeNode(tx, "login", node); err != nil {
+		return nil, err
+	}
+	if old, ok := Login(tx, node, op.LocalUid); ok && op.IssuedMs <= old.IssuedMs {
+		return nil, dc.Errorf(dc.Denied, "login", op.User, "this statement or a later one has been used already")
+	}
+	op.Id = op.Node<<loginIndexBits | uint64(tx.Index())
+	swept := 0
+	for _, l := range slices.Collect(Logins(tx, node)) {
+		op.Id = max(op.Id, l.Id+1) // commands can share an index
+		over := l.Ended || l.ExpiresMs <= tx.Clock()
+		if over && l.IssuedMs+keepLogin.Milliseconds() <= tx.Clock() && swept < maxSweptLogins {
+			tx.Delete(loginKey(l.Node, l.LocalUid))
+			swept++
+		}
+	}
+	putLogin(tx, op)
+	return &command.MetaResult{}, nil
+}
+
+// logout ends the login of a local uid, if op has its id or none.
+func logout(tx storage.Tx, op *command.MetaLogin) *command.MetaResult {
+	if l, ok := Login(tx, dc.NodeID(op.Node), op.LocalUid); ok && !l.Ended && (op.Id == 0 || op.Id == l.Id) {
+		l.Ended = true
+		putLogin(tx, l)
+	}
+	return &command.MetaResult{}
+}
+
+func putLogin(tx storage.Tx, l *command.MetaLogin) {
+	tx.Set(loginKey(l.Node, l.LocalUid), encode(l))
+	tx.Emit(l)
+}
