@@ -66,6 +66,7 @@ func Commands() []*Command {
 	return slices.Concat(
 		clusterCommands(), nodeCommands(), restartCommands(), upgradeCommands(), groupCommands(),
 		certCommands(), backupCommands(), doctorCommands(),
+		[]*Command{loginCommand(), logoutCommand()},
 		dataCommands(), kvCommands(), topicCommands(), lockCommands(), jobCommands(), procCommands(),
 		logCommands(), metricsCommands(), traceCommands(), localCommands(),
 		[]*Command{demoCommand(), completionCommand(), versionCommand()}, helpCommands(),

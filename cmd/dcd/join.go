@@ -19,20 +19,26 @@ const joinTimeout = 60 * time.Second
 func initNode(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	f := newFlags("init", stderr)
 	f.StringVar(&f.name, "name", "", "the node's name; default: this machine's")
-	start := startFlag(f)
+	start, admin := startFlag(f), authFlags(f)
 	if err := f.parse(args); err != nil {
 		return err
 	}
 	if err := start.prepare(ctx, f); err != nil {
 		return err
 	}
-	id, address, err := f.setup().Init()
+	setup := f.setup()
+	if err := admin.prepare(&setup); err != nil {
+		return err
+	}
+	id, address, err := setup.Init()
 	if err != nil {
 		return err
 	}
 	fmt.Fprintln(stdout, id.Node)
 	done := fmt.Sprintf("created cluster %s with node %s (%s) at %s", id.Cluster, id.Node, id.Name, address)
-	return start.finish(ctx, stderr, done, f.dir)
+	err = start.finish(ctx, stderr, done, f.dir)
+	fmt.Fprint(stderr, admin.advice(f.dir))
+	return err
 }
 
 func join(ctx context.Context, args []string, stdout, stderr io.Writer) error {

@@ -25,6 +25,11 @@ flags of init and join:
   --name NAME            the node's name (default: the host name)
   --start                enable and start dcd.service, if systemd runs and has that unit
 
+flags of init:
+  --auth MODE            "open" believes the uids of all nodes (default); with "enforce", users must log in
+  --admin NAME           with --auth enforce, the first administrator (default root)
+  --admin-key FILE       that user's SSH public key (default: a new private key, admin.key in the data directory)
+
 flags of join:
   --no-call-back         join without the check that the cluster can reach this node
 
