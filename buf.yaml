@@ -7,5 +7,6 @@ modules:
   - path: storage/command
   - path: consensus/transport
   - path: srv/recovery/recoverypb
+  - path: srv/svc/svcpb
 lint:
   use: [STANDARD]

@@ -9,5 +9,6 @@ func treeFlags(f *flags) *builtin.Settings {
 	traceFlags(f, &s.Trace)
 	webFlags(f, &s.Web)
 	f.StringVar(&s.Syslog, "syslog", "", "host:port at which to receive syslog messages, over UDP and TCP")
+	f.StringVar(&s.DNS, "dns", "", "host:port at which to answer DNS for NAME.svc.dc and NODE.node.dc")
 	return s
 }

@@ -41,6 +41,7 @@ flags of run:
   --web HOST:PORT        serve the web page, /healthz, /readyz, /metrics and HTTP APIs; loopback without a token
   --web-token-file FILE  the token that lets callers of --web read as root; or the token itself in DCD_WEB_TOKEN
   --syslog HOST:PORT     receive syslog messages over UDP and TCP into /dc/log; senders are not authenticated
+  --dns HOST:PORT        answer DNS for NAME.svc.dc and NODE.node.dc, over UDP and TCP
   --trace off            do not record operations for /dc/trace
   --trace-slow TIME      the duration from which /dc/trace/slow keeps an operation (default 100ms)
   --otlp URL             export traces to this OTLP/HTTP collector, such as http://collector:4318

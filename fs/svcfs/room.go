@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"missingos/fs/synth"
@@ -30,16 +31,25 @@ func New(s Services) synth.Dir { return room{Node: synth.Static("svc"), services
 
 // NewWithDiscovery also has .dc/prometheus.json, whose content targets gives.
 func NewWithDiscovery(s Services, targets func(context.Context) ([]byte, error)) synth.Dir {
-	file := synth.Value("svc/.dc/prometheus.json", synth.ValueSpec{
+	return NewWithRegistry(s, targets, nil)
+}
+
+// NewWithRegistry also has .dc/register and the services that are registered there, unless registry is nil.
+func NewWithRegistry(s Services, targets func(context.Context) ([]byte, error), registry Registry) synth.Dir {
+	files := []synth.Named{{Name: "prometheus.json", Node: synth.Value("svc/.dc/prometheus.json", synth.ValueSpec{
 		Read: targets, Size: func(context.Context) (int64, error) { return 0, nil }, // stat(2) lists no services
-	})
-	return room{synth.Static("svc"), s, synth.Static("svc/.dc", synth.Named{Name: "prometheus.json", Node: file})}
+	})}}
+	if registry != nil {
+		files = append(files, synth.Named{Name: "register", Node: registerFile{registry}})
+	}
+	return room{synth.Static("svc"), s, synth.Static("svc/.dc", files...), registry}
 }
 
 type room struct {
 	synth.Node
 	services Services
 	control  synth.Dir // .dc; may be nil
+	registry Registry  // may be nil
 }
 
 func (r room) Lookup(_ context.Context, name string) (synth.Node, error) {
@@ -54,6 +64,11 @@ func (r room) Lookup(_ context.Context, name string) (synth.Node, error) {
 
 func (r room) read(ctx context.Context, name string) (text []byte, err error) {
 	endpoints, err := r.services.Endpoints(ctx, name)
+	if errors.Is(err, dc.NotFound) && r.registry != nil {
+		if registered, failed := r.registry.Endpoints(ctx, name); len(registered) > 0 || failed != nil {
+			endpoints, err = registered, failed
+		}
+	}
 	for _, e := range endpoints {
 		text = fmt.Appendf(text, "%s %d %s healthy\n", e.Address, e.Task, e.Node)
 	}
@@ -61,18 +76,34 @@ func (r room) read(ctx context.Context, name string) (text []byte, err error) {
 }
 
 func (r room) List(ctx context.Context, after string, limit int) (list []synth.DirEntry, err error) {
-	for len(list) < limit {
+	names, err := r.jobNames(ctx, after, limit)
+	if err == nil && r.registry != nil {
+		var registered []string
+		registered, err = r.registry.Names(ctx, after, limit)
+		names = append(names, registered...)
+	}
+	slices.Sort(names)
+	names = slices.Compact(names)
+	for _, name := range names[:min(len(names), limit)] {
+		list = append(list, synth.DirEntry{Name: name, Key: "svc/" + name})
+	}
+	return list, err
+}
+
+// jobNames returns at least limit names of live services, or all that are left.
+func (r room) jobNames(ctx context.Context, after string, limit int) (names []string, err error) {
+	for len(names) < limit {
 		jobs, err := r.services.List(ctx, after, dc.MaxScanPage)
 		if err != nil || len(jobs) == 0 {
-			return list, err
+			return names, err
 		}
 		for _, j := range jobs {
 			if after = j.Name; j.Kind.Endless() && !j.Ended() {
-				list = append(list, synth.DirEntry{Name: j.Name, Key: "svc/" + j.Name})
+				names = append(names, j.Name)
 			}
 		}
 	}
-	return list[:limit], nil
+	return names, nil
 }
 
 // waiting has every name, and lists none.

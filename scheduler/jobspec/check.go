@@ -36,6 +36,9 @@ func matching(pattern, what string) func(string) error {
 	}
 }
 
+// CheckName says why a job or a service cannot have a name.
+func CheckName(name string) error { return checkName(name) }
+
 func checkName(v string) error {
 	switch {
 	case len(v) > MaxNameLength || !nameForm.MatchString(v):

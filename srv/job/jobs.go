@@ -51,6 +51,11 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 			return nil, dc.Errorf(dc.KindOf(err), op, spec.Name, "image %s: %w", spec.Image, err)
 		}
 	}
+	if s.cfg.Registry != nil && spec.Kind.Endless() {
+		if err := s.cfg.Registry.Taken(cmp.Or(r.Name, spec.Name), p.UID); err != nil {
+			return nil, dc.Wrap(err, op, spec.Name)
+		}
+	}
 	c := &command.JobsSubmit{
 		Name: cmp.Or(r.Name, spec.Name), Version: &work.Version{Spec: accepted.Text}, Shape: spec.Shape(),
 		Owner: &work.Owner{Uid: p.UID, Gid: p.GID, Groups: p.Groups},

@@ -176,14 +176,14 @@ func (s *Service) Endpoints(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsE
 			return dc.Errorf(dc.NotFound, "svc", q.Name, "no live service has that name and port")
 		}
 		for _, task := range j.Tasks {
-			if !task.Staying() || task.ReadyMs == 0 || j.Phase != work.Job_RUNNING || j.Paused {
+			if !ready(j, task) {
 				continue
 			}
 			n, l, at := t.broker.Cell.Node(task.Node), t.leases[task.Node], j.Versions[task.Version].Port(port)
 			if l != nil && l.heard.IsZero() && time.Since(l.renewed) < silence { // the client asks again
 				return dc.Errorf(dc.NotLeader, "svc", q.Name, "the new leader does not know yet whether %s is alive", n.Name)
 			}
-			if at >= 0 && at < len(task.Ports) && task.Fence > n.LostThrough && l != nil && time.Since(l.heard) < silence {
+			if at >= 0 && at < len(task.Ports) && t.healthyLocked(j, task, time.Now()) {
 				list.Endpoints = append(list.Endpoints, &work.Endpoint{Address: net.JoinHostPort(n.Host, fmt.Sprint(task.Ports[at])), Task: task.Index, Node: n.Name})
 			}
 		}

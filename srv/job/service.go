@@ -28,6 +28,8 @@ type Config struct {
 	Log     *slog.Logger
 	// Agents, if set, lets the leader renew the leases of nodes that cannot reach it.
 	Agents Agents
+	// Registry, if set, has the names of /dc/svc that are not jobs.
+	Registry Registry
 
 	// Trees lists the directories below /dc, which a spec may name in mounts. Optional.
 	Trees func() []string

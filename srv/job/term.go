@@ -41,13 +41,16 @@ type term struct {
 	late     []*lateInput
 	jobNews  news
 	nodeNews news
+	catalog  *Catalog
 }
 
 func newTerm(cfg *Config, r replica.Replica) *term {
-	return &term{
+	t := &term{
 		cfg: cfg, replica: r, changed: make(chan struct{}, 1), litter: make(chan struct{}, 1), reports: make(chan report),
 		broker: broker.New(), leases: map[uint64]*lease{}, jobNews: news{}, nodeNews: news{},
 	}
+	t.catalog = newCatalog(t)
+	return t
 }
 
 // run leads until ctx ends or the term cannot go on.
@@ -64,6 +67,7 @@ func (t *term) run(ctx context.Context) error {
 	for _, loop := range []func(context.Context){t.plan, t.foldReports, t.endLeases, t.renewSilent, t.purge} {
 		wg.Go(func() { loop(ctx) })
 	}
+	wg.Go(func() { t.leadRegistry(ctx) })
 	wg.Wait()
 	return context.Cause(ctx)
 }
@@ -80,6 +84,7 @@ func (t *term) begin(ctx context.Context) error {
 	err = t.replica.Local(func(rd storage.Reader) error {
 		for change := range job.Live(rd) {
 			t.broker.Update(change)
+			t.catalog.noteLocked(change.Jobs)
 		}
 		return nil
 	})
@@ -178,6 +183,7 @@ func (t *term) takeLocked(c *work.Change) {
 	for _, node := range t.broker.Update(c) {
 		t.nodeNews.tell(node)
 	}
+	t.catalog.noteLocked(c.Jobs)
 	for _, n := range c.Nodes {
 		t.noteLocked(n)
 	}

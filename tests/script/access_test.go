@@ -170,6 +170,7 @@ var controlFiles = []controlFile{
 	{"trace/.dc/ctl", everybody, rootOnly, "on"},
 
 	{"svc/.dc/prometheus.json", everybody, nobody, ""},
+	{"svc/.dc/register", everybody, everybody, "registered-UID-NAME 80"},
 	{"svc/NAME", everybody, nobody, ""},
 	{"svc/_wait/NAME", everybody, nobody, ""},
 }

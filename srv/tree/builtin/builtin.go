@@ -13,6 +13,7 @@ import (
 	"missingos/srv/logs"
 	"missingos/srv/metrics"
 	"missingos/srv/proc"
+	"missingos/srv/svc"
 	"missingos/srv/trace"
 	"missingos/srv/tree"
 	"missingos/srv/web"
@@ -27,6 +28,8 @@ type Settings struct {
 	// Syslog is the HOST:PORT at which /dc/log receives syslog messages; "" is none.
 	Syslog  string
 	Metrics metrics.Settings
+	// DNS is the HOST:PORT at which the node answers for the zone "dc."; "" is none.
+	DNS string
 	// TaskCgroup is the directory of the delegated cgroup below which tasks run; "" is none.
 	TaskCgroup string
 }
@@ -54,6 +57,9 @@ type set struct {
 	topics *client.Topics
 	jobs   *client.Jobs
 	tasks  *driver.Driver // nil if this node runs no tasks; Running and Extend can be called all the same
+
+	registry *svc.Service // made by the jobs tree, on whose leader it runs
+	services *svc.Cache
 
 	processes proc.Lister
 	traces    trace.Reader

@@ -26,10 +26,12 @@ var jobCell = tree.Feature{Name: "the current format of jobs", Since: dc.Version
 func (b *set) jobsTree() tree.Tree {
 	return tree.Tree{Name: "jobs", Open: func(env *tree.Env) (_ tree.Parts, err error) {
 		b.jobs = client.NewJobs(env.Client)
+		b.registry = newRegistry(env)
 		outputs := &archive.Archive{Files: b.files, Node: env.Node}
 		kind := job.New(job.Config{
 			Replicas: env.Replicas, Holders: b.files.Holders, Discard: outputs.Discard, Agents: b.jobs, Trees: env.Dirs,
 			Log: env.Log, Format012: env.Format012, Allowed: env.Gate(jobCell),
+			Registry: jobRegistry{b.registry},
 		}).Kind()
 		kind.UsesReserve = true
 		if len(b.core.Shim) > 0 {

@@ -1,21 +1,105 @@
 package builtin
 
 import (
+	"context"
+	"fmt"
 	"net/http"
+	"os"
+	"strings"
 
 	"missingos/fs/svcfs"
 	"missingos/fs/synth"
+	"missingos/scheduler/driver"
+	"missingos/srv/dc"
+	"missingos/srv/job"
 	"missingos/srv/metrics"
+	"missingos/srv/svc"
 	"missingos/srv/tree"
 )
 
-// svcTree is /dc/svc. It uses the jobs tree.
+// svcTree is /dc/svc and its DNS. It uses the jobs tree.
 func (b *set) svcTree() tree.Tree {
-	return tree.Tree{Name: "svc", Open: func(*tree.Env) (tree.Parts, error) {
+	return tree.Tree{Name: "svc", Open: func(env *tree.Env) (_ tree.Parts, err error) {
+		b.services = svc.NewCache(env.Client, b.settings.DNS != "")
+		names := &svc.DNS{Lookup: b.services.Lookup, Node: func(name string) (string, bool) {
+			m, ok := env.Directory.Named(name)
+			if !ok {
+				m, ok = env.Directory.Named(strings.ToLower(name))
+			}
+			return m.Address, ok
+		}}
+		var public *svc.Listener
+		if b.settings.DNS != "" {
+			if public, err = names.Listen(b.settings.DNS); err != nil {
+				return tree.Parts{}, fmt.Errorf("--dns %s: %w", b.settings.DNS, err)
+			}
+			env.Log.Info("answering DNS", "address", public.Address())
+		}
+		resolver := svc.NewResolver(names, public, env.Cluster, env.Node, env.Log)
+		b.tasks.Extend(resolverExtension(resolver))
+		registrar := svc.NewRegistrar(svc.RegistrarConfig{
+			Node: env.Node, Cluster: env.Client, Allowed: env.Format012, Authorize: env.Authorize, Log: env.Log,
+		})
 		discovery := &metrics.Discovery{Jobs: b.jobs}
 		return tree.Parts{
-			Dirs: map[string]synth.Dir{"svc": svcfs.NewWithDiscovery(b.jobs, discovery.Targets)},
-			HTTP: map[string]http.Handler{"GET /api/v1/discovery": discovery},
+			Dirs:           map[string]synth.Dir{"svc": svcfs.NewWithRegistry(b.jobs, discovery.Targets, registrar)},
+			HTTP:           map[string]http.Handler{"GET /api/v1/discovery": discovery},
+			RegisterDirect: b.registry.Register, Guard: b.registry.Guard(),
+			Run: []tree.Loop{b.services.Run, registrar.Run},
+			Close: func(ctx context.Context) error {
+				if env.Ending() != tree.Aborting {
+					registrar.Close(ctx)
+				}
+				return nil
+			},
+			Release: func() error {
+				if resolver.Close(); public != nil {
+					public.Close()
+				}
+				return nil
+			},
 		}, nil
 	}}
+}
+
+func newRegistry(env *tree.Env) *svc.Service {
+	return svc.New(svc.Config{
+		Node: func(id dc.NodeID) (name, address string, ok bool) {
+			m, ok := env.Directory.Member(id)
+			return m.Name, m.Address, ok
+		},
+		Permit: func(ctx context.Context, node dc.NodeID, by dc.Principal, name string) (err error) {
+			// A member has checked its callers itself.
+			if m, ok := env.Directory.Member(node); ok && !m.Worker {
+				return nil
+			}
+			if by, err = env.Standing.Verify(ctx, node, by); err != nil {
+				return err
+			}
+			return env.Authorize(by, dc.VerbWrite, "svc/"+name)
+		},
+	})
+}
+
+// jobRegistry lets the job service run the registry, which knows the catalog only as an interface.
+type jobRegistry struct{ *svc.Service }
+
+func (r jobRegistry) Lead(ctx context.Context, c *job.Catalog) { r.Service.Lead(ctx, c) }
+
+// resolverExtension gives sandboxes on the host's network the node's resolver.
+func resolverExtension(r *svc.Resolver) driver.Extension {
+	return driver.Extension{
+		Resolver: func(t *driver.Task) []byte {
+			if t.Spec.Private || !r.Start() {
+				return nil
+			}
+			host, _ := os.ReadFile("/etc/resolv.conf") // without it, resolvers use their defaults
+			return r.Conf(host)
+		},
+		Began: func(p *driver.Process) {
+			if p.Adopted() && p.Resolver != nil && !p.PrivateNetwork {
+				r.Start()
+			}
+		},
+	}
 }

@@ -1,0 +1,85 @@
+package svc
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+
+	"missingos/srv/dc"
+)
+
+const dnsPort = 53
+
+// A Resolver is the DNS server of a node's sandboxes. It starts to listen when the first sandbox needs it.
+type Resolver struct {
+	dns *DNS
+	ip  netip.Addr
+	log *slog.Logger
+
+	mu       sync.Mutex
+	listener *Listener
+	shared   bool // the listener of --dns serves ip
+	closed   bool
+	warned   bool
+}
+
+// NewResolver makes the resolver of a node. public is the listener of --dns, or nil.
+func NewResolver(d *DNS, public *Listener, cluster string, node dc.NodeID, log *slog.Logger) *Resolver {
+	// resolv.conf cannot name a port. The loopback address differs between the daemons of one machine, and is the same
+	// after a restart, when tasks still have it. It avoids 127.0.0.0/16, where other local servers listen.
+	sum := sha256.Sum256(fmt.Appendf(nil, "%s/%d", cluster, node))
+	r := &Resolver{dns: d, log: log, ip: netip.AddrFrom4([4]byte{127, 1 + sum[0]%254, sum[1], 1 + sum[2]%254})}
+	if public != nil {
+		a, err := netip.ParseAddrPort(public.Address())
+		r.shared = err == nil && a.Port() == dnsPort && a.Addr().IsUnspecified()
+	}
+	return r
+}
+
+// Start listens unless it does so already, and tells whether sandboxes can use the resolver.
+func (r *Resolver) Start() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.listener == nil && !r.shared && !r.closed {
+		var err error
+		r.listener, err = r.dns.Listen(netip.AddrPortFrom(r.ip, dnsPort).String())
+		if err != nil && !r.warned {
+			r.warned = true
+			r.log.Warn("tasks on this node cannot resolve names in .dc", "err", err)
+		}
+	}
+	return r.listener != nil || r.shared
+}
+
+// Close stops listening.
+func (r *Resolver) Close() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.closed = true; r.listener != nil {
+		r.listener.Close()
+		r.listener = nil
+	}
+}
+
+// Conf returns a sandbox's resolv.conf: the host's, with this resolver as its first server.
+func (r *Resolver) Conf(host []byte) []byte {
+	conf, servers := fmt.Appendf(nil, "nameserver %s\n", r.ip), 0
+	for line := range strings.Lines(string(host)) {
+		words := strings.Fields(line)
+		if len(words) > 1 && words[0] == "nameserver" {
+			servers++
+		} else if len(words) > 0 && words[0] == "options" {
+			// With "rotate" the host's servers would be asked first at times, and say that the name does not exist.
+			line = strings.Join(slices.DeleteFunc(words, func(w string) bool { return w == "rotate" }), " ")
+		}
+		conf = append(append(conf, strings.TrimSuffix(line, "\n")...), '\n')
+	}
+	if servers == 0 {
+		conf = append(conf, "nameserver 127.0.0.1\n"...) // the default of resolv.conf(5)
+	}
+	return conf
+}

@@ -1,0 +1,2 @@
+// Package svcpb is the generated code of registry.proto.
+package svcpb
