@@ -13,6 +13,7 @@ import (
 	"missingos/srv/auth/cache"
 	"missingos/srv/dc"
 	"missingos/srv/dc/policy"
+	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
 	"missingos/srv/replica"
@@ -33,6 +34,8 @@ type Config struct {
 	IssueTime func() time.Time
 	// Trees lists the directories below /dc, which the paths of a policy must begin with.
 	Trees func() []string
+	// Placed asks the leader of jobs what runs on some nodes. Without it no secret is delivered.
+	Placed func(ctx context.Context, nodes ...dc.NodeID) ([]*work.Placed, error)
 }
 
 // Service serves /dc/auth while this node leads the meta group.
@@ -69,6 +72,9 @@ func New(cfg Config) *Service {
 	}
 	if cfg.Trees == nil {
 		cfg.Trees = func() []string { return nil }
+	}
+	if cfg.Placed == nil {
+		cfg.Placed = func(context.Context, ...dc.NodeID) ([]*work.Placed, error) { return nil, nil }
 	}
 	return &Service{cfg: cfg, logins: map[dc.NodeID]uint64{}}
 }

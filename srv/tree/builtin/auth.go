@@ -9,6 +9,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/auth"
 	"missingos/srv/auth/authclient"
+	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/tree"
@@ -18,7 +19,7 @@ import (
 func newAuthService(env *tree.Env) *auth.Service {
 	return auth.New(auth.Config{
 		Cluster: env.Cluster, Format012: env.Format012, Audit: env.Audit, Standing: env.Standing,
-		IssueTime: env.IssueTime, Trees: env.Dirs,
+		IssueTime: env.IssueTime, Trees: env.Dirs, Placed: client.NewJobs(env.Client).Placed,
 	})
 }
 
@@ -43,7 +44,9 @@ func (b *set) authTree() tree.Tree {
 				}
 				return statSynthetic(ctx, trees[names[0]], names[1:])
 			},
-			Children: map[string]func() synth.Node{},
+			Children: map[string]func() synth.Node{
+				"secrets": func() synth.Node { return authfs.Secrets(service) },
+			},
 		})
 		return tree.Parts{
 			Dirs:  map[string]synth.Dir{"auth": dir},

@@ -75,6 +75,8 @@ func apply(tx storage.Tx, c *command.MetaCommand) (*command.MetaResult, error) {
 		return addGroup(tx, op.AddGroup)
 	case *command.MetaCommand_ChangeAuth:
 		return changeAuth(tx, op.ChangeAuth)
+	case *command.MetaCommand_PutSecret:
+		return putSecret(tx, op.PutSecret)
 	case *command.MetaCommand_Login:
 		return login(tx, op.Login)
 	}

@@ -1,0 +1,211 @@
+package auth
+
+import (
+	"context"
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/policy"
+	"missingos/srv/dc/work"
+	"missingos/srv/dcpb"
+	"missingos/srv/guard"
+	"missingos/srv/rpc"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/machine/meta"
+)
+
+// PutSecret seals and stores a value, or deletes a secret. Without a value it checks that the caller may write the
+// secret, and makes an empty one if there is none.
+func (s *Service) PutSecret(ctx context.Context, req *dcpb.AuthPutSecretRequest) (*dcpb.AuthDone, error) {
+	op := "write secret"
+	if req.Delete {
+		op = "remove secret"
+	}
+	l, err := s.leading(op)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.cfg.Format012.Check(); err != nil {
+		return nil, err
+	}
+	if err := policy.CheckSecretName(req.Name); err != nil {
+		return nil, dc.Errorf(dc.Invalid, op, "", "%w", err)
+	}
+	if len(req.Value) > dc.MaxSecretBytes {
+		return nil, dc.Errorf(dc.TooLarge, op, req.Name, "%d bytes exceed the limit of %d (MaxSecretBytes)",
+			len(req.Value), dc.MaxSecretBytes)
+	}
+	p := rpc.Principal(req.Header)
+	var put *command.MetaPutSecret
+	err = l.view(ctx, func(r storage.Reader) (err error) {
+		put, err = secretCommand(r, p, req)
+		return err
+	})
+	if err == nil && put == nil {
+		return &dcpb.AuthDone{}, nil
+	}
+	if err == nil {
+		c := &command.MetaCommand{Op: &command.MetaCommand_PutSecret{PutSecret: put}}
+		err = l.propose(ctx, rpc.RequestID(req.Header), c)
+	}
+	act := "write"
+	if req.Delete {
+		act = "remove"
+	} else if len(req.Value) == 0 && err == nil {
+		act = "create"
+	}
+	s.audit(p, act, policy.SecretPath(req.Name), err)
+	return &dcpb.AuthDone{}, dc.Wrap(err, op, req.Name)
+}
+
+// secretCommand checks a request and makes its command, which is nil if nothing would change.
+func secretCommand(r storage.Reader, p dc.Principal, req *dcpb.AuthPutSecretRequest) (*command.MetaPutSecret, error) {
+	put := &command.MetaPutSecret{Secret: &command.MetaSecret{Name: req.Name, Uid: policy.Subject(p)}, Delete: req.Delete}
+	old, exists := meta.Secret(r, req.Name)
+	if exists {
+		put.Secret.Uid = old.Uid
+	}
+	rules, err := rulesOf(r)
+	if err != nil {
+		return nil, err
+	}
+	switch d := rules.MayChangeSecret(p, req.Name, put.Secret.Uid); {
+	case !d.Allow:
+		return nil, dc.Errorf(dc.Denied, "", "", "%s", d.Why)
+	case req.Delete && !exists, !req.Delete && exists && len(req.Value) == 0:
+		return nil, nil
+	case req.Delete || len(req.Value) == 0:
+		return put, nil
+	}
+	c, _ := meta.Cluster(r)
+	key, fresh := sealingKey(c)
+	if fresh {
+		put.NewKey = key
+	}
+	return put, seal(put.Secret, key, req.Value)
+}
+
+// ListSecrets describes one secret, or all. A caller on a worker sees only its own.
+func (s *Service) ListSecrets(ctx context.Context, req *dcpb.AuthListSecretsRequest) (*dcpb.AuthSecretList, error) {
+	const op = "list secrets"
+	l, err := s.leading(op)
+	if err != nil {
+		return nil, err
+	}
+	p, list := rpc.Principal(req.Header), &dcpb.AuthSecretList{}
+	return list, l.view(ctx, func(r storage.Reader) error {
+		verb := dc.VerbRead
+		if req.Name != "" { // the policy does not hide stat
+			verb = dc.VerbUse
+		}
+		if err := authorize(r, p, verb, "secrets"); err != nil {
+			return dc.Wrap(err, op, "")
+		}
+		c, _ := meta.Cluster(r)
+		add := func(secret *command.MetaSecret) {
+			if p.Via != nil && p.Via.Worker && secret.Uid != policy.Subject(p) {
+				return
+			}
+			empty := len(secret.Sealed) == 0
+			list.Secrets = append(list.Secrets, &dcpb.AuthSecret{
+				Name: secret.Name, Uid: secret.Uid, ChangedMs: secret.ChangedMs,
+				Empty: empty, Lost: !empty && keyOf(c, secret) == nil,
+			})
+		}
+		if req.Name == "" {
+			for secret := range meta.Secrets(r) {
+				add(secret)
+			}
+		} else if secret, ok := meta.Secret(r, req.Name); ok {
+			add(secret)
+		}
+		return nil
+	})
+}
+
+// Secrets gives a daemon the values for a job that is placed on its node. With req.Check it gives none, and tells the
+// leader of jobs whether a user may name them in a spec.
+func (s *Service) Secrets(ctx context.Context, req *dcpb.AuthJobRequest) (*dcpb.AuthSecretsReply, error) {
+	const op = "secrets"
+	l, err := s.leading(op)
+	if err != nil {
+		return nil, err
+	}
+	p := rpc.Principal(req.Header)
+	switch {
+	case !p.Daemon():
+		return nil, dc.Errorf(dc.Denied, op, "", "only a node's daemon may ask for secrets")
+	case len(req.Check) > 0:
+		return &dcpb.AuthSecretsReply{}, l.view(ctx, func(r storage.Reader) error {
+			_, err := unsealFor(r, req.Owner, req.Check)
+			return dc.Wrap(err, op, "")
+		})
+	}
+	values, err := s.deliver(ctx, l, p.Node, req)
+	if err != nil && dc.KindOf(err) == dc.Denied {
+		s.audit(p, "read", policy.SecretPath(""), err)
+	}
+	return &dcpb.AuthSecretsReply{Values: values}, err
+}
+
+// checkSecrets keeps a worker from finding out who may use which secret.
+func checkSecrets(_ context.Context, c *guard.Call) error {
+	if c.Worker && len(c.Request.(*dcpb.AuthJobRequest).Check) > 0 {
+		return denied("a worker may ask only for the secrets of its jobs")
+	}
+	return nil
+}
+
+func (s *Service) deliver(ctx context.Context, l *leader, node dc.NodeID, req *dcpb.AuthJobRequest) (
+	values map[string][]byte, err error,
+) {
+	placed, err := s.cfg.Placed(dc.WithPrincipal(ctx, dc.System(0)), node) // the client adds this node
+	if err != nil {
+		return nil, err
+	}
+	at := slices.IndexFunc(placed, func(p *work.Placed) bool { return p.Job == req.Job && p.Version == req.Version })
+	if at < 0 {
+		return nil, dc.Errorf(dc.Denied, "", "", "version %d of job %d is not placed on node %s",
+			req.Version, req.Job, node)
+	}
+	job := placed[at].Principal()
+	job.Via.Narrowed, job.Via.Only = false, nil // it has its secrets by its spec, not by its mounts
+	err = l.view(ctx, func(r storage.Reader) error {
+		rules, err := rulesOf(r)
+		if err != nil {
+			return err
+		}
+		for _, name := range placed[at].Secrets {
+			if d := rules.Decide(job, dc.VerbRead, policy.SecretPath(name), false); !d.Allow {
+				return dc.Errorf(dc.Denied, "", "", "job %s may not have the secret %s: %s", job.Job, name, d.Why)
+			}
+		}
+		values, err = unsealFor(r, job.Via.Subject, placed[at].Secrets)
+		return err
+	})
+	return values, err
+}
+
+// unsealFor gives the values of secrets that a user may give to jobs.
+func unsealFor(r storage.Reader, user uint32, names []string) (map[string][]byte, error) {
+	rules, err := rulesOf(r)
+	if err != nil {
+		return nil, err
+	}
+	c, _ := meta.Cluster(r)
+	values := map[string][]byte{}
+	for _, name := range names {
+		secret, ok := meta.Secret(r, name)
+		if !ok {
+			return nil, dc.Errorf(dc.NotFound, "", "", "there is no secret %s; write it to /dc/auth/secrets/%[1]s", name)
+		}
+		if d := rules.MayUseSecret(user, name, secret.Uid); !d.Allow {
+			return nil, dc.Errorf(dc.Denied, "", "", "user %d may not use the secret %s: %s", user, name, d.Why)
+		}
+		if values[name], err = unseal(c, secret); err != nil {
+			return nil, err
+		}
+	}
+	return values, nil
+}
