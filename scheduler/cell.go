@@ -265,6 +265,10 @@ func newVersion(j *Job, record *work.Version) *Version {
 		s = &jobspec.Spec{}
 	}
 	v := &Version{Spec: s, Job: j, Record: record, requires: s.Requires(), static: s.StaticPorts(), err: err}
+	sandbox := jobspec.Constraint{Label: jobspec.SandboxLabel, Op: "==", Value: "true"}
+	if record.Delegation.GetContained() && !slices.Contains(v.requires, sandbox) {
+		v.requires = append(v.requires, sandbox)
+	}
 	v.Class = fmt.Sprintf("%v %d %t %v %q", s.Need, s.Priority, s.Preemptible, v.static, v.requires)
 	return v
 }

@@ -2,6 +2,7 @@ package jobfs
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os/user"
 	"strconv"
@@ -18,14 +19,31 @@ import (
 func (r *room) control() synth.Dir {
 	const k = base + "/.dc"
 	return synth.Static(k,
-		synth.Named{Name: "ctl", Node: synth.Ctl(k+"/ctl", synth.CtlSpec{Attr: synth.Attr{Mode: 0o644}, Settings: r.settings, Commands: []synth.Command{
+		synth.Named{Name: "ctl", Node: settingsFile{r.users, synth.Ctl(k+"/ctl", synth.CtlSpec{Attr: synth.Attr{Mode: 0o644}, Settings: r.settings, Commands: []synth.Command{
 			{Name: "keep", Usage: "DURATION", Do: r.keep},
 			{Name: "quota", Usage: "USER [cpu=N] [memory=SIZE] [disk=SIZE] [gpu=N] [tasks=N]", Do: r.quota},
-		}})},
+		}})}},
 		synth.Named{Name: "ps", Node: table(k+"/ps", "job type phase desired running ready pending succeeded failed version owner submitted", r.ps)},
 		synth.Named{Name: "nodes", Node: table(k+"/nodes", "node state tasks cpu cpu-reserved cpu-slack cpu-lent memory memory-reserved memory-slack memory-lent", r.nodes)},
 	)
 }
+
+// settingsFile is /dc/jobs/.dc/ctl. It is shown as an administrator's own, or the kernel would let only root write it.
+type settingsFile struct {
+	users Users
+	synth.File
+}
+
+func (f settingsFile) Attr(ctx context.Context) (synth.Attr, error) {
+	a, err := f.File.Attr(ctx)
+	if who, _ := dc.PrincipalOf(ctx); f.users.Administers != nil && f.users.Administers(who) {
+		a.UID = who.UID
+	}
+	return a, err
+}
+
+// Parallel keeps the kernel from mixing up the owners that two users see.
+func (settingsFile) Parallel() bool { return true }
 
 func (r *room) settings(ctx context.Context) ([]byte, error) {
 	s, err := r.jobs.Configure(ctx, nil)
@@ -57,12 +75,9 @@ func (r *room) quota(ctx context.Context, args []string) error {
 	if len(args) == 0 {
 		return dc.Errorf(dc.Invalid, "", "", "no user given")
 	}
-	if u, err := user.Lookup(args[0]); err == nil {
-		args[0] = u.Uid
-	}
-	uid, err := strconv.ParseUint(args[0], 10, 32)
+	uid, err := r.uidOf(ctx, args[0])
 	if err != nil {
-		return dc.Errorf(dc.Invalid, "", "", "%q is neither a user of this node nor a uid", args[0])
+		return err
 	}
 	var most work.Amount
 	for _, word := range args[1:] {
@@ -81,8 +96,26 @@ func (r *room) quota(ctx context.Context, args []string) error {
 			return dc.Errorf(dc.Invalid, "", "", "%w", err)
 		}
 	}
-	_, err = r.jobs.Configure(ctx, &work.Settings{Quotas: []*work.Quota{{Uid: uint32(uid), Most: most.Slice()}}})
+	_, err = r.jobs.Configure(ctx, &work.Settings{Quotas: []*work.Quota{{Uid: uid, Most: most.Slice()}}})
 	return err
+}
+
+// uidOf takes a user of the cluster, else one of this node, else a number.
+func (r *room) uidOf(ctx context.Context, name string) (uint32, error) {
+	if _, err := strconv.ParseUint(name, 10, 32); err != nil && r.users.UID != nil {
+		if uid, err := r.users.UID(ctx, name); !errors.Is(err, dc.NotFound) {
+			return uid, err
+		}
+	}
+	if u, err := user.Lookup(name); err == nil {
+		name = u.Uid
+	}
+	uid, err := strconv.ParseUint(name, 10, 32)
+	if err != nil {
+		return 0, dc.Errorf(dc.Invalid, "", "", "%q is neither a user of this node nor a uid, and is not in "+
+			"/dc/auth/users", name)
+	}
+	return uint32(uid), nil
 }
 
 func (r *room) ps() func(context.Context) ([]byte, error) {

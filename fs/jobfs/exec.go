@@ -19,8 +19,10 @@ const execUsage = `# Write a line for the shell and read what it prints inside t
 `
 
 func (t task) exec(ctx context.Context, request []byte) (synth.Source, error) {
-	if err := synth.Granted(ctx, ""); err != nil { // the other task may have more
-		return nil, err
+	if who, _ := dc.PrincipalOf(ctx); who.Job != "" { // the other task's node does not know this one's mounts
+		if err := synth.Granted(ctx, ""); err != nil {
+			return nil, err
+		}
 	}
 	now, _, err := t.read(ctx)
 	if err != nil {

@@ -2,6 +2,7 @@ package jobfs
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -107,7 +108,7 @@ func (j *job) version(key string, number uint32, show func(*work.Version) ([]byt
 	if number == 0 {
 		number = j.record.Version
 	}
-	return synth.Value(key, synth.ValueSpec{Attr: j.owned(0o400), Read: func(ctx context.Context) ([]byte, error) {
+	read := func(ctx context.Context) ([]byte, error) {
 		found, err := j.room.jobs.Versions(ctx, j.id, number)
 		switch {
 		case err != nil:
@@ -116,7 +117,15 @@ func (j *job) version(key string, number uint32, show func(*work.Version) ([]byt
 			return nil, dc.Errorf(dc.NotFound, "job.read", j.record.Name, "version %d is not kept", number)
 		}
 		return show(found[0])
-	}})
+	}
+	size := func(ctx context.Context) (int64, error) {
+		text, err := read(ctx)
+		if errors.Is(err, dc.Denied) { // it can be listed all the same
+			return 0, nil
+		}
+		return int64(len(text)), err
+	}
+	return synth.Value(key, synth.ValueSpec{Attr: j.owned(0o400), Read: read, Size: size})
 }
 
 func specText(v *work.Version) ([]byte, error) { return v.Spec, nil }

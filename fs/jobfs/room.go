@@ -22,8 +22,22 @@ type Archive interface {
 const base = "jobs"
 
 // New gives the room's root directory.
-func New(jobs *client.Jobs, archive Archive) synth.Dir {
-	r := &room{jobs: jobs, archive: archive, refused: newRefusals(), unlinked: unlinkers{since: map[uint32]time.Time{}}}
+func New(jobs *client.Jobs, archive Archive) synth.Dir { return NewWithUsers(jobs, archive, Users{}) }
+
+// Users is what /dc/jobs needs of /dc/auth. Both fields are optional.
+type Users struct {
+	// UID finds a user of the cluster; dc.NotFound if there is none.
+	UID func(ctx context.Context, name string) (uint32, error)
+	// Administers tells whether p may change the settings of jobs.
+	Administers func(p dc.Principal) bool
+}
+
+// NewWithUsers is New for a cluster that may have users of its own.
+func NewWithUsers(jobs *client.Jobs, archive Archive, users Users) synth.Dir {
+	r := &room{
+		jobs: jobs, archive: archive, users: users, refused: newRefusals(),
+		unlinked: unlinkers{since: map[uint32]time.Time{}},
+	}
 	r.files = []synth.Named{
 		{Name: ".dc", Node: r.control(), Hidden: true},
 		{Name: newName, Node: r.newFile()},
@@ -36,6 +50,7 @@ func New(jobs *client.Jobs, archive Archive) synth.Dir {
 type room struct {
 	jobs    *client.Jobs
 	archive Archive
+	users   Users
 	refused *refusals
 	files   []synth.Named
 

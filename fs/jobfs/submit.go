@@ -27,11 +27,14 @@ func (r *room) submission(key, name string) submission {
 
 // Open notes who submits: by the time the file is released, that process may be gone.
 func (s submission) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
-	if err := synth.Granted(ctx, ""); err != nil { // the job could have more than the task
-		return nil, err
-	}
 	who, _ := dc.PrincipalOf(ctx)
-	if who.Job == "" {
+	// The service keeps a job within the mounts of the task that submits it, if it is told that task's version.
+	if who.Via == nil || who.Via.Version == 0 {
+		if err := synth.Granted(ctx, ""); err != nil {
+			return nil, err
+		}
+	}
+	if who.Job == "" && who.Groups == nil {
 		who.Groups = synth.Groups(who.PID)
 	}
 	r, writers := s.room, synth.NewWriters(ctx)

@@ -18,7 +18,7 @@ import (
 	"missingos/srv/dc/work"
 )
 
-// Config is what an agent needs. All but Now and Log are required.
+// Config is what an agent needs. Offer, Leader, Runner and Archive are required.
 type Config struct {
 	// Offer is what the node has for tasks, its labels, and whether it drains. It is asked before every heartbeat.
 	Offer   func() *work.Node
@@ -28,6 +28,12 @@ type Config struct {
 	// Now is a clock that counts suspended time. Default: shim.Now.
 	Now func() time.Duration
 	Log *slog.Logger
+
+	// Worker is set on a worker, and Enforce tells whether the mode is enforce. In both cases tasks are contained.
+	Worker  bool
+	Enforce func() bool
+	// Secrets fetches the values of the secrets of a job that is placed on this node.
+	Secrets func(ctx context.Context, job uint64, version uint32) (map[string][]byte, error)
 }
 
 const (

@@ -151,7 +151,7 @@ func (t *task) start(ctx context.Context, s *steering) *work.Outcome {
 	}
 	job, err := t.surround(o.as)
 	if err == nil {
-		if t.process, err = a.cfg.Runner.Start(ctx, job); err != nil {
+		if t.process, err = a.launch(ctx, o.as, job); err != nil {
 			a.hold(job, false)
 		}
 	}

@@ -102,6 +102,9 @@ func (p *parser) check() error {
 			return refuse(cmp.Or(p.seen[rule.key], at{1, 1}), "%s", rule.why)
 		}
 	}
+	if err := p.checkSecrets(); err != nil {
+		return err
+	}
 	p.checkOverridden("count", s.Count)
 	p.checkOverridden("parallel", s.Parallel)
 	return cmp.Or(p.checkMounts(), p.checkCheck("health", &s.Health), p.checkCheck("live", &s.Live))

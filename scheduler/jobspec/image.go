@@ -1,6 +1,10 @@
 package jobspec
 
-import "strings"
+import (
+	"maps"
+	"path"
+	"strings"
+)
 
 // SplitImage splits PATH:TAG or PATH@DIGEST where PATH exists. A name that exists as a whole has no reference.
 func SplitImage(name string, exists func(string) bool) (file, reference string) {
@@ -17,4 +21,35 @@ func SplitImage(name string, exists func(string) bool) (file, reference string) 
 		}
 	}
 	return name, ""
+}
+
+// ImagePaths lists the paths below /dc that the image's file may have: the whole name first, then what [SplitImage]
+// would try. It is nil without an image.
+func (s *Spec) ImagePaths() (paths []string) {
+	if s.Image == "" {
+		return nil
+	}
+	name := strings.TrimPrefix(path.Clean(s.Image), "/dc/")
+	paths = append(paths, name)
+	SplitImage(name, func(file string) bool {
+		if file != name {
+			paths = append(paths, path.Clean(file))
+		}
+		return false
+	})
+	return paths
+}
+
+// Reach is what a node needs of /dc to run a task: the mounts, and the image for reading. It is empty for a spec
+// without mounts, which may reach everything.
+func (s *Spec) Reach() map[string]bool {
+	if len(s.Mounts) == 0 || s.Image == "" {
+		return s.Mounts
+	}
+	reach := map[string]bool{}
+	for _, path := range s.ImagePaths() {
+		reach[path] = false
+	}
+	maps.Copy(reach, s.Mounts)
+	return reach
 }

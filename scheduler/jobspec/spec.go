@@ -145,7 +145,7 @@ func (s *Spec) Requires() []Constraint {
 	if s.Image != "" {
 		all = append(all, Constraint{ImagesLabel, "==", "true"})
 	}
-	if len(s.Mounts) > 0 {
+	if len(s.Secrets) > 0 || len(s.Mounts) > 0 {
 		all = append(all, Constraint{SandboxLabel, "==", "true"})
 	}
 	return all

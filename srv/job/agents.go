@@ -36,6 +36,7 @@ func (s *Service) Register(ctx context.Context, r *dcpb.JobsRegisterRequest) (*d
 	n := &work.Node{}
 	proto.Merge(n, r.Node)
 	n.Id = id
+	n = s.cfg.recordOf(n)
 	res, err := t.do(replica.Freeing(ctx), rpc.RequestID(r.Header), &command.JobsCommand{Op: &command.JobsCommand_Register{Register: n}})
 	return &dcpb.JobsRegisterReply{Epoch: res.GetNumber()}, err
 }
@@ -50,6 +51,9 @@ func (s *Service) Sync(ctx context.Context, r *dcpb.JobsSyncRequest) (*work.Orde
 	if beat.GetLeaving() {
 		_, err := t.do(replica.Freeing(ctx), t.replica.NewID(), expiry(&work.Node{Id: id, Epoch: beat.Epoch, SaidNs: beat.SaidNs}))
 		return orders, err
+	}
+	if err := t.followMap(ctx, id, beat.GetEpoch()); err != nil {
+		return nil, err
 	}
 	t.hold(ctx, id, beat)
 	// The round that confirms leadership begins now: no later leader has begun to count before.
@@ -67,7 +71,7 @@ func (s *Service) Sync(ctx context.Context, r *dcpb.JobsSyncRequest) (*work.Orde
 		}
 		if orders.Same = n.Revision == beat.Seen; !orders.Same {
 			l.ordered = l.renewed
-			assign(n, orders)
+			assign(n, orders, s.cfg.Format012.Check() == nil)
 		}
 		return nil
 	})
@@ -97,8 +101,9 @@ func (t *term) hold(ctx context.Context, id uint64, beat *work.Heartbeat) {
 	}
 }
 
-// assign fills in what a node is to run.
-func assign(n *scheduler.Node, orders *work.Orders) {
+// assign fills in what a node is to run. A task that is told its version may rely on every later leader to narrow what
+// it submits, so that waits for the gate.
+func assign(n *scheduler.Node, orders *work.Orders, withVersions bool) {
 	byVersion, specs := map[*scheduler.Version]*work.Assignment{}, 0
 	for _, a := range n.Allocations {
 		j, t := a.Version.Job, a.Task()
@@ -109,6 +114,9 @@ func assign(n *scheduler.Node, orders *work.Orders) {
 		if as == nil {
 			as = &work.Assignment{Job: j.Id, Name: j.Name, Owner: j.Owner, Count: j.Count, Paused: j.Paused, Signals: j.Signals}
 			as.Sbatch, as.ByRoot = a.Version.Record.Sbatch, a.Version.Record.ByRoot
+			if withVersions {
+				as.Version, as.Delegation = a.Version.Record.Number, a.Version.Record.Delegation
+			}
 			byVersion[a.Version], orders.Assignments = as, append(orders.Assignments, as)
 		}
 		started := t.State == work.Task_RUNNING

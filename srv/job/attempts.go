@@ -22,6 +22,8 @@ type Kept interface {
 type Attempts struct {
 	dcpb.UnimplementedAttemptsServer
 	Kept Kept
+	// Auth judges requests by the policy. It is optional, and needs a Kept that is also a [Describer].
+	Auth Authority
 }
 
 // Register adds it to a server.
@@ -40,6 +42,9 @@ func (s *Attempts) admit(h *dcpb.Header, a *work.Attempt) error {
 
 // Look reads something of an attempt. Its usage is no secret.
 func (s *Attempts) Look(_ context.Context, r *dcpb.AttemptsLookRequest) (*work.Sight, error) {
+	if err := s.admitLook(rpc.Principal(r.Header), r.Look); err != nil {
+		return nil, err
+	}
 	if r.Look.GetAt() != work.Look_USAGE {
 		if err := s.admit(r.Header, r.Look.GetAttempt()); err != nil {
 			return nil, err
@@ -51,6 +56,9 @@ func (s *Attempts) Look(_ context.Context, r *dcpb.AttemptsLookRequest) (*work.S
 // Exec runs a command beside a task, until it ends or the caller goes.
 func (s *Attempts) Exec(r *dcpb.AttemptsExecRequest, stream grpc.ServerStreamingServer[work.ExecOutput]) error {
 	if err := s.admit(r.Header, r.Exec.GetAttempt()); err != nil {
+		return err
+	}
+	if err := s.admitExec(rpc.Principal(r.Header), r.Exec.Attempt); err != nil {
 		return err
 	}
 	return s.Kept.Exec(stream.Context(), r.Exec, stream.Send)

@@ -46,6 +46,8 @@ type cluster struct {
 	mixed  atomic.Bool   // some node runs release 0.11
 	jobs   *client.Jobs  // is never cut off
 
+	auth authority
+
 	deposed atomic.Bool // the leader is not confirmed any more, and does not know
 
 	mu                 sync.Mutex
@@ -64,6 +66,7 @@ func newCluster(t *testing.T, nodes int) *cluster {
 		return []dc.NodeID{dc.NodeID(c.holder.Load())}, nil
 	}
 	cfg.Agents = client.NewJobs(client.New(client.Config{Node: 1, Nodes: c}))
+	c.auth.configure(&cfg)
 	svc := job.New(cfg)
 	kind := svc.Kind()
 	lead := kind.Lead
@@ -131,9 +134,12 @@ func (c *cluster) node(id dc.NodeID) *node {
 }
 
 func (n *node) boot() {
-	n.agent = agent.Start(agent.Config{Leader: jobsOf(n.id, n.wire), Runner: n, Archive: n.c, Now: n.c.now, Offer: func() *work.Node {
-		return &work.Node{Name: n.id.String(), Capacity: work.Amount{1000, 1024, 0, 0, 100}.Slice(), Draining: n.draining.Load()}
-	}})
+	cfg := agent.Config{Leader: jobsOf(n.id, n.wire), Runner: n, Archive: n.c, Now: n.c.now, Offer: func() *work.Node {
+		labels := map[string]string{"node": n.id.String(), "sandbox": "true", "images": "true"}
+		return &work.Node{Name: n.id.String(), Capacity: work.Amount{1000, 1024, 0, 0, 100}.Slice(), Draining: n.draining.Load(), Labels: labels}
+	}}
+	cfg.Secrets, cfg.Enforce = n.c.auth.secrets, func() bool { return n.c.auth.Rules().Enforce() }
+	n.agent = agent.Start(cfg)
 	n.leases.Serve(n.agent)
 }
 

@@ -22,8 +22,8 @@ const (
 )
 
 // locate tells where the inputs of a spec lie now. One that is not there is no error.
-func (c *Config) locate(ctx context.Context, o *work.Owner, spec *jobspec.Spec) (all []*work.Version_Near) {
-	ctx, cancel := context.WithTimeout(dc.WithPrincipal(ctx, dc.Principal{UID: o.Uid, GID: o.Gid, Groups: o.Groups}), locateFor)
+func (c *Config) locate(ctx context.Context, who dc.Principal, spec *jobspec.Spec) (all []*work.Version_Near) {
+	ctx, cancel := context.WithTimeout(dc.WithPrincipal(ctx, here(who)), locateFor)
 	defer cancel()
 	tasks := min(1, len(spec.Input))
 	if slices.ContainsFunc(spec.Input, func(path string) bool { return strings.Contains(path, "DC_INDEX") }) {
@@ -46,7 +46,7 @@ func (c *Config) locate(ctx context.Context, o *work.Owner, spec *jobspec.Spec) 
 // A lateInput is of a job that begins long after its submission: after others, which may have made the input, or by a schedule.
 type lateInput struct {
 	version *scheduler.Version
-	owner   *work.Owner
+	who     dc.Principal
 	near    []*work.Version_Near
 }
 
@@ -55,7 +55,9 @@ func (t *term) noteInputLocked(j *work.Job) {
 		return
 	}
 	if v := t.broker.Cell.Job(j.Id).Versions[j.Effective]; len(v.Input) > 0 && (len(v.After) > 0 || v.Schedule != "") {
-		t.late = append(t.late, &lateInput{version: v, owner: j.Owner})
+		job := placed(v)
+		job.Mounts, job.Narrowed = nil, false // inputs are a hint, and need not be mounted
+		t.late = append(t.late, &lateInput{version: v, who: job.Principal()})
 	}
 }
 
@@ -70,7 +72,7 @@ func (t *term) lockLocated(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, relocateFor)
 	defer cancel()
 	for _, l := range late {
-		l.near = t.cfg.locate(ctx, l.owner, l.version.Spec)
+		l.near = t.cfg.locate(ctx, l.who, l.version.Spec)
 	}
 	t.lock()
 	for _, l := range late {

@@ -21,6 +21,7 @@ import (
 type submission struct {
 	*command.JobsSubmit
 	term     *term
+	who      dc.Principal
 	spec     *jobspec.Spec
 	warnings []string
 }
@@ -41,12 +42,15 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 		return nil, err
 	}
 	spec := accepted.Spec
-	switch {
-	case r.Name != "" && spec.Name != "" && spec.Name != r.Name && !accepted.SharedName:
+	if r.Name != "" && spec.Name != "" && spec.Name != r.Name && !accepted.SharedName {
 		return nil, dc.Errorf(dc.Invalid, op, r.Name, "the spec names another job, %s; write it to /dc/jobs/new", spec.Name)
-	case spec.Host && !privileged(p):
-		return nil, dc.Errorf(dc.NotOwner, op, spec.Name, "host: only root, outside of tasks, may run a job without a sandbox")
-	case spec.Image != "":
+	}
+	name := cmp.Or(r.Name, spec.Name)
+	by, delegation, err := t.admitSubmission(ctx, p, name, spec)
+	if err != nil {
+		return nil, dc.Wrap(err, op, name)
+	}
+	if spec.Image != "" {
 		if err := s.findImage(dc.WithPrincipal(ctx, here(p)), spec.Image, shut); err != nil {
 			return nil, dc.Errorf(dc.KindOf(err), op, spec.Name, "image %s: %w", spec.Image, err)
 		}
@@ -57,15 +61,16 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 		}
 	}
 	c := &command.JobsSubmit{
-		Name: cmp.Or(r.Name, spec.Name), Version: &work.Version{Spec: accepted.Text}, Shape: spec.Shape(),
+		Name: name, Version: &work.Version{Spec: accepted.Text}, Shape: spec.Shape(),
 		Owner: &work.Owner{Uid: p.UID, Gid: p.GID, Groups: p.Groups},
 	}
 	if shut == nil {
 		c.SharedName = accepted.SharedName && r.Name == ""
 		c.Version.Sbatch, c.Version.Warnings = accepted.Sbatch, accepted.Warnings
-		c.Version.ByRoot = spec.Image != "" && privileged(p)
+		c.Version.ByRoot = spec.Image != "" && privileged(p) && s.cfg.mayLeaveSandbox(by.Principal) == nil
+		c.Version.Delegation = delegation
 	}
-	return &submission{JobsSubmit: c, term: t, spec: spec, warnings: accepted.Warnings}, t.admitMore(p.UID)
+	return &submission{JobsSubmit: c, term: t, who: p, spec: spec, warnings: accepted.Warnings}, t.admitMore(p.UID)
 }
 
 // findImage checks that the file of an image is there. shut is the answer of the gate: release 0.11 knows no tags.
@@ -83,7 +88,10 @@ func (s *Service) findImage(ctx context.Context, name string, shut error) error 
 }
 
 // here is p as this node speaks for it.
-func here(p dc.Principal) dc.Principal { return dc.Principal{UID: p.UID, GID: p.GID, Groups: p.Groups} }
+func here(p dc.Principal) dc.Principal {
+	p.Node, p.PID = 0, 0
+	return p
+}
 
 // admitMore refuses a user who has so much work queued that looking at it would hold up all others.
 func (t *term) admitMore(uid uint32) error {
@@ -102,8 +110,11 @@ func (s *Service) Submit(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.
 	if err != nil {
 		return nil, err
 	}
-	sub.Version.Near = s.cfg.locate(ctx, sub.Owner, sub.spec)
+	sub.Version.Near = s.cfg.locate(ctx, sub.who, sub.spec)
 	res, err := sub.term.do(ctx, rpc.RequestID(r.Header), &command.JobsCommand{Op: &command.JobsCommand_Submit{Submit: sub.JobsSubmit}})
+	if sub.spec.Host {
+		s.cfg.auditHost(sub.who, cmp.Or(res.GetName(), sub.Name), err)
+	}
 	return &dcpb.JobsText{Text: res.GetName()}, err
 }
 
@@ -134,7 +145,7 @@ func (s *Service) Plan(ctx context.Context, r *dcpb.JobsSubmitRequest) (*dcpb.Jo
 	if err != nil {
 		return nil, err
 	}
-	sub.Version.Near = s.cfg.locate(ctx, sub.Owner, sub.spec)
+	sub.Version.Near = s.cfg.locate(ctx, sub.who, sub.spec)
 	t.lock()
 	defer t.mu.Unlock()
 	lines = append(lines, scheduler.Rehearse(t.broker.Cell, sub.Owner, sub.Version, t.replica.Clock())...)
@@ -162,18 +173,24 @@ func (s *Service) Control(ctx context.Context, r *dcpb.JobsControlRequest) (*dcp
 			return nil, err
 		}
 	}
+	host, err := t.admitControl(ctx, p, r.Control)
+	if err != nil {
+		return nil, err
+	}
 	_, err = t.do(ctx, rpc.RequestID(r.Header), &command.JobsCommand{Uid: p.UID, Op: &command.JobsCommand_Control{Control: r.Control}})
+	if host != "" {
+		s.cfg.auditHost(p, host, err)
+	}
 	return &dcpb.JobsText{}, err
 }
 
 // Configure changes the settings that are named, and gives all.
 func (s *Service) Configure(ctx context.Context, r *dcpb.JobsConfigureRequest) (settings *work.Settings, err error) {
 	t, p, err := s.admit("job.configure", r.Header)
-	switch {
-	case err != nil || r.Change == nil:
-	case !privileged(p):
-		err = dc.Errorf(dc.NotOwner, "job.configure", "", "only root may change the settings of jobs")
-	default:
+	if err == nil {
+		err = s.cfg.admitConfigure(p, r.Change != nil)
+	}
+	if err == nil && r.Change != nil {
 		_, err = t.do(ctx, rpc.RequestID(r.Header), &command.JobsCommand{Op: &command.JobsCommand_Configure{Configure: r.Change}})
 	}
 	if err == nil {

@@ -1,6 +1,7 @@
 package job
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -12,6 +13,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
+	"missingos/srv/rpc"
 	"missingos/storage"
 	"missingos/storage/machine/job"
 )
@@ -26,40 +28,51 @@ func page(q *dcpb.JobsQuery) int {
 	return int(min(q.Limit, dc.MaxPlanSteps))
 }
 
-// view runs fn on a linearizable view.
-func (s *Service) view(ctx context.Context, q *dcpb.JobsQuery, fn func(storage.Reader) error) error {
-	t, _, err := s.admit("job.read", q.Header)
+// view runs fn on a linearizable view, with who asks.
+func (s *Service) view(ctx context.Context, q *dcpb.JobsQuery, fn func(storage.Reader, dc.Principal) error) error {
+	t, p, err := s.admit("job.read", q.Header)
 	if err != nil {
 		return err
 	}
-	return t.replica.View(ctx, fn)
+	return t.replica.View(ctx, func(rd storage.Reader) error { return fn(rd, p) })
 }
 
-// viewJob does so with the job that q names.
+// find reads the job that q names.
+func find(rd storage.Reader, q *dcpb.JobsQuery) (j *work.Job, err error) {
+	if q.Job != 0 {
+		j = job.ByID(rd, q.Job)
+	} else {
+		j = job.ByName(rd, q.Name)
+	}
+	if j == nil {
+		return nil, dc.Errorf(dc.NotFound, "job.read", q.Name, "there is no such job")
+	}
+	return j, nil
+}
+
+// viewJob is view with the job that q names, if the caller may read it.
 func (s *Service) viewJob(ctx context.Context, q *dcpb.JobsQuery, fn func(storage.Reader, *work.Job)) error {
-	return s.view(ctx, q, func(rd storage.Reader) error {
-		var j *work.Job
-		if q.Job != 0 {
-			j = job.ByID(rd, q.Job)
-		} else {
-			j = job.ByName(rd, q.Name)
+	return s.view(ctx, q, func(rd storage.Reader, p dc.Principal) error {
+		j, err := find(rd, q)
+		if err == nil {
+			err = s.cfg.Auth.Authorize(p, dc.VerbRead, pathOf(j.Name))
 		}
-		if j == nil {
-			return dc.Errorf(dc.NotFound, "job.read", q.Name, "there is no such job")
+		if err == nil {
+			fn(rd, j)
 		}
-		fn(rd, j)
-		return nil
+		return err
 	})
 }
 
 // viewCell runs fn under the lock, with the job that q names: its record, and what the cell has of it, which is nil once it has ended.
+// It does not check the policy.
 func (s *Service) viewCell(ctx context.Context, q *dcpb.JobsQuery, fn func(*term, *work.Job, *scheduler.Job) error) error {
 	t, _, err := s.admit("job.read", q.Header)
 	if err != nil {
 		return err
 	}
-	j, err := s.Get(ctx, q)
-	if err != nil {
+	var j *work.Job
+	if err := t.replica.View(ctx, func(rd storage.Reader) (err error) { j, err = find(rd, q); return err }); err != nil {
 		return err
 	}
 	t.lock()
@@ -67,36 +80,72 @@ func (s *Service) viewCell(ctx context.Context, q *dcpb.JobsQuery, fn func(*term
 	return fn(t, j, t.broker.Cell.Job(j.Id))
 }
 
-// Get describes a job.
+// Get describes a job. A caller that may not read it can still look up its name, and gets only its attributes.
 func (s *Service) Get(ctx context.Context, q *dcpb.JobsQuery) (found *work.Job, err error) {
-	err = s.viewJob(ctx, q, func(_ storage.Reader, j *work.Job) { found = j })
+	if q.Job != 0 {
+		err = s.viewJob(ctx, q, func(_ storage.Reader, j *work.Job) { found = j })
+		return found, err
+	}
+	err = s.view(ctx, q, func(rd storage.Reader, p dc.Principal) (err error) {
+		if found, err = find(rd, q); err == nil && !s.cfg.mayRead(p, found) {
+			found = attributesOf(found)
+		}
+		return err
+	})
 	return found, err
 }
 
-// List gives a page of jobs.
+// List gives a page of the jobs that the caller may read.
 func (s *Service) List(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsList, error) {
 	list := &dcpb.JobsList{}
-	return list, s.view(ctx, q, func(rd storage.Reader) error { list.Jobs = job.List(rd, q.Name, page(q)); return nil })
+	return list, s.view(ctx, q, func(rd storage.Reader, p dc.Principal) error {
+		if err := s.cfg.Auth.Authorize(p, dc.VerbRead, tree); err != nil {
+			return err
+		}
+		list.Jobs = s.cfg.listReadable(rd, p, q.Name, page(q))
+		return nil
+	})
 }
 
 // Runs gives the runs of a name.
 func (s *Service) Runs(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsList, error) {
 	list := &dcpb.JobsList{}
-	return list, s.view(ctx, q, func(rd storage.Reader) error { list.Jobs = job.Runs(rd, q.Name); return nil })
+	return list, s.view(ctx, q, func(rd storage.Reader, p dc.Principal) error {
+		runs := job.Runs(rd, q.Name)
+		if len(runs) == 0 {
+			return nil
+		}
+		if err := s.cfg.Auth.Authorize(p, dc.VerbRead, pathOf(runs[0].Name)); err != nil {
+			return err
+		}
+		list.Jobs = runs
+		return nil
+	})
 }
 
 // Versions gives one version, or the numbers of all.
 func (s *Service) Versions(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsVersions, error) {
 	list := &dcpb.JobsVersions{}
-	return list, s.viewJob(ctx, q, func(rd storage.Reader, j *work.Job) {
-		for _, number := range job.Versions(rd, j.Id) {
-			switch q.From {
-			case 0:
+	if q.From == 0 {
+		return list, s.viewJob(ctx, q, func(rd storage.Reader, j *work.Job) {
+			for _, number := range job.Versions(rd, j.Id) {
 				list.Versions = append(list.Versions, &work.Version{Number: number})
-			case uint64(number):
-				list.Versions = append(list.Versions, job.Spec(rd, j.Id, number))
 			}
+		})
+	}
+	return list, s.view(ctx, q, func(rd storage.Reader, p dc.Principal) error {
+		j, err := find(rd, q)
+		if err != nil {
+			return err
 		}
+		err = cmp.Or(s.cfg.Auth.Authorize(p, dc.VerbRead, pathOf(j.Name, "spec")), checkOwner(p, j.Name, j.Owner))
+		if err != nil {
+			return err
+		}
+		if v := job.Spec(rd, j.Id, uint32(q.From)); v != nil && q.From <= math.MaxUint32 {
+			list.Versions = append(list.Versions, v)
+		}
+		return nil
 	})
 }
 
@@ -154,6 +203,11 @@ func (s *Service) Await(ctx context.Context, q *dcpb.JobsQuery) (*work.Job, erro
 
 // Why says what keeps a job from being as desired.
 func (s *Service) Why(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsText, error) {
+	if !s.cfg.Auth.Rules().Free(rpc.Principal(q.Header), tree) {
+		if err := s.viewJob(ctx, q, func(storage.Reader, *work.Job) {}); err != nil {
+			return nil, err
+		}
+	}
 	var lines []string
 	err := s.viewCell(ctx, q, func(t *term, j *work.Job, live *scheduler.Job) error {
 		if live != nil {
@@ -193,7 +247,10 @@ func (s *Service) Endpoints(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsE
 
 // Loads gives a page of nodes, from a position on.
 func (s *Service) Loads(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsLoads, error) {
-	t, _, err := s.admit("job.loads", q.Header)
+	t, p, err := s.admit("job.loads", q.Header)
+	if err == nil {
+		err = s.cfg.Auth.Authorize(p, dc.VerbRead, tree+"/.dc/nodes")
+	}
 	if err != nil {
 		return nil, err
 	}

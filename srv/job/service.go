@@ -36,6 +36,15 @@ type Config struct {
 
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
 	Format012 dc.Gate
+
+	// Auth judges requests by the policy. Without it the mode is open, and there are no rules.
+	Auth Authority
+	// Audit records that a job without a sandbox was asked for. Optional.
+	Audit func(dc.AuditEvent)
+	// Member finds a node in the cluster map. By default all nodes are full members.
+	Member func(dc.NodeID) (Member, bool)
+	// CheckSecrets says why a user may not give these secrets to a job. By default there are no secrets.
+	CheckSecrets func(ctx context.Context, user uint32, names []string) error
 }
 
 // Service serves the jobs group when this node leads it.
@@ -65,6 +74,20 @@ func New(cfg Config) *Service {
 	}
 	if cfg.Discard == nil {
 		cfg.Discard = func(context.Context, uint64) error { return nil }
+	}
+	if cfg.Auth == nil {
+		cfg.Auth = noPolicy{}
+	}
+	if cfg.Audit == nil {
+		cfg.Audit = func(dc.AuditEvent) {}
+	}
+	if cfg.Member == nil {
+		cfg.Member = func(dc.NodeID) (Member, bool) { return Member{}, true }
+	}
+	if cfg.CheckSecrets == nil {
+		cfg.CheckSecrets = func(_ context.Context, _ uint32, names []string) error {
+			return dc.Errorf(dc.NotFound, "", "", "there is no secret %s", names[0])
+		}
 	}
 	return &Service{cfg: cfg}
 }

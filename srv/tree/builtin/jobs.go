@@ -11,6 +11,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/scheduler/agent"
 	"missingos/scheduler/driver"
+	"missingos/srv/auth/authclient"
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
@@ -28,17 +29,27 @@ func (b *set) jobsTree() tree.Tree {
 		b.jobs = client.NewJobs(env.Client)
 		b.registry = newRegistry(env)
 		outputs := &archive.Archive{Files: b.files, Node: env.Node}
-		kind := job.New(job.Config{
+		users := authClient(env)
+		service := job.New(job.Config{
 			Replicas: env.Replicas, Holders: b.files.Holders, Discard: outputs.Discard, Agents: b.jobs, Trees: env.Dirs,
 			Log: env.Log, Format012: env.Format012, Allowed: env.Gate(jobCell),
 			Registry: jobRegistry{b.registry},
-		}).Kind()
+			Auth: env.Auth, Audit: env.Audit, CheckSecrets: users.CheckSecrets,
+			Member: func(id dc.NodeID) (job.Member, bool) {
+				m, ok := env.Directory.Member(id)
+				return job.Member{Name: m.Name, Address: m.Address, Labels: m.Labels, Drain: m.Drain, Worker: m.Worker}, ok
+			},
+		})
+		kind := service.Kind()
+		dir := jobfs.NewWithUsers(b.jobs, outputs, jobfs.Users{UID: users.UID, Administers: func(p dc.Principal) bool {
+			return p.Job == "" && env.Auth.Rules().Decide(p, dc.VerbAdmin, "jobs", false).Allow
+		}})
 		kind.UsesReserve = true
 		if len(b.core.Shim) > 0 {
 			b.tasks, err = b.newDriver(env)
 		}
 		return tree.Parts{
-			Dirs: map[string]synth.Dir{"jobs": jobfs.New(b.jobs, outputs)}, Kinds: []replica.Kind{kind},
+			Dirs: map[string]synth.Dir{"jobs": dir}, Kinds: []replica.Kind{kind}, Guard: service.Guard(),
 			CheckFence: func(ctx context.Context, f dc.Fence) error {
 				if id, task, ok := work.ParseLockName(f.Lock); ok {
 					return b.jobs.RunsUnder(ctx, id, task, f.Token)
@@ -51,8 +62,10 @@ func (b *set) jobsTree() tree.Tree {
 
 func (b *set) newDriver(env *tree.Env) (*driver.Driver, error) {
 	cfg := driver.Config{Dir: env.Dir, Shim: b.core.Shim, Log: env.Log, Spans: env.Spans, Cgroup: b.settings.TaskCgroup}
-	cfg.Data = func(ctx context.Context, o *work.Owner) fs.FS {
-		return b.files.FS(dc.WithPrincipal(ctx, dc.Principal{UID: o.Uid, GID: o.Gid, Groups: o.Groups, Node: env.Node}))
+	cfg.Data = func(ctx context.Context, _ *work.Owner) fs.FS {
+		reader, _ := dc.PrincipalOf(ctx) // the agent has put the job there
+		reader.Node = env.Node
+		return b.files.FS(dc.WithPrincipal(ctx, reader))
 	}
 	if !env.NoMount {
 		cfg.MountPoint = env.Mountpoint
@@ -79,9 +92,11 @@ func (b *set) tasksTree() tree.Tree {
 		}
 		var leases job.Leases
 		var running *agent.Agent
+		attempts := &job.Attempts{Kept: b.tasks, Auth: env.Auth}
 		return tree.Parts{
+			Guard: attempts.Guard(),
 			RegisterDirect: func(r grpc.ServiceRegistrar) {
-				(&job.Attempts{Kept: b.tasks}).Register(r)
+				attempts.Register(r)
 				leases.Register(r)
 			},
 			Start: func() error {
@@ -110,5 +125,12 @@ func (b *set) startAgent(env *tree.Env) *agent.Agent {
 		},
 		Leader: client.NewJobs(env.Client), Runner: agent.Driving(b.tasks),
 		Archive: &archive.Archive{Files: b.files, Node: env.Node}, Log: env.Log,
+		Worker: env.Worker, Enforce: func() bool { return env.Auth.Rules().Enforce() }, Secrets: authClient(env).Secrets,
 	})
+}
+
+func authClient(env *tree.Env) *authclient.Client {
+	c := authclient.New(env.Client)
+	c.Format012 = env.Format012
+	return c
 }

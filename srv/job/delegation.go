@@ -1,0 +1,182 @@
+package job
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"missingos/scheduler/jobspec"
+	"missingos/srv/dc"
+	"missingos/srv/dc/policy"
+	"missingos/srv/dc/work"
+	"missingos/storage"
+	"missingos/storage/machine/job"
+)
+
+// A submitter is a caller with all that limits the specs it may run. The mounts of a task are in Via.Only.
+type submitter struct {
+	dc.Principal
+	secrets []string // of a task
+}
+
+// submitter looks up the spec of a caller that is a task. The job may have ended since: a file is submitted some time
+// after it is closed.
+func (t *term) submitter(p dc.Principal) (submitter, error) {
+	v := *via(p)
+	if p.Job == "" || v.Version == 0 { // its mount refuses an older task that has mounts
+		return submitter{Principal: p}, nil
+	}
+	var kept *work.Version
+	if err := t.replica.Local(func(rd storage.Reader) error {
+		kept = job.Spec(rd, v.JobID, v.Version)
+		return nil
+	}); err != nil {
+		return submitter{}, err
+	}
+	if kept == nil {
+		return submitter{}, dc.Errorf(dc.Denied, "", "", "version %d of the calling job %s is gone", v.Version, p.Job)
+	}
+	spec, err := jobspec.ParseKept(kept.Spec, kept.Sbatch)
+	if err != nil {
+		return submitter{}, err
+	}
+	v.Narrowed, v.Only, p.Via = len(spec.Mounts) > 0, work.Grants(spec.Reach()), &v
+	return submitter{Principal: p, secrets: spec.Secrets}, nil
+}
+
+// admitSubmission checks a new spec for a job of a name, which may be empty. The delegation is nil if it would say
+// nothing that the job's owner does not.
+func (t *term) admitSubmission(ctx context.Context, p dc.Principal, name string, spec *jobspec.Spec) (
+	by submitter, _ *work.Delegation, err error,
+) {
+	if by, err = t.submitter(p); err != nil {
+		return by, nil, err
+	}
+	file := tree
+	if name != "" {
+		file = pathOf(name, "spec")
+	}
+	for _, verb := range []dc.Verb{dc.VerbWrite, dc.VerbExec} {
+		if err := t.cfg.Auth.Authorize(by.Principal, verb, file); err != nil {
+			return by, nil, err
+		}
+	}
+	if err := t.cfg.checkSpec(ctx, by, name, spec); err != nil {
+		return by, nil, err
+	}
+	rules, v := t.cfg.Auth.Rules(), via(by.Principal)
+	d := &work.Delegation{
+		Subject: policy.Subject(p), Narrowed: v.Narrowed, Contained: !spec.Host && (rules.Enforce() || confined(p)),
+	}
+	if d.Parents, err = parentsOf(rules, p); err != nil {
+		return by, nil, err
+	}
+	if d.Subject == p.UID && !d.Narrowed && !d.Contained && len(d.Parents) == 0 {
+		d = nil
+	}
+	return by, d, nil
+}
+
+// confined tells whether p must not get at a host: it is on a worker, or a contained task.
+func confined(p dc.Principal) bool { return via(p).Worker || p.Job != "" && !via(p).Believed }
+
+// lineage lists the jobs whose rules hold for p, the oldest first.
+func lineage(p dc.Principal) []string {
+	parents := via(p).Parents
+	if p.Job == "" || slices.Contains(parents, p.Job) {
+		return parents
+	}
+	return append(slices.Clone(parents), p.Job)
+}
+
+// parentsOf lists the jobs above a job that p submits. A chain of jobs that each submit the next may be of any length,
+// so beyond the limit it forgets one that no rule names, other than the first and the last.
+func parentsOf(rules *policy.Rules, p dc.Principal) ([]string, error) {
+	parents := lineage(p)
+	for len(parents) > dc.MaxJobDepth {
+		at := slices.IndexFunc(parents[1:len(parents)-1], func(name string) bool { return !rules.NamesJob(name) })
+		if at < 0 {
+			return nil, dc.Errorf(dc.Denied, "", "",
+				"the job would be below more than %d jobs that the policy names (MaxJobDepth)", dc.MaxJobDepth)
+		}
+		parents = slices.Concat(parents[:at+1], parents[at+2:])
+	}
+	return parents, nil
+}
+
+// checkSpec refuses a spec whose tasks would have more than its submitter.
+func (c *Config) checkSpec(ctx context.Context, by submitter, name string, spec *jobspec.Spec) error {
+	if spec.Host {
+		err := cmp.Or(c.mayLeaveSandbox(by.Principal), checkMounts(by.Principal, spec))
+		if err != nil {
+			c.auditHost(by.Principal, name, err)
+			return dc.Errorf(dc.KindOf(err), "", "", "host: %w", err)
+		}
+	}
+	if err := cmp.Or(c.checkPriority(by.Principal, spec), checkMounts(by.Principal, spec)); err != nil {
+		return err
+	}
+	// A name with a tag is judged by the files that it may stand for.
+	images := spec.ImagePaths()
+	for _, image := range images[min(1, max(0, len(images)-1)):] {
+		if err := c.Auth.AuthorizeBelow(by.Principal, dc.VerbRead, image); err != nil {
+			return dc.Errorf(dc.KindOf(err), "", "", "image: %w", err)
+		}
+	}
+	if len(spec.Secrets) == 0 {
+		return nil
+	}
+	if err := checkSecrets(c.Auth, by, spec.Secrets); err != nil {
+		return err
+	}
+	return c.CheckSecrets(ctx, policy.Subject(by.Principal), spec.Secrets)
+}
+
+func (c *Config) checkPriority(p dc.Principal, spec *jobspec.Spec) error {
+	if most := c.Auth.Rules().MaxPriority(p); spec.Priority > most {
+		return dc.Errorf(dc.Denied, "", "", "priority %d is above the max-priority of user %d; "+
+			"put `priority: %d` into the spec, or ask an administrator", spec.Priority, policy.Subject(p), most)
+	}
+	return nil
+}
+
+// checkMounts refuses a spec that reaches beyond the paths of a narrowed caller.
+func checkMounts(p dc.Principal, spec *jobspec.Spec) error {
+	v := via(p)
+	if !v.Narrowed {
+		return nil
+	}
+	own := "the --only paths of this login"
+	if p.Job != "" {
+		own = "the mounts of job " + p.Job
+	}
+	if len(spec.Mounts) == 0 {
+		return dc.Errorf(dc.Denied, "", "", "the spec needs mounts that lie within %s", own)
+	}
+	for _, mount := range slices.Sorted(maps.Keys(spec.Mounts)) {
+		covers := func(g dc.Grant) bool { return policy.Within(mount, g.Path) && (g.Write || !spec.Mounts[mount]) }
+		if !slices.ContainsFunc(v.Only, covers) {
+			return dc.Errorf(dc.Denied, "", "", "mounts: /dc/%s gives more than %s", mount, own)
+		}
+	}
+	return nil
+}
+
+// checkSecrets refuses secrets that a caller does not have, whatever its user may do.
+func checkSecrets(auth Authority, by submitter, names []string) error {
+	p := by.Principal
+	if p.Job != "" { // it has them by its spec, not by its mounts
+		v := *via(p)
+		v.Narrowed, v.Only, p.Via = false, nil, &v
+	}
+	for _, name := range names {
+		if p.Job != "" && !slices.Contains(by.secrets, name) {
+			return dc.Errorf(dc.Denied, "", "", "secrets: job %s does not have the secret %s itself", p.Job, name)
+		}
+		if err := auth.Authorize(p, dc.VerbRead, policy.SecretPath(name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}

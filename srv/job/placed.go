@@ -1,0 +1,64 @@
+package job
+
+import (
+	"context"
+	"slices"
+
+	"missingos/scheduler"
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+	"missingos/srv/dcpb"
+)
+
+// Placed lists the jobs that some nodes may speak for. A task counts until its end is reported, since its node copies
+// its output after it has exited.
+func (s *Service) Placed(ctx context.Context, r *dcpb.JobsPlacedRequest) (*dcpb.JobsPlaced, error) {
+	const op = "job.placed"
+	t, asker, err := s.agent(op, r.Header)
+	if err != nil {
+		return nil, err
+	}
+	if len(r.Nodes) > dc.MaxScanPage {
+		return nil, dc.Errorf(dc.TooLarge, op, "", "%d nodes exceed the limit of %d (MaxScanPage)",
+			len(r.Nodes), dc.MaxScanPage)
+	}
+	m, listed := s.cfg.Member(dc.NodeID(asker))
+	trusted := listed && !m.Worker
+	reply := &dcpb.JobsPlaced{}
+	return reply, t.confirmed(ctx, func() error {
+		for _, id := range slices.Compact(slices.Sorted(slices.Values(r.Nodes))) {
+			if n := t.broker.Cell.Node(id); n != nil {
+				reply.Placed = append(reply.Placed, placedOn(n, trusted || id == asker)...)
+			}
+		}
+		return nil
+	})
+}
+
+func placedOn(n *scheduler.Node, withSecrets bool) (all []*work.Placed) {
+	byVersion := map[*scheduler.Version]*work.Placed{}
+	for _, a := range n.Allocations {
+		if a.Task().Fence <= n.LostThrough {
+			continue
+		}
+		p := byVersion[a.Version]
+		if p == nil {
+			p = placed(a.Version)
+			if p.Node = n.Id; withSecrets {
+				p.Secrets = a.Version.Secrets
+			}
+			byVersion[a.Version], all = p, append(all, p)
+		}
+		p.Tasks = append(p.Tasks, a.Index)
+	}
+	return all
+}
+
+// placed describes a version, on no node.
+func placed(v *scheduler.Version) *work.Placed {
+	j := v.Job
+	return &work.Placed{
+		Job: j.Id, Name: j.Name, Version: v.Record.Number, Owner: j.Owner,
+		Delegation: v.Record.Delegation.OrOwner(j.Owner), Mounts: v.Reach(), Narrowed: len(v.Mounts) > 0,
+	}
+}
