@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"missingos/fs/synth"
@@ -60,6 +61,12 @@ func (r room) Lookup(_ context.Context, name string) (synth.Node, error) {
 		return waiting{synth.Static("svc/" + waitName), r}, nil
 	}
 	return synth.Value("svc/"+name, synth.ValueSpec{Read: func(ctx context.Context) ([]byte, error) { return r.read(ctx, name) }}), nil // its size tells if it is there
+}
+
+// PolicyPath implements synth.PathMapper: a service's ports share its path.
+func (room) PolicyPath(name string) string {
+	service, _, _ := strings.Cut(name, ":")
+	return "svc/" + service
 }
 
 func (r room) read(ctx context.Context, name string) (text []byte, err error) {
@@ -117,6 +124,9 @@ func (w waiting) Lookup(_ context.Context, name string) (synth.Node, error) {
 		return synth.Once(func(ctx context.Context) ([]byte, error) { return w.wait(ctx, name) }), nil
 	}}), nil
 }
+
+// PolicyPath implements synth.PathMapper.
+func (w waiting) PolicyPath(name string) string { return w.room.PolicyPath(name) }
 
 func (w waiting) wait(ctx context.Context, name string) ([]byte, error) {
 	for pause := firstLook; ; pause = min(pause*5/4, lastLook) {

@@ -119,6 +119,7 @@ var sections = []section{
 	{"failover", failover},
 	{"restart", rollingRestart},
 	{"bulk", bulkByShell},
+	{"dns", dnsAnswers},
 	{"ranges", rangeChanges},
 	{"backup", backups},
 }
