@@ -41,7 +41,15 @@ func (s *Attempts) admitLook(p dc.Principal, l *work.Look) error {
 	if err != nil || l.At == work.Look_USAGE {
 		return err
 	}
-	return checkOwner(p, t.Job, t.Owner)
+	return checkOwner(p, t.Job, ownerOf(t))
+}
+
+// ownerOf is the owner of a task's job. The task's own may be the User of its image.
+func ownerOf(t *driver.Task) *work.Owner {
+	if t.ByRoot {
+		return &work.Owner{}
+	}
+	return t.Owner
 }
 
 // admitExec refuses a command that would have more than its caller.
@@ -56,7 +64,7 @@ func (s *Attempts) admitExec(p dc.Principal, a *work.Attempt) error {
 	if t.Spec == nil {
 		return dc.Errorf(dc.Invalid, "exec", t.Job, "the task is not running")
 	}
-	if err := cmp.Or(checkOwner(p, t.Job, t.Owner), s.checkWidening(p, t)); err != nil {
+	if err := cmp.Or(checkOwner(p, t.Job, ownerOf(t)), s.checkWidening(p, t)); err != nil {
 		return dc.Wrap(err, "exec", t.Job)
 	}
 	return nil
@@ -94,6 +102,11 @@ func (s *Attempts) checkWidening(p dc.Principal, t *driver.Task) error {
 	}
 	if p.Job != "" && len(t.Spec.Secrets) > 0 { // this node does not know the caller's
 		return dc.Errorf(dc.Denied, "", "", "the task has secrets, so no other job may enter it")
+	}
+	if len(t.Spec.Secrets) > 0 && policy.Subject(p) != policy.Subject(target) {
+		if err := s.Auth.Authorize(p, dc.VerbAdmin, policy.SecretPath("")); err != nil {
+			return dc.Errorf(dc.KindOf(err), "", "", "the task has secrets of user %d: %w", policy.Subject(target), err)
+		}
 	}
 	return checkSecrets(s.Auth, submitter{Principal: p}, t.Spec.Secrets)
 }

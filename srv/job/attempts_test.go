@@ -48,6 +48,7 @@ func TestExecGivesNoMoreThanItsCallerHas(t *testing.T) {
 		c.run(ada, "narrow-secret mounts=/dc/jobs=ro secrets=db")
 		c.run(admin, "host host")
 		roots := c.run(admin, "roots")
+		c.run(admin, "roots-secret secrets=db")
 		only := login(1000, dc.Grant{Path: "jobs", Write: true})
 		s := &job.Attempts{Kept: kept{c.nodes[0]}, Auth: &c.auth}
 		for _, row := range []struct {
@@ -64,6 +65,9 @@ func TestExecGivesNoMoreThanItsCallerHas(t *testing.T) {
 			{roots, "plain", "another user"},
 			{roots, "host", "not contained"},
 			{admin, "host", ""},
+			{admin, "secret", ""},
+			{onWorker(admin), "secret", "secrets of user 1000"},
+			{login(0), "roots-secret", "secrets of user 7"},
 			{onWorker(admin), "host", "not contained"},
 			{plain, "narrow", ""},
 			{plain, "uncontained", "not contained"},

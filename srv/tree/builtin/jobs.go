@@ -34,7 +34,7 @@ func (b *set) jobsTree() tree.Tree {
 			Replicas: env.Replicas, Holders: b.files.Holders, Discard: outputs.Discard, Agents: b.jobs, Trees: env.Dirs,
 			Log: env.Log, Format012: env.Format012, Allowed: env.Gate(jobCell),
 			Registry: jobRegistry{b.registry},
-			Auth: env.Auth, Audit: env.Audit, CheckSecrets: users.CheckSecrets,
+			Auth:     env.Auth, Audit: env.Audit, CheckSecrets: users.CheckSecrets,
 			Member: func(id dc.NodeID) (job.Member, bool) {
 				m, ok := env.Directory.Member(id)
 				return job.Member{Name: m.Name, Address: m.Address, Labels: m.Labels, Drain: m.Drain, Worker: m.Worker}, ok
