@@ -72,7 +72,26 @@ func JudgeMachines(nodes []*doctorpb.Facts) (findings []Finding) {
 		}
 		findings = append(findings, faults.or(check.name, check.summary(nodes))...)
 	}
-	return findings
+	return append(findings, judgeContainment(nodes)...)
+}
+
+// judgeContainment has no finding if no node contains its tasks.
+func judgeContainment(nodes []*doctorpb.Facts) []Finding {
+	const check = "containment"
+	if !slices.ContainsFunc(nodes, (*doctorpb.Facts).GetContains) {
+		return nil
+	}
+	var faults merger
+	for _, facts := range nodes {
+		for _, gap := range facts.ContainmentGaps {
+			text, advice, _ := strings.Cut(gap, "; ")
+			if advice != "" {
+				advice = strings.ToUpper(advice[:1]) + advice[1:] + "."
+			}
+			faults.add(facts.Node, Finding{Check: check, Level: Warning, Text: text, Advice: advice})
+		}
+	}
+	return faults.or(check, "tasks can be contained, and their disk limited")
 }
 
 // A merger collects the findings of one check, and lists the nodes of equal ones together.

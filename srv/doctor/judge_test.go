@@ -47,6 +47,9 @@ func TestEachFaultOfAMachineIsNamedWithItsNodes(t *testing.T) {
 			f.Kernel, f.Sandboxes = "5.4.0", false
 		},
 		"warning kernel [n2 n3] tasks run without a sandbox": func(f facts) { f.Sandboxes = false },
+		"warning containment [n2 n3] no loop devices": func(f facts) {
+			f.Contains, f.ContainmentGaps = true, []string{"no loop devices; load them"}
+		},
 		"problem fuse [n2 n3] no device": func(f facts) {
 			f.FuseProblem = "no device; make one"
 		},

@@ -84,6 +84,8 @@ type Facts struct {
 	Disk               *Disk                  `protobuf:"bytes,11,opt,name=disk,proto3" json:"disk,omitempty"`
 	Peers              uint32                 `protobuf:"varint,12,opt,name=peers,proto3" json:"peers,omitempty"` // how many it has called
 	Unreachable        []*Unreachable         `protobuf:"bytes,13,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
+	Contains           bool                   `protobuf:"varint,14,opt,name=contains,proto3" json:"contains,omitempty"`                                     // it contains its tasks: it is a worker, or the mode is enforce
+	ContainmentGaps    []string               `protobuf:"bytes,15,rep,name=containment_gaps,json=containmentGaps,proto3" json:"containment_gaps,omitempty"` // with contains; each is "fault; advice"
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -205,6 +207,20 @@ func (x *Facts) GetPeers() uint32 {
 func (x *Facts) GetUnreachable() []*Unreachable {
 	if x != nil {
 		return x.Unreachable
+	}
+	return nil
+}
+
+func (x *Facts) GetContains() bool {
+	if x != nil {
+		return x.Contains
+	}
+	return false
+}
+
+func (x *Facts) GetContainmentGaps() []string {
+	if x != nil {
+		return x.ContainmentGaps
 	}
 	return nil
 }
@@ -375,7 +391,7 @@ const file_doctor_proto_rawDesc = "" +
 	"\n" +
 	"\fdoctor.proto\x12\fdc.doctor.v1\x1a\trpc.proto\"7\n" +
 	"\x0eExamineRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xca\x03\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\x91\x04\n" +
 	"\x05Facts\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1b\n" +
 	"\tno_answer\x18\x02 \x01(\tR\bnoAnswer\x12\x17\n" +
@@ -391,7 +407,9 @@ const file_doctor_proto_rawDesc = "" +
 	" \x01(\x03R\fclockAheadMs\x12&\n" +
 	"\x04disk\x18\v \x01(\v2\x12.dc.doctor.v1.DiskR\x04disk\x12\x14\n" +
 	"\x05peers\x18\f \x01(\rR\x05peers\x12;\n" +
-	"\vunreachable\x18\r \x03(\v2\x19.dc.doctor.v1.UnreachableR\vunreachable\"\xfe\x01\n" +
+	"\vunreachable\x18\r \x03(\v2\x19.dc.doctor.v1.UnreachableR\vunreachable\x12\x1a\n" +
+	"\bcontains\x18\x0e \x01(\bR\bcontains\x12)\n" +
+	"\x10containment_gaps\x18\x0f \x03(\tR\x0fcontainmentGaps\"\xfe\x01\n" +
 	"\x04Disk\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\tR\x03dir\x12\x1b\n" +
 	"\tin_memory\x18\x02 \x01(\bR\binMemory\x12\x1d\n" +

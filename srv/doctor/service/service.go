@@ -81,6 +81,9 @@ func (s *Service) Examine(ctx context.Context, req *doctorpb.ExamineRequest) (*d
 	if s.Tasks != nil {
 		facts.RunsTasks = true
 		facts.Sandboxes, facts.MissingControllers = s.Tasks.Sandboxes(), s.Tasks.MissingControllers()
+		if facts.Contains = env.Worker || env.Auth.Rules().Enforce(); facts.Contains {
+			facts.ContainmentGaps = s.Tasks.ContainmentGaps()
+		}
 	}
 	for _, m := range missing {
 		facts.Unreachable = append(facts.Unreachable,
