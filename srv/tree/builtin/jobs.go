@@ -95,6 +95,7 @@ func (b *set) tasksTree() tree.Tree {
 		attempts := &job.Attempts{Kept: b.tasks, Auth: env.Auth}
 		return tree.Parts{
 			Guard: attempts.Guard(),
+			Mount: b.hostTasks(env),
 			RegisterDirect: func(r grpc.ServiceRegistrar) {
 				attempts.Register(r)
 				leases.Register(r)
