@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"syscall"
@@ -40,6 +41,23 @@ func (d *Driver) checkSandbox(t *Task) error {
 			return fmt.Errorf("this node was not given the secret %q", name)
 		}
 	}
+	if t.contained() || len(s.Secrets) > 0 {
+		return d.checkShim()
+	}
+	return nil
+}
+
+// checkShim refuses a dc-shim that is older than the daemon. It would ignore what it does not know in a brief.
+func (d *Driver) checkShim() error {
+	if d.shimChecked.Load() {
+		return nil
+	}
+	cmd := exec.Command(d.cfg.Shim[0], slices.Concat(d.cfg.Shim[1:], []string{shim.ProbeArgument})...)
+	cmd.Args[0] = "dc-shim"
+	if err := cmd.Run(); err != nil {
+		return fmt.Errorf("%s cannot contain tasks (%v); install the one that came with dcd", d.cfg.Shim[0], err)
+	}
+	d.shimChecked.Store(true)
 	return nil
 }
 
@@ -77,6 +95,9 @@ func (p *Process) secretsFile() (int, error) {
 func (d *Driver) ContainmentGaps() (gaps []string) {
 	if !d.sandbox {
 		return []string{"only tasks with host: true can run; run the daemon as root, where it may create namespaces"}
+	}
+	if err := d.checkShim(); err != nil {
+		gaps = append(gaps, err.Error())
 	}
 	ids := shim.IDMappings(dc.ContainedRoot)
 	attr := &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWUSER, UidMappings: ids, GidMappings: ids}

@@ -84,7 +84,8 @@ func TestAContainedTaskReadsOnlyPublicFilesOfTheHost(t *testing.T) {
 		}
 		r.check(os.Chown(dir+"/user", 1234, 1234))
 		script := "exec 2>/dev/null; cat " + dir + "/*; mkdir a b; : >a/f; ln a/f b/f || echo no links; " +
-			"unshare -U echo nested"
+			fmt.Sprintf(`perl -e 'print "nested" if syscall(%d, %d, 0, 0, 0, 0) > 0'`,
+				unix.SYS_CLONE, unix.CLONE_NEWUSER|int(unix.SIGCHLD))
 		for _, tt := range []struct {
 			owner     *work.Owner
 			contained bool
@@ -170,6 +171,16 @@ func TestWhatNeedsASandboxIsRefusedWithoutOne(t *testing.T) {
 	})
 }
 
+func TestAnOlderShimGetsNoContainedTask(t *testing.T) {
+	ways(t, boxed, func(r *rig) {
+		task := r.script("", "")
+		task.Contained, r.cfg.Shim = true, []string{"/bin/sh", "-c", "exit 2"}
+		if _, err := r.Start(r.Context(), task); err == nil || !strings.Contains(err.Error(), "cannot contain") {
+			r.Error(err)
+		}
+	})
+}
+
 func TestSecretsAreOnlyInMemory(t *testing.T) {
 	ways(t, "sandbox image", func(r *rig) {
 		value := []byte("the value of the secret")
@@ -226,12 +237,14 @@ func TestDiskIsEnforced(t *testing.T) {
 		p.Abort()
 		r.wait(p)
 		look("ended")
-		r.check(r.Prune(time.Now().Add(2*settled), func(string) bool { return false }))
+		look("ended, again")
+		r.until("thinned", func() bool {
+			var st unix.Stat_t
+			r.check(r.Prune(time.Now().Add(2*settled), func(string) bool { return false }))
+			r.check(unix.Stat(r.diskImage(p.name), &st))
+			return st.Blocks*512 < 3*dc.MiB
+		})
 		look("pruned")
-		var st unix.Stat_t
-		if r.check(unix.Stat(r.diskImage(p.name), &st)); st.Blocks*512 > 3*dc.MiB {
-			r.Errorf("the image still takes %d bytes", st.Blocks*512)
-		}
 		r.until("detached", func() bool {
 			files, _ := filepath.Glob("/sys/block/loop*/loop/backing_file")
 			return !slices.ContainsFunc(files, func(file string) bool {

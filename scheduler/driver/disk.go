@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 	"unsafe"
 
@@ -28,7 +29,7 @@ import (
 const (
 	imagePrefix = "disk."
 	loopControl = "/dev/loop-control"
-	diskWait    = 5 * time.Second // for another mount of an image to end
+	diskWait    = 3 * time.Second // for another mount of an image to end
 )
 
 // diskImage names the image by this boot. It has no journal, so it must not be mounted after a power cut.
@@ -144,12 +145,39 @@ func (d *Driver) openWorkDir(task string) (int, error) {
 			_ = unix.Close(fd)
 		}
 	}
-	mount, err := mountDisk(d.diskImage(task), false)
+	return d.lastDisk.open(d.diskImage(task), shim.WorkDir, flags)
+}
+
+// A diskCache keeps read-only mounts for a second, because a large file is read in many requests.
+type diskCache struct {
+	mu     sync.Mutex
+	mounts map[string]int // by image
+}
+
+func (c *diskCache) open(image, name string, flags int) (int, error) {
+	c.mu.Lock()
+	if mount, ok := c.mounts[image]; ok {
+		defer c.mu.Unlock()
+		return unix.Openat(mount, name, flags, 0)
+	}
+	c.mu.Unlock()
+	mount, err := mountDisk(image, false)
 	if err != nil {
 		return 0, err
 	}
-	defer unix.Close(mount)
-	return unix.Openat(mount, shim.WorkDir, flags, 0)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mounts == nil {
+		c.mounts = map[string]int{}
+	}
+	c.mounts[image] = mount
+	time.AfterFunc(time.Second, func() {
+		c.mu.Lock()
+		delete(c.mounts, image)
+		c.mu.Unlock()
+		_ = unix.Close(mount)
+	})
+	return unix.Openat(mount, name, flags, 0)
 }
 
 // thinDisk gives the host back all space of an ended task's image that its working directory does not need. The
@@ -163,10 +191,13 @@ func (d *Driver) thinDisk(task string) error {
 		case strings.HasPrefix(e.Name(), imagePrefix) && path != d.diskImage(task):
 			err = errors.Join(err, os.Remove(path))
 		case e.Name() == shim.DiskDir:
-			if failed := trimDisk(d.diskImage(task)); !errors.Is(failed, fs.ErrNotExist) {
-				err = errors.Join(err, failed)
+			switch failed := trimDisk(d.diskImage(task)); {
+			case errors.Is(failed, dc.Busy): // it is being read
+			case errors.Is(failed, fs.ErrNotExist):
+				err = errors.Join(err, os.Remove(path))
+			default:
+				err = errors.Join(err, failed, os.Remove(path))
 			}
-			err = errors.Join(err, os.Remove(path))
 		}
 	}
 	return err

@@ -70,6 +70,8 @@ type Driver struct {
 
 	extensions  []Extension
 	unsandboxed atomic.Int64 // of the live tasks
+	shimChecked atomic.Bool
+	lastDisk    diskCache
 
 	mu     sync.Mutex
 	live   map[string]*Process

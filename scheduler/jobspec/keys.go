@@ -43,7 +43,7 @@ func (s *Spec) keys() []key {
 		{"slurm", boolean(&s.Slurm), "set Slurm's variables; the default for a script with #SBATCH lines"},
 		{"cpu", amount(&s.Need, work.CPU, 1), "cores reserved for a task; a weight, not a cap: 0.5, 500m"},
 		{"memory", amount(&s.Need, work.Memory, 1), "a task's memory limit: 64M, 1G, 512Mi, 1e9"},
-		{"disk", amount(&s.Need, work.Disk, 0), "disk space reserved for a task; not enforced"},
+		{"disk", amount(&s.Need, work.Disk, 0), "disk space reserved for a task; a contained task cannot use more"},
 		{"gpu", amount(&s.Need, work.GPU, 0), "GPUs reserved for a task; a node's label gpu says how many it has"},
 		{"pids", number(&s.Pids, 16, 1<<22), "a task's limit of processes and threads"},
 		{"time", timeLimit(&s.Time), "a task that runs longer fails: 90s, 2d, 01:30:00, 1-12, unlimited"},

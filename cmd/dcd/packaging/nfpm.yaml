@@ -12,7 +12,7 @@ description: |-
   runs the daemon dcd, which mounts the same tree at /dc. In it are a
   filesystem, tables, queues, locks and a job scheduler, all replicated with
   Raft and used with ordinary file I/O.
-recommends: [fuse3]
+recommends: [fuse3, e2fsprogs]
 suggests: [runc]
 scripts:
   postinstall: packaging/postinstall

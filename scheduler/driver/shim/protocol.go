@@ -28,6 +28,9 @@ const (
 	bundlePath  = "/run/dc/bundle"
 )
 
+// ProbeArgument makes a shim that can contain tasks exit with status 0. An older one fails.
+const ProbeArgument = "can-contain"
+
 // The descriptors that a shim is started with.
 const (
 	listenerFD = 3 + iota

@@ -49,8 +49,11 @@ type shim struct {
 
 // Main is the whole life of a shim, and gives its exit status.
 func Main() int {
-	if os.Args[len(os.Args)-1] == enterArgument {
+	switch os.Args[len(os.Args)-1] {
+	case enterArgument:
 		return enter()
+	case ProbeArgument:
+		return 0
 	}
 	s := &shim{orders: make(chan Order), daemons: make(chan *Conn), started: make(chan int), ended: make(chan Exit), wrote: make(chan struct{}, 1)}
 	if err := s.open(); err != nil {
