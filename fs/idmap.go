@@ -7,9 +7,9 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
-// idMap is the tree of a task whose uid and gid 0 are rootID on the host (docs/design/containment.md). The kernel checks
-// permissions with the host's ids, so the two are exchanged in all that it sends and is sent. Listings need nothing,
-// since the mount does without READDIRPLUS.
+// idMap is the tree of a task whose uid and gid 0 are rootID on the host (docs/design/containment.md). The kernel
+// checks permissions with the host's ids, so the two are exchanged in all that it sends and is sent. Listings need
+// nothing, since the mount does without READDIRPLUS.
 type idMap struct {
 	fuse.RawFileSystem
 	rootID uint32

@@ -203,7 +203,7 @@ func (p *Process) succeed(t *Task) bool {
 	v := p.driver.take(func(v *vacancy) bool {
 		last := v.last.Task()
 		return last.Attempt.Job == t.Attempt.Job && bytes.Equal(last.Text, t.Text) && last.Sbatch == t.Sbatch &&
-			last.Contained == t.Contained && reflect.DeepEqual(last.Via, t.Via) // the tree goes on speaking for the first
+			last.Contained == t.Contained && reflect.DeepEqual(last.Via, t.Via) // the tree keeps the first Via
 	})
 	if v == nil {
 		return false

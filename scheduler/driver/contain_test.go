@@ -23,13 +23,18 @@ import (
 
 func (r *rig) contained(directives, script string) *Task {
 	for _, gap := range r.ContainmentGaps() {
-		if strings.Contains(gap, "user namespaces") || strings.Contains(directives, "disk") && strings.Contains(gap, "disk") {
+		lacksDisk := strings.Contains(directives, "disk") && strings.Contains(gap, "disk")
+		if lacksDisk || strings.Contains(gap, "user namespaces") {
 			r.Skip(gap)
 		}
 	}
 	t := r.script(directives, script)
 	t.Contained = true
 	return t
+}
+
+func (r *rig) upOrEnded(p *Process) {
+	r.until("up", func() bool { return p.PID() != 0 && strings.Contains(output(p), "up") || r.process(p.name) == nil })
 }
 
 // hostDir makes a directory that sandboxes show, as they do not the host's /tmp.
@@ -55,7 +60,7 @@ func TestAContainedRootIsNotRootOnTheHost(t *testing.T) {
 			grep -E '^(NoNewPrivs|Seccomp):' /proc/self/status; grep -c '^CapEff:.0000000000000[04]00' /proc/self/status`
 		const want = "0 0\nwrites\nNoNewPrivs:\t1\nSeccomp:\t2\n1\n"
 		p := r.begin(r.contained("pids=16", check+"; echo up; exec sleep 1000"), 5*patience)
-		r.until("up", func() bool { return p.PID() != 0 && strings.Contains(output(p), "up") || r.process(p.name) == nil })
+		r.upOrEnded(p)
 		if uid := readLineage(p.PID()).uid; output(p) != want+"up\n" || uid != dc.ContainedRoot {
 			r.Fatalf("as the host's uid %d it printed %q; %+v", uid, output(p), p.exit)
 		}
@@ -193,7 +198,7 @@ func TestSecretsAreOnlyInMemory(t *testing.T) {
 			}
 			task.Secrets = map[string][]byte{"a": value, "large": bytes.Repeat([]byte("x\n"), 32<<10), "other": nil}
 			p := r.begin(task, patience)
-			r.until("up", func() bool { return strings.Contains(output(p), "up") || r.process(p.name) == nil })
+			r.upOrEnded(p)
 			if output(p) != "a large\n1\n32768\n1\nup\n" || p.Task().Secrets != nil || p.Reusable {
 				r.Errorf("it printed %q; the daemon keeps %d; %+v", output(p), len(p.Task().Secrets), p.exit)
 			}
@@ -219,7 +224,7 @@ func TestDiskIsEnforced(t *testing.T) {
 			script = strings.Replace(script, "3 b", "3 /b", 1)
 		}
 		p := r.begin(r.contained("disk=8M", script+"; echo up; sleep 1000"), 5*patience)
-		r.until("up", func() bool { return p.PID() != 0 && strings.Contains(output(p), "up") || r.process(p.name) == nil })
+		r.upOrEnded(p)
 		if output(p) != "fits\nNo space left\nup\n" {
 			r.Fatalf("it printed %q; %+v", output(p), p.exit)
 		}

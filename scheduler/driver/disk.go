@@ -23,8 +23,8 @@ import (
 	"missingos/srv/dc"
 )
 
-// The disk of a contained task is a sparse ext4 image on a loop device (docs/design/containment.md#disk). Its mounts are
-// attached nowhere on the host, so they and the device go away with their last descriptor.
+// The disk of a contained task is a sparse ext4 image on a loop device (docs/design/containment.md#disk). Its mounts
+// are attached nowhere on the host, so they and the device go away with their last descriptor.
 
 const (
 	imagePrefix = "disk."
@@ -54,8 +54,8 @@ func makeDisk(ctx context.Context, image string, sizeBytes int64) error {
 		return err
 	}
 	said, err := exec.CommandContext(ctx, mkfs, "-q", "-F", "-t", "ext4", "-T", "default", "-b", "4096", "-i", "8192",
-		"-m", "0", "-O", "^has_journal,^resize_inode,sparse_super2", "-E", "lazy_itable_init=1,nodiscard,num_backup_sb=0",
-		image).CombinedOutput()
+		"-m", "0", "-O", "^has_journal,^resize_inode,sparse_super2",
+		"-E", "lazy_itable_init=1,nodiscard,num_backup_sb=0", image).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("mke2fs: %v: %.200s", err, bytes.TrimSpace(said))
 	}

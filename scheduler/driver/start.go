@@ -239,8 +239,8 @@ func (p *Process) spawn() (err error) {
 	return err
 }
 
-// descriptors opens what a shim begins with: /dev/null, its listener, the connection and mount of its tree, its disk and
-// its secrets. What it does not need is -1.
+// descriptors opens what a shim begins with: /dev/null, its listener, the connection and mount of its tree, its disk
+// and its secrets. What it does not need is -1.
 func (p *Process) descriptors() (fds []int, err error) {
 	open := func(needed bool, step func() (int, error)) {
 		fd := -1

@@ -65,7 +65,7 @@ type Brief struct {
 	Resolver       []byte `json:",omitempty"` // replaces the host's resolv.conf
 	HasSecrets     bool   `json:",omitempty"`
 	Contained      bool   `json:",omitempty"`
-	RootID         uint32 `json:",omitempty"` // the host's id of uid and gid 0 in the task's user namespace; 0: it has none
+	RootID         uint32 `json:",omitempty"` // the host's id of the task's uid and gid 0; 0: no user namespace
 	DiskBytes      int64  `json:",omitempty"` // the size of the file system for all that it writes; 0: the node's
 }
 

@@ -206,7 +206,8 @@ func (b *builder) bundle(s *Brief) {
 	layers := s.scratch(BundleDir)
 	b.mkdir(0o755, BundleDir+"/rootfs", layers+"/upper", layers+"/work")
 	b.do("chown", "/", func() error { return unix.Chown(layers+"/upper", int(s.RootID), int(s.RootID)) })
-	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%[2]s/work,volatile", s.Image, layers) // or its end syncs the whole disk
+	// Without volatile, its end syncs the whole disk.
+	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%[2]s/work,volatile", s.Image, layers)
 	b.mount("overlay", BundleDir+"/rootfs", "overlay", unix.MS_NOSUID|unix.MS_NODEV, options)
 	b.bind(BundleDir, root+bundlePath)
 	b.mount("proc", root+"/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
