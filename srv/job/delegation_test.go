@@ -37,18 +37,18 @@ func (a *authority) Rules() (r *policy.Rules) {
 }
 
 func (a *authority) Authorize(p dc.Principal, verb dc.Verb, path string) error {
-	return refusal(a.Rules().Decide(p, verb, path, false))
+	return refusal(path, a.Rules().Decide(p, verb, path, false))
 }
 
 func (a *authority) AuthorizeBelow(p dc.Principal, verb dc.Verb, path string) error {
-	return refusal(a.Rules().Decide(p, verb, path, true))
+	return refusal(path, a.Rules().Decide(p, verb, path, true))
 }
 
-func refusal(d policy.Decision) error {
+func refusal(path string, d policy.Decision) error {
 	if d.Allow {
 		return nil
 	}
-	return dc.Errorf(dc.Denied, "", "", "%s", d.Why)
+	return dc.Errorf(dc.Denied, "", path, "%s", d.Why)
 }
 
 func (a *authority) configure(cfg *job.Config) {
@@ -68,7 +68,12 @@ func (a *authority) secrets(context.Context, uint64, uint32) (map[string][]byte,
 }
 
 func (c *cluster) policy(enforce bool, text string) {
-	c.auth.set(func() { c.auth.rules = policy.MustNew(enforce, text) })
+	rules, err := policy.Parse(text, policy.Names{})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	rules = append(rules, policy.AdminRule([]uint32{admin.Via.Subject}))
+	c.auth.set(func() { c.auth.rules = policy.New(enforce, rules, nil) })
 }
 
 func login(uid uint32, only ...dc.Grant) dc.Principal {
