@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"sort"
@@ -89,7 +90,7 @@ func writeStatus(w io.Writer, st *dcpb.AdminStatusReply) {
 	t := tabwriter.NewWriter(w, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(t, "NODE\tID\tADDRESS\tSTATE\tFREE\tOF\tVERSION\tLABELS")
 	for _, n := range st.Nodes {
-		fmt.Fprintf(t, "%s\tn%d\t%s\t%s\t%s\t%s\t%s\t%s\n", n.Name, n.Id, n.Address, n.State, bytesText(n.FreeBytes), bytesText(n.TotalBytes), n.Version, labelsText(n.Labels))
+		fmt.Fprintf(t, "%s\tn%d\t%s\t%s\t%s\t%s\t%s\t%s\n", n.Name, n.Id, n.Address, n.State, bytesText(n.FreeBytes), bytesText(n.TotalBytes), n.Version, nodeLabels(n))
 	}
 	_ = t.Flush()
 	fmt.Fprintln(w)
@@ -130,6 +131,17 @@ func writeLinks(w io.Writer, st *dcpb.AdminStatusReply) {
 		from, to := nodes[l.From], nodes[l.To]
 		fmt.Fprintf(w, "%s %s %s at %s\n", from.GetName(), verb, to.GetName(), to.GetAddress())
 	}
+}
+
+// nodeLabels shows a worker's role as the label that jobs see.
+func nodeLabels(n *dcpb.AdminNode) string {
+	if !n.Worker {
+		return labelsText(n.Labels)
+	}
+	labels := map[string]string{}
+	maps.Copy(labels, n.Labels)
+	labels["role"] = "worker"
+	return labelsText(labels)
 }
 
 func labelsText(m map[string]string) string {

@@ -183,15 +183,19 @@ func localStatus(ctx context.Context, socket string) (local.Status, error) {
 	var text strings.Builder
 	writeStatus(&text, st)
 	sum := local.Status{Total: len(st.Groups), Stale: st.Stale, Text: text.String()}
-	up := 0
+	up, members := 0, 0
 	for _, n := range st.Nodes {
+		if n.Worker {
+			continue
+		}
+		members++
 		if n.State == "up" || n.State == "draining" {
 			up++
 		}
 	}
 	sum.Nodes = up
 	for _, g := range st.Groups {
-		if whole(g, min(len(st.Nodes), 3)) {
+		if whole(g, min(members, 3)) {
 			sum.Groups++
 		}
 	}

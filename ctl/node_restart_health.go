@@ -15,7 +15,7 @@ func unhealthy(st *dcpb.AdminStatusReply, except uint64) string {
 	}
 	names := map[uint64]string{}
 	for _, n := range st.Nodes {
-		if names[n.Id] = n.Name; n.State == "down" && n.Id != except {
+		if names[n.Id] = n.Name; n.State == "down" && n.Id != except && !n.Worker {
 			return fmt.Sprintf("node %s is down", n.Name)
 		}
 	}

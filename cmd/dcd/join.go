@@ -68,6 +68,9 @@ func join(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	fmt.Fprintln(stdout, id.Node)
 	done := fmt.Sprintf("node %s (%s) joined cluster %s with the address %s", id.Node, id.Name, id.Cluster, address)
+	if id.Certificate().Worker {
+		done += ", as a worker"
+	}
 	return start.finish(ctx, stderr, done, f.dir)
 }
 

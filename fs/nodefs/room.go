@@ -153,6 +153,9 @@ func pairs(n client.Node) []synth.Pair {
 		{Key: "leaders", Value: n.Leaders},
 		{Key: "blocks", Value: n.Blocks},
 	}
+	if n.Worker {
+		ps = append(ps, synth.Pair{Key: "role", Value: "worker"})
+	}
 	if n.Decommission {
 		ps = append(ps, synth.Pair{Key: "decommission", Value: "when nothing is left"})
 	}

@@ -220,16 +220,36 @@ func (m *Meta) MintToken(ctx context.Context, hash []byte, life time.Duration) (
 
 // MintTokenFor is MintToken for a token that admits several nodes; 0 uses mean one.
 func (m *Meta) MintTokenFor(ctx context.Context, hash []byte, life time.Duration, uses uint32) (time.Time, error) {
+	return m.MintTokenWith(ctx, hash, TokenTerms{Life: life, Uses: uses})
+}
+
+// TokenTerms say whom a join token admits.
+type TokenTerms struct {
+	Life   time.Duration
+	Uses   uint32 // 0 means one
+	Worker bool
+	Labels map[string]string // of the workers
+}
+
+// MintTokenWith is MintToken with all terms.
+func (m *Meta) MintTokenWith(ctx context.Context, hash []byte, t TokenTerms) (time.Time, error) {
+	if t.Worker { // a leader of 0.11 would ignore the role
+		if err := m.c.cfg.Format012.Check(); err != nil {
+			return time.Time{}, dc.Wrap(err, "mint a worker's token", "")
+		}
+	}
 	var reply *dcpb.MetaMintTokenReply
 	mint := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-		req := &dcpb.MetaMintTokenRequest{Header: h, Hash: hash, TtlMs: life.Milliseconds(), Uses: uses}
+		req := &dcpb.MetaMintTokenRequest{
+			Header: h, Hash: hash, TtlMs: t.Life.Milliseconds(), Uses: t.Uses, Worker: t.Worker, Labels: t.Labels,
+		}
 		reply, err = dcpb.NewMetaClient(cc).MintToken(ctx, req)
 		return err
 	}
 	if err := m.c.Mutate(ctx, dc.MetaGroup, mint); err != nil {
 		return time.Time{}, err
 	}
-	if uses > 1 && reply.Uses != uses {
+	if t.Uses > 1 && reply.Uses != t.Uses {
 		return time.Time{}, dc.Errorf(dc.Unsupported, "mint token", "",
 			"a token can admit several nodes only when all nodes are upgraded and `dcctl upgrade finalize` has run")
 	}

@@ -25,6 +25,7 @@ type Node struct {
 	TotalBytes uint64
 	Seen       time.Time // its last heartbeat; zero if this leader has had none
 
+	Worker       bool     // it holds no replica, block or key of the cluster
 	Drain        bool     // it is to be emptied
 	Decommission bool     // and then removed
 	Replicas     int      // placed on it
@@ -78,7 +79,7 @@ func (m *Meta) nodePage(ctx context.Context, first string, limit int) (reply *dc
 func asNode(n *dcpb.AdminNode) Node {
 	node := Node{
 		ID: dc.NodeID(n.Id), Name: n.Name, State: n.State, Address: n.Address, Version: n.Version, Labels: n.Labels,
-		FreeBytes: n.FreeBytes, TotalBytes: n.TotalBytes,
+		FreeBytes: n.FreeBytes, TotalBytes: n.TotalBytes, Worker: n.Worker,
 		Drain: n.Drain, Decommission: n.Decommission, Replicas: int(n.Replicas), Leaders: int(n.Leaders), Blocks: n.Blocks, Waits: n.Waits,
 	}
 	if n.SeenMs != 0 {

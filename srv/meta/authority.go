@@ -61,25 +61,28 @@ func (a authorityServer) Sign(_ context.Context, req *dcpb.CertSignRequest) (*dc
 	case c.Authority.GetEpoch() < req.MinEpoch:
 		return nil, dc.Errorf(dc.Unavailable, op, id.String(), "this replica of the meta group is behind")
 	}
-	cert, err := a.s.issue(c, req.Csr, id, lifetime)
+	cert, err := a.s.issue(c, req.Csr, n, lifetime)
 	if err != nil {
 		return nil, err
 	}
 	return &dcpb.CertSignReply{Certificate: cert, CaCertificate: c.CaCert}, nil
 }
 
-// issue signs a certificate with the authority of c.
-func (s *Service) issue(c *command.MetaCluster, csr []byte, node dc.NodeID, lifetime time.Duration) ([]byte, error) {
+// issue signs a certificate with the authority of c, for the node of a record.
+func (s *Service) issue(
+	c *command.MetaCluster, csr []byte, n *command.MetaNode, lifetime time.Duration,
+) ([]byte, error) {
+	node := dc.NodeID(n.Id)
 	ca, err := pki.LoadAuthority(c.Cluster, c.CaCert, c.CaKey)
 	if err != nil {
 		return nil, err
 	}
-	if s.cfg.Format012.Check() != nil {
+	if s.cfg.Format012.Check() != nil && !n.Worker {
 		return ca.Sign(csr, node) // release 0.11 cannot renew
 	}
 	phase := c.Authority.GetPhase()
 	return ca.Issue(csr, pki.Terms{
-		Node: node, Issued: s.cfg.IssueTime(), Lifetime: lifetime, Epoch: c.Authority.GetEpoch(),
+		Node: node, Issued: s.cfg.IssueTime(), Lifetime: lifetime, Epoch: c.Authority.GetEpoch(), Worker: n.Worker,
 		KeysOnly: phase == command.MetaAuthority_PHASE_PREPARING || phase == command.MetaAuthority_PHASE_REISSUING,
 	})
 }

@@ -34,6 +34,7 @@ type viewNode struct {
 	id           dc.NodeID
 	name         string
 	removed      bool
+	worker       bool
 	drain        bool
 	decommission bool
 	up           bool // heard of lately
@@ -176,7 +177,7 @@ func (v *view) want(g viewGroup) int {
 	}
 	there := 0
 	for _, n := range v.nodes {
-		if !n.removed && !n.drain && !n.dead && (n.up || slices.Contains(g.desired, n.id)) {
+		if n.member() && !n.drain && !n.dead && (n.up || slices.Contains(g.desired, n.id)) {
 			there++
 		}
 	}
@@ -383,4 +384,7 @@ func (v *view) node(id dc.NodeID) viewNode {
 }
 
 // open tells whether the node may lead and hold more.
-func (n viewNode) open() bool { return n.up && !n.removed && !n.drain }
+func (n viewNode) open() bool { return n.up && n.member() && !n.drain }
+
+// member tells whether the node is a full member, the only kind that holds replicas.
+func (n viewNode) member() bool { return !n.removed && !n.worker }

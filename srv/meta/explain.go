@@ -73,7 +73,7 @@ func (v *view) reasons(g viewGroup, held map[dc.NodeID]int) []string {
 func (v *view) labelled() bool {
 	if v.differ == nil {
 		v.differ = new(slices.ContainsFunc(v.nodes, func(n viewNode) bool {
-			return !n.removed && (n.zone != v.nodes[0].zone || n.rack != v.nodes[0].rack)
+			return n.member() && (n.zone != v.nodes[0].zone || n.rack != v.nodes[0].rack)
 		}))
 	}
 	return *v.differ

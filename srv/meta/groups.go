@@ -43,13 +43,13 @@ func (s *Service) groupsOf(ctx context.Context, kind string, h *dcpb.Header, wan
 	}
 	t.mu.Lock()
 	v := s.viewLocked(t, rec)
-	unheard := slices.ContainsFunc(v.nodes, func(n viewNode) bool { return !n.up && !n.removed && t.silentLocked(n.id) < downAfter })
+	unheard := slices.ContainsFunc(v.nodes, func(n viewNode) bool { return !n.up && n.member() && t.silentLocked(n.id) < downAfter })
 	t.mu.Unlock()
 	if unheard && kind == dc.KindData {
 		return nil, dc.Errorf(dc.Unavailable, "find data groups", "",
 			"the meta group's leader is new, and has not heard from all nodes yet")
 	}
-	founders := slices.DeleteFunc(slices.Clone(v.nodes), func(n viewNode) bool { return !n.up || n.removed || n.drain || n.full })
+	founders := slices.DeleteFunc(slices.Clone(v.nodes), func(n viewNode) bool { return !n.open() || n.full })
 	want = min(want, len(founders))
 	for i := range want {
 		name, node := kind+"/"+strconv.Itoa(i), uint64(founders[i].id)
@@ -70,7 +70,7 @@ func (s *Service) groupsOf(ctx context.Context, kind string, h *dcpb.Header, wan
 func (v *view) wholeGroups() map[string][]uint64 {
 	members := 0
 	for _, n := range v.nodes {
-		if !n.removed {
+		if n.member() {
 			members++
 		}
 	}

@@ -95,3 +95,17 @@ func resolvesToLoopback(ctx context.Context, address string) bool {
 	ips, err := net.DefaultResolver.LookupIP(ctx, "ip", host)
 	return err == nil && !slices.ContainsFunc(ips, func(ip net.IP) bool { return !ip.IsLoopback() })
 }
+
+// checkTokenRole checks the role and the labels of a new token.
+func (s *Service) checkTokenRole(req *dcpb.MetaMintTokenRequest) error {
+	switch {
+	case !req.Worker && len(req.Labels) > 0:
+		return dc.Errorf(dc.Invalid, "mint token", "", "only a worker's token has labels")
+	case !req.Worker:
+		return nil
+	case len(req.Labels) > meta.MaxLabels:
+		return dc.Errorf(dc.TooLarge, "mint token", "", "%d labels exceed the limit of %d",
+			len(req.Labels), meta.MaxLabels)
+	}
+	return dc.Wrap(s.cfg.Format012.Check(), "mint a worker's token", "")
+}

@@ -124,6 +124,8 @@ func (v *view) openNode(g viewGroup, name string) (viewNode, error) {
 	switch {
 	case !ok:
 		return n, dc.Errorf(dc.NotFound, "move group", g.name, "there is no node %s (see `dcctl node ls`)", name)
+	case n.worker:
+		return n, dc.Errorf(dc.Invalid, "move group", g.name, "%s is a worker, which holds no replicas", n.name)
 	case !n.up:
 		return n, dc.Errorf(dc.Unavailable, "move group", g.name, "%s is down", n.name)
 	case n.drain:

@@ -35,16 +35,21 @@ func (s *Service) MintToken(ctx context.Context, req *dcpb.MetaMintTokenRequest)
 	if err != nil {
 		return nil, err
 	}
+	if err := s.checkTokenRole(req); err != nil {
+		return nil, err
+	}
 	expires := t.replica.Clock() + life.Milliseconds()
 	_, err = t.do(ctx, rpc.RequestID(req.Header), &command.MetaCommand{
 		Op: &command.MetaCommand_MintToken{
-			MintToken: &command.MetaMintToken{Hash: req.Hash, ExpiresMs: expires, Uses: uses},
+			MintToken: &command.MetaMintToken{
+				Hash: req.Hash, ExpiresMs: expires, Uses: uses, Worker: req.Worker, Labels: req.Labels,
+			},
 		},
 	})
 	if err != nil {
 		return nil, err
 	}
-	reply := &dcpb.MetaMintTokenReply{ExpiresMs: expires, Uses: req.Uses}
+	reply := &dcpb.MetaMintTokenReply{ExpiresMs: expires, Uses: req.Uses, Worker: req.Worker}
 	err = t.replica.Local(func(r storage.Reader) error {
 		if c, ok := meta.Cluster(r); ok {
 			reply.CaCertificate = c.CaCert
@@ -87,7 +92,7 @@ func (s *Service) Admit(ctx context.Context, req *dcpb.MetaAdmitRequest) (*dcpb.
 	err = t.replica.View(ctx, func(r storage.Reader) error {
 		c, _ := meta.Cluster(r)
 		reply.Cluster, reply.CaCertificate = c.Cluster, c.CaCert
-		reply.Certificate, err = s.issue(c, req.Csr, dc.NodeID(res.Node.Id), pki.DefaultLifetime)
+		reply.Certificate, err = s.issue(c, req.Csr, res.Node, pki.DefaultLifetime)
 		return err
 	})
 	if err != nil {
@@ -158,7 +163,7 @@ func (s *Service) mayDecommission(ctx context.Context, t *term, id dc.NodeID) er
 	v := s.viewLocked(t, rec)
 	others := 0
 	for _, n := range v.nodes { // one that this leader has not had the time to hear of counts
-		if n.id != id && !n.removed && !n.drain && t.silentLocked(n.id) < downAfter {
+		if n.id != id && n.member() && !n.drain && t.silentLocked(n.id) < downAfter {
 			others++
 		}
 	}

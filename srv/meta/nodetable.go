@@ -61,7 +61,7 @@ func (t *nodeTable) observe(n viewNode, down bool) {
 		t.states.touch(n.id)
 	}
 	downChanged := t.down.set(n.id, down && !n.removed)
-	fullChanged := t.full.set(n.id, n.full && n.up && !n.removed)
+	fullChanged := t.full.set(n.id, n.full && n.up && n.member())
 	if downChanged || fullChanged {
 		t.usable.touch(n.id)
 	}
@@ -110,6 +110,9 @@ func (t *nodeTable) changes(after *dcpb.MetaCursor) *dcpb.MetaNodeChangesReply {
 	for id := range t.states.after(sequence) {
 		e := t.byID[id]
 		n := &e.node
+		if n.worker { // the callers place blocks
+			continue
+		}
 		reply.Nodes = append(reply.Nodes, &dcpb.MetaNodeState{
 			Id: uint64(id), Name: n.name, Zone: n.zone, Rack: n.rack, Store: e.store,
 			Up: n.up && !n.removed, Dead: n.dead && !n.removed, Drain: n.drain, Removed: n.removed,

@@ -18,6 +18,9 @@ const (
 	// rotationSkipsAfter is how long a node may be silent before a rotation goes on without it. It is longer than
 	// downAfter, because a running node that misses a phase loses its connections.
 	rotationSkipsAfter = 3 * downAfter
+	// A worker must not hold up a rotation. It is waited for as long as a silent node, and for workerWaitPerNode times
+	// the number of nodes, which is twice the time over which they spread their renewals.
+	workerWaitPerNode = 4 * time.Millisecond
 	// maxWaitingNames is how many of the nodes that hold up a rotation are named.
 	maxWaitingNames = 8
 )
@@ -35,7 +38,12 @@ func (s *Service) advanceRotation(ctx context.Context, t *term) error {
 	if err := t.replica.Local(func(r storage.Reader) error { c, _ = meta.Cluster(r); return nil }); err != nil {
 		return err
 	}
-	t.epoch.Store(c.Authority.GetEpoch())
+	if epoch := c.Authority.GetEpoch(); t.epoch.Load() != epoch {
+		t.mu.Lock()
+		t.epochSince = time.Now()
+		t.mu.Unlock()
+		t.epoch.Store(epoch)
+	}
 	if !meta.Rotating(c) {
 		return nil
 	}
@@ -94,13 +102,19 @@ func (t *term) progress(a *command.MetaAuthority, rec *records) *dcpb.CertRotati
 	lastRemoval := rec.lastRemoval()
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	workersOverdue := time.Since(t.epochSince) > rotationSkipsAfter+time.Duration(len(rec.nodes))*workerWaitPerNode
 	for _, n := range rec.nodes {
 		id := dc.NodeID(n.Id)
 		if n.State == command.MetaNode_STATE_REMOVED || t.silentLocked(id) >= rotationSkipsAfter {
 			continue
 		}
+		report := t.reportLocked(id)
+		done := report.GetEpoch() >= a.Epoch && report.GetMapVersion() >= lastRemoval
+		if !done && n.Worker && workersOverdue {
+			continue
+		}
 		p.NodesUp++
-		if report := t.reportLocked(id); report.GetEpoch() >= a.Epoch && report.GetMapVersion() >= lastRemoval {
+		if done {
 			p.NodesDone++
 		} else if len(p.WaitingFor) < maxWaitingNames {
 			p.WaitingFor = append(p.WaitingFor, n.Name)

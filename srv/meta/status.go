@@ -62,6 +62,7 @@ func (s *Service) Status(ctx context.Context, req *dcpb.MetaStatusRequest) (*dcp
 
 func (t *term) adminNodeLocked(n *command.MetaNode) *dcpb.AdminNode {
 	a := &dcpb.AdminNode{Id: n.Id, Name: n.Name, Address: n.Address, State: "down", Version: n.Version, Labels: n.Labels, Drain: n.Drain, Decommission: n.Decommission}
+	a.Worker = n.Worker
 	if b := t.beats[dc.NodeID(n.Id)]; b != nil {
 		a.FreeBytes, a.TotalBytes, a.SeenMs, a.Blocks = b.req.FreeBytes, b.req.TotalBytes, b.clock, b.req.Blocks
 		a.Notices = b.req.Notices

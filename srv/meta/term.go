@@ -56,6 +56,7 @@ type term struct {
 	moved      map[dc.GroupID]handOver        // when a leadership was last handed over, and to whom; forgotten after settleAfterMove
 	loads      map[dc.GroupID]toldLoad
 	mapVersion uint64
+	epochSince time.Time                  // when this leader first saw the authority's epoch
 	claims     map[dc.GroupID][]dc.NodeID // the nodes whose last heartbeat says that they lead the group
 	nodes      *nodeTable
 	groups     map[dc.GroupID]viewGroup
@@ -89,7 +90,7 @@ func (t *term) wake() {
 // lead runs one term.
 func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{
-		replica: r, started: time.Now(), woken: make(chan struct{}, 1),
+		replica: r, started: time.Now(), epochSince: time.Now(), woken: make(chan struct{}, 1),
 		beats: map[dc.NodeID]*beat{}, moves: map[dc.NodeID][]*dcpb.MetaMove{},
 		moved: map[dc.GroupID]handOver{}, groups: map[dc.GroupID]viewGroup{},
 		loads: map[dc.GroupID]toldLoad{}, claims: map[dc.GroupID][]dc.NodeID{}, nodes: newNodeTable(),
@@ -241,7 +242,7 @@ func (s *Service) linklessViewLocked(t *term, rec *records) *view {
 		v.nodes = append(v.nodes, viewNode{
 			id: id, name: n.Name, removed: n.State == command.MetaNode_STATE_REMOVED, drain: n.Drain, decommission: n.Decommission,
 			up: b != nil && silent < downAfter, dead: silent > s.cfg.DeadAfter, full: b != nil && b.req.Full,
-			zone: n.Labels[zoneLabel], rack: n.Labels[rackLabel],
+			zone: n.Labels[zoneLabel], rack: n.Labels[rackLabel], worker: n.Worker,
 		})
 	}
 	for _, g := range rec.groups {

@@ -213,7 +213,7 @@ func (s *mapStream) gather(batch, change *dcpb.MetaMap) {
 func mapNode(n *command.MetaNode) *dcpb.MetaMapNode {
 	return &dcpb.MetaMapNode{
 		Id: n.Id, Name: n.Name, Address: n.Address, Removed: n.State == command.MetaNode_STATE_REMOVED, Drain: n.Drain,
-		Labels: n.Labels, Version: n.Version, JoinedMs: n.JoinedMs, KeyHash: n.KeyHash,
+		Labels: n.Labels, Version: n.Version, JoinedMs: n.JoinedMs, KeyHash: n.KeyHash, Worker: n.Worker,
 	}
 }
 

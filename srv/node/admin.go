@@ -63,7 +63,7 @@ func (n *Node) knownStatus(reply *dcpb.AdminStatusReply) {
 	m := n.directory.snapshot()
 	for _, rec := range m.Nodes {
 		node := &dcpb.AdminNode{Id: rec.Id, Name: rec.Name, Address: rec.Address, State: "unknown", Labels: rec.Labels}
-		node.Version = dc.RunningVersion(rec.Version)
+		node.Version, node.Worker = dc.RunningVersion(rec.Version), rec.Worker
 		node.Notices = n.greeter.noticesOf(dc.NodeID(rec.Id))
 		switch {
 		case rec.Removed:
@@ -99,17 +99,18 @@ const tokenAddresses = 3
 func (a *adminServer) Token(ctx context.Context, req *dcpb.AdminTokenRequest) (*dcpb.AdminTokenReply, error) {
 	addresses := []string{a.n.address}
 	for _, rec := range a.n.directory.snapshot().Nodes {
-		if !rec.Removed && rec.Id != uint64(a.n.id.Node) && len(addresses) < tokenAddresses {
+		if !rec.Removed && !rec.Worker && rec.Id != uint64(a.n.id.Node) && len(addresses) < tokenAddresses {
 			addresses = append(addresses, rec.Address)
 		}
 	}
 	t := pki.NewToken(a.n.id.Fingerprint(), addresses)
 	life := time.Duration(req.TtlMs) * time.Millisecond
-	expires, err := a.n.meta.MintTokenFor(ctx, pki.Hash(t.Secret[:]), life, req.Uses)
+	terms := client.TokenTerms{Life: life, Uses: req.Uses, Worker: req.Worker, Labels: req.Labels}
+	expires, err := a.n.meta.MintTokenWith(ctx, pki.Hash(t.Secret[:]), terms)
 	if err != nil {
 		return nil, err
 	}
-	return &dcpb.AdminTokenReply{Token: t.String(), ExpiresMs: expires.UnixMilli(), Uses: req.Uses}, nil
+	return &dcpb.AdminTokenReply{Token: t.String(), ExpiresMs: expires.UnixMilli(), Uses: req.Uses, Worker: req.Worker}, nil
 }
 
 // Drain sets or clears a node's drain mark, or begins to decommission it.

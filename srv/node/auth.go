@@ -41,9 +41,8 @@ func (a *FirstAdmin) save(dir string) (*command.MetaChangeAuth, error) {
 }
 
 func (n *Node) openAuth() {
-	self, _ := n.directory.node(n.id.Node)
 	n.auth = cache.Open(cache.Config{
-		Dir: n.cfg.Dir, Node: n.id.Node, Worker: self.GetWorker(), Leader: authclient.New(n.client),
+		Dir: n.cfg.Dir, Node: n.id.Node, Worker: n.isWorker(), Leader: authclient.New(n.client),
 		Now: n.clock.now, Audit: n.trees.audit, Log: n.log,
 	})
 }

@@ -69,7 +69,7 @@ func (n *Node) openCerts() {
 	}
 	n.certs, n.small.Peers = c, c.inbound
 	n.id.SetRoster(pki.Roster{
-		KeyHash: n.directory.keyHash, Now: n.clock.now,
+		KeyHash: n.directory.keyHash, Worker: n.directory.isWorker, Now: n.clock.now,
 		Outdated: func(peer pki.Terms) { c.newer.Store(&peer); signal(c.wake) },
 	})
 	dcpb.RegisterRenewalServer(daemonServices{n.joins, n.id.Node}, renewalServer{certs: c})

@@ -174,6 +174,20 @@ func (d *directory) node(n dc.NodeID) (*dcpb.MetaMapNode, bool) {
 	return rec, ok
 }
 
+// isWorker tells whether the map has n as a worker.
+func (d *directory) isWorker(n dc.NodeID) bool {
+	rec, _ := d.node(n)
+	return rec.GetWorker()
+}
+
+// hearFrom is hear for the peer of a connection. A worker counts only once it is in the map, because the nodes that are
+// known in no other way are asked for the map.
+func (d *directory) hearFrom(n dc.NodeID, worker bool, address string) {
+	if !worker || d.isWorker(n) {
+		d.hear(n, address)
+	}
+}
+
 // hear notes where a node itself says that it listens. That goes before the map until the two agree: a node that comes
 // back elsewhere must be found to elect the leader of meta that will record it, and a map may be catching up.
 func (d *directory) hear(n dc.NodeID, address string) {

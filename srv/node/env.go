@@ -38,9 +38,11 @@ func (n *Node) newEnv() *tree.Env {
 		},
 		Links: n.links.faults, Notices: n.notices,
 		IssueTime: n.issueTime, RenewalFailure: n.certs.failure,
-		Dirs:  n.dirs,
-		HTTP:  func() map[string]http.Handler { return maps.Clone(n.trees.http) },
-		Ready: n.ready, Ending: n.ending,
+		Worker: n.isWorker(), Standing: n.records,
+		ReplicasOf: func(kind string) tree.Replicas { return kindView{replicasView{n}, kind} },
+		Dirs:       n.dirs,
+		HTTP:       func() map[string]http.Handler { return maps.Clone(n.trees.http) },
+		Ready:      n.ready, Ending: n.ending,
 	}
 }
 
@@ -65,7 +67,7 @@ func (v directoryView) Member(id dc.NodeID) (tree.Member, bool) {
 		return v.describe(rec), true
 	}
 	if id == v.n.id.Node { // the first map has not arrived yet
-		return tree.Member{ID: id, Name: v.n.id.Name, Address: v.n.address, Version: Version}, true
+		return tree.Member{ID: id, Name: v.n.id.Name, Address: v.n.address, Version: Version, Worker: v.n.isWorker()}, true
 	}
 	return tree.Member{}, false
 }

@@ -165,7 +165,7 @@ func (d *directory) follow(ctx context.Context, nodes client.Nodes) {
 }
 
 // sources lists whom to ask for the map: this node if it holds meta, the others that should, those that a search
-// has found, then everybody else, who knows at least an older map.
+// has found, then the other full members, who know at least an older map.
 func (d *directory) sources() []dc.NodeID {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -173,7 +173,7 @@ func (d *directory) sources() []dc.NodeID {
 	holders := d.groups[dc.MetaGroup].GetNodes()
 	for id, n := range d.nodes {
 		switch {
-		case n.Removed && id != d.self:
+		case n.Removed && id != d.self, n.Worker:
 		case slices.Contains(holders, uint64(id)) && id == d.self:
 			own = append(own, id)
 		case slices.Contains(holders, uint64(id)):

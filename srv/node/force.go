@@ -189,7 +189,7 @@ func metaRecovery(c *recoverypb.MetaChange, cluster *command.MetaCluster) metama
 		}
 		r.Nodes = append(r.Nodes, &command.MetaNode{
 			Id: n.Id, Name: n.Name, Address: n.Address, State: state, Drain: n.Drain, Labels: n.Labels,
-			Version: n.Version, JoinedMs: n.JoinedMs, KeyHash: n.KeyHash,
+			Version: n.Version, JoinedMs: n.JoinedMs, KeyHash: n.KeyHash, Worker: n.Worker,
 		})
 	}
 	for _, g := range c.Map.GetGroups() {

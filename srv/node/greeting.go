@@ -43,7 +43,7 @@ type greeter struct {
 	history *history
 	marks   *peerMarks
 	find    func(dc.NodeID) (address string, err error)
-	located func(n dc.NodeID, address string) // is told the address of each daemon that is accepted
+	located func(n dc.NodeID, worker bool, address string) // is told where each accepted daemon listens
 	removed func(dc.NodeID) bool
 	connect func(ctx context.Context, address string) (net.Conn, error)
 	end     func(error) // ends the node
@@ -115,6 +115,9 @@ func (g *greeter) greet(conn io.ReadWriter, state tls.ConnectionState) (context.
 	if original != "" {
 		return nil, fmt.Errorf("node %s already runs at %s", peer, original)
 	}
+	if pki.IsWorker(state) {
+		verdict = &dcpb.Verdict{} // a worker must not end this daemon or suspend its replicas
+	}
 	if err := g.obey(peer, verdict); err != nil {
 		return nil, err
 	}
@@ -127,7 +130,7 @@ func (g *greeter) greet(conn io.ReadWriter, state tls.ConnectionState) (context.
 	}
 	g.hear(peer, mark)
 	if valid.Err() == nil {
-		g.located(peer, other.address)
+		g.located(peer, pki.IsWorker(state), other.address)
 	}
 	return valid, valid.Err()
 }

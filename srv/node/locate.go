@@ -59,7 +59,7 @@ func (d *directory) someOthers(except []dc.NodeID) (nodes []dc.NodeID) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for id, rec := range d.nodes { // from a random place
-		if !rec.Removed && id != d.self && !slices.Contains(except, id) {
+		if !rec.Removed && !rec.Worker && id != d.self && !slices.Contains(except, id) {
 			nodes = append(nodes, id)
 		}
 		if len(nodes) == searchSample {

@@ -33,7 +33,7 @@ func (n *Node) openGreeter() (err error) {
 	n.greeter = &greeter{
 		id: n.id, address: n.address, started: client.BootTime(), history: n.history, marks: marks,
 		find: n.directory.address, removed: n.directory.removed, connect: n.conns.connect, end: n.end, log: n.log,
-		located: n.directory.hear, accused: make(chan struct{}, 1), peers: map[dc.NodeID]*peerDaemon{},
+		located: n.directory.hearFrom, accused: make(chan struct{}, 1), peers: map[dc.NodeID]*peerDaemon{},
 	}
 	return nil
 }

@@ -21,6 +21,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/span"
 	"missingos/srv/dcpb"
+	"missingos/srv/guard"
 	"missingos/srv/meta"
 	"missingos/srv/pki"
 	"missingos/srv/replica"
@@ -50,6 +51,8 @@ type Node struct {
 	format    *format
 	daemon    daemonServer
 	greeter   *greeter
+	guard     *guard.Guard
+	records   *guard.Records
 	local     *rpc.Local
 	conns     *conns
 	server    *grpc.Server
@@ -164,6 +167,10 @@ func (n *Node) open() (net.Listener, error) {
 	n.conns.greet = n.greeter.greet
 	g := &gate{id: n.id, directory: n.directory}
 	admit := &rpc.Admit{Peer: g.peer, Open: openMethods(), Observe: n.metrics.observe, Log: n.log, Spans: n.spans}
+	if err := n.openGuard(g); err != nil {
+		return nil, err
+	}
+	admit.Guard, n.local.Guard = n.guard.Remote(), n.guard.Local()
 	carried := rpc.NewLocal() // what small calls may ask: the same as of the server, Raft included, which n.local does without
 	n.small = rpc.NewMuxServer(carried, admitted(g, admit))
 	n.small.Greet = n.greeter.greet
@@ -205,6 +212,7 @@ func (n *Node) open() (net.Listener, error) {
 // serve starts everything.
 func (n *Node) serve(ctx context.Context, lis net.Listener) error {
 	n.format.start(n.trees.store)
+	n.loops.Go(func() { n.records.Run(ctx) })
 	n.loops.Go(func() { _ = n.server.Serve(lis) })
 	n.loops.Go(func() { _ = n.joins.Serve(n.strangers) })
 	n.closes(closeReplicas, "server", func(ctx context.Context) error {

@@ -34,6 +34,9 @@ func OpenStopped(dir string, machine func(kind string) storage.Machine) (_ *Stop
 	if err != nil {
 		return nil, err
 	}
+	if id.Certificate().Worker {
+		return nil, dc.Errorf(dc.Invalid, "recover", dir, "this node is a worker and has no replicas: use a full member")
+	}
 	if fi, err := os.Stat(filepath.Join(dir, "lock")); err == nil {
 		if owner := fi.Sys().(*syscall.Stat_t).Uid; int(owner) != os.Geteuid() { // the daemon could not open new files
 			return nil, dc.Errorf(dc.Denied, "recover", dir, "run this as uid %d, which owns the directory", owner)
@@ -64,7 +67,7 @@ func OpenStopped(dir string, machine func(kind string) storage.Machine) (_ *Stop
 		return nil, err
 	}
 	// During a rotation, the other survivors may have certificates of another authority.
-	id.SetRoster(pki.Roster{KeyHash: d.keyHash, Now: time.Now, Outdated: func(pki.Terms) {}})
+	id.SetRoster(pki.Roster{KeyHash: d.keyHash, Worker: d.isWorker, Now: time.Now, Outdated: func(pki.Terms) {}})
 	host := consensus.NewHost(consensus.HostConfig{
 		Node: id.Node, LogDir: filepath.Join(dir, logDir),
 		Fatal: func(error) {}, // the call that met the failure returns it too

@@ -145,7 +145,7 @@ func (c *certs) pollAddresses() []string {
 	for _, rec := range d.snapshot().Nodes {
 		id := dc.NodeID(rec.Id)
 		switch address, err := d.address(id); {
-		case err != nil || id == c.n.id.Node:
+		case err != nil || id == c.n.id.Node || rec.Worker:
 		case slices.Contains(holds, id):
 			holders = append(holders, address)
 		default:

@@ -244,7 +244,11 @@ func (n *Node) checkBlocks(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	done, err := n.trees.store.Recount(ctx, time.UnixMilli(s.FoundMs))
+	var err error
+	done := n.isWorker() // it has no blocks
+	if !done {
+		done, err = n.trees.store.Recount(ctx, time.UnixMilli(s.FoundMs))
+	}
 	if done {
 		err = n.history.change(func(s *dcpb.History) bool { s.BlocksUnchecked = false; return true })
 	}

@@ -18,6 +18,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/pki"
 	"missingos/srv/rpc"
 )
 
@@ -175,7 +176,8 @@ func (s *search) hasAnswered(n dc.NodeID) bool {
 	return s.answered[n]
 }
 
-// visit greets whoever listens at each address that has not been tried, and then asks that node.
+// visit greets whoever listens at each address that has not been tried, and then asks that node unless it is a
+// worker.
 func (s *search) visit(ctx context.Context, addresses ...string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -185,12 +187,12 @@ func (s *search) visit(ctx context.Context, addresses ...string) {
 		}
 		s.tried[address] = nil
 		s.steps.Go(func() {
-			peer, err := s.n.greeter.visit(ctx, address)
+			peer, worker, err := s.n.greeter.visit(ctx, address)
 			if err != nil {
 				s.mu.Lock()
 				defer s.mu.Unlock()
 				s.tried[address] = err
-			} else if !s.hasAnswered(peer) {
+			} else if !worker && !s.hasAnswered(peer) {
 				s.ask(ctx, peer)
 			}
 		})
@@ -227,12 +229,12 @@ func (n *Node) askAddresses(ctx context.Context, peer dc.NodeID, nodes []uint64)
 }
 
 // visit greets the node that listens at address, whichever it is. Both then know where the other listens.
-func (g *greeter) visit(ctx context.Context, address string) (dc.NodeID, error) {
+func (g *greeter) visit(ctx context.Context, address string) (_ dc.NodeID, worker bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, visitTimeout)
 	defer cancel()
 	raw, err := g.connect(ctx, address)
 	if err != nil {
-		return 0, err
+		return 0, false, err
 	}
 	defer raw.Close()
 	greeted := false
@@ -242,16 +244,17 @@ func (g *greeter) visit(ctx context.Context, address string) (dc.NodeID, error) 
 	}
 	conn, auth, err := rpc.ClientCredentials(g.id.Client(0), greet).ClientHandshake(ctx, address, raw)
 	if errors.Is(err, errOnlyAsking) {
-		return 0, errors.New("this node itself listens there")
+		return 0, false, errors.New("this node itself listens there")
 	}
 	if err != nil {
-		return 0, err
+		return 0, false, err
 	}
 	defer conn.Close()
 	info, _ := auth.(credentials.TLSInfo)
 	peer, _ := g.id.Peer(info.State)
+	worker = pki.IsWorker(info.State)
 	if !greeted { // 0.11 has no greeting
-		g.located(peer, address)
+		g.located(peer, worker, address)
 	}
-	return peer, nil
+	return peer, worker, nil
 }

@@ -44,6 +44,18 @@ func (g *gate) certified(ctx context.Context) (dc.NodeID, bool) {
 	return g.id.Peer(info.State)
 }
 
+// worker returns the node at the other end of a request if that is a worker, and otherwise 0. The certificate is
+// enough, because a handshake refuses one that denies what the map says.
+func (g *gate) worker(ctx context.Context) dc.NodeID {
+	if p, ok := peer.FromContext(ctx); ok {
+		if info, ok := p.AuthInfo.(credentials.TLSInfo); ok && pki.IsWorker(info.State) {
+			n, _ := g.id.Peer(info.State)
+			return n
+		}
+	}
+	return 0
+}
+
 // mapped tells whether this node's copy of the cluster map names n for a group.
 func (g *gate) mapped(group dc.GroupID, n dc.NodeID) bool {
 	rec, _ := g.directory.group(group)
@@ -60,7 +72,7 @@ func (g *gate) refuse(ctx context.Context) error {
 		return dc.Errorf(dc.Stale, "admit", n.String(), "the node has been removed from the cluster")
 	}
 	if told := metadata.ValueFromIncomingContext(ctx, rpc.AddressKey); len(told) == 1 {
-		g.directory.hear(n, told[0])
+		g.directory.hearFrom(n, g.worker(ctx) != 0, told[0])
 	}
 	return nil
 }

@@ -128,6 +128,9 @@ func (n *Node) addParts(parts tree.Parts, services, relay grpc.ServiceRegistrar)
 		n.replicas.holds = parts.CheckFence
 	}
 	n.trees.admin, n.trees.store = cmp.Or(parts.Admin, n.trees.admin), cmp.Or(parts.Store, n.trees.store)
+	if err := n.guard.Add(parts.Guard); err != nil {
+		return err
+	}
 	if err := addNew(n.trees.mount.Rooms, parts.Dirs); err != nil {
 		return err
 	}

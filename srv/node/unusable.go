@@ -68,7 +68,7 @@ func (d *directory) takers() []dc.NodeID {
 	for id, n := range d.nodes {
 		_, silent := slices.BinarySearch(d.down, uint64(id))
 		switch {
-		case n.Removed || n.Drain:
+		case n.Removed || n.Drain || n.Worker:
 		case id != d.self && silent:
 			down = append(down, id)
 		default:

@@ -2,6 +2,7 @@ package pki
 
 import (
 	"crypto/sha256"
+	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"slices"
@@ -18,8 +19,11 @@ const (
 	MaxLifetime     = 365 * 24 * time.Hour
 )
 
-// keysOnlyUnit is the organizational unit of a certificate with [Terms.KeysOnly].
-const keysOnlyUnit = "rotation"
+// The organizational units of certificates with [Terms.KeysOnly] and [Terms.Worker].
+const (
+	keysOnlyUnit = "rotation"
+	workerUnit   = "worker"
+)
 
 // Terms are what a node certificate says besides its key. They are in the certificate, and not in a file beside it, so
 // that one rename replaces all that a node trusts.
@@ -31,6 +35,8 @@ type Terms struct {
 	Epoch uint64
 	// KeysOnly makes the holder accept exactly the peers whose keys are recorded, whoever signed their certificates.
 	KeysOnly bool
+	// Worker marks a node that holds no replica, block or key of the cluster.
+	Worker bool
 }
 
 // Expires is the end of the lifetime.
@@ -47,7 +53,19 @@ func (t Terms) subject() pkix.Name {
 	if t.KeysOnly {
 		name.OrganizationalUnit = []string{keysOnlyUnit}
 	}
+	if t.Worker {
+		name.OrganizationalUnit = append(name.OrganizationalUnit, workerUnit)
+	}
 	return name
+}
+
+// IsWorker tells whether the peer of a connection has shown a worker's certificate.
+func IsWorker(cs tls.ConnectionState) bool {
+	return len(cs.PeerCertificates) > 0 && isWorker(cs.PeerCertificates[0])
+}
+
+func isWorker(leaf *x509.Certificate) bool {
+	return slices.Contains(leaf.Subject.OrganizationalUnit, workerUnit)
 }
 
 // termsOf reads a certificate of a node of cluster. It checks no signature.
@@ -63,6 +81,7 @@ func termsOf(leaf *x509.Certificate, cluster string) (t Terms, err error) {
 	t.Issued = leaf.NotBefore.Add(clockSkew)
 	t.Lifetime = leaf.NotAfter.Sub(t.Issued)
 	t.KeysOnly = slices.Contains(leaf.Subject.OrganizationalUnit, keysOnlyUnit)
+	t.Worker = isWorker(leaf)
 	return t, nil
 }
 

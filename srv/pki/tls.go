@@ -3,6 +3,7 @@ package pki
 import (
 	"crypto/sha256"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 
@@ -59,7 +60,10 @@ func (id *Identity) Anonymous() *tls.Config {
 		NextProtos:         []string{"h2"},
 		InsecureSkipVerify: true, // VerifyConnection checks the key
 		VerifyConnection: func(cs tls.ConnectionState) error {
-			_, recorded, err := id.identify(cs.PeerCertificates)
+			peer, recorded, err := id.identify(cs.PeerCertificates)
+			if peer.Worker {
+				return fmt.Errorf("node %s is a worker, which renews no certificates", peer.Node)
+			}
 			if err != nil || recorded {
 				return err
 			}
@@ -89,7 +93,8 @@ func (id *Identity) Peer(cs tls.ConnectionState) (dc.NodeID, bool) {
 	return n, err == nil
 }
 
-// Pinned gives the settings for a first contact: the peer must be a node under the authority with this fingerprint.
+// Pinned gives the settings for a first contact: the peer must be a full member under the authority with this
+// fingerprint. Anybody else could use the join token that it is sent.
 func Pinned(fingerprint [sha256.Size]byte) *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,
@@ -101,7 +106,19 @@ func Pinned(fingerprint [sha256.Size]byte) *tls.Config {
 				return errors.New("the node at that address belongs to another cluster than the join token, " +
 					"or the token was made before `dcctl cert rotate`")
 			}
+			if !namesMember(chain[0]) {
+				return errors.New("the peer at that address is not a full member of the cluster")
+			}
 			return chain[0].CheckSignatureFrom(chain[len(chain)-1]) // not its dates: this machine's clock may be wrong
 		},
 	}
+}
+
+// namesMember tells whether a certificate is that of a node which is no worker. The authority also signs for jobs.
+func namesMember(leaf *x509.Certificate) bool {
+	if len(leaf.URIs) != 1 {
+		return false
+	}
+	_, err := nodeOf(leaf, leaf.URIs[0].Host)
+	return err == nil && !isWorker(leaf)
 }

@@ -20,6 +20,8 @@ type Roster struct {
 	Now func() time.Time
 	// Outdated is told the unverified terms of a node that was dialled, if they outdate this node's.
 	Outdated func(Terms)
+	// Worker, if set, tells whether a node is recorded as a worker.
+	Worker func(dc.NodeID) bool
 }
 
 // SetRoster makes handshakes check peers against r. It must be called before the identity is shared.
@@ -61,6 +63,10 @@ func (id *Identity) identify(chain []*x509.Certificate) (peer Terms, recorded bo
 	if got := sha256.Sum256(chain[0].RawSubjectPublicKeyInfo); len(want) > 0 && !bytes.Equal(want, got[:]) {
 		return Terms{}, false, fmt.Errorf("the certificate does not have the recorded key of node %s", peer.Node)
 	}
+	// During a rotation nobody's signature is checked, so a worker could make itself any certificate.
+	if !peer.Worker && id.roster.Worker != nil && id.roster.Worker(peer.Node) {
+		return Terms{}, false, fmt.Errorf("node %s is a worker, but its certificate does not say so", peer.Node)
+	}
 	return peer, len(want) > 0, nil
 }
 
@@ -80,7 +86,8 @@ func (id *Identity) now() time.Time {
 
 // compare tells the roster if a peer's certificate outdates this node's.
 func (id *Identity) compare(chain []*x509.Certificate) {
-	if peer, _, err := id.identify(chain); err == nil && id.roster != nil && peer.Outdates(id.Certificate().Terms) {
+	peer, _, err := id.identify(chain)
+	if err == nil && id.roster != nil && !peer.Worker && peer.Outdates(id.Certificate().Terms) {
 		id.roster.Outdated(peer)
 	}
 }

@@ -180,7 +180,7 @@ func (p *Plan) noteTakenRanges(g *group, tables map[uint64]named, taken []uint64
 func (p *Plan) metaChange(floor uint64, descriptors []named) *recoverypb.MetaChange {
 	c := &recoverypb.MetaChange{Map: proto.CloneOf(p.known), LastNode: p.record.LastNode, LastDescriptor: floor}
 	for _, n := range c.Map.Nodes {
-		n.Removed = !p.survives(dc.NodeID(n.Id))
+		n.Removed = !p.survives(dc.NodeID(n.Id)) && !p.keepsWorker(n)
 	}
 	for i, rec := range c.Map.Groups {
 		c.LastGroup = max(c.LastGroup, rec.Id)

@@ -133,6 +133,12 @@ func (p *Plan) newRecord() *recoverypb.Record {
 		record.Survivors = append(record.Survivors, uint64(n))
 		record.LastNode = max(record.LastNode, p.members[n].survey.Record.GetLastNode())
 	}
+	for _, rec := range p.known.Nodes {
+		if p.keepsWorker(rec) {
+			record.Survivors = append(record.Survivors, rec.Id)
+		}
+	}
+	slices.Sort(record.Survivors)
 	if p.groups[0].forced() {
 		record.LastNode = (record.LastNode + 150) / 100 * 100
 	}

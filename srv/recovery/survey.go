@@ -146,9 +146,19 @@ func (p *Plan) shutOut(n dc.NodeID) bool {
 	return false
 }
 
+// keepsWorker tells whether a node is a worker that stays in the cluster. Workers hold nothing and are not believed, so
+// they are not asked. One is lost only if the operator says so.
+func (p *Plan) keepsWorker(rec *dcpb.MetaMapNode) bool {
+	return rec.Worker && !rec.Removed && !p.shutOut(dc.NodeID(rec.Id)) && !p.namedLost(rec)
+}
+
+func (p *Plan) namedLost(rec *dcpb.MetaMapNode) bool {
+	return slices.Contains(p.cfg.Lost, rec.Name) || slices.Contains(p.cfg.Lost, dc.NodeID(rec.Id).String())
+}
+
 func (p *Plan) unasked() (nodes []*dcpb.MetaMapNode) {
 	for _, rec := range p.known.Nodes {
-		if n := dc.NodeID(rec.Id); !rec.Removed && !p.survives(n) && p.lost[n] == nil {
+		if n := dc.NodeID(rec.Id); !rec.Removed && !p.survives(n) && p.lost[n] == nil && !p.keepsWorker(rec) {
 			nodes = append(nodes, rec)
 		}
 	}
@@ -190,7 +200,10 @@ func (p *Plan) whyLost(ctx context.Context, rec *dcpb.MetaMapNode) (reason strin
 	if p.shutOut(n) {
 		return "shut out by an earlier recovery", nil
 	}
-	named := slices.ContainsFunc(p.cfg.Lost, func(s string) bool { return s == rec.Name || s == n.String() })
+	if rec.Worker {
+		return "a worker that --lost names", nil
+	}
+	named := p.namedLost(rec)
 	err = knock(ctx, p.cfg.Local.Identity(), n, rec.Address)
 	switch silent := errors.As(err, new(silence)); {
 	case ctx.Err() != nil:

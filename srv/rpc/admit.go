@@ -28,6 +28,8 @@ type Admit struct {
 	Log     *slog.Logger
 	// Spans, if set, records the requests that belong to a trace.
 	Spans *span.Recorder
+	// Guard, if set, decides who may call each method, the Open ones included.
+	Guard Guard
 }
 
 type headed interface{ GetHeader() *dcpb.Header }
@@ -62,6 +64,9 @@ func (a *Admit) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, 
 	if err := a.check(ctx, info.FullMethod, req); err != nil {
 		return nil, err
 	}
+	if ctx, err = guardCall(ctx, a.Guard, info.FullMethod, req); err != nil {
+		return nil, err
+	}
 	ctx, s := startServing(ctx, a.Spans, info.FullMethod, req)
 	resp, err = next(ctx, req)
 	s.End(err)
@@ -77,7 +82,7 @@ func (a *Admit) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInf
 		err = ToStatus(err)
 	}()
 	stream := &admittedStream{ServerStream: ss, admit: a, method: info.FullMethod}
-	err = next(srv, stream)
+	err = serveGuarded(a.Guard, info.FullMethod, srv, stream, next)
 	if s := stream.span.Load(); s != nil {
 		s.End(err)
 	}

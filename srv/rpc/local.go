@@ -21,6 +21,8 @@ import (
 // Errors arrive as the *dc.Error the service returned.
 type Local struct {
 	Log *slog.Logger // if set, it is told of handlers that panic
+	// Guard, if set, is asked about every call. It gets the handler's shallow copy of the request.
+	Guard Guard
 
 	mu      sync.RWMutex
 	unary   map[string]localUnary
@@ -73,8 +75,18 @@ func (l *Local) Invoke(ctx context.Context, method string, args, reply any, _ ..
 	if m.srv == nil {
 		return dc.Errorf(dc.Unsupported, "call", strings.TrimPrefix(method, "/"), "this node does not serve it")
 	}
+	if l.Guard != nil {
+		if ctx, err = l.Guard.Enter(ctx, method); err != nil {
+			return err
+		}
+	}
 	ctx, s := startServing(ctx, span.From(ctx).Recorder, method, args)
-	out, err := m.desc.Handler(m.srv, ctx, func(in any) error { return share(in, args) }, nil)
+	out, err := m.desc.Handler(m.srv, ctx, func(in any) error {
+		if err := share(in, args); err != nil || l.Guard == nil {
+			return err
+		}
+		return l.Guard.Admit(ctx, method, in)
+	}, nil)
 	s.End(err)
 	if err != nil {
 		return err
@@ -111,7 +123,7 @@ func (l *Local) NewStream(ctx context.Context, _ *grpc.StreamDesc, method string
 		defer cancel()
 		defer close(p.done)
 		defer func() { recovered(l.Log, recover(), method, &p.err) }()
-		p.err = m.desc.Handler(m.srv, &serverEnd{p})
+		p.err = serveGuarded(l.Guard, method, m.srv, &serverEnd{p}, m.desc.Handler)
 	}()
 	return &clientEnd{p}, nil
 }

@@ -82,7 +82,7 @@ func (r readerAt) ReadAt(p []byte, off int64) (int, error) { return r(p, off) }
 func (a *Archive) list(ctx context.Context, node string) (complete, partial []File, err error) {
 	entries, err := a.entries(ctx, node)
 	for _, e := range entries {
-		if f, ok := parseCopyName(e.Name); ok && f.Size == e.Attr.Size {
+		if f, ok := ParseCopyName(e.Name); ok && f.Size == e.Attr.Size {
 			complete = append(complete, f)
 		} else if ok {
 			partial = append(partial, f)
@@ -127,7 +127,8 @@ func (a *Archive) path(node, name string) string {
 
 func (f File) copyName() string { return fmt.Sprintf("%s~%d~%d", f.Name, f.End.Unix(), f.Size) }
 
-func parseCopyName(name string) (f File, ok bool) {
+// ParseCopyName reads the name of a copy.
+func ParseCopyName(name string) (f File, ok bool) {
 	parts := strings.Split(name, "~")
 	if len(parts) < 3 {
 		return f, false

@@ -177,7 +177,7 @@ func TestNodeNameCannotLeadOutOfTheArchive(t *testing.T) {
 func FuzzCopyName(f *testing.F) {
 	f.Add("a~b~1~2")
 	f.Fuzz(func(t *testing.T, name string) {
-		if got, ok := parseCopyName(name); ok && !strings.HasPrefix(name, got.Name+"~") {
+		if got, ok := ParseCopyName(name); ok && !strings.HasPrefix(name, got.Name+"~") {
 			t.Fatalf("%q became %+v", name, got)
 		}
 	})

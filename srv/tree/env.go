@@ -73,6 +73,9 @@ type Env struct {
 
 	Directory Directory
 	Replicas  Replicas
+	// ReplicasOf is Replicas for a service whose requests name their group. Its Leading and Local find only groups of
+	// one kind, so that no request can put a command into another kind's log.
+	ReplicasOf func(kind string) Replicas
 	// Map is the whole cluster map. It is shared and must not be changed.
 	Map func() *dcpb.MetaMap
 	// Writable lists by id the nodes that new data may be placed on. The list is shared and must not be changed.

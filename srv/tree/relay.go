@@ -52,16 +52,27 @@ func (r *round) askThroughRelays(ctx context.Context, nodes []Member) {
 		nodes = slices.Delete(nodes, i, i+1)
 		wg.Go(func() { r.askDirectly(ctx, self) })
 	}
+	var members []Member // that can relay for a group of workers
+	if slices.ContainsFunc(nodes, isWorker) {
+		members = slices.DeleteFunc(slices.Clone(r.fanout.Members()), isWorker)
+	}
 	for group := range slices.Chunk(nodes, int(math.Ceil(math.Sqrt(float64(len(nodes)))))) {
-		wg.Go(func() { r.askGroup(ctx, group) })
+		relays := slices.DeleteFunc(slices.Clone(group), isWorker)
+		if len(relays) < min(len(group), relayAttempts) {
+			relays = members
+		}
+		wg.Go(func() { r.askGroup(ctx, group, pickRelays(relays)) })
 	}
 }
 
+// isWorker picks the nodes that are never relays: they could answer in the name of others.
+func isWorker(n Member) bool { return n.Worker }
+
 // askGroup asks a group through a relay. The nodes that this leaves unanswered are asked through a second one, and then
 // directly, as far as MaxDirect allows.
-func (r *round) askGroup(ctx context.Context, group []Member) {
-	var err error
-	for _, relay := range pickRelays(group) {
+func (r *round) askGroup(ctx context.Context, group, relays []Member) {
+	var err error = dc.Errorf(dc.Unavailable, "", "", "no full member is known that could relay")
+	for _, relay := range relays {
 		if group, err = r.askRelay(ctx, relay, group); len(group) == 0 {
 			return
 		}

@@ -36,6 +36,7 @@ type Cluster struct {
 type member struct {
 	dir        string
 	address    string
+	worker     bool
 	*node.Node // nil while it is down
 }
 
@@ -77,10 +78,15 @@ func Start(t testing.TB, n int, opts ...Option) *Cluster {
 }
 
 // Add makes one more node and returns its number; the first makes the cluster.
-func (c *Cluster) Add() int {
+func (c *Cluster) Add() int { c.t.Helper(); return c.add(false) }
+
+// AddWorker makes one more node, with the role worker, and returns its number.
+func (c *Cluster) AddWorker() int { c.t.Helper(); return c.add(true) }
+
+func (c *Cluster) add(worker bool) int {
 	c.t.Helper()
 	i := len(c.nodes) + 1
-	m := &member{dir: filepath.Join(c.dir, fmt.Sprint("n", i))}
+	m := &member{dir: filepath.Join(c.dir, fmt.Sprint("n", i)), worker: worker}
 	lis, err := c.net.listen(i, c.net.host(i)+":0")
 	if err != nil {
 		c.t.Fatal(err)
@@ -95,7 +101,7 @@ func (c *Cluster) Add() int {
 	} else {
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
 		defer cancel()
-		_, err = node.Join(ctx, m.dir, c.Token(ctx), m.address, name, "")
+		_, err = node.Join(ctx, m.dir, c.token(ctx, worker), m.address, name, "")
 	}
 	if err != nil {
 		c.t.Fatal(err)
@@ -108,7 +114,9 @@ func (c *Cluster) Add() int {
 }
 
 // Token makes a join token, waiting for the cluster to be able to.
-func (c *Cluster) Token(ctx context.Context) string {
+func (c *Cluster) Token(ctx context.Context) string { c.t.Helper(); return c.token(ctx, false) }
+
+func (c *Cluster) token(ctx context.Context, worker bool) string {
 	c.t.Helper()
 	n := c.any()
 	id, err := pki.LoadIdentity(n.dir)
@@ -117,7 +125,7 @@ func (c *Cluster) Token(ctx context.Context) string {
 	}
 	t := pki.NewToken(id.Fingerprint(), []string{n.address})
 	for {
-		_, err := n.Meta().MintToken(ctx, pki.Hash(t.Secret[:]), time.Hour)
+		_, err := n.Meta().MintTokenWith(ctx, pki.Hash(t.Secret[:]), client.TokenTerms{Life: time.Hour, Worker: worker})
 		if err == nil {
 			return t.String()
 		}
@@ -127,13 +135,13 @@ func (c *Cluster) Token(ctx context.Context) string {
 	}
 }
 
-// any gives a node that is up.
+// any gives a full member that is up.
 func (c *Cluster) any() *member {
 	c.t.Helper()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, m := range c.nodes {
-		if m.Node != nil {
+		if m.Node != nil && !m.worker {
 			return m
 		}
 	}
@@ -276,7 +284,7 @@ func (c *Cluster) WaitWhole() {
 	c.Wait("groups to be whole", func(st *dcpb.MetaStatusReply) string {
 		want := 0
 		for _, n := range st.Nodes {
-			if n.State == "up" || n.State == "draining" {
+			if !n.Worker && (n.State == "up" || n.State == "draining") {
 				want++
 			}
 		}
@@ -306,7 +314,7 @@ func (c *Cluster) up() int {
 	defer c.mu.Unlock()
 	up := 0
 	for _, m := range c.nodes {
-		if m.Node != nil {
+		if m.Node != nil && !m.worker {
 			up++
 		}
 	}

@@ -79,7 +79,7 @@ func unavailable(format string, args ...any) error {
 func (a *attempt) open(ctx context.Context, needAll bool) error {
 	led := map[uint64]bool{}
 	req := &cutpb.CutRequest{Cut: a.cut, Attempt: a.number}
-	call := tree.Call{Method: cutpb.Member_Open_FullMethodName, Request: req}
+	call := tree.Call{Method: cutpb.Member_Open_FullMethodName, Request: req, Nodes: holders(a.env)}
 	missing := tree.Each(ctx, a.env.Fanout, call, func(n tree.Member, reply *cutpb.OpenReply) {
 		a.nodes = append(a.nodes, n)
 		if len(reply.Leads) > 0 {

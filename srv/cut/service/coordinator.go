@@ -122,7 +122,7 @@ func (c *Coordinator) keep(stream grpc.BidiStreamingServer[cutpb.TakeRequest, cu
 func (c *Coordinator) renew(ctx context.Context, cut *openCut, released []uint64) {
 	var lacking []tree.Member
 	req := &cutpb.RenewRequest{Cut: cut.Id, Release: released}
-	call := tree.Call{Method: cutpb.Member_Renew_FullMethodName, Request: req}
+	call := tree.Call{Method: cutpb.Member_Renew_FullMethodName, Request: req, Nodes: holders(c.env)}
 	tree.Each(ctx, c.env.Fanout, call, func(n tree.Member, reply *cutpb.RenewReply) {
 		if reply.LacksNextBlocks {
 			lacking = append(lacking, n)
@@ -147,12 +147,18 @@ func (c *Coordinator) close(ctx context.Context, id uint64) {
 	delete(c.cuts, id)
 	c.mu.Unlock()
 	call := tree.Call{Method: cutpb.Member_Close_FullMethodName, Request: &cutpb.CutRequest{Cut: id}}
+	call.Nodes = holders(c.env)
 	tree.Gather[cutpb.Empty](ctx, c.env.Fanout, call)
+}
+
+// holders lists the nodes that take part in a backup. Workers hold nothing, and must not be believed.
+func holders(env *tree.Env) []tree.Member {
+	return slices.DeleteFunc(env.Directory.Members(), func(n tree.Member) bool { return n.Worker })
 }
 
 // upMembers lists the members that are not known to be down. This node is always among them.
 func (c *Coordinator) upMembers() []tree.Member {
-	return slices.DeleteFunc(c.env.Directory.Members(), func(n tree.Member) bool { return n.Down })
+	return slices.DeleteFunc(holders(c.env), func(n tree.Member) bool { return n.Down })
 }
 
 // retry calls attempt until it succeeds or says that its error is final, for retryTime at most.

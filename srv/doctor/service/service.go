@@ -42,9 +42,13 @@ func (s *Service) RegisterAdmin(r grpc.ServiceRegistrar) { doctorpb.RegisterDoct
 
 // ExamineAll implements doctorpb.DoctorServer.
 func (s *Service) ExamineAll(_ *doctorpb.ExamineRequest, out doctorpb.Doctor_ExamineAllServer) error {
-	answers, missing := tree.Gather[doctorpb.Facts](out.Context(), s.Env.Fanout, tree.Call{
+	call := tree.Call{
 		Method: doctorpb.Node_Examine_FullMethodName, Request: &doctorpb.ExamineRequest{}, Timeout: nodeTimeout,
-	})
+	}
+	if self, _ := s.Env.Directory.Member(s.Env.Node); s.Env.Worker { // others would refuse it
+		call.Nodes = []tree.Member{self}
+	}
+	answers, missing := tree.Gather[doctorpb.Facts](out.Context(), s.Env.Fanout, call)
 	for _, a := range answers {
 		if err := out.Send(a.Reply); err != nil {
 			return err

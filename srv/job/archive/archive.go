@@ -25,16 +25,23 @@ type Files interface {
 type Archive struct {
 	Files Files
 	Node  dc.NodeID
+	// AsCaller passes the principal of a call on to Files, which then checks it. Otherwise calls are the daemon's.
+	AsCaller bool
 }
 
 const (
 	keptAttempts = 3
 	// logMargin is kept of a log beyond dc.MaxJobLog, for who has begun to read.
 	logMargin = 16 * dc.MiB
+	// KeptLogBytes is how much of a job's log is stored.
+	KeptLogBytes = dc.MaxJobLog + logMargin
 )
 
 func (a *Archive) own(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(dc.WithFence(dc.WithPrincipal(ctx, dc.System(a.Node)), dc.Fence{}), dc.OpTimeout)
+	if _, known := dc.PrincipalOf(ctx); !known || !a.AsCaller {
+		ctx = dc.WithPrincipal(ctx, dc.System(a.Node))
+	}
+	return context.WithTimeout(dc.WithFence(ctx, dc.Fence{}), dc.OpTimeout)
 }
 
 func dir(job uint64) string { return fmt.Sprintf("%s/%d", file.JobsDir, job) }
@@ -47,7 +54,7 @@ func output(at *work.Attempt, stream work.Look_At) string {
 func (a *Archive) Log(ctx context.Context, job uint64, lines []byte) error {
 	ctx, cancel := a.own(ctx)
 	defer cancel()
-	return a.Files.Append(ctx, dir(job)+"/log", lines, dc.MaxJobLog+logMargin)
+	return a.Files.Append(ctx, dir(job)+"/log", lines, KeptLogBytes)
 }
 
 // LogSpan tells what a new reader gets of a job's log.

@@ -13,6 +13,7 @@ import (
 	"missingos/srv/logs"
 	"missingos/srv/metrics"
 	"missingos/srv/proc"
+	"missingos/srv/stash"
 	"missingos/srv/svc"
 	"missingos/srv/trace"
 	"missingos/srv/tree"
@@ -53,6 +54,7 @@ type set struct {
 	store  *block.Store
 	blocks *data.Blocks // serves store
 	files  datafs.Files // /dc/data by path
+	stash  stash.Files  // for job output and sealed segments
 	tables *client.KV
 	topics *client.Topics
 	jobs   *client.Jobs
@@ -75,6 +77,7 @@ func Trees(settings Settings, core Core) []tree.Tree {
 		b.authTree(),
 		b.lockTree(),
 		b.dataTree(),
+		b.stashTree(),
 		b.backupTree(),
 		b.kvTree(),
 		b.topicsTree(),

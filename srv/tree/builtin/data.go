@@ -92,7 +92,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 
 func (b *set) dataService(env *tree.Env) *data.Service {
 	return data.New(data.Config{
-		Replicas: env.Replicas, Deleter: b.data, Groups: b.data, HandOver: b.data.HandOver, Log: env.Log,
+		Replicas: env.ReplicasOf(dc.KindData), Deleter: b.data, Groups: b.data, HandOver: b.data.HandOver, Log: env.Log,
 		Format012: env.Format012, Spread: env.Gate(dataSpread), Full: env.Gate(fullFiles), Locks: env.Gate(fileLocks),
 		Leases: env.Gate(fileLeases), Trees: env.Gate(removedTrees), Repairs: env.Gate(mendedFiles),
 		Compact: data.CompactConfig{Blocks: b.data, Allowed: env.Gate(compactFiles)},

@@ -16,7 +16,6 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 	"missingos/srv/job"
-	"missingos/srv/job/archive"
 	"missingos/srv/replica"
 	"missingos/srv/tree"
 )
@@ -28,7 +27,7 @@ func (b *set) jobsTree() tree.Tree {
 	return tree.Tree{Name: "jobs", Open: func(env *tree.Env) (_ tree.Parts, err error) {
 		b.jobs = client.NewJobs(env.Client)
 		b.registry = newRegistry(env)
-		outputs := &archive.Archive{Files: b.files, Node: env.Node}
+		outputs := b.outputs(env)
 		users := authClient(env)
 		service := job.New(job.Config{
 			Replicas: env.Replicas, Holders: b.files.Holders, Discard: outputs.Discard, Agents: b.jobs, Trees: env.Dirs,
@@ -125,7 +124,7 @@ func (b *set) startAgent(env *tree.Env) *agent.Agent {
 			return o
 		},
 		Leader: client.NewJobs(env.Client), Runner: agent.Driving(b.tasks),
-		Archive: &archive.Archive{Files: b.files, Node: env.Node}, Log: env.Log,
+		Archive: b.outputs(env), Log: env.Log,
 		Worker: env.Worker, Enforce: func() bool { return env.Auth.Rules().Enforce() }, Secrets: authClient(env).Secrets,
 	})
 }

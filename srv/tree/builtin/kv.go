@@ -25,7 +25,7 @@ func (b *set) kvTree() tree.Tree {
 	return tree.Tree{Name: "kv", Open: func(env *tree.Env) (tree.Parts, error) {
 		b.tables = client.NewKV(env.Client, env.Meta)
 		service := kv.New(kv.Config{
-			Replicas: env.Replicas, Descriptors: b.tables, Peers: b.tables, Log: env.Log,
+			Replicas: env.ReplicasOf(dc.KindKV), Descriptors: b.tables, Peers: b.tables, Log: env.Log,
 			Format012: env.Format012, Expiry: env.Gate(rowsExpire), Ranges: env.Gate(kvRanges),
 			History: env.Gate(kvHistory), Spread: env.Gate(kvSpread), Packs: env.Gate(kvPacks),
 		})

@@ -11,7 +11,7 @@ import (
 func (b *set) logTree() tree.Tree {
 	daemon := service.NewDaemon()
 	return tree.Tree{Name: "log", WrapLog: daemon.Wrap, Open: func(env *tree.Env) (tree.Parts, error) {
-		s, err := service.New(env, service.Config{Data: b.files, Daemon: daemon, Syslog: b.settings.Syslog})
+		s, err := service.New(env, service.Config{Data: b.stash, Daemon: daemon, Syslog: b.settings.Syslog})
 		if err != nil {
 			return tree.Parts{}, err
 		}

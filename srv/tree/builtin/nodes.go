@@ -13,15 +13,18 @@ import (
 func (b *set) nodesTree() tree.Tree {
 	return tree.Tree{Name: "nodes", Open: func(env *tree.Env) (tree.Parts, error) {
 		b.auth = newAuthService(env)
-		kind := meta.New(meta.Config{
+		service := meta.New(meta.Config{
 			Local: func() (replica.Replica, bool) { return env.Replicas.Local(dc.MetaGroup) },
 			Known: env.Map, Complaints: env.ReportedLinks, DeadAfter: b.core.DeadAfter, Log: env.Log,
 			Format012: env.Format012, TopicGroups: env.Gate(topicSegments), KVGroups: env.Gate(kvSpread),
 			DataGroups: env.Gate(dataSpread), Finalize: finalizeOn{env.Fanout}.step,
 			Node: env.Node, IssueTime: env.IssueTime, AuthVersions: b.auth.Heartbeat,
-		}).Kind()
-		kind = b.auth.Attach(kind)
+		})
+		kind := b.auth.Attach(service.Kind())
 		kind.UsesReserve = true
-		return tree.Parts{Dirs: map[string]synth.Dir{"nodes": nodefs.New(env.Meta)}, Kinds: []replica.Kind{kind}}, nil
+		return tree.Parts{
+			Dirs: map[string]synth.Dir{"nodes": nodefs.New(env.Meta)}, Kinds: []replica.Kind{kind},
+			Guard: service.Guard(env.Auth),
+		}, nil
 	}}
 }

@@ -20,7 +20,7 @@ func (b *set) topicsTree() tree.Tree {
 	return tree.Tree{Name: "topics", Open: func(env *tree.Env) (tree.Parts, error) {
 		b.topics = client.NewTopics(env.Client, env.Meta)
 		service := topic.New(topic.Config{
-			Descriptors: env.Meta, Post: b.topics, Local: env.Replicas.Local, Log: env.Log,
+			Descriptors: env.Meta, Post: b.topics, Local: env.ReplicasOf(dc.KindTopic).Local, Log: env.Log,
 			Format012: env.Format012, Allowed: env.Gate(topicSegments),
 		})
 		b.topics.Nearby, b.topics.Runs = service, env.Gate(topicRuns)

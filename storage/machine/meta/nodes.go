@@ -45,7 +45,9 @@ func mintToken(tx storage.Tx, op *command.MetaMintToken) (*command.MetaResult, e
 	}
 	c.Tokens = c.Tokens - uint32(len(expired)) + 1
 	tx.Set(clusterKey, encode(c))
-	tx.Set(tokenKey(op.Hash), encode(&command.MetaToken{ExpiresMs: op.ExpiresMs, Uses: op.Uses}))
+	tx.Set(tokenKey(op.Hash), encode(&command.MetaToken{
+		ExpiresMs: op.ExpiresMs, Uses: op.Uses, Worker: op.Worker, Labels: op.Labels,
+	}))
 	return &command.MetaResult{}, nil
 }
 
@@ -68,6 +70,7 @@ func admit(tx storage.Tx, op *command.MetaAdmit) (*command.MetaResult, error) {
 	c.LastNode++
 	n := &command.MetaNode{
 		Id: c.LastNode, Name: op.Name, Address: op.Address, State: command.MetaNode_STATE_ACTIVE, JoinedMs: tx.Clock(), KeyHash: op.KeyHash,
+		Worker: t.Worker, Labels: t.Labels,
 	}
 	spendToken(tx, c, t, op)
 	tx.Set(clusterKey, encode(c))
@@ -154,14 +157,14 @@ func label(n *command.MetaNode, labels map[string]string) error {
 		}
 		n.Labels[k] = v
 	}
-	if len(n.Labels) > maxLabels {
-		return dc.Errorf(dc.TooLarge, "change node", n.Name, "%d labels exceed the limit of %d", len(n.Labels), maxLabels)
+	if len(n.Labels) > MaxLabels {
+		return dc.Errorf(dc.TooLarge, "change node", n.Name, "%d labels exceed the limit of %d", len(n.Labels), MaxLabels)
 	}
 	return nil
 }
 
-// maxLabels bounds the labels of a node.
-const maxLabels = 64
+// MaxLabels bounds the labels of a node.
+const MaxLabels = 64
 
 // removeNode marks a node as gone. Where its replicas go is for the controller to say.
 func removeNode(tx storage.Tx, op *command.MetaRemoveNode) (*command.MetaResult, error) {
@@ -177,14 +180,19 @@ func removeNode(tx storage.Tx, op *command.MetaRemoveNode) (*command.MetaResult,
 			return nil, err
 		}
 	}
-	active := 0
+	active, workers := 0, 0
 	for other := range Nodes(tx) {
-		if other.State == command.MetaNode_STATE_ACTIVE {
+		if other.State == command.MetaNode_STATE_ACTIVE && other.Worker {
+			workers++
+		} else if other.State == command.MetaNode_STATE_ACTIVE {
 			active++
 		}
 	}
-	if active == 1 {
+	if active+workers == 1 {
 		return nil, dc.Errorf(dc.Invalid, "remove node", n.Name, "it is the cluster's last node")
+	}
+	if active == 1 && !n.Worker {
+		return nil, dc.Errorf(dc.Invalid, "remove node", n.Name, "it is the cluster's last full member")
 	}
 	n.State = command.MetaNode_STATE_REMOVED
 	putNode(tx, n)
@@ -230,8 +238,12 @@ func place(tx storage.Tx, op *command.MetaPlace) (*command.MetaResult, error) {
 		return nil, dc.Errorf(dc.Invalid, "place", g.Name, "want at least one node, each once; got %v", op.Nodes)
 	}
 	for _, id := range nodes {
-		if _, err := activeNode(tx, "place "+g.Name, dc.NodeID(id)); err != nil && !slices.Contains(g.Nodes, id) {
+		n, err := activeNode(tx, "place "+g.Name, dc.NodeID(id))
+		if err != nil && !slices.Contains(g.Nodes, id) {
 			return nil, err
+		}
+		if n.GetWorker() {
+			return nil, dc.Errorf(dc.Invalid, "place", g.Name, "%s is a worker, which holds no replicas", n.Name)
 		}
 	}
 	if op.Prefer != nil && *op.Prefer != 0 && !slices.Contains(nodes, *op.Prefer) {
