@@ -22,25 +22,25 @@ type outcome int
 const (
 	harmless outcome = iota // it starts, and all answers are right
 	failing                 // it starts, and some reads may fail
-	refused                 // it does not start, and names the file
+	noStart                 // it does not start, and names the file
 	found                   // any of those
 	rare                    // any of those, and the file need not exist in this test
 )
 
 // fileKinds has every kind of file of a data directory. docs/design/storage.md says how each is verified.
 var fileKinds = map[string]outcome{
-	"node.json": refused, "node.key": refused, "node.crt": found, "config.json": refused,
+	"node.json": noStart, "node.key": noStart, "node.crt": found, "config.json": noStart,
 	"map": harmless, "lock": harmless, "bootstrap": rare, "history": rare, "peers": rare,
 	"format": found, "starting": harmless, "recovery": rare, "removed": rare,
 	"auth": rare, "admin.key": rare,
 	"metrics/head": harmless, "metrics/*.block": rare,
 	"log/*.log": found, "log/*.spare": rare,
 	"syslog/journal": harmless, "syslog/*.open": rare, "syslog/*.seg": rare, "syslog/settings": rare,
-	"blocks/IDENTITY": refused, "blocks/INDEX": harmless, "blocks/seg-*": failing,
+	"blocks/IDENTITY": noStart, "blocks/INDEX": harmless, "blocks/seg-*": failing,
 	"groups/*/raft/SNAPSHOT": rare, "groups/*/raft/WRONG": rare, "groups/*/raft/JOINED": rare,
 	"groups/*/raft/LOST":     rare,
-	"groups/*/shard/CURRENT": refused, "groups/*/shard/INCOMING": rare,
-	"groups/*/shard/*/CHECKPOINT": refused, "groups/*/shard/*/MANIFEST": refused, "groups/*/shard/*/*.sst": refused,
+	"groups/*/shard/CURRENT": noStart, "groups/*/shard/INCOMING": rare,
+	"groups/*/shard/*/CHECKPOINT": noStart, "groups/*/shard/*/MANIFEST": noStart, "groups/*/shard/*/*.sst": noStart,
 	"groups/*/shard/*/*.seg": failing, "groups/*/shard/*/KEYREGISTRY": harmless, "groups/*/shard/*/DISCARD": harmless,
 	"groups/*/shard/*/*.vlog": harmless, "groups/*/shard/*/*.mem": rare, "groups/*/shard/*/LOCK": rare,
 }
@@ -186,7 +186,7 @@ func TestAFlippedBitInAnyKindOfFileGivesRightAnswersOrErrors(t *testing.T) {
 			case err != nil && (expected <= failing || !slices.ContainsFunc(damaged, named)):
 				t.Errorf("the node does not start: %v", err)
 			case err != nil:
-			case expected == refused:
+			case expected == noStart:
 				t.Error("the node starts")
 			case expected == harmless:
 				until(t, "all answers", func() bool { return want.read(t) })
