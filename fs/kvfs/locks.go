@@ -133,7 +133,7 @@ func (h *lockHandle) take(ctx context.Context, id leaseID, x *rowLease, l lockta
 			break
 		}
 		x.queued.Store(wait)
-		lease, err := t.store.Acquire(ctx, id.name(), l.Exclusive, wait)
+		lease, err := t.store.Acquire(client.WithRowKey(ctx, id.key), id.name(), l.Exclusive, wait)
 		x.queued.Store(false)
 		if err != nil {
 			return err
@@ -183,7 +183,7 @@ func (h *lockHandle) ConflictingLock(ctx context.Context, l locktable.Lock) (loc
 	if held, ok := t.local.Conflict(h.row, l); ok || t.store == nil {
 		return held, ok, nil
 	}
-	holds, err := t.store.Holders(ctx, leaseID{h.row, l.Flock}.name())
+	holds, err := t.store.Holders(client.WithRowKey(ctx, h.row.key), leaseID{h.row, l.Flock}.name())
 	who, _ := dc.PrincipalOf(ctx)
 	for _, held := range holds {
 		if held.Node != who.Node && (held.Exclusive || l.Exclusive) {

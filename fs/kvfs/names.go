@@ -1,6 +1,10 @@
 package kvfs
 
-import "strings"
+import (
+	"strings"
+
+	"missingos/srv/dc/rowname"
+)
 
 const controlName = ".dc"
 
@@ -16,36 +20,7 @@ func segmentOf(name string) string {
 }
 
 // nameOf is segmentOf's inverse.
-func nameOf(segment string) string {
-	switch segment {
-	case ".", "..", controlName:
-		return "%2E" + segment[1:]
-	}
-	if !strings.ContainsAny(segment, "%\x00") {
-		return segment
-	}
-	var b strings.Builder
-	for i := 0; i < len(segment); i++ {
-		switch rest := segment[i:]; {
-		case rest[0] == 0:
-			b.WriteString("%00")
-		case rest[0] == '%' && isEscape(rest):
-			b.WriteString("%25")
-		default:
-			b.WriteByte(rest[0])
-		}
-	}
-	return b.String()
-}
-
-func isEscape(s string) bool {
-	for _, e := range []string{"%00", "%2E", "%25"} {
-		if strings.HasPrefix(s, e) {
-			return true
-		}
-	}
-	return false
-}
+func nameOf(segment string) string { return rowname.Of(segment) }
 
 func join(dir, segment string) string {
 	if dir == "" {

@@ -11,6 +11,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/rowname"
 )
 
 // Tables is what the room needs of tables.
@@ -171,7 +172,7 @@ func (d *dir) Name() string { return d.table.Name }
 func (d *dir) PolicyPath(name string) string { return policyPath(d.table, d.path, name) }
 
 func policyPath(t client.Descriptor, dir, name string) string {
-	return "kv/" + t.Name + "/" + join(dir, segmentOf(name))
+	return rowname.Path(t.Name, join(dir, segmentOf(name)))
 }
 
 func (d *dir) Attr(ctx context.Context) (synth.Attr, error) {

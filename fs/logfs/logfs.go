@@ -36,6 +36,9 @@ func New(s *service.Service) synth.Dir {
 	)}
 }
 
+// Audit makes the file /dc/auth/audit. Each look-up needs one of its own. s is what Service.AuditLog returns.
+func Audit(s *service.Service) synth.Node { return &file{s: s, key: "auth/audit"} }
+
 const (
 	allKey  = "log/all"
 	tailKey = "log/tail"

@@ -28,6 +28,7 @@ type convoyKey struct {
 	group    dc.GroupID
 	uid, gid uint32
 	job      string
+	via      delegationKey
 	values   bool   // of gets
 	version  uint64 // of the settings, of publishes
 	// continues keeps the later writes of replacements apart from first ones, which may wait for a reader that waits
@@ -37,7 +38,20 @@ type convoyKey struct {
 
 func convoyKeyOf(ctx context.Context, table uint64, g dc.GroupID) convoyKey {
 	p, _ := dc.PrincipalOf(ctx)
-	return convoyKey{table: table, group: g, uid: p.UID, gid: p.GID, job: p.Job}
+	key := convoyKey{table: table, group: g, uid: p.UID, gid: p.GID, job: p.Job}
+	if v := p.Via; v != nil {
+		key.via = delegationKey{v.Login, v.JobID, v.Version, v.Subject, [...]bool{
+			true, v.Narrowed, v.Admin, v.Unchecked, v.Anonymous, v.Web, v.Worker, v.Believed,
+		}}
+	}
+	return key
+}
+
+// A delegationKey tells delegations apart as dc.Principal.Identity does, without its allocation for every get and put.
+type delegationKey struct {
+	login, job       uint64
+	version, subject uint32
+	flags            [8]bool
 }
 
 // convoys gathers questions Q, which have answers A.
@@ -54,6 +68,7 @@ type convoys[Q, A any] struct {
 // A road is there while a call is under way on it.
 type road[Q, A any] struct {
 	waiting []*convoy[Q, A] // only the last has room
+	who     dc.Principal    // of its first caller, without the process
 }
 
 type convoy[Q, A any] struct {
@@ -78,7 +93,7 @@ func (c *convoys[Q, A]) ask(ctx context.Context, cl *Client, key convoyKey, q Q,
 		return nil, err
 	}
 	trace := span.From(ctx)
-	v, seat := c.board(key, q, bytes, trace.Recorder)
+	v, seat := c.board(ctx, key, q, bytes, trace.Recorder)
 	if v == nil {
 		defer c.next(key)
 		return alone()
@@ -119,7 +134,9 @@ func (v *convoy[Q, A]) wait(ctx context.Context) (ended context.Context) {
 }
 
 // board gives no convoy if the road is free.
-func (c *convoys[Q, A]) board(key convoyKey, q Q, bytes int, spans *span.Recorder) (v *convoy[Q, A], seat int) {
+func (c *convoys[Q, A]) board(
+	ctx context.Context, key convoyKey, q Q, bytes int, spans *span.Recorder,
+) (v *convoy[Q, A], seat int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	r := c.roads[key]
@@ -127,7 +144,9 @@ func (c *convoys[Q, A]) board(key convoyKey, q Q, bytes int, spans *span.Recorde
 		if c.roads == nil {
 			c.roads = map[convoyKey]*road[Q, A]{}
 		}
-		c.roads[key] = &road[Q, A]{}
+		who, _ := dc.PrincipalOf(ctx)
+		who.PID, who.Command = 0, ""
+		c.roads[key] = &road[Q, A]{who: who}
 		return nil, 0
 	}
 	if n := len(r.waiting); n > 0 && len(r.waiting[n-1].questions) < dc.MaxConvoy && r.waiting[n-1].bytes+bytes <= dc.MaxBatchBytes {
@@ -170,7 +189,7 @@ func (c *convoys[Q, A]) next(key convoyKey) {
 		v := r.waiting[0]
 		if r.waiting = slices.Delete(r.waiting, 0, 1); v.aboard > 0 {
 			var ctx context.Context
-			ctx, v.stop = context.WithCancel(dc.WithPrincipal(context.Background(), dc.Principal{UID: key.uid, GID: key.gid, Job: key.job}))
+			ctx, v.stop = context.WithCancel(dc.WithPrincipal(context.Background(), r.who))
 			go c.drive(span.With(ctx, v.trace), key, v)
 			return
 		}

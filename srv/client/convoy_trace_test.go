@@ -11,7 +11,7 @@ func TestABatchIsTracedIfAnyOfItsCallersIs(t *testing.T) {
 	var v *convoy[int, int]
 	spans := span.NewRecorder()
 	for _, caller := range []*span.Recorder{nil, nil, spans, nil} { // the first goes alone
-		v, _ = c.board(convoyKey{}, 1, 1, caller)
+		v, _ = c.board(t.Context(), convoyKey{}, 1, 1, caller)
 	}
 	if v.trace.Recorder != spans {
 		t.Error("the batch is not recorded")

@@ -17,6 +17,7 @@ type LockLease struct {
 	path    string
 	owner   uint64 // unique in the session, so that a late release cannot touch a later lease
 	keep    bool   // an ephemeral file
+	rowKey  []byte // see WithRowKey
 
 	mu    sync.Mutex
 	fence dc.Revision
@@ -122,6 +123,7 @@ func (l *Lock) tryLease(ctx context.Context, patience time.Time, path string, ke
 		return nil, err
 	}
 	x := l.lease(s, path, keep)
+	x.rowKey = rowKeyOf(ctx)
 	if err := take(x); err != nil {
 		return nil, err
 	}
@@ -146,7 +148,7 @@ func (x *LockLease) settle(ctx context.Context, until time.Time, run func(contex
 			if err == nil {
 				x.release(ctx)
 			} else {
-				x.drop()
+				x.end(ctx, err)
 			}
 		}
 	})
@@ -159,7 +161,7 @@ func (x *LockLease) settle(ctx context.Context, until time.Time, run func(contex
 	select {
 	case err := <-done:
 		if err != nil {
-			x.drop()
+			x.end(ctx, err)
 			if sessionErr := x.Err(); sessionErr != nil {
 				return sessionErr
 			}
@@ -171,6 +173,16 @@ func (x *LockLease) settle(ctx context.Context, until time.Time, run func(contex
 	case <-patience.C:
 		close(left)
 		return dc.Errorf(dc.Unavailable, "lock.acquire", x.path, "no answer in %s from the leader of the lock group (is a majority of its nodes up? see dcctl status)", dc.OpTimeout)
+	}
+}
+
+// end ends a lease whose request has failed. A caller that was refused may hold it all the same: by an earlier attempt,
+// or in the mode that it wanted to convert.
+func (x *LockLease) end(ctx context.Context, err error) {
+	if dc.KindOf(err) == dc.Denied {
+		x.release(ctx)
+	} else {
+		x.drop()
 	}
 }
 
@@ -212,7 +224,10 @@ func (x *LockLease) sendAcquire(ctx context.Context, exclusive, wait bool) (*com
 	}}
 	return x.lock.change(ctx, change, func() (*command.LockOutcome, error) {
 		r, err := lockCall(ctx, x.lock, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockAcquireReply, error) {
-			return c.Acquire(ctx, &dcpb.LockAcquireRequest{Header: h, Path: x.path, Session: x.session.id, Owner: x.owner, Exclusive: exclusive, Wait: wait})
+			return c.Acquire(ctx, &dcpb.LockAcquireRequest{
+				Header: h, Path: x.path, Session: x.session.id, Owner: x.owner, Exclusive: exclusive, Wait: wait,
+				RowKey: x.rowKey,
+			})
 		})
 		return &command.LockOutcome{Fence: r.GetFence()}, err
 	})
@@ -256,6 +271,7 @@ func (x *LockLease) Convert(ctx context.Context, exclusive, wait bool) error {
 	}
 	// The attempt is a lease of its own under the same identity, so that giving it up gives up the whole.
 	y := &LockLease{lock: x.lock, session: x.session, path: x.path, owner: x.owner, released: make(chan struct{})}
+	y.rowKey = x.rowKey
 	_, err := y.acquire(ctx, time.Now().Add(dc.OpTimeout), exclusive, wait)
 	switch {
 	case err == nil:
@@ -309,14 +325,19 @@ func (x *LockLease) release(ctx context.Context) {
 	})
 }
 
+// sendRelease speaks as the daemon if the holder is refused, as after its logout. The lock would stay taken otherwise.
 func (x *LockLease) sendRelease(ctx context.Context) error {
 	change := &command.LockChange{Release: &command.LockRelease{Path: x.path, Session: x.session.id, Owner: x.owner, Ephemeral: x.keep}}
-	_, err := x.lock.change(ctx, change, func() (*command.LockOutcome, error) {
+	alone := func(ctx context.Context) error {
 		_, err := lockCall(ctx, x.lock, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockChangeReply, error) {
 			return c.Release(ctx, &dcpb.LockReleaseRequest{Header: h, Path: x.path, Session: x.session.id, Owner: x.owner, Ephemeral: x.keep})
 		})
-		return &command.LockOutcome{}, err
-	})
+		return err
+	}
+	_, err := x.lock.change(ctx, change, func() (*command.LockOutcome, error) { return &command.LockOutcome{}, alone(ctx) })
+	if err != nil && dc.KindOf(err) == dc.Denied {
+		return alone(dc.WithPrincipal(ctx, dc.System(x.lock.c.Node())))
+	}
 	return err
 }
 

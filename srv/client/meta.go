@@ -44,7 +44,11 @@ type descriptors struct {
 	cache map[descriptorName]cachedDescriptor
 }
 
-type descriptorName struct{ kind, name string }
+// A descriptorName has a name or an id.
+type descriptorName struct {
+	kind, name string
+	id         uint64
+}
 
 type cachedDescriptor struct {
 	Descriptor
@@ -82,7 +86,7 @@ func (m *Meta) Descriptor(ctx context.Context, kind, name string) (Descriptor, e
 		return Descriptor{}, dc.Errorf(dc.NotFound, "lookup", "", "there is no %s %q", kind, name)
 	}
 	m.mu.Lock()
-	d, ok := m.cache[descriptorName{kind, name}]
+	d, ok := m.cache[descriptorName{kind: kind, name: name}]
 	m.mu.Unlock()
 	asked := time.Now()
 	if ok && asked.Before(d.until) {
@@ -106,17 +110,21 @@ func (m *Meta) Descriptor(ctx context.Context, kind, name string) (Descriptor, e
 func (m *Meta) Forget(kind, name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	delete(m.cache, descriptorName{kind, name})
+	delete(m.cache, descriptorName{kind: kind, name: name})
 }
 
 // remember counts from the moment of asking, so that SetPerm knows when every older answer has expired.
 func (m *Meta) remember(d Descriptor, asked time.Time) {
+	m.rememberAs(descriptorName{kind: d.Kind, name: d.Name}, d, asked)
+}
+
+func (m *Meta) rememberAs(key descriptorName, d Descriptor, asked time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if len(m.cache) >= maxDescriptors {
 		clear(m.cache)
 	}
-	m.cache[descriptorName{d.Kind, d.Name}] = cachedDescriptor{d, asked.Add(descriptorTTL)}
+	m.cache[key] = cachedDescriptor{d, asked.Add(descriptorTTL)}
 }
 
 // ListDescriptors gives up to limit (at most dc.MaxScanPage, also if limit is 0) descriptors in name order, strictly after a name ("" for the start).

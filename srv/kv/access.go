@@ -11,7 +11,8 @@ import (
 	"missingos/storage/machine/kv"
 )
 
-// The kernel has checked system calls on rows. What comes through control files is checked here, or as it is applied.
+// The kernel has checked system calls on rows, unless the caller is untrusted (modes.go). What comes through control
+// files is checked here, or as it is applied.
 
 // callerOf returns who a request is checked for; nil for root. table is the owner and mode of the table, which the
 // request brings along. A node before 0.12 brings none, and its kernel has checked the table already.

@@ -120,7 +120,7 @@ func (s *Service) renameAcross(ctx context.Context, h *dcpb.Header, intent *comm
 	if err != nil {
 		return err
 	}
-	res, err := s.propose(ctx, rep, rpc.RequestID(h), intent)
+	res, err := s.proposeFor(ctx, rep, op, h, intent)
 	if err != nil {
 		return err
 	}

@@ -111,7 +111,7 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.KVStatRequest) (*dcpb.KVStat
 	if t := s.leaders.Of(g); t != nil {
 		last = t.traffic.of(r.Table).last
 	}
-	return reply, s.view(ctx, "kv.stat", r.Header, r.Table, func(rd kv.Rows, open *kv.Table) error {
+	err := s.view(ctx, "kv.stat", r.Header, r.Table, func(rd kv.Rows, open *kv.Table) error {
 		if r.Member && !open.Known { // it has not been told yet
 			return nil
 		}
@@ -127,6 +127,10 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.KVStatRequest) (*dcpb.KVStat
 		}
 		return nil
 	})
+	if err != nil {
+		return nil, err
+	}
+	return reply, s.hideFigures(ctx, r, reply)
 }
 
 // rangeInfos describes the ranges that a group serves, each with its share of a window's operations.

@@ -2,6 +2,7 @@ package kv
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 
@@ -21,12 +22,24 @@ func (s *Service) Replace(ctx context.Context, r *dcpb.KVReplaceRequest) (*dcpb.
 		s.replacements.End(rowKey(r.Table, r.Key), r.Replacement)
 		return &dcpb.KVChangeReply{}, nil
 	}
-	done, err := s.replacements.Step(ctx, rowKey(r.Table, r.Key), r.Replacement)
+	done, err := s.step(ctx, r.Header, &command.KVPut{Table: r.Table, Key: r.Key}, r.Replacement)
 	if err != nil {
 		return nil, err
 	}
 	done()
 	return &dcpb.KVChangeReply{}, nil
+}
+
+// step is the tracker's Step. Only who may write a row can hold up its readers.
+func (s *Service) step(ctx context.Context, h *dcpb.Header, c *command.KVPut, id uint64) (done func(), err error) {
+	if id != 0 && untrusted(h) {
+		if err := s.checkChange(ctx, "kv.put", h, c); errors.Is(err, dc.WrongEpoch) {
+			return func() {}, nil // see proposeFor
+		} else if err != nil {
+			return nil, err
+		}
+	}
+	return s.replacements.Step(ctx, rowKey(c.Table, c.Key), id)
 }
 
 // awaitWriters calls read, a method of the tracker, once writers have had time to find a new leader.

@@ -15,6 +15,10 @@ import (
 // Get reads a row or directory, with its value if asked for.
 func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetReply, error) {
 	const op = "kv.get"
+	perm, err := s.tablePerm(ctx, r.Header, r.Table, r.TablePerm)
+	if err != nil {
+		return nil, err
+	}
 	reply, key, since := &dcpb.KVGetReply{}, rowKey(r.Table, r.Key), s.replacements.Now()
 	if r.Wait {
 		done, err := s.awaitWriters(ctx, r.Header, s.replacements.Read, func(k replace.Key) bool { return k == key })
@@ -34,7 +38,7 @@ func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetRep
 			return err
 		}
 		var denied error
-		if viewer := viewerOf(op, r.Header, rd, r.Table, r.TablePerm); r.At == 0 {
+		if viewer := viewerOf(op, r.Header, rd, r.Table, perm); r.At == 0 {
 			denied = viewer.CheckNow(r.Key, row, toRead(r.Value))
 		} else {
 			denied = viewer.CheckPast(then, r.Key, row, toRead(r.Value))
@@ -77,10 +81,14 @@ func (s *Service) viewKey(ctx context.Context, op string, r *dcpb.KVGetRequest, 
 // Gets reads rows as of one moment, until the answer is large.
 func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGetsReply, error) {
 	const op = "kv.get"
+	perm, err := s.tablePerm(ctx, r.Header, r.Table, r.TablePerm)
+	if err != nil {
+		return nil, err
+	}
 	reply, since := &dcpb.KVGetsReply{}, s.replacements.Now()
 	s.note(dc.GroupID(r.Header.GetGroup()), r.Table, r.Keys...)
 	return reply, s.view(ctx, op, r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
-		viewer := viewerOf(op, r.Header, rd, r.Table, r.TablePerm)
+		viewer := viewerOf(op, r.Header, rd, r.Table, perm)
 		for size, i := 0, 0; size < dc.MaxValueBytes && i < min(len(r.Keys), dc.MaxConvoy); i++ {
 			one := &dcpb.KVGetReply{}
 			if reply.Rows = append(reply.Rows, one); kv.CheckKey(op, r.Keys[i]) != nil || t.Readable(op, r.Keys[i]) != nil {
@@ -104,8 +112,16 @@ func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGets
 
 // Versions tells at which revisions the values of a row that are kept can be read.
 func (s *Service) Versions(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVVersionsReply, error) {
+	const op = "kv.versions"
+	perm, err := s.tablePerm(ctx, r.Header, r.Table, r.TablePerm)
+	if err != nil {
+		return nil, err
+	}
 	reply := &dcpb.KVVersionsReply{}
-	return reply, s.viewKey(ctx, "kv.versions", r, func(rd kv.Rows, _ *kv.Table) error {
+	return reply, s.viewKey(ctx, op, r, func(rd kv.Rows, _ *kv.Table) error {
+		if err := viewerOf(op, r.Header, rd, r.Table, perm).CheckNow(r.Key, nil, 0); err != nil {
+			return err
+		}
 		reply.Revisions = kv.Versions(rd, r.Table, r.Key)
 		return nil
 	})
@@ -118,9 +134,13 @@ func (s *Service) List(ctx context.Context, r *dcpb.KVListRequest) (*dcpb.KVList
 	if limit <= 0 || limit > dc.MaxScanPage {
 		limit = dc.MaxScanPage
 	}
+	perm, err := s.tablePerm(ctx, r.Header, r.Table, r.TablePerm)
+	if err != nil {
+		return nil, err
+	}
 	reply := &dcpb.KVListReply{}
 	return reply, s.view(ctx, op, r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
-		rd, err := listed(rd, t, r)
+		rd, err := listed(rd, t, r, perm)
 		if err != nil {
 			return err
 		}
@@ -132,9 +152,9 @@ func (s *Service) List(ctx context.Context, r *dcpb.KVListRequest) (*dcpb.KVList
 }
 
 // listed gives the rows that a listing is of.
-func listed(rd kv.Rows, t *kv.Table, r *dcpb.KVListRequest) (kv.Rows, error) {
+func listed(rd kv.Rows, t *kv.Table, r *dcpb.KVListRequest, perm *command.KVOwner) (kv.Rows, error) {
 	const op = "kv.list"
-	viewer := viewerOf(op, r.Header, rd, r.Table, r.TablePerm)
+	viewer := viewerOf(op, r.Header, rd, r.Table, perm)
 	rd, past := kv.At(rd, op, r.Table, r.At)
 	if len(r.Dir) == 0 {
 		part, err := partOf(t, op, r.Spans)
@@ -168,7 +188,7 @@ func (s *Service) Put(ctx context.Context, r *dcpb.KVPutRequest) (*dcpb.KVChange
 	if err := cmp.Or(checkPut(c), s.checkCondition(c.IfRevision)); err != nil {
 		return nil, err
 	}
-	done, err := s.replacements.Step(ctx, rowKey(r.Table, r.Key), r.Replacement)
+	done, err := s.step(ctx, r.Header, c, r.Replacement)
 	if err != nil {
 		return nil, err
 	}
@@ -197,6 +217,9 @@ func (s *Service) Puts(ctx context.Context, r *dcpb.KVPutsRequest) (*command.KVR
 		if err := cmp.Or(checkPut(c), s.checkCondition(c.IfRevision)); err != nil {
 			return nil, err
 		}
+	}
+	if err := s.blankRefused(ctx, r); err != nil {
+		return nil, err
 	}
 	defer s.stepAll(r)()
 	return s.request(ctx, op, r.Header, r.Puts)
@@ -243,8 +266,12 @@ func (s *Service) Load(ctx context.Context, r *dcpb.KVLoadRequest) (*dcpb.KVChan
 	if err := s.cfg.Packs(); err != nil && len(r.Pairs) > 0 { // the client has it from a node whose map is newer, and tries again
 		return nil, dc.Errorf(dc.Unavailable, "kv.load", "", "%v", err)
 	}
+	perm, err := s.tablePerm(ctx, r.Header, r.Table, r.TablePerm)
+	if err != nil {
+		return nil, err
+	}
 	c := &command.KVLoad{Table: r.Table, Rows: pairs(r.Rows), Pairs: r.Pairs, Owner: owner(rpc.Principal(r.Header), 0o644)}
-	if err := s.checkLoad(ctx, r.Header, callerOf(r.Header, r.TablePerm), c); err != nil {
+	if err := s.checkLoad(ctx, r.Header, callerOf(r.Header, perm), c); err != nil {
 		return nil, err
 	}
 	return s.change(ctx, "kv.load", r.Header, c)
@@ -264,12 +291,16 @@ func (s *Service) Txn(ctx context.Context, r *dcpb.KVTxnRequest) (*dcpb.KVTxnRep
 	for _, x := range r.Conditions {
 		c.Conditions = append(c.Conditions, &command.KVCondition{Key: x.Key, Version: x.Version, Absent: x.Absent, Present: x.Present, Value: x.Value})
 	}
+	perm, err := s.tablePerm(ctx, r.Header, r.Table, r.TablePerm)
+	if err != nil {
+		return nil, err
+	}
 	done, err := s.awaitWriters(ctx, r.Header, s.replacements.Read, readByTxn(c))
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	res, err := s.txn(ctx, r.Header, callerOf(r.Header, r.TablePerm), c)
+	res, err := s.txn(ctx, r.Header, callerOf(r.Header, perm), c)
 	if err != nil {
 		return nil, err
 	}

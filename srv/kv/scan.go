@@ -31,6 +31,9 @@ func (s *Service) Scan(r *dcpb.KVScanRequest, out grpc.ServerStreamingServer[dcp
 		return dc.Errorf(dc.Invalid, op, "", "match: expected a regular expression of up to %d bytes: %.200v",
 			dc.MaxKeyBytes, err)
 	}
+	if r.TablePerm, err = s.tablePerm(out.Context(), r.Header, r.Table, r.TablePerm); err != nil {
+		return err
+	}
 	viewTaken, err := s.awaitWriters(out.Context(), r.Header, s.replacements.ReadMany, readByScan(r))
 	if err != nil {
 		return err
@@ -104,12 +107,16 @@ func (s *Service) Changes(ctx context.Context, r *dcpb.KVChangesRequest) (*dcpb.
 }
 
 func (s *Service) changes(ctx context.Context, r *dcpb.KVChangesRequest) (reply *dcpb.KVChangesReply, more bool, err error) {
+	perm, err := s.tablePerm(ctx, r.Header, r.Table, r.TablePerm)
+	if err != nil {
+		return nil, false, err
+	}
 	err = s.view(ctx, "kv.watch", r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
 		part, err := partOf(t, "kv.watch", r.Spans)
 		if err != nil {
 			return err
 		}
-		viewer := kv.NewViewer("kv.watch", rd, r.Table, callerOf(r.Header, r.TablePerm))
+		viewer := kv.NewViewer("kv.watch", rd, r.Table, callerOf(r.Header, perm))
 		if err := viewer.CheckPrefix(r.Prefix); err != nil {
 			return err
 		}

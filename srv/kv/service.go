@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
+	"missingos/srv/auth/cache"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/replace"
@@ -44,6 +45,12 @@ type Config struct {
 
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
 	Format012 dc.Gate
+
+	// These are needed for the rows of Guard, and for callers whose modes no trusted kernel has checked. client.Meta and
+	// client.KV have the two functions.
+	Auth     *cache.Cache
+	Describe func(ctx context.Context, kind string, id uint64) (name string, _ dc.Perm, home dc.GroupID, _ error)
+	Reach    func(ctx context.Context, who dc.Principal, table uint64, key string) (dir dc.Perm, entry *dc.Perm, _ error)
 }
 
 // Service serves the kv groups that this node leads.
@@ -126,7 +133,7 @@ func (s *Service) request(ctx context.Context, name string, h *dcpb.Header, op p
 	if len(keys) > 0 {
 		s.note(r.Group(), table, keys...)
 	}
-	return s.propose(ctx, r, rpc.RequestID(h), op)
+	return s.proposeFor(ctx, r, name, h, op)
 }
 
 // keysOf gives a key for each operation that a command counts as in the load of its table.
@@ -149,6 +156,8 @@ func keysOf(op proto.Message) (table uint64, keys [][]byte) {
 		}
 	case *command.KVRename:
 		return op.Table, [][]byte{op.To}
+	case *command.KVLend:
+		return op.Rename.Table, [][]byte{op.Rename.From}
 	case interface {
 		GetTable() uint64
 		GetKey() []byte

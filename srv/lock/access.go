@@ -17,11 +17,12 @@ import (
 // file itself; transactions and settings come through control files, and are checked here or as they are applied.
 
 // rootOnly guards what concerns the whole store.
-func rootOnly(op string, h *dcpb.Header) error {
-	if uid := rpc.Principal(h).UID; uid != 0 {
-		return dc.Errorf(dc.Denied, op, "", "only root may change the settings of all of /dc/lock, not uid %d", uid)
+func (s *Service) rootOnly(op string, h *dcpb.Header) error {
+	p := rpc.Principal(h)
+	if p.UID != 0 {
+		return dc.Errorf(dc.Denied, op, "", "only root may change the settings of all of /dc/lock, not uid %d", p.UID)
 	}
-	return nil
+	return dc.Wrap(s.cfg.Auth.Authorize(p, dc.VerbAdmin, "lock/.dc/ctl"), op, "")
 }
 
 func caller(p dc.Principal) *command.LockCaller {

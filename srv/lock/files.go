@@ -29,12 +29,8 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 	}
 	var out *dcpb.LockStatReply
 	err := s.look(ctx, op, r.Header, r.At, r.Stale, func(rd storage.Reader) error {
-		var want dc.Right
-		if r.Value {
-			want = dc.MayRead
-		}
-		if r.At != 0 || r.Stale && r.Value { // a stale file may have been replaced since it was opened
-			if err := checkView(rd, op, rpc.Principal(r.Header), r.Path, r.At, want); err != nil {
+		if untrusted(r.Header) || r.At != 0 || r.Stale && r.Value { // a stale file may have been replaced since it was opened
+			if err := checkView(rd, op, rpc.Principal(r.Header), r.Path, r.At, toRead(r.Value)); err != nil {
 				return err
 			}
 		}
@@ -56,9 +52,12 @@ func (s *Service) Stats(ctx context.Context, r *dcpb.LockStatsRequest) (*dcpb.Lo
 	out, since := &dcpb.LockStatsReply{}, s.replacements.Now()
 	return out, s.view(ctx, op, r.Header, func(rd storage.Reader) error {
 		revision := lock.Totals(rd).Revision
+		refused := func(path string) bool {
+			return untrusted(r.Header) && checkView(rd, op, rpc.Principal(r.Header), path, 0, toRead(r.Values)) != nil
+		}
 		for size, i := 0, 0; size < dc.MaxValueBytes && i < min(len(r.Paths), dc.MaxConvoy); i++ {
 			one, path := &dcpb.LockStatReply{}, string(r.Paths[i])
-			if lock.CheckPath(op, path) == nil {
+			if lock.CheckPath(op, path) == nil && !refused(path) {
 				one = stat(rd, path, r.Values, 0)
 				one.Unfinished = s.unfinished(r.Header, replace.Key{Name: path}, one.File, since)
 				one.File = cmp.Or(one.File, &dcpb.LockFileInfo{Absent: true})
@@ -108,10 +107,12 @@ func (s *Service) List(ctx context.Context, r *dcpb.LockListRequest) (*dcpb.Lock
 	out := &dcpb.LockListReply{}
 	return out, s.look(ctx, op, r.Header, r.At, r.Stale, func(rd storage.Reader) error {
 		find, list := lock.Stat, lock.List
-		if at := dc.Revision(r.At); at != 0 {
+		if r.At != 0 || untrusted(r.Header) {
 			if err := checkView(rd, op, rpc.Principal(r.Header), r.Path, r.At, dc.MayRead); err != nil {
 				return err
 			}
+		}
+		if at := dc.Revision(r.At); at != 0 {
 			find = func(rd storage.Reader, path string) *command.LockFile { return lock.At(rd, path, at) }
 			list = func(rd storage.Reader, dir, after string, limit int) []*command.LockFile {
 				return lock.ListAt(rd, dir, after, limit, at)
@@ -132,7 +133,7 @@ func (s *Service) List(ctx context.Context, r *dcpb.LockListRequest) (*dcpb.Lock
 
 // Create makes a file or directory.
 func (s *Service) Create(ctx context.Context, r *dcpb.LockCreateRequest) (*dcpb.LockChangeReply, error) {
-	done, err := s.replacements.Step(ctx, replace.Key{Name: r.Path}, r.Replacement)
+	done, err := s.step(ctx, r.Header, r.Path, r.Replacement)
 	if err != nil {
 		return nil, err
 	}
@@ -149,7 +150,7 @@ func (s *Service) Put(ctx context.Context, r *dcpb.LockPutRequest) (*dcpb.LockCh
 		return nil, dc.Errorf(dc.TooLarge, "lock.put", r.Path, "%d bytes exceed the limit of %d KiB of a lock file (MaxLockBytes); keep bulk data in /dc/kv or /dc/data",
 			len(r.Value), dc.MaxLockBytes/dc.KiB)
 	}
-	done, err := s.replacements.Step(ctx, replace.Key{Name: r.Path}, r.Replacement)
+	done, err := s.step(ctx, r.Header, r.Path, r.Replacement)
 	if err != nil {
 		return nil, err
 	}
@@ -157,11 +158,11 @@ func (s *Service) Put(ctx context.Context, r *dcpb.LockPutRequest) (*dcpb.LockCh
 	p := rpc.Principal(r.Header)
 	return s.change(ctx, "lock.put", r.Header, &command.LockPut{
 		Path: r.Path, Value: r.Value, Append: r.Append, MustExist: r.MustExist, IfVersion: r.IfVersion, IfCreated: r.IfCreated,
-		Guard: guard(r.Guard), Mode: r.Mode, Uid: p.UID, Gid: p.GID,
+		Guard: lockGuard(r.Guard), Mode: r.Mode, Uid: p.UID, Gid: p.GID,
 	})
 }
 
-func guard(g *dcpb.LockGuard) *command.LockGuard {
+func lockGuard(g *dcpb.LockGuard) *command.LockGuard {
 	if g == nil {
 		return nil
 	}
@@ -170,7 +171,7 @@ func guard(g *dcpb.LockGuard) *command.LockGuard {
 
 // Remove removes a file or an empty directory.
 func (s *Service) Remove(ctx context.Context, r *dcpb.LockRemoveRequest) (*dcpb.LockChangeReply, error) {
-	return s.change(ctx, "lock.remove", r.Header, &command.LockRemove{Path: r.Path, Dir: r.Dir, IfVersion: r.IfVersion, Guard: guard(r.Guard)})
+	return s.change(ctx, "lock.remove", r.Header, &command.LockRemove{Path: r.Path, Dir: r.Dir, IfVersion: r.IfVersion, Guard: lockGuard(r.Guard)})
 }
 
 // Rename moves a file or directory, replacing a file unless told not to.
@@ -244,7 +245,7 @@ func (s *Service) Totals(ctx context.Context, r *dcpb.LockTotalsRequest) (*dcpb.
 
 // Compact forgets history up to a revision. The reply's More asks the caller to send it again, under another request id.
 func (s *Service) Compact(ctx context.Context, r *dcpb.LockCompactRequest) (*dcpb.LockChangeReply, error) {
-	if err := rootOnly("lock.compact", r.Header); err != nil {
+	if err := s.rootOnly("lock.compact", r.Header); err != nil {
 		return nil, err
 	}
 	return s.change(ctx, "lock.compact", r.Header, &command.LockCompact{Through: r.Through})
@@ -252,7 +253,7 @@ func (s *Service) Compact(ctx context.Context, r *dcpb.LockCompactRequest) (*dcp
 
 // Settings changes settings of the store.
 func (s *Service) Settings(ctx context.Context, r *dcpb.LockSettingsRequest) (*dcpb.LockChangeReply, error) {
-	if err := rootOnly("lock.ctl", r.Header); err != nil {
+	if err := s.rootOnly("lock.ctl", r.Header); err != nil {
 		return nil, err
 	}
 	out, err := s.change(ctx, "lock.ctl", r.Header, &command.LockSettings{

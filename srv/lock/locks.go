@@ -42,9 +42,13 @@ func (s *Service) Acquire(ctx context.Context, r *dcpb.LockAcquireRequest) (*dcp
 	if err = cmp.Or(err, s.checkRowLock(r.Path)); err != nil {
 		return nil, err
 	}
-	res, err := t.do(ctx, rpc.RequestID(r.Header), &command.LockAcquire{
+	c := &command.LockAcquire{
 		Path: r.Path, Session: r.Session, Owner: r.Owner, Exclusive: r.Exclusive, Wait: r.Wait, Node: uint64(p.Node), Pid: p.PID, Command: p.Command,
-	})
+	}
+	if err := t.checkChange("lock.acquire", r.Header, c); err != nil {
+		return nil, err
+	}
+	res, err := t.do(ctx, rpc.RequestID(r.Header), c)
 	if err != nil {
 		return nil, err
 	}
@@ -209,6 +213,11 @@ func (s *Service) Holds(ctx context.Context, r *dcpb.LockHoldsRequest) (*dcpb.Lo
 	return out, s.view(ctx, "lock.locks", r.Header, func(rd storage.Reader) error {
 		var holds []*command.LockHold
 		if r.Path != "" && !r.Waiting {
+			if untrusted(r.Header) {
+				if err := (modeCheck{"lock.locks", rpc.Principal(r.Header), rd}).lock(r.Path); err != nil {
+					return err
+				}
+			}
 			for _, h := range lock.HoldersOf(rd, r.Path, dc.MaxLockHolders) {
 				out.Holds = append(out.Holds, holdInfo(h))
 			}

@@ -20,12 +20,26 @@ func (s *Service) Replace(ctx context.Context, r *dcpb.LockReplaceRequest) (*dcp
 		s.replacements.End(replace.Key{Name: r.Path}, r.Replacement)
 		return &dcpb.LockChangeReply{}, nil
 	}
-	done, err := s.replacements.Step(ctx, replace.Key{Name: r.Path}, r.Replacement)
+	done, err := s.step(ctx, r.Header, r.Path, r.Replacement)
 	if err != nil {
 		return nil, err
 	}
 	done()
 	return &dcpb.LockChangeReply{}, nil
+}
+
+// step is the tracker's Step. Only who may write a file can hold up its readers.
+func (s *Service) step(ctx context.Context, h *dcpb.Header, path string, id uint64) (done func(), err error) {
+	if id != 0 && untrusted(h) {
+		t, _, err := s.admit("lock.put", h)
+		if err == nil {
+			err = t.checkChange("lock.put", h, &command.LockPut{Path: path})
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return s.replacements.Step(ctx, replace.Key{Name: path}, id)
 }
 
 // awaitWriters is the tracker's Read, once writers have had time to find a new leader.

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
+	"missingos/srv/auth/cache"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/replace"
@@ -29,6 +30,11 @@ type Config struct {
 
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
 	Format012 dc.Gate
+
+	// These are needed for the rows of Guard. client.Meta and client.KV have the two functions, for the locks of rows.
+	Auth     *cache.Cache
+	Describe func(ctx context.Context, kind string, id uint64) (name string, _ dc.Perm, home dc.GroupID, _ error)
+	Reach    func(ctx context.Context, who dc.Principal, table uint64, key string) (dir dc.Perm, entry *dc.Perm, _ error)
 }
 
 // cacheBytes: there is one lock group, and it is read and written a row at a time.
@@ -44,6 +50,7 @@ type Service struct {
 	batches func() error
 	lean    func() error
 
+	cfg          Config
 	format012    dc.Gate
 	replacements replace.Tracker
 	handovers    replace.Handovers
@@ -69,7 +76,7 @@ func New(cfg Config) *Service {
 		cfg.LeanHistory = func() error { return nil }
 	}
 	return &Service{
-		log: cfg.Log, batches: cfg.Batches, lean: cfg.LeanHistory, format012: cfg.Format012,
+		log: cfg.Log, batches: cfg.Batches, lean: cfg.LeanHistory, format012: cfg.Format012, cfg: cfg,
 		hubs: map[dc.GroupID]*hub{}, copies: map[dc.GroupID]replica.Replica{},
 	}
 }
@@ -160,6 +167,9 @@ func (t *term) do(ctx context.Context, id dc.RequestID, op any) (*command.LockRe
 // change admits a request, replicates op, and answers with what became of it.
 func (s *Service) change(ctx context.Context, name string, h *dcpb.Header, op any) (*dcpb.LockChangeReply, error) {
 	t, _, err := s.admit(name, h)
+	if err == nil {
+		err = t.checkChange(name, h, op)
+	}
 	if err != nil {
 		return nil, err
 	}

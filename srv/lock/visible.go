@@ -70,6 +70,14 @@ func (m *modes) open(op string, who dc.Principal, named, path string, want dc.Ri
 	return lock.Require(op, who, path, m.find(path), want)
 }
 
+// toRead returns the rights that it takes to see a file with its value, or without.
+func toRead(value bool) dc.Right {
+	if value {
+		return dc.MayRead
+	}
+	return 0
+}
+
 // checkView checks a read of path as it was at a revision or, for 0, as rd has it.
 func checkView(rd storage.Reader, op string, who dc.Principal, path string, at uint64, want dc.Right) error {
 	if who.UID == 0 {

@@ -26,7 +26,7 @@ func (s *Service) CreateDescriptor(ctx context.Context, req *dcpb.MetaCreateDesc
 	return &dcpb.MetaDescriptorReply{Descriptor_: descriptor(res.Descriptor_)}, nil
 }
 
-// Descriptor finds a table or topic by name.
+// Descriptor finds a table or topic by name, or by id.
 func (s *Service) Descriptor(ctx context.Context, req *dcpb.MetaDescriptorRequest) (*dcpb.MetaDescriptorReply, error) {
 	t, _, err := s.admit("find "+req.Kind, req.Header, false)
 	if err != nil {
@@ -35,6 +35,11 @@ func (s *Service) Descriptor(ctx context.Context, req *dcpb.MetaDescriptorReques
 	reply := &dcpb.MetaDescriptorReply{}
 	err = t.replica.View(ctx, func(r storage.Reader) error {
 		d, ok := meta.Named(r, req.Kind, req.Name)
+		if req.Id != 0 {
+			if d, ok = meta.Descriptor(r, req.Kind, req.Id); !ok {
+				return dc.Errorf(dc.NotFound, "", "", "the %s was dropped", req.Kind)
+			}
+		}
 		if !ok {
 			return dc.Errorf(dc.NotFound, "find "+req.Kind, req.Name, "there is no %s of that name", req.Kind)
 		}

@@ -24,11 +24,12 @@ type clusterAlerts struct {
 
 // Alerts implements [Reader]. A node that does not answer is an alert too, unless its version has no metrics.
 func (s *Service) Alerts(ctx context.Context) (alerts []Alert, missing []string, err error) {
-	if err := s.authorize(ctx); err != nil {
+	asking, key, err := s.asker(ctx, alertsFiles...)
+	if err != nil {
 		return nil, nil, err
 	}
-	all, err := s.alerts.get(ctx, "", answerKept, func() clusterAlerts {
-		answers, missing := tree.Gather[dcpb.MetricsAlertsReply](s.life, s.env.Fanout, tree.Call{
+	all, err := s.alerts.get(ctx, key, answerKept, func() clusterAlerts {
+		answers, missing := tree.Gather[dcpb.MetricsAlertsReply](asking, s.env.Fanout, tree.Call{
 			Method: dcpb.Metrics_Alerts_FullMethodName, Request: &dcpb.MetricsAlertsRequest{},
 		})
 		return clusterAlerts{mergeAlerts(s.env.Name, answers, missing, s.env.KnownStatus().Groups), tree.Names(missing)}
@@ -56,6 +57,9 @@ func mergeAlerts(
 	}
 	for _, answer := range answers {
 		for _, a := range answer.Reply.Alerts {
+			if n := answer.Node; n.Worker && a.Subject != n.Name && !strings.HasPrefix(a.Subject, n.Name+"->") {
+				a.Subject += "@" + n.Name // it speaks only of itself
+			}
 			if !silent[a.UnlessSilent] && (a.Name != AlertNodeDown || !answered[a.Subject]) {
 				found = append(found, a)
 			}

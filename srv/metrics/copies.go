@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/prometheus/common/model"
+
 	"missingos/srv/dc"
 	"missingos/srv/metrics/history"
 	"missingos/srv/segment"
@@ -29,6 +31,10 @@ type blockCopy struct {
 // readCopies adds the samples of nodes that are gone to a set, as far as /dc/data has them. Only a full set and the end
 // of ctx are errors. Anything else is a warning.
 func (q *selector) readCopies(ctx context.Context, nodes []string, sel history.Selection, into *history.Set) error {
+	if q.s.env.Worker && len(nodes) > 0 {
+		q.warn("a worker cannot read the history of nodes that are gone; ask on a full member")
+		return nil
+	}
 	slices.Sort(nodes)
 	nodes = slices.Compact(nodes)
 	if len(nodes) > MaxGoneNodes {
@@ -78,7 +84,12 @@ func (q *selector) readCopiesOf(ctx context.Context, node string, sel history.Se
 	}
 	// Otherwise the node's last values would count for five more minutes, beside those of tasks that have moved.
 	set.End(end + q.s.cfg.Interval.Milliseconds())
+	from := q.s.formerMember(node)
 	for _, series := range set.Series() {
+		l := series.Labels
+		if !shows(q.viewer, node, l.Get(jobLabel)) || !believed(from, l.Get(model.MetricNameLabel), l.Get(nodeLabel)) {
+			continue
+		}
 		if err := into.Add(series.Labels, series.Chunks...); err != nil {
 			return err
 		}

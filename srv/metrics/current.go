@@ -73,7 +73,7 @@ func (s *Service) Node(ctx context.Context, name string) ([]byte, error) {
 // JobNames lists in order the jobs that the nodes which answer have current values of.
 func (s *Service) JobNames(ctx context.Context) ([]string, error) {
 	c, err := s.current(ctx, nil, dcpb.MetricsCurrentRequest_JOB_NAMES, "")
-	if err == nil {
+	if p, _ := dc.PrincipalOf(ctx); err == nil && s.env.Access().Viewer(p).Free() {
 		s.listed.Store(&jobList{c.jobs, time.Now()})
 	}
 	return c.jobs, err
@@ -91,7 +91,7 @@ type jobList struct {
 func (s *Service) FindJob(ctx context.Context, name string) error {
 	if l := s.listed.Load(); l != nil && time.Since(l.at) < listKept {
 		if _, found := slices.BinarySearch(l.names, name); found {
-			return s.authorize(ctx)
+			return nil
 		}
 	}
 	_, err := s.Job(ctx, name)
@@ -114,10 +114,11 @@ func (s *Service) Job(ctx context.Context, name string) ([]byte, error) {
 func (s *Service) current(
 	ctx context.Context, nodes []tree.Member, part dcpb.MetricsCurrentRequest_Part, name string,
 ) (current, error) {
-	if err := s.authorize(ctx); err != nil {
+	asking, key, err := s.asker(ctx, fileOf(part, name))
+	if err != nil {
 		return current{}, err
 	}
-	return s.currents.get(ctx, part.String()+" "+name, answerKept, func() current {
+	return s.currents.get(ctx, part.String()+" "+name+"/"+key, answerKept, func() current {
 		req := &dcpb.MetricsCurrentRequest{Part: part}
 		if part == dcpb.MetricsCurrentRequest_JOB {
 			req.Job = name
@@ -125,12 +126,14 @@ func (s *Service) current(
 		call := tree.Call{Method: dcpb.Metrics_Current_FullMethodName, Request: req, Nodes: nodes}
 		families, jobs, size := familySet{}, map[string]bool{}, 0
 		var notes []string
-		missing := tree.Each(s.life, s.env.Fanout, call, func(n tree.Member, reply *dcpb.MetricsCurrentReply) {
+		missing := tree.Each(asking, s.env.Fanout, call, func(n tree.Member, reply *dcpb.MetricsCurrentReply) {
 			if size += proto.Size(reply); size > maxCurrentBytes {
 				notes = append(notes, n.Name+" is left out, because the file is too large: use a query")
 				return
 			}
-			families.addEncoded(reply.Families)
+			for _, f := range believedFamilies(n, reply.Families) {
+				families.add(f)
+			}
 			notes = append(notes, reply.Notes...)
 			for _, job := range reply.Jobs {
 				jobs[job] = true
@@ -139,7 +142,7 @@ func (s *Service) current(
 		slices.Sort(notes)
 		text := families.text()
 		for _, note := range notes {
-			text = fmt.Appendf(text, "# %s\n", note)
+			text = fmt.Appendf(text, "# %s\n", strings.ReplaceAll(note, "\n", " "))
 		}
 		return current{
 			text: append(text, MissingLine(tree.Names(missing))...), jobs: slices.Sorted(maps.Keys(jobs)),
@@ -159,16 +162,22 @@ func MissingLine(names []string) string {
 func missingText(names []string) string { return "no answer from " + strings.Join(names, " ") }
 
 // ownCurrent answers a request for this node's current values.
-func (s *Service) ownCurrent(ctx context.Context, req *dcpb.MetricsCurrentRequest) (*dcpb.MetricsCurrentReply, error) {
+func (s *Service) ownCurrent(
+	ctx context.Context, req *dcpb.MetricsCurrentRequest, viewer tree.Viewer,
+) (*dcpb.MetricsCurrentReply, error) {
 	families, err := s.gather(ctx)
 	if err != nil {
 		return nil, err
 	}
 	reply, last, jobs := &dcpb.MetricsCurrentReply{}, s.lastSampling(), map[string]bool{}
+	free := viewer.Free()
 	for _, f := range slices.Concat(families, last.scraped) {
 		part := &dto.MetricFamily{Name: f.Name, Help: f.Help, Type: f.Type}
 		for _, m := range f.Metric {
 			job := labelOf(m, jobLabel)
+			if !free && !shows(viewer, s.env.Name, job) {
+				continue
+			}
 			if belongs(req, f.GetName(), job) {
 				part.Metric = append(part.Metric, m)
 			}
@@ -180,7 +189,9 @@ func (s *Service) ownCurrent(ctx context.Context, req *dcpb.MetricsCurrentReques
 			reply.Families = append(reply.Families, encoded)
 		}
 	}
-	reply.Notes = last.notes[req.Job]
+	if shows(viewer, s.env.Name, req.Job) {
+		reply.Notes = last.notes[req.Job]
+	}
 	return reply, nil
 }
 
@@ -212,14 +223,6 @@ func (set familySet) add(f *dto.MetricFamily) {
 		known.Metric = append(known.Metric, f.Metric...)
 	} else if len(f.Metric) > 0 {
 		set[key] = f
-	}
-}
-
-func (set familySet) addEncoded(families [][]byte) {
-	for _, encoded := range families {
-		if f := (&dto.MetricFamily{}); proto.Unmarshal(encoded, f) == nil {
-			set.add(f)
-		}
 	}
 }
 

@@ -174,7 +174,8 @@ func (s *Service) withSelector(ctx context.Context, query func(context.Context, 
 			err = dc.Errorf(dc.Internal, "query", "", "%v", p)
 		}
 	}()
-	if err := s.authorize(ctx); err != nil {
+	viewer, err := s.admit(ctx, queryFile)
+	if err != nil {
 		return err
 	}
 	limited, cancel := context.WithTimeout(ctx, QueryTimeout)
@@ -183,7 +184,7 @@ func (s *Service) withSelector(ctx context.Context, query func(context.Context, 
 	release, err := acquire(limited, s.queries)
 	if err == nil {
 		defer release()
-		err = query(limited, s.newSelector())
+		err = query(limited, s.newSelector(viewer))
 	}
 	switch {
 	case err == nil || limited.Err() == nil:

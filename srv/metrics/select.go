@@ -23,6 +23,7 @@ import (
 // It is not safe for concurrent use.
 type selector struct {
 	s         *Service
+	viewer    tree.Viewer
 	bytesLeft int
 	missing   map[string]bool
 	warnings  []string
@@ -32,8 +33,10 @@ type selector struct {
 	copiesFailed bool
 }
 
-func (s *Service) newSelector() *selector {
-	return &selector{s: s, bytesLeft: MaxSelectBytes, missing: map[string]bool{}, copies: map[string][]blockCopy{}}
+func (s *Service) newSelector(viewer tree.Viewer) *selector {
+	return &selector{
+		s: s, viewer: viewer, bytesLeft: MaxSelectBytes, missing: map[string]bool{}, copies: map[string][]blockCopy{},
+	}
 }
 
 func (q *selector) missingNames() []string { return slices.Sorted(maps.Keys(q.missing)) }
@@ -98,9 +101,12 @@ func (q *selector) ask(
 	call := tree.Call{Method: dcpb.Metrics_Select_FullMethodName, Request: selectRequest(sel), Nodes: nodes}
 	asking, cancel := context.WithTimeout(ctx, SelectTimeout)
 	defer cancel()
-	err = tree.Stream(asking, q.s.env.Fanout, call, func(_ tree.Member, reply *dcpb.MetricsSelectReply) error {
+	err = tree.Stream(asking, q.s.env.Fanout, call, func(n tree.Member, reply *dcpb.MetricsSelectReply) error {
 		q.warn(reply.Warnings...)
 		for _, series := range reply.Series {
+			if !believed(n, series.Labels[model.MetricNameLabel], series.Labels[nodeLabel]) {
+				continue
+			}
 			if err := set.Add(labels.FromMap(series.Labels), series.Chunks...); err != nil {
 				return err
 			}

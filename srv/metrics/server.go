@@ -12,6 +12,7 @@ import (
 	"missingos/srv/dcpb"
 	"missingos/srv/metrics/history"
 	"missingos/srv/rpc"
+	"missingos/srv/tree"
 )
 
 const (
@@ -27,19 +28,24 @@ type server struct {
 	s *Service
 }
 
-func (v *server) authorize(h *dcpb.Header) error {
-	return v.s.env.Authorize(rpc.Principal(h), dc.VerbRead, "metrics")
+func (v *server) admit(h *dcpb.Header, files ...string) (tree.Viewer, error) {
+	return v.s.env.Access().Admit(rpc.Principal(h), files...)
 }
 
 func (v *server) Current(ctx context.Context, req *dcpb.MetricsCurrentRequest) (*dcpb.MetricsCurrentReply, error) {
-	if err := v.authorize(req.Header); err != nil {
+	name := v.s.env.Name
+	if req.Part == dcpb.MetricsCurrentRequest_JOB {
+		name = req.Job
+	}
+	viewer, err := v.admit(req.Header, fileOf(req.Part, name))
+	if err != nil {
 		return nil, err
 	}
-	return v.s.ownCurrent(ctx, req)
+	return v.s.ownCurrent(ctx, req, viewer)
 }
 
 func (v *server) Alerts(ctx context.Context, req *dcpb.MetricsAlertsRequest) (*dcpb.MetricsAlertsReply, error) {
-	if err := v.authorize(req.Header); err != nil {
+	if _, err := v.admit(req.Header, alertsFiles...); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, alertsTimeout)
@@ -49,7 +55,8 @@ func (v *server) Alerts(ctx context.Context, req *dcpb.MetricsAlertsRequest) (*d
 }
 
 func (v *server) Select(req *dcpb.MetricsSelectRequest, out grpc.ServerStreamingServer[dcpb.MetricsSelectReply]) error {
-	if err := v.authorize(req.Header); err != nil {
+	viewer, err := v.admit(req.Header, queryFile)
+	if err != nil {
 		return err
 	}
 	sel, err := selectionOf(req)
@@ -80,7 +87,11 @@ func (v *server) Select(req *dcpb.MetricsSelectRequest, out grpc.ServerStreaming
 	for _, b := range damaged {
 		reply.Warnings = append(reply.Warnings, fmt.Sprintf("%s has lost the damaged block %s", v.s.env.Name, b.Name()))
 	}
+	free := viewer.Free()
 	for _, series := range set.Series() {
+		if !free && !shows(viewer, v.s.env.Name, series.Labels.Get(jobLabel)) {
+			continue
+		}
 		reply.Series = append(reply.Series, &dcpb.MetricsSeries{Labels: series.Labels.Map(), Chunks: series.Chunks})
 		size += int(series.Labels.ByteSize())
 		for _, c := range series.Chunks {

@@ -190,12 +190,6 @@ func (s *Service) sealed() []segment.File {
 	return files
 }
 
-// authorize lets every principal read all metrics.
-func (s *Service) authorize(ctx context.Context) error {
-	p, _ := dc.PrincipalOf(ctx)
-	return s.env.Authorize(p, dc.VerbRead, "metrics")
-}
-
 // acquire takes a token of a semaphore.
 func acquire(ctx context.Context, tokens chan struct{}) (release func(), err error) {
 	select {

@@ -83,7 +83,7 @@ func (s *Service) Deliver(ctx context.Context, r *dcpb.TopicDeliverRequest) (*dc
 	if err != nil {
 		return nil, err
 	}
-	if rpc.Principal(r.Header).UID != 0 {
+	if !rpc.Principal(r.Header).Daemon() {
 		return nil, dc.Errorf(dc.Denied, "", "", "only daemons may relay outbox entries")
 	}
 	c, reply := &command.TopicCommand{Op: &command.TopicCommand_Deliver{Deliver: r.Parcels}}, &dcpb.TopicDeliverReply{}

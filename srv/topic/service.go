@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"missingos/srv/auth/cache"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
@@ -36,6 +37,11 @@ type Config struct {
 
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
 	Format012 dc.Gate
+
+	// These are needed for the rows of Guard. client.Meta has Describe.
+	Auth         *cache.Cache
+	Describe     func(ctx context.Context, kind string, id uint64) (name string, _ dc.Perm, home dc.GroupID, _ error)
+	IsTopicGroup func(dc.GroupID) bool
 }
 
 // Service serves the topic groups that this node leads.

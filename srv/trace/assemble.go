@@ -52,7 +52,7 @@ func (s *Service) TaskTrace(ctx context.Context, job string, task uint32) (*Trac
 func (s *Service) find(
 	ctx context.Context, q *dcpb.TraceFindRequest, g *gathering,
 ) ([]tree.Answer[dcpb.TraceRecords], error) {
-	if _, err := s.caller(ctx, dc.VerbRead); err != nil {
+	if _, err := s.reader(ctx, findFiles(q)...); err != nil {
 		return nil, err
 	}
 	var nodes []tree.Member
@@ -106,7 +106,7 @@ func (s *Service) assemble(ctx context.Context, id span.ID, only *dcpb.TraceTask
 			items = append(items, opItem(op, a.Node.Name))
 			g.want(a.Node.ID, span.IDFromBytes(op.Id))
 		}
-		for _, p := range a.Reply.Spans {
+		for _, p := range attribute(a.Node, a.Reply.Spans) {
 			if p.Kind == 0 {
 				sent = append(sent, receivedItem(p, a.Node.Name))
 			} else {

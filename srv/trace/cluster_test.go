@@ -52,9 +52,10 @@ func start(t *testing.T, settings Settings) *cluster {
 	for _, m := range c.Members() {
 		s, err := New(Config{
 			Settings: settings, Node: m.ID, Spans: span.NewRecorder(), Directory: c,
-			Fanout:    &tree.Fanout{Self: m.ID, OnNode: c.onNode, Members: c.Members},
-			Replicas:  func(dc.GroupID) []dc.NodeID { return []dc.NodeID{1, 2, 3} },
-			Authorize: dc.Authorize, Now: time.Now, Anonymous: anonymous, Log: slog.New(slog.DiscardHandler),
+			Fanout:   &tree.Fanout{Self: m.ID, OnNode: c.onNode, Members: c.Members},
+			Replicas: func(dc.GroupID) []dc.NodeID { return []dc.NodeID{1, 2, 3} },
+			Access:   tree.Access{Authorize: dc.Authorize},
+			Now:      time.Now, Anonymous: anonymous, Log: slog.New(slog.DiscardHandler),
 		})
 		if err != nil {
 			t.Fatal(err)

@@ -71,8 +71,8 @@ func (g *gathering) run(ctx context.Context) {
 		if len(call.Nodes) == 0 {
 			return
 		}
-		missing := tree.Each(ctx, g.s.cfg.Fanout, call, func(_ tree.Member, reply *dcpb.TraceRecords) {
-			for _, p := range reply.Spans {
+		missing := tree.Each(ctx, g.s.cfg.Fanout, call, func(n tree.Member, reply *dcpb.TraceRecords) {
+			for _, p := range attribute(n, reply.Spans) {
 				g.add(p)
 			}
 		})

@@ -41,7 +41,7 @@ type Live struct {
 // Live starts a stream for the caller. When it returns, every node that answers is watching, so no later operation is
 // missed. The stream outlasts ctx, and the caller must close it.
 func (s *Service) Live(ctx context.Context, f Filter) (*Live, error) {
-	p, err := s.caller(ctx, dc.VerbRead)
+	p, err := s.reader(ctx, liveFile)
 	if err != nil {
 		return nil, err
 	}

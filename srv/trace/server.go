@@ -10,6 +10,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/span"
 	"missingos/srv/dcpb"
+	"missingos/srv/guard"
 	"missingos/srv/rpc"
 )
 
@@ -26,17 +27,9 @@ type server struct {
 	s *Service
 }
 
-func (v server) caller(h *dcpb.Header, verb dc.Verb) (dc.Principal, error) {
-	p := rpc.Principal(h)
-	return p, v.s.cfg.Authorize(p, verb, "trace")
-}
-
-// sees tells whether a caller may see a record of owner.
-func sees(p dc.Principal, owner uint32) bool { return p.UID == 0 || p.UID == owner }
-
 func (v server) Live(q *dcpb.TraceLiveRequest, stream grpc.ServerStreamingServer[dcpb.TraceLiveReply]) error {
-	p, err := v.caller(q.Header, dc.VerbRead)
-	if err != nil {
+	p := rpc.Principal(q.Header)
+	if _, err := v.s.cfg.Access.Admit(p, liveFile); err != nil {
 		return err
 	}
 	w, err := v.s.watch(p, decodeFilter(q.Filter), nil)
@@ -52,14 +45,14 @@ func (v server) Live(q *dcpb.TraceLiveRequest, stream grpc.ServerStreamingServer
 }
 
 func (v server) Slow(_ context.Context, q *dcpb.TraceSlowRequest) (*dcpb.TraceRecords, error) {
-	p, err := v.caller(q.Header, dc.VerbRead)
+	viewer, err := v.s.cfg.Access.Admit(rpc.Principal(q.Header), slowFiles...)
 	if err != nil {
 		return nil, err
 	}
 	f, c, reply := decodeFilter(q.Filter), v.s.clock(), &dcpb.TraceRecords{}
 	listed := map[bool]uint32{} // by Op.Slow
 	for _, k := range slices.Backward(v.s.kept.all()) {
-		if sees(p, k.op.UID) && f.Matches(&k.op) && listed[k.op.Slow] < q.Limit {
+		if sees(viewer, &k.op) && f.Matches(&k.op) && listed[k.op.Slow] < q.Limit {
 			listed[k.op.Slow]++
 			reply.Ops = append(reply.Ops, v.s.encodeOp(&k.op, c))
 		}
@@ -70,13 +63,14 @@ func (v server) Slow(_ context.Context, q *dcpb.TraceSlowRequest) (*dcpb.TraceRe
 // Find returns the records of a trace. With a job it leaves out all tasks but this node's latest attempt of that one,
 // since a spec can put all its tasks into one trace.
 func (v server) Find(_ context.Context, q *dcpb.TraceFindRequest) (*dcpb.TraceRecords, error) {
-	p, err := v.caller(q.Header, dc.VerbRead)
+	viewer, err := v.s.cfg.Access.Admit(rpc.Principal(q.Header), findFiles(q)...)
 	if err != nil {
 		return nil, err
 	}
 	id, c, reply := span.IDFromBytes(q.Trace), v.s.clock(), &dcpb.TraceRecords{}
 	tasks := v.s.cfg.Spans.Tasks(func(t *span.Task) bool {
-		return sees(p, t.UID) && (len(q.Job) == 0 && t.Trace == id || t.Job == string(q.Job) && t.Number == q.Task)
+		return viewer.Sees(t.UID, t.Job) &&
+			(len(q.Job) == 0 && t.Trace == id || t.Job == string(q.Job) && t.Number == q.Task)
 	})
 	if len(q.Job) > 0 && len(tasks) > 0 {
 		tasks = []*span.Task{slices.MaxFunc(tasks, func(a, b *span.Task) int { return cmp.Compare(a.Start, b.Start) })}
@@ -89,9 +83,9 @@ func (v server) Find(_ context.Context, q *dcpb.TraceFindRequest) (*dcpb.TraceRe
 	}
 	belongs := func(op *span.Op) bool {
 		if len(q.Job) > 0 {
-			return sees(p, op.UID) && slices.Contains(tasks, op.Task)
+			return sees(viewer, op) && slices.Contains(tasks, op.Task)
 		}
-		return sees(p, op.UID) && (op.ID == id || op.Task != nil && op.Task.Trace == id)
+		return sees(viewer, op) && (op.ID == id || op.Task != nil && op.Task.Trace == id)
 	}
 	ops, kept := v.s.cfg.Spans.Ops(belongs), map[span.ID]*keptOp{}
 	for _, k := range v.s.kept.all() {
@@ -109,13 +103,14 @@ func (v server) Find(_ context.Context, q *dcpb.TraceFindRequest) (*dcpb.TraceRe
 		reply.Spans = append(reply.Spans, kept[op.ID].collected()...)
 	}
 	reply.Spans = append(reply.Spans, v.s.received.find(id, func(owner uint32) bool {
-		return sees(p, owner) || owner == v.s.cfg.Anonymous
+		return viewer.Sees(owner, "") || owner == v.s.cfg.Anonymous
 	})...)
 	return reply, nil
 }
 
-func (v server) Spans(_ context.Context, q *dcpb.TraceSpansRequest) (*dcpb.TraceRecords, error) {
-	if _, err := v.caller(q.Header, dc.VerbAdmin); err != nil {
+func (v server) Spans(ctx context.Context, q *dcpb.TraceSpansRequest) (*dcpb.TraceRecords, error) {
+	p := rpc.Principal(q.Header)
+	if err := v.s.cfg.Access.Authorize(p, dc.VerbAdmin, "trace"); err != nil {
 		return nil, err
 	}
 	var found []span.Span
@@ -141,8 +136,12 @@ func (v server) Spans(_ context.Context, q *dcpb.TraceSpansRequest) (*dcpb.Trace
 		})...)
 	}
 	c, reply := v.s.clock(), &dcpb.TraceRecords{}
+	foreign := guard.FromWorker(ctx)
 	for i := range found {
 		reply.Spans = append(reply.Spans, v.s.encodeSpan(&found[i], c))
+		if foreign {
+			withhold(reply.Spans[i])
+		}
 	}
 	return reply, nil
 }

@@ -34,8 +34,8 @@ type Config struct {
 	Fanout    *tree.Fanout
 	Directory tree.Directory
 	// Replicas names the nodes that hold a group.
-	Replicas  func(dc.GroupID) []dc.NodeID
-	Authorize func(p dc.Principal, verb dc.Verb, path string) error
+	Replicas func(dc.GroupID) []dc.NodeID
+	Access   tree.Access
 	// Now is the cluster's time.
 	Now func() time.Time
 	// Anonymous is the uid of HTTP callers that have no token.
@@ -121,7 +121,14 @@ func (s *Service) SetSlow(ctx context.Context, slow time.Duration) error {
 
 func (s *Service) caller(ctx context.Context, verb dc.Verb) (dc.Principal, error) {
 	p, _ := dc.PrincipalOf(ctx)
-	return p, s.cfg.Authorize(p, verb, "trace")
+	return p, s.cfg.Access.Authorize(p, verb, "trace")
+}
+
+// reader admits the principal of ctx as a reader of one of the files.
+func (s *Service) reader(ctx context.Context, files ...string) (dc.Principal, error) {
+	p, _ := dc.PrincipalOf(ctx)
+	_, err := s.cfg.Access.Admit(p, files...)
+	return p, err
 }
 
 // untraced keeps the calls that read a trace out of the records.
@@ -129,7 +136,7 @@ func untraced(ctx context.Context) context.Context { return span.With(ctx, span.
 
 // Slow implements [Reader].
 func (s *Service) Slow(ctx context.Context, f Filter) (ops []Op, silent []string, err error) {
-	if _, err := s.caller(ctx, dc.VerbRead); err != nil {
+	if _, err := s.reader(ctx, slowFiles...); err != nil {
 		return nil, nil, err
 	}
 	nodes, err := s.nodesOf(f)

@@ -46,7 +46,8 @@ func (s *Service) watch(p dc.Principal, f Filter, process func(*span.Op) bool) (
 		return nil, dc.Errorf(dc.Busy, "trace", "",
 			"too many readers of live: the limit is %d for a user and %d in all", MaxWatchersPerUser, MaxWatchers)
 	}
-	match := func(op *span.Op) bool { return sees(p, op.UID) && (process == nil || process(op)) && f.Matches(op) }
+	viewer := s.cfg.Access.Viewer(p)
+	match := func(op *span.Op) bool { return sees(viewer, op) && (process == nil || process(op)) && f.Matches(op) }
 	return &watch{s: s, uid: p.UID, json: f.JSON, watcher: s.cfg.Spans.Watch(MaxQueuedOps, match)}, nil
 }
 

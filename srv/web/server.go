@@ -25,7 +25,9 @@ const (
 // Site is what a Server serves.
 type Site struct {
 	Node dc.NodeID
-	Log  *slog.Logger
+	// Worker makes all callers anonymous. A worker speaks only for the users that are logged in on it.
+	Worker bool
+	Log    *slog.Logger
 	// Ready returns nil if the node can serve requests that need a quorum, and otherwise why not. It does not block.
 	Ready func() error
 	// Page serves the page's files, at / and below /assets/.
@@ -165,6 +167,7 @@ func (s *Server) serveGuarded(w http.ResponseWriter, r *http.Request) {
 	if root {
 		who.UID, who.GID, slots = 0, 0, s.rootSlots
 	}
+	who.Via = &dc.Delegation{Web: true, Subject: who.UID, Anonymous: s.site.Worker}
 	ctx, cancel := context.WithTimeout(dc.WithPrincipal(r.Context(), who), RequestTimeout)
 	defer cancel()
 	queued, cancelQueued := context.WithTimeout(ctx, queueTimeout)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -86,7 +87,7 @@ func requestOf(what dcpb.LogReadRequest_What, f logs.Filter) *dcpb.LogReadReques
 // check refuses a request before any node does, whose refusal would look like a failure of that node.
 func (s *Service) check(ctx context.Context, f logs.Filter) (who dc.Principal, err error) {
 	who, _ = dc.PrincipalOf(ctx)
-	_, err = s.scanOf(who, requestOf(dcpb.LogReadRequest_LINES, f))
+	_, err = s.scanOf(who, requestOf(dcpb.LogReadRequest_LINES, f), f.Node)
 	return who, err
 }
 
@@ -105,6 +106,10 @@ func (s *Service) members(name string) []tree.Member {
 func (s *Service) gather(
 	ctx context.Context, nodes []tree.Member, req *dcpb.LogReadRequest, timeout time.Duration,
 ) (answers []tree.Answer[dcpb.LogReadReply], missing []tree.Missing) {
+	if s.isAudit() {
+		req = proto.CloneOf(req)
+		req.Audit = true
+	}
 	byTimeout := map[time.Duration][]tree.Member{}
 	for _, m := range nodes {
 		switch {
@@ -146,7 +151,7 @@ func (s *Service) ask(ctx context.Context, from source, req *dcpb.LogReadRequest
 		return answers[0].Reply, nil
 	}
 	who, _ := dc.PrincipalOf(ctx)
-	scan, err := s.scanOf(who, req)
+	scan, err := s.scanOf(who, req, from.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -159,7 +164,7 @@ func (s *Service) ask(ctx context.Context, from source, req *dcpb.LogReadRequest
 func (s *Service) copiesOf(ctx context.Context, node string) *store.Snapshot {
 	// The client's cache might still list them, and reading them would then wait.
 	stalled := func(r tree.ReplicaStatus) bool { return r.Kind == dc.KindData && !r.NoQuorumSince.IsZero() }
-	if slices.ContainsFunc(s.env.Replicas.Status(), stalled) {
+	if s.env.Worker || slices.ContainsFunc(s.env.Replicas.Status(), stalled) { // a worker may read only its own
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)

@@ -34,7 +34,10 @@ func (h handler) Exchange(_ context.Context, req *dcpb.LogExchangeRequest) (*dcp
 
 func (h handler) Read(ctx context.Context, req *dcpb.LogReadRequest) (*dcpb.LogReadReply, error) {
 	s, who := h.s, rpc.Principal(req.Header)
-	scan, err := s.scanOf(who, req)
+	if req.Audit {
+		s = s.audit
+	}
+	scan, err := s.scanOf(who, req, s.env.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -64,21 +67,15 @@ func (h handler) Read(ctx context.Context, req *dcpb.LogReadRequest) (*dcpb.LogR
 
 func errStopping() error { return dc.Errorf(dc.Unavailable, "", "", "the daemon is stopping") }
 
-// scanOf is the one place that decides what a principal may read, for a node's own lines and for copies.
-func (s *Service) scanOf(who dc.Principal, req *dcpb.LogReadRequest) (scan store.Scan, err error) {
-	if err := s.env.Authorize(who, dc.VerbRead, "log"); err != nil {
-		return scan, err
-	}
+// scanOf returns what a principal may have of a request for the lines of a node.
+func (s *Service) scanOf(who dc.Principal, req *dcpb.LogReadRequest, node string) (scan store.Scan, err error) {
 	scan = store.Scan{
 		Selection: store.Selection{After: req.After, UpTo: req.UpTo, UID: req.Uid, Job: req.Job},
 		Since:     req.SinceNs, Until: req.UntilNs, Level: logs.Level(req.Level),
 		Reverse: req.Reverse, Exact: req.Exact, MaxBytes: int(max(1, min(req.MaxBytes, maxPageBytes))),
 	}
-	if who.UID != 0 {
-		if req.Uid != nil && *req.Uid != who.UID {
-			return scan, dc.Errorf(dc.Denied, "", "", "only root may read the lines of another user")
-		}
-		scan.UID = &who.UID
+	if err := s.restrict(&scan.Selection, s.env.Access(), who, req.What, node); err != nil {
+		return scan, err
 	}
 	scan.Pattern, err = store.Compile(req.Grep)
 	return scan, err

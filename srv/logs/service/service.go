@@ -50,6 +50,9 @@ type Service struct {
 	copier  *segment.Copier
 	syslog  *syslog.Server // or nil
 
+	audit  *Service          // nil in the audit itself
+	events chan *store.Batch // of the audit, on their way to its store
+
 	settings settings
 	limiter  limiter
 	losses   losses
@@ -71,16 +74,27 @@ var _ logs.Searcher = (*Service)(nil)
 
 // New opens the store and the syslog ports, and begins to store the daemon's lines. It fails only for the ports.
 func New(env *tree.Env, cfg Config) (_ *Service, err error) {
-	s := &Service{
-		env: env, uid: uint32(os.Geteuid()), archive: &segment.Archive{Files: cfg.Data, Kind: "log", Self: env.Node},
-		stopping: make(chan struct{}), released: make(chan struct{}), readers: map[uint32]int{},
-	}
+	s := newService(env, "log", cfg.Data)
 	if cfg.Syslog != "" {
 		if s.syslog, err = syslog.Listen(cfg.Syslog); err != nil {
 			return nil, fmt.Errorf("--syslog %s: %w", cfg.Syslog, err)
 		}
 	}
-	dir := filepath.Join(env.Dir, dirName)
+	s.audit = s.newAudit(cfg.Data)
+	s.open(filepath.Join(env.Dir, dirName))
+	s.workers.Go(func() { s.collectDaemon(cfg.Daemon) })
+	return s, nil
+}
+
+func newService(env *tree.Env, kind string, data segment.Files) *Service {
+	return &Service{
+		env: env, uid: uint32(os.Geteuid()), archive: &segment.Archive{Files: data, Kind: kind, Self: env.Node},
+		stopping: make(chan struct{}), released: make(chan struct{}), readers: map[uint32]int{},
+	}
+}
+
+func (s *Service) open(dir string) {
+	env := s.env
 	s.settings.load(dir)
 	s.losses.woken = make(chan struct{}, 1)
 	s.copier = segment.NewCopier(segment.Config{
@@ -92,9 +106,7 @@ func New(env *tree.Env, cfg Config) (_ *Service, err error) {
 		Dir: dir, Now: env.Now, Agreed: env.ClockAgreed, Retention: s.retention, Sealed: s.copier.Wake,
 		Space: func(bytes uint64) error { return env.Disk().Check(bytes) },
 	})
-	s.workers.Go(func() { s.collectDaemon(cfg.Daemon) })
 	s.workers.Go(s.reportLosses)
-	return s, nil
 }
 
 // Register adds the service that other nodes call.
@@ -102,7 +114,7 @@ func (s *Service) Register(r grpc.ServiceRegistrar) { dcpb.RegisterLogServer(r, 
 
 // Loops are the service's background work.
 func (s *Service) Loops() []tree.Loop {
-	loops := []tree.Loop{s.maintain, s.gossip, s.copier.Run}
+	loops := []tree.Loop{s.maintain, s.gossip, s.copier.Run, s.audit.maintain, s.audit.copier.Run}
 	if s.syslog != nil {
 		loops = append(loops, func(ctx context.Context) { s.syslog.Serve(ctx, sink{s}, s.uid) })
 	}
@@ -112,6 +124,7 @@ func (s *Service) Loops() []tree.Loop {
 // Close stops listening, and ends the requests that wait for lines.
 func (s *Service) Close(context.Context) error {
 	close(s.stopping)
+	close(s.audit.stopping)
 	if s.syslog != nil {
 		s.syslog.Close()
 	}
@@ -120,10 +133,12 @@ func (s *Service) Close(context.Context) error {
 
 // Release stores the daemon's last lines and closes the store.
 func (s *Service) Release() error {
-	close(s.released)
-	s.workers.Wait()
-	s.flushLosses()
-	s.store.Close()
+	for _, s := range []*Service{s.audit, s} {
+		close(s.released)
+		s.workers.Wait()
+		s.flushLosses()
+		s.store.Close()
+	}
 	return nil
 }
 
@@ -146,7 +161,7 @@ func (s *Service) Seal(ctx context.Context) error {
 
 func (s *Service) authorizeAdmin(ctx context.Context) error {
 	who, _ := dc.PrincipalOf(ctx)
-	if who.UID == s.uid {
+	if who.UID == s.uid && s.uid != 0 {
 		return s.env.Authorize(who, dc.VerbWrite, "log/.dc/ctl")
 	}
 	return s.env.Authorize(who, dc.VerbAdmin, "log/.dc/ctl")
@@ -185,7 +200,7 @@ func (s *Service) ageOf(first int64) time.Duration {
 // sweeps picks one node to remove the old copies of nodes that are gone.
 func (s *Service) sweeps() bool {
 	for _, m := range s.env.Directory.Members() {
-		if !m.Down {
+		if !m.Down && !m.Worker {
 			return m.ID == s.env.Node
 		}
 	}

@@ -97,6 +97,9 @@ func (s *Service) Set(ctx context.Context, name Setting, value int64) error {
 	if err := s.authorizeAdmin(ctx); err != nil {
 		return err
 	}
+	if s.env.Worker {
+		return dc.Errorf(dc.Denied, "", "", "this node is a worker; change the settings on a full member")
+	}
 	at := max(s.env.Now().UnixNano(), s.settings.current.Load().Values[string(name)].GetChangedNs()+1)
 	change := map[string]*dcpb.LogSettings_Value{string(name): {Value: value, ChangedNs: at}}
 	err := s.adopt(&dcpb.LogSettings{Values: change})
@@ -115,6 +118,9 @@ func (s *Service) adopt(other *dcpb.LogSettings) error {
 }
 
 func (s *Service) retention() segment.Retention {
+	if s.isAudit() {
+		return segment.Retention{Age: auditAge, Bytes: auditBytes}
+	}
 	return segment.Retention{Age: time.Duration(s.Setting(Retention)), Bytes: s.Setting(RetentionBytes)}
 }
 
@@ -133,6 +139,9 @@ func (s *Service) exchange(ctx context.Context, nodes []tree.Member) bool {
 		Request: &dcpb.LogExchangeRequest{Settings: s.settings.current.Load()},
 	})
 	for _, a := range answers {
+		if a.Node.Worker { // it has no say in them
+			continue
+		}
 		if err := s.adopt(a.Reply); err != nil {
 			s.noteProblem(err)
 		}
@@ -142,7 +151,7 @@ func (s *Service) exchange(ctx context.Context, nodes []tree.Member) bool {
 
 func (s *Service) gossip(ctx context.Context) {
 	for pause := gossipFirst; sleep(ctx.Done(), pause); pause = min(2*pause, gossipEvery) {
-		nodes := s.others()
+		nodes := slices.DeleteFunc(s.others(), func(m tree.Member) bool { return m.Worker })
 		rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 		if s.exchange(ctx, nodes[:min(len(nodes), gossipPeers)]) {
 			pause = gossipEvery

@@ -73,7 +73,9 @@ func (s *Service) NewView(ctx context.Context, node, job string) (*View, error) 
 // because the kernel also asks for the size of a file that is about to be opened for appending.
 func (s *Service) Estimate(ctx context.Context, node, job string) (size int64) {
 	nodes := slices.DeleteFunc(slices.Clone(s.members(node)), func(m tree.Member) bool { return m.Down })
-	if len(nodes) > maxEstimateNodes {
+	who, _ := dc.PrincipalOf(ctx)
+	refused := s.restrict(&store.Selection{Job: job}, s.env.Access().Quiet(), who, dcpb.LogReadRequest_SIZE, node)
+	if len(nodes) > maxEstimateNodes || refused != nil {
 		return 0
 	}
 	answers, _ := s.gather(ctx, nodes, requestOf(dcpb.LogReadRequest_SIZE, logs.Filter{Job: job}), quickTimeout)
@@ -90,7 +92,7 @@ func textSize(node string, reply *dcpb.LogReadReply) int64 {
 // Serves tells whether the view shows what the principal of ctx may see.
 func (v *View) Serves(ctx context.Context) bool {
 	who, ok := dc.PrincipalOf(ctx)
-	return ok && who.UID == v.who.UID
+	return ok && who.Identity() == v.who.Identity()
 }
 
 // Grow adds what the nodes have gained. It returns the size, and when the view's nodes last logged anything.

@@ -25,10 +25,11 @@ type Selection struct {
 	After, UpTo int64 // After < key <= UpTo
 	UID         *uint32
 	Job         string
+	Hides       func(job string) bool // may be nil; "" is no job
 }
 
 func (s *Selection) covers(uid uint32, job string) bool {
-	return (s.UID == nil || *s.UID == uid) && (s.Job == "" || s.Job == job)
+	return (s.UID == nil || *s.UID == uid) && (s.Job == "" || s.Job == job) && (s.Hides == nil || !s.Hides(job))
 }
 
 func (s *Selection) has(l *Line) bool {

@@ -18,8 +18,11 @@ type caller struct {
 	hidden bool
 }
 
-// privileged reports whether who is root with its capabilities. A task in a sandbox has none.
-func privileged(who dc.Principal) bool { return who.UID == 0 && who.Job == "" }
+// privileged reports whether who is root with its capabilities. A task in a sandbox has none, nor has a caller
+// on a worker.
+func privileged(who dc.Principal) bool {
+	return who.UID == 0 && who.Job == "" && (who.Via == nil || !who.Via.Worker)
+}
 
 func (h *Host) caller(who dc.Principal) (caller, error) {
 	if privileged(who) {

@@ -45,6 +45,7 @@ func (b *set) authTree() tree.Tree {
 				return statSynthetic(ctx, trees[names[0]], names[1:])
 			},
 			Children: map[string]func() synth.Node{
+				"audit":   b.auditFile,
 				"secrets": func() synth.Node { return authfs.Secrets(service) },
 			},
 		})

@@ -11,6 +11,7 @@ import (
 	"missingos/srv/client"
 	"missingos/srv/data"
 	"missingos/srv/logs"
+	logservice "missingos/srv/logs/service"
 	"missingos/srv/metrics"
 	"missingos/srv/proc"
 	"missingos/srv/stash"
@@ -66,6 +67,7 @@ type set struct {
 	processes proc.Lister
 	traces    trace.Reader
 	logs      logs.Searcher
+	audit     *logservice.Service
 	metrics   *metrics.Service
 }
 

@@ -28,10 +28,12 @@ func (b *set) kvTree() tree.Tree {
 			Replicas: env.ReplicasOf(dc.KindKV), Descriptors: b.tables, Peers: b.tables, Log: env.Log,
 			Format012: env.Format012, Expiry: env.Gate(rowsExpire), Ranges: env.Gate(kvRanges),
 			History: env.Gate(kvHistory), Spread: env.Gate(kvSpread), Packs: env.Gate(kvPacks),
+			Auth: env.Auth, Describe: env.Meta.Describe, Reach: b.tables.Reach,
 		})
 		return tree.Parts{
 			Dirs:  map[string]synth.Dir{"kv": kvfs.NewWithLocks(b.tables, b.locks)},
 			Kinds: []replica.Kind{service.Kind()},
+			Guard: service.Guard(),
 		}, nil
 	}}
 }

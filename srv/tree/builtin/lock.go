@@ -1,6 +1,8 @@
 package builtin
 
 import (
+	"context"
+
 	"missingos/fs/lockfs"
 	"missingos/fs/synth"
 	"missingos/srv/client"
@@ -19,14 +21,21 @@ var (
 // lockTree is /dc/lock.
 func (b *set) lockTree() tree.Tree {
 	return tree.Tree{Name: "lock", Open: func(env *tree.Env) (tree.Parts, error) {
-		kind := lock.New(lock.Config{
+		service := lock.New(lock.Config{
 			Log: env.Log, Format012: env.Format012, Batches: env.Gate(LockBatches), LeanHistory: env.Gate(lockLean),
-		}).Kind()
+			Auth: env.Auth, Describe: env.Meta.Describe, Reach: b.reachRow,
+		})
+		kind := service.Kind()
 		kind.UsesReserve = true
 		b.locks = client.NewLockWithTTL(env.Client, b.core.SessionTTL)
 		return tree.Parts{
 			Dirs: map[string]synth.Dir{"lock": lockfs.New(b.locks)}, Kinds: []replica.Kind{kind},
-			CheckFence: b.locks.HeldUnder, Close: b.locks.Close,
+			CheckFence: b.locks.HeldUnder, Close: b.locks.Close, Guard: service.Guard(),
 		}, nil
 	}}
+}
+
+// reachRow is for the locks of rows. The kv tree is opened later, but before any request is served.
+func (b *set) reachRow(ctx context.Context, who dc.Principal, table uint64, key string) (dc.Perm, *dc.Perm, error) {
+	return b.tables.Reach(ctx, who, table, key)
 }

@@ -15,10 +15,10 @@ func (b *set) logTree() tree.Tree {
 		if err != nil {
 			return tree.Parts{}, err
 		}
-		b.logs = s
+		b.logs, b.audit = s, s.AuditLog()
 		parts := tree.Parts{
 			Dirs:     map[string]synth.Dir{"log": logfs.New(s)},
-			Register: s.Register, Run: s.Loops(), Close: s.Close, Release: s.Release,
+			Register: s.Register, Run: s.Loops(), Close: s.Close, Release: s.Release, Guard: s.Guard(), Audit: s.Audit,
 		}
 		if b.tasks != nil {
 			collector := s.NewCollector(b.tasks)
@@ -28,3 +28,6 @@ func (b *set) logTree() tree.Tree {
 		return parts, nil
 	}}
 }
+
+// auditFile is /dc/auth/audit. It can be listed before the log tree is open.
+func (b *set) auditFile() synth.Node { return logfs.Audit(b.audit) }

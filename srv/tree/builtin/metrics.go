@@ -22,6 +22,7 @@ func (b *set) metricsTree() tree.Tree {
 		return tree.Parts{
 			Dirs:     map[string]synth.Dir{"metrics": metricsfs.New(service)},
 			Register: service.Register,
+			Guard:    service.Guard(),
 			HTTP:     service.Handlers(),
 			Run:      []tree.Loop{service.Run},
 			Close:    service.Close,

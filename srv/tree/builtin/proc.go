@@ -11,10 +11,12 @@ import (
 // procTree is /dc/proc. It runs nothing in the background and stores nothing.
 func (b *set) procTree() tree.Tree {
 	return tree.Tree{Name: "proc", Open: func(env *tree.Env) (tree.Parts, error) {
-		server := &service.Server{Host: host.New(b.taskShims), Authorize: env.Authorize}
+		server := &service.Server{Host: host.New(b.taskShims), Node: env.Name, Access: env.Access()}
 		client := &service.Client{Fanout: env.Fanout, Directory: env.Directory}
 		b.processes = client
-		return tree.Parts{Dirs: map[string]synth.Dir{"proc": procfs.New(client)}, Register: server.Register}, nil
+		return tree.Parts{
+			Dirs: map[string]synth.Dir{"proc": procfs.New(client)}, Register: server.Register, Guard: server.Guard(),
+		}, nil
 	}}
 }
 

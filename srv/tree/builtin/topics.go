@@ -1,10 +1,13 @@
 package builtin
 
 import (
+	"slices"
+
 	"missingos/fs/synth"
 	"missingos/fs/topicfs"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/srv/topic"
 	"missingos/srv/tree"
@@ -22,10 +25,17 @@ func (b *set) topicsTree() tree.Tree {
 		service := topic.New(topic.Config{
 			Descriptors: env.Meta, Post: b.topics, Local: env.ReplicasOf(dc.KindTopic).Local, Log: env.Log,
 			Format012: env.Format012, Allowed: env.Gate(topicSegments),
+			Auth: env.Auth, Describe: env.Meta.Describe,
+			IsTopicGroup: func(id dc.GroupID) bool {
+				return slices.ContainsFunc(env.Map().GetGroups(), func(g *dcpb.MetaMapGroup) bool {
+					return dc.GroupID(g.Id) == id && g.Kind == dc.KindTopic
+				})
+			},
 		})
 		b.topics.Nearby, b.topics.Runs = service, env.Gate(topicRuns)
 		return tree.Parts{
 			Dirs: map[string]synth.Dir{"topics": topicfs.New(b.topics)}, Kinds: []replica.Kind{service.Kind()},
+			Guard: service.Guard(),
 		}, nil
 	}}
 }

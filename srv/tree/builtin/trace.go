@@ -16,7 +16,7 @@ func (b *set) traceTree() tree.Tree {
 	return tree.Tree{Name: "trace", Open: func(env *tree.Env) (tree.Parts, error) {
 		s, err := trace.New(trace.Config{
 			Settings: b.settings.Trace, Node: env.Node, Spans: env.Spans, Fanout: env.Fanout, Directory: env.Directory,
-			Replicas: env.Client.Leader, Authorize: env.Authorize, Now: env.Now, Anonymous: web.Nobody, Log: env.Log,
+			Replicas: env.Client.Leader, Access: env.Access(), Now: env.Now, Anonymous: web.Nobody, Log: env.Log,
 		})
 		if err != nil {
 			return tree.Parts{}, err
@@ -35,6 +35,7 @@ func (b *set) traceTree() tree.Tree {
 		return tree.Parts{
 			Dirs:     map[string]synth.Dir{"trace": tracefs.New(s, env.Mountpoint)},
 			Register: s.Register,
+			Guard:    s.Guard(),
 			HTTP:     map[string]http.Handler{trace.OTLPPath: s},
 			Run:      []tree.Loop{s.Run},
 		}, nil

@@ -4,8 +4,6 @@ import (
 	"context"
 	"net/http"
 
-	"github.com/prometheus/client_golang/prometheus/promhttp"
-
 	"missingos/srv/dc"
 	"missingos/srv/tree"
 	"missingos/srv/web"
@@ -19,13 +17,13 @@ func (b *set) webTree() tree.Tree {
 			return tree.Parts{}, nil
 		}
 		mux := http.NewServeMux()
-		mux.Handle("GET /metrics", promhttp.HandlerFor(env.Registry, promhttp.HandlerOpts{}))
+		mux.Handle("GET /metrics", b.metrics.OwnHandler())
 		mux.Handle("/ui/", page.Data(b.pageSources(env)))
 		for pattern, handler := range env.HTTP() {
 			mux.Handle(pattern, handler)
 		}
 		server, err := web.Listen(b.settings.Web, web.Site{
-			Node: env.Node, Log: env.Log, Ready: env.Ready, Page: page.Assets, Handler: mux,
+			Node: env.Node, Worker: env.Worker, Log: env.Log, Ready: env.Ready, Page: page.Assets, Handler: mux,
 		})
 		if err != nil {
 			return tree.Parts{}, err
@@ -37,7 +35,7 @@ func (b *set) webTree() tree.Tree {
 func (b *set) pageSources(env *tree.Env) page.Sources {
 	return page.Sources{
 		Cluster: env.Cluster, Node: env.Name, Version: env.Version, HasToken: b.settings.Web.Token != "", Now: env.Now,
-		Status: env.Meta.ClusterStatus, KnownStatus: env.KnownStatus,
+		Status: env.Meta.ClusterStatus, KnownStatus: env.KnownStatus, Authorize: env.Authorize,
 		Down: func(id dc.NodeID) bool {
 			m, _ := env.Directory.Member(id)
 			return m.Down

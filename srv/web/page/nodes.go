@@ -63,6 +63,11 @@ type statusCache struct {
 func newStatusCache() statusCache { return statusCache{turn: make(chan struct{}, 1)} }
 
 func (p *page) currentStatus(ctx context.Context) (*status, error) {
+	if who, _ := dc.PrincipalOf(ctx); p.Authorize != nil {
+		if err := p.Authorize(who, dc.VerbRead, "nodes"); err != nil {
+			return nil, err
+		}
+	}
 	c := &p.status
 	select {
 	case c.turn <- struct{}{}:

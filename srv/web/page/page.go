@@ -39,6 +39,8 @@ type Sources struct {
 	Down func(dc.NodeID) bool
 	// Size is the number of nodes.
 	Size func() int
+	// Authorize, if set, is asked before the state of nodes is shown. The other sources check for themselves.
+	Authorize func(p dc.Principal, verb dc.Verb, path string) error
 
 	Jobs      Jobs
 	Processes proc.Lister
