@@ -113,10 +113,14 @@ func (h hook) restricted(ctx context.Context, method string, req any) (request, 
 	if FromWorker(ctx) {
 		return r, h.Class(method) != Open
 	}
-	if via := r.GetHeader().GetPrincipal().GetVia(); via.GetWorker() || via.GetUnchecked() {
+	via, rules := r.GetHeader().GetPrincipal().GetVia(), h.cfg.Rules()
+	switch {
+	case via.GetWorker() || via.GetUnchecked():
 		return r, true
+	case rules == nil && !via.GetNarrowed() && !via.GetAnonymous():
+		return r, false
 	}
-	p, rules := rpc.Principal(r.GetHeader()), h.cfg.Rules()
+	p := rpc.Principal(r.GetHeader())
 	return r, !p.Daemon() && (rules.Enforce() && !identified(p) || !rules.Free(p, ""))
 }
 

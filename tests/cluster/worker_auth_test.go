@@ -1,0 +1,90 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+	"missingos/srv/rpc"
+	"missingos/srv/svc/svcpb"
+)
+
+func init() {
+	rows := map[string]workerAccess{}
+	everyMethod(rows, closed, "dc.v1.Auth", "Change")
+	everyMethod(rows, asNode, "dc.v1.Auth", "Rules", "Standing", "Login", "Logout", "SignJob")
+	everyMethod(rows, asUser, "dc.v1.Auth", "Read")
+	workerSuites["auth"] = workerSuite{rows, checkAuth}
+
+	rows = map[string]workerAccess{}
+	everyMethod(rows, closed, "dc.v1.Svc", "Announce")
+	everyMethod(rows, asNode, "dc.v1.Svc", "Watch")
+	everyMethod(rows, asNode, "dc.svc.v1.Registry", "Announce", "Find")
+	workerSuites["svc"] = workerSuite{rows, checkSvc}
+}
+
+func checkAuth(t *testing.T, w *workerWorld) {
+	const login, logout = dcpb.Auth_Login_FullMethodName, dcpb.Auth_Logout_FullMethodName
+	const read, signJob = dcpb.Auth_Read_FullMethodName, dcpb.Auth_SignJob_FullMethodName
+	statement, signature := w.statement(t, 2, "bob", w.bob.UID)
+	unsigned, _ := w.statement(t, 3, "boss", 0)
+	csr, err := w.c.identity(2).Request()
+	check(t, err)
+	w.deny(t, "deny user:alice read /dc/auth/policy")
+	w.check(t, dc.MetaGroup, []rpcCase{
+		{"the rules", w.idle, dcpb.Auth_Rules_FullMethodName, nil, succeeds},
+		{"logins", w.idle, dcpb.Auth_Standing_FullMethodName, &dcpb.AuthStandingRequest{Nodes: []uint64{2}}, succeeds},
+		{"another node's statement", w.idle, login,
+			&dcpb.AuthLoginRequest{Statement: statement, Signature: signature}, refused},
+		{"another statement's signature", w.idle, login,
+			&dcpb.AuthLoginRequest{Statement: unsigned, Signature: signature}, refused},
+		{"a user everywhere", w.idle, logout, &dcpb.AuthLogoutRequest{User: "alice"}, refused},
+		{"a uid of another node", w.idle, logout,
+			&dcpb.AuthLogoutRequest{LocalUid: proto.Uint32(w.alice.UID), User: "alice", Node: 2}, admitted},
+		{"a user, who is still logged in", w.alice, read, &dcpb.AuthReadRequest{Path: "users/bob/status"}, succeeds},
+		{"what is denied", w.alice, read, &dcpb.AuthReadRequest{Path: "policy"}, refused},
+		{"its job", w.daemon, signJob, &dcpb.AuthJobRequest{Job: w.jobID, Csr: csr}, succeeds},
+		{"another node's job", w.idle, signJob, &dcpb.AuthJobRequest{Job: w.jobID, Csr: csr}, refused},
+	})
+
+	// A worker that goes on using a login after its end.
+	bob := w.login(t, 2, "bob", w.bob.UID)
+	w.check(t, dc.MetaGroup, []rpcCase{
+		{"a new login", bob, read, &dcpb.AuthReadRequest{Path: "sessions"}, succeeds},
+		{"its own uid", w.daemon, logout, &dcpb.AuthLogoutRequest{LocalUid: proto.Uint32(bob.UID)}, succeeds},
+	})
+	eventually(t, "the login to end", func(context.Context) error {
+		if _, err := w.call(t, bob, dc.MetaGroup, dcpb.Meta_KVGroups_FullMethodName, nil); !isRefusal(err) {
+			return fmt.Errorf("got %v", err)
+		}
+		return nil
+	})
+	w.check(t, dc.MetaGroup, []rpcCase{{"after all that", w.alice, dcpb.Meta_KVGroups_FullMethodName, nil, succeeds}})
+}
+
+func checkSvc(t *testing.T, w *workerWorld) {
+	jobs := w.group(t, "jobs")
+	w.check(t, jobs, []rpcCase{
+		{"all services", w.idle, dcpb.Svc_Watch_FullMethodName, nil, succeeds},
+		{"the names", w.idle, svcpb.Registry_Find_FullMethodName, nil, succeeds},
+	})
+	w.deny(t, "deny user:alice write /dc/svc/svc-denied")
+	req := &svcpb.AnnounceRequest{Serial: 1}
+	for i, by := range []dc.Principal{w.alice, w.alice, w.bob, w.daemon} {
+		name := []string{"svc-own", "svc-denied", "svc-bob", "svc-daemon"}[i]
+		req.Entries = append(req.Entries, &svcpb.Entry{Name: name, Port: 8000, By: rpc.PrincipalHeader(by)})
+	}
+	reply, err := w.call(t, w.daemon, jobs, svcpb.Registry_Announce_FullMethodName, req)
+	check(t, err)
+	got := map[uint32]dc.Kind{}
+	for _, r := range reply.(*svcpb.AnnounceReply).Refused {
+		got[r.Entry] = dc.Kind(r.Kind)
+	}
+	if len(got) != 3 || got[1] != dc.Denied || got[2] != dc.Denied || got[3] != dc.Denied {
+		t.Errorf("the refused entries are %v, want all but the first", got)
+	}
+}
