@@ -45,6 +45,18 @@ var controlFiles = []controlFile{
 	{"nodes/n1/status", everybody, nobody, ""},
 	{"nodes/n1/status.json", everybody, nobody, ""},
 
+	{"auth/check", everybody, everybody, "user:0 read /dc"},
+	{"auth/ctl", everybody, rootOnly, "mode open"},
+	{"auth/groups/admin", everybody, rootOnly, noWrite},
+	{"auth/login", everybody, everybody, "statement root"},
+	{"auth/policy", everybody, rootOnly, noWrite},
+	{"auth/sessions", everybody, nobody, ""}, // a caller's own
+	{"auth/sessions.json", everybody, nobody, ""},
+	{"auth/users/NAME/ctl", everybody, rootOnly, "enable"},
+	{"auth/users/NAME/keys", everybody, rootOnly, noWrite},
+	{"auth/users/NAME/status", everybody, nobody, ""},
+	{"auth/users/NAME/status.json", everybody, nobody, ""},
+
 	{"lock/.dc/ctl", everybody, rootOnly, "history-age unlimited"},
 	{"lock/.dc/events", everybody, nobody, ""},
 	{"lock/.dc/locks", everybody, nobody, ""},
@@ -182,7 +194,7 @@ const noWrite = "-"
 var controlDirs = []string{
 	".dc", "nodes/n1", "lock/.dc", "lock/NAME/.dc", "kv/NAME/.dc", "data/.dc", "data/NAME/.dc",
 	"topics/NAME", "topics/NAME/.dc", "topics/NAME/groups/g/.dc", "jobs", "jobs/.dc", "jobs/NAME", "svc/.dc",
-	"log/.dc",
+	"log/.dc", "auth",
 	"proc/.dc", "proc/PROCESS",
 	"trace", "trace/.dc",
 }
@@ -201,7 +213,7 @@ const findProcess = `p=$(cat jobs/NAME/tasks/0/node)/$(cat jobs/NAME/tasks/0/pid
 until grep -qs '^command sleep' proc/$p/status; do sleep 0.1; done; echo $p`
 
 const removeOwned = `echo drop > kv/NAME/.dc/ctl; echo drop > topics/NAME/.dc/ctl; rm -r {lock,data}/NAME
-echo kill > jobs/NAME/ctl; cat jobs/NAME/wait >/dev/null; rmdir jobs/NAME`
+echo kill > jobs/NAME/ctl; cat jobs/NAME/wait >/dev/null; rmdir jobs/NAME auth/users/NAME`
 
 func TestEveryControlFileAgainstOwnerOtherUserAndRoot(t *testing.T) {
 	if testing.Short() || os.Geteuid() != 0 {
@@ -214,6 +226,9 @@ func TestEveryControlFileAgainstOwnerOtherUserAndRoot(t *testing.T) {
 		}
 	})
 	if out, err := tree.shell(ownerUID, makeOwned); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	if out, err := tree.shell(0, "mkdir auth/users/NAME"); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	process, err := tree.shell(ownerUID, findProcess)

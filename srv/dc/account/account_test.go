@@ -1,0 +1,69 @@
+package account
+
+import (
+	"crypto/ecdsa"
+	"crypto/ed25519"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/rsa"
+	"errors"
+	"testing"
+	"time"
+
+	"golang.org/x/crypto/ssh"
+
+	"missingos/srv/dc"
+)
+
+func TestASignatureHoldsOnlyForItsStatementAndKey(t *testing.T) {
+	_, edKey, _ := ed25519.GenerateKey(nil)
+	ecKey, _ := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	rsaKey, _ := rsa.GenerateKey(rand.Reader, minRSABits)
+	var others []ssh.PublicKey
+	for _, private := range []any{edKey, ecKey, rsaKey} {
+		signer, err := ssh.NewSignerFromKey(private)
+		if err != nil {
+			t.Fatal(err)
+		}
+		own, err := ParseKeys(ssh.MarshalAuthorizedKey(signer.PublicKey()))
+		if err != nil {
+			t.Fatal(err)
+		}
+		signature, err := Sign(signer, []byte("yes"))
+		if _, refused := Verify(own, []byte("yes"), signature); err != nil || refused != nil {
+			t.Errorf("%T: %v, %v", private, err, refused)
+		}
+		if _, err := Verify(own, []byte("no"), signature); !errors.Is(err, dc.Denied) {
+			t.Errorf("%T, another statement: %v", private, err)
+		}
+		if _, err := Verify(others, []byte("yes"), signature); !errors.Is(err, dc.Denied) {
+			t.Errorf("%T, other keys: %v", private, err)
+		}
+		others = append(others, own...)
+	}
+}
+
+func FuzzParsers(f *testing.F) {
+	signer, _ := ssh.NewSignerFromKey(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)))
+	signature, _ := Sign(signer, []byte("yes"))
+	f.Add(signature)
+	f.Add(ssh.MarshalAuthorizedKey(signer.PublicKey()))
+	f.Add(Statement{User: "ada", Only: []string{"kv:ro"}, Issued: time.Unix(0, 0), Expires: time.Unix(9, 0)}.Encode())
+	f.Add([]byte("7d"))
+	f.Fuzz(func(t *testing.T, text []byte) {
+		if _, err := Verify([]ssh.PublicKey{signer.PublicKey()}, []byte("no"), text); err == nil {
+			t.Error("a statement that was never signed is accepted")
+		}
+		if keys, _ := ParseKeys(text); len(keys) > dc.MaxUserKeys {
+			t.Errorf("%d keys", len(keys))
+		}
+		if life, err := ParseLife(string(text)); err == nil && (life <= 0 || life > dc.MaxLogin) {
+			t.Errorf("a login of %s", life)
+		}
+		if s, err := ParseStatement(text); err == nil {
+			if _, err := ParseStatement(s.Encode()); err != nil {
+				t.Errorf("%s: %v", s.Encode(), err)
+			}
+		}
+	})
+}
