@@ -144,6 +144,9 @@ func (s *Server) mayOpen(ctx context.Context, t target, flags uint32) (*Opener, 
 	if flags&openToExecute != 0 {
 		want = dc.MaySearch
 	}
+	if t.path == "auth/login" { // it is open to everybody, and must answer the request that changes who its opener is
+		return &Opener{door: s.door}, nil
+	}
 	asked := want
 	if q, ok := t.Node.(Questioner); ok && q.Question() {
 		asked = dc.MayRead
