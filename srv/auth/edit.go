@@ -53,7 +53,12 @@ func (st *state) apply(req *dcpb.AuthChangeRequest, by dc.Principal, trees []str
 	case dir == "users" && file == "keys":
 		return st.setKeys(name, joined(string(st.users[name].GetKeys()), text, req.Append))
 	case dir == "users" && file == "ctl":
-		return st.control(name, strict.Fields(string(text)))
+		for line := range strings.Lines(string(text)) {
+			if err := st.control(name, strict.Fields(line)); err != nil {
+				return err
+			}
+		}
+		return nil
 	case dir == resetAdminDir && by.Daemon():
 		return st.resetAdmin(rest, text)
 	}
