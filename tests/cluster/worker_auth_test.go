@@ -2,67 +2,97 @@ package cluster
 
 import (
 	"context"
-	"errors"
-	"strings"
+	"fmt"
 	"testing"
-	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc"
-	"missingos/srv/dc/account"
 	"missingos/srv/dcpb"
-	"missingos/srv/pki"
+	"missingos/srv/rpc"
+	"missingos/srv/svc/svcpb"
 )
 
 func init() {
-	rows := map[string]workerAccess{dcpb.Auth_Read_FullMethodName: asUser, dcpb.Auth_Change_FullMethodName: closed}
-	everyMethod(rows, asNode, "dc.v1.Auth", "Rules", "Standing", "Login", "Logout")
+	rows := map[string]workerAccess{}
+	everyMethod(rows, closed, "dc.v1.Auth", "Change")
+	everyMethod(rows, asNode, "dc.v1.Auth", "Rules", "Standing", "Login", "Logout", "SignJob")
+	everyMethod(rows, asUser, "dc.v1.Auth", "Read")
 	workerSuites["auth"] = workerSuite{rows, checkAuth}
+
+	rows = map[string]workerAccess{}
+	everyMethod(rows, closed, "dc.v1.Svc", "Announce")
+	everyMethod(rows, asNode, "dc.v1.Svc", "Watch")
+	everyMethod(rows, asNode, "dc.svc.v1.Registry", "Announce", "Find")
+	workerSuites["svc"] = workerSuite{rows, checkSvc}
 }
 
 func checkAuth(t *testing.T, w *workerWorld) {
-	const login, logout, read = dcpb.Auth_Login_FullMethodName, dcpb.Auth_Logout_FullMethodName, dcpb.Auth_Read_FullMethodName
-	id, err := pki.LoadIdentity(w.c.nodes[0].dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	bobOn := func(node dc.NodeID, ownKey bool) *dcpb.AuthLoginRequest {
-		now, signer := time.Now(), Signer("stranger")
-		statement := account.Statement{
-			Cluster: id.Cluster, Node: node, LocalUID: w.bob.UID, User: "bob", Issued: now, Expires: now.Add(time.Hour),
-		}.Encode()
-		if ownKey {
-			signer = w.signer
-		}
-		signature, err := account.Sign(signer, statement)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return &dcpb.AuthLoginRequest{Statement: statement, Signature: signature}
-	}
+	const login, logout = dcpb.Auth_Login_FullMethodName, dcpb.Auth_Logout_FullMethodName
+	const read, signJob = dcpb.Auth_Read_FullMethodName, dcpb.Auth_SignJob_FullMethodName
+	statement, signature := w.statement(t, 2, "bob", w.bob.UID)
+	unsigned, _ := w.statement(t, 3, "boss", 0)
+	csr, err := w.c.identity(2).Request()
+	check(t, err)
 	w.deny(t, "deny user:alice read /dc/auth/policy")
 	w.check(t, dc.MetaGroup, []rpcCase{
-		{"the rules", w.idle, dcpb.Auth_Rules_FullMethodName, &dcpb.AuthRulesRequest{}, succeeds},
-		{"who is logged in", w.idle, dcpb.Auth_Standing_FullMethodName, &dcpb.AuthStandingRequest{Nodes: []uint64{2}}, succeeds},
-		{"a login with another key", w.daemon, login, bobOn(2, false), refused},
-		{"a login that was signed for another node", w.daemon, login, bobOn(3, true), refused},
-		{"a user's logins, as the daemon", w.idle, logout, &dcpb.AuthLogoutRequest{User: "alice"}, refused},
-		{"a user's logins, as an administrator", w.admin, logout, &dcpb.AuthLogoutRequest{User: "alice"}, refused},
-		{"a uid on another node", w.idle, logout, &dcpb.AuthLogoutRequest{LocalUid: &w.alice.UID, Node: 2}, succeeds},
-		{"a user's status", w.alice, read, &dcpb.AuthReadRequest{Path: "users/bob/status"}, succeeds},
-		{"what a rule denies", w.alice, read, &dcpb.AuthReadRequest{Path: "policy"}, refused},
+		{"the rules", w.idle, dcpb.Auth_Rules_FullMethodName, nil, succeeds},
+		{"logins", w.idle, dcpb.Auth_Standing_FullMethodName, &dcpb.AuthStandingRequest{Nodes: []uint64{2}}, succeeds},
+		{"another node's statement", w.idle, login,
+			&dcpb.AuthLoginRequest{Statement: statement, Signature: signature}, refused},
+		{"another statement's signature", w.idle, login,
+			&dcpb.AuthLoginRequest{Statement: unsigned, Signature: signature}, refused},
+		{"a user everywhere", w.idle, logout, &dcpb.AuthLogoutRequest{User: "alice"}, refused},
+		{"a user, as an administrator", w.admin, logout, &dcpb.AuthLogoutRequest{User: "alice"}, refused},
+		{"a uid of another node", w.idle, logout,
+			&dcpb.AuthLogoutRequest{LocalUid: proto.Uint32(w.alice.UID), User: "alice", Node: 2}, admitted},
+		{"a user, who is still logged in", w.alice, read, &dcpb.AuthReadRequest{Path: "users/bob/status"}, succeeds},
+		{"what is denied", w.alice, read, &dcpb.AuthReadRequest{Path: "policy"}, refused},
+		{"its job", w.daemon, signJob, &dcpb.AuthJobRequest{Job: w.jobID, Csr: csr}, succeeds},
+		{"another node's job", w.idle, signJob, &dcpb.AuthJobRequest{Job: w.jobID, Csr: csr}, refused},
 	})
-	reply, err := w.call(t, w.alice, dc.MetaGroup, read, &dcpb.AuthReadRequest{Path: "sessions"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if text := string(reply.(*dcpb.AuthReadReply).Text); !strings.Contains(text, "alice") || strings.Contains(text, "boss") {
-		t.Errorf("alice should still be logged in, and see only that: %s", text)
-	}
 	eventually(t, "a heartbeat that confirms the worker's logins", func(ctx context.Context) error {
 		reply, err := w.c.Meta(2).Heartbeat(ctx, &dcpb.MetaHeartbeatRequest{HasLogins: true})
 		if err == nil && !reply.AuthConfirmed {
-			return errors.New("it is not confirmed")
+			return fmt.Errorf("got %v", reply)
 		}
 		return err
 	})
+
+	// A worker that goes on using a login after its end.
+	bob := w.login(t, 2, "bob", w.bob.UID)
+	w.check(t, dc.MetaGroup, []rpcCase{
+		{"a new login", bob, read, &dcpb.AuthReadRequest{Path: "sessions"}, succeeds},
+		{"its own uid", w.daemon, logout, &dcpb.AuthLogoutRequest{LocalUid: proto.Uint32(bob.UID)}, succeeds},
+	})
+	eventually(t, "the login to end", func(context.Context) error {
+		if _, err := w.call(t, bob, dc.MetaGroup, dcpb.Meta_KVGroups_FullMethodName, nil); !isRefusal(err) {
+			return fmt.Errorf("got %v", err)
+		}
+		return nil
+	})
+	w.check(t, dc.MetaGroup, []rpcCase{{"after all that", w.alice, dcpb.Meta_KVGroups_FullMethodName, nil, succeeds}})
+}
+
+func checkSvc(t *testing.T, w *workerWorld) {
+	jobs := w.group(t, "jobs")
+	w.check(t, jobs, []rpcCase{
+		{"all services", w.idle, dcpb.Svc_Watch_FullMethodName, nil, succeeds},
+		{"the names", w.idle, svcpb.Registry_Find_FullMethodName, nil, succeeds},
+	})
+	w.deny(t, "deny user:alice write /dc/svc/svc-denied")
+	req := &svcpb.AnnounceRequest{Serial: 1}
+	for i, by := range []dc.Principal{w.alice, w.alice, w.bob, w.daemon} {
+		name := []string{"svc-own", "svc-denied", "svc-bob", "svc-daemon"}[i]
+		req.Entries = append(req.Entries, &svcpb.Entry{Name: name, Port: 8000, By: rpc.PrincipalHeader(by)})
+	}
+	reply, err := w.call(t, w.daemon, jobs, svcpb.Registry_Announce_FullMethodName, req)
+	check(t, err)
+	got := map[uint32]dc.Kind{}
+	for _, r := range reply.(*svcpb.AnnounceReply).Refused {
+		got[r.Entry] = dc.Kind(r.Kind)
+	}
+	if len(got) != 3 || got[1] != dc.Denied || got[2] != dc.Denied || got[3] != dc.Denied {
+		t.Errorf("the refused entries are %v, want all but the first", got)
+	}
 }
