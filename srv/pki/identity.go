@@ -33,6 +33,7 @@ type Identity struct {
 
 	key     ed25519.PrivateKey
 	current atomic.Pointer[Certificate]
+	renewed atomic.Pointer[chan struct{}]
 	roster  *Roster // nil unless a node runs with this identity
 
 	unsummed bool // it was loaded from a record without a checksum
@@ -95,7 +96,16 @@ func (id *Identity) ParseCertificate(certDER, issuerDER []byte) (*Certificate, e
 func (id *Identity) Certificate() *Certificate { return id.current.Load() }
 
 // Use makes all later handshakes show c and trust its authority, also those with settings that were made before.
-func (id *Identity) Use(c *Certificate) { id.current.Store(c) }
+func (id *Identity) Use(c *Certificate) {
+	id.current.Store(c)
+	next := make(chan struct{})
+	if last := id.renewed.Swap(&next); last != nil {
+		close(*last)
+	}
+}
+
+// Renewed gives a channel that the next [Identity.Use] closes.
+func (id *Identity) Renewed() <-chan struct{} { return *id.renewed.Load() }
 
 // Request makes a certificate request for the node's key.
 func (id *Identity) Request() ([]byte, error) { return NewRequest(id.key) }
