@@ -123,10 +123,10 @@ func (s *Spec) Port(name string) int {
 	return slices.IndexFunc(s.Ports, func(p Port) bool { return name == "" || p.Name == name })
 }
 
-// StaticPorts are those that the spec gives a number.
+// StaticPorts are those of the host that the spec gives a number.
 func (s *Spec) StaticPorts() (ports []uint32) {
 	for _, p := range s.Ports {
-		if p.Number != 0 {
+		if p.Number != 0 && !s.Private {
 			ports = append(ports, uint32(p.Number))
 		}
 	}
@@ -145,7 +145,7 @@ func (s *Spec) Requires() []Constraint {
 	if s.Image != "" {
 		all = append(all, Constraint{ImagesLabel, "==", "true"})
 	}
-	if len(s.Secrets) > 0 || len(s.Mounts) > 0 {
+	if len(s.Secrets) > 0 || len(s.Mounts) > 0 || s.Private {
 		all = append(all, Constraint{SandboxLabel, "==", "true"})
 	}
 	return all
