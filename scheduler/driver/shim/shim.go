@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/driver/proxy"
 )
 
 const (
@@ -54,6 +56,8 @@ func Main() int {
 		return enter()
 	case ProbeArgument:
 		return 0
+	case proxy.Argument:
+		return proxy.Main()
 	}
 	s := &shim{orders: make(chan Order), daemons: make(chan *Conn), started: make(chan int), ended: make(chan Exit), wrote: make(chan struct{}, 1)}
 	if err := s.open(); err != nil {

@@ -1,0 +1,110 @@
+package network
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net"
+	"os"
+	"sync"
+	"time"
+
+	"missingos/scheduler/driver"
+	"missingos/scheduler/driver/proxy"
+	"missingos/scheduler/driver/shim"
+)
+
+const (
+	firstRetry, lastRetry = 50 * time.Millisecond, 2 * time.Second // pauses between requests for a certificate
+	maxQuestions          = 16                                     // of one proxy that are being answered
+)
+
+// A session is this daemon's connection to one proxy.
+type session struct {
+	*Networks
+	task *driver.Task
+	conn *net.UnixConn
+}
+
+// attend serves a task's proxy until that ends, or this daemon does. child is nil if an earlier daemon has started it.
+func (n *Networks) attend(p *driver.Process, child *os.Process) {
+	conn, err := p.DialProxy()
+	if err == nil {
+		err = (&session{n, p.Task(), conn}).run(&child)
+	}
+	if n.ctx.Err() != nil {
+		return
+	}
+	// This does nothing to a task that has ended, which is why a proxy usually does.
+	p.Order(shim.Order{Fail: fmt.Sprintf("the proxy of its private network has ended (%v)", err)})
+	if child != nil {
+		_ = child.Kill()
+		_, _ = child.Wait() // an earlier daemon's is this process's child if that has restarted by exec
+	}
+}
+
+// run sets *child, unless it is set, when the proxy says who it is.
+func (s *session) run(child **os.Process) error {
+	ctx, cancel := context.WithCancel(s.ctx)
+	var senders sync.WaitGroup
+	defer senders.Wait()
+	defer cancel()
+	context.AfterFunc(ctx, func() { s.conn.Close() })
+	senders.Go(func() { s.sendCredentials(ctx) })
+	for _, item := range s.task.Spec.Connect {
+		_, name := proxy.SplitOwner(item)
+		senders.Go(func() {
+			s.cfg.Watch(ctx, name, func(endpoints []proxy.Endpoint) {
+				s.send(proxy.Update{Service: &proxy.Service{Name: name, Endpoints: endpoints}})
+			})
+		})
+	}
+	questions := make(chan struct{}, maxQuestions)
+	for in := json.NewDecoder(s.conn); ; {
+		var r proxy.Report
+		switch err := in.Decode(&r); {
+		case err != nil:
+			return err
+		case r.PID > 0 && *child == nil:
+			*child, _ = os.FindProcess(r.PID)
+		case r.Note != "":
+			s.cfg.Note(s.task, r.Note, r.Refused)
+		case r.Ask != nil:
+			questions <- struct{}{}
+			senders.Go(func() {
+				s.answer(ctx, *r.Ask)
+				<-questions
+			})
+		}
+	}
+}
+
+// send blocks while the proxy does not read. A connection keeps concurrent writes apart, and its reader learns of errors.
+func (s *session) send(u proxy.Update) { _ = json.NewEncoder(s.conn).Encode(u) }
+
+func (s *session) answer(ctx context.Context, claim proxy.Placement) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	placed, err := s.cfg.Placed(ctx, claim)
+	s.send(proxy.Update{Verdict: &proxy.Verdict{Placement: claim, Placed: placed, Unknown: err != nil}})
+}
+
+func (s *session) sendCredentials(ctx context.Context) {
+	for pause := firstRetry; ctx.Err() == nil; {
+		issued, err := s.credentials.get(ctx, s.task.Attempt.Job)
+		if err == nil {
+			s.send(proxy.Update{Credential: &issued.Credential})
+			issued.awaitRenewal(ctx)
+			pause = firstRetry
+			continue
+		}
+		if pause < lastRetry && 2*pause >= lastRetry { // once, when it is no passing failure
+			s.cfg.Note(s.task, fmt.Sprintf("the job's certificate cannot be issued: %v", err), nil)
+		}
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+		}
+		pause = min(2*pause, lastRetry)
+	}
+}

@@ -1,0 +1,168 @@
+package network
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"strconv"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/driver"
+	"missingos/scheduler/driver/proxy"
+	"missingos/srv/dc"
+	"missingos/srv/pki"
+)
+
+// Config is what private networks need of their node. All fields are required.
+type Config struct {
+	Cluster string
+	// Host is the IP address on which proxies listen for other proxies.
+	Host string
+	// Sign gets a certificate for a job that has a task on this node, with the authorities to trust (DER).
+	Sign func(ctx context.Context, job uint64, csr []byte) (certificate []byte, authorities [][]byte, err error)
+	// Renewed gives a channel that is closed when the node's present certificate is replaced, as it is in each phase of
+	// a rotation.
+	Renewed func() <-chan struct{}
+	// ClockOffset is how far the machine's clock is ahead of the cluster's time.
+	ClockOffset func() time.Duration
+	// Watch tells the endpoints of a service once they are known, and after each change, until ctx ends.
+	Watch func(ctx context.Context, name string, tell func([]proxy.Endpoint))
+	// Placed tells whether a job has a task on a node.
+	Placed func(ctx context.Context, claim proxy.Placement) (bool, error)
+	// Note adds a line to the log of a task's job. If it tells of a connection that was refused, refused says whose.
+	Note func(t *driver.Task, text string, refused *pki.Job)
+}
+
+// Networks are the private networks of one node's tasks.
+type Networks struct {
+	cfg         Config
+	credentials credentials
+	ctx         context.Context // of the goroutines that attend to proxies
+	stop        context.CancelFunc
+	attending   sync.WaitGroup
+}
+
+// New starts nothing. The calls that cfg's functions are given have the principal of ctx.
+func New(ctx context.Context, cfg Config) *Networks {
+	n := &Networks{cfg: cfg, credentials: credentials{cfg: cfg, jobs: map[uint64]*credential{}}}
+	n.ctx, n.stop = context.WithCancel(ctx)
+	return n
+}
+
+// Extension is to be added to the driver.
+func (n *Networks) Extension() driver.Extension {
+	return driver.Extension{
+		Resolver: func(t *driver.Task) []byte {
+			if !t.Spec.Private {
+				return nil
+			}
+			return fmt.Appendf(nil, "nameserver %s\n", proxy.GatewayAddress)
+		},
+		Spawned: func(p *driver.Process) error {
+			if !p.Task().Spec.Private {
+				return nil
+			}
+			if err := n.open(p); err != nil {
+				return fmt.Errorf("private network: %v", err) // not %w: a missing file is not a missing command
+			}
+			return nil
+		},
+		Began: func(p *driver.Process) {
+			if p.Adopted() && needsProxy(p.Task()) {
+				n.attending.Go(func() { n.attend(p, nil) })
+			}
+		},
+	}
+}
+
+// Close leaves the proxies running, for the next daemon. No task may be started beside or after it.
+func (n *Networks) Close() {
+	n.stop()
+	n.attending.Wait()
+}
+
+func needsProxy(t *driver.Task) bool {
+	return t.Spec.Private && len(t.Spec.Connect)+len(t.Spec.Ports) > 0
+}
+
+// open makes all that the task may use as soon as it begins. It does not wait for the proxy: queries and connections
+// wait in the sockets that are made here.
+func (n *Networks) open(p *driver.Process) error {
+	t := p.Task()
+	shim, namespace, err := openShim(p)
+	if err != nil {
+		return err
+	}
+	defer shim.Close()
+	defer namespace.Close()
+	g, err := build(namespace, len(t.Spec.Connect) > 0)
+	if err != nil || !needsProxy(t) {
+		return err
+	}
+	defer g.close()
+	setup := proxy.Setup{Cluster: n.cfg.Cluster, Job: t.Job, Connect: t.Spec.Connect, Accept: t.Spec.Accept}
+	files := []*os.File{shim, namespace, g.namespace, g.resolver}
+	for at, port := range t.Ports {
+		l, err := n.listen(port)
+		if err != nil {
+			return err
+		}
+		defer l.Close()
+		files, setup.Ports = append(files, l), append(setup.Ports, t.ListenPort(at))
+	}
+	text, err := json.Marshal(setup)
+	if err != nil {
+		return err
+	}
+	child, err := p.StartProxy([]string{proxy.SetupVariable + "=" + string(text)}, files)
+	if err == nil {
+		n.attending.Go(func() { n.attend(p, child) })
+	}
+	return err
+}
+
+// openShim opens a pidfd of a task's shim, and its network namespace.
+func openShim(p *driver.Process) (shim, namespace *os.File, err error) {
+	pid := p.ShimPID()
+	fd, err := unix.PidfdOpen(pid, 0)
+	if err != nil {
+		return nil, nil, fmt.Errorf("the task's shim: %w", err)
+	}
+	shim = os.NewFile(uintptr(fd), "shim")
+	namespace, err = os.Open(fmt.Sprintf("/proc/%d/ns/net", pid))
+	if err == nil && p.ShimPID() != pid { // so the pid may have been another process's
+		err = errors.New("the task's shim has ended")
+	}
+	if err != nil {
+		shim.Close()
+		namespace.Close()
+	}
+	return shim, namespace, err
+}
+
+// listen opens a port that the agent has just found free by listening on it. A process that was being forked then has
+// that socket until it executes its program.
+func (n *Networks) listen(port uint32) (*os.File, error) {
+	var config net.ListenConfig
+	config.SetMultipathTCP(false)
+	for pause := time.Millisecond; ; pause *= 2 {
+		l, err := config.Listen(n.ctx, "tcp", net.JoinHostPort(n.cfg.Host, strconv.Itoa(int(port))))
+		if err == nil {
+			defer l.Close()
+			return l.(*net.TCPListener).File()
+		}
+		if !errors.Is(err, unix.EADDRINUSE) || pause > time.Second/4 {
+			return nil, err
+		}
+		time.Sleep(pause)
+	}
+}
+
+// callTimeout bounds a call to the cluster.
+const callTimeout = dc.OpTimeout

@@ -1,0 +1,71 @@
+package driver
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"syscall"
+
+	"missingos/scheduler/driver/proxy"
+)
+
+// proxyFile, in the directory of a task with a private network, is the socket on which its proxy listens.
+const proxyFile = "proxy"
+
+// ListenPort is the number on which the task listens for the port at that position of its spec. In a private network
+// that can differ from the one in Ports, which is the host's.
+func (t *Task) ListenPort(at int) int {
+	if number := t.Spec.Ports[at].Number; number != 0 {
+		return number
+	}
+	return int(t.Ports[at])
+}
+
+// StartProxy starts the proxy of a task's private network, outside of its sandbox and beside its shim. The descriptor 3
+// of the proxy is the listener for [Process.DialProxy], and files follow it. The caller must wait for the process.
+func (p *Process) StartProxy(env []string, files []*os.File) (*os.Process, error) {
+	l, err := atProxySocket(p, net.ListenUnix)
+	if err != nil {
+		return nil, err
+	}
+	l.SetUnlinkOnClose(false)
+	defer l.Close()
+	control, err := l.File()
+	if err != nil {
+		return nil, err
+	}
+	defer control.Close()
+	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer null.Close()
+	attr := &os.ProcAttr{
+		Dir: "/", Env: env, Files: append([]*os.File{null, null, null, control}, files...),
+		Sys: &syscall.SysProcAttr{Setsid: true},
+	}
+	if shims := p.driver.shims; shims != nil {
+		attr.Sys.UseCgroupFD, attr.Sys.CgroupFD = true, int(shims.Fd())
+	}
+	command := p.driver.cfg.Shim
+	args := slices.Concat([]string{"dc-shim"}, command[1:], []string{proxy.Argument})
+	return os.StartProcess(command[0], args, attr)
+}
+
+// DialProxy connects to the proxy that this daemon or an earlier one has started.
+func (p *Process) DialProxy() (*net.UnixConn, error) {
+	return atProxySocket(p, func(network string, at *net.UnixAddr) (*net.UnixConn, error) {
+		return net.DialUnix(network, nil, at)
+	})
+}
+
+// atProxySocket names the socket by way of a descriptor, since its path may be too long for an address.
+func atProxySocket[T any](p *Process, use func(string, *net.UnixAddr) (*T, error)) (*T, error) {
+	dir, err := os.Open(p.dir)
+	if err != nil {
+		return nil, err
+	}
+	defer dir.Close()
+	return use("unix", &net.UnixAddr{Name: fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), proxyFile)})
+}

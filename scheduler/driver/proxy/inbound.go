@@ -1,0 +1,117 @@
+package proxy
+
+import (
+	"crypto/tls"
+	"fmt"
+	"maps"
+	"math"
+	"net"
+	"slices"
+	"strconv"
+	"time"
+
+	"missingos/srv/pki"
+)
+
+const (
+	verdictTTL     = 3 * time.Second // for which the daemon's word that a job is placed holds
+	verdictTimeout = time.Second     // after which a connection goes on without it
+)
+
+// admit serves a connection from another proxy to a port of the task.
+func (p *proxy) admit(c *net.TCPConn, port int) {
+	id, err := p.awaitIdentity()
+	if err != nil {
+		p.note("identity", nil, "refused a connection: %v", err)
+		return
+	}
+	var peer pki.Job
+	secure := tls.Server(transport{c}, id.config(func(job pki.Job) error { peer = job; return nil }))
+	_ = c.SetDeadline(time.Now().Add(handshakeTimeout))
+	if err := secure.Handshake(); err != nil {
+		host, _, _ := net.SplitHostPort(c.RemoteAddr().String())
+		p.note("handshake", nil, "refused a connection from %s, which has not shown a job's certificate: %v", host, err)
+		return
+	}
+	if err := p.judge(id.job, peer); err != nil {
+		p.note("accept "+peer.Name, &peer, "refused a connection: %v", err)
+		decline(c, secure, statusRefused, err)
+		return
+	}
+	local, err := dial(p.task, "tcp4", "127.0.0.1:"+strconv.Itoa(port))
+	if err != nil {
+		decline(c, secure, statusUnavailable, fmt.Errorf("the task takes no connection: %w", err))
+		return
+	}
+	defer local.Close()
+	if _, err := secure.Write([]byte{byte(statusConnected), 0}); err == nil {
+		_ = c.SetDeadline(time.Time{})
+		relay(leg{secure, c}, leg{local, local})
+	}
+}
+
+func decline(c *net.TCPConn, secure *tls.Conn, s status, why error) {
+	text := why.Error()
+	text = text[:min(len(text), math.MaxUint8)]
+	_, _ = secure.Write(append([]byte{byte(s), byte(len(text))}, text...))
+	flushOnClose(c)
+}
+
+// judge says why a job may not connect.
+func (p *proxy) judge(own, peer pki.Job) error {
+	named := slices.ContainsFunc(p.Accept, func(item string) bool {
+		owner, name := SplitOwner(item)
+		return name == peer.Name && (owner == "" && peer.UID == own.UID || peer.OwnedBy(owner))
+	})
+	switch {
+	case !named && peer.UID == own.UID:
+		return fmt.Errorf("the spec of %s does not have accept: [%s]", p.Job, peer.Name)
+	case !named:
+		return fmt.Errorf("the spec of %s does not have accept: [%s/%s]", p.Job, peer.Owner(), peer.Name)
+	case !p.isPlaced(Placement{peer.ID, peer.Node}):
+		return fmt.Errorf("job %s has no task on node %s any more", peer.Name, peer.Node)
+	}
+	return nil
+}
+
+// A verdict is what is known of a Placement.
+type verdict struct {
+	refuted         bool // by the last answer
+	asked, answered time.Time
+}
+
+// isPlaced asks the daemon whether a certificate still tells the truth. Without an answer the last one holds, or else
+// the certificate: connections must not depend on the daemon.
+func (p *proxy) isPlaced(claim Placement) bool {
+	now := time.Now()
+	p.mu.Lock()
+	v := p.verdicts[claim]
+	fresh := !v.refuted && now.Sub(v.answered) < verdictTTL
+	if pending := v.asked.After(v.answered) && now.Sub(v.asked) < verdictTimeout; !fresh && !pending && p.daemon != nil {
+		v.asked = now
+		p.verdicts[claim] = v
+		p.report(Report{Ask: &claim})
+	}
+	p.mu.Unlock()
+	answered := fresh || p.await(verdictTimeout, func() bool {
+		v = p.verdicts[claim]
+		return p.daemon == nil || !v.answered.Before(now)
+	})
+	if !answered {
+		p.change(func() { p.setVerdictLocked(Verdict{Placement: claim, Unknown: true}) })
+	}
+	return !v.refuted
+}
+
+func (p *proxy) setVerdictLocked(answer Verdict) {
+	v := p.verdicts[answer.Placement]
+	if v.answered = time.Now(); !answer.Unknown {
+		v.refuted = !answer.Placed
+	}
+	p.verdicts[answer.Placement] = v
+}
+
+// forgetVerdictsLocked drops those about certificates that have expired.
+func (p *proxy) forgetVerdictsLocked() {
+	maps.DeleteFunc(p.verdicts, func(_ Placement, v verdict) bool { return time.Since(v.asked) > pki.JobLifetime })
+}

@@ -1,0 +1,114 @@
+package proxy
+
+import (
+	"net/netip"
+	"strings"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/pki"
+)
+
+// A proxy outlives the daemon that started it, and talks to proxies of other releases. What is in this file can only
+// be added to.
+
+// The descriptors that a proxy is started with.
+const (
+	ControlFD   = 3 + iota // a Unix listener, which the daemon dials
+	ShimFD                 // a pidfd of the task's shim
+	TaskFD                 // the task's network namespace
+	GatewayFD              // the gateway's; closed if Setup.Connect is empty
+	ResolverFD             // a UDP socket in it, likewise
+	FirstPortFD            // a TCP listener of the host for each of Setup.Ports
+)
+
+// Argument, as the last on its command line, makes the shim's program a proxy.
+const Argument = "net"
+
+// SetupVariable is the environment variable that has the Setup, in JSON.
+const SetupVariable = "DC_PROXY"
+
+// Addresses in a private network. They are from a range that is reserved for tests (RFC 2544).
+var (
+	TaskAddress    = netip.AddrFrom4([4]byte{198, 18, 0, 2})
+	GatewayAddress = netip.AddrFrom4([4]byte{198, 18, 0, 1}) // also of the resolver
+	// ServiceRange has an address for each name in Setup.Connect.
+	ServiceRange = netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 1, 0}), 24)
+)
+
+// A Setup is what a proxy takes from its task's spec.
+type Setup struct {
+	Cluster, Job    string
+	Connect, Accept []string // each is NAME or OWNER/NAME
+	Ports           []int    // on which the task listens in its namespace
+}
+
+// SplitOwner splits an item of Connect or Accept. The owner may be empty.
+func SplitOwner(item string) (owner, name string) {
+	if owner, name, ok := strings.Cut(item, "/"); ok {
+		return owner, name
+	}
+	return "", item
+}
+
+// An Update goes from the daemon to the proxy, as a line of JSON.
+type Update struct {
+	Credential *Credential `json:",omitempty"`
+	Service    *Service    `json:",omitempty"`
+	Verdict    *Verdict    `json:",omitempty"`
+}
+
+// A Credential is the job's identity. Keys and certificates are in DER.
+type Credential struct {
+	Seed        []byte // of an Ed25519 key
+	Certificate []byte
+	Authorities [][]byte
+	ClockOffset time.Duration // how far the machine's clock is ahead of the cluster's
+}
+
+// A Service lists all ports of the healthy tasks of a service.
+type Service struct {
+	Name      string
+	Endpoints []Endpoint
+}
+
+// An Endpoint is one port of one task.
+type Endpoint struct {
+	Address  string // HOST:PORT on the nodes' network
+	PortName string
+	Port     int  // the number in the service's spec; 0 if the node has chosen it
+	Private  bool // a proxy listens there
+}
+
+// A Placement is the claim that a job has a task on a node.
+type Placement struct {
+	Job  uint64
+	Node dc.NodeID
+}
+
+// A Verdict answers Report.Ask.
+type Verdict struct {
+	Placement
+	Placed  bool
+	Unknown bool // the daemon could not find out
+}
+
+// A Report goes from the proxy to the daemon, as a line of JSON.
+type Report struct {
+	PID     int        `json:",omitempty"` // in the first of a connection
+	Ask     *Placement `json:",omitempty"`
+	Note    string     `json:",omitempty"` // for the job's log
+	Refused *pki.Job   `json:",omitempty"` // with Note: whose connection was refused
+}
+
+// protocolName is the ALPN name of connections between proxies. After the handshake the server sends a status, a byte
+// with the length of a text, and that text. If the status is statusConnected, the task's own bytes follow.
+const protocolName = "dc-private/1"
+
+type status byte
+
+const (
+	statusConnected   status = iota
+	statusRefused            // the client may not connect to this job
+	statusUnavailable        // another task may take the connection
+)

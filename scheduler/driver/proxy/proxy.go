@@ -1,0 +1,261 @@
+package proxy
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"missingos/srv/pki"
+)
+
+// Limits of one task's proxy.
+const (
+	MaxConnections = 4096 // in each direction; more are reset
+	MaxListeners   = 1024 // ports of one service that can be dialled
+)
+
+const (
+	drainTimeout = time.Minute            // after the task's end, for its peers to take what it has sent
+	acceptPause  = 100 * time.Millisecond // after accept has failed for lack of descriptors or memory
+	maxReports   = 256                    // that wait for the daemon; more are dropped
+	notePeriod   = 10 * time.Second       // in which there is one note on a subject
+	maxSubjects  = 32                     // in that period
+)
+
+type proxy struct {
+	Setup
+	control       net.Listener
+	ports         []*net.TCPListener
+	resolver      net.PacketConn
+	task, gateway namespace
+
+	inbound, outbound chan struct{} // a token for each connection
+	reports           chan Report
+	busy              sync.WaitGroup // TCP listeners and connections
+
+	mu       sync.Mutex
+	changed  chan struct{} // closed and replaced when one of the fields below has changed
+	identity *identity
+	services map[string]*service // by name; the map itself does not change
+	verdicts map[Placement]verdict
+	daemon   net.Conn // nil while there is none
+	ended    bool     // the task has
+	noted    map[string]bool
+	notedAt  time.Time
+}
+
+func newProxy(setup Setup) *proxy {
+	p := &proxy{
+		Setup: setup, inbound: make(chan struct{}, MaxConnections), outbound: make(chan struct{}, MaxConnections),
+		reports: make(chan Report, maxReports), changed: make(chan struct{}),
+		services: map[string]*service{}, verdicts: map[Placement]verdict{},
+	}
+	address := ServiceRange.Addr()
+	for _, item := range setup.Connect {
+		address = address.Next()
+		s := newService(item, address)
+		p.services[s.name] = s
+	}
+	return p
+}
+
+func (p *proxy) start() {
+	go p.serveDaemons()
+	if p.resolver != nil {
+		go p.serveDNS()
+	}
+	for i, l := range p.ports {
+		p.serve(l, p.inbound, func(c *net.TCPConn) { p.admit(c, p.Ports[i]) })
+	}
+}
+
+// drain is called when the task has ended. Connections that it has made are still passed on: it may have connected,
+// written and exited before the proxy had a turn.
+func (p *proxy) drain() {
+	for _, l := range p.ports {
+		l.Close()
+	}
+	p.change(func() {
+		p.ended = true
+		for _, s := range p.services {
+			for _, l := range s.listeners {
+				_ = l.SetDeadline(time.Now())
+			}
+		}
+	})
+	done := make(chan struct{})
+	go func() {
+		p.busy.Wait()
+		close(done)
+	}()
+	select {
+	case <-done:
+	case <-time.After(drainTimeout):
+	}
+}
+
+// serve accepts connections until the listener is closed, or its deadline has passed and none is waiting.
+func (p *proxy) serve(l *net.TCPListener, slots chan struct{}, handle func(*net.TCPConn)) {
+	p.busy.Go(func() {
+		defer l.Close()
+		for {
+			c, err := l.AcceptTCP()
+			switch expired := errors.Is(err, os.ErrDeadlineExceeded); {
+			case err == nil:
+				p.handle(c, slots, handle)
+			case errors.Is(err, net.ErrClosed), expired && !hasWaiting(l):
+				return
+			case expired:
+				_ = l.SetDeadline(time.Now().Add(acceptPause))
+			default:
+				p.note("accept", nil, "cannot accept a connection: %v", err)
+				time.Sleep(acceptPause)
+			}
+		}
+	})
+}
+
+func hasWaiting(l *net.TCPListener) (waiting bool) {
+	if raw, err := l.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) {
+			n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
+			waiting = n > 0 || err == unix.EINTR
+		})
+	}
+	return waiting
+}
+
+func (p *proxy) handle(c *net.TCPConn, slots chan struct{}, handle func(*net.TCPConn)) {
+	resetOnClose(c)
+	select {
+	case slots <- struct{}{}:
+		p.busy.Go(func() {
+			defer func() { <-slots }()
+			defer c.Close()
+			handle(c)
+		})
+	default:
+		p.note("limit", nil, "refused a connection: the task has %d in that direction (MaxConnections)", cap(slots))
+		c.Close()
+	}
+}
+
+// serveDaemons talks to one daemon after the other.
+func (p *proxy) serveDaemons() {
+	for {
+		c, err := p.control.Accept()
+		if errors.Is(err, net.ErrClosed) {
+			return
+		} else if err != nil {
+			time.Sleep(acceptPause)
+			continue
+		}
+		p.change(func() {
+			if p.daemon != nil {
+				p.daemon.Close()
+			}
+			p.daemon = c
+		})
+		go p.talk(c)
+	}
+}
+
+func (p *proxy) talk(c net.Conn) {
+	gone := make(chan struct{})
+	go func() {
+		out := json.NewEncoder(c)
+		for r := (Report{PID: os.Getpid()}); out.Encode(r) == nil; {
+			select {
+			case r = <-p.reports:
+			case <-gone:
+				return
+			}
+		}
+	}()
+	for in := json.NewDecoder(c); ; {
+		var u Update
+		if in.Decode(&u) != nil {
+			break
+		}
+		if err := p.apply(u); err != nil {
+			p.note("update", nil, "%v", err)
+		}
+	}
+	close(gone)
+	c.Close()
+	p.change(func() {
+		if p.daemon == c {
+			p.daemon = nil
+		}
+	})
+}
+
+func (p *proxy) apply(u Update) (err error) {
+	p.change(func() {
+		switch {
+		case u.Credential != nil:
+			err = p.setIdentityLocked(u.Credential)
+			p.forgetVerdictsLocked()
+		case u.Service != nil:
+			err = p.setServiceLocked(u.Service)
+		case u.Verdict != nil:
+			p.setVerdictLocked(*u.Verdict)
+		}
+	})
+	return err
+}
+
+// change runs edit under the lock, and wakes those who wait.
+func (p *proxy) change(edit func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	edit()
+	close(p.changed)
+	p.changed = make(chan struct{})
+}
+
+// await tells whether holds, which runs under the lock, has become true within the timeout.
+func (p *proxy) await(timeout time.Duration, holds func() bool) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	for {
+		p.mu.Lock()
+		ok, changed := holds(), p.changed
+		p.mu.Unlock()
+		if ok {
+			return true
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
+func (p *proxy) report(r Report) {
+	select {
+	case p.reports <- r:
+	default:
+	}
+}
+
+// note puts a line into the job's log, unless there has just been one on the subject.
+func (p *proxy) note(subject string, refused *pki.Job, format string, args ...any) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if time.Since(p.notedAt) > notePeriod {
+		p.noted, p.notedAt = map[string]bool{}, time.Now()
+	}
+	if !p.noted[subject] && len(p.noted) < maxSubjects {
+		p.noted[subject] = true
+		p.report(Report{Note: fmt.Sprintf(format, args...), Refused: refused})
+	}
+}
