@@ -18,6 +18,7 @@ func (s *Service) Guard() guard.Table {
 
 		dcpb.Auth_ListSecrets_FullMethodName: {Class: guard.User},
 		dcpb.Auth_Secrets_FullMethodName:     {Class: guard.Node, Check: checkSecrets},
+		dcpb.Auth_SignJob_FullMethodName:     {Class: guard.Node},
 	}
 }
 

@@ -31,10 +31,11 @@ type Config struct {
 	Format012 dc.Gate
 	Audit     func(dc.AuditEvent)
 	Standing  guard.Standing
-	IssueTime func() time.Time
+	// Now is the time that goes into the certificates of jobs.
+	Now func() time.Time
 	// Trees lists the directories below /dc, which the paths of a policy must begin with.
 	Trees func() []string
-	// Placed asks the leader of jobs what runs on some nodes. Without it no secret is delivered.
+	// Placed asks the leader of jobs what runs on some nodes. Without it no job gets a secret or a certificate.
 	Placed func(ctx context.Context, nodes ...dc.NodeID) ([]*work.Placed, error)
 }
 
@@ -67,8 +68,8 @@ func New(cfg Config) *Service {
 	if cfg.Audit == nil {
 		cfg.Audit = func(dc.AuditEvent) {}
 	}
-	if cfg.IssueTime == nil {
-		cfg.IssueTime = time.Now
+	if cfg.Now == nil {
+		cfg.Now = time.Now
 	}
 	if cfg.Trees == nil {
 		cfg.Trees = func() []string { return nil }

@@ -37,7 +37,7 @@ func (n *Node) newEnv() *tree.Env {
 			return reply
 		},
 		Links: n.links.faults, Notices: n.notices,
-		IssueTime: n.issueTime, RenewalFailure: n.certs.failure,
+		IssueTime: n.issueTime, Renewed: n.id.Renewed, RenewalFailure: n.certs.failure,
 		Worker: n.isWorker(), Standing: n.records,
 		ReplicasOf: func(kind string) tree.Replicas { return kindView{replicasView{n}, kind} },
 		Dirs:       n.dirs,

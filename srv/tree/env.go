@@ -90,6 +90,8 @@ type Env struct {
 	Notices func() []string
 	// IssueTime is the time that this node puts into the certificates that it signs.
 	IssueTime func() time.Time
+	// Renewed gives a channel that is closed when this node's present certificate is replaced.
+	Renewed func() <-chan struct{}
 	// RenewalFailure says why this node keeps failing to renew its certificate; empty if it does not. It may be nil.
 	RenewalFailure func() string
 

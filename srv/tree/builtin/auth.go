@@ -19,7 +19,7 @@ import (
 func newAuthService(env *tree.Env) *auth.Service {
 	return auth.New(auth.Config{
 		Cluster: env.Cluster, Format012: env.Format012, Audit: env.Audit, Standing: env.Standing,
-		IssueTime: env.IssueTime, Trees: env.Dirs, Placed: client.NewJobs(env.Client).Placed,
+		Now: env.Now, Trees: env.Dirs, Placed: client.NewJobs(env.Client).Placed,
 	})
 }
 

@@ -68,6 +68,7 @@ type set struct {
 	traces    trace.Reader
 	logs      logs.Searcher
 	audit     *logservice.Service
+	warnTask  func(t *driver.Task, text string) // adds to the log of its job
 	metrics   *metrics.Service
 }
 
@@ -87,6 +88,7 @@ func Trees(settings Settings, core Core) []tree.Tree {
 		b.svcTree(),
 		b.procTree(),
 		b.logTree(),
+		b.networkTree(),
 		b.metricsTree(),
 		b.traceTree(),
 		b.doctorTree(),

@@ -1,0 +1,63 @@
+package builtin
+
+import (
+	"context"
+	"net"
+	"slices"
+
+	"missingos/scheduler/driver"
+	"missingos/scheduler/driver/network"
+	"missingos/scheduler/driver/proxy"
+	"missingos/srv/auth/authclient"
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+	"missingos/srv/dcpb"
+	"missingos/srv/guard"
+	"missingos/srv/pki"
+	"missingos/srv/tree"
+)
+
+// networkTree gives tasks their private networks. It uses the jobs, svc and log trees.
+func (b *set) networkTree() tree.Tree {
+	return tree.Tree{Name: "network", Open: func(env *tree.Env) (tree.Parts, error) {
+		host, _, _ := net.SplitHostPort(env.Address)
+		networks := network.New(dc.WithPrincipal(context.Background(), dc.System(env.Node)), network.Config{
+			Cluster: env.Cluster, Host: host, Renewed: env.Renewed, ClockOffset: env.ClockOffset,
+			Sign: authclient.New(env.Client).SignJob, Watch: b.watchEndpoints,
+			Placed: func(ctx context.Context, claim proxy.Placement) (bool, error) {
+				return isPlaced(ctx, env.Standing, claim)
+			},
+			Note: func(t *driver.Task, text string, refused *pki.Job) {
+				if b.warnTask(t, "private network: "+text); refused != nil {
+					who := dc.Principal{UID: refused.UID, Job: refused.Name, Node: refused.Node}
+					env.Audit(dc.AuditEvent{Who: who, Act: "connect", Path: "svc/" + t.Job, Result: text})
+				}
+			},
+		})
+		b.tasks.Extend(networks.Extension())
+		return tree.Parts{Close: func(context.Context) error { networks.Close(); return nil }}, nil
+	}}
+}
+
+// isPlaced believes the node's cache only if that has the job.
+func isPlaced(ctx context.Context, standing guard.Standing, claim proxy.Placement) (bool, error) {
+	for _, fresh := range []bool{false, true} {
+		all, err := standing.Placed(ctx, claim.Node, fresh)
+		if err != nil || slices.ContainsFunc(all, func(p *work.Placed) bool { return p.Job == claim.Job }) {
+			return err == nil, err
+		}
+	}
+	return false, nil
+}
+
+func (b *set) watchEndpoints(ctx context.Context, name string, tell func([]proxy.Endpoint)) {
+	b.services.Subscribe(ctx, name, func(s *dcpb.SvcService) {
+		var all []proxy.Endpoint
+		for _, e := range s.Endpoints {
+			all = append(all, proxy.Endpoint{
+				Address: e.Address, PortName: e.PortName, Port: int(e.ServicePort), Private: e.Private,
+			})
+		}
+		tell(all)
+	})
+}
