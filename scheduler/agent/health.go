@@ -63,8 +63,10 @@ func (t *task) check(ctx context.Context, c *jobspec.Check, tell func(failures i
 	}
 }
 
-// direct uses no proxy, keeps no connection, and follows no redirect.
-var direct = &http.Transport{DisableKeepAlives: true, MaxResponseHeaderBytes: 64 << 10}
+// A dialer is a Process that can connect to a port in its task's private network.
+type dialer interface {
+	Dial(ctx context.Context, port int) (net.Conn, error)
+}
 
 func (t *task) probe(ctx context.Context, c *jobspec.Check) error {
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
@@ -78,9 +80,15 @@ func (t *task) probe(ctx context.Context, c *jobspec.Check) error {
 		})
 	}
 	job := t.process.Task()
-	address := net.JoinHostPort(t.agent.node.Load().Host, fmt.Sprint(job.Ports[job.Spec.Port(cmp.Or(c.TCP, c.Port))]))
+	host, port := t.agent.node.Load().Host, job.ListenPort(job.Spec.Port(cmp.Or(c.TCP, c.Port)))
+	dial := new(net.Dialer).DialContext
+	if inside, ok := t.process.(dialer); ok && job.Spec.Private {
+		host = privateAddress
+		dial = func(context.Context, string, string) (net.Conn, error) { return inside.Dial(ctx, port) }
+	}
+	address := net.JoinHostPort(host, fmt.Sprint(port))
 	if c.TCP != "" {
-		conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+		conn, err := dial(ctx, "tcp", address)
 		if err != nil {
 			return err
 		}
@@ -90,6 +98,8 @@ func (t *task) probe(ctx context.Context, c *jobspec.Check) error {
 	if err != nil {
 		return err
 	}
+	// The transport uses no proxy, keeps no connection, and follows no redirect.
+	direct := &http.Transport{DialContext: dial, DisableKeepAlives: true, MaxResponseHeaderBytes: 64 << 10}
 	answer, err := direct.RoundTrip(request)
 	if err != nil {
 		return err

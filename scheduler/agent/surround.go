@@ -14,6 +14,9 @@ import (
 	"missingos/srv/dc/work"
 )
 
+// privateAddress is where a task with a private network listens.
+const privateAddress = "127.0.0.1"
+
 // A numbered is a port or a GPU.
 type numbered struct {
 	gpu    bool
@@ -35,15 +38,19 @@ func (t *task) surround(as *work.Assignment) (*driver.Task, error) {
 	} {
 		job.Env["DC_"+name] = fmt.Sprint(value)
 	}
-	for _, p := range spec.Ports {
+	if spec.Private {
+		job.Env["DC_ADDRESS"] = privateAddress
+	}
+	for at, p := range spec.Ports {
 		port := uint32(p.Number)
-		if port == 0 {
+		if port == 0 || spec.Private {
 			if port = a.freePort(); port == 0 {
 				a.hold(job, false)
 				return nil, errors.New("no port is free")
 			}
 		}
-		job.Ports, job.Env["PORT_"+strings.ToUpper(p.Name)] = append(job.Ports, port), fmt.Sprint(port)
+		job.Ports = append(job.Ports, port)
+		job.Env["PORT_"+strings.ToUpper(p.Name)] = fmt.Sprint(job.ListenPort(at))
 	}
 	var gpus []string
 	for n := uint32(0); int64(len(gpus)) < spec.Need[work.GPU]; n++ {

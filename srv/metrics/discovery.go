@@ -90,7 +90,7 @@ func (d *Discovery) port(ctx context.Context, id specID) (string, error) {
 		return "", err
 	}
 	spec, err := jobspec.ParseKept(versions[0].Spec, versions[0].Sbatch)
-	if err != nil { // a newer release has accepted it
+	if err != nil || spec.Private { // a newer release has accepted it, or Prometheus cannot reach it
 		return "", nil
 	}
 	return spec.Metrics, nil

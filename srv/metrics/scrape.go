@@ -29,18 +29,11 @@ const maxHelpBytes = 512
 type scraper struct {
 	settings   Settings
 	node, host string
-	client     *http.Client
 	failed     map[uint64]bool // the attempts whose last scrape failed
 }
 
 func newScraper(s Settings, node, host string) *scraper {
-	return &scraper{settings: s, node: node, host: host, client: &http.Client{
-		// The transport uses no proxy.
-		Transport: &http.Transport{
-			DisableKeepAlives: true, DisableCompression: true, MaxResponseHeaderBytes: 64 << 10,
-		},
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-	}}
+	return &scraper{settings: s, node: node, host: host}
 }
 
 // A scrape is the result of one round over all tasks.
@@ -80,7 +73,7 @@ func (s *scraper) scrapeAll(ctx context.Context, tasks []Task) *scrape {
 				continue
 			}
 			scraping.Go(func() error {
-				text, err := s.fetch(ctx, t.Port)
+				text, err := s.fetch(ctx, t)
 				parsing.Lock()
 				defer parsing.Unlock()
 				failed[t.Fence] = !s.add(result, t, text, err)
@@ -101,14 +94,26 @@ func (r *scrape) list() []*dto.MetricFamily {
 	return append([]*dto.MetricFamily{r.up}, r.families.sorted()...)
 }
 
-func (s *scraper) fetch(ctx context.Context, port int) ([]byte, error) {
-	url := "http://" + net.JoinHostPort(s.host, strconv.Itoa(port)) + "/metrics"
+func (s *scraper) fetch(ctx context.Context, t Task) ([]byte, error) {
+	host, dial := s.host, new(net.Dialer).DialContext
+	if t.Dial != nil {
+		host = "127.0.0.1"
+		dial = func(context.Context, string, string) (net.Conn, error) { return t.Dial(ctx, t.Port) }
+	}
+	url := "http://" + net.JoinHostPort(host, strconv.Itoa(t.Port)) + "/metrics"
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return nil, err
 	}
 	req.Header.Set("Accept", "text/plain;version=0.0.4")
-	resp, err := s.client.Do(req)
+	client := &http.Client{
+		// The transport uses no proxy.
+		Transport: &http.Transport{
+			DialContext: dial, DisableKeepAlives: true, DisableCompression: true, MaxResponseHeaderBytes: 64 << 10,
+		},
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
+	resp, err := client.Do(req)
 	if err != nil {
 		return nil, err
 	}

@@ -1,6 +1,8 @@
 package metrics
 
 import (
+	"context"
+	"net"
 	"strconv"
 	"sync"
 	"time"
@@ -20,6 +22,8 @@ type Task struct {
 	Adopted bool   // an earlier daemon has started it
 	Port    int    // that the spec's metrics field names; 0 if it has none
 	Usage   func() *work.Usage
+	// Dial connects to a port in the task's private network. It is nil if the task is on the host's.
+	Dial func(ctx context.Context, port int) (net.Conn, error)
 }
 
 // TaskBegan counts a task that has started on this node. It does not block.

@@ -41,7 +41,10 @@ func (b *set) measuredTasks() (tasks []metrics.Task) {
 		if t.Spec != nil {
 			task.Service = t.Spec.Kind.Endless()
 			if at := t.Spec.Port(t.Spec.Metrics); t.Spec.Metrics != "" && at >= 0 && at < len(t.Ports) {
-				task.Port = int(t.Ports[at])
+				task.Port = t.ListenPort(at)
+			}
+			if t.Spec.Private {
+				task.Dial = p.Dial
 			}
 		}
 		tasks = append(tasks, task)
