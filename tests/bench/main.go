@@ -112,6 +112,7 @@ var sections = []section{
 	{"topic", topics},
 	{"data", files},
 	{"job", jobs},
+	{"network", privateNetworks},
 	{"proc", processList},
 	{"trace", tracing},
 	{"metrics", metricsCosts},
