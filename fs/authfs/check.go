@@ -21,6 +21,8 @@ const (
 	maxQuestions = 100
 )
 
+var rights = map[dc.Verb]dc.Right{dc.VerbRead: dc.MayRead, dc.VerbWrite: dc.MayWrite, dc.VerbExec: dc.MaySearch}
+
 // A File is one name on a path.
 type File struct {
 	dc.Perm
@@ -160,7 +162,8 @@ func (t *tree) principalOf(ctx context.Context, name string, enforce bool) (dc.P
 	}
 	p := dc.Principal{UID: u.UID, GID: u.GID, Groups: u.GIDs, Via: &dc.Delegation{Believed: true}}
 	if enforce {
-		p.Via = &dc.Delegation{User: name, Subject: u.UID, Login: 1, Admin: slices.Contains(u.Groups, policy.AdminGroup)}
+		admin := slices.Contains(u.Groups, policy.AdminGroup)
+		p.Via = &dc.Delegation{User: name, Subject: u.UID, Login: 1, Admin: admin}
 	}
 	return p, nil
 }
@@ -178,7 +181,7 @@ func (t *tree) checkModes(ctx context.Context, p dc.Principal, q question, allow
 		depth++
 		want := dc.MaySearch
 		if depth == len(names) {
-			want = map[dc.Verb]dc.Right{dc.VerbRead: dc.MayRead, dc.VerbWrite: dc.MayWrite, dc.VerbExec: dc.MaySearch}[q.verb]
+			want = rights[q.verb]
 		}
 		switch {
 		case !f.Opaque && !p.May(f.Perm, want):

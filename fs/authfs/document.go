@@ -52,9 +52,12 @@ func (d *document) Open(ctx context.Context, flags uint32) (synth.Handle, error)
 
 func (d *document) open(ctx context.Context, flags uint32) *documentHandle {
 	truncates := flags&unix.O_TRUNC != 0
+	opener := caller(ctx)
+	visible := flags&unix.O_ACCMODE != unix.O_RDONLY && opener.Job == "" &&
+		synth.HasDescriptor(ctx, opener.PID, func(synth.Descriptor) bool { return true })
 	return &documentHandle{
-		d: d, opener: caller(ctx), closes: synth.NewCloseTracker(ctx, d.key), atEnd: flags&unix.O_APPEND != 0,
-		appends: flags&unix.O_APPEND != 0 && !truncates, dirty: truncates,
+		d: d, opener: opener, visible: visible, closes: synth.NewCloseTracker(ctx, d.key),
+		atEnd: flags&unix.O_APPEND != 0, appends: flags&unix.O_APPEND != 0 && !truncates, dirty: truncates,
 	}
 }
 
@@ -77,6 +80,9 @@ type documentHandle struct {
 	d      *document
 	opener dc.Principal
 	atEnd  bool // the offsets of writes mean nothing
+	// visible says that the daemon can see the opener's descriptors. Otherwise every close would look like the last,
+	// also the one by which a shell moves the descriptor of a redirection before it writes.
+	visible bool
 
 	mu      sync.Mutex
 	closes  synth.CloseTracker
@@ -145,7 +151,7 @@ func (h *documentHandle) Flush(ctx context.Context) error {
 	if !h.dirty || h.refused != nil {
 		return nil
 	}
-	if h.closes.IsLast(ctx) {
+	if h.visible && h.closes.IsLast(ctx) {
 		return h.commitLocked(ctx)
 	}
 	if h.settled == nil {
