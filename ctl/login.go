@@ -43,11 +43,11 @@ func loginCommand() *Command {
 		Flags: func(fs *flag.FlagSet) any {
 			o := &loginOptions{life: account.DefaultLogin}
 			fs.StringVar(&o.key, "key", "", "the `file` of a private key, or of a public key that ssh-agent holds")
-			fs.Func("for", "how long the login lasts, a `duration` of up to 30d (default 8h)", func(s string) (err error) {
+			fs.Func("for", "the login's `duration`, up to 30d (default 8h)", func(s string) (err error) {
 				o.life, err = account.ParseLife(s)
 				return err
 			})
-			fs.Func("only", "allow only this `path`, read-only with :ro after it; may be repeated", func(s string) error {
+			fs.Func("only", "allow only this `path`, or PATH:ro to read it; may be repeated", func(s string) error {
 				o.only = append(o.only, s)
 				return nil
 			})
@@ -102,7 +102,8 @@ func runLogin(env *Env, user string, o *loginOptions) error {
 	if len(s.Only) > 0 {
 		limit = ", only for " + strings.Join(s.Only, " ")
 	}
-	_, err = fmt.Fprintf(env.Stdout, "logged in as %s on %s until %s%s\n", s.User, s.Node, s.Expires.Format(time.RFC3339), limit)
+	_, err = fmt.Fprintf(env.Stdout, "logged in as %s on %s until %s%s\n",
+		s.User, s.Node, s.Expires.Format(time.RFC3339), limit)
 	return err
 }
 
@@ -164,8 +165,8 @@ func findSigners(env *Env, keyFile string) (signers []ssh.Signer, done func(), _
 	done()
 	missing := errors.New("no key to sign with: name one with --key, or add one to ssh-agent with ssh-add")
 	if public != nil {
-		missing = fmt.Errorf("%s is a public key or has a passphrase, and ssh-agent does not hold it; add it with ssh-add",
-			keyFile)
+		missing = fmt.Errorf(
+			"%s is a public key or has a passphrase, and ssh-agent does not hold it; add it with ssh-add", keyFile)
 	}
 	return nil, nil, errors.Join(missing, agentErr)
 }

@@ -10,8 +10,8 @@ import (
 func logoutCommand() *Command {
 	return &Command{
 		Noun: "logout", Args: "[USER [NODE]]", Short: "end your login on this node, or the logins of a user",
-		Long: "Without arguments, ends the login of your uid on this node, if there is one. An administrator can name " +
-			"a user, whose logins then end on NODE or on all nodes within 10 seconds. Jobs keep running.\n" +
+		Long: "Without arguments, ends the login of your uid on this node, if there is one. An administrator can " +
+			"name a user, whose logins then end on NODE or on all nodes within 10 seconds. Jobs keep running.\n" +
 			"With plain tools: echo logout | dcctl call /dc/auth/login, or echo logout USER > /dc/auth/ctl",
 		Example: "dcctl logout\ndcctl logout bob",
 		Run: func(ctx context.Context, env *Env, _ any, args []string) error {

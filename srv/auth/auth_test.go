@@ -107,7 +107,9 @@ func (w *world) beat() {
 
 func (w *world) header(p dc.Principal) *dcpb.Header {
 	id := w.memory.NewID()
-	return &dcpb.Header{Principal: rpc.PrincipalHeader(p), Client: id.Client, Seq: id.Seq, Done: id.Done, IssuedMs: id.Issued}
+	return &dcpb.Header{
+		Principal: rpc.PrincipalHeader(p), Client: id.Client, Seq: id.Seq, Done: id.Done, IssuedMs: id.Issued,
+	}
 }
 
 // request reads "mkdir PATH", "rm PATH" or "PATH TEXT".
@@ -180,12 +182,12 @@ func TestWhoALoginMakesOfALocalUID(t *testing.T) {
 func TestOnlyAFreshStatementOfThisNodeLogsIn(t *testing.T) {
 	inWorld(t, func(w *world) {
 		for why, spoil := range map[string]func(*account.Statement){
-			"another cluster":  func(s *account.Statement) { s.Cluster = "d" },
-			"another node":     func(s *account.Statement) { s.Node = 2 },
-			"not issued withi": func(s *account.Statement) { s.Issued = s.Issued.Add(-3 * time.Minute) },
-			"not issued":       func(s *account.Statement) { s.Issued = s.Issued.Add(3 * time.Minute) },
-			"no such user":     func(s *account.Statement) { s.User = "eve" },
-			"only that uid":    func(s *account.Statement) { s.LocalUID = 7 },
+			"another cluster": func(s *account.Statement) { s.Cluster = "d" },
+			"another node":    func(s *account.Statement) { s.Node = 2 },
+			"within 2m":       func(s *account.Statement) { s.Issued = s.Issued.Add(-3 * time.Minute) },
+			"not issued":      func(s *account.Statement) { s.Issued = s.Issued.Add(3 * time.Minute) },
+			"no such user":    func(s *account.Statement) { s.User = "eve" },
+			"only that uid":   func(s *account.Statement) { s.LocalUID = 7 },
 		} {
 			s := w.statement(adaUID, "ada")
 			spoil(&s)
@@ -194,7 +196,9 @@ func TestOnlyAFreshStatementOfThisNodeLogsIn(t *testing.T) {
 		s := w.statement(adaUID, "ada")
 		w.want(w.send(s, newSigner(w.T)), dc.Denied, "not signed")
 		w.must(w.send(s, w.signer))
-		_, err := w.s.Logout(w.Context(), &dcpb.AuthLogoutRequest{Header: w.header(dc.System(1)), LocalUid: new(s.LocalUID)})
+		_, err := w.s.Logout(w.Context(), &dcpb.AuthLogoutRequest{
+			Header: w.header(dc.System(1)), LocalUid: new(s.LocalUID),
+		})
 		w.must(err)
 		time.Sleep(time.Minute)
 		w.login(0, "root") // sweeps old records

@@ -42,7 +42,8 @@ func (s *Service) Login(ctx context.Context, req *dcpb.AuthLoginRequest) (login 
 	who := dc.Principal{Node: rpc.Principal(req.Header).Node, UID: st.LocalUID, Via: &dc.Delegation{Anonymous: true}}
 	record, key, err := s.verify(ctx, l, who.Node, st, req)
 	if err == nil {
-		err = l.propose(ctx, rpc.RequestID(req.Header), &command.MetaCommand{Op: &command.MetaCommand_Login{Login: record}})
+		c := &command.MetaCommand{Op: &command.MetaCommand_Login{Login: record}}
+		err = l.propose(ctx, rpc.RequestID(req.Header), c)
 	}
 	if err == nil {
 		err = l.replica.Local(func(r storage.Reader) (err error) {

@@ -131,7 +131,9 @@ func (st *state) compile(now int64) error {
 	}
 	for _, name := range slices.Sorted(maps.Keys(st.users)) {
 		if u := st.users[name]; u.Disabled || u.MaxPriority != nil {
-			m.Limits = append(m.Limits, &dcpb.AuthLimit{Uid: u.GetUid(), Disabled: u.Disabled, MaxPriority: u.MaxPriority})
+			m.Limits = append(m.Limits, &dcpb.AuthLimit{
+				Uid: u.GetUid(), Disabled: u.Disabled, MaxPriority: u.MaxPriority,
+			})
 		}
 	}
 	if proto.Size(m) > maxCompiledBytes {
@@ -141,13 +143,11 @@ func (st *state) compile(now int64) error {
 	if !proto.Equal(m, old) {
 		m.Version = max(old.Version+1, uint64(max(now, 0)))
 	}
-	if st.auth.Compiled, err = proto.Marshal(m); err != nil {
-		return dc.Errorf(dc.Invalid, "", "", "the paths of a policy must be UTF-8: %w", err)
-	}
-	return nil
+	st.auth.Compiled, err = proto.Marshal(m)
+	return err
 }
 
-// Founding returns the first change of a cluster that begins in mode enforce, with one administrator and its public keys.
+// Founding returns the first change of a cluster that begins in mode enforce, with an administrator and its keys.
 func Founding(admin string, keys []byte, now int64) (*command.MetaChangeAuth, error) {
 	st := newState(&command.MetaAuth{Enforce: true})
 	if err := st.resetAdmin(admin, keys); err != nil {

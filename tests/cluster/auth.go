@@ -29,8 +29,8 @@ func Signer(user string) ssh.Signer {
 	return signer
 }
 
-// ChangeAuth changes a file below /dc/auth as the daemon of the first node that is up, which must be a member. It returns
-// when all nodes that are up have the change.
+// ChangeAuth changes a file below /dc/auth as the daemon of the first node that is up, which must be a member.
+// It returns when all nodes that are up have the change.
 func (c *Cluster) ChangeAuth(change account.Change) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)

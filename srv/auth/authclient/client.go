@@ -84,7 +84,9 @@ func (c *Client) read(
 		return nil, err
 	}
 	err = c.Query(ctx, func(ctx context.Context, s dcpb.AuthClient, h *dcpb.Header) (err error) {
-		reply, err = s.Read(ctx, &dcpb.AuthReadRequest{Header: h, Path: path, List: list, After: after, Limit: uint32(limit)})
+		reply, err = s.Read(ctx, &dcpb.AuthReadRequest{
+			Header: h, Path: path, List: list, After: after, Limit: uint32(limit),
+		})
 		return err
 	})
 	return reply, err

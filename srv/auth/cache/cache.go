@@ -140,7 +140,8 @@ func (c *Cache) Identify(p dc.Principal) dc.Principal {
 	return p
 }
 
-// identifyTask keeps a task of root from being root of the cluster where logins are needed, also if it began in mode open.
+// identifyTask keeps a task of root from being root of the cluster where logins are needed, also if it began in
+// mode open.
 func identifyTask(p dc.Principal, strict bool) dc.Principal {
 	if !strict || p.UID != 0 || !p.Privileged() {
 		return p
@@ -184,12 +185,12 @@ func (c *Cache) authorize(p dc.Principal, verb dc.Verb, path string, below bool)
 	}
 	s := c.load()
 	why := ""
-	if p.Via != nil && p.Via.Login != 0 && meta.LoginNode(p.Via.Login) == c.cfg.Node && !policy.Public(verb, path, below) {
+	if p.Via != nil && meta.LoginNode(p.Via.Login) == c.cfg.Node && !policy.Public(verb, path, below) {
 		if !c.holds(s, p) {
 			why = "the login of " + p.Via.User + " has ended or changed; run `dcctl login`, and open the file again"
 		} else if c.needsLogins(s) && time.Since(s.confirmed) >= dc.LoginLease && !observes(verb, path) {
-			return dc.Errorf(dc.Unavailable, "", path, "this node could not confirm the login of %s with the leader of "+
-				"the meta group for %s (see `dcctl status`)", p.Via.User, dc.LoginLease)
+			return dc.Errorf(dc.Unavailable, "", path, "this node could not confirm the login of %s with the "+
+				"leader of the meta group for %s (see `dcctl status`)", p.Via.User, dc.LoginLease)
 		}
 	}
 	if why == "" {

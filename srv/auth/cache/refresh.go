@@ -88,7 +88,8 @@ func (c *Cache) Refresh(ctx context.Context) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if unsaved != nil && !c.unsaved {
-		c.cfg.Log.Warn("cannot save the policy; after a restart the previous one holds until it is fetched", "err", unsaved)
+		c.cfg.Log.Warn("cannot save the policy; after a restart the previous one holds until it is fetched",
+			"err", unsaved)
 	}
 	c.unsaved = unsaved != nil
 	return err

@@ -116,7 +116,9 @@ func Sign(signer ssh.Signer, statement []byte) (_ []byte, err error) {
 	if err != nil {
 		return nil, err
 	}
-	e := envelope{Version: 1, Key: signer.PublicKey().Marshal(), Namespace: Namespace, Hash: hash, Signature: ssh.Marshal(sig)}
+	e := envelope{
+		Version: 1, Key: signer.PublicKey().Marshal(), Namespace: Namespace, Hash: hash, Signature: ssh.Marshal(sig),
+	}
 	return pem.EncodeToMemory(&pem.Block{Type: pemType, Bytes: append([]byte(magic), ssh.Marshal(e)...)}), nil
 }
 
@@ -137,5 +139,6 @@ func Verify(keys []ssh.PublicKey, statement, signature []byte) (ssh.PublicKey, e
 			return key, nil
 		}
 	}
-	return nil, dc.Errorf(dc.Denied, "", "", "the statement is not signed by a key of that user, or there is no such user")
+	return nil, dc.Errorf(dc.Denied, "", "",
+		"the statement is not signed by a key of that user, or there is no such user")
 }

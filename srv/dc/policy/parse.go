@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/strict"
@@ -87,8 +88,8 @@ func MustNew(enforce bool, text string) *Rules {
 
 // Words splits a line, up to a word that begins with #. A word in double quotes is a Go string, and keeps its quotes.
 func Words(line string) (words []string, err error) {
-	if strings.ToValidUTF8(line, "") != line {
-		return nil, errors.New(`invalid UTF-8; write such bytes in a quoted path, like "/dc/data/\xff"`)
+	if !utf8.ValidString(line) {
+		return nil, errors.New("invalid UTF-8")
 	}
 	for {
 		line = strings.TrimLeft(line, strict.Space)
@@ -109,8 +110,8 @@ func Words(line string) (words []string, err error) {
 
 func (r *Rule) parse(words []string, names Names) (err error) {
 	if words[0] != "allow" && words[0] != "deny" || len(words) < 4 {
-		return fmt.Errorf("expected allow|deny WHO VERBS PATH, such as `deny user:bob read,write /dc/kv/pay`, not %.80q",
-			r.Text)
+		return fmt.Errorf(
+			"expected allow|deny WHO VERBS PATH, such as `deny user:bob read,write /dc/kv/pay`, not %.80q", r.Text)
 	}
 	r.Deny = words[0] == "deny"
 	who, err := ParseWho(words[1])
@@ -185,7 +186,8 @@ func ParseWho(word string) (Who, error) {
 	case kind == User && numeric, kind == Job && jobNameForm.MatchString(name):
 	case (kind == User || kind == Group) && nameForm.MatchString(name):
 	default:
-		return Who{}, dc.Errorf(dc.Invalid, "", "", "expected user:NAME, user:UID, group:NAME or job:NAME, not %.80q", word)
+		return Who{}, dc.Errorf(dc.Invalid, "", "",
+			"expected user:NAME, user:UID, group:NAME or job:NAME, not %.80q", word)
 	}
 	return Who{kind, name}, nil
 }
@@ -199,15 +201,15 @@ func ParseVerb(word string) (dc.Verb, error) {
 	return "", dc.Errorf(dc.Invalid, "", "", "unknown verb %.80q: expected read, write, exec or admin", word)
 }
 
-// ParsePath reads a word of [Words] as a path. It refuses what would never match, because a deny rule would then protect
-// nothing.
+// ParsePath reads a word of [Words] as a path. It refuses what would never match, because a deny rule would then
+// protect nothing.
 func ParsePath(word string, trees []string) (string, error) {
 	if unquoted, err := strconv.Unquote(word); err == nil && word[0] == '"' {
 		return CleanPath(unquoted, trees)
 	}
 	if strings.ContainsAny(word, `*?["'`) {
-		return "", dc.Errorf(dc.Invalid, "", "", "%.80q: paths have no patterns, and a directory includes all below it; "+
-			"if the name has such characters, put the whole path in double quotes", word)
+		return "", dc.Errorf(dc.Invalid, "", "", "%.80q: paths have no patterns, and a directory includes all "+
+			"below it; if the name has such characters, put the whole path in double quotes", word)
 	}
 	return CleanPath(word, trees)
 }
@@ -221,6 +223,8 @@ func CleanPath(given string, trees []string) (string, error) {
 	switch {
 	case given == "" || len(given) > dc.MaxPathBytes || strings.Contains(given, "\x00"):
 		return "", dc.Errorf(dc.Invalid, "", "", "%.80q is not a path", given)
+	case !utf8.ValidString(given):
+		return "", dc.Errorf(dc.Invalid, "", "", "%.80q is not UTF-8; name a directory above it", given)
 	case slices.Contains(names, ".") || slices.Contains(names, ".."):
 		return "", dc.Errorf(dc.Invalid, "", "", "%.80q: a path cannot contain . or ..", given)
 	case len(names) > 0 && trees != nil && !slices.Contains(trees, names[0]):

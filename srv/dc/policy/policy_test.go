@@ -148,6 +148,13 @@ deny user:0 exec /dc/data/bin
 	}
 }
 
+func TestAllowingAllocatesNothing(t *testing.T) {
+	r, p := compile(t, true, "deny group:all read /dc/kv\nallow user:bob read /dc/kv/a"), login(bob)
+	if n := testing.AllocsPerRun(10, func() { r.Decide(p, dc.VerbRead, "kv/a/b", true) }); n != 0 {
+		t.Errorf("%v allocations", n)
+	}
+}
+
 func TestMaxPriority(t *testing.T) {
 	open, enforce := compile(t, false, ""), compile(t, true, "")
 	got := []int{
@@ -168,7 +175,8 @@ func TestNarrowingNeverAllowsMore(t *testing.T) {
 			verbs.Draw(t, "verb"), paths.Draw(t, "path"))
 	})
 	rapid.Check(t, func(rt *rapid.T) {
-		r := compile(t, rapid.Bool().Draw(rt, "enforce"), strings.Join(rapid.SliceOfN(line, 0, 12).Draw(rt, "policy"), "\n"))
+		text := strings.Join(rapid.SliceOfN(line, 0, 12).Draw(rt, "policy"), "\n")
+		r := compile(t, rapid.Bool().Draw(rt, "enforce"), text)
 		uid := rapid.SampledFrom([]uint32{ada, bob}).Draw(rt, "uid")
 		verb, path := verbs.Draw(rt, "verb"), paths.Draw(rt, "path")
 		grant := dc.Grant{Path: paths.Draw(rt, "grant"), Write: rapid.Bool().Draw(rt, "write")}
@@ -193,7 +201,8 @@ func TestNarrowingNeverAllowsMore(t *testing.T) {
 }
 
 func TestParse(t *testing.T) {
-	got, err := Parse("\r\n# c\n deny user:7 read, exec \"/dc/data/a b*\" # why\r\nallow group:staff admin kv//t/", testNames)
+	got, err := Parse("\r\n# c\n deny user:7 read, exec \"/dc/data/a b*\" # why\r\nallow group:staff admin kv//t/",
+		testNames)
 	want := []Rule{
 		{
 			Line: 3, Text: `deny user:7 read, exec "/dc/data/a b*" # why`, Deny: true, UIDs: []uint32{7},
@@ -220,10 +229,12 @@ func TestParse(t *testing.T) {
 		"deny user:bob read /dc/kvv":     "not in a tree",
 		"deny user:bob read /dc/kv/../x": "cannot contain",
 		`deny user:bob read "/dc/kv`:     "not closed",
+		`deny user:bob read "kv/\xff"`:   "UTF-8",
 		"deny user:bob read /dc/kv/\xff": "UTF-8",
 	} {
 		_, err := Parse("# first\n"+line, testNames)
-		if !errors.Is(err, dc.Invalid) || !strings.HasPrefix(err.Error(), "line 2: ") || !strings.Contains(err.Error(), why) {
+		if !errors.Is(err, dc.Invalid) || !strings.HasPrefix(err.Error(), "line 2: ") ||
+			!strings.Contains(err.Error(), why) {
 			t.Errorf("%q: got %v, want line 2 and %q", line, err, why)
 		}
 	}

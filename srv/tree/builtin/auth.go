@@ -62,7 +62,8 @@ func (b *set) taskOf(ctx context.Context, name string) (dc.Principal, error) {
 	job, err := b.jobs.Named(ctx, name)
 	owner := job.GetOwner()
 	return dc.Principal{
-		UID: owner.GetUid(), GID: owner.GetGid(), Groups: owner.GetGroups(), Job: name, Via: &dc.Delegation{Believed: true},
+		UID: owner.GetUid(), GID: owner.GetGid(), Groups: owner.GetGroups(), Job: name,
+		Via: &dc.Delegation{Believed: true},
 	}, err
 }
 
