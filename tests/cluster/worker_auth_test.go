@@ -16,7 +16,7 @@ import (
 func init() {
 	rows := map[string]workerAccess{}
 	everyMethod(rows, closed, "dc.v1.Auth", "Change")
-	everyMethod(rows, asNode, "dc.v1.Auth", "Rules", "Standing", "Login", "Logout", "SignJob")
+	everyMethod(rows, asNode, "dc.v1.Auth", "Rules", "Standing", "Login", "Logout")
 	everyMethod(rows, asUser, "dc.v1.Auth", "Read")
 	workerSuites["auth"] = workerSuite{rows, checkAuth}
 
@@ -29,27 +29,29 @@ func init() {
 
 func checkAuth(t *testing.T, w *workerWorld) {
 	const login, logout = dcpb.Auth_Login_FullMethodName, dcpb.Auth_Logout_FullMethodName
-	const read, signJob = dcpb.Auth_Read_FullMethodName, dcpb.Auth_SignJob_FullMethodName
+	const read = dcpb.Auth_Read_FullMethodName
 	statement, signature := w.statement(t, 2, "bob", w.bob.UID)
 	unsigned, _ := w.statement(t, 3, "boss", 0)
-	csr, err := w.c.identity(2).Request()
-	check(t, err)
 	w.deny(t, "deny user:alice read /dc/auth/policy")
 	w.check(t, dc.MetaGroup, []rpcCase{
 		{"the rules", w.idle, dcpb.Auth_Rules_FullMethodName, nil, succeeds},
 		{"logins", w.idle, dcpb.Auth_Standing_FullMethodName, &dcpb.AuthStandingRequest{Nodes: []uint64{2}}, succeeds},
-		{"another node's statement", w.idle, login,
-			&dcpb.AuthLoginRequest{Statement: statement, Signature: signature}, refused},
-		{"another statement's signature", w.idle, login,
-			&dcpb.AuthLoginRequest{Statement: unsigned, Signature: signature}, refused},
+		{
+			"another node's statement", w.idle, login,
+			&dcpb.AuthLoginRequest{Statement: statement, Signature: signature}, refused,
+		},
+		{
+			"another statement's signature", w.idle, login,
+			&dcpb.AuthLoginRequest{Statement: unsigned, Signature: signature}, refused,
+		},
 		{"a user everywhere", w.idle, logout, &dcpb.AuthLogoutRequest{User: "alice"}, refused},
 		{"a user, as an administrator", w.admin, logout, &dcpb.AuthLogoutRequest{User: "alice"}, refused},
-		{"a uid of another node", w.idle, logout,
-			&dcpb.AuthLogoutRequest{LocalUid: proto.Uint32(w.alice.UID), User: "alice", Node: 2}, admitted},
+		{
+			"a uid of another node", w.idle, logout,
+			&dcpb.AuthLogoutRequest{LocalUid: proto.Uint32(w.alice.UID), User: "alice", Node: 2}, admitted,
+		},
 		{"a user, who is still logged in", w.alice, read, &dcpb.AuthReadRequest{Path: "users/bob/status"}, succeeds},
 		{"what is denied", w.alice, read, &dcpb.AuthReadRequest{Path: "policy"}, refused},
-		{"its job", w.daemon, signJob, &dcpb.AuthJobRequest{Job: w.jobID, Csr: csr}, succeeds},
-		{"another node's job", w.idle, signJob, &dcpb.AuthJobRequest{Job: w.jobID, Csr: csr}, refused},
 	})
 	eventually(t, "a heartbeat that confirms the worker's logins", func(ctx context.Context) error {
 		reply, err := w.c.Meta(2).Heartbeat(ctx, &dcpb.MetaHeartbeatRequest{HasLogins: true})

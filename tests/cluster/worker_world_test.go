@@ -70,7 +70,8 @@ func newWorkerWorld(t *testing.T) *workerWorld {
 	}
 	for name, uid := range map[string]int{"alice": 1001, "bob": 1002, "boss": 1003} {
 		w.change(t, account.Change{Path: "users/" + name, Make: true})
-		w.change(t, account.Change{Path: "users/" + name + "/ctl", Text: fmt.Appendf(nil, "uid %d\ngid %[1]d\n", uid)})
+		w.change(t, account.Change{Path: "users/" + name + "/ctl", Text: fmt.Appendf(nil, "uid %d", uid)})
+		w.change(t, account.Change{Path: "users/" + name + "/ctl", Text: fmt.Appendf(nil, "gid %d", uid)})
 		w.change(t, account.Change{Path: "users/" + name + "/keys", Text: ssh.MarshalAuthorizedKey(w.signer.PublicKey())})
 	}
 	w.change(t, account.Change{Path: "groups/admin", Text: []byte("boss\n")})
