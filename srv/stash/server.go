@@ -117,7 +117,7 @@ func (s *Server) mayRead(ctx context.Context, who dc.Principal, id uint64) error
 	if err != nil {
 		return err
 	}
-	if owner := job.Owner.GetUid(); who.UID != owner && !who.Privileged() {
+	if owner := job.Owner.GetUid(); who.UID != owner {
 		return dc.Errorf(dc.Denied, "read output", job.Name, "the job belongs to uid %d", owner)
 	}
 	return s.AuthorizeBelow(who, dc.VerbRead, "jobs/"+job.Name)

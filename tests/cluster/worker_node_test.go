@@ -214,7 +214,7 @@ func checkStash(t *testing.T, w *workerWorld) {
 		{"reading as the daemon", w.daemon, do, at(read, "%d/log", w.jobID), refused},
 		{"reading as another user", bobs, do, at(read, "%d/log", w.jobID), refused},
 		{"reading as the owner", w.alice, do, at(read, "%d/log", w.jobID), succeeds},
-		{"reading as an administrator", w.admin, do, at(read, "%d/log", w.jobID), succeeds},
+		{"reading as an administrator", w.admin, do, at(read, "%d/log", w.jobID), refused},
 		{"its segment", w.idle, do, at(write, "log/node3/a~%d~5", now), succeeds},
 		{"its segments", w.idle, do, at(list, "log/node3"), succeeds},
 		{"a segment of a former node of its name", w.idle, do, at(read, "log/node3/a~1000~5"), refused},

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/grpc"
+
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/logs/store"
@@ -52,8 +54,23 @@ func observeAsWorker(t *testing.T, w *workerWorld, want rpcOutcome) {
 
 // linesFor returns the member's newest lines that a caller on the worker gets, as "SOURCE LEVEL MESSAGE".
 func linesFor(t *testing.T, w *workerWorld, as dc.Principal, audit bool) (lines []string) {
-	reply := made(w.call(t, as, 0, dcpb.Log_Read_FullMethodName, allLines(audit)))(t).(*dcpb.LogReadReply)
-	for d := store.NewDecoder(reply.Lines); d.Next(); {
+	return decodeLines(made(w.call(t, as, 0, dcpb.Log_Read_FullMethodName, allLines(audit)))(t).(*dcpb.LogReadReply))
+}
+
+// auditLines reads the audit on the member, because no caller on a worker may.
+func auditLines(ctx context.Context, w *workerWorld) (lines []string, err error) {
+	err = w.c.Client(1).OnNode(ctx, 1, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+		req := allLines(true)
+		req.Header = h
+		reply, err := dcpb.NewLogClient(cc).Read(ctx, req)
+		lines = decodeLines(reply)
+		return err
+	})
+	return lines, err
+}
+
+func decodeLines(reply *dcpb.LogReadReply) (lines []string) {
+	for d := store.NewDecoder(reply.GetLines()); d.Next(); {
 		lines = append(lines, d.Source+" "+d.Level.String()+" "+string(d.Text))
 	}
 	return lines
@@ -61,9 +78,13 @@ func linesFor(t *testing.T, w *workerWorld, as dc.Principal, audit bool) (lines 
 
 func eventuallyAudited(t *testing.T, w *workerWorld, prefix, part string) {
 	t.Helper()
-	eventually(t, "the line is in the audit: "+prefix+part, func(context.Context) error {
+	eventually(t, "the line is in the audit: "+prefix+part, func(ctx context.Context) error {
 		w.call(t, w.alice, 0, dcpb.Metrics_Select_FullMethodName, nil) // earlier refusals may have used up her rate
-		for _, line := range linesFor(t, w, w.admin, true) {
+		lines, err := auditLines(ctx, w)
+		if err != nil {
+			return err
+		}
+		for _, line := range lines {
 			if strings.HasPrefix(line, prefix) && strings.Contains(line, part) {
 				return nil
 			}

@@ -152,9 +152,10 @@ func (w *workerWorld) checkAccess(t *testing.T, method string, access workerAcce
 		callers = map[string]dc.Principal{"an administrator": w.admin}
 	}
 	for name, as := range callers {
-		for _, err := range w.both(t, rpcCase{as: as, method: method, want: refused}, dc.MetaGroup) {
+		for i, err := range w.both(t, rpcCase{as: as, method: method, want: refused}, dc.MetaGroup) {
 			e, _ := errors.AsType[*dc.Error](err)
 			switch {
+			case i > 0 && errors.Is(err, dc.Unsupported): // it is served only over gRPC
 			case access == socketOnly && !errors.Is(err, dc.Unsupported):
 				t.Errorf("%s as %s: %v, want that it is not served", method, name, err)
 			case access != socketOnly && (!isRefusal(err) || e.Op != "admit"):
