@@ -56,9 +56,10 @@ func (r *rig) exec(p *Process, script string) (got string) {
 
 func TestAContainedRootIsNotRootOnTheHost(t *testing.T) {
 	ways(t, "sandbox image", func(r *rig) {
-		const check = `echo $UID ${GROUPS[0]} >/dev/stdout; [ -O . ] && : >x && : >/tmp/x && : >/dev/shm/x && echo writes
+		const check = `echo $UID ${GROUPS[0]} >/dev/stdout; umask
+			[ -O . ] && : >x && : >/tmp/x && : >/dev/shm/x && echo writes
 			grep -E '^(NoNewPrivs|Seccomp):' /proc/self/status; grep -c '^CapEff:.0000000000000[04]00' /proc/self/status`
-		const want = "0 0\nwrites\nNoNewPrivs:\t1\nSeccomp:\t2\n1\n"
+		const want = "0 0\n0022\nwrites\nNoNewPrivs:\t1\nSeccomp:\t2\n1\n"
 		p := r.begin(r.contained("pids=16", check+"; echo up; exec sleep 1000"), 5*patience)
 		r.upOrEnded(p)
 		if uid := readLineage(p.PID()).uid; output(p) != want+"up\n" || uid != dc.ContainedRoot {

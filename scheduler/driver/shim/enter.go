@@ -80,6 +80,15 @@ func takeMemoryFile(fd uintptr, v any) error {
 // twoStages tells whether the shim makes the user namespace. That of an image is the runtime's work.
 func (b *Brief) twoStages() bool { return b.RootID != 0 && b.Runtime == nil }
 
+// keepRoot parts the thread's root and umask from those of the rest of the shim.
+func (f *forker) keepRoot() error {
+	return f.onThread(func() error {
+		err := unix.Unshare(unix.CLONE_FS)
+		unix.Umask(0o022) // it is 0 while the sandbox is built
+		return err
+	})
+}
+
 // forkEntering is syscall.ForkExec by way of the second stage. It runs on the forker's thread, whose root is site.
 func (f *forker) forkEntering(program string, command []string, attr *syscall.ProcAttr) (int, error) {
 	b := f.brief

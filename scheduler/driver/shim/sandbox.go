@@ -84,9 +84,7 @@ func (s *shim) isolate() error {
 	}
 	b.pivot(site)
 	if s.twoStages() { // the forker's thread keeps this root, and so may make one; its children change theirs
-		b.do("unshare", "the root", func() error {
-			return s.forker.onThread(func() error { return unix.Unshare(unix.CLONE_FS) })
-		})
+		b.do("unshare", "the root", s.forker.keepRoot)
 	}
 	// A process whose root is not its namespace's cannot make user namespaces (clone(2)). A filter cannot see the flags of clone3, which the forker needs.
 	b.do("chroot", "", func() error { return unix.Chroot(rootInSite) })
