@@ -281,10 +281,12 @@ func (h *cloneHandle) Release() {
 	}
 	ctx, cancel := context.WithTimeout(h.opener, dc.OpTimeout)
 	defer cancel()
-	if err := Authorize(ctx, dc.VerbUse, ""); err != nil { // the login has ended since the request was written
-		h.settle()
-		Report(ctx, dc.Wrap(err, "commit", PathOf(ctx, h.f.key)))
-		return
+	if p, _ := dc.PrincipalOf(ctx); p.Via != nil && p.Via.Login != 0 { // it may have ended since the request was written
+		if err := Authorize(ctx, dc.VerbUse, h.f.key); err != nil {
+			h.settle()
+			Report(ctx, dc.Wrap(err, "commit", PathOf(ctx, h.f.key)))
+			return
+		}
 	}
 	src, err := h.commit(ctx)
 	if err != nil {

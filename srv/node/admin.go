@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/peer"
 
 	"missingos/srv/client"
 	"missingos/srv/dc"
@@ -28,7 +27,7 @@ const SocketName = "dcd.sock"
 // statusTimeout bounds the wait for meta's leader before the node answers with what it knows itself.
 const statusTimeout = 2 * time.Second
 
-// adminServer answers dcctl on the unix socket. Root and the daemon's own user may do everything, others may look.
+// adminServer answers dcctl on the unix socket. See [Node.admitToSocket] for who may call it.
 type adminServer struct {
 	dcpb.AdminServer // of the trees
 	n                *Node
@@ -162,7 +161,7 @@ func listenUnix(dir string) (net.Listener, error) {
 
 func newAdminServer(n *Node) *grpc.Server {
 	s := grpc.NewServer(grpc.Creds(peerCreds{}), grpc.UnaryInterceptor(func(ctx context.Context, req any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
-		if err := mayAdminister(ctx, info.FullMethod); err != nil {
+		if err := n.admitToSocket(ctx, info.FullMethod); err != nil {
 			return nil, rpc.ToStatus(err)
 		}
 		ctx, cancel := leaveTimeToAnswer(ctx)
@@ -170,7 +169,7 @@ func newAdminServer(n *Node) *grpc.Server {
 		resp, err := next(ctx, req)
 		return resp, rpc.ToStatus(err)
 	}), grpc.StreamInterceptor(func(srv any, s grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-		if err := mayAdminister(s.Context(), info.FullMethod); err != nil {
+		if err := n.admitToSocket(s.Context(), info.FullMethod); err != nil {
 			return rpc.ToStatus(err)
 		}
 		return rpc.ToStatus(next(srv, s))
@@ -193,25 +192,6 @@ func leaveTimeToAnswer(ctx context.Context) (context.Context, context.CancelFunc
 		return ctx, func() {}
 	}
 	return context.WithDeadline(ctx, deadline.Add(-time.Until(deadline)/10))
-}
-
-// mayAdminister is the one place that says who may do what through the socket.
-func mayAdminister(ctx context.Context, method string) error {
-	p, ok := peer.FromContext(ctx)
-	if !ok {
-		return dc.Errorf(dc.Denied, "admit", method, "the caller is unknown")
-	}
-	who, ok := p.AuthInfo.(ucred)
-	if !ok {
-		return dc.Errorf(dc.Denied, "admit", method, "the caller is unknown")
-	}
-	look := method == dcpb.Admin_Status_FullMethodName || method == dcpb.Admin_DataStatus_FullMethodName
-	look = look || method == dcpb.Authority_Status_FullMethodName
-	if look || who.uid == 0 || int(who.uid) == os.Geteuid() {
-		return nil
-	}
-	return dc.Errorf(dc.Denied, "", "", "only root and the daemon's user (uid %d) may do this, not uid %d",
-		os.Geteuid(), who.uid)
 }
 
 // ucred is who is at the other end of a unix socket, as the kernel says.

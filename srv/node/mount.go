@@ -44,7 +44,7 @@ func (n *Node) mountPath() string {
 // stat is the content of /dc/.dc/stat.
 func (n *Node) stat(ctx context.Context) ([]synth.Pair, error) {
 	pairs := []synth.Pair{{Key: "cluster", Value: n.id.Cluster}, {Key: "node", Value: n.id.Name}, {Key: "version", Value: Version + " " + Commit}}
-	st, err := n.meta.ClusterStatus(ctx)
+	st, err := n.meta.ClusterStatus(dc.WithPrincipal(ctx, dc.System(n.id.Node))) // it needs no login
 	if err != nil {
 		return nil, err
 	}

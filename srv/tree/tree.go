@@ -41,7 +41,7 @@ type Parts struct {
 	// RegisterDirect is Register for services that rely on which node a call comes from. No relay forwards to them.
 	// Their handlers, like those of Kinds, call other nodes as the daemon.
 	RegisterDirect func(grpc.ServiceRegistrar)
-	// RegisterAdmin adds gRPC services to the admin socket, where only root and the daemon's user may call them. Their
+	// RegisterAdmin adds gRPC services to the admin socket, where only administrators may call them. Their
 	// handlers call other nodes as the daemon.
 	RegisterAdmin func(grpc.ServiceRegistrar)
 	// Guard has the rows of the methods that the tree registers.

@@ -1,0 +1,89 @@
+package node
+
+import (
+	"context"
+	"os"
+	"strings"
+
+	"google.golang.org/grpc/peer"
+
+	"missingos/srv/cut/cutpb"
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+	"missingos/srv/doctor/doctorpb"
+)
+
+// A socketCall says how a method of the admin socket is treated. With the zero value it is for administrators, works
+// only on a full member, and is audited.
+type socketCall struct {
+	public   bool // every local user may call it, without a login
+	onWorker bool
+	quiet    bool // it changes nothing, or continues a call that was audited
+}
+
+var socketCalls = map[string]socketCall{
+	dcpb.Admin_Status_FullMethodName:          {public: true},
+	dcpb.Admin_DataStatus_FullMethodName:      {public: true},
+	dcpb.Authority_Status_FullMethodName:      {public: true},
+	dcpb.Admin_DataGroups_FullMethodName:      {quiet: true},
+	dcpb.Upgrade_Describe_FullMethodName:      {onWorker: true, quiet: true},
+	dcpb.Upgrade_Restart_FullMethodName:       {onWorker: true},
+	doctorpb.Doctor_ExamineAll_FullMethodName: {onWorker: true, quiet: true},
+	cutpb.Backup_Rows_FullMethodName:          {quiet: true},
+	cutpb.Backup_Blocks_FullMethodName:        {quiet: true},
+	cutpb.Backup_ReadBlock_FullMethodName:     {quiet: true},
+	cutpb.Backup_Last_FullMethodName:          {quiet: true},
+}
+
+// admitToSocket is the one place that says who may do what through the admin socket. Its handlers act as the daemon.
+func (n *Node) admitToSocket(ctx context.Context, method string) error {
+	caller, known := socketPeer(ctx)
+	call, byUID := socketCalls[method], mayAdminister(ctx, method)
+	if !known || call.public {
+		return byUID
+	}
+	if n.isWorker() && !call.onWorker {
+		return dc.Errorf(dc.Denied, "", "", "node %s is a worker; run this on a full member", n.id.Name)
+	}
+	who := n.auth.Identify(dc.Principal{UID: caller.uid, Node: n.id.Node})
+	rules := n.auth.Rules()
+	open := !rules.Enforce()
+	// In mode open the policy knows root as an administrator, but not an ordinary user who runs the daemon, nor the
+	// root of a worker, who may restart and examine it.
+	ownsNode := open && byUID == nil && (who.Via.Anonymous || caller.uid != 0 && !who.Via.Narrowed)
+	name := method[strings.LastIndexByte(method, '.')+1:] // such as "Admin/Token"
+	// The login need not be confirmed, so that an outage of the meta group can be examined and repaired.
+	if d := rules.Decide(who, dc.VerbAdmin, "", true); !d.Allow && !ownsNode {
+		n.trees.audit(dc.AuditEvent{Who: who, Act: "socket", Path: name, Result: d.Why})
+		if open && byUID != nil {
+			return byUID
+		}
+		return dc.Errorf(dc.Denied, "", "", "%s", d.Why)
+	}
+	if !call.quiet {
+		n.trees.audit(dc.AuditEvent{Who: who, Act: "socket", Path: name, Result: "ok"})
+	}
+	return nil
+}
+
+// mayAdminister goes by the caller's local uid alone: root and the daemon's user may do everything, others may look.
+func mayAdminister(ctx context.Context, method string) error {
+	who, known := socketPeer(ctx)
+	if !known {
+		return dc.Errorf(dc.Denied, "admit", method, "the caller is unknown")
+	}
+	if socketCalls[method].public || who.uid == 0 || int(who.uid) == os.Geteuid() {
+		return nil
+	}
+	return dc.Errorf(dc.Denied, "", "", "only root and the daemon's user (uid %d) may do this, not uid %d",
+		os.Geteuid(), who.uid)
+}
+
+func socketPeer(ctx context.Context) (ucred, bool) {
+	p, ok := peer.FromContext(ctx)
+	if !ok {
+		return ucred{}, false
+	}
+	who, ok := p.AuthInfo.(ucred)
+	return who, ok
+}
