@@ -123,6 +123,7 @@ var sections = []section{
 	{"dns", dnsAnswers},
 	{"ranges", rangeChanges},
 	{"backup", backups},
+	{"enforce", enforcing},
 }
 
 func sectionNames() []string {
