@@ -47,6 +47,8 @@ func run(args []string, stdout, stderr io.Writer) int {
 		err = restoreNode(ctx, rest, stdout, stderr)
 	case "recover":
 		err = recoverCluster(ctx, rest, stdout, stderr)
+	case "reset-admin":
+		err = resetAdmin(rest, stderr)
 	case "cleanup":
 		err = cleanup(rest, stderr)
 	case "version", "--version":

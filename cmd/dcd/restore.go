@@ -24,7 +24,8 @@ import (
 const restoreUsage = `usage: dcd restore --from DEST [flags]
 
 Creates a new cluster of one node with the content of a backup. Start it with "dcd run", and add machines with
-"dcd join". Jobs are stopped and locks are free. Nothing is overwritten, and an interrupted restore can be run again.
+"dcd join". Jobs are stopped, locks are free and nobody is logged in. Nothing is overwritten, and an interrupted
+restore can be run again.
 
 flags:
   --from DEST            the directory or s3://BUCKET/PREFIX that "dcctl backup create" wrote to
@@ -108,10 +109,22 @@ func restoreNode(ctx context.Context, args []string, stdout, stderr io.Writer) (
 		fmt.Fprintf(stderr, "these jobs are stopped until you run \"dcctl job start NAME\": %s\n",
 			strings.Join(result.StoppedJobs, " "))
 	}
+	reportRestoredAuth(stderr, result)
 	fmt.Fprintf(stderr, "created cluster %s with node %s (%s) at %s; start it with: dcd run --dir %s\n",
 		id.Cluster, id.Node, id.Name, dir.Address(), f.dir)
 	fmt.Fprintln(stdout, id.Node)
 	return nil
+}
+
+func reportRestoredAuth(w io.Writer, result restore.Result) {
+	if len(result.LostSecrets) > 0 {
+		fmt.Fprintf(w, "warning: only a backup made with --encrypt-to has the values of secrets; "+
+			"write these to /dc/auth/secrets again: %s\n", strings.Join(result.LostSecrets, " "))
+	}
+	if result.Enforce {
+		fmt.Fprintln(w, `the cluster is in mode enforce and nobody is logged in; `+
+			`use "dcctl login", or "dcd reset-admin" if the administrators' keys are lost`)
+	}
 }
 
 func openBackup(ctx context.Context, from, which, identityFile string) (*backup.Backup, error) {

@@ -10,6 +10,7 @@ usage:
                                 only for groups that have lost their majority, because writes may be lost
   dcd restore --from DEST       create a new cluster with the content of a backup; see "dcd restore --help"
   dcd recover [flags]           make a cluster out of the survivors of a lost majority; see "dcd recover --help"
+  dcd reset-admin [flags]       make an administrator after all their keys are lost; see "dcd reset-admin --help"
   dcd cleanup [--dir D]         remove a killed daemon's mount; the systemd unit runs it after every stop, and it then
                                 also prepares the tasks' cgroups for the next daemon, unless --keep-limits is given
   dcd version                   print the version

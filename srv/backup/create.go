@@ -39,10 +39,14 @@ type Cut struct {
 	Groups           []cut.Group
 	// Secret is known only to the cluster and rarely changes. Without it, an encrypted backup stores all rows again.
 	Secret []byte
+	// SecretKeys open /dc/auth/secrets. Only an encrypted backup stores them.
+	SecretKeys []byte
 }
 
 // Describe returns the description of c.
-func Describe(c *cut.Cut) Cut { return Cut{c.Cluster, c.Version, c.Time, c.Groups, c.Secret} }
+func Describe(c *cut.Cut) Cut {
+	return Cut{c.Cluster, c.Version, c.Time, c.Groups, c.Secret, c.SecretKeys}
+}
 
 // A creation is one run of Create.
 type creation struct {
@@ -107,6 +111,9 @@ func (c *creation) begin(ctx context.Context, from Cut) error {
 		Full: c.cfg.Full,
 	}
 	if err := c.setKey(from.Secret); err != nil {
+		return err
+	}
+	if err := c.setSecretKeys(from.SecretKeys); err != nil {
 		return err
 	}
 	usable := func(objects ...Object) bool {
@@ -184,6 +191,19 @@ func (c *creation) setKey(secret []byte) error {
 	c.key = c.repo.deriveKey(secret)
 	f, err := new(frameBuffers).encode(c.key, c.recipients)
 	c.m.Key, c.m.KeyID = appendFrame(nil, "", f), fmt.Sprintf("%.16x", sha256.Sum256(c.key))
+	return err
+}
+
+func (c *creation) setSecretKeys(keys []byte) error {
+	if len(keys) == 0 {
+		return nil
+	} else if !c.repo.Encrypted() {
+		c.warn("the values of /dc/auth/secrets cannot be restored from this backup, because it is not encrypted; " +
+			"to keep them, back up to a new destination with --encrypt-to")
+		return nil
+	}
+	f, err := new(frameBuffers).encode(keys, c.recipients)
+	c.m.SecretKeys = appendFrame(nil, "", f)
 	return err
 }
 

@@ -66,6 +66,8 @@ type Manifest struct {
 	// Key is a frame with the key of the rows' fingerprints, encrypted like the rows. KeyID is a hash of that key.
 	Key   []byte `json:"key"`
 	KeyID string `json:"key_id"`
+	// SecretKeys is an encrypted frame with the keys of /dc/auth/secrets. A backup that is not encrypted has none.
+	SecretKeys []byte `json:"secret_keys,omitzero"`
 	// Full says that the backup was asked not to build on earlier ones.
 	Full         bool  `json:"full,omitzero"`
 	WrittenBytes int64 `json:"written_bytes"` // of objects, by the run that finished it

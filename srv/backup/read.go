@@ -67,6 +67,22 @@ func (r *Repository) keyOf(m *Manifest) ([]byte, error) {
 	return key, nil
 }
 
+// OpenSecretKeys returns what [Cut.SecretKeys] was, or nil if the backup does not have it.
+func (b *Backup) OpenSecretKeys() ([]byte, error) {
+	if len(b.SecretKeys) == 0 {
+		return nil, nil
+	}
+	f, err := parseFrame(b.SecretKeys, "", 0)
+	var keys []byte
+	if err == nil {
+		keys, err = new(frameBuffers).decode(f, b.repo.identities)
+	}
+	if err != nil {
+		return nil, b.repo.damaged(manifestPrefix+b.ID, errMalformed)
+	}
+	return keys, nil
+}
+
 // deriveKey returns a key for fingerprints that differs from one repository to the next.
 func (r *Repository) deriveKey(secret []byte) []byte {
 	key := sha256.Sum256(append([]byte(r.config.ID), secret...))

@@ -44,6 +44,8 @@ type Cut struct {
 	Groups  []Group   // by id, so meta comes first
 	// Secret is 32 bytes that only the cluster knows. It is the same for every cut until the authority is replaced.
 	Secret []byte
+	// SecretKeys open the sealed values of /dc/auth/secrets; empty if there are none. Store them only encrypted.
+	SecretKeys []byte
 
 	id      uint64
 	client  cutpb.BackupClient
@@ -74,7 +76,7 @@ func Take(ctx context.Context, cc grpc.ClientConnInterface) (*Cut, error) {
 		return nil, callError(err)
 	}
 	c.id, c.Cluster, c.Version, c.Time = taken.Id, taken.Cluster, taken.Version, time.UnixMilli(taken.TimeMs)
-	c.Secret = taken.Secret
+	c.Secret, c.SecretKeys = taken.Secret, taken.SecretKeys
 	for _, g := range taken.Groups {
 		c.Groups = append(c.Groups, Group{
 			ID: dc.GroupID(g.Id), Name: g.Name, Kind: g.Kind,

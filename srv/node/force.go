@@ -173,7 +173,12 @@ func (m editing) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 		}
 	}
 	if m.req.Meta != nil {
-		metamachine.Recover(tx, metaRecovery(m.req.Meta, m.cluster))
+		r := metaRecovery(m.req.Meta, m.cluster)
+		var err error
+		if r.Auth, err = recoveredAuth(tx, m.req.Meta.Rules); err != nil {
+			return nil, err
+		}
+		metamachine.Recover(tx, r)
 	}
 	return nil, nil
 }

@@ -11,6 +11,7 @@ import (
 
 	"missingos/consensus"
 	"missingos/consensus/logstore"
+	"missingos/srv/auth/cache"
 	"missingos/srv/dc"
 	"missingos/srv/meta"
 	"missingos/srv/pki"
@@ -134,13 +135,20 @@ func (r *Restoring) Finish(ctx context.Context) (*pki.Identity, error) {
 	return r.id, nil
 }
 
-// saveMap replaces the map of a new cluster by one that has all groups.
+// saveMap replaces the map of a new cluster by one that has all groups. It also saves the policy, which must hold
+// from the node's first request on.
 func (r *Restoring) saveMap() error {
 	shard, err := storage.Open(r.ShardDir(dc.MetaGroup), metamachine.New(), storage.Config{Fatal: func(error) {}})
 	if err != nil {
 		return err
 	}
-	err = shard.View(func(rd storage.Reader) error { return saveMap(r.stage, meta.StoredMap(rd)) })
+	err = shard.View(func(rd storage.Reader) error {
+		rules, err := storedRules(rd)
+		if err == nil && rules.Version != 0 {
+			err = cache.WriteFile(r.stage, rules)
+		}
+		return errors.Join(err, saveMap(r.stage, meta.StoredMap(rd)))
+	})
 	return errors.Join(err, shard.Close())
 }
 

@@ -61,6 +61,9 @@ func (s *survivor) Survey(ctx context.Context) (*recoverypb.SurveyReply, error) 
 		return nil, err
 	}
 	reply := &recoverypb.SurveyReply{Map: s.directory.snapshot(), Record: s.directory.recovery.Load()}
+	if reply.Rules, err = savedRules(s.directory.dir); err != nil {
+		return nil, err
+	}
 	for _, g := range groups {
 		replica, err := s.describe(ctx, g)
 		if err == nil {

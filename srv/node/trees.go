@@ -175,6 +175,7 @@ func (n *Node) runTrees() error {
 		run(t.RunMounted)
 	}
 	n.trees.serving.Store(true)
+	run([]tree.Loop{n.resetAdmin})
 	if n.cfg.Report != nil {
 		run([]tree.Loop{n.report})
 	}

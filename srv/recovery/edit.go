@@ -65,6 +65,10 @@ func (p *Plan) edit(ctx context.Context) error {
 			p.change(g, func(tx storage.Tx) { p.noteTakenRanges(g, tables, kv.Recover(tx, id, all, floor)) })
 		case dc.KindMeta:
 			g.holds = []string{"the names, owners and modes of tables and topics", "the certificate authority"}
+			if rules := p.newestRules(); rules != nil {
+				g.holds = append(g.holds, "users, groups and secrets")
+				p.Report.Mode = map[bool]string{false: "open", true: "enforce"}[rules.Enforce]
+			}
 		case dc.KindData:
 		default:
 			return dc.Errorf(dc.Unsupported, "recover", g.Name, "this version of dcd does not know groups of its kind")
@@ -176,6 +180,16 @@ func (p *Plan) noteTakenRanges(g *group, tables map[uint64]named, taken []uint64
 	}
 }
 
+// newestRules returns the latest mode and policy that a survivor has heard of, or nil if the cluster never had users.
+func (p *Plan) newestRules() (newest *dcpb.AuthRules) {
+	for _, m := range p.members {
+		if m.survey.Rules.GetVersion() > newest.GetVersion() {
+			newest = m.survey.Rules
+		}
+	}
+	return newest
+}
+
 // metaChange removes the lost nodes, and places each group on survivors, among them the one that it goes on from.
 func (p *Plan) metaChange(floor uint64, descriptors []named) *recoverypb.MetaChange {
 	c := &recoverypb.MetaChange{Map: proto.CloneOf(p.known), LastNode: p.record.LastNode, LastDescriptor: floor}
@@ -190,6 +204,7 @@ func (p *Plan) metaChange(floor uint64, descriptors []named) *recoverypb.MetaCha
 			rec.Bootstrap = 0
 		}
 	}
+	c.Rules = p.newestRules()
 	for _, m := range p.members {
 		for _, r := range m.survey.Replicas {
 			c.LastGroup = max(c.LastGroup, r.Group)

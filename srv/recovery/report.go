@@ -31,6 +31,8 @@ type Report struct {
 	Incomplete []string `json:"incomplete,omitempty"`
 	// Unnamed are the new paths of tables and topics whose names are lost.
 	Unnamed []string `json:"unnamed,omitempty"`
+	// Mode is "open" or "enforce" if the cluster has users or a policy, and the meta group may lose writes or is lost.
+	Mode string `json:"mode,omitempty"`
 }
 
 // A Node is a survivor or a lost node.
@@ -108,11 +110,24 @@ func (r *Report) Print(out io.Writer) error {
 	section(w, "Files that lose blocks, where reading will fail with EIO", r.Files, shownPaths, func(f File) string {
 		return fmt.Sprintf("%s\t%d bytes lost", printable(f.Path), f.LostBytes)
 	})
+	r.printAuth(w)
 	filesLost := func(g Group) bool { return g.Outcome == Lost && strings.HasPrefix(g.Name, dc.KindData+"/") }
 	if len(r.Files) == 0 && !slices.ContainsFunc(groups, filesLost) {
 		fmt.Fprintln(w, "\nNo file loses blocks.")
 	}
 	return w.Flush()
+}
+
+func (r *Report) printAuth(w io.Writer) {
+	if r.Mode == "" {
+		return
+	}
+	fmt.Fprintf(w, "\nThe cluster stays in mode %s, with the newest policy that a survivor has. All logins end.\n", r.Mode)
+	if r.Groups[0].Outcome == Lost {
+		fmt.Fprintln(w, "Users are lost, so the policy names them by uid. `dcd reset-admin` makes an administrator.")
+	} else {
+		fmt.Fprintln(w, "The latest changes of users, keys, groups and secrets may be undone: check them.")
+	}
 }
 
 func (g Group) line() string {

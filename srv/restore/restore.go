@@ -43,6 +43,8 @@ type Target interface {
 type Result struct {
 	Floor       uint64   // all later revisions and fencing tokens are greater
 	StoppedJobs []string // in name order
+	LostSecrets []string // whose keys the backup does not have, in name order
+	Enforce     bool     // the cluster is in mode enforce
 }
 
 // Check tells why a backup cannot be restored by this program, which has the given version, at this time.
@@ -232,6 +234,10 @@ func (r *restorer) found(ctx context.Context, e *edit.Editor) {
 	init, err := r.target.Found(ctx, r.node)
 	e.Fail(err)
 	meta.Restore(e, init)
+	keys, err := r.backup.OpenSecretKeys()
+	e.Fail(err)
+	r.result.LostSecrets = meta.RestoreSecretKeys(e, keys)
+	e.View(func(rd storage.Reader) { r.result.Enforce = meta.Auth(rd).Enforce })
 }
 
 // fencesPerEntry bounds the work of one entry of raiseFences.

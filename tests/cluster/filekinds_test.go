@@ -31,7 +31,7 @@ const (
 var fileKinds = map[string]outcome{
 	"node.json": noStart, "node.key": noStart, "node.crt": found, "config.json": noStart,
 	"map": harmless, "lock": harmless, "bootstrap": rare, "history": rare, "peers": rare,
-	"format": found, "starting": harmless, "recovery": rare, "removed": rare,
+	"format": found, "starting": harmless, "recovery": rare, "removed": rare, "reset-admin": rare,
 	"auth": rare, "admin.key": rare,
 	"metrics/head": harmless, "metrics/*.block": rare,
 	"log/*.log": found, "log/*.spare": rare,

@@ -164,7 +164,7 @@ func (a *attempt) mark(ctx context.Context, cut *openCut) error {
 			failed[g] = text
 		}
 		if len(answer.Reply.Listed) > 0 {
-			listed, cut.Secret = answer.Reply.Listed, answer.Reply.Secret
+			listed, cut.Secret, cut.SecretKeys = answer.Reply.Listed, answer.Reply.Secret, answer.Reply.SecretKeys
 		}
 	}
 	for _, g := range listed {

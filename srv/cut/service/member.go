@@ -251,7 +251,7 @@ func (m *Member) describeCluster(cut uint64, at dc.Index, reply *cutpb.ResumeRep
 			for g := range meta.Groups(rd) {
 				reply.Listed = append(reply.Listed, &cutpb.Group{Id: g.Id, Name: g.Name, Kind: g.Kind})
 			}
-			reply.Secret = meta.BackupSecret(rd)
+			reply.Secret, reply.SecretKeys = meta.BackupSecret(rd), meta.BackupSecretKeys(rd)
 			return nil
 		})
 	})

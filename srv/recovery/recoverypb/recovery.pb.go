@@ -354,6 +354,7 @@ type SurveyReply struct {
 	Map           *dcpb.MetaMap          `protobuf:"bytes,1,opt,name=map,proto3" json:"map,omitempty"`
 	Replicas      []*Replica             `protobuf:"bytes,2,rep,name=replicas,proto3" json:"replicas,omitempty"`
 	Record        *Record                `protobuf:"bytes,3,opt,name=record,proto3" json:"record,omitempty"` // of an earlier recovery
+	Rules         *dcpb.AuthRules        `protobuf:"bytes,4,opt,name=rules,proto3" json:"rules,omitempty"`   // the node's copy of the mode and the policy
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -405,6 +406,13 @@ func (x *SurveyReply) GetReplicas() []*Replica {
 func (x *SurveyReply) GetRecord() *Record {
 	if x != nil {
 		return x.Record
+	}
+	return nil
+}
+
+func (x *SurveyReply) GetRules() *dcpb.AuthRules {
+	if x != nil {
+		return x.Rules
 	}
 	return nil
 }
@@ -817,6 +825,7 @@ type MetaChange struct {
 	LastGroup      uint64                 `protobuf:"varint,3,opt,name=last_group,json=lastGroup,proto3" json:"last_group,omitempty"`
 	LastDescriptor uint64                 `protobuf:"varint,4,opt,name=last_descriptor,json=lastDescriptor,proto3" json:"last_descriptor,omitempty"`
 	Descriptors    []*dcpb.MetaDescriptor `protobuf:"bytes,5,rep,name=descriptors,proto3" json:"descriptors,omitempty"` // to add, unless there is one of that id
+	Rules          *dcpb.AuthRules        `protobuf:"bytes,6,opt,name=rules,proto3" json:"rules,omitempty"`             // the newest copy of a survivor; it replaces older rules
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -886,6 +895,13 @@ func (x *MetaChange) GetDescriptors() []*dcpb.MetaDescriptor {
 	return nil
 }
 
+func (x *MetaChange) GetRules() *dcpb.AuthRules {
+	if x != nil {
+		return x.Rules
+	}
+	return nil
+}
+
 type ForceReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -926,7 +942,7 @@ var File_recovery_proto protoreflect.FileDescriptor
 
 const file_recovery_proto_rawDesc = "" +
 	"\n" +
-	"\x0erecovery.proto\x12\x0edc.recovery.v1\x1a\x12meta_service.proto\x1a\trpc.proto\"c\n" +
+	"\x0erecovery.proto\x12\x0edc.recovery.v1\x1a\x12auth_service.proto\x1a\x12meta_service.proto\x1a\trpc.proto\"c\n" +
 	"\x06Record\x12\x1c\n" +
 	"\tsurvivors\x18\x01 \x03(\x04R\tsurvivors\x12\x1b\n" +
 	"\tlast_node\x18\x02 \x01(\x04R\blastNode\x12\x1e\n" +
@@ -952,11 +968,12 @@ const file_recovery_proto_rawDesc = "" +
 	"\x06damage\x18\n" +
 	" \x01(\tR\x06damage\"6\n" +
 	"\rSurveyRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\x94\x01\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\"\xbc\x01\n" +
 	"\vSurveyReply\x12 \n" +
 	"\x03map\x18\x01 \x01(\v2\x0e.dc.v1.MetaMapR\x03map\x123\n" +
 	"\breplicas\x18\x02 \x03(\v2\x17.dc.recovery.v1.ReplicaR\breplicas\x12.\n" +
-	"\x06record\x18\x03 \x01(\v2\x16.dc.recovery.v1.RecordR\x06record\"G\n" +
+	"\x06record\x18\x03 \x01(\v2\x16.dc.recovery.v1.RecordR\x06record\x12&\n" +
+	"\x05rules\x18\x04 \x01(\v2\x10.dc.v1.AuthRulesR\x05rules\"G\n" +
 	"\x03Row\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x18\n" +
@@ -985,7 +1002,7 @@ const file_recovery_proto_rawDesc = "" +
 	"\x02to\x18\x05 \x01(\v2\x18.dc.recovery.v1.PositionR\x02to\x12\x14\n" +
 	"\x05empty\x18\x06 \x01(\bR\x05empty\x12-\n" +
 	"\achanges\x18\a \x03(\v2\x13.dc.recovery.v1.RowR\achanges\x12.\n" +
-	"\x04meta\x18\b \x01(\v2\x1a.dc.recovery.v1.MetaChangeR\x04meta\"\xcc\x01\n" +
+	"\x04meta\x18\b \x01(\v2\x1a.dc.recovery.v1.MetaChangeR\x04meta\"\xf4\x01\n" +
 	"\n" +
 	"MetaChange\x12 \n" +
 	"\x03map\x18\x01 \x01(\v2\x0e.dc.v1.MetaMapR\x03map\x12\x1b\n" +
@@ -993,7 +1010,8 @@ const file_recovery_proto_rawDesc = "" +
 	"\n" +
 	"last_group\x18\x03 \x01(\x04R\tlastGroup\x12'\n" +
 	"\x0flast_descriptor\x18\x04 \x01(\x04R\x0elastDescriptor\x127\n" +
-	"\vdescriptors\x18\x05 \x03(\v2\x15.dc.v1.MetaDescriptorR\vdescriptors\"\f\n" +
+	"\vdescriptors\x18\x05 \x03(\v2\x15.dc.v1.MetaDescriptorR\vdescriptors\x12&\n" +
+	"\x05rules\x18\x06 \x01(\v2\x10.dc.v1.AuthRulesR\x05rules\"\f\n" +
 	"\n" +
 	"ForceReply2\x9e\x02\n" +
 	"\bRecovery\x12D\n" +
@@ -1032,7 +1050,8 @@ var file_recovery_proto_goTypes = []any{
 	(*ForceReply)(nil),          // 13: dc.recovery.v1.ForceReply
 	(*dcpb.Header)(nil),         // 14: dc.v1.Header
 	(*dcpb.MetaMap)(nil),        // 15: dc.v1.MetaMap
-	(*dcpb.MetaDescriptor)(nil), // 16: dc.v1.MetaDescriptor
+	(*dcpb.AuthRules)(nil),      // 16: dc.v1.AuthRules
+	(*dcpb.MetaDescriptor)(nil), // 17: dc.v1.MetaDescriptor
 }
 var file_recovery_proto_depIdxs = []int32{
 	2,  // 0: dc.recovery.v1.Replica.id:type_name -> dc.recovery.v1.Voter
@@ -1044,30 +1063,32 @@ var file_recovery_proto_depIdxs = []int32{
 	15, // 6: dc.recovery.v1.SurveyReply.map:type_name -> dc.v1.MetaMap
 	3,  // 7: dc.recovery.v1.SurveyReply.replicas:type_name -> dc.recovery.v1.Replica
 	0,  // 8: dc.recovery.v1.SurveyReply.record:type_name -> dc.recovery.v1.Record
-	14, // 9: dc.recovery.v1.ReadRequest.header:type_name -> dc.v1.Header
-	6,  // 10: dc.recovery.v1.ReadReply.rows:type_name -> dc.recovery.v1.Row
-	14, // 11: dc.recovery.v1.ShutOutRequest.header:type_name -> dc.v1.Header
-	0,  // 12: dc.recovery.v1.ShutOutRequest.record:type_name -> dc.recovery.v1.Record
-	14, // 13: dc.recovery.v1.ForceRequest.header:type_name -> dc.v1.Header
-	1,  // 14: dc.recovery.v1.ForceRequest.if_last:type_name -> dc.recovery.v1.Position
-	1,  // 15: dc.recovery.v1.ForceRequest.to:type_name -> dc.recovery.v1.Position
-	6,  // 16: dc.recovery.v1.ForceRequest.changes:type_name -> dc.recovery.v1.Row
-	12, // 17: dc.recovery.v1.ForceRequest.meta:type_name -> dc.recovery.v1.MetaChange
-	15, // 18: dc.recovery.v1.MetaChange.map:type_name -> dc.v1.MetaMap
-	16, // 19: dc.recovery.v1.MetaChange.descriptors:type_name -> dc.v1.MetaDescriptor
-	4,  // 20: dc.recovery.v1.Recovery.Survey:input_type -> dc.recovery.v1.SurveyRequest
-	7,  // 21: dc.recovery.v1.Recovery.Read:input_type -> dc.recovery.v1.ReadRequest
-	9,  // 22: dc.recovery.v1.Recovery.ShutOut:input_type -> dc.recovery.v1.ShutOutRequest
-	11, // 23: dc.recovery.v1.Recovery.Force:input_type -> dc.recovery.v1.ForceRequest
-	5,  // 24: dc.recovery.v1.Recovery.Survey:output_type -> dc.recovery.v1.SurveyReply
-	8,  // 25: dc.recovery.v1.Recovery.Read:output_type -> dc.recovery.v1.ReadReply
-	10, // 26: dc.recovery.v1.Recovery.ShutOut:output_type -> dc.recovery.v1.ShutOutReply
-	13, // 27: dc.recovery.v1.Recovery.Force:output_type -> dc.recovery.v1.ForceReply
-	24, // [24:28] is the sub-list for method output_type
-	20, // [20:24] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	16, // 9: dc.recovery.v1.SurveyReply.rules:type_name -> dc.v1.AuthRules
+	14, // 10: dc.recovery.v1.ReadRequest.header:type_name -> dc.v1.Header
+	6,  // 11: dc.recovery.v1.ReadReply.rows:type_name -> dc.recovery.v1.Row
+	14, // 12: dc.recovery.v1.ShutOutRequest.header:type_name -> dc.v1.Header
+	0,  // 13: dc.recovery.v1.ShutOutRequest.record:type_name -> dc.recovery.v1.Record
+	14, // 14: dc.recovery.v1.ForceRequest.header:type_name -> dc.v1.Header
+	1,  // 15: dc.recovery.v1.ForceRequest.if_last:type_name -> dc.recovery.v1.Position
+	1,  // 16: dc.recovery.v1.ForceRequest.to:type_name -> dc.recovery.v1.Position
+	6,  // 17: dc.recovery.v1.ForceRequest.changes:type_name -> dc.recovery.v1.Row
+	12, // 18: dc.recovery.v1.ForceRequest.meta:type_name -> dc.recovery.v1.MetaChange
+	15, // 19: dc.recovery.v1.MetaChange.map:type_name -> dc.v1.MetaMap
+	17, // 20: dc.recovery.v1.MetaChange.descriptors:type_name -> dc.v1.MetaDescriptor
+	16, // 21: dc.recovery.v1.MetaChange.rules:type_name -> dc.v1.AuthRules
+	4,  // 22: dc.recovery.v1.Recovery.Survey:input_type -> dc.recovery.v1.SurveyRequest
+	7,  // 23: dc.recovery.v1.Recovery.Read:input_type -> dc.recovery.v1.ReadRequest
+	9,  // 24: dc.recovery.v1.Recovery.ShutOut:input_type -> dc.recovery.v1.ShutOutRequest
+	11, // 25: dc.recovery.v1.Recovery.Force:input_type -> dc.recovery.v1.ForceRequest
+	5,  // 26: dc.recovery.v1.Recovery.Survey:output_type -> dc.recovery.v1.SurveyReply
+	8,  // 27: dc.recovery.v1.Recovery.Read:output_type -> dc.recovery.v1.ReadReply
+	10, // 28: dc.recovery.v1.Recovery.ShutOut:output_type -> dc.recovery.v1.ShutOutReply
+	13, // 29: dc.recovery.v1.Recovery.Force:output_type -> dc.recovery.v1.ForceReply
+	26, // [26:30] is the sub-list for method output_type
+	22, // [22:26] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_recovery_proto_init() }

@@ -25,12 +25,15 @@ type Recovery struct {
 	Groups []*command.MetaGroup
 	// Descriptors are added unless their id is known.
 	Descriptors []*command.MetaDescriptor
+	// Auth replaces the mode and the policy. Optional.
+	Auth *command.MetaAuth
 	// No id up to these is given out any more.
 	LastNode, LastGroup, LastDescriptor uint64
 }
 
 // Recover edits a state that may have lost its latest entries. Every node and group gets the version of the entry,
-// so that the new map is later than any that a node has. Join tokens end, since a lost entry may have spent them.
+// so that the new map is later than any that a node has. Join tokens and logins end, since a lost entry
+// may have spent or ended them.
 func Recover(tx storage.Tx, r Recovery) {
 	c, ok := Cluster(tx)
 	if !ok && r.Cluster == nil {
@@ -42,6 +45,11 @@ func Recover(tx storage.Tx, r Recovery) {
 	c.LastDescriptor = max(c.LastDescriptor, r.LastDescriptor)
 	dropTokens(tx, c)
 	tx.Set(clusterKey, encode(c))
+	DropLogins(tx)
+	if r.Auth != nil {
+		r.Auth.Version = Auth(tx).Version + 1
+		PutAuth(tx, r.Auth)
+	}
 	for _, n := range r.Nodes {
 		if stored, ok := Node(tx, dc.NodeID(n.Id)); ok {
 			stored.State, stored.Address, stored.Version = n.State, n.Address, n.Version

@@ -3,15 +3,17 @@ package meta
 import (
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"missingos/srv/dc"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/edit"
 )
 
-// Restore makes the state of a backup that of a new cluster. It keeps the groups and the descriptors, and removes
-// everything else: nodes, tokens and the authority. Then it applies init, the encoded first command of the new
-// cluster, and places all groups on that command's node.
+// Restore makes the state of a backup that of a new cluster. It keeps the groups, the descriptors, the users, the
+// policy and the sealed secrets, and removes everything else: nodes, tokens, logins and the authority. Then it applies
+// init, the encoded first command of the new cluster, and places all groups on that command's node.
 func Restore(e *edit.Editor, init []byte) {
 	var old *command.MetaCluster
 	var groups []*command.MetaGroup
@@ -20,7 +22,7 @@ func Restore(e *edit.Editor, init []byte) {
 		groups = slices.Collect(Groups(r))
 	})
 	e.Each(storage.Span{KeysOnly: true}, func(tx storage.Tx, key, _ []byte) {
-		if key[0] != rowName && key[0] != rowDescriptor {
+		if key[0] != rowName && key[0] != rowDescriptor && !AuthRow(key) {
 			tx.Delete(key)
 		}
 	})
@@ -39,4 +41,28 @@ func Restore(e *edit.Editor, init []byte) {
 			}
 		}
 	})
+}
+
+// RestoreSecretKeys gives a restored state the keys that [BackupSecretKeys] has returned, which may be none. It returns
+// the names of the secrets that no key opens.
+func RestoreSecretKeys(e *edit.Editor, encoded []byte) (lost []string) {
+	backedUp := &command.MetaCluster{}
+	if err := proto.Unmarshal(encoded, backedUp); err != nil {
+		e.Fail(dc.Errorf(dc.Corrupt, "", "", "the keys of the secrets do not decode: %w", err))
+		return nil
+	}
+	e.Do(func(tx storage.Tx) {
+		c, _ := Cluster(tx)
+		c.SecretKeys = backedUp.SecretKeys
+		tx.Set(clusterKey, encode(c))
+	})
+	e.View(func(r storage.Reader) {
+		for s := range Secrets(r) {
+			opens := func(k *command.MetaSecretKey) bool { return k.Id == s.Key }
+			if len(s.Sealed) > 0 && !slices.ContainsFunc(backedUp.SecretKeys, opens) {
+				lost = append(lost, s.Name)
+			}
+		}
+	})
+	return lost
 }

@@ -38,3 +38,12 @@ func BackupSecret(r storage.Reader) []byte {
 	mac.Write([]byte("backup fingerprints"))
 	return mac.Sum(nil)
 }
+
+// BackupSecretKeys returns the keys that open /dc/auth/secrets, for an encrypted backup; nil if there is no secret.
+func BackupSecretKeys(r storage.Reader) []byte {
+	if countSecrets(r) == 0 {
+		return nil
+	}
+	c, _ := Cluster(r)
+	return encode(&command.MetaCluster{SecretKeys: c.SecretKeys})
+}
