@@ -3,18 +3,24 @@ package builtin
 import (
 	"missingos/fs"
 	"missingos/fs/synth"
+	"missingos/srv/dc"
 	"missingos/srv/tree"
 )
 
 // hostTasks tells the node's mount which of its callers belong to tasks without a sandbox, which have no login. In mode
-// open on a member they are local users like any other.
+// open on a member they are local users like any other, unless a rule or somebody's login would then make a difference.
 func (b *set) hostTasks(env *tree.Env) func(*fs.Config) {
 	find := func(pid uint32) *synth.Guest {
-		if !env.Worker && !env.Auth.Rules().Enforce() {
+		rules := env.Auth.Rules()
+		if !env.Worker && rules == nil {
 			return nil
 		}
 		t := b.tasks.HostTask(pid)
 		if t == nil {
+			return nil
+		}
+		job := dc.Principal{UID: t.Owner.Uid, Node: env.Node, Job: t.Job, Via: t.Via}
+		if !env.Worker && !rules.Enforce() && !env.Auth.HasLogins() && rules.Free(job, "") {
 			return nil
 		}
 		return &synth.Guest{Job: t.Job, UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Via: t.Via}
