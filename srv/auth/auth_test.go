@@ -16,7 +16,6 @@ import (
 	"missingos/srv/auth/cache"
 	"missingos/srv/dc"
 	"missingos/srv/dc/account"
-	"missingos/srv/dc/policy"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
@@ -292,10 +291,6 @@ func TestRulesOutliveARestartAndADamagedFileLetsNobodyIn(t *testing.T) {
 		w.cache = cache.Open(cache.Config{Dir: w.dir, Node: 1, Leader: w})
 		w.want(w.read(w.caller(adaUID)), dc.Denied, "line 1")
 		w.must(w.read(w.caller(7)))
-		stored, err := cache.ReadFile(w.dir)
-		if w.must(err); policy.MustNew(false, PolicyText(stored)).Free(w.caller(adaUID), "kv") {
-			w.Errorf("%q has lost the rule", PolicyText(stored))
-		}
 
 		w.must(os.WriteFile(filepath.Join(w.dir, "auth"), nil, 0o600))
 		w.cache = cache.Open(cache.Config{Dir: w.dir, Node: 1, Leader: w})

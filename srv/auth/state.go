@@ -2,11 +2,8 @@ package auth
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
 	"slices"
-	"strconv"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -154,33 +151,6 @@ func Founding(admin string, keys []byte, now int64) (*command.MetaChangeAuth, er
 		return nil, err
 	}
 	return st.change, st.compile(now)
-}
-
-// PolicyText returns a policy with the effect of compiled rules that names no user or group but by number.
-func PolicyText(rules *dcpb.AuthRules) string {
-	var b strings.Builder
-	for _, r := range rules.GetRules() {
-		if r.Line == 0 {
-			continue
-		}
-		verdict, path := "allow", "/dc/"+r.Path
-		if r.Deny {
-			verdict = "deny"
-		}
-		var whos []string
-		if r.All {
-			whos = append(whos, "group:"+policy.AllGroup)
-		} else if r.Job != "" {
-			whos = append(whos, "job:"+r.Job)
-		}
-		for _, uid := range r.Uids {
-			whos = append(whos, fmt.Sprint("user:", uid))
-		}
-		for _, who := range whos {
-			fmt.Fprintf(&b, "%s %s %s %s\n", verdict, who, strings.Join(r.Verbs, ","), strconv.Quote(path))
-		}
-	}
-	return b.String()
 }
 
 // userWithUID finds the user that has a uid, by a scan of all users.

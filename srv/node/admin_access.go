@@ -7,10 +7,8 @@ import (
 
 	"google.golang.org/grpc/peer"
 
-	"missingos/srv/cut/cutpb"
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
-	"missingos/srv/doctor/doctorpb"
 )
 
 // A socketCall says how a method of the admin socket is treated. With the zero value it is for administrators, works
@@ -22,17 +20,19 @@ type socketCall struct {
 }
 
 var socketCalls = map[string]socketCall{
-	dcpb.Admin_Status_FullMethodName:          {public: true},
-	dcpb.Admin_DataStatus_FullMethodName:      {public: true},
-	dcpb.Authority_Status_FullMethodName:      {public: true},
-	dcpb.Admin_DataGroups_FullMethodName:      {quiet: true},
-	dcpb.Upgrade_Describe_FullMethodName:      {onWorker: true, quiet: true},
-	dcpb.Upgrade_Restart_FullMethodName:       {onWorker: true},
-	doctorpb.Doctor_ExamineAll_FullMethodName: {onWorker: true, quiet: true},
-	cutpb.Backup_Rows_FullMethodName:          {quiet: true},
-	cutpb.Backup_Blocks_FullMethodName:        {quiet: true},
-	cutpb.Backup_ReadBlock_FullMethodName:     {quiet: true},
-	cutpb.Backup_Last_FullMethodName:          {quiet: true},
+	dcpb.Admin_Status_FullMethodName:     {public: true},
+	dcpb.Admin_DataStatus_FullMethodName: {public: true},
+	dcpb.Authority_Status_FullMethodName: {public: true},
+	dcpb.Admin_DataGroups_FullMethodName: {quiet: true},
+	dcpb.Upgrade_Describe_FullMethodName: {onWorker: true, quiet: true},
+	dcpb.Upgrade_Restart_FullMethodName:  {onWorker: true},
+
+	// These belong to trees, whose packages the node does not import.
+	"/dc.doctor.v1.Doctor/ExamineAll": {onWorker: true, quiet: true},
+	"/dc.cut.v1.Backup/Rows":          {quiet: true},
+	"/dc.cut.v1.Backup/Blocks":        {quiet: true},
+	"/dc.cut.v1.Backup/ReadBlock":     {quiet: true},
+	"/dc.cut.v1.Backup/Last":          {quiet: true},
 }
 
 // admitToSocket is the one place that says who may do what through the admin socket. Its handlers act as the daemon.

@@ -2,12 +2,15 @@ package node
 
 import (
 	"errors"
+	"fmt"
+	"strconv"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
-	"missingos/srv/auth"
 	"missingos/srv/auth/cache"
 	"missingos/srv/dc"
+	"missingos/srv/dc/policy"
 	"missingos/srv/dcpb"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -40,5 +43,32 @@ func recoveredAuth(r storage.Reader, known *dcpb.AuthRules) (*command.MetaAuth, 
 		return nil, err
 	}
 	compiled, err := proto.Marshal(known)
-	return &command.MetaAuth{Enforce: known.Enforce, Policy: auth.PolicyText(known), Compiled: compiled}, err
+	return &command.MetaAuth{Enforce: known.Enforce, Policy: policyText(known), Compiled: compiled}, err
+}
+
+// policyText returns a policy with the effect of compiled rules that names no user or group but by number.
+func policyText(rules *dcpb.AuthRules) string {
+	var b strings.Builder
+	for _, r := range rules.GetRules() {
+		if r.Line == 0 {
+			continue
+		}
+		verdict, path := "allow", "/dc/"+r.Path
+		if r.Deny {
+			verdict = "deny"
+		}
+		var whos []string
+		if r.All {
+			whos = append(whos, "group:"+policy.AllGroup)
+		} else if r.Job != "" {
+			whos = append(whos, "job:"+r.Job)
+		}
+		for _, uid := range r.Uids {
+			whos = append(whos, fmt.Sprint("user:", uid))
+		}
+		for _, who := range whos {
+			fmt.Fprintf(&b, "%s %s %s %s\n", verdict, who, strings.Join(r.Verbs, ","), strconv.Quote(path))
+		}
+	}
+	return b.String()
 }

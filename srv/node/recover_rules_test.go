@@ -1,0 +1,43 @@
+package node
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/policy"
+	"missingos/srv/dcpb"
+)
+
+func TestRecoveredPolicyDecidesAsTheCompiledOne(t *testing.T) {
+	rules := policy.MustNew(false, policyText(&dcpb.AuthRules{Rules: []*dcpb.AuthRule{
+		{Line: 1, Deny: true, All: true, Verbs: []string{"read", "write"}, Path: "kv/a b"},
+		{Line: 2, Uids: []uint32{1001, 1002}, Verbs: []string{"read"}, Path: "kv/a b"},
+		{Line: 3, Deny: true, Job: "web", Verbs: []string{"read"}, Path: "kv"},
+	}}))
+	for _, c := range []struct {
+		who  dc.Principal
+		want bool
+	}{
+		{dc.Principal{UID: 1001}, true},
+		{dc.Principal{UID: 1002}, true},
+		{dc.Principal{UID: 1003}, false},
+		{dc.Principal{UID: 1001, Job: "web"}, false},
+	} {
+		c.who.Node, c.who.Via = 1, &dc.Delegation{Believed: true}
+		if got := rules.Decide(c.who, dc.VerbRead, "kv/a b/row", false); got.Allow != c.want {
+			t.Errorf("uid %d, job %q: got %+v, want %v", c.who.UID, c.who.Job, got, c.want)
+		}
+	}
+}
+
+func TestDamagedRulesDoNotOpenARecoveredCluster(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "auth"), []byte("damaged"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if rules, err := savedRules(dir); err != nil || !rules.GetEnforce() {
+		t.Errorf("got %v, %v; want mode enforce", rules, err)
+	}
+}
