@@ -195,7 +195,8 @@ func TestWhoIsChecked(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			got := "served"
-			w := newWorld(t, Row{Class: c.class, Check: func(context.Context, *Call) error { got = "checked"; return nil }})
+			check := func(context.Context, *Call) error { got = "checked"; return nil }
+			w := newWorld(t, Row{Class: c.class, Check: check})
 			w.peer, w.rules = c.peer, c.rules
 			if err := w.call(t, c.who); errors.Is(err, dc.Denied) {
 				got = "refused"

@@ -109,7 +109,9 @@ func (a *adminServer) Token(ctx context.Context, req *dcpb.AdminTokenRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	return &dcpb.AdminTokenReply{Token: t.String(), ExpiresMs: expires.UnixMilli(), Uses: req.Uses, Worker: req.Worker}, nil
+	return &dcpb.AdminTokenReply{
+		Token: t.String(), ExpiresMs: expires.UnixMilli(), Uses: req.Uses, Worker: req.Worker,
+	}, nil
 }
 
 // Drain sets or clears a node's drain mark, or begins to decommission it.

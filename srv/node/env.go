@@ -67,7 +67,9 @@ func (v directoryView) Member(id dc.NodeID) (tree.Member, bool) {
 		return v.describe(rec), true
 	}
 	if id == v.n.id.Node { // the first map has not arrived yet
-		return tree.Member{ID: id, Name: v.n.id.Name, Address: v.n.address, Version: Version, Worker: v.n.isWorker()}, true
+		return tree.Member{
+			ID: id, Name: v.n.id.Name, Address: v.n.address, Version: Version, Worker: v.n.isWorker(),
+		}, true
 	}
 	return tree.Member{}, false
 }

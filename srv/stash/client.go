@@ -120,7 +120,9 @@ func (c *Client) answers(ctx context.Context, member dc.NodeID) bool {
 	return err == nil
 }
 
-func (c *Client) ask(ctx context.Context, member dc.NodeID, req *dcpb.StashRequest) (reply *dcpb.StashReply, err error) {
+func (c *Client) ask(
+	ctx context.Context, member dc.NodeID, req *dcpb.StashRequest,
+) (reply *dcpb.StashReply, err error) {
 	call := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
 		req.Header = h
 		reply, err = dcpb.NewStashClient(cc).Do(ctx, req)

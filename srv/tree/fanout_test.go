@@ -259,12 +259,17 @@ func TestWorkersAreNoRelays(t *testing.T) {
 		f := newFleet(400)
 		f.silent = func(dc.NodeID) bool { return false }
 		for i := range f.members {
-			f.members[i].Worker = i >= 3
+			f.members[i].Worker = i == 0 || i > 3
 		}
 		answers, missing := Gather[work.Sight](dc.WithPrincipal(t.Context(), dc.System(1)), f.fanouts[1], lookCall)
-		if len(answers) < 300 || len(answers)+len(missing) != 400 || f.countDialed() > 3 {
-			t.Errorf("%d answers and %d missing through %d nodes, want all through the 3 members",
+		if len(answers)+len(missing) != 400 || f.countDialed() > 4 {
+			t.Errorf("%d answers and %d missing through %d nodes, want all through itself and the 3 members",
 				len(answers), len(missing), f.countDialed())
+		}
+		for _, m := range missing {
+			if wantOf(m.Node.ID) == nil {
+				t.Errorf("%s is missing: %v", m.Node.Name, m.Err)
+			}
 		}
 	})
 }

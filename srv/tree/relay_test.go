@@ -141,7 +141,7 @@ func TestASlowReaderLosesNoRelayedReply(t *testing.T) {
 				missing = append(missing, Missing{n, err})
 			}
 		}
-		if r.askGroup(ctx, f.members[1:5]); missing != nil {
+		if r.askGroup(ctx, f.members[1:5], pickRelays(f.members[1:5])); missing != nil {
 			t.Errorf("lost %v", missing)
 		}
 	})

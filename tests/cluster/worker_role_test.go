@@ -23,6 +23,9 @@ import (
 
 // With six nodes that were all members, every node would get replicas and meta would have five.
 func TestWorkersHoldNothing(t *testing.T) {
+	if os.Getenv("DC_LONG") == "" {
+		t.Skip("starts six nodes; set DC_LONG=1")
+	}
 	t.Parallel()
 	c := startCutCluster(t)
 	workers := []int{c.AddWorker(), c.AddWorker(), c.AddWorker()}
@@ -58,8 +61,8 @@ func TestWorkersHoldNothing(t *testing.T) {
 		if groups, _ := os.ReadDir(filepath.Join(c.nodes[i-1].dir, "groups")); len(groups) > 0 {
 			t.Errorf("node %d has replicas: %v", i, groups)
 		}
-		held := int64(0)
-		check(t, filepath.Walk(filepath.Join(c.nodes[i-1].dir, "blocks"), func(_ string, f os.FileInfo, err error) error {
+		held, store := int64(0), filepath.Join(c.nodes[i-1].dir, "blocks")
+		check(t, filepath.Walk(store, func(_ string, f os.FileInfo, err error) error {
 			if err == nil && !f.IsDir() {
 				held += f.Size()
 			}

@@ -68,11 +68,12 @@ func newWorkerWorld(t *testing.T) *workerWorld {
 	if w.signer, err = ssh.NewSignerFromKey(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))); err != nil {
 		t.Fatal(err)
 	}
+	key := ssh.MarshalAuthorizedKey(w.signer.PublicKey())
 	for name, uid := range map[string]int{"alice": 1001, "bob": 1002, "boss": 1003} {
 		w.change(t, account.Change{Path: "users/" + name, Make: true})
 		w.change(t, account.Change{Path: "users/" + name + "/ctl", Text: fmt.Appendf(nil, "uid %d", uid)})
 		w.change(t, account.Change{Path: "users/" + name + "/ctl", Text: fmt.Appendf(nil, "gid %d", uid)})
-		w.change(t, account.Change{Path: "users/" + name + "/keys", Text: ssh.MarshalAuthorizedKey(w.signer.PublicKey())})
+		w.change(t, account.Change{Path: "users/" + name + "/keys", Text: key})
 	}
 	w.change(t, account.Change{Path: "groups/admin", Text: []byte("boss\n")})
 	w.alice, w.admin = w.login(t, 2, "alice", 1001), w.login(t, 2, "boss", 0)

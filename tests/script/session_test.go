@@ -69,8 +69,9 @@ eventually() {
 worker() {
 	local at=$PWD/$1 name=$1; shift
 	mkdir -p $at/dc
-	dcd join --dir $at/node --name $name --mount $at/dc --listen 127.0.0.1:0 \
-		--token $(dcctl node token --role worker "$@" 2> $at/log | head -n 1) >> $at/log 2>&1 || { cat $at/log; return 1; }
+	dcctl node token --role worker "$@" > $at/token 2> $at/log
+	dcd join --dir $at/node --name $name --mount $at/dc --listen 127.0.0.1:0 --token $(cat $at/token) \
+		>> $at/log 2>&1 || { cat $at/log; return 1; }
 	dcd run --dir $at/node >> $at/log 2>&1 &
 	echo $! > $at/pid
 	PATIENCE=60 eventually sh -c "test -d $at/dc/.dc && dcctl node ls | grep -q '^$name .* up '"
