@@ -20,7 +20,8 @@ func sealingKey(c *command.MetaCluster) (key *command.MetaSecretKey, fresh bool)
 	}
 	var random [8 + 32]byte
 	_, _ = rand.Read(random[:]) // it never fails
-	return &command.MetaSecretKey{Id: binary.LittleEndian.Uint64(random[:8]), Key: random[8:], Rotations: rotations}, true
+	id := binary.LittleEndian.Uint64(random[:8])
+	return &command.MetaSecretKey{Id: id, Key: random[8:], Rotations: rotations}, true
 }
 
 // keyOf finds the key that has sealed s; nil if it is lost.

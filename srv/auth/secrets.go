@@ -61,7 +61,8 @@ func (s *Service) PutSecret(ctx context.Context, req *dcpb.AuthPutSecretRequest)
 
 // secretCommand checks a request and makes its command, which is nil if nothing would change.
 func secretCommand(r storage.Reader, p dc.Principal, req *dcpb.AuthPutSecretRequest) (*command.MetaPutSecret, error) {
-	put := &command.MetaPutSecret{Secret: &command.MetaSecret{Name: req.Name, Uid: policy.Subject(p)}, Delete: req.Delete}
+	put := &command.MetaPutSecret{Delete: req.Delete}
+	put.Secret = &command.MetaSecret{Name: req.Name, Uid: policy.Subject(p)}
 	old, exists := meta.Secret(r, req.Name)
 	if exists {
 		put.Secret.Uid = old.Uid

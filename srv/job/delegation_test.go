@@ -199,7 +199,8 @@ func TestPriorityIsLimitedForEachUser(t *testing.T) {
 		want(c.t, "above it", c.try(login(1000), "a priority=51"), "max-priority")
 		want(c.t, "an administrator", c.try(admin, "b priority=100"), "")
 		want(c.t, "scaling up", c.control(login(1000), "s", work.Control_SCALE, 2), "max-priority")
-		c.auth.set(func() { c.auth.rules = policy.New(false, nil, map[uint32]policy.Limit{1000: {MaxPriority: new(10)}}) })
+		limits := map[uint32]policy.Limit{1000: {MaxPriority: new(10)}}
+		c.auth.set(func() { c.auth.rules = policy.New(false, nil, limits) })
 		want(c.t, "in mode open", c.try(dc.Principal{UID: 1000}, "c"), "priority: 10")
 		want(c.t, "by a task", c.try(task, "c"), "priority: 10")
 		want(c.t, "at the limit", c.try(task, "c priority=10"), "")
@@ -337,7 +338,8 @@ func TestAWorkersLabelsComeFromTheMap(t *testing.T) {
 		}
 		check("w 10.0.0.9 map[arch:arm64 node:w role:worker zone:a]")
 		inMap("b")
-		if _, err := worker.Sync(c.t.Context(), func() *work.Heartbeat { return &work.Heartbeat{Epoch: epoch} }); err != nil {
+		beat := func() *work.Heartbeat { return &work.Heartbeat{Epoch: epoch} }
+		if _, err := worker.Sync(c.t.Context(), beat); err != nil {
 			c.t.Fatal(err)
 		}
 		synctest.Wait()

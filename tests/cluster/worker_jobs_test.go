@@ -47,7 +47,8 @@ func checkSubmissions(t *testing.T, w *workerWorld) {
 		return &dcpb.JobsSubmitRequest{Spec: []byte(text)}
 	}
 	signal := func(task dc.Principal) proto.Message {
-		return &dcpb.JobsControlRequest{Control: &work.Control{Job: task.Via.JobID, Verb: work.Control_SIGNAL, Number: 1}}
+		c := &work.Control{Job: task.Via.JobID, Verb: work.Control_SIGNAL, Number: 1}
+		return &dcpb.JobsControlRequest{Control: c}
 	}
 	var cases []rpcCase
 	for _, method := range []string{

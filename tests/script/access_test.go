@@ -50,6 +50,7 @@ var controlFiles = []controlFile{
 	{"auth/groups/admin", everybody, rootOnly, noWrite},
 	{"auth/login", everybody, everybody, "statement root"},
 	{"auth/policy", everybody, rootOnly, noWrite},
+	{"auth/secrets/.dc/status", everybody, nobody, ""},
 	{"auth/sessions", everybody, nobody, ""}, // a caller's own
 	{"auth/sessions.json", everybody, nobody, ""},
 	{"auth/users/NAME/ctl", everybody, rootOnly, "enable"},
@@ -194,7 +195,7 @@ const noWrite = "-"
 var controlDirs = []string{
 	".dc", "nodes/n1", "lock/.dc", "lock/NAME/.dc", "kv/NAME/.dc", "data/.dc", "data/NAME/.dc",
 	"topics/NAME", "topics/NAME/.dc", "topics/NAME/groups/g/.dc", "jobs", "jobs/.dc", "jobs/NAME", "svc/.dc",
-	"log/.dc", "auth",
+	"log/.dc", "auth", "auth/secrets/.dc",
 	"proc/.dc", "proc/PROCESS",
 	"trace", "trace/.dc",
 }

@@ -36,7 +36,9 @@ func (b *set) jobsTree() tree.Tree {
 			Auth:     env.Auth, Audit: env.Audit, CheckSecrets: users.CheckSecrets,
 			Member: func(id dc.NodeID) (job.Member, bool) {
 				m, ok := env.Directory.Member(id)
-				return job.Member{Name: m.Name, Address: m.Address, Labels: m.Labels, Drain: m.Drain, Worker: m.Worker}, ok
+				return job.Member{
+					Name: m.Name, Address: m.Address, Labels: m.Labels, Drain: m.Drain, Worker: m.Worker,
+				}, ok
 			},
 		})
 		kind := service.Kind()
