@@ -79,7 +79,7 @@ func (s *session) run(child **os.Process) error {
 	}
 }
 
-// send blocks while the proxy does not read. A connection keeps concurrent writes apart, and its reader learns of errors.
+// send blocks while the proxy does not read. The connection keeps concurrent writes apart, and run sees errors.
 func (s *session) send(u proxy.Update) { _ = json.NewEncoder(s.conn).Encode(u) }
 
 func (s *session) answer(ctx context.Context, claim proxy.Placement) {

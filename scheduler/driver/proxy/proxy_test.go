@@ -39,7 +39,8 @@ func proxyOf(t *testing.T, ca *pki.Authority, job pki.Job, setup Setup) *proxy {
 	p, seed := newProxy(setup), bytes.Repeat([]byte{byte(job.ID)}, ed25519.SeedSize)
 	own := must(ca.IssueJob(must(pki.NewRequest(ed25519.NewKeyFromSeed(seed))), job, time.Now()))
 	authority, _, _ := ca.Marshal()
-	if err := p.apply(Update{Credential: &Credential{Seed: seed, Certificate: own, Authorities: [][]byte{authority}}}); err != nil {
+	credential := &Credential{Seed: seed, Certificate: own, Authorities: [][]byte{authority}}
+	if err := p.apply(Update{Credential: credential}); err != nil {
 		t.Fatal(err)
 	}
 	return p
@@ -84,7 +85,10 @@ func ask(l net.Listener, size int) (string, error) {
 	return string(answer), errors.Join(err, err2)
 }
 
-var db, web = pki.Job{Name: "db", ID: 1, UID: 1000, User: "ada", Node: 1}, pki.Job{Name: "web", ID: 2, UID: 1000, Node: 2}
+var (
+	db  = pki.Job{Name: "db", ID: 1, UID: 1000, User: "ada", Node: 1}
+	web = pki.Job{Name: "web", ID: 2, UID: 1000, Node: 2}
+)
 
 func TestConnectionsAreBalancedAndPassOverATaskThatIsDown(t *testing.T) {
 	ca := must(pki.NewAuthority(cluster))
