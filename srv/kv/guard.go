@@ -124,7 +124,8 @@ func (t *tablePolicy) allows(verb dc.Verb, key []byte) bool {
 
 func (t *tablePolicy) owner() error {
 	if t.call.Modes && !t.call.Who.Owns(t.perm) {
-		return dc.Errorf(dc.NotOwner, "kv.ctl", "", "only its owner (uid %d) and root may do that to a table", t.perm.UID)
+		return dc.Errorf(dc.NotOwner, "kv.ctl", "",
+			"only its owner (uid %d) and root may do that to a table", t.perm.UID)
 	}
 	return t.below(dc.VerbWrite, nil)
 }

@@ -168,8 +168,8 @@ func (m *modeCheck) setAttr(c *command.KVSetAttr) error {
 	return m.who.Refuse(m.op, string(c.Key), *entry, dc.MayWrite)
 }
 
-// checkChange checks the command of an untrusted caller. Transactions and loads are checked as they are applied, batches
-// by blankRefused, and the commands about a whole table by the guard.
+// checkChange checks the command of an untrusted caller. Transactions and loads are checked as they are applied,
+// batches by blankRefused, and the commands about a whole table by the guard.
 func (s *Service) checkChange(ctx context.Context, name string, h *dcpb.Header, op proto.Message) error {
 	in := func(table uint64, check func(*modeCheck) error) error {
 		return s.checkModes(ctx, name, h, table, check)
@@ -220,7 +220,8 @@ func (s *Service) proposeFor(
 	// left, and after dc.WrongEpoch the client would apply it again elsewhere. So a command that can only fail takes its
 	// place: it gets the stored answer, or records that there will be none.
 	table, keys := keysOf(op)
-	res, err := s.propose(ctx, r, rpc.RequestID(h), &command.KVPut{Table: table, Key: keys[0], IfCreated: math.MaxUint64})
+	failing := &command.KVPut{Table: table, Key: keys[0], IfCreated: math.MaxUint64}
+	res, err := s.propose(ctx, r, rpc.RequestID(h), failing)
 	switch dc.KindOf(err) {
 	case dc.Stale, dc.IsDir, dc.NotDir: // the rows have arrived meanwhile
 		return nil, refusal

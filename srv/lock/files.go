@@ -29,7 +29,8 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 	}
 	var out *dcpb.LockStatReply
 	err := s.look(ctx, op, r.Header, r.At, r.Stale, func(rd storage.Reader) error {
-		if untrusted(r.Header) || r.At != 0 || r.Stale && r.Value { // a stale file may have been replaced since it was opened
+		// A stale file may have been replaced since it was opened.
+		if untrusted(r.Header) || r.At != 0 || r.Stale && r.Value {
 			if err := checkView(rd, op, rpc.Principal(r.Header), r.Path, r.At, toRead(r.Value)); err != nil {
 				return err
 			}

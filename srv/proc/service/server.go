@@ -31,7 +31,8 @@ func (s *Server) Guard() guard.Table {
 	// Root's processes include the daemons of the members, so no login on a worker makes one their owner.
 	notRoot := guard.Row{Class: guard.User, Check: func(_ context.Context, c *guard.Call) error {
 		if c.Worker && c.Who.UID == 0 && c.Who.Job == "" {
-			return dc.Errorf(dc.Denied, "", "", "root on a worker may not inspect or signal the processes of other nodes")
+			return dc.Errorf(dc.Denied, "", "",
+				"root on a worker may not inspect or signal the processes of other nodes")
 		}
 		return nil
 	}}
