@@ -31,12 +31,14 @@ const (
 	lookupTimeout = 4 * time.Second
 )
 
-// DNS answers queries for the zone "dc.". It refuses all others, on which a resolver asks its next server.
+// DNS answers queries for the zone "dc.". It refuses all others, unless it has upstream servers.
 type DNS struct {
 	// Lookup is Cache.Lookup.
 	Lookup func(ctx context.Context, name string) (*dcpb.SvcService, error)
 	// Node returns the host:port of the node with that name.
 	Node func(name string) (address string, ok bool)
+	// Upstream, if set, returns the ip:port of the servers that are asked about other names, in order.
+	Upstream func() []string
 }
 
 // Answer makes the reply to a query with one question. It cuts the reply to the size that the transport allows.
@@ -53,6 +55,9 @@ func (d *DNS) Answer(ctx context.Context, query *dns.Msg, overUDP bool) *dns.Msg
 	default:
 		reply.Rcode = d.resolve(ctx, query.Question[0], reply)
 	}
+	if reply.Rcode == dns.RcodeRefused && d.Upstream != nil {
+		return d.forward(ctx, query, overUDP)
+	}
 	reply.Authoritative = reply.Rcode == dns.RcodeSuccess || reply.Rcode == dns.RcodeNameError
 	if reply.Authoritative && len(reply.Answer) == 0 {
 		reply.Ns = []dns.RR{soa()} // it tells caches how long the absence holds (RFC 2308)
@@ -66,6 +71,23 @@ func (d *DNS) Answer(ctx context.Context, query *dns.Msg, overUDP bool) *dns.Msg
 	}
 	reply.Truncate(size)
 	return reply
+}
+
+// forward returns the first reply of an upstream server. After a failure, a resolver asks its next server itself.
+func (d *DNS) forward(ctx context.Context, query *dns.Msg, overUDP bool) *dns.Msg {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	client := dns.Client{Net: "tcp", Timeout: lookupTimeout / 2}
+	if overUDP {
+		client.Net = "udp"
+	}
+	for _, server := range d.Upstream() {
+		if reply, _, err := client.ExchangeContext(ctx, query, server); err == nil {
+			reply.Compress = true // or it may be larger than it came
+			return reply
+		}
+	}
+	return new(dns.Msg).SetRcode(query, dns.RcodeServerFailure)
 }
 
 func (d *DNS) resolve(ctx context.Context, q dns.Question, reply *dns.Msg) (rcode int) {

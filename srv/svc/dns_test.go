@@ -3,6 +3,8 @@ package svc
 import (
 	"context"
 	"fmt"
+	"net"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -103,7 +105,7 @@ func TestALargeAnswerIsCutForUDPAndWholeOverTCP(t *testing.T) {
 }
 
 func TestASandboxAsksOurResolverFirst(t *testing.T) {
-	r := NewResolver(nil, nil, "cluster", 1, nil)
+	r := NewResolver(&DNS{}, nil, "cluster", 1, nil)
 	for host, want := range map[string]string{
 		"": "nameserver 127.0.0.1\n",
 		"search a\nnameserver 192.0.2.1\noptions rotate ndots:2": "search a\nnameserver 192.0.2.1\noptions ndots:2\n",
@@ -130,4 +132,37 @@ func FuzzAnswer(f *testing.F) {
 			t.Fatalf("%d bytes, %v", len(out), err)
 		}
 	})
+}
+
+func TestOnlyNamesOutsideTheZoneGoToTheHostsServers(t *testing.T) {
+	upstream, err := net.ListenPacket("udp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	started := make(chan struct{})
+	server := &dns.Server{PacketConn: upstream, NotifyStartedFunc: func() { close(started) }}
+	server.Handler = dns.HandlerFunc(func(w dns.ResponseWriter, query *dns.Msg) {
+		reply := new(dns.Msg).SetReply(query)
+		reply.Answer = []dns.RR{addressRecord(query.Question[0].Name, netip.MustParseAddr("192.0.2.9"))}
+		_ = w.WriteMsg(reply)
+	})
+	go func() { _ = server.ActivateAndServe() }()
+	<-started
+	d := sampleDNS()
+	d.Upstream = func() []string { return []string{upstream.LocalAddr().String()} }
+	ask := func(name string) *dns.Msg {
+		return d.Answer(t.Context(), new(dns.Msg).SetQuestion(name, dns.TypeA), true)
+	}
+	if reply := ask("example.test."); len(reply.Answer) != 1 {
+		t.Errorf("a name outside the zone: %v", reply)
+	}
+	if reply := ask("none.svc.dc."); reply.Rcode != dns.RcodeNameError {
+		t.Errorf("a name in the zone: %v", reply)
+	}
+	if err := server.Shutdown(); err != nil {
+		t.Fatal(err)
+	}
+	if reply := ask("example.test."); reply.Rcode != dns.RcodeServerFailure {
+		t.Errorf("without the host's server: %v", reply)
+	}
 }

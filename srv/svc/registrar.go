@@ -64,6 +64,12 @@ func (r *Registrar) Register(ctx context.Context, name string, port uint32) (end
 	if err := r.cfg.Authorize(by, dc.VerbWrite, "svc/"+name); err != nil {
 		return nil, err
 	}
+	// A new leader lets a list with a fresh entry wait, and must hear of the others meanwhile.
+	if len(r.list()) > 0 {
+		if err := r.announce(ctx, nil); err != nil {
+			return nil, err
+		}
+	}
 	e := &entry{name: name, port: port, by: by}
 	defer notify(r.changed) // also after an error, which leaves open what the leader has
 	if err := r.announce(ctx, e); err != nil {

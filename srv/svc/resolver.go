@@ -4,19 +4,25 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/netip"
 	"slices"
 	"strings"
 	"sync"
+
+	"github.com/miekg/dns"
 
 	"missingos/srv/dc"
 )
 
 const dnsPort = 53
 
+// HostConf is the file that names the host's own name servers.
+const HostConf = "/etc/resolv.conf"
+
 // A Resolver is the DNS server of a node's sandboxes. It starts to listen when the first sandbox needs it.
 type Resolver struct {
-	dns *DNS
+	dns DNS
 	ip  netip.Addr
 	log *slog.Logger
 
@@ -32,12 +38,25 @@ func NewResolver(d *DNS, public *Listener, cluster string, node dc.NodeID, log *
 	// resolv.conf cannot name a port. The loopback address differs between the daemons of one machine, and is the same
 	// after a restart, when tasks still have it. It avoids 127.0.0.0/16, where other local servers listen.
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s/%d", cluster, node))
-	r := &Resolver{dns: d, log: log, ip: netip.AddrFrom4([4]byte{127, 1 + sum[0]%254, sum[1], 1 + sum[2]%254})}
+	r := &Resolver{dns: *d, log: log, ip: netip.AddrFrom4([4]byte{127, 1 + sum[0]%254, sum[1], 1 + sum[2]%254})}
+	r.dns.Upstream = r.hostServers
 	if public != nil {
 		a, err := netip.ParseAddrPort(public.Address())
 		r.shared = err == nil && a.Port() == dnsPort && a.Addr().IsUnspecified()
 	}
 	return r
+}
+
+// hostServers reads the host's name servers. It does so for each query, because they may change at any time.
+func (r *Resolver) hostServers() (servers []string) {
+	if conf, err := dns.ClientConfigFromFile(HostConf); err == nil {
+		for _, server := range conf.Servers {
+			if server != r.ip.String() {
+				servers = append(servers, net.JoinHostPort(server, conf.Port))
+			}
+		}
+	}
+	return servers
 }
 
 // Start listens unless it does so already, and tells whether sandboxes can use the resolver.

@@ -196,3 +196,19 @@ func TestANodeThatNeedsNothingCallsNobody(t *testing.T) {
 		}
 	})
 }
+
+func TestANewRegistrationDoesNotHoldUpTheNodesOthersAtANewLeader(t *testing.T) {
+	withRig(t, func(r *rig) {
+		n := r.node(1)
+		n.mustRegister(7, "db", 1)
+		synctest.Wait() // until the node has repeated its list, and waits for the next time
+		r.resign()
+		r.elect()
+		r.running.Go(func() { _, _ = n.register(7, "web", 2) })
+		time.Sleep(settleTime - time.Millisecond)
+		if got := r.service.current.Load().endpoints("db"); len(got) != 1 {
+			r.Fatalf("just before its first answer the leader has %v; want one endpoint", got)
+		}
+		time.Sleep(time.Second)
+	})
+}

@@ -93,7 +93,7 @@ func resolverExtension(r *svc.Resolver) driver.Extension {
 			if t.Spec.Private || !r.Start() {
 				return nil
 			}
-			host, _ := os.ReadFile("/etc/resolv.conf") // without it, resolvers use their defaults
+			host, _ := os.ReadFile(svc.HostConf) // without it, resolvers use their defaults
 			return r.Conf(host)
 		},
 		Began: func(p *driver.Process) {
