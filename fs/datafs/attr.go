@@ -46,19 +46,35 @@ func (f *FS) stat(cancel <-chan struct{}, in *fuse.GetAttrIn) (file.Attr, fuse.S
 			return a, fuse.OK
 		}
 	}
+	if h := f.handle(in.Fh()); h != nil {
+		return f.statOpen(cancel, in, h)
+	}
 	ctx, stop := f.context(cancel, &in.InHeader, f.patience())
 	defer stop()
-	h := f.handle(in.Fh())
-	if h != nil { // all that is heard of a read from the kernel's cache
-		if _, err := h.guard(ctx); err != nil {
-			return file.Attr{}, f.status(ctx, err)
-		}
-	}
 	a, err := f.cfg.Service.Stat(ctx, ino, 0)
+	if ino == file.Root && dc.KindOf(err) == dc.Denied {
+		a, err = f.statRoot(ctx)
+	}
 	if err == nil && n != nil {
 		a, err = n.settled(ctx, a)
 	}
-	if err == nil && h != nil && !h.direct && !f.guest {
+	return a, f.status(ctx, err)
+}
+
+// statOpen is all that is heard of a read from the kernel's cache.
+func (f *FS) statOpen(cancel <-chan struct{}, in *fuse.GetAttrIn, h *handle) (a file.Attr, _ fuse.Status) {
+	ctx, stop, err := f.through(h.by, cancel, &in.InHeader, f.patience())
+	defer stop()
+	if err == nil {
+		_, err = h.guard(ctx)
+	}
+	if err == nil {
+		a, err = f.cfg.Service.Stat(ctx, h.inode.ino, 0)
+	}
+	if err == nil {
+		a, err = h.inode.settled(ctx, a)
+	}
+	if err == nil && !h.direct && !f.guest {
 		h.inode.beforeCachedRead(ctx)
 	}
 	return a, f.status(ctx, err)
@@ -66,22 +82,35 @@ func (f *FS) stat(cancel <-chan struct{}, in *fuse.GetAttrIn) (file.Attr, fuse.S
 
 // SetAttr implements fuse.RawFileSystem. What was written before is published before, so that it cannot undo a new size or time.
 func (f *FS) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
-	ctx, stop := f.begin(cancel, &in.InHeader)
-	defer stop()
 	set := setAttrOf(in)
-	ino := file.Ino(in.NodeId)
-	var a file.Attr
-	var err error
 	if fh, ok := in.GetFh(); ok {
 		switch h, st := f.opened(&in.InHeader, in.NodeId, fh); {
 		case h != nil:
-			if ctx, err = h.guard(dc.WithFence(ctx, h.condition())); err != nil {
+			ctx, stop, err := f.beginOn(h.by, cancel, &in.InHeader)
+			defer stop()
+			if err == nil {
+				ctx, err = h.guard(dc.WithFence(ctx, h.condition()))
+			}
+			if err != nil {
 				return f.status(ctx, err)
 			}
+			return f.setAttr(ctx, in, set, out)
 		case f.guest && set.Size != nil: // its fence may have gone with an earlier daemon
 			return st
 		}
 	}
+	ctx, stop, err := f.begin(cancel, &in.InHeader)
+	defer stop()
+	if err != nil {
+		return f.status(ctx, err)
+	}
+	return f.setAttr(ctx, in, set, out)
+}
+
+func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, out *fuse.AttrOut) fuse.Status {
+	ino := file.Ino(in.NodeId)
+	var a file.Attr
+	var err error
 	n := f.open(ino)
 	if n != nil && set.Size != nil {
 		if err := n.busyHere(ctx, f, file.ClaimWrite); err != nil {
@@ -126,6 +155,7 @@ func (f *FS) justSo(ctx context.Context, ino file.Ino, set file.SetAttr) (file.A
 	is := func(want *uint32, has uint32) bool { return want == nil || *want == has }
 	age := time.Since(timeOf(a.Ctime))
 	return a, left > 0 && age >= 0 && age < ctimeTick && (who.UID == 0 || who.UID == a.UID) &&
+		!f.restricted(who) &&
 		a.Mode&(unix.S_ISUID|unix.S_ISGID) == 0 && !a.ACL && !a.Xattrs && is(set.UID, a.UID) && is(set.GID, a.GID) && is(set.Mode, a.Mode&0o7777)
 }
 
@@ -166,17 +196,28 @@ func setAttrOf(in *fuse.SetAttrIn) file.SetAttr {
 
 // Access implements fuse.RawFileSystem.
 func (f *FS) Access(cancel <-chan struct{}, in *fuse.AccessIn) fuse.Status {
-	ctx, stop := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.begin(cancel, &in.InHeader)
 	defer stop()
-	_, err := f.cfg.Service.Stat(ctx, file.Ino(in.NodeId), in.Mask)
+	if err != nil {
+		return f.status(ctx, err)
+	}
+	_, err = f.cfg.Service.Stat(ctx, file.Ino(in.NodeId), in.Mask)
 	return f.status(ctx, err)
 }
 
 // StatFs implements fuse.RawFileSystem.
 func (f *FS) StatFs(cancel <-chan struct{}, h *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
-	ctx, stop := f.begin(cancel, h)
+	ctx, stop, refused := f.begin(cancel, h)
 	defer stop()
-	sp, err := f.cfg.Service.Space(ctx)
+	var sp file.Space
+	var err error
+	// A caller without a login gets no error, which would make df fail. A worker then has nothing to tell.
+	if refused != nil {
+		ctx = f.asNode(ctx)
+	}
+	if refused == nil || !f.cfg.Worker {
+		sp, err = f.cfg.Service.Space(ctx)
+	}
 	if err != nil {
 		return f.status(ctx, err)
 	}

@@ -27,6 +27,7 @@ const (
 type blockCache struct {
 	blocks  Content
 	node    dc.NodeID
+	worker  bool // blocks are fetched as their reader
 	ctx     context.Context
 	stop    context.CancelFunc
 	running sync.WaitGroup
@@ -46,6 +47,7 @@ type chunkKey struct {
 type chunk struct {
 	key     chunkKey
 	early   bool      // it was fetched ahead
+	reader  string    // on a worker, the identity that it is fetched for
 	awaited time.Time // until when it is spared; under mu
 	ready   chan struct{}
 	data    []byte // set before ready is closed
@@ -128,7 +130,7 @@ func (c *blockCache) read(ctx context.Context, ino file.Ino, extents []file.Exte
 		}
 		w := wanted{part: p}
 		if !c.isLocal(p) {
-			w.chunk = c.get(ino, p)
+			w.chunk = c.get(ctx, ino, p)
 		}
 		queue = append(queue, w)
 	}
@@ -148,7 +150,10 @@ func (c *blockCache) readPart(ctx context.Context, ino file.Ino, p file.Extent, 
 		return dc.Errorf(dc.KindOf(ctx.Err()), "block.read", p.Block.String(), "%w", ctx.Err())
 	}
 	if ch.err != nil && ch.early { // it may have run out of time long before the reader does
-		return c.readPart(ctx, ino, p, c.get(ino, p), dst)
+		return c.readPart(ctx, ino, p, c.get(ctx, ino, p), dst)
+	}
+	if who, _ := dc.PrincipalOf(ctx); ch.err != nil && c.worker && ch.reader != who.Identity() { // another was refused
+		return c.readPart(ctx, ino, p, c.get(ctx, ino, p), dst)
 	}
 	return whole(p, copy(dst, ch.data[min(p.BlockOff%chunkBytes, int64(len(ch.data))):]), ch.err)
 }
@@ -162,25 +167,25 @@ func whole(p file.Extent, got int, err error) error {
 }
 
 // get finds the chunk of p or begins to fetch it.
-func (c *blockCache) get(ino file.Ino, p file.Extent) *chunk {
+func (c *blockCache) get(ctx context.Context, ino file.Ino, p file.Extent) *chunk {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	ch := c.chunks[keyOf(p)]
 	if ch == nil {
 		ch = c.addLocked(p, false)
-		c.background(func(ctx context.Context) { c.fetch(ctx, ch, ino, p.Nodes) })
+		c.background(c.fetcher(ctx, ch, ino, p))
 	}
 	ch.awaited = time.Time{}
 	return ch
 }
 
 // readAhead has [from, to) of a file fetched, or read from this node's disk, as far as its content is known and the bounds allow, and tells how far that is.
-func (c *blockCache) readAhead(ino file.Ino, content *file.Content, from, to int64) int64 {
+func (c *blockCache) readAhead(ctx context.Context, ino file.Ino, content *file.Content, from, to int64) int64 {
 	to = min(to, content.To)
 	var local []file.Extent
 	count := 0
 	for p := range parts(content.Extents, from, to) {
-		if count++; count > maxAwaited || !c.isLocal(p) && !c.fetchAhead(ino, p) {
+		if count++; count > maxAwaited || !c.isLocal(p) && !c.fetchAhead(ctx, ino, p) {
 			to = p.Off
 			break
 		}
@@ -203,7 +208,7 @@ func (c *blockCache) readAhead(ino file.Ino, content *file.Content, from, to int
 }
 
 // fetchAhead tells whether the chunk of p is here or on its way.
-func (c *blockCache) fetchAhead(ino file.Ino, p file.Extent) bool {
+func (c *blockCache) fetchAhead(ctx context.Context, ino file.Ino, p file.Extent) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.chunks[keyOf(p)] != nil {
@@ -220,7 +225,7 @@ func (c *blockCache) fetchAhead(ino file.Ino, p file.Extent) bool {
 	}
 	ch := c.addLocked(p, true)
 	ch.awaited = now.Add(awaitedFor)
-	c.goAhead(func(ctx context.Context) { c.fetch(ctx, ch, ino, p.Nodes) })
+	c.goAhead(c.fetcher(ctx, ch, ino, p))
 	return true
 }
 
@@ -256,6 +261,18 @@ func (c *blockCache) dropLocked(ch *chunk) {
 	if i := slices.Index(c.order, ch); i >= 0 {
 		delete(c.chunks, ch.key)
 		c.order = slices.Delete(c.order, i, i+1)
+	}
+}
+
+// fetcher returns what fetches the chunk of p for the reader of ctx. It may outlast that read.
+func (c *blockCache) fetcher(ctx context.Context, ch *chunk, ino file.Ino, p file.Extent) func(context.Context) {
+	if !c.worker {
+		return func(ctx context.Context) { c.fetch(ctx, ch, ino, p.Nodes) }
+	}
+	who, _ := dc.PrincipalOf(ctx)
+	ch.reader = who.Identity()
+	return func(ctx context.Context) {
+		c.fetch(file.WithOffset(dc.WithPrincipal(ctx, who), p.Off), ch, ino, p.Nodes)
 	}
 }
 

@@ -47,6 +47,8 @@ type inodeClaims struct {
 	shared   atomic.Bool   // another node has asked to write to it
 	catching atomic.Int32  // drops of pages under way that follow another node's change
 
+	pagedBy atomic.Pointer[opener] // for whom the kernel has read pages last
+
 	// Under inode.mu.
 	users map[*handle]bool // handles that write or execute, and whether their claims have been granted
 	order writeOrder
@@ -364,7 +366,10 @@ func (f *FS) reclaim(ctx context.Context, files []*inode) error {
 		if writes {
 			missing |= file.ClaimBuffer
 		}
-		if missing != 0 {
+		if missing == 0 {
+			continue
+		}
+		if ctx, ok := n.asUser(ctx); ok {
 			claiming.Go(func() error { return f.claims.Claim(ctx, n.ino, missing, true) })
 		}
 		if missing&file.ClaimCache != 0 {

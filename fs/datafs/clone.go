@@ -17,10 +17,18 @@ func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (ui
 	if from == nil || to == nil {
 		return 0, cmp.Or(fromStatus, toStatus)
 	}
-	ctx, stop := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.beginOn(to.by, cancel, &in.InHeader)
 	defer stop()
-	if _, err := from.guard(ctx); err != nil {
+	if err != nil {
 		return 0, f.status(ctx, err)
+	}
+	reader, stop, err := f.beginOn(from.by, cancel, &in.InHeader)
+	defer stop()
+	if err == nil {
+		_, err = from.guard(reader)
+	}
+	if err != nil {
+		return 0, f.status(reader, err)
 	}
 	c := file.Clone{
 		From: from.inode.ino, To: to.inode.ino, FromOff: int64(in.OffIn), ToOff: int64(in.OffOut), Len: int64(min(in.Len, 1<<30)), Mtime: nowNano(),
@@ -34,7 +42,7 @@ func (f *FS) CopyFileRange(cancel <-chan struct{}, in *fuse.CopyFileRangeIn) (ui
 	if err := to.beforeChange(ctx, &in.InHeader); err != nil {
 		return 0, f.status(ctx, err)
 	}
-	ctx, err := to.guard(ctx)
+	ctx, err = to.guard(ctx)
 	if err != nil {
 		return 0, f.status(ctx, err)
 	}

@@ -36,7 +36,7 @@ func (f *FS) Control(node uint64) synth.Dir {
 // caller is the principal of a call to a control file, with its groups, which the kernel does not tell. A task has brought its own.
 func (f *FS) caller(ctx context.Context) dc.Principal {
 	p, _ := dc.PrincipalOf(ctx)
-	if p.UID != 0 && p.Job == "" {
+	if p.UID != 0 && p.Job == "" && p.Groups == nil {
 		p.Groups = f.recent.groups(p.PID, p.UID, p.GID)
 	}
 	return p

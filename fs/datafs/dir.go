@@ -20,6 +20,7 @@ const (
 type dirHandle struct {
 	ino    file.Ino
 	parent file.Ino
+	by     *opener
 
 	mu        sync.Mutex
 	positions positions
@@ -31,16 +32,19 @@ type dirHandle struct {
 
 // OpenDir implements fuse.RawFileSystem.
 func (f *FS) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
-	ctx, stop := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.begin(cancel, &in.InHeader)
 	defer stop()
-	c, err := f.cfg.Service.Open(ctx, file.Ino(in.NodeId), fuse.R_OK)
+	if err != nil {
+		return f.status(ctx, err)
+	}
+	by, c, err := f.openAs(ctx, &in.InHeader, file.Ino(in.NodeId), fuse.R_OK)
 	if err != nil {
 		return f.status(ctx, err)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.last++
-	f.dirs[f.last] = &dirHandle{ino: c.Attr.Ino, parent: c.Attr.Parent}
+	f.dirs[f.last] = &dirHandle{ino: c.Attr.Ino, parent: c.Attr.Parent, by: by}
 	out.Fh = f.last
 	return fuse.OK
 }
@@ -67,8 +71,11 @@ func (f *FS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntry
 	if d == nil {
 		return fuse.EBADF
 	}
-	ctx, stop := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.beginOn(d.by, cancel, &in.InHeader)
 	defer stop()
+	if err != nil {
+		return f.status(ctx, err)
+	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return f.status(ctx, d.read(ctx, f.cfg.Service, in.Offset, out))

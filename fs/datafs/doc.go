@@ -31,6 +31,9 @@
 // nodes, and have the kernel drop its pages when another node changes a file. Of a mapped page only the bytes that
 // were stored are written back (mapped.go).
 //
+// The leaders judge changes by the policy. What this node answers from memory it judges itself, with their help
+// (permit.go). A request on a handle acts as the handle's opener.
+//
 // mmap works, except, before Linux 6.6, MAP_SHARED on an O_APPEND descriptor.
 //
 // Lock order: an inode's locking turn, its flush turn, kernelCache.mu, then FS.mu or inode.mu, which are never held together and never across an RPC.

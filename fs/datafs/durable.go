@@ -117,7 +117,9 @@ func (f *FS) syncReplacing(ctx context.Context, dir file.Ino, name string, newDi
 	a, err := f.cfg.Service.Lookup(ctx, dir, name)
 	if err == nil && a.IsRegular() && a.Allocated > 0 && isFresh(a) {
 		if _, err = f.cfg.Service.Lookup(ctx, newDir, newName); err == nil {
-			err = f.cfg.Service.SyncBlocks(ctx, a.Ino, nil)
+			if err = f.cfg.Service.SyncBlocks(ctx, a.Ino, nil); f.cfg.Worker && errors.Is(err, dc.Denied) {
+				return nil // a file may be renamed by somebody who cannot read it
+			}
 		}
 	}
 	if errors.Is(err, dc.NotFound) || errors.Is(err, dc.Stale) { // the rename tells, if that is an error

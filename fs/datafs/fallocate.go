@@ -16,9 +16,12 @@ func (f *FS) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status
 	if h == nil {
 		return st
 	}
-	ctx, stop := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.beginOn(h.by, cancel, &in.InHeader)
 	defer stop()
-	ctx, err := h.guard(ctx)
+	if err != nil {
+		return f.status(ctx, err)
+	}
+	ctx, err = h.guard(ctx)
 	if err != nil {
 		return f.status(ctx, err)
 	}

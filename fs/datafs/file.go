@@ -26,6 +26,7 @@ type handle struct {
 	sync     bool
 	direct   bool                     // the kernel does not ask for fresh attributes before it reads
 	opener   uint32                   // the thread that opened it
+	by       *opener                  // nil for the daemon's own use
 	losses   int                      // of the inode when it was opened: with the next it is stale
 	fence    atomic.Pointer[dc.Fence] // what its writes are conditioned on
 }
@@ -92,13 +93,16 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 		*out = fuse.OpenOut{OpenFlags: fuse.FOPEN_NOFLUSH} // it needs no handle
 		return fuse.OK
 	}
-	ctx, stop := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.begin(cancel, &in.InHeader)
 	defer stop()
-	c, err := f.cfg.Service.Open(ctx, file.Ino(in.NodeId), access(in.Flags))
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	h := f.openHandle(&in.InHeader, in.Flags, &c, out)
+	by, c, err := f.openAs(ctx, &in.InHeader, file.Ino(in.NodeId), access(in.Flags))
+	if err != nil {
+		return f.status(ctx, err)
+	}
+	h := f.openHandle(by, in.Flags, &c, out)
 	if err := f.claimOpen(ctx, &in.InHeader, h, out.Fh, &c.Attr); err != nil {
 		return f.status(ctx, err)
 	}
@@ -110,6 +114,34 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
 	}
 	return fuse.OK
+}
+
+// openAs checks that the caller may open an inode with the bits of access(2) in want, and opens it at the service.
+func (f *FS) openAs(ctx context.Context, in *fuse.InHeader, ino file.Ino, want uint32) (*opener, file.Content, error) {
+	by, err := f.newOpener(ctx, in, file.Access{Ino: ino, Want: file.Rights(want)})
+	if err != nil {
+		return nil, file.Content{}, err
+	}
+	by.opened(ino)
+	c, err := f.cfg.Service.Open(ctx, ino, want)
+	return by, c, err
+}
+
+// makeOpen makes a file for an open.
+func (f *FS) makeOpen(
+	ctx context.Context, in *fuse.CreateIn, m file.Make,
+) (_ *opener, a file.Attr, existed bool, _ error) {
+	mode := file.Regular | in.Mode&0o7777
+	m.Dir, m.Mode, m.FullMode = file.Ino(in.NodeId), mode&^(in.Umask&0o777), &mode
+	m.Open, m.Claim = true, f.claimsToMake(in.Flags)
+	want := file.Access{Ino: m.Dir, Name: cmp.Or(m.Name, "."), Want: file.Rights(access(in.Flags))}
+	by, err := f.newOpener(ctx, &in.InHeader, want)
+	if err != nil {
+		return nil, a, false, err
+	}
+	a, existed, err = f.cfg.Service.Make(ctx, m)
+	by.opened(a.Ino)
+	return by, a, existed, err
 }
 
 // claimOpen gets the claims of a handle of a file that existed, and brings a up to date. If it fails, so has the open.
@@ -146,8 +178,8 @@ func (f *FS) claimsToMake(flags uint32) file.Claim {
 	return 0
 }
 
-func (f *FS) openHandle(in *fuse.InHeader, flags uint32, c *file.Content, out *fuse.OpenOut) *handle {
-	h := f.newHandle(in, flags, c)
+func (f *FS) openHandle(by *opener, flags uint32, c *file.Content, out *fuse.OpenOut) *handle {
+	h := f.newHandle(by, flags, c)
 	if h.appends || flags&fmodeExec == 0 && (f.guest || !h.writable && f.mapsDirect.Load()) {
 		h.direct = true
 		out.OpenFlags |= fuse.FOPEN_DIRECT_IO
@@ -162,11 +194,12 @@ func (f *FS) openHandle(in *fuse.InHeader, flags uint32, c *file.Content, out *f
 	return h
 }
 
-func (f *FS) newHandle(in *fuse.InHeader, flags uint32, c *file.Content) *handle {
+func (f *FS) newHandle(by *opener, flags uint32, c *file.Content) *handle {
 	h := &handle{
-		inode: f.acquire(c), flags: flags, opener: in.Pid, writable: flags&unix.O_ACCMODE != unix.O_RDONLY, sync: flags&unix.O_DSYNC != 0, direct: flags&unix.O_DIRECT != 0,
+		inode: f.acquire(c), flags: flags, opener: by.header.Pid, writable: flags&unix.O_ACCMODE != unix.O_RDONLY,
+		sync: flags&unix.O_DSYNC != 0, direct: flags&unix.O_DIRECT != 0,
 	}
-	h.view, h.claims = f, f.claimsFor(flags)
+	h.view, h.by, h.claims = f, by, f.claimsFor(flags)
 	h.losses = h.inode.lossesSoFar()
 	h.appends = h.writable && flags&unix.O_APPEND != 0
 	if f.guest && h.writable {
@@ -177,18 +210,17 @@ func (f *FS) newHandle(in *fuse.InHeader, flags uint32, c *file.Content) *handle
 
 // Create implements fuse.RawFileSystem. The file may have been made by another node since the kernel looked.
 func (f *FS) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
-	ctx, stop := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.begin(cancel, &in.InHeader)
 	defer stop()
-	mode := file.Regular | in.Mode&0o7777
-	a, existed, err := f.cfg.Service.Make(ctx, file.Make{
-		Dir: file.Ino(in.NodeId), Name: name, Mode: mode &^ (in.Umask & 0o777), FullMode: &mode, Exclusive: in.Flags&unix.O_EXCL != 0, Open: true,
-		Claim: f.claimsToMake(in.Flags),
-	})
+	if err != nil {
+		return f.status(ctx, err)
+	}
+	by, a, existed, err := f.makeOpen(ctx, in, file.Make{Name: name, Exclusive: in.Flags&unix.O_EXCL != 0})
 	if err != nil {
 		return f.status(ctx, err)
 	}
 	if !existed {
-		f.openHandle(&in.InHeader, in.Flags, &file.Content{Attr: a, To: 1 << 62}, &out.OpenOut).claimMade(ctx)
+		f.openHandle(by, in.Flags, &file.Content{Attr: a, To: 1 << 62}, &out.OpenOut).claimMade(ctx)
 	} else if a, err = f.reopen(ctx, in, a, &out.OpenOut); err != nil {
 		return f.status(ctx, err)
 	}
@@ -198,17 +230,16 @@ func (f *FS) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out 
 
 // Tmpfile implements fuse.RawFileSystem: a file without a name, which goes with its last handle unless it is linked before.
 func (f *FS) Tmpfile(cancel <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateOut) fuse.Status {
-	ctx, stop := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.begin(cancel, &in.InHeader)
 	defer stop()
-	mode := file.Regular | in.Mode&0o7777
-	a, _, err := f.cfg.Service.Make(ctx, file.Make{
-		Dir: file.Ino(in.NodeId), Mode: mode &^ (in.Umask & 0o777), FullMode: &mode, Nameless: true, Linkable: in.Flags&unix.O_EXCL == 0, Open: true,
-		Claim: f.claimsToMake(in.Flags),
-	})
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	f.openHandle(&in.InHeader, in.Flags, &file.Content{Attr: a, To: 1 << 62}, &out.OpenOut).claimMade(ctx)
+	by, a, _, err := f.makeOpen(ctx, in, file.Make{Nameless: true, Linkable: in.Flags&unix.O_EXCL == 0})
+	if err != nil {
+		return f.status(ctx, err)
+	}
+	f.openHandle(by, in.Flags, &file.Content{Attr: a, To: 1 << 62}, &out.OpenOut).claimMade(ctx)
 	f.lostName(a.Ino)
 	fillEntry(&out.EntryOut, a)
 	return fuse.OK
@@ -220,11 +251,11 @@ func (f *FS) reopen(ctx context.Context, in *fuse.CreateIn, a file.Attr, out *fu
 	if a.IsDir() {
 		return a, dc.Errorf(dc.IsDir, "open", a.Ino.String(), "")
 	}
-	c, err := f.cfg.Service.Open(ctx, a.Ino, access(in.Flags))
+	by, c, err := f.openAs(ctx, &in.InHeader, a.Ino, access(in.Flags))
 	if err != nil {
 		return a, err
 	}
-	h := f.openHandle(&in.InHeader, in.Flags, &c, out)
+	h := f.openHandle(by, in.Flags, &c, out)
 	a = c.Attr
 	if err := f.claimOpen(ctx, &in.InHeader, h, out.Fh, &a); err != nil || in.Flags&unix.O_TRUNC == 0 {
 		return a, err
@@ -250,8 +281,11 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 	if h == nil {
 		return nil, st
 	}
-	ctx, stop := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.beginOn(h.by, cancel, &in.InHeader)
 	defer stop()
+	if err != nil {
+		return nil, f.status(ctx, err)
+	}
 	if _, err := h.guard(ctx); err != nil {
 		return nil, f.status(ctx, err)
 	}
@@ -259,6 +293,7 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.Rea
 	paging := in.ReadFlags&fuse.READ_LOCKOWNER == 0 && h.claims != file.ClaimExec
 	races := false
 	if paging && !f.guest {
+		h.inode.pagedBy.Store(h.by)
 		h.inode.claimPages(ctx)
 		races = h.inode.missed.readingPages(pageUse{in.Pid, int64(in.Offset), int64(in.Offset) + int64(in.Size)})
 	}
@@ -283,8 +318,11 @@ func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 	if h == nil {
 		return 0, st
 	}
-	ctx, stop := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.beginOn(h.by, cancel, &in.InHeader)
 	defer stop()
+	if err != nil {
+		return 0, f.status(ctx, err)
+	}
 	if in.Offset > file.MaxFileBytes || in.Offset+uint64(len(data)) > file.MaxFileBytes {
 		return 0, f.status(ctx, dc.Errorf(dc.TooLarge, "write", h.inode.ino.String(), "offset %d is beyond the limit of %d for a file", in.Offset, int64(file.MaxFileBytes)))
 	}
@@ -338,7 +376,7 @@ func (f *FS) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	if !h.writable && !h.inode.locked.Load() {
 		return fuse.OK
 	}
-	ctx, stop := f.context(nil, &in.InHeader, dc.OpTimeout) // not interruptible: the caller could not try again
+	ctx, stop := f.finishing(h.by, &in.InHeader) // not interruptible: the caller could not try again
 	defer stop()
 	var err error
 	if h.writable {
@@ -354,7 +392,7 @@ func (f *FS) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 		return st
 	}
 	f.recent.drop(in.Pid)
-	ctx, stop := f.context(nil, &in.InHeader, dc.OpTimeout)
+	ctx, stop := f.finishing(h.by, &in.InHeader)
 	defer stop()
 	return f.status(ctx, h.told(ctx, h.inode.sync(ctx)))
 }
@@ -369,7 +407,7 @@ func (f *FS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 		return
 	}
 	n := h.inode
-	ctx, stop := f.context(nil, &in.InHeader, dc.OpTimeout)
+	ctx, stop := f.finishing(h.by, &in.InHeader)
 	defer stop()
 	err := n.unlockHandle(ctx, h)
 	if err == nil && h.writable && n.dirtySince(0) {

@@ -83,6 +83,9 @@ func (f Files) ensure(ctx context.Context, name string, mode uint32) (file.Attr,
 
 // use runs fn on an open file.
 func (f Files) use(ctx context.Context, ino file.Ino, access uint32, fn func(*handle) error) error {
+	if err := f.fs.permit(ctx, file.Access{Ino: ino, Want: file.Rights(access)}); err != nil {
+		return err
+	}
 	c, err := f.fs.cfg.Service.Open(ctx, ino, access)
 	if err != nil {
 		return err
@@ -95,11 +98,20 @@ func (f Files) use(ctx context.Context, ino file.Ino, access uint32, fn func(*ha
 
 // ReadAt is short only at the end of the file.
 func (f Files) ReadAt(ctx context.Context, name string, p []byte, off int64) (int, error) {
-	a, err := f.Stat(ctx, name)
+	a, err := f.readable(ctx, name, true)
 	if err != nil {
 		return 0, err
 	}
 	return f.readAt(ctx, a.Ino, p, off)
+}
+
+// readable finds a name that the policy lets the caller read.
+func (f Files) readable(ctx context.Context, name string, follow bool) (file.Attr, error) {
+	a, err := f.walk(ctx, name, follow)
+	if err == nil {
+		err = f.fs.permit(ctx, file.Access{Ino: a.Ino, Want: file.MayRead})
+	}
+	return a, err
 }
 
 // readAt reads what is published: appends that wait on this node may yet end up behind another node's.

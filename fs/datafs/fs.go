@@ -40,6 +40,10 @@ type Config struct {
 	Path    string      // where it will be mounted: /dc/data
 	Node    dc.NodeID
 	Log     *slog.Logger // default: discard
+	// Auth, if set, is asked about every caller. Service must then be a [Permits].
+	Auth Auth
+	// Worker says that the daemon has no rights of its own, and does everything in the name of some user.
+	Worker bool
 }
 
 // FS serves /dc/data. It is a fuse.RawFileSystem for node ids below 1<<63, of which [file.Root] is its root.
@@ -65,7 +69,7 @@ type shared struct {
 	firstOpen  chan struct{} // wakes tendClaims
 	twinBytes  atomic.Int64
 	pages      pageDropper
-	walker     mountThread // see followMoves
+	walker     pathWalker
 	recent     recentLookups
 	kernel     *kernelCache
 	misses     missedNames
@@ -96,6 +100,7 @@ func New(cfg Config) *FS {
 	f := (&shared{cfg: cfg, stop: stop, inodes: map[file.Ino]*inode{}, last: synth.FirstNumber()}).view(cfg.Door)
 	f.firstOpen = make(chan struct{}, 1)
 	f.blocks = newBlockCache(cfg.Service, cfg.Node)
+	f.blocks.worker = cfg.Worker
 	f.kernel = newKernelCache(cfg.Service)
 	cfg.Service.SetKeeper(f.kernel)
 	if f.claims, _ = cfg.Service.(Claims); f.claims != nil {
@@ -107,7 +112,7 @@ func New(cfg Config) *FS {
 	f.done.Go(func() { f.reportOpens(ctx) })
 	f.startThread(ctx, &f.pages.mountThread)
 	if moves, ok := cfg.Service.(Moves); ok {
-		f.startThread(ctx, &f.walker)
+		f.startThread(ctx, &f.walker.mountThread)
 		f.done.Go(func() { f.followMoves(ctx, moves) })
 	}
 	return f
@@ -204,9 +209,11 @@ func (f *FS) report(ctx context.Context) {
 }
 
 // begin makes the ctx of one operation. Whatever the thread looked up before, it has gone on to something else.
-func (f *FS) begin(cancel <-chan struct{}, h *fuse.InHeader) (context.Context, context.CancelFunc) {
+// stop must be called also if the caller is refused.
+func (f *FS) begin(cancel <-chan struct{}, h *fuse.InHeader) (_ context.Context, stop context.CancelFunc, _ error) {
 	f.recent.drop(h.Pid)
-	return f.context(cancel, h, f.patience())
+	ctx, stop := f.context(cancel, h, f.patience())
+	return ctx, stop, f.admit(ctx)
 }
 
 // patience is how long an operation may take now.
@@ -219,16 +226,28 @@ func (f *FS) patience() time.Duration {
 
 func (f *FS) context(cancel <-chan struct{}, h *fuse.InHeader, timeout time.Duration) (context.Context, context.CancelFunc) {
 	ctx, stop := f.door.Context(cancel, h, timeout)
+	if f.cfg.Worker && !f.guest {
+		ctx = f.walker.visit(ctx, h)
+	}
+	return f.prepare(ctx, h), stop
+}
+
+func (f *FS) prepare(ctx context.Context, h *fuse.InHeader) context.Context {
 	if f.keeps.Load() {
 		f.kernel.heard(h)
 		ctx = context.WithValue(ctx, byKernel{}, true)
 	}
-	if h.Uid != 0 && !f.guest {
-		p := f.door.Principal(h)
-		p.Groups = f.recent.groups(h.Pid, h.Uid, h.Gid)
-		ctx = dc.WithPrincipal(ctx, p)
+	return f.withGroups(ctx)
+}
+
+// withGroups adds the caller's groups, which the kernel does not tell, unless a login or a job has brought them.
+func (f *FS) withGroups(ctx context.Context) context.Context {
+	p, _ := dc.PrincipalOf(ctx)
+	if p.UID == 0 || p.Groups != nil || f.guest {
+		return ctx
 	}
-	return ctx, stop
+	p.Groups = f.recent.groups(p.PID, p.UID, p.GID)
+	return dc.WithPrincipal(ctx, p)
 }
 
 // status is the errno for err. Names that do not exist are no news.

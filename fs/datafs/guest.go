@@ -34,6 +34,7 @@ func (f *FS) leave() map[uint64]uint32 {
 	left := map[uint64]uint32{}
 	maps.Copy(left, f.inherited)
 	for fh, h := range f.handles {
+		ctx, _ := h.inode.asUser(ctx)
 		if h.writable && h.told(ctx, h.inode.sync(ctx)) == nil && h.condition().IsZero() {
 			left[fh] = h.flags
 		}
@@ -65,12 +66,16 @@ func (f *FS) opened(in *fuse.InHeader, node, fh uint64) (*handle, fuse.Status) {
 		return nil, f.status(ctx, dc.Errorf(dc.Stale, "write", file.Ino(node).String(),
 			"the node's daemon ended while the file was open, and unpublished writes may be lost; open it again"))
 	}
+	by, err := f.newOpener(ctx, in, file.Access{Ino: file.Ino(node), Want: file.AsOpen | file.Rights(access(flags))})
+	if err != nil {
+		return nil, f.status(ctx, err)
+	}
 	c, err := f.cfg.Service.Open(ctx, file.Ino(node), 0)
 	if err != nil {
 		return nil, f.status(ctx, err)
 	}
 	delete(f.inherited, fh)
-	h := f.newHandle(in, flags|unix.O_DIRECT, &c)
+	h := f.newHandle(by, flags|unix.O_DIRECT, &c)
 	if h.claims != 0 {
 		h.inode.use(h, true) // tendClaims gets them back
 	}

@@ -63,6 +63,7 @@ type inode struct {
 	mtime              int64     // of the last write that is not published
 	since              time.Time // of the first one
 	writer             dc.Principal
+	writtenBy          *opener            // of the writer's handle
 	fence              dc.Fence           // what all that is not published is conditioned on
 	lost               map[dc.Fence]error // data that is gone, by its condition, not yet told to its writers
 	unsynced           []file.Location    // the last blocks committed, of those that may not be on disk
@@ -336,6 +337,9 @@ func (n *inode) take(
 	if h.losses != n.losses || n.counted > 0 && (n.counted+int64(len(p)) > maxInodeDirty || n.fence != fence) {
 		return false
 	}
+	if !n.joinsLocked(who, h) {
+		return false
+	}
 	if appending {
 		if !n.dirty.empty() || !n.flushing.empty() || len(n.tail) > 0 && len(n.tail)+len(p) > maxTail {
 			return false
@@ -355,7 +359,7 @@ func (n *inode) take(
 		n.since = now
 		n.order.baseAttr, n.order.baseContent = n.last, n.content
 	}
-	n.mtime, n.writer, n.fence = now.UnixNano(), who, fence
+	n.mtime, n.writer, n.writtenBy, n.fence = now.UnixNano(), who, h.by, fence
 	n.accountLocked()
 	if n.dirty.bytes >= flushFrom {
 		n.flushBehind()

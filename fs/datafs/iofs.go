@@ -26,7 +26,7 @@ var (
 )
 
 func (f ioFS) Open(name string) (fs.File, error) {
-	a, err := f.files.Stat(f.ctx, name)
+	a, err := f.files.readable(f.ctx, name, true)
 	if err != nil {
 		return nil, err
 	}
@@ -39,7 +39,7 @@ func (f ioFS) Lstat(name string) (fs.FileInfo, error) {
 }
 
 func (f ioFS) ReadLink(name string) (string, error) {
-	a, err := f.files.walk(f.ctx, name, false)
+	a, err := f.files.readable(f.ctx, name, false)
 	if err != nil {
 		return "", err
 	}
@@ -49,7 +49,7 @@ func (f ioFS) ReadLink(name string) (string, error) {
 
 func (f ioFS) ReadDir(name string) (all []fs.DirEntry, err error) {
 	names := f.files.fs.cfg.Service
-	a, err := f.files.Stat(f.ctx, name)
+	a, err := f.files.readable(f.ctx, name, true)
 	if err == nil {
 		_, err = names.Stat(f.ctx, a.Ino, fuse.R_OK)
 	}

@@ -26,6 +26,9 @@ func (f *FS) GetLk(cancel <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fuse.
 	f.recent.drop(in.Pid)
 	ctx, stop := f.context(cancel, &in.InHeader, file.LockPatience)
 	defer stop()
+	if err := f.admit(ctx); err != nil {
+		return f.status(ctx, err)
+	}
 	l, found, err := f.cfg.Service.Conflict(ctx, lockOf(in))
 	out.Lk = fuse.FileLock{Typ: unix.F_UNLCK}
 	if found {
@@ -54,7 +57,7 @@ func (f *FS) setLock(cancel <-chan struct{}, in *fuse.LkIn, wait bool) fuse.Stat
 	}
 	f.recent.drop(in.Pid)
 	l, unlock := lockOf(in), in.Lk.Typ == unix.F_UNLCK
-	ctx, stop := f.context(nil, &in.InHeader, dc.OpTimeout) // not interruptible: it may publish
+	ctx, stop := f.finishing(h.by, &in.InHeader) // not interruptible: it may publish
 	defer stop()
 	var err error
 	// All but an exclusive range may let others in where the owner has written: a flock is given up on the way to another.
@@ -80,8 +83,11 @@ func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) f
 	if wait {
 		timeout = 0
 	}
-	ctx, stop := f.context(cancel, &in.InHeader, timeout)
+	ctx, stop, err := f.through(h.by, cancel, &in.InHeader, timeout)
 	defer stop()
+	if err != nil {
+		return f.status(ctx, err)
+	}
 	l, n := lockOf(in), h.inode
 	n.stir()
 	n.locked.Store(true)
@@ -92,9 +98,9 @@ func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) f
 	if err := f.cfg.Service.Lock(ctx, l, wait); err != nil {
 		return f.status(ctx, err)
 	}
-	ctx, stop = f.context(nil, &in.InHeader, dc.OpTimeout) // it is held now, whatever signal comes
+	ctx, stop = f.finishing(h.by, &in.InHeader) // it is held now, whatever signal comes
 	defer stop()
-	err := n.refresh(ctx)
+	err = n.refresh(ctx)
 	if err == nil && !f.guest {
 		err = n.catchUp(ctx)
 	}

@@ -13,17 +13,27 @@ import (
 
 // Lookup implements fuse.RawFileSystem.
 func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
-	ctx, stop := f.begin(cancel, h)
+	ctx, stop, err := f.begin(cancel, h)
 	defer stop()
+	if err != nil {
+		return f.status(ctx, err)
+	}
 	if len(name) > nameMax { // from memory it would be absent
 		return f.status(ctx, dc.Errorf(dc.NameTooLong, "lookup", name, "the name has %d bytes, the limit is %d", len(name), nameMax))
 	}
+	who, _ := dc.PrincipalOf(ctx)
+	if who.Via != nil && who.Via.Unchecked {
+		if err := f.permit(ctx, file.Access{Ino: file.Ino(h.NodeId), Name: "."}); err != nil {
+			return f.status(ctx, err)
+		}
+	}
 	var a file.Attr
-	var err error
 	if ino, ok := f.pages.wanted(h.Pid, name); ok {
 		a, err = f.cfg.Service.Stat(ctx, ino, 0)
 	} else {
-		f.listAhead(ctx, file.Ino(h.NodeId), name)
+		if !f.restricted(who) { // the listing could be refused, and that audited
+			f.listAhead(ctx, file.Ino(h.NodeId), name)
+		}
 		a, err = f.cfg.Service.Lookup(ctx, file.Ino(h.NodeId), name)
 	}
 	if name == file.JobsDir && file.Ino(h.NodeId) == file.Root && errors.Is(err, dc.NotFound) { // so nobody can make it
@@ -71,8 +81,11 @@ func (f *FS) Symlink(cancel <-chan struct{}, h *fuse.InHeader, target, name stri
 }
 
 func (f *FS) make(cancel <-chan struct{}, h *fuse.InHeader, m file.Make, out *fuse.EntryOut) fuse.Status {
-	ctx, stop := f.begin(cancel, h)
+	ctx, stop, err := f.begin(cancel, h)
 	defer stop()
+	if err != nil {
+		return f.status(ctx, err)
+	}
 	m.Dir, m.Exclusive = file.Ino(h.NodeId), true
 	a, _, err := f.cfg.Service.Make(ctx, m)
 	if err != nil {
@@ -84,8 +97,11 @@ func (f *FS) make(cancel <-chan struct{}, h *fuse.InHeader, m file.Make, out *fu
 
 // Link implements fuse.RawFileSystem. As with Rename, what was written is published before the name is.
 func (f *FS) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) fuse.Status {
-	ctx, stop := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.begin(cancel, &in.InHeader)
 	defer stop()
+	if err != nil {
+		return f.status(ctx, err)
+	}
 	if n := f.open(file.Ino(in.Oldnodeid)); n != nil && n.dirtySince(0) {
 		if err := n.flush(ctx); err != nil {
 			return f.status(ctx, err)
@@ -101,8 +117,14 @@ func (f *FS) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fus
 
 // Readlink implements fuse.RawFileSystem.
 func (f *FS) Readlink(cancel <-chan struct{}, h *fuse.InHeader) ([]byte, fuse.Status) {
-	ctx, stop := f.begin(cancel, h)
+	ctx, stop, err := f.begin(cancel, h)
 	defer stop()
+	if err != nil {
+		return nil, f.status(ctx, err)
+	}
+	if err := f.permit(ctx, file.Access{Ino: file.Ino(h.NodeId), Want: file.MayRead}); err != nil {
+		return nil, f.status(ctx, err)
+	}
 	target, err := f.cfg.Service.Readlink(ctx, file.Ino(h.NodeId))
 	return target, f.status(ctx, err)
 }
@@ -118,8 +140,11 @@ func (f *FS) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.S
 }
 
 func (f *FS) remove(cancel <-chan struct{}, h *fuse.InHeader, name string, rmdir bool) fuse.Status {
-	ctx, stop := f.begin(cancel, h)
+	ctx, stop, err := f.begin(cancel, h)
 	defer stop()
+	if err != nil {
+		return f.status(ctx, err)
+	}
 	gone, err := f.cfg.Service.Unlink(ctx, file.Ino(h.NodeId), name, rmdir)
 	f.lostName(gone)
 	return f.status(ctx, err)
@@ -140,8 +165,11 @@ func (f *FS) lostName(gone file.Ino) {
 // Rename implements fuse.RawFileSystem. What was written to a file is published before its new name is: the habit of writing
 // a temporary file and renaming it over the old one never shows an empty file, nor after a power cut one that is lost.
 func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName string) fuse.Status {
-	ctx, stop := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.begin(cancel, &in.InHeader)
 	defer stop()
+	if err != nil {
+		return f.status(ctx, err)
+	}
 	dir := file.Ino(in.NodeId)
 	if f.dirtyBytes.Load() > 0 {
 		a, err := f.cfg.Service.Lookup(ctx, dir, name)
@@ -155,7 +183,7 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 		}
 	}
 	newDir := file.Ino(in.Newdir)
-	err := f.syncReplacing(ctx, dir, name, newDir, newName)
+	err = f.syncReplacing(ctx, dir, name, newDir, newName)
 	if err == nil && in.Flags&unix.RENAME_EXCHANGE != 0 {
 		err = f.syncReplacing(ctx, newDir, newName, dir, name)
 	}

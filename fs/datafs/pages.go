@@ -57,6 +57,7 @@ func (f *FS) serveCalls(ctx context.Context, t *mountThread, ready chan struct{}
 		f.cfg.Log.Warn("if this daemon is killed while files are locked, its mount may need umount -f", "err", err)
 	}
 	t.thread = uint32(unix.Gettid())
+	f.door.Own(t.thread)
 	close(ready)
 	for {
 		select {

@@ -34,7 +34,7 @@ func (n *inode) publish(ctx context.Context) error {
 		n.flushingTail, n.tail = n.tail, nil
 	}
 	n.accountLocked()
-	ctx = dc.WithFence(dc.WithPrincipal(ctx, n.writer), n.fence)
+	ctx = dc.WithFence(dc.WithPrincipal(ctx, n.writerLocked()), n.fence)
 	n.mu.Unlock()
 	for !n.flushing.empty() {
 		if err := n.publishRuns(ctx); err != nil {
@@ -53,8 +53,11 @@ func (n *inode) publish(ctx context.Context) error {
 }
 
 // failed looks at why publishing failed: if the file is gone for good, or the lock that it was written under, its data is too.
+// So is that of a writer who has lost the permission.
 func (n *inode) failed(ctx context.Context, err error) error {
-	if dc.KindOf(err) != dc.Stale {
+	writer, _ := dc.PrincipalOf(ctx)
+	refused := dc.KindOf(err) == dc.Denied && n.fs.mayBeRefused(writer)
+	if dc.KindOf(err) != dc.Stale && !refused {
 		return err
 	}
 	n.mu.Lock()
@@ -62,7 +65,9 @@ func (n *inode) failed(ctx context.Context, err error) error {
 	if n.guardLocked(ctx); !n.forfeit { // stale handles tell of that, and later ones have lost nothing
 		n.loseLocked(err)
 	}
-	n.dropLocked()
+	if n.dropLocked(); refused { // the writer is told the refusal itself; to others dc.Stale says that it is not theirs
+		return dc.Errorf(dc.Stale, "write", n.ino.String(), "written data was dropped: %v", err)
+	}
 	return err
 }
 

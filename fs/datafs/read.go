@@ -70,7 +70,7 @@ func (n *inode) refresh(ctx context.Context) error {
 
 // read fills dst from off on; less than that only at the end of the file.
 func (n *inode) read(ctx context.Context, off int64, dst []byte) (int, error) {
-	got := 0
+	got, tried := 0, uint64(0)
 	for try := 0; got < len(dst); {
 		v, err := n.look(ctx, off+int64(got), off+int64(len(dst)))
 		if err != nil {
@@ -79,6 +79,10 @@ func (n *inode) read(ctx context.Context, off int64, dst []byte) (int, error) {
 		m, err := n.readView(ctx, v, off+int64(got), dst[got:])
 		if errors.Is(err, dc.NotFound) {
 			n.forget(v.content)
+			// A worker is refused a block as soon as the file has changed, so only tries at one version count.
+			if version := v.content.Attr.Version; n.fs.cfg.Worker && version != tried {
+				try, tried = 0, version
+			}
 			if try++; try < changesSeen {
 				continue
 			}
@@ -133,7 +137,7 @@ func (n *inode) readCommitted(ctx context.Context, c *file.Content, off int64, d
 	w := n.readers.follow(off, end)
 	err := n.fs.blocks.read(ctx, n.ino, c.Extents, off, dst, func() {
 		if w.from < w.to {
-			n.readers.reached(w, n.fs.blocks.readAhead(n.ino, c, w.from, w.to))
+			n.readers.reached(w, n.fs.blocks.readAhead(ctx, n.ino, c, w.from, w.to))
 		}
 	})
 	if err != nil {

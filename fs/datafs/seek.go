@@ -18,8 +18,11 @@ func (f *FS) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekOut)
 	if h == nil {
 		return st
 	}
-	ctx, stop := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.beginOn(h.by, cancel, &in.InHeader)
 	defer stop()
+	if err != nil {
+		return f.status(ctx, err)
+	}
 	off, err := h.inode.seek(dc.WithFence(ctx, h.condition()), int64(in.Offset), in.Whence == unix.SEEK_DATA)
 	if err != nil {
 		return f.status(ctx, err)

@@ -1,6 +1,7 @@
 package datafs
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -21,7 +22,11 @@ type whereDir struct {
 }
 
 func (w whereDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
-	a, err := w.fs.cfg.Service.Lookup(dc.WithPrincipal(ctx, w.fs.caller(ctx)), w.dir, name)
+	ctx = dc.WithPrincipal(ctx, w.fs.caller(ctx))
+	if err := cmp.Or(w.fs.admit(ctx), w.fs.permit(ctx, file.Access{Ino: w.dir, Name: "."})); err != nil {
+		return nil, err
+	}
+	a, err := w.fs.cfg.Service.Lookup(ctx, w.dir, name)
 	if err != nil {
 		return nil, err
 	}
@@ -36,6 +41,9 @@ func (w whereDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
 func (f *FS) where(ctx context.Context, ino file.Ino) (lines []byte, _ error) {
 	ctx = dc.WithPrincipal(ctx, f.caller(ctx))
 	if _, err := f.cfg.Service.Stat(ctx, ino, fuse.R_OK); err != nil {
+		return nil, err
+	}
+	if err := f.permit(ctx, file.Access{Ino: ino, Want: file.MayRead}); err != nil {
 		return nil, err
 	}
 	for from, told := int64(0), 0; ; {

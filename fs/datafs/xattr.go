@@ -7,7 +7,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/synth"
-	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
@@ -41,8 +40,11 @@ func (f *FS) GetXAttr(cancel <-chan struct{}, h *fuse.InHeader, name string, dst
 	if st, ok := f.unasked(h, name); ok {
 		return 0, st
 	}
-	ctx, stop := f.begin(cancel, h)
+	ctx, stop, err := f.begin(cancel, h)
 	defer stop()
+	if err != nil {
+		return 0, f.status(ctx, err)
+	}
 	v, err := f.cfg.Service.Xattr(ctx, file.Ino(h.NodeId), name)
 	if err != nil {
 		return 0, f.status(ctx, err)
@@ -60,8 +62,11 @@ func fit(dst, v []byte) (uint32, fuse.Status) {
 
 // ListXAttr implements fuse.RawFileSystem.
 func (f *FS) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dst []byte) (uint32, fuse.Status) {
-	ctx, stop := f.begin(cancel, h)
+	ctx, stop, err := f.begin(cancel, h)
 	defer stop()
+	if err != nil {
+		return 0, f.status(ctx, err)
+	}
 	names, err := f.cfg.Service.Xattrs(ctx, file.Ino(h.NodeId))
 	if err != nil {
 		return 0, f.status(ctx, err)
@@ -75,8 +80,11 @@ func (f *FS) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dst []byte) (ui
 
 // SetXAttr implements fuse.RawFileSystem.
 func (f *FS) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, name string, value []byte) fuse.Status {
-	ctx, stop := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.begin(cancel, &in.InHeader)
 	defer stop()
+	if err != nil {
+		return f.status(ctx, err)
+	}
 	if name == synth.FenceXattr {
 		return f.status(ctx, f.setFence(&in.InHeader, value))
 	}
@@ -88,13 +96,16 @@ func (f *FS) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, name string, 
 
 // RemoveXAttr implements fuse.RawFileSystem.
 func (f *FS) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
-	ctx, stop := f.begin(cancel, h)
+	ctx, stop, err := f.begin(cancel, h)
 	defer stop()
+	if err != nil {
+		return f.status(ctx, err)
+	}
 	if name == synth.FenceXattr {
 		return f.status(ctx, f.setFence(h, nil))
 	}
 	if name == capabilities { // who may is the kernel's to say, as on a disk: it removes them in the name of whoever writes to the file or calls chown(2)
-		ctx = dc.WithPrincipal(ctx, dc.System(f.cfg.Node))
+		return f.status(ctx, f.removeCapabilities(ctx, file.Ino(h.NodeId)))
 	}
 	return f.status(ctx, f.cfg.Service.RemoveXattr(ctx, file.Ino(h.NodeId), name))
 }

@@ -34,6 +34,8 @@ type DataConfig struct {
 	Domain func(dc.NodeID) (zone, rack string)
 	// Clock is the time since some moment, that runs also while the machine sleeps. Default: since it was started. For tests.
 	Clock func() time.Duration
+	// Worker says that this node is a worker. It needs no Store, and reads blocks as the principal of ctx.
+	Worker bool
 }
 
 // Data is the client of /dc/data: metadata on the leaders of the data groups, blocks on the nodes. Close waits for writes to slow replicas.
@@ -52,6 +54,7 @@ type Data struct {
 	keeper  atomic.Pointer[file.Keeper]
 	holder  atomic.Pointer[file.ClaimHolder]
 	buffers atomic.Uint64 // counts grants of file.ClaimBuffer
+	written atomic.Uint64 // counts a worker's blocks
 	groups  [file.MaxGroups]dataGroup
 	places  slotPlaces
 	linked  atomic.Int64 // files that tallies remember

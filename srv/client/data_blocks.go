@@ -177,10 +177,15 @@ func (d *Data) WriteBlock(ctx context.Context, ino file.Ino, data []byte) (file.
 
 // writeBlock is WriteBlock, with sync as of a newBlock.
 func (d *Data) writeBlock(ctx context.Context, ino file.Ino, data []byte, sync bool) (l file.Location, err error) {
-	if d.cfg.Store == nil {
+	var id file.BlockID // one for all attempts: a store that has the block already says yes
+	switch {
+	case d.cfg.Worker:
+		id = file.WorkerBlockID(d.c.Node(), d.c.cfg.Now(), d.written.Add(1))
+	case d.cfg.Store != nil:
+		id = d.cfg.Store.NewID()
+	default:
 		return l, dc.Errorf(dc.Unsupported, "block.write", "", "this node has no block store, so it cannot name blocks")
 	}
-	id := d.cfg.Store.NewID() // one for all attempts: a store that has the block already says yes
 	b, began := &newBlock{id, ino, data, file.Sum(0, data), sync}, d.c.Clock()
 	err = persist(ctx, func(ctx context.Context) (err error) {
 		l, err = d.place(ctx, b)
@@ -231,7 +236,9 @@ func (d *Data) place(ctx context.Context, b *newBlock) (file.Location, error) {
 		running[n] = !d.suspect.has(n)
 		d.writes.Go(func() {
 			d.deliver(context.WithoutCancel(ctx), n, way, func(err error) {
-				d.suspect.note(n, err)
+				if !d.refused(err) {
+					d.suspect.note(n, err)
+				}
 				outcomes <- outcome{n, err}
 			})
 		})
@@ -277,6 +284,9 @@ func (d *Data) place(ctx context.Context, b *newBlock) (file.Location, error) {
 	}
 	if len(l.Nodes) >= enough {
 		return l, nil
+	}
+	if !slices.ContainsFunc(errs, func(err error) bool { return !d.refused(err) }) && len(l.Nodes) == 0 {
+		return l, errs[0]
 	}
 	return l, dc.Errorf(worst(errs), op, id.String(), "only %d of at least %d replicas could be written: %w", len(l.Nodes), enough, errors.Join(errs...))
 }

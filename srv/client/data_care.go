@@ -70,7 +70,7 @@ func (b *badCopies) news(bad []file.BadCopy) []file.BadCopy {
 
 // suspectCopies reports copies that could not be read, without waiting for it.
 func (d *Data) suspectCopies(bad []file.BadCopy) {
-	if bad = d.bad.news(bad); len(bad) == 0 {
+	if bad = d.bad.news(bad); len(bad) == 0 || d.cfg.Worker { // no leader takes a worker's word
 		return
 	}
 	d.writes.Go(func() {

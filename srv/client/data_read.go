@@ -67,6 +67,7 @@ func (h *hedges) afford() bool {
 // ReadBlock reads bytes of a block of ino from off on into dst from one of the nodes: this one first, then the others, of which a slow one is not waited for. If none gives
 // it, it asks ino's group where the block is now. It gives less than dst holds only at the block's end. dc.NotFound if no node has it any more: the file has changed, or
 // it is lost. Copies that are damaged or missing are reported; nodes that do not answer are tried until ctx ends.
+// On a worker ctx needs [file.WithOffset].
 func (d *Data) ReadBlock(ctx context.Context, ino file.Ino, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (n int, err error) {
 	err = persist(ctx, func(ctx context.Context) (err error) {
 		n, err = d.readWherever(ctx, ino, id, nodes, off, dst)
@@ -86,8 +87,8 @@ func (d *Data) readWherever(ctx context.Context, ino file.Ino, id file.BlockID, 
 	if now, ok := d.moved.where(id); ok {
 		nodes = now
 	}
-	n, err := d.readOneOf(ctx, id, nodes, off, dst)
-	if err == nil || ctx.Err() != nil {
+	n, err := d.readOneOf(ctx, ino, id, nodes, off, dst)
+	if err == nil || ctx.Err() != nil || d.refused(err) {
 		return n, err
 	}
 	now, lerr := d.locateIn(ctx, ino, id)
@@ -98,12 +99,13 @@ func (d *Data) readWherever(ctx context.Context, ino file.Ino, id file.BlockID, 
 		return n, dc.Errorf(dc.NotFound, "block.read", id.String(), "no file refers to the block any more")
 	}
 	d.moved.note(id, now)
-	return d.readOneOf(ctx, id, now, off, dst)
+	return d.readOneOf(ctx, ino, id, now, off, dst)
 }
 
 // A reading is one read of a block, with what has gone wrong so far.
 type reading struct {
 	d     *Data
+	ino   file.Ino // 0 if it is not known
 	id    file.BlockID
 	nodes []dc.NodeID // that have not failed
 	errs  []error
@@ -111,8 +113,10 @@ type reading struct {
 	kind  dc.Kind
 }
 
-func (d *Data) readOneOf(ctx context.Context, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte) (int, error) {
-	r := reading{d: d, id: id, nodes: slices.Clone(nodes), kind: dc.NotFound}
+func (d *Data) readOneOf(
+	ctx context.Context, ino file.Ino, id file.BlockID, nodes []dc.NodeID, off int64, dst []byte,
+) (int, error) {
+	r := reading{d: d, ino: ino, id: id, nodes: slices.Clone(nodes), kind: dc.NotFound}
 	defer func() { d.suspectCopies(r.bad) }()
 	if self := d.c.Node(); d.cfg.Store != nil && slices.Contains(nodes, self) { // not hedged: a read of the disk into dst cannot be given up
 		n, err := d.cfg.Store.Read(id, off, dst)
@@ -159,7 +163,7 @@ func (r *reading) race(ctx context.Context, off int64, bytes int) ([]byte, error
 		n, began := order[asked], time.Now()
 		asked, late = asked+1, time.After(usual.late(hedgeLeast, hedgeMost))
 		d.writes.Go(func() {
-			data, err := d.readPart(ctx, n, id, off, bytes)
+			data, err := d.readPart(ctx, n, r.ino, id, off, bytes)
 			if err == nil {
 				usual.add(time.Since(began))
 			}
@@ -175,6 +179,9 @@ func (r *reading) race(ctx context.Context, off int64, bytes int) ([]byte, error
 					d.suspect.slow.set(n, slowFor)
 				}
 				return a.data, nil
+			}
+			if d.refused(a.err) {
+				return nil, a.err
 			}
 			failed++
 			r.failed(ctx, a.node, a.err)
@@ -228,7 +235,7 @@ func (r *reading) failed(ctx context.Context, n dc.NodeID, err error) {
 
 // ReadCopy reads a block from its beginning as [Data.ReadBlock] does, but asks only the given nodes, and each once.
 func (d *Data) ReadCopy(ctx context.Context, id file.BlockID, nodes []dc.NodeID, dst []byte) (int, error) {
-	return d.readOneOf(ctx, id, nodes, 0, dst)
+	return d.readOneOf(ctx, 0, id, nodes, 0, dst)
 }
 
 // ReadFrom reads bytes of a block from one node's store, as [Data.ReadBlock].
@@ -236,16 +243,22 @@ func (d *Data) ReadFrom(ctx context.Context, n dc.NodeID, id file.BlockID, off i
 	if d.rank(n) == rankSelf {
 		return d.cfg.Store.Read(id, off, dst)
 	}
-	return inParts(off, dst, func(off int64, bytes int) ([]byte, error) { return d.readPart(ctx, n, id, off, bytes) })
+	return inParts(off, dst, func(off int64, bytes int) ([]byte, error) { return d.readPart(ctx, n, 0, id, off, bytes) })
 }
 
 // readPart asks another node for bytes of a block, and verifies them.
-func (d *Data) readPart(ctx context.Context, n dc.NodeID, id file.BlockID, off int64, bytes int) ([]byte, error) {
+func (d *Data) readPart(
+	ctx context.Context, n dc.NodeID, ino file.Ino, id file.BlockID, off int64, bytes int,
+) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	var out *dcpb.BlockReadReply
 	request := func(h *dcpb.Header) *dcpb.BlockReadRequest {
-		return &dcpb.BlockReadRequest{Header: h, Block: id.Bytes(), Off: off, Len: uint32(bytes), Verifies: true}
+		q := &dcpb.BlockReadRequest{Header: h, Block: id.Bytes(), Off: off, Len: uint32(bytes), Verifies: true}
+		if d.cfg.Worker {
+			q.Ino, q.FileOff = uint64(ino), file.OffsetOf(ctx)
+		}
+		return q
 	}
 	var err error
 	if bytes > largeRead {

@@ -15,8 +15,8 @@
 //     the loans (across.go); leaders finish what others left (loans.go), and move slots (move.go). A node deletes a block only if no group wants it.
 //   - Leaders count their calls by slot (load.go). That of data/0 runs the planner, which makes groups and has slots moved (planner.go, plan.go).
 //
-// Nodes trust each other with blocks: a node of the cluster may read and delete any block by its name; who may read a file is decided where
-// its block names are given out.
+// Members trust each other with blocks: one may read and delete any block by its name; who may read a file is decided
+// where its block names are given out. Workers, and callers whom the policy restricts, pass [Service.Guard].
 //
 // Lock order: opens.mu, care.mu and blockIndex.mu are held briefly, and never together. It does not route to leaders.
 package data

@@ -317,6 +317,9 @@ func (s *Service) Locks(ctx context.Context, q *dcpb.DataLocksRequest) (*dcpb.Da
 	who := &command.DataCaller{Uid: p.UID, Gid: p.GID, Groups: p.Groups}
 	return out, l.replica.View(ctx, func(rd storage.Reader) error {
 		room := listedPathBytes
+		if auth := s.cfg.Access.Auth; auth != nil && !auth.Rules().Free(p, treeName) {
+			room = 0 // the caller asks for each path, and the policy judges that
+		}
 		for _, m := range slices.Concat(out.Held, out.Waiting) {
 			if room > 0 {
 				if path, from := data.Path(rd, who, file.Ino(m.Ino), ""); from == 0 { // else the caller asks the groups on the way

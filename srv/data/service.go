@@ -51,6 +51,7 @@ type Config struct {
 	Care    CareConfig
 	Compact CompactConfig
 	Planner PlannerConfig
+	Access  AccessConfig
 	Log     *slog.Logger // default: discard
 
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
@@ -65,6 +66,7 @@ type Service struct {
 	cfg Config
 
 	leaders replica.Leaders[term]
+	foreign ancestorCache
 
 	mu     sync.Mutex
 	opens  map[dc.GroupID]*opens

@@ -111,6 +111,7 @@ var sections = []section{
 	{"lock", lockFiles},
 	{"topic", topics},
 	{"data", files},
+	{"worker", workerFiles},
 	{"job", jobs},
 	{"network", privateNetworks},
 	{"proc", processList},

@@ -42,6 +42,8 @@ type Node struct {
 	Planner       dc.Gate
 	VersionsKnown func() bool
 	Log           *slog.Logger
+	// Worker says that the store is empty for ever.
+	Worker bool
 }
 
 // Usage describes the store.
@@ -60,6 +62,9 @@ func (n *Node) RefusesOlder() bool { return n.Store.RefusesOlder() }
 // their status starts a scan unless there was a recent one, so it is done when all have scanned since the loss was
 // found, or the hourly scan has had its turn.
 func (n *Node) Recount(ctx context.Context, found time.Time) (done bool, err error) {
+	if n.Worker {
+		return true, nil
+	}
 	care, err := n.Files.Care(ctx)
 	return err == nil && (care.CountedMs > found.UnixMilli() || time.Since(found).Abs() > time.Hour), err
 }

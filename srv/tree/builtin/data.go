@@ -50,32 +50,37 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 	if err != nil {
 		return tree.Parts{}, err
 	}
-	b.data = client.NewData(env.Client, client.DataConfig{
-		Store: store, Nodes: env.Writable,
+	cfg := client.DataConfig{
+		Nodes: env.Writable, Worker: env.Worker,
 		Domain: func(id dc.NodeID) (zone, rack string) {
 			n, _ := env.Directory.Member(id)
 			return n.Labels["zone"], n.Labels["rack"]
 		},
-	})
+	}
+	if !env.Worker {
+		cfg.Store = store
+	}
+	b.data = client.NewData(env.Client, cfg)
 	blocks := data.NewBlocks(store)
 	blocks.SetPeers(b.data)
 	b.store, b.blocks = store, blocks
 	files := datafs.New(datafs.Config{
 		Service: b.data, Path: filepath.Join(env.Mountpoint, "data"), Door: env.Door, Node: env.Node, Log: env.Log,
+		Auth: env.Auth, Worker: env.Worker,
 	})
 	b.files = files.Files()
 	local := &maintain.Node{
 		ID: env.Node, Store: store, Blocks: blocks, Files: b.data, ScrubEvery: b.core.ScrubEvery, Log: env.Log,
-		Planner: env.Gate(dataPlanner), VersionsKnown: env.VersionsKnown,
+		Planner: env.Gate(dataPlanner), VersionsKnown: env.VersionsKnown, Worker: env.Worker,
 		Draining: func() bool { self, _ := env.Directory.Member(env.Node); return self.Drain },
 	}
-	return tree.Parts{
+	service := b.dataService(env)
+	parts := tree.Parts{
 		Mount: func(c *fs.Config) {
 			c.Data, c.DataControl, c.DataGuest, c.KillPriv = files, files.Control, files.Guest, true
 		},
-		Kinds: []replica.Kind{b.dataService(env).Kind()}, RegisterDirect: blocks.Register,
+		Kinds: []replica.Kind{service.Kind()}, Guard: service.Guard(),
 		Admin: maintain.NewAdmin(local), Store: local, Founded: local.StartPlanner,
-		Run: []tree.Loop{local.CollectOften, local.Scrub},
 		Close: func(ctx context.Context) error {
 			defer b.data.Close()
 			if env.Ending() != tree.Aborting {
@@ -87,7 +92,11 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 			return nil
 		},
 		Release: store.Close,
-	}, nil
+	}
+	if !env.Worker { // a worker's store stays empty: nothing can put a block there
+		parts.RegisterDirect, parts.Run = blocks.Register, []tree.Loop{local.CollectOften, local.Scrub}
+	}
+	return parts, nil
 }
 
 func (b *set) dataService(env *tree.Env) *data.Service {
@@ -97,6 +106,13 @@ func (b *set) dataService(env *tree.Env) *data.Service {
 		Leases: env.Gate(fileLeases), Trees: env.Gate(removedTrees), Repairs: env.Gate(mendedFiles),
 		Compact: data.CompactConfig{Blocks: b.data, Allowed: env.Gate(compactFiles)},
 		Planner: data.PlannerConfig{Fleet: b.data, Allowed: env.Gate(dataPlanner)},
+		Access: data.AccessConfig{
+			Auth: env.Auth, Leaders: b.data, Now: env.Now,
+			Worker: func(id dc.NodeID) (worker, known bool) {
+				n, known := env.Directory.Member(id)
+				return n.Worker, known
+			},
+		},
 		Care: data.CareConfig{
 			Stores: b.data, Watch: maintain.WatchMembers(env.Meta), Rate: b.core.RepairRate,
 			Allowed: env.Gate(movedBlocks),

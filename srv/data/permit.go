@@ -1,0 +1,254 @@
+package data
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"path"
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dc/policy"
+	"missingos/srv/dcpb"
+	"missingos/srv/replica"
+	"missingos/srv/rpc"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/machine/data"
+)
+
+// treeName is the path of the root directory in the policy.
+const treeName = "data"
+
+// Auth is a node's copy of the policy. cache.Cache is one.
+type Auth interface {
+	Rules() *policy.Rules
+	Authorize(p dc.Principal, verb dc.Verb, path string) error
+	AuthorizeBelow(p dc.Principal, verb dc.Verb, path string) error
+}
+
+// Leaders asks the leader of whichever group has an inode. client.Data is one.
+type Leaders interface {
+	// Permit asks as the principal of ctx.
+	Permit(ctx context.Context, a file.Access) (path string, err error)
+	// Ancestors asks as the daemon, and returns encoded inodes.
+	Ancestors(ctx context.Context, dir file.Ino) ([][]byte, error)
+}
+
+// AccessConfig is what [Service.Permit] and [Service.Guard] need. All fields are required for those.
+type AccessConfig struct {
+	Auth    Auth
+	Leaders Leaders
+	// Worker tells whether a node is a worker, if this node knows of it.
+	Worker func(dc.NodeID) (worker, known bool)
+	// Now is the cluster's time.
+	Now func() time.Time
+}
+
+// SetAccess says how permissions are checked; see [Service.SetReplicas].
+func (s *Service) SetAccess(c AccessConfig) { s.cfg.Access = c }
+
+// Permit checks a use of an inode, and returns a path of it below /dc. The path is empty if the inode has none.
+func (s *Service) Permit(ctx context.Context, q *dcpb.DataPermitRequest) (*dcpb.DataPermitReply, error) {
+	if s.cfg.Access.Auth == nil {
+		return nil, dc.Errorf(dc.Unsupported, "permit", "", "this node has no policy")
+	}
+	name, err := s.permit(ctx, dc.GroupID(q.Header.GetGroup()), rpc.Principal(q.Header), file.Access{
+		Ino: file.Ino(q.Ino), Want: file.Rights(q.Access), Name: string(q.Below), Subtree: q.Subtree,
+		Block: q.Block, Off: q.FileOff,
+	})
+	return &dcpb.DataPermitReply{Path: []byte(name)}, err
+}
+
+// permit first looks at what this node has, which may be a moment old. It refuses only after a second look at the
+// present state. It returns dc.WrongEpoch if another group has the inode.
+func (s *Service) permit(ctx context.Context, g dc.GroupID, p dc.Principal, a file.Access) (string, error) {
+	h := &dcpb.Header{Group: uint64(g), Principal: rpc.PrincipalHeader(p)}
+	r, who, err := s.admit("", h)
+	if err != nil {
+		return "", err
+	}
+	c := accessCheck{s: s, replica: r, p: p, who: who, access: a, modes: p.NeedsModes()}
+	err = r.Local(c.load)
+	if err == nil {
+		var name string
+		if name, err = c.judge(ctx); err == nil {
+			return name, nil
+		}
+	}
+	if kind := dc.KindOf(err); kind != dc.Denied && kind != dc.Stale && kind != dc.NotFound {
+		return "", err
+	}
+	c.final = true
+	load := func(rd storage.Reader, _ *command.DataCaller, _ *look) error { return c.load(rd) }
+	if _, err := s.viewOf(ctx, "", h, uint64(a.Ino), load); err != nil {
+		return "", err
+	}
+	return c.judge(ctx)
+}
+
+// unrestricted tells that nothing but its own kernel and the state machine can refuse p anything.
+func (s *Service) unrestricted(p dc.Principal) bool {
+	auth := s.cfg.Access.Auth
+	return auth == nil || (p.UID == 0 || !p.NeedsModes()) && auth.Rules().Free(p, treeName)
+}
+
+// An accessCheck judges one use of an inode (docs/design/files.md#policy-and-workers).
+type accessCheck struct {
+	s       *Service
+	replica replica.Replica
+	p       dc.Principal
+	who     *command.DataCaller
+	access  file.Access
+	modes   bool
+	final   bool // nothing comes from a cache, and a refusal is audited
+
+	inode    *command.DataInode
+	links    []data.Link
+	hasBlock bool
+}
+
+func (c *accessCheck) load(rd storage.Reader) (err error) {
+	a := c.access
+	if !data.LoadShare(rd).Has(a.Ino.Slot()) {
+		return data.NotFree(a.Ino)
+	}
+	if c.inode, err = data.Inode(rd, a.Ino); err != nil {
+		return dc.Errorf(dc.Stale, "", a.Ino.String(), "the file has been removed")
+	}
+	c.links = data.Links(rd, c.inode, file.MaxLinksChecked)
+	c.hasBlock = len(a.Block) > 0 && data.HasBlock(rd, a.Ino, a.Off, a.Block)
+	return nil
+}
+
+func (c *accessCheck) judge(ctx context.Context) (string, error) {
+	name, err := c.checkPaths(ctx)
+	switch a := c.access; {
+	case err != nil:
+		return "", err
+	case c.modes && !c.modeAllows():
+		return "", dc.Errorf(dc.Denied, "", a.Ino.String(), "uid %d may not %s it (%s)",
+			c.p.UID, c.refusedVerb(), permOf(c.inode))
+	case len(a.Block) > 0 && !c.hasBlock:
+		return "", dc.Errorf(dc.NotFound, "", a.Ino.String(), "the file does not have that block at offset %d", a.Off)
+	}
+	return name, nil
+}
+
+func (c *accessCheck) modeAllows() bool {
+	want := c.access.Want
+	if c.access.Name != "" {
+		return c.inode.Mode&file.TypeMask != file.Dir || c.may(file.MayExec) // the request itself then fails
+	}
+	return want&file.AnyMode != 0 || c.may(want&(file.MayRead|file.MayWrite|file.MayExec)) ||
+		want&file.AsOpen != 0 && c.openAllows(want)
+}
+
+func (c *accessCheck) openAllows(want file.Rights) bool {
+	if c.inode.Uid == c.p.UID {
+		return true
+	}
+	executes := c.inode.Mode&file.TypeMask == file.Regular && c.may(file.MayExec)
+	return executes && c.may(want&file.MayWrite)
+}
+
+func (c *accessCheck) may(want file.Rights) bool { return data.May(c.inode, c.who, uint32(want)) }
+
+func (c *accessCheck) refusedVerb() string {
+	switch want := c.access.Want; {
+	case c.access.Name != "":
+		return "search"
+	case !c.may(want & file.MayWrite):
+		return "write"
+	case !c.may(want & file.MayExec):
+		return "execute"
+	}
+	return "read"
+}
+
+func permOf(in *command.DataInode) dc.Perm {
+	return dc.Perm{UID: in.Uid, GID: in.Gid, Mode: in.Mode &^ file.TypeMask}
+}
+
+// checkPaths requires that no rule denies any of the inode's paths, and that the caller can reach one of them and has
+// it among its grants. It returns that one.
+func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
+	free := c.s.cfg.Access.Auth.Rules().Free(c.p, treeName)
+	var found, reached string
+	var unreachable error
+	for _, link := range c.links {
+		at, err := c.climb(ctx, link)
+		if errors.Is(err, errDetached) {
+			continue
+		} else if err != nil {
+			return "", err
+		}
+		name := path.Join(at.path, c.access.Name)
+		switch {
+		case at.closed != nil:
+			unreachable = at.closed
+		case free:
+			return name, nil
+		case c.allows(c.p, name):
+			found = cmp.Or(found, name)
+		default:
+			reached = name
+		}
+		if wide := withoutGrants(c.p); !free && !c.allows(wide, name) {
+			if at.closed != nil { // the caller is not to learn that path
+				return "", dc.Errorf(dc.Denied, "", c.access.Ino.String(),
+					"the policy denies it under a name that uid %d cannot reach", c.p.UID)
+			}
+			return "", c.refusal(wide, name)
+		}
+	}
+	switch {
+	case found != "":
+		return found, nil
+	case reached != "":
+		return "", c.refusal(c.p, reached)
+	case unreachable != nil:
+		return "", unreachable
+	case c.inode.Nlink == 0 && (!c.modes || c.inode.Uid == c.p.UID), free && (!c.modes || c.p.UID == 0):
+		return "", nil
+	}
+	return "", dc.Errorf(dc.Stale, "", c.access.Ino.String(),
+		"the file and its directory have been removed, so only its owner can still use it here")
+}
+
+func withoutGrants(p dc.Principal) dc.Principal {
+	if p.Via != nil && p.Via.Narrowed {
+		via := *p.Via
+		via.Narrowed, via.Only = false, nil
+		p.Via = &via
+	}
+	return p
+}
+
+func (c *accessCheck) allows(p dc.Principal, name string) bool {
+	rules := c.s.cfg.Access.Auth.Rules()
+	for _, verb := range c.access.Want.Verbs() {
+		if !rules.Decide(p, verb, name, c.access.Subtree).Allow {
+			return false
+		}
+	}
+	return true
+}
+
+// refusal explains why allows has said no.
+func (c *accessCheck) refusal(p dc.Principal, name string) error {
+	if !c.final {
+		return dc.Denied
+	}
+	authorize := c.s.cfg.Access.Auth.Authorize
+	if c.access.Subtree {
+		authorize = c.s.cfg.Access.Auth.AuthorizeBelow
+	}
+	for _, verb := range c.access.Want.Verbs() {
+		if err := authorize(p, verb, name); err != nil {
+			return err
+		}
+	}
+	return dc.Errorf(dc.Unavailable, "", name, "the policy has changed during the check")
+}
