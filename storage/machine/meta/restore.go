@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"math"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -52,6 +53,9 @@ func RestoreSecretKeys(e *edit.Editor, encoded []byte) (lost []string) {
 		return nil
 	}
 	e.Do(func(tx storage.Tx) {
+		for _, k := range backedUp.SecretKeys {
+			k.Rotations = math.MaxUint32 // the old cluster's nodes know it, so it must seal no new value
+		}
 		c, _ := Cluster(tx)
 		c.SecretKeys = backedUp.SecretKeys
 		tx.Set(clusterKey, encode(c))
