@@ -154,7 +154,8 @@ func examineAlone(env *Env, reason error) []doctor.Finding {
 	switch {
 	case errors.Is(reason, dc.Denied), unix.Access(dir, unix.R_OK|unix.X_OK) == unix.EACCES:
 		daemon.Level, daemon.Text = doctor.Warning, "this user may not examine the cluster"
-		daemon.Advice = "Run `dcctl doctor` as root, or as the user of the daemon."
+		daemon.Advice = "Run `dcctl doctor` as root, or as the user of the daemon. In mode enforce, log in as an " +
+			"administrator first."
 		return []doctor.Finding{daemon}
 	case errors.Is(reason, dc.Unsupported):
 		daemon.Level, daemon.Advice = doctor.Warning, "Restart the daemon, so that it runs the installed version."

@@ -169,7 +169,12 @@ func (d *dir) Key() string { return key(d.table, d.path, true) }
 func (d *dir) Name() string { return d.table.Name }
 
 // PolicyPath implements synth.PathMapper: the policy knows a row by its key, whatever escapes its name has.
-func (d *dir) PolicyPath(name string) string { return policyPath(d.table, d.path, name) }
+func (d *dir) PolicyPath(name string) string {
+	if name == controlName && d.path == "" {
+		return "kv/" + d.table.Name + "/" + controlName
+	}
+	return policyPath(d.table, d.path, name)
+}
 
 func policyPath(t client.Descriptor, dir, name string) string {
 	return rowname.Path(t.Name, join(dir, segmentOf(name)))

@@ -106,7 +106,9 @@ func (st *state) compile(now int64) error {
 	if err != nil {
 		return err
 	}
-	rules, err := policy.Parse(st.auth.Policy, st.names(nil))
+	names := st.names(nil)
+	names.Stored = true
+	rules, err := policy.Parse(st.auth.Policy, names)
 	if err != nil {
 		return dc.Errorf(dc.Busy, "", "", "the policy would no longer be valid; change it first: %w", err)
 	}

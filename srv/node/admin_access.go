@@ -53,7 +53,7 @@ func (n *Node) admitToSocket(ctx context.Context, method string) error {
 	ownsNode := open && byUID == nil && (who.Via.Anonymous || caller.uid != 0 && !who.Via.Narrowed)
 	name := method[strings.LastIndexByte(method, '.')+1:] // such as "Admin/Token"
 	// The login need not be confirmed, so that an outage of the meta group can be examined and repaired.
-	if d := rules.Decide(who, dc.VerbAdmin, "", true); !d.Allow && !ownsNode {
+	if d := rules.Decide(who, dc.VerbAdmin, "", false); !d.Allow && !ownsNode {
 		n.trees.audit(dc.AuditEvent{Who: who, Act: "socket", Path: name, Result: d.Why})
 		if open && byUID != nil {
 			return byUID

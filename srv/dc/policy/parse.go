@@ -35,6 +35,8 @@ type Names struct {
 	Users  map[string]uint32
 	Groups map[string][]uint32
 	Trees  []string // the directories below /dc; nil allows any
+	// Stored lifts the limit on the size. A recovery writes a line for each member of a group, which may exceed it.
+	Stored bool
 }
 
 var (
@@ -53,7 +55,7 @@ func CheckName(name string) error {
 
 // Parse reads a policy. Its error is of kind dc.Invalid or dc.TooLarge, and names the first bad line.
 func Parse(text string, names Names) ([]Rule, error) {
-	if len(text) > dc.MaxPolicyBytes {
+	if len(text) > dc.MaxPolicyBytes && !names.Stored {
 		return nil, dc.Errorf(dc.TooLarge, "", "", "the policy exceeds the limit of %d bytes (MaxPolicyBytes)",
 			dc.MaxPolicyBytes)
 	}
