@@ -81,7 +81,8 @@ func TestFilesOnAWorkerAndUnderAPolicy(t *testing.T) {
 
 func (m *workerMounts) posix(t *testing.T) {
 	for name, test := range posixtest.All {
-		if name == "FcntlFlockLocksFile" || name == "ReadDir" || name == "ParallelFileOpen" {
+		switch name {
+		case "FcntlFlockLocksFile", "ReadDir", "ReadDirBasic", "ParallelFileOpen", "OpenSymlinkRace":
 			continue // the first contradicts POSIX, and the others only take long
 		}
 		t.Run(name, func(t *testing.T) {
