@@ -204,162 +204,6 @@ func (x *SvcService) GetPorts() []string {
 	return nil
 }
 
-type SvcAnnounceRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Entries       []*SvcEntry            `protobuf:"bytes,2,rep,name=entries,proto3" json:"entries,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SvcAnnounceRequest) Reset() {
-	*x = SvcAnnounceRequest{}
-	mi := &file_svc_service_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SvcAnnounceRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SvcAnnounceRequest) ProtoMessage() {}
-
-func (x *SvcAnnounceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_svc_service_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SvcAnnounceRequest.ProtoReflect.Descriptor instead.
-func (*SvcAnnounceRequest) Descriptor() ([]byte, []int) {
-	return file_svc_service_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *SvcAnnounceRequest) GetHeader() *Header {
-	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
-func (x *SvcAnnounceRequest) GetEntries() []*SvcEntry {
-	if x != nil {
-		return x.Entries
-	}
-	return nil
-}
-
-type SvcEntry struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Port          uint32                 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
-	By            *Principal             `protobuf:"bytes,3,opt,name=by,proto3" json:"by,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SvcEntry) Reset() {
-	*x = SvcEntry{}
-	mi := &file_svc_service_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SvcEntry) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SvcEntry) ProtoMessage() {}
-
-func (x *SvcEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_svc_service_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SvcEntry.ProtoReflect.Descriptor instead.
-func (*SvcEntry) Descriptor() ([]byte, []int) {
-	return file_svc_service_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *SvcEntry) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *SvcEntry) GetPort() uint32 {
-	if x != nil {
-		return x.Port
-	}
-	return 0
-}
-
-func (x *SvcEntry) GetBy() *Principal {
-	if x != nil {
-		return x.By
-	}
-	return nil
-}
-
-type SvcAnnounceReply struct {
-	state         protoimpl.MessageState  `protogen:"open.v1"`
-	Refused       map[uint32]*ErrorDetail `protobuf:"bytes,1,rep,name=refused,proto3" json:"refused,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by index of the entry
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SvcAnnounceReply) Reset() {
-	*x = SvcAnnounceReply{}
-	mi := &file_svc_service_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SvcAnnounceReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SvcAnnounceReply) ProtoMessage() {}
-
-func (x *SvcAnnounceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_svc_service_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SvcAnnounceReply.ProtoReflect.Descriptor instead.
-func (*SvcAnnounceReply) Descriptor() ([]byte, []int) {
-	return file_svc_service_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *SvcAnnounceReply) GetRefused() map[uint32]*ErrorDetail {
-	if x != nil {
-		return x.Refused
-	}
-	return nil
-}
-
 var File_svc_service_proto protoreflect.FileDescriptor
 
 const file_svc_service_proto_rawDesc = "" +
@@ -378,22 +222,9 @@ const file_svc_service_proto_rawDesc = "" +
 	"\x03uid\x18\x02 \x01(\rR\x03uid\x12\x12\n" +
 	"\x04gone\x18\x03 \x01(\bR\x04gone\x122\n" +
 	"\tendpoints\x18\x04 \x03(\v2\x14.dc.work.v1.EndpointR\tendpoints\x12\x14\n" +
-	"\x05ports\x18\x05 \x03(\tR\x05ports\"f\n" +
-	"\x12SvcAnnounceRequest\x12%\n" +
-	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12)\n" +
-	"\aentries\x18\x02 \x03(\v2\x0f.dc.v1.SvcEntryR\aentries\"T\n" +
-	"\bSvcEntry\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04port\x18\x02 \x01(\rR\x04port\x12 \n" +
-	"\x02by\x18\x03 \x01(\v2\x10.dc.v1.PrincipalR\x02by\"\xa2\x01\n" +
-	"\x10SvcAnnounceReply\x12>\n" +
-	"\arefused\x18\x01 \x03(\v2$.dc.v1.SvcAnnounceReply.RefusedEntryR\arefused\x1aN\n" +
-	"\fRefusedEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\rR\x03key\x12(\n" +
-	"\x05value\x18\x02 \x01(\v2\x12.dc.v1.ErrorDetailR\x05value:\x028\x012~\n" +
+	"\x05ports\x18\x05 \x03(\tR\x05ports2>\n" +
 	"\x03Svc\x127\n" +
-	"\x05Watch\x12\x16.dc.v1.SvcWatchRequest\x1a\x14.dc.v1.SvcWatchReply0\x01\x12>\n" +
-	"\bAnnounce\x12\x19.dc.v1.SvcAnnounceRequest\x1a\x17.dc.v1.SvcAnnounceReplyB\x14Z\x12missingos/srv/dcpbb\x06proto3"
+	"\x05Watch\x12\x16.dc.v1.SvcWatchRequest\x1a\x14.dc.v1.SvcWatchReply0\x01B\x14Z\x12missingos/srv/dcpbb\x06proto3"
 
 var (
 	file_svc_service_proto_rawDescOnce sync.Once
@@ -407,38 +238,25 @@ func file_svc_service_proto_rawDescGZIP() []byte {
 	return file_svc_service_proto_rawDescData
 }
 
-var file_svc_service_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_svc_service_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
 var file_svc_service_proto_goTypes = []any{
-	(*SvcWatchRequest)(nil),    // 0: dc.v1.SvcWatchRequest
-	(*SvcWatchReply)(nil),      // 1: dc.v1.SvcWatchReply
-	(*SvcService)(nil),         // 2: dc.v1.SvcService
-	(*SvcAnnounceRequest)(nil), // 3: dc.v1.SvcAnnounceRequest
-	(*SvcEntry)(nil),           // 4: dc.v1.SvcEntry
-	(*SvcAnnounceReply)(nil),   // 5: dc.v1.SvcAnnounceReply
-	nil,                        // 6: dc.v1.SvcAnnounceReply.RefusedEntry
-	(*Header)(nil),             // 7: dc.v1.Header
-	(*work.Endpoint)(nil),      // 8: dc.work.v1.Endpoint
-	(*Principal)(nil),          // 9: dc.v1.Principal
-	(*ErrorDetail)(nil),        // 10: dc.v1.ErrorDetail
+	(*SvcWatchRequest)(nil), // 0: dc.v1.SvcWatchRequest
+	(*SvcWatchReply)(nil),   // 1: dc.v1.SvcWatchReply
+	(*SvcService)(nil),      // 2: dc.v1.SvcService
+	(*Header)(nil),          // 3: dc.v1.Header
+	(*work.Endpoint)(nil),   // 4: dc.work.v1.Endpoint
 }
 var file_svc_service_proto_depIdxs = []int32{
-	7,  // 0: dc.v1.SvcWatchRequest.header:type_name -> dc.v1.Header
-	2,  // 1: dc.v1.SvcWatchReply.services:type_name -> dc.v1.SvcService
-	8,  // 2: dc.v1.SvcService.endpoints:type_name -> dc.work.v1.Endpoint
-	7,  // 3: dc.v1.SvcAnnounceRequest.header:type_name -> dc.v1.Header
-	4,  // 4: dc.v1.SvcAnnounceRequest.entries:type_name -> dc.v1.SvcEntry
-	9,  // 5: dc.v1.SvcEntry.by:type_name -> dc.v1.Principal
-	6,  // 6: dc.v1.SvcAnnounceReply.refused:type_name -> dc.v1.SvcAnnounceReply.RefusedEntry
-	10, // 7: dc.v1.SvcAnnounceReply.RefusedEntry.value:type_name -> dc.v1.ErrorDetail
-	0,  // 8: dc.v1.Svc.Watch:input_type -> dc.v1.SvcWatchRequest
-	3,  // 9: dc.v1.Svc.Announce:input_type -> dc.v1.SvcAnnounceRequest
-	1,  // 10: dc.v1.Svc.Watch:output_type -> dc.v1.SvcWatchReply
-	5,  // 11: dc.v1.Svc.Announce:output_type -> dc.v1.SvcAnnounceReply
-	10, // [10:12] is the sub-list for method output_type
-	8,  // [8:10] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	3, // 0: dc.v1.SvcWatchRequest.header:type_name -> dc.v1.Header
+	2, // 1: dc.v1.SvcWatchReply.services:type_name -> dc.v1.SvcService
+	4, // 2: dc.v1.SvcService.endpoints:type_name -> dc.work.v1.Endpoint
+	0, // 3: dc.v1.Svc.Watch:input_type -> dc.v1.SvcWatchRequest
+	1, // 4: dc.v1.Svc.Watch:output_type -> dc.v1.SvcWatchReply
+	4, // [4:5] is the sub-list for method output_type
+	3, // [3:4] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_svc_service_proto_init() }
@@ -453,7 +271,7 @@ func file_svc_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_svc_service_proto_rawDesc), len(file_svc_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   3,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

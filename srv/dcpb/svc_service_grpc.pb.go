@@ -21,8 +21,7 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Svc_Watch_FullMethodName    = "/dc.v1.Svc/Watch"
-	Svc_Announce_FullMethodName = "/dc.v1.Svc/Announce"
+	Svc_Watch_FullMethodName = "/dc.v1.Svc/Watch"
 )
 
 // SvcClient is the client API for Svc service.
@@ -31,8 +30,6 @@ const (
 type SvcClient interface {
 	// Watch streams the endpoints of services, and then their changes.
 	Watch(ctx context.Context, in *SvcWatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SvcWatchReply], error)
-	// Announce replaces the list of what programs on the calling node have registered.
-	Announce(ctx context.Context, in *SvcAnnounceRequest, opts ...grpc.CallOption) (*SvcAnnounceReply, error)
 }
 
 type svcClient struct {
@@ -62,24 +59,12 @@ func (c *svcClient) Watch(ctx context.Context, in *SvcWatchRequest, opts ...grpc
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Svc_WatchClient = grpc.ServerStreamingClient[SvcWatchReply]
 
-func (c *svcClient) Announce(ctx context.Context, in *SvcAnnounceRequest, opts ...grpc.CallOption) (*SvcAnnounceReply, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(SvcAnnounceReply)
-	err := c.cc.Invoke(ctx, Svc_Announce_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 // SvcServer is the server API for Svc service.
 // All implementations must embed UnimplementedSvcServer
 // for forward compatibility.
 type SvcServer interface {
 	// Watch streams the endpoints of services, and then their changes.
 	Watch(*SvcWatchRequest, grpc.ServerStreamingServer[SvcWatchReply]) error
-	// Announce replaces the list of what programs on the calling node have registered.
-	Announce(context.Context, *SvcAnnounceRequest) (*SvcAnnounceReply, error)
 	mustEmbedUnimplementedSvcServer()
 }
 
@@ -92,9 +77,6 @@ type UnimplementedSvcServer struct{}
 
 func (UnimplementedSvcServer) Watch(*SvcWatchRequest, grpc.ServerStreamingServer[SvcWatchReply]) error {
 	return status.Error(codes.Unimplemented, "method Watch not implemented")
-}
-func (UnimplementedSvcServer) Announce(context.Context, *SvcAnnounceRequest) (*SvcAnnounceReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method Announce not implemented")
 }
 func (UnimplementedSvcServer) mustEmbedUnimplementedSvcServer() {}
 func (UnimplementedSvcServer) testEmbeddedByValue()             {}
@@ -128,36 +110,13 @@ func _Svc_Watch_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Svc_WatchServer = grpc.ServerStreamingServer[SvcWatchReply]
 
-func _Svc_Announce_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(SvcAnnounceRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(SvcServer).Announce(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Svc_Announce_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(SvcServer).Announce(ctx, req.(*SvcAnnounceRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 // Svc_ServiceDesc is the grpc.ServiceDesc for Svc service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
 var Svc_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "dc.v1.Svc",
 	HandlerType: (*SvcServer)(nil),
-	Methods: []grpc.MethodDesc{
-		{
-			MethodName: "Announce",
-			Handler:    _Svc_Announce_Handler,
-		},
-	},
+	Methods:     []grpc.MethodDesc{},
 	Streams: []grpc.StreamDesc{
 		{
 			StreamName:    "Watch",

@@ -21,7 +21,6 @@ func init() {
 	workerSuites["auth"] = workerSuite{rows, checkAuth}
 
 	rows = map[string]workerAccess{}
-	everyMethod(rows, closed, "dc.v1.Svc", "Announce")
 	everyMethod(rows, asNode, "dc.v1.Svc", "Watch")
 	everyMethod(rows, asNode, "dc.svc.v1.Registry", "Announce", "Find")
 	workerSuites["svc"] = workerSuite{rows, checkSvc}
