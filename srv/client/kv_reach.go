@@ -45,7 +45,7 @@ func WithRowKey(ctx context.Context, key string) context.Context {
 	return context.WithValue(ctx, rowKeyKey{}, key)
 }
 
-func rowKeyOf(ctx context.Context) []byte {
+func rowKeyOf(ctx context.Context) string {
 	key, _ := ctx.Value(rowKeyKey{}).(string)
-	return []byte(key)
+	return key
 }

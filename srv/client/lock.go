@@ -423,7 +423,7 @@ func (l *Lock) Holds(ctx context.Context, waiting bool, cursor []byte) ([]LockHo
 // Holders gives who holds the lock named path, at most dc.MaxLockHolders; none if it is free.
 func (l *Lock) Holders(ctx context.Context, path string) ([]LockHold, error) {
 	r, err := lockCall(ctx, l, false, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockHoldsReply, error) {
-		return c.Holds(ctx, &dcpb.LockHoldsRequest{Header: h, Path: path, RowKey: rowKeyOf(ctx)})
+		return c.Holds(ctx, &dcpb.LockHoldsRequest{Header: h, Path: path, RowKey: []byte(rowKeyOf(ctx))})
 	})
 	if err != nil {
 		return nil, err

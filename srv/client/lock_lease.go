@@ -17,7 +17,7 @@ type LockLease struct {
 	path    string
 	owner   uint64 // unique in the session, so that a late release cannot touch a later lease
 	keep    bool   // an ephemeral file
-	rowKey  []byte // see WithRowKey
+	rowKey  string // see WithRowKey
 
 	mu    sync.Mutex
 	fence dc.Revision
@@ -226,7 +226,7 @@ func (x *LockLease) sendAcquire(ctx context.Context, exclusive, wait bool) (*com
 		r, err := lockCall(ctx, x.lock, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockAcquireReply, error) {
 			return c.Acquire(ctx, &dcpb.LockAcquireRequest{
 				Header: h, Path: x.path, Session: x.session.id, Owner: x.owner, Exclusive: exclusive, Wait: wait,
-				RowKey: x.rowKey,
+				RowKey: []byte(x.rowKey),
 			})
 		})
 		return &command.LockOutcome{Fence: r.GetFence()}, err
