@@ -153,7 +153,7 @@ func (c *Coordinator) close(ctx context.Context, id uint64) {
 
 // holders lists the nodes that take part in a backup. Workers hold nothing, and must not be believed.
 func holders(env *tree.Env) []tree.Member {
-	return slices.DeleteFunc(env.Directory.Members(), func(n tree.Member) bool { return n.Worker })
+	return slices.DeleteFunc(slices.Clone(env.Fanout.Members()), func(n tree.Member) bool { return n.Worker })
 }
 
 // upMembers lists the members that are not known to be down. This node is always among them.
