@@ -151,6 +151,9 @@ func (t *term) admitControl(ctx context.Context, p dc.Principal, c *work.Control
 	if err = t.replica.Local(read); err == nil && j == nil {
 		err = t.replica.View(ctx, read)
 	}
+	if err == nil && j == nil && c.Verb == work.Control_FORGET && c.Task == nil {
+		return "", nil // this request may have removed it, and then gets its stored result
+	}
 	if err != nil || j == nil {
 		return "", cmp.Or(err, error(dc.Errorf(dc.NotFound, op, "", "the job is gone")))
 	}
