@@ -123,6 +123,9 @@ func (b *set) startAgent(env *tree.Env) *agent.Agent {
 			o := machine.Offer(self.Labels, self.Drain)
 			o.Boot = b.tasks.Boot()
 			maps.Copy(o.Labels, b.tasks.Labels())
+			if o.Labels["role"] == "" && !env.Worker { // a leader of 0.11 does not add it, and its record stays
+				o.Labels["role"] = "member"
+			}
 			return o
 		},
 		Leader: client.NewJobs(env.Client), Runner: agent.Driving(b.tasks),
