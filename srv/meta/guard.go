@@ -72,6 +72,9 @@ func checkRegister(_ context.Context, c *guard.Call, req *dcpb.MetaRegisterReque
 		}
 	}
 	req.Version = dc.RunningVersion(req.Version) // the other part could name an old release, and close format gates
+	if dc.RunningVersion(req.Version) != req.Version {
+		return dc.Errorf(dc.Invalid, "register", "", "the version is malformed")
+	}
 	if !dc.KnowsFormat(req.Version, dc.FormatVersion) {
 		return dc.Errorf(dc.Unsupported, "register", "", "a worker must run version %s or later", dc.FormatVersion)
 	}

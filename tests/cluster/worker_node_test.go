@@ -122,6 +122,11 @@ func checkMembership(t *testing.T, w *workerWorld) {
 			Notices: []string{"first\nsecond"},
 		}, succeeds},
 	})
+	nested := &dcpb.MetaRegisterRequest{Address: w.c.nodes[2].address, Version: "x-running-0.1.0-running-0.12.0"}
+	_, err := w.call(t, w.idle, dc.MetaGroup, dcpb.Meta_Register_FullMethodName, nested)
+	if !errors.Is(err, dc.Invalid) {
+		t.Errorf("a version with an old one inside: %v, want that it is invalid", err)
+	}
 	st, err := w.c.Meta(1).ClusterStatus(t.Context())
 	if err != nil {
 		t.Fatal(err)
