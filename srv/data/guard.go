@@ -3,6 +3,7 @@ package data
 import (
 	"cmp"
 	"context"
+	"errors"
 	"strings"
 
 	"missingos/srv/dc"
@@ -58,7 +59,7 @@ func (s *Service) Guard() guard.Table {
 
 		// A session of locks belongs to the node that began it. Those of opens and leases are random, and never shown.
 		dcpb.Data_Lock_FullMethodName:        {Class: guard.Node, Check: ofWorkers(guard.For(s.checkLock))},
-		dcpb.Data_KeepLocks_FullMethodName:   {Class: guard.Node},
+		dcpb.Data_KeepLocks_FullMethodName:   {Class: guard.Node, Check: ofWorkers(guard.For(checkKeepLocks))},
 		dcpb.Data_AwaitRecall_FullMethodName: {Class: guard.Node},
 		dcpb.Data_Leases_FullMethodName:      {Class: guard.Node},
 		dcpb.Data_Report_FullMethodName:      {Class: guard.Node},
@@ -213,7 +214,21 @@ func (s *Service) checkClaim(ctx context.Context, c *guard.Call, q *dcpb.DataCla
 	return s.allow(ctx, c, useOf(q.Ino, reading))
 }
 
-// checkLock lets a worker's daemon release locks and restate those that it has, since their users may be gone.
+// checkKeepLocks ends the session of a worker that claims locks although nobody there could hold any. A refusal would
+// leave the leader waiting for that session.
+func checkKeepLocks(ctx context.Context, c *guard.Call, q *dcpb.DataKeepLocksRequest) error {
+	if len(q.Held) == 0 {
+		return nil
+	}
+	if err := c.Busy(ctx); !errors.Is(err, dc.Denied) {
+		return err
+	}
+	q.End, q.Register = true, false
+	return nil
+}
+
+// checkLock lets a worker's daemon release locks and restate those that it has, since their users may be gone. The
+// handler keeps it to the files that its session has.
 func (s *Service) checkLock(ctx context.Context, c *guard.Call, q *dcpb.DataLockRequest) error {
 	switch q.Op {
 	case dcpb.DataLockOp_DATA_LOCK_OP_UNLOCK, dcpb.DataLockOp_DATA_LOCK_OP_CANCEL, dcpb.DataLockOp_DATA_LOCK_OP_STATE:

@@ -8,6 +8,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/guard"
 	"missingos/srv/rpc"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -61,7 +62,7 @@ func (s *Service) KeepLocks(ctx context.Context, q *dcpb.DataKeepLocksRequest) (
 	if se == nil {
 		return l.unknown(ctx, epoch, q.Session)
 	}
-	out, err := l.keep(se, epoch, q)
+	out, err := l.keep(ctx, se, epoch, q)
 	if err != nil {
 		return nil, err
 	}
@@ -94,7 +95,9 @@ func (l *locks) unknown(ctx context.Context, epoch, session uint64) (*dcpb.DataK
 }
 
 // keep takes in what a session says.
-func (l *locks) keep(se *lockSession, epoch uint64, q *dcpb.DataKeepLocksRequest) (*dcpb.DataKeepLocksReply, error) {
+func (l *locks) keep(
+	ctx context.Context, se *lockSession, epoch uint64, q *dcpb.DataKeepLocksRequest,
+) (*dcpb.DataKeepLocksReply, error) {
 	se.mu.Lock()
 	defer se.mu.Unlock()
 	if se.ending {
@@ -104,6 +107,9 @@ func (l *locks) keep(se *lockSession, epoch uint64, q *dcpb.DataKeepLocksRequest
 	if q.Claim && q.Epoch == epoch && q.Number > se.claim {
 		held := make([]file.Lock, 0, len(q.Held))
 		for _, h := range q.Held {
+			if err := l.checkRestated(ctx, se, file.Ino(h.GetIno())); err != nil {
+				return nil, err
+			}
 			held = append(held, lockFrom(h, se.id))
 		}
 		if !l.table.Claim(se.id, held) {
@@ -114,6 +120,15 @@ func (l *locks) keep(se *lockSession, epoch uint64, q *dcpb.DataKeepLocksRequest
 		l.settle(was)
 	}
 	return &dcpb.DataKeepLocksReply{Epoch: epoch, Known: se.claimed && (q.Epoch == epoch || q.Register)}, nil
+}
+
+// checkRestated keeps a worker from getting a lock by saying that it has it. The guard has checked its permission for
+// the files that its session has. Until a session has claimed, this leader does not know which those are.
+func (l *locks) checkRestated(ctx context.Context, se *lockSession, ino file.Ino) error {
+	if guard.FromWorker(ctx) && se.claimed && !l.table.Has(se.id, ino) {
+		return dc.Errorf(dc.Conflict, "lock", ino.String(), "worker %s claims a lock that it was not granted", se.node)
+	}
+	return nil
 }
 
 func lockFrom(m *dcpb.DataFileLock, session uint64) file.Lock {
@@ -163,7 +178,7 @@ func (s *Service) Lock(ctx context.Context, q *dcpb.DataLockRequest) (*dcpb.Data
 			return nil, err
 		}
 	}
-	out, err := l.change(se, q)
+	out, err := l.change(ctx, se, q)
 	switch {
 	case err != nil && dc.KindOf(err) == dc.Again:
 		if cerr := l.confirm(ctx); cerr != nil {
@@ -180,7 +195,7 @@ func (s *Service) Lock(ctx context.Context, q *dcpb.DataLockRequest) (*dcpb.Data
 }
 
 // change changes the table for a session that takes part; nil: it does not.
-func (l *locks) change(se *lockSession, q *dcpb.DataLockRequest) (*dcpb.DataLockReply, error) {
+func (l *locks) change(ctx context.Context, se *lockSession, q *dcpb.DataLockRequest) (*dcpb.DataLockReply, error) {
 	se.mu.Lock()
 	defer se.mu.Unlock()
 	if se.ending || !se.claimed {
@@ -207,6 +222,9 @@ func (l *locks) change(se *lockSession, q *dcpb.DataLockRequest) (*dcpb.DataLock
 	case dcpb.DataLockOp_DATA_LOCK_OP_CANCEL:
 		return &dcpb.DataLockReply{Granted: l.table.Cancel(x, q.Place)}, nil
 	case dcpb.DataLockOp_DATA_LOCK_OP_STATE:
+		if err := l.checkRestated(ctx, se, x.Ino); err != nil && len(q.Held) > 0 {
+			return nil, err
+		}
 		held := make([]file.Lock, 0, len(q.Held))
 		for _, h := range q.Held {
 			held = append(held, lockFrom(h, se.id))

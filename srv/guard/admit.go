@@ -148,7 +148,7 @@ func (h hook) judge(ctx context.Context, method string, r request, again bool) (
 func (h hook) identify(ctx context.Context, method string, r request) (c *Call, err error) {
 	header, class := r.GetHeader(), h.Class(method)
 	claimed := rpc.Principal(header)
-	c = &Call{Who: claimed, Group: dc.GroupID(header.GetGroup()), Request: r, Remote: h.remote}
+	c = &Call{Who: claimed, Group: dc.GroupID(header.GetGroup()), Request: r, Remote: h.remote, records: h.cfg.Records}
 	switch worker := sender(ctx); {
 	case worker != 0:
 		if c.Who, err = h.verify(ctx, worker, claimed, class); err == nil {

@@ -37,7 +37,12 @@ type Call struct {
 	Worker  bool // it comes from a worker, or from a member that acts for a worker's caller
 	Modes   bool // the caller's kernel is not trusted to have checked modes
 	Again   bool // a running stream is checked again; Request is a copy of its first message
+
+	records *Records
 }
+
+// Busy returns dc.Denied if the caller's node has neither a login nor a job.
+func (c *Call) Busy(ctx context.Context) error { return c.records.busy(ctx, c.Who.Node) }
 
 // A Row is the rule of one method.
 type Row struct {

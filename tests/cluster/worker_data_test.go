@@ -3,6 +3,7 @@ package cluster
 import (
 	"bytes"
 	"context"
+	"errors"
 	"math"
 	"testing"
 	"time"
@@ -46,6 +47,7 @@ func init() {
 		f.changes()
 		f.blockReads()
 		f.blockWrites()
+		f.restatedLocks()
 		f.locks()
 		f.policy()
 	}}
@@ -290,6 +292,49 @@ func (f *workerFiles) blockWrites() {
 			f.t.Errorf("%s of a block that the worker wrote an hour ago: %v", method, err)
 		}
 	}
+}
+
+// restatedLocks leaves no lock behind.
+func (f *workerFiles) restatedLocks() {
+	var epoch, number uint64
+	held := func(ino uint64) []*dcpb.DataFileLock { return []*dcpb.DataFileLock{{Ino: ino, Exclusive: true}} }
+	keep := func(who dc.Principal, q *dcpb.DataKeepLocksRequest) (*dcpb.DataKeepLocksReply, error) {
+		number++
+		q.Session, q.Epoch, q.Number = 100+uint64(who.Node), epoch, number
+		reply, err := f.w.call(f.t, who, f.group, dcpb.Data_KeepLocks_FullMethodName, q)
+		return reply.(*dcpb.DataKeepLocksReply), err
+	}
+	claim := func(ino uint64) error {
+		return errOf(keep(f.w.daemon, &dcpb.DataKeepLocksRequest{Claim: true, Held: held(ino)}))
+	}
+	lock := func(who dc.Principal, op dcpb.DataLockOp, ino uint64) error {
+		q := &dcpb.DataLockRequest{
+			Session: 100 + uint64(who.Node), Epoch: epoch, Op: op, Lock: held(ino)[0], Held: held(ino),
+		}
+		return errOf(f.w.call(f.t, who, f.group, dcpb.Data_Lock_FullMethodName, q))
+	}
+	for _, who := range []dc.Principal{f.w.daemon, f.w.idle} {
+		reply, err := keep(who, &dcpb.DataKeepLocksRequest{Register: true})
+		f.must(err)
+		epoch = reply.Epoch
+	}
+	const state = dcpb.DataLockOp_DATA_LOCK_OP_STATE
+	f.must(lock(f.w.alice, dcpb.DataLockOp_DATA_LOCK_OP_TRY, f.own))
+	f.must(lock(f.w.daemon, state, f.own))
+	f.must(claim(f.own))
+	for what, err := range map[string]error{
+		"restates":             lock(f.w.daemon, state, f.private),
+		"claims":               claim(f.private),
+		"is idle and restates": lock(f.w.idle, state, f.public),
+	} {
+		if !errors.Is(err, dc.Conflict) {
+			f.t.Errorf("a worker %s a lock that it was not granted: %v", what, err)
+		}
+	}
+	if reply, err := keep(f.w.idle, &dcpb.DataKeepLocksRequest{Claim: true, Held: held(f.public)}); !reply.Lost {
+		f.t.Errorf("an idle worker claims a lock: %v, %v, want that its session ends", reply, err)
+	}
+	f.must(errOf(keep(f.w.daemon, &dcpb.DataKeepLocksRequest{End: true})))
 }
 
 func (f *workerFiles) locks() {

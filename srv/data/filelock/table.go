@@ -174,6 +174,14 @@ func (t *Table) Claim(id uint64, held []file.Lock) (ok bool) {
 	return ok
 }
 
+// Has tells whether a session holds or waits for a lock of a file, or has its delegation.
+func (t *Table) Has(id uint64, ino file.Ino) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s := t.sessions[id]
+	return s != nil && s.files[ino]
+}
+
 // Conflict finds a lock that is in the way of l.
 func (t *Table) Conflict(l file.Lock) (file.Lock, bool) {
 	t.mu.Lock()
