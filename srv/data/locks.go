@@ -46,6 +46,7 @@ type lockSession struct {
 
 	mu      sync.Mutex
 	heard   time.Time
+	awaited time.Time // since when the leader waits for its claim
 	claimed bool
 	claim   uint64 // the number of its claim
 	settled uint64
@@ -53,7 +54,8 @@ type lockSession struct {
 }
 
 func newLockSession(id uint64, node dc.NodeID) *lockSession {
-	return &lockSession{id: id, node: node, recalls: make(chan file.Ino, file.MaxDelegations), heard: time.Now()}
+	now := time.Now()
+	return &lockSession{id: id, node: node, recalls: make(chan file.Ino, file.MaxDelegations), heard: now, awaited: now}
 }
 
 func newLocks(ctx context.Context, r replica.Replica, expiry time.Duration) *locks {
@@ -231,7 +233,7 @@ func (l *locks) silent(s *lockSession, paused bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if paused && !s.ending {
-		s.heard = time.Now()
+		s.heard, s.awaited = time.Now(), time.Now()
 	}
 	return s.ending || time.Since(s.heard) > l.expiry
 }

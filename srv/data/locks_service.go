@@ -74,6 +74,10 @@ func (s *Service) KeepLocks(ctx context.Context, q *dcpb.DataKeepLocksRequest) (
 	if se.ending {
 		return nil, dc.Errorf(dc.Unavailable, "lock", "", "the session is being ended")
 	}
+	// Any answer extends the mount's locks, so one that keeps all others waiting gets none, and then expires.
+	if !se.claimed && time.Since(se.awaited) > l.expiry {
+		return nil, dc.Errorf(dc.Unavailable, "lock", "", "the session has not reported its locks within %s", l.expiry)
+	}
 	se.heard = time.Now()
 	return out, nil
 }

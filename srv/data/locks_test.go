@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"missingos/srv/data/datatest"
@@ -185,6 +186,30 @@ func TestANewLeaderDoesNotWaitForTheDead(t *testing.T) {
 		defer cancel()
 		out, err := c.Service.Lock(ctx, &dcpb.DataLockRequest{Header: b.header(), Session: b.session, Epoch: b.epoch, Number: 1000, Op: try, Lock: l})
 		return err == nil && out.Granted
+	})
+}
+
+func TestANewLeaderDoesNotWaitForAMountThatNeverClaims(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := datatest.New(t, 2, datatest.ShortLocks())
+		a, b := mount(t, c, 1), mount(t, c, 2)
+		c.Meta.Resign()
+		c.Meta.Lead()
+		b.claim()
+		var answered time.Time
+		wait(t, "the end of the session", func() bool {
+			b.keep(&dcpb.DataKeepLocksRequest{Epoch: b.epoch})
+			renewal := &dcpb.DataKeepLocksRequest{Header: a.header(), Session: a.session}
+			out, err := c.Service.KeepLocks(t.Context(), renewal)
+			if err == nil && !out.Lost {
+				answered = time.Now()
+			}
+			return out.GetLost()
+		})
+		if since := time.Since(answered); since < datatest.LockExpiry {
+			t.Errorf("it ended %s after an answer that the mount relies on", since)
+		}
+		b.take(bytesOf(7, 0, 9))
 	})
 }
 
