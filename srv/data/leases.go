@@ -13,6 +13,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/guard"
 	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -235,6 +236,7 @@ func (v *leaseStream) serve() error {
 
 // hear takes in what the node says.
 func (v *leaseStream) hear(renew chan<- uint64) error {
+	worker := guard.FromWorker(v.stream.Context())
 	for {
 		m, err := v.stream.Recv()
 		if errors.Is(err, io.EOF) {
@@ -253,7 +255,8 @@ func (v *leaseStream) hear(renew chan<- uint64) error {
 		if m.Acknowledged > 0 {
 			v.conn.Acknowledge(m.Acknowledged)
 		}
-		if m.Renew > 0 {
+		// A worker that renews and never acknowledges would hold a change up for ever.
+		if m.Renew > 0 && !(worker && v.conn.Overdue()) {
 			v.conn.Renew()
 			select {
 			case renew <- m.Renew:

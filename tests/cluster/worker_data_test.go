@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"os"
 	"testing"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/rpc"
 )
 
 func init() {
@@ -49,6 +51,7 @@ func init() {
 		f.blockWrites()
 		f.restatedLocks()
 		f.locks()
+		f.unacknowledgedLease()
 		f.policy()
 	}}
 }
@@ -359,6 +362,39 @@ func (f *workerFiles) locks() {
 	}
 	end := &dcpb.DataKeepLocksRequest{Session: held[0].Session, End: true}
 	f.as(f.w.daemon, "a member's session", "Data/KeepLocks", end, refused)
+}
+
+// unacknowledgedLease has the worker renew a lease that it never gives up. It takes the time of two leases.
+func (f *workerFiles) unacknowledgedLease() {
+	if os.Getenv("DC_LONG") == "" {
+		return
+	}
+	ctx, cancel := context.WithCancel(f.t.Context())
+	defer cancel()
+	d := dcpb.NewDataClient(f.w.conns[f.w.daemon.Node].grpc)
+	h := &dcpb.Header{Group: uint64(f.group), Principal: rpc.PrincipalHeader(f.w.daemon)}
+	stream, err := d.Leases(ctx)
+	f.must(err)
+	f.must(stream.Send(&dcpb.DataLeasesRequest{Header: h, Session: 8}))
+	hello, err := stream.Recv()
+	f.must(err)
+	go func() {
+		for n := uint64(1); stream.Send(&dcpb.DataLeasesRequest{Renew: n}) == nil; n++ {
+			time.Sleep(100 * time.Millisecond)
+		}
+	}()
+	holding := proto.CloneOf(h)
+	holding.Hold = &dcpb.Hold{Connection: hello.Connection}
+	eventually(f.t, "a lease", func(ctx context.Context) error {
+		reply, err := d.Stat(ctx, &dcpb.DataStatRequest{Header: holding, Ino: f.private})
+		if err == nil && (reply.Grant == nil || len(reply.Grant.Refused) > 0) {
+			return errors.New("it was not granted")
+		}
+		return err
+	})
+	eventually(f.t, "a change of the leased file", func(ctx context.Context) error {
+		return f.d.SetXattr(ctx, file.Ino(f.private), "user.c", []byte("v"), 0)
+	})
 }
 
 func (f *workerFiles) policy() {

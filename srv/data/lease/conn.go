@@ -34,6 +34,7 @@ type Conn struct {
 type unacked struct {
 	number uint64
 	change *change
+	since  time.Time
 }
 
 // Connect makes a connection, which holds nothing. replaces, if not 0, is an earlier one of the same node, which has given up all that it held. unheard, which must not block or
@@ -79,6 +80,13 @@ func (c *Conn) Renew() {
 	defer c.table.mu.Unlock()
 	c.until = time.Now().Add(c.table.ttl)
 	c.watchLocked()
+}
+
+// Overdue tells whether a change has waited for the node's acknowledgement for longer than a lease lasts.
+func (c *Conn) Overdue() bool {
+	c.table.mu.Lock()
+	defer c.table.mu.Unlock()
+	return len(c.unacked) > 0 && time.Since(c.unacked[0].since) > c.table.ttl
 }
 
 // Told gives what is to be revoked, and the number to acknowledge it by.
@@ -190,7 +198,7 @@ func (c *Conn) waitLocked(ch *change) {
 		return
 	}
 	ch.holders++
-	c.unacked = append(c.unacked, unacked{next, ch})
+	c.unacked = append(c.unacked, unacked{next, ch, time.Now()})
 	c.watchLocked()
 }
 

@@ -86,7 +86,7 @@ func (t *Table) Lead() {
 		t.changed.each(func(ino file.Ino) { c.inos = append(c.inos, ino) })
 	}
 	t.markLocked(c)
-	t.heir.unacked = append(t.heir.unacked, unacked{1, c})
+	t.heir.unacked = append(t.heir.unacked, unacked{1, c, now})
 	for _, c := range t.applying {
 		t.markLocked(c)
 	}

@@ -106,6 +106,26 @@ func TestAChangeWaitsNoLongerThanTheLeaseLasts(t *testing.T) {
 	})
 }
 
+func TestAConnectionIsOverdueWhileAChangeHasWaitedForAWholeLease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := leading(t)
+		c := connect(t, x)
+		grant(t, x, c, 2)
+		x.Applying(0, []file.Ino{2})
+		x.Applied()
+		for _, want := range []bool{false, true} {
+			c.Renew()
+			if time.Sleep(3 * ttl / 4); c.Overdue() != want {
+				t.Errorf("overdue is %t", !want)
+			}
+		}
+		_, number := c.Told()
+		if c.Acknowledge(number); c.Overdue() {
+			t.Error("it is overdue after its acknowledgement")
+		}
+	})
+}
+
 func TestWhatChangedSinceItWasReadIsNotGranted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := leading(t)
