@@ -44,8 +44,9 @@ func (s *Service) Ancestors(ctx context.Context, q *dcpb.DataStatRequest) (*dcpb
 
 // A location is where a name lies.
 type location struct {
-	path   string // below /dc
-	closed error  // why the caller cannot get there, if modes are checked
+	path     string // below /dc
+	closed   error  // why the caller cannot get there, if modes are checked
+	unlisted bool   // the caller is on a worker, and may not list a directory on the way
 }
 
 // climb goes from a name of the inode up to the root.
@@ -67,6 +68,7 @@ func (c *accessCheck) climb(ctx context.Context, link data.Link) (at location, _
 				at.closed = dc.Errorf(dc.Denied, "", c.access.Ino.String(),
 					"uid %d may not search a directory above it (%s, %s)", c.p.UID, file.Ino(in.Ino), permOf(in))
 			}
+			at.unlisted = at.unlisted || onWorker(c.p) && !data.May(in, c.who, data.WantRead)
 			if file.Ino(in.Ino) == file.Root {
 				names = append(names, treeName)
 				slices.Reverse(names)

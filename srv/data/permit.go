@@ -49,7 +49,8 @@ type AccessConfig struct {
 // SetAccess says how permissions are checked; see [Service.SetReplicas].
 func (s *Service) SetAccess(c AccessConfig) { s.cfg.Access = c }
 
-// Permit checks a use of an inode, and returns a path of it below /dc. The path is empty if the inode has none.
+// Permit checks a use of an inode, and returns a path of it below /dc. The path is empty if the inode has none, or if
+// a caller on a worker may not learn it.
 func (s *Service) Permit(ctx context.Context, q *dcpb.DataPermitRequest) (*dcpb.DataPermitReply, error) {
 	if s.cfg.Access.Auth == nil {
 		return nil, dc.Errorf(dc.Unsupported, "permit", "", "this node has no policy")
@@ -93,6 +94,8 @@ func (s *Service) unrestricted(p dc.Principal) bool {
 	auth := s.cfg.Access.Auth
 	return auth == nil || (p.UID == 0 || !p.NeedsModes()) && auth.Rules().Free(p, treeName)
 }
+
+func onWorker(p dc.Principal) bool { return p.Via != nil && p.Via.Worker }
 
 // An accessCheck judges one use of an inode (docs/design/files.md#policy-and-workers).
 type accessCheck struct {
@@ -172,10 +175,11 @@ func permOf(in *command.DataInode) dc.Perm {
 }
 
 // checkPaths requires that no rule denies any of the inode's paths, and that the caller can reach one of them and has
-// it among its grants. It returns that one.
+// it among its grants. It returns that one, if the caller may learn it.
 func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
 	free := c.s.cfg.Access.Auth.Rules().Free(c.p, treeName)
-	var found, reached string
+	var found bool
+	var shown, reached string
 	var unreachable error
 	for _, link := range c.links {
 		at, err := c.climb(ctx, link)
@@ -189,9 +193,9 @@ func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
 		case at.closed != nil:
 			unreachable = at.closed
 		case free:
-			return name, nil
+			return c.disclose(at, name), nil
 		case c.allows(c.p, name):
-			found = cmp.Or(found, name)
+			found, shown = true, cmp.Or(shown, c.disclose(at, name))
 		default:
 			reached = name
 		}
@@ -204,8 +208,8 @@ func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
 		}
 	}
 	switch {
-	case found != "":
-		return found, nil
+	case found:
+		return shown, nil
 	case reached != "":
 		return "", c.refusal(c.p, reached)
 	case unreachable != nil:
@@ -215,6 +219,15 @@ func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
 	}
 	return "", dc.Errorf(dc.Stale, "", c.access.Ino.String(),
 		"the file and its directory have been removed, so only its owner can still use it here")
+}
+
+// disclose returns name, or nothing if the caller is on a worker and could not have listed it. Such a caller need not
+// have come by a path, since it can guess inode numbers.
+func (c *accessCheck) disclose(at location, name string) string {
+	if at.unlisted || onWorker(c.p) && !c.s.cfg.Access.Auth.Rules().Decide(c.p, dc.VerbRead, name, false).Allow {
+		return ""
+	}
+	return name
 }
 
 func withoutGrants(p dc.Principal) dc.Principal {
@@ -236,7 +249,7 @@ func (c *accessCheck) allows(p dc.Principal, name string) bool {
 	return true
 }
 
-// refusal explains why allows has said no.
+// refusal explains why allows has said no. For a caller on a worker only the audit has the path.
 func (c *accessCheck) refusal(p dc.Principal, name string) error {
 	if !c.final {
 		return dc.Denied
@@ -246,9 +259,12 @@ func (c *accessCheck) refusal(p dc.Principal, name string) error {
 		authorize = c.s.cfg.Access.Auth.AuthorizeBelow
 	}
 	for _, verb := range c.access.Want.Verbs() {
-		if err := authorize(p, verb, name); err != nil {
+		err := authorize(p, verb, name)
+		if e, ok := errors.AsType[*dc.Error](err); ok && onWorker(p) {
+			return &dc.Error{Op: e.Op, Path: c.access.Ino.String(), Kind: e.Kind, Err: e.Err}
+		} else if err != nil {
 			return err
 		}
 	}
-	return dc.Errorf(dc.Unavailable, "", name, "the policy has changed during the check")
+	return dc.Errorf(dc.Unavailable, "", c.access.Ino.String(), "the policy has changed during the check")
 }

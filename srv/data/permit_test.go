@@ -2,6 +2,7 @@ package data_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -129,7 +130,7 @@ func TestAFileIsReachedThroughAllDirectoriesAboveIt(t *testing.T) {
 	member := dc.Principal{UID: guardedUID, Node: 1}
 	g.expect("on a member, whose kernel checks modes", member, ino, file.MayRead, "data/"+path, nil)
 	g.chmod("top", 0o711)
-	g.expect("at once after a chmod that allows it", onWorker(), ino, file.MayRead, "data/"+path, nil)
+	g.expect("at once after a chmod that allows it", onWorker(), ino, file.MayRead, "", nil)
 	g.expect("for writing", onWorker(), ino, file.AsOpen|file.MayWrite, "", dc.Denied)
 	g.chmod("top", 0o700)
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
@@ -159,6 +160,27 @@ func TestOneLinkMustBeReachedAndNoneDenied(t *testing.T) {
 		g.policy.rules.Store(policy.MustNew(false, "deny user:1001 read /dc/data/"+dir+"\n"))
 		g.expect("denied in "+dir, onWorker(), ino, file.MayRead, "", dc.Denied)
 	}
+}
+
+func TestAWorkerLearnsOnlyThePathsThatItsCallerCouldList(t *testing.T) {
+	t.Parallel()
+	g := newGuardedTree(t)
+	g.make("d", file.Dir|0o755)
+	g.make("d/unlisted", file.Dir|0o711)
+	ino, below := g.make("d/payroll", file.Regular|0o666), g.make("d/unlisted/f", file.Regular|0o666)
+	g.expect("in a readable directory", onWorker(), ino, 0, "data/d/payroll", nil)
+	g.expect("in a directory that it can only search", onWorker(), below, file.MayRead, "", nil)
+	hidden := func(what string, p dc.Principal) {
+		g.expect(what, p, ino, 0, "", nil)
+		_, err := g.permit(p, ino, file.MayRead)
+		if !errors.Is(err, dc.Denied) || strings.Contains(err.Error(), "payroll") {
+			t.Errorf("%s: got %v, want a refusal without the name", what, err)
+		}
+	}
+	hidden("outside the grants", onWorker(dc.Grant{Path: "data/other"}))
+	g.policy.rules.Store(policy.MustNew(false, "deny user:1001 read /dc/data/d\n"))
+	hidden("under a rule", onWorker())
+	g.expect("under a rule that allows writing", onWorker(), ino, file.MayWrite, "", nil)
 }
 
 func TestAFileWithoutANameIsJudgedByWhereItWas(t *testing.T) {
