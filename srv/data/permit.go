@@ -21,6 +21,9 @@ import (
 // treeName is the path of the root directory in the policy.
 const treeName = "data"
 
+// jobsPath holds the output of jobs and the copies of logs, metrics and the audit. Workers use it through srv/stash.
+const jobsPath = treeName + "/" + file.JobsDir
+
 // Auth is a node's copy of the policy. cache.Cache is one.
 type Auth interface {
 	Rules() *policy.Rules
@@ -92,7 +95,7 @@ func (s *Service) permit(ctx context.Context, g dc.GroupID, p dc.Principal, a fi
 // unrestricted tells that nothing but its own kernel and the state machine can refuse p anything.
 func (s *Service) unrestricted(p dc.Principal) bool {
 	auth := s.cfg.Access.Auth
-	return auth == nil || (p.UID == 0 || !p.NeedsModes()) && auth.Rules().Free(p, treeName)
+	return auth == nil || !onWorker(p) && (p.UID == 0 || !p.NeedsModes()) && auth.Rules().Free(p, treeName)
 }
 
 func onWorker(p dc.Principal) bool { return p.Via != nil && p.Via.Worker }
@@ -189,6 +192,10 @@ func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
 			return "", err
 		}
 		name := path.Join(at.path, c.access.Name)
+		if c.reserved(at.path) || c.reserved(name) {
+			return "", dc.Errorf(dc.Denied, "", c.access.Ino.String(),
+				"/dc/%s is closed to workers; use /dc/jobs and /dc/log", jobsPath)
+		}
 		switch {
 		case at.closed != nil:
 			unreachable = at.closed
@@ -219,6 +226,14 @@ func (c *accessCheck) checkPaths(ctx context.Context) (string, error) {
 	}
 	return "", dc.Errorf(dc.Stale, "", c.access.Ino.String(),
 		"the file and its directory have been removed, so only its owner can still use it here")
+}
+
+// reserved tells whether a caller on a worker would read, list or change something of jobsPath. Lookups pass, as under
+// a rule, and so does root's count of the whole tree.
+func (c *accessCheck) reserved(name string) bool {
+	a := c.access
+	return onWorker(c.p) && policy.Within(name, jobsPath) &&
+		(a.Want&file.MayWrite != 0 || a.Name == "" && a.Want&(file.MayRead|file.MayExec) != 0)
 }
 
 // disclose returns name, or nothing if the caller is on a worker and could not have listed it. Such a caller need not

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"maps"
 	"math"
 	"os"
 	"testing"
@@ -47,6 +48,7 @@ func init() {
 		f := newWorkerFiles(t, w)
 		f.reads()
 		f.changes()
+		f.jobsDir()
 		f.blockReads()
 		f.blockWrites()
 		f.restatedLocks()
@@ -234,6 +236,31 @@ func (f *workerFiles) changes() {
 		f.alice("a name", "Data/RemoveTree", &dcpb.DataUnlinkRequest{Parent: c.dir, Name: b}, c.want)
 		f.alice("a file", "Data/RemoveXattr", &dcpb.DataXattrRequest{Ino: c.ino, Name: []byte("user.b")}, c.want)
 	}
+}
+
+// jobsDir has root on the worker try the directory that only Stash may use for it.
+func (f *workerFiles) jobsDir() {
+	root, name, other := uint64(file.Root), []byte(file.JobsDir), []byte("data-moved")
+	ctx := f.w.on(f.t, f.w.daemon)
+	dir, _, err := f.d.Make(ctx, file.Make{Dir: file.Root, Name: file.JobsDir, Mode: file.Dir | 0o700, Exclusive: true})
+	if errors.Is(err, dc.Exists) {
+		dir, err = f.d.Lookup(ctx, file.Root, file.JobsDir)
+	}
+	f.must(err)
+	output := f.make(f.w.daemon, uint64(dir.Ino), "data-output", file.Regular|0o600)
+	requests := readRequests(output)
+	maps.Copy(requests, f.writeRequests(output))
+	requests["Data/List"] = &dcpb.DataListRequest{Ino: uint64(dir.Ino), Limit: 10}
+	requests["Data/Unlink"] = &dcpb.DataUnlinkRequest{Parent: uint64(dir.Ino), Name: []byte("data-output")}
+	requests["Data/RemoveTree"] = &dcpb.DataUnlinkRequest{Parent: root, Name: name}
+	requests["Data/Link"] = &dcpb.DataLinkRequest{Ino: output, Parent: root, Name: other}
+	requests["Data/Rename"] = &dcpb.DataRenameRequest{Parent: root, Name: name, NewParent: root, NewName: other}
+	for method, req := range requests {
+		f.as(f.w.admin, "the output of jobs", method, req, refused)
+	}
+	f.as(f.w.admin, "the output of jobs", "Data/Tally", dirRequests(uint64(dir.Ino))["Data/Tally"], succeeds)
+	f.alice("the reserved name", "Data/Make", &dcpb.DataMakeRequest{Parent: root, Name: name, Mode: file.Dir}, refused)
+	f.alice("the reserved name", "Data/Link", &dcpb.DataLinkRequest{Ino: f.own, Parent: root, Name: name}, refused)
 }
 
 func (f *workerFiles) blockReads() {
