@@ -53,9 +53,9 @@ func via(p dc.Principal) *dc.Delegation {
 }
 
 // checkOwner stands in for the kernel's check of a job's private files, where that cannot be relied on. A task of root
-// has no capabilities, so the kernel would refuse it too.
+// has no capabilities, so the kernel would refuse it too. Nobody administers from a worker.
 func checkOwner(p dc.Principal, name string, owner *work.Owner) error {
-	if !p.NeedsModes() || p.UID == owner.GetUid() || privileged(p) {
+	if !p.NeedsModes() || p.UID == owner.GetUid() || privileged(p) && !via(p).Worker {
 		return nil
 	}
 	return dc.Errorf(dc.Denied, "", pathOf(name), "the job belongs to user %d", owner.GetUid())

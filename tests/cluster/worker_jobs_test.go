@@ -67,6 +67,8 @@ func checkSubmissions(t *testing.T, w *workerWorld) {
 		{"own", w.alice, control, signal(narrow), succeeds},
 		{"another's", w.alice, control, signal(bobs), refused},
 		{"another's, by a job of root", roots, control, signal(bobs), refused},
+		{"another's, by an administrator", w.admin, control, signal(bobs), refused},
+		{"root's, by an administrator", w.admin, control, signal(roots), succeeds},
 		{"reading", w.alice, configure, nil, succeeds},
 		{"changing", w.admin, configure, &dcpb.JobsConfigureRequest{Change: &work.Settings{KeepMs: 1}}, refused},
 	}...))
@@ -89,6 +91,7 @@ func checkJobQueries(t *testing.T, w *workerWorld) {
 	cases := []rpcCase{
 		{"own spec", w.alice, versions, query(w.job, 1), succeeds},
 		{"another's spec", w.alice, versions, query(bobs, 1), refused},
+		{"another's spec, by an administrator", w.admin, versions, query(bobs, 1), refused},
 		{"a denied spec", w.alice, versions, query(hidden, 1), refused},
 		{"all", w.alice, dcpb.Jobs_List_FullMethodName, nil, succeeds},
 		{"all", w.alice, dcpb.Jobs_Loads_FullMethodName, nil, succeeds},
