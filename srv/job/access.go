@@ -179,7 +179,7 @@ func (t *term) admitControl(ctx context.Context, p dc.Principal, c *work.Control
 
 // admitRerun checks a line that starts tasks of a spec which was accepted earlier.
 func (t *term) admitRerun(ctx context.Context, p dc.Principal, c *work.Control, name string, spec *jobspec.Spec) error {
-	if c.Verb == work.Control_SCALE {
+	if c.Verb == work.Control_SCALE && !confined(p) {
 		return t.cfg.checkPriority(p, spec)
 	}
 	if err := t.cfg.Auth.Authorize(p, dc.VerbExec, pathOf(name, "ctl")); err != nil {

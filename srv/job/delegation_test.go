@@ -177,6 +177,20 @@ func TestANarrowedCallerCannotRunAWiderSpecAgain(t *testing.T) {
 	})
 }
 
+func TestAConfinedCallerScalesUpOnlyWhatItCouldSubmit(t *testing.T) {
+	simulate(t, 1, func(c *cluster) {
+		c.policy(false, "")
+		c.run(login(1000), "plain type=service")
+		c.run(login(1000), "secret type=service secrets=db")
+		c.run(admin, "unboxed type=service host")
+		task := c.run(onWorker(login(1000)), "task")
+		want(c.t, "a plain job", c.control(task, "plain", work.Control_SCALE, 2), "")
+		want(c.t, "a job with a secret", c.control(task, "secret", work.Control_SCALE, 2), "does not have")
+		want(c.t, "scaling it down", c.control(task, "secret", work.Control_SCALE, 0), "")
+		want(c.t, "a host job", c.control(onWorker(admin), "unboxed", work.Control_SCALE, 2), "worker")
+	})
+}
+
 func TestAChainOfJobsMayBeLongAndKeepsItsRules(t *testing.T) {
 	simulate(t, 1, func(c *cluster) {
 		c.policy(false, "deny job:step-3 write /dc/jobs/locked\n")
