@@ -84,8 +84,8 @@ func examineCluster(ctx context.Context, env *Env) (findings []doctor.Finding, e
 			return err
 		}
 		findings = slices.Concat(
-			doctor.JudgeNetwork(nodes), []doctor.Finding{doctor.JudgeGroups(st)}, doctor.JudgeMachines(nodes),
-			[]doctor.Finding{doctor.JudgeVersions(st, upgradeNextStep(st))},
+			doctor.JudgeSize(st), doctor.JudgeNetwork(nodes), []doctor.Finding{doctor.JudgeGroups(st)},
+			doctor.JudgeMachines(nodes), []doctor.Finding{doctor.JudgeVersions(st, upgradeNextStep(st))},
 			checkCertificates(ctx, env), []doctor.Finding{checkBackup(ctx, cc)},
 		)
 		return nil

@@ -49,13 +49,24 @@ func JudgeNetwork(nodes []*doctorpb.Facts) []Finding {
 		reach = fmt.Sprintf("each node that answers reaches the %d that it has tried", peers)
 	}
 	findings := answers.or("nodes", fmt.Sprintf("%d of %[1]d answer", len(nodes)))
-	if len(nodes) < 3 {
-		findings = append(findings, Finding{
-			Check: "nodes", Level: Warning, Text: "with fewer than three nodes, the cluster stops if one fails",
-			Advice: "Add nodes: dcctl node token",
-		})
-	}
 	return append(findings, links.or("network", reach)...)
+}
+
+// JudgeSize warns of a cluster that cannot lose a node. Workers hold no replicas, so they do not count.
+func JudgeSize(st *dcpb.AdminStatusReply) []Finding {
+	members := 0
+	for _, n := range st.Nodes {
+		if n.State != "removed" && !n.Worker {
+			members++
+		}
+	}
+	if members >= 3 || len(st.Nodes) == 0 {
+		return nil
+	}
+	return []Finding{{
+		Check: "nodes", Level: Warning, Text: "with fewer than three full members, the cluster stops if one fails",
+		Advice: "Add nodes: dcctl node token",
+	}}
 }
 
 // JudgeGroups checks that each group has a leader and healthy replicas.

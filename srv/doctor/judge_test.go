@@ -105,6 +105,17 @@ func TestASilentNodeIsOneProblem(t *testing.T) {
 	}
 }
 
+func TestOnlyFullMembersCountTowardsThreeNodes(t *testing.T) {
+	st := &dcpb.AdminStatusReply{Nodes: []*dcpb.AdminNode{{}, {State: "down"}, {Worker: true}, {State: "removed"}}}
+	if got := faults(t, JudgeSize(st)...); !strings.Contains(got, "fewer than three") {
+		t.Errorf("with two full members: %q", got)
+	}
+	st.Nodes = append(st.Nodes, &dcpb.AdminNode{})
+	if got := faults(t, JudgeSize(st)...); got != "" {
+		t.Errorf("with three: %q", got)
+	}
+}
+
 func TestFaultsOfTheCluster(t *testing.T) {
 	now := time.Date(2026, 3, 9, 0, 0, 0, 0, time.UTC)
 	group := func(leader uint64, health string) Finding {
