@@ -90,7 +90,8 @@ func writeStatus(w io.Writer, st *dcpb.AdminStatusReply) {
 	t := tabwriter.NewWriter(w, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(t, "NODE\tID\tADDRESS\tSTATE\tFREE\tOF\tVERSION\tLABELS")
 	for _, n := range st.Nodes {
-		fmt.Fprintf(t, "%s\tn%d\t%s\t%s\t%s\t%s\t%s\t%s\n", n.Name, n.Id, n.Address, n.State, bytesText(n.FreeBytes), bytesText(n.TotalBytes), n.Version, nodeLabels(n))
+		fmt.Fprintf(t, "%s\tn%d\t%s\t%s\t%s\t%s\t%s\t%s\n", n.Name, n.Id, n.Address, n.State, bytesText(n.FreeBytes),
+			bytesText(n.TotalBytes), n.Version, nodeLabels(n))
 	}
 	_ = t.Flush()
 	fmt.Fprintln(w)

@@ -202,7 +202,8 @@ func runNodeLs(ctx context.Context, env *Env, _ any, args []string) error {
 		if n.Decommission && state != "removed" {
 			state += ", to be removed"
 		}
-		fmt.Fprintf(t, "%s\tn%d\t%s\t%s\t%d\t%d\t%d\t%s\n", n.Name, n.Id, n.Address, state, n.Replicas, n.Leaders, n.Blocks, nodeLabels(n))
+		fmt.Fprintf(t, "%s\tn%d\t%s\t%s\t%d\t%d\t%d\t%s\n", n.Name, n.Id, n.Address, state, n.Replicas, n.Leaders,
+			n.Blocks, nodeLabels(n))
 	}
 	return t.Flush()
 }

@@ -18,11 +18,12 @@ import (
 // control is /dc/jobs/.dc.
 func (r *room) control() synth.Dir {
 	const k = base + "/.dc"
+	ctl := synth.CtlSpec{Attr: synth.Attr{Mode: 0o644}, Settings: r.settings, Commands: []synth.Command{
+		{Name: "keep", Usage: "DURATION", Do: r.keep},
+		{Name: "quota", Usage: "USER [cpu=N] [memory=SIZE] [disk=SIZE] [gpu=N] [tasks=N]", Do: r.quota},
+	}}
 	return synth.Static(k,
-		synth.Named{Name: "ctl", Node: settingsFile{r.users, synth.Ctl(k+"/ctl", synth.CtlSpec{Attr: synth.Attr{Mode: 0o644}, Settings: r.settings, Commands: []synth.Command{
-			{Name: "keep", Usage: "DURATION", Do: r.keep},
-			{Name: "quota", Usage: "USER [cpu=N] [memory=SIZE] [disk=SIZE] [gpu=N] [tasks=N]", Do: r.quota},
-		}})}},
+		synth.Named{Name: "ctl", Node: settingsFile{r.users, synth.Ctl(k+"/ctl", ctl)}},
 		synth.Named{Name: "ps", Node: table(k+"/ps", "job type phase desired running ready pending succeeded failed version owner submitted", r.ps)},
 		synth.Named{Name: "nodes", Node: table(k+"/nodes", "node state tasks cpu cpu-reserved cpu-slack cpu-lent memory memory-reserved memory-slack memory-lent", r.nodes)},
 	)

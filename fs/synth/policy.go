@@ -158,7 +158,9 @@ func (s *Server) mayOpen(ctx context.Context, t target, flags uint32) (*Opener, 
 	if _, ok := t.Node.(publicDir); ok {
 		at = place{}
 	}
-	o, err := s.door.NewOpener(ctx, func(ctx context.Context) error { return s.door.allows(ctx, "open", at, asked, false) })
+	o, err := s.door.NewOpener(ctx, func(ctx context.Context) error {
+		return s.door.allows(ctx, "open", at, asked, false)
+	})
 	if err == nil && t.Node != nil {
 		err = checkMode(ctx, "open", t, want)
 	}

@@ -36,7 +36,10 @@ func (s *Spec) keys() []key {
 		{"ports", s.ports(), "NAME: NUMBER, 0 for any; the task finds it in PORT_NAME"},
 		{"metrics", text(&s.Metrics, checkPortName), "the name of a port whose /metrics is scraped into /dc/metrics"},
 		{"network", s.network(), "host, or private for a network of its own with only the services in connect"},
-		{"connect", peers(&s.Connect, peerName), "services that a private task reaches as NAME.svc.dc: NAME, OWNER/NAME"},
+		{
+			"connect", peers(&s.Connect, peerName),
+			"services that a private task reaches as NAME.svc.dc: NAME, OWNER/NAME",
+		},
 		{"accept", peers(&s.Accept, same), "jobs that may reach a private service: NAME (of its owner), OWNER/NAME"},
 		{"workdir", text(&s.Workdir, checkWorkdir), "a directory of /dc/data in which a task starts"},
 		{"stdin", text(&s.Stdin, checkStream), "a file of /dc/data to read; %a is the index, %j the id, %x the name"},

@@ -199,7 +199,8 @@ func unsealFor(r storage.Reader, user uint32, names []string) (map[string][]byte
 	for _, name := range names {
 		secret, ok := meta.Secret(r, name)
 		if !ok {
-			return nil, dc.Errorf(dc.NotFound, "", "", "there is no secret %s; write it to /dc/auth/secrets/%[1]s", name)
+			return nil, dc.Errorf(dc.NotFound, "", "", "there is no secret %s; write it to /dc/auth/secrets/%[1]s",
+				name)
 		}
 		if d := rules.MayUseSecret(user, name, secret.Uid); !d.Allow {
 			return nil, dc.Errorf(dc.Denied, "", "", "user %d may not use the secret %s: %s", user, name, d.Why)

@@ -243,7 +243,9 @@ func (d *Data) ReadFrom(ctx context.Context, n dc.NodeID, id file.BlockID, off i
 	if d.rank(n) == rankSelf {
 		return d.cfg.Store.Read(id, off, dst)
 	}
-	return inParts(off, dst, func(off int64, bytes int) ([]byte, error) { return d.readPart(ctx, n, 0, id, off, bytes) })
+	return inParts(off, dst, func(off int64, bytes int) ([]byte, error) {
+		return d.readPart(ctx, n, 0, id, off, bytes)
+	})
 }
 
 // readPart asks another node for bytes of a block, and verifies them.

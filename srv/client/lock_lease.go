@@ -334,7 +334,9 @@ func (x *LockLease) sendRelease(ctx context.Context) error {
 		})
 		return err
 	}
-	_, err := x.lock.change(ctx, change, func() (*command.LockOutcome, error) { return &command.LockOutcome{}, alone(ctx) })
+	_, err := x.lock.change(ctx, change, func() (*command.LockOutcome, error) {
+		return &command.LockOutcome{}, alone(ctx)
+	})
 	if err != nil && dc.KindOf(err) == dc.Denied {
 		return alone(dc.WithPrincipal(ctx, dc.System(x.lock.c.Node())))
 	}

@@ -136,7 +136,10 @@ func (c *cluster) node(id dc.NodeID) *node {
 func (n *node) boot() {
 	cfg := agent.Config{Leader: jobsOf(n.id, n.wire), Runner: n, Archive: n.c, Now: n.c.now, Offer: func() *work.Node {
 		labels := map[string]string{"node": n.id.String(), "sandbox": "true", "images": "true"}
-		return &work.Node{Name: n.id.String(), Capacity: work.Amount{1000, 1024, 0, 0, 100}.Slice(), Draining: n.draining.Load(), Labels: labels}
+		return &work.Node{
+			Name: n.id.String(), Capacity: work.Amount{1000, 1024, 0, 0, 100}.Slice(),
+			Draining: n.draining.Load(), Labels: labels,
+		}
 	}}
 	cfg.Secrets, cfg.Enforce = n.c.auth.secrets, func() bool { return n.c.auth.Rules().Enforce() }
 	n.agent = agent.Start(cfg)

@@ -72,7 +72,8 @@ func (s *Service) viewCell(ctx context.Context, q *dcpb.JobsQuery, fn func(*term
 		return err
 	}
 	var j *work.Job
-	if err := t.replica.View(ctx, func(rd storage.Reader) (err error) { j, err = find(rd, q); return err }); err != nil {
+	err = t.replica.View(ctx, func(rd storage.Reader) (err error) { j, err = find(rd, q); return err })
+	if err != nil {
 		return err
 	}
 	t.lock()

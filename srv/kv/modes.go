@@ -217,8 +217,8 @@ func (s *Service) proposeFor(
 		return nil, refusal
 	}
 	// The rows are not here, so the command cannot be checked. But an earlier attempt may have been applied before they
-	// left, and after dc.WrongEpoch the client would apply it again elsewhere. So a command that can only fail takes its
-	// place: it gets the stored answer, or records that there will be none.
+	// left, and after dc.WrongEpoch the client would apply it again elsewhere. So a command that can only fail takes
+	// its place: it gets the stored answer, or records that there will be none.
 	table, keys := keysOf(op)
 	failing := &command.KVPut{Table: table, Key: keys[0], IfCreated: math.MaxUint64}
 	res, err := s.propose(ctx, r, rpc.RequestID(h), failing)

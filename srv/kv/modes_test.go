@@ -36,7 +36,10 @@ func TestAWorkersRepeatedPutGetsItsAnswerAfterTheRowHasLeft(t *testing.T) {
 			h := s.header()
 			h.Principal.Via = &dcpb.Delegation{Worker: true, Login: 1}
 			how := uint32(command.KVHow_KV_HOW_APPEND)
-			return &dcpb.KVPutRequest{Header: h, Table: 3, Key: []byte("k"), Data: []byte("x"), How: how, Replacement: 9}
+			return &dcpb.KVPutRequest{
+				Header: h, Table: 3, Key: []byte("k"), Data: []byte("x"), How: how,
+				Replacement: 9,
+			}
 		}
 		put := appendFromWorker()
 		first, err := s.Put(t.Context(), put)

@@ -46,11 +46,11 @@ type Config struct {
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
 	Format012 dc.Gate
 
-	// These are needed for the rows of Guard, and for callers whose modes no trusted kernel has checked. client.Meta and
-	// client.KV have the two functions.
+	// These are needed for the rows of Guard, and for callers whose modes no trusted kernel has checked. client.Meta
+	// and client.KV have the two functions.
 	Auth     *cache.Cache
 	Describe func(ctx context.Context, kind string, id uint64) (name string, _ dc.Perm, home dc.GroupID, _ error)
-	Reach    func(ctx context.Context, who dc.Principal, table uint64, key string) (dir dc.Perm, entry *dc.Perm, _ error)
+	Reach    func(_ context.Context, who dc.Principal, table uint64, key string) (dir dc.Perm, entry *dc.Perm, _ error)
 }
 
 // Service serves the kv groups that this node leads.

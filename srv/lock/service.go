@@ -34,7 +34,7 @@ type Config struct {
 	// These are needed for the rows of Guard. client.Meta and client.KV have the two functions, for the locks of rows.
 	Auth     *cache.Cache
 	Describe func(ctx context.Context, kind string, id uint64) (name string, _ dc.Perm, home dc.GroupID, _ error)
-	Reach    func(ctx context.Context, who dc.Principal, table uint64, key string) (dir dc.Perm, entry *dc.Perm, _ error)
+	Reach    func(_ context.Context, who dc.Principal, table uint64, key string) (dir dc.Perm, entry *dc.Perm, _ error)
 }
 
 // cacheBytes: there is one lock group, and it is read and written a row at a time.

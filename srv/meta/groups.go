@@ -43,7 +43,9 @@ func (s *Service) groupsOf(ctx context.Context, kind string, h *dcpb.Header, wan
 	}
 	t.mu.Lock()
 	v := s.viewLocked(t, rec)
-	unheard := slices.ContainsFunc(v.nodes, func(n viewNode) bool { return !n.up && n.member() && t.silentLocked(n.id) < downAfter })
+	unheard := slices.ContainsFunc(v.nodes, func(n viewNode) bool {
+		return !n.up && n.member() && t.silentLocked(n.id) < downAfter
+	})
 	t.mu.Unlock()
 	if unheard && kind == dc.KindData {
 		return nil, dc.Errorf(dc.Unavailable, "find data groups", "",

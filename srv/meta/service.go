@@ -39,7 +39,8 @@ type Config struct {
 	Node      dc.NodeID
 	IssueTime func() time.Time
 
-	// AuthVersions adds to the reply to a heartbeat what tells a node whether its policy and logins are current. Optional.
+	// AuthVersions adds to the reply to a heartbeat what tells a node whether its policy and logins are current.
+	// Optional.
 	AuthVersions func(ctx context.Context, node dc.NodeID, hasLogins bool, reply *dcpb.MetaHeartbeatReply) error
 
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.

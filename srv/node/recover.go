@@ -35,7 +35,8 @@ func OpenStopped(dir string, machine func(kind string) storage.Machine) (_ *Stop
 		return nil, err
 	}
 	if id.Certificate().Worker {
-		return nil, dc.Errorf(dc.Invalid, "recover", dir, "this node is a worker and has no replicas: use a full member")
+		return nil, dc.Errorf(dc.Invalid, "recover", dir,
+			"this node is a worker and has no replicas: use a full member")
 	}
 	if fi, err := os.Stat(filepath.Join(dir, "lock")); err == nil {
 		if owner := fi.Sys().(*syscall.Stat_t).Uid; int(owner) != os.Geteuid() { // the daemon could not open new files

@@ -45,7 +45,8 @@ func TestJobCertificates(t *testing.T) {
 		{parse(ours.Sign(csr, 3)), cluster, now, "does not name a job"},
 		{ours.cert, cluster, now, "does not name a job"},
 	} {
-		if _, err := VerifyJob(tc.cert, trusted, tc.cluster, tc.at); err == nil || !strings.Contains(err.Error(), tc.says) {
+		if _, err := VerifyJob(tc.cert, trusted, tc.cluster, tc.at); err == nil ||
+			!strings.Contains(err.Error(), tc.says) {
 			t.Errorf("%s: got %v, want %q", tc.cert.Subject, err, tc.says)
 		}
 	}

@@ -122,7 +122,8 @@ func (r *Report) printAuth(w io.Writer) {
 	if r.Mode == "" {
 		return
 	}
-	fmt.Fprintf(w, "\nThe cluster stays in mode %s, with the newest policy that a survivor has. All logins end.\n", r.Mode)
+	fmt.Fprintf(w, "\nThe cluster stays in mode %s, with the newest policy that a survivor has. All logins end.\n",
+		r.Mode)
 	if r.Groups[0].Outcome == Lost {
 		fmt.Fprintln(w, "Users are lost, so the policy names them by uid. `dcd reset-admin` makes an administrator.")
 	} else {

@@ -30,7 +30,9 @@ type rig struct {
 func withRig(t *testing.T, test func(*rig)) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &rig{T: t, local: rpc.NewLocal(), service: New(Config{
-			Node:   func(n dc.NodeID) (string, string, bool) { return n.String(), fmt.Sprintf("192.0.2.%d:1", n), true },
+			Node: func(n dc.NodeID) (string, string, bool) {
+				return n.String(), fmt.Sprintf("192.0.2.%d:1", n), true
+			},
 			Permit: func(context.Context, dc.NodeID, dc.Principal, string) error { return nil },
 		})}
 		r.service.Register(r.local)

@@ -51,7 +51,8 @@ func dnsAnswers(ctx context.Context, b *bench) (err error) {
 		{"three SRV records", resolver, dns.TypeSRV, 3},
 	} {
 		b.table.rate("dns", load.what, 1, measure(ctx, 1, b.time, func(ctx context.Context, _, _ int) error {
-			reply, err := dns.ExchangeContext(ctx, new(dns.Msg).SetQuestion(dnsService+".svc.dc.", load.kind), load.server)
+			reply, err := dns.ExchangeContext(ctx, new(dns.Msg).SetQuestion(dnsService+".svc.dc.", load.kind),
+				load.server)
 			if err == nil && len(reply.Answer) != load.records {
 				err = fmt.Errorf("%d records, not %d", len(reply.Answer), load.records)
 			}

@@ -43,8 +43,9 @@ func privateNetworks(ctx context.Context, b *bench) error {
 	}
 	name := fmt.Sprintf("source%d", os.Getpid())
 	jobs := filepath.Join(b.cluster.Mount(1), "jobs")
-	spec := fmt.Appendf(nil, "name: %s\ntype: service\nconstraints: [node == n2]\nnetwork: private\nports: {data: 8000}\n"+
-		"accept: [bench%dx0]\nhealth: {tcp: data}\ncommand: [python3, -c, %q, 127.0.0.1, '8000']\n",
+	spec := fmt.Appendf(nil,
+		"name: %s\ntype: service\nconstraints: [node == n2]\nnetwork: private\nports: {data: 8000}\n"+
+			"accept: [bench%dx0]\nhealth: {tcp: data}\ncommand: [python3, -c, %q, 127.0.0.1, '8000']\n",
 		name, os.Getpid(), source)
 	if err := write(filepath.Join(jobs, "new"), spec); err != nil {
 		return err

@@ -150,7 +150,8 @@ func (m *workerMounts) policy(t *testing.T) {
 }
 
 func (m *workerMounts) rootAsUser(t *testing.T) {
-	m.sh(t, bobUID, `mkdir -p $M/r/closed; cd $M/r; echo v | tee closed/f private public; chmod go= closed private`, "v")
+	m.sh(t, bobUID, `mkdir -p $M/r/closed; cd $M/r; echo v | tee closed/f private public; chmod go= closed private`,
+		"v")
 	m.sh(t, rootUID, `cat {$M,$W}/r/{closed/f,private,public}`, "v") // the nodes have them under leases now
 	m.c.Login(1, rootUID, "alice")
 	m.c.Login(workerNode, rootUID, "alice")

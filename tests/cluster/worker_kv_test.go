@@ -13,9 +13,9 @@ import (
 
 func init() {
 	rows := map[string]workerAccess{dcpb.KV_Carry_FullMethodName: closed}
-	everyMethod(rows, asUser, "dc.v1.KV", "Get", "Gets", "Versions", "List", "Scan", "Changes", "Stat", "Advance", "Put",
-		"Puts", "Remove", "Mkdir", "Rename", "SetAttr", "Replace", "Txn", "Load", "Split", "Merge", "Move", "SetHistory",
-		"SetTable", "Configure", "Drop")
+	everyMethod(rows, asUser, "dc.v1.KV", "Get", "Gets", "Versions", "List", "Scan", "Changes", "Stat", "Advance",
+		"Put", "Puts", "Remove", "Mkdir", "Rename", "SetAttr", "Replace", "Txn", "Load", "Split", "Merge", "Move",
+		"SetHistory", "SetTable", "Configure", "Drop")
 	workerSuites["kv"] = workerSuite{rows: rows, run: func(t *testing.T, w *workerWorld) {
 		f := newWorkerTables(t, w)
 		f.reads(t)
@@ -96,7 +96,10 @@ func (f *workerTables) reads(t *testing.T) {
 		{"a private row", alice, get, kvGet(shared, "secret", true), refused},
 		{"a private row, by a job", f.job, get, kvGet(shared, "secret", true), refused},
 		{"below a closed directory", alice, get, kvGet(shared, "closed/x", false), refused},
-		{"a false mode", alice, get, &dcpb.KVGetRequest{Table: private.ID, Key: []byte("x"), TablePerm: openTable}, refused},
+		{
+			"a false mode", alice, get, &dcpb.KVGetRequest{Table: private.ID, Key: []byte("x"), TablePerm: openTable},
+			refused,
+		},
 		{"public", alice, dcpb.KV_Versions_FullMethodName, kvGet(shared, "public", false), succeeds},
 		{"closed", alice, dcpb.KV_Versions_FullMethodName, kvGet(shared, "closed/x", false), refused},
 		{"public", alice, list, &dcpb.KVListRequest{Table: shared.ID, Dir: []byte("listed")}, succeeds},
@@ -105,7 +108,10 @@ func (f *workerTables) reads(t *testing.T) {
 		{"private", alice, dcpb.KV_Scan_FullMethodName, &dcpb.KVScanRequest{Table: private.ID}, refused},
 		{"private", alice, dcpb.KV_Changes_FullMethodName, &dcpb.KVChangesRequest{Table: private.ID}, refused},
 		{"private", alice, dcpb.KV_Advance_FullMethodName, &dcpb.KVAdvanceRequest{Table: private.ID}, refused},
-		{"a little", alice, dcpb.KV_Advance_FullMethodName, &dcpb.KVAdvanceRequest{Table: shared.ID, Revision: 9}, succeeds},
+		{
+			"a little", alice, dcpb.KV_Advance_FullMethodName, &dcpb.KVAdvanceRequest{Table: shared.ID, Revision: 9},
+			succeeds,
+		},
 		{
 			"to the end", alice, dcpb.KV_Advance_FullMethodName,
 			&dcpb.KVAdvanceRequest{Table: shared.ID, Revision: math.MaxUint64}, refused,
@@ -142,8 +148,14 @@ func (f *workerTables) changes(t *testing.T) {
 		{"in another's directory", alice, mkdir, &dcpb.KVMkdirRequest{Table: id, Key: []byte("listed/d")}, refused},
 		{"chmod", alice, setAttr, &dcpb.KVSetAttrRequest{Table: id, Key: mine, Mode: new(uint32(0o600))}, succeeds},
 		{"chown", alice, setAttr, &dcpb.KVSetAttrRequest{Table: id, Key: mine, Uid: new(uint32(0))}, refused},
-		{"another's mode", alice, setAttr, &dcpb.KVSetAttrRequest{Table: id, Key: public, Mode: new(uint32(0))}, refused},
-		{"another's ttl", alice, setAttr, &dcpb.KVSetAttrRequest{Table: id, Key: public, TtlMs: new(int64(1))}, refused},
+		{
+			"another's mode", alice, setAttr, &dcpb.KVSetAttrRequest{Table: id, Key: public, Mode: new(uint32(0))},
+			refused,
+		},
+		{
+			"another's ttl", alice, setAttr, &dcpb.KVSetAttrRequest{Table: id, Key: public, TtlMs: new(int64(1))},
+			refused,
+		},
 		{"another's row away", alice, rename, kvRename(shared, "secret", "taken", 0), refused},
 		{"over another's row", alice, rename, kvRename(shared, "mine", "public", 0), refused},
 		{"the same in another group", alice, rename, kvRename(shared, "mine", "public", shared.Group), refused},
@@ -174,7 +186,8 @@ func (f *workerTables) batch(t *testing.T, table client.Descriptor, forbidden, a
 	t.Helper()
 	owner := &command.KVOwner{Uid: f.alice.UID, Gid: f.alice.GID, Mode: 0o644}
 	puts := &dcpb.KVPutsRequest{Puts: &command.KVPuts{Table: table.ID, Puts: []*command.KVPut{
-		{Key: []byte(forbidden), Data: []byte("new"), Owner: owner}, {Key: []byte(allowed), Data: []byte("new"), Owner: owner},
+		{Key: []byte(forbidden), Data: []byte("new"), Owner: owner},
+		{Key: []byte(allowed), Data: []byte("new"), Owner: owner},
 	}}}
 	res := made(f.call(t, f.alice, table.Group, dcpb.KV_Puts_FullMethodName, puts))(t).(*command.KVResult)
 	if res.Rows[0].Revision != 0 || res.Rows[1].Revision == 0 {
@@ -194,7 +207,10 @@ func (f *workerTables) wholeTables(t *testing.T) {
 		f.check(t, spare.Group, []rpcCase{
 			{"", f.alice, dcpb.KV_Split_FullMethodName, split, want},
 			{"", f.alice, dcpb.KV_Merge_FullMethodName, split, want},
-			{"", f.alice, dcpb.KV_Move_FullMethodName, &dcpb.KVMoveRequest{Table: table, Target: uint64(spare.Group)}, want},
+			{
+				"", f.alice, dcpb.KV_Move_FullMethodName, &dcpb.KVMoveRequest{Table: table, Target: uint64(spare.Group)},
+				want,
+			},
 			{"", f.alice, dcpb.KV_SetHistory_FullMethodName, &dcpb.KVSetHistoryRequest{Table: table}, want},
 			{"", f.alice, dcpb.KV_SetTable_FullMethodName, &dcpb.KVSetTableRequest{Table: table}, want},
 			{"", f.alice, dcpb.KV_Configure_FullMethodName, &dcpb.KVConfigureRequest{Settings: settings}, want},

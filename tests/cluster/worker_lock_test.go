@@ -39,7 +39,10 @@ func newWorkerLocks(t *testing.T, w *workerWorld) *workerLocks {
 	made(l.Mkdir(bob, "lk", 0o1777))(t)
 	made(l.Mkdir(bob, "lk/closed", 0o700))(t)
 	made(l.Mkdir(bob, "lk/listed", 0o755))(t)
-	for path, mode := range map[string]uint32{"lk/public": 0o644, "lk/secret": 0o600, "lk/closed/x": 0o666, "lk/pay": 0o666} {
+	for path, mode := range map[string]uint32{
+		"lk/public": 0o644, "lk/secret": 0o600, "lk/closed/x": 0o666,
+		"lk/pay": 0o666,
+	} {
 		made(l.Put(bob, path, client.LockPut{Value: []byte("bob"), Mode: mode}))(t)
 	}
 	f.session = f.open(t, w.daemon)
@@ -52,7 +55,8 @@ func (f *workerLocks) open(t *testing.T, as dc.Principal) uint64 {
 	open := &dcpb.LockOpenSessionRequest{
 		Node: uint64(as.Node), Generation: last.Generation + 1, TtlMs: uint32(dc.MaxSessionTTL.Milliseconds()),
 	}
-	return made(f.call(t, as, f.group, dcpb.Lock_OpenSession_FullMethodName, open))(t).(*dcpb.LockOpenSessionReply).Session
+	return made(f.call(t, as, f.group, dcpb.Lock_OpenSession_FullMethodName,
+		open))(t).(*dcpb.LockOpenSessionReply).Session
 }
 
 func (f *workerLocks) acquire(path, rowKey string) *dcpb.LockAcquireRequest {
@@ -104,10 +108,16 @@ func (f *workerLocks) files(t *testing.T) {
 func (f *workerLocks) batch(t *testing.T, forbidden string) {
 	t.Helper()
 	put := func(path string, uid uint32) *command.LockChange {
-		return &command.LockChange{Put: &command.LockPut{Path: path, Value: []byte("new"), Uid: uid, Gid: f.alice.GID, Mode: 0o644}}
+		return &command.LockChange{Put: &command.LockPut{
+			Path: path, Value: []byte("new"), Uid: uid, Gid: f.alice.GID,
+			Mode: 0o644,
+		}}
 	}
 	acquire := func(path string) *command.LockChange {
-		return &command.LockChange{Acquire: &command.LockAcquire{Path: path, Session: f.session, Node: uint64(f.alice.Node)}}
+		return &command.LockChange{Acquire: &command.LockAcquire{
+			Path: path, Session: f.session,
+			Node: uint64(f.alice.Node),
+		}}
 	}
 	batch := &dcpb.LockBatchRequest{Batch: &command.LockBatch{Changes: []*command.LockChange{
 		put("lk/batched", f.alice.UID), put(forbidden, f.alice.UID), put("lk/as-root", 0),
@@ -176,7 +186,10 @@ func (f *workerLocks) sessions(t *testing.T) {
 	keep, end := &dcpb.LockKeepAliveRequest{Session: f.session}, &dcpb.LockEndSessionRequest{Session: f.session}
 	f.check(t, f.group, []rpcCase{
 		{"another node's", f.idle, dcpb.Lock_Generation_FullMethodName, &dcpb.LockGenerationRequest{Node: 1}, refused},
-		{"another node's", f.idle, dcpb.Lock_OpenSession_FullMethodName, &dcpb.LockOpenSessionRequest{Node: 1}, refused},
+		{
+			"another node's", f.idle, dcpb.Lock_OpenSession_FullMethodName, &dcpb.LockOpenSessionRequest{Node: 1},
+			refused,
+		},
 		{"another node's", f.idle, dcpb.Lock_KeepAlive_FullMethodName, keep, refused},
 		{"another node's", f.idle, dcpb.Lock_Release_FullMethodName, release, refused},
 		{"another node's", f.idle, dcpb.Lock_EndSession_FullMethodName, end, refused},

@@ -13,7 +13,10 @@ import (
 )
 
 func init() {
-	workerSuites["network"] = workerSuite{map[string]workerAccess{dcpb.Auth_SignJob_FullMethodName: asNode}, checkSignJob}
+	workerSuites["network"] = workerSuite{
+		map[string]workerAccess{dcpb.Auth_SignJob_FullMethodName: asNode},
+		checkSignJob,
+	}
 }
 
 func checkSignJob(t *testing.T, w *workerWorld) {

@@ -121,7 +121,10 @@ func workerProcesses(t *testing.T, w *workerWorld) {
 	for _, as := range []dc.Principal{w.admin, w.alice} {
 		if as.UID == 0 || int(as.UID) != os.Getuid() {
 			w.check(t, 0, []rpcCase{
-				{"the daemon", as, dcpb.Proc_Read_FullMethodName, &dcpb.ProcReadRequest{Ref: ref, File: "environ"}, refused},
+				{
+					"the daemon", as, dcpb.Proc_Read_FullMethodName, &dcpb.ProcReadRequest{Ref: ref, File: "environ"},
+					refused,
+				},
 				{"the daemon", as, dcpb.Proc_Signal_FullMethodName, &dcpb.ProcSignalRequest{Ref: ref}, refused},
 			})
 		}

@@ -173,8 +173,9 @@ func (w *workerWorld) check(t *testing.T, group dc.GroupID, cases []rpcCase) {
 	for _, c := range cases {
 		for i, err := range w.both(t, c, group) {
 			if isRefusal(err) != (c.want == refused) || c.want == succeeds && i == 0 && err != nil {
-				t.Errorf("%s, %s, %s: got %v, want that it %s", c.method, c.name, []string{"gRPC", "small call"}[i], err,
-					map[rpcOutcome]string{refused: "is refused", admitted: "is admitted", succeeds: "succeeds"}[c.want])
+				wants := map[rpcOutcome]string{refused: "is refused", admitted: "is admitted", succeeds: "succeeds"}
+				t.Errorf("%s, %s, %s: got %v, want that it %s",
+					c.method, c.name, []string{"gRPC", "small call"}[i], err, wants[c.want])
 			}
 		}
 	}
@@ -197,7 +198,10 @@ func (w *workerWorld) both(t *testing.T, c rpcCase, group dc.GroupID) []error {
 	conns, req, wait := w.conns[c.as.Node], w.request(t, c.as, group, c.method, c.req), patience
 	m := w.methods[c.method]
 	if !m.IsStreamingClient() && !m.IsStreamingServer() {
-		return []error{errOf(send(t, conns.grpc, c.method, req, wait)), errOf(send(t, conns.small, c.method, req, wait))}
+		return []error{
+			errOf(send(t, conns.grpc, c.method, req, wait)),
+			errOf(send(t, conns.small, c.method, req, wait)),
+		}
 	}
 	if c.want != refused {
 		wait = silentStream

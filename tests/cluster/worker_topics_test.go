@@ -73,7 +73,8 @@ func topicPublish(d, to client.Descriptor) *dcpb.TopicChangeRequest {
 	var b batch.Builder
 	b.Add(&message.Message{Value: []byte("alice")})
 	parts := []*command.TopicPart{{Topic: to.ID, Group: uint64(to.Group), Batch: b.Finish(false)}}
-	return topicChange(d, &command.TopicCommand{Op: &command.TopicCommand_Publish{Publish: &command.TopicPublish{Parts: parts}}})
+	return topicChange(d,
+		&command.TopicCommand{Op: &command.TopicCommand_Publish{Publish: &command.TopicPublish{Parts: parts}}})
 }
 
 func putGroup(d client.Descriptor, name string, create bool, s *command.TopicGroupSettings) *dcpb.TopicChangeRequest {
@@ -82,7 +83,10 @@ func putGroup(d client.Descriptor, name string, create bool, s *command.TopicGro
 }
 
 func deadLettersTo(d client.Descriptor) *command.TopicGroupSettings {
-	return &command.TopicGroupSettings{DeadLetter: &d.Name, DeadLetterTopic: &d.ID, DeadLetterGroup: new(uint64(d.Group))}
+	return &command.TopicGroupSettings{
+		DeadLetter: &d.Name, DeadLetterTopic: &d.ID,
+		DeadLetterGroup: new(uint64(d.Group)),
+	}
 }
 
 func (f *workerTopics) reads(t *testing.T) {
@@ -94,9 +98,15 @@ func (f *workerTopics) reads(t *testing.T) {
 		{"any replica", f.job, fetch, &dcpb.TopicFetchRequest{Topic: topicRef(f.private), AnyReplica: true}, refused},
 		{"readable", alice, dcpb.Topics_Follow_FullMethodName, topicFetch(f.readable), succeeds},
 		{"only writable", alice, dcpb.Topics_Follow_FullMethodName, topicFetch(f.writable), refused},
-		{"only writable", alice, dcpb.Topics_Stat_FullMethodName, &dcpb.TopicStatRequest{Topic: f.writable.ID}, succeeds},
+		{
+			"only writable", alice, dcpb.Topics_Stat_FullMethodName, &dcpb.TopicStatRequest{Topic: f.writable.ID},
+			succeeds,
+		},
 		{"private", alice, dcpb.Topics_Stat_FullMethodName, &dcpb.TopicStatRequest{Topic: f.private.ID}, refused},
-		{"readable", alice, dcpb.Topics_Groups_FullMethodName, &dcpb.TopicGroupsRequest{Topic: f.readable.ID}, succeeds},
+		{
+			"readable", alice, dcpb.Topics_Groups_FullMethodName, &dcpb.TopicGroupsRequest{Topic: f.readable.ID},
+			succeeds,
+		},
 		{"private", alice, dcpb.Topics_Groups_FullMethodName, &dcpb.TopicGroupsRequest{Topic: f.private.ID}, refused},
 		{"readable", alice, dcpb.Topics_GroupSettings_FullMethodName, topicGroup(f.readable, "bobs"), succeeds},
 		{"private", alice, dcpb.Topics_GroupSettings_FullMethodName, topicGroup(f.private, "all"), refused},
@@ -107,7 +117,10 @@ func (f *workerTopics) reads(t *testing.T) {
 		{"an open group of an unreadable topic", alice, take, topicTake(f.writable, "all"), refused},
 		{"an open group", alice, dcpb.Topics_Wait_FullMethodName, topicGroup(f.readable, "all"), admitted},
 		{"a private group", alice, dcpb.Topics_Wait_FullMethodName, topicGroup(f.readable, "bobs"), refused},
-		{"an open group", alice, settle, &dcpb.TopicSettleRequest{Topic: f.readable.ID, Group: "all", Outcome: ack}, admitted},
+		{
+			"an open group", alice, settle, &dcpb.TopicSettleRequest{Topic: f.readable.ID, Group: "all", Outcome: ack},
+			admitted,
+		},
 		{"a private group", alice, settle, &dcpb.TopicSettleRequest{Topic: f.readable.ID, Group: "bobs"}, refused},
 	})
 	// No parcel has arrived in a cluster of one topic group, so the call is made where it is answered at once.
@@ -140,9 +153,13 @@ func (f *workerTopics) settings(t *testing.T) {
 		return topicChange(f.shared, &command.TopicCommand{Op: &command.TopicCommand_DropGroup{DropGroup: name}})
 	}
 	seek := func(name string) *dcpb.TopicChangeRequest {
-		return topicChange(f.shared, &command.TopicCommand{Op: &command.TopicCommand_Seek{Seek: &command.TopicSeek{Name: name}}})
+		return topicChange(f.shared,
+			&command.TopicCommand{Op: &command.TopicCommand_Seek{Seek: &command.TopicSeek{Name: name}}})
 	}
-	set := &command.TopicCommand_Set{Set: &command.TopicSet{Settings: &command.TopicSettings{Version: 1, RetentionMs: 1}}}
+	set := &command.TopicCommand_Set{Set: &command.TopicSet{Settings: &command.TopicSettings{
+		Version:     1,
+		RetentionMs: 1,
+	}}}
 	drop := &command.TopicCommand_Drop{Drop: &command.TopicDrop{}}
 	alice, hers := f.alice, &settings{Uid: &f.alice.UID, Gid: &f.alice.GID, Mode: new(uint32(0o700))}
 	f.check(t, f.shared.Group, []rpcCase{
@@ -152,10 +169,16 @@ func (f *workerTopics) settings(t *testing.T) {
 		{"a group in a readable topic", alice, change, putGroup(f.readable, "hers", true, hers), refused},
 		{"a group for root", alice, change, putGroup(f.shared, "roots", true, &settings{Uid: new(uint32(0))}), refused},
 		{"chown of an open group", alice, change, putGroup(f.shared, "all", false, hers), refused},
-		{"a private group", alice, change, putGroup(f.shared, "bobs", false, &settings{Prefetch: new(uint32(2))}), refused},
+		{
+			"a private group", alice, change, putGroup(f.shared, "bobs", false, &settings{Prefetch: new(uint32(2))}),
+			refused,
+		},
 		{"dead letters", alice, change, putGroup(f.shared, "hers", false, deadLettersTo(f.writable)), succeeds},
 		{"to a readable topic", alice, change, putGroup(f.shared, "hers", false, deadLettersTo(f.readable)), refused},
-		{"from an unreadable topic", alice, change, putGroup(f.writable, "all", false, deadLettersTo(f.shared)), refused},
+		{
+			"from an unreadable topic", alice, change, putGroup(f.writable, "all", false, deadLettersTo(f.shared)),
+			refused,
+		},
 		{"the same in a new group", alice, change, putGroup(f.writable, "new", true, deadLettersTo(f.shared)), refused},
 		{"seeking in an open group", alice, change, seek("all"), succeeds},
 		{"seeking in a private group", alice, change, seek("bobs"), refused},

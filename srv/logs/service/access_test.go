@@ -35,10 +35,19 @@ func TestReadersGetOnlyTheLinesThatThePolicyAndTheirNodeAllow(t *testing.T) {
 			want             string
 		}{
 			{name: "root", want: "0/ 0/sys 7/ 7/web 7/pay"},
-			{name: "root's job on a worker", who: dc.Principal{Job: "sys", Via: &dc.Delegation{Worker: true}}, want: "0/sys"},
+			{
+				name: "root's job on a worker", who: dc.Principal{Job: "sys", Via: &dc.Delegation{Worker: true}},
+				want: "0/sys",
+			},
 			{name: "a denied job", rules: "deny user:7 read /dc/jobs/pay", who: dc.Principal{UID: 7}, want: "7/ 7/web"},
-			{name: "its denied log", rules: "deny user:7 read /dc/log/job/pay", who: dc.Principal{UID: 7}, want: "7/ 7/web"},
-			{name: "a denied node", rules: "deny user:7 read /dc/log/node/n1", who: dc.Principal{UID: 7}, want: "7/web 7/pay"},
+			{
+				name: "its denied log", rules: "deny user:7 read /dc/log/job/pay", who: dc.Principal{UID: 7},
+				want: "7/ 7/web",
+			},
+			{
+				name: "a denied node", rules: "deny user:7 read /dc/log/node/n1", who: dc.Principal{UID: 7},
+				want: "7/web 7/pay",
+			},
 			{name: "a denied tree", rules: "deny user:7 read /dc/log", who: dc.Principal{UID: 7}, want: "refused"},
 			{name: "a grant of the tree", who: dc.Principal{UID: 7, Via: only("log")}, want: "7/ 7/web 7/pay"},
 			{name: "a grant of a job", who: dc.Principal{UID: 7, Via: only("log/job/web")}, job: "web", want: "7/web"},

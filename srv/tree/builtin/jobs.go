@@ -130,7 +130,8 @@ func (b *set) startAgent(env *tree.Env) *agent.Agent {
 		},
 		Leader: client.NewJobs(env.Client), Runner: agent.Driving(b.tasks),
 		Archive: b.outputs(env), Log: env.Log,
-		Worker: env.Worker, Enforce: func() bool { return env.Auth.Rules().Enforce() }, Secrets: authClient(env).Secrets,
+		Worker: env.Worker, Enforce: func() bool { return env.Auth.Rules().Enforce() },
+		Secrets: authClient(env).Secrets,
 	})
 }
 

@@ -158,7 +158,8 @@ func label(n *command.MetaNode, labels map[string]string) error {
 		n.Labels[k] = v
 	}
 	if len(n.Labels) > MaxLabels {
-		return dc.Errorf(dc.TooLarge, "change node", n.Name, "%d labels exceed the limit of %d", len(n.Labels), MaxLabels)
+		return dc.Errorf(dc.TooLarge, "change node", n.Name, "%d labels exceed the limit of %d", len(n.Labels),
+			MaxLabels)
 	}
 	return nil
 }
