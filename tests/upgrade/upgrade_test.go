@@ -63,6 +63,8 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 	c.checkNotFinalized()
 	c.output(newVersion, "upgrade", "finalize")
 	c.checkRotation()
+	must(t, os.Mkdir(first.mount()+"/auth/users/ada", 0o755))
+	run(t, first.mount(), "sh", "-c", membersJob)
 	for _, m := range c.nodes {
 		must(t, os.Chmod(m.mount()+"/kv/load", 0o750))
 	}
@@ -87,6 +89,12 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 		}
 	}
 }
+
+// membersJob runs a task on each node by its role, also on those that registered with a leader of the release.
+const membersJob = `for node in first second third; do
+	echo "{name: role-$node, command: 'true', constraints: [role == member, node == $node]}" > jobs/new &&
+		timeout 60 cat jobs/role-$node/wait | grep succeeded || exit
+done`
 
 // upgradeAll installs today's code everywhere, and restarts each daemon of the release when dcctl asks for it.
 func (c *cluster) upgradeAll(before func(*machine)) {
@@ -131,7 +139,12 @@ func (c *cluster) checkNotFinalized() {
 		if !errors.Is(err, syscall.EOPNOTSUPP) || !strings.Contains(string(why), next) {
 			c.t.Fatalf("a new feature on %s: got %v and the errors\n%s", m.name, err, why)
 		}
+		if err := os.Mkdir(m.mount()+"/auth/users/ada", 0o755); !errors.Is(err, syscall.EOPNOTSUPP) {
+			c.t.Fatalf("a user on %s: got %v", m.name, err)
+		}
+		run(c.t, m.mount(), "ls", "-l", ".", "auth", "svc")
 	}
+	c.refused(next, "node", "token", "--role", "worker")
 	if out := c.output(newVersion, "status"); !strings.Contains(out, next) {
 		c.t.Fatalf("the status does not name the next step:\n%s", out)
 	}
