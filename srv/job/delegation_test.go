@@ -361,6 +361,28 @@ func TestAWorkersLabelsComeFromTheMap(t *testing.T) {
 	})
 }
 
+func TestAWorkerWithoutSandboxesGetsNoTasks(t *testing.T) {
+	simulate(t, 1, func(c *cluster) {
+		const id = 9
+		c.auth.set(func() { c.auth.members = map[dc.NodeID]job.Member{id: {Name: "w", Worker: true}} })
+		worker := jobsOf(id, &wire{ClientConnInterface: c.local})
+		for _, sandbox := range []bool{false, true} {
+			_, err := worker.Register(c.t.Context(), &work.Node{
+				Capacity: work.Amount{1000, 1024, 0, 0, 100}.Slice(),
+				Labels:   map[string]string{"sandbox": fmt.Sprint(sandbox)},
+			})
+			if err == nil { // the member has no room for so many
+				err = c.try(login(1000), fmt.Sprintf("b-%t count=101", sandbox))
+			}
+			time.Sleep(time.Second)
+			placed, err2 := c.jobs.Placed(c.as(dc.System(1)), id)
+			if err != nil || err2 != nil || (len(placed) > 0) != sandbox {
+				c.t.Errorf("with sandbox=%t it has %v; %v, %v", sandbox, placed, err, err2)
+			}
+		}
+	})
+}
+
 func TestNoDelegationIsStoredDuringAnUpgrade(t *testing.T) {
 	simulate(t, 1, func(c *cluster) {
 		c.mixed.Store(true)

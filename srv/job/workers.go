@@ -60,8 +60,9 @@ func workerRecord(offer *work.Node, m Member) *work.Node {
 	}
 	capacity[work.Slots] = min(capacity[work.Slots], dc.MaxNodeTasks)
 	host, _, _ := net.SplitHostPort(m.Address)
+	draining := m.Drain || labels[jobspec.SandboxLabel] != "true" // without sandboxes it would refuse every task
 	return &work.Node{
-		Id: offer.Id, Name: m.Name, Host: host, Labels: labels, Draining: m.Drain, Capacity: capacity.Slice(),
+		Id: offer.Id, Name: m.Name, Host: host, Labels: labels, Draining: draining, Capacity: capacity.Slice(),
 		Boot: short(offer.Boot), Restarting: offer.Restarting, SaidNs: offer.SaidNs,
 	}
 }
