@@ -72,6 +72,9 @@ func (s *Service) Sync(ctx context.Context, r *dcpb.JobsSyncRequest) (*work.Orde
 		if orders.Same = n.Revision == beat.Seen; !orders.Same {
 			l.ordered = l.renewed
 			assign(n, orders, s.cfg.Format012.Check() == nil)
+			if s.cfg.Auth.Rules().Enforce() {
+				containAll(orders)
+			}
 		}
 		return nil
 	})
@@ -130,6 +133,16 @@ func assign(n *scheduler.Node, orders *work.Orders, withVersions bool) {
 		as.Allocations = append(as.Allocations, &work.Allocation{
 			Task: t.Index, Attempt: t.Attempt, Fence: t.Fence, Started: started, Stop: !t.Staying() || j.Phase == work.Job_STOPPING, Kill: t.Kill || j.Kill,
 		})
+	}
+}
+
+// containAll has a node contain the tasks of older jobs too, even if it has not yet heard that the mode is enforce.
+func containAll(orders *work.Orders) {
+	for _, as := range orders.Assignments {
+		if !as.Delegation.GetContained() {
+			as.Delegation = proto.CloneOf(as.Delegation.OrOwner(as.Owner))
+			as.Delegation.Contained = true // the node ignores it for host: true
+		}
 	}
 }
 

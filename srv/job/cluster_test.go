@@ -95,6 +95,7 @@ type node struct {
 	back     backWire
 	agent    *agent.Agent
 	draining atomic.Bool
+	stale    atomic.Bool         // it has not heard of mode enforce
 	kept     map[string]*process // under c.mu
 }
 
@@ -141,7 +142,7 @@ func (n *node) boot() {
 			Draining: n.draining.Load(), Labels: labels,
 		}
 	}}
-	cfg.Secrets, cfg.Enforce = n.c.auth.secrets, func() bool { return n.c.auth.Rules().Enforce() }
+	cfg.Secrets, cfg.Enforce = n.c.auth.secrets, func() bool { return !n.stale.Load() && n.c.auth.Rules().Enforce() }
 	n.agent = agent.Start(cfg)
 	n.leases.Serve(n.agent)
 }

@@ -259,6 +259,19 @@ func TestWhatComesFromAWorkerStaysContained(t *testing.T) {
 	})
 }
 
+func TestANodeWithStaleRulesContainsTheTasksOfAnOlderJob(t *testing.T) {
+	simulate(t, 1, func(c *cluster) {
+		c.run(login(1000), "s type=service")
+		c.nodes[0].stale.Store(true)
+		c.policy(true, "")
+		want(c.t, "scale", c.control(login(1000), "s", work.Control_SCALE, 2), "")
+		c.within(time.Minute, "a second task runs", func() bool { return c.process("s/1") != nil })
+		if task := c.process("s/1").task; !task.Contained || task.Via.Believed || task.Via.Subject != 1000 {
+			c.t.Errorf("contained is %t, with %+v", task.Contained, task.Via)
+		}
+	})
+}
+
 func TestThePolicyHidesAJob(t *testing.T) {
 	simulate(t, 1, func(c *cluster) {
 		for _, name := range []string{"a", "b", "c"} {
