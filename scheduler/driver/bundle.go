@@ -133,8 +133,9 @@ func (p *Process) mounts() []specs.Mount {
 	if p.GPUs {
 		fromHost = append(fromHost, shim.GPUDevices()...)
 	}
+	ownResolver := p.PrivateNetwork && p.Resolver != nil // the sandbox has that even if the host has none
 	for _, path := range fromHost {
-		if info, err := os.Stat(path); err == nil && !info.IsDir() {
+		if info, err := os.Stat(path); err == nil && !info.IsDir() || path == shim.ResolverPath && ownResolver {
 			shared = append(shared, path)
 		}
 	}

@@ -63,6 +63,63 @@ func TestAnExtensionGivesTheResolver(t *testing.T) {
 		r.Extend(Extension{Resolver: func(*Task) []byte { return nil }})
 		r.Extend(Extension{Resolver: func(*Task) []byte { return []byte("# ours\n") }})
 		r.prints(r.run("", "exec 2>/dev/null; echo >>/etc/resolv.conf; cat /etc/resolv.conf"), "# ours\n")
+		task := r.script("", "exec 2>/dev/null; echo >>/etc/resolv.conf; cat /etc/resolv.conf")
+		task.Spec.Private = true
+		r.prints(r.begin(task, patience), "# ours\n")
+	})
+}
+
+// withEtc gives the shims of sandboxes a directory of the test as the host's /etc.
+func (r *rig) withEtc() string {
+	etc := r.hostDir()
+	self, err := os.Executable()
+	r.check(err)
+	const script = `mount -n --make-rprivate / && mount -n --bind "$0" /etc && exec -a dc-shim "$@"`
+	r.cfg.Shim = []string{"/bin/bash", "-c", script, etc, self}
+	r.Extend(Extension{Resolver: func(*Task) []byte { return []byte("# ours\n") }})
+	return etc
+}
+
+func TestASandboxKeepsItsResolverWhenTheHostReplacesItsOwn(t *testing.T) {
+	const show = "exec 2>/dev/null; echo >>/etc/resolv.conf; cat /etc/resolv.conf /etc/link /etc/dir/file"
+	const want = "# ours\na\nb\n"
+	ways(t, boxed, func(r *rig) {
+		etc := r.withEtc()
+		r.check(errors.Join(os.WriteFile(etc+"/file", []byte("a\n"), 0o644), os.Symlink("file", etc+"/link"),
+			os.Mkdir(etc+"/dir", 0o755), os.WriteFile(etc+"/dir/file", []byte("b\n"), 0o644)))
+		start := func(private bool) *Process {
+			task := r.script("", "echo up; sleep 1000")
+			task.Spec.Private = private
+			p := r.begin(task, 5*patience)
+			r.upOrEnded(p)
+			if output(p) != "up\n" {
+				r.Fatalf("it printed %q; %+v", output(p), p.exit)
+			}
+			return p
+		}
+		private, others := start(true), []*Process{start(false)} // the host has no resolv.conf yet
+		for _, create := range []func(string) error{
+			func(name string) error { return os.WriteFile(name, []byte("# the host's\n"), 0o644) },
+			func(name string) error { return os.Symlink("absent", name) },
+			func(name string) error { return os.Symlink("dir/other", name) },
+		} {
+			r.check(errors.Join(os.WriteFile(etc+"/dir/other", nil, 0o644), create(etc+"/new")))
+			r.check(os.Rename(etc+"/new", etc+"/resolv.conf"))
+			if got := r.exec(private, show); got != want {
+				r.Errorf("a private task has %q", got)
+			}
+			fresh := start(false)
+			if got := r.exec(fresh, show); got != want {
+				r.Errorf("a new task has %q", got)
+			}
+			for _, p := range others {
+				r.until("restored", func() bool {
+					p.Order(shim.Order{Deadline: shim.Now() + 5*patience})
+					return r.exec(p, show) == want
+				})
+			}
+			others = append(others, fresh)
+		}
 	})
 }
 

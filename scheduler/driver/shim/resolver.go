@@ -1,20 +1,32 @@
 package shim
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
+
+	"golang.org/x/sys/unix"
 )
 
 // ResolverPath is the file that Brief.Resolver replaces.
-const ResolverPath = "/etc/resolv.conf"
+const ResolverPath = etcPath + "/resolv.conf"
 
-// resolver gives the sandbox text as its resolv.conf or, if that is nil, the host's. The host's is often a link into
-// /run, which the sandbox does not share. If the host has none, there is nothing to mount on.
-func (b *builder) resolver(text []byte) {
+const etcPath = "/etc"
+
+// ownsEtc tells whether the directory /etc is the sandbox's own. When the host replaces or removes a file, the kernel
+// takes the mounts on it away (mount_namespaces(7)), and a private network is of no use without its resolver.
+func (b *Brief) ownsEtc() bool { return b.PrivateNetwork && b.Resolver != nil }
+
+// resolver gives the sandbox s.Resolver as its resolv.conf or, if that is nil, the host's. The host's is often a link
+// into /run, which the sandbox does not share.
+func (b *builder) resolver(s *shim) {
+	text := s.Resolver
 	real, err := filepath.EvalSymlinks(ResolverPath)
 	switch {
-	case err != nil:
+	case s.ownsEtc():
+		b.etc()
+		b.do("write", ResolverPath, func() error { return os.WriteFile(root+ResolverPath, text, 0o644) })
 	case strings.HasPrefix(real, "/run/"):
 		if text == nil {
 			text, _ = os.ReadFile(real)
@@ -24,6 +36,76 @@ func (b *builder) resolver(text []byte) {
 	case text != nil:
 		const ours = site + "/resolv.conf"
 		b.do("write", ResolverPath, func() error { return os.WriteFile(ours, text, 0o644) })
-		b.bind(ours, root+real)
+		if err == nil {
+			b.bind(ours, root+real)
+		}
+		if s.Runtime == nil { // a runtime mounts it on the image's file, which nobody replaces
+			b.do("open", ResolverPath, func() (err error) { s.resolver, err = os.Open(ours); return err })
+		}
+	}
+}
+
+// etc makes a directory with all entries of the host's /etc but resolv.conf.
+func (b *builder) etc() {
+	var entries []fs.DirEntry
+	b.mkdir(0o755, root+etcPath)
+	b.do("list", etcPath, func() (err error) { entries, err = os.ReadDir(etcPath); return err })
+	for _, e := range entries {
+		if path := etcPath + "/" + e.Name(); path != ResolverPath {
+			b.do("mount", path, func() error { return mirror(path, e.Type()) })
+		}
+	}
+}
+
+// mirror shows a file of the host at the same path in the sandbox, unless it has just been removed.
+func mirror(path string, kind fs.FileMode) (err error) {
+	switch kind {
+	case fs.ModeSymlink:
+		target, err := os.Readlink(path)
+		if err != nil {
+			return nil
+		}
+		return unix.Symlink(target, root+path)
+	case fs.ModeDir:
+		err = unix.Mkdir(root+path, 0o755)
+	default:
+		err = unix.Mknod(root+path, unix.S_IFREG|0o644, 0)
+	}
+	if err != nil {
+		return err
+	}
+	if err = unix.Mount(path, root+path, "", unix.MS_BIND|unix.MS_REC, ""); err == unix.ENOENT {
+		return os.Remove(root + path)
+	}
+	return err
+}
+
+// keepResolver mounts the sandbox's resolv.conf again after the host has replaced or made its own. It looks whenever
+// the lease is renewed, so that an idle shim wakes no more often.
+func (s *shim) keepResolver() {
+	if s.resolver == nil {
+		return
+	}
+	s.restoreResolver()
+	go func() {
+		for range s.renewed {
+			s.restoreResolver()
+		}
+	}()
+}
+
+func (s *shim) restoreResolver() {
+	ours, err := s.resolver.Stat()
+	if err != nil {
+		return
+	}
+	if shown, err := os.Lstat(ResolverPath); err != nil || os.SameFile(ours, shown) {
+		return
+	}
+	const flags = unix.OPEN_TREE_CLONE | unix.OPEN_TREE_CLOEXEC | unix.AT_EMPTY_PATH
+	if mount, err := unix.OpenTree(int(s.resolver.Fd()), "", flags); err == nil {
+		// This covers a link rather than follow it. After a failure, the next renewal tries again.
+		_ = unix.MoveMount(mount, "", unix.AT_FDCWD, ResolverPath, unix.MOVE_MOUNT_F_EMPTY_PATH)
+		_ = unix.Close(mount)
 	}
 }

@@ -89,6 +89,9 @@ func (s *shim) isolate() error {
 	// A process whose root is not its namespace's cannot make user namespaces (clone(2)). A filter cannot see the flags of clone3, which the forker needs.
 	b.do("chroot", "", func() error { return unix.Chroot(rootInSite) })
 	b.do("chdir", WorkPath, func() error { return unix.Chdir(WorkPath) })
+	if b.err == nil {
+		s.keepResolver()
+	}
 	return b.err
 }
 
@@ -105,6 +108,7 @@ func (b *builder) host(s *shim) {
 	for _, e := range entries {
 		switch path := "/" + e.Name(); {
 		case slices.Contains(own, e.Name()) || e.Name() == "lost+found":
+		case path == etcPath && s.ownsEtc():
 		case e.IsDir():
 			b.mkdir(0o755, root+path)
 			b.bind(path, root+path)
@@ -123,7 +127,7 @@ func (b *builder) host(s *shim) {
 	} else {
 		b.mount("/sys", root+"/sys", "", unix.MS_BIND, "")
 	}
-	b.resolver(s.Resolver)
+	b.resolver(s)
 	b.do("hide", "mounts of /dc", hideTrees)
 	if _, err := os.Lstat(root + s.Hide); s.Hide != "" && err == nil {
 		b.mount("dc", root+s.Hide, "tmpfs", 0, "mode=0")

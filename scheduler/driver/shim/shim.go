@@ -40,6 +40,9 @@ type shim struct {
 	daemon  atomic.Pointer[Conn]
 	syslog  atomic.Pointer[os.File] // the sandbox's /dev/log
 
+	resolver *os.File      // the sandbox's resolv.conf, if it is mounted on a file of the host
+	renewed  chan struct{} // holds a token when the lease has been extended
+
 	// Of run's goroutine.
 	pid           int
 	deadline      time.Duration
@@ -60,6 +63,7 @@ func Main() int {
 		return proxy.Main()
 	}
 	s := &shim{orders: make(chan Order), daemons: make(chan *Conn), started: make(chan int), ended: make(chan Exit), wrote: make(chan struct{}, 1)}
+	s.renewed = make(chan struct{}, 1)
 	if err := s.open(); err != nil {
 		fmt.Fprintf(os.Stderr, "dc-shim: dcd starts this program for each task; do not run it by hand (%v)\n", err)
 		return 2
@@ -154,6 +158,10 @@ func (s *shim) obey(o Order) {
 		first := s.deadline == 0
 		if s.setLease(o.Deadline); first && s.giveUp == nil {
 			go s.live()
+		}
+		select {
+		case s.renewed <- struct{}{}:
+		default:
 		}
 	}
 	switch {
