@@ -46,7 +46,7 @@ func (p *proxy) admit(c *net.TCPConn, port int) {
 	defer local.Close()
 	if _, err := secure.Write([]byte{byte(statusConnected), 0}); err == nil {
 		_ = c.SetDeadline(time.Time{})
-		relay(leg{secure, c}, leg{local, local})
+		relay(leg{secure, c}, plainLeg(local), resetTimeout)
 	}
 }
 

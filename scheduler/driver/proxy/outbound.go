@@ -120,7 +120,7 @@ func (p *proxy) forward(c *net.TCPConn, s *service, port int) {
 		p.note("connect "+s.name, nil, "cannot connect to %s.svc.dc:%d: %v", s.name, port, err)
 		return
 	}
-	relay(leg{c, c}, server)
+	relay(plainLeg(c), server, resetTimeout)
 }
 
 // A refusal is an answer that other tasks of the service would give too.
@@ -178,7 +178,7 @@ func (p *proxy) reach(s *service, e Endpoint) (_ leg, err error) {
 		return leg{}, err
 	}
 	if !e.Private {
-		return leg{c, c}, nil
+		return plainLeg(c), nil
 	}
 	secure := tls.Client(transport{c}, id.config(func(peer pki.Job) error {
 		switch {
