@@ -117,6 +117,7 @@ func (p *Process) follow() {
 			p.inquire()
 		}
 		if gone && p.bury() && !p.vacated {
+			p.announce(func(e Extension) func(*Process) { return e.Ending })
 			d.leave(p)
 		}
 	})

@@ -22,6 +22,9 @@ type Extension struct {
 	Began func(*Process)
 	// Wrote is told when a task may have new output. What it wrote last is announced by Ended only.
 	Wrote func(*Process)
+	// Ending is called when a task's processes and its shim are gone, before it is Done. It may block for some
+	// seconds. It is not called for a task that leaves a warm sandbox.
+	Ending func(*Process)
 	// Ended is told when nothing of a task runs any more. It may be told of one attempt several times.
 	Ended func(*Process)
 }

@@ -17,20 +17,53 @@ import (
 const (
 	firstRetry, lastRetry = 50 * time.Millisecond, 2 * time.Second // pauses between requests for a certificate
 	maxQuestions          = 16                                     // of one proxy that are being answered
+
+	settleTimeout = 10 * time.Second // for which a task's end is held back
 )
 
 // A session is this daemon's connection to one proxy.
 type session struct {
 	*Networks
-	task *driver.Task
-	conn *net.UnixConn
+	task   *driver.Task
+	conn   *net.UnixConn
+	settle func()
+}
+
+// begin attends to a task's proxy in the background.
+func (n *Networks) begin(p *driver.Process, child *os.Process) {
+	settled, settle := context.WithCancel(n.ctx)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.settled[p] = settled.Done()
+	n.attending.Go(func() {
+		defer settle()
+		n.attend(p, child, settle)
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		delete(n.settled, p)
+	})
+}
+
+// awaitSettled holds back a task's end while connections that it has made are waiting for a server. A server refuses a
+// job that has left its node, and the task cannot learn of that any more.
+func (n *Networks) awaitSettled(p *driver.Process) {
+	n.mu.Lock()
+	settled := n.settled[p]
+	n.mu.Unlock()
+	if settled == nil {
+		return
+	}
+	select {
+	case <-settled:
+	case <-time.After(settleTimeout):
+	}
 }
 
 // attend serves a task's proxy until that ends, or this daemon does. child is nil if an earlier daemon has started it.
-func (n *Networks) attend(p *driver.Process, child *os.Process) {
+func (n *Networks) attend(p *driver.Process, child *os.Process, settle func()) {
 	conn, err := p.DialProxy()
 	if err == nil {
-		err = (&session{n, p.Task(), conn}).run(&child)
+		err = (&session{n, p.Task(), conn, settle}).run(&child)
 	}
 	if n.ctx.Err() != nil {
 		return
@@ -67,6 +100,8 @@ func (s *session) run(child **os.Process) error {
 			return err
 		case r.PID > 0 && *child == nil:
 			*child, _ = os.FindProcess(r.PID)
+		case r.Settled:
+			s.settle()
 		case r.Note != "":
 			s.cfg.Note(s.task, r.Note, r.Refused)
 		case r.Ask != nil:

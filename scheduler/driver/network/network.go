@@ -46,11 +46,15 @@ type Networks struct {
 	ctx         context.Context // of the goroutines that attend to proxies
 	stop        context.CancelFunc
 	attending   sync.WaitGroup
+
+	mu      sync.Mutex
+	settled map[*driver.Process]<-chan struct{} // of the proxies that are attended to; see proxy.Report.Settled
 }
 
 // New starts nothing. The calls that cfg's functions are given have the principal of ctx.
 func New(ctx context.Context, cfg Config) *Networks {
 	n := &Networks{cfg: cfg, credentials: credentials{cfg: cfg, jobs: map[uint64]*credential{}}}
+	n.settled = map[*driver.Process]<-chan struct{}{}
 	n.ctx, n.stop = context.WithCancel(ctx)
 	return n
 }
@@ -75,9 +79,10 @@ func (n *Networks) Extension() driver.Extension {
 		},
 		Began: func(p *driver.Process) {
 			if p.Adopted() && needsProxy(p.Task()) {
-				n.attending.Go(func() { n.attend(p, nil) })
+				n.begin(p, nil)
 			}
 		},
+		Ending: n.awaitSettled,
 	}
 }
 
@@ -122,7 +127,7 @@ func (n *Networks) open(p *driver.Process) error {
 	}
 	child, err := p.StartProxy([]string{proxy.SetupVariable + "=" + string(text)}, files)
 	if err == nil {
-		n.attending.Go(func() { n.attend(p, child) })
+		n.begin(p, child)
 	}
 	return err
 }

@@ -43,6 +43,8 @@ type rig struct {
 	driver *driver.Driver
 	db     *net.TCPListener
 	signed atomic.Int32
+	secure bool                        // db is listed as private
+	tell   chan func([]proxy.Endpoint) // of the first task's proxy
 }
 
 func newRig(t *testing.T) *rig {
@@ -51,6 +53,7 @@ func newRig(t *testing.T) *rig {
 		r.driver.Close()
 		t.Skip("needs a sandbox")
 	}
+	r.tell = make(chan func([]proxy.Endpoint), 1)
 	r.db = must(net.ListenTCP("tcp4", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}))
 	_ = r.db.SetDeadline(time.Now().Add(time.Minute))
 	ca := must(pki.NewAuthority("c1"))
@@ -64,7 +67,11 @@ func newRig(t *testing.T) *rig {
 		},
 		Renewed: func() <-chan struct{} { return nil }, ClockOffset: func() time.Duration { return 0 },
 		Watch: func(_ context.Context, _ string, tell func([]proxy.Endpoint)) {
-			tell([]proxy.Endpoint{{Address: r.db.Addr().String(), Port: 80}})
+			tell([]proxy.Endpoint{{Address: r.db.Addr().String(), Port: 80, Private: r.secure}})
+			select {
+			case r.tell <- tell:
+			default:
+			}
 		},
 		Note: func(_ *driver.Task, text string, _ *pki.Job) { t.Log(text) },
 	})
@@ -111,6 +118,32 @@ func TestATaskReachesItsServicesAndNothingElse(t *testing.T) {
 	}
 	if n := r.signed.Load(); n != 1 {
 		t.Errorf("two tasks of a job asked for %d certificates", n)
+	}
+}
+
+func TestATaskIsNotDoneWhileItsConnectionWaitsForAServer(t *testing.T) {
+	r := newRig(t)
+	r.secure = true
+	began := time.Now()
+	p := r.start(0, "until echo hello > /dev/tcp/db.svc.dc/80; do sleep 0.1; done")
+	stalled := must(r.db.Accept()) // it never answers the handshake
+	defer stalled.Close()
+	for deadline := time.Now().Add(time.Minute); p.ShimPID() != 0; time.Sleep(5 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("the task does not exit")
+		}
+	}
+	select {
+	case <-p.Done():
+		if time.Since(began) < settleTimeout {
+			t.Error("it is done, so a server would refuse its connection")
+		}
+	case <-time.After(200 * time.Millisecond):
+	}
+	(<-r.tell)([]proxy.Endpoint{{Address: r.db.Addr().String(), Port: 80}})
+	stalled.Close()
+	if <-p.Done(); p.Exit().Code != 0 || p.Exit().Cause != shim.Itself {
+		t.Errorf("it ended with %+v", p.Exit())
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/netip"
 	"strconv"
+	"sync"
 	"time"
 
 	"missingos/srv/pki"
@@ -103,12 +104,15 @@ func (p *proxy) listenLocked(s *service, port int) error {
 		return fmt.Errorf("%s.svc.dc:%d cannot be reached: %w", s.name, port, err)
 	}
 	s.listeners[port] = l.(*net.TCPListener)
-	p.serve(s.listeners[port], p.outbound, func(c *net.TCPConn) { p.forward(c, s, port) })
+	p.serveOutbound(s.listeners[port], s, port)
 	return nil
 }
 
-// forward serves a connection from the task to a port of a service.
-func (p *proxy) forward(c *net.TCPConn, s *service, port int) {
+// forward serves a connection from the task to a port of a service. It calls settled when a server has taken the
+// connection, or none will.
+func (p *proxy) forward(c *net.TCPConn, s *service, port int, settled func()) {
+	settled = sync.OnceFunc(settled)
+	defer settled()
 	p.mu.Lock()
 	portName, ok := s.portNames[port]
 	p.mu.Unlock()
@@ -120,6 +124,7 @@ func (p *proxy) forward(c *net.TCPConn, s *service, port int) {
 		p.note("connect "+s.name, nil, "cannot connect to %s.svc.dc:%d: %v", s.name, port, err)
 		return
 	}
+	settled()
 	relay(plainLeg(c), server, resetTimeout)
 }
 

@@ -99,6 +99,7 @@ type Report struct {
 	Ask     *Placement `json:",omitempty"`
 	Note    string     `json:",omitempty"` // for the job's log
 	Refused *pki.Job   `json:",omitempty"` // with Note: whose connection was refused
+	Settled bool       `json:",omitempty"` // the task has ended, and none of its connections waits for a server
 }
 
 // protocolName is the ALPN name of connections between proxies. After the handshake the server sends a status, a byte

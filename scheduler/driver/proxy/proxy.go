@@ -39,6 +39,7 @@ type proxy struct {
 	inbound, outbound chan struct{} // a token for each connection
 	reports           chan Report
 	busy              sync.WaitGroup // TCP listeners and connections
+	connecting        sync.WaitGroup // listeners for the task, and its connections that no server has taken yet
 
 	mu       sync.Mutex
 	changed  chan struct{} // closed and replaced when one of the fields below has changed
@@ -72,7 +73,7 @@ func (p *proxy) start() {
 		go p.serveDNS()
 	}
 	for i, l := range p.ports {
-		p.serve(l, p.inbound, func(c *net.TCPConn) { p.admit(c, p.Ports[i]) })
+		p.serve(l, func(c *net.TCPConn) { p.admit(c, p.Ports[i]) })
 	}
 }
 
@@ -92,6 +93,8 @@ func (p *proxy) drain() {
 	})
 	done := make(chan struct{})
 	go func() {
+		p.connecting.Wait()
+		p.report(Report{Settled: true})
 		p.busy.Wait()
 		close(done)
 	}()
@@ -101,25 +104,42 @@ func (p *proxy) drain() {
 	}
 }
 
-// serve accepts connections until the listener is closed, or its deadline has passed and none is waiting.
-func (p *proxy) serve(l *net.TCPListener, slots chan struct{}, handle func(*net.TCPConn)) {
+// serve handles the connections to a port of the task.
+func (p *proxy) serve(l *net.TCPListener, handle func(*net.TCPConn)) {
+	p.busy.Go(func() { p.accept(l, func(c *net.TCPConn) { p.handle(c, p.inbound, handle) }) })
+}
+
+// serveOutbound forwards the task's connections to a port of a service.
+func (p *proxy) serveOutbound(l *net.TCPListener, s *service, port int) {
+	p.connecting.Add(1)
 	p.busy.Go(func() {
-		defer l.Close()
-		for {
-			c, err := l.AcceptTCP()
-			switch expired := errors.Is(err, os.ErrDeadlineExceeded); {
-			case err == nil:
-				p.handle(c, slots, handle)
-			case errors.Is(err, net.ErrClosed), expired && !hasWaiting(l):
-				return
-			case expired:
-				_ = l.SetDeadline(time.Now().Add(acceptPause))
-			default:
-				p.note("accept", nil, "cannot accept a connection: %v", err)
-				time.Sleep(acceptPause)
+		defer p.connecting.Done()
+		p.accept(l, func(c *net.TCPConn) {
+			p.connecting.Add(1)
+			if !p.handle(c, p.outbound, func(c *net.TCPConn) { p.forward(c, s, port, p.connecting.Done) }) {
+				p.connecting.Done()
 			}
-		}
+		})
 	})
+}
+
+// accept returns when the listener is closed, or its deadline has passed and no connection is waiting.
+func (p *proxy) accept(l *net.TCPListener, take func(*net.TCPConn)) {
+	defer l.Close()
+	for {
+		c, err := l.AcceptTCP()
+		switch expired := errors.Is(err, os.ErrDeadlineExceeded); {
+		case err == nil:
+			take(c)
+		case errors.Is(err, net.ErrClosed), expired && !hasWaiting(l):
+			return
+		case expired:
+			_ = l.SetDeadline(time.Now().Add(acceptPause))
+		default:
+			p.note("accept", nil, "cannot accept a connection: %v", err)
+			time.Sleep(acceptPause)
+		}
+	}
 }
 
 func hasWaiting(l *net.TCPListener) (waiting bool) {
@@ -132,7 +152,8 @@ func hasWaiting(l *net.TCPListener) (waiting bool) {
 	return waiting
 }
 
-func (p *proxy) handle(c *net.TCPConn, slots chan struct{}, handle func(*net.TCPConn)) {
+// handle tells whether there was a slot for the connection.
+func (p *proxy) handle(c *net.TCPConn, slots chan struct{}, handle func(*net.TCPConn)) bool {
 	resetOnClose(c)
 	select {
 	case slots <- struct{}{}:
@@ -141,9 +162,11 @@ func (p *proxy) handle(c *net.TCPConn, slots chan struct{}, handle func(*net.TCP
 			defer c.Close()
 			handle(c)
 		})
+		return true
 	default:
 		p.note("limit", nil, "refused a connection: the task has %d in that direction (MaxConnections)", cap(slots))
 		c.Close()
+		return false
 	}
 }
 

@@ -60,7 +60,7 @@ func serveTask(t *testing.T, p *proxy, name string) (Endpoint, *net.TCPListener)
 			c.Close()
 		}
 	}()
-	p.serve(port, p.inbound, func(c *net.TCPConn) { p.admit(c, task.Addr().(*net.TCPAddr).Port) })
+	p.serve(port, func(c *net.TCPConn) { p.admit(c, task.Addr().(*net.TCPAddr).Port) })
 	return Endpoint{Address: port.Addr().String(), PortName: "http", Private: true}, task
 }
 
@@ -69,7 +69,7 @@ func front(t *testing.T, p *proxy, endpoints ...Endpoint) *net.TCPListener {
 	s, l := p.services["db"], listen(t)
 	s.endpoints, s.portNames = map[string][]Endpoint{"http": endpoints}, map[int]string{80: "http"}
 	s.listeners[80] = l
-	p.serve(l, p.outbound, func(c *net.TCPConn) { p.forward(c, s, 80) })
+	p.serveOutbound(l, s, 80)
 	return l
 }
 
@@ -199,12 +199,13 @@ func TestWhatATaskHasSentIsPassedOnAfterItsEnd(t *testing.T) {
 		time.Sleep(time.Millisecond)
 	}
 	_ = l.SetDeadline(time.Now()) // as drain does, here before the proxy has had a turn
-	p.serve(l, p.outbound, func(c *net.TCPConn) { p.forward(c, s, 80) })
+	p.serveOutbound(l, s, 80)
 	_ = server.SetDeadline(time.Now().Add(time.Minute))
 	c = must(server.Accept())
 	if got := must(io.ReadAll(c)); string(got) != "last words" {
 		t.Errorf("got %q", got)
 	}
+	p.connecting.Wait() // the task's end does not wait for the server to close
 	c.Close()
 	p.busy.Wait()
 }
