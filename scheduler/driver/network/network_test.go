@@ -151,6 +151,7 @@ func TestATaskFailsWithItsProxy(t *testing.T) {
 	r := newRig(t)
 	p := r.start(0, "sleep 100")
 	<-p.Started()
+	<-r.tell                 // so the daemon has dialled first
 	c := must(p.DialProxy()) // the proxy takes this for a new daemon, and hangs up on the old one
 	defer c.Close()
 	if <-p.Done(); p.Exit().Cause != shim.Failed || !strings.Contains(p.Exit().Reason, "proxy") {
