@@ -77,11 +77,13 @@ func (b *berth) awaitShim() (gone bool) {
 	if b.conn != nil {
 		b.conn.Close()
 	}
-	if b.pidfd == nil {
-		return true
-	}
-	defer b.pidfd.Close()
-	raw, err := b.pidfd.SyscallConn()
+	return b.pidfd == nil || awaitExit(b.pidfd)
+}
+
+// awaitExit reaps a process and closes its pidfd. It returns false if that is closed first, or its deadline passes.
+func awaitExit(pidfd *os.File) bool {
+	defer pidfd.Close()
+	raw, err := pidfd.SyscallConn()
 	return err == nil && raw.Read(func(fd uintptr) bool {
 		n, err := 0, error(unix.EINTR)
 		for err == unix.EINTR {

@@ -55,6 +55,19 @@ func TestDialReachesOnlyTheNetworkOfTheTask(t *testing.T) {
 	})
 }
 
+func TestTheNextDaemonReapsTheProxyOfATaskThatHasEnded(t *testing.T) {
+	ways(t, bare, func(r *rig) {
+		p := r.run("", "")
+		r.wait(p)
+		child, err := p.StartProxy(nil, nil) // it exits, since it has no setup
+		r.check(err)
+		pid := child.Pid
+		r.check(child.Release())
+		r.restart(func() {})
+		r.until("reaped", func() bool { return startTime(pid) == 0 })
+	})
+}
+
 func TestAnExtensionGivesTheResolver(t *testing.T) {
 	if _, err := os.Stat(shim.ResolverPath); err != nil {
 		t.Skip(err)

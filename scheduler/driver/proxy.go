@@ -7,11 +7,16 @@ import (
 	"slices"
 	"syscall"
 
+	"golang.org/x/sys/unix"
+
 	"missingos/scheduler/driver/proxy"
 )
 
-// proxyFile, in the directory of a task with a private network, is the socket on which its proxy listens.
-const proxyFile = "proxy"
+// Files in the directory of a task with a private network.
+const (
+	proxyFile         = "proxy" // the socket on which its proxy listens
+	proxyIdentityFile = "proxy-id"
+)
 
 // ListenPort is the number on which the task listens for the port at that position of its spec. In a private network
 // that can differ from the one in Ports, which is the host's.
@@ -50,7 +55,33 @@ func (p *Process) StartProxy(env []string, files []*os.File) (*os.Process, error
 	}
 	command := p.driver.cfg.Shim
 	args := slices.Concat([]string{"dc-shim"}, command[1:], []string{proxy.Argument})
-	return os.StartProcess(command[0], args, attr)
+	child, err := os.StartProcess(command[0], args, attr)
+	if err == nil { // without the file, a restart of the daemon may leave a zombie
+		_ = writeJSON(p.path(proxyIdentityFile), identity{p.driver.boot, child.Pid, startTime(child.Pid)})
+	}
+	return child, err
+}
+
+// reapProxy waits in the background for the proxy that an earlier daemon has started. That is this process's child if
+// the daemon has restarted by exec, and it may have outlived its task.
+func (p *Process) reapProxy() {
+	fd, ok := p.findProcess(proxyIdentityFile, &identity{})
+	if !ok {
+		return
+	}
+	_ = unix.SetNonblock(fd, true)
+	pidfd, gone := os.NewFile(uintptr(fd), "proxy"), make(chan struct{})
+	p.driver.follows.Go(func() {
+		defer close(gone)
+		awaitExit(pidfd)
+	})
+	p.driver.follows.Go(func() {
+		select {
+		case <-gone:
+		case <-p.driver.closing:
+			pidfd.Close()
+		}
+	})
 }
 
 // DialProxy connects to the proxy that this daemon or an earlier one has started.

@@ -50,6 +50,7 @@ func (d *Driver) Recover() (adopted []*Process) {
 	entries, _ := os.ReadDir(d.dir(""))
 	for _, e := range entries {
 		p := d.newProcess(e.Name())
+		p.reapProxy()
 		if !p.findShim() {
 			if len(inGroups) > 0 && p.shim.Boot == d.boot && p.load() == nil && inGroups[p.Group.name()] { // it has ended meanwhile
 				p.follow()
@@ -79,19 +80,27 @@ func (d *Driver) Recover() (adopted []*Process) {
 }
 
 func (p *Process) findShim() bool {
-	if readJSON(p.path(identityFile), &p.shim) != nil || p.shim.Boot != p.driver.boot {
-		return false
+	fd, ok := p.findProcess(identityFile, &p.shim)
+	if ok {
+		p.hold(fd)
 	}
-	fd, err := unix.PidfdOpen(p.shim.PID, 0)
+	return ok
+}
+
+// findProcess reads an identity from a file of the task, and opens a pidfd if that process still exists.
+func (p *Process) findProcess(file string, id *identity) (pidfd int, ok bool) {
+	if readJSON(p.path(file), id) != nil || id.Boot != p.driver.boot {
+		return 0, false
+	}
+	fd, err := unix.PidfdOpen(id.PID, 0)
 	if err != nil {
-		return false
+		return 0, false
 	}
-	if startTime(p.shim.PID) != p.shim.Start { // asked after the descriptor was got, so that is of this process
+	if startTime(id.PID) != id.Start { // asked after the descriptor was got, so that is of this process
 		_ = unix.Close(fd)
-		return false
+		return 0, false
 	}
-	p.hold(fd)
-	return true
+	return fd, true
 }
 
 func (p *Process) load() error {
