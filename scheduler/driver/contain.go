@@ -110,12 +110,22 @@ func (d *Driver) ContainmentGaps() (gaps []string) {
 	} else if _, err := os.Stat(loopControl); err != nil {
 		gaps = append(gaps, "tasks with disk cannot run, because there are no loop devices; run modprobe loop")
 	}
-	if shim.LandlockABI() < shim.AbstractSocketsABI {
+	gaps = append(gaps, socketGaps(shim.LandlockABI())...)
+	if slices.ContainsFunc(d.Running(), func(p *Process) bool { return !p.Contained && !p.Task().Spec.Host }) {
+		gaps = append(gaps, "tasks that began in mode open are not contained; restart their jobs")
+	}
+	return gaps
+}
+
+// socketGaps lists the host's Unix sockets that a version of Landlock leaves in reach.
+func socketGaps(abi int) (gaps []string) {
+	if abi < shim.AbstractSocketsABI {
 		gaps = append(gaps, "tasks without a private network can reach the host's abstract sockets; "+
 			"install Linux 6.12 or later with Landlock")
 	}
-	if slices.ContainsFunc(d.Running(), func(p *Process) bool { return !p.Contained && !p.Task().Spec.Host }) {
-		gaps = append(gaps, "tasks that began in mode open are not contained; restart their jobs")
+	if abi < shim.SocketFilesABI {
+		gaps = append(gaps, "tasks without an image can reach the host's world-writable sockets "+
+			"outside /run and /tmp; install Linux 7.1 or later with Landlock")
 	}
 	return gaps
 }

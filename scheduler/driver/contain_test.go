@@ -145,6 +145,14 @@ func TestAContainedTaskReachesOnlyItsOwnSockets(t *testing.T) {
 	})
 }
 
+func TestEachKindOfSocketThatAKernelLeavesInReachIsAGap(t *testing.T) {
+	for abi, want := range map[int]int{0: 2, shim.AbstractSocketsABI: 1, shim.SocketFilesABI: 0} {
+		if got := socketGaps(abi); len(got) != want {
+			t.Errorf("Landlock %d: got %q", abi, got)
+		}
+	}
+}
+
 func TestAWarmSandboxStaysWithItsDelegationAndContainment(t *testing.T) {
 	ways(t, boxed, func(r *rig) {
 		run := func(contained bool, version uint32) *Process {
