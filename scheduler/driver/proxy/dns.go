@@ -70,7 +70,9 @@ func (p *proxy) answer(query []byte) ([]byte, error) {
 		p.note("resolve "+name, nil, "%s.svc.dc does not resolve: the spec does not have connect: [%[1]s]", name)
 	case q.Type == dnsmessage.TypeA:
 		p.await(firstUpdateTimeout, func() bool { return s.known && p.identity != nil })
-		p.await(firstTaskTimeout, func() bool { return len(s.listeners) > 0 })
+		if !p.await(firstTaskTimeout, func() bool { return len(s.listeners) > 0 }) {
+			p.note("connect "+name, nil, "connections to %s.svc.dc are refused: it has no healthy task yet", name)
+		}
 		m.Answers = []dnsmessage.Resource{{
 			Header: dnsmessage.ResourceHeader{Name: q.Name, Class: dnsmessage.ClassINET, TTL: addressTTL},
 			Body:   &dnsmessage.AResource{A: s.address.As4()},

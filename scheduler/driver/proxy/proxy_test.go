@@ -13,7 +13,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"golang.org/x/net/dns/dnsmessage"
 
 	"missingos/srv/pki"
 )
@@ -208,6 +211,19 @@ func TestWhatATaskHasSentIsPassedOnAfterItsEnd(t *testing.T) {
 	p.connecting.Wait() // the task's end does not wait for the server to close
 	c.Close()
 	p.busy.Wait()
+}
+
+func TestTheLogNamesAServiceThatHasNeverHadATask(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newProxy(Setup{Connect: []string{"db"}})
+		query := dnsmessage.Message{Questions: []dnsmessage.Question{
+			{Name: dnsmessage.MustNewName("db.svc.dc."), Type: dnsmessage.TypeA, Class: dnsmessage.ClassINET},
+		}}
+		must(p.answer(must(query.Pack())))
+		if len(p.reports) != 1 || !strings.Contains((<-p.reports).Note, "db.svc.dc") {
+			t.Error("there is no note about it")
+		}
+	})
 }
 
 func TestPortNumbers(t *testing.T) {
