@@ -277,18 +277,22 @@ func TestHostTaskFindsOnlyProcessesOfTasksWithoutASandbox(t *testing.T) {
 		task := r.script("host=true", "(sleep 1000 &); (sleep 1000; :) & echo up; sleep 1000; :")
 		task.Contained = true
 		p := r.begin(task, 5*patience)
+		all := func(*Task) bool { return true }
 		r.until("five processes", func() bool { return len(p.pids()) == 5 && output(p) != "" })
 		for _, pid := range p.pids() {
-			if got := r.HostTask(uint32(pid)); got != task || p.Contained {
+			if got := r.HostTask(uint32(pid), all); got != task || p.Contained {
 				r.Errorf("process %d: got %v", pid, got)
 			}
+		}
+		if got := r.HostTask(uint32(p.pids()[0]), func(*Task) bool { return false }); got != nil {
+			r.Errorf("a task that does not matter: got %v", got)
 		}
 		others := []int{0, 1, os.Getpid()}
 		if r.way == boxed {
 			others = append(others, r.up("", "echo up; sleep 1000").PID())
 		}
 		for _, pid := range others {
-			if got := r.HostTask(uint32(pid)); got != nil {
+			if got := r.HostTask(uint32(pid), all); got != nil {
 				r.Errorf("process %d: got %v", pid, got)
 			}
 		}

@@ -2,6 +2,7 @@ package driver
 
 import (
 	"bytes"
+	"slices"
 	"strconv"
 
 	"missingos/scheduler/driver/shim"
@@ -11,20 +12,25 @@ import (
 const maxAncestors = 256
 
 // HostTask returns the task without a sandbox that a process or thread belongs to, or nil. One that has taken another
-// uid than its owner's belongs to none. While there are no such tasks it reads nothing. A nil Driver has none.
-func (d *Driver) HostTask(pid uint32) *Task {
+// uid than its owner's belongs to none. It considers only tasks for which matters is true, and reads nothing while
+// there are none. A nil Driver has none.
+func (d *Driver) HostTask(pid uint32, matters func(*Task) bool) *Task {
 	if d == nil || d.unsandboxed.Load() == 0 {
 		return nil
 	}
-	self := readLineage(int(pid))
 	var candidates []*Process
 	d.mu.Lock()
 	for _, p := range d.live {
-		if t := p.Task(); t != nil && !p.Sandbox && int(t.Owner.Uid) == self.uid {
+		if t := p.Task(); t != nil && !p.Sandbox && matters(t) {
 			candidates = append(candidates, p)
 		}
 	}
 	d.mu.Unlock()
+	if len(candidates) == 0 {
+		return nil
+	}
+	self := readLineage(int(pid))
+	candidates = slices.DeleteFunc(candidates, func(p *Process) bool { return int(p.Task().Owner.Uid) != self.uid })
 	if len(candidates) == 0 || self.pid == 0 {
 		return nil
 	}

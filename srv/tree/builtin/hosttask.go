@@ -3,6 +3,7 @@ package builtin
 import (
 	"missingos/fs"
 	"missingos/fs/synth"
+	"missingos/scheduler/driver"
 	"missingos/srv/dc"
 	"missingos/srv/tree"
 )
@@ -15,12 +16,11 @@ func (b *set) hostTasks(env *tree.Env) func(*fs.Config) {
 		if !env.Worker && rules == nil {
 			return nil
 		}
-		t := b.tasks.HostTask(pid)
+		always := env.Worker || rules.Enforce() || env.Auth.HasLogins()
+		t := b.tasks.HostTask(pid, func(t *driver.Task) bool {
+			return always || !rules.Free(dc.Principal{UID: t.Owner.Uid, Node: env.Node, Job: t.Job, Via: t.Via}, "")
+		})
 		if t == nil {
-			return nil
-		}
-		job := dc.Principal{UID: t.Owner.Uid, Node: env.Node, Job: t.Job, Via: t.Via}
-		if !env.Worker && !rules.Enforce() && !env.Auth.HasLogins() && rules.Free(job, "") {
 			return nil
 		}
 		return &synth.Guest{Job: t.Job, UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Via: t.Via}
