@@ -14,7 +14,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
+	"slices"
 	"time"
 )
 
@@ -32,7 +32,7 @@ const sink = `import socket, sys, time
 c, block = socket.create_connection((sys.argv[1], int(sys.argv[2]))), bytearray(1 << 20)
 c.recv_into(block)
 got, begin = 0, time.monotonic()
-while time.monotonic() - begin < float(sys.argv[3]): got += c.recv_into(block)
+while time.monotonic() - begin < float(sys.argv[3]): got += c.recv_into(block) or sys.exit("the stream has ended")
 print(round(got / (time.monotonic() - begin) / 1e6))`
 
 // privateNetworks: what `network: private` adds to a task's start, and what one connection carries, beside the same
@@ -59,30 +59,25 @@ func privateNetworks(ctx context.Context, b *bench) error {
 		return err
 	}
 	private := fmt.Sprintf("network: private\nconnect: [%s]\n", name)
-	if err := b.taskStarts(ctx, private); err != nil {
+	if err := b.taskStarts(ctx, "task running", private, "[date, +%s%N]"); err != nil {
 		return err
 	}
-	seconds := fmt.Sprint(b.time.Seconds())
-	rate, _, err := b.runJob(0, private+fmt.Sprintf(
-		"constraints: [node == n3]\ncommand: [python3, -c, %q, %s.svc.dc, '8000', %q]", sink, name, seconds))
-	if err != nil {
+	// A task begins before its proxy is ready and has a certificate. The answer to its first query waits for both.
+	resolve := fmt.Sprintf("getent ahostsv4 %s.svc.dc > /dev/null && date +%%s%%N", name)
+	if err := b.taskStarts(ctx, "name resolved", private, resolve); err != nil {
 		return err
 	}
-	b.table.figure("network", "one private connection, MB", strings.TrimSpace(rate), "")
-	if rate, err = plainTLS(ctx, seconds); err != nil {
-		return err
-	}
-	b.table.figure("network", "through two plain TLS proxies, MB", strings.TrimSpace(rate), "")
-	return nil
+	return b.privateThroughput(ctx, private, name)
 }
 
-// taskStarts alternates between the two kinds of network, so that both meet the same load.
-func (b *bench) taskStarts(ctx context.Context, private string) error {
-	rounds := max(5, int(b.time/(20*time.Millisecond)))
+// taskStarts measures the time until a command reads the clock. It alternates between the two kinds of network, so that
+// both meet the same load.
+func (b *bench) taskStarts(ctx context.Context, what, private, command string) error {
+	rounds := max(5, int(b.time/(40*time.Millisecond)))
 	var started [2]result
 	for i := 0; i < 2*rounds && sleep(ctx, 20*time.Millisecond) == nil; i++ {
 		begin := time.Now()
-		printed, _, err := b.runJob(1+i, []string{"", private}[i%2]+"command: [date, +%s%N]")
+		printed, _, err := b.runJob(1+i, []string{"", private}[i%2]+"command: "+command)
 		if err != nil {
 			return err
 		}
@@ -92,8 +87,38 @@ func (b *bench) taskStarts(ctx context.Context, private string) error {
 		}
 		started[i%2].add(time.Unix(0, ns).Sub(begin))
 	}
-	b.table.rate("network", "spec written to task running, host", 1, started[0])
-	b.table.rate("network", "spec written to task running, private", 1, started[1])
+	b.table.rate("network", "spec written to "+what+", host", 1, started[0])
+	b.table.rate("network", "spec written to "+what+", private", 1, started[1])
+	added := started[1].percentile(0.5) - started[0].percentile(0.5)
+	b.table.figure("network", "added to the median, ms", fmt.Sprintf("%.1f", added.Seconds()*1000), "")
+	return nil
+}
+
+// privateThroughput alternates between a private connection to a service and plain TLS, and prints their medians.
+func (b *bench) privateThroughput(ctx context.Context, private, service string) error {
+	const rounds = 3
+	seconds := fmt.Sprint(b.time.Seconds())
+	spec := private + fmt.Sprintf(
+		"constraints: [node == n3]\ncommand: [python3, -c, %q, %s.svc.dc, '8000', %q]", sink, service, seconds)
+	var ours, plain [rounds]float64
+	for i := range rounds {
+		first, _, err := b.runJob(0, spec)
+		if err != nil {
+			return err
+		}
+		second, err := plainTLS(ctx, seconds)
+		if err != nil {
+			return err
+		}
+		if _, err := fmt.Sscan(first+" "+second, &ours[i], &plain[i]); err != nil {
+			return fmt.Errorf("the sinks printed %q and %q: %w", first, second, err)
+		}
+	}
+	slices.Sort(ours[:])
+	slices.Sort(plain[:])
+	share := fmt.Sprintf("%.0f%% of plain TLS", 100*ours[rounds/2]/plain[rounds/2])
+	b.table.figure("network", "one private connection, MB", fmt.Sprintf("%.0f", ours[rounds/2]), share)
+	b.table.figure("network", "through two plain TLS proxies, MB", fmt.Sprintf("%.0f", plain[rounds/2]), "")
 	return nil
 }
 
