@@ -19,8 +19,10 @@ import (
 type Config struct {
 	Self dc.NodeID
 	// Worker returns the node at the other end of a request if that is a worker, and otherwise 0.
-	Worker  func(context.Context) dc.NodeID
-	Rules   func() *policy.Rules
+	Worker func(context.Context) dc.NodeID
+	Rules  func() *policy.Rules
+	// Changed returns a channel that is closed when the rules may have changed.
+	Changed func() <-chan struct{}
 	Records *Records
 	Audit   func(dc.AuditEvent)
 }
@@ -91,17 +93,26 @@ func (h hook) Admit(ctx context.Context, method string, req any) error {
 }
 
 func (h hook) AdmitStream(ctx context.Context, method string, first any) (rpc.StreamGuard, error) {
-	r, ok := h.restricted(ctx, method, first)
-	if !ok {
+	r, restricted := h.restricted(ctx, method, first)
+	if !restricted && !h.mayBeRestrictedLater(method, r) {
 		return nil, nil
 	}
 	s := &stream{hook: h, method: method, first: proto.CloneOf(r)}
+	if !restricted {
+		return s, nil
+	}
 	c, err := h.judge(ctx, method, r, false)
 	if err != nil {
 		return nil, err
 	}
 	s.call, s.header = *c, proto.CloneOf(r.GetHeader())
 	return s, nil
+}
+
+// mayBeRestrictedLater tells whether a new rule could refuse a running stream. r may be nil.
+func (h hook) mayBeRestrictedLater(method string, r request) bool {
+	row := h.rows[method]
+	return r != nil && row.Class == User && row.Check != nil && !rpc.Principal(r.GetHeader()).Daemon()
 }
 
 // restricted tells whether a request needs judging. In mode open without rules, those of members do not.
@@ -194,7 +205,8 @@ func (h hook) refuse(who dc.Principal, method string, err error) error {
 	return dc.Wrap(err, "admit", name)
 }
 
-// A stream is one that was judged at its first message. Its fields do not change.
+// A stream is one that is judged again while it runs. Its fields do not change. header and call are set only if it was
+// judged at its first message, as those of workers always are.
 type stream struct {
 	hook
 	method string
@@ -223,7 +235,18 @@ func (s *stream) Later(ctx context.Context, message any) error {
 // Revocable is false for the streams that a worker's daemon always has, such as that of the map.
 func (s *stream) Revocable() bool { return !s.call.Who.Daemon() || s.Class(s.method) != Node }
 
+// Recheck waits for as long as nothing restricts the caller, so that an idle stream causes no work.
 func (s *stream) Recheck(ctx context.Context) error {
-	_, err := s.judge(ctx, s.method, proto.CloneOf(s.first), true)
-	return err
+	for {
+		changed := s.cfg.Changed()
+		if _, ok := s.restricted(ctx, s.method, s.first); ok {
+			_, err := s.judge(ctx, s.method, proto.CloneOf(s.first), true)
+			return err
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return nil
+		}
+	}
 }

@@ -37,16 +37,17 @@ type world struct {
 	logins    []*dcpb.AuthLogin
 	down      bool
 	questions int
+	changed   chan struct{} // closed by setRules
 }
 
 func newWorld(t *testing.T, row Row) *world {
 	login := &dcpb.AuthLogin{Principal: rpc.PrincipalHeader(alice), ExpiresMs: time.Now().Add(time.Hour).UnixMilli()}
-	w := &world{peer: worker, logins: []*dcpb.AuthLogin{login}}
+	w := &world{peer: worker, logins: []*dcpb.AuthLogin{login}, changed: make(chan struct{})}
 	records := NewRecords(w, time.Now)
 	go records.Run(t.Context())
 	g := New(Config{
 		Self: member, Records: records, Audit: func(dc.AuditEvent) {},
-		Worker: func(context.Context) dc.NodeID { return w.peer }, Rules: func() *policy.Rules { return w.rules },
+		Worker: func(context.Context) dc.NodeID { return w.peer }, Rules: w.Rules, Changed: w.Changed,
 	})
 	if err := g.Add(Table{status: row, watch: row}); err != nil {
 		t.Fatal(err)
@@ -72,6 +73,25 @@ func (w *world) set(change func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	change()
+}
+
+func (w *world) Rules() *policy.Rules {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.rules
+}
+
+func (w *world) Changed() <-chan struct{} {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.changed
+}
+
+func (w *world) setRules(rules *policy.Rules) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	close(w.changed)
+	w.rules, w.changed = rules, make(chan struct{})
 }
 
 func (w *world) Status(_ context.Context, req *dcpb.MetaStatusRequest) (*dcpb.MetaStatusReply, error) {
@@ -134,6 +154,35 @@ func TestALoginEndsInTime(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestANewRuleEndsAStreamThatNoRuleHadRestricted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var w *world
+		w = newWorld(t, Row{Class: User, Check: func(_ context.Context, c *Call) error {
+			if w.Rules().Decide(c.Who, dc.VerbRead, "lock", true).Allow {
+				t.Error("a caller whom no rule names is checked")
+				return nil
+			}
+			return dc.Denied
+		}})
+		w.peer = 0
+		bob := dc.Principal{UID: 5, Node: member, Via: &dc.Delegation{Believed: true}}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		stream, err := w.client.Watch(ctx, &dcpb.MetaWatchRequest{Header: header(bob)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, rule := range []string{"deny user:6 read /dc/lock", "deny user:5 read /dc/lock/pay"} {
+			time.Sleep(time.Minute)
+			w.setRules(policy.MustNew(false, rule))
+		}
+		changed := time.Now()
+		if _, err := stream.Recv(); !errors.Is(err, dc.Denied) || time.Since(changed) > 2*time.Second {
+			t.Errorf("the stream ended after %v with %v, want denied", time.Since(changed), err)
+		}
+	})
 }
 
 func TestAnExpiredLoginIsRefused(t *testing.T) {

@@ -24,7 +24,8 @@ func (n *Node) openGuard(g *gate) error {
 	n.records = guard.NewRecords(recordSource{n}, func() time.Time { return n.clock.now() })
 	n.guard = guard.New(guard.Config{
 		Self: n.id.Node, Worker: g.worker, Records: n.records, Audit: n.trees.audit,
-		Rules: func() *policy.Rules { return n.auth.Rules() },
+		Rules:   func() *policy.Rules { return n.auth.Rules() },
+		Changed: func() <-chan struct{} { return n.auth.Changed() },
 	})
 	return n.guard.Add(guard.Table{
 		dcpb.Join_Join_FullMethodName:     {Class: guard.Open},

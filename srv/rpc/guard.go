@@ -24,7 +24,7 @@ type Guard interface {
 // A StreamGuard judges a stream after its first message. An error ends the stream.
 type StreamGuard interface {
 	Later(ctx context.Context, message any) error
-	// Recheck is called every two seconds if Revocable is true.
+	// Recheck is called every two seconds if Revocable is true. It may block until ctx ends.
 	Recheck(ctx context.Context) error
 	Revocable() bool
 }
