@@ -45,7 +45,11 @@ func (s *Service) Fetch(ctx context.Context, r *dcpb.TopicFetchRequest) (*dcpb.T
 
 // Skim is Fetch of any replica, for this node's own client. It hands fn the batches that Fetch would give, each with the byte of the file `log`
 // that it begins at; a batch is valid only during that call.
+// It passes no guard, so it refuses a caller whom the guard would have to check.
 func (s *Service) Skim(r *dcpb.TopicFetchRequest, fn func(at uint64, batch []byte)) error {
+	if p := rpc.Principal(r.Header); p.NeedsModes() || !s.cfg.Auth.Rules().Free(p, "topics") {
+		return dc.Denied
+	}
 	return s.nearby(r, func(rd storage.Reader, _ *command.TopicState) error {
 		return storage.Skim(rd, func(rd storage.Reader) error {
 			_, err := walk(rd, r, func(rec *topic.Record) { fn(rec.At.Byte, rec.Batch) })
