@@ -70,6 +70,7 @@ deny user:0 exec /dc/data/bin
 	rootAsAda := login(ada)
 	rootAsAda.UID = 0
 	rootTask := with(task(0, "x"), func(v *dc.Delegation) { v.Believed = true })
+	rootWebTask := with(task(0, "web"), func(v *dc.Delegation) { v.Believed = true })
 	web := dc.Principal{Node: 1, Via: &dc.Delegation{Web: true}}
 	for _, c := range []struct {
 		rules   *Rules
@@ -100,6 +101,9 @@ deny user:0 exec /dc/data/bin
 		{open, local(eve), "read data", false, "disabled"},
 		{open, local(0), "admin auth/policy", true, "administrator"},
 		{open, rootTask, "admin nodes", true, "mode open"},
+		{open, rootTask, "write auth/policy", true, "administrator"},
+		{open, rootWebTask, "write auth/policy", false, "line 7"},
+		{open, with(rootTask, func(v *dc.Delegation) { v.Parents = []string{"web"} }), "write auth", false, "line 7"},
 		{open, task(0, "x"), "admin nodes", false, "not a task"},
 		{enforce, rootTask, "admin nodes", false, "not a task"},
 		{enforce, local(0), "read data", false, "not logged in"},

@@ -156,7 +156,7 @@ func (r *Rules) Decide(p dc.Principal, verb dc.Verb, path string, below bool) De
 		r = &noRules
 	}
 	path = strings.Trim(path, "/")
-	v := viaOf(p)
+	v, q := viaOf(p), question{verb, path, below}
 	switch {
 	case p.Daemon():
 		return Decision{Allow: true, Why: "allowed: the caller is a daemon"}
@@ -166,12 +166,11 @@ func (r *Rules) Decide(p dc.Principal, verb dc.Verb, path string, below bool) De
 		return refuse("uid %d is not logged in on this node; run `dcctl login USER`", p.UID)
 	case verb != dc.VerbUse && v.Narrowed && !granted(v.Only, verb, path):
 		return refuseNarrowed(p, verb)
-	case Within(path, "auth") && r.administers(p):
+	case Within(path, "auth") && r.administers(p) && r.jobDenial(q, p) == nil:
 		return Decision{Allow: true, Why: "allowed: no rule applies to an administrator below /dc/auth"}
 	case r.limits[Subject(p)].Disabled:
 		return refuse("the user with uid %d is disabled", Subject(p))
 	}
-	q := question{verb, path, below}
 	decided := q.decide(r.everyone, r.byUID[Subject(p)])
 	if decided != nil && decided.Deny {
 		return decided.decision()
