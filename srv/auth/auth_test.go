@@ -16,6 +16,7 @@ import (
 	"missingos/srv/auth/cache"
 	"missingos/srv/dc"
 	"missingos/srv/dc/account"
+	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
@@ -298,5 +299,32 @@ func TestRulesOutliveARestartAndADamagedFileLetsNobodyIn(t *testing.T) {
 		go w.cache.Run(w.Context())
 		w.beat()
 		w.must(w.read(w.caller(7)))
+	})
+}
+
+func TestAJobGetsTheSecretsThatItsSubmitterMayUse(t *testing.T) {
+	inWorld(t, func(w *world) {
+		_, err := w.s.PutSecret(w.Context(), &dcpb.AuthPutSecretRequest{
+			Header: w.header(w.login(adaUID, "ada")), Name: "db", Value: []byte("value"),
+		})
+		w.must(err)
+		deliver := func(submitter uint32) error {
+			w.s.cfg.Placed = func(context.Context, ...dc.NodeID) ([]*work.Placed, error) {
+				return []*work.Placed{{
+					Node: 1, Job: 9, Name: "web", Owner: &work.Owner{Uid: submitter}, Secrets: []string{"db"},
+				}}, nil
+			}
+			reply, err := w.s.Secrets(w.Context(), &dcpb.AuthJobRequest{Header: w.header(dc.System(1)), Job: 9})
+			if err == nil && string(reply.Values["db"]) != "value" {
+				w.Errorf("the job gets %q", reply.Values)
+			}
+			return err
+		}
+		w.must(deliver(adaUID), w.change("policy deny group:all read /dc/auth"), deliver(0))
+		w.want(deliver(adaUID), dc.Denied, "line 1")
+		w.must(w.change("policy deny job:web read /dc/auth/secrets"))
+		w.want(deliver(0), dc.Denied, "line 1")
+		w.must(w.change("policy "), w.change("users/ada/ctl disable"))
+		w.want(deliver(adaUID), dc.Denied, "disabled")
 	})
 }

@@ -171,14 +171,13 @@ func (s *Service) deliver(ctx context.Context, l *leader, node dc.NodeID, req *d
 			req.Version, req.Job, node)
 	}
 	job := placed[at].Principal()
-	job.Via.Narrowed, job.Via.Only = false, nil // it has its secrets by its spec, not by its mounts
 	err = l.view(ctx, func(r storage.Reader) error {
 		rules, err := rulesOf(r)
 		if err != nil {
 			return err
 		}
-		for _, name := range placed[at].Secrets {
-			if d := rules.Decide(job, dc.VerbRead, policy.SecretPath(name), false); !d.Allow {
+		for _, name := range placed[at].Secrets { // unsealFor judges the submitter, as at the submission
+			if d := rules.DecideJob(job, dc.VerbRead, policy.SecretPath(name)); !d.Allow {
 				return dc.Errorf(dc.Denied, "", "", "job %s may not have the secret %s: %s", job.Job, name, d.Why)
 			}
 		}

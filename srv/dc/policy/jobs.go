@@ -30,6 +30,17 @@ func (r *Rules) NamesJob(name string) bool {
 	return r != nil && slices.ContainsFunc(r.byJob[name], func(one *rule) bool { return one.Deny })
 }
 
+// DecideJob judges a request only by the rules that name p's job or one above it.
+func (r *Rules) DecideJob(p dc.Principal, verb dc.Verb, path string) Decision {
+	if r == nil {
+		r = &noRules
+	}
+	if denied := r.jobDenial(question{verb: verb, path: path}, p); denied != nil {
+		return denied.decision()
+	}
+	return r.byDefault()
+}
+
 // MayUseSecret judges whether a user may give a secret to jobs, logged in or not. That is for its owner, for
 // administrators, and for those whom a rule for /dc/auth/secrets or a path below it allows to read it.
 func (r *Rules) MayUseSecret(user uint32, name string, owner uint32) Decision {
