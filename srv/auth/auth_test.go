@@ -328,3 +328,18 @@ func TestAJobGetsTheSecretsThatItsSubmitterMayUse(t *testing.T) {
 		w.want(deliver(adaUID), dc.Denied, "disabled")
 	})
 }
+
+func TestARecoveredPolicyMayExceedTheLimitOfAWrittenOne(t *testing.T) {
+	const line = "deny user:7 read /dc/kv\n"
+	text := strings.Repeat(line, dc.MaxPolicyBytes/len(line)+1)
+	st := newState(&command.MetaAuth{Enforce: true, Policy: text})
+	key := ssh.MarshalAuthorizedKey(newSigner(t).PublicKey())
+	reset := &dcpb.AuthChangeRequest{Path: resetAdminDir + "/ada", Text: key}
+	if err := errors.Join(st.apply(reset, dc.System(1), nil), st.checkLockout(), st.compile(1)); err != nil {
+		t.Errorf("reset-admin: %v", err)
+	}
+	write := &dcpb.AuthChangeRequest{Path: "policy", Text: []byte(text)}
+	if err := st.apply(write, dc.System(1), nil); !errors.Is(err, dc.TooLarge) {
+		t.Errorf("writing it: got %v, want too large", err)
+	}
+}

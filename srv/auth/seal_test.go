@@ -3,11 +3,17 @@ package auth
 import (
 	"bytes"
 	"errors"
+	"path/filepath"
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"missingos/srv/dc"
+	"missingos/storage"
 	"missingos/storage/command"
+	"missingos/storage/edit"
+	"missingos/storage/machine/meta"
 )
 
 func TestSealing(t *testing.T) {
@@ -44,5 +50,30 @@ func TestSealing(t *testing.T) {
 	}
 	if _, err := unseal(&command.MetaCluster{}, first); err == nil || !strings.Contains(err.Error(), "lost") {
 		t.Errorf("without its key: got %v, want that it is lost", err)
+	}
+}
+
+func TestARestoredKeyOpensOldValuesAndSealsNoNewOne(t *testing.T) {
+	old, _ := sealingKey(&command.MetaCluster{})
+	secret := &command.MetaSecret{Name: "db"}
+	keys, err := proto.Marshal(&command.MetaCluster{SecretKeys: []*command.MetaSecretKey{old}})
+	if err := errors.Join(err, seal(secret, old, []byte("value"))); err != nil {
+		t.Fatal(err)
+	}
+	e, err := edit.Open(filepath.Join(t.TempDir(), "shard"), 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	meta.RestoreSecretKeys(e, keys)
+	var restored *command.MetaCluster
+	e.View(func(r storage.Reader) { restored, _ = meta.Cluster(r) })
+	if err := errors.Join(e.Err(), e.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if value, err := unseal(restored, secret); err != nil || string(value) != "value" {
+		t.Errorf("the old value is %q, %v", value, err)
+	}
+	if key, fresh := sealingKey(restored); !fresh || bytes.Equal(key.Key, old.Key) {
+		t.Error("new values get the old cluster's key")
 	}
 }
