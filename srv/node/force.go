@@ -174,6 +174,8 @@ func (m editing) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	}
 	if m.req.Meta != nil {
 		r := metaRecovery(m.req.Meta, m.cluster)
+		// The lost version is unknown. It counts changes of /dc/auth, of which there are fewer than minutes.
+		r.AuthVersion = uint64(max(0, time.Now().Unix()/60))
 		var err error
 		if r.Auth, err = recoveredAuth(tx, m.req.Meta.Rules); err != nil {
 			return nil, err

@@ -42,12 +42,17 @@ func recoveredAuth(r storage.Reader, known *dcpb.AuthRules) (*command.MetaAuth, 
 	if err != nil || known.GetVersion() <= stored.Version {
 		return nil, err
 	}
+	text := policyText(known, func(group string) bool {
+		_, ok := metamachine.UserGroup(r, group)
+		return ok
+	})
 	compiled, err := proto.Marshal(known)
-	return &command.MetaAuth{Enforce: known.Enforce, Policy: policyText(known), Compiled: compiled}, err
+	return &command.MetaAuth{Enforce: known.Enforce, Policy: text, Compiled: compiled}, err
 }
 
-// policyText returns a policy with the effect of compiled rules that names no user or group but by number.
-func policyText(rules *dcpb.AuthRules) string {
+// policyText returns a policy with the effect of compiled rules. It names users by number, because the stored users and
+// groups may be older than the rules. A deny rule also keeps its group if that is stored, to cover later members.
+func policyText(rules *dcpb.AuthRules, hasGroup func(string) bool) string {
 	var b strings.Builder
 	for _, r := range rules.GetRules() {
 		if r.Line == 0 {
@@ -62,6 +67,10 @@ func policyText(rules *dcpb.AuthRules) string {
 			whos = append(whos, "group:"+policy.AllGroup)
 		} else if r.Job != "" {
 			whos = append(whos, "job:"+r.Job)
+		} else if words := strings.Fields(r.Text); r.Deny && len(words) > 1 {
+			if group, ok := strings.CutPrefix(words[1], "group:"); ok && hasGroup(group) {
+				whos = append(whos, words[1])
+			}
 		}
 		for _, uid := range r.Uids {
 			whos = append(whos, fmt.Sprint("user:", uid))

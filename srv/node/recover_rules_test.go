@@ -15,7 +15,7 @@ func TestRecoveredPolicyDecidesAsTheCompiledOne(t *testing.T) {
 		{Line: 1, Deny: true, All: true, Verbs: []string{"read", "write"}, Path: "kv/a b"},
 		{Line: 2, Uids: []uint32{1001, 1002}, Verbs: []string{"read"}, Path: "kv/a b"},
 		{Line: 3, Deny: true, Job: "web", Verbs: []string{"read"}, Path: "kv"},
-	}}))
+	}}, func(string) bool { return false }))
 	for _, c := range []struct {
 		who  dc.Principal
 		want bool
@@ -29,6 +29,23 @@ func TestRecoveredPolicyDecidesAsTheCompiledOne(t *testing.T) {
 		if got := rules.Decide(c.who, dc.VerbRead, "kv/a b/row", false); got.Allow != c.want {
 			t.Errorf("uid %d, job %q: got %+v, want %v", c.who.UID, c.who.Job, got, c.want)
 		}
+	}
+}
+
+func TestRecoveredPolicyStillDeniesAGroupThatIsStored(t *testing.T) {
+	read := []string{"read"}
+	got := policyText(&dcpb.AuthRules{Rules: []*dcpb.AuthRule{
+		{Line: 1, Text: "deny group:staff read /dc/kv", Deny: true, Uids: []uint32{1}, Verbs: read, Path: "kv"},
+		{Line: 2, Text: "deny group:lost read /dc/kv", Deny: true, Uids: []uint32{2}, Verbs: read, Path: "kv"},
+		{Line: 3, Text: "allow group:staff read /dc/kv/a", Uids: []uint32{1}, Verbs: read, Path: "kv/a"},
+	}}, func(group string) bool { return group == "staff" })
+	const want = `deny group:staff read "/dc/kv"
+deny user:1 read "/dc/kv"
+deny user:2 read "/dc/kv"
+allow user:1 read "/dc/kv/a"
+`
+	if got != want {
+		t.Errorf("got\n%swant\n%s", got, want)
 	}
 }
 

@@ -29,6 +29,8 @@ type Recovery struct {
 	Auth *command.MetaAuth
 	// No id up to these is given out any more.
 	LastNode, LastGroup, LastDescriptor uint64
+	// AuthVersion is the least version that the users and the policy get, if there are any. New uids derive from it.
+	AuthVersion uint64
 }
 
 // Recover edits a state that may have lost its latest entries. Every node and group gets the version of the entry,
@@ -46,9 +48,10 @@ func Recover(tx storage.Tx, r Recovery) {
 	dropTokens(tx, c)
 	tx.Set(clusterKey, encode(c))
 	DropLogins(tx)
-	if r.Auth != nil {
-		r.Auth.Version = Auth(tx).Version + 1
-		PutAuth(tx, r.Auth)
+	if stored := Auth(tx); r.Auth != nil || stored.Version != 0 {
+		a := cmp.Or(r.Auth, stored)
+		a.Version = max(stored.Version+1, r.AuthVersion)
+		PutAuth(tx, a)
 	}
 	for _, n := range r.Nodes {
 		if stored, ok := Node(tx, dc.NodeID(n.Id)); ok {

@@ -50,3 +50,22 @@ func TestRecoverGivesOnlyAnEmptyStateANewAuthority(t *testing.T) {
 		}
 	}
 }
+
+func TestRecoverSkipsTheVersionsOfLostUsers(t *testing.T) {
+	s := fresh(t)
+	for _, step := range []struct {
+		recovery Recovery
+		version  uint64
+		policy   string
+	}{
+		{Recovery{AuthVersion: 100}, 0, ""}, // the cluster has never had a user
+		{Recovery{AuthVersion: 100, Auth: &command.MetaAuth{Policy: "p"}}, 100, "p"},
+		{Recovery{AuthVersion: 200}, 200, "p"},
+		{Recovery{AuthVersion: 100}, 201, "p"},
+	} {
+		s.Edit(func(tx storage.Tx) { Recover(tx, step.recovery) })
+		if a := Auth(s.Copy()); a.Version != step.version || a.Policy != step.policy {
+			t.Errorf("got %v, want version %d and policy %q", a, step.version, step.policy)
+		}
+	}
+}
