@@ -19,14 +19,27 @@ import (
 func rangesFile(key string, s Store, t client.Descriptor, heading string, line func([]byte, client.KVRange) []byte) synth.File {
 	a := door(t, mayRead) // bounds are keys
 	a.Mode &^= 0o222
-	return synth.Value(key, synth.ValueSpec{Attr: a, Read: func(ctx context.Context) ([]byte, error) {
+	content := func(ctx context.Context) ([]byte, error) {
 		st, err := s.TableStat(ctx, t)
 		text := []byte(heading)
 		for _, g := range st.Ranges {
 			text = line(text, g)
 		}
 		return text, err
-	}})
+	}
+	return synth.Value(key, synth.ValueSpec{
+		Attr: a,
+		Read: func(ctx context.Context) ([]byte, error) {
+			if err := synth.AuthorizeBelow(ctx, dc.VerbRead, "kv/"+t.Name); err != nil {
+				return nil, err
+			}
+			return content(ctx)
+		},
+		Size: func(ctx context.Context) (int64, error) { // the policy does not hide stat(2)
+			text, err := content(ctx)
+			return int64(len(text)), err
+		},
+	})
 }
 
 func appendRange(b []byte, g client.KVRange) []byte {

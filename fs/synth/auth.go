@@ -101,6 +101,16 @@ func Authorize(ctx context.Context, verb dc.Verb, path string) error {
 	return v.door.auth.Auth.Authorize(p, verb, path)
 }
 
+// AuthorizeBelow is [Authorize] for all that is under path.
+func AuthorizeBelow(ctx context.Context, verb dc.Verb, path string) error {
+	v, _ := ctx.Value(visitKey{}).(visit)
+	if v.door == nil || v.door.auth.Auth == nil {
+		return nil
+	}
+	p, _ := dc.PrincipalOf(ctx)
+	return v.door.auth.Auth.AuthorizeBelow(p, verb, path)
+}
+
 // LocalUID returns the caller's uid on this machine. It is not the principal's if root is logged in as another user.
 func LocalUID(ctx context.Context) uint32 {
 	if v, ok := ctx.Value(visitKey{}).(visit); ok && v.door.guest == nil {
