@@ -29,7 +29,7 @@ func (c ownedCtl) Attr(ctx context.Context) (synth.Attr, error) {
 // storeCtl is the ctl of the whole store, which is root's. If an ordinary user runs the daemon it is that user's too, as
 // the admin socket is.
 func storeCtl(k string, spec synth.CtlSpec) synth.File {
-	spec.Attr.UID = uint32(os.Geteuid())
+	spec.Attr.UID, spec.AdminPath = uint32(os.Geteuid()), "lock/.dc/ctl"
 	for i, c := range spec.Commands {
 		spec.Commands[i].Do = func(ctx context.Context, args []string) error {
 			if p, _ := dc.PrincipalOf(ctx); p.UID == spec.Attr.UID && p.Job == "" && (p.Via == nil || p.Via.Believed) {

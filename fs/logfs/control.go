@@ -77,7 +77,7 @@ func ctl(s *service.Service) synth.File {
 		}}
 	}
 	return synth.Ctl("log/.dc/ctl", synth.CtlSpec{
-		Attr: synth.Attr{Mode: 0o644, UID: s.Owner()},
+		Attr: synth.Attr{Mode: 0o644, UID: s.Owner()}, AdminPath: "log/.dc/ctl",
 		Commands: []synth.Command{
 			setting(service.Retention, "DURATION", parseAge),
 			setting(service.RetentionBytes, "SIZE", sizeFrom(minRetentionBytes)),

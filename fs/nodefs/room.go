@@ -80,7 +80,7 @@ func (r *room) node(name string) synth.Dir {
 		return pairs(n), nil
 	}
 	ctl := synth.Ctl(base+"/ctl", synth.CtlSpec{
-		Attr:     synth.Attr{Mode: ctlMode},
+		Attr: synth.Attr{Mode: ctlMode}, AdminPath: base + "/ctl",
 		Commands: r.commands(name),
 		Settings: func(ctx context.Context) ([]byte, error) {
 			n, err := r.cluster.Node(ctx, name)

@@ -111,6 +111,20 @@ func AuthorizeBelow(ctx context.Context, verb dc.Verb, path string) error {
 	return v.door.auth.Auth.AuthorizeBelow(p, verb, path)
 }
 
+// An Administration is an [Auth] that can tell who has admin on a path, without recording a refusal.
+type Administration interface {
+	Administers(p dc.Principal, path string) bool
+}
+
+func administers(ctx context.Context, p dc.Principal, path string) bool {
+	v, _ := ctx.Value(visitKey{}).(visit)
+	if v.door == nil {
+		return false
+	}
+	a, ok := v.door.auth.Auth.(Administration)
+	return ok && a.Administers(p, path)
+}
+
 // LocalUID returns the caller's uid on this machine. It is not the principal's if root is logged in as another user.
 func LocalUID(ctx context.Context) uint32 {
 	if v, ok := ctx.Value(visitKey{}).(visit); ok && v.door.guest == nil {

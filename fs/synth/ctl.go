@@ -37,6 +37,9 @@ type CtlSpec struct {
 	// WholeLines is for commands of which a part is another command, and harmful: programs that copy cut their writes anywhere. A write that
 	// does not end in a newline is refused whole, and so are all later ones of its descriptor, which would begin with the rest of the line.
 	WholeLines bool
+	// AdminPath is the file's path below /dc if its commands need admin on that. Whoever has admin sees the file as their
+	// own, because the kernel would let only its owner write it.
+	AdminPath string
 }
 
 // Ctl is a control file: each write(2) holds one command a line, in effect in order when the write returns. The first
@@ -58,6 +61,17 @@ type ctlFile struct {
 	valueFile
 	s CtlSpec
 }
+
+func (f *ctlFile) Attr(ctx context.Context) (Attr, error) {
+	a, err := f.valueFile.Attr(ctx)
+	if p, _ := dc.PrincipalOf(ctx); f.s.AdminPath != "" && p.UID != 0 && administers(ctx, p, f.s.AdminPath) {
+		a.UID = p.UID
+	}
+	return a, err
+}
+
+// Parallel keeps the kernel from mixing up the owners that two users see.
+func (f *ctlFile) Parallel() bool { return f.s.AdminPath != "" }
 
 func (f *ctlFile) Open(context.Context, uint32) (Handle, error) {
 	return &ctlHandle{valueHandle: valueHandle{f: &f.valueFile}, ctl: f}, nil

@@ -18,11 +18,7 @@ import (
 
 // rootOnly guards what concerns the whole store.
 func (s *Service) rootOnly(op string, h *dcpb.Header) error {
-	p := rpc.Principal(h)
-	if p.UID != 0 {
-		return dc.Errorf(dc.Denied, op, "", "only root may change the settings of all of /dc/lock, not uid %d", p.UID)
-	}
-	return dc.Wrap(s.cfg.Auth.Authorize(p, dc.VerbAdmin, "lock/.dc/ctl"), op, "")
+	return dc.Wrap(s.cfg.Auth.Authorize(rpc.Principal(h), dc.VerbAdmin, "lock/.dc/ctl"), op, "")
 }
 
 func caller(p dc.Principal) *command.LockCaller {

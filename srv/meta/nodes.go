@@ -130,7 +130,7 @@ func (s *Service) Register(ctx context.Context, req *dcpb.MetaRegisterRequest) (
 
 // SetNode changes a node's marks.
 func (s *Service) SetNode(ctx context.Context, req *dcpb.MetaSetNodeRequest) (*dcpb.MetaSetNodeReply, error) {
-	t, _, err := s.admit("change node", req.Header, true)
+	t, err := s.admitAdmin("change node", req.Header, "nodes/"+req.Node+"/ctl")
 	if err != nil {
 		return nil, err
 	}
@@ -180,7 +180,7 @@ func (s *Service) mayDecommission(ctx context.Context, t *term, id dc.NodeID) er
 
 // RemoveNode takes a node out for ever.
 func (s *Service) RemoveNode(ctx context.Context, req *dcpb.MetaRemoveNodeRequest) (*dcpb.MetaRemoveNodeReply, error) {
-	t, _, err := s.admit("remove node", req.Header, true)
+	t, err := s.admitAdmin("remove node", req.Header, "nodes/"+req.Node)
 	if err != nil {
 		return nil, err
 	}

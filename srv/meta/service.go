@@ -43,6 +43,9 @@ type Config struct {
 	// Optional.
 	AuthVersions func(ctx context.Context, node dc.NodeID, hasLogins bool, reply *dcpb.MetaHeartbeatReply) error
 
+	// Authorize judges the changes of nodes, which users ask for through /dc/nodes. Default: dc.Authorize.
+	Authorize func(p dc.Principal, verb dc.Verb, path string) error
+
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
 	Format012 dc.Gate
 	// Finalize has nodes take a step of finalizing, and gives the error of each that did not. Service.Finalize needs
@@ -79,6 +82,9 @@ func New(cfg Config) *Service {
 	if cfg.Complaints == nil {
 		cfg.Complaints = func() []*dcpb.AdminLink { return nil }
 	}
+	if cfg.Authorize == nil {
+		cfg.Authorize = dc.Authorize
+	}
 	if cfg.IssueTime == nil {
 		cfg.IssueTime = time.Now
 	}
@@ -113,7 +119,7 @@ func (s *Service) leading(op string) (*term, error) {
 	return s.term, nil
 }
 
-// admit finds the term that a request is for and tells who asks. It is the one place where requests to meta are authorised: what concerns the
+// admit finds the term that a request is for and tells who asks. Requests to meta are authorised here or in admitAdmin: what concerns the
 // cluster as a whole is for root (the daemons and the admin socket speak as root), descriptors are for everybody.
 func (s *Service) admit(op string, h *dcpb.Header, root bool) (*term, dc.Principal, error) {
 	verb := dc.VerbUse
@@ -126,6 +132,14 @@ func (s *Service) admit(op string, h *dcpb.Header, root bool) (*term, dc.Princip
 	}
 	t, err := s.leading(op)
 	return t, p, err
+}
+
+// admitAdmin is admit for a request that needs admin on a path below /dc.
+func (s *Service) admitAdmin(op string, h *dcpb.Header, path string) (*term, error) {
+	if err := s.cfg.Authorize(rpc.Principal(h), dc.VerbAdmin, path); err != nil {
+		return nil, dc.Wrap(err, op, "")
+	}
+	return s.leading(op)
 }
 
 // made tells whether the cluster has its first records. Before, nothing is proposed: that they are not there yet would be the answer for good to

@@ -179,6 +179,11 @@ func (c *Cache) AuthorizeBelow(p dc.Principal, verb dc.Verb, path string) error 
 	return c.authorize(p, verb, path, true)
 }
 
+// Administers tells whether the rules give p admin on a path. It audits nothing, and does not check p's login.
+func (c *Cache) Administers(p dc.Principal, path string) bool {
+	return c.Rules().Decide(p, dc.VerbAdmin, path, false).Allow
+}
+
 func (c *Cache) authorize(p dc.Principal, verb dc.Verb, path string, below bool) error {
 	if c == nil || p.Node == 0 {
 		return dc.Authorize(p, verb, path)

@@ -18,7 +18,7 @@ func (b *set) nodesTree() tree.Tree {
 			Known: env.Map, Complaints: env.ReportedLinks, DeadAfter: b.core.DeadAfter, Log: env.Log,
 			Format012: env.Format012, TopicGroups: env.Gate(topicSegments), KVGroups: env.Gate(kvSpread),
 			DataGroups: env.Gate(dataSpread), Finalize: finalizeOn{env.Fanout}.step,
-			Node: env.Node, IssueTime: env.IssueTime, AuthVersions: b.auth.Heartbeat,
+			Node: env.Node, IssueTime: env.IssueTime, AuthVersions: b.auth.Heartbeat, Authorize: env.Authorize,
 		})
 		kind := b.auth.Attach(service.Kind())
 		kind.UsesReserve = true
