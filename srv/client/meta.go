@@ -279,6 +279,7 @@ func (m *Meta) Admit(ctx context.Context, req *dcpb.JoinRequest, hash []byte) (*
 	}
 	return &dcpb.JoinReply{
 		Cluster: reply.Cluster, Node: reply.Node, Name: reply.Name, Certificate: reply.Certificate, CaCertificate: reply.CaCertificate, Map: reply.Map,
+		Rules: reply.Rules,
 	}, nil
 }
 

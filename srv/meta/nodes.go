@@ -91,7 +91,7 @@ func (s *Service) Admit(ctx context.Context, req *dcpb.MetaAdmitRequest) (*dcpb.
 	reply := &dcpb.MetaAdmitReply{Node: res.Node.Id, Name: res.Node.Name, Map: rec.wholeMap()}
 	err = t.replica.View(ctx, func(r storage.Reader) error {
 		c, _ := meta.Cluster(r)
-		reply.Cluster, reply.CaCertificate = c.Cluster, c.CaCert
+		reply.Cluster, reply.CaCertificate, reply.Rules = c.Cluster, c.CaCert, meta.Auth(r).Compiled
 		reply.Certificate, err = s.issue(c, req.Csr, res.Node, pki.DefaultLifetime)
 		return err
 	})

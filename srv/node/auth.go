@@ -28,16 +28,24 @@ func (a *FirstAdmin) save(dir string) (*command.MetaChangeAuth, error) {
 	if a == nil {
 		return nil, nil
 	}
-	rules := &dcpb.AuthRules{}
-	if err := proto.Unmarshal(a.Change.GetAuth().GetCompiled(), rules); err != nil {
-		return nil, dc.Wrap(err, "init", dir)
-	}
 	if a.PrivateKey != nil {
 		if err := pki.WriteFile(filepath.Join(dir, AdminKeyFile), a.PrivateKey); err != nil {
 			return nil, err
 		}
 	}
-	return a.Change, cache.WriteFile(dir, rules)
+	return a.Change, saveFirstRules(dir, a.Change.GetAuth().GetCompiled())
+}
+
+// saveFirstRules gives a new node the encoded rules, if any, that hold until it has heard from the leader of meta.
+func saveFirstRules(dir string, compiled []byte) error {
+	if len(compiled) == 0 {
+		return nil
+	}
+	rules := &dcpb.AuthRules{}
+	if err := proto.Unmarshal(compiled, rules); err != nil {
+		return dc.Wrap(err, "save the policy", dir)
+	}
+	return cache.WriteFile(dir, rules)
 }
 
 func (n *Node) openAuth() {

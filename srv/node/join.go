@@ -176,6 +176,9 @@ func (s Setup) Join(ctx context.Context, token string) (_ *pki.Identity, address
 	if err != nil {
 		return nil, "", err
 	}
+	if err := saveFirstRules(s.Dir, reply.Rules); err != nil {
+		return nil, "", err
+	}
 	return id, req.Address, settle(s.Dir, id, reply.Map, config)
 }
 
