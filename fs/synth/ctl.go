@@ -37,8 +37,8 @@ type CtlSpec struct {
 	// WholeLines is for commands of which a part is another command, and harmful: programs that copy cut their writes anywhere. A write that
 	// does not end in a newline is refused whole, and so are all later ones of its descriptor, which would begin with the rest of the line.
 	WholeLines bool
-	// AdminPath is the file's path below /dc if its commands need admin on that. Whoever has admin sees the file as their
-	// own, because the kernel would let only its owner write it.
+	// AdminPath is the file's path below /dc if its commands need admin on that. Whoever has admin sees the file as
+	// their own, because the kernel would let only its owner write it.
 	AdminPath string
 }
 

@@ -257,6 +257,17 @@ func TestANodeThatCannotConfirmItsLoginsStopsWithinTheLease(t *testing.T) {
 	})
 }
 
+func TestANodeThatRestartsWithoutALeaderSaysThatItKnowsNoLogins(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.login(adaUID, "ada")
+		w.cache = cache.Open(cache.Config{Dir: w.dir, Node: 1, Leader: w})
+		w.want(w.read(w.caller(adaUID)), dc.Denied, "knows no logins")
+		go w.cache.Run(w.Context())
+		w.beat()
+		w.must(w.read(w.caller(adaUID)))
+	})
+}
+
 func TestRefusedChanges(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.must(w.change("groups/staff ada"), w.change("policy deny user:ada read /dc/kv\ndeny group:staff exec /dc"))

@@ -203,6 +203,9 @@ func (c *Cache) authorize(p dc.Principal, verb dc.Verb, path string, below bool)
 		if why = d.Why; d.Allow {
 			return nil
 		}
+		if s.logins == nil && p.Via == anonymous {
+			why += "; the daemon has not reached the leader of the meta group since it started, so it knows no logins"
+		}
 	}
 	c.cfg.Audit(dc.AuditEvent{Who: p, Act: string(verb), Path: path, Result: why})
 	return dc.Errorf(dc.Denied, "", path, "%s", why)
