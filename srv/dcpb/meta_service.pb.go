@@ -337,6 +337,7 @@ type JoinReply struct {
 	Certificate   []byte                 `protobuf:"bytes,4,opt,name=certificate,proto3" json:"certificate,omitempty"`                          // DER
 	CaCertificate []byte                 `protobuf:"bytes,5,opt,name=ca_certificate,json=caCertificate,proto3" json:"ca_certificate,omitempty"` // DER
 	Map           *MetaMap               `protobuf:"bytes,6,opt,name=map,proto3" json:"map,omitempty"`                                          // to begin with
+	Rules         []byte                 `protobuf:"bytes,7,opt,name=rules,proto3" json:"rules,omitempty"`                                      // an encoded AuthRules, to begin with; empty if the cluster has never had any
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -409,6 +410,13 @@ func (x *JoinReply) GetCaCertificate() []byte {
 func (x *JoinReply) GetMap() *MetaMap {
 	if x != nil {
 		return x.Map
+	}
+	return nil
+}
+
+func (x *JoinReply) GetRules() []byte {
+	if x != nil {
+		return x.Rules
 	}
 	return nil
 }
@@ -2174,6 +2182,7 @@ type MetaAdmitReply struct {
 	Certificate   []byte                 `protobuf:"bytes,4,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	CaCertificate []byte                 `protobuf:"bytes,5,opt,name=ca_certificate,json=caCertificate,proto3" json:"ca_certificate,omitempty"`
 	Map           *MetaMap               `protobuf:"bytes,6,opt,name=map,proto3" json:"map,omitempty"`
+	Rules         []byte                 `protobuf:"bytes,7,opt,name=rules,proto3" json:"rules,omitempty"` // see JoinReply
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2246,6 +2255,13 @@ func (x *MetaAdmitReply) GetCaCertificate() []byte {
 func (x *MetaAdmitReply) GetMap() *MetaMap {
 	if x != nil {
 		return x.Map
+	}
+	return nil
+}
+
+func (x *MetaAdmitReply) GetRules() []byte {
+	if x != nil {
+		return x.Rules
 	}
 	return nil
 }
@@ -3411,14 +3427,15 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x04 \x01(\tR\aaddress\x12\x18\n" +
 	"\aversion\x18\x05 \x01(\tR\aversion\x12\x1b\n" +
-	"\tcall_back\x18\x1e \x01(\bR\bcallBack\"\xb8\x01\n" +
+	"\tcall_back\x18\x1e \x01(\bR\bcallBack\"\xce\x01\n" +
 	"\tJoinReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12 \n" +
 	"\vcertificate\x18\x04 \x01(\fR\vcertificate\x12%\n" +
 	"\x0eca_certificate\x18\x05 \x01(\fR\rcaCertificate\x12 \n" +
-	"\x03map\x18\x06 \x01(\v2\x0e.dc.v1.MetaMapR\x03map\"z\n" +
+	"\x03map\x18\x06 \x01(\v2\x0e.dc.v1.MetaMapR\x03map\x12\x14\n" +
+	"\x05rules\x18\a \x01(\fR\x05rules\"z\n" +
 	"\aMetaMap\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12(\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x12.dc.v1.MetaMapNodeR\x05nodes\x12+\n" +
@@ -3588,14 +3605,15 @@ const file_meta_service_proto_rawDesc = "" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x05 \x01(\tR\aaddress\x12\x18\n" +
 	"\aversion\x18\x06 \x01(\tR\aversion\x12\x1b\n" +
-	"\tcall_back\x18\x1e \x01(\bR\bcallBack\"\xbd\x01\n" +
+	"\tcall_back\x18\x1e \x01(\bR\bcallBack\"\xd3\x01\n" +
 	"\x0eMetaAdmitReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12 \n" +
 	"\vcertificate\x18\x04 \x01(\fR\vcertificate\x12%\n" +
 	"\x0eca_certificate\x18\x05 \x01(\fR\rcaCertificate\x12 \n" +
-	"\x03map\x18\x06 \x01(\v2\x0e.dc.v1.MetaMapR\x03map\"\xb5\x02\n" +
+	"\x03map\x18\x06 \x01(\v2\x0e.dc.v1.MetaMapR\x03map\x12\x14\n" +
+	"\x05rules\x18\a \x01(\fR\x05rules\"\xb5\x02\n" +
 	"\x12MetaSetNodeRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x19\n" +
