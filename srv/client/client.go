@@ -78,8 +78,9 @@ type Client struct {
 }
 
 type routes struct {
-	mu      sync.Mutex
-	leaders map[dc.GroupID]dc.NodeID // last node that answered as leader
+	mu       sync.Mutex
+	leaders  map[dc.GroupID]dc.NodeID // last node that answered as leader
+	searches map[dc.GroupID]*search
 }
 
 // New makes a client with a fresh client id.
@@ -99,7 +100,7 @@ func New(cfg Config) *Client {
 	if cfg.LockBatches == nil {
 		cfg.LockBatches = func() error { return nil }
 	}
-	known := &routes{leaders: map[dc.GroupID]dc.NodeID{}}
+	known := &routes{leaders: map[dc.GroupID]dc.NodeID{}, searches: map[dc.GroupID]*search{}}
 	return &Client{cfg: cfg, window: newWindow(randomID(), dc.MaxInFlightPerClient), routes: known}
 }
 
@@ -284,7 +285,7 @@ func (c *Client) onLeader(ctx context.Context, g dc.GroupID, h *dcpb.Header, cal
 				n = follow(n, err)
 			}
 		}
-		if err := sleep(ctx, backoff); err != nil {
+		if err := c.backOff(ctx, g, backoff); err != nil {
 			return c.gaveUp(ctx, g, h.Client != 0, last, last)
 		}
 		backoff = min(2*backoff, maxBackoff)
@@ -330,6 +331,7 @@ func (c *Client) attempt(ctx context.Context, n dc.NodeID, h *dcpb.Header, call 
 func (c *Client) remember(g dc.GroupID, n dc.NodeID) {
 	c.mu.Lock()
 	c.leaders[g] = n
+	c.endSearchLocked(g)
 	c.mu.Unlock()
 }
 

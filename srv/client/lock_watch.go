@@ -84,7 +84,8 @@ func (l *Lock) Watch(ctx context.Context, w LockWatch, fn func(LockRevision) err
 		if told {
 			backoff = firstBackoff
 		}
-		if err := sleep(ctx, backoff); err != nil {
+		g, _ := l.c.Group(LockGroup) // zero while it is unknown, which all watches then share
+		if err := l.c.backOff(ctx, g, backoff); err != nil {
 			return dc.Errorf(dc.KindOf(err), "lock.watch", w.Path, "%w", err)
 		}
 		backoff = min(2*backoff, maxBackoff)
@@ -115,6 +116,7 @@ func (l *Lock) watchOnce(ctx context.Context, w *LockWatch, fn func(LockRevision
 				return rpc.FromStatus(err)
 			}
 			silence.Reset(watchSilence)
+			l.c.answered(g)
 			rev := LockRevision{Revision: dc.Revision(msg.Revision), Time: time.UnixMilli(msg.ClockMs), Compacted: dc.Revision(msg.Compacted)}
 			for _, ev := range msg.Events {
 				x := LockEvent{Kind: lockEventKinds[ev.Kind], Path: ev.Path, File: lockFile(ev.File), Hold: lockHold(ev.Hold), Lost: ev.Lost}

@@ -199,6 +199,7 @@ func listen[R any](ctx context.Context, c *Client, g dc.GroupID, open func(conte
 			if reply, err = stream.Recv(); err != nil {
 				break
 			}
+			c.answered(g)
 			if silence.Stop(); !heard(reply) {
 				return nil
 			}
@@ -214,7 +215,7 @@ func listen[R any](ctx context.Context, c *Client, g dc.GroupID, open func(conte
 		if err := c.Stream(ctx, g, once); err == nil || !retriable(err) && ctx.Err() == nil {
 			return err
 		}
-		if err := sleep(ctx, backoff); err != nil {
+		if err := c.backOff(ctx, g, backoff); err != nil {
 			return err
 		}
 		backoff = min(2*backoff, maxBackoff)

@@ -1,0 +1,63 @@
+package client
+
+import (
+	"context"
+	"time"
+
+	"missingos/srv/dc"
+)
+
+// maxSearchers is how many calls of one client look for a group's leader at a time. If thousands of calls each asked
+// all replicas several times a second, that would take the processor time that the election needs.
+const maxSearchers = 64
+
+// search is the shared state of the calls that have found no leader of one group.
+type search struct {
+	slots chan struct{} // held by a call during its backoff
+	found chan struct{} // closed when the group answers any call
+}
+
+// backOff waits about d before another attempt on g. If maxSearchers calls are waiting so, it first waits for its turn
+// or for the group to answer another call.
+func (r *routes) backOff(ctx context.Context, g dc.GroupID, d time.Duration) error {
+	s := r.searchFor(g)
+	select {
+	case s.slots <- struct{}{}:
+	default:
+		select {
+		case s.slots <- struct{}{}:
+			d = maxBackoff
+		case <-s.found:
+			return sleep(ctx, d)
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	defer func() { <-s.slots }()
+	return sleep(ctx, d)
+}
+
+func (r *routes) searchFor(g dc.GroupID) *search {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s := r.searches[g]
+	if s == nil {
+		s = &search{slots: make(chan struct{}, maxSearchers), found: make(chan struct{})}
+		r.searches[g] = s
+	}
+	return s
+}
+
+// answered lets all calls that wait for g try again.
+func (r *routes) answered(g dc.GroupID) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.endSearchLocked(g)
+}
+
+func (r *routes) endSearchLocked(g dc.GroupID) {
+	if s := r.searches[g]; s != nil {
+		close(s.found)
+		delete(r.searches, g)
+	}
+}
