@@ -44,10 +44,11 @@ while sleep 0.2; do true 2> /dev/null >> $DC_ROOT/data/load/starts && echo alive
 type load struct {
 	*cluster
 	writers []*exec.Cmd
+	starts  int // how often the task is to have begun
 }
 
 func startLoad(c *cluster) *load {
-	l, mount := &load{cluster: c}, c.nodes[0].mount()
+	l, mount := &load{cluster: c, starts: 1}, c.nodes[0].mount()
 	for _, tree := range []string{"kv", "lock", "data", "topics"} {
 		must(c.t, os.Mkdir(filepath.Join(mount, tree, "load"), 0o755))
 	}
@@ -153,12 +154,22 @@ func (l *load) verify() {
 		}
 		total += len(writes)
 	}
-	if starts := l.read(l.nodes[0].mount() + "/data/load/starts"); starts != "started\n" {
-		l.t.Fatalf("the task was not left running: it wrote %q\n%s", starts,
-			l.read(l.nodes[0].mount()+"/jobs/witness/events"))
-	}
+	l.checkTaskWasLeftRunning()
 	l.output(newVersion, "group", "check")
 	l.t.Logf("%s: %d acknowledged writes are there", time.Now().Format(time.TimeOnly), total)
+}
+
+// taskStarts counts how often the task has begun.
+func (l *load) taskStarts() int {
+	return strings.Count(l.read(l.nodes[0].mount()+"/data/load/starts"), "\n")
+}
+
+func (l *load) checkTaskWasLeftRunning() {
+	l.t.Helper()
+	if n := l.taskStarts(); n != l.starts {
+		l.t.Fatalf("the task was not left running: it has started %d times, want %d\n%s", n, l.starts,
+			l.read(l.nodes[0].mount()+"/jobs/witness/status"))
+	}
 }
 
 func (l *load) read(path string) string {

@@ -49,6 +49,7 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 	t.Log("a refused finalize, then back on all nodes at once: a leader of 0.11 finds only records of today's code")
 	c.stop(syscall.SIGKILL, third)
 	c.refused("third does not answer", "upgrade", "finalize")
+	l.checkTaskWasLeftRunning()
 	c.stop(syscall.SIGTERM, first, second)
 	c.install(oldVersion, c.nodes...)
 	for _, m := range c.nodes {
@@ -56,6 +57,8 @@ func TestUpgradeGoBackAndFinalizeUnderLoad(t *testing.T) {
 	}
 	c.awaitHealth(oldVersion, oldVersion, oldVersion)
 	l.goesOn()
+	// Without a quorum the task's lease could not be renewed. If that lasted too long, the task was started again.
+	l.starts = min(l.taskStarts(), 2)
 	l.verify()
 
 	t.Log("forward again, and finalize")
