@@ -268,6 +268,16 @@ func TestANodeThatRestartsWithoutALeaderSaysThatItKnowsNoLogins(t *testing.T) {
 	})
 }
 
+func TestACarriageReturnEndsALine(t *testing.T) {
+	inWorld(t, func(w *world) {
+		for _, end := range []string{"\r", "\r\n"} {
+			w.must(w.change("policy "), w.change("groups/staff root"+end+"ada"+end))
+			w.must(w.change("policy # payroll" + end + "deny group:staff read /dc/kv" + end))
+			w.want(w.read(w.login(adaUID, "ada")), dc.Denied, "line 2")
+		}
+	})
+}
+
 func TestRefusedChanges(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.must(w.change("groups/staff ada"), w.change("policy deny user:ada read /dc/kv\ndeny group:staff exec /dc"))

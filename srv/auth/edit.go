@@ -65,9 +65,12 @@ func (st *state) apply(req *dcpb.AuthChangeRequest, by dc.Principal, trees []str
 	return dc.Errorf(dc.NotOwner, "", "", "it cannot be changed in this way")
 }
 
+// lineEnds turns a carriage return that stands alone into a newline. A comment would otherwise hide all later lines.
+var lineEnds = strings.NewReplacer("\r\n", "\r\n", "\r", "\n")
+
 // joined is the content of a file after a write. It ends in a newline, so that what is appended begins a line.
 func joined(old string, text []byte, appends bool) string {
-	all := string(text)
+	all := lineEnds.Replace(string(text))
 	if appends {
 		all = old + all
 	}
