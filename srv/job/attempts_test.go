@@ -66,7 +66,7 @@ func TestExecGivesNoMoreThanItsCallerHas(t *testing.T) {
 			{roots, "host", "not contained"},
 			{admin, "host", ""},
 			{admin, "secret", ""},
-			{onWorker(admin), "secret", "secrets of user 1000"},
+			{onWorker(admin), "secret", "belongs to user 1000"},
 			{login(0), "roots-secret", "secrets of user 7"},
 			{onWorker(admin), "host", "not contained"},
 			{plain, "narrow", ""},
