@@ -33,10 +33,13 @@ SOURCES := cmd consensus ctl fs scheduler srv storage tests
 # Packages where goroutines meet: their tests also run under the race detector. The slowest come first.
 RACE := ./fs/... ./storage/... ./srv/... ./scheduler/... ./consensus/...
 # The race detector makes tests six times slower. It leaves out the packages that are pure functions, and the tests that
-# repeat a few operations in every combination or with a crash at every step. `make race RACE_SKIP=` runs those tests.
+# repeat a few operations in every combination, with a crash at every step or for minutes of virtual time.
+# `make race RACE_SKIP=` runs those tests. Property tests make a fifth of their checks (-short).
 RACE_PURE := /storage/machine/|/scheduler$$|/scheduler/jobspec$$
 RACE_SKIP := ^TestMatrix$$|Crash(es)?A(t|fter)E(ach|very)|^TestPowerCutsLoseNothingCheckpointed$$
 RACE_SKIP := $(RACE_SKIP)|^TestAnyDamageToAnyFile|^TestAChangeOfOnePercent|^TestRowsAfterALongDeletion
+RACE_SKIP := $(RACE_SKIP)|^TestSyscalls$$|^TestLinesStayWholeHowever|^TestLoadIsSharedOut$$
+RACE_SKIP := $(RACE_SKIP)|^TestADrainGoesOn|^TestAHotTreeIsSpread|^TestAFileWithoutANameIsJudged
 LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m
 LONG_COMPUTE := missingos/tests/sim missingos/storage/machine/data
 LONG_DAEMONS := missingos/tests/linear missingos/tests/script missingos/tests/chaos
@@ -46,7 +49,7 @@ LONG_ALONE := missingos/tests/bench/groups
 .DEFAULT_GOAL := help
 .PHONY: help deps build up down demo check test race test-long lint gen
 .PHONY: deps-mount test-script test-packages long-compute long-daemons long-packages api-baseline compat-fixture
-.PHONY: share install uninstall package test-package
+.PHONY: race-build share install uninstall package test-package
 .PHONY: bench bench-cell bench-groups bench-scale bench-peers clean
 
 help: ## this text
@@ -114,7 +117,11 @@ test-packages:
 	$(TEST) -timeout 20m $$($(GO) list ./... | grep -v '/tests/script$$')
 
 race: deps ## the tests of the core packages under the race detector
-	CGO_ENABLED=1 $(TEST) -race -timeout 20m -skip '$(RACE_SKIP)' $$($(GO) list $(RACE) | grep -vE '$(RACE_PURE)')
+	CGO_ENABLED=1 $(TEST) -race -short -timeout 20m -skip '$(RACE_SKIP)' \
+		$$($(GO) list $(RACE) | grep -vE '$(RACE_PURE)')
+
+race-build:
+	CGO_ENABLED=1 $(GO) build -race $(RACE)
 
 test-long: build ## every test with its long schedule, chaos with real processes, programs that people run (an hour)
 	@tests/tools/deps long
