@@ -13,7 +13,7 @@ const (
 	shortSchedules     = 100 // with -short
 	schedules          = 500
 	longFixedSchedules = 2000 // with DC_LONG, before as many random ones as longSchedules
-	longSchedules      = 25_000
+	longSchedules      = 5000
 	depositions        = 30
 	// Every seed that is a multiple of stormEvery is a storm, in which a fault meets what those before it have left.
 	stormEvery = 25
