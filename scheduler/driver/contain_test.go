@@ -162,7 +162,10 @@ func TestAWarmSandboxStaysWithItsDelegationAndContainment(t *testing.T) {
 			r.prints(p, "0\n")
 			return p
 		}
-		r.until("a sandbox used twice", func() bool { return run(true, 1).berth == run(true, 1).berth })
+		r.until("a sandbox used twice", func() bool {
+			first, second := run(true, 1), run(true, 1)
+			return first.berth == second.berth
+		})
 		if run(false, 2).berth == run(true, 2).berth || run(true, 3).berth == run(true, 4).berth {
 			r.Error("it was passed on")
 		}
