@@ -127,7 +127,10 @@ func (g *grants) change(out *fuse.EntryOut, call func() fuse.Status, nodes ...ui
 	if !g.may(nodes...) {
 		return fuse.EROFS
 	}
-	return g.learn(out != nil, out, call())
+	if out == nil {
+		return call()
+	}
+	return g.learn(true, out, call())
 }
 
 // consumerFiles change their consumer group when they are read.
