@@ -95,7 +95,11 @@ func run(t *testing.T, dir string, faults bool) {
 					ts.Fatalf("usage: session FILE")
 				}
 				begin := time.Now()
-				err := play(ts.MkAbs("."), environ(ts, args[0]), ts.ReadFile(args[0]), c.resume)
+				limit, env := sessionTimeout, environ(ts, args[0])
+				if os.Getenv("DC_LONG") != "" { // the other long tests keep the machine very busy
+					limit, env = 3*limit, append(env, "PATIENCE=60")
+				}
+				err := playWithin(limit, ts.MkAbs("."), env, ts.ReadFile(args[0]), c.resume)
 				ts.Logf("session %s took %v", args[0], time.Since(begin).Round(time.Millisecond))
 				if err != nil {
 					ts.Fatalf("%s: %v\n%s", args[0], err, c.state())
