@@ -191,6 +191,19 @@ func TestAConfinedCallerScalesUpOnlyWhatItCouldSubmit(t *testing.T) {
 	})
 }
 
+func TestAConfinedRootCannotTakeTheNameOfAnotherUsersEndedJob(t *testing.T) {
+	simulate(t, 1, func(c *cluster) {
+		c.policy(true, "")
+		c.run(login(1000), "b env=LIVES=1s")
+		c.within(time.Minute, "b ends", func() bool { return c.job("b").Ended() })
+		task := c.run(admin, "task")
+		want(c.t, "on a worker", c.try(onWorker(admin), "b"), "taken by a job of user 1000")
+		want(c.t, "a contained task", c.try(task, "b"), "taken by a job of user 1000")
+		want(c.t, "a free name on a worker", c.try(onWorker(admin), "free"), "")
+		want(c.t, "on a full member", c.try(admin, "b"), "")
+	})
+}
+
 func TestAChainOfJobsMayBeLongAndKeepsItsRules(t *testing.T) {
 	simulate(t, 1, func(c *cluster) {
 		c.policy(false, "deny job:step-3 write /dc/jobs/locked\n")

@@ -70,7 +70,24 @@ func (s *Service) read(ctx context.Context, r *dcpb.JobsSubmitRequest) (*submiss
 		c.Version.ByRoot = spec.Image != "" && privileged(p) && s.cfg.mayLeaveSandbox(by.Principal) == nil
 		c.Version.Delegation = delegation
 	}
+	if err := t.admitName(ctx, p, c); err != nil {
+		return nil, err
+	}
 	return &submission{JobsSubmit: c, term: t, who: p, spec: spec, warnings: accepted.Warnings}, t.admitMore(p.UID)
+}
+
+// admitName keeps a confined caller with uid 0 from replacing another user's ended job. The state machine sees only the
+// uid, and allows that to root.
+func (t *term) admitName(ctx context.Context, p dc.Principal, c *command.JobsSubmit) error {
+	if p.UID != 0 || !confined(p) || c.Name == "" || c.SharedName {
+		return nil
+	}
+	return t.replica.View(ctx, func(rd storage.Reader) error {
+		if j := job.ByName(rd, c.Name); j != nil && j.Owner.GetUid() != 0 {
+			return dc.Errorf(dc.Denied, "job.submit", c.Name, "the name is taken by a job of user %d", j.Owner.GetUid())
+		}
+		return nil
+	})
 }
 
 // findImage checks that the file of an image is there. shut is the answer of the gate: release 0.11 knows no tags.
