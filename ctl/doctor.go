@@ -86,8 +86,12 @@ func examineCluster(ctx context.Context, env *Env) (findings []doctor.Finding, e
 		findings = slices.Concat(
 			doctor.JudgeSize(st), doctor.JudgeNetwork(nodes), []doctor.Finding{doctor.JudgeGroups(st)},
 			doctor.JudgeMachines(nodes), []doctor.Finding{doctor.JudgeVersions(st, upgradeNextStep(st))},
-			checkCertificates(ctx, env), []doctor.Finding{checkBackup(ctx, cc)},
+			checkCertificates(ctx, env),
 		)
+		isThisWorker := func(n *dcpb.AdminNode) bool { return n.Worker && n.Name == st.Node && n.State != "removed" }
+		if !slices.ContainsFunc(st.Nodes, isThisWorker) { // a worker may not ask about backups
+			findings = append(findings, checkBackup(ctx, cc))
+		}
 		return nil
 	})
 	return findings, err
