@@ -119,8 +119,9 @@ func (s *Service) leading(op string) (*term, error) {
 	return s.term, nil
 }
 
-// admit finds the term that a request is for and tells who asks. Requests to meta are authorised here or in admitAdmin: what concerns the
-// cluster as a whole is for root (the daemons and the admin socket speak as root), descriptors are for everybody.
+// admit finds the term that a request is for and tells who asks. Requests to meta are authorised here or in
+// admitAdmin: what concerns the cluster as a whole is for root (the daemons and the admin socket speak as root),
+// descriptors are for everybody.
 func (s *Service) admit(op string, h *dcpb.Header, root bool) (*term, dc.Principal, error) {
 	verb := dc.VerbUse
 	if root {

@@ -90,7 +90,8 @@ func deadLettersTo(d client.Descriptor) *command.TopicGroupSettings {
 }
 
 func (f *workerTopics) reads(t *testing.T) {
-	const fetch, take, settle = dcpb.Topics_Fetch_FullMethodName, dcpb.Topics_Take_FullMethodName, dcpb.Topics_Settle_FullMethodName
+	const fetch, take = dcpb.Topics_Fetch_FullMethodName, dcpb.Topics_Take_FullMethodName
+	const settle = dcpb.Topics_Settle_FullMethodName
 	alice, ack := f.alice, dcpb.TopicSettleRequest_OUTCOME_ACK
 	f.check(t, f.shared.Group, []rpcCase{
 		{"readable", alice, fetch, topicFetch(f.readable), succeeds},
