@@ -32,14 +32,10 @@ RELEASE_COMMIT ?= e29cfaa
 SOURCES := cmd consensus ctl fs scheduler srv storage tests
 # Packages where goroutines meet: their tests also run under the race detector. The slowest come first.
 RACE := ./fs/... ./storage/... ./srv/... ./scheduler/... ./consensus/...
-# The race detector makes tests six times slower. It leaves out the packages that are pure functions, and the tests that
-# repeat a few operations in every combination, with a crash at every step or for minutes of virtual time.
-# `make race RACE_SKIP=` runs those tests. Property tests make a fifth of their checks (-short).
+# Pure functions and a list of slow tests are left out; `make race RACE_SKIP=` runs those tests too.
+# Property tests make a fifth of their checks (-short).
 RACE_PURE := /storage/machine/|/scheduler$$|/scheduler/jobspec$$
-RACE_SKIP := ^TestMatrix$$|Crash(es)?A(t|fter)E(ach|very)|^TestPowerCutsLoseNothingCheckpointed$$
-RACE_SKIP := $(RACE_SKIP)|^TestAnyDamageToAnyFile|^TestAChangeOfOnePercent|^TestRowsAfterALongDeletion
-RACE_SKIP := $(RACE_SKIP)|^TestSyscalls$$|^TestLinesStayWholeHowever|^TestLoadIsSharedOut$$
-RACE_SKIP := $(RACE_SKIP)|^TestADrainGoesOn|^TestAHotTreeIsSpread|^TestAFileWithoutANameIsJudged
+RACE_SKIP := $(shell grep '^[A-Z^]' tests/tools/race-skip | paste -sd'|')
 LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m
 LONG_COMPUTE := missingos/tests/sim missingos/storage/machine/data
 LONG_DAEMONS := missingos/tests/linear missingos/tests/script missingos/tests/chaos
@@ -107,7 +103,7 @@ demo: deps-mount build ## the main job on real input, across all five trees, wit
 	tests/demo/run
 
 # tests/script takes longest and mostly waits for timeouts, so it runs beside the other packages from the start.
-test: deps build ## all but the long tests: real mounts, three-node clusters, simulation (12 minutes on 2 cores)
+test: deps build ## all but the long tests: real mounts, three-node clusters, simulation (14 minutes on 2 cores)
 	@$(MAKE) --no-print-directory --keep-going -j2 test-script test-packages
 
 test-script:
