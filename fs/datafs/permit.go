@@ -2,6 +2,7 @@ package datafs
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -173,4 +174,14 @@ func (f *FS) statRoot(ctx context.Context) (file.Attr, error) {
 		return file.Attr{Ino: file.Root, Mode: file.Dir | 0o1777, Nlink: 2, Parent: file.Root}, nil
 	}
 	return a, err
+}
+
+// describesAccess tells whether `ls -l` asks for this attribute along with the mode.
+func describesAccess(name string) bool {
+	return strings.HasPrefix(name, systemACL) || name == "security.selinux"
+}
+
+// xattrOfRoot is to such an attribute what statRoot is to the mode.
+func (f *FS) xattrOfRoot(ctx context.Context, name string) ([]byte, error) {
+	return f.cfg.Service.Xattr(dc.WithPrincipal(ctx, dc.System(f.cfg.Node)), file.Root, name)
 }

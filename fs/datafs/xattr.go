@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"missingos/fs/synth"
+	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
@@ -42,10 +43,16 @@ func (f *FS) GetXAttr(cancel <-chan struct{}, h *fuse.InHeader, name string, dst
 	}
 	ctx, stop, err := f.begin(cancel, h)
 	defer stop()
-	if err != nil {
-		return 0, f.status(ctx, err)
+	var v []byte
+	if err == nil {
+		v, err = f.cfg.Service.Xattr(ctx, file.Ino(h.NodeId), name)
 	}
-	v, err := f.cfg.Service.Xattr(ctx, file.Ino(h.NodeId), name)
+	if file.Ino(h.NodeId) == file.Root && dc.KindOf(err) == dc.Denied && describesAccess(name) {
+		v, err = f.xattrOfRoot(ctx, name)
+		if f.cfg.Worker && dc.KindOf(err) == dc.Denied { // nobody uses this node
+			return 0, fuse.ENODATA
+		}
+	}
 	if err != nil {
 		return 0, f.status(ctx, err)
 	}
