@@ -38,7 +38,8 @@ RACE_PURE := /storage/machine/|/scheduler$$|/scheduler/jobspec$$
 RACE_SKIP := $(shell grep '^[A-Z^]' tests/tools/race-skip | paste -sd'|')
 LONG_TEST := env DC_LONG=1 $(TEST) -tags long -timeout 120m
 LONG_COMPUTE := missingos/tests/sim missingos/storage/machine/data
-LONG_DAEMONS := missingos/tests/linear missingos/tests/script missingos/tests/chaos
+# Results are printed in this order, so a failure of the scripts does not wait for the end of the histories.
+LONG_DAEMONS := missingos/tests/script missingos/tests/linear missingos/tests/chaos
 # This keeps 3,000 replicas on one machine, whose elections do not settle while other tests take the processors.
 LONG_ALONE := missingos/tests/bench/groups
 
