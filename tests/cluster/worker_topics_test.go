@@ -124,7 +124,7 @@ func (f *workerTopics) reads(t *testing.T) {
 		},
 		{"a private group", alice, settle, &dcpb.TopicSettleRequest{Topic: f.readable.ID, Group: "bobs"}, refused},
 	})
-	// No parcel has arrived in a cluster of one topic group, so the call is made where it is answered at once.
+	// A cluster of one topic group has relayed no outbox entry, so the call is made where it is answered at once.
 	f.check(t, dc.MetaGroup, []rpcCase{{"", alice, dcpb.Topics_Receipt_FullMethodName, nil, admitted}})
 }
 
