@@ -2,6 +2,7 @@ package jobspec
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"path"
 	"regexp"
@@ -9,6 +10,7 @@ import (
 	"strings"
 
 	"missingos/srv/dc"
+	"missingos/srv/dc/ranges"
 	"missingos/srv/dc/work"
 )
 
@@ -69,44 +71,15 @@ func (p *parser) dependency(o option) error {
 }
 
 func (p *parser) nodeConstraint(o option, op string) error {
-	names, err := hostList(o.value)
+	names, err := ranges.Expand(o.value, MaxItems)
+	if errors.Is(err, ranges.ErrTooMany) {
+		return refuse(o.at, "%s: more than %d nodes (MaxItems); give them a label", o.spelled, MaxItems)
+	}
 	if err != nil {
 		return refuse(o.at, "%s: %v", o.spelled, err)
 	}
 	k, _ := p.find(o.at, "constraints")
 	return p.set(o.at, k, "node "+op+" "+strings.Join(names, "|"))
-}
-
-var (
-	hostForm      = regexp.MustCompile(`^([\w.-]*)(?:\[([\d,-]+)\]([\w.-]*))?(?:,|$)`)
-	hostRangeForm = regexp.MustCompile(`^(\d{1,9})(?:-(\d{1,9}))?$`)
-)
-
-// hostList expands n1,n[03-05,9].
-func hostList(v string) (names []string, err error) {
-	malformed := fmt.Errorf("%.60q is not a list of nodes such as n1,n[3-5]", v)
-	for v != "" {
-		m := hostForm.FindStringSubmatch(v)
-		if m == nil || m[1]+m[2] == "" {
-			return nil, malformed
-		}
-		if v = v[len(m[0]):]; m[2] == "" {
-			names = append(names, m[1])
-			continue
-		}
-		for part := range strings.SplitSeq(m[2], ",") {
-			r := hostRangeForm.FindStringSubmatch(part)
-			if r == nil || atoi(cmp.Or(r[2], r[1])) < atoi(r[1]) {
-				return nil, malformed
-			}
-			for n := atoi(r[1]); n <= atoi(cmp.Or(r[2], r[1])); n++ {
-				if names = append(names, fmt.Sprintf("%s%0*d%s", m[1], len(r[1]), n, m[3])); len(names) > MaxItems {
-					return nil, fmt.Errorf("more than %d nodes (MaxItems); give them a label", MaxItems)
-				}
-			}
-		}
-	}
-	return names, nil
 }
 
 func (p *parser) export(o option) error {
