@@ -28,12 +28,11 @@ func readStatus(path string, v any) error {
 func (s *jobStatus) endless() bool { return s.Type == "service" || s.Type == "system" }
 
 func (s *jobStatus) String() string {
-	const width = 20
 	done, text := s.Succeeded+s.Failed+s.Stopped, fmt.Sprintf("done, %d running, %d failed", s.Running, s.Failed)
 	if s.endless() {
 		done, text = s.Ready, fmt.Sprintf("ready, %d outdated", s.Outdated)
 	}
-	return fmt.Sprintf("[%-*s] %d/%d %s", width, strings.Repeat("#", width*min(done, s.Desired)/max(1, s.Desired)), done, s.Desired, text)
+	return progressBar(done, s.Desired) + " " + text
 }
 
 type ending struct {
