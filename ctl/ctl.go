@@ -68,7 +68,7 @@ func Commands() []*Command {
 		certCommands(), backupCommands(), doctorCommands(),
 		[]*Command{loginCommand(), logoutCommand()},
 		dataCommands(), kvCommands(), topicCommands(), lockCommands(), jobCommands(), procCommands(),
-		logCommands(), metricsCommands(), traceCommands(), localCommands(),
+		logCommands(), metricsCommands(), traceCommands(), debugCommands(), localCommands(),
 		[]*Command{demoCommand(), completionCommand(), versionCommand()}, helpCommands(),
 	)
 }

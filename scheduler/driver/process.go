@@ -38,6 +38,8 @@ type Process struct {
 	aborted, silent      atomic.Bool
 	exit                 *shim.Exit // set before done is closed
 
+	freezer freezer
+
 	mu               sync.Mutex // held across an order, which must not reach the next task
 	touched, vacated bool
 }
@@ -97,25 +99,6 @@ func (p *Process) Abort() {
 	}
 	p.killShim()
 	_ = set(p.Group.V2, "cgroup.kill", 1)
-}
-
-// Freeze stops all processes of the task, or lets them go on.
-func (p *Process) Freeze(frozen bool) {
-	if !p.touch() {
-		return
-	}
-	state, signal := 0, unix.SIGCONT
-	if frozen {
-		state, signal = 1, unix.SIGSTOP
-	}
-	if set(p.Group.V2, "cgroup.freeze", state) == nil {
-		return
-	}
-	for range 2 { // one may have forked meanwhile
-		for _, pid := range p.pids() {
-			_ = unix.Kill(pid, signal)
-		}
-	}
 }
 
 func (p *Process) pids() []int {

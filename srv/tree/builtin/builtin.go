@@ -91,6 +91,7 @@ func Trees(settings Settings, core Core) []tree.Tree {
 		b.networkTree(),
 		b.metricsTree(),
 		b.traceTree(),
+		b.debugTree(),
 		b.doctorTree(),
 		b.webTree(),   // after all that have HTTP handlers
 		b.tasksTree(), // last

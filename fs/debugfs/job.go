@@ -1,0 +1,52 @@
+package debugfs
+
+import (
+	"context"
+	"time"
+
+	"missingos/fs/synth"
+	"missingos/srv/dc/work"
+)
+
+// A job is /dc/debug/JOB.
+type job struct {
+	synth.Dir
+	Config
+	record *work.Job // as it was at the lookup
+}
+
+func (j *job) files() []synth.Named {
+	return []synth.Named{
+		{Name: "ctl", Node: synth.Ctl(j.key("ctl"), synth.CtlSpec{Attr: j.owned(0o600), Commands: j.verbs()})},
+	}
+}
+
+func (j *job) verbs() []synth.Command {
+	return []synth.Command{
+		{Name: "freeze", Usage: "[DURATION]", Do: j.freeze},
+		{Name: "thaw", Do: j.thaw},
+	}
+}
+
+// Name implements synth.IDKeyed.
+func (j *job) Name() string { return j.record.Name }
+
+func (j *job) Attr(context.Context) (synth.Attr, error) {
+	a := j.owned(0o500)
+	a.IsDir = true
+	return a, nil
+}
+
+func (j *job) key(file string) string { return jobKey(j.record) + "/" + file }
+
+func (j *job) owned(mode uint32) synth.Attr {
+	o := j.record.Owner
+	return synth.Attr{Mode: mode, UID: o.GetUid(), GID: o.GetGid(), ModTime: time.UnixMilli(j.record.SubmittedMs)}
+}
+
+// report is a read-only file that is made when it is read. Its size is 0, so that `ls -l` asks no node.
+func (j *job) report(name string, read func(context.Context) ([]byte, error)) synth.Named {
+	return synth.Named{Name: name, Node: synth.Value(j.key(name), synth.ValueSpec{
+		Attr: j.owned(0o400), Read: read, Size: func(context.Context) (int64, error) { return 0, nil },
+	})}
+}

@@ -1,0 +1,47 @@
+package debugfs
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"missingos/fs/synth"
+	"missingos/srv/dc/work"
+	"missingos/srv/debug"
+)
+
+// Config is what the files need.
+type Config struct {
+	Client *debug.Client
+}
+
+// New returns /dc/debug.
+func New(cfg Config) synth.Dir { return &root{cfg} }
+
+type root struct{ Config }
+
+func (r *root) Key() string { return debug.Tree }
+
+func (r *root) Attr(context.Context) (synth.Attr, error) {
+	return synth.Attr{IsDir: true, Mode: 0o555}, nil
+}
+
+func (r *root) Lookup(ctx context.Context, name string) (synth.Node, error) {
+	record, err := r.Client.Jobs.Named(ctx, strings.ToValidUTF8(name, "?"))
+	if err != nil {
+		return nil, err
+	}
+	j := &job{Config: r.Config, record: record}
+	j.Dir = synth.Static(jobKey(record), j.files()...)
+	return j, nil
+}
+
+func (r *root) List(ctx context.Context, after string, limit int) (list []synth.DirEntry, err error) {
+	jobs, err := r.Client.Jobs.List(ctx, after, limit)
+	for _, j := range jobs {
+		list = append(list, synth.DirEntry{Name: j.Name, IsDir: true, Key: jobKey(j)})
+	}
+	return list, err
+}
+
+func jobKey(j *work.Job) string { return fmt.Sprintf("%s/%d", debug.Tree, j.Id) }

@@ -1,0 +1,42 @@
+package builtin
+
+import (
+	"maps"
+
+	"google.golang.org/grpc"
+
+	"missingos/fs/debugfs"
+	"missingos/fs/synth"
+	"missingos/srv/debug"
+	"missingos/srv/guard"
+	"missingos/srv/tree"
+)
+
+// A debugService serves some files of /dc/debug on the nodes that run the tasks.
+type debugService interface {
+	Register(grpc.ServiceRegistrar)
+	Guard() guard.Table
+}
+
+// debugTree is /dc/debug.
+func (b *set) debugTree() tree.Tree {
+	return tree.Tree{Name: debug.Tree, Open: func(env *tree.Env) (tree.Parts, error) {
+		client := &debug.Client{Jobs: b.jobs, Fanout: env.Fanout, Directory: env.Directory}
+		node := &debug.Node{Driver: b.tasks, Auth: env.Auth}
+		_ = node
+		files := debugfs.Config{Client: client}
+		parts := tree.Parts{Guard: guard.Table{}}
+		var services []debugService
+
+		for _, s := range services {
+			maps.Copy(parts.Guard, s.Guard())
+		}
+		parts.Register = func(r grpc.ServiceRegistrar) {
+			for _, s := range services {
+				s.Register(r)
+			}
+		}
+		parts.Dirs = map[string]synth.Dir{debug.Tree: debugfs.New(files)}
+		return parts, nil
+	}}
+}
