@@ -38,7 +38,8 @@ type Process struct {
 	aborted, silent      atomic.Bool
 	exit                 *shim.Exit // set before done is closed
 
-	freezer freezer
+	freezer   freezer
+	exitWatch exitWatch
 
 	mu               sync.Mutex // held across an order, which must not reach the next task
 	touched, vacated bool

@@ -57,6 +57,8 @@ func Main() int {
 	switch os.Args[len(os.Args)-1] {
 	case enterArgument:
 		return enter()
+	case ExitWatchArgument:
+		return watchExit()
 	case ProbeArgument:
 		return 0
 	case proxy.Argument:
