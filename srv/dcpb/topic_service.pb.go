@@ -35,6 +35,7 @@ const (
 	// Both need the format of 0.12. They say whether a delivery counts if its lease runs out.
 	TopicSettleRequest_OUTCOME_READ         TopicSettleRequest_Outcome = 5
 	TopicSettleRequest_OUTCOME_NOT_READ_YET TopicSettleRequest_Outcome = 6
+	TopicSettleRequest_OUTCOME_POSTPONE     TopicSettleRequest_Outcome = 7 // adds for_ms to all leases of a holder, which is frozen; there are no ids
 )
 
 // Enum value maps for TopicSettleRequest_Outcome.
@@ -47,6 +48,7 @@ var (
 		4: "OUTCOME_EXTEND",
 		5: "OUTCOME_READ",
 		6: "OUTCOME_NOT_READ_YET",
+		7: "OUTCOME_POSTPONE",
 	}
 	TopicSettleRequest_Outcome_value = map[string]int32{
 		"OUTCOME_UNSPECIFIED":  0,
@@ -56,6 +58,7 @@ var (
 		"OUTCOME_EXTEND":       4,
 		"OUTCOME_READ":         5,
 		"OUTCOME_NOT_READ_YET": 6,
+		"OUTCOME_POSTPONE":     7,
 	}
 )
 
@@ -1563,6 +1566,7 @@ type TopicSettleRequest struct {
 	Outcome       TopicSettleRequest_Outcome `protobuf:"varint,5,opt,name=outcome,proto3,enum=dc.v1.TopicSettleRequest_Outcome" json:"outcome,omitempty"`
 	ForMs         uint64                     `protobuf:"varint,6,opt,name=for_ms,json=forMs,proto3" json:"for_ms,omitempty"` // of a nack: the pause before the next delivery; of an extension: its length, 0 for the visibility timeout
 	Repeated      bool                       `protobuf:"varint,7,opt,name=repeated,proto3" json:"repeated,omitempty"`        // an earlier attempt may have done it
+	Holder        uint32                     `protobuf:"varint,8,opt,name=holder,proto3" json:"holder,omitempty"`            // with OUTCOME_POSTPONE: the upper half of the tokens of its takes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1644,6 +1648,13 @@ func (x *TopicSettleRequest) GetRepeated() bool {
 		return x.Repeated
 	}
 	return false
+}
+
+func (x *TopicSettleRequest) GetHolder() uint32 {
+	if x != nil {
+		return x.Holder
+	}
+	return 0
 }
 
 type TopicSettleReply struct {
@@ -1855,7 +1866,7 @@ const file_topic_service_proto_rawDesc = "" +
 	"deliveries\x18\x02 \x01(\rR\n" +
 	"deliveries\x12\x17\n" +
 	"\atime_ms\x18\x03 \x01(\x04R\x06timeMs\x12\x18\n" +
-	"\amessage\x18\x04 \x01(\fR\amessage\"\x98\x03\n" +
+	"\amessage\x18\x04 \x01(\fR\amessage\"\xc6\x03\n" +
 	"\x12TopicSettleRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x14\n" +
@@ -1863,7 +1874,8 @@ const file_topic_service_proto_rawDesc = "" +
 	"\x03ids\x18\x04 \x03(\v2\x11.dc.v1.TopicLeaseR\x03ids\x12;\n" +
 	"\aoutcome\x18\x05 \x01(\x0e2!.dc.v1.TopicSettleRequest.OutcomeR\aoutcome\x12\x15\n" +
 	"\x06for_ms\x18\x06 \x01(\x04R\x05forMs\x12\x1a\n" +
-	"\brepeated\x18\a \x01(\bR\brepeated\"\x99\x01\n" +
+	"\brepeated\x18\a \x01(\bR\brepeated\x12\x16\n" +
+	"\x06holder\x18\b \x01(\rR\x06holder\"\xaf\x01\n" +
 	"\aOutcome\x12\x17\n" +
 	"\x13OUTCOME_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vOUTCOME_ACK\x10\x01\x12\x10\n" +
@@ -1871,7 +1883,8 @@ const file_topic_service_proto_rawDesc = "" +
 	"\x0eOUTCOME_UNREAD\x10\x03\x12\x12\n" +
 	"\x0eOUTCOME_EXTEND\x10\x04\x12\x10\n" +
 	"\fOUTCOME_READ\x10\x05\x12\x18\n" +
-	"\x14OUTCOME_NOT_READ_YET\x10\x06\"\x12\n" +
+	"\x14OUTCOME_NOT_READ_YET\x10\x06\x12\x14\n" +
+	"\x10OUTCOME_POSTPONE\x10\a\"\x12\n" +
 	"\x10TopicSettleReply\"&\n" +
 	"\x0eTopicWaitReply\x12\x14\n" +
 	"\x05ready\x18\x01 \x01(\bR\x05ready2\xfa\x05\n" +

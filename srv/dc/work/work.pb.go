@@ -234,7 +234,7 @@ func (x Dependency_On) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Dependency_On.Descriptor instead.
 func (Dependency_On) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{3, 0}
+	return file_work_proto_rawDescGZIP(), []int{4, 0}
 }
 
 type Task_State int32
@@ -292,7 +292,7 @@ func (x Task_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Task_State.Descriptor instead.
 func (Task_State) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{6, 0}
+	return file_work_proto_rawDescGZIP(), []int{7, 0}
 }
 
 // A Cause is why an attempt is to end, or has.
@@ -360,7 +360,7 @@ func (x Task_Cause) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Task_Cause.Descriptor instead.
 func (Task_Cause) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{6, 1}
+	return file_work_proto_rawDescGZIP(), []int{7, 1}
 }
 
 type Control_Verb int32
@@ -436,7 +436,7 @@ func (x Control_Verb) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Control_Verb.Descriptor instead.
 func (Control_Verb) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{15, 0}
+	return file_work_proto_rawDescGZIP(), []int{16, 0}
 }
 
 type Decision_What int32
@@ -449,18 +449,20 @@ const (
 	Decision_RESIZE   Decision_What = 4 // a job of one task a node
 	Decision_END      Decision_What = 5 // such a job
 	Decision_FIRE     Decision_What = 6
+	Decision_THAW     Decision_What = 10 // the freeze that lasts until due_ms
 )
 
 // Enum value maps for Decision_What.
 var (
 	Decision_What_name = map[int32]string{
-		0: "PROMOTE",
-		1: "FINISH",
-		2: "ROLLBACK",
-		3: "HALT",
-		4: "RESIZE",
-		5: "END",
-		6: "FIRE",
+		0:  "PROMOTE",
+		1:  "FINISH",
+		2:  "ROLLBACK",
+		3:  "HALT",
+		4:  "RESIZE",
+		5:  "END",
+		6:  "FIRE",
+		10: "THAW",
 	}
 	Decision_What_value = map[string]int32{
 		"PROMOTE":  0,
@@ -470,6 +472,7 @@ var (
 		"RESIZE":   4,
 		"END":      5,
 		"FIRE":     6,
+		"THAW":     10,
 	}
 )
 
@@ -497,7 +500,7 @@ func (x Decision_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Decision_What.Descriptor instead.
 func (Decision_What) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{19, 0}
+	return file_work_proto_rawDescGZIP(), []int{20, 0}
 }
 
 type Outcome_What int32
@@ -552,7 +555,7 @@ func (x Outcome_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Outcome_What.Descriptor instead.
 func (Outcome_What) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{20, 0}
+	return file_work_proto_rawDescGZIP(), []int{21, 0}
 }
 
 type Look_At int32
@@ -613,7 +616,7 @@ func (x Look_At) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Look_At.Descriptor instead.
 func (Look_At) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{28, 0}
+	return file_work_proto_rawDescGZIP(), []int{29, 0}
 }
 
 // A Job is one run of a name.
@@ -640,6 +643,7 @@ type Job struct {
 	Stopped       uint32                 `protobuf:"varint,19,opt,name=stopped,proto3" json:"stopped,omitempty"`
 	Kill          bool                   `protobuf:"varint,20,opt,name=kill,proto3" json:"kill,omitempty"` // stopping without grace
 	Paused        bool                   `protobuf:"varint,21,opt,name=paused,proto3" json:"paused,omitempty"`
+	Freeze        *Freeze                `protobuf:"bytes,41,opt,name=freeze,proto3" json:"freeze,omitempty"`   // with paused, if that ends by itself
 	Signals       []*Signal              `protobuf:"bytes,22,rep,name=signals,proto3" json:"signals,omitempty"` // the latest
 	Awaits        []*Dependency          `protobuf:"bytes,23,rep,name=awaits,proto3" json:"awaits,omitempty"`
 	Child         uint64                 `protobuf:"varint,24,opt,name=child,proto3" json:"child,omitempty"` // of a cron job: its latest run
@@ -830,6 +834,13 @@ func (x *Job) GetPaused() bool {
 	return false
 }
 
+func (x *Job) GetFreeze() *Freeze {
+	if x != nil {
+		return x.Freeze
+	}
+	return nil
+}
+
 func (x *Job) GetSignals() []*Signal {
 	if x != nil {
 		return x.Signals
@@ -893,6 +904,75 @@ func (x *Job) GetReason() string {
 	return ""
 }
 
+// A Freeze is a pause that ends by itself. It is set behind the gate of 0.12.
+type Freeze struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ForMs         int64                  `protobuf:"varint,1,opt,name=for_ms,json=forMs,proto3" json:"for_ms,omitempty"` // in a Control
+	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	SinceMs       int64                  `protobuf:"varint,3,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"` // set by the machine
+	UntilMs       int64                  `protobuf:"varint,4,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"` // likewise
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Freeze) Reset() {
+	*x = Freeze{}
+	mi := &file_work_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Freeze) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Freeze) ProtoMessage() {}
+
+func (x *Freeze) ProtoReflect() protoreflect.Message {
+	mi := &file_work_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Freeze.ProtoReflect.Descriptor instead.
+func (*Freeze) Descriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Freeze) GetForMs() int64 {
+	if x != nil {
+		return x.ForMs
+	}
+	return 0
+}
+
+func (x *Freeze) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Freeze) GetSinceMs() int64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
+}
+
+func (x *Freeze) GetUntilMs() int64 {
+	if x != nil {
+		return x.UntilMs
+	}
+	return 0
+}
+
 type Owner struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Uid           uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`
@@ -904,7 +984,7 @@ type Owner struct {
 
 func (x *Owner) Reset() {
 	*x = Owner{}
-	mi := &file_work_proto_msgTypes[1]
+	mi := &file_work_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -916,7 +996,7 @@ func (x *Owner) String() string {
 func (*Owner) ProtoMessage() {}
 
 func (x *Owner) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[1]
+	mi := &file_work_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -929,7 +1009,7 @@ func (x *Owner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Owner.ProtoReflect.Descriptor instead.
 func (*Owner) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{1}
+	return file_work_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Owner) GetUid() uint32 {
@@ -965,7 +1045,7 @@ type Signal struct {
 
 func (x *Signal) Reset() {
 	*x = Signal{}
-	mi := &file_work_proto_msgTypes[2]
+	mi := &file_work_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -977,7 +1057,7 @@ func (x *Signal) String() string {
 func (*Signal) ProtoMessage() {}
 
 func (x *Signal) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[2]
+	mi := &file_work_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -990,7 +1070,7 @@ func (x *Signal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Signal.ProtoReflect.Descriptor instead.
 func (*Signal) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{2}
+	return file_work_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Signal) GetSerial() uint64 {
@@ -1025,7 +1105,7 @@ type Dependency struct {
 
 func (x *Dependency) Reset() {
 	*x = Dependency{}
-	mi := &file_work_proto_msgTypes[3]
+	mi := &file_work_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1037,7 +1117,7 @@ func (x *Dependency) String() string {
 func (*Dependency) ProtoMessage() {}
 
 func (x *Dependency) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[3]
+	mi := &file_work_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1050,7 +1130,7 @@ func (x *Dependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependency.ProtoReflect.Descriptor instead.
 func (*Dependency) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{3}
+	return file_work_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Dependency) GetName() string {
@@ -1097,7 +1177,7 @@ type Shape struct {
 
 func (x *Shape) Reset() {
 	*x = Shape{}
-	mi := &file_work_proto_msgTypes[4]
+	mi := &file_work_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1109,7 +1189,7 @@ func (x *Shape) String() string {
 func (*Shape) ProtoMessage() {}
 
 func (x *Shape) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[4]
+	mi := &file_work_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1122,7 +1202,7 @@ func (x *Shape) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shape.ProtoReflect.Descriptor instead.
 func (*Shape) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{4}
+	return file_work_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Shape) GetKind() Job_Kind {
@@ -1241,7 +1321,7 @@ type Version struct {
 
 func (x *Version) Reset() {
 	*x = Version{}
-	mi := &file_work_proto_msgTypes[5]
+	mi := &file_work_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1253,7 +1333,7 @@ func (x *Version) String() string {
 func (*Version) ProtoMessage() {}
 
 func (x *Version) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[5]
+	mi := &file_work_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1266,7 +1346,7 @@ func (x *Version) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version.ProtoReflect.Descriptor instead.
 func (*Version) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{5}
+	return file_work_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Version) GetJob() uint64 {
@@ -1355,7 +1435,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_work_proto_msgTypes[6]
+	mi := &file_work_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1367,7 +1447,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[6]
+	mi := &file_work_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1380,7 +1460,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{6}
+	return file_work_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Task) GetIndex() uint32 {
@@ -1541,7 +1621,7 @@ type Sealed struct {
 
 func (x *Sealed) Reset() {
 	*x = Sealed{}
-	mi := &file_work_proto_msgTypes[7]
+	mi := &file_work_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1553,7 +1633,7 @@ func (x *Sealed) String() string {
 func (*Sealed) ProtoMessage() {}
 
 func (x *Sealed) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[7]
+	mi := &file_work_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1566,7 +1646,7 @@ func (x *Sealed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sealed.ProtoReflect.Descriptor instead.
 func (*Sealed) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{7}
+	return file_work_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Sealed) GetStdout() *Span {
@@ -1594,7 +1674,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_work_proto_msgTypes[8]
+	mi := &file_work_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1606,7 +1686,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[8]
+	mi := &file_work_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1619,7 +1699,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{8}
+	return file_work_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Span) GetStart() int64 {
@@ -1646,7 +1726,7 @@ type Tasks struct {
 
 func (x *Tasks) Reset() {
 	*x = Tasks{}
-	mi := &file_work_proto_msgTypes[9]
+	mi := &file_work_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1658,7 +1738,7 @@ func (x *Tasks) String() string {
 func (*Tasks) ProtoMessage() {}
 
 func (x *Tasks) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[9]
+	mi := &file_work_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1671,7 +1751,7 @@ func (x *Tasks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tasks.ProtoReflect.Descriptor instead.
 func (*Tasks) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{9}
+	return file_work_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Tasks) GetJob() uint64 {
@@ -1709,7 +1789,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_work_proto_msgTypes[10]
+	mi := &file_work_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1721,7 +1801,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[10]
+	mi := &file_work_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1734,7 +1814,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{10}
+	return file_work_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Node) GetId() uint64 {
@@ -1833,7 +1913,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_work_proto_msgTypes[11]
+	mi := &file_work_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1845,7 +1925,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[11]
+	mi := &file_work_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1858,7 +1938,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{11}
+	return file_work_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Event) GetWhat() string {
@@ -1901,7 +1981,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_work_proto_msgTypes[12]
+	mi := &file_work_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1913,7 +1993,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[12]
+	mi := &file_work_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1926,7 +2006,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{12}
+	return file_work_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Events) GetNumber() uint64 {
@@ -1960,7 +2040,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_work_proto_msgTypes[13]
+	mi := &file_work_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1972,7 +2052,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[13]
+	mi := &file_work_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1985,7 +2065,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{13}
+	return file_work_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Quota) GetUid() uint32 {
@@ -2012,7 +2092,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_work_proto_msgTypes[14]
+	mi := &file_work_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2024,7 +2104,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[14]
+	mi := &file_work_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2037,7 +2117,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{14}
+	return file_work_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Settings) GetQuotas() []*Quota {
@@ -2061,13 +2141,14 @@ type Control struct {
 	Verb          Control_Verb           `protobuf:"varint,2,opt,name=verb,proto3,enum=dc.work.v1.Control_Verb" json:"verb,omitempty"`
 	Number        uint32                 `protobuf:"varint,3,opt,name=number,proto3" json:"number,omitempty"` // signal, count or version
 	Task          *uint32                `protobuf:"varint,4,opt,name=task,proto3,oneof" json:"task,omitempty"`
+	Freeze        *Freeze                `protobuf:"bytes,10,opt,name=freeze,proto3" json:"freeze,omitempty"` // with PAUSE
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Control) Reset() {
 	*x = Control{}
-	mi := &file_work_proto_msgTypes[15]
+	mi := &file_work_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2079,7 +2160,7 @@ func (x *Control) String() string {
 func (*Control) ProtoMessage() {}
 
 func (x *Control) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[15]
+	mi := &file_work_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2092,7 +2173,7 @@ func (x *Control) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Control.ProtoReflect.Descriptor instead.
 func (*Control) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{15}
+	return file_work_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Control) GetJob() uint64 {
@@ -2123,6 +2204,13 @@ func (x *Control) GetTask() uint32 {
 	return 0
 }
 
+func (x *Control) GetFreeze() *Freeze {
+	if x != nil {
+		return x.Freeze
+	}
+	return nil
+}
+
 // A Plan is what the scheduler proposes. Each step is checked again when it is applied.
 type Plan struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2135,7 +2223,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_work_proto_msgTypes[16]
+	mi := &file_work_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2147,7 +2235,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[16]
+	mi := &file_work_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2160,7 +2248,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{16}
+	return file_work_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Plan) GetPlacements() []*Placement {
@@ -2198,7 +2286,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_work_proto_msgTypes[17]
+	mi := &file_work_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2210,7 +2298,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[17]
+	mi := &file_work_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2223,7 +2311,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{17}
+	return file_work_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Placement) GetJob() uint64 {
@@ -2275,7 +2363,7 @@ type Eviction struct {
 
 func (x *Eviction) Reset() {
 	*x = Eviction{}
-	mi := &file_work_proto_msgTypes[18]
+	mi := &file_work_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2287,7 +2375,7 @@ func (x *Eviction) String() string {
 func (*Eviction) ProtoMessage() {}
 
 func (x *Eviction) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[18]
+	mi := &file_work_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2300,7 +2388,7 @@ func (x *Eviction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Eviction.ProtoReflect.Descriptor instead.
 func (*Eviction) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{18}
+	return file_work_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Eviction) GetJob() uint64 {
@@ -2359,7 +2447,7 @@ type Decision struct {
 
 func (x *Decision) Reset() {
 	*x = Decision{}
-	mi := &file_work_proto_msgTypes[19]
+	mi := &file_work_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2371,7 +2459,7 @@ func (x *Decision) String() string {
 func (*Decision) ProtoMessage() {}
 
 func (x *Decision) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[19]
+	mi := &file_work_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2384,7 +2472,7 @@ func (x *Decision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decision.ProtoReflect.Descriptor instead.
 func (*Decision) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{19}
+	return file_work_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Decision) GetJob() uint64 {
@@ -2449,7 +2537,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_work_proto_msgTypes[20]
+	mi := &file_work_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2461,7 +2549,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[20]
+	mi := &file_work_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2474,7 +2562,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{20}
+	return file_work_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Outcome) GetJob() uint64 {
@@ -2570,7 +2658,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_work_proto_msgTypes[21]
+	mi := &file_work_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2582,7 +2670,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[21]
+	mi := &file_work_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2595,7 +2683,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{21}
+	return file_work_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Heartbeat) GetEpoch() uint64 {
@@ -2660,7 +2748,7 @@ type Orders struct {
 
 func (x *Orders) Reset() {
 	*x = Orders{}
-	mi := &file_work_proto_msgTypes[22]
+	mi := &file_work_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2672,7 +2760,7 @@ func (x *Orders) String() string {
 func (*Orders) ProtoMessage() {}
 
 func (x *Orders) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[22]
+	mi := &file_work_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2685,7 +2773,7 @@ func (x *Orders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orders.ProtoReflect.Descriptor instead.
 func (*Orders) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{22}
+	return file_work_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Orders) GetRevision() uint64 {
@@ -2737,7 +2825,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_work_proto_msgTypes[23]
+	mi := &file_work_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2749,7 +2837,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[23]
+	mi := &file_work_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2762,7 +2850,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{23}
+	return file_work_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Assignment) GetJob() uint64 {
@@ -2863,7 +2951,7 @@ type Allocation struct {
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_work_proto_msgTypes[24]
+	mi := &file_work_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2875,7 +2963,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[24]
+	mi := &file_work_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2888,7 +2976,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{24}
+	return file_work_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Allocation) GetTask() uint32 {
@@ -2947,7 +3035,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_work_proto_msgTypes[25]
+	mi := &file_work_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2959,7 +3047,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[25]
+	mi := &file_work_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2972,7 +3060,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{25}
+	return file_work_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Endpoint) GetAddress() string {
@@ -3030,7 +3118,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_work_proto_msgTypes[26]
+	mi := &file_work_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3042,7 +3130,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[26]
+	mi := &file_work_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3055,7 +3143,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{26}
+	return file_work_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Load) GetNode() *Node {
@@ -3098,7 +3186,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_work_proto_msgTypes[27]
+	mi := &file_work_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3110,7 +3198,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[27]
+	mi := &file_work_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3123,7 +3211,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{27}
+	return file_work_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Attempt) GetJob() uint64 {
@@ -3162,7 +3250,7 @@ type Look struct {
 
 func (x *Look) Reset() {
 	*x = Look{}
-	mi := &file_work_proto_msgTypes[28]
+	mi := &file_work_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3174,7 +3262,7 @@ func (x *Look) String() string {
 func (*Look) ProtoMessage() {}
 
 func (x *Look) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[28]
+	mi := &file_work_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3187,7 +3275,7 @@ func (x *Look) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Look.ProtoReflect.Descriptor instead.
 func (*Look) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{28}
+	return file_work_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Look) GetAttempt() *Attempt {
@@ -3245,7 +3333,7 @@ type Sight struct {
 
 func (x *Sight) Reset() {
 	*x = Sight{}
-	mi := &file_work_proto_msgTypes[29]
+	mi := &file_work_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3257,7 +3345,7 @@ func (x *Sight) String() string {
 func (*Sight) ProtoMessage() {}
 
 func (x *Sight) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[29]
+	mi := &file_work_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3270,7 +3358,7 @@ func (x *Sight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sight.ProtoReflect.Descriptor instead.
 func (*Sight) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{29}
+	return file_work_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Sight) GetData() []byte {
@@ -3312,7 +3400,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_work_proto_msgTypes[30]
+	mi := &file_work_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3324,7 +3412,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[30]
+	mi := &file_work_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3337,7 +3425,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{30}
+	return file_work_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Usage) GetCpuMicros() int64 {
@@ -3373,7 +3461,7 @@ type Exec struct {
 
 func (x *Exec) Reset() {
 	*x = Exec{}
-	mi := &file_work_proto_msgTypes[31]
+	mi := &file_work_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3385,7 +3473,7 @@ func (x *Exec) String() string {
 func (*Exec) ProtoMessage() {}
 
 func (x *Exec) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[31]
+	mi := &file_work_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3398,7 +3486,7 @@ func (x *Exec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exec.ProtoReflect.Descriptor instead.
 func (*Exec) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{31}
+	return file_work_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Exec) GetAttempt() *Attempt {
@@ -3434,7 +3522,7 @@ type ExecOutput struct {
 
 func (x *ExecOutput) Reset() {
 	*x = ExecOutput{}
-	mi := &file_work_proto_msgTypes[32]
+	mi := &file_work_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3446,7 +3534,7 @@ func (x *ExecOutput) String() string {
 func (*ExecOutput) ProtoMessage() {}
 
 func (x *ExecOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[32]
+	mi := &file_work_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3459,7 +3547,7 @@ func (x *ExecOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecOutput.ProtoReflect.Descriptor instead.
 func (*ExecOutput) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{32}
+	return file_work_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ExecOutput) GetStdout() []byte {
@@ -3496,7 +3584,7 @@ type Delegation struct {
 
 func (x *Delegation) Reset() {
 	*x = Delegation{}
-	mi := &file_work_proto_msgTypes[33]
+	mi := &file_work_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3508,7 +3596,7 @@ func (x *Delegation) String() string {
 func (*Delegation) ProtoMessage() {}
 
 func (x *Delegation) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[33]
+	mi := &file_work_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3521,7 +3609,7 @@ func (x *Delegation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delegation.ProtoReflect.Descriptor instead.
 func (*Delegation) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{33}
+	return file_work_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Delegation) GetSubject() uint32 {
@@ -3571,7 +3659,7 @@ type Placed struct {
 
 func (x *Placed) Reset() {
 	*x = Placed{}
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3583,7 +3671,7 @@ func (x *Placed) String() string {
 func (*Placed) ProtoMessage() {}
 
 func (x *Placed) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3596,7 +3684,7 @@ func (x *Placed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placed.ProtoReflect.Descriptor instead.
 func (*Placed) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{34}
+	return file_work_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Placed) GetNode() uint64 {
@@ -3679,7 +3767,7 @@ type Version_Near struct {
 
 func (x *Version_Near) Reset() {
 	*x = Version_Near{}
-	mi := &file_work_proto_msgTypes[36]
+	mi := &file_work_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3691,7 +3779,7 @@ func (x *Version_Near) String() string {
 func (*Version_Near) ProtoMessage() {}
 
 func (x *Version_Near) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[36]
+	mi := &file_work_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3704,7 +3792,7 @@ func (x *Version_Near) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version_Near.ProtoReflect.Descriptor instead.
 func (*Version_Near) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{5, 0}
+	return file_work_proto_rawDescGZIP(), []int{6, 0}
 }
 
 func (x *Version_Near) GetNodes() []uint64 {
@@ -3726,7 +3814,7 @@ type Sight_File struct {
 
 func (x *Sight_File) Reset() {
 	*x = Sight_File{}
-	mi := &file_work_proto_msgTypes[38]
+	mi := &file_work_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3738,7 +3826,7 @@ func (x *Sight_File) String() string {
 func (*Sight_File) ProtoMessage() {}
 
 func (x *Sight_File) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[38]
+	mi := &file_work_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3751,7 +3839,7 @@ func (x *Sight_File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sight_File.ProtoReflect.Descriptor instead.
 func (*Sight_File) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{29, 0}
+	return file_work_proto_rawDescGZIP(), []int{30, 0}
 }
 
 func (x *Sight_File) GetName() string {
@@ -3788,7 +3876,7 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
 	"work.proto\x12\n" +
-	"dc.work.v1\"\x88\t\n" +
+	"dc.work.v1\"\xb4\t\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -3811,7 +3899,8 @@ const file_work_proto_rawDesc = "" +
 	"\x06failed\x18\x12 \x01(\rR\x06failed\x12\x18\n" +
 	"\astopped\x18\x13 \x01(\rR\astopped\x12\x12\n" +
 	"\x04kill\x18\x14 \x01(\bR\x04kill\x12\x16\n" +
-	"\x06paused\x18\x15 \x01(\bR\x06paused\x12,\n" +
+	"\x06paused\x18\x15 \x01(\bR\x06paused\x12*\n" +
+	"\x06freeze\x18) \x01(\v2\x12.dc.work.v1.FreezeR\x06freeze\x12,\n" +
 	"\asignals\x18\x16 \x03(\v2\x12.dc.work.v1.SignalR\asignals\x12.\n" +
 	"\x06awaits\x18\x17 \x03(\v2\x16.dc.work.v1.DependencyR\x06awaits\x12\x14\n" +
 	"\x05child\x18\x18 \x01(\x04R\x05child\x12\x19\n" +
@@ -3846,7 +3935,12 @@ const file_work_proto_rawDesc = "" +
 	"\x06CANARY\x10\x01\x12\v\n" +
 	"\aROLLING\x10\x02\x12\n" +
 	"\n" +
-	"\x06HALTED\x10\x03\"C\n" +
+	"\x06HALTED\x10\x03\"m\n" +
+	"\x06Freeze\x12\x15\n" +
+	"\x06for_ms\x18\x01 \x01(\x03R\x05forMs\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x19\n" +
+	"\bsince_ms\x18\x03 \x01(\x03R\asinceMs\x12\x19\n" +
+	"\buntil_ms\x18\x04 \x01(\x03R\auntilMs\"C\n" +
 	"\x05Owner\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
@@ -3982,12 +4076,14 @@ const file_work_proto_rawDesc = "" +
 	"\x04most\x18\x02 \x03(\x03R\x04most\"N\n" +
 	"\bSettings\x12)\n" +
 	"\x06quotas\x18\x01 \x03(\v2\x11.dc.work.v1.QuotaR\x06quotas\x12\x17\n" +
-	"\akeep_ms\x18\x02 \x01(\x03R\x06keepMs\"\x95\x02\n" +
+	"\akeep_ms\x18\x02 \x01(\x03R\x06keepMs\"\xc1\x02\n" +
 	"\aControl\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12,\n" +
 	"\x04verb\x18\x02 \x01(\x0e2\x18.dc.work.v1.Control.VerbR\x04verb\x12\x16\n" +
 	"\x06number\x18\x03 \x01(\rR\x06number\x12\x17\n" +
-	"\x04task\x18\x04 \x01(\rH\x00R\x04task\x88\x01\x01\"\x8f\x01\n" +
+	"\x04task\x18\x04 \x01(\rH\x00R\x04task\x88\x01\x01\x12*\n" +
+	"\x06freeze\x18\n" +
+	" \x01(\v2\x12.dc.work.v1.FreezeR\x06freeze\"\x8f\x01\n" +
 	"\x04Verb\x12\t\n" +
 	"\x05START\x10\x00\x12\b\n" +
 	"\x04STOP\x10\x01\x12\b\n" +
@@ -4023,14 +4119,14 @@ const file_work_proto_rawDesc = "" +
 	"\x05fence\x18\x03 \x01(\x04R\x05fence\x12,\n" +
 	"\x05cause\x18\x04 \x01(\x0e2\x16.dc.work.v1.Task.CauseR\x05cause\x12\x12\n" +
 	"\x04kill\x18\x05 \x01(\bR\x04kill\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"\xfc\x01\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\"\x86\x02\n" +
 	"\bDecision\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
 	"\x04seen\x18\x02 \x01(\rR\x04seen\x12-\n" +
 	"\x04what\x18\x03 \x01(\x0e2\x19.dc.work.v1.Decision.WhatR\x04what\x12\x14\n" +
 	"\x05count\x18\x04 \x01(\rR\x05count\x12\x15\n" +
 	"\x06due_ms\x18\x05 \x01(\x03R\x05dueMs\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"V\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\"`\n" +
 	"\x04What\x12\v\n" +
 	"\aPROMOTE\x10\x00\x12\n" +
 	"\n" +
@@ -4040,7 +4136,9 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"\x06RESIZE\x10\x04\x12\a\n" +
 	"\x03END\x10\x05\x12\b\n" +
-	"\x04FIRE\x10\x06\"\xe4\x02\n" +
+	"\x04FIRE\x10\x06\x12\b\n" +
+	"\x04THAW\x10\n" +
+	"\"\xe4\x02\n" +
 	"\aOutcome\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\rR\x04task\x12\x14\n" +
@@ -4197,7 +4295,7 @@ func file_work_proto_rawDescGZIP() []byte {
 }
 
 var file_work_proto_enumTypes = make([]protoimpl.EnumInfo, 10)
-var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_work_proto_goTypes = []any{
 	(Job_Kind)(0),        // 0: dc.work.v1.Job.Kind
 	(Job_Phase)(0),       // 1: dc.work.v1.Job.Phase
@@ -4210,96 +4308,99 @@ var file_work_proto_goTypes = []any{
 	(Outcome_What)(0),    // 8: dc.work.v1.Outcome.What
 	(Look_At)(0),         // 9: dc.work.v1.Look.At
 	(*Job)(nil),          // 10: dc.work.v1.Job
-	(*Owner)(nil),        // 11: dc.work.v1.Owner
-	(*Signal)(nil),       // 12: dc.work.v1.Signal
-	(*Dependency)(nil),   // 13: dc.work.v1.Dependency
-	(*Shape)(nil),        // 14: dc.work.v1.Shape
-	(*Version)(nil),      // 15: dc.work.v1.Version
-	(*Task)(nil),         // 16: dc.work.v1.Task
-	(*Sealed)(nil),       // 17: dc.work.v1.Sealed
-	(*Span)(nil),         // 18: dc.work.v1.Span
-	(*Tasks)(nil),        // 19: dc.work.v1.Tasks
-	(*Node)(nil),         // 20: dc.work.v1.Node
-	(*Event)(nil),        // 21: dc.work.v1.Event
-	(*Events)(nil),       // 22: dc.work.v1.Events
-	(*Quota)(nil),        // 23: dc.work.v1.Quota
-	(*Settings)(nil),     // 24: dc.work.v1.Settings
-	(*Control)(nil),      // 25: dc.work.v1.Control
-	(*Plan)(nil),         // 26: dc.work.v1.Plan
-	(*Placement)(nil),    // 27: dc.work.v1.Placement
-	(*Eviction)(nil),     // 28: dc.work.v1.Eviction
-	(*Decision)(nil),     // 29: dc.work.v1.Decision
-	(*Outcome)(nil),      // 30: dc.work.v1.Outcome
-	(*Heartbeat)(nil),    // 31: dc.work.v1.Heartbeat
-	(*Orders)(nil),       // 32: dc.work.v1.Orders
-	(*Assignment)(nil),   // 33: dc.work.v1.Assignment
-	(*Allocation)(nil),   // 34: dc.work.v1.Allocation
-	(*Endpoint)(nil),     // 35: dc.work.v1.Endpoint
-	(*Load)(nil),         // 36: dc.work.v1.Load
-	(*Attempt)(nil),      // 37: dc.work.v1.Attempt
-	(*Look)(nil),         // 38: dc.work.v1.Look
-	(*Sight)(nil),        // 39: dc.work.v1.Sight
-	(*Usage)(nil),        // 40: dc.work.v1.Usage
-	(*Exec)(nil),         // 41: dc.work.v1.Exec
-	(*ExecOutput)(nil),   // 42: dc.work.v1.ExecOutput
-	(*Delegation)(nil),   // 43: dc.work.v1.Delegation
-	(*Placed)(nil),       // 44: dc.work.v1.Placed
-	nil,                  // 45: dc.work.v1.Job.PlacedEntry
-	(*Version_Near)(nil), // 46: dc.work.v1.Version.Near
-	nil,                  // 47: dc.work.v1.Node.LabelsEntry
-	(*Sight_File)(nil),   // 48: dc.work.v1.Sight.File
-	nil,                  // 49: dc.work.v1.Placed.MountsEntry
+	(*Freeze)(nil),       // 11: dc.work.v1.Freeze
+	(*Owner)(nil),        // 12: dc.work.v1.Owner
+	(*Signal)(nil),       // 13: dc.work.v1.Signal
+	(*Dependency)(nil),   // 14: dc.work.v1.Dependency
+	(*Shape)(nil),        // 15: dc.work.v1.Shape
+	(*Version)(nil),      // 16: dc.work.v1.Version
+	(*Task)(nil),         // 17: dc.work.v1.Task
+	(*Sealed)(nil),       // 18: dc.work.v1.Sealed
+	(*Span)(nil),         // 19: dc.work.v1.Span
+	(*Tasks)(nil),        // 20: dc.work.v1.Tasks
+	(*Node)(nil),         // 21: dc.work.v1.Node
+	(*Event)(nil),        // 22: dc.work.v1.Event
+	(*Events)(nil),       // 23: dc.work.v1.Events
+	(*Quota)(nil),        // 24: dc.work.v1.Quota
+	(*Settings)(nil),     // 25: dc.work.v1.Settings
+	(*Control)(nil),      // 26: dc.work.v1.Control
+	(*Plan)(nil),         // 27: dc.work.v1.Plan
+	(*Placement)(nil),    // 28: dc.work.v1.Placement
+	(*Eviction)(nil),     // 29: dc.work.v1.Eviction
+	(*Decision)(nil),     // 30: dc.work.v1.Decision
+	(*Outcome)(nil),      // 31: dc.work.v1.Outcome
+	(*Heartbeat)(nil),    // 32: dc.work.v1.Heartbeat
+	(*Orders)(nil),       // 33: dc.work.v1.Orders
+	(*Assignment)(nil),   // 34: dc.work.v1.Assignment
+	(*Allocation)(nil),   // 35: dc.work.v1.Allocation
+	(*Endpoint)(nil),     // 36: dc.work.v1.Endpoint
+	(*Load)(nil),         // 37: dc.work.v1.Load
+	(*Attempt)(nil),      // 38: dc.work.v1.Attempt
+	(*Look)(nil),         // 39: dc.work.v1.Look
+	(*Sight)(nil),        // 40: dc.work.v1.Sight
+	(*Usage)(nil),        // 41: dc.work.v1.Usage
+	(*Exec)(nil),         // 42: dc.work.v1.Exec
+	(*ExecOutput)(nil),   // 43: dc.work.v1.ExecOutput
+	(*Delegation)(nil),   // 44: dc.work.v1.Delegation
+	(*Placed)(nil),       // 45: dc.work.v1.Placed
+	nil,                  // 46: dc.work.v1.Job.PlacedEntry
+	(*Version_Near)(nil), // 47: dc.work.v1.Version.Near
+	nil,                  // 48: dc.work.v1.Node.LabelsEntry
+	(*Sight_File)(nil),   // 49: dc.work.v1.Sight.File
+	nil,                  // 50: dc.work.v1.Placed.MountsEntry
 }
 var file_work_proto_depIdxs = []int32{
 	0,  // 0: dc.work.v1.Job.kind:type_name -> dc.work.v1.Job.Kind
 	1,  // 1: dc.work.v1.Job.phase:type_name -> dc.work.v1.Job.Phase
-	11, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
+	12, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
 	2,  // 3: dc.work.v1.Job.update:type_name -> dc.work.v1.Job.Update
-	45, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
-	12, // 5: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
-	13, // 6: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
-	3,  // 7: dc.work.v1.Dependency.on:type_name -> dc.work.v1.Dependency.On
-	0,  // 8: dc.work.v1.Shape.kind:type_name -> dc.work.v1.Job.Kind
-	13, // 9: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
-	46, // 10: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
-	43, // 11: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
-	4,  // 12: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
-	5,  // 13: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
-	17, // 14: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
-	18, // 15: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
-	18, // 16: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
-	16, // 17: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
-	47, // 18: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
-	21, // 19: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
-	23, // 20: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
-	6,  // 21: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
-	27, // 22: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
-	28, // 23: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
-	29, // 24: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
-	5,  // 25: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
-	7,  // 26: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
-	8,  // 27: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
-	17, // 28: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
-	33, // 29: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
-	11, // 30: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
-	12, // 31: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
-	34, // 32: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
-	43, // 33: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
-	20, // 34: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
-	37, // 35: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
-	9,  // 36: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
-	18, // 37: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
-	48, // 38: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
-	40, // 39: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
-	37, // 40: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
-	11, // 41: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
-	43, // 42: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
-	49, // 43: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
-	44, // [44:44] is the sub-list for method output_type
-	44, // [44:44] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	46, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
+	11, // 5: dc.work.v1.Job.freeze:type_name -> dc.work.v1.Freeze
+	13, // 6: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
+	14, // 7: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
+	3,  // 8: dc.work.v1.Dependency.on:type_name -> dc.work.v1.Dependency.On
+	0,  // 9: dc.work.v1.Shape.kind:type_name -> dc.work.v1.Job.Kind
+	14, // 10: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
+	47, // 11: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
+	44, // 12: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
+	4,  // 13: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
+	5,  // 14: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
+	18, // 15: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
+	19, // 16: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
+	19, // 17: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
+	17, // 18: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
+	48, // 19: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
+	22, // 20: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
+	24, // 21: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
+	6,  // 22: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
+	11, // 23: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
+	28, // 24: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
+	29, // 25: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
+	30, // 26: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
+	5,  // 27: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
+	7,  // 28: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
+	8,  // 29: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
+	18, // 30: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
+	34, // 31: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
+	12, // 32: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
+	13, // 33: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
+	35, // 34: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
+	44, // 35: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
+	21, // 36: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
+	38, // 37: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
+	9,  // 38: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
+	19, // 39: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
+	49, // 40: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
+	41, // 41: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
+	38, // 42: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
+	12, // 43: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
+	44, // 44: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
+	50, // 45: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
+	46, // [46:46] is the sub-list for method output_type
+	46, // [46:46] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_work_proto_init() }
@@ -4307,16 +4408,16 @@ func file_work_proto_init() {
 	if File_work_proto != nil {
 		return
 	}
-	file_work_proto_msgTypes[2].OneofWrappers = []any{}
-	file_work_proto_msgTypes[15].OneofWrappers = []any{}
-	file_work_proto_msgTypes[32].OneofWrappers = []any{}
+	file_work_proto_msgTypes[3].OneofWrappers = []any{}
+	file_work_proto_msgTypes[16].OneofWrappers = []any{}
+	file_work_proto_msgTypes[33].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_work_proto_rawDesc), len(file_work_proto_rawDesc)),
 			NumEnums:      10,
-			NumMessages:   40,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
