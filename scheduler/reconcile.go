@@ -53,7 +53,7 @@ func (r *round) reconcile(j *Job) *demand {
 		}
 	}
 	r.trim(d)
-	if j.Kind.Endless() && !r.roll(d) {
+	if j.Kind.Endless() && !r.roll(d) || r.giveUp(d) {
 		return d
 	}
 	if r.gather(d); j.moving() {
@@ -102,6 +102,19 @@ func (r *round) desireNodes(d *demand) {
 	case count > 0 && j.Kind == work.Job_EACH && j.Finished() == count:
 		r.decide(j, &work.Decision{What: work.Decision_END})
 	}
+}
+
+// giveUp tells whether a job has reached its max-failures, and then ends it once its running tasks have ended.
+func (r *round) giveUp(d *demand) bool {
+	j := d.job
+	if most := j.latest().MaxFailures; most == 0 || int(j.Failed) < most || j.Pending() == 0 {
+		return false
+	}
+	d.notes = append(d.notes, fmt.Sprintf("no more tasks start, because %d failed (max-failures)", j.Failed))
+	if j.Active() == 0 {
+		r.decide(j, &work.Decision{What: work.Decision_END})
+	}
+	return true
 }
 
 // trim ends the tasks that need not wait for the health of others.

@@ -85,6 +85,7 @@ func (p *parser) check() error {
 			s.Metrics != "" && s.Port(s.Metrics) < 0, "metrics",
 			fmt.Sprintf("metrics needs its port: add ports: {%.60s: 0}", s.Metrics),
 		},
+		{s.MaxFailures > 0 && s.Kind.Endless(), "max-failures", "tasks of this type are restarted when they fail"},
 		{s.Append && s.Stdout == "" && s.Stderr == "", "append", "append needs a file in stdout or stderr"},
 		{s.Together && s.Count > dc.MaxPlanSteps, "together", fmt.Sprintf("more than %d tasks together (MaxPlanSteps)", dc.MaxPlanSteps)},
 		{s.Together && s.Update.Canary > 0, "update.canary", "tasks that run together are updated together"},

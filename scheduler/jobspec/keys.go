@@ -55,6 +55,7 @@ func (s *Spec) keys() []key {
 		{"time", timeLimit(&s.Time), "a task that runs longer fails: 90s, 2d, 01:30:00, 1-12, unlimited"},
 		{"grace", duration(&s.Grace, 0), "the time between SIGTERM and SIGKILL"},
 		{"retries", number(&s.Retries, 0, MaxRetries), "further attempts for a batch task that fails"},
+		{"max-failures", number(&s.MaxFailures, 0, dc.MaxJobTasks), "the failed tasks after which no more start"},
 		{"constraints", constraints(&s.Constraints), "what a node's labels must satisfy: rack != r1, zone == a|b, cores >= 8"},
 		{"prefer", constraints(&s.Prefer), "what a node's labels should satisfy if possible"},
 		{"spread", text(&s.Spread, checkLabel), "a label over whose values the tasks are spread evenly: node, rack"},

@@ -59,6 +59,7 @@ type Spec struct {
 	Pids        int
 	Time, Grace time.Duration
 	Retries     int
+	MaxFailures int
 
 	Constraints, Prefer             []Constraint
 	Spread                          string

@@ -133,7 +133,7 @@ var (
 // knownTo011 tells whether release 0.11 reads a value that this one accepts.
 func knownTo011(k *key, v string) bool {
 	switch k.name {
-	case "workdir", "stdin", "stdout", "stderr", "append", "slurm", "metrics", "network":
+	case "workdir", "stdin", "stdout", "stderr", "append", "slurm", "metrics", "network", "max-failures":
 		return false
 	case "array":
 		return array011.MatchString(v)

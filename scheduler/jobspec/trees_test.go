@@ -23,6 +23,8 @@ func TestMetricsAndMountsOfNewTrees(t *testing.T) {
 			text: yaml + "ports: {http: 0}\nmetrics: stats",
 			want: dc.Invalid, says: "line 3, column 1: metrics needs its port",
 		},
+		{text: yaml + "max-failures: 2", gate: shut, want: dc.Unsupported, says: "max-failures=2"},
+		{text: yaml + "max-failures: 2\ntype: service", want: dc.Invalid, says: "restarted when they fail"},
 		{text: yaml + "ports: {http: 0}\nmetrics: 9100", want: dc.Invalid, says: "not the name of a port"},
 		{text: yaml + "ports: {http: 0}\nmetrics: http", gate: shut, want: dc.Unsupported, says: "metrics=http"},
 		{text: yaml + "mounts: {/dc/toy/a: ro}", says: "/dc/toy/a"},
