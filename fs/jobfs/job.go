@@ -38,6 +38,7 @@ func (r *room) job(record *work.Job, inRuns bool) synth.Dir {
 		{Name: "events", Node: stream(k+"/events", j.events)},
 		{Name: "log", Node: j.log(k + "/log")},
 		{Name: "ps", Node: table(k+"/ps", "task state node pid attempt version ready exit started reason", j.ps)},
+		{Name: "results", Node: streamWith(k+"/results", j.owned(0o400), j.results)},
 		{Name: "spec.yaml", Node: j.version(k+"/spec.yaml", 0, specYAML)},
 		{Name: "tasks", Node: numbered{synth.Static(k + "/tasks"), true, j.listTasks, j.findTask}},
 		{Name: "versions", Node: numbered{synth.Static(k + "/versions"), false, j.listVersions, j.findVersion}},

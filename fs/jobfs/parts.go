@@ -19,7 +19,12 @@ func value(key string, read func(context.Context) ([]byte, error)) synth.File {
 
 // stream is a file whose content fn makes as it is read. It goes on through an election: fn is called again, and must go on where it was.
 func stream(key string, open func() func(context.Context) ([]byte, error)) synth.File {
-	return synth.Stream(key, synth.StreamSpec{Open: func(context.Context, uint32) (synth.Source, error) {
+	return streamWith(key, synth.Attr{}, open)
+}
+
+// streamWith is stream for a file that has an owner and a mode.
+func streamWith(key string, attr synth.Attr, open func() func(context.Context) ([]byte, error)) synth.File {
+	return synth.Stream(key, synth.StreamSpec{Attr: attr, Open: func(context.Context, uint32) (synth.Source, error) {
 		next := open()
 		return synth.Pages(func(ctx context.Context) ([]byte, error) {
 			text, err := next(ctx)

@@ -126,6 +126,7 @@ var controlFiles = []controlFile{
 	{"jobs/NAME/events", everybody, nobody, ""},
 	{"jobs/NAME/log", owner, nobody, ""},
 	{"jobs/NAME/ps", everybody, nobody, ""},
+	{"jobs/NAME/results", owner, nobody, ""},
 	{"jobs/NAME/spec", owner, owner, noWrite},
 	{"jobs/NAME/spec.yaml", owner, nobody, ""},
 	{"jobs/NAME/status", everybody, nobody, ""},
