@@ -292,7 +292,7 @@ func (x Task_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Task_State.Descriptor instead.
 func (Task_State) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{7, 0}
+	return file_work_proto_rawDescGZIP(), []int{8, 0}
 }
 
 // A Cause is why an attempt is to end, or has.
@@ -360,7 +360,7 @@ func (x Task_Cause) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Task_Cause.Descriptor instead.
 func (Task_Cause) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{7, 1}
+	return file_work_proto_rawDescGZIP(), []int{8, 1}
 }
 
 type Control_Verb int32
@@ -436,7 +436,7 @@ func (x Control_Verb) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Control_Verb.Descriptor instead.
 func (Control_Verb) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{16, 0}
+	return file_work_proto_rawDescGZIP(), []int{17, 0}
 }
 
 type Decision_What int32
@@ -448,6 +448,8 @@ const (
 	Decision_HALT     Decision_What = 3
 	Decision_RESIZE   Decision_What = 4 // a job of one task a node
 	Decision_END      Decision_What = 5 // such a job
+	Decision_BACK_UP  Decision_What = 7 // the task in count, of a map/reduce job
+	Decision_CLEANED  Decision_What = 8 // the scratch files of a map/reduce job are gone
 	Decision_FIRE     Decision_What = 6
 	Decision_THAW     Decision_What = 10 // the freeze that lasts until due_ms
 )
@@ -461,6 +463,8 @@ var (
 		3:  "HALT",
 		4:  "RESIZE",
 		5:  "END",
+		7:  "BACK_UP",
+		8:  "CLEANED",
 		6:  "FIRE",
 		10: "THAW",
 	}
@@ -471,6 +475,8 @@ var (
 		"HALT":     3,
 		"RESIZE":   4,
 		"END":      5,
+		"BACK_UP":  7,
+		"CLEANED":  8,
 		"FIRE":     6,
 		"THAW":     10,
 	}
@@ -500,7 +506,7 @@ func (x Decision_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Decision_What.Descriptor instead.
 func (Decision_What) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{20, 0}
+	return file_work_proto_rawDescGZIP(), []int{21, 0}
 }
 
 type Outcome_What int32
@@ -555,7 +561,7 @@ func (x Outcome_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Outcome_What.Descriptor instead.
 func (Outcome_What) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{21, 0}
+	return file_work_proto_rawDescGZIP(), []int{22, 0}
 }
 
 type Look_At int32
@@ -616,7 +622,7 @@ func (x Look_At) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Look_At.Descriptor instead.
 func (Look_At) EnumDescriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{29, 0}
+	return file_work_proto_rawDescGZIP(), []int{30, 0}
 }
 
 // A Job is one run of a name.
@@ -651,6 +657,7 @@ type Job struct {
 	SubmittedMs   int64                  `protobuf:"varint,26,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
 	UpdatedMs     int64                  `protobuf:"varint,27,opt,name=updated_ms,json=updatedMs,proto3" json:"updated_ms,omitempty"`
 	EndedMs       int64                  `protobuf:"varint,28,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
+	Stages        *Stages                `protobuf:"bytes,31,opt,name=stages,proto3" json:"stages,omitempty"`  // of a map/reduce job, whose kind is BATCH
 	Events        uint64                 `protobuf:"varint,29,opt,name=events,proto3" json:"events,omitempty"` // number of its last Events
 	Reason        string                 `protobuf:"bytes,30,opt,name=reason,proto3" json:"reason,omitempty"`  // why it ended early, or its update did
 	unknownFields protoimpl.UnknownFields
@@ -888,6 +895,13 @@ func (x *Job) GetEndedMs() int64 {
 		return x.EndedMs
 	}
 	return 0
+}
+
+func (x *Job) GetStages() *Stages {
+	if x != nil {
+		return x.Stages
+	}
+	return nil
 }
 
 func (x *Job) GetEvents() uint64 {
@@ -1171,6 +1185,7 @@ type Shape struct {
 	Digest        []byte                 `protobuf:"bytes,12,opt,name=digest,proto3" json:"digest,omitempty"`        // equal for specs whose tasks are alike
 	Effective     uint32                 `protobuf:"varint,13,opt,name=effective,proto3" json:"effective,omitempty"` // set by the machine: see Job
 	HealthyMs     int64                  `protobuf:"varint,14,opt,name=healthy_ms,json=healthyMs,proto3" json:"healthy_ms,omitempty"`
+	Stages        *Stages                `protobuf:"bytes,15,opt,name=stages,proto3" json:"stages,omitempty"` // only its reducers are set
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1303,6 +1318,75 @@ func (x *Shape) GetHealthyMs() int64 {
 	return 0
 }
 
+func (x *Shape) GetStages() *Stages {
+	if x != nil {
+		return x.Stages
+	}
+	return nil
+}
+
+// Stages number the tasks of a map/reduce job. Task 0 plans. Then come a task for each split, one for each reducer, one
+// that publishes the output, and the backups. They are set behind the gate of 0.12.
+type Stages struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Splits        uint32                 `protobuf:"varint,1,opt,name=splits,proto3" json:"splits,omitempty"` // 0 until task 0 has succeeded
+	Reducers      uint32                 `protobuf:"varint,2,opt,name=reducers,proto3" json:"reducers,omitempty"`
+	Backups       []uint32               `protobuf:"varint,3,rep,packed,name=backups,proto3" json:"backups,omitempty"` // for each backup, the task whose work it repeats
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Stages) Reset() {
+	*x = Stages{}
+	mi := &file_work_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Stages) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Stages) ProtoMessage() {}
+
+func (x *Stages) ProtoReflect() protoreflect.Message {
+	mi := &file_work_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Stages.ProtoReflect.Descriptor instead.
+func (*Stages) Descriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Stages) GetSplits() uint32 {
+	if x != nil {
+		return x.Splits
+	}
+	return 0
+}
+
+func (x *Stages) GetReducers() uint32 {
+	if x != nil {
+		return x.Reducers
+	}
+	return 0
+}
+
+func (x *Stages) GetBackups() []uint32 {
+	if x != nil {
+		return x.Backups
+	}
+	return nil
+}
+
 // A Version is a spec as accepted.
 type Version struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1321,7 +1405,7 @@ type Version struct {
 
 func (x *Version) Reset() {
 	*x = Version{}
-	mi := &file_work_proto_msgTypes[6]
+	mi := &file_work_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1333,7 +1417,7 @@ func (x *Version) String() string {
 func (*Version) ProtoMessage() {}
 
 func (x *Version) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[6]
+	mi := &file_work_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1346,7 +1430,7 @@ func (x *Version) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version.ProtoReflect.Descriptor instead.
 func (*Version) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{6}
+	return file_work_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Version) GetJob() uint64 {
@@ -1435,7 +1519,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_work_proto_msgTypes[7]
+	mi := &file_work_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1447,7 +1531,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[7]
+	mi := &file_work_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1460,7 +1544,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{7}
+	return file_work_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Task) GetIndex() uint32 {
@@ -1621,7 +1705,7 @@ type Sealed struct {
 
 func (x *Sealed) Reset() {
 	*x = Sealed{}
-	mi := &file_work_proto_msgTypes[8]
+	mi := &file_work_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1633,7 +1717,7 @@ func (x *Sealed) String() string {
 func (*Sealed) ProtoMessage() {}
 
 func (x *Sealed) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[8]
+	mi := &file_work_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1646,7 +1730,7 @@ func (x *Sealed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sealed.ProtoReflect.Descriptor instead.
 func (*Sealed) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{8}
+	return file_work_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Sealed) GetStdout() *Span {
@@ -1674,7 +1758,7 @@ type Span struct {
 
 func (x *Span) Reset() {
 	*x = Span{}
-	mi := &file_work_proto_msgTypes[9]
+	mi := &file_work_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1686,7 +1770,7 @@ func (x *Span) String() string {
 func (*Span) ProtoMessage() {}
 
 func (x *Span) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[9]
+	mi := &file_work_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1699,7 +1783,7 @@ func (x *Span) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Span.ProtoReflect.Descriptor instead.
 func (*Span) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{9}
+	return file_work_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Span) GetStart() int64 {
@@ -1726,7 +1810,7 @@ type Tasks struct {
 
 func (x *Tasks) Reset() {
 	*x = Tasks{}
-	mi := &file_work_proto_msgTypes[10]
+	mi := &file_work_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1738,7 +1822,7 @@ func (x *Tasks) String() string {
 func (*Tasks) ProtoMessage() {}
 
 func (x *Tasks) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[10]
+	mi := &file_work_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1751,7 +1835,7 @@ func (x *Tasks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tasks.ProtoReflect.Descriptor instead.
 func (*Tasks) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{10}
+	return file_work_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Tasks) GetJob() uint64 {
@@ -1789,7 +1873,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_work_proto_msgTypes[11]
+	mi := &file_work_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1801,7 +1885,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[11]
+	mi := &file_work_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1814,7 +1898,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{11}
+	return file_work_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Node) GetId() uint64 {
@@ -1913,7 +1997,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_work_proto_msgTypes[12]
+	mi := &file_work_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1925,7 +2009,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[12]
+	mi := &file_work_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1938,7 +2022,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{12}
+	return file_work_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Event) GetWhat() string {
@@ -1981,7 +2065,7 @@ type Events struct {
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_work_proto_msgTypes[13]
+	mi := &file_work_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1993,7 +2077,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[13]
+	mi := &file_work_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2006,7 +2090,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{13}
+	return file_work_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Events) GetNumber() uint64 {
@@ -2040,7 +2124,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_work_proto_msgTypes[14]
+	mi := &file_work_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2052,7 +2136,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[14]
+	mi := &file_work_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2065,7 +2149,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{14}
+	return file_work_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Quota) GetUid() uint32 {
@@ -2092,7 +2176,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_work_proto_msgTypes[15]
+	mi := &file_work_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2104,7 +2188,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[15]
+	mi := &file_work_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2117,7 +2201,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{15}
+	return file_work_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Settings) GetQuotas() []*Quota {
@@ -2148,7 +2232,7 @@ type Control struct {
 
 func (x *Control) Reset() {
 	*x = Control{}
-	mi := &file_work_proto_msgTypes[16]
+	mi := &file_work_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2160,7 +2244,7 @@ func (x *Control) String() string {
 func (*Control) ProtoMessage() {}
 
 func (x *Control) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[16]
+	mi := &file_work_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2173,7 +2257,7 @@ func (x *Control) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Control.ProtoReflect.Descriptor instead.
 func (*Control) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{16}
+	return file_work_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Control) GetJob() uint64 {
@@ -2223,7 +2307,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_work_proto_msgTypes[17]
+	mi := &file_work_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2235,7 +2319,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[17]
+	mi := &file_work_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2248,7 +2332,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{17}
+	return file_work_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Plan) GetPlacements() []*Placement {
@@ -2286,7 +2370,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_work_proto_msgTypes[18]
+	mi := &file_work_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2298,7 +2382,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[18]
+	mi := &file_work_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2311,7 +2395,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{18}
+	return file_work_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Placement) GetJob() uint64 {
@@ -2363,7 +2447,7 @@ type Eviction struct {
 
 func (x *Eviction) Reset() {
 	*x = Eviction{}
-	mi := &file_work_proto_msgTypes[19]
+	mi := &file_work_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2375,7 +2459,7 @@ func (x *Eviction) String() string {
 func (*Eviction) ProtoMessage() {}
 
 func (x *Eviction) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[19]
+	mi := &file_work_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2388,7 +2472,7 @@ func (x *Eviction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Eviction.ProtoReflect.Descriptor instead.
 func (*Eviction) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{19}
+	return file_work_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Eviction) GetJob() uint64 {
@@ -2447,7 +2531,7 @@ type Decision struct {
 
 func (x *Decision) Reset() {
 	*x = Decision{}
-	mi := &file_work_proto_msgTypes[20]
+	mi := &file_work_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2459,7 +2543,7 @@ func (x *Decision) String() string {
 func (*Decision) ProtoMessage() {}
 
 func (x *Decision) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[20]
+	mi := &file_work_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2472,7 +2556,7 @@ func (x *Decision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decision.ProtoReflect.Descriptor instead.
 func (*Decision) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{20}
+	return file_work_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Decision) GetJob() uint64 {
@@ -2531,13 +2615,15 @@ type Outcome struct {
 	Exit          int32                  `protobuf:"varint,9,opt,name=exit,proto3" json:"exit,omitempty"`
 	Reason        string                 `protobuf:"bytes,10,opt,name=reason,proto3" json:"reason,omitempty"`
 	Sealed        *Sealed                `protobuf:"bytes,11,opt,name=sealed,proto3" json:"sealed,omitempty"`
+	Splits        uint32                 `protobuf:"varint,12,opt,name=splits,proto3" json:"splits,omitempty"` // found by task 0 of a map/reduce job
+	Near          []*Version_Near        `protobuf:"bytes,13,rep,name=near,proto3" json:"near,omitempty"`      // by split
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_work_proto_msgTypes[21]
+	mi := &file_work_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2549,7 +2635,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[21]
+	mi := &file_work_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2562,7 +2648,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{21}
+	return file_work_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Outcome) GetJob() uint64 {
@@ -2642,6 +2728,20 @@ func (x *Outcome) GetSealed() *Sealed {
 	return nil
 }
 
+func (x *Outcome) GetSplits() uint32 {
+	if x != nil {
+		return x.Splits
+	}
+	return 0
+}
+
+func (x *Outcome) GetNear() []*Version_Near {
+	if x != nil {
+		return x.Near
+	}
+	return nil
+}
+
 // A Heartbeat renews a node's lease and asks for its Orders.
 type Heartbeat struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2658,7 +2758,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_work_proto_msgTypes[22]
+	mi := &file_work_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2670,7 +2770,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[22]
+	mi := &file_work_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2683,7 +2783,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{22}
+	return file_work_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Heartbeat) GetEpoch() uint64 {
@@ -2748,7 +2848,7 @@ type Orders struct {
 
 func (x *Orders) Reset() {
 	*x = Orders{}
-	mi := &file_work_proto_msgTypes[23]
+	mi := &file_work_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2760,7 +2860,7 @@ func (x *Orders) String() string {
 func (*Orders) ProtoMessage() {}
 
 func (x *Orders) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[23]
+	mi := &file_work_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2773,7 +2873,7 @@ func (x *Orders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orders.ProtoReflect.Descriptor instead.
 func (*Orders) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{23}
+	return file_work_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Orders) GetRevision() uint64 {
@@ -2825,7 +2925,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_work_proto_msgTypes[24]
+	mi := &file_work_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2837,7 +2937,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[24]
+	mi := &file_work_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2850,7 +2950,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{24}
+	return file_work_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Assignment) GetJob() uint64 {
@@ -2945,13 +3045,14 @@ type Allocation struct {
 	Started       bool                   `protobuf:"varint,4,opt,name=started,proto3" json:"started,omitempty"`
 	Stop          bool                   `protobuf:"varint,5,opt,name=stop,proto3" json:"stop,omitempty"`
 	Kill          bool                   `protobuf:"varint,6,opt,name=kill,proto3" json:"kill,omitempty"`
+	BackupOf      uint32                 `protobuf:"varint,7,opt,name=backup_of,json=backupOf,proto3" json:"backup_of,omitempty"` // the task whose work this one repeats, or 0; see Stages
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_work_proto_msgTypes[25]
+	mi := &file_work_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2963,7 +3064,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[25]
+	mi := &file_work_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2976,7 +3077,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{25}
+	return file_work_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Allocation) GetTask() uint32 {
@@ -3021,6 +3122,13 @@ func (x *Allocation) GetKill() bool {
 	return false
 }
 
+func (x *Allocation) GetBackupOf() uint32 {
+	if x != nil {
+		return x.BackupOf
+	}
+	return 0
+}
+
 type Endpoint struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
@@ -3035,7 +3143,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_work_proto_msgTypes[26]
+	mi := &file_work_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3047,7 +3155,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[26]
+	mi := &file_work_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3060,7 +3168,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{26}
+	return file_work_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Endpoint) GetAddress() string {
@@ -3118,7 +3226,7 @@ type Load struct {
 
 func (x *Load) Reset() {
 	*x = Load{}
-	mi := &file_work_proto_msgTypes[27]
+	mi := &file_work_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3130,7 +3238,7 @@ func (x *Load) String() string {
 func (*Load) ProtoMessage() {}
 
 func (x *Load) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[27]
+	mi := &file_work_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3143,7 +3251,7 @@ func (x *Load) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Load.ProtoReflect.Descriptor instead.
 func (*Load) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{27}
+	return file_work_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Load) GetNode() *Node {
@@ -3186,7 +3294,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_work_proto_msgTypes[28]
+	mi := &file_work_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3198,7 +3306,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[28]
+	mi := &file_work_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3211,7 +3319,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{28}
+	return file_work_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Attempt) GetJob() uint64 {
@@ -3250,7 +3358,7 @@ type Look struct {
 
 func (x *Look) Reset() {
 	*x = Look{}
-	mi := &file_work_proto_msgTypes[29]
+	mi := &file_work_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3262,7 +3370,7 @@ func (x *Look) String() string {
 func (*Look) ProtoMessage() {}
 
 func (x *Look) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[29]
+	mi := &file_work_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3275,7 +3383,7 @@ func (x *Look) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Look.ProtoReflect.Descriptor instead.
 func (*Look) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{29}
+	return file_work_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Look) GetAttempt() *Attempt {
@@ -3333,7 +3441,7 @@ type Sight struct {
 
 func (x *Sight) Reset() {
 	*x = Sight{}
-	mi := &file_work_proto_msgTypes[30]
+	mi := &file_work_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3345,7 +3453,7 @@ func (x *Sight) String() string {
 func (*Sight) ProtoMessage() {}
 
 func (x *Sight) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[30]
+	mi := &file_work_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3358,7 +3466,7 @@ func (x *Sight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sight.ProtoReflect.Descriptor instead.
 func (*Sight) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{30}
+	return file_work_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Sight) GetData() []byte {
@@ -3400,7 +3508,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_work_proto_msgTypes[31]
+	mi := &file_work_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3412,7 +3520,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[31]
+	mi := &file_work_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3425,7 +3533,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{31}
+	return file_work_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Usage) GetCpuMicros() int64 {
@@ -3461,7 +3569,7 @@ type Exec struct {
 
 func (x *Exec) Reset() {
 	*x = Exec{}
-	mi := &file_work_proto_msgTypes[32]
+	mi := &file_work_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3473,7 +3581,7 @@ func (x *Exec) String() string {
 func (*Exec) ProtoMessage() {}
 
 func (x *Exec) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[32]
+	mi := &file_work_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3486,7 +3594,7 @@ func (x *Exec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exec.ProtoReflect.Descriptor instead.
 func (*Exec) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{32}
+	return file_work_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Exec) GetAttempt() *Attempt {
@@ -3522,7 +3630,7 @@ type ExecOutput struct {
 
 func (x *ExecOutput) Reset() {
 	*x = ExecOutput{}
-	mi := &file_work_proto_msgTypes[33]
+	mi := &file_work_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3534,7 +3642,7 @@ func (x *ExecOutput) String() string {
 func (*ExecOutput) ProtoMessage() {}
 
 func (x *ExecOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[33]
+	mi := &file_work_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3547,7 +3655,7 @@ func (x *ExecOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecOutput.ProtoReflect.Descriptor instead.
 func (*ExecOutput) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{33}
+	return file_work_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ExecOutput) GetStdout() []byte {
@@ -3584,7 +3692,7 @@ type Delegation struct {
 
 func (x *Delegation) Reset() {
 	*x = Delegation{}
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3596,7 +3704,7 @@ func (x *Delegation) String() string {
 func (*Delegation) ProtoMessage() {}
 
 func (x *Delegation) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[34]
+	mi := &file_work_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3609,7 +3717,7 @@ func (x *Delegation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delegation.ProtoReflect.Descriptor instead.
 func (*Delegation) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{34}
+	return file_work_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Delegation) GetSubject() uint32 {
@@ -3659,7 +3767,7 @@ type Placed struct {
 
 func (x *Placed) Reset() {
 	*x = Placed{}
-	mi := &file_work_proto_msgTypes[35]
+	mi := &file_work_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3671,7 +3779,7 @@ func (x *Placed) String() string {
 func (*Placed) ProtoMessage() {}
 
 func (x *Placed) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[35]
+	mi := &file_work_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3684,7 +3792,7 @@ func (x *Placed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placed.ProtoReflect.Descriptor instead.
 func (*Placed) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{35}
+	return file_work_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Placed) GetNode() uint64 {
@@ -3767,7 +3875,7 @@ type Version_Near struct {
 
 func (x *Version_Near) Reset() {
 	*x = Version_Near{}
-	mi := &file_work_proto_msgTypes[37]
+	mi := &file_work_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3779,7 +3887,7 @@ func (x *Version_Near) String() string {
 func (*Version_Near) ProtoMessage() {}
 
 func (x *Version_Near) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[37]
+	mi := &file_work_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3792,7 +3900,7 @@ func (x *Version_Near) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version_Near.ProtoReflect.Descriptor instead.
 func (*Version_Near) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{6, 0}
+	return file_work_proto_rawDescGZIP(), []int{7, 0}
 }
 
 func (x *Version_Near) GetNodes() []uint64 {
@@ -3814,7 +3922,7 @@ type Sight_File struct {
 
 func (x *Sight_File) Reset() {
 	*x = Sight_File{}
-	mi := &file_work_proto_msgTypes[39]
+	mi := &file_work_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3826,7 +3934,7 @@ func (x *Sight_File) String() string {
 func (*Sight_File) ProtoMessage() {}
 
 func (x *Sight_File) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[39]
+	mi := &file_work_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3839,7 +3947,7 @@ func (x *Sight_File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sight_File.ProtoReflect.Descriptor instead.
 func (*Sight_File) Descriptor() ([]byte, []int) {
-	return file_work_proto_rawDescGZIP(), []int{30, 0}
+	return file_work_proto_rawDescGZIP(), []int{31, 0}
 }
 
 func (x *Sight_File) GetName() string {
@@ -3876,7 +3984,7 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
 	"work.proto\x12\n" +
-	"dc.work.v1\"\xb4\t\n" +
+	"dc.work.v1\"\xe0\t\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -3908,7 +4016,8 @@ const file_work_proto_rawDesc = "" +
 	"\fsubmitted_ms\x18\x1a \x01(\x03R\vsubmittedMs\x12\x1d\n" +
 	"\n" +
 	"updated_ms\x18\x1b \x01(\x03R\tupdatedMs\x12\x19\n" +
-	"\bended_ms\x18\x1c \x01(\x03R\aendedMs\x12\x16\n" +
+	"\bended_ms\x18\x1c \x01(\x03R\aendedMs\x12*\n" +
+	"\x06stages\x18\x1f \x01(\v2\x12.dc.work.v1.StagesR\x06stages\x12\x16\n" +
 	"\x06events\x18\x1d \x01(\x04R\x06events\x12\x16\n" +
 	"\x06reason\x18\x1e \x01(\tR\x06reason\x1a9\n" +
 	"\vPlacedEntry\x12\x10\n" +
@@ -3959,7 +4068,7 @@ const file_work_proto_rawDesc = "" +
 	"\tSUCCEEDED\x10\x00\x12\n" +
 	"\n" +
 	"\x06FAILED\x10\x01\x12\t\n" +
-	"\x05ENDED\x10\x02\"\x9c\x03\n" +
+	"\x05ENDED\x10\x02\"\xc8\x03\n" +
 	"\x05Shape\x12(\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x14.dc.work.v1.Job.KindR\x04kind\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x12\x12\n" +
@@ -3976,7 +4085,12 @@ const file_work_proto_rawDesc = "" +
 	"\x06digest\x18\f \x01(\fR\x06digest\x12\x1c\n" +
 	"\teffective\x18\r \x01(\rR\teffective\x12\x1d\n" +
 	"\n" +
-	"healthy_ms\x18\x0e \x01(\x03R\thealthyMs\"\x98\x02\n" +
+	"healthy_ms\x18\x0e \x01(\x03R\thealthyMs\x12*\n" +
+	"\x06stages\x18\x0f \x01(\v2\x12.dc.work.v1.StagesR\x06stages\"V\n" +
+	"\x06Stages\x12\x16\n" +
+	"\x06splits\x18\x01 \x01(\rR\x06splits\x12\x1a\n" +
+	"\breducers\x18\x02 \x01(\rR\breducers\x12\x18\n" +
+	"\abackups\x18\x03 \x03(\rR\abackups\"\x98\x02\n" +
 	"\aVersion\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\rR\x06number\x12\x12\n" +
@@ -4119,14 +4233,14 @@ const file_work_proto_rawDesc = "" +
 	"\x05fence\x18\x03 \x01(\x04R\x05fence\x12,\n" +
 	"\x05cause\x18\x04 \x01(\x0e2\x16.dc.work.v1.Task.CauseR\x05cause\x12\x12\n" +
 	"\x04kill\x18\x05 \x01(\bR\x04kill\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"\x86\x02\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\"\xa0\x02\n" +
 	"\bDecision\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
 	"\x04seen\x18\x02 \x01(\rR\x04seen\x12-\n" +
 	"\x04what\x18\x03 \x01(\x0e2\x19.dc.work.v1.Decision.WhatR\x04what\x12\x14\n" +
 	"\x05count\x18\x04 \x01(\rR\x05count\x12\x15\n" +
 	"\x06due_ms\x18\x05 \x01(\x03R\x05dueMs\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"`\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\"z\n" +
 	"\x04What\x12\v\n" +
 	"\aPROMOTE\x10\x00\x12\n" +
 	"\n" +
@@ -4135,10 +4249,12 @@ const file_work_proto_rawDesc = "" +
 	"\x04HALT\x10\x03\x12\n" +
 	"\n" +
 	"\x06RESIZE\x10\x04\x12\a\n" +
-	"\x03END\x10\x05\x12\b\n" +
+	"\x03END\x10\x05\x12\v\n" +
+	"\aBACK_UP\x10\a\x12\v\n" +
+	"\aCLEANED\x10\b\x12\b\n" +
 	"\x04FIRE\x10\x06\x12\b\n" +
 	"\x04THAW\x10\n" +
-	"\"\xe4\x02\n" +
+	"\"\xaa\x03\n" +
 	"\aOutcome\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\rR\x04task\x12\x14\n" +
@@ -4151,7 +4267,9 @@ const file_work_proto_rawDesc = "" +
 	"\x04exit\x18\t \x01(\x05R\x04exit\x12\x16\n" +
 	"\x06reason\x18\n" +
 	" \x01(\tR\x06reason\x12*\n" +
-	"\x06sealed\x18\v \x01(\v2\x12.dc.work.v1.SealedR\x06sealed\"E\n" +
+	"\x06sealed\x18\v \x01(\v2\x12.dc.work.v1.SealedR\x06sealed\x12\x16\n" +
+	"\x06splits\x18\f \x01(\rR\x06splits\x12,\n" +
+	"\x04near\x18\r \x03(\v2\x18.dc.work.v1.Version.NearR\x04near\"E\n" +
 	"\x04What\x12\v\n" +
 	"\aRUNNING\x10\x00\x12\r\n" +
 	"\tSUCCEEDED\x10\x01\x12\n" +
@@ -4190,7 +4308,7 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"delegation\x18\v \x01(\v2\x16.dc.work.v1.DelegationR\n" +
 	"delegation\x12\x18\n" +
-	"\aversion\x18\f \x01(\rR\aversion\"\x92\x01\n" +
+	"\aversion\x18\f \x01(\rR\aversion\"\xaf\x01\n" +
 	"\n" +
 	"Allocation\x12\x12\n" +
 	"\x04task\x18\x01 \x01(\rR\x04task\x12\x18\n" +
@@ -4198,7 +4316,8 @@ const file_work_proto_rawDesc = "" +
 	"\x05fence\x18\x03 \x01(\x04R\x05fence\x12\x18\n" +
 	"\astarted\x18\x04 \x01(\bR\astarted\x12\x12\n" +
 	"\x04stop\x18\x05 \x01(\bR\x04stop\x12\x12\n" +
-	"\x04kill\x18\x06 \x01(\bR\x04kill\"\xa6\x01\n" +
+	"\x04kill\x18\x06 \x01(\bR\x04kill\x12\x1b\n" +
+	"\tbackup_of\x18\a \x01(\rR\bbackupOf\"\xa6\x01\n" +
 	"\bEndpoint\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04task\x18\x02 \x01(\rR\x04task\x12\x12\n" +
@@ -4295,7 +4414,7 @@ func file_work_proto_rawDescGZIP() []byte {
 }
 
 var file_work_proto_enumTypes = make([]protoimpl.EnumInfo, 10)
-var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_work_proto_goTypes = []any{
 	(Job_Kind)(0),        // 0: dc.work.v1.Job.Kind
 	(Job_Phase)(0),       // 1: dc.work.v1.Job.Phase
@@ -4313,94 +4432,98 @@ var file_work_proto_goTypes = []any{
 	(*Signal)(nil),       // 13: dc.work.v1.Signal
 	(*Dependency)(nil),   // 14: dc.work.v1.Dependency
 	(*Shape)(nil),        // 15: dc.work.v1.Shape
-	(*Version)(nil),      // 16: dc.work.v1.Version
-	(*Task)(nil),         // 17: dc.work.v1.Task
-	(*Sealed)(nil),       // 18: dc.work.v1.Sealed
-	(*Span)(nil),         // 19: dc.work.v1.Span
-	(*Tasks)(nil),        // 20: dc.work.v1.Tasks
-	(*Node)(nil),         // 21: dc.work.v1.Node
-	(*Event)(nil),        // 22: dc.work.v1.Event
-	(*Events)(nil),       // 23: dc.work.v1.Events
-	(*Quota)(nil),        // 24: dc.work.v1.Quota
-	(*Settings)(nil),     // 25: dc.work.v1.Settings
-	(*Control)(nil),      // 26: dc.work.v1.Control
-	(*Plan)(nil),         // 27: dc.work.v1.Plan
-	(*Placement)(nil),    // 28: dc.work.v1.Placement
-	(*Eviction)(nil),     // 29: dc.work.v1.Eviction
-	(*Decision)(nil),     // 30: dc.work.v1.Decision
-	(*Outcome)(nil),      // 31: dc.work.v1.Outcome
-	(*Heartbeat)(nil),    // 32: dc.work.v1.Heartbeat
-	(*Orders)(nil),       // 33: dc.work.v1.Orders
-	(*Assignment)(nil),   // 34: dc.work.v1.Assignment
-	(*Allocation)(nil),   // 35: dc.work.v1.Allocation
-	(*Endpoint)(nil),     // 36: dc.work.v1.Endpoint
-	(*Load)(nil),         // 37: dc.work.v1.Load
-	(*Attempt)(nil),      // 38: dc.work.v1.Attempt
-	(*Look)(nil),         // 39: dc.work.v1.Look
-	(*Sight)(nil),        // 40: dc.work.v1.Sight
-	(*Usage)(nil),        // 41: dc.work.v1.Usage
-	(*Exec)(nil),         // 42: dc.work.v1.Exec
-	(*ExecOutput)(nil),   // 43: dc.work.v1.ExecOutput
-	(*Delegation)(nil),   // 44: dc.work.v1.Delegation
-	(*Placed)(nil),       // 45: dc.work.v1.Placed
-	nil,                  // 46: dc.work.v1.Job.PlacedEntry
-	(*Version_Near)(nil), // 47: dc.work.v1.Version.Near
-	nil,                  // 48: dc.work.v1.Node.LabelsEntry
-	(*Sight_File)(nil),   // 49: dc.work.v1.Sight.File
-	nil,                  // 50: dc.work.v1.Placed.MountsEntry
+	(*Stages)(nil),       // 16: dc.work.v1.Stages
+	(*Version)(nil),      // 17: dc.work.v1.Version
+	(*Task)(nil),         // 18: dc.work.v1.Task
+	(*Sealed)(nil),       // 19: dc.work.v1.Sealed
+	(*Span)(nil),         // 20: dc.work.v1.Span
+	(*Tasks)(nil),        // 21: dc.work.v1.Tasks
+	(*Node)(nil),         // 22: dc.work.v1.Node
+	(*Event)(nil),        // 23: dc.work.v1.Event
+	(*Events)(nil),       // 24: dc.work.v1.Events
+	(*Quota)(nil),        // 25: dc.work.v1.Quota
+	(*Settings)(nil),     // 26: dc.work.v1.Settings
+	(*Control)(nil),      // 27: dc.work.v1.Control
+	(*Plan)(nil),         // 28: dc.work.v1.Plan
+	(*Placement)(nil),    // 29: dc.work.v1.Placement
+	(*Eviction)(nil),     // 30: dc.work.v1.Eviction
+	(*Decision)(nil),     // 31: dc.work.v1.Decision
+	(*Outcome)(nil),      // 32: dc.work.v1.Outcome
+	(*Heartbeat)(nil),    // 33: dc.work.v1.Heartbeat
+	(*Orders)(nil),       // 34: dc.work.v1.Orders
+	(*Assignment)(nil),   // 35: dc.work.v1.Assignment
+	(*Allocation)(nil),   // 36: dc.work.v1.Allocation
+	(*Endpoint)(nil),     // 37: dc.work.v1.Endpoint
+	(*Load)(nil),         // 38: dc.work.v1.Load
+	(*Attempt)(nil),      // 39: dc.work.v1.Attempt
+	(*Look)(nil),         // 40: dc.work.v1.Look
+	(*Sight)(nil),        // 41: dc.work.v1.Sight
+	(*Usage)(nil),        // 42: dc.work.v1.Usage
+	(*Exec)(nil),         // 43: dc.work.v1.Exec
+	(*ExecOutput)(nil),   // 44: dc.work.v1.ExecOutput
+	(*Delegation)(nil),   // 45: dc.work.v1.Delegation
+	(*Placed)(nil),       // 46: dc.work.v1.Placed
+	nil,                  // 47: dc.work.v1.Job.PlacedEntry
+	(*Version_Near)(nil), // 48: dc.work.v1.Version.Near
+	nil,                  // 49: dc.work.v1.Node.LabelsEntry
+	(*Sight_File)(nil),   // 50: dc.work.v1.Sight.File
+	nil,                  // 51: dc.work.v1.Placed.MountsEntry
 }
 var file_work_proto_depIdxs = []int32{
 	0,  // 0: dc.work.v1.Job.kind:type_name -> dc.work.v1.Job.Kind
 	1,  // 1: dc.work.v1.Job.phase:type_name -> dc.work.v1.Job.Phase
 	12, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
 	2,  // 3: dc.work.v1.Job.update:type_name -> dc.work.v1.Job.Update
-	46, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
+	47, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
 	11, // 5: dc.work.v1.Job.freeze:type_name -> dc.work.v1.Freeze
 	13, // 6: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
 	14, // 7: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
-	3,  // 8: dc.work.v1.Dependency.on:type_name -> dc.work.v1.Dependency.On
-	0,  // 9: dc.work.v1.Shape.kind:type_name -> dc.work.v1.Job.Kind
-	14, // 10: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
-	47, // 11: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
-	44, // 12: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
-	4,  // 13: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
-	5,  // 14: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
-	18, // 15: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
-	19, // 16: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
-	19, // 17: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
-	17, // 18: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
-	48, // 19: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
-	22, // 20: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
-	24, // 21: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
-	6,  // 22: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
-	11, // 23: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
-	28, // 24: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
-	29, // 25: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
-	30, // 26: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
-	5,  // 27: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
-	7,  // 28: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
-	8,  // 29: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
-	18, // 30: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
-	34, // 31: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
-	12, // 32: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
-	13, // 33: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
-	35, // 34: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
-	44, // 35: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
-	21, // 36: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
-	38, // 37: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
-	9,  // 38: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
-	19, // 39: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
-	49, // 40: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
-	41, // 41: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
-	38, // 42: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
-	12, // 43: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
-	44, // 44: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
-	50, // 45: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
-	46, // [46:46] is the sub-list for method output_type
-	46, // [46:46] is the sub-list for method input_type
-	46, // [46:46] is the sub-list for extension type_name
-	46, // [46:46] is the sub-list for extension extendee
-	0,  // [0:46] is the sub-list for field type_name
+	16, // 8: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
+	3,  // 9: dc.work.v1.Dependency.on:type_name -> dc.work.v1.Dependency.On
+	0,  // 10: dc.work.v1.Shape.kind:type_name -> dc.work.v1.Job.Kind
+	14, // 11: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
+	16, // 12: dc.work.v1.Shape.stages:type_name -> dc.work.v1.Stages
+	48, // 13: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
+	45, // 14: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
+	4,  // 15: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
+	5,  // 16: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
+	19, // 17: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
+	20, // 18: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
+	20, // 19: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
+	18, // 20: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
+	49, // 21: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
+	23, // 22: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
+	25, // 23: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
+	6,  // 24: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
+	11, // 25: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
+	29, // 26: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
+	30, // 27: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
+	31, // 28: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
+	5,  // 29: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
+	7,  // 30: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
+	8,  // 31: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
+	19, // 32: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
+	48, // 33: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
+	35, // 34: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
+	12, // 35: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
+	13, // 36: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
+	36, // 37: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
+	45, // 38: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
+	22, // 39: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
+	39, // 40: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
+	9,  // 41: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
+	20, // 42: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
+	50, // 43: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
+	42, // 44: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
+	39, // 45: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
+	12, // 46: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
+	45, // 47: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
+	51, // 48: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
+	49, // [49:49] is the sub-list for method output_type
+	49, // [49:49] is the sub-list for method input_type
+	49, // [49:49] is the sub-list for extension type_name
+	49, // [49:49] is the sub-list for extension extendee
+	0,  // [0:49] is the sub-list for field type_name
 }
 
 func init() { file_work_proto_init() }
@@ -4409,15 +4532,15 @@ func file_work_proto_init() {
 		return
 	}
 	file_work_proto_msgTypes[3].OneofWrappers = []any{}
-	file_work_proto_msgTypes[16].OneofWrappers = []any{}
-	file_work_proto_msgTypes[33].OneofWrappers = []any{}
+	file_work_proto_msgTypes[17].OneofWrappers = []any{}
+	file_work_proto_msgTypes[34].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_work_proto_rawDesc), len(file_work_proto_rawDesc)),
 			NumEnums:      10,
-			NumMessages:   41,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
