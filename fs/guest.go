@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -11,6 +12,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/span"
+	"missingos/srv/dc/suspend"
 )
 
 // A legacy is what a daemon leaves to the next of a task's connection.
@@ -29,6 +31,8 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 	door := synth.NewGuestDoor(m.cfg.Node, m.log, g)
 	door.SetAuth(synth.AuthConfig{Auth: m.cfg.Auth, Worker: m.cfg.Worker})
 	m.dog.guard(door)
+	timers := new(atomic.Pointer[suspend.Timers])
+	door.Timers = func(uint32) *suspend.Timers { return timers.Load() }
 	root := newRoot(m.cfg, door)
 	if len(g.Grants) > 0 {
 		root = grantedRoot(door, root, g.Grants)
@@ -52,12 +56,14 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 	if err != nil {
 		return nil, dc.Errorf(dc.Internal, "mount", g.Job, "%v", err)
 	}
-	return &Served{c, d.synth, leave, state, traced}, nil
+	return &Served{c, door, timers, d.synth, leave, state, traced}, nil
 }
 
 // Served is the tree of a task.
 type Served struct {
 	connection *connection
+	door       *synth.Door
+	timers     *atomic.Pointer[suspend.Timers]
 	synth      *synth.Server
 	leave      func() map[uint64]uint32
 	state      legacy
@@ -67,11 +73,15 @@ type Served struct {
 // SetTask says whose trace the following operations belong to. Tasks of one job may use a tree one after the other.
 func (s *Served) SetTask(t *span.Task) { s.tracer.task.Store(t) }
 
+// SetTimers says whose timers the following operations use.
+func (s *Served) SetTimers(t *suspend.Timers) { s.timers.Store(t) }
+
 // Idle tells whether every file that was opened has been released, and so has had all its effects.
 func (s *Served) Idle() bool { return s.connection.files.Load() == 0 }
 
 // Close ends the service, and gives what the next daemon needs to go on with it.
 func (s *Served) Close() (left []byte) {
+	s.door.EndWaits()
 	s.connection.close()
 	s.state.Handles = s.leave() // first: it may have been written under a lock of /dc/lock
 	s.synth.Close()

@@ -19,6 +19,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/span"
+	"missingos/srv/dc/suspend"
 )
 
 // Config says what to mount, and where. Mountpoint is needed.
@@ -54,6 +55,8 @@ type Config struct {
 	Auth synth.Auth
 	// HostTask returns the task that a thread on this mount belongs to, or nil. Optional.
 	HostTask func(pid uint32) *synth.Guest
+	// HostTimers returns the timers of such a task, or nil. Optional.
+	HostTimers func(pid uint32) *suspend.Timers
 	// Worker says that the node is a worker, whose daemon has no rights to files of its own.
 	Worker bool
 	// Spans records the requests of the mount and of tasks. Optional.
@@ -94,6 +97,7 @@ func Mount(cfg Config) (*Mounted, error) {
 		door = synth.NewDoor(cfg.Node, log)
 	}
 	door.SetAuth(synth.AuthConfig{Auth: cfg.Auth, HostTask: cfg.HostTask, Worker: cfg.Worker})
+	door.Timers, cfg.Door = cfg.HostTimers, door
 	dog := newWatchdog(cfg, log)
 	dog.guard(door)
 	files := synth.NewServer(door, newRoot(cfg, door))
@@ -207,6 +211,7 @@ func (m *Mounted) Unmount(ctx context.Context) error {
 		return nil
 	default:
 	}
+	m.cfg.Door.EndWaits()
 	dev, mounted := deviceOf(m.path)
 	if !mounted {
 		return m.wait(ctx, aborter{})

@@ -18,6 +18,7 @@
 // asks the caller to stop, a grace of [InterruptGrace] to finish, because the outcome of a cancelled change is unknown;
 // a *blocking* one (reads of a stream, waiting for a lock) has no deadline, and any signal ends it at
 // once with EINTR. At most dc.MaxBlockedReads of those wait in one mount; one more answers EAGAIN.
+// The wait of a task goes on if the interrupt comes without a signal, as that of the freezer does.
 //
 // Lock order: Server.mu, then nothing; a handle's own lock, then nothing. No lock is held while a room's code runs, but for the one that
 // orders the reads of one stream handle, which is given up on interrupt.

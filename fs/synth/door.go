@@ -17,6 +17,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/span"
+	"missingos/srv/dc/suspend"
 )
 
 // A Door is what all requests of one mount come in through and all errors go out through. It is shared by the
@@ -26,6 +27,8 @@ type Door struct {
 	Waits func(h *fuse.InHeader, interrupt <-chan struct{})
 	// Progress is told of each request that reports dc.Progress; it is set like Waits. Optional.
 	Progress func(h *fuse.InHeader)
+	// Timers returns those of the task that a thread belongs to, or nil; it is set like Waits. Optional.
+	Timers func(pid uint32) *suspend.Timers
 
 	node    dc.NodeID
 	log     *slog.Logger
@@ -36,6 +39,7 @@ type Door struct {
 	errors  errorLog
 	names   commandNames
 	blocked atomic.Int64
+	ending  atomic.Bool // see EndWaits
 	spans   *span.Recorder
 	traces  span.ID // from which the ids of requests are derived
 }

@@ -26,15 +26,24 @@ func (o *operation) watchInterrupt(ctx context.Context) {
 	if !o.awaitInterrupt(ctx) {
 		return
 	}
-	defer o.stop()
 	caller, _ := o.Context.Value(visitKey{}).(visit)
+	if o.deadline.IsZero() && o.awaitSignal(ctx, caller.pid) == stopping {
+		restartCall(int(caller.pid), func() { o.giveUp(ctx, caller.pid) })
+	} else {
+		o.giveUp(ctx, caller.pid)
+	}
+}
+
+// giveUp cancels a wait at once, and a change once its caller is asked to stop.
+func (o *operation) giveUp(ctx context.Context, thread uint32) {
+	defer o.stop()
 	for wait := InterruptGrace; !o.stopWaiting(); wait = stopSignalPoll {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(wait):
 		}
-		if readStatus(caller.pid).askedToStop() {
+		if readStatus(thread).askedToStop() {
 			return
 		}
 	}
@@ -72,13 +81,19 @@ func beginChange(ctx context.Context) (end func()) {
 // askedToStop tells whether one of stopSignals waits for a thread. Of those that the process handles only SIGINT
 // counts: a server that reloads or drains goes on with its calls. It says yes for a thread that it cannot see.
 func (s procStatus) askedToStop() bool {
-	unseen := false
+	m, seen := s.signals()
+	handled := m.caught &^ (1 << (unix.SIGINT - 1))
+	return !seen || m.pending&^handled&stopSignals != 0
+}
+
+// signalMasks are a thread's signals. Those that it blocks do not count as pending.
+type signalMasks struct{ pending, caught, ignored uint64 }
+
+func (s procStatus) signals() (m signalMasks, seen bool) {
 	mask := func(name string) uint64 {
-		signals, err := strconv.ParseUint(string(s.line(name)), 16, 64)
-		unseen = unseen || err != nil
+		signals, _ := strconv.ParseUint(string(s.line(name)), 16, 64)
 		return signals
 	}
-	pending := (mask("SigPnd") | mask("ShdPnd")) &^ mask("SigBlk")
-	handled := mask("SigCgt") &^ (1 << (unix.SIGINT - 1))
-	return unseen || pending&^handled&stopSignals != 0
+	m = signalMasks{(mask("SigPnd") | mask("ShdPnd")) &^ mask("SigBlk"), mask("SigCgt"), mask("SigIgn")}
+	return m, len(s.line("SigPnd")) > 0
 }

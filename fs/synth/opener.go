@@ -122,12 +122,9 @@ func (o *operation) awaitInterrupt(ctx context.Context) bool {
 		var changed <-chan struct{}
 		if o.opener != nil {
 			changed = o.door.auth.Auth.Changed() // before the check, so that no change falls between the two
-			header := fuse.InHeader{Caller: fuse.Caller{Pid: o.opener.caller.PID}}
-			if v := o.opener.decide(nil, &header); v.err != nil {
-				o.refused.Store(&v.err)
-				o.stop()
-				return false
-			}
+		}
+		if o.stopIfRefused() {
+			return false
 		}
 		select {
 		case <-ctx.Done():
@@ -137,6 +134,19 @@ func (o *operation) awaitInterrupt(ctx context.Context) bool {
 		case <-changed:
 		}
 	}
+}
+
+// stopIfRefused ends the operation if its opener is refused by now, and tells whether it did.
+func (o *operation) stopIfRefused() bool {
+	if o.opener == nil {
+		return false
+	}
+	v := o.opener.decide(nil, &fuse.InHeader{Caller: fuse.Caller{Pid: o.opener.caller.PID}})
+	if v.err != nil {
+		o.refused.Store(&v.err)
+		o.stop()
+	}
+	return v.err != nil
 }
 
 // refusalOf returns why the operation of ctx was ended for its opener, or nil.
