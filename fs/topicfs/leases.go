@@ -75,6 +75,10 @@ func (r *reader) giveBackOld() {
 		if time.Since(r.takenAt) < r.keepFor() { // others were taken since the timer fired
 			return nil
 		}
+		if r.unread && r.timers.SuspendedSince(time.Now().Add(-r.keepFor())) { // its reader could not go on
+			r.expiry.Reset(r.keepFor())
+			return nil
+		}
 		return r.takeUnreadLocked()
 	})
 }

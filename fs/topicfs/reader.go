@@ -9,6 +9,7 @@ import (
 	"missingos/fs/synth"
 	"missingos/srv/client"
 	"missingos/srv/dc"
+	"missingos/srv/dc/suspend"
 )
 
 // pollWait is how long a non-blocking read waits for the leader.
@@ -55,6 +56,7 @@ type reader struct {
 	form     form
 	topic    client.TopicSettings
 	settings client.GroupSettings
+	timers   *suspend.Timers // of the task that has opened it; nil for others
 
 	ctx    context.Context // of the open file
 	cancel context.CancelFunc
@@ -104,6 +106,7 @@ func (c group) openReader(ctx context.Context, f form) (r *reader, err error) {
 		r.settings.Prefetch = new(uint32(1)) // each read is to acknowledge the message before, and not some time later
 		r.consumer.LateAcks = r.noteAcks
 	}
+	r.joinTask(ctx)
 	r.ctx, r.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	return r, nil
 }

@@ -48,6 +48,7 @@ type Consumer struct {
 	turn  atomic.Uint64 // which of the topic's Raft groups is asked first
 	done  []TopicLease
 
+	holder   uint32 // see SetHolder
 	token    uint64 // of the takes since messages last came
 	repeated bool   // one of them may have leased some whose answer was lost
 }
@@ -112,7 +113,7 @@ func (c *Consumer) takeFrom(ctx context.Context, l *layout, g dc.GroupID, count 
 	c.done = slices.DeleteFunc(c.done, func(id TopicLease) bool { return l.holds(g, id) })
 	got, err := deliveries(reply)
 	if len(got) > 0 {
-		c.token, c.repeated = randomID(), false
+		c.token, c.repeated = c.newToken(), false
 	}
 	return got, err
 }

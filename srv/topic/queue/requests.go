@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"iter"
 	"slices"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -145,6 +146,9 @@ func (r *Round) ack(f *flight) {
 func (r *Round) Settle(req *dcpb.TopicSettleRequest) error {
 	if err := r.checkSettle(req); err != nil {
 		return err
+	}
+	if req.Outcome == dcpb.TopicSettleRequest_OUTCOME_POSTPONE {
+		r.postpone(req.Holder, time.Duration(req.ForMs)*time.Millisecond)
 	}
 	for id := range leases(req.Ids) {
 		switch f := r.leased(id); {
