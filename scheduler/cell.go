@@ -245,7 +245,7 @@ func (c *Cell) setJob(is *work.Job, news *News) {
 	was := j.Job
 	j.Job = is
 	j.Tasks = append(j.Tasks, make([]*work.Task, int(is.Top)-len(j.Tasks))...)
-	halted := was.Phase != is.Phase || was.Paused != is.Paused
+	halted := was.Phase != is.Phase || was.Paused != is.Paused || was.Freeze.GetUntilMs() != is.Freeze.GetUntilMs()
 	if halted || was.Version != is.Version || was.Count != is.Count || was.Update != is.Update || was.FiredMs != is.FiredMs {
 		note(&news.Jobs, j.Id)
 	}

@@ -24,6 +24,9 @@ type demand struct {
 
 // hopeless gives an empty demand for a batch job of which nothing runs or can, without a look at its tasks; else nil. Most of a backlog is such.
 func (r *round) hopeless(j *Job) *demand {
+	if j.Freeze != nil {
+		return nil
+	}
 	v := j.Versions[j.Effective]
 	if allowed, _ := v.allowance(); j.Kind == work.Job_BATCH && len(j.Placed) == 0 && (allowed == 0 || r.full[v.Class]) {
 		d := &demand{job: j, wait: Wait{Job: j.Id, Quota: allowed == 0}}
@@ -39,6 +42,9 @@ func (r *round) hopeless(j *Job) *demand {
 func (r *round) reconcile(j *Job) *demand {
 	d := &demand{job: j, wait: Wait{Job: j.Id}}
 	switch {
+	case j.Freeze != nil:
+		r.awaitThaw(d)
+		return d
 	case j.Phase != work.Job_RUNNING || j.Paused || j.unreadable() != nil:
 		return d
 	case j.Kind == work.Job_CRON:

@@ -20,7 +20,9 @@ func Why(c *Cell, j *Job, nowMs int64) (lines []string) {
 	for _, d := range j.Awaits {
 		lines = append(lines, fmt.Sprintf("the job waits until %s has %s", d.Name, work.Word(d.On)))
 	}
-	if j.Paused {
+	if j.Freeze != nil {
+		lines = append(lines, "the job is frozen: see /dc/debug/"+j.Name+"/status, or write thaw to ctl")
+	} else if j.Paused {
 		lines = append(lines, "the job is paused: write thaw to ctl")
 	}
 	if err := j.unreadable(); err != nil {

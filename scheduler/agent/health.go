@@ -33,8 +33,13 @@ func (t *task) checkReady(ctx context.Context, c *jobspec.Check) {
 
 // checkAlive ends a task that has failed often enough.
 func (t *task) checkAlive(ctx context.Context, c *jobspec.Check) {
-	spared := time.Now().Add(c.Grace)
+	last := time.Now()
+	spared := last.Add(c.Grace)
 	t.check(ctx, c, func(failures int, err error) {
+		if !spared.IsZero() && t.suspendedSince(last) {
+			spared = spared.Add(time.Since(last))
+		}
+		last = time.Now()
 		switch {
 		case err == nil:
 			spared = time.Time{}
@@ -49,11 +54,12 @@ func (t *task) check(ctx context.Context, c *jobspec.Check, tell func(failures i
 	unfit := func() bool { o := t.orders(); return o.as == nil || o.as.Paused || ctx.Err() != nil }
 	failures := 0
 	for pause := firstCheck; await(ctx, time.After(pause)); pause = min(2*pause, c.Interval) {
-		if unfit() {
+		began := time.Now()
+		if unfit() || t.suspendedSince(began) {
 			continue
 		}
 		err := t.probe(ctx, c)
-		if unfit() {
+		if unfit() || err != nil && t.suspendedSince(began) {
 			continue
 		}
 		if failures++; err == nil {
@@ -61,6 +67,12 @@ func (t *task) check(ctx context.Context, c *jobspec.Check, tell func(failures i
 		}
 		tell(failures, err)
 	}
+}
+
+// suspendedSince tells whether the task was frozen or debugged at any time from then until now.
+func (t *task) suspendedSince(then time.Time) bool {
+	p, ok := t.process.(interface{ SuspendedSince(time.Time) bool })
+	return ok && p.SuspendedSince(then)
 }
 
 // A dialer is a Process that can connect to a port in its task's private network.

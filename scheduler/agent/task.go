@@ -161,7 +161,9 @@ func (t *task) start(ctx context.Context, s *steering) *work.Outcome {
 	case err != nil:
 		return failure(err)
 	}
-	s.steer()
+	if s.steer(); s.frozen {
+		return nil
+	}
 	select {
 	case <-t.process.Started():
 	case <-t.process.Done():
@@ -270,8 +272,8 @@ func (s *steering) steer() {
 	if o.al == nil || s.killed {
 		return
 	}
-	if frozen := o.as.Paused && !o.ends(); s.begun && (frozen != s.frozen || s.adopted && !s.known) {
-		s.frozen, s.known = frozen, true
+	if frozen := o.as.Paused && !o.ends(); frozen != s.frozen || s.begun && s.adopted && !s.known {
+		s.frozen, s.known = frozen, s.begun
 		p.Freeze(frozen)
 	}
 	switch {
@@ -282,6 +284,9 @@ func (s *steering) steer() {
 	case o.al.Stop && !s.stopped:
 		s.stopped = true
 		p.Order(shim.Order{Stop: true})
+	}
+	if s.frozen && s.deadline == 0 && !s.adopted {
+		return // it begins with its first deadline, after the thaw
 	}
 	if o.deadline >= s.deadline+extendStep {
 		s.deadline, s.overdue = o.deadline, time.After(o.deadline-s.agent.cfg.Now()+dc.JobLeaseMargin/2)

@@ -110,6 +110,7 @@ func (p *Process) follow() {
 			p = next
 		}
 		gone := p.awaitShim()
+		p.timers.Close()
 		if p.tree != nil {
 			if left := p.tree.Close(); !gone {
 				_ = os.WriteFile(p.path(treeFile), left, 0o600) // without it the task's open files are stale, as after a crash
@@ -127,6 +128,9 @@ func (p *Process) follow() {
 
 func (d *Driver) enter(p *Process) {
 	p.startTrace()
+	if tree, ok := p.tree.(timedTree); ok {
+		tree.SetTimers(p.timers)
+	}
 	d.mu.Lock()
 	d.live[p.name] = p
 	if !p.Sandbox {

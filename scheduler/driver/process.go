@@ -12,6 +12,7 @@ import (
 
 	"missingos/scheduler/driver/shim"
 	"missingos/srv/dc/span"
+	"missingos/srv/dc/suspend"
 	"missingos/srv/dc/work"
 )
 
@@ -39,6 +40,7 @@ type Process struct {
 	exit                 *shim.Exit // set before done is closed
 
 	freezer   freezer
+	timers    *suspend.Timers
 	exitWatch exitWatch
 
 	mu               sync.Mutex // held across an order, which must not reach the next task
@@ -48,6 +50,7 @@ type Process struct {
 func (d *Driver) newProcess(name string) *Process {
 	return &Process{
 		berth: &berth{}, driver: d, name: name, dir: d.dir(name), started: make(chan struct{}), done: make(chan struct{}), wrote: make(chan struct{}, 1),
+		timers: suspend.New(),
 	}
 }
 
@@ -82,6 +85,9 @@ func (p *Process) Exit() shim.Exit { return *p.exit }
 
 // Order passes an order to the shim. One that does not listen is killed, and its task with it.
 func (p *Process) Order(o shim.Order) {
+	if o.Deadline != 0 {
+		p.freezer.released.Store(true)
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.vacated {
@@ -123,6 +129,7 @@ func (p *Process) hear() (vacant bool) {
 			p.pid.Store(int64(n.PID))
 			close(p.started)
 			started = true
+			p.freezeStarted()
 		}
 		if p.exit = n.Exit; n.Exit != nil {
 			p.silent.Store(n.Silent)

@@ -136,9 +136,10 @@ func (c *Catalog) describeLocked(j *scheduler.Job) *dcpb.SvcService {
 	return s
 }
 
-// ready tells whether a task has passed its health check and is meant to go on.
+// ready tells whether a task has passed its health check and is meant to go on. A frozen job keeps its
+// endpoints, or its tasks would not find each other right after the thaw.
 func ready(j *scheduler.Job, task *work.Task) bool {
-	return task.Staying() && task.ReadyMs != 0 && j.Phase == work.Job_RUNNING && !j.Paused
+	return task.Staying() && task.ReadyMs != 0 && j.Phase == work.Job_RUNNING && (!j.Paused || j.Freeze != nil)
 }
 
 // healthyLocked tells whether a task is ready, on a node that has been heard from lately.

@@ -190,6 +190,9 @@ func (s *Service) Control(ctx context.Context, r *dcpb.JobsControlRequest) (*dcp
 			return nil, err
 		}
 	}
+	if err := s.cfg.checkFreeze(r.Control.GetFreeze()); err != nil {
+		return nil, err
+	}
 	host, err := t.admitControl(ctx, p, r.Control)
 	if err != nil {
 		return nil, err

@@ -76,6 +76,7 @@ type Order struct {
 	Stop, Kill bool          `json:",omitempty"`
 	Fail       string        `json:",omitempty"` // stop it, as having failed for this
 	Signal     int           `json:",omitempty"`
+	Suspend    *bool         `json:",omitempty"` // whether the time limit stands still
 	Tied       *bool         `json:",omitempty"` // whether it must die with this connection
 	Exec       []string      `json:",omitempty"` // with three descriptors; answered by an Exit
 	Next       *Next         `json:",omitempty"` // after News.Vacant, with a descriptor of the task's directory

@@ -48,6 +48,7 @@ type shim struct {
 	deadline      time.Duration
 	latest        int // connection that has given an order
 	tied          bool
+	limit         timeLimit
 	grace, giveUp <-chan time.Time
 	exit          Exit
 }
@@ -97,14 +98,14 @@ func (s *shim) open() (err error) {
 
 // run never blocks but in its select: it is what makes the lease true.
 func (s *shim) run() Exit {
-	var limit <-chan time.Time
+	s.limit = timeLimit{}
 	for {
 		select {
 		case s.pid = <-s.started:
 			s.running.Store(true)
-			if s.nudge(); s.Time > 0 {
-				limit = time.After(s.Time)
-			}
+			s.nudge()
+			s.limit.left = s.Time
+			s.limit.suspend(false)
 			if s.giveUp != nil {
 				s.killAll()
 			}
@@ -114,7 +115,7 @@ func (s *shim) run() Exit {
 			return Exit{Code: 128 + int(unix.SIGKILL)}
 		case <-s.lease.C:
 			s.checkLease()
-		case <-limit:
+		case <-s.limit.C:
 			s.stop(Failed, fmt.Sprintf("it ran longer than its limit of %s", s.Time))
 		case <-s.grace:
 			s.kill(s.exit.Cause, "")
@@ -169,6 +170,8 @@ func (s *shim) obey(o Order) {
 	switch {
 	case o.Curtail > 0 && o.Curtail < s.deadline:
 		s.setLease(o.Curtail)
+	case o.Suspend != nil:
+		s.limit.suspend(*o.Suspend)
 	case o.Tied != nil:
 		s.tied = *o.Tied
 	case o.Signal > 0 && s.pid != 0:

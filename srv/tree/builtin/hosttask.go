@@ -25,5 +25,5 @@ func (b *set) hostTasks(env *tree.Env) func(*fs.Config) {
 		}
 		return &synth.Guest{Job: t.Job, UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Via: t.Via}
 	}
-	return func(c *fs.Config) { c.HostTask = find }
+	return func(c *fs.Config) { c.HostTask, c.HostTimers = find, b.tasks.HostTimers }
 }

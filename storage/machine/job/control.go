@@ -59,11 +59,9 @@ func (j *openJob) controlLive(c *work.Control) error {
 		}
 		j.promote()
 	case work.Control_PAUSE:
-		j.Paused = true
-		j.tell("paused", "")
+		j.pause(c.Freeze)
 	case work.Control_THAW:
-		j.Paused, j.UpdatedMs = false, j.s.Clock()
-		j.tell("thawed", "")
+		j.thaw("")
 	default:
 		return j.refuse("%s is no verb of a job", work.Word(c.Verb))
 	}

@@ -53,7 +53,7 @@ func (j *openJob) stop(kill bool, reason string) {
 		j.tell("stopped", reason)
 		j.Reason = reason
 	}
-	j.Phase, j.Kill, j.Paused, j.Awaits = work.Job_STOPPING, j.Kill || kill, false, nil
+	j.Phase, j.Kill, j.Paused, j.Freeze, j.Awaits = work.Job_STOPPING, j.Kill || kill, false, nil, nil
 	j.settle()
 }
 
@@ -75,7 +75,7 @@ func (j *openJob) end() {
 		j.Phase = work.Job_SUCCEEDED
 	}
 	s := j.s
-	j.EndedMs, j.Signals, j.Paused = s.Clock(), nil, false
+	j.EndedMs, j.Signals, j.Paused, j.Freeze = s.Clock(), nil, false, nil
 	j.tell("ended", work.Word(j.Phase))
 	s.Delete(key(rowLive, j.Id))
 	s.Set(key(rowEnded, uint64(j.EndedMs), j.Id), nil)

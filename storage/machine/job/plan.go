@@ -24,6 +24,10 @@ func (s *step) plan(p *work.Plan) {
 		count(j != nil && j.place(x))
 	}
 	for _, d := range p.Decisions {
+		if d.What == work.Decision_THAW {
+			count(s.endFreeze(d))
+			continue
+		}
 		j := s.planned(d.Job, d.Seen)
 		count(j != nil && j.decide(d))
 	}

@@ -1,0 +1,28 @@
+package job
+
+import (
+	"time"
+
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+)
+
+// The limits of a freeze.
+const (
+	MinFreeze            = time.Second
+	MaxFreeze            = 24 * time.Hour
+	MaxFreezeReasonBytes = 1024
+)
+
+// checkFreeze accepts nil, which is no freeze.
+func (c *Config) checkFreeze(f *work.Freeze) error {
+	switch {
+	case f == nil:
+		return nil
+	case f.ForMs < MinFreeze.Milliseconds() || f.ForMs > MaxFreeze.Milliseconds():
+		return dc.Errorf(dc.Invalid, "", "", "the duration must be between %s and %gh", MinFreeze, MaxFreeze.Hours())
+	case len(f.Reason) > MaxFreezeReasonBytes:
+		return dc.Errorf(dc.TooLarge, "", "", "the reason exceeds the limit of %d bytes", MaxFreezeReasonBytes)
+	}
+	return c.Format012.Check()
+}
