@@ -3,6 +3,7 @@ modules:
   - path: srv/dcpb
   - path: srv/dc/work
   - path: srv/cut/cutpb
+  - path: srv/debug/debugpb
   - path: srv/doctor/doctorpb
   - path: storage/command
   - path: consensus/transport

@@ -7,6 +7,8 @@ import (
 
 func debugCommands() []*Command {
 	return []*Command{
+		debugFreeze(),
+		debugThaw(),
 		debugReport("status", "show whether a job is frozen",
 			"Prints the state, since when and why, the skew between the tasks, and those that did not answer."),
 	}
@@ -27,14 +29,13 @@ func debugReport(file, short, long string) *Command {
 }
 
 func (e *Env) printDebugFile(ctx context.Context, job, file string) error {
-	dir, err := e.debugDir(job)
-	if err != nil {
+	if _, err := e.jobDir(job); err != nil {
 		return err
 	}
 	if e.JSON {
 		file += ".json"
 	}
-	return until(ctx, func() error { return e.copyOut(filepath.Join(dir, file)) })
+	return until(ctx, func() error { return e.copyOut(filepath.Join("debug", job, file)) })
 }
 
 // debugDir is the path of /dc/debug/JOB. It fails if there is no such job.

@@ -90,6 +90,9 @@ func (l heldLock) watch(ctx context.Context, ended <-chan struct{}) error {
 		})
 		cancel()
 		if errors.Is(err, context.DeadlineExceeded) {
+			if time.Since(trusted) > lockCheckEvery { // this process was stopped or frozen during the check
+				continue
+			}
 			return errors.New("this node's daemon did not renew it in time")
 		}
 		if err != nil || last {

@@ -18,6 +18,8 @@ type job struct {
 func (j *job) files() []synth.Named {
 	return []synth.Named{
 		{Name: "ctl", Node: synth.Ctl(j.key("ctl"), synth.CtlSpec{Attr: j.owned(0o600), Commands: j.verbs()})},
+		j.report("status", j.status(synth.StatusText)),
+		j.report("status.json", j.status(synth.StatusJSON)),
 	}
 }
 

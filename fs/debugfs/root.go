@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"missingos/fs/synth"
+	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 	"missingos/srv/debug"
 )
@@ -28,6 +29,13 @@ func (r *root) Attr(context.Context) (synth.Attr, error) {
 
 func (r *root) Lookup(ctx context.Context, name string) (synth.Node, error) {
 	record, err := r.Client.Jobs.Named(ctx, strings.ToValidUTF8(name, "?"))
+	if err == nil && record.Child != 0 { // a cron job has no tasks, but its latest run has
+		if run, runErr := r.Client.Jobs.Job(ctx, record.Child); runErr == nil {
+			record = run
+		} else if dc.KindOf(runErr) == dc.Unavailable {
+			err = runErr
+		}
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -27,6 +27,8 @@ type Missing struct {
 	Node  string
 	Tasks []uint32 // in ascending order
 	Err   error
+
+	id dc.NodeID
 }
 
 // Placement asks the leader of jobs.
@@ -81,7 +83,7 @@ func AskPlaced[R any, P tree.Message[R]](
 		if dc.KindOf(f.Err) == dc.Denied {
 			return nil, nil, f.Err
 		}
-		m := Missing{Node: f.Node.Name, Err: f.Err}
+		m := Missing{Node: f.Node.Name, Err: f.Err, id: f.Node.ID}
 		for _, t := range placed[f.Node.ID] {
 			m.Tasks = append(m.Tasks, t.Index)
 		}

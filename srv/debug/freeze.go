@@ -2,20 +2,69 @@ package debug
 
 import (
 	"context"
+	"strings"
 	"time"
 
+	"missingos/srv/dc"
+	"missingos/srv/dc/ranges"
 	"missingos/srv/dc/work"
+	"missingos/srv/debug/debugpb"
+	"missingos/srv/tree"
 )
 
 // DefaultFreeze is how long a freeze lasts unless the caller says otherwise.
 const DefaultFreeze = 5 * time.Minute
 
-// Freeze stops all tasks of a job.
+const (
+	admitWait  = 250 * time.Millisecond // for the nodes to refuse the caller
+	busyWait   = time.Second            // for the system calls of frozen tasks to finish
+	followWait = dc.OpTimeout * 3 / 4   // for the nodes that answer to follow an order
+	firstPoll  = 20 * time.Millisecond  // earlier questions would compete with the freezing, and add to the skew
+	maxPoll    = 250 * time.Millisecond
+)
+
+// Freeze stops all tasks of a job for a duration. It returns when they are frozen on all nodes that answer. If the job
+// is frozen already, only the end of the freeze changes.
 func (c *Client) Freeze(ctx context.Context, job uint64, duration time.Duration, reason string) error {
-	return c.Jobs.Control(ctx, &work.Control{Job: job, Verb: work.Control_PAUSE})
+	freeze := &work.Freeze{ForMs: duration.Milliseconds(), Reason: strings.ToValidUTF8(reason, "?")}
+	return c.order(ctx, &work.Control{Job: job, Verb: work.Control_PAUSE, Freeze: freeze})
 }
 
-// Thaw lets the tasks of a frozen or paused job go on.
+// Thaw lets the tasks of a frozen or paused job go on. It returns when they do on all nodes that answer.
 func (c *Client) Thaw(ctx context.Context, job uint64) error {
-	return c.Jobs.Control(ctx, &work.Control{Job: job, Verb: work.Control_THAW})
+	return c.order(ctx, &work.Control{Job: job, Verb: work.Control_THAW})
+}
+
+func (c *Client) order(ctx context.Context, control *work.Control) error {
+	req, pause := &debugpb.StateRequest{Job: control.Job, ForCtl: true}, control.Verb == work.Control_PAUSE
+	s, err := c.status(ctx, req, admitWait, nil)
+	if err != nil || !pause && !s.Job.Paused {
+		return err
+	}
+	if err := c.Jobs.Control(ctx, control); err != nil {
+		return err
+	}
+	var silent []dc.NodeID
+	for began, poll := time.Now(), firstPoll; ; poll = min(2*poll, maxPoll) {
+		select {
+		case <-time.After(poll):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+		if s, err = c.status(ctx, req, tree.NodeTimeout, silent); err != nil {
+			return err
+		}
+		switch waited := time.Since(began); {
+		case s.Job.Paused != pause: // a later order counts
+			return nil
+		case len(s.behind) == 0 && (!s.busy || waited > busyWait):
+			return nil
+		case waited > followWait:
+			return dc.Errorf(dc.Unavailable, "", "",
+				"the order stands, but tasks %s have not followed it yet; see status", ranges.Numbers(s.behind))
+		}
+		for _, m := range s.Missing {
+			silent = append(silent, m.id)
+		}
+	}
 }

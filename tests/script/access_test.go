@@ -116,6 +116,10 @@ var controlFiles = []controlFile{
 	{"topics/NAME/groups/g/take", everybody, nobody, ""},
 	{"topics/NAME/groups/g/take.json", everybody, nobody, ""},
 
+	{"debug/NAME/ctl", owner, owner, "thaw"},
+	{"debug/NAME/status", owner, nobody, ""},
+	{"debug/NAME/status.json", owner, nobody, ""},
+
 	{"jobs/new", everybody, everybody, noWrite},
 	{"jobs/plan", everybody, everybody, "#!/bin/sh"},
 	{"jobs/rejected", everybody, nobody, ""},
@@ -200,6 +204,7 @@ var controlDirs = []string{
 	"log/.dc", "auth", "auth/secrets/.dc",
 	"proc/.dc", "proc/PROCESS",
 	"trace", "trace/.dc",
+	"debug/NAME",
 }
 
 // userContent are the directories in those that show users' files, which have modes of their own.

@@ -23,10 +23,9 @@ func (b *set) debugTree() tree.Tree {
 	return tree.Tree{Name: debug.Tree, Open: func(env *tree.Env) (tree.Parts, error) {
 		client := &debug.Client{Jobs: b.jobs, Fanout: env.Fanout, Directory: env.Directory}
 		node := &debug.Node{Driver: b.tasks, Auth: env.Auth}
-		_ = node
 		files := debugfs.Config{Client: client}
 		parts := tree.Parts{Guard: guard.Table{}}
-		var services []debugService
+		services := []debugService{&debug.Freezer{Node: node, Now: env.Now}}
 
 		for _, s := range services {
 			maps.Copy(parts.Guard, s.Guard())

@@ -1,0 +1,2 @@
+// Package debugpb is the generated code of freeze.proto.
+package debugpb
