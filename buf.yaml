@@ -2,6 +2,8 @@ version: v2
 modules:
   - path: srv/dcpb
   - path: srv/dc/work
+  - path: scheduler/driver/session
+  - path: srv/job/sessionpb
   - path: srv/cut/cutpb
   - path: srv/debug/debugpb
   - path: srv/doctor/doctorpb

@@ -11,6 +11,7 @@ func debugCommands() []*Command {
 		debugThaw(),
 		debugReport("status", "show whether a job is frozen",
 			"Prints the state, since when and why, the skew between the tasks, and those that did not answer."),
+		debugAttach(),
 	}
 }
 

@@ -4,35 +4,63 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"flag"
 	"io"
 	"os"
 	"slices"
 
+	"missingos/scheduler/driver/session"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 )
 
+type execOptions struct {
+	terminal      terminalFlags
+	input, stream bool
+}
+
 func jobExec() *Command {
 	return &Command{
 		Noun: "job", Verb: "exec", Args: "JOB TASK COMMAND [ARG ...]", Short: "run a command inside a running task",
-		Long: "The command runs as the task's user, with the task's files, environment and limits. It has no " +
-			"terminal.\nWith plain tools: exec 3<>/dc/jobs/JOB/tasks/TASK/exec; echo COMMAND >&3; cat <&3",
-		Example: "dcctl job exec web 0 ps ax\ndcctl job exec -i web 0 sh < look.sh",
-		Exits:   ", otherwise the exit status of the command",
+		Long: `The command runs as the task's user, with the task's files, environment and limits.
+It gets a terminal with -t, and when dcctl is typed at a prompt without redirections. Enter, ~ and . then hang up.
+With plain tools: exec 3<>/dc/jobs/JOB/tasks/TASK/exec; echo COMMAND >&3; cat <&3`,
+		Example: "dcctl job exec web 0 ps ax\ndcctl job exec -t web 0 bash\ndcctl job exec -i web 0 sh < look.sh\n" +
+			"tar c site | dcctl job exec --stream web 0 tar x",
+		Exits: ", otherwise the exit status of the command",
 		Flags: func(fs *flag.FlagSet) any {
-			return fs.Bool("i", false, "read all of standard input (at most 1 MiB) and pass it to the command")
+			o := &execOptions{}
+			o.terminal.add(fs)
+			fs.BoolVar(&o.terminal.always, "it", false, "the same as -t")
+			fs.BoolVar(&o.input, "i", false, "read all of standard input (at most 1 MiB) and pass it to the command")
+			fs.BoolVar(&o.stream, "stream", false, "pass standard input to the command as it arrives, without a limit")
+			return o
 		},
-		Run: func(ctx context.Context, env *Env, input any, args []string) error {
+		Run: func(ctx context.Context, env *Env, opts any, args []string) error {
 			if len(args) > 2 && args[2] == "--" {
 				args = slices.Delete(args, 2, 3)
 			}
 			if len(args) < 3 {
 				return usagef("job exec needs a job, a task and a command")
 			}
-			return until(ctx, func() error { return runJobExec(env, *input.(*bool), args) })
+			return opts.(*execOptions).run(ctx, env, args)
 		},
 	}
+}
+
+func (o *execOptions) run(ctx context.Context, env *Env, args []string) error {
+	terminal, err := o.terminal.choose(env.typedAtPrompt())
+	if err != nil {
+		return err
+	}
+	if terminal || o.stream {
+		err := env.runSession(ctx, args[0], args[1], &session.Start{Command: args[2:]}, terminal)
+		if o.terminal.always || o.stream || !errors.Is(err, errors.ErrUnsupported) { // else the task is one of 0.11
+			return err
+		}
+	}
+	return until(ctx, func() error { return runJobExec(env, o.input, args) })
 }
 
 func runJobExec(env *Env, input bool, args []string) error {

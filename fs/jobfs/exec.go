@@ -18,18 +18,25 @@ const execUsage = `# Write a line for the shell and read what it prints inside t
 # and finally {"exit":N}.
 `
 
-func (t task) exec(ctx context.Context, request []byte) (synth.Source, error) {
+// enterable is read for a task in which the caller wants to run a command.
+func (t task) enterable(ctx context.Context) (*work.Task, string, error) {
 	if who, _ := dc.PrincipalOf(ctx); who.Job != "" { // the other task's node does not know this one's mounts
 		if err := synth.Granted(ctx, ""); err != nil {
-			return nil, err
+			return nil, "", err
 		}
 	}
-	now, _, err := t.read(ctx)
+	now, node, err := t.read(ctx)
+	if err == nil && now.State != work.Task_RUNNING {
+		err = dc.Errorf(dc.Invalid, "exec", t.job.record.Name,
+			"task %d is %s, not running", t.index, work.Word(now.State))
+	}
+	return now, node, err
+}
+
+func (t task) exec(ctx context.Context, request []byte) (synth.Source, error) {
+	now, _, err := t.enterable(ctx)
 	if err != nil {
 		return nil, err
-	}
-	if now.State != work.Task_RUNNING {
-		return nil, dc.Errorf(dc.Invalid, "exec", t.job.record.Name, "task %d is %s, not running", t.index, work.Word(now.State))
 	}
 	e, framed, err := parseExec(request)
 	if err != nil {

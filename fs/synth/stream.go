@@ -32,8 +32,18 @@ func (f *streamFile) Open(ctx context.Context, flags uint32) (Handle, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &streamHandle{newCursor(src)}, nil
+	return NewStreamHandle(src), nil
 }
+
+// A StreamHandle is an open [Stream]. A handle that is also written to can embed one.
+type StreamHandle interface {
+	Handle
+	Reader
+	Streamer
+}
+
+// NewStreamHandle reads src, and closes it when it is released.
+func NewStreamHandle(src Source) StreamHandle { return &streamHandle{newCursor(src)} }
 
 type streamHandle struct{ c *cursor }
 

@@ -38,7 +38,7 @@ func (p *Process) Exec(ctx context.Context, e *work.Exec, emit func(*work.ExecOu
 		return dc.Errorf(dc.Invalid, "exec", p.name, "the task is not running: %v", err)
 	}
 	defer conn.Close()
-	pipes, err := p.sendExec(conn, p.expand(e.Command))
+	pipes, err := p.sendWithPipes(conn, shim.Order{Exec: p.expand(e.Command)})
 	hangUp := func() {
 		for _, f := range append(pipes[:], conn.File) {
 			f.Close()
@@ -73,8 +73,8 @@ func (p *Process) Exec(ctx context.Context, e *work.Exec, emit func(*work.ExecOu
 	return emit(last)
 }
 
-// sendExec hands the shim a command with new pipes, and gives their other ends.
-func (p *Process) sendExec(conn *shim.Conn, command []string) (ours [3]*os.File, err error) {
+// sendWithPipes hands the shim a command with new pipes and more descriptors, and gives the pipes' other ends.
+func (p *Process) sendWithPipes(conn *shim.Conn, order shim.Order, more ...int) (ours [3]*os.File, err error) {
 	var theirs []int
 	for i := range ours {
 		var ends [2]int
@@ -89,7 +89,7 @@ func (p *Process) sendExec(conn *shim.Conn, command []string) (ours [3]*os.File,
 		err = errors.Join(err, unix.SetNonblock(ends[0], true))
 		ours[i], theirs = os.NewFile(uintptr(ends[0]), "exec"), append(theirs, ends[1])
 	}
-	return ours, cmp.Or(err, conn.Send(shim.Order{Exec: command}, theirs...))
+	return ours, cmp.Or(err, conn.Send(order, append(theirs, more...)...))
 }
 
 type relay struct {

@@ -43,6 +43,9 @@ type Process struct {
 	timers    *suspend.Timers
 	exitWatch exitWatch
 
+	hasSessions, hasDebugger atomic.Bool // its shim can run sessions; one of them is a debugger
+	sessions                 atomic.Int32
+
 	mu               sync.Mutex // held across an order, which must not reach the next task
 	touched, vacated bool
 }
@@ -126,6 +129,7 @@ func (p *Process) hear() (vacant bool) {
 			break
 		}
 		if n.Started && !started {
+			p.hasSessions.Store(n.Sessions)
 			p.pid.Store(int64(n.PID))
 			close(p.started)
 			started = true

@@ -63,6 +63,7 @@ func (d *Driver) Recover() (adopted []*Process) {
 			d.cfg.Log.Warn("a task cannot be taken over and is killed", "task", p.name, "err", err)
 			p.killShim()
 		} else {
+			p.undoStops()
 			adopted = append(adopted, p)
 		}
 		p.follow()

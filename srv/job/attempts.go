@@ -8,6 +8,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
+	"missingos/srv/job/sessionpb"
 	"missingos/srv/rpc"
 )
 
@@ -27,7 +28,12 @@ type Attempts struct {
 }
 
 // Register adds it to a server.
-func (s *Attempts) Register(r grpc.ServiceRegistrar) { dcpb.RegisterAttemptsServer(r, s) }
+func (s *Attempts) Register(r grpc.ServiceRegistrar) {
+	dcpb.RegisterAttemptsServer(r, s)
+	if runner, ok := s.Kept.(sessionRunner); ok {
+		sessionpb.RegisterSessionsServer(r, sessions{attempts: s, runner: runner})
+	}
+}
 
 func (s *Attempts) admit(h *dcpb.Header, a *work.Attempt) error {
 	p, err := rpc.Authorize(h, dc.VerbUse, "jobs")

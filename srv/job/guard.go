@@ -7,6 +7,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/guard"
+	"missingos/srv/job/sessionpb"
 )
 
 // Guard says who may call the service from a worker. The handlers check the policy and the owner themselves, since they
@@ -58,5 +59,8 @@ func (s *Attempts) Guard() guard.Table {
 	return guard.Table{
 		dcpb.Attempts_Look_FullMethodName: {Class: guard.User},
 		dcpb.Attempts_Exec_FullMethodName: {Class: guard.User, Check: stillAllowed},
+		sessionpb.Sessions_Run_FullMethodName: {Class: guard.User, Check: func(_ context.Context, c *guard.Call) error {
+			return s.admitSession(c.Who, c.Request.(*sessionpb.RunRequest))
+		}},
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 	"missingos/srv/dcpb"
+	"missingos/srv/job/sessionpb"
 )
 
 func init() {
@@ -22,6 +23,7 @@ func init() {
 		"Versions", "Tasks", "Events", "Await", "Why", "Endpoints", "Loads")
 	everyMethod(rows, asNode, "dc.v1.Jobs", "Register", "Sync", "Report", "Placed")
 	everyMethod(rows, asUser, "dc.v1.Attempts", "Look", "Exec")
+	everyMethod(rows, asUser, "dc.session.v1.Sessions", "Run")
 	everyMethod(rows, closed, "dc.v1.Leases", "Begin", "Renew")
 	workerSuites["jobs"] = workerSuite{rows, func(t *testing.T, w *workerWorld) {
 		checkSubmissions(t, w)
@@ -116,6 +118,7 @@ func checkJobQueries(t *testing.T, w *workerWorld) {
 			"no such task", w.alice, dcpb.Attempts_Exec_FullMethodName,
 			&dcpb.AttemptsExecRequest{Exec: &work.Exec{Attempt: attempt, Command: []string{"true"}}}, admitted,
 		},
+		{"no such task", w.alice, sessionpb.Sessions_Run_FullMethodName, &sessionpb.RunRequest{Attempt: attempt}, admitted},
 	})
 }
 

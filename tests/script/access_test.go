@@ -145,6 +145,7 @@ var controlFiles = []controlFile{
 	{"jobs/NAME/tasks/0/exit", everybody, nobody, ""},
 	{"jobs/NAME/tasks/0/node", everybody, nobody, ""},
 	{"jobs/NAME/tasks/0/pid", everybody, nobody, ""},
+	{"jobs/NAME/tasks/0/session", owner, owner, noWrite},
 	{"jobs/NAME/tasks/0/stack", owner, nobody, ""},
 	{"jobs/NAME/tasks/0/status", everybody, nobody, ""},
 	{"jobs/NAME/tasks/0/status.json", everybody, nobody, ""},

@@ -92,7 +92,7 @@ func (f *forker) keepRoot() error {
 // forkEntering is syscall.ForkExec by way of the second stage. It runs on the forker's thread, whose root is site.
 func (f *forker) forkEntering(program string, command []string, attr *syscall.ProcAttr) (int, error) {
 	b := f.brief
-	e, err := MemoryFile(entry{program, command, b.Env, b.UID, b.GID, b.Groups})
+	e, err := MemoryFile(entry{program, command, attr.Env, b.UID, b.GID, b.Groups})
 	if err != nil {
 		return 0, err
 	}
@@ -135,11 +135,18 @@ func enter() int {
 }
 
 func (e *entry) become() error {
+	if err := errors.Join(dropPrivileges(), e.takeIDs()); err != nil {
+		return err
+	}
+	return syscall.Exec(e.Program, e.Command, e.Env)
+}
+
+func (e *entry) takeIDs() error {
 	groups := make([]int, len(e.Groups))
 	for i, g := range e.Groups {
 		groups[i] = int(g)
 	}
-	if err := errors.Join(dropPrivileges(), unix.Setgroups(groups)); err != nil {
+	if err := unix.Setgroups(groups); err != nil {
 		return err
 	}
 	// Those of package unix would interrupt every thread to change its ids too.
@@ -148,5 +155,5 @@ func (e *entry) become() error {
 			return errno
 		}
 	}
-	return syscall.Exec(e.Program, e.Command, e.Env)
+	return nil
 }

@@ -89,8 +89,14 @@ func (f *forker) confine() error {
 
 // fork starts a process in a session of its own. Its status comes on ended while reap runs.
 func (f *forker) fork(command []string, stdio []int) (pid int, ended chan unix.WaitStatus, err error) {
+	return f.forkWith(command, f.brief.Env, stdio, false)
+}
+
+// forkWith is fork with another environment. With terminal, stdio[0] becomes the controlling terminal.
+func (f *forker) forkWith(command, env []string, stdio []int, terminal bool) (int, chan unix.WaitStatus, error) {
 	b := f.brief
-	attr := &syscall.ProcAttr{Env: b.Env, Sys: &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}}
+	attr := &syscall.ProcAttr{Env: env}
+	attr.Sys = &syscall.SysProcAttr{Setsid: true, Setctty: terminal, Pdeathsig: syscall.SIGKILL}
 	for _, fd := range stdio {
 		attr.Files = append(attr.Files, uintptr(fd))
 	}
@@ -106,15 +112,22 @@ func (f *forker) fork(command []string, stdio []int) (pid int, ended chan unix.W
 	if err != nil {
 		return 0, nil, err
 	}
+	return f.track(func() (pid int, err error) {
+		err = f.onThread(func() (err error) {
+			pid, err = f.forkHere(program, command, attr)
+			return err
+		})
+		return pid, err
+	})
+}
+
+// track calls fork, and has reap send the child's status on ended.
+func (f *forker) track(fork func() (int, error)) (pid int, ended chan unix.WaitStatus, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	// The thread cannot be stopped until exec is done, which takes as long as /dc does. A collection would stop all others meanwhile, and the lease with them.
 	defer debug.SetGCPercent(debug.SetGCPercent(-1))
-	err = f.onThread(func() (err error) {
-		pid, err = f.forkHere(program, command, attr)
-		return err
-	})
-	if err != nil {
+	if pid, err = fork(); err != nil {
 		return 0, nil, err
 	}
 	f.waiters[pid] = make(chan unix.WaitStatus, 1)

@@ -63,7 +63,7 @@ func AuditArch() uint32 {
 }
 
 // dropPrivileges leaves what this thread executes no capability but, for root, that to listen on low ports, and no way to gain any.
-func dropPrivileges() error {
+func dropPrivileges(alsoDenied ...uint32) error {
 	for c := uintptr(0); ; c++ {
 		if c == unix.CAP_NET_BIND_SERVICE {
 			continue
@@ -80,25 +80,28 @@ func dropPrivileges() error {
 		return err
 	}
 	sets[0].Inheritable, sets[1].Inheritable = 0, 0
-	return errors.Join(unix.Capset(&header, &sets[0]), unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), filter())
+	return errors.Join(unix.Capset(&header, &sets[0]), unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), filter(alsoDenied))
 }
 
-// filter installs a seccomp(2) program that refuses Denied, and all calls by the numbers of another architecture.
-func filter() error {
+// filter installs a seccomp(2) program that refuses denied and Denied, and all calls by the numbers of another architecture.
+func filter(denied []uint32) error {
 	const (
 		load, equal, atLeast, answer = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ, unix.BPF_JMP | unix.BPF_JGE, unix.BPF_RET
 		numberAt, archAt             = 0, 4 // in struct seccomp_data
 		x32                          = 1 << 30
 	)
-	n := uint8(len(Denied))
+	for _, call := range Denied {
+		denied = append(denied, call.Number)
+	}
+	n := uint8(len(denied))
 	program := []unix.SockFilter{
 		{Code: load, K: archAt},
 		{Code: equal, K: AuditArch(), Jf: n + 3},
 		{Code: load, K: numberAt},
 		{Code: atLeast, K: x32, Jt: n + 1},
 	}
-	for i, call := range Denied {
-		program = append(program, unix.SockFilter{Code: equal, K: call.Number, Jt: n - uint8(i)})
+	for i, number := range denied {
+		program = append(program, unix.SockFilter{Code: equal, K: number, Jt: n - uint8(i)})
 	}
 	program = append(program, unix.SockFilter{Code: answer, K: unix.SECCOMP_RET_ALLOW}, unix.SockFilter{Code: answer, K: unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)})
 	whole := unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}

@@ -79,6 +79,7 @@ type Order struct {
 	Suspend    *bool         `json:",omitempty"` // whether the time limit stands still
 	Tied       *bool         `json:",omitempty"` // whether it must die with this connection
 	Exec       []string      `json:",omitempty"` // with three descriptors; answered by an Exit
+	Session    *Session      `json:",omitempty"` // only if News.Sessions
 	Next       *Next         `json:",omitempty"` // after News.Vacant, with a descriptor of the task's directory
 
 	fds  []int
@@ -95,6 +96,8 @@ type News struct {
 	Exit    *Exit `json:",omitempty"`
 	Silent  bool  `json:",omitempty"` // with Exit: there is no output
 	Vacant  bool  `json:",omitempty"` // with Exit: the shim waits for Order.Next
+
+	Sessions bool `json:",omitempty"` // the shim knows Order.Session
 }
 
 // An Exit tells how a task ended.
@@ -123,6 +126,7 @@ const (
 
 const (
 	maxMessageBytes = 16 << 10
+	maxDescriptors  = 8
 	sendTimeout     = 5 * time.Second
 )
 
@@ -169,7 +173,7 @@ func (c *Conn) Receive(message any) (fds []int, err error) {
 		return nil, err
 	}
 	var n, m int
-	control := make([]byte, unix.CmsgSpace(3*4))
+	control := make([]byte, unix.CmsgSpace(maxDescriptors*4))
 	waited := raw.Read(func(fd uintptr) bool {
 		// That the other side went without reading everything is told before what it had sent.
 		for err = unix.ECONNRESET; err == unix.ECONNRESET; {

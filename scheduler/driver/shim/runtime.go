@@ -63,13 +63,18 @@ func (s *shim) lacksCommand() bool {
 }
 
 // describeExec writes the task's process with another command to a file. Runtimes differ in what an exec inherits by itself.
-func describeExec(file string, command []string) error {
+func describeExec(file string, command, env []string, terminal *unix.Winsize) error {
 	var config struct{ Process map[string]json.RawMessage }
 	text, err := os.ReadFile(bundlePath + "/config.json")
 	if err = errors.Join(err, json.Unmarshal(text, &config)); err != nil {
 		return err
 	}
 	config.Process["args"], _ = json.Marshal(command)
+	config.Process["env"], _ = json.Marshal(env)
+	if terminal != nil {
+		config.Process["terminal"] = []byte("true")
+		config.Process["consoleSize"] = fmt.Appendf(nil, `{"height":%d,"width":%d}`, terminal.Row, terminal.Col)
+	}
 	text, _ = json.Marshal(config.Process)
 	return os.WriteFile(file, text, 0o600)
 }

@@ -14,7 +14,7 @@ import (
 // The new root is built on a tmpfs over /tmp, which is never taken from the host. The task's directory stays in reach as the working directory.
 const (
 	site       = "/tmp"
-	rootInSite = "/root"
+	rootInSite = "/run/dc/root"
 	root       = site + rootInSite
 )
 
@@ -56,12 +56,13 @@ func (s *shim) isolate() error {
 	b := &builder{}
 	b.mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")
 	b.mount("dc", site, "tmpfs", unix.MS_NOSUID, "mode=755")
-	b.mkdir(0o755, root, site+"/proc")
+	b.mkdir(0o755, site+"/run", site+"/run/dc", root, site+"/proc")
 	b.bind(root, root)
 	b.host(s)
 	b.devices(s.GPUs)
 	b.do("bind", SyslogPath, s.listenSyslog)
 	b.mkdir(0o755, root+filepath.Dir(WorkPath), root+WorkPath, root+bundlePath)
+	b.link("../..", root+rootInSite) // a debugger has other mounts, so /proc shows it the task's paths with this prefix
 	if s.HasSecrets {
 		b.mkdir(0o755, root+SecretsPath)
 	}

@@ -40,6 +40,7 @@ type shim struct {
 	daemon  atomic.Pointer[Conn]
 	syslog  atomic.Pointer[os.File] // the sandbox's /dev/log
 
+	firstPID atomic.Int64  // pid, for other goroutines
 	resolver *os.File      // the sandbox's resolv.conf, if it is mounted on a file of the host
 	renewed  chan struct{} // holds a token when the lease has been extended
 
@@ -60,6 +61,8 @@ func Main() int {
 		return enter()
 	case ExitWatchArgument:
 		return watchExit()
+	case debugArgument:
+		return enterDebugger()
 	case ProbeArgument:
 		return 0
 	case proxy.Argument:
@@ -269,6 +272,7 @@ func (s *shim) tell(n News) bool {
 	if n.Started, n.PID = s.running.Load(), int(s.hostPID.Load()); n.Exit != nil {
 		s.running.Store(false)
 	}
+	n.Sessions = true
 	c := s.daemon.Load()
 	return c != nil && (n.Started || n.Exit != nil) && c.Send(n) == nil
 }
@@ -314,6 +318,9 @@ func (s *shim) hear(c *Conn, number int) {
 			return
 		case o.Exec != nil:
 			s.exec(c, o.Exec, fds)
+			return
+		case o.Session != nil:
+			s.session(c, o.Session, fds)
 			return
 		case first:
 			s.daemons <- c

@@ -61,6 +61,7 @@ func (s *shim) start() (pid int, err error) {
 		pid, _, err = s.forker.fork(s.Command, stdio)
 	}
 	if err == nil {
+		s.firstPID.Store(int64(pid))
 		s.hostPID.Store(s.onHost(pid))
 	}
 	return pid, err
@@ -158,33 +159,19 @@ func (s *shim) exec(c *Conn, command []string, stdio []int) {
 		closeAll(stdio)
 		return
 	}
-	pidFile := fmt.Sprintf("%s/pid.%d", bundlePath, Now())
-	if s.Runtime != nil {
-		_ = describeExec(pidFile+".json", command) // the runtime tells if it is missing
-		command = s.runtime("exec", "--pid-file", pidFile, "--process", pidFile+".json", "task")
-		defer os.Remove(pidFile + ".json")
-		defer os.Remove(pidFile)
-	}
-	pid, ended, err := s.forker.fork(command, stdio)
+	child, err := s.spawn(&Session{Command: command}, stdio)
+	defer child.release()
 	if closeAll(stdio); err != nil {
 		_ = c.Send(cannot(err))
 		return
 	}
-	gone := make(chan struct{})
-	go func() {
-		_, _ = c.Receive(&Order{})
-		close(gone)
-	}()
 	select {
-	case ws := <-ended:
+	case ws := <-child.ended:
 		_ = c.Send(exitOf(ws))
-	case <-gone:
-		if digits, _ := os.ReadFile(pidFile); s.Runtime != nil {
-			if inner, _ := strconv.Atoi(string(digits)); inner > 1 {
-				_ = unix.Kill(-inner, unix.SIGKILL)
-			}
+	case <-nextOrder(c):
+		for _, pid := range child.leaders() {
+			_ = unix.Kill(-pid, unix.SIGKILL)
 		}
-		_ = unix.Kill(-pid, unix.SIGKILL)
 	}
 }
 

@@ -1,0 +1,49 @@
+package client
+
+import (
+	"context"
+	"sync"
+
+	"google.golang.org/grpc"
+
+	"missingos/scheduler/driver/session"
+	"missingos/srv/dc"
+	"missingos/srv/dc/work"
+	"missingos/srv/dcpb"
+	"missingos/srv/job/sessionpb"
+)
+
+// Session runs a command in a task, and blocks until it has emitted the exit status. The end of ctx hangs up.
+func (j *Jobs) Session(
+	ctx context.Context, node dc.NodeID, a *work.Attempt, start *session.Start, peer session.Peer,
+) error {
+	var sending sync.WaitGroup
+	defer sending.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	return j.c.OnNode(ctx, node, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) error {
+		stream, err := sessionpb.NewSessionsClient(cc).Run(ctx)
+		if err != nil {
+			return err
+		}
+		sending.Go(func() { // if Send fails, Recv reports why
+			for r := (&sessionpb.RunRequest{Header: h, Attempt: a, Start: start}); stream.Send(r) == nil; {
+				select {
+				case in := <-peer.Input:
+					r = &sessionpb.RunRequest{Input: in}
+				case <-ctx.Done():
+					return
+				}
+			}
+		})
+		for {
+			out, err := stream.Recv()
+			if err != nil {
+				return err
+			}
+			if err := peer.Emit(out); err != nil || out.Exit != nil {
+				return err
+			}
+		}
+	})
+}

@@ -1,0 +1,2 @@
+// Package sessionpb is the generated code of session_service.proto.
+package sessionpb
