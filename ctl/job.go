@@ -60,7 +60,7 @@ func jobCommands() []*Command {
 		jobVerb("rollback", "3", "return a job to an earlier version (default: the previous one)"),
 		jobVerb("pause", "", "suspend all tasks of a job"),
 		jobVerb("thaw", "", "resume the tasks of a paused job"),
-		each(),
+		each(), xargs(),
 	}
 }
 
