@@ -44,6 +44,14 @@ func (c *Client) order(ctx context.Context, control *work.Control) error {
 	if err := c.Jobs.Control(ctx, control); err != nil {
 		return err
 	}
+	if err := c.awaitTasks(ctx, req, pause); err != nil {
+		return dc.Errorf(dc.KindOf(err), "", "", "the order stands, but is not confirmed: %w; see status", err)
+	}
+	return nil
+}
+
+// awaitTasks polls the nodes until their tasks are paused, or no longer. It gives each silent node one chance.
+func (c *Client) awaitTasks(ctx context.Context, req *debugpb.StateRequest, pause bool) error {
 	var silent []dc.NodeID
 	for began, poll := time.Now(), firstPoll; ; poll = min(2*poll, maxPoll) {
 		select {
@@ -51,7 +59,8 @@ func (c *Client) order(ctx context.Context, control *work.Control) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		if s, err = c.status(ctx, req, tree.NodeTimeout, silent); err != nil {
+		s, err := c.status(ctx, req, tree.NodeTimeout, silent)
+		if err != nil {
 			return err
 		}
 		switch waited := time.Since(began); {
@@ -60,8 +69,7 @@ func (c *Client) order(ctx context.Context, control *work.Control) error {
 		case len(s.behind) == 0 && (!s.busy || waited > busyWait):
 			return nil
 		case waited > followWait:
-			return dc.Errorf(dc.Unavailable, "", "",
-				"the order stands, but tasks %s have not followed it yet; see status", ranges.Numbers(s.behind))
+			return dc.Errorf(dc.Unavailable, "", "", "tasks %s have not followed it yet", ranges.Numbers(s.behind))
 		}
 		for _, m := range s.Missing {
 			silent = append(silent, m.id)

@@ -69,16 +69,19 @@ func (c *Client) status(
 
 // add takes a nil state for a task that its node has not set up yet, or whose end the leader has yet to hear of.
 func (s *Status) add(t *work.Task, state *debugpb.TaskState) {
+	if state == nil { // nothing of it runs, and nothing will once the order has had time to reach its node
+		state = &debugpb.TaskState{Ordered: s.Job.Paused, Frozen: s.Job.Paused, Busy: s.Job.Paused}
+	}
 	list := &s.Running
-	if state.GetDebugged() {
+	if state.Debugged {
 		list = &s.Debugged
-	} else if state.GetFrozen() {
+	} else if state.Frozen {
 		list = &s.Frozen
 	}
 	*list = append(*list, t.Index)
-	s.busy = s.busy || state.GetBusy()
+	s.busy = s.busy || state.Busy
 	// A task that has been told to end is never frozen.
-	if t.Staying() && (state.GetOrdered() != s.Job.Paused || s.Job.Paused && list == &s.Running) {
+	if t.Staying() && (state.Ordered != s.Job.Paused || s.Job.Paused && list == &s.Running) {
 		s.behind = append(s.behind, t.Index)
 	}
 }

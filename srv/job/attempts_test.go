@@ -82,6 +82,8 @@ func TestExecGivesNoMoreThanItsCallerHas(t *testing.T) {
 			e := &work.Exec{Attempt: c.process(row.job + "/0").task.Attempt}
 			err := s.Exec(&dcpb.AttemptsExecRequest{Header: headerOf(row.who), Exec: e}, execStream{})
 			want(c.t, row.who.Job+" into "+row.job, err, row.says)
+			_, err = s.AdmitDebugger(headerOf(row.who), e.Attempt)
+			want(c.t, row.who.Job+" debugs "+row.job, err, row.says)
 		}
 
 		look := func(who dc.Principal, at work.Look_At, path string) error {

@@ -26,3 +26,17 @@ func (c *Config) checkFreeze(f *work.Freeze) error {
 	}
 	return c.Format012.Check()
 }
+
+// hidePrivate removes from records that were just read what only those may see who may debug the job. The reason of a
+// freeze can quote the job's output.
+func (c *Config) hidePrivate(p dc.Principal, jobs ...*work.Job) {
+	for _, j := range jobs {
+		if j.GetFreeze() == nil {
+			continue
+		}
+		allowed := c.Auth.Rules().Decide(p, dc.VerbRead, "debug/"+j.Name+"/status", false).Allow
+		if !allowed || checkOwner(p, j.Name, j.Owner) != nil {
+			j.Freeze.Reason = ""
+		}
+	}
+}

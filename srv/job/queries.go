@@ -83,6 +83,7 @@ func (s *Service) viewCell(ctx context.Context, q *dcpb.JobsQuery, fn func(*term
 
 // Get describes a job. A caller that may not read it can still look up its name, and gets only its attributes.
 func (s *Service) Get(ctx context.Context, q *dcpb.JobsQuery) (found *work.Job, err error) {
+	defer func() { s.cfg.hidePrivate(rpc.Principal(q.Header), found) }()
 	if q.Job != 0 {
 		err = s.viewJob(ctx, q, func(_ storage.Reader, j *work.Job) { found = j })
 		return found, err
@@ -104,6 +105,7 @@ func (s *Service) List(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsList, 
 			return err
 		}
 		list.Jobs = s.cfg.listReadable(rd, p, q.Name, page(q))
+		s.cfg.hidePrivate(p, list.Jobs...)
 		return nil
 	})
 }
@@ -119,6 +121,7 @@ func (s *Service) Runs(ctx context.Context, q *dcpb.JobsQuery) (*dcpb.JobsList, 
 		if err := s.cfg.Auth.Authorize(p, dc.VerbRead, pathOf(runs[0].Name)); err != nil {
 			return err
 		}
+		s.cfg.hidePrivate(p, runs...)
 		list.Jobs = runs
 		return nil
 	})
