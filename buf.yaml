@@ -6,6 +6,8 @@ modules:
   - path: srv/job/sessionpb
   - path: srv/cut/cutpb
   - path: srv/debug/debugpb
+  - path: srv/debug/cores/corespb
+  - path: srv/debug/stacks/stackspb
   - path: srv/doctor/doctorpb
   - path: storage/command
   - path: consensus/transport

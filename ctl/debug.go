@@ -11,6 +11,9 @@ func debugCommands() []*Command {
 		debugThaw(),
 		debugReport("status", "show whether a job is frozen",
 			"Prints the state, since when and why, the skew between the tasks, and those that did not answer."),
+		debugReport("stacks", "show the stacks of all threads of a job",
+			"Prints equal stacks once, with their tasks. The job may be running or frozen, and is not stopped."),
+		debugCore(),
 		debugAttach(),
 	}
 }

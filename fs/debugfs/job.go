@@ -6,6 +6,7 @@ import (
 
 	"missingos/fs/synth"
 	"missingos/srv/dc/work"
+	"missingos/srv/debug/stacks"
 )
 
 // A job is /dc/debug/JOB.
@@ -20,6 +21,9 @@ func (j *job) files() []synth.Named {
 		{Name: "ctl", Node: synth.Ctl(j.key("ctl"), synth.CtlSpec{Attr: j.owned(0o600), Commands: j.verbs()})},
 		j.report("status", j.status(synth.StatusText)),
 		j.report("status.json", j.status(synth.StatusJSON)),
+		j.report("stacks", j.stacks(stacks.Report.Text)),
+		j.report("stacks.json", j.stacks(stacks.Report.JSON)),
+		{Name: "cores", Node: coresDir{j}},
 	}
 }
 
@@ -27,6 +31,7 @@ func (j *job) verbs() []synth.Command {
 	return []synth.Command{
 		{Name: "freeze", Usage: "[DURATION]", Do: j.freeze},
 		{Name: "thaw", Do: j.thaw},
+		{Name: "core", Usage: "[TASK]", Do: j.core},
 	}
 }
 

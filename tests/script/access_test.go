@@ -117,6 +117,8 @@ var controlFiles = []controlFile{
 	{"topics/NAME/groups/g/take.json", everybody, nobody, ""},
 
 	{"debug/NAME/ctl", owner, owner, "thaw"},
+	{"debug/NAME/stacks", owner, nobody, ""},
+	{"debug/NAME/stacks.json", owner, nobody, ""},
 	{"debug/NAME/status", owner, nobody, ""},
 	{"debug/NAME/status.json", owner, nobody, ""},
 

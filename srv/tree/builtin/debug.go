@@ -8,6 +8,8 @@ import (
 	"missingos/fs/debugfs"
 	"missingos/fs/synth"
 	"missingos/srv/debug"
+	"missingos/srv/debug/cores"
+	"missingos/srv/debug/stacks"
 	"missingos/srv/guard"
 	"missingos/srv/tree"
 )
@@ -26,6 +28,9 @@ func (b *set) debugTree() tree.Tree {
 		files := debugfs.Config{Client: client}
 		parts := tree.Parts{Guard: guard.Table{}}
 		services := []debugService{&debug.Freezer{Node: node, Now: env.Now}}
+		coreServer := cores.NewServer(node, env.Disk)
+		services = append(services, stacks.NewServer(node), coreServer)
+		parts.Run = append(parts.Run, coreServer.Run)
 
 		for _, s := range services {
 			maps.Copy(parts.Guard, s.Guard())
