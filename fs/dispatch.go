@@ -302,7 +302,7 @@ func (d *dispatch) SetLk(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
 }
 
 func (d *dispatch) SetLkw(cancel <-chan struct{}, in *fuse.LkIn) fuse.Status {
-	defer d.dog.end(d.dog.begin(&in.InHeader))
+	defer d.dog.end(d.dog.beginLock(in))
 	return instead(d.of(in.NodeId).SetLkw(cancel, in), fuse.Status(unix.ENOLCK))
 }
 

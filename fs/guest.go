@@ -56,7 +56,7 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 	if err != nil {
 		return nil, dc.Errorf(dc.Internal, "mount", g.Job, "%v", err)
 	}
-	return &Served{c, door, timers, d.synth, leave, state, traced}, nil
+	return &Served{c, door, timers, d.synth, leave, state, traced, m.views.add(d, traced)}, nil
 }
 
 // Served is the tree of a task.
@@ -68,6 +68,7 @@ type Served struct {
 	leave      func() map[uint64]uint32
 	state      legacy
 	tracer     *tracer
+	unlist     func()
 }
 
 // SetTask says whose trace the following operations belong to. Tasks of one job may use a tree one after the other.
@@ -82,6 +83,7 @@ func (s *Served) Idle() bool { return s.connection.files.Load() == 0 }
 // Close ends the service, and gives what the next daemon needs to go on with it.
 func (s *Served) Close() (left []byte) {
 	s.door.EndWaits()
+	s.unlist()
 	s.connection.close()
 	s.state.Handles = s.leave() // first: it may have been written under a lock of /dc/lock
 	s.synth.Close()

@@ -77,6 +77,7 @@ type Mounted struct {
 	server *fuse.Server
 	synth  *synth.Server
 	dog    *watchdog
+	views  views
 	log    *slog.Logger
 	done   chan struct{} // closed when the last request has been served
 }
@@ -102,7 +103,8 @@ func Mount(cfg Config) (*Mounted, error) {
 	dog.guard(door)
 	files := synth.NewServer(door, newRoot(cfg, door))
 	tree := &dispatch{synth: files, data: cfg.Data, control: cfg.DataControl, dog: dog, rootTTL: rootTTL}
-	server, err := fuse.NewServer(newTracer(tree, cfg.Spans, door, files), path, mountOptions(cfg, log))
+	traced := newTracer(tree, cfg.Spans, door, files)
+	server, err := fuse.NewServer(traced, path, mountOptions(cfg, log))
 	if err != nil {
 		return nil, dc.Errorf(dc.Unavailable, "mount", path, "%w", fusecheck.Explain(path, err))
 	}
@@ -110,6 +112,7 @@ func Mount(cfg Config) (*Mounted, error) {
 		log.Warn("child processes inherit the mount's descriptor", "err", err)
 	}
 	m := &Mounted{cfg: cfg, path: path, server: server, synth: files, dog: dog, log: log, done: make(chan struct{})}
+	m.views.add(tree, traced)
 	go m.serve()
 	if err := server.WaitMount(); err != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), dc.OpTimeout)

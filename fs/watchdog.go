@@ -36,6 +36,8 @@ type request struct {
 	looks       int             // that have seen it, and counted
 	waits       bool            // it has no deadline ...
 	interrupt   <-chan struct{} // ... until this is closed
+	door        *synth.Door     // of one that waits
+	lock        *fuse.LkIn      // of a SETLKW
 }
 
 func newWatchdog(cfg Config, log *slog.Logger) *watchdog {
@@ -47,7 +49,10 @@ func newWatchdog(cfg Config, log *slog.Logger) *watchdog {
 }
 
 // guard has a door tell of requests that rightly take long.
-func (w *watchdog) guard(door *synth.Door) { door.Waits, door.Progress = w.waits, w.progress }
+func (w *watchdog) guard(door *synth.Door) {
+	door.Waits = func(h *fuse.InHeader, interrupt <-chan struct{}) { w.waits(door, h, interrupt) }
+	door.Progress = w.progress
+}
 
 // begin notes a request before its handler takes any lock, and gives h for end.
 func (w *watchdog) begin(h *fuse.InHeader) *fuse.InHeader {
@@ -58,11 +63,11 @@ func (w *watchdog) begin(h *fuse.InHeader) *fuse.InHeader {
 }
 
 // waits hears that a request may block until it is interrupted.
-func (w *watchdog) waits(h *fuse.InHeader, interrupt <-chan struct{}) {
+func (w *watchdog) waits(door *synth.Door, h *fuse.InHeader, interrupt <-chan struct{}) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if r, ok := w.requests[h]; ok {
-		r.looks, r.waits, r.interrupt = 0, true, interrupt
+		r.looks, r.waits, r.interrupt, r.door = 0, true, interrupt, door
 		w.requests[h] = r
 	}
 }

@@ -29,6 +29,7 @@ type handle struct {
 	by       *opener                  // nil for the daemon's own use
 	losses   int                      // of the inode when it was opened: with the next it is stale
 	fence    atomic.Pointer[dc.Fence] // what its writes are conditioned on
+	locker   synth.LockingThread
 }
 
 // condition is what the handle's writes are conditioned on.

@@ -89,6 +89,7 @@ func (f *FS) lock(cancel <-chan struct{}, in *fuse.LkIn, h *handle, wait bool) f
 		return f.status(ctx, err)
 	}
 	l, n := lockOf(in), h.inode
+	h.locker.Note(in)
 	n.stir()
 	n.locked.Store(true)
 	n.locking <- struct{}{}

@@ -66,6 +66,8 @@ type holder struct {
 	handle *lockHandle
 	lease  *client.LockLease // nil if the lock is this node's only
 	lost   bool              // although the session lives
+
+	exclusive bool // the lease was, when the owner last got a lock
 }
 
 // A lockHandle is the locking half of an open row.
@@ -146,7 +148,7 @@ func (h *lockHandle) take(ctx context.Context, id leaseID, x *rowLease, l lockta
 	}
 	t.mu.Lock()
 	if old, ok := x.holders[l.Owner]; !ok || old.lease == nil || old.lease == x.lease { // a lost lock stays lost
-		x.holders[l.Owner] = holder{handle: h, lease: x.lease}
+		x.holders[l.Owner] = holder{handle: h, lease: x.lease, exclusive: x.exclusive}
 	}
 	t.mu.Unlock()
 	return t.weaken(ctx, id, x)

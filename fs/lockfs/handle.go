@@ -5,6 +5,7 @@ import (
 	"context"
 	"sync"
 
+	"missingos/fs/locktable"
 	"missingos/fs/synth"
 	"missingos/fs/valuefile"
 	"missingos/srv/client"
@@ -22,7 +23,8 @@ type handle struct {
 
 	mu     sync.Mutex
 	leases map[uint64]*client.LockLease
-	dead   error // a lease was lost: the answer to everything from then on
+	last   locktable.Lock // that was granted
+	dead   error          // a lease was lost: the answer to everything from then on
 }
 
 var (
@@ -102,9 +104,15 @@ func (h *handle) Lock(ctx context.Context, owner uint64, exclusive, wait bool) e
 	h.mu.Lock()
 	x := h.leases[owner]
 	h.mu.Unlock()
+	who, _ := dc.PrincipalOf(ctx)
+	l := locktable.Lock{End: locktable.End, Exclusive: exclusive, Owner: owner, PID: who.PID}
 	if x != nil {
 		err := x.Convert(ctx, exclusive, wait)
-		if err != nil && dc.KindOf(err) != dc.Again {
+		if err == nil {
+			h.mu.Lock()
+			h.last = l
+			h.mu.Unlock()
+		} else if dc.KindOf(err) != dc.Again {
 			h.forget(owner, x)
 		}
 		return err
@@ -114,7 +122,7 @@ func (h *handle) Lock(ctx context.Context, owner uint64, exclusive, wait bool) e
 		return err
 	}
 	h.mu.Lock()
-	h.leases[owner] = x
+	h.leases[owner], h.last = x, l
 	h.mu.Unlock()
 	return nil
 }

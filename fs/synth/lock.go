@@ -153,6 +153,7 @@ func (s *Server) lock(ctx context.Context, o *open, in *fuse.LkIn, wait bool) fu
 		s.completeWrites(ctx, o)
 	} else {
 		s.noteLock(o)
+		o.locker.Note(in)
 	}
 	if h, ok := o.h.(RangeLocker); ok && typ == unix.F_UNLCK {
 		return s.door.Status(ctx, h.UnlockRange(ctx, l))

@@ -77,6 +77,7 @@ type open struct {
 	released    atomic.Bool
 	lockedAt    uint64                   // Server.lastHandle when a lock was last asked for; guarded by Server.mu
 	fence       atomic.Pointer[dc.Fence] // what its writes are conditioned on
+	locker      LockingThread
 
 	mu     sync.Mutex
 	owners map[uint64]struct{} // fcntl owners to whom h, a Locker, has given its lock

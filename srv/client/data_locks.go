@@ -77,6 +77,16 @@ func (d *Data) Holds(l file.Lock) bool {
 	return f != nil && slices.ContainsFunc(f.held, func(h file.Lock) bool { return h.SameHolder(l) && h.Overlaps(l) })
 }
 
+// HeldLocks lists what the processes of this node hold of a file. It does not block.
+func (d *Data) HeldLocks(ino file.Ino) []file.Lock {
+	d.locks.mu.Lock()
+	defer d.locks.mu.Unlock()
+	if f := d.locks.fileLocked(ino); f != nil {
+		return slices.Clone(f.held)
+	}
+	return nil
+}
+
 // Conflict finds a lock that is in the way of l. The PID of one on another node is 0: here its number would be some other process's.
 func (d *Data) Conflict(ctx context.Context, l file.Lock) (_ file.Lock, found bool, err error) {
 	var session uint64
