@@ -8,6 +8,7 @@ modules:
   - path: srv/debug/debugpb
   - path: srv/debug/cores/corespb
   - path: srv/debug/stacks/stackspb
+  - path: srv/debug/waits/waitspb
   - path: srv/doctor/doctorpb
   - path: storage/command
   - path: consensus/transport

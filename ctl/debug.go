@@ -14,6 +14,9 @@ func debugCommands() []*Command {
 		debugReport("stacks", "show the stacks of all threads of a job",
 			"Prints equal stacks once, with their tasks. The job may be running or frozen, and is not stopped."),
 		debugCore(),
+		debugReport("waits", "show what a job's tasks wait for, and find deadlocks",
+			"Prints a line for each wait: a lock and its holders, a queue or stream, or a socket and its peer.\n"+
+				"A cycle is a line that starts with \"deadlock\". The job may be running or frozen."),
 		debugAttach(),
 	}
 }

@@ -24,6 +24,8 @@ func (j *job) files() []synth.Named {
 		j.report("stacks", j.stacks(stacks.Report.Text)),
 		j.report("stacks.json", j.stacks(stacks.Report.JSON)),
 		{Name: "cores", Node: coresDir{j}},
+		j.report("waits", j.waits),
+		j.report("waits.json", j.waitsJSON),
 	}
 }
 

@@ -9,11 +9,13 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
 	"missingos/srv/debug"
+	"missingos/srv/debug/waits"
 )
 
 // Config is what the files need.
 type Config struct {
 	Client *debug.Client
+	Waits  *waits.Client
 }
 
 // New returns /dc/debug.

@@ -121,6 +121,8 @@ var controlFiles = []controlFile{
 	{"debug/NAME/stacks.json", owner, nobody, ""},
 	{"debug/NAME/status", owner, nobody, ""},
 	{"debug/NAME/status.json", owner, nobody, ""},
+	{"debug/NAME/waits", owner, nobody, ""},
+	{"debug/NAME/waits.json", owner, nobody, ""},
 
 	{"jobs/new", everybody, everybody, noWrite},
 	{"jobs/plan", everybody, everybody, "#!/bin/sh"},

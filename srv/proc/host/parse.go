@@ -30,6 +30,8 @@ type status struct {
 	kernelThread                bool   // not known before Linux 6.4
 	rss, peakRSS, virtual, swap int64  // bytes
 	voluntary, involuntary      int64  // context switches
+	innerPID                    int    // in its own namespace
+	ignored, caught             uint64 // signals
 }
 
 func parseStatus(text []byte) (s status, err error) {
@@ -55,6 +57,12 @@ func parseStatus(text []byte) (s status, err error) {
 			if s.capabilities, err = strconv.ParseUint(string(value), 16, 64); err == nil {
 				required |= 1 << 2
 			}
+		case "NStgid":
+			s.innerPID = int(number(value[bytes.LastIndexByte(value, '\t')+1:]))
+		case "SigIgn":
+			s.ignored, _ = strconv.ParseUint(string(value), 16, 64)
+		case "SigCgt":
+			s.caught, _ = strconv.ParseUint(string(value), 16, 64)
 		case "Kthread":
 			s.kernelThread = number(value) == 1
 		case "VmRSS":

@@ -14,6 +14,7 @@ import (
 	logservice "missingos/srv/logs/service"
 	"missingos/srv/metrics"
 	"missingos/srv/proc"
+	"missingos/srv/proc/host"
 	"missingos/srv/stash"
 	"missingos/srv/svc"
 	"missingos/srv/trace"
@@ -65,6 +66,7 @@ type set struct {
 	services *svc.Cache
 
 	processes proc.Lister
+	host      *host.Host
 	traces    trace.Reader
 	logs      logs.Searcher
 	audit     *logservice.Service

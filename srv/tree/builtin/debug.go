@@ -10,6 +10,7 @@ import (
 	"missingos/srv/debug"
 	"missingos/srv/debug/cores"
 	"missingos/srv/debug/stacks"
+	"missingos/srv/debug/waits"
 	"missingos/srv/guard"
 	"missingos/srv/tree"
 )
@@ -31,6 +32,11 @@ func (b *set) debugTree() tree.Tree {
 		coreServer := cores.NewServer(node, env.Disk)
 		services = append(services, stacks.NewServer(node), coreServer)
 		parts.Run = append(parts.Run, coreServer.Run)
+
+		files.Waits = &waits.Client{Debug: client, Locks: b.locks, Data: b.data}
+		services = append(services, &waits.Server{
+			Node: node, Name: env.Name, Host: b.host, Mounted: env.Mounted, Access: env.Access(),
+		})
 
 		for _, s := range services {
 			maps.Copy(parts.Guard, s.Guard())

@@ -13,7 +13,7 @@ func (b *set) procTree() tree.Tree {
 	return tree.Tree{Name: "proc", Open: func(env *tree.Env) (tree.Parts, error) {
 		server := &service.Server{Host: host.New(b.taskShims), Node: env.Name, Access: env.Access()}
 		client := &service.Client{Fanout: env.Fanout, Directory: env.Directory}
-		b.processes = client
+		b.processes, b.host = client, server.Host
 		return tree.Parts{
 			Dirs: map[string]synth.Dir{"proc": procfs.New(client)}, Register: server.Register, Guard: server.Guard(),
 		}, nil
