@@ -138,6 +138,8 @@ func (c *Cell) Update(change *work.Change, news *News) {
 	for _, v := range change.Versions {
 		if j := c.jobs[v.Job]; j.Versions[v.Number] == nil {
 			j.Versions[v.Number] = newVersion(j, v)
+		} else if j.Stages != nil { // its splits have been located
+			j.Versions[v.Number].Record = v
 		}
 	}
 	for _, tasks := range change.Tasks {

@@ -41,6 +41,9 @@ func (r *round) prepare(a *ask) {
 		if t := j.task(index); t.GetCause() == work.Task_MOVED || t.GetCause() == work.Task_CRASHED && !a.sticks(t) {
 			a.avoided[r.byID[t.Node].at] = true
 		}
+		if slow := j.Stages.BackupOf(index); slow != 0 {
+			a.avoided[r.byID[j.task(slow).Node].at] = true
+		}
 	}
 	if !a.Distinct && a.Spread == "" && j.Kind != work.Job_SERVICE {
 		return

@@ -58,6 +58,9 @@ func (r *round) reconcile(j *Job) *demand {
 			d.indexes[i] = uint32(i)
 		}
 	}
+	if j.Stages != nil {
+		r.stage(d)
+	}
 	r.trim(d)
 	if j.Kind.Endless() && !r.roll(d) || r.giveUp(d) {
 		return d

@@ -119,6 +119,12 @@ func (s *stage) do(command string) {
 		s.Quota(s.uid, amounts(work.Amount{}, w[1:]))
 	case "run":
 		err = s.Submit(s.uid, spec(w[1:]))
+	case "mapreduce":
+		err = s.Submit(s.uid, mapReduceSpec(w[1:]))
+	case "planned":
+		s.planned(w[1], w[2:])
+	case "cleaned":
+		s.cleaned(w[1])
 	case "plan":
 		s.say(scheduler.Rehearse(s.Cell, &work.Owner{Uid: s.uid}, &work.Version{Spec: []byte(spec(w[1:]))}, s.Clock())...)
 	case "ctl":

@@ -187,6 +187,17 @@ func (f Files) Remove(ctx context.Context, name string) error {
 	return err
 }
 
+// RemoveTree does what the line remove-tree of a directory's ctl does.
+func (f Files) RemoveTree(ctx context.Context, name string) error {
+	dir, err := f.Stat(ctx, path.Dir(name))
+	if err != nil {
+		return err
+	}
+	gone, err := f.fs.cfg.Service.RemoveTree(ctx, dir.Ino, path.Base(name))
+	f.fs.lostName(gone)
+	return err
+}
+
 // Holders gives the nodes that hold the beginning of a file, or of the first files of a directory, those with most of it first.
 func (f Files) Holders(ctx context.Context, name string) ([]dc.NodeID, error) {
 	a, err := f.Stat(ctx, name)

@@ -125,7 +125,7 @@ func (r *room) ps() func(context.Context) ([]byte, error) {
 		jobs, err := r.jobs.List(ctx, after, dc.MaxScanPage)
 		for _, j := range jobs {
 			after = j.Name
-			text = fmt.Appendln(text, j.Name, work.Word(j.Kind), phase(j), j.Count, j.Running, j.Ready, j.Pending(), j.Succeeded, j.Failed, j.Version, j.Owner.GetUid(), stamp(j.SubmittedMs))
+			text = fmt.Appendln(text, j.Name, j.Type(), phase(j), j.Count, j.Running, j.Ready, j.Pending(), j.Succeeded, j.Failed, j.Version, j.Owner.GetUid(), stamp(j.SubmittedMs))
 		}
 		return text, err
 	}

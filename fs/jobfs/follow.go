@@ -35,7 +35,11 @@ func (j *job) wait() func(context.Context) ([]byte, error) {
 			}
 			for _, t := range tasks {
 				if from = t.Index + 1; t.State == work.Task_FAILED && left > 0 {
-					text, left = fmt.Appendf(text, "task %d exit %d: %s\n", t.Index, t.Exit, oneLine.Replace(t.Reason)), left-1
+					reason := oneLine.Replace(t.Reason)
+					if now.Stages != nil {
+						reason = task{j, t.Index}.stagedFailure(ctx, now.Stages, reason)
+					}
+					text, left = fmt.Appendf(text, "task %d exit %d: %s\n", t.Index, t.Exit, reason), left-1
 				}
 			}
 		}

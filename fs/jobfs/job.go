@@ -69,9 +69,9 @@ func (j *job) status(ctx context.Context) ([]synth.Pair, error) {
 	if err != nil {
 		return nil, err
 	}
-	return []synth.Pair{
+	return append([]synth.Pair{
 		{Key: "phase", Value: phase(s)},
-		{Key: "type", Value: work.Word(s.Kind)},
+		{Key: "type", Value: s.Type()},
 		{Key: "desired", Value: s.Count},
 		{Key: "running", Value: s.Running},
 		{Key: "ready", Value: s.Ready},
@@ -89,7 +89,7 @@ func (j *job) status(ctx context.Context) ([]synth.Pair, error) {
 		{Key: "submitted", Value: when(s.SubmittedMs)},
 		{Key: "ended", Value: when(s.EndedMs)},
 		{Key: "owner", Value: s.Owner.GetUid()},
-	}, nil
+	}, stagePairs(s.Stages)...), nil
 }
 
 func phase(j *work.Job) string {

@@ -310,6 +310,9 @@ func (a *Agent) flush(ctx context.Context) error {
 		a.mu.Lock()
 		a.outcomes = a.outcomes[sent:]
 		sent = min(len(a.outcomes), maxOutcomes)
+		if at := slices.IndexFunc(a.outcomes[:sent], func(o *work.Outcome) bool { return o.Near != nil }); at >= 0 {
+			sent = at + 1 // several of those could exceed the size of a report
+		}
 		batch := a.outcomes[:sent:sent]
 		a.mu.Unlock()
 		if sent == 0 {

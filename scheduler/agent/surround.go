@@ -38,6 +38,9 @@ func (t *task) surround(as *work.Assignment) (*driver.Task, error) {
 	} {
 		job.Env["DC_"+name] = fmt.Sprint(value)
 	}
+	if slow := t.orders().al.GetBackupOf(); slow != 0 {
+		job.Env["DC_INDEX"] = fmt.Sprint(slow)
+	}
 	if spec.Private {
 		job.Env["DC_ADDRESS"] = privateAddress
 	}

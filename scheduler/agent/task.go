@@ -215,6 +215,7 @@ func (t *task) watch(ctx context.Context, s *steering) *work.Outcome {
 	t.slack, t.urgent = work.Amount{}, false
 	t.mu.Unlock()
 	end := outcome(p.Exit(), t.seal(ctx))
+	t.addSplits(end)
 	if job := p.Task(); job != nil {
 		end.Reason = driver.JoinNotes(end.Reason, job.ImageNote)
 	}

@@ -129,6 +129,9 @@ func (p *Process) mounts() []specs.Mount {
 	if p.HasSecrets {
 		shared = append(shared, shim.SecretsPath)
 	}
+	if p.OwnProgram {
+		shared = append(shared, shim.ProgramPath)
+	}
 	fromHost := []string{shim.ResolverPath, "/etc/hosts"}
 	if p.GPUs {
 		fromHost = append(fromHost, shim.GPUDevices()...)

@@ -92,10 +92,11 @@ func (d *Driver) Start(ctx context.Context, t *Task) (*Process, error) {
 
 func (p *Process) prepare(ctx context.Context, t *Task) (err error) {
 	d, s := p.driver, t.Spec
+	several := s.Count > 1 || s.MapReduce.Enabled
 	p.record = record{Task: t, Group: d.group.child(p.name), Brief: shim.Brief{
 		UID: t.Owner.Uid, GID: t.Owner.Gid, Groups: t.Owner.Groups, Time: s.Time, Grace: s.Grace, SegmentBytes: dc.MaxTaskOutput / shim.KeptSegments,
 		Expendable: s.Preemptible, Sandbox: d.sandbox && !s.Host, GPUs: len(t.GPUs) > 0, Hide: d.cfg.Dir,
-		Reusable:       s.Count > 1 && !s.Kind.Endless() && s.Image == "" && !s.Private && len(s.Secrets) == 0,
+		Reusable:       several && !s.Kind.Endless() && s.Image == "" && !s.Private && len(s.Secrets) == 0,
 		PrivateNetwork: s.Private, HasSecrets: len(s.Secrets) > 0,
 	}}
 	if err := p.contain(ctx); err != nil {
@@ -155,11 +156,18 @@ func (p *Process) describe(imageEnv, imageCommand []string) {
 		maps.Copy(env, t.Spec.SlurmEnv(p.instance()))
 		env["SLURM_SUBMIT_DIR"] = cmp.Or(inTree(root, t.Spec.Workdir), dir)
 	}
+	if t.Spec.MapReduce.Enabled {
+		env["LC_ALL"] = "C" // the order in which the lines are sorted
+	}
 	env[traceVariable] = newTraceparent(p.UID)
 	maps.Copy(env, t.Spec.Env)
 	maps.Copy(env, t.Env)
 	for _, name := range slices.Sorted(maps.Keys(env)) {
 		p.Env = append(p.Env, name+"="+env[name])
+	}
+	if t.Spec.MapReduce.Enabled {
+		p.describeMapReduce(dir, root)
+		return
 	}
 	if p.Command = p.expand(t.Spec.Command); t.Spec.Script != "" {
 		p.Script, p.Command = []byte(t.Spec.Script), []string{dir + "/" + shim.ScriptFile}

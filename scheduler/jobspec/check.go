@@ -64,11 +64,17 @@ func (p *parser) check() error {
 	if _, said := p.seen["type"]; !said && s.Schedule != "" {
 		s.Kind = work.Job_CRON
 	}
+	if err := p.checkMapReduce(); err != nil {
+		return err
+	}
 	for _, rule := range []struct {
 		broken   bool
 		key, why string
 	}{
-		{s.Script == "" && len(s.Command) == 0 && s.Image == "", "", "there is neither a command nor a script to run"},
+		{
+			s.Script == "" && len(s.Command) == 0 && s.Image == "" && !s.MapReduce.Enabled, "",
+			"there is neither a command nor a script to run",
+		},
 		{s.Script != "" && len(s.Command) > 0, "command", "a spec has a command or a script, not both"},
 		{
 			(s.Kind == work.Job_CRON) != (s.Schedule != ""), "type",

@@ -20,7 +20,8 @@ func (s *Spec) keys() []key {
 	return slices.Concat([]key{
 		{"name", text(&s.Name, checkName), "the name of the job and its directory; generated if left out"},
 		{"type", s.kind(), "batch (or array) runs to completion, service is restarted when it ends, " +
-			"system is a service on every node, each runs once on every node, cron runs on its schedule"},
+			"system is a service on every node, each runs once on every node, cron runs on its schedule, " +
+			"mapreduce runs map and reduce over its input"},
 		{"count", number(&s.Count, 1, dc.MaxJobTasks), "the number of tasks"},
 		{"array", s.array(), "a task for each DC_INDEX: 0-99, 1-99:2 or 1,3,8-10, with an optional %PARALLEL"},
 		{"parallel", number(&s.Parallel, 0, dc.MaxJobTasks), "how many tasks may run at once; 0 for all"},
@@ -59,7 +60,8 @@ func (s *Spec) keys() []key {
 		{"constraints", constraints(&s.Constraints), "what a node's labels must satisfy: rack != r1, zone == a|b, cores >= 8"},
 		{"prefer", constraints(&s.Prefer), "what a node's labels should satisfy if possible"},
 		{"spread", text(&s.Spread, checkLabel), "a label over whose values the tasks are spread evenly: node, rack"},
-		{"input", s.input(), "files in /dc/data near which a task should run; $DC_INDEX stands for its index"},
+		{"input", s.input(), "files in /dc/data near which a task should run; $DC_INDEX stands for its index; " +
+			"mapreduce: the files, directories and patterns to read"},
 		{"priority", number(&s.Priority, 0, MaxPriority), "higher priorities are placed first and preempt lower ones"},
 		{"distinct", boolean(&s.Distinct), "never two tasks on one node"},
 		{"together", boolean(&s.Together), "all tasks are placed, or none"},
@@ -75,7 +77,7 @@ func (s *Spec) keys() []key {
 		{"restart.attempts", number(&s.Restart.Attempts, 0, MaxRetries), "restarts of a service's task on its node before it tries another"},
 		{"restart.within", duration(&s.Restart.Within, time.Second), "how long failures are remembered"},
 		{"restart.delay", duration(&s.Restart.Delay, 10*time.Millisecond), "the first delay; doubles up to a minute"},
-	})
+	}, s.MapReduce.keys())
 }
 
 func (c *Check) keys(section, then string) []key {

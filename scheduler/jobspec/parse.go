@@ -135,7 +135,7 @@ func (p *parser) setLine(where at, k *key, line string) error {
 		p.once(where, k.name, line, isScript(p.text) && k.form != commandForm)
 	}
 	switch {
-	case k.form == commandForm:
+	case k.form == commandForm && !isStageCommand(k.name):
 		items = []string{"/bin/sh", "-c", line}
 	case k.form == listForm, k.form == mapForm && k.name != "env":
 		items = strings.Split(strings.ReplaceAll(line, ", ", ","), ",")

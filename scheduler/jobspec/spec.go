@@ -67,6 +67,8 @@ type Spec struct {
 	Priority                        int
 	Distinct, Together, Preemptible bool
 
+	MapReduce MapReduce
+
 	Health, Live Check
 	Update       Update
 	Restart      Restart
@@ -116,6 +118,8 @@ func defaults() *Spec {
 		Pids: 4096, Grace: 10 * time.Second, Priority: 50, Health: check, Live: check,
 		Update:  Update{Parallel: 1, Healthy: 10 * time.Second, Deadline: 5 * time.Minute, Rollback: true},
 		Restart: Restart{Attempts: 3, Within: 10 * time.Minute, Delay: time.Second},
+
+		MapReduce: MapReduce{SplitBytes: defaultSplitBytes},
 	}
 }
 
@@ -161,6 +165,9 @@ func (s *Spec) Shape() *work.Shape {
 		Kind: s.Kind, Count: uint32(s.Count), Need: s.Need.Slice(), Ports: s.StaticPorts(), Preemptible: s.Preemptible, Retries: uint32(s.Retries),
 		WithinMs: s.Restart.Within.Milliseconds(), DelayMs: s.Restart.Delay.Milliseconds(), Canary: s.Update.Canary > 0, Together: s.Together, Digest: digest[:16],
 		HealthyMs: s.Update.Healthy.Milliseconds(),
+	}
+	if s.MapReduce.Enabled {
+		shape.Stages = &work.Stages{Reducers: uint32(s.MapReduce.Reducers)}
 	}
 	for _, d := range s.After {
 		shape.After = append(shape.After, &work.Dependency{Name: d.Name, On: d.On})

@@ -135,6 +135,8 @@ func knownTo011(k *key, v string) bool {
 	switch k.name {
 	case "workdir", "stdin", "stdout", "stderr", "append", "slurm", "metrics", "network", "max-failures":
 		return false
+	case "type":
+		return v != mapReduceType
 	case "array":
 		return array011.MatchString(v)
 	case "after":

@@ -91,15 +91,21 @@ func command(p *[]string) value {
 
 func constraints(p *[]Constraint) value { return list(listForm, p, parseConstraint, Constraint.String) }
 
-var kinds = []string{"batch", "array", "service", "system", "each", "cron"}
+var kinds = []string{"batch", "array", "service", "system", "each", "cron", mapReduceType}
 
 func (s *Spec) kind() value {
 	return scalar(textForm, &s.Kind, func(v string) (work.Job_Kind, error) {
 		if !slices.Contains(kinds, v) {
 			return 0, fmt.Errorf("unknown type %q; %s", v, suggest(v, kinds))
 		}
-		return work.Job_Kind(work.Job_Kind_value[strings.ToUpper(v)]), nil // an array is a batch
-	}, func(k work.Job_Kind) string { return work.Word(k) })
+		s.MapReduce.Enabled = v == mapReduceType
+		return work.Job_Kind(work.Job_Kind_value[strings.ToUpper(v)]), nil // array and mapreduce are batches
+	}, func(k work.Job_Kind) string {
+		if s.MapReduce.Enabled {
+			return mapReduceType
+		}
+		return work.Word(k)
+	})
 }
 
 var slurmConditions = map[string]string{"afterok": "succeeded", "afternotok": "failed", "afterany": "ended"}

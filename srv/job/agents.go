@@ -132,6 +132,7 @@ func assign(n *scheduler.Node, orders *work.Orders, withVersions bool) {
 		}
 		as.Allocations = append(as.Allocations, &work.Allocation{
 			Task: t.Index, Attempt: t.Attempt, Fence: t.Fence, Started: started, Stop: !t.Staying() || j.Phase == work.Job_STOPPING, Kill: t.Kill || j.Kill,
+			BackupOf: j.Stages.BackupOf(t.Index),
 		})
 	}
 }

@@ -23,6 +23,9 @@ const (
 
 // locate tells where the inputs of a spec lie now. One that is not there is no error.
 func (c *Config) locate(ctx context.Context, who dc.Principal, spec *jobspec.Spec) (all []*work.Version_Near) {
+	if spec.MapReduce.Enabled { // its task 0 locates the splits
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(dc.WithPrincipal(ctx, here(who)), locateFor)
 	defer cancel()
 	tasks := min(1, len(spec.Input))

@@ -31,6 +31,9 @@ type Config struct {
 	// Registry, if set, has the names of /dc/svc that are not jobs.
 	Registry Registry
 
+	// RemoveTree removes a path below /dc/data and all that is in it, as ctx's principal. Optional.
+	RemoveTree func(ctx context.Context, path string) error
+
 	// Trees lists the directories below /dc, which a spec may name in mounts. Optional.
 	Trees func() []string
 
@@ -74,6 +77,9 @@ func New(cfg Config) *Service {
 	}
 	if cfg.Discard == nil {
 		cfg.Discard = func(context.Context, uint64) error { return nil }
+	}
+	if cfg.RemoveTree == nil {
+		cfg.RemoveTree = func(context.Context, string) error { return nil }
 	}
 	if cfg.Auth == nil {
 		cfg.Auth = noPolicy{}

@@ -29,6 +29,7 @@ type term struct {
 	abandon         context.CancelCauseFunc
 	changed, litter chan struct{} // hold a token when there may be something to plan, to purge
 	reports         chan report
+	newScratch      chan struct{} // holds a token when scratches has grown
 
 	inbox struct {
 		mu      sync.Mutex
@@ -42,12 +43,15 @@ type term struct {
 	jobNews  news
 	nodeNews news
 	catalog  *Catalog
+
+	scratches map[uint64]scratch // by job
 }
 
 func newTerm(cfg *Config, r replica.Replica) *term {
 	t := &term{
 		cfg: cfg, replica: r, changed: make(chan struct{}, 1), litter: make(chan struct{}, 1), reports: make(chan report),
 		broker: broker.New(), leases: map[uint64]*lease{}, jobNews: news{}, nodeNews: news{},
+		newScratch: make(chan struct{}, 1), scratches: map[uint64]scratch{},
 	}
 	t.catalog = newCatalog(t)
 	return t
@@ -68,6 +72,7 @@ func (t *term) run(ctx context.Context) error {
 		wg.Go(func() { loop(ctx) })
 	}
 	wg.Go(func() { t.leadRegistry(ctx) })
+	wg.Go(func() { t.removeScratches(ctx) })
 	wg.Wait()
 	return context.Cause(ctx)
 }
@@ -85,6 +90,9 @@ func (t *term) begin(ctx context.Context) error {
 		for change := range job.Live(rd) {
 			t.broker.Update(change)
 			t.catalog.noteLocked(change.Jobs)
+			for _, j := range change.Jobs {
+				t.noteScratchLocked(j)
+			}
 		}
 		return nil
 	})
@@ -189,6 +197,7 @@ func (t *term) takeLocked(c *work.Change) {
 	}
 	for _, j := range c.Jobs {
 		t.noteInputLocked(j)
+		t.noteScratchLocked(j)
 		if t.jobNews.tell(j.Id); j.Ended() {
 			t.jobNews.tell(j.Id | atEnd)
 		}

@@ -64,6 +64,7 @@ type Brief struct {
 	PrivateNetwork bool   `json:",omitempty"` // the shim has a network namespace of its own
 	Resolver       []byte `json:",omitempty"` // replaces the host's resolv.conf
 	HasSecrets     bool   `json:",omitempty"`
+	OwnProgram     bool   `json:",omitempty"` // the sandbox has ProgramPath
 	Contained      bool   `json:",omitempty"`
 	RootID         uint32 `json:",omitempty"` // the host's id of the task's uid and gid 0; 0: no user namespace
 	DiskBytes      int64  `json:",omitempty"` // the size of the file system for all that it writes; 0: the node's

@@ -66,6 +66,9 @@ func (s *shim) isolate() error {
 	if s.HasSecrets {
 		b.mkdir(0o755, root+SecretsPath)
 	}
+	if s.OwnProgram {
+		b.do("copy", ProgramPath, copyProgram)
+	}
 	b.do("make read-only", "/", func() error {
 		return unix.MountSetattr(unix.AT_FDCWD, site, unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY | unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV})
 	})

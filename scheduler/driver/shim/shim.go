@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/scheduler/driver/mapreduce"
 	"missingos/scheduler/driver/proxy"
 )
 
@@ -67,6 +68,8 @@ func Main() int {
 		return 0
 	case proxy.Argument:
 		return proxy.Main()
+	case mapreduce.Argument:
+		return mapreduce.Main()
 	}
 	s := &shim{orders: make(chan Order), daemons: make(chan *Conn), started: make(chan int), ended: make(chan Exit), wrote: make(chan struct{}, 1)}
 	s.renewed = make(chan struct{}, 1)

@@ -31,7 +31,7 @@ func (b *set) jobsTree() tree.Tree {
 		users := authClient(env)
 		service := job.New(job.Config{
 			Replicas: env.Replicas, Holders: b.files.Holders, Discard: outputs.Discard, Agents: b.jobs, Trees: env.Dirs,
-			Log: env.Log, Format012: env.Format012, Allowed: env.Gate(jobCell),
+			Log: env.Log, Format012: env.Format012, Allowed: env.Gate(jobCell), RemoveTree: b.files.RemoveTree,
 			Registry: jobRegistry{b.registry},
 			Auth:     env.Auth, Audit: env.Audit, CheckSecrets: users.CheckSecrets,
 			Member: func(id dc.NodeID) (job.Member, bool) {

@@ -30,7 +30,7 @@ type jobRow struct {
 
 func rowOf(j *work.Job) jobRow {
 	row := jobRow{
-		Name: j.Name, Type: work.Word(j.Kind), Phase: work.Word(j.Phase), Owner: j.Owner.GetUid(), Desired: j.Count,
+		Name: j.Name, Type: j.Type(), Phase: work.Word(j.Phase), Owner: j.Owner.GetUid(), Desired: j.Count,
 		Running: j.Running, Pending: j.Pending(), Succeeded: j.Succeeded, Failed: j.Failed, Version: j.Version,
 		SubmittedMs: j.SubmittedMs, EndedMs: j.EndedMs,
 	}

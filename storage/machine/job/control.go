@@ -93,12 +93,18 @@ func (j *openJob) runAnew() error {
 		return j.refuse("run %d is not the job that has the name now", j.Run)
 	}
 	next := j.s.create(j.again(j.Version), j.LastRun+1)
-	next.resize(j.Count)
+	if j.Stages == nil {
+		next.resize(j.Count)
+	}
 	next.takeName(j.Job)
 	return nil
 }
 
 func (j *openJob) restart() error {
+	if j.Stages != nil {
+		j.restartStaged()
+		return nil
+	}
 	c := j.again(j.Version)
 	c.Shape.Canary = c.Shape.Canary && j.Effective != j.Stable // what has proved itself needs none
 	j.addVersion("restarted", c.Version, c.Shape)
@@ -114,8 +120,8 @@ func (j *openJob) signal(c *work.Control) {
 
 func (j *openJob) scale(count uint32) error {
 	switch begun := max(1, min(j.Top, j.Count)); {
-	case j.Kind != work.Job_BATCH && j.Kind != work.Job_SERVICE:
-		return j.refuse("a job of type %s cannot be scaled", work.Word(j.Kind))
+	case j.Kind != work.Job_BATCH && j.Kind != work.Job_SERVICE, j.Stages != nil:
+		return j.refuse("a job of type %s cannot be scaled", j.Type())
 	case count > dc.MaxJobTasks:
 		return j.refuse("%d tasks exceed the limit of %d (MaxJobTasks)", count, dc.MaxJobTasks)
 	case count > dc.MaxPlanSteps && j.shape(j.Version).Together:
@@ -131,6 +137,9 @@ func (j *openJob) scale(count uint32) error {
 
 // goBack rolls back to a version; by default to the stable one while an update is under way, else to the one before.
 func (j *openJob) goBack(version uint32) error {
+	if j.Stages != nil {
+		return j.refuse("a job of type mapreduce has only one version")
+	}
 	if j.Stable != j.Effective {
 		version = cmp.Or(version, j.lastStable())
 	}

@@ -59,6 +59,9 @@ func (j *openJob) stop(kill bool, reason string) {
 
 // settle ends a job that has no task left to run.
 func (j *openJob) settle() {
+	if j.Cleaning() { // the leader ends it
+		return
+	}
 	if !j.Ended() && len(j.Placed) == 0 && (j.Phase == work.Job_STOPPING || j.Kind == work.Job_BATCH && j.Pending() == 0) {
 		j.end()
 	}

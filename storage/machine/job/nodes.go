@@ -115,7 +115,11 @@ func (j *openJob) leave(t *work.Task, o *work.Outcome) {
 		j.tellOf(t, "exited", fmt.Sprintf("exit %d: %s", t.Exit, t.Reason))
 	}
 	j.put(t)
-	j.judge(t, o.What)
+	if j.Stages != nil {
+		j.judgeStaged(t, o)
+	} else {
+		j.judge(t, o.What)
+	}
 	j.settle()
 }
 

@@ -24,12 +24,15 @@ func (s *step) plan(p *work.Plan) {
 		count(j != nil && j.place(x))
 	}
 	for _, d := range p.Decisions {
-		if d.What == work.Decision_THAW {
+		switch d.What {
+		case work.Decision_THAW:
 			count(s.endFreeze(d))
-			continue
+		case work.Decision_CLEANED:
+			count(s.cleaned(d))
+		default:
+			j := s.planned(d.Job, d.Seen)
+			count(j != nil && j.decide(d))
 		}
-		j := s.planned(d.Job, d.Seen)
-		count(j != nil && j.decide(d))
 	}
 }
 
@@ -166,6 +169,8 @@ func (j *openJob) decide(d *work.Decision) bool {
 	case d.What == work.Decision_HALT:
 		j.tell("halted", d.Reason)
 		j.Update, j.Reason = work.Job_HALTED, d.Reason
+	case d.What == work.Decision_BACK_UP:
+		return j.backUp(d.Count)
 	case d.What == work.Decision_RESIZE:
 		j.Count = d.Count
 	case d.What == work.Decision_END && len(j.Placed) == 0:

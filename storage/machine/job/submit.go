@@ -28,6 +28,8 @@ func Admit(r storage.Reader, c *command.JobsSubmit) error {
 		return dc.Errorf(dc.Denied, op, c.Name, "the name is taken by a job of user %d", j.Owner.Uid)
 	case j.Phase == work.Job_STOPPING:
 		return stopping(op, j)
+	case !j.Ended() && (j.Stages != nil || c.Shape.Stages != nil):
+		return dc.Errorf(dc.Busy, op, c.Name, "the job is alive, and the type mapreduce has no updates; stop it first")
 	case !j.Ended() && j.Kind != c.Shape.Kind:
 		return dc.Errorf(dc.Busy, op, c.Name, "a live job of type %s cannot become one of type %s; stop it first", work.Word(j.Kind), work.Word(c.Shape.Kind))
 	}
@@ -132,6 +134,7 @@ func (s *step) createAs(id uint64, c *command.JobsSubmit, run uint32) *openJob {
 		Id: id, Name: c.Name, Run: run, LastRun: run, Kind: c.Shape.Kind, Owner: c.Owner, Stable: 1, SubmittedMs: s.Clock(), FiredMs: s.Clock(),
 	})
 	j.resize(c.Shape.Count)
+	j.Stages = proto.CloneOf(c.Shape.Stages)
 	j.addVersion("submitted", c.Version, c.Shape)
 	s.Set(key(rowLive, id), nil)
 	s.Set(runKey(c.Name, run), tuple.AppendUint(nil, id))
