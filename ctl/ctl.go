@@ -67,7 +67,8 @@ func Commands() []*Command {
 		clusterCommands(), nodeCommands(), restartCommands(), upgradeCommands(), groupCommands(),
 		certCommands(), backupCommands(), doctorCommands(),
 		[]*Command{loginCommand(), logoutCommand()},
-		dataCommands(), kvCommands(), topicCommands(), lockCommands(), jobCommands(), procCommands(),
+		dataCommands(), kvCommands(), topicCommands(), lockCommands(), jobCommands(),
+		[]*Command{mapCommand()}, procCommands(),
 		logCommands(), metricsCommands(), traceCommands(), debugCommands(), localCommands(),
 		[]*Command{demoCommand(), completionCommand(), versionCommand()}, helpCommands(),
 	)
