@@ -5,7 +5,7 @@
 # DIR      the directory of the running local cluster that is mounted at DC; empty if there is none
 # DC       the mount; if no cluster is there, or if it is empty, the script starts one and removes it at the end
 # SRC      the tree to count; if it is empty, text files of /usr/share
-# TASKS    tasks of the array job
+# TASKS    about how many mappers the job has
 # VICTIM   the node to kill; 0 for none
 set -euo pipefail
 dcctl=$1 DIR=$2 DC=$3 SRC=$4 TASKS=$5 VICTIM=$6
@@ -36,9 +36,9 @@ remove_names() {
 		rmdir "$DC/jobs/words" 2>/dev/null
 	fi
 	rm -rf "$DC/data/demo" 2>/dev/null
-	for t in words parts; do [ -d "$DC/kv/$t" ] && echo drop >"$DC/kv/$t/.dc/ctl"; done 2>/dev/null
+	[ -d "$DC/kv/words" ] && echo drop >"$DC/kv/words/.dc/ctl" 2>/dev/null
 	[ -d "$DC/topics/demo" ] && echo drop >"$DC/topics/demo/.dc/ctl" 2>/dev/null
-	rm -f "$DC/lock/merge" "$DC/lock/merged" 2>/dev/null
+	rm -f "$DC/lock/words" 2>/dev/null
 }
 
 cleanup() {
@@ -63,15 +63,8 @@ cleanup() {
 trap cleanup EXIT
 trap 'exit 130' INT TERM
 
-# count: words (of 2 to 40 letters) of the files named on standard input, one "word count" a line, in byte order. Tasks and the check use the same.
-cat >"$work/count" <<'SH'
-#!/bin/bash
-# count LIST: words of the files named in LIST (paths relative to the current directory), as "word<TAB>count" in byte order
-set -euo pipefail
-export LC_ALL=C
-xargs -r -d '\n' cat <"$1" | tr -cs 'A-Za-z' '\n' | tr 'A-Z' 'a-z' | awk 'length($0) > 1 && length($0) <= 40 { n[$0]++ } END { for (w in n) print w "\t" n[w] }' | sort
-SH
-chmod +x "$work/count"
+# The mapper prints the words of 2 to 40 letters, in lowercase. The job and the check use the same.
+words="tr -cs A-Za-z '\\n' | tr A-Z a-z | awk 'length > 1 && length <= 40'"
 
 # text_files DIRECTORY [TESTS OF FIND]: the readable text files below DIRECTORY, relative to it
 text_files() (
@@ -99,7 +92,7 @@ if [ -z "$DC" ] || ! [ -e "$DC/.dc" ]; then
 	[ -e "$DC" ] || made_mount_point=1
 	run "$dcctl local up --nodes 3 --dir $DIR --mount $DC"
 fi
-for name in data/demo jobs/words kv/words kv/parts topics/demo lock/merge lock/merged; do
+for name in data/demo jobs/words kv/words topics/demo lock/words; do
 	if [ -e "$DC/$name" ]; then
 		echo "demo: $DC/$name already exists, and the demo needs that name; rename or remove it first" >&2
 		exit 1
@@ -125,46 +118,35 @@ wait "$watcher" 2>/dev/null || true
 watcher=
 took=$((($(date +%s%N) - start) / 1000000))
 printf '\r  %d files in %d.%03d s, %d files/s\n' "$total" $((took / 1000)) $((took % 1000)) $((total * 1000 / took))
-run "cp $work/count $DC/data/demo/count"
-run "cp $work/list $DC/data/demo/list"
+run "sed 's|^|src/|' $work/list > $DC/data/demo/list"
 
-say "2. Tables for the counts, a topic for progress, a lock to elect the one that merges."
-run "mkdir $DC/kv/parts $DC/kv/words $DC/topics/demo"
-run "touch $DC/lock/merge"
+say "2. A table for the counts, and a topic for progress."
+run "mkdir $DC/kv/words $DC/topics/demo"
 
-say "3. An array job of $TASKS tasks: each counts its share of the files, the last one to finish merges."
-cat >"$work/words.sh" <<SH
-#!/bin/bash
-#dc name=words array=0-$((TASKS - 1)) cpu=0.1 memory=256M retries=3 time=30m
-set -euo pipefail
-DC=\${DC_ROOT:-/dc}
-tmp=\$(mktemp -d); trap 'rm -rf \$tmp' EXIT
-awk -v n=\$DC_COUNT -v i=\$DC_INDEX 'NR % n == i' \$DC/data/demo/list > \$tmp/mine
-cd \$DC/data/demo/src
-echo "counting \$(wc -l < \$tmp/mine) files"
-\$DC/data/demo/count \$tmp/mine > \$tmp/part
-cat \$tmp/part > \$DC/kv/parts/\$DC_INDEX
-echo "stored \$(wc -l < \$tmp/part) words"
-echo "task \$DC_INDEX on \$DC_NODE: \$(wc -l < \$tmp/part) words in \$(wc -l < \$tmp/mine) files" >> \$DC/topics/demo/log
-
-# Under the lock: whoever finds all the parts there and no merge done yet, merges.
-exec 9> \$DC/lock/merge
-flock 9
-if [ \$(ls \$DC/kv/parts | wc -l) = \$DC_COUNT ] && [ ! -e \$DC/lock/merged ]; then
-	echo "merging \$DC_COUNT parts"
-	cat \$DC/kv/parts/* | awk -F'\t' '{ n[\$1] += \$2 } END { for (w in n) print w "\t" n[w] }' > \$DC/kv/words/.dc/load
-	echo "\$DC_NODE" > \$DC/lock/merged
-	echo "merged by task \$DC_INDEX on \$DC_NODE" >> \$DC/topics/demo/log
-fi
-SH
-cat "$work/words.sh"
+say "3. A map/reduce job with about $TASKS mappers, which run where their input is stored."
+bytes=$(cd "$SRC" && xargs -d '\n' cat <"$work/list" | wc -c)
+cat >"$work/words.yaml" <<YAML
+name: words
+type: mapreduce
+input-list: /dc/data/demo/list
+split: $((bytes / TASKS * 21 / 20 / 1024 + 1))K
+map: |
+  echo "split \$DC_INDEX begins on \$DC_NODE" >> \$DC_ROOT/topics/demo/log
+  $words
+reduce: uniq -c
+reducers: 3
+parallel: 6
+output: /dc/data/demo/counts
+YAML
+cat "$work/words.yaml"
+job_status() { sed -n "s/^$1 //p" "$DC/jobs/words/status"; }
 submitted=$(date -u +%FT%TZ)
-run "cp $work/words.sh $DC/jobs/new"
+run "$dcctl job run --mount $DC $work/words.yaml"
 
 if [ "$VICTIM" != 0 ]; then
 	say "4. Halfway, kill -9 node $VICTIM."
 	deadline=$((SECONDS + 900))
-	until [ "$(grep -c '^task' "$DC/topics/demo/log" || true)" -ge $((TASKS / 2)) ]; do
+	until [ "$(job_status succeeded)" -gt $(($(job_status splits) / 2)) ]; do
 		if [ $SECONDS -gt $deadline ] || grep -qxE 'phase (failed|stopped)' "$DC/jobs/words/status"; then
 			cat "$DC"/jobs/words/{ps,why,log} >&2
 			echo "demo: the job did not get halfway" >&2
@@ -180,39 +162,38 @@ fi
 say "5. Wait for the job; its lost tasks run again elsewhere."
 run "cat $DC/jobs/words/wait"
 run "cat $DC/topics/demo/log"
-run "cat $DC/lock/merged"
+run "ls -l $DC/data/demo/counts"
 
-say "6. The same count on this machine with coreutils, and the comparison."
-(cd "$SRC" && "$work/count" "$work/list") >"$work/want"
-run "exec 3<> $DC/kv/words/.dc/scan; echo 'format=tsv' >&3; cat <&3 > $work/got; exec 3>&-"
-LC_ALL=C sort -o "$work/got" "$work/got"
-cut -f1,2 "$work/got" >"$work/got2"
-if ! cmp "$work/want" "$work/got2"; then
-	diff "$work/want" "$work/got2" | head -20
+say "6. The same pipeline on this machine, and the comparison, byte for byte."
+run "(export LC_ALL=C; cd $(printf %q "$SRC"); xargs -d '\\n' cat | $words | sort | uniq -c) < $work/list > $work/want"
+if ! run "cat $DC/data/demo/counts/part-* | cmp - $work/want"; then
 	echo "demo: the cluster's count differs" >&2
 	exit 1
 fi
-commonest=$(awk -F'\t' '$2 > most { most = $2; word = $1 } END { print word }' "$work/want")
+say "Load the counts into the table, under a lock."
+run "flock $DC/lock/words awk '{ print \$2 \"\\t\" \$1 }' $DC/data/demo/counts/part-* > $DC/kv/words/.dc/load"
+commonest=$(awk '$1 > most { most = $1; word = $2 } END { print word }' "$work/want")
 [ -z "$commonest" ] || run "cat $DC/kv/words/$commonest; echo"
 if [ -n "$killed" ]; then
 	run "$dcctl local start $VICTIM --dir $DIR"
 	killed=
 	run "$dcctl status --dir $DIR"
 fi
-say "Equal: $(wc -l <"$work/want") words, $(awk -F'\t' '{ s += $2 } END { print s }' "$work/want") in all."
+say "Equal: $(wc -l <"$work/want") words, $(awk '{ s += $1 } END { print s }' "$work/want") in all."
 
 say "7. Which task was the slowest, what did it say, and where did its time go?"
 # The first line of a task's trace has its node, its duration and its name, and a later one says when it started. A node
 # may still have the traces of an earlier run.
 recent="/^task / { task = \$0 } /^# trace / && \$NF >= \"${submitted%Z}\" { print task }"
-traces="$DC/trace/job/words/{0..$((TASKS - 1))}"
+tasks=$(job_status desired)
+traces="$DC/trace/job/words/{0..$((tasks - 1))}"
 run "grep -hsE '^(task|# trace) ' $traces | awk '$recent' | tr -s ' ' | sort -k4,4rn | tee $work/tasks || true"
 if ! read -r _ _ _ _ slowest _ <"$work/tasks"; then
 	echo "demo: no task has a trace; do the daemons run with --trace off?" >&2
 	exit 1
 fi
 slowest=${slowest%,}
-if [ "$(wc -l <"$work/tasks")" -lt "$TASKS" ]; then
+if [ "$(wc -l <"$work/tasks")" -lt "$tasks" ]; then
 	say "Traces are in memory, so those of the tasks that had finished on a killed node are gone."
 fi
 say "Task $slowest took longest. Its log:"

@@ -30,7 +30,8 @@ func demoCommand() *Command {
 	return &Command{
 		Noun:  "demo",
 		Short: "count the words of a directory with a job, kill a node halfway, and check the result",
-		Long: "The demo uses files, tables, a topic, a lock and a job, and prints each shell command that it runs.\n" +
+		Long: "The demo uses files, a map/reduce job, a table, a topic and a lock, and prints each shell command " +
+			"that it runs.\n" +
 			"It runs on the local cluster of --dir if that is up, and removes what it added. " +
 			"Otherwise it starts three nodes in a temporary directory and removes them at the end. " +
 			"If --mount names the mount of another cluster, it runs there and kills no node.\n" +
@@ -39,7 +40,7 @@ func demoCommand() *Command {
 		Flags: func(fs *flag.FlagSet) any {
 			o := &demoOptions{}
 			fs.StringVar(&o.src, "src", "", "the `directory` to count (default: up to 2,000 text files of /usr/share)")
-			fs.IntVar(&o.tasks, "tasks", 12, "`number` of tasks")
+			fs.IntVar(&o.tasks, "tasks", 12, "approximate `number` of mappers")
 			fs.IntVar(&o.victim, "kill", 3, "`number` of the local node to kill: 2, 3, or 0 for none")
 			return o
 		},
