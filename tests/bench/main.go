@@ -113,6 +113,7 @@ var sections = []section{
 	{"data", files},
 	{"worker", workerFiles},
 	{"job", jobs},
+	{"mapreduce", wordCounts},
 	{"network", privateNetworks},
 	{"proc", processList},
 	{"trace", tracing},
