@@ -48,6 +48,9 @@ type cluster struct {
 
 	auth authority
 
+	dataDown atomic.Bool
+	removed  atomic.Pointer[string] // the latest tree
+
 	deposed atomic.Bool // the leader is not confirmed any more, and does not know
 
 	mu                 sync.Mutex
@@ -61,7 +64,7 @@ func newCluster(t *testing.T, nodes int) *cluster {
 	c := &cluster{t: t, local: rpc.NewLocal(), start: time.Now(), alive: map[string]*process{}, fences: map[string]uint64{}}
 	c.jobs = jobsOf(1, &wire{ClientConnInterface: c.local})
 	lazy := &lazyReplicas{}
-	cfg := job.Config{Replicas: lazy, Format012: c.format012}
+	cfg := job.Config{Replicas: lazy, Format012: c.format012, RemoveTree: c.removeTree}
 	cfg.Holders = func(context.Context, string) ([]dc.NodeID, error) {
 		return []dc.NodeID{dc.NodeID(c.holder.Load())}, nil
 	}
