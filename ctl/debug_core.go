@@ -16,7 +16,7 @@ import (
 
 func debugCore() *Command {
 	return &Command{
-		Noun: "debug", Verb: "core", Args: "JOB [TASK]", Short: "write core files of a job's tasks, which go on running",
+		Noun: "debug", Verb: "core", Args: "JOB [TASK]", Short: "write core files of a job's tasks",
 		Long: "Freezes each task while its cores are written, and then prints the paths of the job's or the task's " +
 			"cores. Open one with gdb PROGRAM PATH on any node, and remove it with rm.\n" +
 			"With plain tools: echo core TASK > /dc/debug/JOB/ctl; ls /dc/debug/JOB/cores",

@@ -20,7 +20,8 @@ func TestGdbReadsASmallCoreOfALargeAddressSpace(t *testing.T) {
 	got := run(t, "gdb", "-nx", "-batch", "-ex", "thread apply all bt 9", "-ex", "p sparse+(1<<30)",
 		"-ex", "p sparse[1<<29]", "-ex", "p shared+(1<<20)", "-ex", "p secret", program, core)
 	for _, want := range []string{
-		`in main `, `in spinner `, `in sorter `, `in grower `, `"far away"`, `\$2 = 0 `, `"in common"`, `\$4 = .*Cannot access`,
+		`in main `, `in spinner `, `in sorter `, `in grower `,
+		`"far away"`, `\$2 = 0 `, `"in common"`, `\$4 = .*Cannot access`,
 	} {
 		if !regexp.MustCompile(want).MatchString(got) {
 			t.Fatalf("no match for %s in:\n%s", want, got)

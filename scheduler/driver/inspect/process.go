@@ -150,12 +150,14 @@ func parseMappings(text, root string) (all []mapping) {
 		var m mapping
 		switch key, value, _ := strings.Cut(line, " "); {
 		case !strings.HasSuffix(key, ":"):
-			_, err := fmt.Sscanf(line, "%x-%x %s %x %s %d", &m.start, &m.end, &m.permissions, &m.offset, &m.device, &m.inode)
+			_, err := fmt.Sscanf(line, "%x-%x %s %x %s %d",
+				&m.start, &m.end, &m.permissions, &m.offset, &m.device, &m.inode)
 			if err != nil || m.start >= m.end {
 				continue
 			}
 			if at := strings.IndexAny(line, "/["); at >= 0 {
-				m.path, m.deleted = strings.CutSuffix(strings.TrimSpace(strings.TrimPrefix(line[at:], root)), " (deleted)")
+				m.path = strings.TrimSpace(strings.TrimPrefix(line[at:], root))
+				m.path, m.deleted = strings.CutSuffix(m.path, " (deleted)")
 			}
 			all = append(all, m)
 		case len(all) == 0:

@@ -181,6 +181,15 @@ func TestDamagedCallFramesLeaveTheNames(t *testing.T) {
 	awaitStacks(t, start(t, program), `read inner `)
 }
 
+func TestATableThatExhaustsMemoryEndsOnlyTheHelper(t *testing.T) {
+	if os.Getenv("DC_LONG") == "" {
+		t.Skip("uses 1 GiB of memory: needs DC_LONG=1")
+	}
+	program := filepath.Join(t.TempDir(), "states")
+	run(t, "gcc", "-o", program, "testdata/states.c")
+	awaitStacks(t, start(t, program), `\Adc-inspect failed .*memory`)
+}
+
 func TestOnlyTheNamedProcessOfTheUserIsRead(t *testing.T) {
 	target := start(t, "cat")
 	awaitStacks(t, target, " read ")
@@ -206,7 +215,9 @@ func awaitRuntime(t *testing.T, target Target, patterns ...string) {
 		if p.Runtime == "" {
 			return "no runtime"
 		}
-		stacks, err := RuntimeStacks(p, func(c ...string) ([]byte, error) { return exec.Command(c[0], c[1:]...).Output() })
+		stacks, err := RuntimeStacks(p, func(c ...string) ([]byte, error) {
+			return exec.Command(c[0], c[1:]...).Output()
+		})
 		return describe(Process{Stacks: stacks, Problems: []string{fmt.Sprint(err)}})
 	}, patterns...)
 }

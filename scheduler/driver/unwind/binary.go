@@ -107,7 +107,8 @@ func (b *Binary) readCallFrames() (err error) {
 // bias returns what the loader has added to the file's addresses, given one of its executable mappings.
 func (b *Binary) bias(m *Mapping) (uint64, bool) {
 	for _, p := range b.elf.Progs {
-		if p.Type == elf.PT_LOAD && p.Flags&elf.PF_X != 0 && p.Off < m.Offset+m.End-m.Start && m.Offset < p.Off+p.Filesz {
+		overlaps := p.Off < m.Offset+m.End-m.Start && m.Offset < p.Off+p.Filesz
+		if p.Type == elf.PT_LOAD && p.Flags&elf.PF_X != 0 && overlaps {
 			return m.Start - m.Offset + p.Off - p.Vaddr, true
 		}
 	}

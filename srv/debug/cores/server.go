@@ -156,7 +156,9 @@ func (s *Server) stored(prefix string) (files []storedFile) {
 		entries, _ := os.ReadDir(dir)
 		for _, e := range entries {
 			if info, err := e.Info(); err == nil {
-				f := &corespb.File{Name: e.Name(), Attempt: a.Number, Size: info.Size(), ModifiedNs: info.ModTime().UnixNano()}
+				f := &corespb.File{
+					Name: e.Name(), Attempt: a.Number, Size: info.Size(), ModifiedNs: info.ModTime().UnixNano(),
+				}
 				files = append(files, storedFile{f, a, filepath.Join(dir, f.Name)})
 			}
 		}
