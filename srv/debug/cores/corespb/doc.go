@@ -1,0 +1,2 @@
+// Package corespb is the generated code of cores.proto.
+package corespb

@@ -1,0 +1,2 @@
+// Package stackspb is the generated code of stacks.proto.
+package stackspb
