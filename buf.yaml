@@ -9,6 +9,7 @@ modules:
   - path: srv/debug/cores/corespb
   - path: srv/debug/stacks/stackspb
   - path: srv/debug/waits/waitspb
+  - path: srv/debug/when/whenpb
   - path: srv/doctor/doctorpb
   - path: storage/command
   - path: consensus/transport

@@ -9,6 +9,7 @@ func debugCommands() []*Command {
 	return []*Command{
 		debugFreeze(),
 		debugThaw(),
+		debugWhen(),
 		debugReport("status", "show whether a job is frozen",
 			"Prints the state, since when and why, the skew between the tasks, and those that did not answer."),
 		debugReport("stacks", "show the stacks of all threads of a job",

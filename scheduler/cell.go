@@ -248,6 +248,7 @@ func (c *Cell) setJob(is *work.Job, news *News) {
 	j.Job = is
 	j.Tasks = append(j.Tasks, make([]*work.Task, int(is.Top)-len(j.Tasks))...)
 	halted := was.Phase != is.Phase || was.Paused != is.Paused || was.Freeze.GetUntilMs() != is.Freeze.GetUntilMs()
+	halted = halted || was.Breakpoints.GetRevision() != is.Breakpoints.GetRevision()
 	if halted || was.Version != is.Version || was.Count != is.Count || was.Update != is.Update || was.FiredMs != is.FiredMs {
 		note(&news.Jobs, j.Id)
 	}

@@ -26,6 +26,7 @@ func (j *job) files() []synth.Named {
 		{Name: "cores", Node: coresDir{j}},
 		j.report("waits", j.waits),
 		j.report("waits.json", j.waitsJSON),
+		j.whenFile(),
 	}
 }
 

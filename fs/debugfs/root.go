@@ -10,12 +10,14 @@ import (
 	"missingos/srv/dc/work"
 	"missingos/srv/debug"
 	"missingos/srv/debug/waits"
+	"missingos/srv/debug/when"
 )
 
 // Config is what the files need.
 type Config struct {
 	Client *debug.Client
 	Waits  *waits.Client
+	When   *when.Client
 }
 
 // New returns /dc/debug.

@@ -32,6 +32,8 @@ type Config struct {
 	// Worker is set on a worker, and Enforce tells whether the mode is enforce. In both cases tasks are contained.
 	Worker  bool
 	Enforce func() bool
+	// Breakpoints is called for a task when its job first has breakpoints. Optional.
+	Breakpoints func(Process) TaskWatcher
 	// Secrets fetches the values of the secrets of a job that is placed on this node.
 	Secrets func(ctx context.Context, job uint64, version uint32) (map[string][]byte, error)
 }

@@ -208,6 +208,9 @@ func (t *task) watch(ctx context.Context, s *steering) *work.Outcome {
 	if ctx.Err() == nil && closed(p.Started()) && (!s.begun || p.Task().Spec.Kind.Endless()) {
 		t.tellRunning(false, "") // its endpoint does not wait for its output to be copied
 	}
+	if s.watcher != nil {
+		s.watcher.Close(ctx)
+	}
 	if copier.Wait(); ctx.Err() != nil {
 		return nil
 	}
@@ -262,6 +265,7 @@ type steering struct {
 	deadline                        time.Duration
 	frozen, known                   bool             // one that was taken over may be either
 	overdue                         <-chan time.Time // when the shim should have killed it
+	watcher                         TaskWatcher      // nil until its job has breakpoints
 }
 
 func (s *steering) steer() {
@@ -273,6 +277,7 @@ func (s *steering) steer() {
 	if o.al == nil || s.killed {
 		return
 	}
+	s.passBreakpoints(o)
 	if frozen := o.as.Paused && !o.ends(); frozen != s.frozen || s.begun && s.adopted && !s.known {
 		s.frozen, s.known = frozen, s.begun
 		p.Freeze(frozen)

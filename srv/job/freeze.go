@@ -31,7 +31,7 @@ func (c *Config) checkFreeze(f *work.Freeze) error {
 // freeze can quote the job's output.
 func (c *Config) hidePrivate(p dc.Principal, jobs ...*work.Job) {
 	for _, j := range jobs {
-		if j.GetFreeze() == nil {
+		if c.hideBreakpoints(p, j); j.GetFreeze() == nil {
 			continue
 		}
 		allowed := c.Auth.Rules().Decide(p, dc.VerbRead, "debug/"+j.Name+"/status", false).Allow

@@ -194,6 +194,9 @@ func (s *Service) Control(ctx context.Context, r *dcpb.JobsControlRequest) (*dcp
 		return nil, err
 	}
 	host, err := t.admitControl(ctx, p, r.Control)
+	if err == nil {
+		err = s.cfg.prepareBreakpoints(ctx, p, r.Control)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -30,6 +30,8 @@ type Config struct {
 	Agents Agents
 	// Registry, if set, has the names of /dc/svc that are not jobs.
 	Registry Registry
+	// Breakpoints, if set, watches the paths that breakpoints name.
+	Breakpoints Breakpoints
 
 	// RemoveTree removes a path below /dc/data and all that is in it, as ctx's principal. Optional.
 	RemoveTree func(ctx context.Context, path string) error

@@ -73,6 +73,7 @@ func (t *term) run(ctx context.Context) error {
 	}
 	wg.Go(func() { t.leadRegistry(ctx) })
 	wg.Go(func() { t.removeScratches(ctx) })
+	wg.Go(func() { t.leadBreakpoints(ctx) })
 	wg.Wait()
 	return context.Cause(ctx)
 }
@@ -93,6 +94,7 @@ func (t *term) begin(ctx context.Context) error {
 			for _, j := range change.Jobs {
 				t.noteScratchLocked(j)
 			}
+			t.noteBreakpoints(change.Jobs)
 		}
 		return nil
 	})
@@ -192,6 +194,7 @@ func (t *term) takeLocked(c *work.Change) {
 		t.nodeNews.tell(node)
 	}
 	t.catalog.noteLocked(c.Jobs)
+	t.noteBreakpoints(c.Jobs)
 	for _, n := range c.Nodes {
 		t.noteLocked(n)
 	}

@@ -76,7 +76,7 @@ func (f *Filter) options(mount string) []strict.Option {
 			if s == "" {
 				return errors.New("expected a path such as /dc/kv")
 			}
-			f.Paths = append(f.Paths, treePath(s, mount))
+			f.Paths = append(f.Paths, TreePath(s, mount))
 			return nil
 		}),
 		strict.Value("slower", "DURATION", func(s string) (err error) {
@@ -133,8 +133,8 @@ func parseOp(name string) (string, error) {
 	return name, nil
 }
 
-// treePath turns a prefix that starts with mount, with /dc, or with the name of a tree into one that starts with /dc.
-func treePath(prefix, mount string) string {
+// TreePath turns a prefix that starts with mount, with /dc, or with the name of a tree into one that starts with /dc.
+func TreePath(prefix, mount string) string {
 	for _, root := range []string{mount, span.Root} {
 		if rest, ok := strings.CutPrefix(prefix, root); ok && root != "" && (rest == "" || rest[0] == '/') {
 			prefix = rest

@@ -123,6 +123,7 @@ var controlFiles = []controlFile{
 	{"debug/NAME/status.json", owner, nobody, ""},
 	{"debug/NAME/waits", owner, nobody, ""},
 	{"debug/NAME/waits.json", owner, nobody, ""},
+	{"debug/NAME/when", owner, owner, "log never"},
 
 	{"jobs/new", everybody, everybody, noWrite},
 	{"jobs/plan", everybody, everybody, "#!/bin/sh"},

@@ -21,7 +21,7 @@ var (
 	guideProgram = regexp.MustCompile("(?ms)^```(?:python|js|go|java)\n((?:#|//) (\\S+)\n.*?)^```\n")
 )
 
-// TestGuides follows the README's tour, the page for programs and the tutorial as a reader would: all shell blocks of
+// TestGuides follows the README's tour, the page for programs and the tutorials as a reader would: all shell blocks of
 // a page run in one bash, in the root of the first node's mount.
 func TestGuides(t *testing.T) {
 	if testing.Short() {
@@ -30,7 +30,7 @@ func TestGuides(t *testing.T) {
 	c := up(t)
 	turn.Lock() // the tutorial kills a node
 	defer turn.Unlock()
-	for _, page := range []string{"README.md", "docs/programs.md", "docs/tutorial.md"} {
+	for _, page := range []string{"README.md", "docs/programs.md", "docs/debugging.md", "docs/tutorial.md"} {
 		t.Run(filepath.Base(page), func(t *testing.T) { followGuide(t, c, filepath.Join("../..", page)) })
 	}
 	if err := c.whole(); err != nil {

@@ -31,6 +31,16 @@ func Of(segment string) string {
 	return b.String()
 }
 
+var escapes = strings.NewReplacer("%00", "\x00", "%2E", ".", "%25", "%")
+
+// Key returns the key that a file name, or a path in a table, stands for.
+func Key(path string) string {
+	if !strings.Contains(path, "%") {
+		return path
+	}
+	return escapes.Replace(path)
+}
+
 func isEscape(s string) bool {
 	for _, e := range []string{"%00", "%2E", "%25"} {
 		if strings.HasPrefix(s, e) {

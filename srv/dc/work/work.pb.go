@@ -366,18 +366,20 @@ func (Task_Cause) EnumDescriptor() ([]byte, []int) {
 type Control_Verb int32
 
 const (
-	Control_START    Control_Verb = 0
-	Control_STOP     Control_Verb = 1
-	Control_KILL     Control_Verb = 2
-	Control_RESTART  Control_Verb = 3
-	Control_SIGNAL   Control_Verb = 4
-	Control_SCALE    Control_Verb = 5
-	Control_ROLLBACK Control_Verb = 6
-	Control_PROMOTE  Control_Verb = 7
-	Control_PAUSE    Control_Verb = 8
-	Control_THAW     Control_Verb = 9
-	Control_MOVE     Control_Verb = 10
-	Control_FORGET   Control_Verb = 11
+	Control_START           Control_Verb = 0
+	Control_STOP            Control_Verb = 1
+	Control_KILL            Control_Verb = 2
+	Control_RESTART         Control_Verb = 3
+	Control_SIGNAL          Control_Verb = 4
+	Control_SCALE           Control_Verb = 5
+	Control_ROLLBACK        Control_Verb = 6
+	Control_PROMOTE         Control_Verb = 7
+	Control_PAUSE           Control_Verb = 8
+	Control_THAW            Control_Verb = 9
+	Control_MOVE            Control_Verb = 10
+	Control_FORGET          Control_Verb = 11
+	Control_SET_BREAKPOINTS Control_Verb = 20 // if the revision in breakpoints is the present one
+	Control_HIT_BREAKPOINT  Control_Verb = 21 // begins the freeze, if the job runs and has the one in breakpoints
 )
 
 // Enum value maps for Control_Verb.
@@ -395,20 +397,24 @@ var (
 		9:  "THAW",
 		10: "MOVE",
 		11: "FORGET",
+		20: "SET_BREAKPOINTS",
+		21: "HIT_BREAKPOINT",
 	}
 	Control_Verb_value = map[string]int32{
-		"START":    0,
-		"STOP":     1,
-		"KILL":     2,
-		"RESTART":  3,
-		"SIGNAL":   4,
-		"SCALE":    5,
-		"ROLLBACK": 6,
-		"PROMOTE":  7,
-		"PAUSE":    8,
-		"THAW":     9,
-		"MOVE":     10,
-		"FORGET":   11,
+		"START":           0,
+		"STOP":            1,
+		"KILL":            2,
+		"RESTART":         3,
+		"SIGNAL":          4,
+		"SCALE":           5,
+		"ROLLBACK":        6,
+		"PROMOTE":         7,
+		"PAUSE":           8,
+		"THAW":            9,
+		"MOVE":            10,
+		"FORGET":          11,
+		"SET_BREAKPOINTS": 20,
+		"HIT_BREAKPOINT":  21,
 	}
 )
 
@@ -649,7 +655,8 @@ type Job struct {
 	Stopped       uint32                 `protobuf:"varint,19,opt,name=stopped,proto3" json:"stopped,omitempty"`
 	Kill          bool                   `protobuf:"varint,20,opt,name=kill,proto3" json:"kill,omitempty"` // stopping without grace
 	Paused        bool                   `protobuf:"varint,21,opt,name=paused,proto3" json:"paused,omitempty"`
-	Freeze        *Freeze                `protobuf:"bytes,41,opt,name=freeze,proto3" json:"freeze,omitempty"`   // with paused, if that ends by itself
+	Freeze        *Freeze                `protobuf:"bytes,41,opt,name=freeze,proto3" json:"freeze,omitempty"` // with paused, if that ends by itself
+	Breakpoints   *Breakpoints           `protobuf:"bytes,40,opt,name=breakpoints,proto3" json:"breakpoints,omitempty"`
 	Signals       []*Signal              `protobuf:"bytes,22,rep,name=signals,proto3" json:"signals,omitempty"` // the latest
 	Awaits        []*Dependency          `protobuf:"bytes,23,rep,name=awaits,proto3" json:"awaits,omitempty"`
 	Child         uint64                 `protobuf:"varint,24,opt,name=child,proto3" json:"child,omitempty"` // of a cron job: its latest run
@@ -844,6 +851,13 @@ func (x *Job) GetPaused() bool {
 func (x *Job) GetFreeze() *Freeze {
 	if x != nil {
 		return x.Freeze
+	}
+	return nil
+}
+
+func (x *Job) GetBreakpoints() *Breakpoints {
+	if x != nil {
+		return x.Breakpoints
 	}
 	return nil
 }
@@ -2226,6 +2240,7 @@ type Control struct {
 	Number        uint32                 `protobuf:"varint,3,opt,name=number,proto3" json:"number,omitempty"` // signal, count or version
 	Task          *uint32                `protobuf:"varint,4,opt,name=task,proto3,oneof" json:"task,omitempty"`
 	Freeze        *Freeze                `protobuf:"bytes,10,opt,name=freeze,proto3" json:"freeze,omitempty"` // with PAUSE
+	Breakpoints   *Breakpoints           `protobuf:"bytes,20,opt,name=breakpoints,proto3" json:"breakpoints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2291,6 +2306,13 @@ func (x *Control) GetTask() uint32 {
 func (x *Control) GetFreeze() *Freeze {
 	if x != nil {
 		return x.Freeze
+	}
+	return nil
+}
+
+func (x *Control) GetBreakpoints() *Breakpoints {
+	if x != nil {
+		return x.Breakpoints
 	}
 	return nil
 }
@@ -2919,6 +2941,7 @@ type Assignment struct {
 	ByRoot        bool                   `protobuf:"varint,10,opt,name=by_root,json=byRoot,proto3" json:"by_root,omitempty"`
 	Delegation    *Delegation            `protobuf:"bytes,11,opt,name=delegation,proto3" json:"delegation,omitempty"` // see Version
 	Version       uint32                 `protobuf:"varint,12,opt,name=version,proto3" json:"version,omitempty"`
+	Breakpoints   *Breakpoints           `protobuf:"bytes,20,opt,name=breakpoints,proto3" json:"breakpoints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3035,6 +3058,13 @@ func (x *Assignment) GetVersion() uint32 {
 		return x.Version
 	}
 	return 0
+}
+
+func (x *Assignment) GetBreakpoints() *Breakpoints {
+	if x != nil {
+		return x.Breakpoints
+	}
+	return nil
 }
 
 type Allocation struct {
@@ -3865,6 +3895,135 @@ func (x *Placed) GetNarrowed() bool {
 	return false
 }
 
+// Breakpoints are the lines of /dc/debug/JOB/when. They are set behind the gate of 0.12.
+type Breakpoints struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"` // grows when the list is set, and at each thaw
+	List          []*Breakpoint          `protobuf:"bytes,2,rep,name=list,proto3" json:"list,omitempty"`
+	Hit           bool                   `protobuf:"varint,3,opt,name=hit,proto3" json:"hit,omitempty"` // one of them is why the job is frozen
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Breakpoints) Reset() {
+	*x = Breakpoints{}
+	mi := &file_work_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Breakpoints) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Breakpoints) ProtoMessage() {}
+
+func (x *Breakpoints) ProtoReflect() protoreflect.Message {
+	mi := &file_work_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Breakpoints.ProtoReflect.Descriptor instead.
+func (*Breakpoints) Descriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *Breakpoints) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Breakpoints) GetList() []*Breakpoint {
+	if x != nil {
+		return x.List
+	}
+	return nil
+}
+
+func (x *Breakpoints) GetHit() bool {
+	if x != nil {
+		return x.Hit
+	}
+	return false
+}
+
+type Breakpoint struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Line          string                 `protobuf:"bytes,1,opt,name=line,proto3" json:"line,omitempty"`
+	Mount         string                 `protobuf:"bytes,2,opt,name=mount,proto3" json:"mount,omitempty"`     // the writer's mount point, with which paths in the line may begin
+	Writer        []byte                 `protobuf:"bytes,3,opt,name=writer,proto3" json:"writer,omitempty"`   // an encoded dc.v1.Principal
+	Version       string                 `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"` // of the path of a `change`, when it was armed; empty if not known
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Breakpoint) Reset() {
+	*x = Breakpoint{}
+	mi := &file_work_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Breakpoint) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Breakpoint) ProtoMessage() {}
+
+func (x *Breakpoint) ProtoReflect() protoreflect.Message {
+	mi := &file_work_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Breakpoint.ProtoReflect.Descriptor instead.
+func (*Breakpoint) Descriptor() ([]byte, []int) {
+	return file_work_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *Breakpoint) GetLine() string {
+	if x != nil {
+		return x.Line
+	}
+	return ""
+}
+
+func (x *Breakpoint) GetMount() string {
+	if x != nil {
+		return x.Mount
+	}
+	return ""
+}
+
+func (x *Breakpoint) GetWriter() []byte {
+	if x != nil {
+		return x.Writer
+	}
+	return nil
+}
+
+func (x *Breakpoint) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
 // Near are the nodes that hold an input, those with most of it first.
 type Version_Near struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3875,7 +4034,7 @@ type Version_Near struct {
 
 func (x *Version_Near) Reset() {
 	*x = Version_Near{}
-	mi := &file_work_proto_msgTypes[38]
+	mi := &file_work_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3887,7 +4046,7 @@ func (x *Version_Near) String() string {
 func (*Version_Near) ProtoMessage() {}
 
 func (x *Version_Near) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[38]
+	mi := &file_work_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3922,7 +4081,7 @@ type Sight_File struct {
 
 func (x *Sight_File) Reset() {
 	*x = Sight_File{}
-	mi := &file_work_proto_msgTypes[40]
+	mi := &file_work_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3934,7 +4093,7 @@ func (x *Sight_File) String() string {
 func (*Sight_File) ProtoMessage() {}
 
 func (x *Sight_File) ProtoReflect() protoreflect.Message {
-	mi := &file_work_proto_msgTypes[40]
+	mi := &file_work_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3984,7 +4143,8 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
 	"work.proto\x12\n" +
-	"dc.work.v1\"\xe0\t\n" +
+	"dc.work.v1\"\x9b\n" +
+	"\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -4008,7 +4168,8 @@ const file_work_proto_rawDesc = "" +
 	"\astopped\x18\x13 \x01(\rR\astopped\x12\x12\n" +
 	"\x04kill\x18\x14 \x01(\bR\x04kill\x12\x16\n" +
 	"\x06paused\x18\x15 \x01(\bR\x06paused\x12*\n" +
-	"\x06freeze\x18) \x01(\v2\x12.dc.work.v1.FreezeR\x06freeze\x12,\n" +
+	"\x06freeze\x18) \x01(\v2\x12.dc.work.v1.FreezeR\x06freeze\x129\n" +
+	"\vbreakpoints\x18( \x01(\v2\x17.dc.work.v1.BreakpointsR\vbreakpoints\x12,\n" +
 	"\asignals\x18\x16 \x03(\v2\x12.dc.work.v1.SignalR\asignals\x12.\n" +
 	"\x06awaits\x18\x17 \x03(\v2\x16.dc.work.v1.DependencyR\x06awaits\x12\x14\n" +
 	"\x05child\x18\x18 \x01(\x04R\x05child\x12\x19\n" +
@@ -4190,14 +4351,15 @@ const file_work_proto_rawDesc = "" +
 	"\x04most\x18\x02 \x03(\x03R\x04most\"N\n" +
 	"\bSettings\x12)\n" +
 	"\x06quotas\x18\x01 \x03(\v2\x11.dc.work.v1.QuotaR\x06quotas\x12\x17\n" +
-	"\akeep_ms\x18\x02 \x01(\x03R\x06keepMs\"\xc1\x02\n" +
+	"\akeep_ms\x18\x02 \x01(\x03R\x06keepMs\"\xa5\x03\n" +
 	"\aControl\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12,\n" +
 	"\x04verb\x18\x02 \x01(\x0e2\x18.dc.work.v1.Control.VerbR\x04verb\x12\x16\n" +
 	"\x06number\x18\x03 \x01(\rR\x06number\x12\x17\n" +
 	"\x04task\x18\x04 \x01(\rH\x00R\x04task\x88\x01\x01\x12*\n" +
 	"\x06freeze\x18\n" +
-	" \x01(\v2\x12.dc.work.v1.FreezeR\x06freeze\"\x8f\x01\n" +
+	" \x01(\v2\x12.dc.work.v1.FreezeR\x06freeze\x129\n" +
+	"\vbreakpoints\x18\x14 \x01(\v2\x17.dc.work.v1.BreakpointsR\vbreakpoints\"\xb8\x01\n" +
 	"\x04Verb\x12\t\n" +
 	"\x05START\x10\x00\x12\b\n" +
 	"\x04STOP\x10\x01\x12\b\n" +
@@ -4213,7 +4375,9 @@ const file_work_proto_rawDesc = "" +
 	"\x04MOVE\x10\n" +
 	"\x12\n" +
 	"\n" +
-	"\x06FORGET\x10\vB\a\n" +
+	"\x06FORGET\x10\v\x12\x13\n" +
+	"\x0fSET_BREAKPOINTS\x10\x14\x12\x12\n" +
+	"\x0eHIT_BREAKPOINT\x10\x15B\a\n" +
 	"\x05_task\"\xa5\x01\n" +
 	"\x04Plan\x125\n" +
 	"\n" +
@@ -4291,7 +4455,7 @@ const file_work_proto_rawDesc = "" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x12\n" +
 	"\x04same\x18\x02 \x01(\bR\x04same\x12\x19\n" +
 	"\blease_ms\x18\x03 \x01(\x03R\aleaseMs\x128\n" +
-	"\vassignments\x18\x04 \x03(\v2\x16.dc.work.v1.AssignmentR\vassignments\"\x88\x03\n" +
+	"\vassignments\x18\x04 \x03(\v2\x16.dc.work.v1.AssignmentR\vassignments\"\xc3\x03\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03job\x18\x01 \x01(\x04R\x03job\x12\x12\n" +
@@ -4308,7 +4472,8 @@ const file_work_proto_rawDesc = "" +
 	"\n" +
 	"delegation\x18\v \x01(\v2\x16.dc.work.v1.DelegationR\n" +
 	"delegation\x12\x18\n" +
-	"\aversion\x18\f \x01(\rR\aversion\"\xaf\x01\n" +
+	"\aversion\x18\f \x01(\rR\aversion\x129\n" +
+	"\vbreakpoints\x18\x14 \x01(\v2\x17.dc.work.v1.BreakpointsR\vbreakpoints\"\xaf\x01\n" +
 	"\n" +
 	"Allocation\x12\x12\n" +
 	"\x04task\x18\x01 \x01(\rR\x04task\x12\x18\n" +
@@ -4399,7 +4564,17 @@ const file_work_proto_rawDesc = "" +
 	" \x01(\bR\bnarrowed\x1a9\n" +
 	"\vMountsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01B\x17Z\x15missingos/srv/dc/workb\x06proto3"
+	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"g\n" +
+	"\vBreakpoints\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x12*\n" +
+	"\x04list\x18\x02 \x03(\v2\x16.dc.work.v1.BreakpointR\x04list\x12\x10\n" +
+	"\x03hit\x18\x03 \x01(\bR\x03hit\"h\n" +
+	"\n" +
+	"Breakpoint\x12\x12\n" +
+	"\x04line\x18\x01 \x01(\tR\x04line\x12\x14\n" +
+	"\x05mount\x18\x02 \x01(\tR\x05mount\x12\x16\n" +
+	"\x06writer\x18\x03 \x01(\fR\x06writer\x12\x18\n" +
+	"\aversion\x18\x04 \x01(\tR\aversionB\x17Z\x15missingos/srv/dc/workb\x06proto3"
 
 var (
 	file_work_proto_rawDescOnce sync.Once
@@ -4414,7 +4589,7 @@ func file_work_proto_rawDescGZIP() []byte {
 }
 
 var file_work_proto_enumTypes = make([]protoimpl.EnumInfo, 10)
-var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_work_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_work_proto_goTypes = []any{
 	(Job_Kind)(0),        // 0: dc.work.v1.Job.Kind
 	(Job_Phase)(0),       // 1: dc.work.v1.Job.Phase
@@ -4463,67 +4638,73 @@ var file_work_proto_goTypes = []any{
 	(*ExecOutput)(nil),   // 44: dc.work.v1.ExecOutput
 	(*Delegation)(nil),   // 45: dc.work.v1.Delegation
 	(*Placed)(nil),       // 46: dc.work.v1.Placed
-	nil,                  // 47: dc.work.v1.Job.PlacedEntry
-	(*Version_Near)(nil), // 48: dc.work.v1.Version.Near
-	nil,                  // 49: dc.work.v1.Node.LabelsEntry
-	(*Sight_File)(nil),   // 50: dc.work.v1.Sight.File
-	nil,                  // 51: dc.work.v1.Placed.MountsEntry
+	(*Breakpoints)(nil),  // 47: dc.work.v1.Breakpoints
+	(*Breakpoint)(nil),   // 48: dc.work.v1.Breakpoint
+	nil,                  // 49: dc.work.v1.Job.PlacedEntry
+	(*Version_Near)(nil), // 50: dc.work.v1.Version.Near
+	nil,                  // 51: dc.work.v1.Node.LabelsEntry
+	(*Sight_File)(nil),   // 52: dc.work.v1.Sight.File
+	nil,                  // 53: dc.work.v1.Placed.MountsEntry
 }
 var file_work_proto_depIdxs = []int32{
 	0,  // 0: dc.work.v1.Job.kind:type_name -> dc.work.v1.Job.Kind
 	1,  // 1: dc.work.v1.Job.phase:type_name -> dc.work.v1.Job.Phase
 	12, // 2: dc.work.v1.Job.owner:type_name -> dc.work.v1.Owner
 	2,  // 3: dc.work.v1.Job.update:type_name -> dc.work.v1.Job.Update
-	47, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
+	49, // 4: dc.work.v1.Job.placed:type_name -> dc.work.v1.Job.PlacedEntry
 	11, // 5: dc.work.v1.Job.freeze:type_name -> dc.work.v1.Freeze
-	13, // 6: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
-	14, // 7: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
-	16, // 8: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
-	3,  // 9: dc.work.v1.Dependency.on:type_name -> dc.work.v1.Dependency.On
-	0,  // 10: dc.work.v1.Shape.kind:type_name -> dc.work.v1.Job.Kind
-	14, // 11: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
-	16, // 12: dc.work.v1.Shape.stages:type_name -> dc.work.v1.Stages
-	48, // 13: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
-	45, // 14: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
-	4,  // 15: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
-	5,  // 16: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
-	19, // 17: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
-	20, // 18: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
-	20, // 19: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
-	18, // 20: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
-	49, // 21: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
-	23, // 22: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
-	25, // 23: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
-	6,  // 24: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
-	11, // 25: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
-	29, // 26: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
-	30, // 27: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
-	31, // 28: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
-	5,  // 29: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
-	7,  // 30: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
-	8,  // 31: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
-	19, // 32: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
-	48, // 33: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
-	35, // 34: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
-	12, // 35: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
-	13, // 36: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
-	36, // 37: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
-	45, // 38: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
-	22, // 39: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
-	39, // 40: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
-	9,  // 41: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
-	20, // 42: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
-	50, // 43: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
-	42, // 44: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
-	39, // 45: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
-	12, // 46: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
-	45, // 47: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
-	51, // 48: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
-	49, // [49:49] is the sub-list for method output_type
-	49, // [49:49] is the sub-list for method input_type
-	49, // [49:49] is the sub-list for extension type_name
-	49, // [49:49] is the sub-list for extension extendee
-	0,  // [0:49] is the sub-list for field type_name
+	47, // 6: dc.work.v1.Job.breakpoints:type_name -> dc.work.v1.Breakpoints
+	13, // 7: dc.work.v1.Job.signals:type_name -> dc.work.v1.Signal
+	14, // 8: dc.work.v1.Job.awaits:type_name -> dc.work.v1.Dependency
+	16, // 9: dc.work.v1.Job.stages:type_name -> dc.work.v1.Stages
+	3,  // 10: dc.work.v1.Dependency.on:type_name -> dc.work.v1.Dependency.On
+	0,  // 11: dc.work.v1.Shape.kind:type_name -> dc.work.v1.Job.Kind
+	14, // 12: dc.work.v1.Shape.after:type_name -> dc.work.v1.Dependency
+	16, // 13: dc.work.v1.Shape.stages:type_name -> dc.work.v1.Stages
+	50, // 14: dc.work.v1.Version.near:type_name -> dc.work.v1.Version.Near
+	45, // 15: dc.work.v1.Version.delegation:type_name -> dc.work.v1.Delegation
+	4,  // 16: dc.work.v1.Task.state:type_name -> dc.work.v1.Task.State
+	5,  // 17: dc.work.v1.Task.cause:type_name -> dc.work.v1.Task.Cause
+	19, // 18: dc.work.v1.Task.sealed:type_name -> dc.work.v1.Sealed
+	20, // 19: dc.work.v1.Sealed.stdout:type_name -> dc.work.v1.Span
+	20, // 20: dc.work.v1.Sealed.stderr:type_name -> dc.work.v1.Span
+	18, // 21: dc.work.v1.Tasks.tasks:type_name -> dc.work.v1.Task
+	51, // 22: dc.work.v1.Node.labels:type_name -> dc.work.v1.Node.LabelsEntry
+	23, // 23: dc.work.v1.Events.events:type_name -> dc.work.v1.Event
+	25, // 24: dc.work.v1.Settings.quotas:type_name -> dc.work.v1.Quota
+	6,  // 25: dc.work.v1.Control.verb:type_name -> dc.work.v1.Control.Verb
+	11, // 26: dc.work.v1.Control.freeze:type_name -> dc.work.v1.Freeze
+	47, // 27: dc.work.v1.Control.breakpoints:type_name -> dc.work.v1.Breakpoints
+	29, // 28: dc.work.v1.Plan.placements:type_name -> dc.work.v1.Placement
+	30, // 29: dc.work.v1.Plan.evictions:type_name -> dc.work.v1.Eviction
+	31, // 30: dc.work.v1.Plan.decisions:type_name -> dc.work.v1.Decision
+	5,  // 31: dc.work.v1.Eviction.cause:type_name -> dc.work.v1.Task.Cause
+	7,  // 32: dc.work.v1.Decision.what:type_name -> dc.work.v1.Decision.What
+	8,  // 33: dc.work.v1.Outcome.what:type_name -> dc.work.v1.Outcome.What
+	19, // 34: dc.work.v1.Outcome.sealed:type_name -> dc.work.v1.Sealed
+	50, // 35: dc.work.v1.Outcome.near:type_name -> dc.work.v1.Version.Near
+	35, // 36: dc.work.v1.Orders.assignments:type_name -> dc.work.v1.Assignment
+	12, // 37: dc.work.v1.Assignment.owner:type_name -> dc.work.v1.Owner
+	13, // 38: dc.work.v1.Assignment.signals:type_name -> dc.work.v1.Signal
+	36, // 39: dc.work.v1.Assignment.allocations:type_name -> dc.work.v1.Allocation
+	45, // 40: dc.work.v1.Assignment.delegation:type_name -> dc.work.v1.Delegation
+	47, // 41: dc.work.v1.Assignment.breakpoints:type_name -> dc.work.v1.Breakpoints
+	22, // 42: dc.work.v1.Load.node:type_name -> dc.work.v1.Node
+	39, // 43: dc.work.v1.Look.attempt:type_name -> dc.work.v1.Attempt
+	9,  // 44: dc.work.v1.Look.at:type_name -> dc.work.v1.Look.At
+	20, // 45: dc.work.v1.Sight.span:type_name -> dc.work.v1.Span
+	52, // 46: dc.work.v1.Sight.files:type_name -> dc.work.v1.Sight.File
+	42, // 47: dc.work.v1.Sight.usage:type_name -> dc.work.v1.Usage
+	39, // 48: dc.work.v1.Exec.attempt:type_name -> dc.work.v1.Attempt
+	12, // 49: dc.work.v1.Placed.owner:type_name -> dc.work.v1.Owner
+	45, // 50: dc.work.v1.Placed.delegation:type_name -> dc.work.v1.Delegation
+	53, // 51: dc.work.v1.Placed.mounts:type_name -> dc.work.v1.Placed.MountsEntry
+	48, // 52: dc.work.v1.Breakpoints.list:type_name -> dc.work.v1.Breakpoint
+	53, // [53:53] is the sub-list for method output_type
+	53, // [53:53] is the sub-list for method input_type
+	53, // [53:53] is the sub-list for extension type_name
+	53, // [53:53] is the sub-list for extension extendee
+	0,  // [0:53] is the sub-list for field type_name
 }
 
 func init() { file_work_proto_init() }
@@ -4540,7 +4721,7 @@ func file_work_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_work_proto_rawDesc), len(file_work_proto_rawDesc)),
 			NumEnums:      10,
-			NumMessages:   42,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -50,6 +50,8 @@ type Service struct {
 	copier  *segment.Copier
 	syslog  *syslog.Server // or nil
 
+	taskLine func(who dc.Principal, line []byte) // may be nil
+
 	audit  *Service          // nil in the audit itself
 	events chan *store.Batch // of the audit, on their way to its store
 

@@ -40,6 +40,10 @@ func (s *Service) NewWriter(ctx context.Context) (*Writer, error) {
 	return &Writer{s: s, origin: o}, nil
 }
 
+// OnTaskLine names a function that gets each line which a task appends, before its write returns. It must be called
+// before the first Writer is made.
+func (s *Service) OnTaskLine(see func(who dc.Principal, line []byte)) { s.taskLine = see }
+
 // Write stores the complete lines and keeps the rest for the next call. After an error it has done neither.
 func (w *Writer) Write(ctx context.Context, data []byte) error { return w.write(ctx, data, false) }
 
@@ -70,6 +74,9 @@ func (w *Writer) write(ctx context.Context, data []byte, last bool) error {
 		if err := w.s.submit(ctx, &b); err != nil {
 			return err
 		}
+	}
+	if who, _ := dc.PrincipalOf(ctx); who.Job != "" && w.s.taskLine != nil {
+		eachLine(data, last, func(line []byte) { w.s.taskLine(who, line) })
 	}
 	w.rest = bytes.Clone(data[used:])
 	return nil

@@ -10,6 +10,7 @@ import (
 	"missingos/srv/auth"
 	"missingos/srv/client"
 	"missingos/srv/data"
+	"missingos/srv/debug/when"
 	"missingos/srv/logs"
 	logservice "missingos/srv/logs/service"
 	"missingos/srv/metrics"
@@ -72,6 +73,10 @@ type set struct {
 	audit     *logservice.Service
 	warnTask  func(t *driver.Task, text string) // adds to the log of its job
 	metrics   *metrics.Service
+
+	logService      *logservice.Service
+	breakpoints     *when.Leader // made by the jobs tree, on whose leader it runs
+	taskBreakpoints *when.Node
 }
 
 // Trees returns the trees of one node in the order in which they are opened. A tree comes after those that it uses.

@@ -11,6 +11,7 @@ import (
 	"missingos/srv/debug/cores"
 	"missingos/srv/debug/stacks"
 	"missingos/srv/debug/waits"
+	"missingos/srv/debug/when"
 	"missingos/srv/guard"
 	"missingos/srv/tree"
 )
@@ -37,6 +38,13 @@ func (b *set) debugTree() tree.Tree {
 		services = append(services, &waits.Server{
 			Node: node, Name: env.Name, Host: b.host, Mounted: env.Mounted, Access: env.Access(),
 		})
+
+		b.taskBreakpoints = when.NewNode(env, node, b.warnTask)
+		b.logService.OnTaskLine(b.taskBreakpoints.Logged)
+		services = append(services, b.taskBreakpoints)
+		files.When = &when.Client{Debug: client, Env: env}
+		parts.RegisterDirect = b.breakpoints.Register
+		maps.Copy(parts.Guard, b.breakpoints.Guard())
 
 		for _, s := range services {
 			maps.Copy(parts.Guard, s.Guard())

@@ -15,6 +15,7 @@ import (
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/work"
+	"missingos/srv/debug/when"
 	"missingos/srv/job"
 	"missingos/srv/replica"
 	"missingos/srv/tree"
@@ -22,18 +23,21 @@ import (
 
 var jobCell = tree.Feature{Name: "the current format of jobs", Since: dc.Version{0, 6, 0}}
 
-// jobsTree is /dc/jobs and the driver of this node's tasks. It uses the lock and data trees.
+// jobsTree is /dc/jobs and the driver of this node's tasks. It uses the lock, data, kv and topics trees.
 func (b *set) jobsTree() tree.Tree {
 	return tree.Tree{Name: "jobs", Open: func(env *tree.Env) (_ tree.Parts, err error) {
 		b.jobs = client.NewJobs(env.Client)
 		b.registry = newRegistry(env)
 		outputs := b.outputs(env)
 		users := authClient(env)
+		b.breakpoints = when.NewLeader(env, b.jobs, when.Paths{
+			Tables: b.tables, Locks: b.locks, Topics: b.topics, Data: b.data, StatData: b.files.Stat,
+		})
 		service := job.New(job.Config{
 			Replicas: env.Replicas, Holders: b.files.Holders, Discard: outputs.Discard, Agents: b.jobs, Trees: env.Dirs,
 			Log: env.Log, Format012: env.Format012, Allowed: env.Gate(jobCell), RemoveTree: b.files.RemoveTree,
-			Registry: jobRegistry{b.registry},
-			Auth:     env.Auth, Audit: env.Audit, CheckSecrets: users.CheckSecrets,
+			Registry: jobRegistry{b.registry}, Breakpoints: b.breakpoints,
+			Auth: env.Auth, Audit: env.Audit, CheckSecrets: users.CheckSecrets,
 			Member: func(id dc.NodeID) (job.Member, bool) {
 				m, ok := env.Directory.Member(id)
 				return job.Member{
@@ -41,6 +45,7 @@ func (b *set) jobsTree() tree.Tree {
 				}, ok
 			},
 		})
+		b.breakpoints.Service = service
 		kind := service.Kind()
 		dir := jobfs.NewWithUsers(b.jobs, outputs, jobfs.Users{UID: users.UID, Administers: func(p dc.Principal) bool {
 			return p.Job == "" && env.Auth.Rules().Decide(p, dc.VerbAdmin, "jobs", false).Allow
@@ -131,7 +136,7 @@ func (b *set) startAgent(env *tree.Env) *agent.Agent {
 		Leader: client.NewJobs(env.Client), Runner: agent.Driving(b.tasks),
 		Archive: b.outputs(env), Log: env.Log,
 		Worker: env.Worker, Enforce: func() bool { return env.Auth.Rules().Enforce() },
-		Secrets: authClient(env).Secrets,
+		Secrets: authClient(env).Secrets, Breakpoints: b.taskBreakpoints.Watch,
 	})
 }
 

@@ -16,6 +16,7 @@ func (b *set) logTree() tree.Tree {
 			return tree.Parts{}, err
 		}
 		b.logs, b.audit, b.warnTask = s, s.AuditLog(), s.Warn
+		b.logService = s
 		parts := tree.Parts{
 			Dirs:     map[string]synth.Dir{"log": logfs.New(s)},
 			Register: s.Register, Run: s.Loops(), Close: s.Close, Release: s.Release, Guard: s.Guard(), Audit: s.Audit,

@@ -62,6 +62,11 @@ func (j *openJob) controlLive(c *work.Control) error {
 		j.pause(c.Freeze)
 	case work.Control_THAW:
 		j.thaw("")
+		j.thawBreakpoints(false)
+	case work.Control_SET_BREAKPOINTS:
+		return j.setBreakpoints(c.Breakpoints)
+	case work.Control_HIT_BREAKPOINT:
+		j.hitBreakpoint(c)
 	default:
 		return j.refuse("%s is no verb of a job", work.Word(c.Verb))
 	}

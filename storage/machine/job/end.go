@@ -53,6 +53,7 @@ func (j *openJob) stop(kill bool, reason string) {
 		j.tell("stopped", reason)
 		j.Reason = reason
 	}
+	j.removeBreakpoints()
 	j.Phase, j.Kill, j.Paused, j.Freeze, j.Awaits = work.Job_STOPPING, j.Kill || kill, false, nil, nil
 	j.settle()
 }
@@ -79,6 +80,7 @@ func (j *openJob) end() {
 	}
 	s := j.s
 	j.EndedMs, j.Signals, j.Paused, j.Freeze = s.Clock(), nil, false, nil
+	j.removeBreakpoints()
 	j.tell("ended", work.Word(j.Phase))
 	s.Delete(key(rowLive, j.Id))
 	s.Set(key(rowEnded, uint64(j.EndedMs), j.Id), nil)

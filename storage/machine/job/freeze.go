@@ -38,5 +38,6 @@ func (s *step) endFreeze(d *work.Decision) bool {
 		return false
 	}
 	j.thaw("the freeze has expired")
+	j.thawBreakpoints(true)
 	return true
 }

@@ -1,0 +1,2 @@
+// Package whenpb has the RPCs of package when.
+package whenpb
