@@ -69,6 +69,9 @@ func collect(ctx context.Context, tasks []*driver.Process) Report {
 	var targets []inspect.Target
 	taskOf := map[int]*driver.Process{}
 	for _, t := range tasks {
+		if t.FreezeState().Frozen { // only then are its registers read with ptrace
+			defer t.SuspendExitWatch()()
+		}
 		for _, target := range t.InspectTargets() {
 			targets, taskOf[target.PID] = append(targets, target), t
 		}
