@@ -67,16 +67,17 @@ func TestResultsComeFromPsOnRelease011(t *testing.T) {
 	dir := t.TempDir()
 	for name, text := range map[string]string{
 		"wait": "failed\n", "tasks/2/stdout": "out", "tasks/2/stderr": "",
-		"ps": "# task state node pid attempt version ready exit started reason\n2 failed n2 - 1 1 false 7 - it broke\n",
+		"ps": "# task state node pid attempt version ready exit started reason\n2 failed n2 - 1 1 false 7 - no go\n",
 	} {
 		path := filepath.Join(dir, name)
-		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(text), 0o600)); err != nil {
+		err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(text), 0o600))
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
 	var got taskResult
 	err := errors.Join(readResults(dir, func(r *taskResult) bool { got = *r; return true }), got.load())
-	if err != nil || got.Node != "n2" || *got.Exit != 7 || got.Reason != "it broke" || string(got.Stdout.Data) != "out" {
+	if err != nil || got.Node != "n2" || *got.Exit != 7 || got.Reason != "no go" || string(got.Stdout.Data) != "out" {
 		t.Errorf("got %+v, %v", got, err)
 	}
 }

@@ -20,8 +20,8 @@ const (
 	printGrace = 2 * time.Second
 )
 
-// A printer writes the output of tasks around a progress line. A reader that has gone or does not read cannot keep dcctl
-// from cleaning up.
+// A printer writes the output of tasks around a progress line. A reader that has gone or does not read cannot keep
+// dcctl from cleaning up.
 type printer struct {
 	env      *Env
 	progress *progressLine
@@ -46,7 +46,7 @@ func (p *printer) write(to io.Writer, text []byte) {
 	if len(text) == 0 || p.err != nil {
 		return
 	}
-	if screen(to) != nil {
+	if lineScreen(to) != nil {
 		p.midLine = text[len(text)-1] != '\n'
 	}
 	if !isRegularFile(to) { // a pipe may lead to the terminal

@@ -1,9 +1,14 @@
 package ctl
 
 import (
+	"cmp"
 	"fmt"
+	"io"
+	"os"
 	"strings"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // progressAfter is how long a command runs before it shows its progress.
@@ -34,6 +39,16 @@ func (p *progressLine) clear() {
 		p.drawn = time.Time{}
 		p.env.showLine("")
 	}
+}
+
+// lineScreen is screen, but assumes 80 columns for a terminal that has no size, such as a serial console.
+func lineScreen(w io.Writer) *unix.Winsize {
+	if f, ok := w.(*os.File); ok {
+		if size, err := unix.IoctlGetWinsize(int(f.Fd()), unix.TIOCGWINSZ); err == nil {
+			return &unix.Winsize{Col: cmp.Or(size.Col, 80)}
+		}
+	}
+	return nil
 }
 
 func progressBar(done, total int) string {

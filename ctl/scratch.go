@@ -151,8 +151,14 @@ func (s *scratch) publish(name string, data []byte) error {
 	return os.Rename(s.path+"/new", s.path+"/"+name)
 }
 
+// remove empties the directory first. RemoveAll would try rmdir at once, and that failure would hide the run's own
+// error in /dc/.dc/errors.
 func (s *scratch) remove() error {
 	defer s.lock.Close()
+	entries, _ := os.ReadDir(s.path) // the last RemoveAll reports what is wrong
+	for _, e := range entries {
+		_ = os.RemoveAll(s.path + "/" + e.Name())
+	}
 	return os.RemoveAll(s.path)
 }
 

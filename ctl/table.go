@@ -93,7 +93,7 @@ func fit(line string, size *unix.Winsize) string {
 
 // showLine replaces the line of progress, if standard error is a terminal; "" clears it.
 func (e *Env) showLine(line string) {
-	if size := screen(e.Stderr); size != nil {
+	if size := lineScreen(e.Stderr); size != nil {
 		fmt.Fprint(e.Stderr, "\r", fit(line, size))
 	}
 }
