@@ -114,6 +114,7 @@ var sections = []section{
 	{"worker", workerFiles},
 	{"job", jobs},
 	{"mapreduce", wordCounts},
+	{"xargs", xargsRates},
 	{"network", privateNetworks},
 	{"proc", processList},
 	{"trace", tracing},

@@ -44,15 +44,22 @@ type hollows struct {
 	jobs          *client.Jobs
 	running, lost atomic.Int64
 	nodes         sync.WaitGroup
+	started       func(context.Context, *work.Outcome) // optional; called when a task's start is reported
 }
 
-func whole(t testing.TB, nodes int, out io.Writer) {
-	var mount string
-	c := cluster.Start(t, 3, cluster.Configure(func(cfg *node.Config) {
+// startVoters returns three real nodes, the mount of one, and an empty set of hollow ones.
+func startVoters(t testing.TB) (c *cluster.Cluster, mount string, h *hollows) {
+	c = cluster.Start(t, 3, cluster.Configure(func(cfg *node.Config) {
 		mount = filepath.Join(cfg.Dir, "dc")
 		cfg.NoMount, cfg.Mount = false, mount
 	}))
-	load, h := cell.NewWorkload(nodes, 1), &hollows{jobs: client.NewJobs(client.New(client.Config{Node: 1, Nodes: voters{c}, Directory: voters{c}}))}
+	jobs := client.NewJobs(client.New(client.Config{Node: 1, Nodes: voters{c}, Directory: voters{c}}))
+	return c, mount, &hollows{jobs: jobs}
+}
+
+func whole(t testing.TB, nodes int, out io.Writer) {
+	_, mount, h := startVoters(t)
+	load := cell.NewWorkload(nodes, 1)
 	defer h.nodes.Wait()
 	ctx, stop := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer stop()
@@ -145,6 +152,11 @@ func (h *hollows) live(ctx context.Context, node, epoch uint64) {
 				for h.jobs.Report(ctx, outcomes) != nil && sleep(ctx, time.Second) == nil {
 				}
 				h.running.Add(more)
+				for _, o := range outcomes {
+					if h.started != nil && o.What == work.Outcome_RUNNING {
+						h.started(ctx, o)
+					}
+				}
 			})
 		}
 	}
