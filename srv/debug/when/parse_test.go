@@ -32,7 +32,7 @@ func TestTraceHoldsOnlyOnItsNodes(t *testing.T) {
 }
 
 func FuzzBreakpoints(f *testing.F) {
-	for _, seed := range []string{"\ufeffexit\r\nlog a|b", "trace op=write path=kv/t\n#\n", "change kv/t", "log (\xff"} {
+	for _, seed := range []string{"\ufeffexit\r\nlog a|b", "trace op=write path=kv\n#\n", "change kv/t", "log (\xff"} {
 		f.Add([]byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
