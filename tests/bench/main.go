@@ -118,6 +118,7 @@ var sections = []section{
 	{"network", privateNetworks},
 	{"proc", processList},
 	{"trace", tracing},
+	{"debug", debugging},
 	{"metrics", metricsCosts},
 	{"log", syslogAndSearch},
 	{"failover", failover},
