@@ -132,7 +132,8 @@ func (s *search) request() *waitspb.SampleRequest {
 		req.Locks = append(req.Locks, encodeID(lock))
 	}
 	for c := range s.connections {
-		req.Connections = append(req.Connections, &waitspb.Connection{Local: c.local, Remote: c.remote, Network: c.network})
+		req.Connections = append(req.Connections,
+			&waitspb.Connection{Local: c.local, Remote: c.remote, Network: c.network})
 	}
 	return req
 }

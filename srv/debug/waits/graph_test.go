@@ -37,8 +37,10 @@ func snapshotOf(tasks ...testTask) *snapshot {
 			t.Kind, t.Lock, t.Object = string(Lock), task.wants, string(task.wants.Id.Name)
 		}
 		s.add(fmt.Sprint("n", i), &waitspb.SampleReply{
-			Processes: []*waitspb.Process{{Pid: 7, Job: "j", Task: uint32(i), InJob: true, Threads: []*waitspb.Thread{t}}},
-			Holds:     []*waitspb.Hold{{Lock: task.holds, Locker: 7, Releasers: []uint32{7}}},
+			Processes: []*waitspb.Process{
+				{Pid: 7, Job: "j", Task: uint32(i), InJob: true, Threads: []*waitspb.Thread{t}},
+			},
+			Holds: []*waitspb.Hold{{Lock: task.holds, Locker: 7, Releasers: []uint32{7}}},
 		})
 	}
 	return s
@@ -77,7 +79,8 @@ func TestARangeOfARowCoversTheRowForOtherNodes(t *testing.T) {
 // The model lets every task finish that can get its lock, until none can.
 func TestDeadlocksAreThoseOfAModel(t *testing.T) {
 	lock := rapid.Custom(func(t *rapid.T) *waitspb.Lock {
-		name, start := rapid.SampledFrom([]string{"", "a", "b", "c"}).Draw(t, "name"), rapid.Uint64Max(2).Draw(t, "start")
+		name := rapid.SampledFrom([]string{"", "a", "b", "c"}).Draw(t, "name")
+		start := rapid.Uint64Max(2).Draw(t, "start")
 		if name == "" {
 			return nil
 		}
@@ -95,7 +98,8 @@ func TestDeadlocksAreThoseOfAModel(t *testing.T) {
 		}
 		for range tasks {
 			maps.DeleteFunc(left, func(waiter uint32, _ bool) bool {
-				return !slices.ContainsFunc(slices.Collect(maps.Keys(left)), func(h uint32) bool { return blocks(h, waiter) })
+				holders := slices.Collect(maps.Keys(left))
+				return !slices.ContainsFunc(holders, func(h uint32) bool { return blocks(h, waiter) })
 			})
 		}
 		s := snapshotOf(tasks...)
@@ -151,7 +155,8 @@ func FuzzReply(f *testing.F) {
 		}
 		s.add("n1", reply)
 		r := s.report(findCycles(s, s))
-		if got, want := strings.Count(string(r.Text()), "\n"), len(r.Deadlocks)+len(r.Suspects)+len(r.Waits); got != want {
+		got, want := strings.Count(string(r.Text()), "\n"), len(r.Deadlocks)+len(r.Suspects)+len(r.Waits)
+		if got != want {
 			t.Errorf("got %d lines, want %d", got, want)
 		}
 	})

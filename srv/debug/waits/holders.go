@@ -51,8 +51,8 @@ func (c *sampler) releasers(ctx context.Context, h fs.Hold) (pids []int, thread 
 // sandboxOf returns the processes of the task through whose connection a lock is held; none for the node's own mount.
 func (c *sampler) sandboxOf(h fs.Hold) []int {
 	for p, pids := range c.pids {
-		t := p.Task()
-		if h.Task != nil && t.Job == h.Task.Job && t.Attempt.Task == h.Task.Number && t.Attempt.Number == h.Task.Attempt {
+		job, a := p.Task().Job, p.Task().Attempt
+		if h.Task != nil && job == h.Task.Job && a.Task == h.Task.Number && a.Number == h.Task.Attempt {
 			return pids
 		}
 	}

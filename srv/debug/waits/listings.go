@@ -18,7 +18,7 @@ import (
 	"missingos/srv/tree"
 )
 
-// parallelQueries is about how many locks the leader of /dc/lock is asked at once.
+// parallelQueries is how many questions the leader of /dc/lock gets at once.
 const parallelQueries = 32
 
 // list asks the leaders who holds the locks, as the caller, and includes the holders' nodes. It learns no more than

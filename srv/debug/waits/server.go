@@ -147,6 +147,11 @@ func (c *sampler) describe(ctx context.Context, pid int) *waitspb.Process {
 	for _, t := range s.Threads {
 		p.Threads = append(p.Threads, c.thread(ctx, s, t))
 	}
+	// `dcctl lock run` goes on only with its lock or its command. Its other threads watch the session.
+	isMain := func(t *waitspb.Thread) bool { return Kind(t.Kind) == Lock || Kind(t.Kind) == Child }
+	if i := slices.IndexFunc(p.Threads, isMain); i >= 0 && s.Name == "dcctl" {
+		p.Threads = p.Threads[i : i+1]
+	}
 	return p
 }
 
@@ -199,5 +204,7 @@ func encodeID(id synth.LockID) *waitspb.LockID {
 }
 
 func decodeID(id *waitspb.LockID) synth.LockID {
-	return synth.LockID{Name: string(id.GetName()), RowKey: string(id.GetRowKey()), Ino: id.GetIno(), Flock: id.GetFlock()}
+	return synth.LockID{
+		Name: string(id.GetName()), RowKey: string(id.GetRowKey()), Ino: id.GetIno(), Flock: id.GetFlock(),
+	}
 }

@@ -79,7 +79,8 @@ func (s *snapshot) add(node string, reply *waitspb.SampleReply) {
 		p := &process{m, node}
 		s.processes[id{node, p.Pid}] = p
 		for _, t := range p.Threads {
-			if s.threads[id{node, t.Id}] = (&thread{t, p}); t.Lock.GetExclusive() {
+			s.threads[id{node, t.Id}] = &thread{t, p}
+			if t.Lock.GetExclusive() {
 				s.contended[decodeID(t.Lock.Id)] = true
 			}
 		}

@@ -47,7 +47,8 @@ func TestCallsAreDecoded(t *testing.T) {
 }
 
 func TestTheInfoOfAnEpollInstanceHasItsDescriptors(t *testing.T) {
-	f := parseFileInfo([]byte("pos:\t0\nflags:\t02\nino:\t53\ntfd:        4 events:       19 data: 0  pos:0 ino:35 sdev:f\n"))
+	f := parseFileInfo([]byte("pos:\t0\nflags:\t02\nino:\t53\n" +
+		"tfd:        4 events:       19 data: 0  pos:0 ino:35 sdev:f\n"))
 	if f.Flags != unix.O_RDWR || f.Inode != 53 || !slices.Equal(f.watched, []int{4}) {
 		t.Errorf("got %+v", f)
 	}
