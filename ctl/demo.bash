@@ -185,8 +185,8 @@ say "7. Which task was the slowest, what did it say, and where did its time go?"
 # The first line of a task's trace has its node, its duration and its name, and a later one says when it started. A node
 # may still have the traces of an earlier run.
 recent="/^task / { task = \$0 } /^# trace / && \$NF >= \"${submitted%Z}\" { print task }"
-tasks=$(job_status desired)
-traces="$DC/trace/job/words/{0..$((tasks - 1))}"
+tasks=$(($(job_status desired) - 1)) # without task 0, which only plans
+traces="$DC/trace/job/words/{1..$tasks}"
 run "grep -hsE '^(task|# trace) ' $traces | awk '$recent' | tr -s ' ' | sort -k4,4rn | tee $work/tasks || true"
 if ! read -r _ _ _ _ slowest _ <"$work/tasks"; then
 	echo "demo: no task has a trace; do the daemons run with --trace off?" >&2
