@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"missingos/scheduler/driver/inspect"
 	"missingos/scheduler/driver/session"
 	"missingos/scheduler/driver/shim"
 	"missingos/scheduler/jobspec"
@@ -63,7 +64,8 @@ func (c *conversation) debug(ctx context.Context, start *session.Start) error {
 		return p.sessionError(dc.Busy, "another debugger is attached to it")
 	}
 	watchExit := p.SuspendExitWatch()
-	s := &stopper{task: p, Target: target.pid, Traps: findTraps(target.pid), always: stops}
+	s := &stopper{task: p, Target: p.inspectTarget(target), always: stops}
+	s.Traps = inspect.FindTraps(ctx, s.Target)
 	end := p.RunForDebugger(s.follow)
 	c.cleanUp = sync.OnceFunc(func() {
 		end()

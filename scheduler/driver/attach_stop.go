@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/scheduler/driver/inspect"
 )
 
 const (
@@ -23,8 +25,8 @@ const (
 type stopper struct {
 	Frozen  bool  // the job is
 	Stopped []int // the processes that are owed a SIGCONT
-	Target  int
-	Traps   map[int64][]byte // that the target had before; nil if unknown
+	Target  inspect.Target
+	Traps   inspect.Traps // that the target had before; nil if unknown
 
 	task   *Process
 	always bool // the target is stopped also while the job runs
@@ -33,7 +35,7 @@ type stopper struct {
 // follow stops all processes while the job is frozen. Its calls do not overlap.
 func (s *stopper) follow(frozen bool) {
 	s.Frozen = frozen
-	wanted := func(pid int) bool { return frozen || s.always && pid == s.Target }
+	wanted := func(pid int) bool { return frozen || s.always && pid == s.Target.PID }
 	s.resume(wanted)
 	for range 2 { // one may have forked meanwhile
 		before := len(s.Stopped)
@@ -68,8 +70,12 @@ func (s *stopper) resume(except func(pid int) bool) {
 
 // finish is called when the freezer holds the task again, if it is to.
 func (s *stopper) finish() {
-	if s.Traps != nil && slices.Contains(s.task.pids(), s.Target) {
-		removeNewTraps(s.Target, s.Traps)
+	ctx, cancel := context.WithTimeout(context.Background(), stopWait)
+	defer cancel()
+	if s.Traps != nil {
+		if err := inspect.RemoveTraps(ctx, s.Target, s.Traps); err != nil {
+			s.task.driver.cfg.Log.Warn("a debugger's breakpoints may be left in a task", "task", s.task.name, "err", err)
+		}
 	}
 	s.resume(func(int) bool { return s.frozenBySignal() })
 	_ = os.Remove(s.task.path(stopsFile))

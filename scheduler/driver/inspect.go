@@ -31,12 +31,16 @@ func (p *Process) InspectTargets() (targets []inspect.Target) {
 	all := p.debuggees()
 	main, _ := chooseDebuggee(all, "")
 	for i, d := range all {
-		targets = append(targets, inspect.Target{PID: d.pid, Start: uint64(d.start), UID: p.HostID(p.UID)})
+		targets = append(targets, p.inspectTarget(d))
 		if d == main {
 			targets[0], targets[i] = targets[i], targets[0]
 		}
 	}
 	return targets
+}
+
+func (p *Process) inspectTarget(d debuggee) inspect.Target {
+	return inspect.Target{PID: d.pid, Start: uint64(d.start), UID: p.HostID(p.UID)}
 }
 
 // CoresDir is where the core files of an attempt are kept. Tasks cannot see it, and it is removed with the attempt's

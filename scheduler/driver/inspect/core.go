@@ -30,7 +30,8 @@ type coreResult struct {
 // it writes anything, if the file would be larger than maxBytes. After a failure the caller removes the file.
 func Core(ctx context.Context, t Target, path string, maxBytes uint64) error {
 	var result coreResult
-	err := ask(ctx, request{[]Target{t}, &coreRequest{path, maxBytes}}, func(r coreResult) { result = r })
+	r := request{Targets: []Target{t}, Core: &coreRequest{path, maxBytes}}
+	err := ask(ctx, r, func(r coreResult) { result = r })
 	switch {
 	case result.Gone:
 		return ErrGone

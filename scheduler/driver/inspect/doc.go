@@ -1,4 +1,5 @@
-// Package inspect reads the stacks of processes on this machine, and writes their core files.
+// Package inspect reads the stacks of processes on this machine, writes their core files, and removes the breakpoints
+// that a debugger has left in them.
 //
 // The work is done by a helper process: the calling program, started again under another name. A process's memory and
 // binaries are untrusted and may be served by the caller's own mount, so the caller never reads them. The helper has a

@@ -27,7 +27,8 @@ const (
 // A request is the helper's input. It answers with a line of JSON for each target.
 type request struct {
 	Targets []Target
-	Core    *coreRequest // nil: stacks
+	Core    *coreRequest
+	Traps   *trapsRequest // with neither: stacks
 }
 
 // The helper starts here and not in main, so that it works in every program that contains a node, such as a test.
@@ -57,11 +58,14 @@ func serve() error {
 	if r.Core != nil {
 		return out.Encode(serveCore(r.Targets[0], r.Core))
 	}
+	if r.Traps != nil {
+		return out.Encode(serveTraps(r.Targets[0], r.Traps))
+	}
 	return serveStacks(r.Targets, out)
 }
 
 // ask runs the helper and passes on its answers as they come.
-func ask[Answer Process | coreResult](ctx context.Context, r request, receive func(Answer)) error {
+func ask[Answer Process | coreResult | Traps](ctx context.Context, r request, receive func(Answer)) error {
 	running, kill := context.WithCancel(ctx)
 	defer kill()
 	cmd := exec.CommandContext(running, "/proc/self/exe")
