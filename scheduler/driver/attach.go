@@ -68,6 +68,9 @@ func (c *conversation) debug(ctx context.Context, start *session.Start) error {
 	s.Traps = inspect.FindTraps(ctx, s.Target)
 	end := p.RunForDebugger(s.follow)
 	c.cleanUp = sync.OnceFunc(func() {
+		if p.Group.V2 == "" { // without a cgroup, end sends SIGCONT
+			s.removeBreakpoints()
+		}
 		end()
 		s.finish()
 		watchExit()

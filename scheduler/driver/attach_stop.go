@@ -26,7 +26,7 @@ type stopper struct {
 	Frozen  bool  // the job is
 	Stopped []int // the processes that are owed a SIGCONT
 	Target  inspect.Target
-	Traps   inspect.Traps // that the target had before; nil if unknown
+	Traps   inspect.Traps // that the target had before; nil if there is nothing to compare with
 
 	task   *Process
 	always bool // the target is stopped also while the job runs
@@ -70,15 +70,21 @@ func (s *stopper) resume(except func(pid int) bool) {
 
 // finish is called when the freezer holds the task again, if it is to.
 func (s *stopper) finish() {
-	ctx, cancel := context.WithTimeout(context.Background(), stopWait)
-	defer cancel()
-	if s.Traps != nil {
-		if err := inspect.RemoveTraps(ctx, s.Target, s.Traps); err != nil {
-			s.task.driver.cfg.Log.Warn("a debugger's breakpoints may be left in a task", "task", s.task.name, "err", err)
-		}
-	}
+	s.removeBreakpoints()
 	s.resume(func(int) bool { return s.frozenBySignal() })
 	_ = os.Remove(s.task.path(stopsFile))
+}
+
+func (s *stopper) removeBreakpoints() {
+	if s.Traps == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), stopWait)
+	defer cancel()
+	if err := inspect.RemoveTraps(ctx, s.Target, s.Traps); err != nil {
+		s.task.driver.cfg.Log.Warn("a debugger's breakpoints may be left in a task", "task", s.task.name, "err", err)
+	}
+	s.Traps = nil
 }
 
 // undoStops finishes the stopper of a daemon that has ended while a debugger was attached.

@@ -80,7 +80,12 @@ func ticks(p *Process) int {
 func (r *rig) ticksOn(p *Process) {
 	r.Helper()
 	before := ticks(p)
-	r.until("ticking", func() bool { return ticks(p) > before+3 && checkStopped(p.PID()) != nil })
+	r.until("ticking", func() bool {
+		if r.process(p.name) == nil {
+			r.Fatalf("the task has ended: %.600s", output(p))
+		}
+		return ticks(p) > before+3 && checkStopped(p.PID()) != nil
+	})
 	if slices.ContainsFunc(subgroups(r.group.V2), func(name string) bool { return strings.HasPrefix(name, "debug") }) {
 		r.Error("a debugger's cgroup is left")
 	}
