@@ -32,6 +32,10 @@ func (r *root) Attr(context.Context) (synth.Attr, error) {
 }
 
 func (r *root) Lookup(ctx context.Context, name string) (synth.Node, error) {
+	// As with exec, a task's memory leads to all that the task may reach, and its node does not know the caller's mounts.
+	if err := synth.Granted(ctx, ""); err != nil {
+		return nil, err
+	}
 	record, err := r.Client.Jobs.Named(ctx, strings.ToValidUTF8(name, "?"))
 	if err == nil && record.Child != 0 { // a cron job has no tasks, but its latest run has
 		if run, runErr := r.Client.Jobs.Job(ctx, record.Child); runErr == nil {
