@@ -28,6 +28,9 @@ const (
 	debuggerMilliCPU  = 1000
 )
 
+// maxDebuggers is per node. It bounds what debuggers use beyond the scheduler's reservations.
+const maxDebuggers = 4
+
 const (
 	pidWord          = "{pid}" // in a debugger's arguments, the pid of the process to debug
 	debuggerVariable = "DC_DEBUGGER=1"
@@ -41,6 +44,10 @@ const (
 // debug runs the session's command as a debugger (docs/design/debug.md#attaching-a-debugger).
 func (c *conversation) debug(ctx context.Context, start *session.Start) error {
 	p := c.task
+	defer p.driver.debuggers.Add(-1)
+	if p.driver.debuggers.Add(1) > maxDebuggers {
+		return p.sessionError(dc.Busy, "its node has reached the limit of %d debuggers", maxDebuggers)
+	}
 	command, stops, err := debuggerCommand(start.Command, p.Runtime != nil)
 	if err != nil {
 		return p.sessionError(dc.Invalid, "%v", err)
@@ -103,6 +110,9 @@ func debuggerCommand(command []string, image bool) (complete []string, stops boo
 			sysroot = "/proc/" + pidWord + "/root"
 		}
 		options := []string{"-q", "-iex", "set sysroot " + sysroot, "-iex", gdbIgnoresStops}
+		if image { // the task can write to the directory of gdb's start-up files
+			options = append(options, "-nh")
+		}
 		if !hasPID {
 			options = append(options, "-p", pidWord)
 		}
@@ -172,13 +182,17 @@ func (p *Process) debuggerEnv() []string {
 	if p.Sandbox { // Delve would write to the home in /etc/passwd, which is read-only
 		env = append(env, "XDG_CONFIG_HOME=/tmp")
 	}
+	search := strings.TrimSuffix(basicPath+":"+os.Getenv("PATH"), ":")
 	for _, e := range p.Env {
-		switch name, _, _ := strings.Cut(e, "="); name {
-		case "PATH":
-			env = append(env, strings.TrimSuffix(e+":"+basicPath+":"+os.Getenv("PATH"), ":"))
-		case "HOME", "USER", "DC_ROOT", "DC_JOB", "DC_TASK", "DC_NODE", "DEBUGINFOD_URLS":
+		switch name, value, _ := strings.Cut(e, "="); {
+		case slices.Contains([]string{"USER", "DC_ROOT", "DC_JOB", "DC_TASK", "DC_NODE"}, name):
+			env = append(env, e)
+		case p.Runtime != nil: // an image must not choose what runs among the host's files
+		case name == "PATH":
+			search = value + ":" + search
+		case name == "HOME", name == "DEBUGINFOD_URLS":
 			env = append(env, e)
 		}
 	}
-	return env
+	return append(env, "PATH="+search)
 }

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"missingos/scheduler/driver/session"
@@ -233,5 +234,41 @@ func TestDelveAttaches(t *testing.T) {
 		u.hangUp()
 		_ = u.wait()
 		r.ticksOn(p)
+	})
+}
+
+func TestAnImageDoesNotChooseTheDebuggerOrItsSettings(t *testing.T) {
+	p := &Process{}
+	p.Runtime, p.Env = []string{"runc"}, []string{"PATH=/of-image", "HOME=/of-image", "DEBUGINFOD_URLS=of-image"}
+	if env := strings.Join(p.debuggerEnv(), " "); strings.Contains(env, "of-image") || !strings.Contains(env, basicPath) {
+		t.Errorf("the debugger's environment is %s", env)
+	}
+	if command, _, _ := debuggerCommand(nil, true); !slices.Contains(command, "-nh") {
+		t.Errorf("%q reads start-up files that the task can write", command)
+	}
+}
+
+func TestANodeLimitsItsDebuggers(t *testing.T) {
+	ways(t, plain, func(r *rig) {
+		p := r.begin(r.script("", tickerScript), 10*patience)
+		r.upOrEnded(p)
+		p.driver.debuggers.Add(maxDebuggers)
+		r.session(p, debugger()).fails(dc.Busy, "limit of 4 debuggers")
+	})
+}
+
+func TestHoldReturnsWhileTheDebuggerWaitsForItsCaller(t *testing.T) {
+	ways(t, plain, func(r *rig) {
+		p := r.begin(r.script("", tickerScript), 10*patience)
+		r.upOrEnded(p)
+		var returned atomic.Bool
+		end := p.RunForDebugger(func(frozen bool) {
+			r.until("Hold has returned", func() bool { return !frozen || returned.Load() })
+		})
+		release := p.Hold()
+		returned.Store(true)
+		release()
+		end()
+		r.until("thawed", func() bool { return !p.FreezeState().Frozen })
 	})
 }

@@ -70,6 +70,7 @@ type Driver struct {
 
 	extensions  []Extension
 	unsandboxed atomic.Int64 // of the live tasks
+	debuggers   atomic.Int32
 	shimChecked atomic.Bool
 	lastDisk    diskCache
 

@@ -43,10 +43,33 @@ type timedTree interface{ SetTimers(*suspend.Timers) }
 // started is frozen when it has.
 func (p *Process) Freeze(frozen bool) { p.changeFreezer(func(f *freezer) { f.ordered = frozen }) }
 
-// Hold freezes the task, whatever its job does, until release is called. It does not wait.
+// Hold freezes the task, whatever its job does, until release is called. It does not wait for the task.
 func (p *Process) Hold() (release func()) {
-	p.changeFreezer(func(f *freezer) { f.holds++ })
-	return sync.OnceFunc(func() { p.changeFreezer(func(f *freezer) { f.holds-- }) })
+	held := awaitBriefly(func() { p.changeFreezer(func(f *freezer) { f.holds++ }) })
+	return sync.OnceFunc(func() {
+		awaitBriefly(func() {
+			<-held
+			p.changeFreezer(func(f *freezer) { f.holds-- })
+		})
+	})
+}
+
+// holdWait prevents a deadlock. A breakpoint calls Hold before it answers a request to /dc. With a debugger attached,
+// Hold reads files of /proc that wait for an execve, which may be waiting for that answer.
+const holdWait = time.Second
+
+// awaitBriefly runs change, and lets it finish in the background after holdWait.
+func awaitBriefly(change func()) <-chan struct{} {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		change()
+	}()
+	select {
+	case <-done:
+	case <-time.After(holdWait):
+	}
+	return done
 }
 
 // RunForDebugger lets the task run even if its job is frozen, and suspends its timers even if not, until end is called.
