@@ -21,14 +21,14 @@ import (
 type lateLink struct {
 	*client.Client
 	deaf  atomic.Bool
-	ended chan struct{} // holds a token after a stream that was in use has ended
+	inUse atomic.Pointer[lateStream] // the latest stream on which a leader has answered
 }
 
 func (l *lateLink) Replicas(dc.GroupID) []dc.NodeID { return []dc.NodeID{1, 2, 3} }
 
 func (l *lateLink) Conn(n dc.NodeID) (conn grpc.ClientConnInterface, err error) {
 	err = l.OnNode(context.Background(), n, func(_ context.Context, cc grpc.ClientConnInterface, _ *dcpb.Header) error {
-		conn = lateConn{cc, l}
+		conn = lateConn{cc, l, n}
 		return nil
 	})
 	return conn, err
@@ -37,19 +37,22 @@ func (l *lateLink) Conn(n dc.NodeID) (conn grpc.ClientConnInterface, err error) 
 type lateConn struct {
 	grpc.ClientConnInterface
 	link *lateLink
+	node dc.NodeID
 }
 
 func (c lateConn) NewStream(
 	ctx context.Context, d *grpc.StreamDesc, method string, opts ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
 	s, err := c.ClientConnInterface.NewStream(ctx, d, method, opts...)
-	return &lateStream{ClientStream: s, link: c.link}, err
+	return &lateStream{ClientStream: s, link: c.link, node: c.node, ended: make(chan struct{}, 1)}, err
 }
 
 type lateStream struct {
 	grpc.ClientStream
-	link *lateLink
-	used bool
+	link  *lateLink
+	node  dc.NodeID
+	used  bool
+	ended chan struct{} // holds a token once the stream has ended
 }
 
 func (s *lateStream) SendMsg(m any) error {
@@ -59,9 +62,12 @@ func (s *lateStream) SendMsg(m any) error {
 
 func (s *lateStream) RecvMsg(m any) error {
 	err := s.ClientStream.RecvMsg(m)
-	if s.used = s.used || err == nil; s.used && err != nil {
+	if err == nil {
+		s.used = true
+		s.link.inUse.Store(s)
+	} else if s.used {
 		select {
-		case s.link.ended <- struct{}{}:
+		case s.ended <- struct{}{}:
 		default:
 		}
 		for s.link.deaf.Load() {
@@ -79,7 +85,7 @@ func TestNoCacheIsStaleInAPlannedChangeOfLeader(t *testing.T) {
 	}
 	t.Parallel()
 	c := Start(t, 3)
-	link := &lateLink{Client: c.Client(1), ended: make(chan struct{}, 1)}
+	link := &lateLink{Client: c.Client(1)}
 	reader := client.NewData(client.New(client.Config{Node: 1, Nodes: link, Directory: link}), client.DataConfig{})
 	defer reader.Close()
 	defer link.deaf.Store(false)
@@ -114,16 +120,15 @@ func TestNoCacheIsStaleInAPlannedChangeOfLeader(t *testing.T) {
 			}
 			return err
 		})
-		select {
-		case <-link.ended:
-		default:
-		}
+		// The status can still name a leader that the balancer has just replaced, so the stream says who leads.
+		stream := link.inUse.Load()
 		link.deaf.Store(round%2 == 1)
-		arrived := moveTo(int(round)%3 + 1)
+		arrived := moveTo(int(stream.node)%3 + 1)
 		select {
-		case <-link.ended:
+		case <-stream.ended:
 		case <-time.After(patience):
-			t.Fatal("the leader stays")
+			t.Fatalf("round %d: the stream to %v stays open, and node %d leads", round, stream.node,
+				c.leaderOf(t, "data/0"))
 		}
 		began := time.Now()
 		write(round)
