@@ -24,6 +24,8 @@ const (
 	stdinPoll    = 20 * time.Millisecond
 )
 
+var errStoreInput = errors.New("cannot store standard input")
+
 // feedScript runs "$@" with the files 0, 1, ... of the directory DC_STDIN as its input, up to a file N.end.
 //
 // The command replaces the shell, so that the task ends when and how the command does. It therefore takes the pipe over
@@ -67,7 +69,9 @@ func withStdin(
 	sent := make(chan struct{})
 	go func() {
 		defer close(sent)
-		if err := s.send(ctx, source); err != nil {
+		if err := s.send(ctx, source); errors.Is(err, errStoreInput) { // most commands need none, and must not be killed
+			fmt.Fprintf(env.Stderr, "dcctl: %v; a command that reads it waits until --timeout\n", err)
+		} else if err != nil {
 			cancel(fmt.Errorf("cannot send standard input (use </dev/null if the command needs none): %w", err))
 		}
 	}()
@@ -123,11 +127,15 @@ func (s *inputSender) awaitRequest(ctx context.Context, chunk int) {
 func (s *inputSender) publish(name string, data []byte) (err error) {
 	if s.dir == nil {
 		_, _ = s.area.sweep("each") // this run does not depend on it
-		if s.dir, err = s.area.create(s.name); err != nil {
-			return err
-		}
+		s.dir, err = s.area.create(s.name)
 	}
-	return s.dir.publish(name, data)
+	if err == nil {
+		err = s.dir.publish(name, data)
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w", errStoreInput, err)
+	}
+	return nil
 }
 
 // readChunk waits for input, and returns up to size bytes that come within a short time, or else an error.

@@ -25,8 +25,8 @@ func (r *mapRun) follow(ctx context.Context, dir string) (s mapStatus, err error
 	active := time.Now()
 	err = untilEnd(ctx, dir, func() error {
 		before := s.Succeeded
-		if err := readStatus(dir+"/status", &s); err != nil {
-			return err
+		if readStatus(dir+"/status", &s) != nil {
+			return nil // the job outlasts a time without a leader, and the wait fails if the job is gone
 		}
 		if s.Running > 0 || s.Succeeded != before {
 			active = time.Now()
@@ -37,6 +37,9 @@ func (r *mapRun) follow(ctx context.Context, dir string) (s mapStatus, err error
 		r.out.showProgress(min(total, max(0, s.Succeeded-1)), total, s.Running, s.Failed)
 		return nil
 	})
+	if err == nil && !isEnd(s.Phase) {
+		err = readStatus(dir+"/status", &s)
+	}
 	if r.out.progress.clear(); err != nil || s.Phase == "succeeded" {
 		return s, err
 	}

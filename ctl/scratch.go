@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"time"
@@ -22,6 +23,9 @@ const (
 	// scratchAge is how long the directory of an interrupted run is kept: as long as its jobs are by default.
 	scratchAge = dc.JobAge
 )
+
+// scratchName matches what newName makes, and no name that a person would choose.
+var scratchName = regexp.MustCompile(`^` + regexp.QuoteMeta(scratchPrefix) + `(each|map|xargs-\w+)-[a-z2-7]{16}$`)
 
 // A scratchArea is the directory of /dc/data in which runs of each and xargs make their scratch directories.
 type scratchArea struct {
@@ -105,7 +109,7 @@ func (a scratchArea) sweep(kind string) (paths []string, err error) {
 	entries, err := os.ReadDir(filepath.Join(a.mount, a.dir))
 	for _, e := range entries {
 		path := filepath.Join(a.mount, a.dir, e.Name())
-		if !strings.HasPrefix(e.Name(), scratchPrefix) {
+		if !scratchName.MatchString(e.Name()) {
 			continue
 		}
 		info, err := a.statOwn(path)

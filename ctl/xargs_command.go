@@ -57,12 +57,20 @@ func findScript(words []string) int {
 			return -1
 		case hasC:
 			return i
+		case word == "-c" || word == "--command":
+			hasC = startsShell(words[:i])
 		default:
 			inShell = slices.Contains(shells, path.Base(word))
 		}
 	}
 	return -1
 }
+
+// shellStarter matches words, joined by NUL, after which -c gives its argument to a shell.
+var shellStarter = regexp.MustCompile(`^(?s:(.*[\x00/])?flock(\x00-[^\x00]*(\x00[0-9.]+)?)*\x00[^\x00]+` +
+	`|(su|runuser|script)(\x00.*)?)$`)
+
+func startsShell(words []string) bool { return shellStarter.MatchString(strings.Join(words, "\x00")) }
 
 // mark replaces the mount at the start of an item.
 func (t *commandTemplate) mark(item string) string {

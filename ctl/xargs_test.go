@@ -54,6 +54,8 @@ func TestCommandsOfXargs(t *testing.T) {
 		{[]string{"printf '<%s>' {} to"}, []string{"a b", "c"}, "<a b><c><to>"},
 		{[]string{"printf $((({} + 1) * {}))"}, []string{"3"}, "12"},
 		{[]string{`printf %s \{} {}`}, []string{"a"}, "{}a"},
+		{[]string{"flock", "-w", "5", "f", "-c", "printf %s {}"}, []string{"$(echo a)"}, "$(echo a)"},
+		{[]string{"flock", "f", "echo", "-c", "<{}>"}, []string{"a"}, "-c <a>\n"},
 		{[]string{"sh", "-c", "{}"}, []string{"printf a; printf b"}, "ab"},
 		{[]string{"echo", "of=/mnt/dc/x", "/a/mnt/dc/"}, []string{"/mnt/dc/y"}, "of=/dc/x /a/mnt/dc/ /dc/y\n"},
 		{[]string{"echo /mnt/dc/x {}"}, []string{"/mnt/dc", "/mnt/dcx"}, "/dc/x /dc /mnt/dcx\n"},
