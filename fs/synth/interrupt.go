@@ -90,10 +90,13 @@ func (s procStatus) askedToStop() bool {
 type signalMasks struct{ pending, caught, ignored uint64 }
 
 func (s procStatus) signals() (m signalMasks, seen bool) {
+	seen = true
 	mask := func(name string) uint64 {
-		signals, _ := strconv.ParseUint(string(s.line(name)), 16, 64)
+		signals, err := strconv.ParseUint(string(s.line(name)), 16, 64)
+		seen = seen && err == nil
 		return signals
 	}
-	m = signalMasks{(mask("SigPnd") | mask("ShdPnd")) &^ mask("SigBlk"), mask("SigCgt"), mask("SigIgn")}
-	return m, len(s.line("SigPnd")) > 0
+	m.pending, m.caught = (mask("SigPnd")|mask("ShdPnd"))&^mask("SigBlk"), mask("SigCgt")
+	m.ignored, _ = strconv.ParseUint(string(s.line("SigIgn")), 16, 64) // without it, none counts as ignored
+	return m, seen
 }
