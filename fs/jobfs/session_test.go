@@ -41,10 +41,10 @@ func TestASessionTakesNoInputAfterAnError(t *testing.T) {
 		strings.Repeat(" ", maxSessionLineBytes+1): "limit", strings.Repeat("{}\n", session.Window+1): "does not read",
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), dc.OpTimeout)
-			defer cancel()
 			h := startedSession()
 			for _, line := range []string{text, "{}\n"} {
+				ctx, cancel := context.WithTimeout(t.Context(), dc.OpTimeout)
+				defer cancel()
 				if _, err := h.Write(ctx, []byte(line), 0); err == nil || !strings.Contains(err.Error(), want) {
 					t.Errorf("%.40q: got %v, want %s", line, err, want)
 				}
