@@ -3,6 +3,7 @@ package rpc
 import (
 	"context"
 	"errors"
+	"strings"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -25,25 +26,32 @@ func ToStatus(err error) error {
 	if err == nil {
 		return nil
 	}
-	kind := dc.KindOf(err)
-	detail := &dcpb.ErrorDetail{Kind: uint32(kind), Text: err.Error()}
-	if e, ok := errors.AsType[*dc.Error](err); ok {
-		detail.Op, detail.Path, detail.Leader = e.Op, e.Path, uint64(e.Leader)
-		detail.Text = ""
-		if e.Err != nil {
-			detail.Text = e.Err.Error()
-		}
-	}
-	code, ok := codeOf[kind]
+	code, ok := codeOf[dc.KindOf(err)]
 	if !ok {
 		code = codes.FailedPrecondition
 	}
-	st, detailErr := status.New(code, err.Error()).WithDetails(detail)
-	if detailErr != nil {
-		return status.Error(code, err.Error())
+	st := status.New(code, validText(err.Error()))
+	if detailed, err := st.WithDetails(errorDetail(err)); err == nil {
+		st = detailed
 	}
 	return st.Err()
 }
+
+// errorDetail returns the form in which an error travels between nodes.
+func errorDetail(err error) *dcpb.ErrorDetail {
+	detail := &dcpb.ErrorDetail{Kind: uint32(dc.KindOf(err))}
+	if e, ok := errors.AsType[*dc.Error](err); ok {
+		detail.Op, detail.Path, detail.Leader = validText(e.Op), validText(e.Path), uint64(e.Leader)
+		err = e.Err
+	}
+	if err != nil {
+		detail.Text = validText(err.Error())
+	}
+	return detail
+}
+
+// validText makes text fit for protobuf, which refuses strings that are not UTF-8. A file's name can be any bytes.
+func validText(text string) string { return strings.ToValidUTF8(text, "\uFFFD") }
 
 // FromStatus turns what a gRPC call returned into a *dc.Error; an error that did not come from a service (connection refused,
 // deadline, cancelled) becomes Unavailable or Interrupted. Nil stays nil.
