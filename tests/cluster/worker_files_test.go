@@ -84,6 +84,8 @@ func (m *workerMounts) posix(t *testing.T) {
 		switch name {
 		case "FcntlFlockLocksFile", "ReadDir", "ReadDirBasic", "ParallelFileOpen", "OpenSymlinkRace":
 			continue // the first contradicts POSIX, and the others only take long
+		case "FdLeak":
+			continue // it counts the descriptors of the process, in which other tests open replicas meanwhile
 		}
 		t.Run(name, func(t *testing.T) {
 			dir := filepath.Join(m.worker, name)
