@@ -143,6 +143,6 @@ func TestHistoriesThroughTheClient(t *testing.T) {
 	}
 	s := seated(t)
 	rows, locked := s.load().Run(t.Context(), func(ctx context.Context) { s.trouble(ctx, "kv/0", "lock") })
-	rows.Check(t, Rows, 200)
-	locked.Check(t, Locks, 20)
+	rows.Check(t, Rows, minRowAnswers)
+	locked.Check(t, Locks, minLockAnswers)
 }

@@ -135,6 +135,6 @@ func TestHistoriesThroughMounts(t *testing.T) {
 		load.Duration = 3 * time.Minute
 	}
 	rows, locked := load.Run(t.Context(), d.trouble)
-	rows.Check(t, Rows, 200)
-	locked.Check(t, Locks, 20)
+	rows.Check(t, Rows, minRowAnswers)
+	locked.Check(t, Locks, minLockAnswers)
 }

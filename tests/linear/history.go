@@ -113,3 +113,10 @@ func evidence(model porcupine.Model, ops []porcupine.Operation) []porcupine.Oper
 }
 
 const checkTimeout = time.Minute
+
+// answered returns the number of operations whose outcome is known.
+func (h *History) answered() int {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return len(h.ops) - h.unknown
+}

@@ -313,7 +313,7 @@ func TestRangesMoveInSimulation(t *testing.T) {
 				t.Errorf("a dropped table has left %q", left)
 			}
 		})
-		rows.Check(t, Rows, 200)
+		rows.Check(t, Rows, minRowAnswers)
 	}
 }
 
@@ -359,5 +359,5 @@ func TestRangesMoveWhileNodesAreKilled(t *testing.T) {
 		return r.token.Load() == r.renames.Load()
 	})
 	r.check(ctx, 1)
-	rows.Check(t, Rows, 200)
+	rows.Check(t, Rows, minRowAnswers)
 }

@@ -58,11 +58,18 @@ var (
 
 const opTimeout = 5 * time.Second
 
+// A run goes on after its Duration, for at most maxExtension, until this many operations have been answered.
+const (
+	minRowAnswers  = 200
+	minLockAnswers = 20
+	maxExtension   = time.Minute
+)
+
 // Run lets the clients work until Duration is over, while faults runs beside them; it returns when all have ended.
 func (l Load) Run(ctx context.Context, faults func(ctx context.Context)) (rows, locked *History) {
 	rows, locked = NewHistory(), NewHistory()
 	l.begin(ctx, rows)
-	work, stop := context.WithTimeout(ctx, l.Duration)
+	work, stop := context.WithTimeout(ctx, l.Duration+maxExtension)
 	defer stop()
 	var wg sync.WaitGroup
 	for n := range l.Clients {
@@ -73,6 +80,12 @@ func (l Load) Run(ctx context.Context, faults func(ctx context.Context)) (rows, 
 	}
 	if faults != nil {
 		wg.Go(func() { faults(work) })
+	}
+	for wait := l.Duration; pause(work, wait); wait = 100 * time.Millisecond {
+		// A load without lockers records nothing about locks.
+		if n := locked.answered(); rows.answered() >= minRowAnswers && (n == 0 || n >= minLockAnswers) {
+			stop()
+		}
 	}
 	wg.Wait()
 	return rows, locked
