@@ -127,8 +127,11 @@ func playWithin(limit time.Duration, dir string, env []string, text string, rele
 	if err != nil {
 		return err
 	}
-	return compare(steps, string(printed), mark, hung)
+	return compare(steps, killedNotice.ReplaceAllString(string(printed), ""), mark, hung)
 }
+
+// killedNotice is bash's report of a killed job. Bash may print it during any later command, even after `wait`.
+var killedNotice = regexp.MustCompile(`(?m)^\S+: line \d+: +\d+ Killed .*\n`)
 
 // compare finds the steps that printed something else.
 func compare(steps []step, printed, mark string, hung bool) error {
