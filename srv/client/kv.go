@@ -69,12 +69,13 @@ type KVCondition struct {
 	Value           []byte // not nil: equal to this
 }
 
-// KVAction is one action of a transaction: exactly one of Put, Append, Add and Delete is set.
+// KVAction is one action of a transaction: exactly one of Put, Append, Add, Delete and Get is set.
 type KVAction struct {
 	Key         string
 	Put, Append []byte // not nil
 	Add         *int64
 	Delete      bool
+	Get         bool // dc.Unsupported until the upgrade to 0.12 is finalized
 }
 
 // KVTxn does Then if all conditions hold, else Else, at once.
@@ -88,6 +89,7 @@ type KVTxnResult struct {
 	Succeeded bool
 	Revision  dc.Revision
 	Values    []KVPair
+	Reads     []KVRead // one for each get, in order
 }
 
 // KVScan says which rows to scan; empty bounds are none.
@@ -422,6 +424,10 @@ func (l *kvLayout) loadOf(t Descriptor, rows []KVPair, which []int) *dcpb.KVLoad
 
 // Txn runs a transaction.
 func (k *KV) Txn(ctx context.Context, t Descriptor, x KVTxn) (KVTxnResult, error) {
+	if x.has(isGet) {
+		out := k.Txns(ctx, t, []KVTxn{x})[0]
+		return out.Result, out.Err
+	}
 	reply, err := atKey(ctx, k, k.c.Mutate, t, x.firstKey(), func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVTxnReply, error) {
 		r := &dcpb.KVTxnRequest{Header: h, Table: t.ID, Then: kvActions(x.Then), Otherwise: kvActions(x.Else)}
 		r.TablePerm = tablePerm(ctx, t)

@@ -136,3 +136,12 @@ const (
 	MinSessionTTL = 3 * time.Second // of which the node itself trusts in LockSessionMargin less
 	MaxSessionTTL = 5 * time.Minute
 )
+
+// Limits of the txn files.
+const (
+	MaxKVTxnReadBytes = 2 * MiB  // values that one transaction of a table gets
+	MaxTxnsInFlight   = 1024     // requests of one descriptor that have not run; a further write waits
+	MaxTxnAnswerBytes = 32 * MiB // unread answers of one descriptor; no further request runs
+	// TxnThreadWait is how long a thread that only reads a descriptor waits for another to write, and the reverse.
+	TxnThreadWait = 2 * time.Second
+)

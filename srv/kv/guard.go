@@ -41,6 +41,7 @@ func (s *Service) Guard() guard.Table {
 		dcpb.KV_SetAttr_FullMethodName: atKey[*dcpb.KVSetAttrRequest](s, dc.VerbWrite),
 		dcpb.KV_Puts_FullMethodName:    {Class: guard.User, Check: guard.For(s.checkPuts)},
 		dcpb.KV_Txn_FullMethodName:     inTable(s, (*tablePolicy).txn),
+		dcpb.KV_Txns_FullMethodName:    inTable(s, (*tablePolicy).txns),
 		dcpb.KV_Load_FullMethodName:    inTable(s, (*tablePolicy).load),
 		dcpb.KV_Rename_FullMethodName: inTable(s, func(t *tablePolicy, r *dcpb.KVRenameRequest) error {
 			if err := t.below(dc.VerbRead, r.From); err != nil {
@@ -151,28 +152,6 @@ func (s *Service) checkPuts(ctx context.Context, c *guard.Call, r *dcpb.KVPutsRe
 	for i, p := range r.Puts.Puts {
 		if p.Owner.GetUid() != c.Who.UID || p.Owner.GetGid() != c.Who.GID || !t.allows(dc.VerbWrite, p.Key) {
 			r.Puts.Puts[i] = &command.KVPut{Owner: owner(c.Who, 0)}
-		}
-	}
-	return nil
-}
-
-// txn judges both branches, since the policy is not part of the state in which one is chosen.
-func (t *tablePolicy) txn(r *dcpb.KVTxnRequest) error {
-	for _, c := range r.Conditions {
-		if c.Version == nil && c.Value == nil {
-			continue
-		}
-		if err := t.at(dc.VerbRead, c.Key); err != nil {
-			return err
-		}
-	}
-	for _, a := range slices.Concat(r.Then, r.Otherwise) {
-		err := t.at(dc.VerbWrite, a.Key)
-		if _, adds := a.Act.(*dcpb.KVAction_Add); adds && err == nil { // its answer is the value
-			err = t.at(dc.VerbRead, a.Key)
-		}
-		if err != nil {
-			return err
 		}
 	}
 	return nil

@@ -287,10 +287,7 @@ func pairs(in []*dcpb.KVPair) []*command.KVPair {
 
 // Txn does one list of actions or the other, by conditions.
 func (s *Service) Txn(ctx context.Context, r *dcpb.KVTxnRequest) (*dcpb.KVTxnReply, error) {
-	c := &command.KVTxn{Table: r.Table, Then: actions(r.Then), Otherwise: actions(r.Otherwise), Owner: owner(rpc.Principal(r.Header), 0o644)}
-	for _, x := range r.Conditions {
-		c.Conditions = append(c.Conditions, &command.KVCondition{Key: x.Key, Version: x.Version, Absent: x.Absent, Present: x.Present, Value: x.Value})
-	}
+	c := txnCommand(r)
 	perm, err := s.tablePerm(ctx, r.Header, r.Table, r.TablePerm)
 	if err != nil {
 		return nil, err

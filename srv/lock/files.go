@@ -200,12 +200,7 @@ func (s *Service) Txn(ctx context.Context, r *dcpb.LockTxnRequest) (*dcpb.LockTx
 	if err != nil {
 		return nil, err
 	}
-	c := &command.LockTxn{Uid: p.UID, Gid: p.GID, Then: operations(r.Then), Otherwise: operations(r.Otherwise)}
-	for _, x := range r.Conditions {
-		c.Conditions = append(c.Conditions, &command.LockCondition{
-			Path: x.Path, Version: x.Version, Absent: x.Absent, Present: x.Present, Value: x.Value, Fence: x.Fence, Created: x.Created,
-		})
-	}
+	c := txnCommand(p, r)
 	done, err := s.awaitWriters(ctx, r.Header, readByTxn(c))
 	if err != nil {
 		return nil, err
@@ -215,11 +210,7 @@ func (s *Service) Txn(ctx context.Context, r *dcpb.LockTxnRequest) (*dcpb.LockTx
 	if err != nil {
 		return nil, err
 	}
-	out := &dcpb.LockTxnReply{Then: res.Then, Revision: res.Revision}
-	for _, f := range res.Reads {
-		out.Reads = append(out.Reads, fileInfo(f))
-	}
-	return out, nil
+	return txnReply(res), nil
 }
 
 func operations(in []*dcpb.LockTxnOperation) []*command.LockTxnOp {

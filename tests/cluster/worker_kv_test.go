@@ -15,6 +15,7 @@ func init() {
 	rows := map[string]workerAccess{dcpb.KV_Carry_FullMethodName: closed}
 	everyMethod(rows, asUser, "dc.v1.KV", "Get", "Gets", "Versions", "List", "Scan", "Changes", "Stat", "Advance",
 		"Put", "Puts", "Remove", "Mkdir", "Rename", "SetAttr", "Replace", "Txn", "Load", "Split", "Merge", "Move",
+		"Txns",
 		"SetHistory", "SetTable", "Configure", "Drop")
 	workerSuites["kv"] = workerSuite{rows: rows, run: func(t *testing.T, w *workerWorld) {
 		f := newWorkerTables(t, w)
