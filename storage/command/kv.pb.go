@@ -147,7 +147,7 @@ func (x KVMoveStep_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KVMoveStep_Step.Descriptor instead.
 func (KVMoveStep_Step) EnumDescriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{27, 0}
+	return file_kv_proto_rawDescGZIP(), []int{28, 0}
 }
 
 type KVRange_State int32
@@ -208,7 +208,7 @@ func (x KVRange_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KVRange_State.Descriptor instead.
 func (KVRange_State) EnumDescriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{38, 0}
+	return file_kv_proto_rawDescGZIP(), []int{39, 0}
 }
 
 // KVCommand is one replicated command. Keys are paths inside a table: segments joined by slashes, none empty.
@@ -241,6 +241,7 @@ type KVCommand struct {
 	//	*KVCommand_Land
 	//	*KVCommand_Settle
 	//	*KVCommand_Txns
+	//	*KVCommand_Holders
 	Op            isKVCommand_Op `protobuf_oneof:"op"`
 	Origins       bool           `protobuf:"varint,25,opt,name=origins,proto3" json:"origins,omitempty"` // directories that the command stores get KVRow.made or emptied; since 0.12.0
 	unknownFields protoimpl.UnknownFields
@@ -507,6 +508,15 @@ func (x *KVCommand) GetTxns() *KVTxns {
 	return nil
 }
 
+func (x *KVCommand) GetHolders() *KVHolders {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_Holders); ok {
+			return x.Holders
+		}
+	}
+	return nil
+}
+
 func (x *KVCommand) GetOrigins() bool {
 	if x != nil {
 		return x.Origins
@@ -615,6 +625,10 @@ type KVCommand_Txns struct {
 	Txns *KVTxns `protobuf:"bytes,40,opt,name=txns,proto3,oneof"` // format 0.12
 }
 
+type KVCommand_Holders struct {
+	Holders *KVHolders `protobuf:"bytes,30,opt,name=holders,proto3,oneof"` // since 0.12.0
+}
+
 func (*KVCommand_Put) isKVCommand_Op() {}
 
 func (*KVCommand_Remove) isKVCommand_Op() {}
@@ -662,6 +676,8 @@ func (*KVCommand_Land) isKVCommand_Op() {}
 func (*KVCommand_Settle) isKVCommand_Op() {}
 
 func (*KVCommand_Txns) isKVCommand_Op() {}
+
+func (*KVCommand_Holders) isKVCommand_Op() {}
 
 // KVOwner is who a new row belongs to.
 type KVOwner struct {
@@ -2245,6 +2261,51 @@ func (x *KVAdvance) GetRevision() uint64 {
 	return 0
 }
 
+// KVHolders replaces the list of the nodes that may have read leases, for which a new leader waits. It is stored as is.
+type KVHolders struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Nodes         []uint64               `protobuf:"varint,1,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVHolders) Reset() {
+	*x = KVHolders{}
+	mi := &file_kv_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVHolders) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVHolders) ProtoMessage() {}
+
+func (x *KVHolders) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVHolders.ProtoReflect.Descriptor instead.
+func (*KVHolders) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *KVHolders) GetNodes() []uint64 {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
 // KVJoin tells a table's home that a group is to get ranges of it.
 type KVJoin struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2256,7 +2317,7 @@ type KVJoin struct {
 
 func (x *KVJoin) Reset() {
 	*x = KVJoin{}
-	mi := &file_kv_proto_msgTypes[23]
+	mi := &file_kv_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2268,7 +2329,7 @@ func (x *KVJoin) String() string {
 func (*KVJoin) ProtoMessage() {}
 
 func (x *KVJoin) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[23]
+	mi := &file_kv_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2281,7 +2342,7 @@ func (x *KVJoin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVJoin.ProtoReflect.Descriptor instead.
 func (*KVJoin) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{23}
+	return file_kv_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *KVJoin) GetTable() uint64 {
@@ -2313,7 +2374,7 @@ type KVTell struct {
 
 func (x *KVTell) Reset() {
 	*x = KVTell{}
-	mi := &file_kv_proto_msgTypes[24]
+	mi := &file_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2325,7 +2386,7 @@ func (x *KVTell) String() string {
 func (*KVTell) ProtoMessage() {}
 
 func (x *KVTell) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[24]
+	mi := &file_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2338,7 +2399,7 @@ func (x *KVTell) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTell.ProtoReflect.Descriptor instead.
 func (*KVTell) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{24}
+	return file_kv_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *KVTell) GetTable() uint64 {
@@ -2394,7 +2455,7 @@ type KVTold struct {
 
 func (x *KVTold) Reset() {
 	*x = KVTold{}
-	mi := &file_kv_proto_msgTypes[25]
+	mi := &file_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2406,7 +2467,7 @@ func (x *KVTold) String() string {
 func (*KVTold) ProtoMessage() {}
 
 func (x *KVTold) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[25]
+	mi := &file_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2419,7 +2480,7 @@ func (x *KVTold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTold.ProtoReflect.Descriptor instead.
 func (*KVTold) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{25}
+	return file_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *KVTold) GetTable() uint64 {
@@ -2455,7 +2516,7 @@ type KVMove struct {
 
 func (x *KVMove) Reset() {
 	*x = KVMove{}
-	mi := &file_kv_proto_msgTypes[26]
+	mi := &file_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2467,7 +2528,7 @@ func (x *KVMove) String() string {
 func (*KVMove) ProtoMessage() {}
 
 func (x *KVMove) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[26]
+	mi := &file_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2480,7 +2541,7 @@ func (x *KVMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMove.ProtoReflect.Descriptor instead.
 func (*KVMove) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{26}
+	return file_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *KVMove) GetId() uint64 {
@@ -2567,7 +2628,7 @@ type KVMoveStep struct {
 
 func (x *KVMoveStep) Reset() {
 	*x = KVMoveStep{}
-	mi := &file_kv_proto_msgTypes[27]
+	mi := &file_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2579,7 +2640,7 @@ func (x *KVMoveStep) String() string {
 func (*KVMoveStep) ProtoMessage() {}
 
 func (x *KVMoveStep) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[27]
+	mi := &file_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2592,7 +2653,7 @@ func (x *KVMoveStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMoveStep.ProtoReflect.Descriptor instead.
 func (*KVMoveStep) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{27}
+	return file_kv_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *KVMoveStep) GetStep() KVMoveStep_Step {
@@ -2643,7 +2704,7 @@ type KVRecord struct {
 
 func (x *KVRecord) Reset() {
 	*x = KVRecord{}
-	mi := &file_kv_proto_msgTypes[28]
+	mi := &file_kv_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2655,7 +2716,7 @@ func (x *KVRecord) String() string {
 func (*KVRecord) ProtoMessage() {}
 
 func (x *KVRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[28]
+	mi := &file_kv_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2668,7 +2729,7 @@ func (x *KVRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRecord.ProtoReflect.Descriptor instead.
 func (*KVRecord) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{28}
+	return file_kv_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *KVRecord) GetKey() []byte {
@@ -2710,7 +2771,7 @@ type KVFence struct {
 
 func (x *KVFence) Reset() {
 	*x = KVFence{}
-	mi := &file_kv_proto_msgTypes[29]
+	mi := &file_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2722,7 +2783,7 @@ func (x *KVFence) String() string {
 func (*KVFence) ProtoMessage() {}
 
 func (x *KVFence) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[29]
+	mi := &file_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2735,7 +2796,7 @@ func (x *KVFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVFence.ProtoReflect.Descriptor instead.
 func (*KVFence) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{29}
+	return file_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *KVFence) GetLock() []byte {
@@ -2763,7 +2824,7 @@ type KVPurge struct {
 
 func (x *KVPurge) Reset() {
 	*x = KVPurge{}
-	mi := &file_kv_proto_msgTypes[30]
+	mi := &file_kv_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2775,7 +2836,7 @@ func (x *KVPurge) String() string {
 func (*KVPurge) ProtoMessage() {}
 
 func (x *KVPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[30]
+	mi := &file_kv_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2788,7 +2849,7 @@ func (x *KVPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPurge.ProtoReflect.Descriptor instead.
 func (*KVPurge) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{30}
+	return file_kv_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *KVPurge) GetTable() uint64 {
@@ -2818,7 +2879,7 @@ type KVLend struct {
 
 func (x *KVLend) Reset() {
 	*x = KVLend{}
-	mi := &file_kv_proto_msgTypes[31]
+	mi := &file_kv_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2830,7 +2891,7 @@ func (x *KVLend) String() string {
 func (*KVLend) ProtoMessage() {}
 
 func (x *KVLend) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[31]
+	mi := &file_kv_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2843,7 +2904,7 @@ func (x *KVLend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLend.ProtoReflect.Descriptor instead.
 func (*KVLend) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{31}
+	return file_kv_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *KVLend) GetRename() *KVRename {
@@ -2888,7 +2949,7 @@ type KVLand struct {
 
 func (x *KVLand) Reset() {
 	*x = KVLand{}
-	mi := &file_kv_proto_msgTypes[32]
+	mi := &file_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2900,7 +2961,7 @@ func (x *KVLand) String() string {
 func (*KVLand) ProtoMessage() {}
 
 func (x *KVLand) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[32]
+	mi := &file_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2913,7 +2974,7 @@ func (x *KVLand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLand.ProtoReflect.Descriptor instead.
 func (*KVLand) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{32}
+	return file_kv_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *KVLand) GetIntent() *KVLend {
@@ -2964,7 +3025,7 @@ type KVReceipt struct {
 
 func (x *KVReceipt) Reset() {
 	*x = KVReceipt{}
-	mi := &file_kv_proto_msgTypes[33]
+	mi := &file_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2976,7 +3037,7 @@ func (x *KVReceipt) String() string {
 func (*KVReceipt) ProtoMessage() {}
 
 func (x *KVReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[33]
+	mi := &file_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2989,7 +3050,7 @@ func (x *KVReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVReceipt.ProtoReflect.Descriptor instead.
 func (*KVReceipt) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{33}
+	return file_kv_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *KVReceipt) GetMadeMs() int64 {
@@ -3031,7 +3092,7 @@ type KVSettle struct {
 
 func (x *KVSettle) Reset() {
 	*x = KVSettle{}
-	mi := &file_kv_proto_msgTypes[34]
+	mi := &file_kv_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3043,7 +3104,7 @@ func (x *KVSettle) String() string {
 func (*KVSettle) ProtoMessage() {}
 
 func (x *KVSettle) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[34]
+	mi := &file_kv_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3056,7 +3117,7 @@ func (x *KVSettle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSettle.ProtoReflect.Descriptor instead.
 func (*KVSettle) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{34}
+	return file_kv_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *KVSettle) GetId() uint64 {
@@ -3094,7 +3155,7 @@ type KVResult struct {
 
 func (x *KVResult) Reset() {
 	*x = KVResult{}
-	mi := &file_kv_proto_msgTypes[35]
+	mi := &file_kv_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3106,7 +3167,7 @@ func (x *KVResult) String() string {
 func (*KVResult) ProtoMessage() {}
 
 func (x *KVResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[35]
+	mi := &file_kv_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3119,7 +3180,7 @@ func (x *KVResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVResult.ProtoReflect.Descriptor instead.
 func (*KVResult) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{35}
+	return file_kv_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *KVResult) GetRevision() uint64 {
@@ -3235,7 +3296,7 @@ type KVRow struct {
 
 func (x *KVRow) Reset() {
 	*x = KVRow{}
-	mi := &file_kv_proto_msgTypes[36]
+	mi := &file_kv_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3247,7 +3308,7 @@ func (x *KVRow) String() string {
 func (*KVRow) ProtoMessage() {}
 
 func (x *KVRow) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[36]
+	mi := &file_kv_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3260,7 +3321,7 @@ func (x *KVRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRow.ProtoReflect.Descriptor instead.
 func (*KVRow) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{36}
+	return file_kv_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *KVRow) GetValue() []byte {
@@ -3382,7 +3443,7 @@ type KVTable struct {
 
 func (x *KVTable) Reset() {
 	*x = KVTable{}
-	mi := &file_kv_proto_msgTypes[37]
+	mi := &file_kv_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3394,7 +3455,7 @@ func (x *KVTable) String() string {
 func (*KVTable) ProtoMessage() {}
 
 func (x *KVTable) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[37]
+	mi := &file_kv_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3407,7 +3468,7 @@ func (x *KVTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTable.ProtoReflect.Descriptor instead.
 func (*KVTable) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{37}
+	return file_kv_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *KVTable) GetRows() uint64 {
@@ -3614,7 +3675,7 @@ type KVRange struct {
 
 func (x *KVRange) Reset() {
 	*x = KVRange{}
-	mi := &file_kv_proto_msgTypes[38]
+	mi := &file_kv_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3626,7 +3687,7 @@ func (x *KVRange) String() string {
 func (*KVRange) ProtoMessage() {}
 
 func (x *KVRange) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[38]
+	mi := &file_kv_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3639,7 +3700,7 @@ func (x *KVRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRange.ProtoReflect.Descriptor instead.
 func (*KVRange) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{38}
+	return file_kv_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *KVRange) GetId() uint64 {
@@ -3747,7 +3808,7 @@ type KVState struct {
 
 func (x *KVState) Reset() {
 	*x = KVState{}
-	mi := &file_kv_proto_msgTypes[39]
+	mi := &file_kv_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3759,7 +3820,7 @@ func (x *KVState) String() string {
 func (*KVState) ProtoMessage() {}
 
 func (x *KVState) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[39]
+	mi := &file_kv_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3772,7 +3833,7 @@ func (x *KVState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVState.ProtoReflect.Descriptor instead.
 func (*KVState) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{39}
+	return file_kv_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *KVState) GetRevision() uint64 {
@@ -3814,7 +3875,8 @@ var File_kv_proto protoreflect.FileDescriptor
 
 const file_kv_proto_rawDesc = "" +
 	"\n" +
-	"\bkv.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\xcb\t\n" +
+	"\bkv.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\x81\n" +
+	"\n" +
 	"\tKVCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12(\n" +
 	"\x03put\x18\x02 \x01(\v2\x14.dc.command.v1.KVPutH\x00R\x03put\x121\n" +
@@ -3841,7 +3903,8 @@ const file_kv_proto_rawDesc = "" +
 	"\x04lend\x18\x16 \x01(\v2\x15.dc.command.v1.KVLendH\x00R\x04lend\x12+\n" +
 	"\x04land\x18\x17 \x01(\v2\x15.dc.command.v1.KVLandH\x00R\x04land\x121\n" +
 	"\x06settle\x18\x18 \x01(\v2\x17.dc.command.v1.KVSettleH\x00R\x06settle\x12+\n" +
-	"\x04txns\x18( \x01(\v2\x15.dc.command.v1.KVTxnsH\x00R\x04txns\x12\x18\n" +
+	"\x04txns\x18( \x01(\v2\x15.dc.command.v1.KVTxnsH\x00R\x04txns\x124\n" +
+	"\aholders\x18\x1e \x01(\v2\x18.dc.command.v1.KVHoldersH\x00R\aholders\x12\x18\n" +
 	"\aorigins\x18\x19 \x01(\bR\aoriginsB\x04\n" +
 	"\x02op\"A\n" +
 	"\aKVOwner\x12\x10\n" +
@@ -3983,7 +4046,9 @@ const file_kv_proto_rawDesc = "" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x12\n" +
 	"\x04auto\x18\x03 \x01(\bR\x04auto\"'\n" +
 	"\tKVAdvance\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision\"4\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\"!\n" +
+	"\tKVHolders\x12\x14\n" +
+	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"4\n" +
 	"\x06KVJoin\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\"\xb5\x01\n" +
@@ -4175,7 +4240,7 @@ func file_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_kv_proto_goTypes = []any{
 	(KVHow)(0),           // 0: dc.command.v1.KVHow
 	(KVMoveStep_Step)(0), // 1: dc.command.v1.KVMoveStep.Step
@@ -4203,24 +4268,25 @@ var file_kv_proto_goTypes = []any{
 	(*KVSplit)(nil),      // 23: dc.command.v1.KVSplit
 	(*KVMerge)(nil),      // 24: dc.command.v1.KVMerge
 	(*KVAdvance)(nil),    // 25: dc.command.v1.KVAdvance
-	(*KVJoin)(nil),       // 26: dc.command.v1.KVJoin
-	(*KVTell)(nil),       // 27: dc.command.v1.KVTell
-	(*KVTold)(nil),       // 28: dc.command.v1.KVTold
-	(*KVMove)(nil),       // 29: dc.command.v1.KVMove
-	(*KVMoveStep)(nil),   // 30: dc.command.v1.KVMoveStep
-	(*KVRecord)(nil),     // 31: dc.command.v1.KVRecord
-	(*KVFence)(nil),      // 32: dc.command.v1.KVFence
-	(*KVPurge)(nil),      // 33: dc.command.v1.KVPurge
-	(*KVLend)(nil),       // 34: dc.command.v1.KVLend
-	(*KVLand)(nil),       // 35: dc.command.v1.KVLand
-	(*KVReceipt)(nil),    // 36: dc.command.v1.KVReceipt
-	(*KVSettle)(nil),     // 37: dc.command.v1.KVSettle
-	(*KVResult)(nil),     // 38: dc.command.v1.KVResult
-	(*KVRow)(nil),        // 39: dc.command.v1.KVRow
-	(*KVTable)(nil),      // 40: dc.command.v1.KVTable
-	(*KVRange)(nil),      // 41: dc.command.v1.KVRange
-	(*KVState)(nil),      // 42: dc.command.v1.KVState
-	(*Refusal)(nil),      // 43: dc.command.v1.Refusal
+	(*KVHolders)(nil),    // 26: dc.command.v1.KVHolders
+	(*KVJoin)(nil),       // 27: dc.command.v1.KVJoin
+	(*KVTell)(nil),       // 28: dc.command.v1.KVTell
+	(*KVTold)(nil),       // 29: dc.command.v1.KVTold
+	(*KVMove)(nil),       // 30: dc.command.v1.KVMove
+	(*KVMoveStep)(nil),   // 31: dc.command.v1.KVMoveStep
+	(*KVRecord)(nil),     // 32: dc.command.v1.KVRecord
+	(*KVFence)(nil),      // 33: dc.command.v1.KVFence
+	(*KVPurge)(nil),      // 34: dc.command.v1.KVPurge
+	(*KVLend)(nil),       // 35: dc.command.v1.KVLend
+	(*KVLand)(nil),       // 36: dc.command.v1.KVLand
+	(*KVReceipt)(nil),    // 37: dc.command.v1.KVReceipt
+	(*KVSettle)(nil),     // 38: dc.command.v1.KVSettle
+	(*KVResult)(nil),     // 39: dc.command.v1.KVResult
+	(*KVRow)(nil),        // 40: dc.command.v1.KVRow
+	(*KVTable)(nil),      // 41: dc.command.v1.KVTable
+	(*KVRange)(nil),      // 42: dc.command.v1.KVRange
+	(*KVState)(nil),      // 43: dc.command.v1.KVState
+	(*Refusal)(nil),      // 44: dc.command.v1.Refusal
 }
 var file_kv_proto_depIdxs = []int32{
 	6,  // 0: dc.command.v1.KVCommand.put:type_name -> dc.command.v1.KVPut
@@ -4238,56 +4304,57 @@ var file_kv_proto_depIdxs = []int32{
 	24, // 12: dc.command.v1.KVCommand.merge:type_name -> dc.command.v1.KVMerge
 	7,  // 13: dc.command.v1.KVCommand.puts:type_name -> dc.command.v1.KVPuts
 	25, // 14: dc.command.v1.KVCommand.advance:type_name -> dc.command.v1.KVAdvance
-	26, // 15: dc.command.v1.KVCommand.join:type_name -> dc.command.v1.KVJoin
-	27, // 16: dc.command.v1.KVCommand.tell:type_name -> dc.command.v1.KVTell
-	28, // 17: dc.command.v1.KVCommand.told:type_name -> dc.command.v1.KVTold
-	30, // 18: dc.command.v1.KVCommand.move_step:type_name -> dc.command.v1.KVMoveStep
-	33, // 19: dc.command.v1.KVCommand.purge:type_name -> dc.command.v1.KVPurge
-	34, // 20: dc.command.v1.KVCommand.lend:type_name -> dc.command.v1.KVLend
-	35, // 21: dc.command.v1.KVCommand.land:type_name -> dc.command.v1.KVLand
-	37, // 22: dc.command.v1.KVCommand.settle:type_name -> dc.command.v1.KVSettle
+	27, // 15: dc.command.v1.KVCommand.join:type_name -> dc.command.v1.KVJoin
+	28, // 16: dc.command.v1.KVCommand.tell:type_name -> dc.command.v1.KVTell
+	29, // 17: dc.command.v1.KVCommand.told:type_name -> dc.command.v1.KVTold
+	31, // 18: dc.command.v1.KVCommand.move_step:type_name -> dc.command.v1.KVMoveStep
+	34, // 19: dc.command.v1.KVCommand.purge:type_name -> dc.command.v1.KVPurge
+	35, // 20: dc.command.v1.KVCommand.lend:type_name -> dc.command.v1.KVLend
+	36, // 21: dc.command.v1.KVCommand.land:type_name -> dc.command.v1.KVLand
+	38, // 22: dc.command.v1.KVCommand.settle:type_name -> dc.command.v1.KVSettle
 	17, // 23: dc.command.v1.KVCommand.txns:type_name -> dc.command.v1.KVTxns
-	4,  // 24: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
-	0,  // 25: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
-	4,  // 26: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
-	6,  // 27: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
-	4,  // 28: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
-	14, // 29: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
-	15, // 30: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
-	15, // 31: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
-	4,  // 32: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 33: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
-	43, // 34: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
-	16, // 35: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
-	4,  // 36: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 37: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
-	19, // 38: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
-	4,  // 39: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 40: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
-	12, // 41: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
-	41, // 42: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
-	1,  // 43: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
-	29, // 44: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
-	31, // 45: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
-	32, // 46: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
-	10, // 47: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
-	34, // 48: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
-	19, // 49: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
-	39, // 50: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
-	19, // 51: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
-	39, // 52: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
-	29, // 53: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
-	34, // 54: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
-	36, // 55: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
-	38, // 56: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
-	18, // 57: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
-	43, // 58: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
-	2,  // 59: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
-	60, // [60:60] is the sub-list for method output_type
-	60, // [60:60] is the sub-list for method input_type
-	60, // [60:60] is the sub-list for extension type_name
-	60, // [60:60] is the sub-list for extension extendee
-	0,  // [0:60] is the sub-list for field type_name
+	26, // 24: dc.command.v1.KVCommand.holders:type_name -> dc.command.v1.KVHolders
+	4,  // 25: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
+	0,  // 26: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
+	4,  // 27: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
+	6,  // 28: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
+	4,  // 29: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
+	14, // 30: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
+	15, // 31: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
+	15, // 32: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
+	4,  // 33: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 34: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
+	44, // 35: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
+	16, // 36: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
+	4,  // 37: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 38: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
+	19, // 39: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
+	4,  // 40: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 41: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
+	12, // 42: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
+	42, // 43: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
+	1,  // 44: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
+	30, // 45: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
+	32, // 46: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
+	33, // 47: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
+	10, // 48: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
+	35, // 49: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
+	19, // 50: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
+	40, // 51: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
+	19, // 52: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
+	40, // 53: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
+	30, // 54: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
+	35, // 55: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
+	37, // 56: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
+	39, // 57: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
+	18, // 58: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
+	44, // 59: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
+	2,  // 60: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
+	61, // [61:61] is the sub-list for method output_type
+	61, // [61:61] is the sub-list for method input_type
+	61, // [61:61] is the sub-list for extension type_name
+	61, // [61:61] is the sub-list for extension extendee
+	0,  // [0:61] is the sub-list for field type_name
 }
 
 func init() { file_kv_proto_init() }
@@ -4321,6 +4388,7 @@ func file_kv_proto_init() {
 		(*KVCommand_Land)(nil),
 		(*KVCommand_Settle)(nil),
 		(*KVCommand_Txns)(nil),
+		(*KVCommand_Holders)(nil),
 	}
 	file_kv_proto_msgTypes[8].OneofWrappers = []any{}
 	file_kv_proto_msgTypes[9].OneofWrappers = []any{}
@@ -4338,7 +4406,7 @@ func file_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_proto_rawDesc), len(file_kv_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   40,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -101,6 +101,8 @@ func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
 		return a.land(op.Land)
 	case *command.KVCommand_Settle:
 		return a.settle(op.Settle)
+	case *command.KVCommand_Holders:
+		return setHolders(a.tx, op.Holders), nil
 	}
 	panic(fmt.Sprintf("kv: unknown command %T", c.Op))
 }
