@@ -199,6 +199,19 @@ func (f *workerTables) batch(t *testing.T, table client.Descriptor, forbidden, a
 	if got.Rows[0].Row != nil || got.Rows[0].Value != nil || string(got.Rows[1].Value) != "new" {
 		t.Errorf("a batch of gets gives %v, want only %s", got.Rows, allowed)
 	}
+	get := func(key string) *command.KVTxn {
+		action := &command.KVAction{Key: []byte(key), Act: &command.KVAction_Get{Get: true}}
+		return &command.KVTxn{Then: []*command.KVAction{action}}
+	}
+	for _, readOnly := range []bool{false, true} {
+		txns := &dcpb.KVTxnsRequest{
+			Table: table.ID, Txns: []*command.KVTxn{get(forbidden), get(allowed)}, ReadOnly: readOnly,
+		}
+		res := made(f.call(t, f.alice, table.Group, dcpb.KV_Txns_FullMethodName, txns))(t).(*command.KVResult)
+		if !errors.Is(res.Txns[0].Refusal.Err(), dc.Denied) || string(res.Txns[1].Reads[0].Value) != "new" {
+			t.Errorf("a batch of transactions gives %v, want only %s", res.Txns, allowed)
+		}
+	}
 }
 
 func (f *workerTables) wholeTables(t *testing.T) {

@@ -134,6 +134,16 @@ func (f *workerLocks) batch(t *testing.T, forbidden string) {
 	if got.Files[0].File != nil || string(got.Files[1].File.GetValue()) != "new" {
 		t.Errorf("a batch of reads gives %v", got.Files)
 	}
+	for _, readOnly := range []bool{false, true} {
+		const read = dcpb.LockTxnOperation_KIND_READ
+		txns := &dcpb.LockTxnsRequest{
+			Txns: []*dcpb.LockTxnRequest{lockTxn(read, forbidden), lockTxn(read, "lk/batched")}, ReadOnly: readOnly,
+		}
+		got := made(f.call(t, f.alice, f.group, dcpb.Lock_Txns_FullMethodName, txns))(t).(*dcpb.LockTxnsReply).Txns
+		if dc.Kind(got[0].Refusal.GetKind()) != dc.Denied || string(got[1].Reads[0].Value) != "new" {
+			t.Errorf("a batch of transactions gives %v", got)
+		}
+	}
 }
 
 func (f *workerLocks) locks(t *testing.T) {

@@ -130,6 +130,7 @@ type section struct {
 // The last ones hurt: keys stay, leaders are killed.
 var sections = []section{
 	{"mount", throughMounts},
+	{"txn", pipelinedTxns},
 	{"jobs", jobs},
 	{"files", files},
 	{"topics", topics},
