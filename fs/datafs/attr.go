@@ -117,6 +117,11 @@ func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, 
 			return f.status(ctx, err)
 		}
 	}
+	if set.Mtime != nil { // it goes with the commit of the file's own writes
+		f.keepOrder(ctx, n)
+	} else {
+		f.keepOrder(ctx, nil)
+	}
 	if same, ok := f.justSo(ctx, ino, set); ok {
 		a = same
 	} else if n != nil && (set.Size != nil || set.Mtime != nil || set.UID != nil || set.GID != nil || set.Mode != nil) {

@@ -97,7 +97,7 @@ func (h *handle) claim(ctx context.Context, made bool) error {
 	case !ok:
 	case !h.writable:
 		err = n.fs.claims.Claim(ctx, n.ino, h.claims, false)
-	case made && modes == h.claims|file.ClaimBuffer:
+	case made && (h.claims|file.ClaimBuffer)&^modes == 0:
 		n.mu.Lock()
 		n.order.buffer = buffer
 		n.mu.Unlock()

@@ -39,7 +39,7 @@ func TestMain(m *testing.M) {
 // mount attaches node n's /dc and gives the path of its data directory.
 func mount(t *testing.T, c *datatest.Cluster, n dc.NodeID) string {
 	t.Helper()
-	return mountOf(t, c.Client(n), n)
+	return mountOf(t, c.Files(n), n)
 }
 
 // mountOf is mount with a service of the test's own.

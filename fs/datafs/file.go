@@ -140,6 +140,7 @@ func (f *FS) makeOpen(
 	if err != nil {
 		return nil, a, false, err
 	}
+	f.keepOrder(ctx, nil)
 	a, existed, err = f.cfg.Service.Make(ctx, m)
 	by.opened(a.Ino)
 	return by, a, existed, err
@@ -381,6 +382,7 @@ func (f *FS) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	defer stop()
 	var err error
 	if h.writable {
+		f.keepOrder(ctx, h.inode)
 		err = h.told(ctx, h.inode.flush(ctx))
 	}
 	return f.status(ctx, cmp.Or(err, h.inode.unlockProcess(ctx, in.LockOwner)))

@@ -67,6 +67,8 @@ type shared struct {
 	claims     Claims        // nil: the service has none
 	reclaiming atomic.Bool   // see keepClaims
 	firstOpen  chan struct{} // wakes tendClaims
+	writeback  Writeback     // nil: the service has none
+	deferred   deferredFiles
 	twinBytes  atomic.Int64
 	pages      pageDropper
 	walker     pathWalker
@@ -108,6 +110,7 @@ func New(cfg Config) *FS {
 		f.done.Go(func() { f.tendClaims(ctx) })
 	}
 	f.done.Go(func() { f.kernel.notify(ctx) })
+	f.startWriteback(ctx)
 	f.done.Go(func() { f.background(ctx) })
 	f.done.Go(func() { f.reportOpens(ctx) })
 	f.startThread(ctx, &f.pages.mountThread)

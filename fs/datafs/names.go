@@ -86,6 +86,7 @@ func (f *FS) make(cancel <-chan struct{}, h *fuse.InHeader, m file.Make, out *fu
 	if err != nil {
 		return f.status(ctx, err)
 	}
+	f.keepOrder(ctx, nil)
 	m.Dir, m.Exclusive = file.Ino(h.NodeId), true
 	a, _, err := f.cfg.Service.Make(ctx, m)
 	if err != nil {
@@ -102,6 +103,7 @@ func (f *FS) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fus
 	if err != nil {
 		return f.status(ctx, err)
 	}
+	f.keepOrder(ctx, nil)
 	if n := f.open(file.Ino(in.Oldnodeid)); n != nil && n.dirtySince(0) {
 		if err := n.flush(ctx); err != nil {
 			return f.status(ctx, err)
@@ -145,6 +147,7 @@ func (f *FS) remove(cancel <-chan struct{}, h *fuse.InHeader, name string, rmdir
 	if err != nil {
 		return f.status(ctx, err)
 	}
+	f.keepOrder(ctx, nil)
 	gone, err := f.cfg.Service.Unlink(ctx, file.Ino(h.NodeId), name, rmdir)
 	f.lostName(gone)
 	return f.status(ctx, err)
@@ -170,6 +173,7 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 	if err != nil {
 		return f.status(ctx, err)
 	}
+	f.keepOrder(ctx, nil)
 	dir := file.Ino(in.NodeId)
 	if f.dirtyBytes.Load() > 0 {
 		a, err := f.cfg.Service.Lookup(ctx, dir, name)

@@ -28,7 +28,7 @@ type fileCache struct {
 	until atomic.Int64         // of now: it may answer before that
 	used  atomic.Int64         // of now: when it was last asked
 	want  func()               // called when it was asked and has no lease; must not block
-	apart func(file.Ino) bool  // tells an inode of another group than the one whose leases these are; must not block
+	apart func(file.Ino) bool  // tells an inode that is another group's, or delegated to this node; must not block
 
 	generation atomic.Uint64 // counts resets
 

@@ -11,6 +11,9 @@ func (d *Data) SetKeeper(k file.Keeper) { d.keeper.Store(&k) }
 
 // Leased gives the attributes of ino from memory, and for how long they hold unless the keeper is told; not above 0 if they are not known.
 func (d *Data) Leased(ino file.Ino) (file.Attr, time.Duration) {
+	if o := d.overlayOf(ino); o != nil {
+		return o.Leased(ino)
+	}
 	cache := d.cacheOf(ino)
 	a, known := cache.stat(ino)
 	if !known {

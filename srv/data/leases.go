@@ -67,6 +67,10 @@ type look struct {
 	inos  []file.Ino
 	// offered are inodes that the answer brings unasked. It does not wait for their changes: those are refused, and the caller then drops them.
 	offered []file.Ino
+
+	delegations data.Delegations
+	withheld    []uint64 // delegated to the caller, who must not keep the answer
+	recall      file.Ino // if not 0, the read is repeated once this inode is no longer delegated
 }
 
 // about notes that the answer is about inos.
@@ -88,7 +92,8 @@ func (l *look) grant() *dcpb.DataGrant {
 	if l.conn == nil {
 		return nil
 	}
-	return &dcpb.DataGrant{Connection: l.conn.ID, Refused: l.conn.Grant(l.since, append(l.offered, l.inos...)...)}
+	refused := l.conn.Grant(l.since, append(l.offered, l.inos...)...)
+	return &dcpb.DataGrant{Connection: l.conn.ID, Refused: append(refused, l.withheld...)}
 }
 
 // look begins a read.
@@ -110,8 +115,9 @@ func (s *Service) fresh(ctx context.Context, r replica.Replica, h *dcpb.Header, 
 	}
 	err := r.Local(func(rd storage.Reader) error {
 		share := data.LoadShare(rd)
+		l.delegations = data.LoadDelegations(rd)
 		for _, ino := range l.inos {
-			if in, err := data.Inode(rd, ino); err == nil && share.Free(ino) {
+			if in, err := data.Inode(rd, ino); err == nil && share.Free(ino) && l.shown(in) == in {
 				out.Fresh = append(out.Fresh, attr(in))
 			}
 		}
@@ -129,6 +135,9 @@ func (s *Service) fresh(ctx context.Context, r replica.Replica, h *dcpb.Header, 
 
 // settled proposes c as the request of h, and waits until what it did may be seen.
 func (s *Service) settled(ctx context.Context, r replica.Replica, h *dcpb.Header, c *command.DataCommand, id dc.RequestID) (*command.DataResult, error) {
+	if err := s.recallFor(ctx, r, c); err != nil {
+		return nil, err
+	}
 	t := s.leases(r.Group())
 	hold := h.GetHold()
 	req := t.Begin(t.Conn(hold.GetConnection()), hold.GetOwn())

@@ -28,6 +28,7 @@ func init() {
 			"Data/Path", "Data/Tally", "Data/Make", "Data/Unlink", "Data/RemoveTree", "Data/Link", "Data/Rename",
 			"Data/SetAttr", "Data/SetXattr", "Data/RemoveXattr", "Data/Commit", "Data/Append", "Data/Clone",
 			"Data/Claim", "Data/Permit", "Data/Locks", "Data/AwaitLock", "Block/Read", "Block/ReadLarge",
+			"Data/Configure",
 		},
 		whileBusy: {
 			"Data/Stat", "Data/Space", "Data/Locate", "Block/Put", "Block/PutSmall", "Block/Delete", "Block/Sync",
@@ -37,6 +38,7 @@ func init() {
 		closed: {
 			"Data/Held", "Data/Stored", "Data/Bad", "Data/Care", "Data/HandOver", "Data/Check", "Data/Command",
 			"Data/Spread", "Data/Move", "Data/Weigh", "Data/Planner", "Data/Knows", "Data/Ancestors",
+			"Data/Delegate", "Data/KeepDelegation", "Data/WriteBack",
 			"Block/Fetch", "Block/Verify", "Block/List", "Block/Collect",
 		},
 	} {
