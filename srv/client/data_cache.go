@@ -58,6 +58,8 @@ type cachedFile struct {
 	sorted  []string            // the names there are, made when needed
 	opens   dirOpens
 	ahead   bool // its content came unasked, and has not been opened
+
+	row *cachedRow // in the cache of a kv group
 }
 
 // busyFile is an inode about which changes of this node are under way.
@@ -142,6 +144,7 @@ func (c *fileCache) dropLocked(f *cachedFile) {
 	}
 	c.forgetNamesLocked(f)
 	c.setContentLocked(f, nil)
+	c.bytes -= f.row.bytes()
 	c.order.Remove(f.at)
 	delete(c.files, f.ino)
 }

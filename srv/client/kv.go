@@ -114,6 +114,8 @@ type KV struct {
 	gets convoys[[]byte, dcpb.KVGetReply]
 	puts convoys[step[command.KVPut], KVRow]
 
+	leases *RowLeases // nil without UseLeases
+
 	mu     sync.Mutex
 	routes map[uint64]*kvRoutes // by table
 }
@@ -139,6 +141,9 @@ func (k *KV) Get(ctx context.Context, t Descriptor, key string) (KVRow, []byte, 
 // GetAt reads a row, with its value or without, as it was at a revision up to one that [KV.TableStat] has given; for 0 as it is. dc.Stale if neither the
 // table's history nor its versions have that.
 func (k *KV) GetAt(ctx context.Context, t Descriptor, key string, at dc.Revision, value bool) (KVRow, []byte, error) {
+	if at == 0 && k.leases != nil {
+		return k.leases.get(ctx, t, key, value)
+	}
 	var perm *command.KVOwner
 	if at != 0 { // the kernel checks the present
 		perm = tablePerm(ctx, t)

@@ -18,12 +18,10 @@ import (
 // rows are checked by the handlers (modes.go).
 func (s *Service) Guard() guard.Table {
 	return guard.Table{
-		dcpb.KV_Get_FullMethodName: inTable(s, func(t *tablePolicy, r *dcpb.KVGetRequest) error {
-			if !r.Value && r.At == 0 { // the policy does not hide stat(2)
-				return nil
-			}
-			return t.at(dc.VerbRead, r.Key)
-		}),
+		dcpb.KVLeases_Connect_FullMethodName: {Class: guard.Node},
+		dcpb.KVLeases_Get_FullMethodName:     inTable(s, (*tablePolicy).get),
+
+		dcpb.KV_Get_FullMethodName:      inTable(s, (*tablePolicy).get),
 		dcpb.KV_Gets_FullMethodName:     inTable(s, (*tablePolicy).gets),
 		dcpb.KV_Versions_FullMethodName: atKey[*dcpb.KVGetRequest](s, dc.VerbRead),
 		dcpb.KV_List_FullMethodName: inTable(s, func(t *tablePolicy, r *dcpb.KVListRequest) error {
@@ -129,6 +127,13 @@ func (t *tablePolicy) owner() error {
 			"only its owner (uid %d) and root may do that to a table", t.perm.UID)
 	}
 	return t.below(dc.VerbWrite, nil)
+}
+
+func (t *tablePolicy) get(r *dcpb.KVGetRequest) error {
+	if !r.Value && r.At == 0 { // the policy does not hide stat(2)
+		return nil
+	}
+	return t.at(dc.VerbRead, r.Key)
 }
 
 // gets empties the keys that are refused, so that the others of the batch are answered.

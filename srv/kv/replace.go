@@ -26,8 +26,8 @@ func (s *Service) Replace(ctx context.Context, r *dcpb.KVReplaceRequest) (*dcpb.
 	if err != nil {
 		return nil, err
 	}
-	done()
-	return &dcpb.KVChangeReply{}, nil
+	defer done()
+	return &dcpb.KVChangeReply{}, s.revokeRow(ctx, r.Header, r.Table, r.Key)
 }
 
 // step is the tracker's Step. Only who may write a row can hold up its readers.

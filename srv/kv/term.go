@@ -30,6 +30,8 @@ type term struct {
 
 	sweeps, purges, tells, plans *chore // by table
 	expiries, intents            *chore // of the whole group: table 0
+	prunes                       *chore // the same
+	leases                       rowLeases
 	mover                        mover
 	traffic                      traffic
 	stuck                        map[stuckRange]uint64 // see splitLarge; the chore of plans alone uses it
@@ -118,12 +120,14 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t.sweeps, t.purges, t.tells = newChore("sweep", t.sweep), newChore("purge", t.purge), newChore("tell members", t.tellMembers)
 	t.plans, t.expiries, t.intents = newChore("split, merge and move", t.plan), newChore("expire", t.expire), newChore("finish renames", t.settleOld)
 	census := newChore("look for work", t.census)
+	t.prunes = newChore("forget holders of leases", t.pruneHolders)
+	t.beginLeases(ctx)
 	defer s.leaders.Begin(r.Group(), t)()
-	for _, c := range []*chore{census, t.expiries, t.intents} { // whatever an earlier leader left
+	for _, c := range []*chore{census, t.expiries, t.intents, t.prunes} { // whatever an earlier leader left
 		c.add(0, 0)
 	}
 	var all sync.WaitGroup
-	for _, c := range []*chore{census, t.sweeps, t.purges, t.tells, t.plans, t.expiries, t.intents} {
+	for _, c := range []*chore{census, t.sweeps, t.purges, t.tells, t.plans, t.expiries, t.intents, t.prunes} {
 		all.Go(func() { t.run(ctx, c) })
 	}
 	t.runMoves(ctx)

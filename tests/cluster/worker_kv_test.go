@@ -17,6 +17,7 @@ func init() {
 		"Put", "Puts", "Remove", "Mkdir", "Rename", "SetAttr", "Replace", "Txn", "Load", "Split", "Merge", "Move",
 		"Txns",
 		"SetHistory", "SetTable", "Configure", "Drop")
+	rows[dcpb.KVLeases_Connect_FullMethodName], rows[dcpb.KVLeases_Get_FullMethodName] = asNode, asUser
 	workerSuites["kv"] = workerSuite{rows: rows, run: func(t *testing.T, w *workerWorld) {
 		f := newWorkerTables(t, w)
 		f.reads(t)
@@ -101,6 +102,9 @@ func (f *workerTables) reads(t *testing.T) {
 			"a false mode", alice, get, &dcpb.KVGetRequest{Table: private.ID, Key: []byte("x"), TablePerm: openTable},
 			refused,
 		},
+		{"its own", f.daemon, dcpb.KVLeases_Connect_FullMethodName, &dcpb.DataLeasesRequest{}, succeeds},
+		{"public", alice, dcpb.KVLeases_Get_FullMethodName, kvGet(shared, "public", true), succeeds},
+		{"private", alice, dcpb.KVLeases_Get_FullMethodName, kvGet(shared, "secret", true), refused},
 		{"public", alice, dcpb.KV_Versions_FullMethodName, kvGet(shared, "public", false), succeeds},
 		{"closed", alice, dcpb.KV_Versions_FullMethodName, kvGet(shared, "closed/x", false), refused},
 		{"public", alice, list, &dcpb.KVListRequest{Table: shared.ID, Dir: []byte("listed")}, succeeds},
@@ -238,6 +242,7 @@ func (f *workerTables) policy(t *testing.T) {
 	alice, own, scan := f.alice, f.own, dcpb.KV_Scan_FullMethodName
 	f.check(t, own.Group, []rpcCase{
 		{"denied", alice, dcpb.KV_Get_FullMethodName, kvGet(own, "pay/x", true), refused},
+		{"denied", alice, dcpb.KVLeases_Get_FullMethodName, kvGet(own, "pay/x", true), refused},
 		{"denied to her job", f.job, dcpb.KV_Get_FullMethodName, kvGet(own, "pay/x", true), refused},
 		{"stat", alice, dcpb.KV_Get_FullMethodName, kvGet(own, "pay/x", false), succeeds},
 		{"denied", alice, dcpb.KV_List_FullMethodName, &dcpb.KVListRequest{Table: own.ID, Dir: []byte("pay")}, refused},

@@ -107,6 +107,7 @@ func TestHistoriesThroughMounts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs real daemons")
 	}
+	t.Parallel()
 	d := startDaemons(t)
 	name := fmt.Sprint("linear", os.Getpid())
 	dir := func(n int, tree string) string { return filepath.Join(d.mount(n%len(d.up)+1), tree, name) }

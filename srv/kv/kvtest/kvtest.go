@@ -44,7 +44,7 @@ type World struct {
 func New(groups int) *World {
 	w := &World{local: rpc.NewLocal()}
 	peers := w.Client()
-	kind := kv.New(kv.Config{Replicas: w, Peers: peers, Descriptors: peers}).Kind()
+	kind := kv.New(kv.Config{Replicas: w, Peers: peers, Descriptors: peers, Leases: true}).Kind()
 	kind.Register(w.local)
 	dcpb.RegisterMetaServer(w.local, w)
 	lead := kind.Lead
