@@ -18,9 +18,10 @@ const (
 
 // A dirHandle is an open directory. It holds one page of entries, and the meaning of the offsets that it gave out.
 type dirHandle struct {
-	ino    file.Ino
-	parent file.Ino
-	by     *opener
+	ino     file.Ino
+	parent  file.Ino
+	by      *opener
+	listing *listing // nil: the handle bypasses the kernel's cache
 
 	mu        sync.Mutex
 	positions positions
@@ -41,10 +42,16 @@ func (f *FS) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 	if err != nil {
 		return f.status(ctx, err)
 	}
+	d := &dirHandle{ino: c.Attr.Ino, parent: c.Attr.Parent, by: by}
+	out.OpenFlags = fuse.FOPEN_KEEP_CACHE
+	// The kernel would go on listing from its cache after a logout.
+	if who, _ := dc.PrincipalOf(ctx); !f.restricted(who) && (who.Via == nil || who.Via.Login == 0) {
+		out.OpenFlags = f.kernel.openListing(d, c.Attr)
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.last++
-	f.dirs[f.last] = &dirHandle{ino: c.Attr.Ino, parent: c.Attr.Parent, by: by}
+	f.dirs[f.last] = d
 	out.Fh = f.last
 	return fuse.OK
 }
@@ -56,6 +63,7 @@ func (f *FS) ReleaseDir(in *fuse.ReleaseIn) {
 	delete(f.dirs, in.Fh)
 	f.mu.Unlock()
 	if d != nil {
+		f.kernel.closeListing(d)
 		f.cfg.Service.Closed(d.ino)
 	}
 }
@@ -75,7 +83,11 @@ func (f *FS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntry
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return f.status(ctx, d.read(ctx, f.cfg.Service, in.Offset, out))
+	st := f.status(ctx, d.read(ctx, f.cfg.Service, in.Offset, out))
+	if st == fuse.OK && d.listing != nil && out.Offset == in.Offset { // no entry was added
+		return f.kernel.endListing(d)
+	}
+	return st
 }
 
 // read fills out from an offset on. The lock is held while pages are fetched: one listing has one reader.

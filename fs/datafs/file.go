@@ -111,7 +111,7 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 		h.inode.followChange(ctx)
 	}
 	f.kernel.opened(c.Attr)
-	if !f.guest && f.kernel.keepsPages(c.Attr, f.still) {
+	if !(f.guest && h.writable) && f.kernel.keepsPages(c.Attr, f.still) {
 		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
 	}
 	return fuse.OK
@@ -211,12 +211,14 @@ func (f *FS) newHandle(by *opener, flags uint32, c *file.Content) *handle {
 }
 
 // Create implements fuse.RawFileSystem. The file may have been made by another node since the kernel looked.
-func (f *FS) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
+func (f *FS) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) (st fuse.Status) {
 	ctx, stop, err := f.begin(cancel, &in.InHeader)
 	defer stop()
 	if err != nil {
 		return f.status(ctx, err)
 	}
+	ctx, change := f.kernel.changeName(ctx, file.Ino(in.NodeId), name)
+	defer change.end(&st)
 	by, a, existed, err := f.makeOpen(ctx, in, file.Make{Name: name, Exclusive: in.Flags&unix.O_EXCL != 0})
 	if err != nil {
 		return f.status(ctx, err)

@@ -24,11 +24,16 @@ func (f *FS) Guest(door *synth.Door, left map[uint64]uint32) (_ fuse.RawFileSyst
 }
 
 func (s *shared) view(door *synth.Door) *FS {
-	return &FS{RawFileSystem: fuse.NewDefaultRawFileSystem(), shared: s, door: door, handles: map[uint64]*handle{}, dirs: map[uint64]*dirHandle{}}
+	return &FS{
+		RawFileSystem: fuse.NewDefaultRawFileSystem(), shared: s, door: door, kernel: newKernelCache(s.cfg.Service),
+		handles: map[uint64]*handle{}, dirs: map[uint64]*dirHandle{},
+	}
 }
 
 // leave gives the flags of those handles for writing of which nothing is lost.
 func (f *FS) leave() map[uint64]uint32 {
+	f.kernel.revokeAll() // the connection outlives this daemon's leases
+	f.kernels.remove(f.kernel)
 	ctx, cancel := context.WithTimeout(dc.WithPrincipal(context.Background(), dc.System(f.cfg.Node)), dc.OpTimeout)
 	defer cancel()
 	left := map[uint64]uint32{}
