@@ -75,7 +75,7 @@ func (f *FS) claimsFor(flags uint32) file.Claim {
 		return file.ClaimExec
 	case flags&unix.O_ACCMODE == unix.O_RDONLY:
 		return 0
-	case f.guest: // its kernel cannot be told anything
+	case f.guest: // its kernel cannot be made to drop pages
 		return file.ClaimWrite
 	}
 	return file.ClaimWrite | file.ClaimCache
