@@ -46,6 +46,7 @@ type kernelCache struct {
 	answers map[uint32]answer // by thread, the last, unless the kernel is known to have taken it in
 	swept   time.Time
 	queue   []file.Ino // whose attributes are being taken back
+	drops   []*listing // whose pages are
 	listed  int        // names in all listings
 }
 

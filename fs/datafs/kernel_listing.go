@@ -70,7 +70,7 @@ func (k *kernelCache) endListing(h *dirHandle) fuse.Status {
 	}
 	k.mu.Unlock()
 	if outdated {
-		return k.dropListing(l)
+		return k.dropListing(l, dc.OpTimeout)
 	}
 	return fuse.OK
 }
@@ -90,6 +90,9 @@ func (k *kernelCache) outdateLocked(d *keptInode) {
 	l := d.listing
 	if l == nil || k.inherited {
 		return
+	}
+	if l.names != nil && l.handles > 0 { // after seekdir(3) the kernel reads the pages without a GETATTR
+		k.drops = append(k.drops, l)
 	}
 	k.listed -= len(l.names)
 	l.names, l.outdated = nil, true
@@ -127,13 +130,13 @@ func (k *kernelCache) checkListing(a file.Attr) fuse.Status {
 	if stale == nil {
 		return fuse.OK
 	}
-	return k.dropListing(stale)
+	return k.dropListing(stale, dc.OpTimeout)
 }
 
 // dropListing drops the pages of an outdated listing. The kernel holds none of them during a READDIR. It does while it
-// copies entries to a reader, whose page fault can take any time, so the request does not wait without a deadline.
-func (k *kernelCache) dropListing(l *listing) fuse.Status {
-	deadline := time.After(dc.OpTimeout)
+// copies entries to a reader, whose page fault can take any time, so the wait has a timeout.
+func (k *kernelCache) dropListing(l *listing, timeout time.Duration) fuse.Status {
+	deadline := time.After(timeout)
 	select {
 	case l.dropping <- struct{}{}:
 	case <-deadline:

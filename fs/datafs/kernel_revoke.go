@@ -115,11 +115,11 @@ func (k *kernelCache) invalidateLocked(ino file.Ino, n *keptInode, now time.Time
 }
 
 // withdraw runs fn under the lock, and blocks until all that is queued, also by others, is invalidated or has expired.
-// These notifications take no lock that a system call holds, so a request handler may send them.
+// Invalidating attributes takes no lock that a system call holds, so a request handler may call this.
 func (k *kernelCache) withdraw(fn func(now time.Time)) {
 	k.mu.Lock()
 	fn(time.Now())
-	queued := len(k.queue) > 0
+	queued := len(k.queue)+len(k.drops) > 0
 	k.mu.Unlock()
 	if !queued {
 		return
@@ -127,7 +127,7 @@ func (k *kernelCache) withdraw(fn func(now time.Time)) {
 	k.sending.Lock()
 	defer k.sending.Unlock()
 	k.mu.Lock()
-	inos := k.queue
+	inos, drops := k.queue, k.drops
 	k.mu.Unlock()
 	expiry := time.Now().Add(keptMost)
 	for _, ino := range inos {
@@ -135,9 +135,12 @@ func (k *kernelCache) withdraw(fn func(now time.Time)) {
 			time.Sleep(shutLook)
 		}
 	}
+	for _, l := range drops {
+		k.dropListing(l, time.Until(expiry)) // if this fails, checkListing tries again
+	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.queue = k.queue[len(inos):]
+	k.queue, k.drops = k.queue[len(inos):], k.drops[len(drops):]
 }
 
 // invalidate sends one notification, and tells whether that was enough.
