@@ -15,22 +15,50 @@ const (
 	batchRowBytes = 256
 )
 
-// txns applies each transaction as a command of its own would be.
+// txns applies each transaction as a command of its own would be. A single operation without conditions fails before
+// it stages anything, so consecutive ones share a stage, and the table's totals are written once for them.
 func (a applier) txns(c *command.KVTxns) (*command.KVResult, error) {
-	if _, err := Open(a.tx, "kv.txn", c.Table); err != nil { // a dropped table fails the whole batch
+	const op = "kv.txn"
+	shared, err := a.stage(op, c.Table)
+	if err != nil {
 		return nil, err
 	}
+	flush := func() {
+		if shared != nil {
+			shared.flush()
+			shared = nil
+		}
+	}
+	defer flush()
 	return runBatch(c, func(x *command.KVTxn) (res *command.KVResult, written int, err error) {
-		res, err = a.staged("kv.txn", c.Table, func(s *stage) (*command.KVResult, error) {
-			res, err := s.txn(x)
-			written = s.undoBytes
-			for _, staged := range s.rows.all {
-				written += len(staged.row.GetValue())
+		if len(x.Conditions) > 0 || len(x.Then)+len(x.Otherwise) > 1 {
+			flush()
+			res, err = a.staged(op, c.Table, func(s *stage) (*command.KVResult, error) {
+				res, written, err = s.measuredTxn(x)
+				return res, err
+			})
+			return res, written, err
+		}
+		if shared == nil {
+			if shared, err = a.stage(op, c.Table); err != nil {
+				return nil, 0, err
 			}
-			return res, err
-		})
-		return res, written, err
+		}
+		defer shared.flushRows()
+		return shared.measuredTxn(x)
 	})
+}
+
+// measuredTxn stages a transaction, and tells how much it writes.
+func (s *stage) measuredTxn(x *command.KVTxn) (res *command.KVResult, writtenBytes int, err error) {
+	s.undoBytes = 0
+	if res, err = s.txn(x); err == nil {
+		res.Revision = s.state.Revision
+	}
+	for _, staged := range s.rows.all {
+		writtenBytes += len(staged.row.GetValue())
+	}
+	return res, writtenBytes + s.undoBytes, err
 }
 
 // ReadTxns answers a batch from a view, as applying it would. A transaction that writes a row is dc.Invalid.
@@ -41,13 +69,7 @@ func ReadTxns(rd storage.Reader, c *command.KVTxns) (res *command.KVResult, err 
 		if s, err = a.stage("kv.txn", c.Table); err != nil {
 			return
 		}
-		res, err = runBatch(c, func(x *command.KVTxn) (*command.KVResult, int, error) {
-			res, err := s.txn(x)
-			if err == nil {
-				res.Revision = s.state.Revision
-			}
-			return res, 0, err
-		})
+		res, err = runBatch(c, s.measuredTxn)
 		if s.changed {
 			res, err = nil, dc.Errorf(dc.Invalid, "kv.txn", "", "a read-only batch cannot change rows")
 		}
