@@ -289,7 +289,7 @@ func (h *pipeline[R]) syncLocked(ctx context.Context) error {
 func (h *pipeline[R]) Settling() <-chan struct{} {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if len(h.queue) > 0 && h.settled == nil {
+	if h.unanswered > 0 && h.settled == nil {
 		h.settled = make(chan struct{})
 	}
 	return h.settled
@@ -315,7 +315,8 @@ func (h *pipeline[R]) Release() {
 func (h *pipeline[R]) finishLocked(ctx context.Context) {
 	h.released, h.noReader, h.answers = true, true, answerBuffer{}
 	h.notifyLocked()
-	for h.startLocked(); h.running; dc.Progress(ctx) {
+	for h.startLocked(); h.running; h.startLocked() {
+		dc.Progress(ctx)
 		h.waitLocked(nil, nil)
 	}
 	h.settleLocked()

@@ -9,11 +9,13 @@ import (
 	"missingos/srv/dc/span"
 )
 
-// The runner is the goroutine that runs the requests of one pipeline. It has one batch in flight at a time, which
-// keeps them in order, and it ends when the queue is empty.
+// The runner is the goroutine that runs one batch of a pipeline. There is one at a time, which keeps requests in order.
 
-// batchDelay is how long pipelined requests wait for further ones, unless somebody asks for their answers.
-const batchDelay = 5 * time.Millisecond
+// Fewer than minBatch pipelined requests wait batchDelay for further ones, unless somebody asks for their answers.
+const (
+	minBatch   = 64
+	batchDelay = 10 * time.Millisecond
+)
 
 type queuedRequest struct {
 	text  []byte
@@ -32,7 +34,9 @@ func (h *pipeline[R]) enqueueLocked(requests [][]byte) {
 }
 
 func (h *pipeline[R]) startSoonLocked() {
-	if h.timer == nil && !h.running {
+	if len(h.queue) >= minBatch {
+		h.startLocked()
+	} else if h.timer == nil && !h.running {
 		h.timer = time.AfterFunc(batchDelay, func() {
 			h.mu.Lock()
 			defer h.mu.Unlock()
@@ -48,20 +52,21 @@ func (h *pipeline[R]) startLocked() {
 	}
 	if !h.running && len(h.queue) > 0 {
 		h.running = true
-		go h.run()
+		go h.run(h.takeBatchLocked())
 	}
 }
 
-func (h *pipeline[R]) run() {
+func (h *pipeline[R]) run(batch []queuedRequest) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for len(h.queue) > 0 {
-		batch := h.takeBatchLocked()
-		ctx := dc.WithFence(AsOpener(h.caller, h.opener), batch[0].fence)
-		h.runBatchLocked(span.WithBlocking(ctx, false), batch)
+	ctx := dc.WithFence(AsOpener(h.caller, h.opener), batch[0].fence)
+	h.runBatchLocked(span.WithBlocking(ctx, false), batch)
+	if h.running = false; len(h.queue) == 0 {
+		h.queue = nil
+		h.settleLocked()
+	} else if h.pipelined {
+		h.startSoonLocked()
 	}
-	h.running, h.queue = false, nil
-	h.settleLocked()
 }
 
 func (h *pipeline[R]) takeBatchLocked() []queuedRequest {
