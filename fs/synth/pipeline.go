@@ -128,6 +128,7 @@ func (h *pipeline[R]) Write(ctx context.Context, data []byte, off int64) (int, e
 		return 0, err
 	}
 	h.answers.forgetRead()
+	h.threads.wrote = true
 	requests := h.input.Split(data)
 	h.enqueueLocked(requests)
 	if h.pipelined {
@@ -226,7 +227,11 @@ func (h *pipeline[R]) idleLocked() bool {
 func (h *pipeline[R]) awaitAnswerLocked(ctx context.Context) (err error) {
 	defer beginChange(ctx)() // few programs expect EINTR from a stray signal here
 	for err == nil && h.answers.unread() == 0 && !h.idleLocked() {
-		err = h.awaitRunnerLocked(ctx)
+		if h.pipelined && h.threads.reader != h.threads.writer {
+			err = h.awaitRunnerOrWriterLocked(ctx)
+		} else {
+			err = h.awaitRunnerLocked(ctx)
+		}
 	}
 	return err
 }

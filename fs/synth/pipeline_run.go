@@ -179,14 +179,13 @@ func (h *pipeline[R]) awaitRunnerLocked(ctx context.Context) error {
 func (h *pipeline[R]) waitLocked(done <-chan struct{}, timeout <-chan time.Time) (news bool) {
 	changed := h.changed
 	h.mu.Unlock()
-	defer h.mu.Lock()
 	select {
 	case <-changed:
-		return true
 	case <-done:
 	case <-timeout:
 	}
-	return false
+	h.mu.Lock()
+	return h.changed != changed
 }
 
 func (h *pipeline[R]) notifyLocked() {

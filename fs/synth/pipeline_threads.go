@@ -26,7 +26,12 @@ const (
 )
 
 // A threadPair has the threads that last read and wrote a descriptor, or 0.
-type threadPair struct{ opener, reader, writer uint32 }
+type threadPair struct {
+	opener, reader, writer uint32
+
+	yielded uint32 // the thread whose read last gave way to a blocked one
+	wrote   bool   // there was a write since then
+}
 
 // separate tells whether the reader can expect writes from another thread of its process.
 func (t threadPair) separate() bool {
@@ -62,6 +67,29 @@ func (h *pipeline[R]) awaitWriterLocked(ctx context.Context) error {
 		return h.awaitThreadLocked(ctx, firstThreadWait)
 	}
 	return nil
+}
+
+// awaitRunnerOrWriterLocked is awaitRunnerLocked for a reader that gives way to a writing thread. Otherwise the two
+// would take turns, and every batch would have one request.
+func (h *pipeline[R]) awaitRunnerOrWriterLocked(ctx context.Context) error {
+	t := &h.threads
+	for poll := minThreadPoll; ; poll = min(2*poll, maxThreadPoll) {
+		exist, blocked := true, t.wrote && t.yielded == t.reader // a busy writer need not be looked for
+		if !blocked {
+			exist, blocked = otherThreads(t.reader)
+		}
+		if blocked {
+			t.yielded, t.wrote = t.reader, false
+			return dc.Interrupted
+		}
+		if !exist {
+			return h.awaitRunnerLocked(ctx)
+		}
+		h.startLocked()
+		if h.waitLocked(ctx.Done(), time.After(poll)) || ctx.Err() != nil {
+			return ctx.Err()
+		}
+	}
 }
 
 // awaitThreadLocked returns dc.Interrupted once another thread of the caller's process seems to wait for the
