@@ -163,7 +163,9 @@ func Conditional(ctx context.Context) bool {
 
 // NameBlock gives data an id without storing it; see [Data.StoreBlocks]. The node must have a store.
 func (d *Data) NameBlock(data []byte) file.Location {
-	return file.Location{Block: d.cfg.Store.NewID(), Bytes: len(data), Nodes: []dc.NodeID{d.c.Node()}, Unstored: data}
+	return file.Location{
+		Block: d.cfg.Store.NewID(), Bytes: len(data), Nodes: []dc.NodeID{d.c.Node()}, Durable: true, Unstored: data,
+	}
 }
 
 // StoreBlocks stores blocks of [Data.NameBlock], of which the ith belongs to inos[i], and has them on two disks with one

@@ -64,6 +64,10 @@ func (c *Cache) treeOf(ctx context.Context, ino file.Ino) file.Ino {
 	if c.cfg.Worker || c.cfg.Format012.Check() != nil {
 		return 0
 	}
+	ino, on := c.climbHeld(ino)
+	if on {
+		return ino
+	}
 	var asked []file.Ino
 	from, err := file.WritebackOrigin(ino, func(ino file.Ino) (file.Attr, error) {
 		if a, left := c.Leased(ino); left > 0 {
@@ -87,6 +91,21 @@ func (c *Cache) treeOf(ctx context.Context, ino file.Ino) file.Ino {
 		c.disabled.set(askAgainAfter, asked...)
 	}
 	return 0
+}
+
+// climbHeld is the part of that climb that leads through delegated inodes. It does not read the clock, which is a
+// system call: what is done with its answer checks that the delegation still holds.
+func (c *Cache) climbHeld(ino file.Ino) (reached file.Ino, on bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	from, _ := file.WritebackOrigin(ino, func(ino file.Ino) (file.Attr, error) {
+		reached = ino
+		if d := c.session.holding(ino); d != nil {
+			return attrOf(d.rows.Bare(ino)), nil
+		}
+		return file.Attr{}, nil
+	})
+	return reached, from.Settings.Writeback == file.On
 }
 
 // mayDefer tells whether the caller's changes depend on nothing but the inodes. The daemon's own are never deferred,

@@ -15,7 +15,7 @@ func (c *Cache) WriteBlock(ctx context.Context, ino file.Ino, content []byte) (f
 	if !c.enabled(ctx, ino) {
 		return c.Data.WriteBlock(ctx, ino, content)
 	}
-	return c.WriteDurable(ctx, ino, content)
+	return c.NameBlock(content), nil
 }
 
 // WriteDurable is WriteBlock for a block that must be on disk before its commit, as all are with write-back.
@@ -23,9 +23,7 @@ func (c *Cache) WriteDurable(ctx context.Context, ino file.Ino, content []byte) 
 	if !c.enabled(ctx, ino) {
 		return c.Data.WriteDurable(ctx, ino, content)
 	}
-	l := c.NameBlock(content)
-	l.Durable = true
-	return l, nil
+	return c.NameBlock(content), nil
 }
 
 // MakeDurable has a block on disk before its commit.

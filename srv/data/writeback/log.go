@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	gatherFor = 20 * time.Millisecond // how long a change waits for others to share its batch
+	gatherFor = 40 * time.Millisecond // how long a change waits for others to share its batch
 	// Changes wait while the log has an older one than maxLogAge, or more bytes than maxLogBytes.
 	maxLogAge   = 100 * time.Millisecond
 	maxLogBytes = 64 * dc.MiB
