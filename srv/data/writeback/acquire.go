@@ -22,7 +22,7 @@ const (
 	unansweredFor  = 5 * time.Second // how long a setting counts as off after that
 	acquireTimeout = 4 * time.Second // a new leader takes 2 s
 	maxMarks       = 16_384
-	firstAhead     = 8
+	firstAhead     = 32
 	// With less free space changes are not deferred, so that the call that fills the disks gets the error.
 	minFreeBytes = 256 * dc.MiB
 )

@@ -118,7 +118,8 @@ func (c *Cache) drainLocked(ctx context.Context) error {
 	return nil
 }
 
-func (c *Cache) drain(ctx context.Context) error {
+// Flush waits until the changes so far have left the log. Unlike [Cache.Sync] it reports no loss.
+func (c *Cache) Flush(ctx context.Context) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.drainLocked(ctx)

@@ -31,7 +31,7 @@ type loss struct {
 // Sync waits until all changes so far are durable. After a loss it fails as long as changes do, and at least once for
 // each tree and each inode that was concerned.
 func (c *Cache) Sync(ctx context.Context, ino file.Ino) error {
-	if err := c.drain(ctx); err != nil || c.Stats().Lost == 0 {
+	if err := c.Flush(ctx); err != nil || c.Stats().Lost == 0 {
 		return err
 	}
 	tree := c.treeOf(ctx, ino)

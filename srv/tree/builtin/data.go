@@ -73,7 +73,7 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 		Service: cache, Path: filepath.Join(env.Mountpoint, "data"), Door: env.Door, Node: env.Node, Log: env.Log,
 		Auth: env.Auth, Worker: env.Worker,
 	})
-	b.files = files.Files()
+	b.files, b.writeback = files.Files(), cache
 	local := &maintain.Node{
 		ID: env.Node, Store: store, Blocks: blocks, Files: b.data, ScrubEvery: b.core.ScrubEvery, Log: env.Log,
 		Planner: env.Gate(dataPlanner), VersionsKnown: env.VersionsKnown, Worker: env.Worker,
