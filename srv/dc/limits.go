@@ -118,6 +118,13 @@ const (
 	MaxRecentErrors      = 256  // kept at /dc/.dc/errors
 	MaxBlockedReads      = 4096 // reads of streams and waits for locks that block in one mount; one more answers EAGAIN
 
+	// ShortLease is for how long after a lookup the leader keeps other nodes from changing a row or lock file.
+	ShortLease = 5 * time.Millisecond
+	// MaxShortLeases is how many such answers a node keeps.
+	MaxShortLeases = 1024
+	// SmallValueBytes is the size up to which a value is fetched together with its attributes.
+	SmallValueBytes = 4 * KiB
+
 	// ReplacePause is how long readers of a row or lock file wait for the next write, or the close, of its replacer.
 	ReplacePause = 300 * time.Millisecond
 	// MaxReplaceIdle is the sum of the gaps between its writes after which a replacement holds up readers no longer.
