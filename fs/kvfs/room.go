@@ -74,7 +74,15 @@ type Store interface {
 	History
 }
 
-var _ Store = (*client.KV)(nil)
+// A tableLeaser is a Store that holds directory leases on tables.
+type tableLeaser interface {
+	UnchangedUntil(t client.Descriptor) time.Time
+}
+
+var (
+	_ Store       = (*client.KV)(nil)
+	_ tableLeaser = (*client.KV)(nil)
+)
 
 // New gives the room's root directory. Locks on its rows exclude only the processes of this node; see [NewWithLocks].
 func New(s Store) synth.Dir { return NewWithLocks(s, nil) }
@@ -93,7 +101,7 @@ type root struct {
 func (r *root) Key() string { return "kv" }
 
 func (r *root) Attr(context.Context) (synth.Attr, error) {
-	return synth.Attr{IsDir: true, Mode: 0o1777}, nil
+	return synth.Attr{IsDir: true, Mode: 0o1777, Until: synth.Forever}, nil
 }
 
 // Lookup finds a table. Its descriptor may be a second old, so the table's group is asked whether it still is: a table that was dropped on
@@ -184,7 +192,11 @@ func (d *dir) Attr(ctx context.Context) (synth.Attr, error) {
 	if d.path == "" {
 		// Attributes of the descriptor; that the table still is there the row operations tell.
 		t, err := current(ctx, d.store, d.table)
-		return synth.Attr{IsDir: true, Mode: t.Mode, UID: t.UID, GID: t.GID, ModTime: t.Created}, err
+		a := synth.Attr{IsDir: true, Mode: t.Mode, UID: t.UID, GID: t.GID, ModTime: t.Created}
+		if s, ok := d.store.(tableLeaser); ok {
+			a.Until = s.UnchangedUntil(t)
+		}
+		return a, err
 	}
 	return d.sight.attr(ctx, d.store, d.table, d.path, true)
 }

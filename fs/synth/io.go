@@ -200,7 +200,7 @@ func (s *Server) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 func (s *Server) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekOut) fuse.Status {
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
-	var a fuse.Attr
+	var a fuse.AttrOut
 	if st := s.attr(ctx, in.NodeId, &a, stat); st != fuse.OK {
 		return st
 	}

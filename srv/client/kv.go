@@ -109,6 +109,8 @@ type KVScan struct {
 // KV is the client of the tables. It is safe for concurrent use. A table is named by its descriptor, from [KV.Table]; a method on a
 // table that was dropped meanwhile answers dc.NotFound and forgets the descriptor. Which group has a row it finds out by itself (kv_route.go).
 type KV struct {
+	alive dirCache[uint64, struct{}] // tables that are known not to be dropped
+
 	c    *Client
 	meta *Meta
 	gets convoys[[]byte, dcpb.KVGetReply]

@@ -35,6 +35,8 @@ type Lock struct {
 	stats   convoys[[]byte, dcpb.LockStatReply]
 	changes convoys[step[command.LockChange], command.LockOutcome]
 
+	dirs dirCache[string, LockFile]
+
 	opening chan struct{} // holds a token while nobody opens a session
 
 	mu      sync.Mutex

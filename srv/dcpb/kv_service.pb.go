@@ -2607,7 +2607,8 @@ type KVStatRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
-	Member        bool                   `protobuf:"varint,3,opt,name=member,proto3" json:"member,omitempty"` // the group is not the table's home
+	Member        bool                   `protobuf:"varint,3,opt,name=member,proto3" json:"member,omitempty"`                      // the group is not the table's home
+	DirLease      bool                   `protobuf:"varint,50,opt,name=dir_lease,json=dirLease,proto3" json:"dir_lease,omitempty"` // asks for a directory lease (srv/shortlease)
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2663,6 +2664,13 @@ func (x *KVStatRequest) GetMember() bool {
 	return false
 }
 
+func (x *KVStatRequest) GetDirLease() bool {
+	if x != nil {
+		return x.DirLease
+	}
+	return false
+}
+
 type KVStatReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Rows          uint64                 `protobuf:"varint,1,opt,name=rows,proto3" json:"rows,omitempty"`
@@ -2675,8 +2683,9 @@ type KVStatReply struct {
 	Oldest        uint64                 `protobuf:"varint,8,opt,name=oldest,proto3" json:"oldest,omitempty"`
 	Settings      *command.KVSetTable    `protobuf:"bytes,9,opt,name=settings,proto3" json:"settings,omitempty"` // since 0.7.0
 	Hashed        bool                   `protobuf:"varint,10,opt,name=hashed,proto3" json:"hashed,omitempty"`
-	Members       []uint64               `protobuf:"varint,11,rep,packed,name=members,proto3" json:"members,omitempty"` // at the home
-	Pairs         bool                   `protobuf:"varint,12,opt,name=pairs,proto3" json:"pairs,omitempty"`            // all nodes run 0.9.0 or later
+	Members       []uint64               `protobuf:"varint,11,rep,packed,name=members,proto3" json:"members,omitempty"`                    // at the home
+	Pairs         bool                   `protobuf:"varint,12,opt,name=pairs,proto3" json:"pairs,omitempty"`                               // all nodes run 0.9.0 or later
+	DirLeaseNs    int64                  `protobuf:"varint,50,opt,name=dir_lease_ns,json=dirLeaseNs,proto3" json:"dir_lease_ns,omitempty"` // its length; 0: none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2793,6 +2802,13 @@ func (x *KVStatReply) GetPairs() bool {
 		return x.Pairs
 	}
 	return false
+}
+
+func (x *KVStatReply) GetDirLeaseNs() int64 {
+	if x != nil {
+		return x.DirLeaseNs
+	}
+	return 0
 }
 
 type KVRangeInfo struct {
@@ -3273,11 +3289,12 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x0eKVChangesReply\x12'\n" +
 	"\achanges\x18\x01 \x03(\v2\r.dc.v1.KVPairR\achanges\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x04R\x04from\x12\x14\n" +
-	"\x05after\x18\x03 \x01(\fR\x05after\"d\n" +
+	"\x05after\x18\x03 \x01(\fR\x05after\"\x81\x01\n" +
 	"\rKVStatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x16\n" +
-	"\x06member\x18\x03 \x01(\bR\x06member\"\xfb\x02\n" +
+	"\x06member\x18\x03 \x01(\bR\x06member\x12\x1b\n" +
+	"\tdir_lease\x182 \x01(\bR\bdirLease\"\x9d\x03\n" +
 	"\vKVStatReply\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x1a\n" +
@@ -3292,7 +3309,9 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x06hashed\x18\n" +
 	" \x01(\bR\x06hashed\x12\x18\n" +
 	"\amembers\x18\v \x03(\x04R\amembers\x12\x14\n" +
-	"\x05pairs\x18\f \x01(\bR\x05pairsB\r\n" +
+	"\x05pairs\x18\f \x01(\bR\x05pairs\x12 \n" +
+	"\fdir_lease_ns\x182 \x01(\x03R\n" +
+	"dirLeaseNsB\r\n" +
 	"\v_history_ms\"\xfc\x01\n" +
 	"\vKVRangeInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +

@@ -369,10 +369,11 @@ type LockStatRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Value         bool                   `protobuf:"varint,3,opt,name=value,proto3" json:"value,omitempty"` // with the value
-	At            uint64                 `protobuf:"varint,4,opt,name=at,proto3" json:"at,omitempty"`       // as of this revision; 0: now
-	Stale         bool                   `protobuf:"varint,5,opt,name=stale,proto3" json:"stale,omitempty"` // whatever this node has; it need not lead
-	Wait          bool                   `protobuf:"varint,6,opt,name=wait,proto3" json:"wait,omitempty"`   // for a replacement that is under way
+	Value         bool                   `protobuf:"varint,3,opt,name=value,proto3" json:"value,omitempty"`                        // with the value
+	At            uint64                 `protobuf:"varint,4,opt,name=at,proto3" json:"at,omitempty"`                              // as of this revision; 0: now
+	Stale         bool                   `protobuf:"varint,5,opt,name=stale,proto3" json:"stale,omitempty"`                        // whatever this node has; it need not lead
+	Wait          bool                   `protobuf:"varint,6,opt,name=wait,proto3" json:"wait,omitempty"`                          // for a replacement that is under way
+	DirLease      bool                   `protobuf:"varint,50,opt,name=dir_lease,json=dirLease,proto3" json:"dir_lease,omitempty"` // asks for a directory lease (srv/shortlease)
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -449,13 +450,21 @@ func (x *LockStatRequest) GetWait() bool {
 	return false
 }
 
+func (x *LockStatRequest) GetDirLease() bool {
+	if x != nil {
+		return x.DirLease
+	}
+	return false
+}
+
 type LockStatReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	File          *LockFileInfo          `protobuf:"bytes,1,opt,name=file,proto3" json:"file,omitempty"`
-	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`     // of the store when it was read
-	Fence         uint64                 `protobuf:"varint,3,opt,name=fence,proto3" json:"fence,omitempty"`           // of the lock's latest holder; 0 if nobody holds it
-	Shared        bool                   `protobuf:"varint,4,opt,name=shared,proto3" json:"shared,omitempty"`         // that one holds it shared
-	Unfinished    bool                   `protobuf:"varint,5,opt,name=unfinished,proto3" json:"unfinished,omitempty"` // this may be part of a replacement: ask again with wait
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`                          // of the store when it was read
+	Fence         uint64                 `protobuf:"varint,3,opt,name=fence,proto3" json:"fence,omitempty"`                                // of the lock's latest holder; 0 if nobody holds it
+	Shared        bool                   `protobuf:"varint,4,opt,name=shared,proto3" json:"shared,omitempty"`                              // that one holds it shared
+	Unfinished    bool                   `protobuf:"varint,5,opt,name=unfinished,proto3" json:"unfinished,omitempty"`                      // this may be part of a replacement: ask again with wait
+	DirLeaseNs    int64                  `protobuf:"varint,50,opt,name=dir_lease_ns,json=dirLeaseNs,proto3" json:"dir_lease_ns,omitempty"` // its length; 0: none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -523,6 +532,13 @@ func (x *LockStatReply) GetUnfinished() bool {
 		return x.Unfinished
 	}
 	return false
+}
+
+func (x *LockStatReply) GetDirLeaseNs() int64 {
+	if x != nil {
+		return x.DirLeaseNs
+	}
+	return 0
 }
 
 type LockStatsRequest struct {
@@ -3434,14 +3450,15 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x05value\x18\v \x01(\fR\x05value\x12\x16\n" +
 	"\x06absent\x18\f \x01(\bR\x06absent\x12\x18\n" +
 	"\aentries\x18\r \x01(\rR\aentries\x12\x16\n" +
-	"\x06denied\x18\x0e \x01(\bR\x06denied\"\x9c\x01\n" +
+	"\x06denied\x18\x0e \x01(\bR\x06denied\"\xb9\x01\n" +
 	"\x0fLockStatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
 	"\x05value\x18\x03 \x01(\bR\x05value\x12\x0e\n" +
 	"\x02at\x18\x04 \x01(\x04R\x02at\x12\x14\n" +
 	"\x05stale\x18\x05 \x01(\bR\x05stale\x12\x12\n" +
-	"\x04wait\x18\x06 \x01(\bR\x04wait\"\xa2\x01\n" +
+	"\x04wait\x18\x06 \x01(\bR\x04wait\x12\x1b\n" +
+	"\tdir_lease\x182 \x01(\bR\bdirLease\"\xc4\x01\n" +
 	"\rLockStatReply\x12'\n" +
 	"\x04file\x18\x01 \x01(\v2\x13.dc.v1.LockFileInfoR\x04file\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x14\n" +
@@ -3449,7 +3466,9 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x06shared\x18\x04 \x01(\bR\x06shared\x12\x1e\n" +
 	"\n" +
 	"unfinished\x18\x05 \x01(\bR\n" +
-	"unfinished\"g\n" +
+	"unfinished\x12 \n" +
+	"\fdir_lease_ns\x182 \x01(\x03R\n" +
+	"dirLeaseNs\"g\n" +
 	"\x10LockStatsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05paths\x18\x02 \x03(\fR\x05paths\x12\x16\n" +

@@ -11,6 +11,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/replica"
+	"missingos/srv/shortlease"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
@@ -26,7 +27,8 @@ const (
 // A term is this node's time as leader of one group. It reads nothing while there is nothing to do.
 type term struct {
 	*Service
-	r replica.Replica
+	r    replica.Replica
+	dirs *shortlease.Dirs // of the tables whose home this is
 
 	sweeps, purges, tells, plans *chore // by table
 	expiries, intents            *chore // of the whole group: table 0
@@ -119,6 +121,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{Service: s, r: r, mover: mover{asked: make(chan *move, 1), left: make(chan struct{}, 1), failed: map[uint64]failure{}}, traffic: traffic{tables: map[uint64]*tableTraffic{}}, stuck: map[stuckRange]uint64{}}
 	t.sweeps, t.purges, t.tells = newChore("sweep", t.sweep), newChore("purge", t.purge), newChore("tell members", t.tellMembers)
 	t.plans, t.expiries, t.intents = newChore("split, merge and move", t.plan), newChore("expire", t.expire), newChore("finish renames", t.settleOld)
+	t.dirs = shortlease.NewDirs(r, ctx.Done(), nil)
 	census := newChore("look for work", t.census)
 	t.prunes = newChore("forget holders of leases", t.pruneHolders)
 	t.beginLeases(ctx)

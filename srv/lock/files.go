@@ -27,6 +27,7 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 		}
 		defer done()
 	}
+	dirLease := s.leaseDir(r)
 	var out *dcpb.LockStatReply
 	err := s.look(ctx, op, r.Header, r.At, r.Stale, func(rd storage.Reader) error {
 		// A stale file may have been replaced since it was opened.
@@ -37,6 +38,9 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 		}
 		if out = stat(rd, r.Path, r.Value, r.At); out.File == nil {
 			return dc.Errorf(dc.NotFound, op, r.Path, "")
+		}
+		if out.File.Dir {
+			out.DirLeaseNs = int64(dirLease)
 		}
 		if r.At == 0 {
 			out.Revision = lock.Totals(rd).Revision

@@ -153,7 +153,12 @@ func (t *term) do(ctx context.Context, id dc.RequestID, op any) (*command.LockRe
 	if err != nil {
 		return nil, dc.Errorf(dc.Internal, "lock", "", "encode %T: %w", op, err)
 	}
-	out, err := t.replica.Propose(ctx, id, body)
+	dirsDone, err := t.dirs.Change(ctx, changedDirs(c))
+	if err != nil {
+		return nil, err
+	}
+	out, err := t.replica.Propose(replica.Until(ctx, t.over), id, body)
+	dirsDone(err)
 	if err != nil {
 		return nil, err
 	}
