@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sync/errgroup"
 
 	"missingos/fs/synth"
 	"missingos/srv/dc"
@@ -19,6 +20,7 @@ const deferredFor = 30 * time.Millisecond
 
 // Writeback is a [Service] that answers changes from memory and commits them later. writeback.Cache is one.
 type Writeback interface {
+	Claims
 	// ExpectWrite tells whether a file has write-back, and then tries to have it delegated.
 	ExpectWrite(ctx context.Context, ino file.Ino) bool
 	// Sync waits until all changes so far are durable, and reports a loss that concerns ino.
@@ -172,6 +174,24 @@ func (f *FS) writebackStats(context.Context) ([]synth.Pair, error) {
 type bufferWriter struct{ fs *FS }
 
 func (w bufferWriter) Publish(ctx context.Context) error { return w.fs.publishDeferred(ctx, nil) }
+
+// Claim includes file.ClaimBuffer for a file that may be mapped. Its pages have no twins, so they must be written back
+// before another node writes.
+func (w bufferWriter) Claim(ctx context.Context, inos []file.Ino) error {
+	var open []*inode
+	var mapped errgroup.Group
+	mapped.SetLimit(reclaimWorkers)
+	for _, ino := range inos {
+		n := w.fs.open(ino)
+		if n == nil {
+			continue
+		}
+		if open = append(open, n); n.mappable.Load() {
+			mapped.Go(func() error { return w.fs.claims.Claim(ctx, ino, file.ClaimBuffer, true) })
+		}
+	}
+	return cmp.Or(mapped.Wait(), w.fs.reclaim(ctx, open))
+}
 
 // Lost makes the handles of these files stale, as a lost lock does.
 func (w bufferWriter) Lost(inos []file.Ino) {

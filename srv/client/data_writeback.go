@@ -62,7 +62,7 @@ func (d *Data) listOverlaid(ctx context.Context, dir file.Ino, after string, lim
 		}
 	}
 	if unleased > fewUnleased && d.cacheOf(dir).valid() {
-		_, _ = d.list(context.WithValue(ctx, forChildren{}, true), dir, after, limit) // the caller asks for what is missing
+		_, _ = d.list(context.WithValue(ctx, forChildren{}, true), dir, after, limit) // it is only a saving
 	}
 	return page, err
 }
@@ -168,9 +168,9 @@ func (d *Data) NameBlock(data []byte) file.Location {
 	}
 }
 
-// StoreBlocks stores blocks of [Data.NameBlock], of which the ith belongs to inos[i], and has them on two disks with one
-// sync for all. It updates their locations. It may be called again for the same blocks; one whose first attempt was so
-// long ago that it could be collected before its commit gets a new id.
+// StoreBlocks stores blocks of [Data.NameBlock], of which the ith belongs to inos[i], and has them on two disks with
+// one sync for all. It updates their locations. It may be called again for the same blocks; one whose first attempt was
+// so long ago that it could be collected before its commit gets a new id.
 func (d *Data) StoreBlocks(ctx context.Context, blocks []*file.Location, inos []file.Ino) error {
 	extents := make([]file.Extent, len(blocks))
 	var all errgroup.Group

@@ -44,7 +44,8 @@ func (s *Service) Delegate(ctx context.Context, q *dcpb.DataDelegateRequest) (*d
 		return nil, err
 	}
 	if len(q.Inos) == 0 || len(q.Inos) > file.MaxDelegatedAhead || q.Session == 0 {
-		return nil, dc.Errorf(dc.Invalid, "delegate", "", "expected a session and 1 to %d inodes", file.MaxDelegatedAhead)
+		return nil, dc.Errorf(dc.Invalid, "delegate", "", "expected a session and 1 to %d inodes",
+			file.MaxDelegatedAhead)
 	}
 	p := &picker{q: q, holders: &t.holders, leases: s.leases(r.Group())}
 	var refused file.Ino

@@ -31,7 +31,6 @@ type Cache struct {
 	cfg Config
 
 	keeper atomic.Pointer[file.Keeper]
-	holder atomic.Pointer[file.ClaimHolder]
 	writer atomic.Pointer[file.Writer]
 
 	turn     chan struct{} // holds a token while inodes are acquired or given back
@@ -68,13 +67,7 @@ func (c *Cache) SetKeeper(k file.Keeper) {
 	c.Data.SetKeeper(k)
 }
 
-// SetClaimHolder has h told of recalls, and asked to claim its open files before their delegation ends.
-func (c *Cache) SetClaimHolder(h file.ClaimHolder) {
-	c.holder.Store(&h)
-	c.Data.SetClaimHolder(h)
-}
-
-// SetWriter has w publish at a recall, and told of losses.
+// SetWriter has w told of recalls, of the end of delegations, and of losses.
 func (c *Cache) SetWriter(w file.Writer) { c.writer.Store(&w) }
 
 // Stats gives the counters. It does not block.

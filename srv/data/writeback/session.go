@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	trustedFor     = file.DelegationTTL * 7 / 8 // from when a renewal was sent, so that the node stops before the leader
+	trustedFor     = file.DelegationTTL * 7 / 8 // from when a renewal was sent, so the node stops first
 	idleAfter      = 5 * time.Second            // a session without changes ends
 	maxCopiedBytes = 128 * dc.MiB               // one that has more rows ends
 	retryAfter     = 100 * time.Millisecond
@@ -151,14 +151,16 @@ func (c *Cache) finish(ctx context.Context, s *session, failure error) {
 	c.wakeLocked()
 	c.mu.Unlock()
 	c.reportLoss(dropped, lost, failure)
-	if k := c.keeper.Load(); k != nil {
-		for _, d := range held {
-			(*k).Revoked(d.rows.Inos())
-		}
+	var inos []file.Ino
+	for _, d := range held {
+		inos = append(inos, d.rows.Inos()...)
 	}
-	if h := c.holder.Load(); h != nil {
+	if k := c.keeper.Load(); k != nil {
+		(*k).Revoked(inos)
+	}
+	if w := c.writer.Load(); w != nil {
 		claiming, cancel := context.WithTimeout(ctx, handBackWithin)
-		_ = (*h).Reclaim(claiming) // the holder tries again, as after any loss of its claims
+		_ = (*w).Claim(claiming, inos) // it tries again, as after any loss of its claims
 		cancel()
 	}
 	var all sync.WaitGroup

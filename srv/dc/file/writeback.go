@@ -48,6 +48,8 @@ const (
 type Writer interface {
 	// Publish commits the buffered writes to files with write-back.
 	Publish(ctx context.Context) error
+	// Claim gets the claims that open files among inos need, for which their delegation has stood in.
+	Claim(ctx context.Context, inos []Ino) error
 	// Lost tells that changes of these inodes were dropped, so that their versions go back.
 	Lost(inos []Ino)
 }

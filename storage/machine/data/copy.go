@@ -15,7 +15,7 @@ import (
 // rowOverheadBytes estimates what a row takes in memory or in a message besides its key and value.
 const rowOverheadBytes = 16
 
-// CopiedRows gives all rows of an inode, with those of its blocks, and their size. It stops once that exceeds limitBytes.
+// CopiedRows gives all rows of an inode, with those of its blocks, and their size. It stops beyond limitBytes.
 func CopiedRows(rd storage.Reader, in *command.DataInode, limitBytes int) (rows []*command.DataRow, size int) {
 	add := func(k, v []byte) {
 		rows, size = append(rows, &command.DataRow{Key: k, Value: v}), size+len(k)+len(v)+rowOverheadBytes
