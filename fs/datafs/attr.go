@@ -25,7 +25,7 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 	}
 	a, st := f.stat(cancel, in)
 	if st == fuse.OK && a.IsDir() {
-		st = f.kernel.checkListing(a)
+		st = f.kernel.checkListing(in.Pid, a)
 	}
 	if st != fuse.OK {
 		return st

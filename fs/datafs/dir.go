@@ -84,10 +84,11 @@ func (f *FS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntry
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	st := f.status(ctx, d.read(ctx, f.cfg.Service, in.Offset, out))
-	if st == fuse.OK && d.listing != nil && out.Offset == in.Offset { // no entry was added
-		return f.kernel.endListing(d)
+	if st != fuse.OK || d.listing == nil || out.Offset != in.Offset {
+		return st
 	}
-	return st
+	a, _ := f.cfg.Service.Stat(ctx, d.ino, 0) // no entry was added; after an error, a matches no listing
+	return f.kernel.endListing(d, a)
 }
 
 // read fills out from an offset on. The lock is held while pages are fetched: one listing has one reader.

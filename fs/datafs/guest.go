@@ -15,9 +15,9 @@ import (
 // writeBit is set in the number of a handle that can write, so that it can be told of an earlier daemon's too.
 const writeBit = 1
 
-// Guest serves the same files to another FUSE connection, a task's (docs/design/jobs.md#shims). That has a
-// kernel cache of its own (see Attach), whose pages the descriptors of files bypass. left
-// is what leave gave in an earlier daemon. leave closes what the connection has open, when it serves no more.
+// Guest serves the same files to another FUSE connection, a task's (docs/design/jobs.md#shims). That has a kernel cache
+// of its own (see Attach), whose pages the descriptors of files bypass. left is what leave gave in an earlier daemon.
+// leave closes what the connection has open, when it serves no more.
 func (f *FS) Guest(door *synth.Door, left map[uint64]uint32) (_ fuse.RawFileSystem, leave func() (left map[uint64]uint32)) {
 	g := f.view(door)
 	g.guest, g.inherited = true, left

@@ -377,6 +377,6 @@ func (k *kernelCache) shutLocked(dir file.Ino, d *keptInode, now time.Time) {
 // disturbLocked notes that an inode may change.
 func (k *kernelCache) disturbLocked(ino file.Ino, n *keptInode, now time.Time) {
 	k.invalidateLocked(ino, n, now)
-	k.outdateLocked(n)
+	k.revokeListingLocked(n)
 	n.has, n.disturbed, n.misses = file.Attr{}, now, 0
 }

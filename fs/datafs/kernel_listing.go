@@ -6,6 +6,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"missingos/fs/synth"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
@@ -23,10 +24,17 @@ type listing struct {
 	handles  int
 	outdated bool          // the directory may have changed
 	dropped  bool          // the pages were dropped after that
+	chmodded bool          // the owner or mode may have differed from attr
 	dropping chan struct{} // holds a token during a drop
 }
 
 func newListing(a file.Attr) *listing { return &listing{attr: a, dropping: make(chan struct{}, 1)} }
+
+// mayDrop tells whether the pages of d's listing can be dropped while the directory has the attributes a. A drop makes
+// the kernel discard the attributes that are in flight, and those calls check permissions with the ones that it had.
+func (d *keptInode) mayDrop(a file.Attr) bool {
+	return !d.listing.chmodded || a.IsDir() && standsFor(d.has, a)
+}
 
 // openListing lets a new handle of the directory a use the kernel's cache if it can, and gives the flags for OPENDIR.
 func (k *kernelCache) openListing(h *dirHandle, a file.Attr) (flags uint32) {
@@ -52,24 +60,29 @@ func (k *kernelCache) openListing(h *dirHandle, a file.Attr) (flags uint32) {
 
 func (k *kernelCache) leasedAs(a file.Attr) bool {
 	leased, left := k.leases.Leased(a.Ino)
-	return left > 0 && leased == a
+	return left >= keptMost && leased == a
 }
 
 // endListing comes before the empty answer to a READDIR, with which the kernel takes its pages to be complete. If they
-// are outdated they are dropped, and the next reader finds them missing. The caller holds h.mu.
-func (k *kernelCache) endListing(h *dirHandle) fuse.Status {
+// are outdated they are dropped, and the next reader finds them missing. a is the directory now.
+// The caller holds h.mu.
+func (k *kernelCache) endListing(h *dirHandle, a file.Attr) fuse.Status {
 	k.mu.Lock()
-	l, names := h.listing, h.positions.names
+	d, l, names := k.inodes[h.ino], h.listing, h.positions.names
+	k.staleListingLocked(d, a)
 	if !k.leasedAs(l.attr) || l.names == nil && (len(names) > maxListing || k.listed+len(names) > maxListed) {
-		k.outdateLocked(k.inodes[h.ino])
+		k.outdateLocked(d)
 	}
-	outdated := l.outdated
-	if !outdated && l.names == nil {
+	drop := l.outdated && d.mayDrop(a)
+	if l.outdated && !drop { // the attributes are not cached then, so checkListing comes next
+		l.dropped = false
+	}
+	if !l.outdated && l.names == nil {
 		l.names = slices.Clone(names)
 		k.listed += len(names)
 	}
 	k.mu.Unlock()
-	if outdated {
+	if drop {
 		return k.dropListing(l, dc.OpTimeout)
 	}
 	return fuse.OK
@@ -85,14 +98,24 @@ func (k *kernelCache) closeListing(h *dirHandle) {
 	}
 }
 
+// revokeListingLocked is outdateLocked before a change returns. It has withdraw drop the pages of open handles, which
+// the kernel reads without a GETATTR after seekdir(3). If the leases have expired, a chmod may have returned already,
+// so the drop is left to checkListing.
+func (k *kernelCache) revokeListingLocked(d *keptInode) {
+	if l := d.listing; l != nil && l.names != nil && l.handles > 0 {
+		clock, ok := k.leases.(interface{ LeaseLeft(file.Ino) time.Duration })
+		if ok && clock.LeaseLeft(l.attr.Ino) > 0 {
+			k.drops = append(k.drops, l)
+		}
+	}
+	k.outdateLocked(d)
+}
+
 // outdateLocked gives up the listing of d, if it has one. The next one can begin when its handles are closed.
 func (k *kernelCache) outdateLocked(d *keptInode) {
 	l := d.listing
 	if l == nil || k.inherited {
 		return
-	}
-	if l.names != nil && l.handles > 0 { // after seekdir(3) the kernel reads the pages without a GETATTR
-		k.drops = append(k.drops, l)
 	}
 	k.listed -= len(l.names)
 	l.names, l.outdated = nil, true
@@ -106,9 +129,10 @@ func (k *kernelCache) outdateLocked(d *keptInode) {
 func (k *kernelCache) staleListingLocked(d *keptInode, a file.Attr) *listing {
 	if d.listing == nil && k.inherited { // the handles that an earlier daemon gave out are not known
 		d.listing = newListing(a)
-		d.listing.outdated = true
+		d.listing.outdated, d.listing.chmodded = true, true
 	}
-	if d.listing != nil && d.listing.attr != a {
+	if l := d.listing; l != nil && l.attr != a {
+		l.chmodded = l.chmodded || !standsFor(l.attr, a)
 		k.outdateLocked(d)
 	}
 	if l := d.listing; l != nil && l.outdated && !l.dropped {
@@ -119,15 +143,16 @@ func (k *kernelCache) staleListingLocked(d *keptInode, a file.Attr) *listing {
 
 // checkListing comes before the answer to a GETATTR, which the kernel sends before it lists a changed directory from
 // the start. The kernel itself compares only the mtime, which users can set.
-func (k *kernelCache) checkListing(a file.Attr) fuse.Status {
+func (k *kernelCache) checkListing(thread uint32, a file.Attr) fuse.Status {
 	k.mu.Lock()
 	d := k.inodeLocked(a.Ino, time.Now())
 	if d == nil {
 		d = &keptInode{}
 	}
 	stale := k.staleListingLocked(d, a)
+	harmless := stale != nil && d.mayDrop(a)
 	k.mu.Unlock()
-	if stale == nil {
+	if stale == nil || !harmless && !synth.InGetdents(thread, wakeLag) { // that call checks no permission
 		return fuse.OK
 	}
 	return k.dropListing(stale, dc.OpTimeout)

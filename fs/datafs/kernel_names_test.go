@@ -86,6 +86,9 @@ func TestAListingThatLeavesTheCacheGoesOnWhereItWas(t *testing.T) {
 	for _, name := range got {
 		check(t, os.Remove(far+"/"+name))
 	}
+	if first := direntsFrom(t, other, 2, 5000)[0].name; first != names[len(got)] { // after "." and ".."
+		t.Errorf("a seek found the removed name %s", first)
+	}
 	wantListing(t, entries(other), strings.Join(names[len(got):], " "))
 	at, err := unix.Seek(fd, 0, io.SeekCurrent)
 	check(t, err)
@@ -222,5 +225,25 @@ func watchNames(t *testing.T, dir string, made []atomic.Int64, done *atomic.Bool
 			t.Errorf("%s/%s was made: lstat: %v, listed again: %q, listed: %q", dir, name, err, again, fresh)
 		}
 		sight(fmt.Sprint(dir, "/", i, "-", last+1))
+	}
+}
+
+// A drop of pages makes the kernel discard the attributes that are in flight, and check permissions with its old ones.
+func TestDroppingAListingHidesNoChmod(t *testing.T) {
+	t.Parallel()
+	c := datatest.New(t, 3, datatest.LongLeases())
+	n, far := mountCounted(t, c.Client(1)), mount(t, c, 2)
+	task := n.task(t, nil)
+	for _, restart := range []bool{false, true} {
+		name := fmt.Sprint("/", restart)
+		check(t, os.Mkdir(far+name, 0o755))
+		n.costs(t, 0, func() { check(t, lstatErr(task.data+name)) })
+		dir := open(t, task.data+name, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+		if restart {
+			task.serve(t, n, task.served.Close())
+		}
+		check(t, os.Chmod(far+name, 0o700))
+		search := func() error { return unix.Fstatat(dir, "f", new(unix.Stat_t), 0) }
+		wantErr(t, asUser(1001, nil, search), unix.EACCES)
 	}
 }

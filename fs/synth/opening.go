@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -17,6 +18,8 @@ const (
 	openOnAMD64 = 2
 	// syscallTries is how often a thread's system call is read. The daemon can have a request before its caller sleeps.
 	syscallTries = 4
+	// running is what such a thread shows.
+	running = "running\n"
 )
 
 // seesSyscalls tells whether /proc/TID/syscall can be used. It needs the right to trace the thread. Before Linux 5.7
@@ -32,26 +35,41 @@ var seesSyscalls = sync.OnceValue(func() bool {
 // the permission check of an open from stat(2) by it, for which the kernel sends the same request.
 func Opening(ctx context.Context) (accessMode uint32, ok bool) {
 	v, _ := ctx.Value(visitKey{}).(visit)
-	if v.pid == 0 || !seesSyscalls() {
-		return 0, false
+	return parseOpening(syscallOf(v.pid))
+}
+
+// InGetdents tells whether the thread that sent a request is known to be in getdents64(2). It waits up to timeout for
+// the thread to sleep.
+func InGetdents(thread uint32, timeout time.Duration) bool {
+	line := syscallOf(thread)
+	for end := time.Now().Add(timeout); line == running && time.Now().Before(end); line = syscallOf(thread) {
+		time.Sleep(time.Millisecond)
 	}
-	fd, err := unix.Open(procPath(v.pid, "syscall"), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	return strings.HasPrefix(line, strconv.Itoa(unix.SYS_GETDENTS64)+" ")
+}
+
+// syscallOf returns the content of /proc/TID/syscall, or "" if it cannot be read.
+func syscallOf(thread uint32) string {
+	if thread == 0 || !seesSyscalls() {
+		return ""
+	}
+	fd, err := unix.Open(procPath(thread, "syscall"), unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return 0, false
+		return ""
 	}
 	defer unix.Close(fd)
 	var buf [256]byte
 	for range syscallTries {
 		n, err := unix.Pread(fd, buf[:], 0)
 		if err != nil {
-			break
+			return ""
 		}
-		if line := string(buf[:n]); line != "running\n" {
-			return parseOpening(line)
+		if line := string(buf[:n]); line != running {
+			return line
 		}
 		_, _, _ = unix.Syscall(unix.SYS_SCHED_YIELD, 0, 0, 0)
 	}
-	return 0, false
+	return running
 }
 
 // parseOpening reads a system call's number, six arguments, the stack pointer and the program counter.
