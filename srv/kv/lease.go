@@ -75,7 +75,7 @@ func (s *Service) withoutLeases(
 		return err
 	}
 	err = change(replica.Until(ctx, t.leases.ended))
-	if err != nil && (ctx.Err() != nil || dc.KindOf(err) == dc.Unavailable) {
+	if kind := dc.KindOf(err); kind == dc.Unavailable || kind == dc.Interrupted {
 		t.leases.abandoned.Add(1)
 	}
 	return err

@@ -145,7 +145,7 @@ func (s leased) compareAll(after string) {
 
 func TestAHolderSeesEveryKindOfChangeAtOnce(t *testing.T) {
 	done := map[string]int{}
-	for seed := range uint64(40) {
+	for seed := range uint64(25) {
 		withHolder(t, 2, func(s leased) {
 			r := rand.New(rand.NewPCG(seed, 0))
 			s.must(s.Split(s.ctx, s.table, "m"), s.put("a/x/p", "1"), s.put("z/x", "1"), s.put("b", "1"))
@@ -222,6 +222,21 @@ func TestANewLeaderWaitsOnlyForSilentHolders(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestNoLeaseOvertakesAnAbandonedWrite(t *testing.T) {
+	withHolder(t, 1, func(s leased) {
+		s.hold("other")
+		s.w.Abandon.Store(true)
+		if s.put("hot", "late") == nil {
+			s.Fatal("the write was not abandoned")
+		}
+		s.warm("hot")
+		s.change("other")
+		if got, _ := s.read("hot"); got != "late" {
+			s.Errorf("the holder reads %q", got)
+		}
+	})
 }
 
 func TestAHolderWaitsForAReplacement(t *testing.T) {

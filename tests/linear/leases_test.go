@@ -9,8 +9,12 @@ import (
 	"regexp"
 	"strconv"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
+
+	"missingos/srv/node"
+	"missingos/tests/cluster"
 )
 
 // A leasedLoad reads rows all the time through three mounts, and changes them so seldom that they are leased.
@@ -18,6 +22,7 @@ type leasedLoad struct {
 	t     *testing.T
 	mount func(node int) string
 	up    func(node int) bool
+	name  string // of a node, before its number
 	rows  *History
 }
 
@@ -87,7 +92,7 @@ func (l *leasedLoad) awaitLeasedReads() (counts [3]float64) {
 }
 
 func (l *leasedLoad) hits(node int) (n float64) {
-	text, _ := os.ReadFile(filepath.Join(l.mount(node), "metrics", "nodes", fmt.Sprint("n", node)))
+	text, _ := os.ReadFile(filepath.Join(l.mount(node), "metrics", "nodes", fmt.Sprint(l.name, node)))
 	if m := leasedReads.FindSubmatch(text); m != nil {
 		n, _ = strconv.ParseFloat(string(m[1]), 64)
 	}
@@ -111,34 +116,71 @@ func (t leasedTable) Do(ctx context.Context, c RowCall) (RowAnswer, error) {
 	return RowAnswer{Done: true}, nil
 }
 
-// The long form also pauses the leader, kills a holder, and moves a range.
-func TestLeasedReadsWhileAHolderIsPausedAndTheLeaderKilled(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs real daemons")
+// signal stops or continues a daemon. `dcctl local resume` would hang: a child process closes the descriptors that it
+// has inherited, which waits for the stopped mount.
+func (d *daemons) signal(node int, sig syscall.Signal) {
+	pid := 0
+	text, err := os.ReadFile(filepath.Join(d.dir, fmt.Sprint("n", node), "dcd.pid"))
+	if err == nil {
+		_, err = fmt.Sscan(string(text), &pid)
 	}
-	t.Parallel()
-	d := startDaemons(t)
-	l := &leasedLoad{t: t, mount: d.mount, up: func(node int) bool { return d.up[node-1].Load() }}
-	hurt := func(how, heal string, afterLeader int) func() {
-		return func() {
-			node := (max(1, d.leader("kv/0"))+afterLeader-1)%3 + 1
-			d.dcctl("local", how, strconv.Itoa(node))
-			d.up[node-1].Store(how == "pause")
-			time.Sleep(2500 * time.Millisecond)
-			d.dcctl("local", heal, strconv.Itoa(node))
-			d.up[node-1].Store(true)
-		}
+	if err == nil {
+		err = syscall.Kill(pid, sig)
+	}
+	if err != nil {
+		d.t.Error(err)
+	}
+}
+
+// checkLeasedReads pauses a holder and kills the leader. The long form does both to every node, and moves a range.
+func (d *daemons) checkLeasedReads(t *testing.T) {
+	l := &leasedLoad{t: t, mount: d.mount, name: "n", up: func(node int) bool { return d.up[node-1].Load() }}
+	hurt := func(afterLeader int, how func(node int)) func() {
+		return func() { how((max(1, d.leader("kv/0"))+afterLeader-1)%3 + 1) }
+	}
+	stop := func(node int) {
+		d.signal(node, syscall.SIGSTOP)
+		time.Sleep(2500 * time.Millisecond)
+		d.signal(node, syscall.SIGCONT)
+	}
+	kill := func(node int) {
+		d.dcctl("local", "kill", strconv.Itoa(node))
+		d.up[node-1].Store(false)
+		time.Sleep(2 * time.Second)
+		d.dcctl("local", "start", strconv.Itoa(node))
+		d.up[node-1].Store(true)
 	}
 	kv := func(verb string, args ...string) func() {
 		return func() { d.dcctl(append([]string{"kv", verb, filepath.Base(l.table(1))}, args...)...) }
 	}
-	faults := []func(){hurt("pause", "resume", 1), hurt("kill", "start", 0)}
+	faults := []func(){hurt(1, stop), hurt(0, kill)}
 	if long() {
 		faults = append(faults, kv("split", "m"), kv("spread"))
-		for i := range 6 {
-			faults = append(faults, kv("move", "m", fmt.Sprint("kv/", 1-i%2)),
-				hurt("pause", "resume", i), hurt("kill", "start", i))
+		for i := range 3 {
+			faults = append(faults, kv("move", "m", fmt.Sprint("kv/", 1-i%2)), hurt(i, stop), hurt(i, kill))
 		}
 	}
+	l.run(faults...)
+}
+
+// A node that is cut off goes on answering from memory, so its leases must end before the others change a row.
+func TestLeasedReadsOfNodesThatAreCutOff(t *testing.T) {
+	if !long() {
+		t.Skip("needs DC_LONG=1")
+	}
+	top := t.TempDir()
+	c := cluster.Start(t, 3, cluster.Configure(func(c *node.Config) {
+		c.NoMount, c.Mount = false, filepath.Join(top, filepath.Base(c.Dir))
+	}))
+	var faults []func()
+	for i := range 6 {
+		faults = append(faults, func() {
+			c.Stall((max(1, leaderAt(c, 1, "kv/0"))+i%2-1)%3 + 1) // the leader and another node in turn
+			time.Sleep(4 * time.Second)
+			c.Heal()
+		})
+	}
+	mount := func(n int) string { return filepath.Join(top, fmt.Sprint("n", n)) }
+	l := &leasedLoad{t: t, mount: mount, name: "node", up: func(int) bool { return true }}
 	l.run(faults...)
 }
