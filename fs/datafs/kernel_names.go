@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// uncachedMisses is how many lookups of absent names after a change of their directory are not cached. Programs look
-	// a name up once or twice before they create it.
+	// uncachedMisses is how many lookups of absent names after a change of their directory are not cached. Programs
+	// look a name up once or twice before they create it.
 	uncachedMisses = 2
 	maxAbsent      = 1024 // names of one directory that the kernel may keep as absent
 )
