@@ -41,7 +41,7 @@ type world struct {
 	calls []string
 }
 
-func start(t *testing.T, options ...cluster.Option) *world {
+func start(t testing.TB, options ...cluster.Option) *world {
 	if _, err := os.Stat("/dev/fuse"); err != nil || os.Geteuid() != root {
 		t.Skip("needs FUSE and root")
 	}
@@ -165,7 +165,7 @@ func shell(uid int, mount, script string) error {
 	return nil
 }
 
-func check(t *testing.T, err error) {
+func check(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
