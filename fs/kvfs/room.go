@@ -3,6 +3,7 @@ package kvfs
 import (
 	"context"
 	"fmt"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -152,14 +153,14 @@ func (r *root) Rmdir(ctx context.Context, name string) error {
 // key is a file's identity. A table's id is in it, so that a table made anew under an old name is another directory; a directory's ends in
 // a slash, so that a name that was a row and is a directory now is another inode.
 func key(t client.Descriptor, path string, isDir bool) string {
-	k := fmt.Sprintf("kv/%d", t.ID)
+	k := strconv.AppendUint(append(make([]byte, 0, 128), "kv/"...), t.ID, 10)
 	if path != "" {
-		k += "/" + path
+		k = append(append(k, '/'), path...)
 	}
 	if isDir {
-		k += "/"
+		k = append(k, '/')
 	}
-	return k
+	return string(k)
 }
 
 // A dir is a table, or a directory in one.

@@ -22,9 +22,10 @@ const maxExtents = 65_536
 // prefetchBytes is what is fetched beside a reader that has gone straight on until it takes so much at a time.
 const prefetchBytes = dc.MiB
 
-// A logFile is the log of a topic or of one partition: reading is by byte, every write appends. It is what the partitions held when it was first
-// sized, one after the other, and then what they have gained each time that it was asked for its size or read at its end: for whoever has it open a byte
-// never changes. Each look-up gives another, and the kernel keeps them apart since it is [synth.Parallel].
+// A logFile is the log of a topic or of one partition: reading is by byte, every write appends. It is what the
+// partitions held when it was first asked for its size, one after the other, and then what they have gained each time
+// that it was asked again or read at its end: for whoever has it open a byte never changes. Each look-up gives another,
+// and the kernel keeps them apart since it is [synth.Parallel].
 type logFile struct {
 	topic
 	key  string

@@ -198,8 +198,11 @@ func (d topicDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	if name == controlName {
+	switch name {
+	case controlName:
 		return t.inner(topic.control), nil
+	case "log": // each open looks it up twice, so the other files are not made
+		return t.log(t.Key(), nil), nil
 	}
 	return t.children().Lookup(ctx, name)
 }
