@@ -46,6 +46,13 @@ type use struct{ since, until time.Time }
 
 func (u use) over(now time.Time) bool { return now.After(u.until.Add(idleAfter)) }
 
+// earned is the length of the next lease. It grows slowly at first, because a directory that has been used only
+// briefly is often removed next, as by `rm -r`.
+func (u use) earned(now time.Time) time.Duration {
+	used := min(now.Sub(u.since), MaxDirLease)
+	return max(used/8, used*used/MaxDirLease)
+}
+
 // NewDirs makes the table at the start of a term. isDir tells which keys can be leased; nil means all.
 func NewDirs(state State, ended <-chan struct{}, isDir func(rd storage.Reader, key Key) bool) *Dirs {
 	t := &Dirs{state: state, ended: ended, isDir: isDir, dirs: map[Key]use{}, changing: map[Key]int{}}
@@ -69,8 +76,8 @@ func (t *Dirs) leasable(key Key) bool {
 	return ok || err != nil // an error must not cut a wait short
 }
 
-// Grant leases a directory and all above it, for as long as they have been in use without a change. It returns that
-// time, which may be 0. The lease covers what the caller reads afterwards in a linearizable view.
+// Grant leases a directory and all above it, and returns the length, which may be 0. The lease covers what the caller
+// reads afterwards in a linearizable view.
 func (t *Dirs) Grant(key Key) time.Duration {
 	if !t.leasable(key) {
 		return 0
@@ -96,7 +103,7 @@ func (t *Dirs) Grant(key Key) time.Duration {
 			u = use{now, now}
 			t.dirs[k] = u
 		}
-		length = min(length, now.Sub(u.since))
+		length = min(length, u.earned(now))
 	}
 	for _, k := range keys {
 		t.dirs[k] = use{t.dirs[k].since, later(t.dirs[k].until, now.Add(length))}

@@ -39,7 +39,7 @@ func changeDir(ctx context.Context, d *Dirs, name string, outcome error) time.Du
 
 func TestDirectoryLeases(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const short = 300 * time.Millisecond
+		const short, earned = 300 * time.Millisecond, 90 * time.Millisecond
 		ctx := t.Context()
 		expect := func(what string, got, want time.Duration) {
 			t.Helper()
@@ -56,7 +56,7 @@ func TestDirectoryLeases(t *testing.T) {
 		expect("change of a directory at a new leader", changeDir(ctx, d, "a", nil), MaxDirLease)
 		expect("lease of a file", useDir(d, "file", short), 0)
 
-		expect("lease after short use", useDir(d, "a/b", short), short)
+		expect("lease after short use", useDir(d, "a/b", short), earned)
 		expect("lease after long use", useDir(d, "a/b", time.Minute), MaxDirLease)
 		expect("change of another directory", changeDir(ctx, d, "a/c", nil), 0)
 		limited, cancel := context.WithTimeout(ctx, short)
@@ -67,7 +67,7 @@ func TestDirectoryLeases(t *testing.T) {
 			expect("lease while a change waits", d.Grant(Key{Name: "a/b"}), 0)
 		}()
 		expect("change of the parent", changeDir(ctx, d, "a", nil), MaxDirLease-short)
-		expect("lease after a change", useDir(d, "a/b", short), short)
+		expect("lease after a change", useDir(d, "a/b", short), earned)
 		time.Sleep(time.Second)
 		expect("lease after a pause", useDir(d, "a/b", 0), 0)
 
