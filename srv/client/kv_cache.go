@@ -71,7 +71,7 @@ func (l *RowLeases) get(ctx context.Context, t Descriptor, key string, value boo
 	kept := l.cacheOf(q.caller.group, false).row(id, q, value)
 	if kept != nil {
 		l.hits.Add(1)
-	} else if hot, withValue := l.heat.take(id, value); hot && l.cfg.MayRead(who, t.Name, key) {
+	} else if hot, withValue := l.heat.hot(id, value); hot && l.cfg.MayRead(who, t.Name, key) {
 		if kept, err = l.lease(ctx, t, id, q, withValue); retriable(err) { // its time is used up
 			return KVRow{}, nil, l.k.named(ctx, t, err)
 		}
@@ -101,6 +101,7 @@ func (l *RowLeases) lease(
 	if ticket.conn == 0 {
 		return nil, nil
 	}
+	l.heat.reset(id) // so that a leader that refuses is seldom asked
 	var reply *dcpb.KVLeasedReply
 	call := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
 		h = proto.CloneOf(h) // an earlier attempt may still be reading it
@@ -184,15 +185,16 @@ func (h *rowHeat) add(id file.Ino, revision dc.Revision, value bool) {
 	h.rows[id] = rowReads{revision, r.count + 1, r.value || value}
 }
 
-// take tells whether a row is worth a lease, and whether with its value. The count then starts again, so that a leader
-// that refuses is seldom asked.
-func (h *rowHeat) take(id file.Ino, value bool) (hot, withValue bool) {
+// hot tells whether a row is worth a lease, and whether with its value. A value that was not counted may be too large.
+func (h *rowHeat) hot(id file.Ino, value bool) (hot, withValue bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	r := h.rows[id]
-	if r.count < hotReads || value && !r.value { // the value may be too large
-		return false, false
-	}
+	return r.count >= hotReads && (r.value || !value) && time.Since(h.since) <= heatWindow, r.value
+}
+
+func (h *rowHeat) reset(id file.Ino) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
 	delete(h.rows, id)
-	return time.Since(h.since) <= heatWindow, r.value
 }
