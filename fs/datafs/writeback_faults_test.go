@@ -233,6 +233,20 @@ var cutOffTests = map[string]func(*testing.T, *holder){
 		list(t, h.b+"/a")
 		h.reconnect()
 		wantErr(t, unix.Unlink(h.a+"/a/old"), unix.EIO)
+		wantErr(t, os.WriteFile(h.a+"/a/.dc/ctl", []byte("remove-tree old\n"), 0), unix.EIO)
+		wantContent(t, h.b+"/a/old", "precious")
+	},
+	"a change that waits during the outage does not outlast the loss": func(t *testing.T, h *holder) {
+		write(t, h.a+"/a/old", "precious")
+		dir := open(t, h.a+"/a", unix.O_RDONLY, 0)
+		h.lose(t, func() error { return unix.Mkdirat(dir, "lost", 0o755) })
+		h.c.Oversleep(2, time.Second) // its leases on the directories above end, and its delegation does not
+		removed := make(chan error, 1)
+		go func() { removed <- unix.Unlinkat(dir, "old", 0) }()
+		list(t, h.b+"/a")
+		h.reconnect()
+		wantErr(t, <-removed, unix.EIO)
+		wantErr(t, crashtest.Sync(h.a), unix.EIO)
 		wantContent(t, h.b+"/a/old", "precious")
 	},
 	"a file that lost its content replaces no other": func(t *testing.T, h *holder) {

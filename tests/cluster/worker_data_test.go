@@ -236,6 +236,7 @@ func (f *workerFiles) changes() {
 		f.alice("a name", "Data/Link", &dcpb.DataLinkRequest{Ino: c.ino, Parent: f.alices, Name: a}, c.want)
 		f.alice("a name", "Data/Unlink", &dcpb.DataUnlinkRequest{Parent: c.dir, Name: a}, c.want)
 		f.alice("a name", "Data/RemoveTree", &dcpb.DataUnlinkRequest{Parent: c.dir, Name: b}, c.want)
+		f.alice("a directory", "Data/Configure", &dcpb.DataConfigureRequest{Ino: c.dir}, c.want)
 		f.alice("a file", "Data/RemoveXattr", &dcpb.DataXattrRequest{Ino: c.ino, Name: []byte("user.b")}, c.want)
 	}
 }

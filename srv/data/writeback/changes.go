@@ -40,12 +40,23 @@ func (c *Cache) change(ctx context.Context, e *entry) (answered bool, err error)
 			}
 		}
 	}
-	if err = c.yield(ctx, e.inos...); err == nil {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		err = c.checkLossLocked(e)
-	}
+	err = c.passOn(ctx, e)
 	return err != nil, err
+}
+
+// passOn prepares for sending e to the leader, unless a loss forbids it.
+func (c *Cache) passOn(ctx context.Context, e *entry) (err error) {
+	if err := c.yield(ctx, e.inos...); err != nil {
+		return err
+	}
+	if e.tree == 0 && c.justLost() {
+		if e.tree, err = c.exactTreeOf(ctx, e.inos[0]); err != nil {
+			return err
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.checkLossLocked(e)
 }
 
 func (c *Cache) deferrable(ctx context.Context, e *entry) bool {
@@ -244,7 +255,7 @@ func (c *Cache) Clone(ctx context.Context, w file.Clone) (n int64, to file.Attr,
 			return 0, to, dc.Errorf(dc.Unsupported, "clone", w.To.String(), "with write-back small files are copied")
 		}
 	}
-	if err := c.yield(ctx, w.From, w.To); err != nil {
+	if err := c.passOn(ctx, newEntry(w.To, w.From)); err != nil {
 		return 0, to, err
 	}
 	return c.Data.Clone(ctx, w)
@@ -252,7 +263,7 @@ func (c *Cache) Clone(ctx context.Context, w file.Clone) (n int64, to file.Attr,
 
 // RemoveTree removes a name and all below it. It is never deferred.
 func (c *Cache) RemoveTree(ctx context.Context, dir file.Ino, name string) (gone file.Ino, err error) {
-	if err := c.yield(ctx, dir); err != nil {
+	if err := c.passOn(ctx, newEntry(dir)); err != nil {
 		return 0, err
 	}
 	return c.Data.RemoveTree(ctx, dir, name)

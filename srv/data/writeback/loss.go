@@ -34,7 +34,10 @@ func (c *Cache) Sync(ctx context.Context, ino file.Ino) error {
 	if err := c.Flush(ctx); err != nil || c.Stats().Lost == 0 {
 		return err
 	}
-	tree := c.treeOf(ctx, ino)
+	tree, err := c.exactTreeOf(ctx, ino)
+	if err != nil {
+		return err
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if _, touched := c.loss.inos[ino]; !touched && !c.loss.trees[tree] && !c.failingLocked(tree) {
@@ -44,6 +47,22 @@ func (c *Cache) Sync(ctx context.Context, ino file.Ino) error {
 		c.loss.trees[tree] = false
 	}
 	return dc.Wrap(c.loss.err, "fsync", ino.String())
+}
+
+// exactTreeOf is treeOf for use after a loss. treeOf takes a setting for off if the outage kept it from being read.
+func (c *Cache) exactTreeOf(ctx context.Context, ino file.Ino) (file.Ino, error) {
+	ctx = c.asNode(ctx)
+	from, err := file.WritebackOrigin(ino, func(ino file.Ino) (file.Attr, error) { return c.Stat(ctx, ino, 0) })
+	if dc.KindOf(err) == dc.Stale || err == nil && from.Settings.Writeback != file.On {
+		return 0, nil
+	}
+	return from.Ino, err
+}
+
+func (c *Cache) justLost() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.loss.err != nil && c.cfg.Clock() < c.loss.at+failFor
 }
 
 func (c *Cache) failingLocked(tree file.Ino) bool {
