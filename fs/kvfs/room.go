@@ -252,7 +252,7 @@ func (d *dir) Lookup(ctx context.Context, name string) (synth.Node, error) {
 		return control(d.store, t), nil
 	}
 	path := join(d.path, segmentOf(name))
-	r, err := d.store.Stat(ctx, t, path)
+	r, err := d.store.Stat(client.WithShortLease(ctx), t, path)
 	if err != nil {
 		return nil, err
 	}

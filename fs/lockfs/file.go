@@ -66,7 +66,7 @@ func (f *file) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 	if f.ephemeral && flags&unix.O_ACCMODE != unix.O_RDONLY {
 		got, h.keep, err = f.store.Keep(ctx, f.path, false, 0o666)
 	} else {
-		got, err = f.store.Stat(ctx, f.path)
+		got, err = f.store.Stat(client.WithShortLease(ctx), f.path)
 	}
 	if err == nil {
 		err = synth.RecheckOpen(ctx, f.Key(), permOf(got), flags)

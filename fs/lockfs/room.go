@@ -141,6 +141,7 @@ func (d *dir) node(path string, f client.LockFile) synth.Node {
 		found.sight.found.Store(&f)
 		return found
 	}
+	f.Value = nil // the kernel may keep the node for long
 	found := &file{store: d.store, shared: d.shared, path: path, ephemeral: f.Ephemeral}
 	found.sight.found.Store(&f)
 	return found
@@ -151,7 +152,7 @@ func (d *dir) Lookup(ctx context.Context, name string) (synth.Node, error) {
 		return control(d.store, d.path), nil
 	}
 	path := join(d.path, name)
-	f, err := walker{d.store, d.shared, nil}.Stat(ctx, path)
+	f, err := walker{d.store, d.shared, nil}.Stat(client.WithShortLease(ctx), path)
 	if err != nil {
 		return nil, err
 	}

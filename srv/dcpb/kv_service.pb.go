@@ -31,6 +31,7 @@ type KVReplaceRequest struct {
 	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Replacement   uint64                 `protobuf:"fixed64,4,opt,name=replacement,proto3" json:"replacement,omitempty"`
 	End           bool                   `protobuf:"varint,5,opt,name=end,proto3" json:"end,omitempty"`
+	Ends          []*ReplacementEnd      `protobuf:"bytes,6,rep,name=ends,proto3" json:"ends,omitempty"` // of other replacements
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -100,6 +101,13 @@ func (x *KVReplaceRequest) GetEnd() bool {
 	return false
 }
 
+func (x *KVReplaceRequest) GetEnds() []*ReplacementEnd {
+	if x != nil {
+		return x.Ends
+	}
+	return nil
+}
+
 // KVSpan is the rows whose routes (dc.Route) are from start on and before end; empty is no bound. A request with spans is about those rows only, and is
 // refused (wrong epoch) unless the group serves them all; one without is about the whole table.
 type KVSpan struct {
@@ -161,6 +169,8 @@ type KVGetsRequest struct {
 	Keys          [][]byte               `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"`
 	Values        bool                   `protobuf:"varint,4,opt,name=values,proto3" json:"values,omitempty"`
 	TablePerm     *command.KVOwner       `protobuf:"bytes,5,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
+	ShortLease    *ShortLeaseRequest     `protobuf:"bytes,6,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"`
+	Ends          []*ReplacementEnd      `protobuf:"bytes,7,rep,name=ends,proto3" json:"ends,omitempty"` // take effect before the read
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -226,6 +236,20 @@ func (x *KVGetsRequest) GetValues() bool {
 func (x *KVGetsRequest) GetTablePerm() *command.KVOwner {
 	if x != nil {
 		return x.TablePerm
+	}
+	return nil
+}
+
+func (x *KVGetsRequest) GetShortLease() *ShortLeaseRequest {
+	if x != nil {
+		return x.ShortLease
+	}
+	return nil
+}
+
+func (x *KVGetsRequest) GetEnds() []*ReplacementEnd {
+	if x != nil {
+		return x.Ends
 	}
 	return nil
 }
@@ -744,7 +768,9 @@ type KVGetRequest struct {
 	At     uint64                 `protobuf:"varint,5,opt,name=at,proto3" json:"at,omitempty"`       // a revision; 0: now
 	Wait   bool                   `protobuf:"varint,6,opt,name=wait,proto3" json:"wait,omitempty"`   // for a replacement that is under way
 	// The owner and mode of the table. With them the caller's permissions are checked, as the kernel does for system calls.
-	TablePerm     *command.KVOwner `protobuf:"bytes,7,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"`
+	TablePerm     *command.KVOwner   `protobuf:"bytes,7,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"`
+	ShortLease    *ShortLeaseRequest `protobuf:"bytes,8,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"`
+	Ends          []*ReplacementEnd  `protobuf:"bytes,9,rep,name=ends,proto3" json:"ends,omitempty"` // take effect before the read
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -828,13 +854,28 @@ func (x *KVGetRequest) GetTablePerm() *command.KVOwner {
 	return nil
 }
 
+func (x *KVGetRequest) GetShortLease() *ShortLeaseRequest {
+	if x != nil {
+		return x.ShortLease
+	}
+	return nil
+}
+
+func (x *KVGetRequest) GetEnds() []*ReplacementEnd {
+	if x != nil {
+		return x.Ends
+	}
+	return nil
+}
+
 type KVGetReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Row           *KVRowInfo             `protobuf:"bytes,1,opt,name=row,proto3" json:"row,omitempty"`
 	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	Absent        bool                   `protobuf:"varint,3,opt,name=absent,proto3" json:"absent,omitempty"`         // of Gets
-	Unfinished    bool                   `protobuf:"varint,4,opt,name=unfinished,proto3" json:"unfinished,omitempty"` // this may be part of a replacement: ask again with wait
-	Inherited     *command.KVOwner       `protobuf:"bytes,5,opt,name=inherited,proto3" json:"inherited,omitempty"`    // for a directory that nobody made: of the nearest above it; absent: the table
+	Absent        bool                   `protobuf:"varint,3,opt,name=absent,proto3" json:"absent,omitempty"`                           // of Gets
+	Unfinished    bool                   `protobuf:"varint,4,opt,name=unfinished,proto3" json:"unfinished,omitempty"`                   // this may be part of a replacement: ask again with wait
+	Inherited     *command.KVOwner       `protobuf:"bytes,5,opt,name=inherited,proto3" json:"inherited,omitempty"`                      // for a directory that nobody made: of the nearest above it; absent: the table
+	ShortLease    bool                   `protobuf:"varint,6,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"` // granted; a value of up to dc.SmallValueBytes is then included
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -902,6 +943,13 @@ func (x *KVGetReply) GetInherited() *command.KVOwner {
 		return x.Inherited
 	}
 	return nil
+}
+
+func (x *KVGetReply) GetShortLease() bool {
+	if x != nil {
+		return x.ShortLease
+	}
+	return false
 }
 
 type KVListRequest struct {
@@ -3059,23 +3107,27 @@ var File_kv_service_proto protoreflect.FileDescriptor
 
 const file_kv_service_proto_rawDesc = "" +
 	"\n" +
-	"\x10kv_service.proto\x12\x05dc.v1\x1a\bkv.proto\x1a\trpc.proto\"\x95\x01\n" +
+	"\x10kv_service.proto\x12\x05dc.v1\x1a\bkv.proto\x1a\trpc.proto\x1a\vvalue.proto\"\xc0\x01\n" +
 	"\x10KVReplaceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12 \n" +
 	"\vreplacement\x18\x04 \x01(\x06R\vreplacement\x12\x10\n" +
-	"\x03end\x18\x05 \x01(\bR\x03end\"0\n" +
+	"\x03end\x18\x05 \x01(\bR\x03end\x12)\n" +
+	"\x04ends\x18\x06 \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\"0\n" +
 	"\x06KVSpan\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
-	"\x03end\x18\x02 \x01(\fR\x03end\"\xaf\x01\n" +
+	"\x03end\x18\x02 \x01(\fR\x03end\"\x95\x02\n" +
 	"\rKVGetsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x12\n" +
 	"\x04keys\x18\x03 \x03(\fR\x04keys\x12\x16\n" +
 	"\x06values\x18\x04 \x01(\bR\x06values\x125\n" +
 	"\n" +
-	"table_perm\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"4\n" +
+	"table_perm\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\x129\n" +
+	"\vshort_lease\x18\x06 \x01(\v2\x18.dc.v1.ShortLeaseRequestR\n" +
+	"shortLease\x12)\n" +
+	"\x04ends\x18\a \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\"4\n" +
 	"\vKVGetsReply\x12%\n" +
 	"\x04rows\x18\x01 \x03(\v2\x11.dc.v1.KVGetReplyR\x04rows\"\x85\x01\n" +
 	"\rKVPutsRequest\x12%\n" +
@@ -3112,7 +3164,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x03gid\x18\t \x01(\rR\x03gid\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\n" +
-	" \x01(\x03R\texpiresMs\"\xce\x01\n" +
+	" \x01(\x03R\texpiresMs\"\xb4\x02\n" +
 	"\fKVGetRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -3121,7 +3173,10 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x02at\x18\x05 \x01(\x04R\x02at\x12\x12\n" +
 	"\x04wait\x18\x06 \x01(\bR\x04wait\x125\n" +
 	"\n" +
-	"table_perm\x18\a \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"\xb4\x01\n" +
+	"table_perm\x18\a \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\x129\n" +
+	"\vshort_lease\x18\b \x01(\v2\x18.dc.v1.ShortLeaseRequestR\n" +
+	"shortLease\x12)\n" +
+	"\x04ends\x18\t \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\"\xd5\x01\n" +
 	"\n" +
 	"KVGetReply\x12\"\n" +
 	"\x03row\x18\x01 \x01(\v2\x10.dc.v1.KVRowInfoR\x03row\x12\x14\n" +
@@ -3130,7 +3185,9 @@ const file_kv_service_proto_rawDesc = "" +
 	"\n" +
 	"unfinished\x18\x04 \x01(\bR\n" +
 	"unfinished\x124\n" +
-	"\tinherited\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\tinherited\"\xf6\x01\n" +
+	"\tinherited\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\tinherited\x12\x1f\n" +
+	"\vshort_lease\x18\x06 \x01(\bR\n" +
+	"shortLease\"\xf6\x01\n" +
 	"\rKVListRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -3418,125 +3475,132 @@ var file_kv_service_proto_goTypes = []any{
 	(*KVSplitRequest)(nil),      // 37: dc.v1.KVSplitRequest
 	(*KVDropRequest)(nil),       // 38: dc.v1.KVDropRequest
 	(*Header)(nil),              // 39: dc.v1.Header
-	(*command.KVOwner)(nil),     // 40: dc.command.v1.KVOwner
-	(*command.KVPuts)(nil),      // 41: dc.command.v1.KVPuts
-	(*command.KVSetTable)(nil),  // 42: dc.command.v1.KVSetTable
-	(*command.KVCommand)(nil),   // 43: dc.command.v1.KVCommand
-	(*command.KVTxn)(nil),       // 44: dc.command.v1.KVTxn
-	(*command.KVResult)(nil),    // 45: dc.command.v1.KVResult
+	(*ReplacementEnd)(nil),      // 40: dc.v1.ReplacementEnd
+	(*command.KVOwner)(nil),     // 41: dc.command.v1.KVOwner
+	(*ShortLeaseRequest)(nil),   // 42: dc.v1.ShortLeaseRequest
+	(*command.KVPuts)(nil),      // 43: dc.command.v1.KVPuts
+	(*command.KVSetTable)(nil),  // 44: dc.command.v1.KVSetTable
+	(*command.KVCommand)(nil),   // 45: dc.command.v1.KVCommand
+	(*command.KVTxn)(nil),       // 46: dc.command.v1.KVTxn
+	(*command.KVResult)(nil),    // 47: dc.command.v1.KVResult
 }
 var file_kv_service_proto_depIdxs = []int32{
 	39, // 0: dc.v1.KVReplaceRequest.header:type_name -> dc.v1.Header
-	39, // 1: dc.v1.KVGetsRequest.header:type_name -> dc.v1.Header
-	40, // 2: dc.v1.KVGetsRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	12, // 3: dc.v1.KVGetsReply.rows:type_name -> dc.v1.KVGetReply
-	39, // 4: dc.v1.KVPutsRequest.header:type_name -> dc.v1.Header
-	41, // 5: dc.v1.KVPutsRequest.puts:type_name -> dc.command.v1.KVPuts
-	39, // 6: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
-	42, // 7: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
-	39, // 8: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
-	1,  // 9: dc.v1.KVAdvanceRequest.spans:type_name -> dc.v1.KVSpan
-	39, // 10: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
-	39, // 11: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
-	43, // 12: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
-	39, // 13: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
-	40, // 14: dc.v1.KVGetRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	10, // 15: dc.v1.KVGetReply.row:type_name -> dc.v1.KVRowInfo
-	40, // 16: dc.v1.KVGetReply.inherited:type_name -> dc.command.v1.KVOwner
-	39, // 17: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
-	1,  // 18: dc.v1.KVListRequest.spans:type_name -> dc.v1.KVSpan
-	40, // 19: dc.v1.KVListRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	10, // 20: dc.v1.KVListReply.rows:type_name -> dc.v1.KVRowInfo
-	39, // 21: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
-	10, // 22: dc.v1.KVChangeReply.row:type_name -> dc.v1.KVRowInfo
-	39, // 23: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
-	39, // 24: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
-	39, // 25: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
-	39, // 26: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
-	39, // 27: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
-	39, // 28: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
-	22, // 29: dc.v1.KVTxnRequest.conditions:type_name -> dc.v1.KVCondition
-	23, // 30: dc.v1.KVTxnRequest.then:type_name -> dc.v1.KVAction
-	23, // 31: dc.v1.KVTxnRequest.otherwise:type_name -> dc.v1.KVAction
-	40, // 32: dc.v1.KVTxnRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	39, // 33: dc.v1.KVTxnsRequest.header:type_name -> dc.v1.Header
-	44, // 34: dc.v1.KVTxnsRequest.txns:type_name -> dc.command.v1.KVTxn
-	40, // 35: dc.v1.KVTxnsRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	27, // 36: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
-	39, // 37: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
-	27, // 38: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
-	40, // 39: dc.v1.KVLoadRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	39, // 40: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
-	1,  // 41: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
-	40, // 42: dc.v1.KVScanRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	27, // 43: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
-	39, // 44: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
-	39, // 45: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
-	1,  // 46: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
-	40, // 47: dc.v1.KVChangesRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	27, // 48: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
-	39, // 49: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
-	36, // 50: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
-	42, // 51: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
-	39, // 52: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
-	39, // 53: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
-	11, // 54: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
-	13, // 55: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
-	15, // 56: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
-	17, // 57: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
-	18, // 58: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
-	19, // 59: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
-	20, // 60: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
-	24, // 61: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
-	25, // 62: dc.v1.KV.Txns:input_type -> dc.v1.KVTxnsRequest
-	28, // 63: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
-	29, // 64: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
-	34, // 65: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
-	37, // 66: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
-	37, // 67: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
-	31, // 68: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
-	32, // 69: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
-	38, // 70: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
-	21, // 71: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
-	2,  // 72: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
-	4,  // 73: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
-	11, // 74: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
-	6,  // 75: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
-	7,  // 76: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
-	8,  // 77: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
-	9,  // 78: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
-	0,  // 79: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
-	12, // 80: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
-	14, // 81: dc.v1.KV.List:output_type -> dc.v1.KVListReply
-	16, // 82: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
-	16, // 83: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
-	16, // 84: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
-	16, // 85: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
-	16, // 86: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
-	26, // 87: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
-	45, // 88: dc.v1.KV.Txns:output_type -> dc.command.v1.KVResult
-	16, // 89: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
-	30, // 90: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
-	35, // 91: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
-	16, // 92: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
-	16, // 93: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
-	16, // 94: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
-	33, // 95: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
-	16, // 96: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
-	16, // 97: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
-	3,  // 98: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
-	45, // 99: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
-	5,  // 100: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
-	16, // 101: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
-	16, // 102: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
-	16, // 103: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
-	45, // 104: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
-	16, // 105: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
-	80, // [80:106] is the sub-list for method output_type
-	54, // [54:80] is the sub-list for method input_type
-	54, // [54:54] is the sub-list for extension type_name
-	54, // [54:54] is the sub-list for extension extendee
-	0,  // [0:54] is the sub-list for field type_name
+	40, // 1: dc.v1.KVReplaceRequest.ends:type_name -> dc.v1.ReplacementEnd
+	39, // 2: dc.v1.KVGetsRequest.header:type_name -> dc.v1.Header
+	41, // 3: dc.v1.KVGetsRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	42, // 4: dc.v1.KVGetsRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	40, // 5: dc.v1.KVGetsRequest.ends:type_name -> dc.v1.ReplacementEnd
+	12, // 6: dc.v1.KVGetsReply.rows:type_name -> dc.v1.KVGetReply
+	39, // 7: dc.v1.KVPutsRequest.header:type_name -> dc.v1.Header
+	43, // 8: dc.v1.KVPutsRequest.puts:type_name -> dc.command.v1.KVPuts
+	39, // 9: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
+	44, // 10: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
+	39, // 11: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
+	1,  // 12: dc.v1.KVAdvanceRequest.spans:type_name -> dc.v1.KVSpan
+	39, // 13: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
+	39, // 14: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
+	45, // 15: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
+	39, // 16: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
+	41, // 17: dc.v1.KVGetRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	42, // 18: dc.v1.KVGetRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	40, // 19: dc.v1.KVGetRequest.ends:type_name -> dc.v1.ReplacementEnd
+	10, // 20: dc.v1.KVGetReply.row:type_name -> dc.v1.KVRowInfo
+	41, // 21: dc.v1.KVGetReply.inherited:type_name -> dc.command.v1.KVOwner
+	39, // 22: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
+	1,  // 23: dc.v1.KVListRequest.spans:type_name -> dc.v1.KVSpan
+	41, // 24: dc.v1.KVListRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	10, // 25: dc.v1.KVListReply.rows:type_name -> dc.v1.KVRowInfo
+	39, // 26: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
+	10, // 27: dc.v1.KVChangeReply.row:type_name -> dc.v1.KVRowInfo
+	39, // 28: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
+	39, // 29: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
+	39, // 30: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
+	39, // 31: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
+	39, // 32: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
+	39, // 33: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
+	22, // 34: dc.v1.KVTxnRequest.conditions:type_name -> dc.v1.KVCondition
+	23, // 35: dc.v1.KVTxnRequest.then:type_name -> dc.v1.KVAction
+	23, // 36: dc.v1.KVTxnRequest.otherwise:type_name -> dc.v1.KVAction
+	41, // 37: dc.v1.KVTxnRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	39, // 38: dc.v1.KVTxnsRequest.header:type_name -> dc.v1.Header
+	46, // 39: dc.v1.KVTxnsRequest.txns:type_name -> dc.command.v1.KVTxn
+	41, // 40: dc.v1.KVTxnsRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	27, // 41: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
+	39, // 42: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
+	27, // 43: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
+	41, // 44: dc.v1.KVLoadRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	39, // 45: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
+	1,  // 46: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
+	41, // 47: dc.v1.KVScanRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	27, // 48: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
+	39, // 49: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
+	39, // 50: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
+	1,  // 51: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
+	41, // 52: dc.v1.KVChangesRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	27, // 53: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
+	39, // 54: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
+	36, // 55: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
+	44, // 56: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
+	39, // 57: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
+	39, // 58: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
+	11, // 59: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
+	13, // 60: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
+	15, // 61: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
+	17, // 62: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
+	18, // 63: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
+	19, // 64: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
+	20, // 65: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
+	24, // 66: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
+	25, // 67: dc.v1.KV.Txns:input_type -> dc.v1.KVTxnsRequest
+	28, // 68: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
+	29, // 69: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
+	34, // 70: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
+	37, // 71: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
+	37, // 72: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
+	31, // 73: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
+	32, // 74: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
+	38, // 75: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
+	21, // 76: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
+	2,  // 77: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
+	4,  // 78: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
+	11, // 79: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
+	6,  // 80: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
+	7,  // 81: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
+	8,  // 82: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
+	9,  // 83: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
+	0,  // 84: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
+	12, // 85: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
+	14, // 86: dc.v1.KV.List:output_type -> dc.v1.KVListReply
+	16, // 87: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
+	16, // 88: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
+	16, // 89: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
+	16, // 90: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
+	16, // 91: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
+	26, // 92: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
+	47, // 93: dc.v1.KV.Txns:output_type -> dc.command.v1.KVResult
+	16, // 94: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
+	30, // 95: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
+	35, // 96: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
+	16, // 97: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
+	16, // 98: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
+	16, // 99: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
+	33, // 100: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
+	16, // 101: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
+	16, // 102: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
+	3,  // 103: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
+	47, // 104: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
+	5,  // 105: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
+	16, // 106: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
+	16, // 107: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
+	16, // 108: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
+	47, // 109: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
+	16, // 110: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
+	85, // [85:111] is the sub-list for method output_type
+	59, // [59:85] is the sub-list for method input_type
+	59, // [59:59] is the sub-list for extension type_name
+	59, // [59:59] is the sub-list for extension extendee
+	0,  // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_kv_service_proto_init() }
@@ -3545,6 +3609,7 @@ func file_kv_service_proto_init() {
 		return
 	}
 	file_rpc_proto_init()
+	file_value_proto_init()
 	file_kv_service_proto_msgTypes[20].OneofWrappers = []any{}
 	file_kv_service_proto_msgTypes[21].OneofWrappers = []any{}
 	file_kv_service_proto_msgTypes[22].OneofWrappers = []any{}

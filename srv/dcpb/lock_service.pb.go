@@ -155,6 +155,7 @@ type LockReplaceRequest struct {
 	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	Replacement   uint64                 `protobuf:"fixed64,3,opt,name=replacement,proto3" json:"replacement,omitempty"`
 	End           bool                   `protobuf:"varint,4,opt,name=end,proto3" json:"end,omitempty"`
+	Ends          []*ReplacementEnd      `protobuf:"bytes,5,rep,name=ends,proto3" json:"ends,omitempty"` // of other replacements
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -215,6 +216,13 @@ func (x *LockReplaceRequest) GetEnd() bool {
 		return x.End
 	}
 	return false
+}
+
+func (x *LockReplaceRequest) GetEnds() []*ReplacementEnd {
+	if x != nil {
+		return x.Ends
+	}
+	return nil
 }
 
 type LockFileInfo struct {
@@ -369,10 +377,12 @@ type LockStatRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	Value         bool                   `protobuf:"varint,3,opt,name=value,proto3" json:"value,omitempty"`                        // with the value
-	At            uint64                 `protobuf:"varint,4,opt,name=at,proto3" json:"at,omitempty"`                              // as of this revision; 0: now
-	Stale         bool                   `protobuf:"varint,5,opt,name=stale,proto3" json:"stale,omitempty"`                        // whatever this node has; it need not lead
-	Wait          bool                   `protobuf:"varint,6,opt,name=wait,proto3" json:"wait,omitempty"`                          // for a replacement that is under way
+	Value         bool                   `protobuf:"varint,3,opt,name=value,proto3" json:"value,omitempty"` // with the value
+	At            uint64                 `protobuf:"varint,4,opt,name=at,proto3" json:"at,omitempty"`       // as of this revision; 0: now
+	Stale         bool                   `protobuf:"varint,5,opt,name=stale,proto3" json:"stale,omitempty"` // whatever this node has; it need not lead
+	Wait          bool                   `protobuf:"varint,6,opt,name=wait,proto3" json:"wait,omitempty"`   // for a replacement that is under way
+	ShortLease    *ShortLeaseRequest     `protobuf:"bytes,7,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"`
+	Ends          []*ReplacementEnd      `protobuf:"bytes,8,rep,name=ends,proto3" json:"ends,omitempty"`                           // take effect before the read
 	DirLease      bool                   `protobuf:"varint,50,opt,name=dir_lease,json=dirLease,proto3" json:"dir_lease,omitempty"` // asks for a directory lease (srv/shortlease)
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -450,6 +460,20 @@ func (x *LockStatRequest) GetWait() bool {
 	return false
 }
 
+func (x *LockStatRequest) GetShortLease() *ShortLeaseRequest {
+	if x != nil {
+		return x.ShortLease
+	}
+	return nil
+}
+
+func (x *LockStatRequest) GetEnds() []*ReplacementEnd {
+	if x != nil {
+		return x.Ends
+	}
+	return nil
+}
+
 func (x *LockStatRequest) GetDirLease() bool {
 	if x != nil {
 		return x.DirLease
@@ -464,6 +488,7 @@ type LockStatReply struct {
 	Fence         uint64                 `protobuf:"varint,3,opt,name=fence,proto3" json:"fence,omitempty"`                                // of the lock's latest holder; 0 if nobody holds it
 	Shared        bool                   `protobuf:"varint,4,opt,name=shared,proto3" json:"shared,omitempty"`                              // that one holds it shared
 	Unfinished    bool                   `protobuf:"varint,5,opt,name=unfinished,proto3" json:"unfinished,omitempty"`                      // this may be part of a replacement: ask again with wait
+	ShortLease    bool                   `protobuf:"varint,6,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"`    // granted; a value of up to dc.SmallValueBytes is then included
 	DirLeaseNs    int64                  `protobuf:"varint,50,opt,name=dir_lease_ns,json=dirLeaseNs,proto3" json:"dir_lease_ns,omitempty"` // its length; 0: none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -534,6 +559,13 @@ func (x *LockStatReply) GetUnfinished() bool {
 	return false
 }
 
+func (x *LockStatReply) GetShortLease() bool {
+	if x != nil {
+		return x.ShortLease
+	}
+	return false
+}
+
 func (x *LockStatReply) GetDirLeaseNs() int64 {
 	if x != nil {
 		return x.DirLeaseNs
@@ -546,6 +578,8 @@ type LockStatsRequest struct {
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Paths         [][]byte               `protobuf:"bytes,2,rep,name=paths,proto3" json:"paths,omitempty"`
 	Values        bool                   `protobuf:"varint,3,opt,name=values,proto3" json:"values,omitempty"`
+	ShortLease    *ShortLeaseRequest     `protobuf:"bytes,4,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"`
+	Ends          []*ReplacementEnd      `protobuf:"bytes,5,rep,name=ends,proto3" json:"ends,omitempty"` // take effect before the read
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -599,6 +633,20 @@ func (x *LockStatsRequest) GetValues() bool {
 		return x.Values
 	}
 	return false
+}
+
+func (x *LockStatsRequest) GetShortLease() *ShortLeaseRequest {
+	if x != nil {
+		return x.ShortLease
+	}
+	return nil
+}
+
+func (x *LockStatsRequest) GetEnds() []*ReplacementEnd {
+	if x != nil {
+		return x.Ends
+	}
+	return nil
 }
 
 type LockStatsReply struct {
@@ -3429,12 +3477,13 @@ var File_lock_service_proto protoreflect.FileDescriptor
 const file_lock_service_proto_rawDesc = "" +
 	"\n" +
 	"\x12lock_service.proto\x12\x05dc.v1\x1a\fcommon.proto\x1a\n" +
-	"lock.proto\x1a\trpc.proto\"\x83\x01\n" +
+	"lock.proto\x1a\trpc.proto\x1a\vvalue.proto\"\xae\x01\n" +
 	"\x12LockReplaceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12 \n" +
 	"\vreplacement\x18\x03 \x01(\x06R\vreplacement\x12\x10\n" +
-	"\x03end\x18\x04 \x01(\bR\x03end\"\xcd\x02\n" +
+	"\x03end\x18\x04 \x01(\bR\x03end\x12)\n" +
+	"\x04ends\x18\x05 \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\"\xcd\x02\n" +
 	"\fLockFileInfo\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\bR\x03dir\x12\x18\n" +
@@ -3450,15 +3499,18 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x05value\x18\v \x01(\fR\x05value\x12\x16\n" +
 	"\x06absent\x18\f \x01(\bR\x06absent\x12\x18\n" +
 	"\aentries\x18\r \x01(\rR\aentries\x12\x16\n" +
-	"\x06denied\x18\x0e \x01(\bR\x06denied\"\xb9\x01\n" +
+	"\x06denied\x18\x0e \x01(\bR\x06denied\"\x9f\x02\n" +
 	"\x0fLockStatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
 	"\x05value\x18\x03 \x01(\bR\x05value\x12\x0e\n" +
 	"\x02at\x18\x04 \x01(\x04R\x02at\x12\x14\n" +
 	"\x05stale\x18\x05 \x01(\bR\x05stale\x12\x12\n" +
-	"\x04wait\x18\x06 \x01(\bR\x04wait\x12\x1b\n" +
-	"\tdir_lease\x182 \x01(\bR\bdirLease\"\xc4\x01\n" +
+	"\x04wait\x18\x06 \x01(\bR\x04wait\x129\n" +
+	"\vshort_lease\x18\a \x01(\v2\x18.dc.v1.ShortLeaseRequestR\n" +
+	"shortLease\x12)\n" +
+	"\x04ends\x18\b \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\x12\x1b\n" +
+	"\tdir_lease\x182 \x01(\bR\bdirLease\"\xe5\x01\n" +
 	"\rLockStatReply\x12'\n" +
 	"\x04file\x18\x01 \x01(\v2\x13.dc.v1.LockFileInfoR\x04file\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x14\n" +
@@ -3466,13 +3518,18 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x06shared\x18\x04 \x01(\bR\x06shared\x12\x1e\n" +
 	"\n" +
 	"unfinished\x18\x05 \x01(\bR\n" +
-	"unfinished\x12 \n" +
+	"unfinished\x12\x1f\n" +
+	"\vshort_lease\x18\x06 \x01(\bR\n" +
+	"shortLease\x12 \n" +
 	"\fdir_lease_ns\x182 \x01(\x03R\n" +
-	"dirLeaseNs\"g\n" +
+	"dirLeaseNs\"\xcd\x01\n" +
 	"\x10LockStatsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05paths\x18\x02 \x03(\fR\x05paths\x12\x16\n" +
-	"\x06values\x18\x03 \x01(\bR\x06values\"<\n" +
+	"\x06values\x18\x03 \x01(\bR\x06values\x129\n" +
+	"\vshort_lease\x18\x04 \x01(\v2\x18.dc.v1.ShortLeaseRequestR\n" +
+	"shortLease\x12)\n" +
+	"\x04ends\x18\x05 \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\"<\n" +
 	"\x0eLockStatsReply\x12*\n" +
 	"\x05files\x18\x01 \x03(\v2\x14.dc.v1.LockStatReplyR\x05files\"\x9e\x01\n" +
 	"\x0fLockListRequest\x12%\n" +
@@ -3826,114 +3883,121 @@ var file_lock_service_proto_goTypes = []any{
 	(*LockCompactRequest)(nil),     // 46: dc.v1.LockCompactRequest
 	(*LockSettingsRequest)(nil),    // 47: dc.v1.LockSettingsRequest
 	(*Header)(nil),                 // 48: dc.v1.Header
-	(*command.LockBatch)(nil),      // 49: dc.command.v1.LockBatch
-	(*command.Refusal)(nil),        // 50: dc.command.v1.Refusal
-	(*command.LockResult)(nil),     // 51: dc.command.v1.LockResult
+	(*ReplacementEnd)(nil),         // 49: dc.v1.ReplacementEnd
+	(*ShortLeaseRequest)(nil),      // 50: dc.v1.ShortLeaseRequest
+	(*command.LockBatch)(nil),      // 51: dc.command.v1.LockBatch
+	(*command.Refusal)(nil),        // 52: dc.command.v1.Refusal
+	(*command.LockResult)(nil),     // 53: dc.command.v1.LockResult
 }
 var file_lock_service_proto_depIdxs = []int32{
 	48, // 0: dc.v1.LockReplaceRequest.header:type_name -> dc.v1.Header
-	48, // 1: dc.v1.LockStatRequest.header:type_name -> dc.v1.Header
-	3,  // 2: dc.v1.LockStatReply.file:type_name -> dc.v1.LockFileInfo
-	48, // 3: dc.v1.LockStatsRequest.header:type_name -> dc.v1.Header
-	5,  // 4: dc.v1.LockStatsReply.files:type_name -> dc.v1.LockStatReply
-	48, // 5: dc.v1.LockListRequest.header:type_name -> dc.v1.Header
-	3,  // 6: dc.v1.LockListReply.files:type_name -> dc.v1.LockFileInfo
-	48, // 7: dc.v1.LockCreateRequest.header:type_name -> dc.v1.Header
-	48, // 8: dc.v1.LockPutRequest.header:type_name -> dc.v1.Header
-	11, // 9: dc.v1.LockPutRequest.guard:type_name -> dc.v1.LockGuard
-	48, // 10: dc.v1.LockBatchRequest.header:type_name -> dc.v1.Header
-	49, // 11: dc.v1.LockBatchRequest.batch:type_name -> dc.command.v1.LockBatch
-	48, // 12: dc.v1.LockRemoveRequest.header:type_name -> dc.v1.Header
-	11, // 13: dc.v1.LockRemoveRequest.guard:type_name -> dc.v1.LockGuard
-	48, // 14: dc.v1.LockRenameRequest.header:type_name -> dc.v1.Header
-	48, // 15: dc.v1.LockSetAttrRequest.header:type_name -> dc.v1.Header
-	3,  // 16: dc.v1.LockChangeReply.file:type_name -> dc.v1.LockFileInfo
-	48, // 17: dc.v1.LockTxnRequest.header:type_name -> dc.v1.Header
-	21, // 18: dc.v1.LockTxnRequest.conditions:type_name -> dc.v1.LockTxnCondition
-	22, // 19: dc.v1.LockTxnRequest.then:type_name -> dc.v1.LockTxnOperation
-	22, // 20: dc.v1.LockTxnRequest.otherwise:type_name -> dc.v1.LockTxnOperation
-	50, // 21: dc.v1.LockTxnRequest.refusal:type_name -> dc.command.v1.Refusal
-	48, // 22: dc.v1.LockTxnsRequest.header:type_name -> dc.v1.Header
-	18, // 23: dc.v1.LockTxnsRequest.txns:type_name -> dc.v1.LockTxnRequest
-	23, // 24: dc.v1.LockTxnsReply.txns:type_name -> dc.v1.LockTxnReply
-	0,  // 25: dc.v1.LockTxnOperation.kind:type_name -> dc.v1.LockTxnOperation.Kind
-	3,  // 26: dc.v1.LockTxnReply.reads:type_name -> dc.v1.LockFileInfo
-	50, // 27: dc.v1.LockTxnReply.refusal:type_name -> dc.command.v1.Refusal
-	48, // 28: dc.v1.LockAcquireRequest.header:type_name -> dc.v1.Header
-	48, // 29: dc.v1.LockAwaitRequest.header:type_name -> dc.v1.Header
-	48, // 30: dc.v1.LockReleaseRequest.header:type_name -> dc.v1.Header
-	48, // 31: dc.v1.LockGenerationRequest.header:type_name -> dc.v1.Header
-	48, // 32: dc.v1.LockOpenSessionRequest.header:type_name -> dc.v1.Header
-	48, // 33: dc.v1.LockKeepAliveRequest.header:type_name -> dc.v1.Header
-	48, // 34: dc.v1.LockEndSessionRequest.header:type_name -> dc.v1.Header
-	48, // 35: dc.v1.LockHoldsRequest.header:type_name -> dc.v1.Header
-	36, // 36: dc.v1.LockHoldsReply.holds:type_name -> dc.v1.LockHoldInfo
-	48, // 37: dc.v1.LockSessionsRequest.header:type_name -> dc.v1.Header
-	39, // 38: dc.v1.LockSessionsReply.sessions:type_name -> dc.v1.LockSessionInfo
-	48, // 39: dc.v1.LockTotalsRequest.header:type_name -> dc.v1.Header
-	48, // 40: dc.v1.LockWatchRequest.header:type_name -> dc.v1.Header
-	45, // 41: dc.v1.LockWatchReply.events:type_name -> dc.v1.LockWatchEvent
-	1,  // 42: dc.v1.LockWatchEvent.kind:type_name -> dc.v1.LockWatchEvent.Kind
-	3,  // 43: dc.v1.LockWatchEvent.file:type_name -> dc.v1.LockFileInfo
-	36, // 44: dc.v1.LockWatchEvent.hold:type_name -> dc.v1.LockHoldInfo
-	3,  // 45: dc.v1.LockWatchEvent.before:type_name -> dc.v1.LockFileInfo
-	48, // 46: dc.v1.LockCompactRequest.header:type_name -> dc.v1.Header
-	48, // 47: dc.v1.LockSettingsRequest.header:type_name -> dc.v1.Header
-	4,  // 48: dc.v1.Lock.Stat:input_type -> dc.v1.LockStatRequest
-	6,  // 49: dc.v1.Lock.Stats:input_type -> dc.v1.LockStatsRequest
-	8,  // 50: dc.v1.Lock.List:input_type -> dc.v1.LockListRequest
-	10, // 51: dc.v1.Lock.Create:input_type -> dc.v1.LockCreateRequest
-	12, // 52: dc.v1.Lock.Put:input_type -> dc.v1.LockPutRequest
-	14, // 53: dc.v1.Lock.Remove:input_type -> dc.v1.LockRemoveRequest
-	15, // 54: dc.v1.Lock.Rename:input_type -> dc.v1.LockRenameRequest
-	16, // 55: dc.v1.Lock.SetAttr:input_type -> dc.v1.LockSetAttrRequest
-	18, // 56: dc.v1.Lock.Txn:input_type -> dc.v1.LockTxnRequest
-	19, // 57: dc.v1.Lock.Txns:input_type -> dc.v1.LockTxnsRequest
-	24, // 58: dc.v1.Lock.Acquire:input_type -> dc.v1.LockAcquireRequest
-	26, // 59: dc.v1.Lock.Await:input_type -> dc.v1.LockAwaitRequest
-	27, // 60: dc.v1.Lock.Release:input_type -> dc.v1.LockReleaseRequest
-	13, // 61: dc.v1.Lock.Batch:input_type -> dc.v1.LockBatchRequest
-	28, // 62: dc.v1.Lock.Generation:input_type -> dc.v1.LockGenerationRequest
-	30, // 63: dc.v1.Lock.OpenSession:input_type -> dc.v1.LockOpenSessionRequest
-	32, // 64: dc.v1.Lock.KeepAlive:input_type -> dc.v1.LockKeepAliveRequest
-	34, // 65: dc.v1.Lock.EndSession:input_type -> dc.v1.LockEndSessionRequest
-	35, // 66: dc.v1.Lock.Holds:input_type -> dc.v1.LockHoldsRequest
-	38, // 67: dc.v1.Lock.Sessions:input_type -> dc.v1.LockSessionsRequest
-	41, // 68: dc.v1.Lock.Totals:input_type -> dc.v1.LockTotalsRequest
-	43, // 69: dc.v1.Lock.Watch:input_type -> dc.v1.LockWatchRequest
-	46, // 70: dc.v1.Lock.Compact:input_type -> dc.v1.LockCompactRequest
-	47, // 71: dc.v1.Lock.Settings:input_type -> dc.v1.LockSettingsRequest
-	2,  // 72: dc.v1.Lock.Replace:input_type -> dc.v1.LockReplaceRequest
-	5,  // 73: dc.v1.Lock.Stat:output_type -> dc.v1.LockStatReply
-	7,  // 74: dc.v1.Lock.Stats:output_type -> dc.v1.LockStatsReply
-	9,  // 75: dc.v1.Lock.List:output_type -> dc.v1.LockListReply
-	17, // 76: dc.v1.Lock.Create:output_type -> dc.v1.LockChangeReply
-	17, // 77: dc.v1.Lock.Put:output_type -> dc.v1.LockChangeReply
-	17, // 78: dc.v1.Lock.Remove:output_type -> dc.v1.LockChangeReply
-	17, // 79: dc.v1.Lock.Rename:output_type -> dc.v1.LockChangeReply
-	17, // 80: dc.v1.Lock.SetAttr:output_type -> dc.v1.LockChangeReply
-	23, // 81: dc.v1.Lock.Txn:output_type -> dc.v1.LockTxnReply
-	20, // 82: dc.v1.Lock.Txns:output_type -> dc.v1.LockTxnsReply
-	25, // 83: dc.v1.Lock.Acquire:output_type -> dc.v1.LockAcquireReply
-	25, // 84: dc.v1.Lock.Await:output_type -> dc.v1.LockAcquireReply
-	17, // 85: dc.v1.Lock.Release:output_type -> dc.v1.LockChangeReply
-	51, // 86: dc.v1.Lock.Batch:output_type -> dc.command.v1.LockResult
-	29, // 87: dc.v1.Lock.Generation:output_type -> dc.v1.LockGenerationReply
-	31, // 88: dc.v1.Lock.OpenSession:output_type -> dc.v1.LockOpenSessionReply
-	33, // 89: dc.v1.Lock.KeepAlive:output_type -> dc.v1.LockKeepAliveReply
-	17, // 90: dc.v1.Lock.EndSession:output_type -> dc.v1.LockChangeReply
-	37, // 91: dc.v1.Lock.Holds:output_type -> dc.v1.LockHoldsReply
-	40, // 92: dc.v1.Lock.Sessions:output_type -> dc.v1.LockSessionsReply
-	42, // 93: dc.v1.Lock.Totals:output_type -> dc.v1.LockTotalsReply
-	44, // 94: dc.v1.Lock.Watch:output_type -> dc.v1.LockWatchReply
-	17, // 95: dc.v1.Lock.Compact:output_type -> dc.v1.LockChangeReply
-	17, // 96: dc.v1.Lock.Settings:output_type -> dc.v1.LockChangeReply
-	17, // 97: dc.v1.Lock.Replace:output_type -> dc.v1.LockChangeReply
-	73, // [73:98] is the sub-list for method output_type
-	48, // [48:73] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	49, // 1: dc.v1.LockReplaceRequest.ends:type_name -> dc.v1.ReplacementEnd
+	48, // 2: dc.v1.LockStatRequest.header:type_name -> dc.v1.Header
+	50, // 3: dc.v1.LockStatRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	49, // 4: dc.v1.LockStatRequest.ends:type_name -> dc.v1.ReplacementEnd
+	3,  // 5: dc.v1.LockStatReply.file:type_name -> dc.v1.LockFileInfo
+	48, // 6: dc.v1.LockStatsRequest.header:type_name -> dc.v1.Header
+	50, // 7: dc.v1.LockStatsRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	49, // 8: dc.v1.LockStatsRequest.ends:type_name -> dc.v1.ReplacementEnd
+	5,  // 9: dc.v1.LockStatsReply.files:type_name -> dc.v1.LockStatReply
+	48, // 10: dc.v1.LockListRequest.header:type_name -> dc.v1.Header
+	3,  // 11: dc.v1.LockListReply.files:type_name -> dc.v1.LockFileInfo
+	48, // 12: dc.v1.LockCreateRequest.header:type_name -> dc.v1.Header
+	48, // 13: dc.v1.LockPutRequest.header:type_name -> dc.v1.Header
+	11, // 14: dc.v1.LockPutRequest.guard:type_name -> dc.v1.LockGuard
+	48, // 15: dc.v1.LockBatchRequest.header:type_name -> dc.v1.Header
+	51, // 16: dc.v1.LockBatchRequest.batch:type_name -> dc.command.v1.LockBatch
+	48, // 17: dc.v1.LockRemoveRequest.header:type_name -> dc.v1.Header
+	11, // 18: dc.v1.LockRemoveRequest.guard:type_name -> dc.v1.LockGuard
+	48, // 19: dc.v1.LockRenameRequest.header:type_name -> dc.v1.Header
+	48, // 20: dc.v1.LockSetAttrRequest.header:type_name -> dc.v1.Header
+	3,  // 21: dc.v1.LockChangeReply.file:type_name -> dc.v1.LockFileInfo
+	48, // 22: dc.v1.LockTxnRequest.header:type_name -> dc.v1.Header
+	21, // 23: dc.v1.LockTxnRequest.conditions:type_name -> dc.v1.LockTxnCondition
+	22, // 24: dc.v1.LockTxnRequest.then:type_name -> dc.v1.LockTxnOperation
+	22, // 25: dc.v1.LockTxnRequest.otherwise:type_name -> dc.v1.LockTxnOperation
+	52, // 26: dc.v1.LockTxnRequest.refusal:type_name -> dc.command.v1.Refusal
+	48, // 27: dc.v1.LockTxnsRequest.header:type_name -> dc.v1.Header
+	18, // 28: dc.v1.LockTxnsRequest.txns:type_name -> dc.v1.LockTxnRequest
+	23, // 29: dc.v1.LockTxnsReply.txns:type_name -> dc.v1.LockTxnReply
+	0,  // 30: dc.v1.LockTxnOperation.kind:type_name -> dc.v1.LockTxnOperation.Kind
+	3,  // 31: dc.v1.LockTxnReply.reads:type_name -> dc.v1.LockFileInfo
+	52, // 32: dc.v1.LockTxnReply.refusal:type_name -> dc.command.v1.Refusal
+	48, // 33: dc.v1.LockAcquireRequest.header:type_name -> dc.v1.Header
+	48, // 34: dc.v1.LockAwaitRequest.header:type_name -> dc.v1.Header
+	48, // 35: dc.v1.LockReleaseRequest.header:type_name -> dc.v1.Header
+	48, // 36: dc.v1.LockGenerationRequest.header:type_name -> dc.v1.Header
+	48, // 37: dc.v1.LockOpenSessionRequest.header:type_name -> dc.v1.Header
+	48, // 38: dc.v1.LockKeepAliveRequest.header:type_name -> dc.v1.Header
+	48, // 39: dc.v1.LockEndSessionRequest.header:type_name -> dc.v1.Header
+	48, // 40: dc.v1.LockHoldsRequest.header:type_name -> dc.v1.Header
+	36, // 41: dc.v1.LockHoldsReply.holds:type_name -> dc.v1.LockHoldInfo
+	48, // 42: dc.v1.LockSessionsRequest.header:type_name -> dc.v1.Header
+	39, // 43: dc.v1.LockSessionsReply.sessions:type_name -> dc.v1.LockSessionInfo
+	48, // 44: dc.v1.LockTotalsRequest.header:type_name -> dc.v1.Header
+	48, // 45: dc.v1.LockWatchRequest.header:type_name -> dc.v1.Header
+	45, // 46: dc.v1.LockWatchReply.events:type_name -> dc.v1.LockWatchEvent
+	1,  // 47: dc.v1.LockWatchEvent.kind:type_name -> dc.v1.LockWatchEvent.Kind
+	3,  // 48: dc.v1.LockWatchEvent.file:type_name -> dc.v1.LockFileInfo
+	36, // 49: dc.v1.LockWatchEvent.hold:type_name -> dc.v1.LockHoldInfo
+	3,  // 50: dc.v1.LockWatchEvent.before:type_name -> dc.v1.LockFileInfo
+	48, // 51: dc.v1.LockCompactRequest.header:type_name -> dc.v1.Header
+	48, // 52: dc.v1.LockSettingsRequest.header:type_name -> dc.v1.Header
+	4,  // 53: dc.v1.Lock.Stat:input_type -> dc.v1.LockStatRequest
+	6,  // 54: dc.v1.Lock.Stats:input_type -> dc.v1.LockStatsRequest
+	8,  // 55: dc.v1.Lock.List:input_type -> dc.v1.LockListRequest
+	10, // 56: dc.v1.Lock.Create:input_type -> dc.v1.LockCreateRequest
+	12, // 57: dc.v1.Lock.Put:input_type -> dc.v1.LockPutRequest
+	14, // 58: dc.v1.Lock.Remove:input_type -> dc.v1.LockRemoveRequest
+	15, // 59: dc.v1.Lock.Rename:input_type -> dc.v1.LockRenameRequest
+	16, // 60: dc.v1.Lock.SetAttr:input_type -> dc.v1.LockSetAttrRequest
+	18, // 61: dc.v1.Lock.Txn:input_type -> dc.v1.LockTxnRequest
+	19, // 62: dc.v1.Lock.Txns:input_type -> dc.v1.LockTxnsRequest
+	24, // 63: dc.v1.Lock.Acquire:input_type -> dc.v1.LockAcquireRequest
+	26, // 64: dc.v1.Lock.Await:input_type -> dc.v1.LockAwaitRequest
+	27, // 65: dc.v1.Lock.Release:input_type -> dc.v1.LockReleaseRequest
+	13, // 66: dc.v1.Lock.Batch:input_type -> dc.v1.LockBatchRequest
+	28, // 67: dc.v1.Lock.Generation:input_type -> dc.v1.LockGenerationRequest
+	30, // 68: dc.v1.Lock.OpenSession:input_type -> dc.v1.LockOpenSessionRequest
+	32, // 69: dc.v1.Lock.KeepAlive:input_type -> dc.v1.LockKeepAliveRequest
+	34, // 70: dc.v1.Lock.EndSession:input_type -> dc.v1.LockEndSessionRequest
+	35, // 71: dc.v1.Lock.Holds:input_type -> dc.v1.LockHoldsRequest
+	38, // 72: dc.v1.Lock.Sessions:input_type -> dc.v1.LockSessionsRequest
+	41, // 73: dc.v1.Lock.Totals:input_type -> dc.v1.LockTotalsRequest
+	43, // 74: dc.v1.Lock.Watch:input_type -> dc.v1.LockWatchRequest
+	46, // 75: dc.v1.Lock.Compact:input_type -> dc.v1.LockCompactRequest
+	47, // 76: dc.v1.Lock.Settings:input_type -> dc.v1.LockSettingsRequest
+	2,  // 77: dc.v1.Lock.Replace:input_type -> dc.v1.LockReplaceRequest
+	5,  // 78: dc.v1.Lock.Stat:output_type -> dc.v1.LockStatReply
+	7,  // 79: dc.v1.Lock.Stats:output_type -> dc.v1.LockStatsReply
+	9,  // 80: dc.v1.Lock.List:output_type -> dc.v1.LockListReply
+	17, // 81: dc.v1.Lock.Create:output_type -> dc.v1.LockChangeReply
+	17, // 82: dc.v1.Lock.Put:output_type -> dc.v1.LockChangeReply
+	17, // 83: dc.v1.Lock.Remove:output_type -> dc.v1.LockChangeReply
+	17, // 84: dc.v1.Lock.Rename:output_type -> dc.v1.LockChangeReply
+	17, // 85: dc.v1.Lock.SetAttr:output_type -> dc.v1.LockChangeReply
+	23, // 86: dc.v1.Lock.Txn:output_type -> dc.v1.LockTxnReply
+	20, // 87: dc.v1.Lock.Txns:output_type -> dc.v1.LockTxnsReply
+	25, // 88: dc.v1.Lock.Acquire:output_type -> dc.v1.LockAcquireReply
+	25, // 89: dc.v1.Lock.Await:output_type -> dc.v1.LockAcquireReply
+	17, // 90: dc.v1.Lock.Release:output_type -> dc.v1.LockChangeReply
+	53, // 91: dc.v1.Lock.Batch:output_type -> dc.command.v1.LockResult
+	29, // 92: dc.v1.Lock.Generation:output_type -> dc.v1.LockGenerationReply
+	31, // 93: dc.v1.Lock.OpenSession:output_type -> dc.v1.LockOpenSessionReply
+	33, // 94: dc.v1.Lock.KeepAlive:output_type -> dc.v1.LockKeepAliveReply
+	17, // 95: dc.v1.Lock.EndSession:output_type -> dc.v1.LockChangeReply
+	37, // 96: dc.v1.Lock.Holds:output_type -> dc.v1.LockHoldsReply
+	40, // 97: dc.v1.Lock.Sessions:output_type -> dc.v1.LockSessionsReply
+	42, // 98: dc.v1.Lock.Totals:output_type -> dc.v1.LockTotalsReply
+	44, // 99: dc.v1.Lock.Watch:output_type -> dc.v1.LockWatchReply
+	17, // 100: dc.v1.Lock.Compact:output_type -> dc.v1.LockChangeReply
+	17, // 101: dc.v1.Lock.Settings:output_type -> dc.v1.LockChangeReply
+	17, // 102: dc.v1.Lock.Replace:output_type -> dc.v1.LockChangeReply
+	78, // [78:103] is the sub-list for method output_type
+	53, // [53:78] is the sub-list for method input_type
+	53, // [53:53] is the sub-list for extension type_name
+	53, // [53:53] is the sub-list for extension extendee
+	0,  // [0:53] is the sub-list for field type_name
 }
 
 func init() { file_lock_service_proto_init() }
@@ -3942,6 +4006,7 @@ func file_lock_service_proto_init() {
 		return
 	}
 	file_rpc_proto_init()
+	file_value_proto_init()
 	file_lock_service_proto_msgTypes[14].OneofWrappers = []any{}
 	file_lock_service_proto_msgTypes[19].OneofWrappers = []any{}
 	file_lock_service_proto_msgTypes[45].OneofWrappers = []any{}

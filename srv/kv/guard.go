@@ -131,6 +131,9 @@ func (t *tablePolicy) owner() error {
 
 func (t *tablePolicy) get(r *dcpb.KVGetRequest) error {
 	if !r.Value && r.At == 0 { // the policy does not hide stat(2)
+		if !t.allows(dc.VerbRead, r.Key) {
+			r.ShortLease = nil // it would bring the value
+		}
 		return nil
 	}
 	return t.at(dc.VerbRead, r.Key)
@@ -140,8 +143,12 @@ func (t *tablePolicy) get(r *dcpb.KVGetRequest) error {
 func (t *tablePolicy) gets(r *dcpb.KVGetsRequest) error {
 	r.Keys = slices.Clone(r.Keys[:min(len(r.Keys), dc.MaxConvoy)])
 	for i, key := range r.Keys {
-		if r.Values && !t.allows(dc.VerbRead, key) {
+		switch {
+		case t.allows(dc.VerbRead, key):
+		case r.Values:
 			r.Keys[i] = nil
+		default:
+			r.ShortLease = nil // it would bring the value
 		}
 	}
 	return nil

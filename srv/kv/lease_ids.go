@@ -2,13 +2,9 @@ package kv
 
 import (
 	"hash/maphash"
-	"slices"
-
-	"google.golang.org/protobuf/proto"
 
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
-	"missingos/storage/command"
 )
 
 // A leaseID names something that an answer depends on. Ids are hashes that only the leader computes. A collision costs
@@ -16,7 +12,7 @@ import (
 type leaseID = file.Ino
 
 const (
-	// groupLease is needed by every answer, and revoked by commands that changedLeases does not know.
+	// groupLease is needed by every answer, and revoked by commands that changedBy does not know.
 	groupLease leaseID = 2
 	// expiryLease is needed by what KVExpire can change, since that command names no keys.
 	expiryLease leaseID = 4
@@ -61,68 +57,27 @@ func neededLeases(table uint64, key []byte, row *dcpb.KVRowInfo) []leaseID {
 	return ids
 }
 
-// changedLeases returns the leases that must be revoked before a command is proposed. Absent rows are never leased.
-func changedLeases(op proto.Message) (ids []leaseID) {
-	switch c := op.(type) {
-	case *command.KVPut:
-		return []leaseID{keyLease(c.Table, c.Key)}
-	case *command.KVPuts:
-		for _, p := range c.Puts {
-			ids = append(ids, keyLease(c.Table, p.Key))
-		}
-	case *command.KVTxn:
-		return appendTxn(nil, c.Table, c)
-	case *command.KVTxns:
-		for _, txn := range c.Txns {
-			ids = appendTxn(ids, c.Table, txn)
-		}
-	case *command.KVRemove:
-		return appendRemoval(nil, c.Table, c.Key)
-	case *command.KVSetAttr:
-		return []leaseID{keyLease(c.Table, c.Key), treeLease(c.Table, c.Key)}
-	case *command.KVRename:
-		return appendRemoval([]leaseID{keyLease(c.Table, c.To), treeLease(c.Table, c.From)}, c.Table, c.From)
-	case *command.KVLend: // nothing that KVSettle changes can be read until then
-		return changedLeases(c.Rename)
-	case *command.KVLand:
-		return changedLeases(c.Intent.Rename)
-	case *command.KVExpire:
-		return []leaseID{expiryLease}
-	case *command.KVLoad: // to go through its keys would slow every bulk load
-		return []leaseID{treeLease(c.Table, nil)}
-	case *command.KVDrop:
-		return []leaseID{treeLease(c.Table, nil)}
-	case *command.KVTell:
-		return []leaseID{treeLease(c.Table, nil)}
-	case *command.KVMoveStep: // RELEASE needs it; at FREEZE, a wait for a holder does not stop the range's writes
-		if c.Step == command.KVMoveStep_FREEZE || c.Step == command.KVMoveStep_RELEASE {
-			return []leaseID{treeLease(c.Move.Table, nil)}
-		}
-	case *command.KVMkdir, *command.KVSettle, *command.KVSweep, *command.KVPurge, *command.KVSetTable, *command.KVSplit,
-		*command.KVMerge, *command.KVAdvance, *command.KVJoin, *command.KVTold, *command.KVHolders:
-	default:
-		return []leaseID{groupLease}
-	}
-	return ids
-}
-
-func appendTxn(ids []leaseID, table uint64, c *command.KVTxn) []leaseID {
-	for _, a := range slices.Concat(c.Then, c.Otherwise) {
-		switch a.Act.(type) {
-		case *command.KVAction_Get:
-		case *command.KVAction_Delete:
-			ids = appendRemoval(ids, table, a.Key)
+// leases returns those that must be revoked before the command is proposed. Absent rows are never leased.
+func (w writeSet) leases() (ids []leaseID) {
+	for _, k := range w.keys {
+		switch {
+		case k.Expires:
+			ids = append(ids, expiryLease)
+		case k.Name != "":
+			ids = append(ids, keyLease(k.Table, []byte(k.Name)))
+		case k.Table != 0:
+			ids = append(ids, treeLease(k.Table, nil))
 		default:
-			ids = append(ids, keyLease(table, a.Key))
+			ids = append(ids, groupLease)
+		}
+	}
+	if w.tree != nil {
+		ids = append(ids, treeLease(w.table, w.tree))
+	}
+	for _, key := range w.removed { // a directory gets a record of its own when its last row goes
+		if dirs := parents(key); len(dirs) > 0 {
+			ids = append(ids, keyLease(w.table, dirs[len(dirs)-1]))
 		}
 	}
 	return ids
-}
-
-// appendRemoval adds a key and its directory, which gets a record of its own when its last row goes.
-func appendRemoval(ids []leaseID, table uint64, key []byte) []leaseID {
-	if dirs := parents(key); len(dirs) > 0 {
-		ids = append(ids, keyLease(table, dirs[len(dirs)-1]))
-	}
-	return append(ids, keyLease(table, key))
 }

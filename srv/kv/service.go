@@ -14,6 +14,7 @@ import (
 	"missingos/srv/replace"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
+	"missingos/srv/shortlease"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
@@ -62,6 +63,7 @@ type Service struct {
 
 	replacements replace.Tracker
 	handovers    replace.Handovers
+	shortLeases  shortlease.Table
 
 	leaders replica.Leaders[term]
 
@@ -97,6 +99,7 @@ func (s *Service) Kind() replica.Kind {
 		Load:       s.load,
 		CacheBytes: cacheBytes,
 		WriteAfter: replica.WriteSoon,
+		LeadAfter:  dc.ShortLease,
 		Register: func(r grpc.ServiceRegistrar) {
 			dcpb.RegisterKVServer(r, s)
 			dcpb.RegisterKVLeasesServer(r, leaseService{kv: s})
@@ -207,8 +210,11 @@ func (s *Service) propose(ctx context.Context, r replica.Replica, id dc.RequestI
 	c := kv.Command(s.version(op), op)
 	c.Origins = s.cfg.Format012.Check() == nil
 	var out []byte
-	err := s.withoutLeases(ctx, r.Group(), changedLeases(op), func(ctx context.Context) (err error) {
+	changed := changedBy(op)
+	err := s.withoutLeases(ctx, r.Group(), changed.leases(), func(ctx context.Context) (err error) {
+		done := s.shortLeases.Change(r.Group(), id, changed.keys)
 		out, err = r.Propose(ctx, id, command.Append(nil, c))
+		done(err)
 		return err
 	})
 	if err != nil {

@@ -3,6 +3,7 @@ package lock
 import (
 	"cmp"
 	"context"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -19,6 +20,8 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 	if err := lock.CheckPath(op, r.Path); err != nil {
 		return nil, err
 	}
+	s.replacements.EndAll(r.Ends)
+	asked := time.Now()
 	key, since := replace.Key{Name: r.Path}, s.replacements.Now()
 	if r.Wait {
 		done, err := s.awaitWriters(ctx, r.Header, func(k replace.Key) bool { return k == key })
@@ -46,6 +49,9 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 			out.Revision = lock.Totals(rd).Revision
 			out.Unfinished = !r.Wait && !r.Stale && s.unfinished(r.Header, key, out.File, since)
 		}
+		if r.At == 0 && !r.Wait && !r.Stale {
+			s.grantShort(out, r, rd, r.Path, asked)
+		}
 		return nil
 	})
 	return out, err
@@ -54,6 +60,8 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 // Stats tells of many files as of one moment, until the answer is large.
 func (s *Service) Stats(ctx context.Context, r *dcpb.LockStatsRequest) (*dcpb.LockStatsReply, error) {
 	const op = "lock.stat"
+	s.replacements.EndAll(r.Ends)
+	asked := time.Now()
 	out, since := &dcpb.LockStatsReply{}, s.replacements.Now()
 	return out, s.view(ctx, op, r.Header, func(rd storage.Reader) error {
 		revision := lock.Totals(rd).Revision
@@ -65,6 +73,7 @@ func (s *Service) Stats(ctx context.Context, r *dcpb.LockStatsRequest) (*dcpb.Lo
 			if lock.CheckPath(op, path) == nil && !refused(path) {
 				one = stat(rd, path, r.Values, 0)
 				one.Unfinished = s.unfinished(r.Header, replace.Key{Name: path}, one.File, since)
+				s.grantShort(one, r, rd, path, asked)
 				one.File = cmp.Or(one.File, &dcpb.LockFileInfo{Absent: true})
 			}
 			one.Revision = revision

@@ -77,6 +77,9 @@ func (s *Service) atPath(verb dc.Verb) func(context.Context, *guard.Call) error 
 
 func (s *Service) checkStat(_ context.Context, c *guard.Call, r *dcpb.LockStatRequest) error {
 	if !r.Value && r.At == 0 { // the policy does not hide stat(2)
+		if !s.allows(c, dc.VerbRead, policyPath(r.Path)) {
+			r.ShortLease = nil // it would bring the value
+		}
 		return nil
 	}
 	return s.allow(c, dc.VerbRead, r.Path)
@@ -86,8 +89,12 @@ func (s *Service) checkStat(_ context.Context, c *guard.Call, r *dcpb.LockStatRe
 func (s *Service) checkStats(_ context.Context, c *guard.Call, r *dcpb.LockStatsRequest) error {
 	r.Paths = slices.Clone(r.Paths[:min(len(r.Paths), dc.MaxConvoy)])
 	for i, name := range r.Paths {
-		if r.Values && !s.allows(c, dc.VerbRead, policyPath(string(name))) {
+		switch {
+		case s.allows(c, dc.VerbRead, policyPath(string(name))):
+		case r.Values:
 			r.Paths[i] = []byte("/")
+		default:
+			r.ShortLease = nil // it would bring the value
 		}
 	}
 	return nil

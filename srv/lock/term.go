@@ -37,6 +37,8 @@ type term struct {
 	watches atomic.Int64
 	dirs    *shortlease.Dirs
 
+	shortLeases *shortlease.Table // the service's
+
 	mu      sync.Mutex
 	epoch   uint64
 	leases  map[uint64]*lease
@@ -69,7 +71,7 @@ type waiter struct {
 func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{
 		replica: r, lean: s.lean, over: ctx.Done(), leases: map[uint64]*lease{}, reap: map[uint64]bool{}, due: map[string]int64{},
-		waiters: map[waiter]chan struct{}{}, woken: make(chan struct{}, 1), crowded: true,
+		waiters: map[waiter]chan struct{}{}, woken: make(chan struct{}, 1), crowded: true, shortLeases: &s.shortLeases,
 	}
 	t.dirs = shortlease.NewDirs(r, ctx.Done(), isDir)
 	// From here on t hears of sessions; what it does not hear of is read by takeOver.

@@ -7,5 +7,7 @@
 // A [Table] is the leader's side, and srv/client/shortlease.go the node's. A new leader knows nothing of earlier
 // leases, so its group must set replica.Kind.LeadAfter to dc.ShortLease.
 //
+// [Dirs] has the longer leases on directories.
+//
 // Lock order: Table.mu, then nothing.
 package shortlease

@@ -203,6 +203,11 @@ func (f *workerTables) batch(t *testing.T, table client.Descriptor, forbidden, a
 	if got.Rows[0].Row != nil || got.Rows[0].Value != nil || string(got.Rows[1].Value) != "new" {
 		t.Errorf("a batch of gets gives %v, want only %s", got.Rows, allowed)
 	}
+	gets.Values, gets.ShortLease = false, &dcpb.ShortLeaseRequest{}
+	got = made(f.call(t, f.alice, table.Group, dcpb.KV_Gets_FullMethodName, gets))(t).(*dcpb.KVGetsReply)
+	if got.Rows[0].Value != nil {
+		t.Errorf("a lookup with a short lease gives the value of %s", forbidden)
+	}
 	get := func(key string) *command.KVTxn {
 		action := &command.KVAction{Key: []byte(key), Act: &command.KVAction_Get{Get: true}}
 		return &command.KVTxn{Then: []*command.KVAction{action}}

@@ -134,6 +134,11 @@ func (f *workerLocks) batch(t *testing.T, forbidden string) {
 	if got.Files[0].File != nil || string(got.Files[1].File.GetValue()) != "new" {
 		t.Errorf("a batch of reads gives %v", got.Files)
 	}
+	stats.Values, stats.ShortLease = false, &dcpb.ShortLeaseRequest{}
+	got = made(f.call(t, f.alice, f.group, dcpb.Lock_Stats_FullMethodName, stats))(t).(*dcpb.LockStatsReply)
+	if got.Files[0].File.GetValue() != nil {
+		t.Errorf("a lookup with a short lease gives the value of %s", forbidden)
+	}
 	for _, readOnly := range []bool{false, true} {
 		const read = dcpb.LockTxnOperation_KIND_READ
 		txns := &dcpb.LockTxnsRequest{

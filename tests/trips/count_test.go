@@ -64,17 +64,17 @@ func TestTripsAndRequests(t *testing.T) {
 		do              action
 		trips, requests int
 	}{
-		{"ReadFile", "kv/t/row", readFile, 4, 8},
-		{"cat", "kv/t/row", command("cat"), 4, 8},
-		{"WriteFile", "kv/t/row", writeFile, 4, 7},
-		{"echo", "kv/t/row", command("echo value >"), 5, 9},
-		{"append", "kv/t/row", command("echo value >>"), 4, 8},
+		{"ReadFile", "kv/t/row", readFile, 1, 8},
+		{"cat", "kv/t/row", command("cat"), 1, 8},
+		{"WriteFile", "kv/t/row", writeFile, 3, 7},
+		{"echo", "kv/t/row", command("echo value >"), 3, 9},
+		{"append", "kv/t/row", command("echo value >>"), 2, 8},
 
-		{"ReadFile", "lock/a/b/file", readFile, 5, 8},
-		{"cat", "lock/a/b/file", command("cat"), 5, 8},
-		{"WriteFile", "lock/a/b/file", writeFile, 5, 7},
-		{"echo", "lock/a/b/file", command("echo value >"), 6, 9},
-		{"flock", "lock/a/b/file", flock, 5, 7},
+		{"ReadFile", "lock/a/b/file", readFile, 1, 8},
+		{"cat", "lock/a/b/file", command("cat"), 1, 8},
+		{"WriteFile", "lock/a/b/file", writeFile, 3, 7},
+		{"echo", "lock/a/b/file", command("echo value >"), 3, 9},
+		{"flock", "lock/a/b/file", flock, 3, 7},
 
 		{"ReadFile", "topics/t/log", readFile, 1, 9},
 		{"cat", "topics/t/log", command("cat"), 1, 9},
