@@ -34,7 +34,7 @@ func (w *world) firstUse(t *testing.T, dir string) {
 		{"cat", command("cat"), true, 1},
 		{"WriteFile", writeFile, true, 3}, // the last follows the close
 		{"flock", flock, true, 3},
-		{"create", writeFile, false, 5},
+		{"create", writeFile, false, 4},
 	} {
 		got := w.await(t, func() (err error) {
 			files++
@@ -51,6 +51,14 @@ func (w *world) firstUse(t *testing.T, dir string) {
 
 func (w *world) openedBeforeAChange(t *testing.T, dir string) {
 	path := dir + "/log"
+	check(t, as(user, func() error { // on one thread
+		created, err := os.OpenFile(w.here+path, os.O_RDONLY|os.O_CREATE, 0o644)
+		check(t, errors.Join(err, os.WriteFile(w.there+path, []byte("x"), 0)))
+		if info, err := created.Stat(); err != nil || info.Size() != 1 {
+			t.Errorf("the creator's first fstat after a write: %v, %v", info, err)
+		}
+		return created.Close()
+	}))
 	for _, mount := range []string{w.here, w.there} {
 		check(t, os.WriteFile(mount+path, nil, 0o644))
 		writer, err := os.OpenFile(mount+path, os.O_WRONLY|os.O_APPEND, 0)
