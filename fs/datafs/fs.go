@@ -18,7 +18,6 @@ import (
 const (
 	// In a header's Opcode, from linux/fuse.h.
 	opLookup  = 1
-	opGetAttr = 3
 	opRead    = 15
 	opWrite   = 16
 	opRelease = 18
@@ -51,10 +50,9 @@ type Config struct {
 type FS struct {
 	fuse.RawFileSystem // ENOSYS for what is not here
 	*shared
-	door   *synth.Door
-	guest  bool
-	keeps  atomic.Bool // its kernel is made promises
-	kernel *kernelCache
+	door  *synth.Door
+	guest bool
+	keeps atomic.Bool // its kernel is made promises
 
 	handles map[uint64]*handle // under mu, as dirs
 	dirs    map[uint64]*dirHandle
@@ -69,14 +67,11 @@ type shared struct {
 	claims     Claims        // nil: the service has none
 	reclaiming atomic.Bool   // see keepClaims
 	firstOpen  chan struct{} // wakes tendClaims
-	writeback  Writeback     // nil: the service has none
-	deferred   deferredFiles
 	twinBytes  atomic.Int64
 	pages      pageDropper
 	walker     pathWalker
 	recent     recentLookups
-	kernels    kernelCaches
-	started    time.Time
+	kernel     *kernelCache
 	misses     missedNames
 	blocks     *blockCache
 	mapsDirect atomic.Bool // the kernel lets a descriptor that bypasses its cache be mapped
@@ -106,13 +101,13 @@ func New(cfg Config) *FS {
 	f.firstOpen = make(chan struct{}, 1)
 	f.blocks = newBlockCache(cfg.Service, cfg.Node)
 	f.blocks.worker = cfg.Worker
-	f.started = time.Now()
-	cfg.Service.SetKeeper(&f.kernels)
+	f.kernel = newKernelCache(cfg.Service)
+	cfg.Service.SetKeeper(f.kernel)
 	if f.claims, _ = cfg.Service.(Claims); f.claims != nil {
 		f.claims.SetClaimHolder(claimHolder{f})
 		f.done.Go(func() { f.tendClaims(ctx) })
 	}
-	f.startWriteback(ctx)
+	f.done.Go(func() { f.kernel.notify(ctx) })
 	f.done.Go(func() { f.background(ctx) })
 	f.done.Go(func() { f.reportOpens(ctx) })
 	f.startThread(ctx, &f.pages.mountThread)
@@ -127,7 +122,7 @@ func New(cfg Config) *FS {
 func (f *FS) Close(ctx context.Context) error {
 	f.stop()
 	f.done.Wait()
-	f.kernels.remove(f.kernel)
+	f.kernel.detach()
 	defer f.blocks.close()
 	return f.flushAll(dc.WithPrincipal(ctx, dc.System(f.cfg.Node)), 0)
 }
@@ -135,7 +130,7 @@ func (f *FS) Close(ctx context.Context) error {
 // Init implements fuse.RawFileSystem.
 func (f *FS) Init(s *fuse.Server) {
 	f.mapsDirect.Store(s.KernelSettings().Flags64()&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0)
-	f.Attach(s.KernelSettings(), s.InodeNotify, false)
+	f.keeps.Store(!f.guest && f.kernel.attach(s))
 }
 
 func (f *FS) String() string { return "datafs" }
@@ -240,7 +235,7 @@ func (f *FS) context(cancel <-chan struct{}, h *fuse.InHeader, timeout time.Dura
 func (f *FS) prepare(ctx context.Context, h *fuse.InHeader) context.Context {
 	if f.keeps.Load() {
 		f.kernel.heard(h)
-		ctx = context.WithValue(ctx, byKernel{}, f.kernel)
+		ctx = context.WithValue(ctx, byKernel{}, true)
 	}
 	return f.withGroups(ctx)
 }

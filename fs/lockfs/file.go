@@ -26,8 +26,6 @@ type file struct {
 	ephemeral bool
 	shared    *shared
 	sight     sight
-
-	creator valuefile.Creator
 }
 
 func (f *file) Key() string { return key(f.path, false) }
@@ -41,12 +39,6 @@ func (f *file) Stat(ctx context.Context) (synth.Attr, error) {
 	var got client.LockFile
 	if last := f.sight.last.Load(); last != nil {
 		got = *last
-	}
-	attr := func(size int64) synth.Attr {
-		return synth.Attr{Mode: got.Mode, Size: size, UID: got.UID, GID: got.GID, ModTime: got.ModTime}
-	}
-	if f.creator.Take(ctx) {
-		return attr(got.Size), nil
 	}
 	get := func(ctx context.Context, data bool) (valuefile.Version, error) {
 		now, err := fetch(ctx, f.store, f.path, data)
@@ -64,7 +56,7 @@ func (f *file) Stat(ctx context.Context) (synth.Attr, error) {
 	}
 	got.Value = nil
 	f.sight.last.Store(&got)
-	return attr(v.Size), nil
+	return synth.Attr{Mode: got.Mode, Size: v.Size, UID: got.UID, GID: got.GID, ModTime: got.ModTime}, nil
 }
 
 func (f *file) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
@@ -74,7 +66,7 @@ func (f *file) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 	if f.ephemeral && flags&unix.O_ACCMODE != unix.O_RDONLY {
 		got, h.keep, err = f.store.Keep(ctx, f.path, false, 0o666)
 	} else {
-		got, err = f.store.Stat(client.WithShortLease(ctx), f.path)
+		got, err = f.store.Stat(ctx, f.path)
 	}
 	if err == nil {
 		err = synth.RecheckOpen(ctx, f.Key(), permOf(got), flags)
@@ -115,11 +107,7 @@ func (d *dir) createFile(
 	if err != nil {
 		return nil, nil, err
 	}
-	created := d.node(path, f)
-	if n, ok := created.(*file); ok {
-		n.creator.Set(ctx)
-	}
-	return created, h, nil
+	return d.node(path, f), h, nil
 }
 
 // Truncate is truncate(2); descriptors do their own.

@@ -78,10 +78,8 @@ func (s *Server) setFence(h *fuse.InHeader, value []byte) error {
 	}
 	s.mu.Lock()
 	var of []*open
-	e := s.nodes[h.NodeId]
 	for _, o := range s.handles {
-		parallel := e != nil && !e.shared && e.key == o.key // each look-up of such a file has an id of its own
-		if (o.node == h.NodeId || parallel) && o.writes {
+		if o.node == h.NodeId && o.writes {
 			of = append(of, o)
 		}
 	}

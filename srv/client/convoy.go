@@ -33,8 +33,7 @@ type convoyKey struct {
 	version  uint64 // of the settings, of publishes
 	// continues keeps the later writes of replacements apart from first ones, which may wait for a reader that waits
 	// for them.
-	continues  bool
-	shortLease bool // of gets; see WithShortLease
+	continues bool
 }
 
 func convoyKeyOf(ctx context.Context, table uint64, g dc.GroupID) convoyKey {

@@ -45,9 +45,6 @@ type Topics struct {
 	pending   *semaphore.Weighted // bytes being published
 	publishes convoys[*packing, int64]
 
-	leasedTopics dirCache[uint64, TopicSettings]
-	leasedGroups dirCache[groupName, GroupSettings]
-
 	mu      sync.Mutex
 	layouts map[uint64]*layout
 }
@@ -225,18 +222,15 @@ func noPartition(l *layout, partition uint32) error {
 
 // askHome gives a topic's current layout, and the rest of what its home says.
 func (t *Topics) askHome(ctx context.Context, d Descriptor) (*layout, *dcpb.TopicStatReply, error) {
-	reply, err := t.stat(ctx, d, d.Group, statOptions{})
+	reply, err := t.stat(ctx, d, d.Group)
 	if err != nil {
 		return nil, nil, err
 	}
-	return t.learnLayout(d, reply.State.Settings), reply, nil
-}
-
-func (t *Topics) learnLayout(d Descriptor, set *command.TopicSettings) *layout {
+	set := reply.State.Settings
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if l := t.layouts[d.ID]; l != nil && l.set.Version == set.Version {
-		return l
+		return l, reply, nil
 	}
 	l := &layout{d: d, set: set, ref: &dcpb.TopicRef{Id: d.ID, Version: set.Version}}
 	for p := range l.partitions() {
@@ -248,20 +242,12 @@ func (t *Topics) learnLayout(d Descriptor, set *command.TopicSettings) *layout {
 		clear(t.layouts)
 	}
 	t.layouts[d.ID] = l
-	return l
+	return l, reply, nil
 }
 
-// statOptions are the optional fields of a dcpb.TopicStatRequest.
-type statOptions struct {
-	dirLease, shortLease bool
-	group                string
-}
-
-func (t *Topics) stat(ctx context.Context, d Descriptor, g dc.GroupID, o statOptions) (*dcpb.TopicStatReply, error) {
+func (t *Topics) stat(ctx context.Context, d Descriptor, g dc.GroupID) (*dcpb.TopicStatReply, error) {
 	reply, err := topicCall(ctx, t.c.Query, g, func(ctx context.Context, c dcpb.TopicsClient, h *dcpb.Header) (*dcpb.TopicStatReply, error) {
-		return c.Stat(ctx, &dcpb.TopicStatRequest{
-			Header: h, Topic: d.ID, DirLease: o.dirLease, ShortLease: o.shortLease, Group: o.group,
-		})
+		return c.Stat(ctx, &dcpb.TopicStatRequest{Header: h, Topic: d.ID})
 	})
 	if errors.Is(err, dc.NotFound) {
 		t.meta.Forget(dc.KindTopic, d.Name)

@@ -18,7 +18,6 @@ func (s *Service) Lookup(ctx context.Context, q *dcpb.DataLookupRequest) (*dcpb.
 	out.Grant, err = s.viewOf(ctx, "lookup", q.Header, q.Parent, func(rd storage.Reader, who *command.DataCaller, l *look) error {
 		in, err := data.Lookup(rd, who, file.Ino(q.Parent), q.Name)
 		if err == nil {
-			in = l.shown(in)
 			l.tells(in)
 			out.Attr = attr(in)
 		}
@@ -56,7 +55,6 @@ func (s *Service) List(ctx context.Context, q *dcpb.DataListRequest) (*dcpb.Data
 	out.Grant, err = s.viewOf(ctx, "readdir", q.Header, q.Ino, func(rd storage.Reader, _ *command.DataCaller, l *look) error {
 		entries, err := data.List(rd, file.Ino(q.Ino), q.After, min(int(q.Limit), dc.MaxScanPage))
 		for _, e := range entries {
-			e.Inode = l.shown(e.Inode)
 			l.tells(e.Inode)
 			out.Entries = append(out.Entries, &dcpb.DataEntry{Name: e.Name, Attr: attr(e.Inode)})
 		}
@@ -132,7 +130,7 @@ func (s *Service) Make(ctx context.Context, q *dcpb.DataMakeRequest) (*dcpb.Data
 	}}})
 	if err == nil && q.Session != 0 {
 		open.opened(q.Session, q.Opened, file.Ino(out.Attr.Ino))
-		s.claimNew(ctx, q, out)
+		s.claimNew(q, out)
 	}
 	return out, err
 }

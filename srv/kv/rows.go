@@ -3,7 +3,6 @@ package kv
 import (
 	"cmp"
 	"context"
-	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -16,8 +15,6 @@ import (
 // Get reads a row or directory, with its value if asked for.
 func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetReply, error) {
 	const op = "kv.get"
-	s.replacements.EndAll(r.Ends)
-	asked := time.Now()
 	perm, err := s.tablePerm(ctx, r.Header, r.Table, r.TablePerm)
 	if err != nil {
 		return nil, err
@@ -41,8 +38,7 @@ func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetRep
 			return err
 		}
 		var denied error
-		viewer := viewerOf(op, r.Header, rd, r.Table, perm)
-		if r.At == 0 {
+		if viewer := viewerOf(op, r.Header, rd, r.Table, perm); r.At == 0 {
 			denied = viewer.CheckNow(r.Key, row, toRead(r.Value))
 		} else {
 			denied = viewer.CheckPast(then, r.Key, row, toRead(r.Value))
@@ -53,9 +49,6 @@ func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetRep
 		reply.Unfinished = !r.Wait && r.At == 0 && s.unfinished(r.Header, key, row.MtimeMs, since)
 		if describe(reply, then, r.Table, r.Key, row); r.Value {
 			reply.Value = row.Value
-		}
-		if r.At == 0 && !r.Wait {
-			s.grantShort(reply, r, viewer, r.Key, row, asked)
 		}
 		return nil
 	})
@@ -88,8 +81,6 @@ func (s *Service) viewKey(ctx context.Context, op string, r *dcpb.KVGetRequest, 
 // Gets reads rows as of one moment, until the answer is large.
 func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGetsReply, error) {
 	const op = "kv.get"
-	s.replacements.EndAll(r.Ends)
-	asked := time.Now()
 	perm, err := s.tablePerm(ctx, r.Header, r.Table, r.TablePerm)
 	if err != nil {
 		return nil, err
@@ -110,12 +101,10 @@ func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGets
 			if one.Absent = row == nil; row != nil {
 				describe(one, rd, r.Table, r.Keys[i], row)
 				one.Unfinished = s.unfinished(r.Header, rowKey(r.Table, r.Keys[i]), row.MtimeMs, since)
-				s.grantShort(one, r, viewer, r.Keys[i], row, asked)
 			}
 			if r.Values {
-				one.Value = row.GetValue()
+				one.Value, size = row.GetValue(), size+len(row.GetValue())
 			}
-			size += len(one.Value)
 		}
 		return nil
 	})
@@ -298,7 +287,10 @@ func pairs(in []*dcpb.KVPair) []*command.KVPair {
 
 // Txn does one list of actions or the other, by conditions.
 func (s *Service) Txn(ctx context.Context, r *dcpb.KVTxnRequest) (*dcpb.KVTxnReply, error) {
-	c := txnCommand(r)
+	c := &command.KVTxn{Table: r.Table, Then: actions(r.Then), Otherwise: actions(r.Otherwise), Owner: owner(rpc.Principal(r.Header), 0o644)}
+	for _, x := range r.Conditions {
+		c.Conditions = append(c.Conditions, &command.KVCondition{Key: x.Key, Version: x.Version, Absent: x.Absent, Present: x.Present, Value: x.Value})
+	}
 	perm, err := s.tablePerm(ctx, r.Header, r.Table, r.TablePerm)
 	if err != nil {
 		return nil, err

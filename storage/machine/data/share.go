@@ -108,22 +108,19 @@ func (o *operation) spread(c *command.DataSpread) (*command.DataResult, error) {
 	return &command.DataResult{}, nil
 }
 
-// among runs c in a group that is one of several, or has delegated inodes.
+// among runs c in a group that is one of several.
 func (o *operation) among(c *command.DataCommand) (*command.DataResult, error) {
 	for _, ino := range anchors(c) {
 		if !o.share.Free(file.Ino(ino)) {
 			return nil, NotFree(file.Ino(ino))
 		}
 	}
-	if ino := o.delegatedAnchor(c); ino != 0 {
-		return nil, NotFree(ino)
-	}
-	if l := o.share.GetLeaving(); l.GetStep() == command.DataLeave_STEP_BEGIN || o.share.frozen() {
+	if l := o.share.Leaving; l.GetStep() == command.DataLeave_STEP_BEGIN || o.share.frozen() {
 		w := &witness{Tx: o.tx, slot: uint16(l.Slot), blocks: c.GetRelocate() != nil}
 		o.tx = w
 		defer w.tell()
 	}
-	if explores(c) {
+	if Borrows(c) || c.GetRepair() != nil {
 		return o.decide(c)
 	}
 	return o.whole(c)
@@ -145,8 +142,6 @@ func anchors(c *command.DataCommand) []uint64 {
 		return []uint64{op.Make.Parent}
 	case *command.DataCommand_SetAttr:
 		return []uint64{op.SetAttr.Ino}
-	case *command.DataCommand_Configure:
-		return []uint64{op.Configure.Ino}
 	case *command.DataCommand_Commit:
 		return []uint64{op.Commit.Ino}
 	case *command.DataCommand_Append:
