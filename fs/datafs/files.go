@@ -40,6 +40,9 @@ func (f Files) walk(ctx context.Context, name string, follow bool) (a file.Attr,
 		return f.fs.cfg.Service.Stat(ctx, file.Root, 0)
 	}
 	for dir, links := file.Root, 0; len(rest) > 0; {
+		if err := f.fs.permitSearch(ctx, dir); err != nil {
+			return a, err
+		}
 		if a, err = f.fs.cfg.Service.Lookup(ctx, dir, rest[0]); errors.Is(err, dc.NotFound) {
 			return a, dc.Errorf(dc.NotFound, "", "", "there is no %s", path.Join("/dc/data", at, rest[0]))
 		} else if err != nil {

@@ -21,12 +21,10 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 	if len(name) > nameMax { // from memory it would be absent
 		return f.status(ctx, dc.Errorf(dc.NameTooLong, "lookup", name, "the name has %d bytes, the limit is %d", len(name), nameMax))
 	}
-	who, _ := dc.PrincipalOf(ctx)
-	if who.Via != nil && who.Via.Unchecked {
-		if err := f.permit(ctx, file.Access{Ino: file.Ino(h.NodeId), Name: "."}); err != nil {
-			return f.status(ctx, err)
-		}
+	if err := f.permitSearch(ctx, file.Ino(h.NodeId)); err != nil {
+		return f.status(ctx, err)
 	}
+	who, _ := dc.PrincipalOf(ctx)
 	var a file.Attr
 	if ino, ok := f.pages.wanted(h.Pid, name); ok {
 		a, err = f.cfg.Service.Stat(ctx, ino, 0)

@@ -69,6 +69,14 @@ func (s *shared) permit(ctx context.Context, a file.Access) error {
 	return nil
 }
 
+// permitSearch must come before a lookup in dir. It asks the leader about a caller whom no kernel has checked.
+func (s *shared) permitSearch(ctx context.Context, dir file.Ino) error {
+	if who, _ := dc.PrincipalOf(ctx); who.Via == nil || !who.Via.Unchecked {
+		return nil
+	}
+	return s.permit(ctx, file.Access{Ino: dir, Name: "."})
+}
+
 // An opener is who has opened a file or directory, and for what.
 type opener struct {
 	*synth.Opener
