@@ -31,6 +31,8 @@ type GroupConfig struct {
 	Lead func(ctx context.Context)
 	// CommitEvery, if set and shorter, replaces Timing.Commit, for a group whose followers are read.
 	CommitEvery time.Duration
+	// LeadAfter is how long after its election a leader takes no command and no read.
+	LeadAfter time.Duration
 }
 
 // Group is this node's replica of one Raft group.
@@ -277,6 +279,7 @@ func (g *Group) beginTerm() (end func()) {
 
 // ready waits until everything before this term is applied here.
 func (g *Group) ready(ctx context.Context, term uint64) bool {
+	pause(ctx, g.cfg.LeadAfter)
 	for ctx.Err() == nil {
 		f := g.raft.Barrier(0)
 		err := g.answer(f)

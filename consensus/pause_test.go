@@ -78,3 +78,21 @@ func TestAPauseMarksNothingAfterAnotherLeaderHasCommitted(t *testing.T) {
 		t.Errorf("entry %d is a marker, although a command came before it during the pause", index)
 	}
 }
+
+func TestAHeldBackCommandIsRefusedOnceItsLeaderStateHasEnded(t *testing.T) {
+	c := newCluster(t, 1, patient)
+	_, m := c.leader()
+	p, err := m.group.Pause(t.Context(), time.Hour)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ended := make(chan struct{})
+	time.AfterFunc(10*time.Millisecond, func() { close(ended); p.Resume() })
+	if _, err := m.group.ProposeUntil(t.Context(), []byte("held"), ended); !errors.Is(err, dc.NotLeader) {
+		t.Errorf("the held command: %v", err)
+	}
+	c.propose("after")
+	if got := m.machine.commands(); !slices.Equal(got, []string{"after"}) {
+		t.Errorf("applied: %q", got)
+	}
+}

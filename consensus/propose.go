@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	"github.com/hashicorp/raft"
@@ -22,8 +23,9 @@ const (
 
 // proposal is a command under way; done gets its result exactly once.
 type proposal struct {
-	cmd  []byte
-	done chan outcome
+	cmd   []byte
+	done  chan outcome
+	ended <-chan struct{} // see ProposeUntil
 }
 
 type outcome struct {
@@ -56,6 +58,11 @@ func newProposer(g *Group) *proposer {
 // dc.NotLeader: the command is not in the log and will not be. dc.NoSpace: refused, the disk has reached its reserve. dc.TooLarge: over
 // dc.MaxCommandBytes. dc.Unavailable or dc.Interrupted: the outcome is unknown.
 func (g *Group) Propose(ctx context.Context, cmd []byte) (Result, error) {
+	return g.ProposeUntil(ctx, cmd, nil)
+}
+
+// ProposeUntil is Propose, but answers dc.NotLeader if ended is closed before the command has left the queue.
+func (g *Group) ProposeUntil(ctx context.Context, cmd []byte, ended <-chan struct{}) (Result, error) {
 	if len(cmd) > dc.MaxCommandBytes {
 		return Result{}, dc.Errorf(dc.TooLarge, "propose", g.cfg.ID.String(), "a command of %d bytes exceeds the limit of %d", len(cmd), dc.MaxCommandBytes)
 	}
@@ -66,15 +73,15 @@ func (g *Group) Propose(ctx context.Context, cmd []byte) (Result, error) {
 		return Result{}, err
 	}
 	s := span.From(ctx).Start(span.Commit)
-	o := g.commit(ctx, cmd)
+	o := g.commit(ctx, cmd, ended)
 	s.Group, s.First, s.Last = g.cfg.ID, o.index, o.index
 	s.End(o.err)
 	return o.result, o.err
 }
 
 // commit queues a command and waits for its outcome.
-func (g *Group) commit(ctx context.Context, cmd []byte) outcome {
-	p := &proposal{cmd: cmd, done: make(chan outcome, 1)}
+func (g *Group) commit(ctx context.Context, cmd []byte, ended <-chan struct{}) outcome {
+	p := &proposal{cmd: cmd, done: make(chan outcome, 1), ended: ended}
 	if err := g.prop.add(ctx, p); err != nil {
 		return outcome{err: err}
 	}
@@ -159,6 +166,11 @@ func (r *proposer) run() {
 				<-r.slots
 				break
 			}
+			if batch = slices.DeleteFunc(batch, r.refuseEnded); len(batch) == 0 {
+				<-r.turn
+				<-r.slots
+				continue
+			}
 			f := r.send(batch)
 			<-r.turn
 			wg.Go(func() {
@@ -166,6 +178,17 @@ func (r *proposer) run() {
 				r.finish(batch, f)
 			})
 		}
+	}
+}
+
+// refuseEnded answers a proposal that must not enter the log any more.
+func (r *proposer) refuseEnded(p *proposal) bool {
+	select {
+	case <-p.ended:
+		p.done <- outcome{err: r.g.notLeader("propose")}
+		return true
+	default:
+		return false
 	}
 }
 

@@ -42,6 +42,7 @@ func clusterCommands() []*Command {
 			Short: "write a request to a file such as txn, scan or plan, and print the answer",
 			Long: "FILE is an absolute path, or a path relative to the mount. The request comes from standard " +
 				"input.\n" +
+				"A txn file takes any number of requests, one on each line. The exit status is 1 if one fails.\n" +
 				"With plain tools: exec 3<>FILE; cat request >&3; cat <&3",
 			Example: `echo 'prefix=a limit=10' | dcctl call kv/users/.dc/scan
 dcctl call jobs/plan < job.yaml`,
@@ -201,6 +202,9 @@ func runCall(ctx context.Context, env *Env, _ any, args []string) error {
 	path, err := env.inTree(args[0])
 	if err != nil {
 		return err
+	}
+	if strings.HasSuffix(path, "/.dc/txn") {
+		return until(ctx, func() error { return callTxn(env, path) })
 	}
 	return until(ctx, func() error { return call(env, path, env.Stdin) }) // the answer may be a stream
 }

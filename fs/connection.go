@@ -24,6 +24,7 @@ const (
 	opRelease   = 18
 	opGetXattr  = 22
 	opListXattr = 23
+	opInit      = 26
 	opReadDir   = 28
 	opCreate    = 35
 	opInterrupt = 36
@@ -59,8 +60,9 @@ type connection struct {
 	raw    syscall.RawConn
 	server *fuse.ProtocolServer
 	served sync.WaitGroup
-	files  atomic.Int64 // that are open
-	rootID uint32       // the caller with this uid or gid is root: see idMap
+	files  atomic.Int64         // that are open
+	rootID uint32               // the caller with this uid or gid is root: see idMap
+	first  func(inherited bool) // see start; nil once it was called
 
 	mu      sync.Mutex
 	pending map[uint64]struct{}
@@ -68,7 +70,7 @@ type connection struct {
 
 func bytesOf[T any](v *T) []byte { return unsafe.Slice((*byte)(unsafe.Pointer(v)), unsafe.Sizeof(*v)) }
 
-// connect serves on a clone of device: when that is closed, however, the kernel fails what was read from it and not answered.
+// connect makes a clone of device: when that is closed, however, the kernel fails what was read from it and not answered.
 func connect(device int, server *fuse.ProtocolServer, settings *fuse.InitIn, rootID uint32) (*connection, error) {
 	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
@@ -84,8 +86,29 @@ func connect(device int, server *fuse.ProtocolServer, settings *fuse.InitIn, roo
 		return nil, err
 	}
 	c.pretend(bytesOf(settings)) // the kernel says it once, and the same on every connection
-	c.served.Go(c.serve)
 	return c, nil
+}
+
+// start begins to serve. Before the first request it tells first whether an earlier daemon has served the connection.
+func (c *connection) start(first func(inherited bool)) {
+	c.first = first
+	c.served.Go(c.serve)
+}
+
+// invalidate is fuse.Server.InodeNotify, which a ProtocolServer cannot send.
+func (c *connection) invalidate(node uint64, off, length int64) fuse.Status {
+	var m struct {
+		header fuse.OutHeader
+		body   fuse.NotifyInvalInodeOut
+	}
+	m.header = fuse.OutHeader{Length: uint32(unsafe.Sizeof(m)), Status: -fuse.NOTIFY_INVAL_INODE}
+	m.body = fuse.NotifyInvalInodeOut{Ino: node, Off: off, Length: length}
+	var err error = unix.EBADF
+	_ = c.raw.Control(func(fd uintptr) { _, err = unix.Write(int(fd), bytesOf(&m)) })
+	if err == unix.EINVAL || err == unix.ENODEV { // the task has ended, and its mount with it
+		return fuse.ENOENT
+	}
+	return fuse.ToStatus(err)
 }
 
 // pretend hands the server a request that is not the kernel's.
@@ -100,6 +123,10 @@ func (c *connection) serve() {
 		return
 	}
 	h := (*fuse.InHeader)(unsafe.Pointer(&request[0]))
+	if c.first != nil {
+		c.first(h.Opcode != opInit)
+		c.first = nil
+	}
 	if h.Uid == c.rootID {
 		h.Uid = 0
 	}
@@ -156,9 +183,8 @@ func (c *connection) receive() (request []byte) {
 	return request
 }
 
-// close takes no more requests, and interrupts those that block.
-func (c *connection) close() {
-	defer c.device.Close()
+// stop takes no more requests, and interrupts those that block.
+func (c *connection) stop() {
 	_ = c.device.SetReadDeadline(time.Now())
 	done := make(chan struct{})
 	go func() {

@@ -46,10 +46,12 @@ type grants struct {
 
 	mu       sync.Mutex
 	writable map[uint64]uint64 // look-ups that the kernel has not forgotten, of the nodes that were reached through a grant for writing
+	readDirs map[uint64]uint64 // the same, of directories in /dc/data that were reached only through other grants
 }
 
 func newGrants(d *dispatch, g *synth.Guest, writable map[uint64]uint64) *grants {
-	return &grants{dispatch: d, guest: g, writable: writable, readOnly: slices.Contains(slices.Collect(maps.Values(g.Grants)), false)}
+	readOnly := slices.Contains(slices.Collect(maps.Values(g.Grants)), false)
+	return &grants{dispatch: d, guest: g, readOnly: readOnly, writable: writable, readDirs: map[uint64]uint64{}}
 }
 
 func (g *grants) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
@@ -73,8 +75,14 @@ func (g *grants) walk(cancel <-chan struct{}, h fuse.InHeader, grant string, out
 	if names[0] != dataName {
 		names = append([]string{wholeName}, names...)
 	}
-	h.NodeId = synth.RootID
+	// The kernel must not keep the name: it does not pass the real directories, so nothing could withdraw it.
+	defer out.SetEntryTimeout(0)
+	opcode := h.Opcode
+	h.NodeId, h.Opcode = synth.RootID, 0 // only the last answer goes to the kernel
 	for i, name := range names {
+		if i == len(names)-1 {
+			h.Opcode = opcode
+		}
 		st := fuse.EACCES
 		if i == 0 || h.NodeId&synth.IDBit == 0 || g.searches(&out.Attr) { // the data service checks for itself
 			st = g.dispatch.Lookup(cancel, &h, name, out)
@@ -98,11 +106,24 @@ func (g *grants) searches(dir *fuse.Attr) bool {
 }
 
 func (g *grants) learn(writable bool, out *fuse.EntryOut, st fuse.Status) fuse.Status {
-	writable = writable || st == fuse.OK && g.synth.IsQuestion(out.NodeId)
+	if st != fuse.OK || !g.readOnly {
+		return st
+	}
+	id := out.NodeId
+	writable = writable || g.synth.IsQuestion(id)
 	g.mu.Lock()
-	defer g.mu.Unlock()
-	if st == fuse.OK && writable && g.readOnly {
-		g.writable[out.NodeId]++
+	if writable {
+		g.writable[id]++
+	} else if out.IsDir() && id&synth.IDBit == 0 && g.writable[id] == 0 {
+		g.readDirs[id]++
+	}
+	moved := writable && g.readDirs[id] > 0
+	g.mu.Unlock()
+	if data, ok := g.data.(kernelCacher); ok && moved { // what is below becomes writable by its next lookup
+		data.AwaitExpiry()
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		delete(g.readDirs, id)
 	}
 	return st
 }
@@ -111,8 +132,10 @@ func (g *grants) Forget(id, n uint64) {
 	g.dispatch.Forget(id, n)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.writable[id] -= min(n, g.writable[id]); g.writable[id] == 0 {
-		delete(g.writable, id)
+	for _, lookups := range [...]map[uint64]uint64{g.writable, g.readDirs} {
+		if lookups[id] -= min(n, lookups[id]); lookups[id] == 0 {
+			delete(lookups, id)
+		}
 	}
 }
 

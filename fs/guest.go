@@ -21,6 +21,12 @@ type legacy struct {
 	Writable map[uint64]uint64
 }
 
+// A kernelCacher lets the kernel cache its answers on a task's connection. datafs.FS is one, and describes the methods.
+type kernelCacher interface {
+	Attach(settings *fuse.InitIn, notify func(node uint64, off, length int64) fuse.Status, inherited bool)
+	AwaitExpiry()
+}
+
 // Serve shows the tree to a task, on a FUSE device that is mounted for it and stays the caller's (docs/design/jobs.md#shims). left is what Close gave in an earlier daemon,
 // if anything. tie is called with true before the task gets its first lock, and with false when it has closed all files that it has locked.
 func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) error) (*Served, error) {
@@ -38,6 +44,7 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 		root = grantedRoot(door, root, g.Grants)
 	}
 	d, leave := &dispatch{synth: synth.NewServer(door, root), control: m.cfg.DataControl, dog: m.dog}, func() map[uint64]uint32 { return nil }
+	d.rootTTL = rootTTL
 	if m.cfg.DataGuest != nil {
 		d.data, leave = m.cfg.DataGuest(door, state.Handles)
 	}
@@ -56,6 +63,11 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 	if err != nil {
 		return nil, dc.Errorf(dc.Internal, "mount", g.Job, "%v", err)
 	}
+	c.start(func(inherited bool) {
+		if data, ok := d.data.(kernelCacher); ok {
+			data.Attach(m.server.KernelSettings(), c.invalidate, inherited)
+		}
+	})
 	return &Served{c, door, timers, d.synth, leave, state, traced, m.views.add(d, traced)}, nil
 }
 
@@ -84,8 +96,9 @@ func (s *Served) Idle() bool { return s.connection.files.Load() == 0 }
 func (s *Served) Close() (left []byte) {
 	s.door.EndWaits()
 	s.unlist()
-	s.connection.close()
-	s.state.Handles = s.leave() // first: it may have been written under a lock of /dc/lock
+	s.connection.stop()
+	defer s.connection.device.Close() // leave notifies the kernel
+	s.state.Handles = s.leave()       // first: it may have been written under a lock of /dc/lock
 	s.synth.Close()
 	left, _ = json.Marshal(s.state)
 	return left

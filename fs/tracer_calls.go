@@ -12,7 +12,11 @@ const tmpName = "(unnamed)"
 
 func (t *tracer) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
 	c := t.begin("lookup", h, name)
-	return t.endEntry(&c, out, t.RawFileSystem.Lookup(cancel, h, name, out))
+	st := t.endEntry(&c, out, t.RawFileSystem.Lookup(cancel, h, name, out))
+	if st == fuse.ENOENT && out.NodeId == 0 && out.EntryTimeout() > 0 {
+		return fuse.OK // node 0 is how the protocol says that an absent name may be cached
+	}
+	return st
 }
 
 func (t *tracer) Forget(id, lookups uint64) {

@@ -17,18 +17,22 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 	ino, keeps := file.Ino(in.NodeId), f.keeps.Load()
 	if keeps {
 		f.kernel.heard(&in.InHeader)
+		f.checkAbsent(cancel, &in.InHeader)
 		f.kernel.enter(ino)
 	} else if a, known := f.recent.take(in.Pid, ino); known && in.Opcode != opLookup && f.open(ino) == nil {
 		fillAttr(&out.Attr, &a)
 		return fuse.OK
 	}
 	a, st := f.stat(cancel, in)
+	if st == fuse.OK && a.IsDir() {
+		st = f.kernel.checkListing(in.Pid, a)
+	}
 	if st != fuse.OK {
 		return st
 	}
 	fillAttr(&out.Attr, &a)
 	switch {
-	case keeps: // the dispatcher passes no time to live on
+	case keeps && (in.Opcode == opGetAttr || in.Opcode == opLookup): // otherwise the answer does not go to the kernel
 		out.SetTimeout(f.kernel.promiseAttr(in.Pid, a, func(ino file.Ino) bool { return in.Opcode != opLookup && f.still(ino) }))
 	case in.Opcode == opLookup:
 		f.recent.put(in.Pid, a)
@@ -116,6 +120,11 @@ func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, 
 		if err := n.busyHere(ctx, f, file.ClaimWrite); err != nil {
 			return f.status(ctx, err)
 		}
+	}
+	if set.Mtime != nil { // it goes with the commit of the file's own writes
+		f.keepOrder(ctx, n)
+	} else {
+		f.keepOrder(ctx, nil)
 	}
 	if same, ok := f.justSo(ctx, ino, set); ok {
 		a = same

@@ -75,7 +75,7 @@ func (f *FS) claimsFor(flags uint32) file.Claim {
 		return file.ClaimExec
 	case flags&unix.O_ACCMODE == unix.O_RDONLY:
 		return 0
-	case f.guest: // its kernel cannot be told anything
+	case f.guest: // its kernel cannot be made to drop pages
 		return file.ClaimWrite
 	}
 	return file.ClaimWrite | file.ClaimCache
@@ -97,7 +97,7 @@ func (h *handle) claim(ctx context.Context, made bool) error {
 	case !ok:
 	case !h.writable:
 		err = n.fs.claims.Claim(ctx, n.ino, h.claims, false)
-	case made && modes == h.claims|file.ClaimBuffer:
+	case made && (h.claims|file.ClaimBuffer)&^modes == 0:
 		n.mu.Lock()
 		n.order.buffer = buffer
 		n.mu.Unlock()

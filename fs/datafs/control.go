@@ -26,6 +26,7 @@ func (f *FS) Control(node uint64) synth.Dir {
 	if dir == file.Root {
 		children = append(children, synth.Named{Name: "locks", Node: synth.Value("data/.dc/locks", synth.ValueSpec{Read: f.listLocks})})
 		children = append(children, synth.StatusFiles("stat", "data/.dc/stat", f.sums)...)
+		children = append(children, synth.StatusFiles("writeback", "data/.dc/writeback", f.writebackStats)...)
 	} else {
 		children = append(children, synth.Named{Name: "stat", Node: f.tallyFile(key+"/stat", dir, synth.StatusText)})
 		children = append(children, synth.Named{Name: "stat.json", Node: f.tallyFile(key+"/stat.json", dir, synth.StatusJSON)})
@@ -63,12 +64,21 @@ func (c ctlFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 var unbuilt = []string{"clone", "compress", "quota", "replicas", "snapshot"}
 
 func (f *FS) ctl(key string, dir file.Ino, who dc.Principal) synth.File {
-	return synth.Ctl(key, synth.CtlSpec{Path: ".dc/ctl", WholeLines: true, Unbuilt: unbuilt, Commands: []synth.Command{{
+	commands := []synth.Command{{
 		Name: "remove-tree", Usage: "NAME",
 		Do: func(ctx context.Context, args []string) error {
 			return f.removeTree(dc.WithPrincipal(ctx, who), dir, args)
 		},
-	}}})
+	}, {
+		Name: "writeback", Usage: "on|off",
+		Do: func(ctx context.Context, args []string) error {
+			return f.setWriteback(dc.WithPrincipal(ctx, who), dir, args)
+		},
+	}}
+	return synth.Ctl(key, synth.CtlSpec{
+		Path: ".dc/ctl", WholeLines: true, Unbuilt: unbuilt, Commands: commands,
+		Settings: func(ctx context.Context) ([]byte, error) { return f.showSettings(ctx, dir, commands) },
+	})
 }
 
 func (f *FS) removeTree(ctx context.Context, dir file.Ino, args []string) error {
@@ -79,6 +89,7 @@ func (f *FS) removeTree(ctx context.Context, dir file.Ino, args []string) error 
 	if err != nil {
 		return dc.Errorf(dc.Invalid, "", "", "%w; write a %% in a name as %%25", err)
 	}
+	f.keepOrder(ctx, nil)
 	gone, err := f.cfg.Service.RemoveTree(ctx, dir, name)
 	f.lostName(gone)
 	return err

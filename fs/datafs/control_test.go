@@ -25,7 +25,7 @@ func TestEveryDirectoryHasAControlDirectoryThatIsNotListed(t *testing.T) {
 	a := mount(t, datatest.New(t, 1), 1)
 	check(t, os.MkdirAll(a+"/d/e", 0o755))
 	for _, dir := range []string{a, a + "/d", a + "/d/e"} {
-		wantContent(t, dir+"/.dc/ctl", "# remove-tree NAME\n")
+		wantContent(t, dir+"/.dc/ctl", "# remove-tree NAME\n# writeback on|off\n")
 	}
 	if names, err := os.ReadDir(a + "/d/e"); err != nil || len(names) > 0 {
 		t.Errorf("listed are %v, %v", names, err)

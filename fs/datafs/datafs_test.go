@@ -39,7 +39,7 @@ func TestMain(m *testing.M) {
 // mount attaches node n's /dc and gives the path of its data directory.
 func mount(t *testing.T, c *datatest.Cluster, n dc.NodeID) string {
 	t.Helper()
-	return mountOf(t, c.Client(n), n)
+	return mountOf(t, c.Files(n), n)
 }
 
 // mountOf is mount with a service of the test's own.
@@ -82,7 +82,17 @@ func mountRoom(t *testing.T, service datafs.Service, n dc.NodeID) (string, *data
 const clusterMounts = "DC_TEST_MOUNTS"
 
 // two gives the data directories of two nodes: a fresh one of a running cluster, or of services in this process.
+// Below TestWithWriteBack they have write-back, and the test fails unless a uses it.
 func two(t *testing.T, opts ...datatest.Option) (a, b string) {
+	t.Helper()
+	a, b = twoMounts(t, opts...)
+	if strings.HasPrefix(t.Name(), "TestWithWriteBack/") {
+		return writeBackTree(t, a, b)
+	}
+	return a, b
+}
+
+func twoMounts(t *testing.T, opts ...datatest.Option) (a, b string) {
 	t.Helper()
 	given := os.Getenv(clusterMounts)
 	if given == "" {

@@ -18,9 +18,10 @@ const (
 
 // A dirHandle is an open directory. It holds one page of entries, and the meaning of the offsets that it gave out.
 type dirHandle struct {
-	ino    file.Ino
-	parent file.Ino
-	by     *opener
+	ino     file.Ino
+	parent  file.Ino
+	by      *opener
+	listing *listing // nil: the handle bypasses the kernel's cache
 
 	mu        sync.Mutex
 	positions positions
@@ -41,10 +42,16 @@ func (f *FS) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 	if err != nil {
 		return f.status(ctx, err)
 	}
+	d := &dirHandle{ino: c.Attr.Ino, parent: c.Attr.Parent, by: by}
+	out.OpenFlags = fuse.FOPEN_KEEP_CACHE
+	// The kernel would go on listing from its cache after a logout.
+	if who, _ := dc.PrincipalOf(ctx); !f.restricted(who) && (who.Via == nil || who.Via.Login == 0) {
+		out.OpenFlags = f.kernel.openListing(d, c.Attr)
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.last++
-	f.dirs[f.last] = &dirHandle{ino: c.Attr.Ino, parent: c.Attr.Parent, by: by}
+	f.dirs[f.last] = d
 	out.Fh = f.last
 	return fuse.OK
 }
@@ -56,12 +63,10 @@ func (f *FS) ReleaseDir(in *fuse.ReleaseIn) {
 	delete(f.dirs, in.Fh)
 	f.mu.Unlock()
 	if d != nil {
+		f.kernel.closeListing(d)
 		f.cfg.Service.Closed(d.ino)
 	}
 }
-
-// FsyncDir implements fuse.RawFileSystem: names are durable when the call that made them returns.
-func (f *FS) FsyncDir(<-chan struct{}, *fuse.FsyncIn) fuse.Status { return fuse.OK }
 
 // ReadDir implements fuse.RawFileSystem.
 func (f *FS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
@@ -78,7 +83,12 @@ func (f *FS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntry
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return f.status(ctx, d.read(ctx, f.cfg.Service, in.Offset, out))
+	st := f.status(ctx, d.read(ctx, f.cfg.Service, in.Offset, out))
+	if st != fuse.OK || d.listing == nil || out.Offset != in.Offset {
+		return st
+	}
+	a, _ := f.cfg.Service.Stat(ctx, d.ino, 0) // no entry was added; after an error, a matches no listing
+	return f.kernel.endListing(d, a)
 }
 
 // read fills out from an offset on. The lock is held while pages are fetched: one listing has one reader.

@@ -16,7 +16,7 @@
 //
 // Coherence: each call sees what other nodes had published when it began. The kernel is promised names and attributes for a moment, under
 // the service's leases, and loses them before a change returns (kernel.go, docs/design/mount.md#kernel-cache); it checks a file's mtime and size before each cached read.
-// The connections of tasks are promised nothing. There one answer is given without asking, to a GETATTR right
+// Kernels before Linux 5.10 are promised nothing. There one answer is given without asking, to a GETATTR right
 // behind the LOOKUP of the same inode by the same thread: the kernel's own permission check within one system call.
 //
 // Errors of a flush are given to the close, fsync or write that caused it. The data stays until a later flush succeeds or the file is
@@ -36,6 +36,7 @@
 //
 // mmap works, except, before Linux 6.6, MAP_SHARED on an O_APPEND descriptor.
 //
-// Lock order: an inode's locking turn, its flush turn, kernelCache.mu, then FS.mu or inode.mu, which are never held together and never across an RPC.
+// Lock order: an inode's locking turn, its flush turn, kernelCache.sending, kernelCache.mu,
+// then FS.mu or inode.mu, which are never held together and never across an RPC.
 // The service's lock on its claims comes between inode.mu and FS.mu; twins.mu is taken last.
 package datafs

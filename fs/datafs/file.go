@@ -111,7 +111,7 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 		h.inode.followChange(ctx)
 	}
 	f.kernel.opened(c.Attr)
-	if !f.guest && f.kernel.keepsPages(c.Attr, f.still) {
+	if !(f.guest && h.writable) && f.kernel.keepsPages(c.Attr, f.still) {
 		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
 	}
 	return fuse.OK
@@ -140,6 +140,7 @@ func (f *FS) makeOpen(
 	if err != nil {
 		return nil, a, false, err
 	}
+	f.keepOrder(ctx, nil)
 	a, existed, err = f.cfg.Service.Make(ctx, m)
 	by.opened(a.Ino)
 	return by, a, existed, err
@@ -210,12 +211,14 @@ func (f *FS) newHandle(by *opener, flags uint32, c *file.Content) *handle {
 }
 
 // Create implements fuse.RawFileSystem. The file may have been made by another node since the kernel looked.
-func (f *FS) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
+func (f *FS) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) (st fuse.Status) {
 	ctx, stop, err := f.begin(cancel, &in.InHeader)
 	defer stop()
 	if err != nil {
 		return f.status(ctx, err)
 	}
+	ctx, change := f.kernel.changeName(ctx, file.Ino(in.NodeId), name)
+	defer change.end(&st)
 	by, a, existed, err := f.makeOpen(ctx, in, file.Make{Name: name, Exclusive: in.Flags&unix.O_EXCL != 0})
 	if err != nil {
 		return f.status(ctx, err)
@@ -381,6 +384,7 @@ func (f *FS) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	defer stop()
 	var err error
 	if h.writable {
+		f.keepOrder(ctx, h.inode)
 		err = h.told(ctx, h.inode.flush(ctx))
 	}
 	return f.status(ctx, cmp.Or(err, h.inode.unlockProcess(ctx, in.LockOwner)))

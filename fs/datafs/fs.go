@@ -18,6 +18,7 @@ import (
 const (
 	// In a header's Opcode, from linux/fuse.h.
 	opLookup  = 1
+	opGetAttr = 3
 	opRead    = 15
 	opWrite   = 16
 	opRelease = 18
@@ -50,9 +51,10 @@ type Config struct {
 type FS struct {
 	fuse.RawFileSystem // ENOSYS for what is not here
 	*shared
-	door  *synth.Door
-	guest bool
-	keeps atomic.Bool // its kernel is made promises
+	door   *synth.Door
+	guest  bool
+	keeps  atomic.Bool // its kernel is made promises
+	kernel *kernelCache
 
 	handles map[uint64]*handle // under mu, as dirs
 	dirs    map[uint64]*dirHandle
@@ -67,11 +69,14 @@ type shared struct {
 	claims     Claims        // nil: the service has none
 	reclaiming atomic.Bool   // see keepClaims
 	firstOpen  chan struct{} // wakes tendClaims
+	writeback  Writeback     // nil: the service has none
+	deferred   deferredFiles
 	twinBytes  atomic.Int64
 	pages      pageDropper
 	walker     pathWalker
 	recent     recentLookups
-	kernel     *kernelCache
+	kernels    kernelCaches
+	started    time.Time
 	misses     missedNames
 	blocks     *blockCache
 	mapsDirect atomic.Bool // the kernel lets a descriptor that bypasses its cache be mapped
@@ -101,13 +106,13 @@ func New(cfg Config) *FS {
 	f.firstOpen = make(chan struct{}, 1)
 	f.blocks = newBlockCache(cfg.Service, cfg.Node)
 	f.blocks.worker = cfg.Worker
-	f.kernel = newKernelCache(cfg.Service)
-	cfg.Service.SetKeeper(f.kernel)
+	f.started = time.Now()
+	cfg.Service.SetKeeper(&f.kernels)
 	if f.claims, _ = cfg.Service.(Claims); f.claims != nil {
 		f.claims.SetClaimHolder(claimHolder{f})
 		f.done.Go(func() { f.tendClaims(ctx) })
 	}
-	f.done.Go(func() { f.kernel.notify(ctx) })
+	f.startWriteback(ctx)
 	f.done.Go(func() { f.background(ctx) })
 	f.done.Go(func() { f.reportOpens(ctx) })
 	f.startThread(ctx, &f.pages.mountThread)
@@ -122,7 +127,7 @@ func New(cfg Config) *FS {
 func (f *FS) Close(ctx context.Context) error {
 	f.stop()
 	f.done.Wait()
-	f.kernel.detach()
+	f.kernels.remove(f.kernel)
 	defer f.blocks.close()
 	return f.flushAll(dc.WithPrincipal(ctx, dc.System(f.cfg.Node)), 0)
 }
@@ -130,7 +135,7 @@ func (f *FS) Close(ctx context.Context) error {
 // Init implements fuse.RawFileSystem.
 func (f *FS) Init(s *fuse.Server) {
 	f.mapsDirect.Store(s.KernelSettings().Flags64()&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0)
-	f.keeps.Store(!f.guest && f.kernel.attach(s))
+	f.Attach(s.KernelSettings(), s.InodeNotify, false)
 }
 
 func (f *FS) String() string { return "datafs" }
@@ -235,7 +240,7 @@ func (f *FS) context(cancel <-chan struct{}, h *fuse.InHeader, timeout time.Dura
 func (f *FS) prepare(ctx context.Context, h *fuse.InHeader) context.Context {
 	if f.keeps.Load() {
 		f.kernel.heard(h)
-		ctx = context.WithValue(ctx, byKernel{}, true)
+		ctx = context.WithValue(ctx, byKernel{}, f.kernel)
 	}
 	return f.withGroups(ctx)
 }

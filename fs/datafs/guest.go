@@ -15,8 +15,9 @@ import (
 // writeBit is set in the number of a handle that can write, so that it can be told of an earlier daemon's too.
 const writeBit = 1
 
-// Guest serves the same files to another FUSE connection, a task's (docs/design/jobs.md#shims). That has a kernel cache of its own, which all its descriptors bypass. left
-// is what leave gave in an earlier daemon. leave closes what the connection has open, when it serves no more.
+// Guest serves the same files to another FUSE connection, a task's (docs/design/jobs.md#shims). That has a kernel cache
+// of its own (see Attach), whose pages the descriptors of files bypass. left is what leave gave in an earlier daemon.
+// leave closes what the connection has open, when it serves no more.
 func (f *FS) Guest(door *synth.Door, left map[uint64]uint32) (_ fuse.RawFileSystem, leave func() (left map[uint64]uint32)) {
 	g := f.view(door)
 	g.guest, g.inherited = true, left
@@ -24,11 +25,16 @@ func (f *FS) Guest(door *synth.Door, left map[uint64]uint32) (_ fuse.RawFileSyst
 }
 
 func (s *shared) view(door *synth.Door) *FS {
-	return &FS{RawFileSystem: fuse.NewDefaultRawFileSystem(), shared: s, door: door, handles: map[uint64]*handle{}, dirs: map[uint64]*dirHandle{}}
+	return &FS{
+		RawFileSystem: fuse.NewDefaultRawFileSystem(), shared: s, door: door, kernel: newKernelCache(s.cfg.Service),
+		handles: map[uint64]*handle{}, dirs: map[uint64]*dirHandle{},
+	}
 }
 
 // leave gives the flags of those handles for writing of which nothing is lost.
 func (f *FS) leave() map[uint64]uint32 {
+	f.kernel.revokeAll() // the connection outlives this daemon's leases
+	f.kernels.remove(f.kernel)
 	ctx, cancel := context.WithTimeout(dc.WithPrincipal(context.Background(), dc.System(f.cfg.Node)), dc.OpTimeout)
 	defer cancel()
 	left := map[uint64]uint32{}

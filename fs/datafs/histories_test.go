@@ -20,6 +20,11 @@ import (
 // both see what the model of a file system says.
 func TestRandomHistoriesOfTwoMounts(t *testing.T) {
 	a, b := two(t)
+	randomHistories(t, a, b, 1)
+}
+
+// randomHistories changes and looks at a tree. For turns of more than one step, see history.turn.
+func randomHistories(t *testing.T, a, b string, turn int) {
 	run := 0
 	rapid.Check(t, func(rt *rapid.T) {
 		run++
@@ -27,8 +32,11 @@ func TestRandomHistoriesOfTwoMounts(t *testing.T) {
 		if err := os.Mkdir(path.Join(a, top), 0o755); err != nil {
 			rt.Fatal(err)
 		}
-		h := &history{t: rt, roots: [2]string{path.Join(a, top), path.Join(b, top)}, root: newModelDir()}
+		h := &history{t: rt, roots: [2]string{path.Join(a, top), path.Join(b, top)}, root: newModelDir(), turn: turn}
 		defer h.close()
+		if turn > 1 {
+			h.populate(rt)
+		}
 		rt.Repeat(map[string]func(*rapid.T){
 			"create":   h.create,
 			"append":   h.append,
@@ -72,6 +80,8 @@ type history struct {
 	roots [2]string
 	root  *modelFile
 	files []*openFile
+	// If turn is more than 1, one mount makes that many steps alone, and then the other.
+	turn, steps int
 }
 
 type openFile struct {
@@ -86,6 +96,16 @@ func (h *history) close() {
 	}
 }
 
+// populate makes some names, so that most steps of the first turn succeed.
+func (h *history) populate(t *rapid.T) {
+	for _, name := range []string{"d", "e"} {
+		h.agree(t, os.Mkdir(path.Join(h.roots[0], name), 0o755), true)
+		h.agree(t, os.WriteFile(path.Join(h.roots[0], name, "x"), []byte(name), 0o644), true)
+		h.root.names[name] = newModelDir()
+		h.root.names[name].names["x"] = &modelFile{mode: 0o644, links: 1, content: []byte(name)}
+	}
+}
+
 var historyPaths = func() []string {
 	all := []string{"d", "e", "d/d"}
 	for _, dir := range []string{"", "d", "e", "d/d"} {
@@ -94,7 +114,14 @@ var historyPaths = func() []string {
 	return all
 }()
 
-func (h *history) mount(t *rapid.T) string { return h.roots[rapid.IntRange(0, 1).Draw(t, "mount")] }
+func (h *history) node(t *rapid.T) int {
+	if h.turn > 1 {
+		return h.steps / h.turn % 2
+	}
+	return rapid.IntRange(0, 1).Draw(t, "mount")
+}
+
+func (h *history) mount(t *rapid.T) string { return h.roots[h.node(t)] }
 func (h *history) path(t *rapid.T, what string) string {
 	return rapid.SampledFrom(historyPaths).Draw(t, what)
 }
@@ -256,7 +283,7 @@ func (h *history) utimes(t *rapid.T) {
 
 // open keeps a file open, for writes whose outcome both mounts see once they are synced.
 func (h *history) open(t *rapid.T) {
-	on, p := rapid.IntRange(0, 1).Draw(t, "mount"), h.path(t, "path")
+	on, p := h.node(t), h.path(t, "path")
 	m := h.file(p)
 	if m == nil || len(h.files) > 4 {
 		return
@@ -322,6 +349,10 @@ func (h *history) look(t *rapid.T) {
 
 func (h *history) lookAtOne(t *rapid.T) {
 	p := h.path(t, "path")
+	if h.steps++; h.steps%h.turn != 0 {
+		h.lookAt(t, h.mount(t), p)
+		return
+	}
 	h.lookAt(t, h.roots[0], p)
 	h.lookAt(t, h.roots[1], p)
 }

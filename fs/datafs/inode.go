@@ -42,6 +42,7 @@ type inode struct {
 
 	bypassed  atomic.Bool // a task has opened it for writing, of which the pages of the node's own mount know nothing
 	stirred   atomic.Bool // see stir
+	deferring atomic.Bool // its writes go to a tree with write-back
 	stirring  sync.Once
 	locked    atomic.Bool           // a lock has been asked for
 	locking   chan struct{}         // holds a token while somebody uses owners
@@ -123,7 +124,7 @@ func (f *FS) release(n *inode) (last bool) {
 func (n *inode) stir() {
 	n.stirring.Do(func() {
 		n.stirred.Store(true)
-		n.fs.kernel.stir(n.ino)
+		n.fs.kernels.stir(n.ino)
 	})
 }
 
@@ -227,6 +228,9 @@ func (n *inode) dirtySince(age time.Duration) bool {
 func (n *inode) accountLocked() {
 	now := n.dirty.bytes + n.flushing.bytes + int64(len(n.tail)+len(n.flushingTail))
 	n.fs.dirtyBytes.Add(now - n.counted)
+	if (now == 0) != (n.counted == 0) {
+		n.fs.deferred.note(n, now > 0)
+	}
 	n.counted = now
 }
 
@@ -282,14 +286,16 @@ func (n *inode) writeFrom(
 	n.stir()
 	fence, waited := h.condition(), false
 	for {
-		if _, err := h.guard(ctx); err != nil {
+		guarded, err := h.guard(ctx)
+		if err != nil {
 			return err
 		}
+		n.expectWrite(guarded, fence)
 		if err := n.takeLost(fence); err != nil {
 			return err
 		}
 		taken := false
-		err := n.underClaim(ctx, func(buffer uint64) error {
+		err = n.underClaim(ctx, func(buffer uint64) error {
 			n.taking.Lock()
 			defer n.taking.Unlock()
 			p, err := prepare()
@@ -433,8 +439,9 @@ func (n *inode) flush(ctx context.Context) error {
 	return n.publish(ctx)
 }
 
-// sync publishes everything and makes it durable. What was refused for good (dc.Stale) does not keep what was published before from becoming durable.
-func (n *inode) sync(ctx context.Context) error {
+// syncOwn publishes everything and makes it durable. What was refused for good (dc.Stale)
+// does not keep what was published before from becoming durable.
+func (n *inode) syncOwn(ctx context.Context) error {
 	if err := n.begin(ctx); err != nil {
 		return err
 	}

@@ -1,13 +1,13 @@
 package datafs
 
 import (
-	"context"
 	"maps"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -19,7 +19,7 @@ const (
 	wakeLag  = 400 * time.Millisecond // and counts it from when the caller wakes, which is taken to be within this
 	keptMost = keptFor + tickLag + wakeLag
 	shutRest = 10 * time.Second // a directory that was shut promises no names for so long
-	knownFor = 30 * time.Second // what the kernel has of an inode is remembered so long, while there is room
+	knownFor = 10 * time.Minute // what the kernel has of an inode is remembered so long, while there is room
 	shutLook = 2 * time.Millisecond
 	maxKept  = 131_072 // inodes; beyond it nothing new is promised
 
@@ -27,19 +27,27 @@ const (
 	notifyMinor   = 32           // of the protocol (Linux 5.10): from here on a notification makes the kernel discard attributes that are in flight
 )
 
-// A kernelCache knows what the kernel may keep of the node's own mount, and takes it back. See docs/design/mount.md#kernel-cache.
-// Its lock is taken before FS.mu and the service's, and nothing blocks under it.
+// A notifier sends FUSE_NOTIFY_INVAL_INODE. With a negative offset it invalidates attributes and no pages.
+type notifier = func(node uint64, off, length int64) fuse.Status
+
+// A kernelCache knows what the kernel may keep of one connection, and takes it back. See
+// docs/design/mount.md#kernel-cache. mu is taken before FS.mu and the service's lock, and nothing blocks under it.
 type kernelCache struct {
 	leases Leases
-	kick   chan struct{} // there is something in the queue
+	// Set before the first request.
+	inherited bool      // an earlier daemon has served the connection
+	openAt    time.Time // when the names that it let the kernel keep have expired
+
+	sending sync.Mutex // held while the queue is sent, and taken before mu
 
 	mu      sync.Mutex
-	server  *fuse.Server // nil: nothing is promised
+	notify  notifier // nil: nothing is promised
 	inodes  map[file.Ino]*keptInode
 	answers map[uint32]answer // by thread, the last, unless the kernel is known to have taken it in
 	swept   time.Time
-	queue   []file.Ino    // whose attributes are to be taken back; each is there once
-	sent    chan struct{} // closed when all that was queued so far is; nil if it is
+	queue   []file.Ino // whose attributes are being taken back
+	drops   []*listing // whose pages are
+	listed  int        // names in all listings
 }
 
 // A keptInode is an inode that the kernel was told of lately.
@@ -49,6 +57,7 @@ type keptInode struct {
 	promised  time.Time  // its attributes, last; zero once they are taken back
 	disturbed time.Time  // when it last changed, or may have
 	names     []keptName // where it was promised under a name
+	created   keptName   // where this kernel has put it in the place of a cached absent name
 
 	paged   uint64 // no page is older than this version, once the open at pagedAt has dropped them
 	pagedAt time.Time
@@ -60,6 +69,9 @@ type keptInode struct {
 	alone    time.Time // until when there may be names that rest on its lease alone
 	shut     bool      // a name that the kernel keeps may be wrong
 	shutAt   time.Time
+	misses   int // lookups of absent names since it last changed
+	absent   *absentNames
+	listing  *listing
 }
 
 type keptName struct {
@@ -71,34 +83,12 @@ type keptName struct {
 type answer struct {
 	attr file.Attr
 	dir  file.Ino // in which it promises a name; 0: none
-	// makes: it promises attributes with that name. If the kernel has dropped the inode, it makes it anew from them, and until then no notification finds it.
-	makes bool
-	at    time.Time
+	kept bool     // it promises the attributes
+	at   time.Time
 }
-
-var _ file.Keeper = (*kernelCache)(nil)
 
 func newKernelCache(leases Leases) *kernelCache {
-	return &kernelCache{leases: leases, kick: make(chan struct{}, 1), inodes: map[file.Ino]*keptInode{}, answers: map[uint32]answer{}}
-}
-
-// attach begins to make promises, if the kernel can be relied on.
-func (k *kernelCache) attach(s *fuse.Server) bool {
-	if s.KernelSettings().Minor < notifyMinor {
-		return false
-	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.server = s
-	return true
-}
-
-// detach forgets all promises, as the mount is gone and notify has ended: nobody is to wait for it.
-func (k *kernelCache) detach() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.server, k.queue, k.sent = nil, nil, nil
-	clear(k.inodes)
+	return &kernelCache{leases: leases, inodes: map[file.Ino]*keptInode{}, answers: map[uint32]answer{}}
 }
 
 // inodeLocked gives what is known of ino; nil if too many are known.
@@ -123,15 +113,27 @@ func (k *kernelCache) sweepLocked(now time.Time) {
 	k.swept = now
 	maps.DeleteFunc(k.answers, func(_ uint32, a answer) bool { return now.Sub(a.at) > keptMost })
 	room := len(k.inodes) < maxKept/2
-	maps.DeleteFunc(k.inodes, func(_ file.Ino, n *keptInode) bool {
-		if room && n.has.Ino != 0 {
-			return now.Sub(n.used) > knownFor
+	for ino, n := range k.inodes {
+		idle := now.Sub(n.used)
+		if idle > shutRest {
+			n.absent = nil
 		}
-		if n.shutAt.IsZero() && n.paged == 0 {
-			return now.Sub(n.used) > 2*keptMost
+		if idle > n.rememberedFor(room) && (n.listing == nil || n.listing.handles == 0) {
+			k.outdateLocked(n)
+			delete(k.inodes, ino)
 		}
-		return now.Sub(n.used) > shutRest
-	})
+	}
+}
+
+// rememberedFor is how long n is needed, or useful, after its last use.
+func (n *keptInode) rememberedFor(room bool) time.Duration {
+	switch {
+	case room && n.has.Ino != 0:
+		return knownFor
+	case n.shutAt.IsZero() && n.paged == 0 && n.absent == nil:
+		return 2 * keptMost
+	}
+	return shutRest
 }
 
 // heard notes a request: its thread has taken in the answer to the one before. Requests that the kernel sends in the background tell nothing.
@@ -159,6 +161,21 @@ func (k *kernelCache) takenLocked(thread uint32) {
 	}
 }
 
+// inFlightLocked tells whether the kernel may still take in an answer that matches. A thread that has exited has
+// taken in its last one.
+func (k *kernelCache) inFlightLocked(matches func(answer) bool) (some bool) {
+	for thread, a := range k.answers {
+		switch {
+		case !matches(a) || time.Since(a.at) > keptMost:
+		case unix.Kill(int(thread), 0) == unix.ESRCH:
+			k.takenLocked(thread)
+		default:
+			some = true
+		}
+	}
+	return some
+}
+
 func later(a, b time.Time) time.Time {
 	if a.After(b) {
 		return a
@@ -168,7 +185,7 @@ func later(a, b time.Time) time.Time {
 
 // answerLocked notes that a thread is answered with a. It gives nil if nothing may be promised. Threads of other pid namespaces are all 0, and cannot be told apart.
 func (k *kernelCache) answerLocked(thread uint32, a file.Attr, now time.Time) *keptInode {
-	if k.server == nil || thread == 0 {
+	if k.notify == nil || thread == 0 {
 		return nil
 	}
 	k.takenLocked(thread)
@@ -197,7 +214,7 @@ func (k *kernelCache) promiseName(thread uint32, dir file.Ino, name string, a fi
 	n.names = append(n.names, keptName{dir, now})
 	d.named = now
 	ofAttr = k.promiseLocked(n, a, still, now)
-	k.answers[thread] = answer{attr: a, dir: dir, makes: ofAttr > 0, at: now}
+	k.answers[thread] = answer{attr: a, dir: dir, kept: ofAttr > 0, at: now}
 	return keptFor, ofAttr
 }
 
@@ -206,12 +223,32 @@ func (k *kernelCache) promiseAttr(thread uint32, a file.Attr, still func(file.In
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	now := time.Now()
-	return k.promiseLocked(k.answerLocked(thread, a, now), a, still, now)
+	ttl := k.promiseLocked(k.answerLocked(thread, a, now), a, still, now)
+	if ttl > 0 {
+		k.answers[thread] = answer{attr: a, kept: true, at: now}
+	}
+	return ttl
+}
+
+// told notes an answer that has attributes and promises nothing.
+func (k *kernelCache) told(thread uint32, a file.Attr) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.answerLocked(thread, a, time.Now())
+}
+
+// standsFor tells whether a call whose answer a is discarded may go on with the attributes that the kernel has. Of a
+// directory it uses them only to check permissions.
+func standsFor(has, a file.Attr) bool {
+	return has == a || a.IsDir() && has.Mode == a.Mode && has.UID == a.UID && has.GID == a.GID
 }
 
 func (k *kernelCache) promiseLocked(n *keptInode, a file.Attr, still func(file.Ino) bool, now time.Time) time.Duration {
-	if n == nil || n.shut || n.has != a || now.Sub(n.disturbed) < keptFor || !still(a.Ino) {
+	if n == nil || !standsFor(n.has, a) || now.Sub(n.disturbed) < keptFor || !still(a.Ino) {
 		return 0
+	}
+	if a.IsDir() && (n.shut || n.absent.inDoubt() || now.Before(k.openAt) || k.staleListingLocked(n, a) != nil) {
+		return 0 // the next call must send a GETATTR
 	}
 	if leased, left := k.leases.Leased(a.Ino); leased != a || left < keptMost {
 		return 0
@@ -248,10 +285,12 @@ func (k *kernelCache) keepsPages(a file.Attr, still func(file.Ino) bool) bool {
 
 // enter blocks while ino is a directory that is shut, for keptMost at most.
 func (k *kernelCache) enter(ino file.Ino) {
+	time.Sleep(time.Until(k.openAt))
 	for {
 		k.mu.Lock()
 		d := k.inodes[ino]
 		if d != nil && d.shut {
+			k.inFlightLocked(func(a answer) bool { return a.dir == ino })
 			d.shut = time.Now().Before(k.namesEndLocked(ino, d))
 		}
 		shut := d != nil && d.shut
@@ -298,44 +337,6 @@ func (k *kernelCache) moved(from, to file.Ino, began time.Time) {
 	})
 }
 
-// Revoked implements file.Keeper.
-func (k *kernelCache) Revoked(inos []file.Ino) {
-	k.withdraw(func(now time.Time) {
-		for _, ino := range inos {
-			if n := k.inodes[ino]; n != nil {
-				k.loseLocked(ino, n, now)
-			}
-		}
-	})
-}
-
-// RevokedAll implements file.Keeper.
-func (k *kernelCache) RevokedAll() {
-	k.withdraw(func(now time.Time) {
-		for ino, n := range k.inodes {
-			k.loseLocked(ino, n, now)
-		}
-	})
-}
-
-// byKernel is the key of a ctx of a request of the node's own mount.
-type byKernel struct{}
-
-// Changing implements file.Keeper. The kernel knows what its own requests do to names.
-func (k *kernelCache) Changing(ctx context.Context, inos []file.Ino) {
-	if ctx.Value(byKernel{}) == nil {
-		k.Revoked(inos)
-		return
-	}
-	k.withdraw(func(now time.Time) {
-		for _, ino := range inos {
-			if n := k.inodes[ino]; n != nil {
-				k.disturbLocked(ino, n, now)
-			}
-		}
-	})
-}
-
 // stir takes back attributes and pages of a file that is about to change in ways that leases do not tell of.
 func (k *kernelCache) stir(ino file.Ino) {
 	k.withdraw(func(now time.Time) {
@@ -349,6 +350,10 @@ func (k *kernelCache) stir(ino file.Ino) {
 // loseLocked takes back what rests on the lease of an inode.
 func (k *kernelCache) loseLocked(ino file.Ino, n *keptInode, now time.Time) {
 	k.disturbLocked(ino, n, now)
+	n.absent.doubtAll(now)
+	if d := k.inodes[n.created.dir]; d != nil && now.Sub(n.created.at) < wakeLag {
+		k.shutLocked(n.created.dir, d, now)
+	}
 	if n.lost = now; now.Before(n.alone) {
 		k.shutLocked(ino, n, now)
 	}
@@ -369,80 +374,9 @@ func (k *kernelCache) shutLocked(dir file.Ino, d *keptInode, now time.Time) {
 	k.disturbLocked(dir, d, now)
 }
 
-// disturbLocked has the attributes taken back, if they are promised.
+// disturbLocked notes that an inode may change.
 func (k *kernelCache) disturbLocked(ino file.Ino, n *keptInode, now time.Time) {
-	if now.Sub(n.promised) < keptMost {
-		if len(k.queue) == 0 {
-			k.sent = make(chan struct{})
-		}
-		k.queue = append(k.queue, ino)
-	}
-	n.has, n.promised, n.disturbed = file.Attr{}, time.Time{}, now
-}
-
-// withdraw runs fn under the lock, and blocks until the kernel has heard all that is queued, also by others; or else until that has run out.
-func (k *kernelCache) withdraw(fn func(now time.Time)) {
-	k.mu.Lock()
-	fn(time.Now())
-	sent := k.sent
-	k.mu.Unlock()
-	if sent == nil {
-		return
-	}
-	select {
-	case k.kick <- struct{}{}:
-	default:
-	}
-	select {
-	case <-sent:
-	case <-time.After(keptMost):
-	}
-}
-
-// notify works off the queue until ctx ends.
-func (k *kernelCache) notify(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-k.kick:
-		}
-		k.mu.Lock()
-		inos, sent, server := k.queue, k.sent, k.server
-		k.queue = nil
-		k.mu.Unlock()
-		if len(inos) == 0 {
-			continue
-		}
-		failed := false
-		for _, ino := range inos {
-			coming := k.isComing(ino)
-			st := server.InodeNotify(uint64(ino), -1, 0) // no pages: dropping them waits for reads
-			failed = failed || st != fuse.OK && (st != fuse.ENOENT || coming)
-		}
-		if failed {
-			select {
-			case <-ctx.Done():
-			case <-time.After(keptMost):
-			}
-		}
-		k.mu.Lock()
-		if k.sent == sent {
-			k.sent = nil
-		}
-		k.mu.Unlock()
-		close(sent)
-	}
-}
-
-// isComing tells whether the kernel may yet make an inode from an answer that promises its attributes.
-func (k *kernelCache) isComing(ino file.Ino) bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	for _, a := range k.answers {
-		if a.makes && a.attr.Ino == ino {
-			return true
-		}
-	}
-	return false
+	k.invalidateLocked(ino, n, now)
+	k.revokeListingLocked(n)
+	n.has, n.disturbed, n.misses = file.Attr{}, now, 0
 }

@@ -44,14 +44,19 @@ func (s *asked) ReadBlock(ctx context.Context, ino file.Ino, id file.BlockID, no
 	return s.Service.ReadBlock(ctx, ino, id, nodes, off, dst)
 }
 
-// kept returns when the kernel has just answered lstat(2) of path by itself.
-func (s *asked) kept(t *testing.T, path string) {
+func needKernelCache(t *testing.T) {
 	t.Helper()
 	var major, minor int
 	release, _ := os.ReadFile("/proc/sys/kernel/osrelease")
 	if _, _ = fmt.Sscanf(string(release), "%d.%d", &major, &minor); major*1000+minor < 5010 {
 		t.Skip("before Linux 5.10 the kernel is promised nothing")
 	}
+}
+
+// kept returns when the kernel has just answered lstat(2) of path by itself.
+func (s *asked) kept(t *testing.T, path string) {
+	t.Helper()
+	needKernelCache(t)
 	for deadline := time.Now().Add(5 * time.Second); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		before := s.paths.Load()
 		_, err := os.Lstat(path)

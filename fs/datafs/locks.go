@@ -184,7 +184,7 @@ func (h *handle) guard(ctx context.Context) (context.Context, error) {
 	defer n.mu.Unlock()
 	if ctx = n.guardLocked(ctx); h.losses != n.losses {
 		return ctx, dc.Errorf(dc.Stale, "lock", n.ino.String(),
-			"this node lost its locks on the file, and its unpublished writes with them; open it again")
+			"this node lost its locks on the file or its delegation, and its unpublished writes too; open it again")
 	}
 	return ctx, nil
 }

@@ -100,7 +100,7 @@ func (f *FS) followMove(ctx context.Context, moves Moves, ino file.Ino) {
 // knows tells whether the kernel has an inode.
 func (k *kernelCache) knows(ino file.Ino) bool {
 	k.mu.Lock()
-	server := k.server
+	notify := k.notify
 	k.mu.Unlock()
-	return server != nil && server.InodeNotify(uint64(ino), -1, 0) == fuse.OK
+	return notify != nil && notify(uint64(ino), -1, 0) == fuse.OK
 }

@@ -11,7 +11,7 @@ import (
 	"missingos/srv/dc/file"
 )
 
-// Lookup implements fuse.RawFileSystem.
+// Lookup implements fuse.RawFileSystem. With ENOENT, out says how long the kernel may keep that answer.
 func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
 	ctx, stop, err := f.begin(cancel, h)
 	defer stop()
@@ -37,6 +37,10 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 	if name == file.JobsDir && file.Ino(h.NodeId) == file.Root && errors.Is(err, dc.NotFound) { // so nobody can make it
 		err = dc.Errorf(dc.NotOwner, "lookup", name, "the name is reserved for the output of jobs")
 	}
+	keeps := f.keeps.Load() && h.Opcode == opLookup // otherwise the answer does not go to the kernel
+	if keeps && err != nil && dc.KindOf(err) == dc.NotFound {
+		out.SetEntryTimeout(f.kernel.promiseAbsent(h.Pid, file.Ino(h.NodeId), name))
+	}
 	if err != nil {
 		return f.status(ctx, err)
 	}
@@ -48,7 +52,7 @@ func (f *FS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *
 		}
 	}
 	fillEntry(out, a)
-	if f.keeps.Load() {
+	if keeps {
 		ofName, ofAttr := f.kernel.promiseName(h.Pid, file.Ino(h.NodeId), name, a, f.still)
 		out.SetEntryTimeout(ofName)
 		out.SetAttrTimeout(ofAttr)
@@ -78,33 +82,41 @@ func (f *FS) Symlink(cancel <-chan struct{}, h *fuse.InHeader, target, name stri
 	return f.make(cancel, h, file.Make{Name: name, Mode: file.Symlink | 0o777, Target: []byte(target)}, out)
 }
 
-func (f *FS) make(cancel <-chan struct{}, h *fuse.InHeader, m file.Make, out *fuse.EntryOut) fuse.Status {
+func (f *FS) make(cancel <-chan struct{}, h *fuse.InHeader, m file.Make, out *fuse.EntryOut) (st fuse.Status) {
 	ctx, stop, err := f.begin(cancel, h)
 	defer stop()
 	if err != nil {
 		return f.status(ctx, err)
 	}
+	f.keepOrder(ctx, nil)
 	m.Dir, m.Exclusive = file.Ino(h.NodeId), true
+	ctx, change := f.kernel.changeName(ctx, m.Dir, m.Name)
+	defer change.end(&st)
 	a, _, err := f.cfg.Service.Make(ctx, m)
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	fillEntry(out, f.saw(a))
+	a = f.saw(a)
+	f.kernel.told(h.Pid, a)
+	fillEntry(out, a)
 	return fuse.OK
 }
 
 // Link implements fuse.RawFileSystem. As with Rename, what was written is published before the name is.
-func (f *FS) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) fuse.Status {
+func (f *FS) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) (st fuse.Status) {
 	ctx, stop, err := f.begin(cancel, &in.InHeader)
 	defer stop()
 	if err != nil {
 		return f.status(ctx, err)
 	}
+	f.keepOrder(ctx, nil)
 	if n := f.open(file.Ino(in.Oldnodeid)); n != nil && n.dirtySince(0) {
 		if err := n.flush(ctx); err != nil {
 			return f.status(ctx, err)
 		}
 	}
+	ctx, change := f.kernel.changeName(ctx, file.Ino(in.NodeId), name)
+	defer change.end(&st)
 	a, err := f.cfg.Service.Link(ctx, file.Ino(in.Oldnodeid), file.Ino(in.NodeId), name)
 	if err != nil {
 		return f.status(ctx, err)
@@ -137,12 +149,15 @@ func (f *FS) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.S
 	return f.remove(cancel, h, name, true)
 }
 
-func (f *FS) remove(cancel <-chan struct{}, h *fuse.InHeader, name string, rmdir bool) fuse.Status {
+func (f *FS) remove(cancel <-chan struct{}, h *fuse.InHeader, name string, rmdir bool) (st fuse.Status) {
 	ctx, stop, err := f.begin(cancel, h)
 	defer stop()
 	if err != nil {
 		return f.status(ctx, err)
 	}
+	f.keepOrder(ctx, nil)
+	ctx, change := f.kernel.changeName(ctx, file.Ino(h.NodeId), name)
+	defer change.end(&st)
 	gone, err := f.cfg.Service.Unlink(ctx, file.Ino(h.NodeId), name, rmdir)
 	f.lostName(gone)
 	return f.status(ctx, err)
@@ -162,12 +177,13 @@ func (f *FS) lostName(gone file.Ino) {
 
 // Rename implements fuse.RawFileSystem. What was written to a file is published before its new name is: the habit of writing
 // a temporary file and renaming it over the old one never shows an empty file, nor after a power cut one that is lost.
-func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName string) fuse.Status {
+func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName string) (st fuse.Status) {
 	ctx, stop, err := f.begin(cancel, &in.InHeader)
 	defer stop()
 	if err != nil {
 		return f.status(ctx, err)
 	}
+	f.keepOrder(ctx, nil)
 	dir := file.Ino(in.NodeId)
 	if f.dirtyBytes.Load() > 0 {
 		a, err := f.cfg.Service.Lookup(ctx, dir, name)
@@ -188,6 +204,8 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 	if err != nil {
 		return f.status(ctx, err)
 	}
+	ctx, change := f.kernel.changeName(ctx, newDir, newName)
+	defer change.end(&st)
 	began := time.Now()
 	gone, err := f.cfg.Service.Rename(ctx, dir, name, newDir, newName, in.Flags)
 	if err == nil && f.keeps.Load() {

@@ -24,7 +24,7 @@ func TestALookUpPromisesOnlyAttributesThatTheKernelHas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &oneLease{file.Attr{Ino: 7, Size: 1}}
 		k := newKernelCache(l)
-		k.server = &fuse.Server{}
+		k.notify = func(uint64, int64, int64) fuse.Status { return fuse.OK }
 		look := func(when string, want time.Duration) {
 			t.Helper()
 			if _, got := k.promiseName(1, file.Root, "f", l.attr, func(file.Ino) bool { return true }); got != want {

@@ -22,7 +22,7 @@ func control(s Store, t client.Descriptor) synth.Dir {
 		{Name: "ranges", Node: rangesFile(k+"/ranges", s, t, "", appendRange)},
 		{Name: "top", Node: rangesFile(k+"/top", s, t, topHeading, appendTop)},
 		{Name: "scan", Node: synth.Clone(k+"/scan", scanSpec(s, t))},
-		{Name: "txn", Node: synth.Clone(k+"/txn", txnSpec(s, t))},
+		{Name: "txn", Node: synth.Pipeline(k+"/txn", txnSpec(s, t))},
 	}
 	return synth.Static(k, append(children, synth.StatusFiles("stat", k+"/stat", func(ctx context.Context) ([]synth.Pair, error) {
 		st, err := s.TableStat(ctx, t)

@@ -59,6 +59,7 @@ func (d *dir) createRow(ctx context.Context, path string, flags, mode uint32) (s
 	if err != nil {
 		return nil, nil, err
 	}
+	f.creator.Set(ctx)
 	return f, h, nil
 }
 

@@ -3,6 +3,7 @@ package kvfs
 import (
 	"context"
 	"fmt"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -74,7 +75,15 @@ type Store interface {
 	History
 }
 
-var _ Store = (*client.KV)(nil)
+// A tableLeaser is a Store that holds directory leases on tables.
+type tableLeaser interface {
+	UnchangedUntil(t client.Descriptor) time.Time
+}
+
+var (
+	_ Store       = (*client.KV)(nil)
+	_ tableLeaser = (*client.KV)(nil)
+)
 
 // New gives the room's root directory. Locks on its rows exclude only the processes of this node; see [NewWithLocks].
 func New(s Store) synth.Dir { return NewWithLocks(s, nil) }
@@ -93,7 +102,7 @@ type root struct {
 func (r *root) Key() string { return "kv" }
 
 func (r *root) Attr(context.Context) (synth.Attr, error) {
-	return synth.Attr{IsDir: true, Mode: 0o1777}, nil
+	return synth.Attr{IsDir: true, Mode: 0o1777, Until: synth.Forever}, nil
 }
 
 // Lookup finds a table. Its descriptor may be a second old, so the table's group is asked whether it still is: a table that was dropped on
@@ -144,14 +153,14 @@ func (r *root) Rmdir(ctx context.Context, name string) error {
 // key is a file's identity. A table's id is in it, so that a table made anew under an old name is another directory; a directory's ends in
 // a slash, so that a name that was a row and is a directory now is another inode.
 func key(t client.Descriptor, path string, isDir bool) string {
-	k := fmt.Sprintf("kv/%d", t.ID)
+	k := strconv.AppendUint(append(make([]byte, 0, 128), "kv/"...), t.ID, 10)
 	if path != "" {
-		k += "/" + path
+		k = append(append(k, '/'), path...)
 	}
 	if isDir {
-		k += "/"
+		k = append(k, '/')
 	}
-	return k
+	return string(k)
 }
 
 // A dir is a table, or a directory in one.
@@ -184,7 +193,11 @@ func (d *dir) Attr(ctx context.Context) (synth.Attr, error) {
 	if d.path == "" {
 		// Attributes of the descriptor; that the table still is there the row operations tell.
 		t, err := current(ctx, d.store, d.table)
-		return synth.Attr{IsDir: true, Mode: t.Mode, UID: t.UID, GID: t.GID, ModTime: t.Created}, err
+		a := synth.Attr{IsDir: true, Mode: t.Mode, UID: t.UID, GID: t.GID, ModTime: t.Created}
+		if s, ok := d.store.(tableLeaser); ok {
+			a.Until = s.UnchangedUntil(t)
+		}
+		return a, err
 	}
 	return d.sight.attr(ctx, d.store, d.table, d.path, true)
 }
@@ -239,7 +252,7 @@ func (d *dir) Lookup(ctx context.Context, name string) (synth.Node, error) {
 		return control(d.store, t), nil
 	}
 	path := join(d.path, segmentOf(name))
-	r, err := d.store.Stat(ctx, t, path)
+	r, err := d.store.Stat(client.WithShortLease(ctx), t, path)
 	if err != nil {
 		return nil, err
 	}

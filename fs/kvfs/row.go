@@ -26,6 +26,8 @@ type row struct {
 	path  string
 	open  *openRows
 	sight sight
+
+	creator valuefile.Creator
 }
 
 func (f *row) Key() string { return key(f.table, f.path, false) }
@@ -59,6 +61,12 @@ func (f *row) Stat(ctx context.Context) (synth.Attr, error) {
 	if last := f.sight.last.Load(); last != nil {
 		r = *last
 	}
+	attr := func(size int64) synth.Attr {
+		return synth.Attr{Mode: r.Mode, Size: size, UID: r.UID, GID: r.GID, ModTime: r.ModTime}
+	}
+	if f.creator.Take(ctx) {
+		return attr(r.Size), nil
+	}
 	v, err := f.open.values.Stat(ctx, f.Key(), r.Size, func(ctx context.Context, data bool) (valuefile.Version, error) {
 		now, value, err := f.store.GetAt(ctx, f.table, f.path, 0, data)
 		if err == nil {
@@ -73,7 +81,7 @@ func (f *row) Stat(ctx context.Context) (synth.Attr, error) {
 		return synth.Attr{}, err
 	}
 	f.sight.last.Store(&r)
-	return synth.Attr{Mode: r.Mode, Size: v.Size, UID: r.UID, GID: r.GID, ModTime: r.ModTime}, nil
+	return attr(v.Size), nil
 }
 
 // Truncate is truncate(2); descriptors do their own.

@@ -14,6 +14,7 @@ import (
 const txnUsage = `# Write a transaction, then read its answer from the same descriptor:
 # {"if":[{"key":"a","version":3},{"key":"b","absent":true}],"do":[{"put":"a","value":"x"},{"add":"n","by":1},{"delete":"b"}],"else":[]}
 # With "fence":"TOKEN@LOCK" the transaction is refused (ESTALE) if that lock has had a newer holder.
+# {"get":"a"} reads a row. Write many transactions, one on each line, to get a line for each, in order.
 `
 
 // In these types a nil pointer is a missing field. A list may be null, which is how Go encodes an empty one.
@@ -41,6 +42,7 @@ type jsonAction struct {
 	Add    *string `json:"add"`
 	By     *int64  `json:"by"`
 	Delete *string `json:"delete"`
+	Get    *string `json:"get"`
 }
 
 type txn struct {
@@ -99,7 +101,7 @@ func (x *txn) action(a jsonAction) (out client.KVAction, err error) {
 	for _, v := range []struct {
 		name string
 		key  *string
-	}{{"put", a.Put}, {"append", a.Append}, {"add", a.Add}, {"delete", a.Delete}} {
+	}{{"put", a.Put}, {"append", a.Append}, {"add", a.Add}, {"delete", a.Delete}, {"get", a.Get}} {
 		if v.key == nil {
 			continue
 		}
@@ -110,7 +112,7 @@ func (x *txn) action(a jsonAction) (out client.KVAction, err error) {
 	}
 	switch takesValue := a.Put != nil || a.Append != nil; {
 	case verb == "":
-		return out, errors.New(`an operation needs one of "put", "append", "add" and "delete"`)
+		return out, errors.New(`an operation needs one of "put", "append", "add", "delete" and "get"`)
 	case takesValue && a.Value == nil:
 		return out, fmt.Errorf(`%q needs a "value"; the empty one is ""`, verb)
 	case !takesValue && a.Value != nil:
@@ -128,6 +130,8 @@ func (x *txn) action(a jsonAction) (out client.KVAction, err error) {
 		out.Append, err = x.decode("value", *a.Value)
 	case a.Add != nil:
 		out.Add = cmp.Or(a.By, new(int64(1)))
+	case a.Get != nil:
+		out.Get = true
 	default:
 		out.Delete = true
 	}

@@ -26,6 +26,8 @@ type file struct {
 	ephemeral bool
 	shared    *shared
 	sight     sight
+
+	creator valuefile.Creator
 }
 
 func (f *file) Key() string { return key(f.path, false) }
@@ -39,6 +41,12 @@ func (f *file) Stat(ctx context.Context) (synth.Attr, error) {
 	var got client.LockFile
 	if last := f.sight.last.Load(); last != nil {
 		got = *last
+	}
+	attr := func(size int64) synth.Attr {
+		return synth.Attr{Mode: got.Mode, Size: size, UID: got.UID, GID: got.GID, ModTime: got.ModTime}
+	}
+	if f.creator.Take(ctx) {
+		return attr(got.Size), nil
 	}
 	get := func(ctx context.Context, data bool) (valuefile.Version, error) {
 		now, err := fetch(ctx, f.store, f.path, data)
@@ -56,7 +64,7 @@ func (f *file) Stat(ctx context.Context) (synth.Attr, error) {
 	}
 	got.Value = nil
 	f.sight.last.Store(&got)
-	return synth.Attr{Mode: got.Mode, Size: v.Size, UID: got.UID, GID: got.GID, ModTime: got.ModTime}, nil
+	return attr(v.Size), nil
 }
 
 func (f *file) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
@@ -66,7 +74,7 @@ func (f *file) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 	if f.ephemeral && flags&unix.O_ACCMODE != unix.O_RDONLY {
 		got, h.keep, err = f.store.Keep(ctx, f.path, false, 0o666)
 	} else {
-		got, err = f.store.Stat(ctx, f.path)
+		got, err = f.store.Stat(client.WithShortLease(ctx), f.path)
 	}
 	if err == nil {
 		err = synth.RecheckOpen(ctx, f.Key(), permOf(got), flags)
@@ -107,7 +115,11 @@ func (d *dir) createFile(
 	if err != nil {
 		return nil, nil, err
 	}
-	return d.node(path, f), h, nil
+	created := d.node(path, f)
+	if n, ok := created.(*file); ok {
+		n.creator.Set(ctx)
+	}
+	return created, h, nil
 }
 
 // Truncate is truncate(2); descriptors do their own.

@@ -99,7 +99,14 @@ func key(path string, isDir bool) string {
 func (d *dir) Key() string { return key(d.path, true) }
 
 func (d *dir) Attr(ctx context.Context) (synth.Attr, error) {
-	return d.sight.attr(ctx, walker{d.store, d.shared}, d.path, true)
+	w := walker{d.store, d.shared, new(time.Time)}
+	if found := d.sight.found.Load(); found != nil && w.leased(d.path) { // only the lease says how long it holds
+		d.sight.last.Store(found)
+		d.sight.found.Store(nil)
+	}
+	a, err := d.sight.attr(ctx, w, d.path, true)
+	a.Until = *w.until
+	return a, err
 }
 
 // attr asks the store, unless a look-up has just done so. A file that was removed since looks as it did last, as a removed file that is open
@@ -134,6 +141,7 @@ func (d *dir) node(path string, f client.LockFile) synth.Node {
 		found.sight.found.Store(&f)
 		return found
 	}
+	f.Value = nil // the kernel may keep the node for long
 	found := &file{store: d.store, shared: d.shared, path: path, ephemeral: f.Ephemeral}
 	found.sight.found.Store(&f)
 	return found
@@ -144,7 +152,7 @@ func (d *dir) Lookup(ctx context.Context, name string) (synth.Node, error) {
 		return control(d.store, d.path), nil
 	}
 	path := join(d.path, name)
-	f, err := walker{d.store, d.shared}.Stat(ctx, path)
+	f, err := walker{d.store, d.shared, nil}.Stat(client.WithShortLease(ctx), path)
 	if err != nil {
 		return nil, err
 	}
@@ -167,7 +175,7 @@ func (d *dir) Create(ctx context.Context, name string, flags, mode uint32) (synt
 	if name == controlName {
 		return nil, nil, dc.Errorf(dc.Exists, "lock.create", join(d.path, name), "the name .dc is reserved for control files")
 	}
-	self, err := d.store.Stat(ctx, d.path)
+	self, err := walker{d.store, d.shared, nil}.ask(ctx, d.path)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -27,22 +27,30 @@ type resultJSON struct {
 	Files   []resultJSON `json:"files,omitempty"`
 }
 
+// A txnBatcher is a Store that runs many transactions with one call.
+type txnBatcher interface {
+	Txns(ctx context.Context, txns []client.LockTxn) []client.Outcome[client.LockTxnResult]
+}
+
+var _ txnBatcher = (*client.Lock)(nil)
+
 func txnFile(s Store, k string) synth.File {
-	return synth.Clone(k, synth.CloneSpec{
-		Usage: txnUsage, AsOpener: true, CommitOnClose: true, SelfGuarded: true,
-		Commit: func(ctx context.Context, request []byte) (synth.Source, error) {
-			t, err := parseTxn(request)
-			if err != nil {
-				return nil, err
+	return synth.Pipeline(k, synth.PipelineSpec[client.LockTxn]{
+		Attr: synth.Attr{Mode: 0o666}, Usage: txnUsage, Max: dc.MaxSpecBytes, SelfGuarded: true, Parse: parseTxn,
+		Run: func(ctx context.Context, txns []client.LockTxn) (answers []synth.Answer) {
+			for _, o := range runTxns(ctx, s, txns) {
+				answers = append(answers, synth.Answer{Line: answer(o.Result), Err: o.Err})
 			}
-			r, err := s.Txn(ctx, t)
-			if err != nil {
-				return nil, err
-			}
-			return synth.Bytes(answer(r)), nil
+			return answers
 		},
-		Validate: func(_ context.Context, request []byte) error { _, err := parseTxn(request); return err },
 	})
+}
+
+func runTxns(ctx context.Context, s Store, txns []client.LockTxn) []client.Outcome[client.LockTxnResult] {
+	if batcher, ok := s.(txnBatcher); ok {
+		return batcher.Txns(ctx, txns)
+	}
+	return client.OneOutcome(s.Txn(ctx, txns[0]))
 }
 
 func answer(r client.LockTxnResult) []byte {

@@ -11,7 +11,7 @@ import (
 	"missingos/srv/dc/strict"
 )
 
-const txnUsage = `# Write one JSON object, then read the answer on the same descriptor:
+const txnUsage = `# Write JSON objects, one on each line, then read a line for each on the same descriptor:
 #   {"if":   [{"path":"a","version":3}, {"path":"b","absent":true}, {"path":"leader","fence":17}],
 #    "do":   [{"put":"a","value":"x"}, {"append":"log","value":"line\n"}, {"delete":"b"}, {"mkdir":"d"}, {"get":"c"}, {"list":"d","limit":10}],
 #    "else": [{"get":"a"}]}

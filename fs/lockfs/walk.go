@@ -29,10 +29,36 @@ type leaderState struct {
 	silentAt atomic.Pointer[time.Time] // nil: it has answered since
 }
 
+// A dirLeaser is a Store that keeps directories under leases.
+type dirLeaser interface {
+	HasDir(path string) bool
+	StatDir(ctx context.Context, path string) (f client.LockFile, until time.Time, err error)
+}
+
+var _ dirLeaser = (*client.Lock)(nil)
+
 // A walker finds the elements of a path, also without a majority if they are directories.
 type walker struct {
 	store  Store
 	shared *shared
+	until  *time.Time // if not nil, the path is a directory's, and this gets the end of its lease
+}
+
+func (w walker) leased(path string) bool {
+	s, ok := w.store.(dirLeaser)
+	return ok && s.HasDir(path)
+}
+
+func (w walker) ask(ctx context.Context, path string) (client.LockFile, error) {
+	s, ok := w.store.(dirLeaser)
+	if !ok || w.until == nil && !s.HasDir(path) {
+		return w.store.Stat(ctx, path)
+	}
+	f, until, err := s.StatDir(ctx, path)
+	if w.until != nil {
+		*w.until = until
+	}
+	return f, err
 }
 
 func (w walker) Stat(ctx context.Context, path string) (client.LockFile, error) {
@@ -41,7 +67,7 @@ func (w walker) Stat(ctx context.Context, path string) (client.LockFile, error) 
 		wait = probeWait
 	}
 	short, cancel := context.WithTimeout(ctx, wait)
-	f, err := w.store.Stat(short, path)
+	f, err := w.ask(short, path)
 	cancel()
 	if dc.KindOf(err) == dc.Unavailable && ctx.Err() == nil {
 		silentAt.Store(new(time.Now()))

@@ -15,6 +15,7 @@ type FS struct {
 	fuse.RawFileSystem // ENOSYS for the rest
 	root               uint64
 	ttl                time.Duration
+	uncached           bool // see MountUncached
 
 	mu     sync.RWMutex
 	inodes map[uint64]*inode
@@ -41,7 +42,13 @@ func New(root uint64, ttl time.Duration) *FS {
 
 // Mount mounts an empty one at path and gives what takes it away again.
 func Mount(path string, ttl time.Duration) (unmount func() error, err error) {
-	s, err := fuse.NewServer(New(fuse.FUSE_ROOT_ID, ttl), path, &fuse.MountOptions{
+	return mount(New(fuse.FUSE_ROOT_ID, ttl), path, false)
+}
+
+func mount(f fuse.RawFileSystem, path string, locks bool) (unmount func() error, err error) {
+	s, err := fuse.NewServer(f, path, &fuse.MountOptions{
+		EnableLocks: locks, ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC,
+
 		FsName: "null", Name: "null", MaxWrite: 1 << 20, MaxBackground: 64, DirectMount: true, DisableXAttrs: true, DisableSplice: true,
 	})
 	if err != nil {
@@ -69,8 +76,8 @@ func (f *FS) attr(n *inode, out *fuse.Attr) {
 
 func (f *FS) entry(n *inode, out *fuse.EntryOut) {
 	out.NodeId = n.ino
-	out.SetEntryTimeout(f.ttl)
-	out.SetAttrTimeout(f.ttl)
+	out.SetEntryTimeout(f.lifetime(n))
+	out.SetAttrTimeout(f.lifetime(n))
 	f.attr(n, &out.Attr)
 }
 
@@ -79,6 +86,11 @@ func (f *FS) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, out *fuse.
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	n := f.inodes[h.NodeId].children[name]
+	if n == nil && f.ttl > 0 && !f.uncached {
+		*out = fuse.EntryOut{} // the kernel caches that the name is absent
+		out.SetEntryTimeout(f.ttl)
+		return fuse.OK
+	}
 	if n == nil {
 		return fuse.ENOENT
 	}
@@ -99,7 +111,7 @@ func (f *FS) Forget(id, _ uint64) {
 func (f *FS) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	out.SetTimeout(f.ttl)
+	out.SetTimeout(f.lifetime(f.inodes[in.NodeId]))
 	f.attr(f.inodes[in.NodeId], &out.Attr)
 	return fuse.OK
 }
@@ -128,7 +140,7 @@ func (f *FS) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) f
 	if t, ok := in.GetMTime(); ok {
 		n.mtime = t
 	}
-	out.SetTimeout(f.ttl)
+	out.SetTimeout(f.lifetime(n))
 	f.attr(n, &out.Attr)
 	return fuse.OK
 }
@@ -215,13 +227,20 @@ func (f *FS) Rename(_ <-chan struct{}, in *fuse.RenameIn, name, newName string) 
 }
 
 func (f *FS) opened(out *fuse.OpenOut) {
-	if f.ttl > 0 {
+	if f.uncached {
+		out.OpenFlags = fuse.FOPEN_DIRECT_IO
+	} else if f.ttl > 0 {
 		out.OpenFlags = fuse.FOPEN_KEEP_CACHE
 	}
 }
 
 // Open implements fuse.RawFileSystem.
-func (f *FS) Open(_ <-chan struct{}, _ *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+func (f *FS) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+	if in.Flags&unix.O_TRUNC != 0 {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		f.inodes[in.NodeId].data = nil
+	}
 	f.opened(out)
 	return fuse.OK
 }
@@ -269,6 +288,9 @@ func (f *FS) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse
 	f.last++
 	f.lists[f.last] = list
 	out.Fh = f.last
+	if f.ttl > 0 {
+		out.OpenFlags = fuse.FOPEN_CACHE_DIR | fuse.FOPEN_KEEP_CACHE
+	}
 	return fuse.OK
 }
 

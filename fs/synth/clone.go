@@ -1,13 +1,10 @@
 package synth
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"sync"
 	"sync/atomic"
-
-	"golang.org/x/sys/unix"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/span"
@@ -30,13 +27,8 @@ type CloneSpec struct {
 	// AsOpener runs Commit for who opened the file, with its supplementary groups, and not for who reads the answer. It is
 	// for requests that are checked against the modes of other files.
 	AsOpener bool
-	// CommitOnClose says that a request which passes Validate is complete, as one JSON object is. On a descriptor that
-	// cannot read the answer, close(2) then commits it and reports its error.
-	CommitOnClose bool
 	// Question says that no request changes anything, so a task may write one under a read-only mount.
 	Question bool
-	// SelfGuarded says that the service judges each path that a request names, so the policy is not asked at the open.
-	SelfGuarded bool
 	// Empty says that reading without having written is a request too (a watch without conditions). Otherwise that reads Usage.
 	Empty bool
 	// Usage is the text that tells how to use the file, with a final newline.
@@ -70,15 +62,11 @@ func (f *cloneFile) Attr(context.Context) (Attr, error) { return f.s.Attr, nil }
 // Question implements [Questioner].
 func (f *cloneFile) Question() bool { return f.s.Question }
 
-// SelfGuarded implements [SelfGuarded].
-func (f *cloneFile) SelfGuarded() bool { return f.s.SelfGuarded }
-
-func (f *cloneFile) Open(ctx context.Context, flags uint32) (Handle, error) {
+func (f *cloneFile) Open(ctx context.Context, _ uint32) (Handle, error) {
 	if f.s.AsOpener {
 		ctx = WithGroups(ctx)
 	}
 	h := &cloneHandle{f: f, opener: context.WithoutCancel(ctx), turn: make(chan struct{}, 1)}
-	h.commitOnClose = f.s.CommitOnClose && flags&unix.O_ACCMODE == unix.O_WRONLY
 	h.turn <- struct{}{}
 	return h, nil
 }
@@ -88,9 +76,7 @@ type cloneHandle struct {
 	opener context.Context // the opener's principal, for a commit by release
 	turn   chan struct{}   // holds a token while nobody commits or replaces the answer
 
-	commitOnClose bool
-	committed     bool // a close has committed a request; guarded by the turn
-	interrupted   bool // the last request's commit was cancelled, and its outcome is unknown; guarded by the turn
+	interrupted bool // the last request's commit was cancelled, and its outcome is unknown; guarded by the turn
 
 	// writing is true from a write until a close. A release without a close is the daemon's end, and the request may be half of one.
 	writing atomic.Bool
@@ -153,21 +139,9 @@ func (h *cloneHandle) Flush(ctx context.Context) error {
 	if !dirty {
 		return nil
 	}
-	if h.committed && len(bytes.TrimSpace(request)) == 0 { // the newline of a request that a close has committed
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		h.request, h.dirty = nil, false
-		return nil
-	}
 	var err error
 	if h.f.s.Validate != nil {
 		err = h.f.s.Validate(ctx, request)
-	}
-	if err == nil && h.commitOnClose {
-		h.committed = true
-		answer, err := h.commit(ctx)
-		answer.Close()
-		return err
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()

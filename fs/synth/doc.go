@@ -23,6 +23,6 @@
 // Lock order: Server.mu, then nothing; a handle's own lock, then nothing. No lock is held while a room's code runs, but for the one that
 // orders the reads of one stream handle, which is given up on interrupt.
 //
-// What it does not do: no symbolic links, no hard links, no kernel caching (entry and attribute timeouts are 0), no mmap of
-// writes, no renames between rooms (EXDEV).
+// What it does not do: no symbolic links, no hard links, no kernel caching but of directories ([Attr.Until]), no mmap
+// of writes, no renames between rooms (EXDEV).
 package synth

@@ -78,8 +78,10 @@ func (s *Server) setFence(h *fuse.InHeader, value []byte) error {
 	}
 	s.mu.Lock()
 	var of []*open
+	e := s.nodes[h.NodeId]
 	for _, o := range s.handles {
-		if o.node == h.NodeId && o.writes {
+		parallel := e != nil && !e.shared && e.key == o.key // each look-up of such a file has an id of its own
+		if (o.node == h.NodeId || parallel) && o.writes {
 			of = append(of, o)
 		}
 	}

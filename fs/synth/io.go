@@ -47,7 +47,7 @@ func (s *Server) opened(
 ) {
 	fh, o := s.addHandle(h, by, node, key, in, flags)
 	*out = fuse.OpenOut{Fh: fh, OpenFlags: fuse.FOPEN_DIRECT_IO | fuse.FOPEN_PARALLEL_DIRECT_WRITES}
-	if o.stream && o.replay == nil {
+	if o.stream && o.replay == nil && !ownsOffsets(h) {
 		out.OpenFlags |= fuse.FOPEN_NONSEEKABLE | fuse.FOPEN_STREAM
 	}
 }
@@ -102,7 +102,7 @@ func (s *Server) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (u
 	if !ok {
 		return 0, fuse.EINVAL
 	}
-	ctx, done, err := o.by.Context(cancel, &in.InHeader, dc.OpTimeout)
+	ctx, done, err := o.by.Context(cancel, &in.InHeader, writeTimeout(o.h))
 	defer done()
 	if err != nil {
 		return 0, s.door.Status(ctx, err)
@@ -200,7 +200,7 @@ func (s *Server) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 func (s *Server) Lseek(cancel <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekOut) fuse.Status {
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
-	var a fuse.Attr
+	var a fuse.AttrOut
 	if st := s.attr(ctx, in.NodeId, &a, stat); st != fuse.OK {
 		return st
 	}

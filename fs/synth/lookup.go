@@ -34,7 +34,10 @@ func (s *Server) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, o
 		}
 		return s.door.Status(ctx, err)
 	}
-	return s.entry(ctx, n, at.child(name), out)
+	if st = s.entry(ctx, n, at.child(name), out); st == fuse.OK && out.AttrTimeout() > 0 {
+		s.keepName(ctx, at, out)
+	}
+	return st
 }
 
 // Enter answers a look-up in a directory of another server with n. The policy for n's path is left to its service.
@@ -64,6 +67,7 @@ func (s *Server) entry(ctx context.Context, n Node, at place, out *fuse.EntryOut
 	}
 	*out = fuse.EntryOut{NodeId: s.remember(n, at)}
 	s.fill(&out.Attr, n.Key(), a)
+	out.SetAttrTimeout(a.ttl())
 	return fuse.OK
 }
 
@@ -93,7 +97,7 @@ func (s *Server) fill(out *fuse.Attr, key string, a Attr) {
 func (s *Server) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
-	return s.attr(ctx, in.NodeId, &out.Attr, stat)
+	return s.attr(ctx, in.NodeId, out, stat)
 }
 
 func stat(n Node, ctx context.Context) (Attr, error) {
@@ -104,7 +108,7 @@ func stat(n Node, ctx context.Context) (Attr, error) {
 }
 
 func (s *Server) attr(
-	ctx context.Context, id uint64, out *fuse.Attr, get func(Node, context.Context) (Attr, error),
+	ctx context.Context, id uint64, out *fuse.AttrOut, get func(Node, context.Context) (Attr, error),
 ) fuse.Status {
 	t, st := s.target(id)
 	if st != fuse.OK {
@@ -114,7 +118,10 @@ func (s *Server) attr(
 	if err != nil {
 		return s.door.Status(ctx, err)
 	}
-	s.fill(out, t.Key(), a)
+	s.fill(&out.Attr, t.Key(), a)
+	if ttl := a.ttl(); ttl > 0 { // the mount has set that of the root
+		out.SetTimeout(ttl)
+	}
 	return fuse.OK
 }
 
@@ -134,7 +141,7 @@ func attrOf(ctx context.Context, t target, get func(Node, context.Context) (Attr
 func (s *Server) Statx(cancel <-chan struct{}, in *fuse.StatxIn, out *fuse.StatxOut) fuse.Status {
 	ctx, done := s.door.Context(cancel, &in.InHeader, dc.OpTimeout)
 	defer done()
-	var a fuse.Attr
+	var a fuse.AttrOut
 	if st := s.attr(ctx, in.NodeId, &a, stat); st != fuse.OK {
 		return st
 	}
@@ -160,7 +167,7 @@ func (s *Server) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.A
 	if err != nil {
 		return s.door.Status(ctx, err)
 	}
-	return s.attr(ctx, in.NodeId, &out.Attr, Node.Attr)
+	return s.attr(ctx, in.NodeId, out, Node.Attr)
 }
 
 // beginSetAttr checks ftruncate(2) as a write through its descriptor, and all else by the node's path.

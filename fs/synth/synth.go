@@ -31,6 +31,9 @@ type Attr struct {
 	ModTime time.Time
 	Nlink   uint32 // 0 means 1 (2 for directories)
 	IOBytes uint32 // st_blksize, a power of two; 0 means the usual
+	// Until promises that no call that changes these attributes of a directory, or takes its name, returns before that
+	// time, on any node. The kernel may then keep both.
+	Until time.Time
 }
 
 // A Dir is a directory.

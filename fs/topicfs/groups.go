@@ -80,6 +80,7 @@ type group struct {
 	settings client.GroupSettings
 	perm     dc.Perm
 	asked    time.Time // for those two
+	until    time.Time // before which they do not change
 }
 
 func (t topic) findGroup(ctx context.Context, name string) (group, error) {
@@ -88,8 +89,8 @@ func (t topic) findGroup(ctx context.Context, name string) (group, error) {
 	if err != nil {
 		return group{}, err
 	}
-	s, err := t.store.GroupSettings(ctx, t.d, name)
-	return group{t, name, groups{t}.Key() + "/" + name, s, groupPerm(t.d.Perm(), s), asked}, err
+	s, until, err := t.groupSettings(ctx, name)
+	return group{t, name, groups{t}.Key() + "/" + name, s, groupPerm(t.d.Perm(), s), asked, until}, err
 }
 
 // path is what errors call the group.

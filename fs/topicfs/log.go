@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"missingos/fs/synth"
 	"missingos/srv/client"
@@ -21,14 +22,16 @@ const maxExtents = 65_536
 // prefetchBytes is what is fetched beside a reader that has gone straight on until it takes so much at a time.
 const prefetchBytes = dc.MiB
 
-// A logFile is the log of a topic or of one partition: reading is by byte, every write appends. It is what the partitions held when it was looked
-// up, one after the other, and then what they have gained each time that it was asked for its size or read at its end: for whoever has it open a byte
-// never changes. Each look-up gives another, and the kernel keeps them apart since it is [synth.Parallel].
+// A logFile is the log of a topic or of one partition: reading is by byte, every write appends. It is what the
+// partitions held when it was first asked for its size, one after the other, and then what they have gained each time
+// that it was asked again or read at its end: for whoever has it open a byte never changes. Each look-up gives another,
+// and the kernel keeps them apart since it is [synth.Parallel].
 type logFile struct {
 	topic
 	key  string
 	only *uint32 // the partition; nil: all
 
+	opened atomic.Bool
 	toRead atomic.Bool // it was last opened only for that
 
 	mu      sync.Mutex
@@ -37,6 +40,8 @@ type logFile struct {
 	ends    []client.TopicByte // by partition: up to where it is in the file
 	extents []extent
 	size    int64
+	last    time.Time // of the latest append
+	leased  time.Time // before this, no partition grows
 }
 
 // An extent is consecutive bytes of one partition.
@@ -51,6 +56,7 @@ func (t topic) log(dirKey string, only *uint32) *logFile {
 
 var (
 	_ synth.File     = (*logFile)(nil)
+	_ synth.Stater   = (*logFile)(nil)
 	_ synth.Parallel = (*logFile)(nil)
 )
 
@@ -59,27 +65,60 @@ func (f *logFile) Key() string { return f.key }
 // Parallel lets many processes of one machine append at once.
 func (f *logFile) Parallel() bool { return true }
 
-func (f *logFile) Attr(ctx context.Context) (synth.Attr, error) {
-	st, err := f.store.Stat(ctx, f.d)
-	if err != nil {
-		return synth.Attr{}, err
-	}
+// Attr has the size that is known, which is none at the look-up. The kernel asks again before it shows or uses a size.
+func (f *logFile) Attr(context.Context) (synth.Attr, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	a := f.fileAttr(0o666)
-	a.Size = f.grow(st)
+	a.Size = f.size
 	if f.toRead.Load() { // cat then needs an eighth of the calls; a writer's stdio would keep so much back
 		a.IOBytes = prefetchBytes
 	}
-	if last := st.Total().Last; !last.IsZero() {
-		a.ModTime = last
+	if !f.last.IsZero() {
+		a.ModTime = f.last
 	}
 	return a, nil
 }
 
-// grow adds what the partitions have gained, and gives the size.
-func (f *logFile) grow(st client.TopicStat) int64 {
+// Stat has the present size, except in the permission check of an open for writing, which needs none.
+func (f *logFile) Stat(ctx context.Context) (synth.Attr, error) {
+	reads := f.toRead.Load()
+	if !f.opened.Load() {
+		mode, opening := synth.Opening(ctx)
+		if opening && mode == syscall.O_WRONLY {
+			return f.Attr(ctx)
+		}
+		reads = opening && mode == syscall.O_RDONLY
+	}
+	if err := f.refresh(ctx, reads); err != nil {
+		return synth.Attr{}, err
+	}
+	return f.Attr(ctx)
+}
+
+// refresh brings the size up to date. A reader asks for a short lease, which answers its next few calls too.
+func (f *logFile) refresh(ctx context.Context, lease bool) error {
+	f.mu.Lock()
+	fresh := time.Now().Before(f.leased)
+	f.mu.Unlock()
+	if fresh {
+		return nil
+	}
+	st, until, err := f.logStat(ctx, lease)
+	if err == nil {
+		f.grow(st, until)
+	}
+	return err
+}
+
+// grow adds what the partitions have gained.
+func (f *logFile) grow(st client.TopicStat, leased time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.framing, f.hold = st.Settings.Framing, st.Settings.HoldUnterminated
+	f.framing, f.hold, f.leased = st.Settings.Framing, st.Settings.HoldUnterminated, leased
+	if last := st.Total().Last; last.After(f.last) {
+		f.last = last
+	}
 	first := f.ends == nil
 	for n, p := range st.Partitions {
 		if n == len(f.ends) {
@@ -103,7 +142,6 @@ func (f *logFile) grow(st client.TopicStat) int64 {
 	if len(f.extents) > maxExtents {
 		f.extents = slices.Clone(f.extents[maxExtents/2:])
 	}
-	return f.size
 }
 
 // locate gives the rest of the extent that a byte of the file lies in; an empty one beyond the size that is known.
@@ -125,14 +163,22 @@ func (f *logFile) locate(off int64) (extent, error) {
 
 func (f *logFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 	f.toRead.Store(flags&syscall.O_ACCMODE == syscall.O_RDONLY)
+	f.opened.Store(true)
 	f.mu.Lock()
-	defer f.mu.Unlock()
+	set, known := client.TopicSettings{Framing: f.framing, HoldUnterminated: f.hold}, f.ends != nil
+	f.mu.Unlock()
+	if !known {
+		var err error
+		if set, err = f.topicSettings(ctx); err != nil {
+			return nil, err
+		}
+	}
 	h, most := &logHandle{f: f, reading: make(turn, 1)}, dc.MaxTopicPublish
-	if f.framing == message.JSON {
+	if set.Framing == message.JSON {
 		most = dc.MaxTopicParts
 	}
-	h.frameWriter = newFrameWriter(ctx, f.key, f.framing, most, h.publishFrames)
-	h.rule = logRule(f.framing, f.hold)
+	h.frameWriter = newFrameWriter(ctx, f.key, set.Framing, most, h.publishFrames)
+	h.rule = logRule(set.Framing, set.HoldUnterminated)
 	return h, nil
 }
 
@@ -188,7 +234,7 @@ func (h *logHandle) fetch(ctx context.Context, off int64, want int) error {
 	}
 	e, err := h.f.locate(off)
 	if err == nil && e.length == 0 {
-		if _, err = h.f.Attr(ctx); err == nil {
+		if err = h.f.refresh(ctx, h.f.toRead.Load()); err == nil {
 			e, err = h.f.locate(off)
 		}
 	}

@@ -21,11 +21,11 @@ type Owners interface {
 var _ Owners = (*client.Topics)(nil)
 
 // groupPermTTL is how long a group's directory that is reached without a look-up, as a working directory or by a
-// descriptor, keeps its owner and mode. Every look-up asks for them.
+// descriptor, keeps its owner and mode. Every look-up gets the current ones.
 const groupPermTTL = time.Second
 
-func dirAttr(p dc.Perm, created time.Time) synth.Attr {
-	return synth.Attr{IsDir: true, Mode: p.Mode & 0o7777, UID: p.UID, GID: p.GID, ModTime: created}
+func dirAttr(p dc.Perm, created, until time.Time) synth.Attr {
+	return synth.Attr{IsDir: true, Mode: p.Mode & 0o7777, UID: p.UID, GID: p.GID, ModTime: created, Until: until}
 }
 
 // fileAttr is a file in a directory: it has the same owner, and those bits of mode that the directory has too. The
@@ -177,7 +177,7 @@ func (d *groupDir) refresh(ctx context.Context) (group, error) {
 
 func (d *groupDir) Attr(ctx context.Context) (synth.Attr, error) {
 	c, err := d.group(ctx)
-	return dirAttr(c.perm, c.d.Created), err
+	return dirAttr(c.perm, c.d.Created, c.until), err
 }
 
 func (d *groupDir) Lookup(ctx context.Context, name string) (synth.Node, error) {

@@ -99,7 +99,7 @@ func (c group) openReader(ctx context.Context, f form) (r *reader, err error) {
 		settings: c.settings,
 		group:    c, form: f, consumer: c.store.Consumer(c.d, c.name), calling: make(turn, 1), reporting: make(turn, 1),
 	}
-	if r.topic, err = c.store.Settings(ctx, c.d); err != nil {
+	if r.topic, err = c.topicSettings(ctx); err != nil {
 		return nil, err
 	}
 	if r.consumer.Prefetch = !f.single(); f.single() {

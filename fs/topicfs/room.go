@@ -73,18 +73,27 @@ func (root) Key() string { return "topics" }
 
 // Attr lets everybody make topics, and remove only their own, as in /tmp.
 func (root) Attr(context.Context) (synth.Attr, error) {
-	return synth.Attr{IsDir: true, Mode: 0o1777}, nil
+	return synth.Attr{IsDir: true, Mode: 0o1777, Until: synth.Forever}, nil
 }
 
+// Lookup finds a topic. Its descriptor may be a second old, so the topic's home must confirm that it is not dropped.
 func (r root) Lookup(ctx context.Context, name string) (synth.Node, error) {
 	if name == controlName {
 		return nil, dc.Errorf(dc.NotFound, "topic.lookup", name, "")
 	}
-	d, err := r.store.Topic(ctx, name)
-	if err != nil {
-		return nil, err
+	for try := 0; ; try++ {
+		d, err := r.store.Topic(ctx, name)
+		if err != nil {
+			return nil, err
+		}
+		t := topic{r.store, d}
+		switch _, err = t.topicSettings(ctx); {
+		case err == nil, dc.KindOf(err) == dc.Denied: // who may not search a topic may still stat it
+			return topicDir{t}, nil
+		case dc.KindOf(err) != dc.NotFound || try > 0: // otherwise the name may be another topic's by now
+			return nil, err
+		}
 	}
-	return topicDir{topic{r.store, d}}, nil
 }
 
 func (r root) List(ctx context.Context, after string, limit int) ([]synth.DirEntry, error) {
@@ -140,7 +149,7 @@ func (t topic) Key() string { return topicKey(t.d) }
 // Attr is that of the topic's directory, and of `groups` and `p` in it.
 func (t topic) Attr(ctx context.Context) (synth.Attr, error) {
 	t, err := t.current(ctx)
-	return dirAttr(t.d.Perm(), t.d.Created), err
+	return dirAttr(t.d.Perm(), t.d.Created, t.unchangedUntil()), err
 }
 
 // A topicDir is a directory of the room.
@@ -189,8 +198,11 @@ func (d topicDir) Lookup(ctx context.Context, name string) (synth.Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	if name == controlName {
+	switch name {
+	case controlName:
 		return t.inner(topic.control), nil
+	case "log": // each open looks it up twice, so the other files are not made
+		return t.log(t.Key(), nil), nil
 	}
 	return t.children().Lookup(ctx, name)
 }
@@ -205,7 +217,7 @@ type partitions struct{ topic }
 func (p partitions) Key() string { return p.topic.Key() + "/p" }
 
 func (p partitions) dirs(ctx context.Context) (synth.Dir, error) {
-	set, err := p.store.Settings(ctx, p.d)
+	set, err := p.topicSettings(ctx)
 	var all []synth.Named
 	for n := range uint32(set.Partitions) {
 		name := strconv.Itoa(int(n))

@@ -187,8 +187,8 @@ func (h *Handle) fetch(ctx context.Context, stats []Version) (Version, error) {
 			return Version{}, err
 		}
 	}
-	ctx = client.WithWait(ctx, writer == nil)
-	if n := len(stats); n > 0 && stats[n-1].Size > smallBytes { // do not fetch a large value twice
+	ctx = client.WithWait(client.WithShortLease(ctx), writer == nil)
+	if n := len(stats); n > 0 && stats[n-1].Size > dc.SmallValueBytes { // do not fetch a large value twice
 		if v, err := h.store.Get(ctx, false); err != nil || v.Revision == stats[n-1].Revision {
 			return stats[n-1], err
 		}

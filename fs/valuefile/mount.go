@@ -12,8 +12,6 @@ import (
 )
 
 const (
-	// smallBytes is the size up to which a value costs no more to fetch than its attributes.
-	smallBytes = 4 * dc.KiB
 	// statWindow is for how long after open(2) a stat is taken for one that sizes the buffer of the first read.
 	statWindow = time.Second
 	// maxStats is how many versions that stats have shown a descriptor keeps until its first read.
@@ -59,8 +57,8 @@ func (m *Mount) Stat(ctx context.Context, key string, lastSize int64, get Getter
 			return Version{}, err
 		}
 	}
-	ctx = client.WithWait(ctx, writer == nil)
-	v, err := get(ctx, lastSize <= smallBytes)
+	ctx = client.WithWait(client.WithShortLease(ctx), writer == nil)
+	v, err := get(ctx, lastSize <= dc.SmallValueBytes)
 	if dc.KindOf(err) == dc.Denied {
 		v, err = get(ctx, false)
 	}
@@ -146,7 +144,7 @@ func (m *Mount) remove(h *Handle) {
 }
 
 func (m *Mount) remember(key string, v Version) {
-	if v.Size > smallBytes {
+	if v.Size > dc.SmallValueBytes {
 		v.Data = nil
 	}
 	m.mu.Lock()

@@ -97,6 +97,7 @@ func (h *Handle) BeforeLock(ctx context.Context) error {
 	defer h.unlock()
 	err := h.truncateNow(ctx, soon)
 	h.cancelTruncation()
+	h.writer.locked = true
 	h.writer.keep()
 	h.letReadersGo(ctx)
 	return err
@@ -160,6 +161,9 @@ func (h *Handle) Close(ctx context.Context) error {
 	if h.writer.due != never {
 		ctx = synth.AsOpener(ctx, h.who)
 		err = h.truncateNow(ctx, h.writer.due)
+	}
+	if !h.writer.locked { // a lock is given up only after this, and its next holder is waiting
+		h.writer.replacement.EndLazily()
 	}
 	h.letReadersGo(ctx)
 	return err

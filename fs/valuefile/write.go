@@ -33,6 +33,7 @@ type writer struct {
 	idle        time.Duration
 
 	wrote, resized bool
+	locked         bool  // the descriptor was used for a lock
 	lastSize       int   // of the last write that succeeded
 	tooLarge       error // the replacement was undone, and its later writes fail too
 	untold         error // for the next close(2)

@@ -36,6 +36,8 @@ type Config struct {
 	Breakpoints func(Process) TaskWatcher
 	// Secrets fetches the values of the secrets of a job that is placed on this node.
 	Secrets func(ctx context.Context, job uint64, version uint32) (map[string][]byte, error)
+	// Flush commits the node's changes to files with write-back, before a task's end is reported. Optional.
+	Flush func(context.Context) error
 }
 
 const (

@@ -111,6 +111,7 @@ func (t *task) run(ctx context.Context) {
 	}
 	if end == nil {
 		end = t.watch(ctx, s)
+		t.agent.flushFiles(ctx)
 	}
 	if ctx.Err() != nil {
 		return
@@ -170,6 +171,18 @@ func (t *task) start(ctx context.Context, s *steering) *work.Outcome {
 	case <-turn.Done():
 	}
 	return nil
+}
+
+// flushFiles keeps a crash from losing the files of a task that counts as done.
+func (a *Agent) flushFiles(ctx context.Context) {
+	if a.cfg.Flush == nil {
+		return
+	}
+	bounded, cancel := context.WithTimeout(ctx, dc.OpTimeout)
+	defer cancel()
+	if err := a.cfg.Flush(bounded); err != nil && ctx.Err() == nil {
+		a.cfg.Log.Warn("a task has ended, and this node's changes with write-back are not committed yet", "err", err)
+	}
 }
 
 func failure(err error) *work.Outcome {

@@ -75,6 +75,9 @@ type Client struct {
 	cfg    Config
 	window *window
 	*routes
+
+	shortLeases *shortLeases
+	ends        *pendingEnds
 }
 
 type routes struct {
@@ -101,7 +104,10 @@ func New(cfg Config) *Client {
 		cfg.LockBatches = func() error { return nil }
 	}
 	known := &routes{leaders: map[dc.GroupID]dc.NodeID{}, searches: map[dc.GroupID]*search{}}
-	return &Client{cfg: cfg, window: newWindow(randomID(), dc.MaxInFlightPerClient), routes: known}
+	return &Client{
+		cfg: cfg, window: newWindow(randomID(), dc.MaxInFlightPerClient), routes: known,
+		shortLeases: &shortLeases{}, ends: &pendingEnds{},
+	}
 }
 
 func randomID() uint64 {
@@ -138,6 +144,7 @@ func (c *Client) Mutate(ctx context.Context, g dc.GroupID, call Call) error {
 		h.Fence = rpc.FenceHeader(f)
 	}
 	h.Client, h.Seq, h.Done, h.IssuedMs = c.window.client, seq, c.window.done(), c.Clock()
+	c.shortLeases.giveUpGroup(ctx, h)
 	return c.onLeader(ctx, g, h, call)
 }
 

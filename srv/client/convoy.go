@@ -33,7 +33,8 @@ type convoyKey struct {
 	version  uint64 // of the settings, of publishes
 	// continues keeps the later writes of replacements apart from first ones, which may wait for a reader that waits
 	// for them.
-	continues bool
+	continues  bool
+	shortLease bool // of gets; see WithShortLease
 }
 
 func convoyKeyOf(ctx context.Context, table uint64, g dc.GroupID) convoyKey {

@@ -53,6 +53,7 @@ type Data struct {
 	locks   fileLocks
 	keeper  atomic.Pointer[file.Keeper]
 	holder  atomic.Pointer[file.ClaimHolder]
+	overlay atomic.Pointer[Overlay]
 	buffers atomic.Uint64 // counts grants of file.ClaimBuffer
 	written atomic.Uint64 // counts a worker's blocks
 	groups  [file.MaxGroups]dataGroup
@@ -118,6 +119,9 @@ func (d *Data) query(ctx context.Context, ino file.Ino, call dataCall) error {
 func (d *Data) ask(ctx context.Context, ino file.Ino, call dataCall) (cache *fileCache, t ticket, err error) {
 	err = d.follow(ctx, ino.Slot(), func(ctx context.Context, g *dataGroup) error {
 		cache, t = g.cache, g.cache.ask(ino)
+		if d.overlayOf(ino) != nil && ctx.Value(forChildren{}) == nil {
+			t = ticket{} // the leader then recalls it
+		}
 		return g.query(ctx, func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) error {
 			h.Hold = t.hold()
 			return call(ctx, s, h)
@@ -159,6 +163,7 @@ func attrOf(a *dcpb.DataAttr) file.Attr {
 		Ino: file.Ino(a.GetIno()), Mode: a.GetMode(), Nlink: a.GetNlink(), UID: a.GetUid(), GID: a.GetGid(), Rdev: a.GetRdev(),
 		Size: a.GetSize(), Allocated: a.GetAllocated(), Atime: a.GetAtime(), Mtime: a.GetMtime(), Ctime: a.GetCtime(), Btime: a.GetBtime(),
 		Parent: file.Ino(a.GetParent()), Version: a.GetVersion(), ACL: a.GetAcl(), Xattrs: a.GetXattrs(),
+		Settings: settingsOf(a.GetSettings()),
 	}
 }
 
@@ -184,6 +189,11 @@ const lookAgain = 8
 func bare(a file.Attr) bool { return a.Mode == 0 }
 
 func (d *Data) lookup(ctx context.Context, dir file.Ino, name string) (file.Attr, error) {
+	if o := d.overlayOf(dir); o != nil {
+		if ino, held, err := o.Lookup(ctx, dir, name); held {
+			return file.Attr{Ino: ino}, err
+		}
+	}
 	if a, absent, known := d.cacheOf(dir).lookup(dir, name); absent {
 		return a, dc.Errorf(dc.NotFound, "lookup", name, "")
 	} else if known {
@@ -208,6 +218,11 @@ func (d *Data) lookup(ctx context.Context, dir file.Ino, name string) (file.Attr
 
 // Stat reads the attributes of an inode; dc.Stale if it is gone. If access is not 0, it checks those bits of access(2) first.
 func (d *Data) Stat(ctx context.Context, ino file.Ino, access uint32) (file.Attr, error) {
+	if o := d.overlayOf(ino); o != nil {
+		if a, held, err := o.Stat(ctx, ino, access); held {
+			return a, err
+		}
+	}
 	if access == 0 {
 		if a, known := d.cacheOf(ino).stat(ino); known {
 			return a, nil
@@ -228,7 +243,7 @@ func (d *Data) Stat(ctx context.Context, ino file.Ino, access uint32) (file.Attr
 
 // List reads up to limit entries of a directory whose names come after a name ("" for the start); fewer than limit are the last.
 func (d *Data) List(ctx context.Context, dir file.Ino, after string, limit int) ([]file.Entry, error) {
-	page, err := d.list(ctx, dir, after, limit)
+	page, err := d.listOverlaid(ctx, dir, after, limit)
 	if err != nil || !slices.ContainsFunc(page, func(e file.Entry) bool { return bare(e.Attr) }) {
 		return page, err
 	}

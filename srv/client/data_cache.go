@@ -28,7 +28,7 @@ type fileCache struct {
 	until atomic.Int64         // of now: it may answer before that
 	used  atomic.Int64         // of now: when it was last asked
 	want  func()               // called when it was asked and has no lease; must not block
-	apart func(file.Ino) bool  // tells an inode of another group than the one whose leases these are; must not block
+	apart func(file.Ino) bool  // tells an inode that is another group's, or delegated to this node; must not block
 
 	generation atomic.Uint64 // counts resets
 
@@ -58,6 +58,8 @@ type cachedFile struct {
 	sorted  []string            // the names there are, made when needed
 	opens   dirOpens
 	ahead   bool // its content came unasked, and has not been opened
+
+	row *cachedRow // in the cache of a kv group
 }
 
 // busyFile is an inode about which changes of this node are under way.
@@ -142,6 +144,7 @@ func (c *fileCache) dropLocked(f *cachedFile) {
 	}
 	c.forgetNamesLocked(f)
 	c.setContentLocked(f, nil)
+	c.bytes -= f.row.bytes()
 	c.order.Remove(f.at)
 	delete(c.files, f.ino)
 }

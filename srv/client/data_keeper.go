@@ -11,6 +11,9 @@ func (d *Data) SetKeeper(k file.Keeper) { d.keeper.Store(&k) }
 
 // Leased gives the attributes of ino from memory, and for how long they hold unless the keeper is told; not above 0 if they are not known.
 func (d *Data) Leased(ino file.Ino) (file.Attr, time.Duration) {
+	if o := d.overlayOf(ino); o != nil {
+		return o.Leased(ino)
+	}
 	cache := d.cacheOf(ino)
 	a, known := cache.stat(ino)
 	if !known {
@@ -33,6 +36,9 @@ func (d *Data) LeasedName(dir file.Ino, name string) (file.Ino, time.Duration) {
 	}
 	return a.Ino, left
 }
+
+// LeaseLeft is how long this node's leases from the group of ino last, whether or not it holds one on ino.
+func (d *Data) LeaseLeft(ino file.Ino) time.Duration { return d.cacheOf(ino).left() }
 
 // left is for how long the cache may still answer.
 func (c *fileCache) left() time.Duration { return time.Duration(c.until.Load()) - c.now() }

@@ -92,32 +92,22 @@ func (k *leaseKeeper) connection(ctx context.Context, cc grpc.ClientConnInterfac
 	defer k.giveUp() // before Stream tries again: the next connection replaces this one, and the leader then waits for none of its leases
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	late := time.AfterFunc(leaseHello, cancel)
-	defer late.Stop()
-	stream, err := dcpb.NewDataClient(cc).Leases(ctx)
+	hello := &dcpb.DataLeasesRequest{Header: h, Session: k.d.session, Replaces: k.last}
+	stream, err := openLeaseStream(ctx, cancel, dcpb.NewDataClient(cc).Leases, hello, k.group.cache)
 	if err != nil {
 		return err
-	}
-	if err := stream.Send(&dcpb.DataLeasesRequest{Header: h, Session: k.d.session, Replaces: k.last}); err != nil {
-		_, err = stream.Recv() // says why
-		return err
-	}
-	hello, err := stream.Recv()
-	if err != nil {
-		return err
-	}
-	if !late.Stop() {
-		return dc.Errorf(dc.Unavailable, "lease", "", "the leader answered too late")
 	}
 	follows := k.awaited()
-	k.last = hello.Connection
+	k.last = stream.id
 	defer k.noteBreak()
-	c := &leaseConnection{d: k.d, group: k.group, cache: k.group.cache, id: hello.Connection, ttl: time.Duration(hello.TtlMs) * time.Millisecond, stream: stream, sent: map[uint64]time.Duration{}}
+	c := &leaseConnection{d: k.d, group: k.group, leaseStream: stream}
 	k.group.cache.connected(c.id)
 	var renewing sync.WaitGroup
 	renewing.Go(func() {
 		defer cancel()
-		c.renew(ctx, k.kick)
+		c.renew(ctx, k.kick, func() *dcpb.DataLeasesRequest {
+			return &dcpb.DataLeasesRequest{Released: k.group.releaseIdleClaims()}
+		})
 	})
 	if follows {
 		renewing.Go(func() { c.reclaim(ctx) })
@@ -135,12 +125,19 @@ func (k *leaseKeeper) giveUp() {
 
 // A leaseConnection is one connection that the leader has taken.
 type leaseConnection struct {
-	d      *Data
-	group  *dataGroup
+	d     *Data
+	group *dataGroup
+	*leaseStream
+}
+
+type leaseRPC = grpc.BidiStreamingClient[dcpb.DataLeasesRequest, dcpb.DataLeasesReply]
+
+// A leaseStream is the part of a connection that files and rows share. It keeps the leases of a cache renewed.
+type leaseStream struct {
 	cache  *fileCache
 	id     uint64
 	ttl    time.Duration
-	stream grpc.BidiStreamingClient[dcpb.DataLeasesRequest, dcpb.DataLeasesReply]
+	stream leaseRPC
 
 	mu    sync.Mutex // of sending
 	sent  map[uint64]time.Duration
@@ -148,28 +145,56 @@ type leaseConnection struct {
 	last  time.Duration
 }
 
-func (c *leaseConnection) send(m *dcpb.DataLeasesRequest) error {
+// openLeaseStream connects to a leader. It calls cancel, which must end ctx, if that does not answer in time.
+func openLeaseStream(
+	ctx context.Context, cancel func(), open func(context.Context, ...grpc.CallOption) (leaseRPC, error),
+	first *dcpb.DataLeasesRequest, cache *fileCache,
+) (*leaseStream, error) {
+	late := time.AfterFunc(leaseHello, cancel)
+	defer late.Stop()
+	stream, err := open(ctx)
+	if err != nil {
+		return nil, err
+	}
+	_ = stream.Send(first) // Recv says why not
+	hello, err := stream.Recv()
+	if err != nil {
+		return nil, err
+	}
+	if !late.Stop() {
+		return nil, dc.Errorf(dc.Unavailable, "lease", "", "the leader answered too late")
+	}
+	return &leaseStream{
+		cache: cache, id: hello.Connection, ttl: time.Duration(hello.TtlMs) * time.Millisecond, stream: stream,
+		sent: map[uint64]time.Duration{},
+	}, nil
+}
+
+func (c *leaseStream) send(m *dcpb.DataLeasesRequest) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if m.Renew > 0 {
-		c.sent[m.Renew] = c.d.cfg.Clock()
+		c.sent[m.Renew] = c.cache.now()
 	}
 	return c.stream.Send(m)
 }
 
 // renew asks for more time while somebody uses the leases. It returns when the connection is of no use any more.
-func (c *leaseConnection) renew(ctx context.Context, kick <-chan struct{}) {
+// message returns what goes with each renewal.
+func (c *leaseStream) renew(ctx context.Context, kick <-chan struct{}, message func() *dcpb.DataLeasesRequest) {
 	cache := c.cache
 	tick := time.NewTicker(c.ttl / renewalsALife)
 	defer tick.Stop()
 	c.mu.Lock()
-	c.last = c.d.cfg.Clock()
+	c.last = c.cache.now()
 	c.mu.Unlock()
 	for {
-		now := c.d.cfg.Clock()
+		now := c.cache.now()
 		if now-time.Duration(cache.used.Load()) < leaseIdle {
 			c.asked++
-			if c.send(&dcpb.DataLeasesRequest{Renew: c.asked, Released: c.group.releaseIdleClaims()}) != nil || c.overdue(now) {
+			m := message()
+			m.Renew = c.asked
+			if c.send(m) != nil || c.overdue(now) {
 				return
 			}
 		} else {
@@ -182,18 +207,18 @@ func (c *leaseConnection) renew(ctx context.Context, kick <-chan struct{}) {
 }
 
 // pause waits for the next renewal; if nobody uses the leases, until somebody does.
-func (c *leaseConnection) pause(ctx context.Context, tick *time.Ticker, kick <-chan struct{}) bool {
+func (c *leaseStream) pause(ctx context.Context, tick *time.Ticker, kick <-chan struct{}) bool {
 	cache := c.cache
 	for {
 		select {
 		case <-ctx.Done():
 			return false
 		case <-kick:
-			if int64(c.d.cfg.Clock()) >= cache.until.Load() && !c.pending() || !cache.isOf(c.id) {
+			if int64(c.cache.now()) >= cache.until.Load() && !c.pending() || !cache.isOf(c.id) {
 				return true
 			}
 		case <-tick.C:
-			if c.d.cfg.Clock()-time.Duration(cache.used.Load()) < leaseIdle {
+			if c.cache.now()-time.Duration(cache.used.Load()) < leaseIdle {
 				return true
 			}
 			tick.Stop() // until there is use
@@ -209,13 +234,13 @@ func (c *leaseConnection) pause(ctx context.Context, tick *time.Ticker, kick <-c
 }
 
 // pending tells whether a renewal is under way.
-func (c *leaseConnection) pending() bool {
+func (c *leaseStream) pending() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return len(c.sent) > 0
 }
 
-func (c *leaseConnection) heard(now time.Duration) {
+func (c *leaseStream) heard(now time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.last = now
@@ -223,7 +248,7 @@ func (c *leaseConnection) heard(now time.Duration) {
 }
 
 // overdue tells that the leader has not answered renewals for too long.
-func (c *leaseConnection) overdue(now time.Duration) bool {
+func (c *leaseStream) overdue(now time.Duration) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return now-c.last > 2*c.ttl
@@ -252,7 +277,7 @@ func (c *leaseConnection) hear(ctx context.Context) error {
 }
 
 // renewed trusts the leases for most of their time, from when the renewal was sent.
-func (c *leaseConnection) renewed(n uint64) {
+func (c *leaseStream) renewed(n uint64) {
 	c.mu.Lock()
 	at, ok := c.sent[n]
 	for m := range c.sent {

@@ -31,7 +31,9 @@ type dataGroup struct {
 func (g *dataGroup) init(d *Data, number int) {
 	g.d, g.number, g.name = d, number, dc.KindData+"/"+strconv.Itoa(number)
 	g.leases.init(d, g)
-	g.cache = newFileCache(d.cfg.Clock, g.leases.want, func(ino file.Ino) bool { return d.GroupOf(ino.Slot()) != number })
+	g.cache = newFileCache(d.cfg.Clock, g.leases.want, func(ino file.Ino) bool {
+		return d.GroupOf(ino.Slot()) != number || d.overlayOf(ino) != nil
+	})
 }
 
 // find gives the group's id. Whoever has its number has that from another group, so it exists, and this node is about to hear of it.

@@ -69,12 +69,13 @@ type KVCondition struct {
 	Value           []byte // not nil: equal to this
 }
 
-// KVAction is one action of a transaction: exactly one of Put, Append, Add and Delete is set.
+// KVAction is one action of a transaction: exactly one of Put, Append, Add, Delete and Get is set.
 type KVAction struct {
 	Key         string
 	Put, Append []byte // not nil
 	Add         *int64
 	Delete      bool
+	Get         bool // dc.Unsupported until the upgrade to 0.12 is finalized
 }
 
 // KVTxn does Then if all conditions hold, else Else, at once.
@@ -88,6 +89,7 @@ type KVTxnResult struct {
 	Succeeded bool
 	Revision  dc.Revision
 	Values    []KVPair
+	Reads     []KVRead // one for each get, in order
 }
 
 // KVScan says which rows to scan; empty bounds are none.
@@ -107,10 +109,14 @@ type KVScan struct {
 // KV is the client of the tables. It is safe for concurrent use. A table is named by its descriptor, from [KV.Table]; a method on a
 // table that was dropped meanwhile answers dc.NotFound and forgets the descriptor. Which group has a row it finds out by itself (kv_route.go).
 type KV struct {
+	alive dirCache[uint64, struct{}] // tables that are known not to be dropped
+
 	c    *Client
 	meta *Meta
 	gets convoys[[]byte, dcpb.KVGetReply]
 	puts convoys[step[command.KVPut], KVRow]
+
+	leases *RowLeases // nil without UseLeases
 
 	mu     sync.Mutex
 	routes map[uint64]*kvRoutes // by table
@@ -137,49 +143,14 @@ func (k *KV) Get(ctx context.Context, t Descriptor, key string) (KVRow, []byte, 
 // GetAt reads a row, with its value or without, as it was at a revision up to one that [KV.TableStat] has given; for 0 as it is. dc.Stale if neither the
 // table's history nor its versions have that.
 func (k *KV) GetAt(ctx context.Context, t Descriptor, key string, at dc.Revision, value bool) (KVRow, []byte, error) {
+	if at == 0 && k.leases != nil {
+		return k.leases.get(ctx, t, key, value)
+	}
 	var perm *command.KVOwner
 	if at != 0 { // the kernel checks the present
 		perm = tablePerm(ctx, t)
 	}
 	return k.get(ctx, t, key, at, value, perm)
-}
-
-// get is GetAt. With the table's permissions it has those of the caller checked.
-func (k *KV) get(
-	ctx context.Context, t Descriptor, key string, at dc.Revision, value bool, perm *command.KVOwner,
-) (KVRow, []byte, error) {
-	var reply *dcpb.KVGetReply
-	err := k.routed(ctx, t, func(l *kvLayout) (err error) {
-		g := l.groupOf(key)
-		wait := false
-		alone := func() (*dcpb.KVGetReply, error) {
-			return kvCall(ctx, k.c.Query, g, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVGetReply, error) {
-				return c.Get(ctx, &dcpb.KVGetRequest{
-					Header: h, Table: t.ID, Key: []byte(key), Value: value, At: uint64(at), Wait: wait, TablePerm: perm,
-				})
-			})
-		}
-		if at != 0 || perm != nil || !l.modern {
-			wait = at == 0 && waits(ctx, value)
-			reply, err = alone()
-			return err
-		}
-		with := convoyKeyOf(ctx, t.ID, g)
-		with.values = value
-		if reply, err = k.gets.ask(ctx, k.c, with, []byte(key), len(key), alone); reply.GetAbsent() {
-			return dc.Errorf(dc.NotFound, "kv.get", key, "")
-		}
-		if wait = reply.GetUnfinished() && waits(ctx, value); wait { // outside the batch, which must not wait
-			reply, err = alone()
-		}
-		return err
-	})
-	if err != nil {
-		return KVRow{}, nil, err
-	}
-	row := kvRow(reply.Row)
-	row.inherit(t, reply.Inherited)
-	return row, reply.Value, nil
 }
 
 // Gets reads many rows, each linearizably, and gives those that there are in the order of their keys' mention. Directories are left out.
@@ -289,7 +260,9 @@ func (k *KV) Put(ctx context.Context, t Descriptor, key string, p KVPut) (KVRow,
 	err := k.routed(ctx, t, func(l *kvLayout) (err error) {
 		g := l.groupOf(key)
 		alone := func() (*KVRow, error) {
+			ctx := withOwnKeys(ctx)
 			reply, err := kvCall(ctx, k.c.Mutate, g, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
+				k.c.shortLeases.giveUp(h, t.ID, key)
 				return c.Put(ctx, &dcpb.KVPutRequest{
 					Header: h, Table: t.ID, Key: []byte(key), How: uint32(p.How), Data: p.Data, Offset: uint64(p.Offset),
 					Exclusive: p.Exclusive, MustExist: p.MustExist, IfCreated: uint64(p.IfCreated), Mode: p.Mode,
@@ -422,6 +395,10 @@ func (l *kvLayout) loadOf(t Descriptor, rows []KVPair, which []int) *dcpb.KVLoad
 
 // Txn runs a transaction.
 func (k *KV) Txn(ctx context.Context, t Descriptor, x KVTxn) (KVTxnResult, error) {
+	if x.has(isGet) {
+		out := k.Txns(ctx, t, []KVTxn{x})[0]
+		return out.Result, out.Err
+	}
 	reply, err := atKey(ctx, k, k.c.Mutate, t, x.firstKey(), func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVTxnReply, error) {
 		r := &dcpb.KVTxnRequest{Header: h, Table: t.ID, Then: kvActions(x.Then), Otherwise: kvActions(x.Else)}
 		r.TablePerm = tablePerm(ctx, t)
@@ -470,31 +447,15 @@ func kvActions(in []KVAction) []*dcpb.KVAction {
 	return out
 }
 
-func (k *KV) sendGets(ctx context.Context, key convoyKey, keys func() [][]byte) ([]*dcpb.KVGetReply, error) {
-	return k.sendCheckedGets(ctx, key, nil, keys)
-}
-
-func (k *KV) sendCheckedGets(
-	ctx context.Context, key convoyKey, perm *command.KVOwner, keys func() [][]byte,
-) ([]*dcpb.KVGetReply, error) {
-	reply, err := kvCall(ctx, k.c.Query, key.group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVGetsReply, error) {
-		return c.Gets(ctx, &dcpb.KVGetsRequest{Header: h, Table: key.table, Keys: keys(), Values: key.values, TablePerm: perm})
-	})
-	for i, r := range reply.GetRows() {
-		if r.Row == nil && !r.Absent {
-			reply.Rows[i] = nil
-		}
-	}
-	return reply.GetRows(), err
-}
-
 func (k *KV) sendPuts(ctx context.Context, key convoyKey, puts func() []step[command.KVPut]) ([]*KVRow, error) {
+	ctx = withOwnKeys(ctx)
 	res, err := kvCall(ctx, k.c.Mutate, key.group, func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*command.KVResult, error) {
 		all, replacements := splitSteps(puts())
 		for i, p := range all {
 			if p == nil { // without a key it is refused
 				all[i] = &command.KVPut{Owner: &command.KVOwner{Uid: key.uid, Gid: key.gid}}
 			}
+			k.c.shortLeases.giveUp(h, key.table, string(all[i].Key))
 		}
 		return c.Puts(ctx, &dcpb.KVPutsRequest{
 			Header: h, Puts: &command.KVPuts{Table: key.table, Puts: all}, Replacements: replacements,

@@ -30,8 +30,7 @@ const (
 // kvRoutes is what is known of one table.
 type kvRoutes struct {
 	layout atomic.Pointer[kvLayout]
-	alive  atomic.Pointer[time.Time] // until when it is known not to be dropped
-	asking chan struct{}             // held while the layout is repaired
+	asking chan struct{} // held while the layout is repaired
 }
 
 // A kvLayout says in which groups the rows of a table were last heard of. It is not changed.

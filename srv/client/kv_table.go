@@ -52,23 +52,27 @@ func (k *KV) Tables(ctx context.Context, after string, limit int) ([]Descriptor,
 	return k.meta.ListDescriptors(ctx, kindTable, after, limit)
 }
 
-// Alive answers dc.NotFound if a drop of the table has returned, on any node. It asks the table's home once in dc.KVTableLease at most.
+// Alive answers dc.NotFound if a drop of the table has returned, on any node. It believes the table's home for the
+// length of a directory lease, and at least for dc.KVTableLease.
 func (k *KV) Alive(ctx context.Context, t Descriptor) error {
-	r, asked := k.routesOf(t), time.Now()
-	if until := r.alive.Load(); until != nil && asked.Before(*until) {
-		return nil
-	}
-	said := map[dc.GroupID]*dcpb.KVStatReply{}
-	if err := k.ask(ctx, t, []dc.GroupID{t.Group}, said); err != nil {
-		return k.named(ctx, t, err)
-	}
-	if l := r.layout.Load(); l == nil || !l.pairs {
-		r.hear(t.Group, said)
-	}
-	if said[t.Group].Settings != nil { // nodes before 0.7 do not wait when they drop
-		r.alive.Store(new(asked.Add(dc.KVTableLease)))
-	}
-	return nil
+	_, _, err := k.alive.get(t.ID, func() (none struct{}, lease time.Duration, _ error) {
+		ask := func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVStatReply, error) {
+			return c.Stat(ctx, &dcpb.KVStatRequest{Header: h, Table: t.ID, DirLease: true})
+		}
+		reply, err := kvCall(ctx, k.c.Query, t.Group, ask)
+		if err != nil {
+			return none, 0, k.named(ctx, t, err)
+		}
+		r := k.routesOf(t)
+		if l := r.layout.Load(); l == nil || !l.pairs {
+			r.hear(t.Group, map[dc.GroupID]*dcpb.KVStatReply{t.Group: reply})
+		}
+		if reply.Settings != nil { // nodes before 0.7 do not wait when they drop
+			lease = max(dc.KVTableLease, usablePart(time.Duration(reply.DirLeaseNs)))
+		}
+		return none, lease, nil
+	})
+	return err
 }
 
 // DropTable ends a table and frees its name; with onlyIfEmpty it answers dc.NotEmpty if there are rows. It may be repeated.

@@ -35,6 +35,8 @@ type Lock struct {
 	stats   convoys[[]byte, dcpb.LockStatReply]
 	changes convoys[step[command.LockChange], command.LockOutcome]
 
+	dirs dirCache[string, LockFile]
+
 	opening chan struct{} // holds a token while nobody opens a session
 
 	mu      sync.Mutex
@@ -117,19 +119,19 @@ func lockCall[R any](ctx context.Context, l *Lock, mutate bool, call func(contex
 
 // Stat tells of a file without its value.
 func (l *Lock) Stat(ctx context.Context, path string) (LockFile, error) {
-	f, _, err := l.stat(ctx, path, false)
+	f, _, err := l.stat(ctx, path, false, wantsShortLease(ctx))
 	return f, err
 }
 
 // Read gives a file with its value.
 func (l *Lock) Read(ctx context.Context, path string) (LockFile, error) {
-	f, _, err := l.stat(ctx, path, true)
+	f, _, err := l.stat(ctx, path, true, wantsShortLease(ctx))
 	return f, err
 }
 
 // Fence gives the fencing token of the lock's holder; dc.NoAttr if nobody holds it.
 func (l *Lock) Fence(ctx context.Context, path string) (dc.Revision, error) {
-	_, fence, err := l.stat(ctx, path, false)
+	_, fence, err := l.stat(ctx, path, false, false)
 	if err == nil && fence == 0 {
 		return 0, dc.Errorf(dc.NoAttr, "lock.fence", path, "nobody holds this lock")
 	}
@@ -159,17 +161,26 @@ func (l *Lock) HeldUnder(ctx context.Context, f dc.Fence) error {
 	return nil
 }
 
-func (l *Lock) stat(ctx context.Context, path string, value bool) (LockFile, dc.Revision, error) {
+func (l *Lock) stat(ctx context.Context, path string, value, leased bool) (LockFile, dc.Revision, error) {
 	g, err := l.c.Group(LockGroup)
 	if err != nil {
 		return LockFile{}, 0, err
 	}
 	with := convoyKeyOf(ctx, 0, g)
-	with.values = value
+	with.values, with.shortLease = value, leased
+	if lease := l.c.shortLeases.find(with, path); lease != nil {
+		return lockFile(lease.file.File), 0, nil
+	}
 	wait := false
 	alone := func() (*dcpb.LockStatReply, error) {
 		return lockCall(ctx, l, false, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockStatReply, error) {
-			return c.Stat(ctx, &dcpb.LockStatRequest{Header: h, Path: path, Value: value, Wait: wait})
+			lease := l.c.askShortLease(with)
+			reply, err := c.Stat(ctx, &dcpb.LockStatRequest{
+				Header: h, Path: path, Value: value, Wait: wait, ShortLease: lease.wire, Ends: lease.ends.list(),
+			})
+			lease.ends.sent(err)
+			l.c.shortLeases.keep(shortLease{leaseRequest: lease, name: path, file: reply})
+			return reply, err
 		})
 	}
 	r, err := l.stats.ask(ctx, l.c, with, []byte(path), len(path), alone)
@@ -184,7 +195,15 @@ func (l *Lock) stat(ctx context.Context, path string, value bool) (LockFile, dc.
 
 func (l *Lock) sendStats(ctx context.Context, key convoyKey, paths func() [][]byte) ([]*dcpb.LockStatReply, error) {
 	reply, err := lockCall(ctx, l, false, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockStatsReply, error) {
-		return c.Stats(ctx, &dcpb.LockStatsRequest{Header: h, Paths: paths(), Values: key.values})
+		asked, lease := paths(), l.c.askShortLease(key)
+		reply, err := c.Stats(ctx, &dcpb.LockStatsRequest{
+			Header: h, Paths: asked, Values: key.values, ShortLease: lease.wire, Ends: lease.ends.list(),
+		})
+		lease.ends.sent(err)
+		for i, r := range reply.GetFiles() {
+			l.c.shortLeases.keep(shortLease{leaseRequest: lease, name: string(asked[i]), file: r})
+		}
+		return reply, err
 	})
 	if errors.Is(err, dc.Unsupported) { // a leader before 0.7: each asks alone
 		return nil, nil
@@ -257,11 +276,13 @@ func (l *Lock) Put(ctx context.Context, path string, p LockPut) (LockFile, error
 }
 
 func (l *Lock) putAlone(ctx context.Context, p *command.LockPut) (*command.LockOutcome, error) {
+	ctx = withOwnKeys(ctx)
 	var guard *dcpb.LockGuard
 	if g := p.Guard; g != nil {
 		guard = &dcpb.LockGuard{Path: g.Path, Session: g.Session, Owner: g.Owner}
 	}
 	out, err := lockCall(ctx, l, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockChangeReply, error) {
+		l.c.shortLeases.giveUp(h, 0, p.Path)
 		return c.Put(ctx, &dcpb.LockPutRequest{
 			Header: h, Path: p.Path, Value: p.Value, Append: p.Append, MustExist: p.MustExist, IfVersion: p.IfVersion, IfCreated: p.IfCreated, Guard: guard, Mode: p.Mode,
 			Replacement: replacementOf(ctx).ident(),

@@ -30,14 +30,19 @@ func (l *Lock) change(ctx context.Context, c *command.LockChange, alone func() (
 
 // sendChanges goes on as long as somebody is aboard: an acquisition must be settled, however long that takes.
 func (l *Lock) sendChanges(ctx context.Context, _ convoyKey, changes func() []step[command.LockChange]) ([]*command.LockOutcome, error) {
-	ctx, cancel := context.WithTimeout(ctx, forEver)
+	ctx, cancel := context.WithTimeout(withOwnKeys(ctx), forEver)
 	defer cancel()
 	var attempts novelty
 	res, err := lockCall(ctx, l, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*command.LockResult, error) {
 		all, replacements := splitSteps(changes())
 		for i, c := range all {
-			if c == nil {
+			switch {
+			case c == nil:
 				all[i] = &command.LockChange{}
+			case c.Put != nil:
+				l.c.shortLeases.giveUp(h, 0, c.Put.Path)
+			case c.Release.GetEphemeral():
+				l.c.shortLeases.giveUp(h, 0, c.Release.Path)
 			}
 		}
 		res, err := c.Batch(ctx, &dcpb.LockBatchRequest{

@@ -218,6 +218,7 @@ func (x *LockLease) acquire(ctx context.Context, patience time.Time, exclusive, 
 }
 
 func (x *LockLease) sendAcquire(ctx context.Context, exclusive, wait bool) (*command.LockOutcome, error) {
+	ctx = withOwnKeys(ctx) // it changes no file
 	p, _ := dc.PrincipalOf(ctx)
 	change := &command.LockChange{Acquire: &command.LockAcquire{
 		Path: x.path, Session: x.session.id, Owner: x.owner, Exclusive: exclusive, Wait: wait, Node: uint64(x.lock.c.Node()), Pid: p.PID, Command: p.Command,
@@ -327,6 +328,9 @@ func (x *LockLease) release(ctx context.Context) {
 
 // sendRelease speaks as the daemon if the holder is refused, as after its logout. The lock would stay taken otherwise.
 func (x *LockLease) sendRelease(ctx context.Context) error {
+	if !x.keep {
+		ctx = withOwnKeys(ctx) // it changes no file
+	}
 	change := &command.LockChange{Release: &command.LockRelease{Path: x.path, Session: x.session.id, Owner: x.owner, Ephemeral: x.keep}}
 	alone := func(ctx context.Context) error {
 		_, err := lockCall(ctx, x.lock, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockChangeReply, error) {

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"slices"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -55,6 +56,42 @@ type LockTxnResult struct {
 
 // Txn runs a transaction. Conditions that do not hold are no error: see LockTxnResult.Then.
 func (l *Lock) Txn(ctx context.Context, t LockTxn) (LockTxnResult, error) {
+	r, err := lockCall(ctx, l, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockTxnReply, error) {
+		return c.Txn(ctx, t.request(h))
+	})
+	return lockTxnResult(r), err
+}
+
+// Txns is [KV.Txns] for /dc/lock.
+func (l *Lock) Txns(ctx context.Context, txns []LockTxn) []Outcome[LockTxnResult] {
+	if l.c.cfg.Format012.Check() != nil {
+		return OneOutcome(l.Txn(ctx, txns[0]))
+	}
+	txns, readOnly := nextBatch(ctx, txns, LockTxn.readOnly)
+	requests := make([]*dcpb.LockTxnRequest, len(txns))
+	for i, t := range txns {
+		requests[i] = t.request(nil)
+	}
+	send := func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockTxnsReply, error) {
+		return c.Txns(ctx, &dcpb.LockTxnsRequest{Header: h, Txns: requests, ReadOnly: readOnly})
+	}
+	reply, err := lockCall(ctx, l, !readOnly, send)
+	if err != nil {
+		return slices.Repeat(OneOutcome(LockTxnResult{}, err), len(txns))
+	}
+	out := make([]Outcome[LockTxnResult], len(reply.Txns))
+	for i, r := range reply.Txns {
+		out[i].Result, out[i].Err = lockTxnResult(r), r.Refusal.Err()
+	}
+	return out
+}
+
+func (t LockTxn) readOnly() bool {
+	changes := func(o LockOp) bool { return o.Verb != LockReadOp && o.Verb != LockListOp }
+	return !slices.ContainsFunc(t.Then, changes) && !slices.ContainsFunc(t.Else, changes)
+}
+
+func (t LockTxn) request(h *dcpb.Header) *dcpb.LockTxnRequest {
 	conditions := make([]*dcpb.LockTxnCondition, 0, len(t.If))
 	for _, c := range t.If {
 		x := &dcpb.LockTxnCondition{Path: c.Path, Version: (*uint64)(c.Version), Absent: c.Absent, Present: c.Present, Fence: (*uint64)(c.Fence), Created: (*uint64)(c.Created)}
@@ -63,14 +100,15 @@ func (l *Lock) Txn(ctx context.Context, t LockTxn) (LockTxnResult, error) {
 		}
 		conditions = append(conditions, x)
 	}
-	r, err := lockCall(ctx, l, true, func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockTxnReply, error) {
-		return c.Txn(ctx, &dcpb.LockTxnRequest{Header: h, Conditions: conditions, Then: lockOps(t.Then), Otherwise: lockOps(t.Else)})
-	})
+	return &dcpb.LockTxnRequest{Header: h, Conditions: conditions, Then: lockOps(t.Then), Otherwise: lockOps(t.Else)}
+}
+
+func lockTxnResult(r *dcpb.LockTxnReply) LockTxnResult {
 	out := LockTxnResult{Then: r.GetThen(), Revision: dc.Revision(r.GetRevision())}
 	for _, f := range r.GetReads() {
 		out.Reads = append(out.Reads, lockFile(f))
 	}
-	return out, err
+	return out
 }
 
 func lockOps(ops []LockOp) []*dcpb.LockTxnOperation {

@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"sync"
 	"time"
 	"unicode/utf8"
 
@@ -16,7 +15,7 @@ import (
 // dc.NotFound for its id, and the caller then calls Forget.
 const descriptorTTL = time.Second
 
-// maxDescriptors bounds the cache of descriptors; at the bound it is emptied.
+// maxDescriptors bounds each cache of descriptors or directories; at the bound it is emptied.
 const maxDescriptors = 4096
 
 // Descriptor names a table or topic.
@@ -34,14 +33,8 @@ type Descriptor struct {
 
 // Meta is the client of the meta group: descriptors of tables and topics, marks of nodes. It is safe for concurrent use.
 type Meta struct {
-	c *Client
-	*descriptors
-}
-
-// descriptors is the cache of descriptors.
-type descriptors struct {
-	mu    sync.Mutex
-	cache map[descriptorName]cachedDescriptor
+	c     *Client
+	cache *dirCache[descriptorName, Descriptor]
 }
 
 // A descriptorName has a name or an id.
@@ -50,14 +43,9 @@ type descriptorName struct {
 	id         uint64
 }
 
-type cachedDescriptor struct {
-	Descriptor
-	until time.Time
-}
-
 // NewMeta makes the meta group's client.
 func NewMeta(c *Client) *Meta {
-	return &Meta{c: c, descriptors: &descriptors{cache: map[descriptorName]cachedDescriptor{}}}
+	return &Meta{c: c, cache: &dirCache[descriptorName, Descriptor]{}}
 }
 
 // CreateDescriptor names a new table or topic for the caller; dc.Exists if the name is taken.
@@ -75,7 +63,7 @@ func (m *Meta) CreateDescriptor(ctx context.Context, kind, name string, mode uin
 		return Descriptor{}, err
 	}
 	d := descriptorOf(reply.Descriptor_)
-	m.remember(d, asked)
+	m.cache.put(descriptorName{kind: kind, name: name}, d, asked, descriptorTTL)
 	return d, nil
 }
 
@@ -85,47 +73,28 @@ func (m *Meta) Descriptor(ctx context.Context, kind, name string) (Descriptor, e
 	if !utf8.ValidString(name) { // a request could not carry it
 		return Descriptor{}, dc.Errorf(dc.NotFound, "lookup", "", "there is no %s %q", kind, name)
 	}
-	m.mu.Lock()
-	d, ok := m.cache[descriptorName{kind: kind, name: name}]
-	m.mu.Unlock()
-	asked := time.Now()
-	if ok && asked.Before(d.until) {
-		return d.Descriptor, nil
-	}
-	var reply *dcpb.MetaDescriptorReply
-	err := m.c.Query(ctx, dc.MetaGroup, func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-		reply, err = dcpb.NewMetaClient(cc).Descriptor(ctx, &dcpb.MetaDescriptorRequest{Header: h, Kind: kind, Name: name})
-		return err
+	return m.find(ctx, descriptorName{kind: kind, name: name})
+}
+
+func (m *Meta) find(ctx context.Context, key descriptorName) (Descriptor, error) {
+	d, _, err := m.cache.get(key, func() (Descriptor, time.Duration, error) {
+		var reply *dcpb.MetaDescriptorReply
+		ask := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
+			r := &dcpb.MetaDescriptorRequest{Header: h, Kind: key.kind, Name: key.name, Id: key.id}
+			reply, err = dcpb.NewMetaClient(cc).Descriptor(ctx, r)
+			return err
+		}
+		if err := m.c.Query(ctx, dc.MetaGroup, ask); err != nil {
+			m.cache.forget(key)
+			return Descriptor{}, 0, err
+		}
+		return descriptorOf(reply.Descriptor_), descriptorTTL, nil
 	})
-	if err != nil {
-		m.Forget(kind, name)
-		return Descriptor{}, err
-	}
-	found := descriptorOf(reply.Descriptor_)
-	m.remember(found, asked)
-	return found, nil
+	return d, err
 }
 
 // Forget drops a name from the cache, after the group has said that the id is stale.
-func (m *Meta) Forget(kind, name string) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	delete(m.cache, descriptorName{kind: kind, name: name})
-}
-
-// remember counts from the moment of asking, so that SetPerm knows when every older answer has expired.
-func (m *Meta) remember(d Descriptor, asked time.Time) {
-	m.rememberAs(descriptorName{kind: d.Kind, name: d.Name}, d, asked)
-}
-
-func (m *Meta) rememberAs(key descriptorName, d Descriptor, asked time.Time) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if len(m.cache) >= maxDescriptors {
-		clear(m.cache)
-	}
-	m.cache[key] = cachedDescriptor{d, asked.Add(descriptorTTL)}
-}
+func (m *Meta) Forget(kind, name string) { m.cache.forget(descriptorName{kind: kind, name: name}) }
 
 // ListDescriptors gives up to limit (at most dc.MaxScanPage, also if limit is 0) descriptors in name order, strictly after a name ("" for the start).
 func (m *Meta) ListDescriptors(ctx context.Context, kind, after string, limit int) ([]Descriptor, error) {
@@ -163,13 +132,7 @@ func (m *Meta) RemoveDescriptor(ctx context.Context, kind string, id uint64) err
 }
 
 func (m *Meta) forgetID(kind string, id uint64) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for name, d := range m.cache {
-		if d.Kind == kind && d.ID == id {
-			delete(m.cache, name)
-		}
-	}
+	m.cache.forgetIf(func(d Descriptor) bool { return d.Kind == kind && d.ID == id })
 }
 
 func descriptorOf(d *dcpb.MetaDescriptor) Descriptor {

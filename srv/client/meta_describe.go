@@ -2,12 +2,8 @@ package client
 
 import (
 	"context"
-	"time"
-
-	"google.golang.org/grpc"
 
 	"missingos/srv/dc"
-	"missingos/srv/dcpb"
 )
 
 // Describe returns the name, the permissions and the home of a table or topic, for a service that checks a request
@@ -20,23 +16,5 @@ func (m *Meta) Describe(
 }
 
 func (m *Meta) descriptorByID(ctx context.Context, kind string, id uint64) (Descriptor, error) {
-	key := descriptorName{kind: kind, id: id}
-	m.mu.Lock()
-	cached, ok := m.cache[key]
-	m.mu.Unlock()
-	asked := time.Now()
-	if ok && asked.Before(cached.until) {
-		return cached.Descriptor, nil
-	}
-	var reply *dcpb.MetaDescriptorReply
-	ask := func(ctx context.Context, cc grpc.ClientConnInterface, h *dcpb.Header) (err error) {
-		reply, err = dcpb.NewMetaClient(cc).Descriptor(ctx, &dcpb.MetaDescriptorRequest{Header: h, Kind: kind, Id: id})
-		return err
-	}
-	if err := m.c.Query(dc.WithPrincipal(ctx, dc.System(m.c.Node())), dc.MetaGroup, ask); err != nil {
-		return Descriptor{}, err
-	}
-	d := descriptorOf(reply.Descriptor_)
-	m.rememberAs(key, d, asked)
-	return d, nil
+	return m.find(dc.WithPrincipal(ctx, dc.System(m.c.Node())), descriptorName{kind: kind, id: id})
 }

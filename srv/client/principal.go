@@ -14,7 +14,7 @@ func (c *Client) OrSystem() *Client {
 }
 
 // OrSystem is [Client.OrSystem] for the client of the meta group.
-func (m *Meta) OrSystem() *Meta { return &Meta{c: m.c.OrSystem(), descriptors: m.descriptors} }
+func (m *Meta) OrSystem() *Meta { return &Meta{c: m.c.OrSystem(), cache: m.cache} }
 
 // checkPrincipal refuses a call that has no principal and needs one.
 func (c *Client) checkPrincipal(ctx context.Context) error {

@@ -13,6 +13,7 @@ import (
 type Replacement struct {
 	id    uint64
 	begun atomic.Bool
+	lazy  atomic.Bool // see EndLazily
 }
 
 // NewReplacement returns a replacement that has no step yet.
@@ -40,23 +41,48 @@ func WithWait(ctx context.Context, wait bool) context.Context {
 // HoldReaders is a step of r that writes nothing. With end it ends r instead.
 func (k *KV) HoldReaders(ctx context.Context, t Descriptor, key string, r *Replacement, end bool) error {
 	id, _ := r.step()
-	_, err := atKey(ctx, k, k.c.Query, t, key,
-		func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
-			return c.Replace(ctx, &dcpb.KVReplaceRequest{
-				Header: h, Table: t.ID, Key: []byte(key), Replacement: id, End: end,
-			})
-		})
-	return err
+	route := k.c.Query
+	if !end {
+		route = k.c.Mutate // which gives up this node's short leases
+	}
+	return k.routed(ctx, t, func(l *kvLayout) error {
+		g := l.groupOf(key)
+		send := func(others []*dcpb.ReplacementEnd) error {
+			_, err := kvCall(ctx, route, g,
+				func(ctx context.Context, c dcpb.KVClient, h *dcpb.Header) (*dcpb.KVChangeReply, error) {
+					return c.Replace(ctx, &dcpb.KVReplaceRequest{
+						Header: h, Table: t.ID, Key: []byte(key), Replacement: id, End: end, Ends: others,
+					})
+				})
+			return err
+		}
+		if end {
+			return k.c.endReplacement(ctx, g, t.ID, key, r, send)
+		}
+		return send(nil)
+	})
 }
 
 // HoldReaders is a step of r that writes nothing. With end it ends r instead.
 func (l *Lock) HoldReaders(ctx context.Context, path string, r *Replacement, end bool) error {
 	id, _ := r.step()
-	_, err := lockCall(ctx, l, false,
-		func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockChangeReply, error) {
-			return c.Replace(ctx, &dcpb.LockReplaceRequest{Header: h, Path: path, Replacement: id, End: end})
-		})
-	return err
+	g, err := l.c.Group(LockGroup)
+	if err != nil {
+		return err
+	}
+	send := func(others []*dcpb.ReplacementEnd) error {
+		_, err := lockCall(ctx, l, !end, // a mutation gives up this node's short leases
+			func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockChangeReply, error) {
+				return c.Replace(ctx, &dcpb.LockReplaceRequest{
+					Header: h, Path: path, Replacement: id, End: end, Ends: others,
+				})
+			})
+		return err
+	}
+	if end {
+		return l.c.endReplacement(ctx, g, 0, path, r, send)
+	}
+	return send(nil)
 }
 
 // RemoveIf removes a row whose value is of a revision; dc.Conflict if it is of another.

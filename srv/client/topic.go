@@ -45,6 +45,9 @@ type Topics struct {
 	pending   *semaphore.Weighted // bytes being published
 	publishes convoys[*packing, int64]
 
+	leasedTopics dirCache[uint64, TopicSettings]
+	leasedGroups dirCache[groupName, GroupSettings]
+
 	mu      sync.Mutex
 	layouts map[uint64]*layout
 }
@@ -222,15 +225,18 @@ func noPartition(l *layout, partition uint32) error {
 
 // askHome gives a topic's current layout, and the rest of what its home says.
 func (t *Topics) askHome(ctx context.Context, d Descriptor) (*layout, *dcpb.TopicStatReply, error) {
-	reply, err := t.stat(ctx, d, d.Group)
+	reply, err := t.stat(ctx, d, d.Group, statOptions{})
 	if err != nil {
 		return nil, nil, err
 	}
-	set := reply.State.Settings
+	return t.learnLayout(d, reply.State.Settings), reply, nil
+}
+
+func (t *Topics) learnLayout(d Descriptor, set *command.TopicSettings) *layout {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if l := t.layouts[d.ID]; l != nil && l.set.Version == set.Version {
-		return l, reply, nil
+		return l
 	}
 	l := &layout{d: d, set: set, ref: &dcpb.TopicRef{Id: d.ID, Version: set.Version}}
 	for p := range l.partitions() {
@@ -242,12 +248,20 @@ func (t *Topics) askHome(ctx context.Context, d Descriptor) (*layout, *dcpb.Topi
 		clear(t.layouts)
 	}
 	t.layouts[d.ID] = l
-	return l, reply, nil
+	return l
 }
 
-func (t *Topics) stat(ctx context.Context, d Descriptor, g dc.GroupID) (*dcpb.TopicStatReply, error) {
+// statOptions are the optional fields of a dcpb.TopicStatRequest.
+type statOptions struct {
+	dirLease, shortLease bool
+	group                string
+}
+
+func (t *Topics) stat(ctx context.Context, d Descriptor, g dc.GroupID, o statOptions) (*dcpb.TopicStatReply, error) {
 	reply, err := topicCall(ctx, t.c.Query, g, func(ctx context.Context, c dcpb.TopicsClient, h *dcpb.Header) (*dcpb.TopicStatReply, error) {
-		return c.Stat(ctx, &dcpb.TopicStatRequest{Header: h, Topic: d.ID})
+		return c.Stat(ctx, &dcpb.TopicStatRequest{
+			Header: h, Topic: d.ID, DirLease: o.dirLease, ShortLease: o.shortLease, Group: o.group,
+		})
 	})
 	if errors.Is(err, dc.NotFound) {
 		t.meta.Forget(dc.KindTopic, d.Name)

@@ -85,13 +85,17 @@ func (t *Topics) GroupSettings(ctx context.Context, d Descriptor, group string) 
 	if errors.Is(err, dc.NotFound) {
 		t.meta.Forget(dc.KindTopic, d.Name) // it may be the topic that is gone
 	}
+	return groupSettingsOf(s), wrap(err, "topic.group", groupPath(d, group))
+}
+
+func groupSettingsOf(s *command.TopicGroupSettings) GroupSettings {
 	if s == nil {
 		s = &command.TopicGroupSettings{}
 	}
 	return GroupSettings{
 		UID: s.Uid, GID: s.Gid, Mode: s.Mode,
 		Visibility: new(millis(s.GetVisibilityMs())), MaxDeliveries: new(s.GetMaxDeliveries()), Prefetch: new(s.GetPrefetch()), DeadLetter: new(s.GetDeadLetter()),
-	}, wrap(err, "topic.group", groupPath(d, group))
+	}
 }
 
 // SetGroup changes settings.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"missingos/srv/dc"
@@ -162,17 +163,27 @@ func (s TopicStat) Total() (sum TopicPartition) {
 
 // Stat asks all groups of a topic.
 func (t *Topics) Stat(ctx context.Context, d Descriptor) (st TopicStat, err error) {
+	st, _, err = t.statAll(ctx, d, statOptions{})
+	return st, err
+}
+
+// statAll also tells whether all groups have granted a short lease.
+func (t *Topics) statAll(ctx context.Context, d Descriptor, o statOptions) (st TopicStat, leased bool, err error) {
+	var refused atomic.Bool
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
 	err = t.withLayout(ctx, d, func(l *layout) error {
 		st = TopicStat{Settings: l.settings(), Partitions: make([]TopicPartition, l.partitions())}
 		return together(len(l.groups), func(i int) error {
-			reply, err := t.stat(ctx, d, l.groups[i])
+			reply, err := t.stat(ctx, d, l.groups[i], o)
 			if err == nil {
 				err = topic.CheckVersion(reply.State.Settings, l.set.Version)
 			}
 			if err != nil {
 				return err
+			}
+			if !reply.ShortLease {
+				refused.Store(true)
 			}
 			if i == 0 {
 				st.ConsumerGroups = reply.State.ConsumerGroups
@@ -183,7 +194,7 @@ func (t *Topics) Stat(ctx context.Context, d Descriptor) (st TopicStat, err erro
 			return nil
 		})
 	})
-	return st, wrap(err, "topic.stat", d.Name)
+	return st, !refused.Load(), wrap(err, "topic.stat", d.Name)
 }
 
 func partitionOf(g dc.GroupID, p *dcpb.TopicPartition) TopicPartition {

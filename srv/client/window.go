@@ -62,6 +62,13 @@ func (w *window) end(seq uint64) {
 	w.moved = make(chan struct{})
 }
 
+// upcoming is the number of the next mutation.
+func (w *window) upcoming() uint64 {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.next
+}
+
 // done is the number below which every mutation is answered.
 func (w *window) done() uint64 {
 	w.mu.Lock()

@@ -7,6 +7,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/srv/replica"
 	"missingos/srv/rpc"
 	"missingos/storage/command"
 	"missingos/storage/machine/data"
@@ -22,31 +23,38 @@ func (s *Service) Claim(ctx context.Context, q *dcpb.DataClaimRequest) (*dcpb.Da
 		return nil, err
 	}
 	ino := file.Ino(q.Ino)
+	conn := s.leases(r.Group()).Conn(q.Header.GetHold().GetConnection())
 	served := func() error {
 		share, err := shareOf(r)
 		if err == nil && !share.Serves(ino.Slot()) {
 			return data.NotFree(ino)
 		}
-		return err
+		if err != nil || conn == nil {
+			return err
+		}
+		return s.recallInode(ctx, r, ino, conn.Session)
 	}
 	out := &dcpb.DataClaimReply{}
-	conn := s.leases(r.Group()).Conn(q.Header.GetHold().GetConnection())
 	if err := served(); err != nil || conn == nil {
 		return out, err
 	}
 	if out.Serial, err = conn.Claim(ctx, rpc.Principal(q.Header).Node, ino, file.Claim(q.Modes), q.Reclaim); err != nil {
 		return nil, err
 	}
-	return out, served() // the slot may have begun to move while the request waited
+	return out, served() // the slot may have begun to move, or the file been delegated, while the request waited
 }
 
 // claimNew grants the claims that the maker of a file has asked for.
-func (s *Service) claimNew(q *dcpb.DataMakeRequest, out *dcpb.DataAttrReply) {
+func (s *Service) claimNew(ctx context.Context, q *dcpb.DataMakeRequest, out *dcpb.DataAttrReply) {
 	if q.Claim == 0 || out.Existed || s.cfg.Format012.Check() != nil {
 		return
 	}
 	if conn := s.leases(dc.GroupID(q.Header.GetGroup())).Conn(q.Header.GetHold().GetConnection()); conn != nil {
 		out.ClaimSerial = conn.ClaimNew(rpc.Principal(q.Header).Node, file.Ino(out.Attr.Ino), file.Claim(q.Claim))
+		r, _, err := s.admit("claim", q.Header)
+		if err != nil || s.recallInode(ctx, r, file.Ino(out.Attr.Ino), conn.Session) != nil {
+			out.ClaimSerial = 0 // it may have been delegated since it was made; the node asks again
+		}
 	}
 }
 
@@ -69,10 +77,13 @@ func orderedWithWrites(c *command.DataCommand) (ino file.Ino, content bool) {
 }
 
 // beforeChange has other nodes publish what they wrote to c's file, and refuses to truncate a running program.
-func (s *Service) beforeChange(ctx context.Context, h *dcpb.Header, c *command.DataCommand) error {
+func (s *Service) beforeChange(ctx context.Context, r replica.Replica, h *dcpb.Header, c *command.DataCommand) error {
 	ino, content := orderedWithWrites(c)
 	if ino == 0 || s.cfg.Format012.Check() != nil {
 		return nil
+	}
+	if err := s.recallFor(ctx, r, c); err != nil { // its holder then claims it, if it has it open
+		return err
 	}
 	want := file.ClaimBuffer
 	if content && c.GetSetAttr() != nil {

@@ -131,6 +131,9 @@ func (s *Service) compact(ctx context.Context, r replica.Replica, ino file.Ino, 
 	if err != nil {
 		return err
 	}
+	if err := s.recallInode(ctx, r, ino, 0); err != nil {
+		return err
+	}
 	id := r.NewID()
 	l.WrittenMs = began // by the same clock
 	if err := l.Timely(id.Issued); err != nil {

@@ -52,7 +52,7 @@ func following(rd storage.Reader, in *command.DataInode, l *look) (all []*dcpb.D
 	}
 	entries, _ := data.List(rd, file.Ino(in.Parent), in.Name, aheadNames) // it is a hint
 	for _, e := range entries {
-		if e.Inode.Mode&file.TypeMask == file.Regular && e.Inode.Extents <= aheadExtents {
+		if l.shown(e.Inode).Mode&file.TypeMask == file.Regular && e.Inode.Extents <= aheadExtents {
 			l.offered = append(l.offered, file.Ino(e.Inode.Ino))
 			all = append(all, content(rd, e.Inode, 0, 0))
 		}
@@ -101,7 +101,7 @@ func (s *Service) SetAttr(ctx context.Context, q *dcpb.DataSetAttrRequest) (*dcp
 	}
 	c := &command.DataCommand{Op: &command.DataCommand_SetAttr{SetAttr: set}}
 	if q.Size != nil {
-		if err := s.beforeChange(ctx, q.Header, c); err != nil { // before the first step
+		if err := s.beforeChange(ctx, r, q.Header, c); err != nil { // before the first step
 			return nil, err
 		}
 		if err := shrink(ctx, r, who, q.Now, set); err != nil {

@@ -45,6 +45,7 @@ func (s *Service) Guard() guard.Table {
 		dcpb.Data_SetAttr_FullMethodName:     user(s.onInode(writing)),
 		dcpb.Data_SetXattr_FullMethodName:    user(s.onInode(writing)),
 		dcpb.Data_RemoveXattr_FullMethodName: user(s.onInode(writing)),
+		dcpb.Data_Configure_FullMethodName:   user(guard.For(s.checkConfigure)),
 		dcpb.Data_Commit_FullMethodName:      user(guard.For(s.checkCommit)),
 		dcpb.Data_Append_FullMethodName:      user(guard.For(s.checkAppend)),
 		dcpb.Data_Clone_FullMethodName:       user(guard.For(s.checkClone)),

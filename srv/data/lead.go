@@ -41,6 +41,7 @@ type term struct {
 	planner *planner // nil: nobody plans
 	load    load
 	worn    wornFiles
+	holders holders
 
 	purgeFrom atomic.Pointer[time.Time]
 	parts     map[uint64]*command.DataPrune // how far directories are emptied, of trees that reach into other groups
@@ -111,6 +112,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 			}
 		}
 		s.openFiles(r.Group()).expire()
+		s.report(ctx, r, "delegations", s.tendDelegations(ctx, r, t))
 		s.sweep(ctx, r, t)
 	}
 }

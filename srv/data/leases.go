@@ -2,10 +2,7 @@ package data
 
 import (
 	"context"
-	"errors"
-	"io"
 	"slices"
-	"sync"
 
 	"google.golang.org/grpc"
 
@@ -13,7 +10,6 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
-	"missingos/srv/guard"
 	"missingos/srv/replica"
 	"missingos/storage"
 	"missingos/storage/command"
@@ -71,6 +67,10 @@ type look struct {
 	inos  []file.Ino
 	// offered are inodes that the answer brings unasked. It does not wait for their changes: those are refused, and the caller then drops them.
 	offered []file.Ino
+
+	delegations data.Delegations
+	withheld    []uint64 // delegated to the caller, who must not keep the answer
+	recall      file.Ino // if not 0, the read is repeated once this inode is no longer delegated
 }
 
 // about notes that the answer is about inos.
@@ -92,7 +92,8 @@ func (l *look) grant() *dcpb.DataGrant {
 	if l.conn == nil {
 		return nil
 	}
-	return &dcpb.DataGrant{Connection: l.conn.ID, Refused: l.conn.Grant(l.since, append(l.offered, l.inos...)...)}
+	refused := l.conn.Grant(l.since, append(l.offered, l.inos...)...)
+	return &dcpb.DataGrant{Connection: l.conn.ID, Refused: append(refused, l.withheld...)}
 }
 
 // look begins a read.
@@ -114,8 +115,9 @@ func (s *Service) fresh(ctx context.Context, r replica.Replica, h *dcpb.Header, 
 	}
 	err := r.Local(func(rd storage.Reader) error {
 		share := data.LoadShare(rd)
+		l.delegations = data.LoadDelegations(rd)
 		for _, ino := range l.inos {
-			if in, err := data.Inode(rd, ino); err == nil && share.Free(ino) {
+			if in, err := data.Inode(rd, ino); err == nil && share.Free(ino) && l.shown(in) == in {
 				out.Fresh = append(out.Fresh, attr(in))
 			}
 		}
@@ -133,6 +135,9 @@ func (s *Service) fresh(ctx context.Context, r replica.Replica, h *dcpb.Header, 
 
 // settled proposes c as the request of h, and waits until what it did may be seen.
 func (s *Service) settled(ctx context.Context, r replica.Replica, h *dcpb.Header, c *command.DataCommand, id dc.RequestID) (*command.DataResult, error) {
+	if err := s.recallFor(ctx, r, c); err != nil {
+		return nil, err
+	}
 	t := s.leases(r.Group())
 	hold := h.GetHold()
 	req := t.Begin(t.Conn(hold.GetConnection()), hold.GetOwn())
@@ -176,109 +181,22 @@ func (s *Service) Leases(stream grpc.BidiStreamingServer[dcpb.DataLeasesRequest,
 		conn.End()
 		return nil
 	}
-	defer conn.Stop()
-	v := &leaseStream{stream: stream, conn: conn, replica: r, open: open}
-	if err := v.send(&dcpb.DataLeasesReply{Connection: conn.ID, TtlMs: uint32(s.leases(r.Group()).TTL().Milliseconds())}); err != nil {
-		return err
-	}
-	return v.serve()
+	v := &leaseStream{conn: conn, open: open}
+	served := &lease.Stream{RPC: stream, Conn: conn, Replica: r, Heard: v.heard, Kicked: v.sendRecalls}
+	v.send = served.Send
+	return served.Serve()
 }
 
-// A leaseStream serves one stream of leases.
+// A leaseStream is what a stream of leases carries for files alone: claims and open files.
 type leaseStream struct {
-	stream  grpc.BidiStreamingServer[dcpb.DataLeasesRequest, dcpb.DataLeasesReply]
-	conn    *lease.Conn
-	replica replica.Replica
-	open    *opens
-
-	sending sync.Mutex
+	conn *lease.Conn
+	open *opens
+	send func(*dcpb.DataLeasesReply) error
 }
 
-func (v *leaseStream) send(m *dcpb.DataLeasesReply) error {
-	v.sending.Lock()
-	defer v.sending.Unlock()
-	return v.stream.Send(m)
-}
-
-// serve tells the node what is revoked and hears what it says, until the stream, the connection or the term ends.
-func (v *leaseStream) serve() error {
-	ctx, cancel := context.WithCancel(v.stream.Context())
-	defer cancel()
-	heard := make(chan error, 1)
-	renew := make(chan uint64, 1)
-	var renewing sync.WaitGroup
-	renewing.Go(func() { v.renew(ctx, renew) })
-	defer renewing.Wait()
-	defer cancel()
-	go func() { heard <- v.hear(renew) }() // ends with the stream, which ends with this call
-	for {
-		select {
-		case <-v.conn.Kick():
-			if err := v.sendRecalls(); err != nil {
-				return err
-			}
-			for inos, number := v.conn.Told(); len(inos) > 0; inos, number = v.conn.Told() {
-				m := &dcpb.DataLeasesReply{Revocation: number}
-				for _, ino := range inos {
-					m.Revoked = append(m.Revoked, uint64(ino))
-				}
-				if err := v.send(m); err != nil {
-					return err
-				}
-			}
-		case err := <-heard:
-			return err
-		case <-v.conn.Gone():
-			return dc.Errorf(dc.Unavailable, "lease", "", "the connection has ended")
-		}
+func (v *leaseStream) heard(m *dcpb.DataLeasesRequest) {
+	for _, ino := range m.Open { // noted before a purge can miss it
+		v.open.opened(v.conn.Session, m.Opened, file.Ino(ino))
 	}
-}
-
-// hear takes in what the node says.
-func (v *leaseStream) hear(renew chan<- uint64) error {
-	worker := guard.FromWorker(v.stream.Context())
-	for {
-		m, err := v.stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		for _, ino := range m.Open { // noted before a purge can miss it
-			v.open.opened(v.conn.Session, m.Opened, file.Ino(ino))
-		}
-		v.released(m.Released)
-		if m.Reclaimed {
-			v.conn.Reclaimed()
-		}
-		if m.Acknowledged > 0 {
-			v.conn.Acknowledge(m.Acknowledged)
-		}
-		// A worker that renews and never acknowledges would hold a change up for ever.
-		if m.Renew > 0 && !(worker && v.conn.Overdue()) {
-			v.conn.Renew()
-			select {
-			case renew <- m.Renew:
-			default: // one is being answered; the node asks again
-			}
-		}
-	}
-}
-
-// renew answers renewals once leadership is confirmed.
-func (v *leaseStream) renew(ctx context.Context, asked <-chan uint64) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case n := <-asked:
-			if v.replica.View(ctx, func(storage.Reader) error { return nil }) != nil {
-				continue
-			}
-			if v.send(&dcpb.DataLeasesReply{Renewed: n}) != nil {
-				return
-			}
-		}
-	}
+	v.released(m.Released)
 }

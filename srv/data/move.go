@@ -91,6 +91,9 @@ func (s *Service) move(ctx context.Context, r replica.Replica, t *term, m move) 
 		return err
 	}
 	v.leave.Epoch = res.Epoch
+	if err := s.recallAll(ctx, r); err != nil { // nothing of the slot is delegated from now on
+		return err
+	}
 	if err := v.copy(ctx); err != nil {
 		return err
 	}

@@ -18,6 +18,7 @@ func (s *Service) Lookup(ctx context.Context, q *dcpb.DataLookupRequest) (*dcpb.
 	out.Grant, err = s.viewOf(ctx, "lookup", q.Header, q.Parent, func(rd storage.Reader, who *command.DataCaller, l *look) error {
 		in, err := data.Lookup(rd, who, file.Ino(q.Parent), q.Name)
 		if err == nil {
+			in = l.shown(in)
 			l.tells(in)
 			out.Attr = attr(in)
 		}
@@ -55,6 +56,7 @@ func (s *Service) List(ctx context.Context, q *dcpb.DataListRequest) (*dcpb.Data
 	out.Grant, err = s.viewOf(ctx, "readdir", q.Header, q.Ino, func(rd storage.Reader, _ *command.DataCaller, l *look) error {
 		entries, err := data.List(rd, file.Ino(q.Ino), q.After, min(int(q.Limit), dc.MaxScanPage))
 		for _, e := range entries {
+			e.Inode = l.shown(e.Inode)
 			l.tells(e.Inode)
 			out.Entries = append(out.Entries, &dcpb.DataEntry{Name: e.Name, Attr: attr(e.Inode)})
 		}
@@ -130,7 +132,7 @@ func (s *Service) Make(ctx context.Context, q *dcpb.DataMakeRequest) (*dcpb.Data
 	}}})
 	if err == nil && q.Session != 0 {
 		open.opened(q.Session, q.Opened, file.Ino(out.Attr.Ino))
-		s.claimNew(q, out)
+		s.claimNew(ctx, q, out)
 	}
 	return out, err
 }

@@ -178,7 +178,14 @@ func (s *Service) view(ctx context.Context, op string, h *dcpb.Header, fn func(s
 		return nil, err
 	}
 	l := s.look(h)
-	err = r.View(ctx, func(rd storage.Reader) error { return fn(rd, who, l) })
+	read := func(rd storage.Reader) error { return fn(rd, who, l) }
+	err = r.View(ctx, read)
+	for err == nil && l.recall != 0 {
+		if err = s.recallInode(ctx, r, l.recall, 0); err == nil {
+			l = s.look(h)
+			err = r.View(ctx, read)
+		}
+	}
 	// The end of the term ends the wait, but not the leases.
 	if wait := cmp.Or(l.table.Settle(ctx, l.inos...), l.table.Lasts()); wait != nil {
 		return nil, wait
@@ -198,6 +205,9 @@ func (s *Service) viewOf(ctx context.Context, op string, h *dcpb.Header, n uint6
 			if share := data.LoadShare(rd); !share.Free(ino) {
 				lent = share.Lent(ino)
 				return data.NotFree(ino)
+			}
+			if l.meets(rd, ino) {
+				return nil
 			}
 			s.served(h, ino)
 			l.about(n)
@@ -222,7 +232,7 @@ func (s *Service) change(ctx context.Context, op string, h *dcpb.Header, now int
 		return nil, err
 	}
 	c.Caller, c.Now = who, now
-	if err := s.beforeChange(ctx, h, c); err != nil {
+	if err := s.beforeChange(ctx, r, h, c); err != nil {
 		return nil, err
 	}
 	res, err := s.across(ctx, r, h, c, rpc.RequestID(h))
@@ -244,6 +254,8 @@ func (s *Service) version(c *command.DataCommand) (uint32, error) {
 		return data.TreeVersion, s.cfg.Trees()
 	case data.CompactVersion:
 		return data.CompactVersion, s.cfg.Compact.allowed()
+	case data.WritebackVersion:
+		return data.WritebackVersion, s.cfg.Format012.Check()
 	}
 	if s.cfg.Full == nil {
 		return data.Version, nil
@@ -265,6 +277,8 @@ func frees(c *command.DataCommand) bool {
 		*command.DataCommand_Prune, *command.DataCommand_LockEpoch, *command.DataCommand_LockSession,
 		*command.DataCommand_Lend, *command.DataCommand_Settle, *command.DataCommand_Recall, *command.DataCommand_Settled, *command.DataCommand_Leave,
 		*command.DataCommand_Planner:
+		return true
+	case *command.DataCommand_Batch, *command.DataCommand_Undelegate: // those changes have been acknowledged
 		return true
 	case *command.DataCommand_Arrive:
 		return op.Arrive.Step != command.DataArrive_STEP_ROWS
@@ -304,6 +318,6 @@ func attr(in *command.DataInode) *dcpb.DataAttr {
 	return &dcpb.DataAttr{
 		Ino: in.Ino, Mode: in.Mode, Nlink: in.Nlink, Uid: in.Uid, Gid: in.Gid, Rdev: in.Rdev, Size: in.Size, Allocated: in.Allocated,
 		Atime: in.Atime, Mtime: in.Mtime, Ctime: in.Ctime, Btime: in.Btime, Parent: in.Parent, Version: in.Version,
-		Acl: data.HasACL(in), Xattrs: in.XattrBytes > 0,
+		Acl: data.HasACL(in), Xattrs: in.XattrBytes > 0, Settings: settingsOf(in),
 	}
 }

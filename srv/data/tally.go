@@ -19,12 +19,13 @@ func (s *Service) Tally(ctx context.Context, q *dcpb.DataTallyRequest) (*dcpb.Da
 	}
 	var t data.Tally
 	var rest []data.Stop
-	_, err := s.viewOf(ctx, op, q.Header, q.Stops[len(q.Stops)-1].Ino, func(rd storage.Reader, who *command.DataCaller, _ *look) error {
+	_, err := s.viewOf(ctx, op, q.Header, q.Stops[len(q.Stops)-1].Ino, func(rd storage.Reader, who *command.DataCaller, l *look) error {
 		t, rest = data.Tally{Who: who, Plain: q.Plain}, nil
 		for _, at := range q.Stops {
 			rest = append(rest, data.Stop{Ino: file.Ino(at.Ino), In: file.Ino(at.In), Leaf: at.Leaf, After: at.After})
 		}
 		rest = t.Walk(rd, rest, file.TallyPage)
+		l.recall = t.Delegated
 		return nil
 	})
 	if err != nil {

@@ -118,6 +118,13 @@ const (
 	MaxRecentErrors      = 256  // kept at /dc/.dc/errors
 	MaxBlockedReads      = 4096 // reads of streams and waits for locks that block in one mount; one more answers EAGAIN
 
+	// ShortLease is for how long after a lookup the leader keeps other nodes from changing a row or lock file.
+	ShortLease = 5 * time.Millisecond
+	// MaxShortLeases is how many such answers a node keeps.
+	MaxShortLeases = 1024
+	// SmallValueBytes is the size up to which a value is fetched together with its attributes.
+	SmallValueBytes = 4 * KiB
+
 	// ReplacePause is how long readers of a row or lock file wait for the next write, or the close, of its replacer.
 	ReplacePause = 300 * time.Millisecond
 	// MaxReplaceIdle is the sum of the gaps between its writes after which a replacement holds up readers no longer.
@@ -135,4 +142,13 @@ const (
 	SessionTTL    = 10 * time.Second
 	MinSessionTTL = 3 * time.Second // of which the node itself trusts in LockSessionMargin less
 	MaxSessionTTL = 5 * time.Minute
+)
+
+// Limits of the txn files.
+const (
+	MaxKVTxnReadBytes = 2 * MiB  // values that one transaction of a table gets
+	MaxTxnsInFlight   = 1024     // requests of one descriptor that have not run; a further write waits
+	MaxTxnAnswerBytes = 32 * MiB // unread answers of one descriptor; no further request runs
+	// TxnThreadWait is how long a thread that only reads a descriptor waits for another to write, and the reverse.
+	TxnThreadWait = 2 * time.Second
 )

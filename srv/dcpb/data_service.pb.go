@@ -101,8 +101,9 @@ type DataAttr struct {
 	Btime         int64                  `protobuf:"fixed64,12,opt,name=btime,proto3" json:"btime,omitempty"`
 	Parent        uint64                 `protobuf:"varint,13,opt,name=parent,proto3" json:"parent,omitempty"`
 	Version       uint64                 `protobuf:"varint,14,opt,name=version,proto3" json:"version,omitempty"`
-	Acl           bool                   `protobuf:"varint,15,opt,name=acl,proto3" json:"acl,omitempty"`       // has access control lists
-	Xattrs        bool                   `protobuf:"varint,16,opt,name=xattrs,proto3" json:"xattrs,omitempty"` // has extended attributes
+	Acl           bool                   `protobuf:"varint,15,opt,name=acl,proto3" json:"acl,omitempty"`          // has access control lists
+	Xattrs        bool                   `protobuf:"varint,16,opt,name=xattrs,proto3" json:"xattrs,omitempty"`    // has extended attributes
+	Settings      *DataSettings          `protobuf:"bytes,17,opt,name=settings,proto3" json:"settings,omitempty"` // a directory's own
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -247,6 +248,13 @@ func (x *DataAttr) GetXattrs() bool {
 		return x.Xattrs
 	}
 	return false
+}
+
+func (x *DataAttr) GetSettings() *DataSettings {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
 }
 
 type DataAttrReply struct {
@@ -7413,7 +7421,7 @@ var File_data_service_proto protoreflect.FileDescriptor
 
 const file_data_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12data_service.proto\x12\x05dc.v1\x1a\trpc.proto\"\xe4\x02\n" +
+	"\x12data_service.proto\x12\x05dc.v1\x1a\x14data_writeback.proto\x1a\trpc.proto\"\x95\x03\n" +
 	"\bDataAttr\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -7431,7 +7439,8 @@ const file_data_service_proto_rawDesc = "" +
 	"\x06parent\x18\r \x01(\x04R\x06parent\x12\x18\n" +
 	"\aversion\x18\x0e \x01(\x04R\aversion\x12\x10\n" +
 	"\x03acl\x18\x0f \x01(\bR\x03acl\x12\x16\n" +
-	"\x06xattrs\x18\x10 \x01(\bR\x06xattrs\"\xa1\x02\n" +
+	"\x06xattrs\x18\x10 \x01(\bR\x06xattrs\x12/\n" +
+	"\bsettings\x18\x11 \x01(\v2\x13.dc.v1.DataSettingsR\bsettings\"\xa1\x02\n" +
 	"\rDataAttrReply\x12#\n" +
 	"\x04attr\x18\x01 \x01(\v2\x0f.dc.v1.DataAttrR\x04attr\x12\x18\n" +
 	"\aexisted\x18\x02 \x01(\bR\aexisted\x12\x16\n" +
@@ -8008,7 +8017,7 @@ const file_data_service_proto_rawDesc = "" +
 	"\x13DATA_LOCK_OP_UNLOCK\x10\x03\x12\x17\n" +
 	"\x13DATA_LOCK_OP_CANCEL\x10\x04\x12\x14\n" +
 	"\x10DATA_LOCK_OP_ASK\x10\x05\x12\x16\n" +
-	"\x12DATA_LOCK_OP_STATE\x10\x062\xd9\x14\n" +
+	"\x12DATA_LOCK_OP_STATE\x10\x062\xf4\x16\n" +
 	"\x04Data\x128\n" +
 	"\x06Lookup\x12\x18.dc.v1.DataLookupRequest\x1a\x14.dc.v1.DataAttrReply\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.DataStatRequest\x1a\x14.dc.v1.DataAttrReply\x127\n" +
@@ -8055,7 +8064,11 @@ const file_data_service_proto_rawDesc = "" +
 	"\x05Knows\x12\x17.dc.v1.DataKnowsRequest\x1a\x15.dc.v1.DataKnowsReply\x124\n" +
 	"\x04Path\x12\x16.dc.v1.DataPathRequest\x1a\x14.dc.v1.DataPathReply\x12:\n" +
 	"\x06Permit\x12\x18.dc.v1.DataPermitRequest\x1a\x16.dc.v1.DataPermitReply\x12>\n" +
-	"\tAncestors\x12\x16.dc.v1.DataStatRequest\x1a\x19.dc.v1.DataAncestorsReply2\xcc\x05\n" +
+	"\tAncestors\x12\x16.dc.v1.DataStatRequest\x1a\x19.dc.v1.DataAncestorsReply\x12>\n" +
+	"\tConfigure\x12\x1b.dc.v1.DataConfigureRequest\x1a\x14.dc.v1.DataAttrReply\x12@\n" +
+	"\bDelegate\x12\x1a.dc.v1.DataDelegateRequest\x1a\x18.dc.v1.DataDelegateReply\x12R\n" +
+	"\x0eKeepDelegation\x12 .dc.v1.DataKeepDelegationRequest\x1a\x1e.dc.v1.DataKeepDelegationReply\x12C\n" +
+	"\tWriteBack\x12\x1b.dc.v1.DataWriteBackRequest\x1a\x19.dc.v1.DataWriteBackReply2\xcc\x05\n" +
 	"\x05Block\x127\n" +
 	"\x03Put\x12\x16.dc.v1.BlockPutRequest\x1a\x14.dc.v1.BlockPutReply(\x010\x01\x128\n" +
 	"\bPutSmall\x12\x16.dc.v1.BlockPutRequest\x1a\x14.dc.v1.BlockPutReply\x126\n" +
@@ -8085,321 +8098,338 @@ func file_data_service_proto_rawDescGZIP() []byte {
 var file_data_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_data_service_proto_msgTypes = make([]protoimpl.MessageInfo, 107)
 var file_data_service_proto_goTypes = []any{
-	(DataLockOp)(0),              // 0: dc.v1.DataLockOp
-	(*DataAttr)(nil),             // 1: dc.v1.DataAttr
-	(*DataAttrReply)(nil),        // 2: dc.v1.DataAttrReply
-	(*DataGrant)(nil),            // 3: dc.v1.DataGrant
-	(*DataLeasesRequest)(nil),    // 4: dc.v1.DataLeasesRequest
-	(*DataHandOverRequest)(nil),  // 5: dc.v1.DataHandOverRequest
-	(*DataHandOverReply)(nil),    // 6: dc.v1.DataHandOverReply
-	(*DataClaim)(nil),            // 7: dc.v1.DataClaim
-	(*DataClaimRequest)(nil),     // 8: dc.v1.DataClaimRequest
-	(*DataClaimReply)(nil),       // 9: dc.v1.DataClaimReply
-	(*DataLeasesReply)(nil),      // 10: dc.v1.DataLeasesReply
-	(*DataLookupRequest)(nil),    // 11: dc.v1.DataLookupRequest
-	(*DataStatRequest)(nil),      // 12: dc.v1.DataStatRequest
-	(*DataOpenRequest)(nil),      // 13: dc.v1.DataOpenRequest
-	(*DataExtent)(nil),           // 14: dc.v1.DataExtent
-	(*DataContentRequest)(nil),   // 15: dc.v1.DataContentRequest
-	(*DataContentReply)(nil),     // 16: dc.v1.DataContentReply
-	(*DataListRequest)(nil),      // 17: dc.v1.DataListRequest
-	(*DataEntry)(nil),            // 18: dc.v1.DataEntry
-	(*DataListReply)(nil),        // 19: dc.v1.DataListReply
-	(*DataReadlinkReply)(nil),    // 20: dc.v1.DataReadlinkReply
-	(*DataXattrRequest)(nil),     // 21: dc.v1.DataXattrRequest
-	(*DataXattrReply)(nil),       // 22: dc.v1.DataXattrReply
-	(*DataListXattrReply)(nil),   // 23: dc.v1.DataListXattrReply
-	(*DataSetXattrRequest)(nil),  // 24: dc.v1.DataSetXattrRequest
-	(*DataSpaceRequest)(nil),     // 25: dc.v1.DataSpaceRequest
-	(*DataSpaceReply)(nil),       // 26: dc.v1.DataSpaceReply
-	(*DataSlot)(nil),             // 27: dc.v1.DataSlot
-	(*DataSlotUse)(nil),          // 28: dc.v1.DataSlotUse
-	(*DataWeighRequest)(nil),     // 29: dc.v1.DataWeighRequest
-	(*DataWeighReply)(nil),       // 30: dc.v1.DataWeighReply
-	(*DataPlannerRequest)(nil),   // 31: dc.v1.DataPlannerRequest
-	(*DataPlannerReply)(nil),     // 32: dc.v1.DataPlannerReply
-	(*DataMoveRequest)(nil),      // 33: dc.v1.DataMoveRequest
-	(*DataMoveReply)(nil),        // 34: dc.v1.DataMoveReply
-	(*DataCommandRequest)(nil),   // 35: dc.v1.DataCommandRequest
-	(*DataCommandReply)(nil),     // 36: dc.v1.DataCommandReply
-	(*DataSpreadRequest)(nil),    // 37: dc.v1.DataSpreadRequest
-	(*DataSpreadReply)(nil),      // 38: dc.v1.DataSpreadReply
-	(*DataKnowsRequest)(nil),     // 39: dc.v1.DataKnowsRequest
-	(*DataKnowsReply)(nil),       // 40: dc.v1.DataKnowsReply
-	(*DataStop)(nil),             // 41: dc.v1.DataStop
-	(*DataTallyRequest)(nil),     // 42: dc.v1.DataTallyRequest
-	(*DataLinked)(nil),           // 43: dc.v1.DataLinked
-	(*DataTallyReply)(nil),       // 44: dc.v1.DataTallyReply
-	(*DataPathRequest)(nil),      // 45: dc.v1.DataPathRequest
-	(*DataPathReply)(nil),        // 46: dc.v1.DataPathReply
-	(*DataMakeRequest)(nil),      // 47: dc.v1.DataMakeRequest
-	(*DataLinkRequest)(nil),      // 48: dc.v1.DataLinkRequest
-	(*DataUnlinkRequest)(nil),    // 49: dc.v1.DataUnlinkRequest
-	(*DataRenameRequest)(nil),    // 50: dc.v1.DataRenameRequest
-	(*DataSetAttrRequest)(nil),   // 51: dc.v1.DataSetAttrRequest
-	(*DataLocation)(nil),         // 52: dc.v1.DataLocation
-	(*DataPiece)(nil),            // 53: dc.v1.DataPiece
-	(*DataCommitRequest)(nil),    // 54: dc.v1.DataCommitRequest
-	(*DataAppendRequest)(nil),    // 55: dc.v1.DataAppendRequest
-	(*DataCloneRequest)(nil),     // 56: dc.v1.DataCloneRequest
-	(*DataReportRequest)(nil),    // 57: dc.v1.DataReportRequest
-	(*DataReportReply)(nil),      // 58: dc.v1.DataReportReply
-	(*DataHeldRequest)(nil),      // 59: dc.v1.DataHeldRequest
-	(*DataHeldReply)(nil),        // 60: dc.v1.DataHeldReply
-	(*DataStoredRequest)(nil),    // 61: dc.v1.DataStoredRequest
-	(*DataStoredReply)(nil),      // 62: dc.v1.DataStoredReply
-	(*DataLocateRequest)(nil),    // 63: dc.v1.DataLocateRequest
-	(*DataLocateReply)(nil),      // 64: dc.v1.DataLocateReply
-	(*DataPlace)(nil),            // 65: dc.v1.DataPlace
-	(*DataBadRequest)(nil),       // 66: dc.v1.DataBadRequest
-	(*DataBad)(nil),              // 67: dc.v1.DataBad
-	(*DataBadReply)(nil),         // 68: dc.v1.DataBadReply
-	(*DataCareRequest)(nil),      // 69: dc.v1.DataCareRequest
-	(*DataCareReply)(nil),        // 70: dc.v1.DataCareReply
-	(*DataCopies)(nil),           // 71: dc.v1.DataCopies
-	(*DataStore)(nil),            // 72: dc.v1.DataStore
-	(*DataCheckRequest)(nil),     // 73: dc.v1.DataCheckRequest
-	(*DataCheckReply)(nil),       // 74: dc.v1.DataCheckReply
-	(*DataFinding)(nil),          // 75: dc.v1.DataFinding
-	(*DataFileLock)(nil),         // 76: dc.v1.DataFileLock
-	(*DataLockRequest)(nil),      // 77: dc.v1.DataLockRequest
-	(*DataLockReply)(nil),        // 78: dc.v1.DataLockReply
-	(*DataKeepLocksRequest)(nil), // 79: dc.v1.DataKeepLocksRequest
-	(*DataKeepLocksReply)(nil),   // 80: dc.v1.DataKeepLocksReply
-	(*DataLocksRequest)(nil),     // 81: dc.v1.DataLocksRequest
-	(*DataLocksReply)(nil),       // 82: dc.v1.DataLocksReply
-	(*BlockPutRequest)(nil),      // 83: dc.v1.BlockPutRequest
-	(*BlockPutReply)(nil),        // 84: dc.v1.BlockPutReply
-	(*BlockReadRequest)(nil),     // 85: dc.v1.BlockReadRequest
-	(*BlockReadReply)(nil),       // 86: dc.v1.BlockReadReply
-	(*BlockDeleteRequest)(nil),   // 87: dc.v1.BlockDeleteRequest
-	(*BlockDeleteReply)(nil),     // 88: dc.v1.BlockDeleteReply
-	(*BlockSyncRequest)(nil),     // 89: dc.v1.BlockSyncRequest
-	(*BlockSyncReply)(nil),       // 90: dc.v1.BlockSyncReply
-	(*BlockSpaceRequest)(nil),    // 91: dc.v1.BlockSpaceRequest
-	(*BlockSpaceReply)(nil),      // 92: dc.v1.BlockSpaceReply
-	(*BlockHaveRequest)(nil),     // 93: dc.v1.BlockHaveRequest
-	(*BlockHaveReply)(nil),       // 94: dc.v1.BlockHaveReply
-	(*BlockFetchRequest)(nil),    // 95: dc.v1.BlockFetchRequest
-	(*BlockFetch)(nil),           // 96: dc.v1.BlockFetch
-	(*BlockFetchReply)(nil),      // 97: dc.v1.BlockFetchReply
-	(*BlockFetched)(nil),         // 98: dc.v1.BlockFetched
-	(*BlockVerifyRequest)(nil),   // 99: dc.v1.BlockVerifyRequest
-	(*BlockVerifyReply)(nil),     // 100: dc.v1.BlockVerifyReply
-	(*BlockListRequest)(nil),     // 101: dc.v1.BlockListRequest
-	(*BlockListReply)(nil),       // 102: dc.v1.BlockListReply
-	(*BlockCollectRequest)(nil),  // 103: dc.v1.BlockCollectRequest
-	(*BlockCollectReply)(nil),    // 104: dc.v1.BlockCollectReply
-	(*DataPermitRequest)(nil),    // 105: dc.v1.DataPermitRequest
-	(*DataPermitReply)(nil),      // 106: dc.v1.DataPermitReply
-	(*DataAncestorsReply)(nil),   // 107: dc.v1.DataAncestorsReply
-	(*Header)(nil),               // 108: dc.v1.Header
+	(DataLockOp)(0),                   // 0: dc.v1.DataLockOp
+	(*DataAttr)(nil),                  // 1: dc.v1.DataAttr
+	(*DataAttrReply)(nil),             // 2: dc.v1.DataAttrReply
+	(*DataGrant)(nil),                 // 3: dc.v1.DataGrant
+	(*DataLeasesRequest)(nil),         // 4: dc.v1.DataLeasesRequest
+	(*DataHandOverRequest)(nil),       // 5: dc.v1.DataHandOverRequest
+	(*DataHandOverReply)(nil),         // 6: dc.v1.DataHandOverReply
+	(*DataClaim)(nil),                 // 7: dc.v1.DataClaim
+	(*DataClaimRequest)(nil),          // 8: dc.v1.DataClaimRequest
+	(*DataClaimReply)(nil),            // 9: dc.v1.DataClaimReply
+	(*DataLeasesReply)(nil),           // 10: dc.v1.DataLeasesReply
+	(*DataLookupRequest)(nil),         // 11: dc.v1.DataLookupRequest
+	(*DataStatRequest)(nil),           // 12: dc.v1.DataStatRequest
+	(*DataOpenRequest)(nil),           // 13: dc.v1.DataOpenRequest
+	(*DataExtent)(nil),                // 14: dc.v1.DataExtent
+	(*DataContentRequest)(nil),        // 15: dc.v1.DataContentRequest
+	(*DataContentReply)(nil),          // 16: dc.v1.DataContentReply
+	(*DataListRequest)(nil),           // 17: dc.v1.DataListRequest
+	(*DataEntry)(nil),                 // 18: dc.v1.DataEntry
+	(*DataListReply)(nil),             // 19: dc.v1.DataListReply
+	(*DataReadlinkReply)(nil),         // 20: dc.v1.DataReadlinkReply
+	(*DataXattrRequest)(nil),          // 21: dc.v1.DataXattrRequest
+	(*DataXattrReply)(nil),            // 22: dc.v1.DataXattrReply
+	(*DataListXattrReply)(nil),        // 23: dc.v1.DataListXattrReply
+	(*DataSetXattrRequest)(nil),       // 24: dc.v1.DataSetXattrRequest
+	(*DataSpaceRequest)(nil),          // 25: dc.v1.DataSpaceRequest
+	(*DataSpaceReply)(nil),            // 26: dc.v1.DataSpaceReply
+	(*DataSlot)(nil),                  // 27: dc.v1.DataSlot
+	(*DataSlotUse)(nil),               // 28: dc.v1.DataSlotUse
+	(*DataWeighRequest)(nil),          // 29: dc.v1.DataWeighRequest
+	(*DataWeighReply)(nil),            // 30: dc.v1.DataWeighReply
+	(*DataPlannerRequest)(nil),        // 31: dc.v1.DataPlannerRequest
+	(*DataPlannerReply)(nil),          // 32: dc.v1.DataPlannerReply
+	(*DataMoveRequest)(nil),           // 33: dc.v1.DataMoveRequest
+	(*DataMoveReply)(nil),             // 34: dc.v1.DataMoveReply
+	(*DataCommandRequest)(nil),        // 35: dc.v1.DataCommandRequest
+	(*DataCommandReply)(nil),          // 36: dc.v1.DataCommandReply
+	(*DataSpreadRequest)(nil),         // 37: dc.v1.DataSpreadRequest
+	(*DataSpreadReply)(nil),           // 38: dc.v1.DataSpreadReply
+	(*DataKnowsRequest)(nil),          // 39: dc.v1.DataKnowsRequest
+	(*DataKnowsReply)(nil),            // 40: dc.v1.DataKnowsReply
+	(*DataStop)(nil),                  // 41: dc.v1.DataStop
+	(*DataTallyRequest)(nil),          // 42: dc.v1.DataTallyRequest
+	(*DataLinked)(nil),                // 43: dc.v1.DataLinked
+	(*DataTallyReply)(nil),            // 44: dc.v1.DataTallyReply
+	(*DataPathRequest)(nil),           // 45: dc.v1.DataPathRequest
+	(*DataPathReply)(nil),             // 46: dc.v1.DataPathReply
+	(*DataMakeRequest)(nil),           // 47: dc.v1.DataMakeRequest
+	(*DataLinkRequest)(nil),           // 48: dc.v1.DataLinkRequest
+	(*DataUnlinkRequest)(nil),         // 49: dc.v1.DataUnlinkRequest
+	(*DataRenameRequest)(nil),         // 50: dc.v1.DataRenameRequest
+	(*DataSetAttrRequest)(nil),        // 51: dc.v1.DataSetAttrRequest
+	(*DataLocation)(nil),              // 52: dc.v1.DataLocation
+	(*DataPiece)(nil),                 // 53: dc.v1.DataPiece
+	(*DataCommitRequest)(nil),         // 54: dc.v1.DataCommitRequest
+	(*DataAppendRequest)(nil),         // 55: dc.v1.DataAppendRequest
+	(*DataCloneRequest)(nil),          // 56: dc.v1.DataCloneRequest
+	(*DataReportRequest)(nil),         // 57: dc.v1.DataReportRequest
+	(*DataReportReply)(nil),           // 58: dc.v1.DataReportReply
+	(*DataHeldRequest)(nil),           // 59: dc.v1.DataHeldRequest
+	(*DataHeldReply)(nil),             // 60: dc.v1.DataHeldReply
+	(*DataStoredRequest)(nil),         // 61: dc.v1.DataStoredRequest
+	(*DataStoredReply)(nil),           // 62: dc.v1.DataStoredReply
+	(*DataLocateRequest)(nil),         // 63: dc.v1.DataLocateRequest
+	(*DataLocateReply)(nil),           // 64: dc.v1.DataLocateReply
+	(*DataPlace)(nil),                 // 65: dc.v1.DataPlace
+	(*DataBadRequest)(nil),            // 66: dc.v1.DataBadRequest
+	(*DataBad)(nil),                   // 67: dc.v1.DataBad
+	(*DataBadReply)(nil),              // 68: dc.v1.DataBadReply
+	(*DataCareRequest)(nil),           // 69: dc.v1.DataCareRequest
+	(*DataCareReply)(nil),             // 70: dc.v1.DataCareReply
+	(*DataCopies)(nil),                // 71: dc.v1.DataCopies
+	(*DataStore)(nil),                 // 72: dc.v1.DataStore
+	(*DataCheckRequest)(nil),          // 73: dc.v1.DataCheckRequest
+	(*DataCheckReply)(nil),            // 74: dc.v1.DataCheckReply
+	(*DataFinding)(nil),               // 75: dc.v1.DataFinding
+	(*DataFileLock)(nil),              // 76: dc.v1.DataFileLock
+	(*DataLockRequest)(nil),           // 77: dc.v1.DataLockRequest
+	(*DataLockReply)(nil),             // 78: dc.v1.DataLockReply
+	(*DataKeepLocksRequest)(nil),      // 79: dc.v1.DataKeepLocksRequest
+	(*DataKeepLocksReply)(nil),        // 80: dc.v1.DataKeepLocksReply
+	(*DataLocksRequest)(nil),          // 81: dc.v1.DataLocksRequest
+	(*DataLocksReply)(nil),            // 82: dc.v1.DataLocksReply
+	(*BlockPutRequest)(nil),           // 83: dc.v1.BlockPutRequest
+	(*BlockPutReply)(nil),             // 84: dc.v1.BlockPutReply
+	(*BlockReadRequest)(nil),          // 85: dc.v1.BlockReadRequest
+	(*BlockReadReply)(nil),            // 86: dc.v1.BlockReadReply
+	(*BlockDeleteRequest)(nil),        // 87: dc.v1.BlockDeleteRequest
+	(*BlockDeleteReply)(nil),          // 88: dc.v1.BlockDeleteReply
+	(*BlockSyncRequest)(nil),          // 89: dc.v1.BlockSyncRequest
+	(*BlockSyncReply)(nil),            // 90: dc.v1.BlockSyncReply
+	(*BlockSpaceRequest)(nil),         // 91: dc.v1.BlockSpaceRequest
+	(*BlockSpaceReply)(nil),           // 92: dc.v1.BlockSpaceReply
+	(*BlockHaveRequest)(nil),          // 93: dc.v1.BlockHaveRequest
+	(*BlockHaveReply)(nil),            // 94: dc.v1.BlockHaveReply
+	(*BlockFetchRequest)(nil),         // 95: dc.v1.BlockFetchRequest
+	(*BlockFetch)(nil),                // 96: dc.v1.BlockFetch
+	(*BlockFetchReply)(nil),           // 97: dc.v1.BlockFetchReply
+	(*BlockFetched)(nil),              // 98: dc.v1.BlockFetched
+	(*BlockVerifyRequest)(nil),        // 99: dc.v1.BlockVerifyRequest
+	(*BlockVerifyReply)(nil),          // 100: dc.v1.BlockVerifyReply
+	(*BlockListRequest)(nil),          // 101: dc.v1.BlockListRequest
+	(*BlockListReply)(nil),            // 102: dc.v1.BlockListReply
+	(*BlockCollectRequest)(nil),       // 103: dc.v1.BlockCollectRequest
+	(*BlockCollectReply)(nil),         // 104: dc.v1.BlockCollectReply
+	(*DataPermitRequest)(nil),         // 105: dc.v1.DataPermitRequest
+	(*DataPermitReply)(nil),           // 106: dc.v1.DataPermitReply
+	(*DataAncestorsReply)(nil),        // 107: dc.v1.DataAncestorsReply
+	(*DataSettings)(nil),              // 108: dc.v1.DataSettings
+	(*Header)(nil),                    // 109: dc.v1.Header
+	(*DataConfigureRequest)(nil),      // 110: dc.v1.DataConfigureRequest
+	(*DataDelegateRequest)(nil),       // 111: dc.v1.DataDelegateRequest
+	(*DataKeepDelegationRequest)(nil), // 112: dc.v1.DataKeepDelegationRequest
+	(*DataWriteBackRequest)(nil),      // 113: dc.v1.DataWriteBackRequest
+	(*DataDelegateReply)(nil),         // 114: dc.v1.DataDelegateReply
+	(*DataKeepDelegationReply)(nil),   // 115: dc.v1.DataKeepDelegationReply
+	(*DataWriteBackReply)(nil),        // 116: dc.v1.DataWriteBackReply
 }
 var file_data_service_proto_depIdxs = []int32{
-	1,   // 0: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
-	3,   // 1: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
-	1,   // 2: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
-	108, // 3: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
-	7,   // 4: dc.v1.DataLeasesRequest.released:type_name -> dc.v1.DataClaim
-	108, // 5: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
-	108, // 6: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
-	7,   // 7: dc.v1.DataLeasesReply.recalled:type_name -> dc.v1.DataClaim
-	108, // 8: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
-	108, // 9: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
-	108, // 10: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
-	108, // 11: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
-	1,   // 12: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
-	14,  // 13: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
-	3,   // 14: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
-	16,  // 15: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
-	108, // 16: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
-	1,   // 17: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
-	18,  // 18: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
-	3,   // 19: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
-	3,   // 20: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
-	108, // 21: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
-	108, // 22: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
-	108, // 23: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
-	27,  // 24: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
-	28,  // 25: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
-	108, // 26: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
-	28,  // 27: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
-	108, // 28: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
-	108, // 29: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
-	108, // 30: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
-	108, // 31: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
-	108, // 32: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
-	108, // 33: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
-	41,  // 34: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
-	43,  // 35: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
-	41,  // 36: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
-	108, // 37: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
-	108, // 38: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
-	108, // 39: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
-	108, // 40: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
-	108, // 41: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
-	108, // 42: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
-	108, // 43: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
-	52,  // 44: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
-	53,  // 45: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
-	108, // 46: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
-	52,  // 47: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
-	108, // 48: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
-	108, // 49: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
-	108, // 50: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
-	108, // 51: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
-	108, // 52: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
-	65,  // 53: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
-	108, // 54: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
-	67,  // 55: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
-	108, // 56: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
-	71,  // 57: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
-	72,  // 58: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
-	32,  // 59: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
-	108, // 60: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
-	75,  // 61: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
-	108, // 62: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
-	0,   // 63: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
-	76,  // 64: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
-	76,  // 65: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
-	76,  // 66: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
-	108, // 67: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
-	76,  // 68: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
-	108, // 69: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
-	76,  // 70: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
-	76,  // 71: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
-	108, // 72: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
-	108, // 73: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
-	108, // 74: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
-	108, // 75: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
-	108, // 76: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
-	108, // 77: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
-	108, // 78: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
-	96,  // 79: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
-	98,  // 80: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
-	108, // 81: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
-	108, // 82: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
-	108, // 83: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
-	108, // 84: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
-	11,  // 85: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
-	12,  // 86: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
-	13,  // 87: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
-	15,  // 88: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
-	17,  // 89: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
-	42,  // 90: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
-	12,  // 91: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
-	21,  // 92: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
-	12,  // 93: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
-	25,  // 94: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
-	47,  // 95: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
-	48,  // 96: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
-	49,  // 97: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
-	49,  // 98: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
-	50,  // 99: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
-	51,  // 100: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
-	54,  // 101: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
-	55,  // 102: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
-	56,  // 103: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
-	24,  // 104: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
-	21,  // 105: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
-	57,  // 106: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
-	59,  // 107: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
-	61,  // 108: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
-	63,  // 109: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
-	66,  // 110: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
-	69,  // 111: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
-	4,   // 112: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
-	5,   // 113: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
-	8,   // 114: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
-	73,  // 115: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
-	77,  // 116: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
-	77,  // 117: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
-	77,  // 118: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
-	79,  // 119: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
-	81,  // 120: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
-	35,  // 121: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
-	37,  // 122: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
-	33,  // 123: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
-	29,  // 124: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
-	31,  // 125: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
-	39,  // 126: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
-	45,  // 127: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
-	105, // 128: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
-	12,  // 129: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
-	83,  // 130: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
-	83,  // 131: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
-	85,  // 132: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
-	85,  // 133: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
-	87,  // 134: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
-	89,  // 135: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
-	91,  // 136: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
-	93,  // 137: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
-	95,  // 138: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
-	99,  // 139: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
-	101, // 140: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
-	103, // 141: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
-	2,   // 142: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
-	2,   // 143: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
-	16,  // 144: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
-	16,  // 145: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
-	19,  // 146: dc.v1.Data.List:output_type -> dc.v1.DataListReply
-	44,  // 147: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
-	20,  // 148: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
-	22,  // 149: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
-	23,  // 150: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
-	26,  // 151: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
-	2,   // 152: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
-	2,   // 153: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
-	2,   // 154: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
-	2,   // 155: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
-	2,   // 156: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
-	2,   // 157: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
-	2,   // 158: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
-	2,   // 159: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
-	2,   // 160: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
-	2,   // 161: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
-	2,   // 162: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
-	58,  // 163: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
-	60,  // 164: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
-	62,  // 165: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
-	64,  // 166: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
-	68,  // 167: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
-	70,  // 168: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
-	10,  // 169: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
-	6,   // 170: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
-	9,   // 171: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
-	74,  // 172: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
-	78,  // 173: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
-	78,  // 174: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
-	78,  // 175: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
-	80,  // 176: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
-	82,  // 177: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
-	36,  // 178: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
-	38,  // 179: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
-	34,  // 180: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
-	30,  // 181: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
-	32,  // 182: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
-	40,  // 183: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
-	46,  // 184: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
-	106, // 185: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
-	107, // 186: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
-	84,  // 187: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
-	84,  // 188: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
-	86,  // 189: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
-	86,  // 190: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
-	88,  // 191: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
-	90,  // 192: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
-	92,  // 193: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
-	94,  // 194: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
-	97,  // 195: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
-	100, // 196: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
-	102, // 197: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
-	104, // 198: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
-	142, // [142:199] is the sub-list for method output_type
-	85,  // [85:142] is the sub-list for method input_type
-	85,  // [85:85] is the sub-list for extension type_name
-	85,  // [85:85] is the sub-list for extension extendee
-	0,   // [0:85] is the sub-list for field type_name
+	108, // 0: dc.v1.DataAttr.settings:type_name -> dc.v1.DataSettings
+	1,   // 1: dc.v1.DataAttrReply.attr:type_name -> dc.v1.DataAttr
+	3,   // 2: dc.v1.DataAttrReply.grant:type_name -> dc.v1.DataGrant
+	1,   // 3: dc.v1.DataAttrReply.fresh:type_name -> dc.v1.DataAttr
+	109, // 4: dc.v1.DataLeasesRequest.header:type_name -> dc.v1.Header
+	7,   // 5: dc.v1.DataLeasesRequest.released:type_name -> dc.v1.DataClaim
+	109, // 6: dc.v1.DataHandOverRequest.header:type_name -> dc.v1.Header
+	109, // 7: dc.v1.DataClaimRequest.header:type_name -> dc.v1.Header
+	7,   // 8: dc.v1.DataLeasesReply.recalled:type_name -> dc.v1.DataClaim
+	109, // 9: dc.v1.DataLookupRequest.header:type_name -> dc.v1.Header
+	109, // 10: dc.v1.DataStatRequest.header:type_name -> dc.v1.Header
+	109, // 11: dc.v1.DataOpenRequest.header:type_name -> dc.v1.Header
+	109, // 12: dc.v1.DataContentRequest.header:type_name -> dc.v1.Header
+	1,   // 13: dc.v1.DataContentReply.attr:type_name -> dc.v1.DataAttr
+	14,  // 14: dc.v1.DataContentReply.extents:type_name -> dc.v1.DataExtent
+	3,   // 15: dc.v1.DataContentReply.grant:type_name -> dc.v1.DataGrant
+	16,  // 16: dc.v1.DataContentReply.ahead:type_name -> dc.v1.DataContentReply
+	109, // 17: dc.v1.DataListRequest.header:type_name -> dc.v1.Header
+	1,   // 18: dc.v1.DataEntry.attr:type_name -> dc.v1.DataAttr
+	18,  // 19: dc.v1.DataListReply.entries:type_name -> dc.v1.DataEntry
+	3,   // 20: dc.v1.DataListReply.grant:type_name -> dc.v1.DataGrant
+	3,   // 21: dc.v1.DataReadlinkReply.grant:type_name -> dc.v1.DataGrant
+	109, // 22: dc.v1.DataXattrRequest.header:type_name -> dc.v1.Header
+	109, // 23: dc.v1.DataSetXattrRequest.header:type_name -> dc.v1.Header
+	109, // 24: dc.v1.DataSpaceRequest.header:type_name -> dc.v1.Header
+	27,  // 25: dc.v1.DataSpaceReply.places:type_name -> dc.v1.DataSlot
+	28,  // 26: dc.v1.DataSpaceReply.slots:type_name -> dc.v1.DataSlotUse
+	109, // 27: dc.v1.DataWeighRequest.header:type_name -> dc.v1.Header
+	28,  // 28: dc.v1.DataWeighReply.slots:type_name -> dc.v1.DataSlotUse
+	109, // 29: dc.v1.DataPlannerRequest.header:type_name -> dc.v1.Header
+	109, // 30: dc.v1.DataMoveRequest.header:type_name -> dc.v1.Header
+	109, // 31: dc.v1.DataCommandRequest.header:type_name -> dc.v1.Header
+	109, // 32: dc.v1.DataSpreadRequest.header:type_name -> dc.v1.Header
+	109, // 33: dc.v1.DataKnowsRequest.header:type_name -> dc.v1.Header
+	109, // 34: dc.v1.DataTallyRequest.header:type_name -> dc.v1.Header
+	41,  // 35: dc.v1.DataTallyRequest.stops:type_name -> dc.v1.DataStop
+	43,  // 36: dc.v1.DataTallyReply.linked:type_name -> dc.v1.DataLinked
+	41,  // 37: dc.v1.DataTallyReply.rest:type_name -> dc.v1.DataStop
+	109, // 38: dc.v1.DataPathRequest.header:type_name -> dc.v1.Header
+	109, // 39: dc.v1.DataMakeRequest.header:type_name -> dc.v1.Header
+	109, // 40: dc.v1.DataLinkRequest.header:type_name -> dc.v1.Header
+	109, // 41: dc.v1.DataUnlinkRequest.header:type_name -> dc.v1.Header
+	109, // 42: dc.v1.DataRenameRequest.header:type_name -> dc.v1.Header
+	109, // 43: dc.v1.DataSetAttrRequest.header:type_name -> dc.v1.Header
+	109, // 44: dc.v1.DataCommitRequest.header:type_name -> dc.v1.Header
+	52,  // 45: dc.v1.DataCommitRequest.blocks:type_name -> dc.v1.DataLocation
+	53,  // 46: dc.v1.DataCommitRequest.pieces:type_name -> dc.v1.DataPiece
+	109, // 47: dc.v1.DataAppendRequest.header:type_name -> dc.v1.Header
+	52,  // 48: dc.v1.DataAppendRequest.block:type_name -> dc.v1.DataLocation
+	109, // 49: dc.v1.DataCloneRequest.header:type_name -> dc.v1.Header
+	109, // 50: dc.v1.DataReportRequest.header:type_name -> dc.v1.Header
+	109, // 51: dc.v1.DataHeldRequest.header:type_name -> dc.v1.Header
+	109, // 52: dc.v1.DataStoredRequest.header:type_name -> dc.v1.Header
+	109, // 53: dc.v1.DataLocateRequest.header:type_name -> dc.v1.Header
+	65,  // 54: dc.v1.DataLocateReply.places:type_name -> dc.v1.DataPlace
+	109, // 55: dc.v1.DataBadRequest.header:type_name -> dc.v1.Header
+	67,  // 56: dc.v1.DataBadRequest.bad:type_name -> dc.v1.DataBad
+	109, // 57: dc.v1.DataCareRequest.header:type_name -> dc.v1.Header
+	71,  // 58: dc.v1.DataCareReply.copies:type_name -> dc.v1.DataCopies
+	72,  // 59: dc.v1.DataCareReply.stores:type_name -> dc.v1.DataStore
+	32,  // 60: dc.v1.DataCareReply.planner:type_name -> dc.v1.DataPlannerReply
+	109, // 61: dc.v1.DataCheckRequest.header:type_name -> dc.v1.Header
+	75,  // 62: dc.v1.DataCheckReply.findings:type_name -> dc.v1.DataFinding
+	109, // 63: dc.v1.DataLockRequest.header:type_name -> dc.v1.Header
+	0,   // 64: dc.v1.DataLockRequest.op:type_name -> dc.v1.DataLockOp
+	76,  // 65: dc.v1.DataLockRequest.lock:type_name -> dc.v1.DataFileLock
+	76,  // 66: dc.v1.DataLockRequest.held:type_name -> dc.v1.DataFileLock
+	76,  // 67: dc.v1.DataLockReply.conflict:type_name -> dc.v1.DataFileLock
+	109, // 68: dc.v1.DataKeepLocksRequest.header:type_name -> dc.v1.Header
+	76,  // 69: dc.v1.DataKeepLocksRequest.held:type_name -> dc.v1.DataFileLock
+	109, // 70: dc.v1.DataLocksRequest.header:type_name -> dc.v1.Header
+	76,  // 71: dc.v1.DataLocksReply.held:type_name -> dc.v1.DataFileLock
+	76,  // 72: dc.v1.DataLocksReply.waiting:type_name -> dc.v1.DataFileLock
+	109, // 73: dc.v1.BlockPutRequest.header:type_name -> dc.v1.Header
+	109, // 74: dc.v1.BlockReadRequest.header:type_name -> dc.v1.Header
+	109, // 75: dc.v1.BlockDeleteRequest.header:type_name -> dc.v1.Header
+	109, // 76: dc.v1.BlockSyncRequest.header:type_name -> dc.v1.Header
+	109, // 77: dc.v1.BlockSpaceRequest.header:type_name -> dc.v1.Header
+	109, // 78: dc.v1.BlockHaveRequest.header:type_name -> dc.v1.Header
+	109, // 79: dc.v1.BlockFetchRequest.header:type_name -> dc.v1.Header
+	96,  // 80: dc.v1.BlockFetchRequest.blocks:type_name -> dc.v1.BlockFetch
+	98,  // 81: dc.v1.BlockFetchReply.blocks:type_name -> dc.v1.BlockFetched
+	109, // 82: dc.v1.BlockVerifyRequest.header:type_name -> dc.v1.Header
+	109, // 83: dc.v1.BlockListRequest.header:type_name -> dc.v1.Header
+	109, // 84: dc.v1.BlockCollectRequest.header:type_name -> dc.v1.Header
+	109, // 85: dc.v1.DataPermitRequest.header:type_name -> dc.v1.Header
+	11,  // 86: dc.v1.Data.Lookup:input_type -> dc.v1.DataLookupRequest
+	12,  // 87: dc.v1.Data.Stat:input_type -> dc.v1.DataStatRequest
+	13,  // 88: dc.v1.Data.Open:input_type -> dc.v1.DataOpenRequest
+	15,  // 89: dc.v1.Data.Content:input_type -> dc.v1.DataContentRequest
+	17,  // 90: dc.v1.Data.List:input_type -> dc.v1.DataListRequest
+	42,  // 91: dc.v1.Data.Tally:input_type -> dc.v1.DataTallyRequest
+	12,  // 92: dc.v1.Data.Readlink:input_type -> dc.v1.DataStatRequest
+	21,  // 93: dc.v1.Data.GetXattr:input_type -> dc.v1.DataXattrRequest
+	12,  // 94: dc.v1.Data.ListXattr:input_type -> dc.v1.DataStatRequest
+	25,  // 95: dc.v1.Data.Space:input_type -> dc.v1.DataSpaceRequest
+	47,  // 96: dc.v1.Data.Make:input_type -> dc.v1.DataMakeRequest
+	48,  // 97: dc.v1.Data.Link:input_type -> dc.v1.DataLinkRequest
+	49,  // 98: dc.v1.Data.Unlink:input_type -> dc.v1.DataUnlinkRequest
+	49,  // 99: dc.v1.Data.RemoveTree:input_type -> dc.v1.DataUnlinkRequest
+	50,  // 100: dc.v1.Data.Rename:input_type -> dc.v1.DataRenameRequest
+	51,  // 101: dc.v1.Data.SetAttr:input_type -> dc.v1.DataSetAttrRequest
+	54,  // 102: dc.v1.Data.Commit:input_type -> dc.v1.DataCommitRequest
+	55,  // 103: dc.v1.Data.Append:input_type -> dc.v1.DataAppendRequest
+	56,  // 104: dc.v1.Data.Clone:input_type -> dc.v1.DataCloneRequest
+	24,  // 105: dc.v1.Data.SetXattr:input_type -> dc.v1.DataSetXattrRequest
+	21,  // 106: dc.v1.Data.RemoveXattr:input_type -> dc.v1.DataXattrRequest
+	57,  // 107: dc.v1.Data.Report:input_type -> dc.v1.DataReportRequest
+	59,  // 108: dc.v1.Data.Held:input_type -> dc.v1.DataHeldRequest
+	61,  // 109: dc.v1.Data.Stored:input_type -> dc.v1.DataStoredRequest
+	63,  // 110: dc.v1.Data.Locate:input_type -> dc.v1.DataLocateRequest
+	66,  // 111: dc.v1.Data.Bad:input_type -> dc.v1.DataBadRequest
+	69,  // 112: dc.v1.Data.Care:input_type -> dc.v1.DataCareRequest
+	4,   // 113: dc.v1.Data.Leases:input_type -> dc.v1.DataLeasesRequest
+	5,   // 114: dc.v1.Data.HandOver:input_type -> dc.v1.DataHandOverRequest
+	8,   // 115: dc.v1.Data.Claim:input_type -> dc.v1.DataClaimRequest
+	73,  // 116: dc.v1.Data.Check:input_type -> dc.v1.DataCheckRequest
+	77,  // 117: dc.v1.Data.Lock:input_type -> dc.v1.DataLockRequest
+	77,  // 118: dc.v1.Data.AwaitLock:input_type -> dc.v1.DataLockRequest
+	77,  // 119: dc.v1.Data.AwaitRecall:input_type -> dc.v1.DataLockRequest
+	79,  // 120: dc.v1.Data.KeepLocks:input_type -> dc.v1.DataKeepLocksRequest
+	81,  // 121: dc.v1.Data.Locks:input_type -> dc.v1.DataLocksRequest
+	35,  // 122: dc.v1.Data.Command:input_type -> dc.v1.DataCommandRequest
+	37,  // 123: dc.v1.Data.Spread:input_type -> dc.v1.DataSpreadRequest
+	33,  // 124: dc.v1.Data.Move:input_type -> dc.v1.DataMoveRequest
+	29,  // 125: dc.v1.Data.Weigh:input_type -> dc.v1.DataWeighRequest
+	31,  // 126: dc.v1.Data.Planner:input_type -> dc.v1.DataPlannerRequest
+	39,  // 127: dc.v1.Data.Knows:input_type -> dc.v1.DataKnowsRequest
+	45,  // 128: dc.v1.Data.Path:input_type -> dc.v1.DataPathRequest
+	105, // 129: dc.v1.Data.Permit:input_type -> dc.v1.DataPermitRequest
+	12,  // 130: dc.v1.Data.Ancestors:input_type -> dc.v1.DataStatRequest
+	110, // 131: dc.v1.Data.Configure:input_type -> dc.v1.DataConfigureRequest
+	111, // 132: dc.v1.Data.Delegate:input_type -> dc.v1.DataDelegateRequest
+	112, // 133: dc.v1.Data.KeepDelegation:input_type -> dc.v1.DataKeepDelegationRequest
+	113, // 134: dc.v1.Data.WriteBack:input_type -> dc.v1.DataWriteBackRequest
+	83,  // 135: dc.v1.Block.Put:input_type -> dc.v1.BlockPutRequest
+	83,  // 136: dc.v1.Block.PutSmall:input_type -> dc.v1.BlockPutRequest
+	85,  // 137: dc.v1.Block.Read:input_type -> dc.v1.BlockReadRequest
+	85,  // 138: dc.v1.Block.ReadLarge:input_type -> dc.v1.BlockReadRequest
+	87,  // 139: dc.v1.Block.Delete:input_type -> dc.v1.BlockDeleteRequest
+	89,  // 140: dc.v1.Block.Sync:input_type -> dc.v1.BlockSyncRequest
+	91,  // 141: dc.v1.Block.Space:input_type -> dc.v1.BlockSpaceRequest
+	93,  // 142: dc.v1.Block.Have:input_type -> dc.v1.BlockHaveRequest
+	95,  // 143: dc.v1.Block.Fetch:input_type -> dc.v1.BlockFetchRequest
+	99,  // 144: dc.v1.Block.Verify:input_type -> dc.v1.BlockVerifyRequest
+	101, // 145: dc.v1.Block.List:input_type -> dc.v1.BlockListRequest
+	103, // 146: dc.v1.Block.Collect:input_type -> dc.v1.BlockCollectRequest
+	2,   // 147: dc.v1.Data.Lookup:output_type -> dc.v1.DataAttrReply
+	2,   // 148: dc.v1.Data.Stat:output_type -> dc.v1.DataAttrReply
+	16,  // 149: dc.v1.Data.Open:output_type -> dc.v1.DataContentReply
+	16,  // 150: dc.v1.Data.Content:output_type -> dc.v1.DataContentReply
+	19,  // 151: dc.v1.Data.List:output_type -> dc.v1.DataListReply
+	44,  // 152: dc.v1.Data.Tally:output_type -> dc.v1.DataTallyReply
+	20,  // 153: dc.v1.Data.Readlink:output_type -> dc.v1.DataReadlinkReply
+	22,  // 154: dc.v1.Data.GetXattr:output_type -> dc.v1.DataXattrReply
+	23,  // 155: dc.v1.Data.ListXattr:output_type -> dc.v1.DataListXattrReply
+	26,  // 156: dc.v1.Data.Space:output_type -> dc.v1.DataSpaceReply
+	2,   // 157: dc.v1.Data.Make:output_type -> dc.v1.DataAttrReply
+	2,   // 158: dc.v1.Data.Link:output_type -> dc.v1.DataAttrReply
+	2,   // 159: dc.v1.Data.Unlink:output_type -> dc.v1.DataAttrReply
+	2,   // 160: dc.v1.Data.RemoveTree:output_type -> dc.v1.DataAttrReply
+	2,   // 161: dc.v1.Data.Rename:output_type -> dc.v1.DataAttrReply
+	2,   // 162: dc.v1.Data.SetAttr:output_type -> dc.v1.DataAttrReply
+	2,   // 163: dc.v1.Data.Commit:output_type -> dc.v1.DataAttrReply
+	2,   // 164: dc.v1.Data.Append:output_type -> dc.v1.DataAttrReply
+	2,   // 165: dc.v1.Data.Clone:output_type -> dc.v1.DataAttrReply
+	2,   // 166: dc.v1.Data.SetXattr:output_type -> dc.v1.DataAttrReply
+	2,   // 167: dc.v1.Data.RemoveXattr:output_type -> dc.v1.DataAttrReply
+	58,  // 168: dc.v1.Data.Report:output_type -> dc.v1.DataReportReply
+	60,  // 169: dc.v1.Data.Held:output_type -> dc.v1.DataHeldReply
+	62,  // 170: dc.v1.Data.Stored:output_type -> dc.v1.DataStoredReply
+	64,  // 171: dc.v1.Data.Locate:output_type -> dc.v1.DataLocateReply
+	68,  // 172: dc.v1.Data.Bad:output_type -> dc.v1.DataBadReply
+	70,  // 173: dc.v1.Data.Care:output_type -> dc.v1.DataCareReply
+	10,  // 174: dc.v1.Data.Leases:output_type -> dc.v1.DataLeasesReply
+	6,   // 175: dc.v1.Data.HandOver:output_type -> dc.v1.DataHandOverReply
+	9,   // 176: dc.v1.Data.Claim:output_type -> dc.v1.DataClaimReply
+	74,  // 177: dc.v1.Data.Check:output_type -> dc.v1.DataCheckReply
+	78,  // 178: dc.v1.Data.Lock:output_type -> dc.v1.DataLockReply
+	78,  // 179: dc.v1.Data.AwaitLock:output_type -> dc.v1.DataLockReply
+	78,  // 180: dc.v1.Data.AwaitRecall:output_type -> dc.v1.DataLockReply
+	80,  // 181: dc.v1.Data.KeepLocks:output_type -> dc.v1.DataKeepLocksReply
+	82,  // 182: dc.v1.Data.Locks:output_type -> dc.v1.DataLocksReply
+	36,  // 183: dc.v1.Data.Command:output_type -> dc.v1.DataCommandReply
+	38,  // 184: dc.v1.Data.Spread:output_type -> dc.v1.DataSpreadReply
+	34,  // 185: dc.v1.Data.Move:output_type -> dc.v1.DataMoveReply
+	30,  // 186: dc.v1.Data.Weigh:output_type -> dc.v1.DataWeighReply
+	32,  // 187: dc.v1.Data.Planner:output_type -> dc.v1.DataPlannerReply
+	40,  // 188: dc.v1.Data.Knows:output_type -> dc.v1.DataKnowsReply
+	46,  // 189: dc.v1.Data.Path:output_type -> dc.v1.DataPathReply
+	106, // 190: dc.v1.Data.Permit:output_type -> dc.v1.DataPermitReply
+	107, // 191: dc.v1.Data.Ancestors:output_type -> dc.v1.DataAncestorsReply
+	2,   // 192: dc.v1.Data.Configure:output_type -> dc.v1.DataAttrReply
+	114, // 193: dc.v1.Data.Delegate:output_type -> dc.v1.DataDelegateReply
+	115, // 194: dc.v1.Data.KeepDelegation:output_type -> dc.v1.DataKeepDelegationReply
+	116, // 195: dc.v1.Data.WriteBack:output_type -> dc.v1.DataWriteBackReply
+	84,  // 196: dc.v1.Block.Put:output_type -> dc.v1.BlockPutReply
+	84,  // 197: dc.v1.Block.PutSmall:output_type -> dc.v1.BlockPutReply
+	86,  // 198: dc.v1.Block.Read:output_type -> dc.v1.BlockReadReply
+	86,  // 199: dc.v1.Block.ReadLarge:output_type -> dc.v1.BlockReadReply
+	88,  // 200: dc.v1.Block.Delete:output_type -> dc.v1.BlockDeleteReply
+	90,  // 201: dc.v1.Block.Sync:output_type -> dc.v1.BlockSyncReply
+	92,  // 202: dc.v1.Block.Space:output_type -> dc.v1.BlockSpaceReply
+	94,  // 203: dc.v1.Block.Have:output_type -> dc.v1.BlockHaveReply
+	97,  // 204: dc.v1.Block.Fetch:output_type -> dc.v1.BlockFetchReply
+	100, // 205: dc.v1.Block.Verify:output_type -> dc.v1.BlockVerifyReply
+	102, // 206: dc.v1.Block.List:output_type -> dc.v1.BlockListReply
+	104, // 207: dc.v1.Block.Collect:output_type -> dc.v1.BlockCollectReply
+	147, // [147:208] is the sub-list for method output_type
+	86,  // [86:147] is the sub-list for method input_type
+	86,  // [86:86] is the sub-list for extension type_name
+	86,  // [86:86] is the sub-list for extension extendee
+	0,   // [0:86] is the sub-list for field type_name
 }
 
 func init() { file_data_service_proto_init() }
@@ -8407,6 +8437,7 @@ func file_data_service_proto_init() {
 	if File_data_service_proto != nil {
 		return
 	}
+	file_data_writeback_proto_init()
 	file_rpc_proto_init()
 	file_data_service_proto_msgTypes[30].OneofWrappers = []any{}
 	file_data_service_proto_msgTypes[46].OneofWrappers = []any{}

@@ -22,51 +22,55 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Data_Lookup_FullMethodName      = "/dc.v1.Data/Lookup"
-	Data_Stat_FullMethodName        = "/dc.v1.Data/Stat"
-	Data_Open_FullMethodName        = "/dc.v1.Data/Open"
-	Data_Content_FullMethodName     = "/dc.v1.Data/Content"
-	Data_List_FullMethodName        = "/dc.v1.Data/List"
-	Data_Tally_FullMethodName       = "/dc.v1.Data/Tally"
-	Data_Readlink_FullMethodName    = "/dc.v1.Data/Readlink"
-	Data_GetXattr_FullMethodName    = "/dc.v1.Data/GetXattr"
-	Data_ListXattr_FullMethodName   = "/dc.v1.Data/ListXattr"
-	Data_Space_FullMethodName       = "/dc.v1.Data/Space"
-	Data_Make_FullMethodName        = "/dc.v1.Data/Make"
-	Data_Link_FullMethodName        = "/dc.v1.Data/Link"
-	Data_Unlink_FullMethodName      = "/dc.v1.Data/Unlink"
-	Data_RemoveTree_FullMethodName  = "/dc.v1.Data/RemoveTree"
-	Data_Rename_FullMethodName      = "/dc.v1.Data/Rename"
-	Data_SetAttr_FullMethodName     = "/dc.v1.Data/SetAttr"
-	Data_Commit_FullMethodName      = "/dc.v1.Data/Commit"
-	Data_Append_FullMethodName      = "/dc.v1.Data/Append"
-	Data_Clone_FullMethodName       = "/dc.v1.Data/Clone"
-	Data_SetXattr_FullMethodName    = "/dc.v1.Data/SetXattr"
-	Data_RemoveXattr_FullMethodName = "/dc.v1.Data/RemoveXattr"
-	Data_Report_FullMethodName      = "/dc.v1.Data/Report"
-	Data_Held_FullMethodName        = "/dc.v1.Data/Held"
-	Data_Stored_FullMethodName      = "/dc.v1.Data/Stored"
-	Data_Locate_FullMethodName      = "/dc.v1.Data/Locate"
-	Data_Bad_FullMethodName         = "/dc.v1.Data/Bad"
-	Data_Care_FullMethodName        = "/dc.v1.Data/Care"
-	Data_Leases_FullMethodName      = "/dc.v1.Data/Leases"
-	Data_HandOver_FullMethodName    = "/dc.v1.Data/HandOver"
-	Data_Claim_FullMethodName       = "/dc.v1.Data/Claim"
-	Data_Check_FullMethodName       = "/dc.v1.Data/Check"
-	Data_Lock_FullMethodName        = "/dc.v1.Data/Lock"
-	Data_AwaitLock_FullMethodName   = "/dc.v1.Data/AwaitLock"
-	Data_AwaitRecall_FullMethodName = "/dc.v1.Data/AwaitRecall"
-	Data_KeepLocks_FullMethodName   = "/dc.v1.Data/KeepLocks"
-	Data_Locks_FullMethodName       = "/dc.v1.Data/Locks"
-	Data_Command_FullMethodName     = "/dc.v1.Data/Command"
-	Data_Spread_FullMethodName      = "/dc.v1.Data/Spread"
-	Data_Move_FullMethodName        = "/dc.v1.Data/Move"
-	Data_Weigh_FullMethodName       = "/dc.v1.Data/Weigh"
-	Data_Planner_FullMethodName     = "/dc.v1.Data/Planner"
-	Data_Knows_FullMethodName       = "/dc.v1.Data/Knows"
-	Data_Path_FullMethodName        = "/dc.v1.Data/Path"
-	Data_Permit_FullMethodName      = "/dc.v1.Data/Permit"
-	Data_Ancestors_FullMethodName   = "/dc.v1.Data/Ancestors"
+	Data_Lookup_FullMethodName         = "/dc.v1.Data/Lookup"
+	Data_Stat_FullMethodName           = "/dc.v1.Data/Stat"
+	Data_Open_FullMethodName           = "/dc.v1.Data/Open"
+	Data_Content_FullMethodName        = "/dc.v1.Data/Content"
+	Data_List_FullMethodName           = "/dc.v1.Data/List"
+	Data_Tally_FullMethodName          = "/dc.v1.Data/Tally"
+	Data_Readlink_FullMethodName       = "/dc.v1.Data/Readlink"
+	Data_GetXattr_FullMethodName       = "/dc.v1.Data/GetXattr"
+	Data_ListXattr_FullMethodName      = "/dc.v1.Data/ListXattr"
+	Data_Space_FullMethodName          = "/dc.v1.Data/Space"
+	Data_Make_FullMethodName           = "/dc.v1.Data/Make"
+	Data_Link_FullMethodName           = "/dc.v1.Data/Link"
+	Data_Unlink_FullMethodName         = "/dc.v1.Data/Unlink"
+	Data_RemoveTree_FullMethodName     = "/dc.v1.Data/RemoveTree"
+	Data_Rename_FullMethodName         = "/dc.v1.Data/Rename"
+	Data_SetAttr_FullMethodName        = "/dc.v1.Data/SetAttr"
+	Data_Commit_FullMethodName         = "/dc.v1.Data/Commit"
+	Data_Append_FullMethodName         = "/dc.v1.Data/Append"
+	Data_Clone_FullMethodName          = "/dc.v1.Data/Clone"
+	Data_SetXattr_FullMethodName       = "/dc.v1.Data/SetXattr"
+	Data_RemoveXattr_FullMethodName    = "/dc.v1.Data/RemoveXattr"
+	Data_Report_FullMethodName         = "/dc.v1.Data/Report"
+	Data_Held_FullMethodName           = "/dc.v1.Data/Held"
+	Data_Stored_FullMethodName         = "/dc.v1.Data/Stored"
+	Data_Locate_FullMethodName         = "/dc.v1.Data/Locate"
+	Data_Bad_FullMethodName            = "/dc.v1.Data/Bad"
+	Data_Care_FullMethodName           = "/dc.v1.Data/Care"
+	Data_Leases_FullMethodName         = "/dc.v1.Data/Leases"
+	Data_HandOver_FullMethodName       = "/dc.v1.Data/HandOver"
+	Data_Claim_FullMethodName          = "/dc.v1.Data/Claim"
+	Data_Check_FullMethodName          = "/dc.v1.Data/Check"
+	Data_Lock_FullMethodName           = "/dc.v1.Data/Lock"
+	Data_AwaitLock_FullMethodName      = "/dc.v1.Data/AwaitLock"
+	Data_AwaitRecall_FullMethodName    = "/dc.v1.Data/AwaitRecall"
+	Data_KeepLocks_FullMethodName      = "/dc.v1.Data/KeepLocks"
+	Data_Locks_FullMethodName          = "/dc.v1.Data/Locks"
+	Data_Command_FullMethodName        = "/dc.v1.Data/Command"
+	Data_Spread_FullMethodName         = "/dc.v1.Data/Spread"
+	Data_Move_FullMethodName           = "/dc.v1.Data/Move"
+	Data_Weigh_FullMethodName          = "/dc.v1.Data/Weigh"
+	Data_Planner_FullMethodName        = "/dc.v1.Data/Planner"
+	Data_Knows_FullMethodName          = "/dc.v1.Data/Knows"
+	Data_Path_FullMethodName           = "/dc.v1.Data/Path"
+	Data_Permit_FullMethodName         = "/dc.v1.Data/Permit"
+	Data_Ancestors_FullMethodName      = "/dc.v1.Data/Ancestors"
+	Data_Configure_FullMethodName      = "/dc.v1.Data/Configure"
+	Data_Delegate_FullMethodName       = "/dc.v1.Data/Delegate"
+	Data_KeepDelegation_FullMethodName = "/dc.v1.Data/KeepDelegation"
+	Data_WriteBack_FullMethodName      = "/dc.v1.Data/WriteBack"
 )
 
 // DataClient is the client API for Data service.
@@ -145,6 +149,14 @@ type DataClient interface {
 	Permit(ctx context.Context, in *DataPermitRequest, opts ...grpc.CallOption) (*DataPermitReply, error)
 	// Ancestors gives a directory and those above it, as far as the group has them. Only daemons of members may ask.
 	Ancestors(ctx context.Context, in *DataStatRequest, opts ...grpc.CallOption) (*DataAncestorsReply, error)
+	// Configure changes the settings of a directory tree. Since 0.12, like the next three, which are for daemons.
+	Configure(ctx context.Context, in *DataConfigureRequest, opts ...grpc.CallOption) (*DataAttrReply, error)
+	// Delegate gives the calling node the exclusive use of inodes.
+	Delegate(ctx context.Context, in *DataDelegateRequest, opts ...grpc.CallOption) (*DataDelegateReply, error)
+	// KeepDelegation renews a delegation, and waits a moment for its recall.
+	KeepDelegation(ctx context.Context, in *DataKeepDelegationRequest, opts ...grpc.CallOption) (*DataKeepDelegationReply, error)
+	// WriteBack commits changes that were made under a delegation, or ends it.
+	WriteBack(ctx context.Context, in *DataWriteBackRequest, opts ...grpc.CallOption) (*DataWriteBackReply, error)
 }
 
 type dataClient struct {
@@ -608,6 +620,46 @@ func (c *dataClient) Ancestors(ctx context.Context, in *DataStatRequest, opts ..
 	return out, nil
 }
 
+func (c *dataClient) Configure(ctx context.Context, in *DataConfigureRequest, opts ...grpc.CallOption) (*DataAttrReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataAttrReply)
+	err := c.cc.Invoke(ctx, Data_Configure_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) Delegate(ctx context.Context, in *DataDelegateRequest, opts ...grpc.CallOption) (*DataDelegateReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataDelegateReply)
+	err := c.cc.Invoke(ctx, Data_Delegate_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) KeepDelegation(ctx context.Context, in *DataKeepDelegationRequest, opts ...grpc.CallOption) (*DataKeepDelegationReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataKeepDelegationReply)
+	err := c.cc.Invoke(ctx, Data_KeepDelegation_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *dataClient) WriteBack(ctx context.Context, in *DataWriteBackRequest, opts ...grpc.CallOption) (*DataWriteBackReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DataWriteBackReply)
+	err := c.cc.Invoke(ctx, Data_WriteBack_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // DataServer is the server API for Data service.
 // All implementations must embed UnimplementedDataServer
 // for forward compatibility.
@@ -684,6 +736,14 @@ type DataServer interface {
 	Permit(context.Context, *DataPermitRequest) (*DataPermitReply, error)
 	// Ancestors gives a directory and those above it, as far as the group has them. Only daemons of members may ask.
 	Ancestors(context.Context, *DataStatRequest) (*DataAncestorsReply, error)
+	// Configure changes the settings of a directory tree. Since 0.12, like the next three, which are for daemons.
+	Configure(context.Context, *DataConfigureRequest) (*DataAttrReply, error)
+	// Delegate gives the calling node the exclusive use of inodes.
+	Delegate(context.Context, *DataDelegateRequest) (*DataDelegateReply, error)
+	// KeepDelegation renews a delegation, and waits a moment for its recall.
+	KeepDelegation(context.Context, *DataKeepDelegationRequest) (*DataKeepDelegationReply, error)
+	// WriteBack commits changes that were made under a delegation, or ends it.
+	WriteBack(context.Context, *DataWriteBackRequest) (*DataWriteBackReply, error)
 	mustEmbedUnimplementedDataServer()
 }
 
@@ -828,6 +888,18 @@ func (UnimplementedDataServer) Permit(context.Context, *DataPermitRequest) (*Dat
 }
 func (UnimplementedDataServer) Ancestors(context.Context, *DataStatRequest) (*DataAncestorsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Ancestors not implemented")
+}
+func (UnimplementedDataServer) Configure(context.Context, *DataConfigureRequest) (*DataAttrReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Configure not implemented")
+}
+func (UnimplementedDataServer) Delegate(context.Context, *DataDelegateRequest) (*DataDelegateReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Delegate not implemented")
+}
+func (UnimplementedDataServer) KeepDelegation(context.Context, *DataKeepDelegationRequest) (*DataKeepDelegationReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method KeepDelegation not implemented")
+}
+func (UnimplementedDataServer) WriteBack(context.Context, *DataWriteBackRequest) (*DataWriteBackReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method WriteBack not implemented")
 }
 func (UnimplementedDataServer) mustEmbedUnimplementedDataServer() {}
 func (UnimplementedDataServer) testEmbeddedByValue()              {}
@@ -1649,6 +1721,78 @@ func _Data_Ancestors_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Data_Configure_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataConfigureRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Configure(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Configure_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Configure(ctx, req.(*DataConfigureRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_Delegate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataDelegateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).Delegate(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_Delegate_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).Delegate(ctx, req.(*DataDelegateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_KeepDelegation_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataKeepDelegationRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).KeepDelegation(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_KeepDelegation_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).KeepDelegation(ctx, req.(*DataKeepDelegationRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Data_WriteBack_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DataWriteBackRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DataServer).WriteBack(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Data_WriteBack_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DataServer).WriteBack(ctx, req.(*DataWriteBackRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Data_ServiceDesc is the grpc.ServiceDesc for Data service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1831,6 +1975,22 @@ var Data_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Ancestors",
 			Handler:    _Data_Ancestors_Handler,
+		},
+		{
+			MethodName: "Configure",
+			Handler:    _Data_Configure_Handler,
+		},
+		{
+			MethodName: "Delegate",
+			Handler:    _Data_Delegate_Handler,
+		},
+		{
+			MethodName: "KeepDelegation",
+			Handler:    _Data_KeepDelegation_Handler,
+		},
+		{
+			MethodName: "WriteBack",
+			Handler:    _Data_WriteBack_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -31,6 +31,7 @@ type KVReplaceRequest struct {
 	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Replacement   uint64                 `protobuf:"fixed64,4,opt,name=replacement,proto3" json:"replacement,omitempty"`
 	End           bool                   `protobuf:"varint,5,opt,name=end,proto3" json:"end,omitempty"`
+	Ends          []*ReplacementEnd      `protobuf:"bytes,6,rep,name=ends,proto3" json:"ends,omitempty"` // of other replacements
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -100,6 +101,13 @@ func (x *KVReplaceRequest) GetEnd() bool {
 	return false
 }
 
+func (x *KVReplaceRequest) GetEnds() []*ReplacementEnd {
+	if x != nil {
+		return x.Ends
+	}
+	return nil
+}
+
 // KVSpan is the rows whose routes (dc.Route) are from start on and before end; empty is no bound. A request with spans is about those rows only, and is
 // refused (wrong epoch) unless the group serves them all; one without is about the whole table.
 type KVSpan struct {
@@ -161,6 +169,8 @@ type KVGetsRequest struct {
 	Keys          [][]byte               `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"`
 	Values        bool                   `protobuf:"varint,4,opt,name=values,proto3" json:"values,omitempty"`
 	TablePerm     *command.KVOwner       `protobuf:"bytes,5,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
+	ShortLease    *ShortLeaseRequest     `protobuf:"bytes,6,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"`
+	Ends          []*ReplacementEnd      `protobuf:"bytes,7,rep,name=ends,proto3" json:"ends,omitempty"` // take effect before the read
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -226,6 +236,20 @@ func (x *KVGetsRequest) GetValues() bool {
 func (x *KVGetsRequest) GetTablePerm() *command.KVOwner {
 	if x != nil {
 		return x.TablePerm
+	}
+	return nil
+}
+
+func (x *KVGetsRequest) GetShortLease() *ShortLeaseRequest {
+	if x != nil {
+		return x.ShortLease
+	}
+	return nil
+}
+
+func (x *KVGetsRequest) GetEnds() []*ReplacementEnd {
+	if x != nil {
+		return x.Ends
 	}
 	return nil
 }
@@ -744,7 +768,9 @@ type KVGetRequest struct {
 	At     uint64                 `protobuf:"varint,5,opt,name=at,proto3" json:"at,omitempty"`       // a revision; 0: now
 	Wait   bool                   `protobuf:"varint,6,opt,name=wait,proto3" json:"wait,omitempty"`   // for a replacement that is under way
 	// The owner and mode of the table. With them the caller's permissions are checked, as the kernel does for system calls.
-	TablePerm     *command.KVOwner `protobuf:"bytes,7,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"`
+	TablePerm     *command.KVOwner   `protobuf:"bytes,7,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"`
+	ShortLease    *ShortLeaseRequest `protobuf:"bytes,8,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"`
+	Ends          []*ReplacementEnd  `protobuf:"bytes,9,rep,name=ends,proto3" json:"ends,omitempty"` // take effect before the read
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -828,13 +854,28 @@ func (x *KVGetRequest) GetTablePerm() *command.KVOwner {
 	return nil
 }
 
+func (x *KVGetRequest) GetShortLease() *ShortLeaseRequest {
+	if x != nil {
+		return x.ShortLease
+	}
+	return nil
+}
+
+func (x *KVGetRequest) GetEnds() []*ReplacementEnd {
+	if x != nil {
+		return x.Ends
+	}
+	return nil
+}
+
 type KVGetReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Row           *KVRowInfo             `protobuf:"bytes,1,opt,name=row,proto3" json:"row,omitempty"`
 	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	Absent        bool                   `protobuf:"varint,3,opt,name=absent,proto3" json:"absent,omitempty"`         // of Gets
-	Unfinished    bool                   `protobuf:"varint,4,opt,name=unfinished,proto3" json:"unfinished,omitempty"` // this may be part of a replacement: ask again with wait
-	Inherited     *command.KVOwner       `protobuf:"bytes,5,opt,name=inherited,proto3" json:"inherited,omitempty"`    // for a directory that nobody made: of the nearest above it; absent: the table
+	Absent        bool                   `protobuf:"varint,3,opt,name=absent,proto3" json:"absent,omitempty"`                           // of Gets
+	Unfinished    bool                   `protobuf:"varint,4,opt,name=unfinished,proto3" json:"unfinished,omitempty"`                   // this may be part of a replacement: ask again with wait
+	Inherited     *command.KVOwner       `protobuf:"bytes,5,opt,name=inherited,proto3" json:"inherited,omitempty"`                      // for a directory that nobody made: of the nearest above it; absent: the table
+	ShortLease    bool                   `protobuf:"varint,6,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"` // granted; a value of up to dc.SmallValueBytes is then included
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -902,6 +943,13 @@ func (x *KVGetReply) GetInherited() *command.KVOwner {
 		return x.Inherited
 	}
 	return nil
+}
+
+func (x *KVGetReply) GetShortLease() bool {
+	if x != nil {
+		return x.ShortLease
+	}
+	return false
 }
 
 type KVListRequest struct {
@@ -1903,6 +1951,82 @@ func (x *KVTxnRequest) GetTablePerm() *command.KVOwner {
 	return nil
 }
 
+type KVTxnsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
+	Txns          []*command.KVTxn       `protobuf:"bytes,3,rep,name=txns,proto3" json:"txns,omitempty"`
+	TablePerm     *command.KVOwner       `protobuf:"bytes,4,opt,name=table_perm,json=tablePerm,proto3" json:"table_perm,omitempty"` // see KVGetRequest
+	ReadOnly      bool                   `protobuf:"varint,5,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`   // answer without a log entry
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVTxnsRequest) Reset() {
+	*x = KVTxnsRequest{}
+	mi := &file_kv_service_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVTxnsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVTxnsRequest) ProtoMessage() {}
+
+func (x *KVTxnsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_service_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVTxnsRequest.ProtoReflect.Descriptor instead.
+func (*KVTxnsRequest) Descriptor() ([]byte, []int) {
+	return file_kv_service_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *KVTxnsRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *KVTxnsRequest) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVTxnsRequest) GetTxns() []*command.KVTxn {
+	if x != nil {
+		return x.Txns
+	}
+	return nil
+}
+
+func (x *KVTxnsRequest) GetTablePerm() *command.KVOwner {
+	if x != nil {
+		return x.TablePerm
+	}
+	return nil
+}
+
+func (x *KVTxnsRequest) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
 type KVTxnReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Succeeded     bool                   `protobuf:"varint,1,opt,name=succeeded,proto3" json:"succeeded,omitempty"`
@@ -1914,7 +2038,7 @@ type KVTxnReply struct {
 
 func (x *KVTxnReply) Reset() {
 	*x = KVTxnReply{}
-	mi := &file_kv_service_proto_msgTypes[25]
+	mi := &file_kv_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1926,7 +2050,7 @@ func (x *KVTxnReply) String() string {
 func (*KVTxnReply) ProtoMessage() {}
 
 func (x *KVTxnReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[25]
+	mi := &file_kv_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1939,7 +2063,7 @@ func (x *KVTxnReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTxnReply.ProtoReflect.Descriptor instead.
 func (*KVTxnReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{25}
+	return file_kv_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *KVTxnReply) GetSucceeded() bool {
@@ -1975,7 +2099,7 @@ type KVPair struct {
 
 func (x *KVPair) Reset() {
 	*x = KVPair{}
-	mi := &file_kv_service_proto_msgTypes[26]
+	mi := &file_kv_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1987,7 +2111,7 @@ func (x *KVPair) String() string {
 func (*KVPair) ProtoMessage() {}
 
 func (x *KVPair) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[26]
+	mi := &file_kv_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2000,7 +2124,7 @@ func (x *KVPair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPair.ProtoReflect.Descriptor instead.
 func (*KVPair) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{26}
+	return file_kv_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *KVPair) GetKey() []byte {
@@ -2044,7 +2168,7 @@ type KVLoadRequest struct {
 
 func (x *KVLoadRequest) Reset() {
 	*x = KVLoadRequest{}
-	mi := &file_kv_service_proto_msgTypes[27]
+	mi := &file_kv_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2056,7 +2180,7 @@ func (x *KVLoadRequest) String() string {
 func (*KVLoadRequest) ProtoMessage() {}
 
 func (x *KVLoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[27]
+	mi := &file_kv_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2069,7 +2193,7 @@ func (x *KVLoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLoadRequest.ProtoReflect.Descriptor instead.
 func (*KVLoadRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{27}
+	return file_kv_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *KVLoadRequest) GetHeader() *Header {
@@ -2128,7 +2252,7 @@ type KVScanRequest struct {
 
 func (x *KVScanRequest) Reset() {
 	*x = KVScanRequest{}
-	mi := &file_kv_service_proto_msgTypes[28]
+	mi := &file_kv_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2140,7 +2264,7 @@ func (x *KVScanRequest) String() string {
 func (*KVScanRequest) ProtoMessage() {}
 
 func (x *KVScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[28]
+	mi := &file_kv_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2153,7 +2277,7 @@ func (x *KVScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVScanRequest.ProtoReflect.Descriptor instead.
 func (*KVScanRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{28}
+	return file_kv_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *KVScanRequest) GetHeader() *Header {
@@ -2258,7 +2382,7 @@ type KVScanReply struct {
 
 func (x *KVScanReply) Reset() {
 	*x = KVScanReply{}
-	mi := &file_kv_service_proto_msgTypes[29]
+	mi := &file_kv_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2270,7 +2394,7 @@ func (x *KVScanReply) String() string {
 func (*KVScanReply) ProtoMessage() {}
 
 func (x *KVScanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[29]
+	mi := &file_kv_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2283,7 +2407,7 @@ func (x *KVScanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVScanReply.ProtoReflect.Descriptor instead.
 func (*KVScanReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{29}
+	return file_kv_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *KVScanReply) GetRows() []*KVPair {
@@ -2318,7 +2442,7 @@ type KVSetHistoryRequest struct {
 
 func (x *KVSetHistoryRequest) Reset() {
 	*x = KVSetHistoryRequest{}
-	mi := &file_kv_service_proto_msgTypes[30]
+	mi := &file_kv_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2330,7 +2454,7 @@ func (x *KVSetHistoryRequest) String() string {
 func (*KVSetHistoryRequest) ProtoMessage() {}
 
 func (x *KVSetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[30]
+	mi := &file_kv_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2343,7 +2467,7 @@ func (x *KVSetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*KVSetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{30}
+	return file_kv_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *KVSetHistoryRequest) GetHeader() *Header {
@@ -2383,7 +2507,7 @@ type KVChangesRequest struct {
 
 func (x *KVChangesRequest) Reset() {
 	*x = KVChangesRequest{}
-	mi := &file_kv_service_proto_msgTypes[31]
+	mi := &file_kv_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2395,7 +2519,7 @@ func (x *KVChangesRequest) String() string {
 func (*KVChangesRequest) ProtoMessage() {}
 
 func (x *KVChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[31]
+	mi := &file_kv_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2408,7 +2532,7 @@ func (x *KVChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVChangesRequest.ProtoReflect.Descriptor instead.
 func (*KVChangesRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{31}
+	return file_kv_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *KVChangesRequest) GetHeader() *Header {
@@ -2478,7 +2602,7 @@ type KVChangesReply struct {
 
 func (x *KVChangesReply) Reset() {
 	*x = KVChangesReply{}
-	mi := &file_kv_service_proto_msgTypes[32]
+	mi := &file_kv_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2490,7 +2614,7 @@ func (x *KVChangesReply) String() string {
 func (*KVChangesReply) ProtoMessage() {}
 
 func (x *KVChangesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[32]
+	mi := &file_kv_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2503,7 +2627,7 @@ func (x *KVChangesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVChangesReply.ProtoReflect.Descriptor instead.
 func (*KVChangesReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{32}
+	return file_kv_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *KVChangesReply) GetChanges() []*KVPair {
@@ -2531,14 +2655,15 @@ type KVStatRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Table         uint64                 `protobuf:"varint,2,opt,name=table,proto3" json:"table,omitempty"`
-	Member        bool                   `protobuf:"varint,3,opt,name=member,proto3" json:"member,omitempty"` // the group is not the table's home
+	Member        bool                   `protobuf:"varint,3,opt,name=member,proto3" json:"member,omitempty"`                      // the group is not the table's home
+	DirLease      bool                   `protobuf:"varint,50,opt,name=dir_lease,json=dirLease,proto3" json:"dir_lease,omitempty"` // asks for a directory lease (srv/shortlease)
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVStatRequest) Reset() {
 	*x = KVStatRequest{}
-	mi := &file_kv_service_proto_msgTypes[33]
+	mi := &file_kv_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2550,7 +2675,7 @@ func (x *KVStatRequest) String() string {
 func (*KVStatRequest) ProtoMessage() {}
 
 func (x *KVStatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[33]
+	mi := &file_kv_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2563,7 +2688,7 @@ func (x *KVStatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVStatRequest.ProtoReflect.Descriptor instead.
 func (*KVStatRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{33}
+	return file_kv_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *KVStatRequest) GetHeader() *Header {
@@ -2587,6 +2712,13 @@ func (x *KVStatRequest) GetMember() bool {
 	return false
 }
 
+func (x *KVStatRequest) GetDirLease() bool {
+	if x != nil {
+		return x.DirLease
+	}
+	return false
+}
+
 type KVStatReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Rows          uint64                 `protobuf:"varint,1,opt,name=rows,proto3" json:"rows,omitempty"`
@@ -2599,15 +2731,16 @@ type KVStatReply struct {
 	Oldest        uint64                 `protobuf:"varint,8,opt,name=oldest,proto3" json:"oldest,omitempty"`
 	Settings      *command.KVSetTable    `protobuf:"bytes,9,opt,name=settings,proto3" json:"settings,omitempty"` // since 0.7.0
 	Hashed        bool                   `protobuf:"varint,10,opt,name=hashed,proto3" json:"hashed,omitempty"`
-	Members       []uint64               `protobuf:"varint,11,rep,packed,name=members,proto3" json:"members,omitempty"` // at the home
-	Pairs         bool                   `protobuf:"varint,12,opt,name=pairs,proto3" json:"pairs,omitempty"`            // all nodes run 0.9.0 or later
+	Members       []uint64               `protobuf:"varint,11,rep,packed,name=members,proto3" json:"members,omitempty"`                    // at the home
+	Pairs         bool                   `protobuf:"varint,12,opt,name=pairs,proto3" json:"pairs,omitempty"`                               // all nodes run 0.9.0 or later
+	DirLeaseNs    int64                  `protobuf:"varint,50,opt,name=dir_lease_ns,json=dirLeaseNs,proto3" json:"dir_lease_ns,omitempty"` // its length; 0: none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVStatReply) Reset() {
 	*x = KVStatReply{}
-	mi := &file_kv_service_proto_msgTypes[34]
+	mi := &file_kv_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2619,7 +2752,7 @@ func (x *KVStatReply) String() string {
 func (*KVStatReply) ProtoMessage() {}
 
 func (x *KVStatReply) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[34]
+	mi := &file_kv_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2632,7 +2765,7 @@ func (x *KVStatReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVStatReply.ProtoReflect.Descriptor instead.
 func (*KVStatReply) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{34}
+	return file_kv_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *KVStatReply) GetRows() uint64 {
@@ -2719,6 +2852,13 @@ func (x *KVStatReply) GetPairs() bool {
 	return false
 }
 
+func (x *KVStatReply) GetDirLeaseNs() int64 {
+	if x != nil {
+		return x.DirLeaseNs
+	}
+	return 0
+}
+
 type KVRangeInfo struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -2738,7 +2878,7 @@ type KVRangeInfo struct {
 
 func (x *KVRangeInfo) Reset() {
 	*x = KVRangeInfo{}
-	mi := &file_kv_service_proto_msgTypes[35]
+	mi := &file_kv_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2750,7 +2890,7 @@ func (x *KVRangeInfo) String() string {
 func (*KVRangeInfo) ProtoMessage() {}
 
 func (x *KVRangeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[35]
+	mi := &file_kv_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2763,7 +2903,7 @@ func (x *KVRangeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRangeInfo.ProtoReflect.Descriptor instead.
 func (*KVRangeInfo) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{35}
+	return file_kv_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *KVRangeInfo) GetId() uint64 {
@@ -2854,7 +2994,7 @@ type KVSplitRequest struct {
 
 func (x *KVSplitRequest) Reset() {
 	*x = KVSplitRequest{}
-	mi := &file_kv_service_proto_msgTypes[36]
+	mi := &file_kv_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2866,7 +3006,7 @@ func (x *KVSplitRequest) String() string {
 func (*KVSplitRequest) ProtoMessage() {}
 
 func (x *KVSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[36]
+	mi := &file_kv_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2879,7 +3019,7 @@ func (x *KVSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSplitRequest.ProtoReflect.Descriptor instead.
 func (*KVSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{36}
+	return file_kv_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *KVSplitRequest) GetHeader() *Header {
@@ -2914,7 +3054,7 @@ type KVDropRequest struct {
 
 func (x *KVDropRequest) Reset() {
 	*x = KVDropRequest{}
-	mi := &file_kv_service_proto_msgTypes[37]
+	mi := &file_kv_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2926,7 +3066,7 @@ func (x *KVDropRequest) String() string {
 func (*KVDropRequest) ProtoMessage() {}
 
 func (x *KVDropRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_service_proto_msgTypes[37]
+	mi := &file_kv_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2939,7 +3079,7 @@ func (x *KVDropRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVDropRequest.ProtoReflect.Descriptor instead.
 func (*KVDropRequest) Descriptor() ([]byte, []int) {
-	return file_kv_service_proto_rawDescGZIP(), []int{37}
+	return file_kv_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *KVDropRequest) GetHeader() *Header {
@@ -2967,23 +3107,27 @@ var File_kv_service_proto protoreflect.FileDescriptor
 
 const file_kv_service_proto_rawDesc = "" +
 	"\n" +
-	"\x10kv_service.proto\x12\x05dc.v1\x1a\bkv.proto\x1a\trpc.proto\"\x95\x01\n" +
+	"\x10kv_service.proto\x12\x05dc.v1\x1a\bkv.proto\x1a\trpc.proto\x1a\vvalue.proto\"\xc0\x01\n" +
 	"\x10KVReplaceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12 \n" +
 	"\vreplacement\x18\x04 \x01(\x06R\vreplacement\x12\x10\n" +
-	"\x03end\x18\x05 \x01(\bR\x03end\"0\n" +
+	"\x03end\x18\x05 \x01(\bR\x03end\x12)\n" +
+	"\x04ends\x18\x06 \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\"0\n" +
 	"\x06KVSpan\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
-	"\x03end\x18\x02 \x01(\fR\x03end\"\xaf\x01\n" +
+	"\x03end\x18\x02 \x01(\fR\x03end\"\x95\x02\n" +
 	"\rKVGetsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x12\n" +
 	"\x04keys\x18\x03 \x03(\fR\x04keys\x12\x16\n" +
 	"\x06values\x18\x04 \x01(\bR\x06values\x125\n" +
 	"\n" +
-	"table_perm\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"4\n" +
+	"table_perm\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\x129\n" +
+	"\vshort_lease\x18\x06 \x01(\v2\x18.dc.v1.ShortLeaseRequestR\n" +
+	"shortLease\x12)\n" +
+	"\x04ends\x18\a \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\"4\n" +
 	"\vKVGetsReply\x12%\n" +
 	"\x04rows\x18\x01 \x03(\v2\x11.dc.v1.KVGetReplyR\x04rows\"\x85\x01\n" +
 	"\rKVPutsRequest\x12%\n" +
@@ -3020,7 +3164,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x03gid\x18\t \x01(\rR\x03gid\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\n" +
-	" \x01(\x03R\texpiresMs\"\xce\x01\n" +
+	" \x01(\x03R\texpiresMs\"\xb4\x02\n" +
 	"\fKVGetRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -3029,7 +3173,10 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x02at\x18\x05 \x01(\x04R\x02at\x12\x12\n" +
 	"\x04wait\x18\x06 \x01(\bR\x04wait\x125\n" +
 	"\n" +
-	"table_perm\x18\a \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"\xb4\x01\n" +
+	"table_perm\x18\a \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\x129\n" +
+	"\vshort_lease\x18\b \x01(\v2\x18.dc.v1.ShortLeaseRequestR\n" +
+	"shortLease\x12)\n" +
+	"\x04ends\x18\t \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\"\xd5\x01\n" +
 	"\n" +
 	"KVGetReply\x12\"\n" +
 	"\x03row\x18\x01 \x01(\v2\x10.dc.v1.KVRowInfoR\x03row\x12\x14\n" +
@@ -3038,7 +3185,9 @@ const file_kv_service_proto_rawDesc = "" +
 	"\n" +
 	"unfinished\x18\x04 \x01(\bR\n" +
 	"unfinished\x124\n" +
-	"\tinherited\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\tinherited\"\xf6\x01\n" +
+	"\tinherited\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\tinherited\x12\x1f\n" +
+	"\vshort_lease\x18\x06 \x01(\bR\n" +
+	"shortLease\"\xf6\x01\n" +
 	"\rKVListRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x10\n" +
@@ -3135,7 +3284,14 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x04then\x18\x04 \x03(\v2\x0f.dc.v1.KVActionR\x04then\x12-\n" +
 	"\totherwise\x18\x05 \x03(\v2\x0f.dc.v1.KVActionR\totherwise\x125\n" +
 	"\n" +
-	"table_perm\x18\x06 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"m\n" +
+	"table_perm\x18\x06 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\"\xca\x01\n" +
+	"\rKVTxnsRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\x04R\x05table\x12(\n" +
+	"\x04txns\x18\x03 \x03(\v2\x14.dc.command.v1.KVTxnR\x04txns\x125\n" +
+	"\n" +
+	"table_perm\x18\x04 \x01(\v2\x16.dc.command.v1.KVOwnerR\ttablePerm\x12\x1b\n" +
+	"\tread_only\x18\x05 \x01(\bR\breadOnly\"m\n" +
 	"\n" +
 	"KVTxnReply\x12\x1c\n" +
 	"\tsucceeded\x18\x01 \x01(\bR\tsucceeded\x12\x1a\n" +
@@ -3190,11 +3346,12 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x0eKVChangesReply\x12'\n" +
 	"\achanges\x18\x01 \x03(\v2\r.dc.v1.KVPairR\achanges\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x04R\x04from\x12\x14\n" +
-	"\x05after\x18\x03 \x01(\fR\x05after\"d\n" +
+	"\x05after\x18\x03 \x01(\fR\x05after\"\x81\x01\n" +
 	"\rKVStatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\x16\n" +
-	"\x06member\x18\x03 \x01(\bR\x06member\"\xfb\x02\n" +
+	"\x06member\x18\x03 \x01(\bR\x06member\x12\x1b\n" +
+	"\tdir_lease\x182 \x01(\bR\bdirLease\"\x9d\x03\n" +
 	"\vKVStatReply\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x1a\n" +
@@ -3209,7 +3366,9 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x06hashed\x18\n" +
 	" \x01(\bR\x06hashed\x12\x18\n" +
 	"\amembers\x18\v \x03(\x04R\amembers\x12\x14\n" +
-	"\x05pairs\x18\f \x01(\bR\x05pairsB\r\n" +
+	"\x05pairs\x18\f \x01(\bR\x05pairs\x12 \n" +
+	"\fdir_lease_ns\x182 \x01(\x03R\n" +
+	"dirLeaseNsB\r\n" +
 	"\v_history_ms\"\xfc\x01\n" +
 	"\vKVRangeInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
@@ -3232,8 +3391,7 @@ const file_kv_service_proto_rawDesc = "" +
 	"\rKVDropRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\x04R\x05table\x12\"\n" +
-	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty2\xd8\n" +
-	"\n" +
+	"\ronly_if_empty\x18\x03 \x01(\bR\vonlyIfEmpty2\x8f\v\n" +
 	"\x02KV\x12-\n" +
 	"\x03Get\x12\x13.dc.v1.KVGetRequest\x1a\x11.dc.v1.KVGetReply\x120\n" +
 	"\x04List\x12\x14.dc.v1.KVListRequest\x1a\x12.dc.v1.KVListReply\x120\n" +
@@ -3242,7 +3400,8 @@ const file_kv_service_proto_rawDesc = "" +
 	"\x05Mkdir\x12\x15.dc.v1.KVMkdirRequest\x1a\x14.dc.v1.KVChangeReply\x126\n" +
 	"\x06Rename\x12\x16.dc.v1.KVRenameRequest\x1a\x14.dc.v1.KVChangeReply\x128\n" +
 	"\aSetAttr\x12\x17.dc.v1.KVSetAttrRequest\x1a\x14.dc.v1.KVChangeReply\x12-\n" +
-	"\x03Txn\x12\x13.dc.v1.KVTxnRequest\x1a\x11.dc.v1.KVTxnReply\x122\n" +
+	"\x03Txn\x12\x13.dc.v1.KVTxnRequest\x1a\x11.dc.v1.KVTxnReply\x125\n" +
+	"\x04Txns\x12\x14.dc.v1.KVTxnsRequest\x1a\x17.dc.command.v1.KVResult\x122\n" +
 	"\x04Load\x12\x14.dc.v1.KVLoadRequest\x1a\x14.dc.v1.KVChangeReply\x122\n" +
 	"\x04Scan\x12\x14.dc.v1.KVScanRequest\x1a\x12.dc.v1.KVScanReply0\x01\x120\n" +
 	"\x04Stat\x12\x14.dc.v1.KVStatRequest\x1a\x12.dc.v1.KVStatReply\x124\n" +
@@ -3274,7 +3433,7 @@ func file_kv_service_proto_rawDescGZIP() []byte {
 	return file_kv_service_proto_rawDescData
 }
 
-var file_kv_service_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_kv_service_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_kv_service_proto_goTypes = []any{
 	(*KVReplaceRequest)(nil),    // 0: dc.v1.KVReplaceRequest
 	(*KVSpan)(nil),              // 1: dc.v1.KVSpan
@@ -3301,133 +3460,147 @@ var file_kv_service_proto_goTypes = []any{
 	(*KVCondition)(nil),         // 22: dc.v1.KVCondition
 	(*KVAction)(nil),            // 23: dc.v1.KVAction
 	(*KVTxnRequest)(nil),        // 24: dc.v1.KVTxnRequest
-	(*KVTxnReply)(nil),          // 25: dc.v1.KVTxnReply
-	(*KVPair)(nil),              // 26: dc.v1.KVPair
-	(*KVLoadRequest)(nil),       // 27: dc.v1.KVLoadRequest
-	(*KVScanRequest)(nil),       // 28: dc.v1.KVScanRequest
-	(*KVScanReply)(nil),         // 29: dc.v1.KVScanReply
-	(*KVSetHistoryRequest)(nil), // 30: dc.v1.KVSetHistoryRequest
-	(*KVChangesRequest)(nil),    // 31: dc.v1.KVChangesRequest
-	(*KVChangesReply)(nil),      // 32: dc.v1.KVChangesReply
-	(*KVStatRequest)(nil),       // 33: dc.v1.KVStatRequest
-	(*KVStatReply)(nil),         // 34: dc.v1.KVStatReply
-	(*KVRangeInfo)(nil),         // 35: dc.v1.KVRangeInfo
-	(*KVSplitRequest)(nil),      // 36: dc.v1.KVSplitRequest
-	(*KVDropRequest)(nil),       // 37: dc.v1.KVDropRequest
-	(*Header)(nil),              // 38: dc.v1.Header
-	(*command.KVOwner)(nil),     // 39: dc.command.v1.KVOwner
-	(*command.KVPuts)(nil),      // 40: dc.command.v1.KVPuts
-	(*command.KVSetTable)(nil),  // 41: dc.command.v1.KVSetTable
-	(*command.KVCommand)(nil),   // 42: dc.command.v1.KVCommand
-	(*command.KVResult)(nil),    // 43: dc.command.v1.KVResult
+	(*KVTxnsRequest)(nil),       // 25: dc.v1.KVTxnsRequest
+	(*KVTxnReply)(nil),          // 26: dc.v1.KVTxnReply
+	(*KVPair)(nil),              // 27: dc.v1.KVPair
+	(*KVLoadRequest)(nil),       // 28: dc.v1.KVLoadRequest
+	(*KVScanRequest)(nil),       // 29: dc.v1.KVScanRequest
+	(*KVScanReply)(nil),         // 30: dc.v1.KVScanReply
+	(*KVSetHistoryRequest)(nil), // 31: dc.v1.KVSetHistoryRequest
+	(*KVChangesRequest)(nil),    // 32: dc.v1.KVChangesRequest
+	(*KVChangesReply)(nil),      // 33: dc.v1.KVChangesReply
+	(*KVStatRequest)(nil),       // 34: dc.v1.KVStatRequest
+	(*KVStatReply)(nil),         // 35: dc.v1.KVStatReply
+	(*KVRangeInfo)(nil),         // 36: dc.v1.KVRangeInfo
+	(*KVSplitRequest)(nil),      // 37: dc.v1.KVSplitRequest
+	(*KVDropRequest)(nil),       // 38: dc.v1.KVDropRequest
+	(*Header)(nil),              // 39: dc.v1.Header
+	(*ReplacementEnd)(nil),      // 40: dc.v1.ReplacementEnd
+	(*command.KVOwner)(nil),     // 41: dc.command.v1.KVOwner
+	(*ShortLeaseRequest)(nil),   // 42: dc.v1.ShortLeaseRequest
+	(*command.KVPuts)(nil),      // 43: dc.command.v1.KVPuts
+	(*command.KVSetTable)(nil),  // 44: dc.command.v1.KVSetTable
+	(*command.KVCommand)(nil),   // 45: dc.command.v1.KVCommand
+	(*command.KVTxn)(nil),       // 46: dc.command.v1.KVTxn
+	(*command.KVResult)(nil),    // 47: dc.command.v1.KVResult
 }
 var file_kv_service_proto_depIdxs = []int32{
-	38, // 0: dc.v1.KVReplaceRequest.header:type_name -> dc.v1.Header
-	38, // 1: dc.v1.KVGetsRequest.header:type_name -> dc.v1.Header
-	39, // 2: dc.v1.KVGetsRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	12, // 3: dc.v1.KVGetsReply.rows:type_name -> dc.v1.KVGetReply
-	38, // 4: dc.v1.KVPutsRequest.header:type_name -> dc.v1.Header
-	40, // 5: dc.v1.KVPutsRequest.puts:type_name -> dc.command.v1.KVPuts
-	38, // 6: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
-	41, // 7: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
-	38, // 8: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
-	1,  // 9: dc.v1.KVAdvanceRequest.spans:type_name -> dc.v1.KVSpan
-	38, // 10: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
-	38, // 11: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
-	42, // 12: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
-	38, // 13: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
-	39, // 14: dc.v1.KVGetRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	10, // 15: dc.v1.KVGetReply.row:type_name -> dc.v1.KVRowInfo
-	39, // 16: dc.v1.KVGetReply.inherited:type_name -> dc.command.v1.KVOwner
-	38, // 17: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
-	1,  // 18: dc.v1.KVListRequest.spans:type_name -> dc.v1.KVSpan
-	39, // 19: dc.v1.KVListRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	10, // 20: dc.v1.KVListReply.rows:type_name -> dc.v1.KVRowInfo
-	38, // 21: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
-	10, // 22: dc.v1.KVChangeReply.row:type_name -> dc.v1.KVRowInfo
-	38, // 23: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
-	38, // 24: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
-	38, // 25: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
-	38, // 26: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
-	38, // 27: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
-	38, // 28: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
-	22, // 29: dc.v1.KVTxnRequest.conditions:type_name -> dc.v1.KVCondition
-	23, // 30: dc.v1.KVTxnRequest.then:type_name -> dc.v1.KVAction
-	23, // 31: dc.v1.KVTxnRequest.otherwise:type_name -> dc.v1.KVAction
-	39, // 32: dc.v1.KVTxnRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	26, // 33: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
-	38, // 34: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
-	26, // 35: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
-	39, // 36: dc.v1.KVLoadRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	38, // 37: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
-	1,  // 38: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
-	39, // 39: dc.v1.KVScanRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	26, // 40: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
-	38, // 41: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
-	38, // 42: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
-	1,  // 43: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
-	39, // 44: dc.v1.KVChangesRequest.table_perm:type_name -> dc.command.v1.KVOwner
-	26, // 45: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
-	38, // 46: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
-	35, // 47: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
-	41, // 48: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
-	38, // 49: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
-	38, // 50: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
-	11, // 51: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
-	13, // 52: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
-	15, // 53: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
-	17, // 54: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
-	18, // 55: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
-	19, // 56: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
-	20, // 57: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
-	24, // 58: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
-	27, // 59: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
-	28, // 60: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
-	33, // 61: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
-	36, // 62: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
-	36, // 63: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
-	30, // 64: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
-	31, // 65: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
-	37, // 66: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
-	21, // 67: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
-	2,  // 68: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
-	4,  // 69: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
-	11, // 70: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
-	6,  // 71: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
-	7,  // 72: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
-	8,  // 73: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
-	9,  // 74: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
-	0,  // 75: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
-	12, // 76: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
-	14, // 77: dc.v1.KV.List:output_type -> dc.v1.KVListReply
-	16, // 78: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
-	16, // 79: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
-	16, // 80: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
-	16, // 81: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
-	16, // 82: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
-	25, // 83: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
-	16, // 84: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
-	29, // 85: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
-	34, // 86: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
-	16, // 87: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
-	16, // 88: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
-	16, // 89: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
-	32, // 90: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
-	16, // 91: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
-	16, // 92: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
-	3,  // 93: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
-	43, // 94: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
-	5,  // 95: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
-	16, // 96: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
-	16, // 97: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
-	16, // 98: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
-	43, // 99: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
-	16, // 100: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
-	76, // [76:101] is the sub-list for method output_type
-	51, // [51:76] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	39, // 0: dc.v1.KVReplaceRequest.header:type_name -> dc.v1.Header
+	40, // 1: dc.v1.KVReplaceRequest.ends:type_name -> dc.v1.ReplacementEnd
+	39, // 2: dc.v1.KVGetsRequest.header:type_name -> dc.v1.Header
+	41, // 3: dc.v1.KVGetsRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	42, // 4: dc.v1.KVGetsRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	40, // 5: dc.v1.KVGetsRequest.ends:type_name -> dc.v1.ReplacementEnd
+	12, // 6: dc.v1.KVGetsReply.rows:type_name -> dc.v1.KVGetReply
+	39, // 7: dc.v1.KVPutsRequest.header:type_name -> dc.v1.Header
+	43, // 8: dc.v1.KVPutsRequest.puts:type_name -> dc.command.v1.KVPuts
+	39, // 9: dc.v1.KVConfigureRequest.header:type_name -> dc.v1.Header
+	44, // 10: dc.v1.KVConfigureRequest.settings:type_name -> dc.command.v1.KVSetTable
+	39, // 11: dc.v1.KVAdvanceRequest.header:type_name -> dc.v1.Header
+	1,  // 12: dc.v1.KVAdvanceRequest.spans:type_name -> dc.v1.KVSpan
+	39, // 13: dc.v1.KVMoveRequest.header:type_name -> dc.v1.Header
+	39, // 14: dc.v1.KVCarryRequest.header:type_name -> dc.v1.Header
+	45, // 15: dc.v1.KVCarryRequest.command:type_name -> dc.command.v1.KVCommand
+	39, // 16: dc.v1.KVGetRequest.header:type_name -> dc.v1.Header
+	41, // 17: dc.v1.KVGetRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	42, // 18: dc.v1.KVGetRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	40, // 19: dc.v1.KVGetRequest.ends:type_name -> dc.v1.ReplacementEnd
+	10, // 20: dc.v1.KVGetReply.row:type_name -> dc.v1.KVRowInfo
+	41, // 21: dc.v1.KVGetReply.inherited:type_name -> dc.command.v1.KVOwner
+	39, // 22: dc.v1.KVListRequest.header:type_name -> dc.v1.Header
+	1,  // 23: dc.v1.KVListRequest.spans:type_name -> dc.v1.KVSpan
+	41, // 24: dc.v1.KVListRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	10, // 25: dc.v1.KVListReply.rows:type_name -> dc.v1.KVRowInfo
+	39, // 26: dc.v1.KVPutRequest.header:type_name -> dc.v1.Header
+	10, // 27: dc.v1.KVChangeReply.row:type_name -> dc.v1.KVRowInfo
+	39, // 28: dc.v1.KVRemoveRequest.header:type_name -> dc.v1.Header
+	39, // 29: dc.v1.KVMkdirRequest.header:type_name -> dc.v1.Header
+	39, // 30: dc.v1.KVRenameRequest.header:type_name -> dc.v1.Header
+	39, // 31: dc.v1.KVSetAttrRequest.header:type_name -> dc.v1.Header
+	39, // 32: dc.v1.KVSetTableRequest.header:type_name -> dc.v1.Header
+	39, // 33: dc.v1.KVTxnRequest.header:type_name -> dc.v1.Header
+	22, // 34: dc.v1.KVTxnRequest.conditions:type_name -> dc.v1.KVCondition
+	23, // 35: dc.v1.KVTxnRequest.then:type_name -> dc.v1.KVAction
+	23, // 36: dc.v1.KVTxnRequest.otherwise:type_name -> dc.v1.KVAction
+	41, // 37: dc.v1.KVTxnRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	39, // 38: dc.v1.KVTxnsRequest.header:type_name -> dc.v1.Header
+	46, // 39: dc.v1.KVTxnsRequest.txns:type_name -> dc.command.v1.KVTxn
+	41, // 40: dc.v1.KVTxnsRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	27, // 41: dc.v1.KVTxnReply.values:type_name -> dc.v1.KVPair
+	39, // 42: dc.v1.KVLoadRequest.header:type_name -> dc.v1.Header
+	27, // 43: dc.v1.KVLoadRequest.rows:type_name -> dc.v1.KVPair
+	41, // 44: dc.v1.KVLoadRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	39, // 45: dc.v1.KVScanRequest.header:type_name -> dc.v1.Header
+	1,  // 46: dc.v1.KVScanRequest.spans:type_name -> dc.v1.KVSpan
+	41, // 47: dc.v1.KVScanRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	27, // 48: dc.v1.KVScanReply.rows:type_name -> dc.v1.KVPair
+	39, // 49: dc.v1.KVSetHistoryRequest.header:type_name -> dc.v1.Header
+	39, // 50: dc.v1.KVChangesRequest.header:type_name -> dc.v1.Header
+	1,  // 51: dc.v1.KVChangesRequest.spans:type_name -> dc.v1.KVSpan
+	41, // 52: dc.v1.KVChangesRequest.table_perm:type_name -> dc.command.v1.KVOwner
+	27, // 53: dc.v1.KVChangesReply.changes:type_name -> dc.v1.KVPair
+	39, // 54: dc.v1.KVStatRequest.header:type_name -> dc.v1.Header
+	36, // 55: dc.v1.KVStatReply.ranges:type_name -> dc.v1.KVRangeInfo
+	44, // 56: dc.v1.KVStatReply.settings:type_name -> dc.command.v1.KVSetTable
+	39, // 57: dc.v1.KVSplitRequest.header:type_name -> dc.v1.Header
+	39, // 58: dc.v1.KVDropRequest.header:type_name -> dc.v1.Header
+	11, // 59: dc.v1.KV.Get:input_type -> dc.v1.KVGetRequest
+	13, // 60: dc.v1.KV.List:input_type -> dc.v1.KVListRequest
+	15, // 61: dc.v1.KV.Put:input_type -> dc.v1.KVPutRequest
+	17, // 62: dc.v1.KV.Remove:input_type -> dc.v1.KVRemoveRequest
+	18, // 63: dc.v1.KV.Mkdir:input_type -> dc.v1.KVMkdirRequest
+	19, // 64: dc.v1.KV.Rename:input_type -> dc.v1.KVRenameRequest
+	20, // 65: dc.v1.KV.SetAttr:input_type -> dc.v1.KVSetAttrRequest
+	24, // 66: dc.v1.KV.Txn:input_type -> dc.v1.KVTxnRequest
+	25, // 67: dc.v1.KV.Txns:input_type -> dc.v1.KVTxnsRequest
+	28, // 68: dc.v1.KV.Load:input_type -> dc.v1.KVLoadRequest
+	29, // 69: dc.v1.KV.Scan:input_type -> dc.v1.KVScanRequest
+	34, // 70: dc.v1.KV.Stat:input_type -> dc.v1.KVStatRequest
+	37, // 71: dc.v1.KV.Split:input_type -> dc.v1.KVSplitRequest
+	37, // 72: dc.v1.KV.Merge:input_type -> dc.v1.KVSplitRequest
+	31, // 73: dc.v1.KV.SetHistory:input_type -> dc.v1.KVSetHistoryRequest
+	32, // 74: dc.v1.KV.Changes:input_type -> dc.v1.KVChangesRequest
+	38, // 75: dc.v1.KV.Drop:input_type -> dc.v1.KVDropRequest
+	21, // 76: dc.v1.KV.SetTable:input_type -> dc.v1.KVSetTableRequest
+	2,  // 77: dc.v1.KV.Gets:input_type -> dc.v1.KVGetsRequest
+	4,  // 78: dc.v1.KV.Puts:input_type -> dc.v1.KVPutsRequest
+	11, // 79: dc.v1.KV.Versions:input_type -> dc.v1.KVGetRequest
+	6,  // 80: dc.v1.KV.Configure:input_type -> dc.v1.KVConfigureRequest
+	7,  // 81: dc.v1.KV.Advance:input_type -> dc.v1.KVAdvanceRequest
+	8,  // 82: dc.v1.KV.Move:input_type -> dc.v1.KVMoveRequest
+	9,  // 83: dc.v1.KV.Carry:input_type -> dc.v1.KVCarryRequest
+	0,  // 84: dc.v1.KV.Replace:input_type -> dc.v1.KVReplaceRequest
+	12, // 85: dc.v1.KV.Get:output_type -> dc.v1.KVGetReply
+	14, // 86: dc.v1.KV.List:output_type -> dc.v1.KVListReply
+	16, // 87: dc.v1.KV.Put:output_type -> dc.v1.KVChangeReply
+	16, // 88: dc.v1.KV.Remove:output_type -> dc.v1.KVChangeReply
+	16, // 89: dc.v1.KV.Mkdir:output_type -> dc.v1.KVChangeReply
+	16, // 90: dc.v1.KV.Rename:output_type -> dc.v1.KVChangeReply
+	16, // 91: dc.v1.KV.SetAttr:output_type -> dc.v1.KVChangeReply
+	26, // 92: dc.v1.KV.Txn:output_type -> dc.v1.KVTxnReply
+	47, // 93: dc.v1.KV.Txns:output_type -> dc.command.v1.KVResult
+	16, // 94: dc.v1.KV.Load:output_type -> dc.v1.KVChangeReply
+	30, // 95: dc.v1.KV.Scan:output_type -> dc.v1.KVScanReply
+	35, // 96: dc.v1.KV.Stat:output_type -> dc.v1.KVStatReply
+	16, // 97: dc.v1.KV.Split:output_type -> dc.v1.KVChangeReply
+	16, // 98: dc.v1.KV.Merge:output_type -> dc.v1.KVChangeReply
+	16, // 99: dc.v1.KV.SetHistory:output_type -> dc.v1.KVChangeReply
+	33, // 100: dc.v1.KV.Changes:output_type -> dc.v1.KVChangesReply
+	16, // 101: dc.v1.KV.Drop:output_type -> dc.v1.KVChangeReply
+	16, // 102: dc.v1.KV.SetTable:output_type -> dc.v1.KVChangeReply
+	3,  // 103: dc.v1.KV.Gets:output_type -> dc.v1.KVGetsReply
+	47, // 104: dc.v1.KV.Puts:output_type -> dc.command.v1.KVResult
+	5,  // 105: dc.v1.KV.Versions:output_type -> dc.v1.KVVersionsReply
+	16, // 106: dc.v1.KV.Configure:output_type -> dc.v1.KVChangeReply
+	16, // 107: dc.v1.KV.Advance:output_type -> dc.v1.KVChangeReply
+	16, // 108: dc.v1.KV.Move:output_type -> dc.v1.KVChangeReply
+	47, // 109: dc.v1.KV.Carry:output_type -> dc.command.v1.KVResult
+	16, // 110: dc.v1.KV.Replace:output_type -> dc.v1.KVChangeReply
+	85, // [85:111] is the sub-list for method output_type
+	59, // [59:85] is the sub-list for method input_type
+	59, // [59:59] is the sub-list for extension type_name
+	59, // [59:59] is the sub-list for extension extendee
+	0,  // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_kv_service_proto_init() }
@@ -3436,6 +3609,7 @@ func file_kv_service_proto_init() {
 		return
 	}
 	file_rpc_proto_init()
+	file_value_proto_init()
 	file_kv_service_proto_msgTypes[20].OneofWrappers = []any{}
 	file_kv_service_proto_msgTypes[21].OneofWrappers = []any{}
 	file_kv_service_proto_msgTypes[22].OneofWrappers = []any{}
@@ -3445,14 +3619,14 @@ func file_kv_service_proto_init() {
 		(*KVAction_Add)(nil),
 		(*KVAction_Delete)(nil),
 	}
-	file_kv_service_proto_msgTypes[34].OneofWrappers = []any{}
+	file_kv_service_proto_msgTypes[35].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_service_proto_rawDesc), len(file_kv_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   38,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -30,6 +30,7 @@ const (
 	KV_Rename_FullMethodName     = "/dc.v1.KV/Rename"
 	KV_SetAttr_FullMethodName    = "/dc.v1.KV/SetAttr"
 	KV_Txn_FullMethodName        = "/dc.v1.KV/Txn"
+	KV_Txns_FullMethodName       = "/dc.v1.KV/Txns"
 	KV_Load_FullMethodName       = "/dc.v1.KV/Load"
 	KV_Scan_FullMethodName       = "/dc.v1.KV/Scan"
 	KV_Stat_FullMethodName       = "/dc.v1.KV/Stat"
@@ -61,6 +62,8 @@ type KVClient interface {
 	Rename(ctx context.Context, in *KVRenameRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
 	SetAttr(ctx context.Context, in *KVSetAttrRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
 	Txn(ctx context.Context, in *KVTxnRequest, opts ...grpc.CallOption) (*KVTxnReply, error)
+	// Txns runs transactions in order. Format 0.12.
+	Txns(ctx context.Context, in *KVTxnsRequest, opts ...grpc.CallOption) (*command.KVResult, error)
 	Load(ctx context.Context, in *KVLoadRequest, opts ...grpc.CallOption) (*KVChangeReply, error)
 	// Scan streams rows as of one moment.
 	Scan(ctx context.Context, in *KVScanRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[KVScanReply], error)
@@ -174,6 +177,16 @@ func (c *kVClient) Txn(ctx context.Context, in *KVTxnRequest, opts ...grpc.CallO
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(KVTxnReply)
 	err := c.cc.Invoke(ctx, KV_Txn_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *kVClient) Txns(ctx context.Context, in *KVTxnsRequest, opts ...grpc.CallOption) (*command.KVResult, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(command.KVResult)
+	err := c.cc.Invoke(ctx, KV_Txns_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -371,6 +384,8 @@ type KVServer interface {
 	Rename(context.Context, *KVRenameRequest) (*KVChangeReply, error)
 	SetAttr(context.Context, *KVSetAttrRequest) (*KVChangeReply, error)
 	Txn(context.Context, *KVTxnRequest) (*KVTxnReply, error)
+	// Txns runs transactions in order. Format 0.12.
+	Txns(context.Context, *KVTxnsRequest) (*command.KVResult, error)
 	Load(context.Context, *KVLoadRequest) (*KVChangeReply, error)
 	// Scan streams rows as of one moment.
 	Scan(*KVScanRequest, grpc.ServerStreamingServer[KVScanReply]) error
@@ -433,6 +448,9 @@ func (UnimplementedKVServer) SetAttr(context.Context, *KVSetAttrRequest) (*KVCha
 }
 func (UnimplementedKVServer) Txn(context.Context, *KVTxnRequest) (*KVTxnReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Txn not implemented")
+}
+func (UnimplementedKVServer) Txns(context.Context, *KVTxnsRequest) (*command.KVResult, error) {
+	return nil, status.Error(codes.Unimplemented, "method Txns not implemented")
 }
 func (UnimplementedKVServer) Load(context.Context, *KVLoadRequest) (*KVChangeReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Load not implemented")
@@ -646,6 +664,24 @@ func _KV_Txn_Handler(srv interface{}, ctx context.Context, dec func(interface{})
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(KVServer).Txn(ctx, req.(*KVTxnRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _KV_Txns_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KVTxnsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(KVServer).Txns(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: KV_Txns_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(KVServer).Txns(ctx, req.(*KVTxnsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -987,6 +1023,10 @@ var KV_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Txn",
 			Handler:    _KV_Txn_Handler,
+		},
+		{
+			MethodName: "Txns",
+			Handler:    _KV_Txns_Handler,
 		},
 		{
 			MethodName: "Load",

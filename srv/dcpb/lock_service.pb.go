@@ -82,7 +82,7 @@ func (x LockTxnOperation_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LockTxnOperation_Kind.Descriptor instead.
 func (LockTxnOperation_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{18, 0}
+	return file_lock_service_proto_rawDescGZIP(), []int{20, 0}
 }
 
 type LockWatchEvent_Kind int32
@@ -146,7 +146,7 @@ func (x LockWatchEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LockWatchEvent_Kind.Descriptor instead.
 func (LockWatchEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{41, 0}
+	return file_lock_service_proto_rawDescGZIP(), []int{43, 0}
 }
 
 type LockReplaceRequest struct {
@@ -155,6 +155,7 @@ type LockReplaceRequest struct {
 	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	Replacement   uint64                 `protobuf:"fixed64,3,opt,name=replacement,proto3" json:"replacement,omitempty"`
 	End           bool                   `protobuf:"varint,4,opt,name=end,proto3" json:"end,omitempty"`
+	Ends          []*ReplacementEnd      `protobuf:"bytes,5,rep,name=ends,proto3" json:"ends,omitempty"` // of other replacements
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -215,6 +216,13 @@ func (x *LockReplaceRequest) GetEnd() bool {
 		return x.End
 	}
 	return false
+}
+
+func (x *LockReplaceRequest) GetEnds() []*ReplacementEnd {
+	if x != nil {
+		return x.Ends
+	}
+	return nil
 }
 
 type LockFileInfo struct {
@@ -373,6 +381,9 @@ type LockStatRequest struct {
 	At            uint64                 `protobuf:"varint,4,opt,name=at,proto3" json:"at,omitempty"`       // as of this revision; 0: now
 	Stale         bool                   `protobuf:"varint,5,opt,name=stale,proto3" json:"stale,omitempty"` // whatever this node has; it need not lead
 	Wait          bool                   `protobuf:"varint,6,opt,name=wait,proto3" json:"wait,omitempty"`   // for a replacement that is under way
+	ShortLease    *ShortLeaseRequest     `protobuf:"bytes,7,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"`
+	Ends          []*ReplacementEnd      `protobuf:"bytes,8,rep,name=ends,proto3" json:"ends,omitempty"`                           // take effect before the read
+	DirLease      bool                   `protobuf:"varint,50,opt,name=dir_lease,json=dirLease,proto3" json:"dir_lease,omitempty"` // asks for a directory lease (srv/shortlease)
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -449,13 +460,36 @@ func (x *LockStatRequest) GetWait() bool {
 	return false
 }
 
+func (x *LockStatRequest) GetShortLease() *ShortLeaseRequest {
+	if x != nil {
+		return x.ShortLease
+	}
+	return nil
+}
+
+func (x *LockStatRequest) GetEnds() []*ReplacementEnd {
+	if x != nil {
+		return x.Ends
+	}
+	return nil
+}
+
+func (x *LockStatRequest) GetDirLease() bool {
+	if x != nil {
+		return x.DirLease
+	}
+	return false
+}
+
 type LockStatReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	File          *LockFileInfo          `protobuf:"bytes,1,opt,name=file,proto3" json:"file,omitempty"`
-	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`     // of the store when it was read
-	Fence         uint64                 `protobuf:"varint,3,opt,name=fence,proto3" json:"fence,omitempty"`           // of the lock's latest holder; 0 if nobody holds it
-	Shared        bool                   `protobuf:"varint,4,opt,name=shared,proto3" json:"shared,omitempty"`         // that one holds it shared
-	Unfinished    bool                   `protobuf:"varint,5,opt,name=unfinished,proto3" json:"unfinished,omitempty"` // this may be part of a replacement: ask again with wait
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`                          // of the store when it was read
+	Fence         uint64                 `protobuf:"varint,3,opt,name=fence,proto3" json:"fence,omitempty"`                                // of the lock's latest holder; 0 if nobody holds it
+	Shared        bool                   `protobuf:"varint,4,opt,name=shared,proto3" json:"shared,omitempty"`                              // that one holds it shared
+	Unfinished    bool                   `protobuf:"varint,5,opt,name=unfinished,proto3" json:"unfinished,omitempty"`                      // this may be part of a replacement: ask again with wait
+	ShortLease    bool                   `protobuf:"varint,6,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"`    // granted; a value of up to dc.SmallValueBytes is then included
+	DirLeaseNs    int64                  `protobuf:"varint,50,opt,name=dir_lease_ns,json=dirLeaseNs,proto3" json:"dir_lease_ns,omitempty"` // its length; 0: none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -525,11 +559,27 @@ func (x *LockStatReply) GetUnfinished() bool {
 	return false
 }
 
+func (x *LockStatReply) GetShortLease() bool {
+	if x != nil {
+		return x.ShortLease
+	}
+	return false
+}
+
+func (x *LockStatReply) GetDirLeaseNs() int64 {
+	if x != nil {
+		return x.DirLeaseNs
+	}
+	return 0
+}
+
 type LockStatsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Paths         [][]byte               `protobuf:"bytes,2,rep,name=paths,proto3" json:"paths,omitempty"`
 	Values        bool                   `protobuf:"varint,3,opt,name=values,proto3" json:"values,omitempty"`
+	ShortLease    *ShortLeaseRequest     `protobuf:"bytes,4,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"`
+	Ends          []*ReplacementEnd      `protobuf:"bytes,5,rep,name=ends,proto3" json:"ends,omitempty"` // take effect before the read
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -583,6 +633,20 @@ func (x *LockStatsRequest) GetValues() bool {
 		return x.Values
 	}
 	return false
+}
+
+func (x *LockStatsRequest) GetShortLease() *ShortLeaseRequest {
+	if x != nil {
+		return x.ShortLease
+	}
+	return nil
+}
+
+func (x *LockStatsRequest) GetEnds() []*ReplacementEnd {
+	if x != nil {
+		return x.Ends
+	}
+	return nil
 }
 
 type LockStatsReply struct {
@@ -1404,6 +1468,7 @@ type LockTxnRequest struct {
 	Conditions    []*LockTxnCondition    `protobuf:"bytes,2,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	Then          []*LockTxnOperation    `protobuf:"bytes,3,rep,name=then,proto3" json:"then,omitempty"`
 	Otherwise     []*LockTxnOperation    `protobuf:"bytes,4,rep,name=otherwise,proto3" json:"otherwise,omitempty"`
+	Refusal       *command.Refusal       `protobuf:"bytes,5,opt,name=refusal,proto3" json:"refusal,omitempty"` // only in LockTxnsRequest: set by the guard
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1466,6 +1531,117 @@ func (x *LockTxnRequest) GetOtherwise() []*LockTxnOperation {
 	return nil
 }
 
+func (x *LockTxnRequest) GetRefusal() *command.Refusal {
+	if x != nil {
+		return x.Refusal
+	}
+	return nil
+}
+
+type LockTxnsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Txns          []*LockTxnRequest      `protobuf:"bytes,2,rep,name=txns,proto3" json:"txns,omitempty"`                          // without headers
+	ReadOnly      bool                   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"` // answer without a log entry
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockTxnsRequest) Reset() {
+	*x = LockTxnsRequest{}
+	mi := &file_lock_service_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockTxnsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockTxnsRequest) ProtoMessage() {}
+
+func (x *LockTxnsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_lock_service_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockTxnsRequest.ProtoReflect.Descriptor instead.
+func (*LockTxnsRequest) Descriptor() ([]byte, []int) {
+	return file_lock_service_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *LockTxnsRequest) GetHeader() *Header {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *LockTxnsRequest) GetTxns() []*LockTxnRequest {
+	if x != nil {
+		return x.Txns
+	}
+	return nil
+}
+
+func (x *LockTxnsRequest) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
+type LockTxnsReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Txns          []*LockTxnReply        `protobuf:"bytes,1,rep,name=txns,proto3" json:"txns,omitempty"` // of the first transactions; the others have not run
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockTxnsReply) Reset() {
+	*x = LockTxnsReply{}
+	mi := &file_lock_service_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockTxnsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockTxnsReply) ProtoMessage() {}
+
+func (x *LockTxnsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_lock_service_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockTxnsReply.ProtoReflect.Descriptor instead.
+func (*LockTxnsReply) Descriptor() ([]byte, []int) {
+	return file_lock_service_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *LockTxnsReply) GetTxns() []*LockTxnReply {
+	if x != nil {
+		return x.Txns
+	}
+	return nil
+}
+
 type LockTxnCondition struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
@@ -1481,7 +1657,7 @@ type LockTxnCondition struct {
 
 func (x *LockTxnCondition) Reset() {
 	*x = LockTxnCondition{}
-	mi := &file_lock_service_proto_msgTypes[17]
+	mi := &file_lock_service_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1493,7 +1669,7 @@ func (x *LockTxnCondition) String() string {
 func (*LockTxnCondition) ProtoMessage() {}
 
 func (x *LockTxnCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[17]
+	mi := &file_lock_service_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1506,7 +1682,7 @@ func (x *LockTxnCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnCondition.ProtoReflect.Descriptor instead.
 func (*LockTxnCondition) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{17}
+	return file_lock_service_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *LockTxnCondition) GetPath() string {
@@ -1571,7 +1747,7 @@ type LockTxnOperation struct {
 
 func (x *LockTxnOperation) Reset() {
 	*x = LockTxnOperation{}
-	mi := &file_lock_service_proto_msgTypes[18]
+	mi := &file_lock_service_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1583,7 +1759,7 @@ func (x *LockTxnOperation) String() string {
 func (*LockTxnOperation) ProtoMessage() {}
 
 func (x *LockTxnOperation) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[18]
+	mi := &file_lock_service_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1596,7 +1772,7 @@ func (x *LockTxnOperation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnOperation.ProtoReflect.Descriptor instead.
 func (*LockTxnOperation) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{18}
+	return file_lock_service_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *LockTxnOperation) GetKind() LockTxnOperation_Kind {
@@ -1639,13 +1815,14 @@ type LockTxnReply struct {
 	Then          bool                   `protobuf:"varint,1,opt,name=then,proto3" json:"then,omitempty"`
 	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	Reads         []*LockFileInfo        `protobuf:"bytes,3,rep,name=reads,proto3" json:"reads,omitempty"`
+	Refusal       *command.Refusal       `protobuf:"bytes,4,opt,name=refusal,proto3" json:"refusal,omitempty"` // only in LockTxnsReply
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LockTxnReply) Reset() {
 	*x = LockTxnReply{}
-	mi := &file_lock_service_proto_msgTypes[19]
+	mi := &file_lock_service_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1657,7 +1834,7 @@ func (x *LockTxnReply) String() string {
 func (*LockTxnReply) ProtoMessage() {}
 
 func (x *LockTxnReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[19]
+	mi := &file_lock_service_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1670,7 +1847,7 @@ func (x *LockTxnReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnReply.ProtoReflect.Descriptor instead.
 func (*LockTxnReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{19}
+	return file_lock_service_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *LockTxnReply) GetThen() bool {
@@ -1694,6 +1871,13 @@ func (x *LockTxnReply) GetReads() []*LockFileInfo {
 	return nil
 }
 
+func (x *LockTxnReply) GetRefusal() *command.Refusal {
+	if x != nil {
+		return x.Refusal
+	}
+	return nil
+}
+
 type LockAcquireRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -1709,7 +1893,7 @@ type LockAcquireRequest struct {
 
 func (x *LockAcquireRequest) Reset() {
 	*x = LockAcquireRequest{}
-	mi := &file_lock_service_proto_msgTypes[20]
+	mi := &file_lock_service_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1721,7 +1905,7 @@ func (x *LockAcquireRequest) String() string {
 func (*LockAcquireRequest) ProtoMessage() {}
 
 func (x *LockAcquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[20]
+	mi := &file_lock_service_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1734,7 +1918,7 @@ func (x *LockAcquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAcquireRequest.ProtoReflect.Descriptor instead.
 func (*LockAcquireRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{20}
+	return file_lock_service_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *LockAcquireRequest) GetHeader() *Header {
@@ -1795,7 +1979,7 @@ type LockAcquireReply struct {
 
 func (x *LockAcquireReply) Reset() {
 	*x = LockAcquireReply{}
-	mi := &file_lock_service_proto_msgTypes[21]
+	mi := &file_lock_service_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1807,7 +1991,7 @@ func (x *LockAcquireReply) String() string {
 func (*LockAcquireReply) ProtoMessage() {}
 
 func (x *LockAcquireReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[21]
+	mi := &file_lock_service_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1820,7 +2004,7 @@ func (x *LockAcquireReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAcquireReply.ProtoReflect.Descriptor instead.
 func (*LockAcquireReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{21}
+	return file_lock_service_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LockAcquireReply) GetFence() uint64 {
@@ -1842,7 +2026,7 @@ type LockAwaitRequest struct {
 
 func (x *LockAwaitRequest) Reset() {
 	*x = LockAwaitRequest{}
-	mi := &file_lock_service_proto_msgTypes[22]
+	mi := &file_lock_service_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1854,7 +2038,7 @@ func (x *LockAwaitRequest) String() string {
 func (*LockAwaitRequest) ProtoMessage() {}
 
 func (x *LockAwaitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[22]
+	mi := &file_lock_service_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1867,7 +2051,7 @@ func (x *LockAwaitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAwaitRequest.ProtoReflect.Descriptor instead.
 func (*LockAwaitRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{22}
+	return file_lock_service_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LockAwaitRequest) GetHeader() *Header {
@@ -1911,7 +2095,7 @@ type LockReleaseRequest struct {
 
 func (x *LockReleaseRequest) Reset() {
 	*x = LockReleaseRequest{}
-	mi := &file_lock_service_proto_msgTypes[23]
+	mi := &file_lock_service_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1923,7 +2107,7 @@ func (x *LockReleaseRequest) String() string {
 func (*LockReleaseRequest) ProtoMessage() {}
 
 func (x *LockReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[23]
+	mi := &file_lock_service_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1936,7 +2120,7 @@ func (x *LockReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockReleaseRequest.ProtoReflect.Descriptor instead.
 func (*LockReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{23}
+	return file_lock_service_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LockReleaseRequest) GetHeader() *Header {
@@ -1984,7 +2168,7 @@ type LockGenerationRequest struct {
 
 func (x *LockGenerationRequest) Reset() {
 	*x = LockGenerationRequest{}
-	mi := &file_lock_service_proto_msgTypes[24]
+	mi := &file_lock_service_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1996,7 +2180,7 @@ func (x *LockGenerationRequest) String() string {
 func (*LockGenerationRequest) ProtoMessage() {}
 
 func (x *LockGenerationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[24]
+	mi := &file_lock_service_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2009,7 +2193,7 @@ func (x *LockGenerationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockGenerationRequest.ProtoReflect.Descriptor instead.
 func (*LockGenerationRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{24}
+	return file_lock_service_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LockGenerationRequest) GetHeader() *Header {
@@ -2035,7 +2219,7 @@ type LockGenerationReply struct {
 
 func (x *LockGenerationReply) Reset() {
 	*x = LockGenerationReply{}
-	mi := &file_lock_service_proto_msgTypes[25]
+	mi := &file_lock_service_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2047,7 +2231,7 @@ func (x *LockGenerationReply) String() string {
 func (*LockGenerationReply) ProtoMessage() {}
 
 func (x *LockGenerationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[25]
+	mi := &file_lock_service_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2060,7 +2244,7 @@ func (x *LockGenerationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockGenerationReply.ProtoReflect.Descriptor instead.
 func (*LockGenerationReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{25}
+	return file_lock_service_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LockGenerationReply) GetGeneration() uint64 {
@@ -2082,7 +2266,7 @@ type LockOpenSessionRequest struct {
 
 func (x *LockOpenSessionRequest) Reset() {
 	*x = LockOpenSessionRequest{}
-	mi := &file_lock_service_proto_msgTypes[26]
+	mi := &file_lock_service_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2094,7 +2278,7 @@ func (x *LockOpenSessionRequest) String() string {
 func (*LockOpenSessionRequest) ProtoMessage() {}
 
 func (x *LockOpenSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[26]
+	mi := &file_lock_service_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2107,7 +2291,7 @@ func (x *LockOpenSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockOpenSessionRequest.ProtoReflect.Descriptor instead.
 func (*LockOpenSessionRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{26}
+	return file_lock_service_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *LockOpenSessionRequest) GetHeader() *Header {
@@ -2148,7 +2332,7 @@ type LockOpenSessionReply struct {
 
 func (x *LockOpenSessionReply) Reset() {
 	*x = LockOpenSessionReply{}
-	mi := &file_lock_service_proto_msgTypes[27]
+	mi := &file_lock_service_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2160,7 +2344,7 @@ func (x *LockOpenSessionReply) String() string {
 func (*LockOpenSessionReply) ProtoMessage() {}
 
 func (x *LockOpenSessionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[27]
+	mi := &file_lock_service_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2173,7 +2357,7 @@ func (x *LockOpenSessionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockOpenSessionReply.ProtoReflect.Descriptor instead.
 func (*LockOpenSessionReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{27}
+	return file_lock_service_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LockOpenSessionReply) GetSession() uint64 {
@@ -2200,7 +2384,7 @@ type LockKeepAliveRequest struct {
 
 func (x *LockKeepAliveRequest) Reset() {
 	*x = LockKeepAliveRequest{}
-	mi := &file_lock_service_proto_msgTypes[28]
+	mi := &file_lock_service_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2212,7 +2396,7 @@ func (x *LockKeepAliveRequest) String() string {
 func (*LockKeepAliveRequest) ProtoMessage() {}
 
 func (x *LockKeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[28]
+	mi := &file_lock_service_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2225,7 +2409,7 @@ func (x *LockKeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockKeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*LockKeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{28}
+	return file_lock_service_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *LockKeepAliveRequest) GetHeader() *Header {
@@ -2252,7 +2436,7 @@ type LockKeepAliveReply struct {
 
 func (x *LockKeepAliveReply) Reset() {
 	*x = LockKeepAliveReply{}
-	mi := &file_lock_service_proto_msgTypes[29]
+	mi := &file_lock_service_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2264,7 +2448,7 @@ func (x *LockKeepAliveReply) String() string {
 func (*LockKeepAliveReply) ProtoMessage() {}
 
 func (x *LockKeepAliveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[29]
+	mi := &file_lock_service_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2277,7 +2461,7 @@ func (x *LockKeepAliveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockKeepAliveReply.ProtoReflect.Descriptor instead.
 func (*LockKeepAliveReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{29}
+	return file_lock_service_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *LockKeepAliveReply) GetTtlMs() uint32 {
@@ -2298,7 +2482,7 @@ type LockEndSessionRequest struct {
 
 func (x *LockEndSessionRequest) Reset() {
 	*x = LockEndSessionRequest{}
-	mi := &file_lock_service_proto_msgTypes[30]
+	mi := &file_lock_service_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2310,7 +2494,7 @@ func (x *LockEndSessionRequest) String() string {
 func (*LockEndSessionRequest) ProtoMessage() {}
 
 func (x *LockEndSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[30]
+	mi := &file_lock_service_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2323,7 +2507,7 @@ func (x *LockEndSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockEndSessionRequest.ProtoReflect.Descriptor instead.
 func (*LockEndSessionRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{30}
+	return file_lock_service_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LockEndSessionRequest) GetHeader() *Header {
@@ -2360,7 +2544,7 @@ type LockHoldsRequest struct {
 
 func (x *LockHoldsRequest) Reset() {
 	*x = LockHoldsRequest{}
-	mi := &file_lock_service_proto_msgTypes[31]
+	mi := &file_lock_service_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2372,7 +2556,7 @@ func (x *LockHoldsRequest) String() string {
 func (*LockHoldsRequest) ProtoMessage() {}
 
 func (x *LockHoldsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[31]
+	mi := &file_lock_service_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2385,7 +2569,7 @@ func (x *LockHoldsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHoldsRequest.ProtoReflect.Descriptor instead.
 func (*LockHoldsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{31}
+	return file_lock_service_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *LockHoldsRequest) GetHeader() *Header {
@@ -2440,7 +2624,7 @@ type LockHoldInfo struct {
 
 func (x *LockHoldInfo) Reset() {
 	*x = LockHoldInfo{}
-	mi := &file_lock_service_proto_msgTypes[32]
+	mi := &file_lock_service_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2452,7 +2636,7 @@ func (x *LockHoldInfo) String() string {
 func (*LockHoldInfo) ProtoMessage() {}
 
 func (x *LockHoldInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[32]
+	mi := &file_lock_service_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2465,7 +2649,7 @@ func (x *LockHoldInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHoldInfo.ProtoReflect.Descriptor instead.
 func (*LockHoldInfo) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{32}
+	return file_lock_service_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *LockHoldInfo) GetPath() string {
@@ -2541,7 +2725,7 @@ type LockHoldsReply struct {
 
 func (x *LockHoldsReply) Reset() {
 	*x = LockHoldsReply{}
-	mi := &file_lock_service_proto_msgTypes[33]
+	mi := &file_lock_service_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2553,7 +2737,7 @@ func (x *LockHoldsReply) String() string {
 func (*LockHoldsReply) ProtoMessage() {}
 
 func (x *LockHoldsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[33]
+	mi := &file_lock_service_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2566,7 +2750,7 @@ func (x *LockHoldsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHoldsReply.ProtoReflect.Descriptor instead.
 func (*LockHoldsReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{33}
+	return file_lock_service_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *LockHoldsReply) GetHolds() []*LockHoldInfo {
@@ -2593,7 +2777,7 @@ type LockSessionsRequest struct {
 
 func (x *LockSessionsRequest) Reset() {
 	*x = LockSessionsRequest{}
-	mi := &file_lock_service_proto_msgTypes[34]
+	mi := &file_lock_service_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2605,7 +2789,7 @@ func (x *LockSessionsRequest) String() string {
 func (*LockSessionsRequest) ProtoMessage() {}
 
 func (x *LockSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[34]
+	mi := &file_lock_service_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2618,7 +2802,7 @@ func (x *LockSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSessionsRequest.ProtoReflect.Descriptor instead.
 func (*LockSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{34}
+	return file_lock_service_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *LockSessionsRequest) GetHeader() *Header {
@@ -2650,7 +2834,7 @@ type LockSessionInfo struct {
 
 func (x *LockSessionInfo) Reset() {
 	*x = LockSessionInfo{}
-	mi := &file_lock_service_proto_msgTypes[35]
+	mi := &file_lock_service_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2662,7 +2846,7 @@ func (x *LockSessionInfo) String() string {
 func (*LockSessionInfo) ProtoMessage() {}
 
 func (x *LockSessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[35]
+	mi := &file_lock_service_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2675,7 +2859,7 @@ func (x *LockSessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSessionInfo.ProtoReflect.Descriptor instead.
 func (*LockSessionInfo) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{35}
+	return file_lock_service_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *LockSessionInfo) GetSession() uint64 {
@@ -2736,7 +2920,7 @@ type LockSessionsReply struct {
 
 func (x *LockSessionsReply) Reset() {
 	*x = LockSessionsReply{}
-	mi := &file_lock_service_proto_msgTypes[36]
+	mi := &file_lock_service_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2748,7 +2932,7 @@ func (x *LockSessionsReply) String() string {
 func (*LockSessionsReply) ProtoMessage() {}
 
 func (x *LockSessionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[36]
+	mi := &file_lock_service_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2761,7 +2945,7 @@ func (x *LockSessionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSessionsReply.ProtoReflect.Descriptor instead.
 func (*LockSessionsReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{36}
+	return file_lock_service_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *LockSessionsReply) GetSessions() []*LockSessionInfo {
@@ -2780,7 +2964,7 @@ type LockTotalsRequest struct {
 
 func (x *LockTotalsRequest) Reset() {
 	*x = LockTotalsRequest{}
-	mi := &file_lock_service_proto_msgTypes[37]
+	mi := &file_lock_service_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2792,7 +2976,7 @@ func (x *LockTotalsRequest) String() string {
 func (*LockTotalsRequest) ProtoMessage() {}
 
 func (x *LockTotalsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[37]
+	mi := &file_lock_service_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2805,7 +2989,7 @@ func (x *LockTotalsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTotalsRequest.ProtoReflect.Descriptor instead.
 func (*LockTotalsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{37}
+	return file_lock_service_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *LockTotalsRequest) GetHeader() *Header {
@@ -2833,7 +3017,7 @@ type LockTotalsReply struct {
 
 func (x *LockTotalsReply) Reset() {
 	*x = LockTotalsReply{}
-	mi := &file_lock_service_proto_msgTypes[38]
+	mi := &file_lock_service_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2845,7 +3029,7 @@ func (x *LockTotalsReply) String() string {
 func (*LockTotalsReply) ProtoMessage() {}
 
 func (x *LockTotalsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[38]
+	mi := &file_lock_service_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2858,7 +3042,7 @@ func (x *LockTotalsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTotalsReply.ProtoReflect.Descriptor instead.
 func (*LockTotalsReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{38}
+	return file_lock_service_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *LockTotalsReply) GetRevision() uint64 {
@@ -2944,7 +3128,7 @@ type LockWatchRequest struct {
 
 func (x *LockWatchRequest) Reset() {
 	*x = LockWatchRequest{}
-	mi := &file_lock_service_proto_msgTypes[39]
+	mi := &file_lock_service_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2956,7 +3140,7 @@ func (x *LockWatchRequest) String() string {
 func (*LockWatchRequest) ProtoMessage() {}
 
 func (x *LockWatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[39]
+	mi := &file_lock_service_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2969,7 +3153,7 @@ func (x *LockWatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockWatchRequest.ProtoReflect.Descriptor instead.
 func (*LockWatchRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{39}
+	return file_lock_service_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *LockWatchRequest) GetHeader() *Header {
@@ -3020,7 +3204,7 @@ type LockWatchReply struct {
 
 func (x *LockWatchReply) Reset() {
 	*x = LockWatchReply{}
-	mi := &file_lock_service_proto_msgTypes[40]
+	mi := &file_lock_service_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3032,7 +3216,7 @@ func (x *LockWatchReply) String() string {
 func (*LockWatchReply) ProtoMessage() {}
 
 func (x *LockWatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[40]
+	mi := &file_lock_service_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3045,7 +3229,7 @@ func (x *LockWatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockWatchReply.ProtoReflect.Descriptor instead.
 func (*LockWatchReply) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{40}
+	return file_lock_service_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *LockWatchReply) GetRevision() uint64 {
@@ -3090,7 +3274,7 @@ type LockWatchEvent struct {
 
 func (x *LockWatchEvent) Reset() {
 	*x = LockWatchEvent{}
-	mi := &file_lock_service_proto_msgTypes[41]
+	mi := &file_lock_service_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3102,7 +3286,7 @@ func (x *LockWatchEvent) String() string {
 func (*LockWatchEvent) ProtoMessage() {}
 
 func (x *LockWatchEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[41]
+	mi := &file_lock_service_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3115,7 +3299,7 @@ func (x *LockWatchEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockWatchEvent.ProtoReflect.Descriptor instead.
 func (*LockWatchEvent) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{41}
+	return file_lock_service_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *LockWatchEvent) GetKind() LockWatchEvent_Kind {
@@ -3170,7 +3354,7 @@ type LockCompactRequest struct {
 
 func (x *LockCompactRequest) Reset() {
 	*x = LockCompactRequest{}
-	mi := &file_lock_service_proto_msgTypes[42]
+	mi := &file_lock_service_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3182,7 +3366,7 @@ func (x *LockCompactRequest) String() string {
 func (*LockCompactRequest) ProtoMessage() {}
 
 func (x *LockCompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[42]
+	mi := &file_lock_service_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3195,7 +3379,7 @@ func (x *LockCompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCompactRequest.ProtoReflect.Descriptor instead.
 func (*LockCompactRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{42}
+	return file_lock_service_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *LockCompactRequest) GetHeader() *Header {
@@ -3225,7 +3409,7 @@ type LockSettingsRequest struct {
 
 func (x *LockSettingsRequest) Reset() {
 	*x = LockSettingsRequest{}
-	mi := &file_lock_service_proto_msgTypes[43]
+	mi := &file_lock_service_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3237,7 +3421,7 @@ func (x *LockSettingsRequest) String() string {
 func (*LockSettingsRequest) ProtoMessage() {}
 
 func (x *LockSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_service_proto_msgTypes[43]
+	mi := &file_lock_service_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3250,7 +3434,7 @@ func (x *LockSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSettingsRequest.ProtoReflect.Descriptor instead.
 func (*LockSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_lock_service_proto_rawDescGZIP(), []int{43}
+	return file_lock_service_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *LockSettingsRequest) GetHeader() *Header {
@@ -3292,13 +3476,14 @@ var File_lock_service_proto protoreflect.FileDescriptor
 
 const file_lock_service_proto_rawDesc = "" +
 	"\n" +
-	"\x12lock_service.proto\x12\x05dc.v1\x1a\n" +
-	"lock.proto\x1a\trpc.proto\"\x83\x01\n" +
+	"\x12lock_service.proto\x12\x05dc.v1\x1a\fcommon.proto\x1a\n" +
+	"lock.proto\x1a\trpc.proto\x1a\vvalue.proto\"\xae\x01\n" +
 	"\x12LockReplaceRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12 \n" +
 	"\vreplacement\x18\x03 \x01(\x06R\vreplacement\x12\x10\n" +
-	"\x03end\x18\x04 \x01(\bR\x03end\"\xcd\x02\n" +
+	"\x03end\x18\x04 \x01(\bR\x03end\x12)\n" +
+	"\x04ends\x18\x05 \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\"\xcd\x02\n" +
 	"\fLockFileInfo\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\bR\x03dir\x12\x18\n" +
@@ -3314,14 +3499,18 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x05value\x18\v \x01(\fR\x05value\x12\x16\n" +
 	"\x06absent\x18\f \x01(\bR\x06absent\x12\x18\n" +
 	"\aentries\x18\r \x01(\rR\aentries\x12\x16\n" +
-	"\x06denied\x18\x0e \x01(\bR\x06denied\"\x9c\x01\n" +
+	"\x06denied\x18\x0e \x01(\bR\x06denied\"\x9f\x02\n" +
 	"\x0fLockStatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
 	"\x05value\x18\x03 \x01(\bR\x05value\x12\x0e\n" +
 	"\x02at\x18\x04 \x01(\x04R\x02at\x12\x14\n" +
 	"\x05stale\x18\x05 \x01(\bR\x05stale\x12\x12\n" +
-	"\x04wait\x18\x06 \x01(\bR\x04wait\"\xa2\x01\n" +
+	"\x04wait\x18\x06 \x01(\bR\x04wait\x129\n" +
+	"\vshort_lease\x18\a \x01(\v2\x18.dc.v1.ShortLeaseRequestR\n" +
+	"shortLease\x12)\n" +
+	"\x04ends\x18\b \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\x12\x1b\n" +
+	"\tdir_lease\x182 \x01(\bR\bdirLease\"\xe5\x01\n" +
 	"\rLockStatReply\x12'\n" +
 	"\x04file\x18\x01 \x01(\v2\x13.dc.v1.LockFileInfoR\x04file\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x14\n" +
@@ -3329,11 +3518,18 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x06shared\x18\x04 \x01(\bR\x06shared\x12\x1e\n" +
 	"\n" +
 	"unfinished\x18\x05 \x01(\bR\n" +
-	"unfinished\"g\n" +
+	"unfinished\x12\x1f\n" +
+	"\vshort_lease\x18\x06 \x01(\bR\n" +
+	"shortLease\x12 \n" +
+	"\fdir_lease_ns\x182 \x01(\x03R\n" +
+	"dirLeaseNs\"\xcd\x01\n" +
 	"\x10LockStatsRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
 	"\x05paths\x18\x02 \x03(\fR\x05paths\x12\x16\n" +
-	"\x06values\x18\x03 \x01(\bR\x06values\"<\n" +
+	"\x06values\x18\x03 \x01(\bR\x06values\x129\n" +
+	"\vshort_lease\x18\x04 \x01(\v2\x18.dc.v1.ShortLeaseRequestR\n" +
+	"shortLease\x12)\n" +
+	"\x04ends\x18\x05 \x03(\v2\x15.dc.v1.ReplacementEndR\x04ends\"<\n" +
 	"\x0eLockStatsReply\x12*\n" +
 	"\x05files\x18\x01 \x03(\v2\x14.dc.v1.LockStatReplyR\x05files\"\x9e\x01\n" +
 	"\x0fLockListRequest\x12%\n" +
@@ -3408,14 +3604,21 @@ const file_lock_service_proto_rawDesc = "" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12'\n" +
 	"\x04file\x18\x03 \x01(\v2\x13.dc.v1.LockFileInfoR\x04file\x12\x12\n" +
-	"\x04more\x18\x04 \x01(\bR\x04more\"\xd4\x01\n" +
+	"\x04more\x18\x04 \x01(\bR\x04more\"\x86\x02\n" +
 	"\x0eLockTxnRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x127\n" +
 	"\n" +
 	"conditions\x18\x02 \x03(\v2\x17.dc.v1.LockTxnConditionR\n" +
 	"conditions\x12+\n" +
 	"\x04then\x18\x03 \x03(\v2\x17.dc.v1.LockTxnOperationR\x04then\x125\n" +
-	"\totherwise\x18\x04 \x03(\v2\x17.dc.v1.LockTxnOperationR\totherwise\"\xf8\x01\n" +
+	"\totherwise\x18\x04 \x03(\v2\x17.dc.v1.LockTxnOperationR\totherwise\x120\n" +
+	"\arefusal\x18\x05 \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\"\x80\x01\n" +
+	"\x0fLockTxnsRequest\x12%\n" +
+	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12)\n" +
+	"\x04txns\x18\x02 \x03(\v2\x15.dc.v1.LockTxnRequestR\x04txns\x12\x1b\n" +
+	"\tread_only\x18\x03 \x01(\bR\breadOnly\"8\n" +
+	"\rLockTxnsReply\x12'\n" +
+	"\x04txns\x18\x01 \x03(\v2\x13.dc.v1.LockTxnReplyR\x04txns\"\xf8\x01\n" +
 	"\x10LockTxnCondition\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x00R\aversion\x88\x01\x01\x12\x16\n" +
@@ -3444,11 +3647,12 @@ const file_lock_service_proto_rawDesc = "" +
 	"\n" +
 	"KIND_MKDIR\x10\x04\x12\x0f\n" +
 	"\vKIND_APPEND\x10\x05\x12\r\n" +
-	"\tKIND_LIST\x10\x06\"i\n" +
+	"\tKIND_LIST\x10\x06\"\x9b\x01\n" +
 	"\fLockTxnReply\x12\x12\n" +
 	"\x04then\x18\x01 \x01(\bR\x04then\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12)\n" +
-	"\x05reads\x18\x03 \x03(\v2\x13.dc.v1.LockFileInfoR\x05reads\"\xca\x01\n" +
+	"\x05reads\x18\x03 \x03(\v2\x13.dc.v1.LockFileInfoR\x05reads\x120\n" +
+	"\arefusal\x18\x04 \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\"\xca\x01\n" +
 	"\x12LockAcquireRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
@@ -3585,7 +3789,7 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x0e_lock_delay_msB\x11\n" +
 	"\x0f_history_age_msB\x10\n" +
 	"\x0e_history_bytesB\x14\n" +
-	"\x12_history_revisions2\xc5\v\n" +
+	"\x12_history_revisions2\xfb\v\n" +
 	"\x04Lock\x124\n" +
 	"\x04Stat\x12\x16.dc.v1.LockStatRequest\x1a\x14.dc.v1.LockStatReply\x127\n" +
 	"\x05Stats\x12\x17.dc.v1.LockStatsRequest\x1a\x15.dc.v1.LockStatsReply\x124\n" +
@@ -3595,7 +3799,8 @@ const file_lock_service_proto_rawDesc = "" +
 	"\x06Remove\x12\x18.dc.v1.LockRemoveRequest\x1a\x16.dc.v1.LockChangeReply\x12:\n" +
 	"\x06Rename\x12\x18.dc.v1.LockRenameRequest\x1a\x16.dc.v1.LockChangeReply\x12<\n" +
 	"\aSetAttr\x12\x19.dc.v1.LockSetAttrRequest\x1a\x16.dc.v1.LockChangeReply\x121\n" +
-	"\x03Txn\x12\x15.dc.v1.LockTxnRequest\x1a\x13.dc.v1.LockTxnReply\x12=\n" +
+	"\x03Txn\x12\x15.dc.v1.LockTxnRequest\x1a\x13.dc.v1.LockTxnReply\x124\n" +
+	"\x04Txns\x12\x16.dc.v1.LockTxnsRequest\x1a\x14.dc.v1.LockTxnsReply\x12=\n" +
 	"\aAcquire\x12\x19.dc.v1.LockAcquireRequest\x1a\x17.dc.v1.LockAcquireReply\x129\n" +
 	"\x05Await\x12\x17.dc.v1.LockAwaitRequest\x1a\x17.dc.v1.LockAcquireReply\x12<\n" +
 	"\aRelease\x12\x19.dc.v1.LockReleaseRequest\x1a\x16.dc.v1.LockChangeReply\x12;\n" +
@@ -3627,7 +3832,7 @@ func file_lock_service_proto_rawDescGZIP() []byte {
 }
 
 var file_lock_service_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_lock_service_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_lock_service_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_lock_service_proto_goTypes = []any{
 	(LockTxnOperation_Kind)(0),     // 0: dc.v1.LockTxnOperation.Kind
 	(LockWatchEvent_Kind)(0),       // 1: dc.v1.LockWatchEvent.Kind
@@ -3648,134 +3853,151 @@ var file_lock_service_proto_goTypes = []any{
 	(*LockSetAttrRequest)(nil),     // 16: dc.v1.LockSetAttrRequest
 	(*LockChangeReply)(nil),        // 17: dc.v1.LockChangeReply
 	(*LockTxnRequest)(nil),         // 18: dc.v1.LockTxnRequest
-	(*LockTxnCondition)(nil),       // 19: dc.v1.LockTxnCondition
-	(*LockTxnOperation)(nil),       // 20: dc.v1.LockTxnOperation
-	(*LockTxnReply)(nil),           // 21: dc.v1.LockTxnReply
-	(*LockAcquireRequest)(nil),     // 22: dc.v1.LockAcquireRequest
-	(*LockAcquireReply)(nil),       // 23: dc.v1.LockAcquireReply
-	(*LockAwaitRequest)(nil),       // 24: dc.v1.LockAwaitRequest
-	(*LockReleaseRequest)(nil),     // 25: dc.v1.LockReleaseRequest
-	(*LockGenerationRequest)(nil),  // 26: dc.v1.LockGenerationRequest
-	(*LockGenerationReply)(nil),    // 27: dc.v1.LockGenerationReply
-	(*LockOpenSessionRequest)(nil), // 28: dc.v1.LockOpenSessionRequest
-	(*LockOpenSessionReply)(nil),   // 29: dc.v1.LockOpenSessionReply
-	(*LockKeepAliveRequest)(nil),   // 30: dc.v1.LockKeepAliveRequest
-	(*LockKeepAliveReply)(nil),     // 31: dc.v1.LockKeepAliveReply
-	(*LockEndSessionRequest)(nil),  // 32: dc.v1.LockEndSessionRequest
-	(*LockHoldsRequest)(nil),       // 33: dc.v1.LockHoldsRequest
-	(*LockHoldInfo)(nil),           // 34: dc.v1.LockHoldInfo
-	(*LockHoldsReply)(nil),         // 35: dc.v1.LockHoldsReply
-	(*LockSessionsRequest)(nil),    // 36: dc.v1.LockSessionsRequest
-	(*LockSessionInfo)(nil),        // 37: dc.v1.LockSessionInfo
-	(*LockSessionsReply)(nil),      // 38: dc.v1.LockSessionsReply
-	(*LockTotalsRequest)(nil),      // 39: dc.v1.LockTotalsRequest
-	(*LockTotalsReply)(nil),        // 40: dc.v1.LockTotalsReply
-	(*LockWatchRequest)(nil),       // 41: dc.v1.LockWatchRequest
-	(*LockWatchReply)(nil),         // 42: dc.v1.LockWatchReply
-	(*LockWatchEvent)(nil),         // 43: dc.v1.LockWatchEvent
-	(*LockCompactRequest)(nil),     // 44: dc.v1.LockCompactRequest
-	(*LockSettingsRequest)(nil),    // 45: dc.v1.LockSettingsRequest
-	(*Header)(nil),                 // 46: dc.v1.Header
-	(*command.LockBatch)(nil),      // 47: dc.command.v1.LockBatch
-	(*command.LockResult)(nil),     // 48: dc.command.v1.LockResult
+	(*LockTxnsRequest)(nil),        // 19: dc.v1.LockTxnsRequest
+	(*LockTxnsReply)(nil),          // 20: dc.v1.LockTxnsReply
+	(*LockTxnCondition)(nil),       // 21: dc.v1.LockTxnCondition
+	(*LockTxnOperation)(nil),       // 22: dc.v1.LockTxnOperation
+	(*LockTxnReply)(nil),           // 23: dc.v1.LockTxnReply
+	(*LockAcquireRequest)(nil),     // 24: dc.v1.LockAcquireRequest
+	(*LockAcquireReply)(nil),       // 25: dc.v1.LockAcquireReply
+	(*LockAwaitRequest)(nil),       // 26: dc.v1.LockAwaitRequest
+	(*LockReleaseRequest)(nil),     // 27: dc.v1.LockReleaseRequest
+	(*LockGenerationRequest)(nil),  // 28: dc.v1.LockGenerationRequest
+	(*LockGenerationReply)(nil),    // 29: dc.v1.LockGenerationReply
+	(*LockOpenSessionRequest)(nil), // 30: dc.v1.LockOpenSessionRequest
+	(*LockOpenSessionReply)(nil),   // 31: dc.v1.LockOpenSessionReply
+	(*LockKeepAliveRequest)(nil),   // 32: dc.v1.LockKeepAliveRequest
+	(*LockKeepAliveReply)(nil),     // 33: dc.v1.LockKeepAliveReply
+	(*LockEndSessionRequest)(nil),  // 34: dc.v1.LockEndSessionRequest
+	(*LockHoldsRequest)(nil),       // 35: dc.v1.LockHoldsRequest
+	(*LockHoldInfo)(nil),           // 36: dc.v1.LockHoldInfo
+	(*LockHoldsReply)(nil),         // 37: dc.v1.LockHoldsReply
+	(*LockSessionsRequest)(nil),    // 38: dc.v1.LockSessionsRequest
+	(*LockSessionInfo)(nil),        // 39: dc.v1.LockSessionInfo
+	(*LockSessionsReply)(nil),      // 40: dc.v1.LockSessionsReply
+	(*LockTotalsRequest)(nil),      // 41: dc.v1.LockTotalsRequest
+	(*LockTotalsReply)(nil),        // 42: dc.v1.LockTotalsReply
+	(*LockWatchRequest)(nil),       // 43: dc.v1.LockWatchRequest
+	(*LockWatchReply)(nil),         // 44: dc.v1.LockWatchReply
+	(*LockWatchEvent)(nil),         // 45: dc.v1.LockWatchEvent
+	(*LockCompactRequest)(nil),     // 46: dc.v1.LockCompactRequest
+	(*LockSettingsRequest)(nil),    // 47: dc.v1.LockSettingsRequest
+	(*Header)(nil),                 // 48: dc.v1.Header
+	(*ReplacementEnd)(nil),         // 49: dc.v1.ReplacementEnd
+	(*ShortLeaseRequest)(nil),      // 50: dc.v1.ShortLeaseRequest
+	(*command.LockBatch)(nil),      // 51: dc.command.v1.LockBatch
+	(*command.Refusal)(nil),        // 52: dc.command.v1.Refusal
+	(*command.LockResult)(nil),     // 53: dc.command.v1.LockResult
 }
 var file_lock_service_proto_depIdxs = []int32{
-	46, // 0: dc.v1.LockReplaceRequest.header:type_name -> dc.v1.Header
-	46, // 1: dc.v1.LockStatRequest.header:type_name -> dc.v1.Header
-	3,  // 2: dc.v1.LockStatReply.file:type_name -> dc.v1.LockFileInfo
-	46, // 3: dc.v1.LockStatsRequest.header:type_name -> dc.v1.Header
-	5,  // 4: dc.v1.LockStatsReply.files:type_name -> dc.v1.LockStatReply
-	46, // 5: dc.v1.LockListRequest.header:type_name -> dc.v1.Header
-	3,  // 6: dc.v1.LockListReply.files:type_name -> dc.v1.LockFileInfo
-	46, // 7: dc.v1.LockCreateRequest.header:type_name -> dc.v1.Header
-	46, // 8: dc.v1.LockPutRequest.header:type_name -> dc.v1.Header
-	11, // 9: dc.v1.LockPutRequest.guard:type_name -> dc.v1.LockGuard
-	46, // 10: dc.v1.LockBatchRequest.header:type_name -> dc.v1.Header
-	47, // 11: dc.v1.LockBatchRequest.batch:type_name -> dc.command.v1.LockBatch
-	46, // 12: dc.v1.LockRemoveRequest.header:type_name -> dc.v1.Header
-	11, // 13: dc.v1.LockRemoveRequest.guard:type_name -> dc.v1.LockGuard
-	46, // 14: dc.v1.LockRenameRequest.header:type_name -> dc.v1.Header
-	46, // 15: dc.v1.LockSetAttrRequest.header:type_name -> dc.v1.Header
-	3,  // 16: dc.v1.LockChangeReply.file:type_name -> dc.v1.LockFileInfo
-	46, // 17: dc.v1.LockTxnRequest.header:type_name -> dc.v1.Header
-	19, // 18: dc.v1.LockTxnRequest.conditions:type_name -> dc.v1.LockTxnCondition
-	20, // 19: dc.v1.LockTxnRequest.then:type_name -> dc.v1.LockTxnOperation
-	20, // 20: dc.v1.LockTxnRequest.otherwise:type_name -> dc.v1.LockTxnOperation
-	0,  // 21: dc.v1.LockTxnOperation.kind:type_name -> dc.v1.LockTxnOperation.Kind
-	3,  // 22: dc.v1.LockTxnReply.reads:type_name -> dc.v1.LockFileInfo
-	46, // 23: dc.v1.LockAcquireRequest.header:type_name -> dc.v1.Header
-	46, // 24: dc.v1.LockAwaitRequest.header:type_name -> dc.v1.Header
-	46, // 25: dc.v1.LockReleaseRequest.header:type_name -> dc.v1.Header
-	46, // 26: dc.v1.LockGenerationRequest.header:type_name -> dc.v1.Header
-	46, // 27: dc.v1.LockOpenSessionRequest.header:type_name -> dc.v1.Header
-	46, // 28: dc.v1.LockKeepAliveRequest.header:type_name -> dc.v1.Header
-	46, // 29: dc.v1.LockEndSessionRequest.header:type_name -> dc.v1.Header
-	46, // 30: dc.v1.LockHoldsRequest.header:type_name -> dc.v1.Header
-	34, // 31: dc.v1.LockHoldsReply.holds:type_name -> dc.v1.LockHoldInfo
-	46, // 32: dc.v1.LockSessionsRequest.header:type_name -> dc.v1.Header
-	37, // 33: dc.v1.LockSessionsReply.sessions:type_name -> dc.v1.LockSessionInfo
-	46, // 34: dc.v1.LockTotalsRequest.header:type_name -> dc.v1.Header
-	46, // 35: dc.v1.LockWatchRequest.header:type_name -> dc.v1.Header
-	43, // 36: dc.v1.LockWatchReply.events:type_name -> dc.v1.LockWatchEvent
-	1,  // 37: dc.v1.LockWatchEvent.kind:type_name -> dc.v1.LockWatchEvent.Kind
-	3,  // 38: dc.v1.LockWatchEvent.file:type_name -> dc.v1.LockFileInfo
-	34, // 39: dc.v1.LockWatchEvent.hold:type_name -> dc.v1.LockHoldInfo
-	3,  // 40: dc.v1.LockWatchEvent.before:type_name -> dc.v1.LockFileInfo
-	46, // 41: dc.v1.LockCompactRequest.header:type_name -> dc.v1.Header
-	46, // 42: dc.v1.LockSettingsRequest.header:type_name -> dc.v1.Header
-	4,  // 43: dc.v1.Lock.Stat:input_type -> dc.v1.LockStatRequest
-	6,  // 44: dc.v1.Lock.Stats:input_type -> dc.v1.LockStatsRequest
-	8,  // 45: dc.v1.Lock.List:input_type -> dc.v1.LockListRequest
-	10, // 46: dc.v1.Lock.Create:input_type -> dc.v1.LockCreateRequest
-	12, // 47: dc.v1.Lock.Put:input_type -> dc.v1.LockPutRequest
-	14, // 48: dc.v1.Lock.Remove:input_type -> dc.v1.LockRemoveRequest
-	15, // 49: dc.v1.Lock.Rename:input_type -> dc.v1.LockRenameRequest
-	16, // 50: dc.v1.Lock.SetAttr:input_type -> dc.v1.LockSetAttrRequest
-	18, // 51: dc.v1.Lock.Txn:input_type -> dc.v1.LockTxnRequest
-	22, // 52: dc.v1.Lock.Acquire:input_type -> dc.v1.LockAcquireRequest
-	24, // 53: dc.v1.Lock.Await:input_type -> dc.v1.LockAwaitRequest
-	25, // 54: dc.v1.Lock.Release:input_type -> dc.v1.LockReleaseRequest
-	13, // 55: dc.v1.Lock.Batch:input_type -> dc.v1.LockBatchRequest
-	26, // 56: dc.v1.Lock.Generation:input_type -> dc.v1.LockGenerationRequest
-	28, // 57: dc.v1.Lock.OpenSession:input_type -> dc.v1.LockOpenSessionRequest
-	30, // 58: dc.v1.Lock.KeepAlive:input_type -> dc.v1.LockKeepAliveRequest
-	32, // 59: dc.v1.Lock.EndSession:input_type -> dc.v1.LockEndSessionRequest
-	33, // 60: dc.v1.Lock.Holds:input_type -> dc.v1.LockHoldsRequest
-	36, // 61: dc.v1.Lock.Sessions:input_type -> dc.v1.LockSessionsRequest
-	39, // 62: dc.v1.Lock.Totals:input_type -> dc.v1.LockTotalsRequest
-	41, // 63: dc.v1.Lock.Watch:input_type -> dc.v1.LockWatchRequest
-	44, // 64: dc.v1.Lock.Compact:input_type -> dc.v1.LockCompactRequest
-	45, // 65: dc.v1.Lock.Settings:input_type -> dc.v1.LockSettingsRequest
-	2,  // 66: dc.v1.Lock.Replace:input_type -> dc.v1.LockReplaceRequest
-	5,  // 67: dc.v1.Lock.Stat:output_type -> dc.v1.LockStatReply
-	7,  // 68: dc.v1.Lock.Stats:output_type -> dc.v1.LockStatsReply
-	9,  // 69: dc.v1.Lock.List:output_type -> dc.v1.LockListReply
-	17, // 70: dc.v1.Lock.Create:output_type -> dc.v1.LockChangeReply
-	17, // 71: dc.v1.Lock.Put:output_type -> dc.v1.LockChangeReply
-	17, // 72: dc.v1.Lock.Remove:output_type -> dc.v1.LockChangeReply
-	17, // 73: dc.v1.Lock.Rename:output_type -> dc.v1.LockChangeReply
-	17, // 74: dc.v1.Lock.SetAttr:output_type -> dc.v1.LockChangeReply
-	21, // 75: dc.v1.Lock.Txn:output_type -> dc.v1.LockTxnReply
-	23, // 76: dc.v1.Lock.Acquire:output_type -> dc.v1.LockAcquireReply
-	23, // 77: dc.v1.Lock.Await:output_type -> dc.v1.LockAcquireReply
-	17, // 78: dc.v1.Lock.Release:output_type -> dc.v1.LockChangeReply
-	48, // 79: dc.v1.Lock.Batch:output_type -> dc.command.v1.LockResult
-	27, // 80: dc.v1.Lock.Generation:output_type -> dc.v1.LockGenerationReply
-	29, // 81: dc.v1.Lock.OpenSession:output_type -> dc.v1.LockOpenSessionReply
-	31, // 82: dc.v1.Lock.KeepAlive:output_type -> dc.v1.LockKeepAliveReply
-	17, // 83: dc.v1.Lock.EndSession:output_type -> dc.v1.LockChangeReply
-	35, // 84: dc.v1.Lock.Holds:output_type -> dc.v1.LockHoldsReply
-	38, // 85: dc.v1.Lock.Sessions:output_type -> dc.v1.LockSessionsReply
-	40, // 86: dc.v1.Lock.Totals:output_type -> dc.v1.LockTotalsReply
-	42, // 87: dc.v1.Lock.Watch:output_type -> dc.v1.LockWatchReply
-	17, // 88: dc.v1.Lock.Compact:output_type -> dc.v1.LockChangeReply
-	17, // 89: dc.v1.Lock.Settings:output_type -> dc.v1.LockChangeReply
-	17, // 90: dc.v1.Lock.Replace:output_type -> dc.v1.LockChangeReply
-	67, // [67:91] is the sub-list for method output_type
-	43, // [43:67] is the sub-list for method input_type
-	43, // [43:43] is the sub-list for extension type_name
-	43, // [43:43] is the sub-list for extension extendee
-	0,  // [0:43] is the sub-list for field type_name
+	48, // 0: dc.v1.LockReplaceRequest.header:type_name -> dc.v1.Header
+	49, // 1: dc.v1.LockReplaceRequest.ends:type_name -> dc.v1.ReplacementEnd
+	48, // 2: dc.v1.LockStatRequest.header:type_name -> dc.v1.Header
+	50, // 3: dc.v1.LockStatRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	49, // 4: dc.v1.LockStatRequest.ends:type_name -> dc.v1.ReplacementEnd
+	3,  // 5: dc.v1.LockStatReply.file:type_name -> dc.v1.LockFileInfo
+	48, // 6: dc.v1.LockStatsRequest.header:type_name -> dc.v1.Header
+	50, // 7: dc.v1.LockStatsRequest.short_lease:type_name -> dc.v1.ShortLeaseRequest
+	49, // 8: dc.v1.LockStatsRequest.ends:type_name -> dc.v1.ReplacementEnd
+	5,  // 9: dc.v1.LockStatsReply.files:type_name -> dc.v1.LockStatReply
+	48, // 10: dc.v1.LockListRequest.header:type_name -> dc.v1.Header
+	3,  // 11: dc.v1.LockListReply.files:type_name -> dc.v1.LockFileInfo
+	48, // 12: dc.v1.LockCreateRequest.header:type_name -> dc.v1.Header
+	48, // 13: dc.v1.LockPutRequest.header:type_name -> dc.v1.Header
+	11, // 14: dc.v1.LockPutRequest.guard:type_name -> dc.v1.LockGuard
+	48, // 15: dc.v1.LockBatchRequest.header:type_name -> dc.v1.Header
+	51, // 16: dc.v1.LockBatchRequest.batch:type_name -> dc.command.v1.LockBatch
+	48, // 17: dc.v1.LockRemoveRequest.header:type_name -> dc.v1.Header
+	11, // 18: dc.v1.LockRemoveRequest.guard:type_name -> dc.v1.LockGuard
+	48, // 19: dc.v1.LockRenameRequest.header:type_name -> dc.v1.Header
+	48, // 20: dc.v1.LockSetAttrRequest.header:type_name -> dc.v1.Header
+	3,  // 21: dc.v1.LockChangeReply.file:type_name -> dc.v1.LockFileInfo
+	48, // 22: dc.v1.LockTxnRequest.header:type_name -> dc.v1.Header
+	21, // 23: dc.v1.LockTxnRequest.conditions:type_name -> dc.v1.LockTxnCondition
+	22, // 24: dc.v1.LockTxnRequest.then:type_name -> dc.v1.LockTxnOperation
+	22, // 25: dc.v1.LockTxnRequest.otherwise:type_name -> dc.v1.LockTxnOperation
+	52, // 26: dc.v1.LockTxnRequest.refusal:type_name -> dc.command.v1.Refusal
+	48, // 27: dc.v1.LockTxnsRequest.header:type_name -> dc.v1.Header
+	18, // 28: dc.v1.LockTxnsRequest.txns:type_name -> dc.v1.LockTxnRequest
+	23, // 29: dc.v1.LockTxnsReply.txns:type_name -> dc.v1.LockTxnReply
+	0,  // 30: dc.v1.LockTxnOperation.kind:type_name -> dc.v1.LockTxnOperation.Kind
+	3,  // 31: dc.v1.LockTxnReply.reads:type_name -> dc.v1.LockFileInfo
+	52, // 32: dc.v1.LockTxnReply.refusal:type_name -> dc.command.v1.Refusal
+	48, // 33: dc.v1.LockAcquireRequest.header:type_name -> dc.v1.Header
+	48, // 34: dc.v1.LockAwaitRequest.header:type_name -> dc.v1.Header
+	48, // 35: dc.v1.LockReleaseRequest.header:type_name -> dc.v1.Header
+	48, // 36: dc.v1.LockGenerationRequest.header:type_name -> dc.v1.Header
+	48, // 37: dc.v1.LockOpenSessionRequest.header:type_name -> dc.v1.Header
+	48, // 38: dc.v1.LockKeepAliveRequest.header:type_name -> dc.v1.Header
+	48, // 39: dc.v1.LockEndSessionRequest.header:type_name -> dc.v1.Header
+	48, // 40: dc.v1.LockHoldsRequest.header:type_name -> dc.v1.Header
+	36, // 41: dc.v1.LockHoldsReply.holds:type_name -> dc.v1.LockHoldInfo
+	48, // 42: dc.v1.LockSessionsRequest.header:type_name -> dc.v1.Header
+	39, // 43: dc.v1.LockSessionsReply.sessions:type_name -> dc.v1.LockSessionInfo
+	48, // 44: dc.v1.LockTotalsRequest.header:type_name -> dc.v1.Header
+	48, // 45: dc.v1.LockWatchRequest.header:type_name -> dc.v1.Header
+	45, // 46: dc.v1.LockWatchReply.events:type_name -> dc.v1.LockWatchEvent
+	1,  // 47: dc.v1.LockWatchEvent.kind:type_name -> dc.v1.LockWatchEvent.Kind
+	3,  // 48: dc.v1.LockWatchEvent.file:type_name -> dc.v1.LockFileInfo
+	36, // 49: dc.v1.LockWatchEvent.hold:type_name -> dc.v1.LockHoldInfo
+	3,  // 50: dc.v1.LockWatchEvent.before:type_name -> dc.v1.LockFileInfo
+	48, // 51: dc.v1.LockCompactRequest.header:type_name -> dc.v1.Header
+	48, // 52: dc.v1.LockSettingsRequest.header:type_name -> dc.v1.Header
+	4,  // 53: dc.v1.Lock.Stat:input_type -> dc.v1.LockStatRequest
+	6,  // 54: dc.v1.Lock.Stats:input_type -> dc.v1.LockStatsRequest
+	8,  // 55: dc.v1.Lock.List:input_type -> dc.v1.LockListRequest
+	10, // 56: dc.v1.Lock.Create:input_type -> dc.v1.LockCreateRequest
+	12, // 57: dc.v1.Lock.Put:input_type -> dc.v1.LockPutRequest
+	14, // 58: dc.v1.Lock.Remove:input_type -> dc.v1.LockRemoveRequest
+	15, // 59: dc.v1.Lock.Rename:input_type -> dc.v1.LockRenameRequest
+	16, // 60: dc.v1.Lock.SetAttr:input_type -> dc.v1.LockSetAttrRequest
+	18, // 61: dc.v1.Lock.Txn:input_type -> dc.v1.LockTxnRequest
+	19, // 62: dc.v1.Lock.Txns:input_type -> dc.v1.LockTxnsRequest
+	24, // 63: dc.v1.Lock.Acquire:input_type -> dc.v1.LockAcquireRequest
+	26, // 64: dc.v1.Lock.Await:input_type -> dc.v1.LockAwaitRequest
+	27, // 65: dc.v1.Lock.Release:input_type -> dc.v1.LockReleaseRequest
+	13, // 66: dc.v1.Lock.Batch:input_type -> dc.v1.LockBatchRequest
+	28, // 67: dc.v1.Lock.Generation:input_type -> dc.v1.LockGenerationRequest
+	30, // 68: dc.v1.Lock.OpenSession:input_type -> dc.v1.LockOpenSessionRequest
+	32, // 69: dc.v1.Lock.KeepAlive:input_type -> dc.v1.LockKeepAliveRequest
+	34, // 70: dc.v1.Lock.EndSession:input_type -> dc.v1.LockEndSessionRequest
+	35, // 71: dc.v1.Lock.Holds:input_type -> dc.v1.LockHoldsRequest
+	38, // 72: dc.v1.Lock.Sessions:input_type -> dc.v1.LockSessionsRequest
+	41, // 73: dc.v1.Lock.Totals:input_type -> dc.v1.LockTotalsRequest
+	43, // 74: dc.v1.Lock.Watch:input_type -> dc.v1.LockWatchRequest
+	46, // 75: dc.v1.Lock.Compact:input_type -> dc.v1.LockCompactRequest
+	47, // 76: dc.v1.Lock.Settings:input_type -> dc.v1.LockSettingsRequest
+	2,  // 77: dc.v1.Lock.Replace:input_type -> dc.v1.LockReplaceRequest
+	5,  // 78: dc.v1.Lock.Stat:output_type -> dc.v1.LockStatReply
+	7,  // 79: dc.v1.Lock.Stats:output_type -> dc.v1.LockStatsReply
+	9,  // 80: dc.v1.Lock.List:output_type -> dc.v1.LockListReply
+	17, // 81: dc.v1.Lock.Create:output_type -> dc.v1.LockChangeReply
+	17, // 82: dc.v1.Lock.Put:output_type -> dc.v1.LockChangeReply
+	17, // 83: dc.v1.Lock.Remove:output_type -> dc.v1.LockChangeReply
+	17, // 84: dc.v1.Lock.Rename:output_type -> dc.v1.LockChangeReply
+	17, // 85: dc.v1.Lock.SetAttr:output_type -> dc.v1.LockChangeReply
+	23, // 86: dc.v1.Lock.Txn:output_type -> dc.v1.LockTxnReply
+	20, // 87: dc.v1.Lock.Txns:output_type -> dc.v1.LockTxnsReply
+	25, // 88: dc.v1.Lock.Acquire:output_type -> dc.v1.LockAcquireReply
+	25, // 89: dc.v1.Lock.Await:output_type -> dc.v1.LockAcquireReply
+	17, // 90: dc.v1.Lock.Release:output_type -> dc.v1.LockChangeReply
+	53, // 91: dc.v1.Lock.Batch:output_type -> dc.command.v1.LockResult
+	29, // 92: dc.v1.Lock.Generation:output_type -> dc.v1.LockGenerationReply
+	31, // 93: dc.v1.Lock.OpenSession:output_type -> dc.v1.LockOpenSessionReply
+	33, // 94: dc.v1.Lock.KeepAlive:output_type -> dc.v1.LockKeepAliveReply
+	17, // 95: dc.v1.Lock.EndSession:output_type -> dc.v1.LockChangeReply
+	37, // 96: dc.v1.Lock.Holds:output_type -> dc.v1.LockHoldsReply
+	40, // 97: dc.v1.Lock.Sessions:output_type -> dc.v1.LockSessionsReply
+	42, // 98: dc.v1.Lock.Totals:output_type -> dc.v1.LockTotalsReply
+	44, // 99: dc.v1.Lock.Watch:output_type -> dc.v1.LockWatchReply
+	17, // 100: dc.v1.Lock.Compact:output_type -> dc.v1.LockChangeReply
+	17, // 101: dc.v1.Lock.Settings:output_type -> dc.v1.LockChangeReply
+	17, // 102: dc.v1.Lock.Replace:output_type -> dc.v1.LockChangeReply
+	78, // [78:103] is the sub-list for method output_type
+	53, // [53:78] is the sub-list for method input_type
+	53, // [53:53] is the sub-list for extension type_name
+	53, // [53:53] is the sub-list for extension extendee
+	0,  // [0:53] is the sub-list for field type_name
 }
 
 func init() { file_lock_service_proto_init() }
@@ -3784,16 +4006,17 @@ func file_lock_service_proto_init() {
 		return
 	}
 	file_rpc_proto_init()
+	file_value_proto_init()
 	file_lock_service_proto_msgTypes[14].OneofWrappers = []any{}
-	file_lock_service_proto_msgTypes[17].OneofWrappers = []any{}
-	file_lock_service_proto_msgTypes[43].OneofWrappers = []any{}
+	file_lock_service_proto_msgTypes[19].OneofWrappers = []any{}
+	file_lock_service_proto_msgTypes[45].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_lock_service_proto_rawDesc), len(file_lock_service_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   44,
+			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -31,6 +31,7 @@ const (
 	Lock_Rename_FullMethodName      = "/dc.v1.Lock/Rename"
 	Lock_SetAttr_FullMethodName     = "/dc.v1.Lock/SetAttr"
 	Lock_Txn_FullMethodName         = "/dc.v1.Lock/Txn"
+	Lock_Txns_FullMethodName        = "/dc.v1.Lock/Txns"
 	Lock_Acquire_FullMethodName     = "/dc.v1.Lock/Acquire"
 	Lock_Await_FullMethodName       = "/dc.v1.Lock/Await"
 	Lock_Release_FullMethodName     = "/dc.v1.Lock/Release"
@@ -63,6 +64,8 @@ type LockClient interface {
 	Rename(ctx context.Context, in *LockRenameRequest, opts ...grpc.CallOption) (*LockChangeReply, error)
 	SetAttr(ctx context.Context, in *LockSetAttrRequest, opts ...grpc.CallOption) (*LockChangeReply, error)
 	Txn(ctx context.Context, in *LockTxnRequest, opts ...grpc.CallOption) (*LockTxnReply, error)
+	// Txns runs transactions in order. Format 0.12.
+	Txns(ctx context.Context, in *LockTxnsRequest, opts ...grpc.CallOption) (*LockTxnsReply, error)
 	// Locks. Acquire answers granted, queued, or Again; Await waits for the grant of a queued one.
 	Acquire(ctx context.Context, in *LockAcquireRequest, opts ...grpc.CallOption) (*LockAcquireReply, error)
 	Await(ctx context.Context, in *LockAwaitRequest, opts ...grpc.CallOption) (*LockAcquireReply, error)
@@ -177,6 +180,16 @@ func (c *lockClient) Txn(ctx context.Context, in *LockTxnRequest, opts ...grpc.C
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LockTxnReply)
 	err := c.cc.Invoke(ctx, Lock_Txn_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lockClient) Txns(ctx context.Context, in *LockTxnsRequest, opts ...grpc.CallOption) (*LockTxnsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LockTxnsReply)
+	err := c.cc.Invoke(ctx, Lock_Txns_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -357,6 +370,8 @@ type LockServer interface {
 	Rename(context.Context, *LockRenameRequest) (*LockChangeReply, error)
 	SetAttr(context.Context, *LockSetAttrRequest) (*LockChangeReply, error)
 	Txn(context.Context, *LockTxnRequest) (*LockTxnReply, error)
+	// Txns runs transactions in order. Format 0.12.
+	Txns(context.Context, *LockTxnsRequest) (*LockTxnsReply, error)
 	// Locks. Acquire answers granted, queued, or Again; Await waits for the grant of a queued one.
 	Acquire(context.Context, *LockAcquireRequest) (*LockAcquireReply, error)
 	Await(context.Context, *LockAwaitRequest) (*LockAcquireReply, error)
@@ -413,6 +428,9 @@ func (UnimplementedLockServer) SetAttr(context.Context, *LockSetAttrRequest) (*L
 }
 func (UnimplementedLockServer) Txn(context.Context, *LockTxnRequest) (*LockTxnReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Txn not implemented")
+}
+func (UnimplementedLockServer) Txns(context.Context, *LockTxnsRequest) (*LockTxnsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Txns not implemented")
 }
 func (UnimplementedLockServer) Acquire(context.Context, *LockAcquireRequest) (*LockAcquireReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Acquire not implemented")
@@ -638,6 +656,24 @@ func _Lock_Txn_Handler(srv interface{}, ctx context.Context, dec func(interface{
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(LockServer).Txn(ctx, req.(*LockTxnRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Lock_Txns_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LockTxnsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServer).Txns(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Lock_Txns_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServer).Txns(ctx, req.(*LockTxnsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -947,6 +983,10 @@ var Lock_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Txn",
 			Handler:    _Lock_Txn_Handler,
+		},
+		{
+			MethodName: "Txns",
+			Handler:    _Lock_Txns_Handler,
 		},
 		{
 			MethodName: "Acquire",

@@ -346,6 +346,9 @@ type TopicStatRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Header        *Header                `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Topic         uint64                 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	DirLease      bool                   `protobuf:"varint,50,opt,name=dir_lease,json=dirLease,proto3" json:"dir_lease,omitempty"`       // asks for a directory lease (srv/shortlease)
+	Group         string                 `protobuf:"bytes,51,opt,name=group,proto3" json:"group,omitempty"`                              // the lease is for this consumer group
+	ShortLease    bool                   `protobuf:"varint,52,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"` // asks that no partition grows for dc.ShortLease
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -394,10 +397,34 @@ func (x *TopicStatRequest) GetTopic() uint64 {
 	return 0
 }
 
+func (x *TopicStatRequest) GetDirLease() bool {
+	if x != nil {
+		return x.DirLease
+	}
+	return false
+}
+
+func (x *TopicStatRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *TopicStatRequest) GetShortLease() bool {
+	if x != nil {
+		return x.ShortLease
+	}
+	return false
+}
+
 type TopicStatReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	State         *command.TopicState    `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
-	Partitions    []*TopicPartition      `protobuf:"bytes,2,rep,name=partitions,proto3" json:"partitions,omitempty"`
+	state         protoimpl.MessageState      `protogen:"open.v1"`
+	State         *command.TopicState         `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
+	Partitions    []*TopicPartition           `protobuf:"bytes,2,rep,name=partitions,proto3" json:"partitions,omitempty"`
+	DirLeaseNs    int64                       `protobuf:"varint,50,opt,name=dir_lease_ns,json=dirLeaseNs,proto3" json:"dir_lease_ns,omitempty"` // its length; 0: none
+	Group         *command.TopicGroupSettings `protobuf:"bytes,51,opt,name=group,proto3" json:"group,omitempty"`                                // if the request names one
+	ShortLease    bool                        `protobuf:"varint,52,opt,name=short_lease,json=shortLease,proto3" json:"short_lease,omitempty"`   // granted
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -444,6 +471,27 @@ func (x *TopicStatReply) GetPartitions() []*TopicPartition {
 		return x.Partitions
 	}
 	return nil
+}
+
+func (x *TopicStatReply) GetDirLeaseNs() int64 {
+	if x != nil {
+		return x.DirLeaseNs
+	}
+	return 0
+}
+
+func (x *TopicStatReply) GetGroup() *command.TopicGroupSettings {
+	if x != nil {
+		return x.Group
+	}
+	return nil
+}
+
+func (x *TopicStatReply) GetShortLease() bool {
+	if x != nil {
+		return x.ShortLease
+	}
+	return false
 }
 
 type TopicPartition struct {
@@ -1755,15 +1803,24 @@ const file_topic_service_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x125\n" +
 	"\aparcels\x18\x02 \x01(\v2\x1b.dc.command.v1.TopicDeliverR\aparcels\".\n" +
 	"\x11TopicDeliverReply\x12\x19\n" +
-	"\bno_space\x18\x01 \x01(\tR\anoSpace\"O\n" +
+	"\bno_space\x18\x01 \x01(\tR\anoSpace\"\xa3\x01\n" +
 	"\x10TopicStatRequest\x12%\n" +
 	"\x06header\x18\x01 \x01(\v2\r.dc.v1.HeaderR\x06header\x12\x14\n" +
-	"\x05topic\x18\x02 \x01(\x04R\x05topic\"x\n" +
+	"\x05topic\x18\x02 \x01(\x04R\x05topic\x12\x1b\n" +
+	"\tdir_lease\x182 \x01(\bR\bdirLease\x12\x14\n" +
+	"\x05group\x183 \x01(\tR\x05group\x12\x1f\n" +
+	"\vshort_lease\x184 \x01(\bR\n" +
+	"shortLease\"\xf4\x01\n" +
 	"\x0eTopicStatReply\x12/\n" +
 	"\x05state\x18\x01 \x01(\v2\x19.dc.command.v1.TopicStateR\x05state\x125\n" +
 	"\n" +
 	"partitions\x18\x02 \x03(\v2\x15.dc.v1.TopicPartitionR\n" +
-	"partitions\"\xc2\x02\n" +
+	"partitions\x12 \n" +
+	"\fdir_lease_ns\x182 \x01(\x03R\n" +
+	"dirLeaseNs\x127\n" +
+	"\x05group\x183 \x01(\v2!.dc.command.v1.TopicGroupSettingsR\x05group\x12\x1f\n" +
+	"\vshort_lease\x184 \x01(\bR\n" +
+	"shortLease\"\xc2\x02\n" +
 	"\x0eTopicPartition\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12!\n" +
 	"\ffirst_offset\x18\x02 \x01(\x04R\vfirstOffset\x12\x1f\n" +
@@ -1946,9 +2003,9 @@ var file_topic_service_proto_goTypes = []any{
 	(*command.TopicTicket)(nil),        // 26: dc.command.v1.TopicTicket
 	(*command.TopicDeliver)(nil),       // 27: dc.command.v1.TopicDeliver
 	(*command.TopicState)(nil),         // 28: dc.command.v1.TopicState
-	(*command.TopicRecord)(nil),        // 29: dc.command.v1.TopicRecord
-	(*command.TopicResult)(nil),        // 30: dc.command.v1.TopicResult
-	(*command.TopicGroupSettings)(nil), // 31: dc.command.v1.TopicGroupSettings
+	(*command.TopicGroupSettings)(nil), // 29: dc.command.v1.TopicGroupSettings
+	(*command.TopicRecord)(nil),        // 30: dc.command.v1.TopicRecord
+	(*command.TopicResult)(nil),        // 31: dc.command.v1.TopicResult
 }
 var file_topic_service_proto_depIdxs = []int32{
 	24, // 0: dc.v1.TopicChangeRequest.header:type_name -> dc.v1.Header
@@ -1960,51 +2017,52 @@ var file_topic_service_proto_depIdxs = []int32{
 	24, // 6: dc.v1.TopicStatRequest.header:type_name -> dc.v1.Header
 	28, // 7: dc.v1.TopicStatReply.state:type_name -> dc.command.v1.TopicState
 	8,  // 8: dc.v1.TopicStatReply.partitions:type_name -> dc.v1.TopicPartition
-	24, // 9: dc.v1.TopicFetchRequest.header:type_name -> dc.v1.Header
-	1,  // 10: dc.v1.TopicFetchRequest.topic:type_name -> dc.v1.TopicRef
-	29, // 11: dc.v1.TopicFetchReply.records:type_name -> dc.command.v1.TopicRecord
-	24, // 12: dc.v1.TopicGroupsRequest.header:type_name -> dc.v1.Header
-	24, // 13: dc.v1.TopicGroupRequest.header:type_name -> dc.v1.Header
-	1,  // 14: dc.v1.TopicGroupRequest.topic:type_name -> dc.v1.TopicRef
-	15, // 15: dc.v1.TopicGroupReply.partitions:type_name -> dc.v1.TopicStanding
-	16, // 16: dc.v1.TopicGroupReply.members:type_name -> dc.v1.TopicMember
-	24, // 17: dc.v1.TopicTakeRequest.header:type_name -> dc.v1.Header
-	1,  // 18: dc.v1.TopicTakeRequest.topic:type_name -> dc.v1.TopicRef
-	17, // 19: dc.v1.TopicTakeRequest.ack:type_name -> dc.v1.TopicLease
-	20, // 20: dc.v1.TopicTakeReply.messages:type_name -> dc.v1.TopicDelivered
-	17, // 21: dc.v1.TopicDelivered.id:type_name -> dc.v1.TopicLease
-	24, // 22: dc.v1.TopicSettleRequest.header:type_name -> dc.v1.Header
-	17, // 23: dc.v1.TopicSettleRequest.ids:type_name -> dc.v1.TopicLease
-	0,  // 24: dc.v1.TopicSettleRequest.outcome:type_name -> dc.v1.TopicSettleRequest.Outcome
-	2,  // 25: dc.v1.Topics.Change:input_type -> dc.v1.TopicChangeRequest
-	3,  // 26: dc.v1.Topics.Receipt:input_type -> dc.v1.TopicReceiptRequest
-	4,  // 27: dc.v1.Topics.Deliver:input_type -> dc.v1.TopicDeliverRequest
-	6,  // 28: dc.v1.Topics.Stat:input_type -> dc.v1.TopicStatRequest
-	9,  // 29: dc.v1.Topics.Fetch:input_type -> dc.v1.TopicFetchRequest
-	9,  // 30: dc.v1.Topics.Follow:input_type -> dc.v1.TopicFetchRequest
-	11, // 31: dc.v1.Topics.Groups:input_type -> dc.v1.TopicGroupsRequest
-	13, // 32: dc.v1.Topics.GroupSettings:input_type -> dc.v1.TopicGroupRequest
-	13, // 33: dc.v1.Topics.GroupStat:input_type -> dc.v1.TopicGroupRequest
-	18, // 34: dc.v1.Topics.Take:input_type -> dc.v1.TopicTakeRequest
-	21, // 35: dc.v1.Topics.Settle:input_type -> dc.v1.TopicSettleRequest
-	13, // 36: dc.v1.Topics.Wait:input_type -> dc.v1.TopicGroupRequest
-	30, // 37: dc.v1.Topics.Change:output_type -> dc.command.v1.TopicResult
-	30, // 38: dc.v1.Topics.Receipt:output_type -> dc.command.v1.TopicResult
-	5,  // 39: dc.v1.Topics.Deliver:output_type -> dc.v1.TopicDeliverReply
-	7,  // 40: dc.v1.Topics.Stat:output_type -> dc.v1.TopicStatReply
-	10, // 41: dc.v1.Topics.Fetch:output_type -> dc.v1.TopicFetchReply
-	10, // 42: dc.v1.Topics.Follow:output_type -> dc.v1.TopicFetchReply
-	12, // 43: dc.v1.Topics.Groups:output_type -> dc.v1.TopicGroupsReply
-	31, // 44: dc.v1.Topics.GroupSettings:output_type -> dc.command.v1.TopicGroupSettings
-	14, // 45: dc.v1.Topics.GroupStat:output_type -> dc.v1.TopicGroupReply
-	19, // 46: dc.v1.Topics.Take:output_type -> dc.v1.TopicTakeReply
-	22, // 47: dc.v1.Topics.Settle:output_type -> dc.v1.TopicSettleReply
-	23, // 48: dc.v1.Topics.Wait:output_type -> dc.v1.TopicWaitReply
-	37, // [37:49] is the sub-list for method output_type
-	25, // [25:37] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	29, // 9: dc.v1.TopicStatReply.group:type_name -> dc.command.v1.TopicGroupSettings
+	24, // 10: dc.v1.TopicFetchRequest.header:type_name -> dc.v1.Header
+	1,  // 11: dc.v1.TopicFetchRequest.topic:type_name -> dc.v1.TopicRef
+	30, // 12: dc.v1.TopicFetchReply.records:type_name -> dc.command.v1.TopicRecord
+	24, // 13: dc.v1.TopicGroupsRequest.header:type_name -> dc.v1.Header
+	24, // 14: dc.v1.TopicGroupRequest.header:type_name -> dc.v1.Header
+	1,  // 15: dc.v1.TopicGroupRequest.topic:type_name -> dc.v1.TopicRef
+	15, // 16: dc.v1.TopicGroupReply.partitions:type_name -> dc.v1.TopicStanding
+	16, // 17: dc.v1.TopicGroupReply.members:type_name -> dc.v1.TopicMember
+	24, // 18: dc.v1.TopicTakeRequest.header:type_name -> dc.v1.Header
+	1,  // 19: dc.v1.TopicTakeRequest.topic:type_name -> dc.v1.TopicRef
+	17, // 20: dc.v1.TopicTakeRequest.ack:type_name -> dc.v1.TopicLease
+	20, // 21: dc.v1.TopicTakeReply.messages:type_name -> dc.v1.TopicDelivered
+	17, // 22: dc.v1.TopicDelivered.id:type_name -> dc.v1.TopicLease
+	24, // 23: dc.v1.TopicSettleRequest.header:type_name -> dc.v1.Header
+	17, // 24: dc.v1.TopicSettleRequest.ids:type_name -> dc.v1.TopicLease
+	0,  // 25: dc.v1.TopicSettleRequest.outcome:type_name -> dc.v1.TopicSettleRequest.Outcome
+	2,  // 26: dc.v1.Topics.Change:input_type -> dc.v1.TopicChangeRequest
+	3,  // 27: dc.v1.Topics.Receipt:input_type -> dc.v1.TopicReceiptRequest
+	4,  // 28: dc.v1.Topics.Deliver:input_type -> dc.v1.TopicDeliverRequest
+	6,  // 29: dc.v1.Topics.Stat:input_type -> dc.v1.TopicStatRequest
+	9,  // 30: dc.v1.Topics.Fetch:input_type -> dc.v1.TopicFetchRequest
+	9,  // 31: dc.v1.Topics.Follow:input_type -> dc.v1.TopicFetchRequest
+	11, // 32: dc.v1.Topics.Groups:input_type -> dc.v1.TopicGroupsRequest
+	13, // 33: dc.v1.Topics.GroupSettings:input_type -> dc.v1.TopicGroupRequest
+	13, // 34: dc.v1.Topics.GroupStat:input_type -> dc.v1.TopicGroupRequest
+	18, // 35: dc.v1.Topics.Take:input_type -> dc.v1.TopicTakeRequest
+	21, // 36: dc.v1.Topics.Settle:input_type -> dc.v1.TopicSettleRequest
+	13, // 37: dc.v1.Topics.Wait:input_type -> dc.v1.TopicGroupRequest
+	31, // 38: dc.v1.Topics.Change:output_type -> dc.command.v1.TopicResult
+	31, // 39: dc.v1.Topics.Receipt:output_type -> dc.command.v1.TopicResult
+	5,  // 40: dc.v1.Topics.Deliver:output_type -> dc.v1.TopicDeliverReply
+	7,  // 41: dc.v1.Topics.Stat:output_type -> dc.v1.TopicStatReply
+	10, // 42: dc.v1.Topics.Fetch:output_type -> dc.v1.TopicFetchReply
+	10, // 43: dc.v1.Topics.Follow:output_type -> dc.v1.TopicFetchReply
+	12, // 44: dc.v1.Topics.Groups:output_type -> dc.v1.TopicGroupsReply
+	29, // 45: dc.v1.Topics.GroupSettings:output_type -> dc.command.v1.TopicGroupSettings
+	14, // 46: dc.v1.Topics.GroupStat:output_type -> dc.v1.TopicGroupReply
+	19, // 47: dc.v1.Topics.Take:output_type -> dc.v1.TopicTakeReply
+	22, // 48: dc.v1.Topics.Settle:output_type -> dc.v1.TopicSettleReply
+	23, // 49: dc.v1.Topics.Wait:output_type -> dc.v1.TopicWaitReply
+	38, // [38:50] is the sub-list for method output_type
+	26, // [26:38] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_topic_service_proto_init() }

@@ -18,12 +18,10 @@ import (
 // rows are checked by the handlers (modes.go).
 func (s *Service) Guard() guard.Table {
 	return guard.Table{
-		dcpb.KV_Get_FullMethodName: inTable(s, func(t *tablePolicy, r *dcpb.KVGetRequest) error {
-			if !r.Value && r.At == 0 { // the policy does not hide stat(2)
-				return nil
-			}
-			return t.at(dc.VerbRead, r.Key)
-		}),
+		dcpb.KVLeases_Connect_FullMethodName: {Class: guard.Node},
+		dcpb.KVLeases_Get_FullMethodName:     inTable(s, (*tablePolicy).get),
+
+		dcpb.KV_Get_FullMethodName:      inTable(s, (*tablePolicy).get),
 		dcpb.KV_Gets_FullMethodName:     inTable(s, (*tablePolicy).gets),
 		dcpb.KV_Versions_FullMethodName: atKey[*dcpb.KVGetRequest](s, dc.VerbRead),
 		dcpb.KV_List_FullMethodName: inTable(s, func(t *tablePolicy, r *dcpb.KVListRequest) error {
@@ -41,6 +39,7 @@ func (s *Service) Guard() guard.Table {
 		dcpb.KV_SetAttr_FullMethodName: atKey[*dcpb.KVSetAttrRequest](s, dc.VerbWrite),
 		dcpb.KV_Puts_FullMethodName:    {Class: guard.User, Check: guard.For(s.checkPuts)},
 		dcpb.KV_Txn_FullMethodName:     inTable(s, (*tablePolicy).txn),
+		dcpb.KV_Txns_FullMethodName:    inTable(s, (*tablePolicy).txns),
 		dcpb.KV_Load_FullMethodName:    inTable(s, (*tablePolicy).load),
 		dcpb.KV_Rename_FullMethodName: inTable(s, func(t *tablePolicy, r *dcpb.KVRenameRequest) error {
 			if err := t.below(dc.VerbRead, r.From); err != nil {
@@ -130,12 +129,26 @@ func (t *tablePolicy) owner() error {
 	return t.below(dc.VerbWrite, nil)
 }
 
+func (t *tablePolicy) get(r *dcpb.KVGetRequest) error {
+	if !r.Value && r.At == 0 { // the policy does not hide stat(2)
+		if !t.allows(dc.VerbRead, r.Key) {
+			r.ShortLease = nil // it would bring the value
+		}
+		return nil
+	}
+	return t.at(dc.VerbRead, r.Key)
+}
+
 // gets empties the keys that are refused, so that the others of the batch are answered.
 func (t *tablePolicy) gets(r *dcpb.KVGetsRequest) error {
 	r.Keys = slices.Clone(r.Keys[:min(len(r.Keys), dc.MaxConvoy)])
 	for i, key := range r.Keys {
-		if r.Values && !t.allows(dc.VerbRead, key) {
+		switch {
+		case t.allows(dc.VerbRead, key):
+		case r.Values:
 			r.Keys[i] = nil
+		default:
+			r.ShortLease = nil // it would bring the value
 		}
 	}
 	return nil
@@ -151,28 +164,6 @@ func (s *Service) checkPuts(ctx context.Context, c *guard.Call, r *dcpb.KVPutsRe
 	for i, p := range r.Puts.Puts {
 		if p.Owner.GetUid() != c.Who.UID || p.Owner.GetGid() != c.Who.GID || !t.allows(dc.VerbWrite, p.Key) {
 			r.Puts.Puts[i] = &command.KVPut{Owner: owner(c.Who, 0)}
-		}
-	}
-	return nil
-}
-
-// txn judges both branches, since the policy is not part of the state in which one is chosen.
-func (t *tablePolicy) txn(r *dcpb.KVTxnRequest) error {
-	for _, c := range r.Conditions {
-		if c.Version == nil && c.Value == nil {
-			continue
-		}
-		if err := t.at(dc.VerbRead, c.Key); err != nil {
-			return err
-		}
-	}
-	for _, a := range slices.Concat(r.Then, r.Otherwise) {
-		err := t.at(dc.VerbWrite, a.Key)
-		if _, adds := a.Act.(*dcpb.KVAction_Add); adds && err == nil { // its answer is the value
-			err = t.at(dc.VerbRead, a.Key)
-		}
-		if err != nil {
-			return err
 		}
 	}
 	return nil

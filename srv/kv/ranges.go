@@ -11,6 +11,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/replica"
+	"missingos/srv/shortlease"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
 )
@@ -110,6 +111,9 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.KVStatRequest) (*dcpb.KVStat
 	var last window
 	if t := s.leaders.Of(g); t != nil {
 		last = t.traffic.of(r.Table).last
+		if r.DirLease && s.cfg.Format012.Check() == nil { // a leader of 0.11 would not wait
+			reply.DirLeaseNs = int64(t.dirs.Grant(shortlease.Key{Table: r.Table}))
+		}
 	}
 	err := s.view(ctx, "kv.stat", r.Header, r.Table, func(rd kv.Rows, open *kv.Table) error {
 		if r.Member && !open.Known { // it has not been told yet
@@ -176,7 +180,16 @@ func (s *Service) Configure(ctx context.Context, r *dcpb.KVConfigureRequest) (*d
 }
 
 // Drop ends a table.
-func (s *Service) Drop(ctx context.Context, r *dcpb.KVDropRequest) (*dcpb.KVChangeReply, error) {
+func (s *Service) Drop(ctx context.Context, r *dcpb.KVDropRequest) (_ *dcpb.KVChangeReply, err error) {
+	t := s.leaders.Of(dc.GroupID(r.Header.GetGroup()))
+	if t == nil {
+		return nil, dc.Errorf(dc.NotLeader, "kv.drop", "", "this node does not lead the table's home")
+	}
+	done, err := t.dirs.Change(ctx, []shortlease.Key{{Table: r.Table}})
+	if err != nil {
+		return nil, err
+	}
+	defer func() { done(err) }()
 	return s.changeTable(ctx, "kv.drop", r.Header, r.Table, &command.KVDrop{Table: r.Table, OnlyIfEmpty: r.OnlyIfEmpty})
 }
 

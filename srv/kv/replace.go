@@ -9,6 +9,8 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/replace"
+	"missingos/srv/rpc"
+	"missingos/srv/shortlease"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
 )
@@ -18,6 +20,7 @@ func (s *Service) Replace(ctx context.Context, r *dcpb.KVReplaceRequest) (*dcpb.
 	if _, _, err := s.admit("kv.put", r.Header); err != nil {
 		return nil, err
 	}
+	s.replacements.EndAll(r.Ends)
 	if r.End {
 		s.replacements.End(rowKey(r.Table, r.Key), r.Replacement)
 		return &dcpb.KVChangeReply{}, nil
@@ -26,8 +29,10 @@ func (s *Service) Replace(ctx context.Context, r *dcpb.KVReplaceRequest) (*dcpb.
 	if err != nil {
 		return nil, err
 	}
-	done()
-	return &dcpb.KVChangeReply{}, nil
+	defer done()
+	key := shortlease.Key{Table: r.Table, Name: string(r.Key)}
+	s.shortLeases.Await(dc.GroupID(r.Header.GetGroup()), rpc.RequestID(r.Header), key)
+	return &dcpb.KVChangeReply{}, s.revokeRow(ctx, r.Header, r.Table, r.Key)
 }
 
 // step is the tracker's Step. Only who may write a row can hold up its readers.

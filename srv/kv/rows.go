@@ -3,6 +3,7 @@ package kv
 import (
 	"cmp"
 	"context"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -15,6 +16,8 @@ import (
 // Get reads a row or directory, with its value if asked for.
 func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetReply, error) {
 	const op = "kv.get"
+	s.replacements.EndAll(r.Ends)
+	asked := time.Now()
 	perm, err := s.tablePerm(ctx, r.Header, r.Table, r.TablePerm)
 	if err != nil {
 		return nil, err
@@ -38,7 +41,8 @@ func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetRep
 			return err
 		}
 		var denied error
-		if viewer := viewerOf(op, r.Header, rd, r.Table, perm); r.At == 0 {
+		viewer := viewerOf(op, r.Header, rd, r.Table, perm)
+		if r.At == 0 {
 			denied = viewer.CheckNow(r.Key, row, toRead(r.Value))
 		} else {
 			denied = viewer.CheckPast(then, r.Key, row, toRead(r.Value))
@@ -49,6 +53,9 @@ func (s *Service) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVGetRep
 		reply.Unfinished = !r.Wait && r.At == 0 && s.unfinished(r.Header, key, row.MtimeMs, since)
 		if describe(reply, then, r.Table, r.Key, row); r.Value {
 			reply.Value = row.Value
+		}
+		if r.At == 0 && !r.Wait {
+			s.grantShort(reply, r, viewer, r.Key, row, asked)
 		}
 		return nil
 	})
@@ -81,6 +88,8 @@ func (s *Service) viewKey(ctx context.Context, op string, r *dcpb.KVGetRequest, 
 // Gets reads rows as of one moment, until the answer is large.
 func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGetsReply, error) {
 	const op = "kv.get"
+	s.replacements.EndAll(r.Ends)
+	asked := time.Now()
 	perm, err := s.tablePerm(ctx, r.Header, r.Table, r.TablePerm)
 	if err != nil {
 		return nil, err
@@ -101,10 +110,12 @@ func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGets
 			if one.Absent = row == nil; row != nil {
 				describe(one, rd, r.Table, r.Keys[i], row)
 				one.Unfinished = s.unfinished(r.Header, rowKey(r.Table, r.Keys[i]), row.MtimeMs, since)
+				s.grantShort(one, r, viewer, r.Keys[i], row, asked)
 			}
 			if r.Values {
-				one.Value, size = row.GetValue(), size+len(row.GetValue())
+				one.Value = row.GetValue()
 			}
+			size += len(one.Value)
 		}
 		return nil
 	})
@@ -287,10 +298,7 @@ func pairs(in []*dcpb.KVPair) []*command.KVPair {
 
 // Txn does one list of actions or the other, by conditions.
 func (s *Service) Txn(ctx context.Context, r *dcpb.KVTxnRequest) (*dcpb.KVTxnReply, error) {
-	c := &command.KVTxn{Table: r.Table, Then: actions(r.Then), Otherwise: actions(r.Otherwise), Owner: owner(rpc.Principal(r.Header), 0o644)}
-	for _, x := range r.Conditions {
-		c.Conditions = append(c.Conditions, &command.KVCondition{Key: x.Key, Version: x.Version, Absent: x.Absent, Present: x.Present, Value: x.Value})
-	}
+	c := txnCommand(r)
 	perm, err := s.tablePerm(ctx, r.Header, r.Table, r.TablePerm)
 	if err != nil {
 		return nil, err

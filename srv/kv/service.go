@@ -14,6 +14,7 @@ import (
 	"missingos/srv/replace"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
+	"missingos/srv/shortlease"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
@@ -45,6 +46,8 @@ type Config struct {
 
 	// Format012 says whether commands and fields that are new in 0.12 may be used yet.
 	Format012 dc.Gate
+	// Leases lets nodes keep rows under read leases. It must be the same on all replicas.
+	Leases bool
 
 	// These are needed for the rows of Guard, and for callers whose modes no trusted kernel has checked. client.Meta
 	// and client.KV have the two functions.
@@ -60,6 +63,7 @@ type Service struct {
 
 	replacements replace.Tracker
 	handovers    replace.Handovers
+	shortLeases  shortlease.Table
 
 	leaders replica.Leaders[term]
 
@@ -95,7 +99,11 @@ func (s *Service) Kind() replica.Kind {
 		Load:       s.load,
 		CacheBytes: cacheBytes,
 		WriteAfter: replica.WriteSoon,
-		Register:   func(r grpc.ServiceRegistrar) { dcpb.RegisterKVServer(r, s) },
+		LeadAfter:  dc.ShortLease,
+		Register: func(r grpc.ServiceRegistrar) {
+			dcpb.RegisterKVServer(r, s)
+			dcpb.RegisterKVLeasesServer(r, leaseService{kv: s})
+		},
 	}
 }
 
@@ -171,7 +179,7 @@ func keysOf(op proto.Message) (table uint64, keys [][]byte) {
 func frees(op proto.Message) bool {
 	switch op := op.(type) {
 	case *command.KVRemove, *command.KVDrop, *command.KVSweep, *command.KVExpire, *command.KVPurge, *command.KVAdvance, *command.KVJoin, *command.KVTell, *command.KVTold,
-		*command.KVLand, *command.KVSettle:
+		*command.KVLand, *command.KVSettle, *command.KVHolders:
 		return true
 	case *command.KVMoveStep:
 		return len(op.Records) == 0
@@ -201,7 +209,14 @@ func (s *Service) propose(ctx context.Context, r replica.Replica, id dc.RequestI
 	}
 	c := kv.Command(s.version(op), op)
 	c.Origins = s.cfg.Format012.Check() == nil
-	out, err := r.Propose(ctx, id, command.Append(nil, c))
+	var out []byte
+	changed := changedBy(op)
+	err := s.withoutLeases(ctx, r.Group(), changed.leases(), func(ctx context.Context) (err error) {
+		done := s.shortLeases.Change(r.Group(), id, changed.keys)
+		out, err = r.Propose(ctx, id, command.Append(nil, c))
+		done(err)
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}

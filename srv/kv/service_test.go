@@ -64,6 +64,7 @@ func (s *store) put(t *testing.T, table uint64, key, value string) {
 func TestADroppedTableIsSweptAtOnceAndItsDescriptorForgotten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStore(t)
+		synctest.Wait()       // a leader that finds rows would wait for earlier directory leases
 		for i := range 1200 { // more than one sweep takes
 			s.put(t, 3, fmt.Sprint("k", i), "v")
 		}

@@ -11,6 +11,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/replica"
+	"missingos/srv/shortlease"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/kv"
@@ -26,10 +27,13 @@ const (
 // A term is this node's time as leader of one group. It reads nothing while there is nothing to do.
 type term struct {
 	*Service
-	r replica.Replica
+	r    replica.Replica
+	dirs *shortlease.Dirs // of the tables whose home this is
 
 	sweeps, purges, tells, plans *chore // by table
 	expiries, intents            *chore // of the whole group: table 0
+	prunes                       *chore // the same
+	leases                       rowLeases
 	mover                        mover
 	traffic                      traffic
 	stuck                        map[stuckRange]uint64 // see splitLarge; the chore of plans alone uses it
@@ -117,13 +121,16 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{Service: s, r: r, mover: mover{asked: make(chan *move, 1), left: make(chan struct{}, 1), failed: map[uint64]failure{}}, traffic: traffic{tables: map[uint64]*tableTraffic{}}, stuck: map[stuckRange]uint64{}}
 	t.sweeps, t.purges, t.tells = newChore("sweep", t.sweep), newChore("purge", t.purge), newChore("tell members", t.tellMembers)
 	t.plans, t.expiries, t.intents = newChore("split, merge and move", t.plan), newChore("expire", t.expire), newChore("finish renames", t.settleOld)
+	t.dirs = shortlease.NewDirs(r, ctx.Done(), nil)
 	census := newChore("look for work", t.census)
+	t.prunes = newChore("forget holders of leases", t.pruneHolders)
+	t.beginLeases(ctx)
 	defer s.leaders.Begin(r.Group(), t)()
-	for _, c := range []*chore{census, t.expiries, t.intents} { // whatever an earlier leader left
+	for _, c := range []*chore{census, t.expiries, t.intents, t.prunes} { // whatever an earlier leader left
 		c.add(0, 0)
 	}
 	var all sync.WaitGroup
-	for _, c := range []*chore{census, t.sweeps, t.purges, t.tells, t.plans, t.expiries, t.intents} {
+	for _, c := range []*chore{census, t.sweeps, t.purges, t.tells, t.plans, t.expiries, t.intents, t.prunes} {
 		all.Go(func() { t.run(ctx, c) })
 	}
 	t.runMoves(ctx)

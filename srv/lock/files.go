@@ -3,6 +3,7 @@ package lock
 import (
 	"cmp"
 	"context"
+	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
@@ -19,6 +20,8 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 	if err := lock.CheckPath(op, r.Path); err != nil {
 		return nil, err
 	}
+	s.replacements.EndAll(r.Ends)
+	asked := time.Now()
 	key, since := replace.Key{Name: r.Path}, s.replacements.Now()
 	if r.Wait {
 		done, err := s.awaitWriters(ctx, r.Header, func(k replace.Key) bool { return k == key })
@@ -27,6 +30,7 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 		}
 		defer done()
 	}
+	dirLease := s.leaseDir(r)
 	var out *dcpb.LockStatReply
 	err := s.look(ctx, op, r.Header, r.At, r.Stale, func(rd storage.Reader) error {
 		// A stale file may have been replaced since it was opened.
@@ -38,9 +42,15 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 		if out = stat(rd, r.Path, r.Value, r.At); out.File == nil {
 			return dc.Errorf(dc.NotFound, op, r.Path, "")
 		}
+		if out.File.Dir {
+			out.DirLeaseNs = int64(dirLease)
+		}
 		if r.At == 0 {
 			out.Revision = lock.Totals(rd).Revision
 			out.Unfinished = !r.Wait && !r.Stale && s.unfinished(r.Header, key, out.File, since)
+		}
+		if r.At == 0 && !r.Wait && !r.Stale {
+			s.grantShort(out, r, rd, r.Path, asked)
 		}
 		return nil
 	})
@@ -50,6 +60,8 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 // Stats tells of many files as of one moment, until the answer is large.
 func (s *Service) Stats(ctx context.Context, r *dcpb.LockStatsRequest) (*dcpb.LockStatsReply, error) {
 	const op = "lock.stat"
+	s.replacements.EndAll(r.Ends)
+	asked := time.Now()
 	out, since := &dcpb.LockStatsReply{}, s.replacements.Now()
 	return out, s.view(ctx, op, r.Header, func(rd storage.Reader) error {
 		revision := lock.Totals(rd).Revision
@@ -61,6 +73,7 @@ func (s *Service) Stats(ctx context.Context, r *dcpb.LockStatsRequest) (*dcpb.Lo
 			if lock.CheckPath(op, path) == nil && !refused(path) {
 				one = stat(rd, path, r.Values, 0)
 				one.Unfinished = s.unfinished(r.Header, replace.Key{Name: path}, one.File, since)
+				s.grantShort(one, r, rd, path, asked)
 				one.File = cmp.Or(one.File, &dcpb.LockFileInfo{Absent: true})
 			}
 			one.Revision = revision
@@ -200,12 +213,7 @@ func (s *Service) Txn(ctx context.Context, r *dcpb.LockTxnRequest) (*dcpb.LockTx
 	if err != nil {
 		return nil, err
 	}
-	c := &command.LockTxn{Uid: p.UID, Gid: p.GID, Then: operations(r.Then), Otherwise: operations(r.Otherwise)}
-	for _, x := range r.Conditions {
-		c.Conditions = append(c.Conditions, &command.LockCondition{
-			Path: x.Path, Version: x.Version, Absent: x.Absent, Present: x.Present, Value: x.Value, Fence: x.Fence, Created: x.Created,
-		})
-	}
+	c := txnCommand(p, r)
 	done, err := s.awaitWriters(ctx, r.Header, readByTxn(c))
 	if err != nil {
 		return nil, err
@@ -215,11 +223,7 @@ func (s *Service) Txn(ctx context.Context, r *dcpb.LockTxnRequest) (*dcpb.LockTx
 	if err != nil {
 		return nil, err
 	}
-	out := &dcpb.LockTxnReply{Then: res.Then, Revision: res.Revision}
-	for _, f := range res.Reads {
-		out.Reads = append(out.Reads, fileInfo(f))
-	}
-	return out, nil
+	return txnReply(res), nil
 }
 
 func operations(in []*dcpb.LockTxnOperation) []*command.LockTxnOp {

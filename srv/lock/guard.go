@@ -37,6 +37,7 @@ func (s *Service) Guard() guard.Table {
 		dcpb.Lock_SetAttr_FullMethodName: user(s.atPath(dc.VerbWrite)),
 		dcpb.Lock_Rename_FullMethodName:  user(guard.For(s.checkRename)),
 		dcpb.Lock_Txn_FullMethodName:     user(guard.For(s.checkTxn)),
+		dcpb.Lock_Txns_FullMethodName:    user(guard.For(s.checkTxns)),
 		dcpb.Lock_Batch_FullMethodName:   user(guard.For(s.checkBatch)),
 		dcpb.Lock_Acquire_FullMethodName: user(guard.For(s.checkAcquire)),
 		dcpb.Lock_Await_FullMethodName:   user(nil), // only for a place in a queue that Acquire has given
@@ -76,6 +77,9 @@ func (s *Service) atPath(verb dc.Verb) func(context.Context, *guard.Call) error 
 
 func (s *Service) checkStat(_ context.Context, c *guard.Call, r *dcpb.LockStatRequest) error {
 	if !r.Value && r.At == 0 { // the policy does not hide stat(2)
+		if !s.allows(c, dc.VerbRead, policyPath(r.Path)) {
+			r.ShortLease = nil // it would bring the value
+		}
 		return nil
 	}
 	return s.allow(c, dc.VerbRead, r.Path)
@@ -85,8 +89,12 @@ func (s *Service) checkStat(_ context.Context, c *guard.Call, r *dcpb.LockStatRe
 func (s *Service) checkStats(_ context.Context, c *guard.Call, r *dcpb.LockStatsRequest) error {
 	r.Paths = slices.Clone(r.Paths[:min(len(r.Paths), dc.MaxConvoy)])
 	for i, name := range r.Paths {
-		if r.Values && !s.allows(c, dc.VerbRead, policyPath(string(name))) {
+		switch {
+		case s.allows(c, dc.VerbRead, policyPath(string(name))):
+		case r.Values:
 			r.Paths[i] = []byte("/")
+		default:
+			r.ShortLease = nil // it would bring the value
 		}
 	}
 	return nil

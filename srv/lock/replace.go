@@ -8,6 +8,8 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
 	"missingos/srv/replace"
+	"missingos/srv/rpc"
+	"missingos/srv/shortlease"
 	"missingos/storage/command"
 )
 
@@ -16,6 +18,7 @@ func (s *Service) Replace(ctx context.Context, r *dcpb.LockReplaceRequest) (*dcp
 	if _, _, err := s.admit("lock.put", r.Header); err != nil {
 		return nil, err
 	}
+	s.replacements.EndAll(r.Ends)
 	if r.End {
 		s.replacements.End(replace.Key{Name: r.Path}, r.Replacement)
 		return &dcpb.LockChangeReply{}, nil
@@ -24,6 +27,8 @@ func (s *Service) Replace(ctx context.Context, r *dcpb.LockReplaceRequest) (*dcp
 	if err != nil {
 		return nil, err
 	}
+	key := shortlease.Key{Name: r.Path}
+	s.shortLeases.Await(dc.GroupID(r.Header.GetGroup()), rpc.RequestID(r.Header), key)
 	done()
 	return &dcpb.LockChangeReply{}, nil
 }

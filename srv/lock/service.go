@@ -15,6 +15,7 @@ import (
 	"missingos/srv/replace"
 	"missingos/srv/replica"
 	"missingos/srv/rpc"
+	"missingos/srv/shortlease"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/lock"
@@ -54,6 +55,7 @@ type Service struct {
 	format012    dc.Gate
 	replacements replace.Tracker
 	handovers    replace.Handovers
+	shortLeases  shortlease.Table
 
 	leaders replica.Leaders[term]
 
@@ -88,6 +90,7 @@ func (s *Service) Kind() replica.Kind {
 		Machine:      lock.New,
 		CacheBytes:   cacheBytes,
 		WriteAfter:   replica.WriteSoon,
+		LeadAfter:    dc.ShortLease,
 		FollowWithin: staleLag,
 		Opened:       s.opened,
 		Lead:         s.lead,
@@ -153,7 +156,15 @@ func (t *term) do(ctx context.Context, id dc.RequestID, op any) (*command.LockRe
 	if err != nil {
 		return nil, dc.Errorf(dc.Internal, "lock", "", "encode %T: %w", op, err)
 	}
-	out, err := t.replica.Propose(ctx, id, body)
+	changed := changedBy(c)
+	dirsDone, err := t.dirs.Change(ctx, changed.dirs)
+	if err != nil {
+		return nil, err
+	}
+	filesDone := t.shortLeases.Change(t.replica.Group(), id, changed.files)
+	out, err := t.replica.Propose(replica.Until(ctx, t.over), id, body)
+	filesDone(err)
+	dirsDone(err)
 	if err != nil {
 		return nil, err
 	}

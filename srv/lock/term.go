@@ -10,6 +10,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/replica"
+	"missingos/srv/shortlease"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/lock"
@@ -34,6 +35,9 @@ type term struct {
 	lean    func() error    // see Config
 	over    <-chan struct{} // closed at its end
 	watches atomic.Int64
+	dirs    *shortlease.Dirs
+
+	shortLeases *shortlease.Table // the service's
 
 	mu      sync.Mutex
 	epoch   uint64
@@ -67,8 +71,9 @@ type waiter struct {
 func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{
 		replica: r, lean: s.lean, over: ctx.Done(), leases: map[uint64]*lease{}, reap: map[uint64]bool{}, due: map[string]int64{},
-		waiters: map[waiter]chan struct{}{}, woken: make(chan struct{}, 1), crowded: true,
+		waiters: map[waiter]chan struct{}{}, woken: make(chan struct{}, 1), crowded: true, shortLeases: &s.shortLeases,
 	}
+	t.dirs = shortlease.NewDirs(r, ctx.Done(), isDir)
 	// From here on t hears of sessions; what it does not hear of is read by takeOver.
 	defer s.leaders.Begin(r.Group(), t)()
 	for !t.takeOver(ctx) {

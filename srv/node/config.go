@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/pki"
 	"missingos/srv/tree"
@@ -80,6 +81,8 @@ type Config struct {
 	Listener net.Listener
 	// Dial, if set, opens connections to other nodes in place of TCP (tests cut them).
 	Dial func(network, address string) (net.Conn, error)
+	// WrapNodes, if set, is put between the node's client and its connections (tests count calls).
+	WrapNodes func(client.Nodes) client.Nodes
 	// Now, if set, is the machine's wall clock (tests have it jump).
 	Now func() time.Time
 	// BootID, if set, names the machine's boot to storage in place of the kernel's id (tests simulate a reboot).

@@ -180,9 +180,13 @@ func (n *Node) open() (net.Listener, error) {
 	n.openCerts()
 	n.links = newLinks(n.id.Node, n.log)
 	n.quorums = &quorumWatch{log: n.log, names: n.directory.groupNames, logged: map[uint64]bool{}}
+	var nodes client.Nodes = n.conns
+	if n.cfg.WrapNodes != nil {
+		nodes = n.cfg.WrapNodes(nodes)
+	}
 	n.client = client.New(client.Config{
 		Format012: n.allowsFormat012, Unreachable: n.links.unreachable, NeedPrincipal: true,
-		Node: n.id.Node, Nodes: n.conns, Directory: n.directory, Now: n.clock.now, Log: n.log,
+		Node: n.id.Node, Nodes: nodes, Directory: n.directory, Now: n.clock.now, Log: n.log,
 		Fences: n.directory.gate(fencedWrites), LockBatches: n.directory.gate(builtin.LockBatches),
 	})
 	n.meta = client.NewMeta(n.client)

@@ -68,7 +68,7 @@ func (m *member) Propose(ctx context.Context, id dc.RequestID, body []byte) ([]b
 			m.timed(ctx)
 		}
 	}
-	res, err := m.group.Propose(ctx, command.Encode(id, body))
+	res, err := m.group.ProposeUntil(ctx, command.Encode(id, body), replica.UntilOf(ctx))
 	if err != nil {
 		return nil, err
 	}

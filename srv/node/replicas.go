@@ -184,6 +184,7 @@ func (r *replicas) ensure(rec *dcpb.MetaMapGroup, founder bool) error {
 	}
 	cfg := consensus.GroupConfig{ID: g, Dir: filepath.Join(m.dir, "raft"), Machine: stateMachine{m.shard, func() (string, error) { return r.aside(g) }}, Lead: func(ctx context.Context) { r.leads(ctx, m) }}
 	cfg.CommitEvery = kind.FollowWithin / 2 // Raft waits between one and two times as long
+	cfg.LeadAfter = kind.LeadAfter
 	if founder {
 		cfg.Bootstrap = []dc.NodeID{r.self}
 	}

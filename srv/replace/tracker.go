@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"missingos/srv/dc"
+	"missingos/srv/dcpb"
 )
 
 // A Key names a value. Table is 0 in /dc/lock.
@@ -102,6 +103,13 @@ func (t *Tracker) End(key Key, id uint64) {
 	if v.steps > 1 {
 		t.ticket++
 		t.ended[t.slot(key)] = t.ticket
+	}
+}
+
+// EndAll ends the replacements that a request reports.
+func (t *Tracker) EndAll(ends []*dcpb.ReplacementEnd) {
+	for _, e := range ends {
+		t.End(Key{Table: e.Table, Name: string(e.Key)}, e.Replacement)
 	}
 }
 

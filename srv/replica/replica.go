@@ -63,6 +63,8 @@ type Kind struct {
 	WriteAfter time.Duration
 	// FollowWithin is how soon followers learn that the last command before a pause is committed. 0: within seconds.
 	FollowWithin time.Duration
+	// LeadAfter is how long a new leader waits before it serves, so that the leases of its predecessor expire.
+	LeadAfter time.Duration
 	// Opened, if set, is called with every replica that this node opens, before it can lead. Only its Group and Local may be used
 	// beside Lead; Local fails once the replica is closed.
 	Opened func(r Replica)

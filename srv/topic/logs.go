@@ -17,11 +17,23 @@ const (
 	fetchRecords = 4096
 )
 
-// Stat gives a topic's settings and how its partitions here stand.
+// Stat gives a topic's settings and how its partitions here stand, or the settings of one consumer group.
 func (s *Service) Stat(ctx context.Context, r *dcpb.TopicStatRequest) (*dcpb.TopicStatReply, error) {
-	out := &dcpb.TopicStatReply{}
+	t, err := s.admit(r.Header)
+	if err != nil {
+		return nil, err
+	}
+	out, asked, lease := &dcpb.TopicStatReply{}, time.Now(), t.leaseDir(r)
 	return out, s.view(ctx, r.Header, r.Topic, func(rd storage.Reader, st *command.TopicState) error {
-		out.State = st
+		if st.Settings.TemporaryMs == 0 { // it may have been set since the grant
+			out.DirLeaseNs = int64(lease)
+		}
+		if r.Group != "" {
+			g, err := topic.Group(rd, r.Topic, r.Group)
+			out.Group = g.GetSettings()
+			return err
+		}
+		out.State, out.ShortLease = st, t.leaseEnds(r, asked)
 		for _, n := range topic.Local(st.Settings, dc.GroupID(r.Header.Group)) {
 			p := topic.ReadPartition(rd, r.Topic, n)
 			out.Partitions = append(out.Partitions, &dcpb.TopicPartition{

@@ -72,6 +72,7 @@ func (s *Service) Kind() replica.Kind {
 		Machine:    topic.New,
 		CacheBytes: 4 * dc.MiB,
 		WriteAfter: replica.WriteSoon,
+		LeadAfter:  dc.ShortLease,
 		Lead:       s.lead,
 		Applied: func(g dc.GroupID, _ dc.Index, events []any) {
 			if t := s.leaders.Of(g); t != nil {

@@ -11,6 +11,7 @@ import (
 
 	"missingos/srv/dc"
 	"missingos/srv/replica"
+	"missingos/srv/shortlease"
 	"missingos/storage"
 	"missingos/storage/command"
 	"missingos/storage/machine/topic"
@@ -31,6 +32,8 @@ type term struct {
 	start   func(func(context.Context)) // runs a goroutine until then; called under mu, unless ended
 	serving atomic.Bool
 	streams atomic.Int64
+	dirs    *shortlease.Dirs
+	ends    shortlease.Table // of partitions, by topic
 
 	timers, garbage, tending bell
 	noDraftUntil             time.Time // of the goroutine that tends
@@ -78,7 +81,7 @@ func (s *Service) lead(ctx context.Context, r replica.Replica) {
 	t := &term{
 		cfg: &s.cfg, replica: r, log: s.cfg.Log.With("group", r.Group().String()), over: ctx.Done(),
 		start:  func(fn func(context.Context)) { wg.Go(func() { fn(ctx) }) },
-		timers: newBell(), garbage: newBell(), tending: newBell(),
+		timers: newBell(), garbage: newBell(), tending: newBell(), dirs: shortlease.NewDirs(r, ctx.Done(), nil),
 		untended: map[uint64]time.Time{}, couriers: map[dc.GroupID]*courier{}, dealers: map[uint64]map[string]*dealer{}, listeners: map[any]map[bell]bool{},
 	}
 	end := s.leaders.Begin(r.Group(), t) // from here on t hears of events; what was before is read by takeOver
@@ -208,7 +211,14 @@ func (t *term) propose(ctx context.Context, id dc.RequestID, c *command.TopicCom
 	if err != nil {
 		return nil, dc.Errorf(dc.Invalid, "", "", "encode: %w", err)
 	}
-	answer, err := t.replica.Propose(ctx, id, body)
+	dirsDone, err := t.dirs.Change(ctx, changedDirs(c))
+	if err != nil {
+		return nil, err
+	}
+	endsDone := t.ends.Change(t.replica.Group(), id, changedEnds(c))
+	answer, err := t.replica.Propose(replica.Until(ctx, t.over), id, body)
+	endsDone(err)
+	dirsDone(err)
 	if err != nil {
 		return nil, err
 	}

@@ -2,7 +2,8 @@
 version: v2
 inputs:
   - directory: storage/command
-    paths: [storage/command/data.proto, storage/command/kv.proto, storage/command/lock.proto]
+    paths:
+      [storage/command/common.proto, storage/command/data.proto, storage/command/kv.proto, storage/command/lock.proto]
   - directory: consensus/transport
     paths: [consensus/transport/raft.proto]
 plugins:

@@ -79,7 +79,7 @@ func (x DataLeave_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataLeave_Step.Descriptor instead.
 func (DataLeave_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{37, 0}
+	return file_data_proto_rawDescGZIP(), []int{45, 0}
 }
 
 type DataArrive_Step int32
@@ -131,7 +131,7 @@ func (x DataArrive_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DataArrive_Step.Descriptor instead.
 func (DataArrive_Step) EnumDescriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{38, 0}
+	return file_data_proto_rawDescGZIP(), []int{46, 0}
 }
 
 type DataCommand struct {
@@ -174,6 +174,10 @@ type DataCommand struct {
 	//	*DataCommand_Arrive
 	//	*DataCommand_Planner
 	//	*DataCommand_Compact
+	//	*DataCommand_Configure
+	//	*DataCommand_Delegate
+	//	*DataCommand_Batch
+	//	*DataCommand_Undelegate
 	Op            isDataCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -492,6 +496,42 @@ func (x *DataCommand) GetCompact() *DataCompact {
 	return nil
 }
 
+func (x *DataCommand) GetConfigure() *DataConfigure {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Configure); ok {
+			return x.Configure
+		}
+	}
+	return nil
+}
+
+func (x *DataCommand) GetDelegate() *DataDelegate {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Delegate); ok {
+			return x.Delegate
+		}
+	}
+	return nil
+}
+
+func (x *DataCommand) GetBatch() *DataBatch {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Batch); ok {
+			return x.Batch
+		}
+	}
+	return nil
+}
+
+func (x *DataCommand) GetUndelegate() *DataUndelegate {
+	if x != nil {
+		if x, ok := x.Op.(*DataCommand_Undelegate); ok {
+			return x.Undelegate
+		}
+	}
+	return nil
+}
+
 type isDataCommand_Op interface {
 	isDataCommand_Op()
 }
@@ -601,6 +641,23 @@ type DataCommand_Compact struct {
 	Compact *DataCompact `protobuf:"bytes,90,opt,name=compact,proto3,oneof"` // version 7
 }
 
+type DataCommand_Configure struct {
+	// Version 8 from here, which is format 0.12.
+	Configure *DataConfigure `protobuf:"bytes,100,opt,name=configure,proto3,oneof"`
+}
+
+type DataCommand_Delegate struct {
+	Delegate *DataDelegate `protobuf:"bytes,101,opt,name=delegate,proto3,oneof"`
+}
+
+type DataCommand_Batch struct {
+	Batch *DataBatch `protobuf:"bytes,102,opt,name=batch,proto3,oneof"`
+}
+
+type DataCommand_Undelegate struct {
+	Undelegate *DataUndelegate `protobuf:"bytes,103,opt,name=undelegate,proto3,oneof"`
+}
+
 func (*DataCommand_Make) isDataCommand_Op() {}
 
 func (*DataCommand_Link) isDataCommand_Op() {}
@@ -653,6 +710,454 @@ func (*DataCommand_Planner) isDataCommand_Op() {}
 
 func (*DataCommand_Compact) isDataCommand_Op() {}
 
+func (*DataCommand_Configure) isDataCommand_Op() {}
+
+func (*DataCommand_Delegate) isDataCommand_Op() {}
+
+func (*DataCommand_Batch) isDataCommand_Op() {}
+
+func (*DataCommand_Undelegate) isDataCommand_Op() {}
+
+// DataSettings hold for a directory and the tree below it. A field that is not set is inherited.
+type DataSettings struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Writeback     *bool                  `protobuf:"varint,1,opt,name=writeback,proto3,oneof" json:"writeback,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataSettings) Reset() {
+	*x = DataSettings{}
+	mi := &file_data_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataSettings) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataSettings) ProtoMessage() {}
+
+func (x *DataSettings) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataSettings.ProtoReflect.Descriptor instead.
+func (*DataSettings) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *DataSettings) GetWriteback() bool {
+	if x != nil && x.Writeback != nil {
+		return *x.Writeback
+	}
+	return false
+}
+
+// DataConfigure changes those settings of a directory that are set here.
+type DataConfigure struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ino           uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
+	Settings      *DataSettings          `protobuf:"bytes,2,opt,name=settings,proto3" json:"settings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataConfigure) Reset() {
+	*x = DataConfigure{}
+	mi := &file_data_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataConfigure) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataConfigure) ProtoMessage() {}
+
+func (x *DataConfigure) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataConfigure.ProtoReflect.Descriptor instead.
+func (*DataConfigure) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *DataConfigure) GetIno() uint64 {
+	if x != nil {
+		return x.Ino
+	}
+	return 0
+}
+
+func (x *DataConfigure) GetSettings() *DataSettings {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+// DataDelegation is a node's exclusive right to the inodes that name its id.
+type DataDelegation struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
+	Session       uint64                 `protobuf:"fixed64,3,opt,name=session,proto3" json:"session,omitempty"`
+	Applied       uint64                 `protobuf:"varint,4,opt,name=applied,proto3" json:"applied,omitempty"`                   // how many changes its batches have made
+	FirstSeq      uint64                 `protobuf:"varint,5,opt,name=first_seq,json=firstSeq,proto3" json:"first_seq,omitempty"` // the first of the inode sequence numbers that are reserved for it
+	Sealed        bool                   `protobuf:"varint,6,opt,name=sealed,proto3" json:"sealed,omitempty"`                     // it gets no more inodes: a slot has arrived, in which its numbers may be in use
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataDelegation) Reset() {
+	*x = DataDelegation{}
+	mi := &file_data_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataDelegation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataDelegation) ProtoMessage() {}
+
+func (x *DataDelegation) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataDelegation.ProtoReflect.Descriptor instead.
+func (*DataDelegation) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *DataDelegation) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *DataDelegation) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *DataDelegation) GetSession() uint64 {
+	if x != nil {
+		return x.Session
+	}
+	return 0
+}
+
+func (x *DataDelegation) GetApplied() uint64 {
+	if x != nil {
+		return x.Applied
+	}
+	return 0
+}
+
+func (x *DataDelegation) GetFirstSeq() uint64 {
+	if x != nil {
+		return x.FirstSeq
+	}
+	return 0
+}
+
+func (x *DataDelegation) GetSealed() bool {
+	if x != nil {
+		return x.Sealed
+	}
+	return false
+}
+
+// DataDelegations is the stored list of a group's delegations.
+type DataDelegations struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	All           []*DataDelegation      `protobuf:"bytes,1,rep,name=all,proto3" json:"all,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataDelegations) Reset() {
+	*x = DataDelegations{}
+	mi := &file_data_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataDelegations) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataDelegations) ProtoMessage() {}
+
+func (x *DataDelegations) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataDelegations.ProtoReflect.Descriptor instead.
+func (*DataDelegations) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *DataDelegations) GetAll() []*DataDelegation {
+	if x != nil {
+		return x.All
+	}
+	return nil
+}
+
+// DataDelegate adds inodes to a delegation, as far as they are free.
+type DataDelegate struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	To            *DataDelegation        `protobuf:"bytes,1,opt,name=to,proto3" json:"to,omitempty"`
+	Begin         bool                   `protobuf:"varint,2,opt,name=begin,proto3" json:"begin,omitempty"` // the delegation is new
+	Inos          []uint64               `protobuf:"varint,3,rep,packed,name=inos,proto3" json:"inos,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataDelegate) Reset() {
+	*x = DataDelegate{}
+	mi := &file_data_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataDelegate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataDelegate) ProtoMessage() {}
+
+func (x *DataDelegate) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataDelegate.ProtoReflect.Descriptor instead.
+func (*DataDelegate) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *DataDelegate) GetTo() *DataDelegation {
+	if x != nil {
+		return x.To
+	}
+	return nil
+}
+
+func (x *DataDelegate) GetBegin() bool {
+	if x != nil {
+		return x.Begin
+	}
+	return false
+}
+
+func (x *DataDelegate) GetInos() []uint64 {
+	if x != nil {
+		return x.Inos
+	}
+	return nil
+}
+
+// DataBatch applies changes that a node has made under a delegation, in order, up to the first that fails.
+type DataBatch struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Delegation    uint64                 `protobuf:"fixed64,1,opt,name=delegation,proto3" json:"delegation,omitempty"`
+	After         uint64                 `protobuf:"varint,2,opt,name=after,proto3" json:"after,omitempty"` // how many changes came before these
+	Changes       []*DataCommand         `protobuf:"bytes,3,rep,name=changes,proto3" json:"changes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataBatch) Reset() {
+	*x = DataBatch{}
+	mi := &file_data_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataBatch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataBatch) ProtoMessage() {}
+
+func (x *DataBatch) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataBatch.ProtoReflect.Descriptor instead.
+func (*DataBatch) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *DataBatch) GetDelegation() uint64 {
+	if x != nil {
+		return x.Delegation
+	}
+	return 0
+}
+
+func (x *DataBatch) GetAfter() uint64 {
+	if x != nil {
+		return x.After
+	}
+	return 0
+}
+
+func (x *DataBatch) GetChanges() []*DataCommand {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+// DataUndelegate ends a delegation. Its later batches are refused.
+type DataUndelegate struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataUndelegate) Reset() {
+	*x = DataUndelegate{}
+	mi := &file_data_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataUndelegate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataUndelegate) ProtoMessage() {}
+
+func (x *DataUndelegate) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataUndelegate.ProtoReflect.Descriptor instead.
+func (*DataUndelegate) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *DataUndelegate) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+// DataRows carries the rows of delegated inodes to their node.
+type DataRows struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Rows          []*DataRow             `protobuf:"bytes,1,rep,name=rows,proto3" json:"rows,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DataRows) Reset() {
+	*x = DataRows{}
+	mi := &file_data_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DataRows) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DataRows) ProtoMessage() {}
+
+func (x *DataRows) ProtoReflect() protoreflect.Message {
+	mi := &file_data_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DataRows.ProtoReflect.Descriptor instead.
+func (*DataRows) Descriptor() ([]byte, []int) {
+	return file_data_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *DataRows) GetRows() []*DataRow {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
 type DataCaller struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Uid           uint32                 `protobuf:"varint,1,opt,name=uid,proto3" json:"uid,omitempty"`
@@ -664,7 +1169,7 @@ type DataCaller struct {
 
 func (x *DataCaller) Reset() {
 	*x = DataCaller{}
-	mi := &file_data_proto_msgTypes[1]
+	mi := &file_data_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -676,7 +1181,7 @@ func (x *DataCaller) String() string {
 func (*DataCaller) ProtoMessage() {}
 
 func (x *DataCaller) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[1]
+	mi := &file_data_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -689,7 +1194,7 @@ func (x *DataCaller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCaller.ProtoReflect.Descriptor instead.
 func (*DataCaller) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{1}
+	return file_data_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DataCaller) GetUid() uint32 {
@@ -728,13 +1233,14 @@ type DataMake struct {
 	Linkable      bool    `protobuf:"varint,9,opt,name=linkable,proto3" json:"linkable,omitempty"`  // a nameless file that may be given a name
 	Slot          *uint32 `protobuf:"varint,10,opt,name=slot,proto3,oneof" json:"slot,omitempty"`   // version 5: of the new inode; default: its directory's
 	Whiteout      bool    `protobuf:"varint,11,opt,name=whiteout,proto3" json:"whiteout,omitempty"` // format 0.12: a character device 0:0, which any user may make
+	Seq           uint64  `protobuf:"varint,12,opt,name=seq,proto3" json:"seq,omitempty"`           // only in a batch: the reserved sequence number of the new inode
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataMake) Reset() {
 	*x = DataMake{}
-	mi := &file_data_proto_msgTypes[2]
+	mi := &file_data_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -746,7 +1252,7 @@ func (x *DataMake) String() string {
 func (*DataMake) ProtoMessage() {}
 
 func (x *DataMake) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[2]
+	mi := &file_data_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -759,7 +1265,7 @@ func (x *DataMake) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMake.ProtoReflect.Descriptor instead.
 func (*DataMake) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{2}
+	return file_data_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DataMake) GetParent() uint64 {
@@ -839,6 +1345,13 @@ func (x *DataMake) GetWhiteout() bool {
 	return false
 }
 
+func (x *DataMake) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
 type DataLink struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Ino           uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
@@ -850,7 +1363,7 @@ type DataLink struct {
 
 func (x *DataLink) Reset() {
 	*x = DataLink{}
-	mi := &file_data_proto_msgTypes[3]
+	mi := &file_data_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -862,7 +1375,7 @@ func (x *DataLink) String() string {
 func (*DataLink) ProtoMessage() {}
 
 func (x *DataLink) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[3]
+	mi := &file_data_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -875,7 +1388,7 @@ func (x *DataLink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLink.ProtoReflect.Descriptor instead.
 func (*DataLink) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{3}
+	return file_data_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DataLink) GetIno() uint64 {
@@ -914,7 +1427,7 @@ type DataUnlink struct {
 
 func (x *DataUnlink) Reset() {
 	*x = DataUnlink{}
-	mi := &file_data_proto_msgTypes[4]
+	mi := &file_data_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -926,7 +1439,7 @@ func (x *DataUnlink) String() string {
 func (*DataUnlink) ProtoMessage() {}
 
 func (x *DataUnlink) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[4]
+	mi := &file_data_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -939,7 +1452,7 @@ func (x *DataUnlink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUnlink.ProtoReflect.Descriptor instead.
 func (*DataUnlink) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{4}
+	return file_data_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DataUnlink) GetParent() uint64 {
@@ -998,7 +1511,7 @@ type DataPrune struct {
 
 func (x *DataPrune) Reset() {
 	*x = DataPrune{}
-	mi := &file_data_proto_msgTypes[5]
+	mi := &file_data_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1010,7 +1523,7 @@ func (x *DataPrune) String() string {
 func (*DataPrune) ProtoMessage() {}
 
 func (x *DataPrune) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[5]
+	mi := &file_data_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1023,7 +1536,7 @@ func (x *DataPrune) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPrune.ProtoReflect.Descriptor instead.
 func (*DataPrune) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{5}
+	return file_data_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DataPrune) GetTop() uint64 {
@@ -1067,7 +1580,7 @@ type DataName struct {
 
 func (x *DataName) Reset() {
 	*x = DataName{}
-	mi := &file_data_proto_msgTypes[6]
+	mi := &file_data_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1079,7 +1592,7 @@ func (x *DataName) String() string {
 func (*DataName) ProtoMessage() {}
 
 func (x *DataName) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[6]
+	mi := &file_data_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1092,7 +1605,7 @@ func (x *DataName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataName.ProtoReflect.Descriptor instead.
 func (*DataName) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{6}
+	return file_data_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DataName) GetDir() uint64 {
@@ -1137,7 +1650,7 @@ type DataRename struct {
 
 func (x *DataRename) Reset() {
 	*x = DataRename{}
-	mi := &file_data_proto_msgTypes[7]
+	mi := &file_data_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1149,7 +1662,7 @@ func (x *DataRename) String() string {
 func (*DataRename) ProtoMessage() {}
 
 func (x *DataRename) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[7]
+	mi := &file_data_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1162,7 +1675,7 @@ func (x *DataRename) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRename.ProtoReflect.Descriptor instead.
 func (*DataRename) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{7}
+	return file_data_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DataRename) GetParent() uint64 {
@@ -1224,7 +1737,7 @@ type DataSetAttr struct {
 
 func (x *DataSetAttr) Reset() {
 	*x = DataSetAttr{}
-	mi := &file_data_proto_msgTypes[8]
+	mi := &file_data_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1236,7 +1749,7 @@ func (x *DataSetAttr) String() string {
 func (*DataSetAttr) ProtoMessage() {}
 
 func (x *DataSetAttr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[8]
+	mi := &file_data_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1249,7 +1762,7 @@ func (x *DataSetAttr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetAttr.ProtoReflect.Descriptor instead.
 func (*DataSetAttr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{8}
+	return file_data_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DataSetAttr) GetIno() uint64 {
@@ -1326,7 +1839,7 @@ type DataLocation struct {
 
 func (x *DataLocation) Reset() {
 	*x = DataLocation{}
-	mi := &file_data_proto_msgTypes[9]
+	mi := &file_data_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1338,7 +1851,7 @@ func (x *DataLocation) String() string {
 func (*DataLocation) ProtoMessage() {}
 
 func (x *DataLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[9]
+	mi := &file_data_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1351,7 +1864,7 @@ func (x *DataLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocation.ProtoReflect.Descriptor instead.
 func (*DataLocation) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{9}
+	return file_data_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DataLocation) GetBlock() []byte {
@@ -1387,7 +1900,7 @@ type DataPiece struct {
 
 func (x *DataPiece) Reset() {
 	*x = DataPiece{}
-	mi := &file_data_proto_msgTypes[10]
+	mi := &file_data_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1399,7 +1912,7 @@ func (x *DataPiece) String() string {
 func (*DataPiece) ProtoMessage() {}
 
 func (x *DataPiece) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[10]
+	mi := &file_data_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1412,7 +1925,7 @@ func (x *DataPiece) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPiece.ProtoReflect.Descriptor instead.
 func (*DataPiece) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{10}
+	return file_data_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DataPiece) GetOff() int64 {
@@ -1462,7 +1975,7 @@ type DataCommit struct {
 
 func (x *DataCommit) Reset() {
 	*x = DataCommit{}
-	mi := &file_data_proto_msgTypes[11]
+	mi := &file_data_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1474,7 +1987,7 @@ func (x *DataCommit) String() string {
 func (*DataCommit) ProtoMessage() {}
 
 func (x *DataCommit) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[11]
+	mi := &file_data_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1487,7 +2000,7 @@ func (x *DataCommit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCommit.ProtoReflect.Descriptor instead.
 func (*DataCommit) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{11}
+	return file_data_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DataCommit) GetIno() uint64 {
@@ -1578,7 +2091,7 @@ type DataRevision struct {
 
 func (x *DataRevision) Reset() {
 	*x = DataRevision{}
-	mi := &file_data_proto_msgTypes[12]
+	mi := &file_data_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1590,7 +2103,7 @@ func (x *DataRevision) String() string {
 func (*DataRevision) ProtoMessage() {}
 
 func (x *DataRevision) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[12]
+	mi := &file_data_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1603,7 +2116,7 @@ func (x *DataRevision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRevision.ProtoReflect.Descriptor instead.
 func (*DataRevision) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{12}
+	return file_data_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DataRevision) GetVersion() uint64 {
@@ -1631,7 +2144,7 @@ type DataTimes struct {
 
 func (x *DataTimes) Reset() {
 	*x = DataTimes{}
-	mi := &file_data_proto_msgTypes[13]
+	mi := &file_data_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1643,7 +2156,7 @@ func (x *DataTimes) String() string {
 func (*DataTimes) ProtoMessage() {}
 
 func (x *DataTimes) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[13]
+	mi := &file_data_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1656,7 +2169,7 @@ func (x *DataTimes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataTimes.ProtoReflect.Descriptor instead.
 func (*DataTimes) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{13}
+	return file_data_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DataTimes) GetAtime() int64 {
@@ -1685,7 +2198,7 @@ type DataCompact struct {
 
 func (x *DataCompact) Reset() {
 	*x = DataCompact{}
-	mi := &file_data_proto_msgTypes[14]
+	mi := &file_data_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1697,7 +2210,7 @@ func (x *DataCompact) String() string {
 func (*DataCompact) ProtoMessage() {}
 
 func (x *DataCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[14]
+	mi := &file_data_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1710,7 +2223,7 @@ func (x *DataCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataCompact.ProtoReflect.Descriptor instead.
 func (*DataCompact) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{14}
+	return file_data_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DataCompact) GetIno() uint64 {
@@ -1747,7 +2260,7 @@ type DataAppend struct {
 
 func (x *DataAppend) Reset() {
 	*x = DataAppend{}
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1759,7 +2272,7 @@ func (x *DataAppend) String() string {
 func (*DataAppend) ProtoMessage() {}
 
 func (x *DataAppend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[15]
+	mi := &file_data_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1772,7 +2285,7 @@ func (x *DataAppend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataAppend.ProtoReflect.Descriptor instead.
 func (*DataAppend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{15}
+	return file_data_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DataAppend) GetIno() uint64 {
@@ -1822,7 +2335,7 @@ type DataSetXattr struct {
 
 func (x *DataSetXattr) Reset() {
 	*x = DataSetXattr{}
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1834,7 +2347,7 @@ func (x *DataSetXattr) String() string {
 func (*DataSetXattr) ProtoMessage() {}
 
 func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[16]
+	mi := &file_data_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1847,7 +2360,7 @@ func (x *DataSetXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSetXattr.ProtoReflect.Descriptor instead.
 func (*DataSetXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{16}
+	return file_data_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DataSetXattr) GetIno() uint64 {
@@ -1888,7 +2401,7 @@ type DataRemoveXattr struct {
 
 func (x *DataRemoveXattr) Reset() {
 	*x = DataRemoveXattr{}
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1900,7 +2413,7 @@ func (x *DataRemoveXattr) String() string {
 func (*DataRemoveXattr) ProtoMessage() {}
 
 func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[17]
+	mi := &file_data_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1913,7 +2426,7 @@ func (x *DataRemoveXattr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoveXattr.ProtoReflect.Descriptor instead.
 func (*DataRemoveXattr) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{17}
+	return file_data_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DataRemoveXattr) GetIno() uint64 {
@@ -1940,7 +2453,7 @@ type DataPurge struct {
 
 func (x *DataPurge) Reset() {
 	*x = DataPurge{}
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1952,7 +2465,7 @@ func (x *DataPurge) String() string {
 func (*DataPurge) ProtoMessage() {}
 
 func (x *DataPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[18]
+	mi := &file_data_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1965,7 +2478,7 @@ func (x *DataPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPurge.ProtoReflect.Descriptor instead.
 func (*DataPurge) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{18}
+	return file_data_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DataPurge) GetInos() []uint64 {
@@ -1992,7 +2505,7 @@ type DataRepair struct {
 
 func (x *DataRepair) Reset() {
 	*x = DataRepair{}
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2004,7 +2517,7 @@ func (x *DataRepair) String() string {
 func (*DataRepair) ProtoMessage() {}
 
 func (x *DataRepair) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[19]
+	mi := &file_data_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2017,7 +2530,7 @@ func (x *DataRepair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRepair.ProtoReflect.Descriptor instead.
 func (*DataRepair) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{19}
+	return file_data_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DataRepair) GetIno() uint64 {
@@ -2072,7 +2585,7 @@ type DataForget struct {
 
 func (x *DataForget) Reset() {
 	*x = DataForget{}
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2084,7 +2597,7 @@ func (x *DataForget) String() string {
 func (*DataForget) ProtoMessage() {}
 
 func (x *DataForget) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[20]
+	mi := &file_data_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2097,7 +2610,7 @@ func (x *DataForget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataForget.ProtoReflect.Descriptor instead.
 func (*DataForget) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{20}
+	return file_data_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DataForget) GetBlocks() []*DataGarbage {
@@ -2117,7 +2630,7 @@ type DataGarbage struct {
 
 func (x *DataGarbage) Reset() {
 	*x = DataGarbage{}
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2129,7 +2642,7 @@ func (x *DataGarbage) String() string {
 func (*DataGarbage) ProtoMessage() {}
 
 func (x *DataGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[21]
+	mi := &file_data_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2142,7 +2655,7 @@ func (x *DataGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataGarbage.ProtoReflect.Descriptor instead.
 func (*DataGarbage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{21}
+	return file_data_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DataGarbage) GetNode() uint64 {
@@ -2171,7 +2684,7 @@ type DataRelocate struct {
 
 func (x *DataRelocate) Reset() {
 	*x = DataRelocate{}
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2183,7 +2696,7 @@ func (x *DataRelocate) String() string {
 func (*DataRelocate) ProtoMessage() {}
 
 func (x *DataRelocate) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[22]
+	mi := &file_data_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2196,7 +2709,7 @@ func (x *DataRelocate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRelocate.ProtoReflect.Descriptor instead.
 func (*DataRelocate) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{22}
+	return file_data_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DataRelocate) GetMoves() []*DataMove {
@@ -2225,7 +2738,7 @@ type DataMove struct {
 
 func (x *DataMove) Reset() {
 	*x = DataMove{}
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2237,7 +2750,7 @@ func (x *DataMove) String() string {
 func (*DataMove) ProtoMessage() {}
 
 func (x *DataMove) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[23]
+	mi := &file_data_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2250,7 +2763,7 @@ func (x *DataMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataMove.ProtoReflect.Descriptor instead.
 func (*DataMove) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{23}
+	return file_data_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DataMove) GetBlock() []byte {
@@ -2298,7 +2811,7 @@ type DataClone struct {
 
 func (x *DataClone) Reset() {
 	*x = DataClone{}
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2310,7 +2823,7 @@ func (x *DataClone) String() string {
 func (*DataClone) ProtoMessage() {}
 
 func (x *DataClone) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[24]
+	mi := &file_data_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2323,7 +2836,7 @@ func (x *DataClone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataClone.ProtoReflect.Descriptor instead.
 func (*DataClone) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{24}
+	return file_data_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DataClone) GetFrom() uint64 {
@@ -2384,7 +2897,7 @@ type DataLockEpoch struct {
 
 func (x *DataLockEpoch) Reset() {
 	*x = DataLockEpoch{}
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2396,7 +2909,7 @@ func (x *DataLockEpoch) String() string {
 func (*DataLockEpoch) ProtoMessage() {}
 
 func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[25]
+	mi := &file_data_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2409,7 +2922,7 @@ func (x *DataLockEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockEpoch.ProtoReflect.Descriptor instead.
 func (*DataLockEpoch) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{25}
+	return file_data_proto_rawDescGZIP(), []int{33}
 }
 
 // DataLockSession registers a mount's session, or drops it.
@@ -2424,7 +2937,7 @@ type DataLockSession struct {
 
 func (x *DataLockSession) Reset() {
 	*x = DataLockSession{}
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2436,7 +2949,7 @@ func (x *DataLockSession) String() string {
 func (*DataLockSession) ProtoMessage() {}
 
 func (x *DataLockSession) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[26]
+	mi := &file_data_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2449,7 +2962,7 @@ func (x *DataLockSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLockSession.ProtoReflect.Descriptor instead.
 func (*DataLockSession) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{26}
+	return file_data_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DataLockSession) GetSession() uint64 {
@@ -2486,7 +2999,7 @@ type DataSpread struct {
 
 func (x *DataSpread) Reset() {
 	*x = DataSpread{}
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2498,7 +3011,7 @@ func (x *DataSpread) String() string {
 func (*DataSpread) ProtoMessage() {}
 
 func (x *DataSpread) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[27]
+	mi := &file_data_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2511,7 +3024,7 @@ func (x *DataSpread) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSpread.ProtoReflect.Descriptor instead.
 func (*DataSpread) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{27}
+	return file_data_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DataSpread) GetNumber() uint32 {
@@ -2553,7 +3066,7 @@ type DataPlanner struct {
 
 func (x *DataPlanner) Reset() {
 	*x = DataPlanner{}
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2565,7 +3078,7 @@ func (x *DataPlanner) String() string {
 func (*DataPlanner) ProtoMessage() {}
 
 func (x *DataPlanner) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[28]
+	mi := &file_data_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2578,7 +3091,7 @@ func (x *DataPlanner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlanner.ProtoReflect.Descriptor instead.
 func (*DataPlanner) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{28}
+	return file_data_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DataPlanner) GetOff() bool {
@@ -2611,7 +3124,7 @@ type DataLend struct {
 
 func (x *DataLend) Reset() {
 	*x = DataLend{}
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2623,7 +3136,7 @@ func (x *DataLend) String() string {
 func (*DataLend) ProtoMessage() {}
 
 func (x *DataLend) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[29]
+	mi := &file_data_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2636,7 +3149,7 @@ func (x *DataLend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLend.ProtoReflect.Descriptor instead.
 func (*DataLend) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{29}
+	return file_data_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DataLend) GetId() uint64 {
@@ -2705,7 +3218,7 @@ type DataLoan struct {
 
 func (x *DataLoan) Reset() {
 	*x = DataLoan{}
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2717,7 +3230,7 @@ func (x *DataLoan) String() string {
 func (*DataLoan) ProtoMessage() {}
 
 func (x *DataLoan) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[30]
+	mi := &file_data_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2730,7 +3243,7 @@ func (x *DataLoan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLoan.ProtoReflect.Descriptor instead.
 func (*DataLoan) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{30}
+	return file_data_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DataLoan) GetId() uint64 {
@@ -2800,7 +3313,7 @@ type DataRow struct {
 
 func (x *DataRow) Reset() {
 	*x = DataRow{}
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2812,7 +3325,7 @@ func (x *DataRow) String() string {
 func (*DataRow) ProtoMessage() {}
 
 func (x *DataRow) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[31]
+	mi := &file_data_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2825,7 +3338,7 @@ func (x *DataRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRow.ProtoReflect.Descriptor instead.
 func (*DataRow) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{31}
+	return file_data_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DataRow) GetKey() []byte {
@@ -2861,7 +3374,7 @@ type DataSettle struct {
 
 func (x *DataSettle) Reset() {
 	*x = DataSettle{}
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2873,7 +3386,7 @@ func (x *DataSettle) String() string {
 func (*DataSettle) ProtoMessage() {}
 
 func (x *DataSettle) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[32]
+	mi := &file_data_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2886,7 +3399,7 @@ func (x *DataSettle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettle.ProtoReflect.Descriptor instead.
 func (*DataSettle) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{32}
+	return file_data_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DataSettle) GetId() uint64 {
@@ -2921,7 +3434,7 @@ type DataRecall struct {
 
 func (x *DataRecall) Reset() {
 	*x = DataRecall{}
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2933,7 +3446,7 @@ func (x *DataRecall) String() string {
 func (*DataRecall) ProtoMessage() {}
 
 func (x *DataRecall) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[33]
+	mi := &file_data_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2946,7 +3459,7 @@ func (x *DataRecall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRecall.ProtoReflect.Descriptor instead.
 func (*DataRecall) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{33}
+	return file_data_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DataRecall) GetId() uint64 {
@@ -2973,7 +3486,7 @@ type DataSettled struct {
 
 func (x *DataSettled) Reset() {
 	*x = DataSettled{}
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2985,7 +3498,7 @@ func (x *DataSettled) String() string {
 func (*DataSettled) ProtoMessage() {}
 
 func (x *DataSettled) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[34]
+	mi := &file_data_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2998,7 +3511,7 @@ func (x *DataSettled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataSettled.ProtoReflect.Descriptor instead.
 func (*DataSettled) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{34}
+	return file_data_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DataSettled) GetIds() []uint64 {
@@ -3025,7 +3538,7 @@ type DataShare struct {
 
 func (x *DataShare) Reset() {
 	*x = DataShare{}
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3037,7 +3550,7 @@ func (x *DataShare) String() string {
 func (*DataShare) ProtoMessage() {}
 
 func (x *DataShare) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[35]
+	mi := &file_data_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3050,7 +3563,7 @@ func (x *DataShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataShare.ProtoReflect.Descriptor instead.
 func (*DataShare) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{35}
+	return file_data_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DataShare) GetNumber() uint32 {
@@ -3121,7 +3634,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3133,7 +3646,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[36]
+	mi := &file_data_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3146,7 +3659,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{36}
+	return file_data_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DataPlace) GetSlot() uint32 {
@@ -3183,7 +3696,7 @@ type DataLeave struct {
 
 func (x *DataLeave) Reset() {
 	*x = DataLeave{}
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3195,7 +3708,7 @@ func (x *DataLeave) String() string {
 func (*DataLeave) ProtoMessage() {}
 
 func (x *DataLeave) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[37]
+	mi := &file_data_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3208,7 +3721,7 @@ func (x *DataLeave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLeave.ProtoReflect.Descriptor instead.
 func (*DataLeave) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{37}
+	return file_data_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *DataLeave) GetStep() DataLeave_Step {
@@ -3256,7 +3769,7 @@ type DataArrive struct {
 
 func (x *DataArrive) Reset() {
 	*x = DataArrive{}
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3268,7 +3781,7 @@ func (x *DataArrive) String() string {
 func (*DataArrive) ProtoMessage() {}
 
 func (x *DataArrive) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[38]
+	mi := &file_data_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3281,7 +3794,7 @@ func (x *DataArrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataArrive.ProtoReflect.Descriptor instead.
 func (*DataArrive) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{38}
+	return file_data_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DataArrive) GetStep() DataArrive_Step {
@@ -3350,7 +3863,7 @@ type DataFence struct {
 
 func (x *DataFence) Reset() {
 	*x = DataFence{}
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3362,7 +3875,7 @@ func (x *DataFence) String() string {
 func (*DataFence) ProtoMessage() {}
 
 func (x *DataFence) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[39]
+	mi := &file_data_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3375,7 +3888,7 @@ func (x *DataFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataFence.ProtoReflect.Descriptor instead.
 func (*DataFence) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{39}
+	return file_data_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DataFence) GetLock() string {
@@ -3408,13 +3921,16 @@ type DataResult struct {
 	Beyond        *DataName              `protobuf:"bytes,25,opt,name=beyond,proto3" json:"beyond,omitempty"`                      // a prune stands before this entry, whose inode another group has
 	TimesSet      bool                   `protobuf:"varint,27,opt,name=times_set,json=timesSet,proto3" json:"times_set,omitempty"` // of a commit
 	Removal       *DataRemoval           `protobuf:"bytes,26,opt,name=removal,proto3" json:"removal,omitempty"`                    // with beyond, or of a part: the progress
+	Delegation    *DataDelegation        `protobuf:"bytes,28,opt,name=delegation,proto3" json:"delegation,omitempty"`              // after a DataDelegate or a DataBatch
+	Delegated     []uint64               `protobuf:"varint,29,rep,packed,name=delegated,proto3" json:"delegated,omitempty"`        // the inodes of a DataDelegate that the delegation has
+	Failure       string                 `protobuf:"bytes,30,opt,name=failure,proto3" json:"failure,omitempty"`                    // why a batch stopped early
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataResult) Reset() {
 	*x = DataResult{}
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3426,7 +3942,7 @@ func (x *DataResult) String() string {
 func (*DataResult) ProtoMessage() {}
 
 func (x *DataResult) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[40]
+	mi := &file_data_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3439,7 +3955,7 @@ func (x *DataResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataResult.ProtoReflect.Descriptor instead.
 func (*DataResult) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{40}
+	return file_data_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DataResult) GetInode() *DataInode {
@@ -3533,6 +4049,27 @@ func (x *DataResult) GetRemoval() *DataRemoval {
 	return nil
 }
 
+func (x *DataResult) GetDelegation() *DataDelegation {
+	if x != nil {
+		return x.Delegation
+	}
+	return nil
+}
+
+func (x *DataResult) GetDelegated() []uint64 {
+	if x != nil {
+		return x.Delegated
+	}
+	return nil
+}
+
+func (x *DataResult) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
 // DataInode is the stored inode.
 type DataInode struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
@@ -3557,18 +4094,20 @@ type DataInode struct {
 	XattrBytes uint32                 `protobuf:"varint,19,opt,name=xattr_bytes,json=xattrBytes,proto3" json:"xattr_bytes,omitempty"` // names with their NULs; 0 means no attributes
 	Extents    uint64                 `protobuf:"varint,20,opt,name=extents,proto3" json:"extents,omitempty"`
 	// Access control lists as setxattr(2) takes them. acl is there only if it says more than mode.
-	Acl           []byte `protobuf:"bytes,21,opt,name=acl,proto3" json:"acl,omitempty"`
-	DefaultAcl    []byte `protobuf:"bytes,22,opt,name=default_acl,json=defaultAcl,proto3" json:"default_acl,omitempty"`
-	Linkable      bool   `protobuf:"varint,23,opt,name=linkable,proto3" json:"linkable,omitempty"`     // made without a name, and may get one
-	Listed        bool   `protobuf:"varint,25,opt,name=listed,proto3" json:"listed,omitempty"`         // in answers, which have no lists: it has some
-	Capability    bool   `protobuf:"varint,24,opt,name=capability,proto3" json:"capability,omitempty"` // has the attribute security.capability
+	Acl           []byte        `protobuf:"bytes,21,opt,name=acl,proto3" json:"acl,omitempty"`
+	DefaultAcl    []byte        `protobuf:"bytes,22,opt,name=default_acl,json=defaultAcl,proto3" json:"default_acl,omitempty"`
+	Linkable      bool          `protobuf:"varint,23,opt,name=linkable,proto3" json:"linkable,omitempty"`      // made without a name, and may get one
+	Listed        bool          `protobuf:"varint,25,opt,name=listed,proto3" json:"listed,omitempty"`          // in answers, which have no lists: it has some
+	Capability    bool          `protobuf:"varint,24,opt,name=capability,proto3" json:"capability,omitempty"`  // has the attribute security.capability
+	Settings      *DataSettings `protobuf:"bytes,26,opt,name=settings,proto3" json:"settings,omitempty"`       // of a directory
+	Delegation    uint64        `protobuf:"fixed64,27,opt,name=delegation,proto3" json:"delegation,omitempty"` // means nothing once that has ended
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DataInode) Reset() {
 	*x = DataInode{}
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3580,7 +4119,7 @@ func (x *DataInode) String() string {
 func (*DataInode) ProtoMessage() {}
 
 func (x *DataInode) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[41]
+	mi := &file_data_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3593,7 +4132,7 @@ func (x *DataInode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataInode.ProtoReflect.Descriptor instead.
 func (*DataInode) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{41}
+	return file_data_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DataInode) GetIno() uint64 {
@@ -3771,6 +4310,20 @@ func (x *DataInode) GetCapability() bool {
 	return false
 }
 
+func (x *DataInode) GetSettings() *DataSettings {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+func (x *DataInode) GetDelegation() uint64 {
+	if x != nil {
+		return x.Delegation
+	}
+	return 0
+}
+
 type DataDentry struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Ino           uint64                 `protobuf:"varint,1,opt,name=ino,proto3" json:"ino,omitempty"`
@@ -3781,7 +4334,7 @@ type DataDentry struct {
 
 func (x *DataDentry) Reset() {
 	*x = DataDentry{}
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3793,7 +4346,7 @@ func (x *DataDentry) String() string {
 func (*DataDentry) ProtoMessage() {}
 
 func (x *DataDentry) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[42]
+	mi := &file_data_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3806,7 +4359,7 @@ func (x *DataDentry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataDentry.ProtoReflect.Descriptor instead.
 func (*DataDentry) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{42}
+	return file_data_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DataDentry) GetIno() uint64 {
@@ -3837,7 +4390,7 @@ type DataRemoval struct {
 
 func (x *DataRemoval) Reset() {
 	*x = DataRemoval{}
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3849,7 +4402,7 @@ func (x *DataRemoval) String() string {
 func (*DataRemoval) ProtoMessage() {}
 
 func (x *DataRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[43]
+	mi := &file_data_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3862,7 +4415,7 @@ func (x *DataRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataRemoval.ProtoReflect.Descriptor instead.
 func (*DataRemoval) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{43}
+	return file_data_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DataRemoval) GetCaller() *DataCaller {
@@ -3911,7 +4464,7 @@ type DataExtent struct {
 
 func (x *DataExtent) Reset() {
 	*x = DataExtent{}
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3923,7 +4476,7 @@ func (x *DataExtent) String() string {
 func (*DataExtent) ProtoMessage() {}
 
 func (x *DataExtent) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[44]
+	mi := &file_data_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3936,7 +4489,7 @@ func (x *DataExtent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataExtent.ProtoReflect.Descriptor instead.
 func (*DataExtent) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{44}
+	return file_data_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *DataExtent) GetLen() int64 {
@@ -3971,7 +4524,7 @@ type DataBlock struct {
 
 func (x *DataBlock) Reset() {
 	*x = DataBlock{}
-	mi := &file_data_proto_msgTypes[45]
+	mi := &file_data_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3983,7 +4536,7 @@ func (x *DataBlock) String() string {
 func (*DataBlock) ProtoMessage() {}
 
 func (x *DataBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[45]
+	mi := &file_data_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3996,7 +4549,7 @@ func (x *DataBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataBlock.ProtoReflect.Descriptor instead.
 func (*DataBlock) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{45}
+	return file_data_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DataBlock) GetRefs() uint32 {
@@ -4030,7 +4583,7 @@ type DataLocks struct {
 
 func (x *DataLocks) Reset() {
 	*x = DataLocks{}
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4042,7 +4595,7 @@ func (x *DataLocks) String() string {
 func (*DataLocks) ProtoMessage() {}
 
 func (x *DataLocks) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[46]
+	mi := &file_data_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4055,7 +4608,7 @@ func (x *DataLocks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataLocks.ProtoReflect.Descriptor instead.
 func (*DataLocks) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{46}
+	return file_data_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DataLocks) GetEpoch() uint64 {
@@ -4076,7 +4629,7 @@ type DataUsage struct {
 
 func (x *DataUsage) Reset() {
 	*x = DataUsage{}
-	mi := &file_data_proto_msgTypes[47]
+	mi := &file_data_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4088,7 +4641,7 @@ func (x *DataUsage) String() string {
 func (*DataUsage) ProtoMessage() {}
 
 func (x *DataUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_data_proto_msgTypes[47]
+	mi := &file_data_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4101,7 +4654,7 @@ func (x *DataUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataUsage.ProtoReflect.Descriptor instead.
 func (*DataUsage) Descriptor() ([]byte, []int) {
-	return file_data_proto_rawDescGZIP(), []int{47}
+	return file_data_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DataUsage) GetInodes() int64 {
@@ -4130,7 +4683,7 @@ var File_data_proto protoreflect.FileDescriptor
 const file_data_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"data.proto\x12\rdc.command.v1\"\xd9\f\n" +
+	"data.proto\x12\rdc.command.v1\"\xc5\x0e\n" +
 	"\vDataCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x121\n" +
 	"\x06caller\x18\x02 \x01(\v2\x19.dc.command.v1.DataCallerR\x06caller\x12\x10\n" +
@@ -4165,13 +4718,49 @@ const file_data_proto_rawDesc = "" +
 	"\x05leave\x18K \x01(\v2\x18.dc.command.v1.DataLeaveH\x00R\x05leave\x123\n" +
 	"\x06arrive\x18L \x01(\v2\x19.dc.command.v1.DataArriveH\x00R\x06arrive\x126\n" +
 	"\aplanner\x18P \x01(\v2\x1a.dc.command.v1.DataPlannerH\x00R\aplanner\x126\n" +
-	"\acompact\x18Z \x01(\v2\x1a.dc.command.v1.DataCompactH\x00R\acompactB\x04\n" +
-	"\x02op\"H\n" +
+	"\acompact\x18Z \x01(\v2\x1a.dc.command.v1.DataCompactH\x00R\acompact\x12<\n" +
+	"\tconfigure\x18d \x01(\v2\x1c.dc.command.v1.DataConfigureH\x00R\tconfigure\x129\n" +
+	"\bdelegate\x18e \x01(\v2\x1b.dc.command.v1.DataDelegateH\x00R\bdelegate\x120\n" +
+	"\x05batch\x18f \x01(\v2\x18.dc.command.v1.DataBatchH\x00R\x05batch\x12?\n" +
+	"\n" +
+	"undelegate\x18g \x01(\v2\x1d.dc.command.v1.DataUndelegateH\x00R\n" +
+	"undelegateB\x04\n" +
+	"\x02op\"?\n" +
+	"\fDataSettings\x12!\n" +
+	"\twriteback\x18\x01 \x01(\bH\x00R\twriteback\x88\x01\x01B\f\n" +
+	"\n" +
+	"_writeback\"Z\n" +
+	"\rDataConfigure\x12\x10\n" +
+	"\x03ino\x18\x01 \x01(\x04R\x03ino\x127\n" +
+	"\bsettings\x18\x02 \x01(\v2\x1b.dc.command.v1.DataSettingsR\bsettings\"\x9d\x01\n" +
+	"\x0eDataDelegation\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x18\n" +
+	"\asession\x18\x03 \x01(\x06R\asession\x12\x18\n" +
+	"\aapplied\x18\x04 \x01(\x04R\aapplied\x12\x1b\n" +
+	"\tfirst_seq\x18\x05 \x01(\x04R\bfirstSeq\x12\x16\n" +
+	"\x06sealed\x18\x06 \x01(\bR\x06sealed\"B\n" +
+	"\x0fDataDelegations\x12/\n" +
+	"\x03all\x18\x01 \x03(\v2\x1d.dc.command.v1.DataDelegationR\x03all\"g\n" +
+	"\fDataDelegate\x12-\n" +
+	"\x02to\x18\x01 \x01(\v2\x1d.dc.command.v1.DataDelegationR\x02to\x12\x14\n" +
+	"\x05begin\x18\x02 \x01(\bR\x05begin\x12\x12\n" +
+	"\x04inos\x18\x03 \x03(\x04R\x04inos\"w\n" +
+	"\tDataBatch\x12\x1e\n" +
+	"\n" +
+	"delegation\x18\x01 \x01(\x06R\n" +
+	"delegation\x12\x14\n" +
+	"\x05after\x18\x02 \x01(\x04R\x05after\x124\n" +
+	"\achanges\x18\x03 \x03(\v2\x1a.dc.command.v1.DataCommandR\achanges\" \n" +
+	"\x0eDataUndelegate\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\"6\n" +
+	"\bDataRows\x12*\n" +
+	"\x04rows\x18\x01 \x03(\v2\x16.dc.command.v1.DataRowR\x04rows\"H\n" +
 	"\n" +
 	"DataCaller\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
-	"\x06groups\x18\x03 \x03(\rR\x06groups\"\xba\x02\n" +
+	"\x06groups\x18\x03 \x03(\rR\x06groups\"\xcc\x02\n" +
 	"\bDataMake\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\x04R\x06parent\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x12\n" +
@@ -4184,7 +4773,8 @@ const file_data_proto_rawDesc = "" +
 	"\blinkable\x18\t \x01(\bR\blinkable\x12\x17\n" +
 	"\x04slot\x18\n" +
 	" \x01(\rH\x01R\x04slot\x88\x01\x01\x12\x1a\n" +
-	"\bwhiteout\x18\v \x01(\bR\bwhiteoutB\f\n" +
+	"\bwhiteout\x18\v \x01(\bR\bwhiteout\x12\x10\n" +
+	"\x03seq\x18\f \x01(\x04R\x03seqB\f\n" +
 	"\n" +
 	"_full_modeB\a\n" +
 	"\x05_slot\"H\n" +
@@ -4409,7 +4999,7 @@ const file_data_proto_rawDesc = "" +
 	"\tSTEP_DROP\x10\x03\"5\n" +
 	"\tDataFence\x12\x12\n" +
 	"\x04lock\x18\x01 \x01(\tR\x04lock\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x04R\x05token\"\xa5\x03\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\"\x9c\x04\n" +
 	"\n" +
 	"DataResult\x12.\n" +
 	"\x05inode\x18\x01 \x01(\v2\x18.dc.command.v1.DataInodeR\x05inode\x12\x18\n" +
@@ -4424,7 +5014,12 @@ const file_data_proto_rawDesc = "" +
 	"\adecided\x18\x18 \x03(\x06R\adecided\x12/\n" +
 	"\x06beyond\x18\x19 \x01(\v2\x17.dc.command.v1.DataNameR\x06beyond\x12\x1b\n" +
 	"\ttimes_set\x18\x1b \x01(\bR\btimesSet\x124\n" +
-	"\aremoval\x18\x1a \x01(\v2\x1a.dc.command.v1.DataRemovalR\aremoval\"\xe0\x04\n" +
+	"\aremoval\x18\x1a \x01(\v2\x1a.dc.command.v1.DataRemovalR\aremoval\x12=\n" +
+	"\n" +
+	"delegation\x18\x1c \x01(\v2\x1d.dc.command.v1.DataDelegationR\n" +
+	"delegation\x12\x1c\n" +
+	"\tdelegated\x18\x1d \x03(\x04R\tdelegated\x12\x18\n" +
+	"\afailure\x18\x1e \x01(\tR\afailure\"\xb9\x05\n" +
 	"\tDataInode\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x14\n" +
@@ -4456,7 +5051,11 @@ const file_data_proto_rawDesc = "" +
 	"\x06listed\x18\x19 \x01(\bR\x06listed\x12\x1e\n" +
 	"\n" +
 	"capability\x18\x18 \x01(\bR\n" +
-	"capability\"2\n" +
+	"capability\x127\n" +
+	"\bsettings\x18\x1a \x01(\v2\x1b.dc.command.v1.DataSettingsR\bsettings\x12\x1e\n" +
+	"\n" +
+	"delegation\x18\x1b \x01(\x06R\n" +
+	"delegation\"2\n" +
 	"\n" +
 	"DataDentry\x12\x10\n" +
 	"\x03ino\x18\x01 \x01(\x04R\x03ino\x12\x12\n" +
@@ -4496,123 +5095,142 @@ func file_data_proto_rawDescGZIP() []byte {
 }
 
 var file_data_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
+var file_data_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
 var file_data_proto_goTypes = []any{
 	(DataLeave_Step)(0),     // 0: dc.command.v1.DataLeave.Step
 	(DataArrive_Step)(0),    // 1: dc.command.v1.DataArrive.Step
 	(*DataCommand)(nil),     // 2: dc.command.v1.DataCommand
-	(*DataCaller)(nil),      // 3: dc.command.v1.DataCaller
-	(*DataMake)(nil),        // 4: dc.command.v1.DataMake
-	(*DataLink)(nil),        // 5: dc.command.v1.DataLink
-	(*DataUnlink)(nil),      // 6: dc.command.v1.DataUnlink
-	(*DataPrune)(nil),       // 7: dc.command.v1.DataPrune
-	(*DataName)(nil),        // 8: dc.command.v1.DataName
-	(*DataRename)(nil),      // 9: dc.command.v1.DataRename
-	(*DataSetAttr)(nil),     // 10: dc.command.v1.DataSetAttr
-	(*DataLocation)(nil),    // 11: dc.command.v1.DataLocation
-	(*DataPiece)(nil),       // 12: dc.command.v1.DataPiece
-	(*DataCommit)(nil),      // 13: dc.command.v1.DataCommit
-	(*DataRevision)(nil),    // 14: dc.command.v1.DataRevision
-	(*DataTimes)(nil),       // 15: dc.command.v1.DataTimes
-	(*DataCompact)(nil),     // 16: dc.command.v1.DataCompact
-	(*DataAppend)(nil),      // 17: dc.command.v1.DataAppend
-	(*DataSetXattr)(nil),    // 18: dc.command.v1.DataSetXattr
-	(*DataRemoveXattr)(nil), // 19: dc.command.v1.DataRemoveXattr
-	(*DataPurge)(nil),       // 20: dc.command.v1.DataPurge
-	(*DataRepair)(nil),      // 21: dc.command.v1.DataRepair
-	(*DataForget)(nil),      // 22: dc.command.v1.DataForget
-	(*DataGarbage)(nil),     // 23: dc.command.v1.DataGarbage
-	(*DataRelocate)(nil),    // 24: dc.command.v1.DataRelocate
-	(*DataMove)(nil),        // 25: dc.command.v1.DataMove
-	(*DataClone)(nil),       // 26: dc.command.v1.DataClone
-	(*DataLockEpoch)(nil),   // 27: dc.command.v1.DataLockEpoch
-	(*DataLockSession)(nil), // 28: dc.command.v1.DataLockSession
-	(*DataSpread)(nil),      // 29: dc.command.v1.DataSpread
-	(*DataPlanner)(nil),     // 30: dc.command.v1.DataPlanner
-	(*DataLend)(nil),        // 31: dc.command.v1.DataLend
-	(*DataLoan)(nil),        // 32: dc.command.v1.DataLoan
-	(*DataRow)(nil),         // 33: dc.command.v1.DataRow
-	(*DataSettle)(nil),      // 34: dc.command.v1.DataSettle
-	(*DataRecall)(nil),      // 35: dc.command.v1.DataRecall
-	(*DataSettled)(nil),     // 36: dc.command.v1.DataSettled
-	(*DataShare)(nil),       // 37: dc.command.v1.DataShare
-	(*DataPlace)(nil),       // 38: dc.command.v1.DataPlace
-	(*DataLeave)(nil),       // 39: dc.command.v1.DataLeave
-	(*DataArrive)(nil),      // 40: dc.command.v1.DataArrive
-	(*DataFence)(nil),       // 41: dc.command.v1.DataFence
-	(*DataResult)(nil),      // 42: dc.command.v1.DataResult
-	(*DataInode)(nil),       // 43: dc.command.v1.DataInode
-	(*DataDentry)(nil),      // 44: dc.command.v1.DataDentry
-	(*DataRemoval)(nil),     // 45: dc.command.v1.DataRemoval
-	(*DataExtent)(nil),      // 46: dc.command.v1.DataExtent
-	(*DataBlock)(nil),       // 47: dc.command.v1.DataBlock
-	(*DataLocks)(nil),       // 48: dc.command.v1.DataLocks
-	(*DataUsage)(nil),       // 49: dc.command.v1.DataUsage
+	(*DataSettings)(nil),    // 3: dc.command.v1.DataSettings
+	(*DataConfigure)(nil),   // 4: dc.command.v1.DataConfigure
+	(*DataDelegation)(nil),  // 5: dc.command.v1.DataDelegation
+	(*DataDelegations)(nil), // 6: dc.command.v1.DataDelegations
+	(*DataDelegate)(nil),    // 7: dc.command.v1.DataDelegate
+	(*DataBatch)(nil),       // 8: dc.command.v1.DataBatch
+	(*DataUndelegate)(nil),  // 9: dc.command.v1.DataUndelegate
+	(*DataRows)(nil),        // 10: dc.command.v1.DataRows
+	(*DataCaller)(nil),      // 11: dc.command.v1.DataCaller
+	(*DataMake)(nil),        // 12: dc.command.v1.DataMake
+	(*DataLink)(nil),        // 13: dc.command.v1.DataLink
+	(*DataUnlink)(nil),      // 14: dc.command.v1.DataUnlink
+	(*DataPrune)(nil),       // 15: dc.command.v1.DataPrune
+	(*DataName)(nil),        // 16: dc.command.v1.DataName
+	(*DataRename)(nil),      // 17: dc.command.v1.DataRename
+	(*DataSetAttr)(nil),     // 18: dc.command.v1.DataSetAttr
+	(*DataLocation)(nil),    // 19: dc.command.v1.DataLocation
+	(*DataPiece)(nil),       // 20: dc.command.v1.DataPiece
+	(*DataCommit)(nil),      // 21: dc.command.v1.DataCommit
+	(*DataRevision)(nil),    // 22: dc.command.v1.DataRevision
+	(*DataTimes)(nil),       // 23: dc.command.v1.DataTimes
+	(*DataCompact)(nil),     // 24: dc.command.v1.DataCompact
+	(*DataAppend)(nil),      // 25: dc.command.v1.DataAppend
+	(*DataSetXattr)(nil),    // 26: dc.command.v1.DataSetXattr
+	(*DataRemoveXattr)(nil), // 27: dc.command.v1.DataRemoveXattr
+	(*DataPurge)(nil),       // 28: dc.command.v1.DataPurge
+	(*DataRepair)(nil),      // 29: dc.command.v1.DataRepair
+	(*DataForget)(nil),      // 30: dc.command.v1.DataForget
+	(*DataGarbage)(nil),     // 31: dc.command.v1.DataGarbage
+	(*DataRelocate)(nil),    // 32: dc.command.v1.DataRelocate
+	(*DataMove)(nil),        // 33: dc.command.v1.DataMove
+	(*DataClone)(nil),       // 34: dc.command.v1.DataClone
+	(*DataLockEpoch)(nil),   // 35: dc.command.v1.DataLockEpoch
+	(*DataLockSession)(nil), // 36: dc.command.v1.DataLockSession
+	(*DataSpread)(nil),      // 37: dc.command.v1.DataSpread
+	(*DataPlanner)(nil),     // 38: dc.command.v1.DataPlanner
+	(*DataLend)(nil),        // 39: dc.command.v1.DataLend
+	(*DataLoan)(nil),        // 40: dc.command.v1.DataLoan
+	(*DataRow)(nil),         // 41: dc.command.v1.DataRow
+	(*DataSettle)(nil),      // 42: dc.command.v1.DataSettle
+	(*DataRecall)(nil),      // 43: dc.command.v1.DataRecall
+	(*DataSettled)(nil),     // 44: dc.command.v1.DataSettled
+	(*DataShare)(nil),       // 45: dc.command.v1.DataShare
+	(*DataPlace)(nil),       // 46: dc.command.v1.DataPlace
+	(*DataLeave)(nil),       // 47: dc.command.v1.DataLeave
+	(*DataArrive)(nil),      // 48: dc.command.v1.DataArrive
+	(*DataFence)(nil),       // 49: dc.command.v1.DataFence
+	(*DataResult)(nil),      // 50: dc.command.v1.DataResult
+	(*DataInode)(nil),       // 51: dc.command.v1.DataInode
+	(*DataDentry)(nil),      // 52: dc.command.v1.DataDentry
+	(*DataRemoval)(nil),     // 53: dc.command.v1.DataRemoval
+	(*DataExtent)(nil),      // 54: dc.command.v1.DataExtent
+	(*DataBlock)(nil),       // 55: dc.command.v1.DataBlock
+	(*DataLocks)(nil),       // 56: dc.command.v1.DataLocks
+	(*DataUsage)(nil),       // 57: dc.command.v1.DataUsage
 }
 var file_data_proto_depIdxs = []int32{
-	3,  // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
-	32, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
-	4,  // 2: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
-	5,  // 3: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
-	6,  // 4: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
-	9,  // 5: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
-	10, // 6: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
-	13, // 7: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
-	17, // 8: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
-	18, // 9: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
-	19, // 10: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
-	20, // 11: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
-	22, // 12: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
-	24, // 13: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
-	26, // 14: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
-	27, // 15: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
-	28, // 16: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
-	7,  // 17: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
-	21, // 18: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
-	29, // 19: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
-	31, // 20: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
-	34, // 21: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
-	35, // 22: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
-	36, // 23: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
-	39, // 24: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
-	40, // 25: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
-	30, // 26: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
-	16, // 27: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
-	45, // 28: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
-	8,  // 29: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
-	11, // 30: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
-	12, // 31: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
-	15, // 32: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
-	14, // 33: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
-	11, // 34: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
-	12, // 35: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
-	11, // 36: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
-	49, // 37: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
-	49, // 38: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
-	23, // 39: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
-	25, // 40: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
-	14, // 41: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
-	14, // 42: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
-	33, // 43: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
-	33, // 44: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
-	32, // 45: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
-	38, // 46: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
-	39, // 47: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
-	0,  // 48: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
-	1,  // 49: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
-	33, // 50: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
-	11, // 51: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
-	41, // 52: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
-	43, // 53: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
-	32, // 54: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
-	8,  // 55: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
-	45, // 56: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
-	3,  // 57: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
-	58, // [58:58] is the sub-list for method output_type
-	58, // [58:58] is the sub-list for method input_type
-	58, // [58:58] is the sub-list for extension type_name
-	58, // [58:58] is the sub-list for extension extendee
-	0,  // [0:58] is the sub-list for field type_name
+	11, // 0: dc.command.v1.DataCommand.caller:type_name -> dc.command.v1.DataCaller
+	40, // 1: dc.command.v1.DataCommand.loans:type_name -> dc.command.v1.DataLoan
+	12, // 2: dc.command.v1.DataCommand.make:type_name -> dc.command.v1.DataMake
+	13, // 3: dc.command.v1.DataCommand.link:type_name -> dc.command.v1.DataLink
+	14, // 4: dc.command.v1.DataCommand.unlink:type_name -> dc.command.v1.DataUnlink
+	17, // 5: dc.command.v1.DataCommand.rename:type_name -> dc.command.v1.DataRename
+	18, // 6: dc.command.v1.DataCommand.set_attr:type_name -> dc.command.v1.DataSetAttr
+	21, // 7: dc.command.v1.DataCommand.commit:type_name -> dc.command.v1.DataCommit
+	25, // 8: dc.command.v1.DataCommand.append:type_name -> dc.command.v1.DataAppend
+	26, // 9: dc.command.v1.DataCommand.set_xattr:type_name -> dc.command.v1.DataSetXattr
+	27, // 10: dc.command.v1.DataCommand.remove_xattr:type_name -> dc.command.v1.DataRemoveXattr
+	28, // 11: dc.command.v1.DataCommand.purge:type_name -> dc.command.v1.DataPurge
+	30, // 12: dc.command.v1.DataCommand.forget:type_name -> dc.command.v1.DataForget
+	32, // 13: dc.command.v1.DataCommand.relocate:type_name -> dc.command.v1.DataRelocate
+	34, // 14: dc.command.v1.DataCommand.clone:type_name -> dc.command.v1.DataClone
+	35, // 15: dc.command.v1.DataCommand.lock_epoch:type_name -> dc.command.v1.DataLockEpoch
+	36, // 16: dc.command.v1.DataCommand.lock_session:type_name -> dc.command.v1.DataLockSession
+	15, // 17: dc.command.v1.DataCommand.prune:type_name -> dc.command.v1.DataPrune
+	29, // 18: dc.command.v1.DataCommand.repair:type_name -> dc.command.v1.DataRepair
+	37, // 19: dc.command.v1.DataCommand.spread:type_name -> dc.command.v1.DataSpread
+	39, // 20: dc.command.v1.DataCommand.lend:type_name -> dc.command.v1.DataLend
+	42, // 21: dc.command.v1.DataCommand.settle:type_name -> dc.command.v1.DataSettle
+	43, // 22: dc.command.v1.DataCommand.recall:type_name -> dc.command.v1.DataRecall
+	44, // 23: dc.command.v1.DataCommand.settled:type_name -> dc.command.v1.DataSettled
+	47, // 24: dc.command.v1.DataCommand.leave:type_name -> dc.command.v1.DataLeave
+	48, // 25: dc.command.v1.DataCommand.arrive:type_name -> dc.command.v1.DataArrive
+	38, // 26: dc.command.v1.DataCommand.planner:type_name -> dc.command.v1.DataPlanner
+	24, // 27: dc.command.v1.DataCommand.compact:type_name -> dc.command.v1.DataCompact
+	4,  // 28: dc.command.v1.DataCommand.configure:type_name -> dc.command.v1.DataConfigure
+	7,  // 29: dc.command.v1.DataCommand.delegate:type_name -> dc.command.v1.DataDelegate
+	8,  // 30: dc.command.v1.DataCommand.batch:type_name -> dc.command.v1.DataBatch
+	9,  // 31: dc.command.v1.DataCommand.undelegate:type_name -> dc.command.v1.DataUndelegate
+	3,  // 32: dc.command.v1.DataConfigure.settings:type_name -> dc.command.v1.DataSettings
+	5,  // 33: dc.command.v1.DataDelegations.all:type_name -> dc.command.v1.DataDelegation
+	5,  // 34: dc.command.v1.DataDelegate.to:type_name -> dc.command.v1.DataDelegation
+	2,  // 35: dc.command.v1.DataBatch.changes:type_name -> dc.command.v1.DataCommand
+	41, // 36: dc.command.v1.DataRows.rows:type_name -> dc.command.v1.DataRow
+	53, // 37: dc.command.v1.DataPrune.part:type_name -> dc.command.v1.DataRemoval
+	16, // 38: dc.command.v1.DataPrune.refused:type_name -> dc.command.v1.DataName
+	19, // 39: dc.command.v1.DataCommit.blocks:type_name -> dc.command.v1.DataLocation
+	20, // 40: dc.command.v1.DataCommit.pieces:type_name -> dc.command.v1.DataPiece
+	23, // 41: dc.command.v1.DataCommit.times:type_name -> dc.command.v1.DataTimes
+	22, // 42: dc.command.v1.DataCommit.if_unchanged:type_name -> dc.command.v1.DataRevision
+	19, // 43: dc.command.v1.DataCompact.block:type_name -> dc.command.v1.DataLocation
+	20, // 44: dc.command.v1.DataCompact.pieces:type_name -> dc.command.v1.DataPiece
+	19, // 45: dc.command.v1.DataAppend.block:type_name -> dc.command.v1.DataLocation
+	57, // 46: dc.command.v1.DataRepair.was:type_name -> dc.command.v1.DataUsage
+	57, // 47: dc.command.v1.DataRepair.is:type_name -> dc.command.v1.DataUsage
+	31, // 48: dc.command.v1.DataForget.blocks:type_name -> dc.command.v1.DataGarbage
+	33, // 49: dc.command.v1.DataRelocate.moves:type_name -> dc.command.v1.DataMove
+	22, // 50: dc.command.v1.DataClone.if_from:type_name -> dc.command.v1.DataRevision
+	22, // 51: dc.command.v1.DataClone.if_to:type_name -> dc.command.v1.DataRevision
+	41, // 52: dc.command.v1.DataLoan.rows:type_name -> dc.command.v1.DataRow
+	41, // 53: dc.command.v1.DataSettle.rows:type_name -> dc.command.v1.DataRow
+	40, // 54: dc.command.v1.DataShare.loans:type_name -> dc.command.v1.DataLoan
+	46, // 55: dc.command.v1.DataShare.places:type_name -> dc.command.v1.DataPlace
+	47, // 56: dc.command.v1.DataShare.leaving:type_name -> dc.command.v1.DataLeave
+	0,  // 57: dc.command.v1.DataLeave.step:type_name -> dc.command.v1.DataLeave.Step
+	1,  // 58: dc.command.v1.DataArrive.step:type_name -> dc.command.v1.DataArrive.Step
+	41, // 59: dc.command.v1.DataArrive.rows:type_name -> dc.command.v1.DataRow
+	19, // 60: dc.command.v1.DataArrive.blocks:type_name -> dc.command.v1.DataLocation
+	49, // 61: dc.command.v1.DataArrive.fences:type_name -> dc.command.v1.DataFence
+	51, // 62: dc.command.v1.DataResult.inode:type_name -> dc.command.v1.DataInode
+	40, // 63: dc.command.v1.DataResult.loan:type_name -> dc.command.v1.DataLoan
+	16, // 64: dc.command.v1.DataResult.beyond:type_name -> dc.command.v1.DataName
+	53, // 65: dc.command.v1.DataResult.removal:type_name -> dc.command.v1.DataRemoval
+	5,  // 66: dc.command.v1.DataResult.delegation:type_name -> dc.command.v1.DataDelegation
+	3,  // 67: dc.command.v1.DataInode.settings:type_name -> dc.command.v1.DataSettings
+	11, // 68: dc.command.v1.DataRemoval.caller:type_name -> dc.command.v1.DataCaller
+	69, // [69:69] is the sub-list for method output_type
+	69, // [69:69] is the sub-list for method input_type
+	69, // [69:69] is the sub-list for extension type_name
+	69, // [69:69] is the sub-list for extension extendee
+	0,  // [0:69] is the sub-list for field type_name
 }
 
 func init() { file_data_proto_init() }
@@ -4647,18 +5265,23 @@ func file_data_proto_init() {
 		(*DataCommand_Arrive)(nil),
 		(*DataCommand_Planner)(nil),
 		(*DataCommand_Compact)(nil),
+		(*DataCommand_Configure)(nil),
+		(*DataCommand_Delegate)(nil),
+		(*DataCommand_Batch)(nil),
+		(*DataCommand_Undelegate)(nil),
 	}
-	file_data_proto_msgTypes[2].OneofWrappers = []any{}
-	file_data_proto_msgTypes[8].OneofWrappers = []any{}
-	file_data_proto_msgTypes[13].OneofWrappers = []any{}
-	file_data_proto_msgTypes[29].OneofWrappers = []any{}
+	file_data_proto_msgTypes[1].OneofWrappers = []any{}
+	file_data_proto_msgTypes[10].OneofWrappers = []any{}
+	file_data_proto_msgTypes[16].OneofWrappers = []any{}
+	file_data_proto_msgTypes[21].OneofWrappers = []any{}
+	file_data_proto_msgTypes[37].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_data_proto_rawDesc), len(file_data_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   48,
+			NumMessages:   56,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -147,7 +147,7 @@ func (x KVMoveStep_Step) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KVMoveStep_Step.Descriptor instead.
 func (KVMoveStep_Step) EnumDescriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{25, 0}
+	return file_kv_proto_rawDescGZIP(), []int{28, 0}
 }
 
 type KVRange_State int32
@@ -208,7 +208,7 @@ func (x KVRange_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KVRange_State.Descriptor instead.
 func (KVRange_State) EnumDescriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{36, 0}
+	return file_kv_proto_rawDescGZIP(), []int{39, 0}
 }
 
 // KVCommand is one replicated command. Keys are paths inside a table: segments joined by slashes, none empty.
@@ -240,6 +240,8 @@ type KVCommand struct {
 	//	*KVCommand_Lend
 	//	*KVCommand_Land
 	//	*KVCommand_Settle
+	//	*KVCommand_Txns
+	//	*KVCommand_Holders
 	Op            isKVCommand_Op `protobuf_oneof:"op"`
 	Origins       bool           `protobuf:"varint,25,opt,name=origins,proto3" json:"origins,omitempty"` // directories that the command stores get KVRow.made or emptied; since 0.12.0
 	unknownFields protoimpl.UnknownFields
@@ -497,6 +499,24 @@ func (x *KVCommand) GetSettle() *KVSettle {
 	return nil
 }
 
+func (x *KVCommand) GetTxns() *KVTxns {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_Txns); ok {
+			return x.Txns
+		}
+	}
+	return nil
+}
+
+func (x *KVCommand) GetHolders() *KVHolders {
+	if x != nil {
+		if x, ok := x.Op.(*KVCommand_Holders); ok {
+			return x.Holders
+		}
+	}
+	return nil
+}
+
 func (x *KVCommand) GetOrigins() bool {
 	if x != nil {
 		return x.Origins
@@ -601,6 +621,14 @@ type KVCommand_Settle struct {
 	Settle *KVSettle `protobuf:"bytes,24,opt,name=settle,proto3,oneof"`
 }
 
+type KVCommand_Txns struct {
+	Txns *KVTxns `protobuf:"bytes,40,opt,name=txns,proto3,oneof"` // format 0.12
+}
+
+type KVCommand_Holders struct {
+	Holders *KVHolders `protobuf:"bytes,30,opt,name=holders,proto3,oneof"` // since 0.12.0
+}
+
 func (*KVCommand_Put) isKVCommand_Op() {}
 
 func (*KVCommand_Remove) isKVCommand_Op() {}
@@ -646,6 +674,10 @@ func (*KVCommand_Lend) isKVCommand_Op() {}
 func (*KVCommand_Land) isKVCommand_Op() {}
 
 func (*KVCommand_Settle) isKVCommand_Op() {}
+
+func (*KVCommand_Txns) isKVCommand_Op() {}
+
+func (*KVCommand_Holders) isKVCommand_Op() {}
 
 // KVOwner is who a new row belongs to.
 type KVOwner struct {
@@ -1459,6 +1491,7 @@ type KVAction struct {
 	//	*KVAction_Append
 	//	*KVAction_Add
 	//	*KVAction_Delete
+	//	*KVAction_Get
 	Act           isKVAction_Act `protobuf_oneof:"act"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1544,6 +1577,15 @@ func (x *KVAction) GetDelete() bool {
 	return false
 }
 
+func (x *KVAction) GetGet() bool {
+	if x != nil {
+		if x, ok := x.Act.(*KVAction_Get); ok {
+			return x.Get
+		}
+	}
+	return false
+}
+
 type isKVAction_Act interface {
 	isKVAction_Act()
 }
@@ -1564,6 +1606,10 @@ type KVAction_Delete struct {
 	Delete bool `protobuf:"varint,5,opt,name=delete,proto3,oneof"`
 }
 
+type KVAction_Get struct {
+	Get bool `protobuf:"varint,6,opt,name=get,proto3,oneof"` // only in KVTxns
+}
+
 func (*KVAction_Put) isKVAction_Act() {}
 
 func (*KVAction_Append) isKVAction_Act() {}
@@ -1571,6 +1617,8 @@ func (*KVAction_Append) isKVAction_Act() {}
 func (*KVAction_Add) isKVAction_Act() {}
 
 func (*KVAction_Delete) isKVAction_Act() {}
+
+func (*KVAction_Get) isKVAction_Act() {}
 
 // KVTxn does `then` if all conditions hold, else `otherwise`, all at once.
 type KVTxn struct {
@@ -1581,6 +1629,7 @@ type KVTxn struct {
 	Otherwise     []*KVAction            `protobuf:"bytes,4,rep,name=otherwise,proto3" json:"otherwise,omitempty"`
 	Owner         *KVOwner               `protobuf:"bytes,5,opt,name=owner,proto3" json:"owner,omitempty"`
 	Caller        *KVCaller              `protobuf:"bytes,6,opt,name=caller,proto3" json:"caller,omitempty"`
+	Refusal       *Refusal               `protobuf:"bytes,40,opt,name=refusal,proto3" json:"refusal,omitempty"` // only in KVTxns: the policy has refused the transaction, and this is its result
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1657,6 +1706,151 @@ func (x *KVTxn) GetCaller() *KVCaller {
 	return nil
 }
 
+func (x *KVTxn) GetRefusal() *Refusal {
+	if x != nil {
+		return x.Refusal
+	}
+	return nil
+}
+
+// KVTxns is transactions of one caller that run in order, each with its own revision and result.
+type KVTxns struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Table         uint64                 `protobuf:"varint,1,opt,name=table,proto3" json:"table,omitempty"`
+	Txns          []*KVTxn               `protobuf:"bytes,2,rep,name=txns,proto3" json:"txns,omitempty"` // their own table, owner and caller are ignored
+	Owner         *KVOwner               `protobuf:"bytes,3,opt,name=owner,proto3" json:"owner,omitempty"`
+	Caller        *KVCaller              `protobuf:"bytes,4,opt,name=caller,proto3" json:"caller,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVTxns) Reset() {
+	*x = KVTxns{}
+	mi := &file_kv_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVTxns) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVTxns) ProtoMessage() {}
+
+func (x *KVTxns) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVTxns.ProtoReflect.Descriptor instead.
+func (*KVTxns) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *KVTxns) GetTable() uint64 {
+	if x != nil {
+		return x.Table
+	}
+	return 0
+}
+
+func (x *KVTxns) GetTxns() []*KVTxn {
+	if x != nil {
+		return x.Txns
+	}
+	return nil
+}
+
+func (x *KVTxns) GetOwner() *KVOwner {
+	if x != nil {
+		return x.Owner
+	}
+	return nil
+}
+
+func (x *KVTxns) GetCaller() *KVCaller {
+	if x != nil {
+		return x.Caller
+	}
+	return nil
+}
+
+// KVRead is the result of a get.
+type KVRead struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	Version       uint64                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0: there is no row
+	Dir           bool                   `protobuf:"varint,4,opt,name=dir,proto3" json:"dir,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVRead) Reset() {
+	*x = KVRead{}
+	mi := &file_kv_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVRead) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVRead) ProtoMessage() {}
+
+func (x *KVRead) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVRead.ProtoReflect.Descriptor instead.
+func (*KVRead) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *KVRead) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *KVRead) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *KVRead) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *KVRead) GetDir() bool {
+	if x != nil {
+		return x.Dir
+	}
+	return false
+}
+
 type KVPair struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -1667,7 +1861,7 @@ type KVPair struct {
 
 func (x *KVPair) Reset() {
 	*x = KVPair{}
-	mi := &file_kv_proto_msgTypes[14]
+	mi := &file_kv_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1679,7 +1873,7 @@ func (x *KVPair) String() string {
 func (*KVPair) ProtoMessage() {}
 
 func (x *KVPair) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[14]
+	mi := &file_kv_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1692,7 +1886,7 @@ func (x *KVPair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPair.ProtoReflect.Descriptor instead.
 func (*KVPair) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{14}
+	return file_kv_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *KVPair) GetKey() []byte {
@@ -1723,7 +1917,7 @@ type KVLoad struct {
 
 func (x *KVLoad) Reset() {
 	*x = KVLoad{}
-	mi := &file_kv_proto_msgTypes[15]
+	mi := &file_kv_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1735,7 +1929,7 @@ func (x *KVLoad) String() string {
 func (*KVLoad) ProtoMessage() {}
 
 func (x *KVLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[15]
+	mi := &file_kv_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1748,7 +1942,7 @@ func (x *KVLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLoad.ProtoReflect.Descriptor instead.
 func (*KVLoad) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{15}
+	return file_kv_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *KVLoad) GetTable() uint64 {
@@ -1797,7 +1991,7 @@ type KVDrop struct {
 
 func (x *KVDrop) Reset() {
 	*x = KVDrop{}
-	mi := &file_kv_proto_msgTypes[16]
+	mi := &file_kv_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1809,7 +2003,7 @@ func (x *KVDrop) String() string {
 func (*KVDrop) ProtoMessage() {}
 
 func (x *KVDrop) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[16]
+	mi := &file_kv_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1822,7 +2016,7 @@ func (x *KVDrop) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVDrop.ProtoReflect.Descriptor instead.
 func (*KVDrop) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{16}
+	return file_kv_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *KVDrop) GetTable() uint64 {
@@ -1849,7 +2043,7 @@ type KVSweep struct {
 
 func (x *KVSweep) Reset() {
 	*x = KVSweep{}
-	mi := &file_kv_proto_msgTypes[17]
+	mi := &file_kv_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1861,7 +2055,7 @@ func (x *KVSweep) String() string {
 func (*KVSweep) ProtoMessage() {}
 
 func (x *KVSweep) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[17]
+	mi := &file_kv_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1874,7 +2068,7 @@ func (x *KVSweep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSweep.ProtoReflect.Descriptor instead.
 func (*KVSweep) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{17}
+	return file_kv_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *KVSweep) GetTable() uint64 {
@@ -1898,7 +2092,7 @@ type KVSplit struct {
 
 func (x *KVSplit) Reset() {
 	*x = KVSplit{}
-	mi := &file_kv_proto_msgTypes[18]
+	mi := &file_kv_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1910,7 +2104,7 @@ func (x *KVSplit) String() string {
 func (*KVSplit) ProtoMessage() {}
 
 func (x *KVSplit) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[18]
+	mi := &file_kv_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1923,7 +2117,7 @@ func (x *KVSplit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSplit.ProtoReflect.Descriptor instead.
 func (*KVSplit) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{18}
+	return file_kv_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *KVSplit) GetTable() uint64 {
@@ -1973,7 +2167,7 @@ type KVMerge struct {
 
 func (x *KVMerge) Reset() {
 	*x = KVMerge{}
-	mi := &file_kv_proto_msgTypes[19]
+	mi := &file_kv_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1985,7 +2179,7 @@ func (x *KVMerge) String() string {
 func (*KVMerge) ProtoMessage() {}
 
 func (x *KVMerge) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[19]
+	mi := &file_kv_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1998,7 +2192,7 @@ func (x *KVMerge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMerge.ProtoReflect.Descriptor instead.
 func (*KVMerge) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{19}
+	return file_kv_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *KVMerge) GetTable() uint64 {
@@ -2032,7 +2226,7 @@ type KVAdvance struct {
 
 func (x *KVAdvance) Reset() {
 	*x = KVAdvance{}
-	mi := &file_kv_proto_msgTypes[20]
+	mi := &file_kv_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2044,7 +2238,7 @@ func (x *KVAdvance) String() string {
 func (*KVAdvance) ProtoMessage() {}
 
 func (x *KVAdvance) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[20]
+	mi := &file_kv_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2057,7 +2251,7 @@ func (x *KVAdvance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVAdvance.ProtoReflect.Descriptor instead.
 func (*KVAdvance) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{20}
+	return file_kv_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *KVAdvance) GetRevision() uint64 {
@@ -2065,6 +2259,51 @@ func (x *KVAdvance) GetRevision() uint64 {
 		return x.Revision
 	}
 	return 0
+}
+
+// KVHolders replaces the list of the nodes that may have read leases, for which a new leader waits. It is stored as is.
+type KVHolders struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Nodes         []uint64               `protobuf:"varint,1,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KVHolders) Reset() {
+	*x = KVHolders{}
+	mi := &file_kv_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KVHolders) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KVHolders) ProtoMessage() {}
+
+func (x *KVHolders) ProtoReflect() protoreflect.Message {
+	mi := &file_kv_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KVHolders.ProtoReflect.Descriptor instead.
+func (*KVHolders) Descriptor() ([]byte, []int) {
+	return file_kv_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *KVHolders) GetNodes() []uint64 {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
 }
 
 // KVJoin tells a table's home that a group is to get ranges of it.
@@ -2078,7 +2317,7 @@ type KVJoin struct {
 
 func (x *KVJoin) Reset() {
 	*x = KVJoin{}
-	mi := &file_kv_proto_msgTypes[21]
+	mi := &file_kv_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2090,7 +2329,7 @@ func (x *KVJoin) String() string {
 func (*KVJoin) ProtoMessage() {}
 
 func (x *KVJoin) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[21]
+	mi := &file_kv_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2103,7 +2342,7 @@ func (x *KVJoin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVJoin.ProtoReflect.Descriptor instead.
 func (*KVJoin) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{21}
+	return file_kv_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *KVJoin) GetTable() uint64 {
@@ -2135,7 +2374,7 @@ type KVTell struct {
 
 func (x *KVTell) Reset() {
 	*x = KVTell{}
-	mi := &file_kv_proto_msgTypes[22]
+	mi := &file_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2147,7 +2386,7 @@ func (x *KVTell) String() string {
 func (*KVTell) ProtoMessage() {}
 
 func (x *KVTell) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[22]
+	mi := &file_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2160,7 +2399,7 @@ func (x *KVTell) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTell.ProtoReflect.Descriptor instead.
 func (*KVTell) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{22}
+	return file_kv_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *KVTell) GetTable() uint64 {
@@ -2216,7 +2455,7 @@ type KVTold struct {
 
 func (x *KVTold) Reset() {
 	*x = KVTold{}
-	mi := &file_kv_proto_msgTypes[23]
+	mi := &file_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2228,7 +2467,7 @@ func (x *KVTold) String() string {
 func (*KVTold) ProtoMessage() {}
 
 func (x *KVTold) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[23]
+	mi := &file_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2241,7 +2480,7 @@ func (x *KVTold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTold.ProtoReflect.Descriptor instead.
 func (*KVTold) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{23}
+	return file_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *KVTold) GetTable() uint64 {
@@ -2277,7 +2516,7 @@ type KVMove struct {
 
 func (x *KVMove) Reset() {
 	*x = KVMove{}
-	mi := &file_kv_proto_msgTypes[24]
+	mi := &file_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2289,7 +2528,7 @@ func (x *KVMove) String() string {
 func (*KVMove) ProtoMessage() {}
 
 func (x *KVMove) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[24]
+	mi := &file_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2302,7 +2541,7 @@ func (x *KVMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMove.ProtoReflect.Descriptor instead.
 func (*KVMove) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{24}
+	return file_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *KVMove) GetId() uint64 {
@@ -2389,7 +2628,7 @@ type KVMoveStep struct {
 
 func (x *KVMoveStep) Reset() {
 	*x = KVMoveStep{}
-	mi := &file_kv_proto_msgTypes[25]
+	mi := &file_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2401,7 +2640,7 @@ func (x *KVMoveStep) String() string {
 func (*KVMoveStep) ProtoMessage() {}
 
 func (x *KVMoveStep) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[25]
+	mi := &file_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2414,7 +2653,7 @@ func (x *KVMoveStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVMoveStep.ProtoReflect.Descriptor instead.
 func (*KVMoveStep) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{25}
+	return file_kv_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *KVMoveStep) GetStep() KVMoveStep_Step {
@@ -2465,7 +2704,7 @@ type KVRecord struct {
 
 func (x *KVRecord) Reset() {
 	*x = KVRecord{}
-	mi := &file_kv_proto_msgTypes[26]
+	mi := &file_kv_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2477,7 +2716,7 @@ func (x *KVRecord) String() string {
 func (*KVRecord) ProtoMessage() {}
 
 func (x *KVRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[26]
+	mi := &file_kv_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2490,7 +2729,7 @@ func (x *KVRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRecord.ProtoReflect.Descriptor instead.
 func (*KVRecord) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{26}
+	return file_kv_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *KVRecord) GetKey() []byte {
@@ -2532,7 +2771,7 @@ type KVFence struct {
 
 func (x *KVFence) Reset() {
 	*x = KVFence{}
-	mi := &file_kv_proto_msgTypes[27]
+	mi := &file_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2544,7 +2783,7 @@ func (x *KVFence) String() string {
 func (*KVFence) ProtoMessage() {}
 
 func (x *KVFence) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[27]
+	mi := &file_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2557,7 +2796,7 @@ func (x *KVFence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVFence.ProtoReflect.Descriptor instead.
 func (*KVFence) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{27}
+	return file_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *KVFence) GetLock() []byte {
@@ -2585,7 +2824,7 @@ type KVPurge struct {
 
 func (x *KVPurge) Reset() {
 	*x = KVPurge{}
-	mi := &file_kv_proto_msgTypes[28]
+	mi := &file_kv_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2597,7 +2836,7 @@ func (x *KVPurge) String() string {
 func (*KVPurge) ProtoMessage() {}
 
 func (x *KVPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[28]
+	mi := &file_kv_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2610,7 +2849,7 @@ func (x *KVPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVPurge.ProtoReflect.Descriptor instead.
 func (*KVPurge) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{28}
+	return file_kv_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *KVPurge) GetTable() uint64 {
@@ -2640,7 +2879,7 @@ type KVLend struct {
 
 func (x *KVLend) Reset() {
 	*x = KVLend{}
-	mi := &file_kv_proto_msgTypes[29]
+	mi := &file_kv_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2652,7 +2891,7 @@ func (x *KVLend) String() string {
 func (*KVLend) ProtoMessage() {}
 
 func (x *KVLend) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[29]
+	mi := &file_kv_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2665,7 +2904,7 @@ func (x *KVLend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLend.ProtoReflect.Descriptor instead.
 func (*KVLend) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{29}
+	return file_kv_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *KVLend) GetRename() *KVRename {
@@ -2710,7 +2949,7 @@ type KVLand struct {
 
 func (x *KVLand) Reset() {
 	*x = KVLand{}
-	mi := &file_kv_proto_msgTypes[30]
+	mi := &file_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2722,7 +2961,7 @@ func (x *KVLand) String() string {
 func (*KVLand) ProtoMessage() {}
 
 func (x *KVLand) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[30]
+	mi := &file_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2735,7 +2974,7 @@ func (x *KVLand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVLand.ProtoReflect.Descriptor instead.
 func (*KVLand) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{30}
+	return file_kv_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *KVLand) GetIntent() *KVLend {
@@ -2786,7 +3025,7 @@ type KVReceipt struct {
 
 func (x *KVReceipt) Reset() {
 	*x = KVReceipt{}
-	mi := &file_kv_proto_msgTypes[31]
+	mi := &file_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2798,7 +3037,7 @@ func (x *KVReceipt) String() string {
 func (*KVReceipt) ProtoMessage() {}
 
 func (x *KVReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[31]
+	mi := &file_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2811,7 +3050,7 @@ func (x *KVReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVReceipt.ProtoReflect.Descriptor instead.
 func (*KVReceipt) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{31}
+	return file_kv_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *KVReceipt) GetMadeMs() int64 {
@@ -2853,7 +3092,7 @@ type KVSettle struct {
 
 func (x *KVSettle) Reset() {
 	*x = KVSettle{}
-	mi := &file_kv_proto_msgTypes[32]
+	mi := &file_kv_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2865,7 +3104,7 @@ func (x *KVSettle) String() string {
 func (*KVSettle) ProtoMessage() {}
 
 func (x *KVSettle) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[32]
+	mi := &file_kv_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2878,7 +3117,7 @@ func (x *KVSettle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVSettle.ProtoReflect.Descriptor instead.
 func (*KVSettle) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{32}
+	return file_kv_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *KVSettle) GetId() uint64 {
@@ -2907,13 +3146,16 @@ type KVResult struct {
 	Touches       uint64                 `protobuf:"varint,8,opt,name=touches,proto3" json:"touches,omitempty"` // of FREEZE: see KVTable
 	Intent        *KVLend                `protobuf:"bytes,9,opt,name=intent,proto3" json:"intent,omitempty"`
 	Receipt       *KVReceipt             `protobuf:"bytes,10,opt,name=receipt,proto3" json:"receipt,omitempty"`
+	Txns          []*KVResult            `protobuf:"bytes,40,rep,name=txns,proto3" json:"txns,omitempty"`       // of KVTxns: the results of the first transactions; the others have not run
+	Reads         []*KVRead              `protobuf:"bytes,41,rep,name=reads,proto3" json:"reads,omitempty"`     // of one of those
+	Refusal       *Refusal               `protobuf:"bytes,42,opt,name=refusal,proto3" json:"refusal,omitempty"` // of one of those
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KVResult) Reset() {
 	*x = KVResult{}
-	mi := &file_kv_proto_msgTypes[33]
+	mi := &file_kv_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2925,7 +3167,7 @@ func (x *KVResult) String() string {
 func (*KVResult) ProtoMessage() {}
 
 func (x *KVResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[33]
+	mi := &file_kv_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2938,7 +3180,7 @@ func (x *KVResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVResult.ProtoReflect.Descriptor instead.
 func (*KVResult) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{33}
+	return file_kv_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *KVResult) GetRevision() uint64 {
@@ -3011,6 +3253,27 @@ func (x *KVResult) GetReceipt() *KVReceipt {
 	return nil
 }
 
+func (x *KVResult) GetTxns() []*KVResult {
+	if x != nil {
+		return x.Txns
+	}
+	return nil
+}
+
+func (x *KVResult) GetReads() []*KVRead {
+	if x != nil {
+		return x.Reads
+	}
+	return nil
+}
+
+func (x *KVResult) GetRefusal() *Refusal {
+	if x != nil {
+		return x.Refusal
+	}
+	return nil
+}
+
 // KVRow is a stored row or directory.
 type KVRow struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -3033,7 +3296,7 @@ type KVRow struct {
 
 func (x *KVRow) Reset() {
 	*x = KVRow{}
-	mi := &file_kv_proto_msgTypes[34]
+	mi := &file_kv_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3045,7 +3308,7 @@ func (x *KVRow) String() string {
 func (*KVRow) ProtoMessage() {}
 
 func (x *KVRow) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[34]
+	mi := &file_kv_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3058,7 +3321,7 @@ func (x *KVRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRow.ProtoReflect.Descriptor instead.
 func (*KVRow) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{34}
+	return file_kv_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *KVRow) GetValue() []byte {
@@ -3180,7 +3443,7 @@ type KVTable struct {
 
 func (x *KVTable) Reset() {
 	*x = KVTable{}
-	mi := &file_kv_proto_msgTypes[35]
+	mi := &file_kv_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3192,7 +3455,7 @@ func (x *KVTable) String() string {
 func (*KVTable) ProtoMessage() {}
 
 func (x *KVTable) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[35]
+	mi := &file_kv_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3205,7 +3468,7 @@ func (x *KVTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVTable.ProtoReflect.Descriptor instead.
 func (*KVTable) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{35}
+	return file_kv_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *KVTable) GetRows() uint64 {
@@ -3412,7 +3675,7 @@ type KVRange struct {
 
 func (x *KVRange) Reset() {
 	*x = KVRange{}
-	mi := &file_kv_proto_msgTypes[36]
+	mi := &file_kv_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3424,7 +3687,7 @@ func (x *KVRange) String() string {
 func (*KVRange) ProtoMessage() {}
 
 func (x *KVRange) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[36]
+	mi := &file_kv_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3437,7 +3700,7 @@ func (x *KVRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVRange.ProtoReflect.Descriptor instead.
 func (*KVRange) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{36}
+	return file_kv_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *KVRange) GetId() uint64 {
@@ -3545,7 +3808,7 @@ type KVState struct {
 
 func (x *KVState) Reset() {
 	*x = KVState{}
-	mi := &file_kv_proto_msgTypes[37]
+	mi := &file_kv_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3557,7 +3820,7 @@ func (x *KVState) String() string {
 func (*KVState) ProtoMessage() {}
 
 func (x *KVState) ProtoReflect() protoreflect.Message {
-	mi := &file_kv_proto_msgTypes[37]
+	mi := &file_kv_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3570,7 +3833,7 @@ func (x *KVState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVState.ProtoReflect.Descriptor instead.
 func (*KVState) Descriptor() ([]byte, []int) {
-	return file_kv_proto_rawDescGZIP(), []int{37}
+	return file_kv_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *KVState) GetRevision() uint64 {
@@ -3612,7 +3875,8 @@ var File_kv_proto protoreflect.FileDescriptor
 
 const file_kv_proto_rawDesc = "" +
 	"\n" +
-	"\bkv.proto\x12\rdc.command.v1\"\x9e\t\n" +
+	"\bkv.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\x81\n" +
+	"\n" +
 	"\tKVCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12(\n" +
 	"\x03put\x18\x02 \x01(\v2\x14.dc.command.v1.KVPutH\x00R\x03put\x121\n" +
@@ -3638,7 +3902,9 @@ const file_kv_proto_rawDesc = "" +
 	"\x05purge\x18\x15 \x01(\v2\x16.dc.command.v1.KVPurgeH\x00R\x05purge\x12+\n" +
 	"\x04lend\x18\x16 \x01(\v2\x15.dc.command.v1.KVLendH\x00R\x04lend\x12+\n" +
 	"\x04land\x18\x17 \x01(\v2\x15.dc.command.v1.KVLandH\x00R\x04land\x121\n" +
-	"\x06settle\x18\x18 \x01(\v2\x17.dc.command.v1.KVSettleH\x00R\x06settle\x12\x18\n" +
+	"\x06settle\x18\x18 \x01(\v2\x17.dc.command.v1.KVSettleH\x00R\x06settle\x12+\n" +
+	"\x04txns\x18( \x01(\v2\x15.dc.command.v1.KVTxnsH\x00R\x04txns\x124\n" +
+	"\aholders\x18\x1e \x01(\v2\x18.dc.command.v1.KVHoldersH\x00R\aholders\x12\x18\n" +
 	"\aorigins\x18\x19 \x01(\bR\aoriginsB\x04\n" +
 	"\x02op\"A\n" +
 	"\aKVOwner\x12\x10\n" +
@@ -3726,14 +3992,15 @@ const file_kv_proto_rawDesc = "" +
 	"\x05value\x18\x05 \x01(\fH\x01R\x05value\x88\x01\x01B\n" +
 	"\n" +
 	"\b_versionB\b\n" +
-	"\x06_value\"\x7f\n" +
+	"\x06_value\"\x93\x01\n" +
 	"\bKVAction\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x12\n" +
 	"\x03put\x18\x02 \x01(\fH\x00R\x03put\x12\x18\n" +
 	"\x06append\x18\x03 \x01(\fH\x00R\x06append\x12\x12\n" +
 	"\x03add\x18\x04 \x01(\x03H\x00R\x03add\x12\x18\n" +
-	"\x06delete\x18\x05 \x01(\bH\x00R\x06deleteB\x05\n" +
-	"\x03act\"\x9c\x02\n" +
+	"\x06delete\x18\x05 \x01(\bH\x00R\x06delete\x12\x12\n" +
+	"\x03get\x18\x06 \x01(\bH\x00R\x03getB\x05\n" +
+	"\x03act\"\xce\x02\n" +
 	"\x05KVTxn\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12:\n" +
 	"\n" +
@@ -3742,7 +4009,18 @@ const file_kv_proto_rawDesc = "" +
 	"\x04then\x18\x03 \x03(\v2\x17.dc.command.v1.KVActionR\x04then\x125\n" +
 	"\totherwise\x18\x04 \x03(\v2\x17.dc.command.v1.KVActionR\totherwise\x12,\n" +
 	"\x05owner\x18\x05 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05owner\x12/\n" +
-	"\x06caller\x18\x06 \x01(\v2\x17.dc.command.v1.KVCallerR\x06caller\"0\n" +
+	"\x06caller\x18\x06 \x01(\v2\x17.dc.command.v1.KVCallerR\x06caller\x120\n" +
+	"\arefusal\x18( \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\"\xa7\x01\n" +
+	"\x06KVTxns\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\x04R\x05table\x12(\n" +
+	"\x04txns\x18\x02 \x03(\v2\x14.dc.command.v1.KVTxnR\x04txns\x12,\n" +
+	"\x05owner\x18\x03 \x01(\v2\x16.dc.command.v1.KVOwnerR\x05owner\x12/\n" +
+	"\x06caller\x18\x04 \x01(\v2\x17.dc.command.v1.KVCallerR\x06caller\"\\\n" +
+	"\x06KVRead\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\x12\x10\n" +
+	"\x03dir\x18\x04 \x01(\bR\x03dir\"0\n" +
 	"\x06KVPair\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\"\xbe\x01\n" +
@@ -3768,7 +4046,9 @@ const file_kv_proto_rawDesc = "" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x12\n" +
 	"\x04auto\x18\x03 \x01(\bR\x04auto\"'\n" +
 	"\tKVAdvance\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision\"4\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\"!\n" +
+	"\tKVHolders\x12\x14\n" +
+	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\"4\n" +
 	"\x06KVJoin\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\x04R\x05table\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\"\xb5\x01\n" +
@@ -3844,7 +4124,7 @@ const file_kv_proto_rawDesc = "" +
 	"\x03why\x18\x04 \x01(\fR\x03why\"6\n" +
 	"\bKVSettle\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision\"\x81\x03\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\x8d\x04\n" +
 	"\bKVResult\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12&\n" +
 	"\x03row\x18\x02 \x01(\v2\x14.dc.command.v1.KVRowR\x03row\x12\x1c\n" +
@@ -3856,7 +4136,10 @@ const file_kv_proto_rawDesc = "" +
 	"\atouches\x18\b \x01(\x04R\atouches\x12-\n" +
 	"\x06intent\x18\t \x01(\v2\x15.dc.command.v1.KVLendR\x06intent\x122\n" +
 	"\areceipt\x18\n" +
-	" \x01(\v2\x18.dc.command.v1.KVReceiptR\areceipt\"\x99\x02\n" +
+	" \x01(\v2\x18.dc.command.v1.KVReceiptR\areceipt\x12+\n" +
+	"\x04txns\x18( \x03(\v2\x17.dc.command.v1.KVResultR\x04txns\x12+\n" +
+	"\x05reads\x18) \x03(\v2\x15.dc.command.v1.KVReadR\x05reads\x120\n" +
+	"\arefusal\x18* \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\"\x99\x02\n" +
 	"\x05KVRow\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x18\n" +
@@ -3957,7 +4240,7 @@ func file_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_kv_proto_goTypes = []any{
 	(KVHow)(0),           // 0: dc.command.v1.KVHow
 	(KVMoveStep_Step)(0), // 1: dc.command.v1.KVMoveStep.Step
@@ -3976,30 +4259,34 @@ var file_kv_proto_goTypes = []any{
 	(*KVCondition)(nil),  // 14: dc.command.v1.KVCondition
 	(*KVAction)(nil),     // 15: dc.command.v1.KVAction
 	(*KVTxn)(nil),        // 16: dc.command.v1.KVTxn
-	(*KVPair)(nil),       // 17: dc.command.v1.KVPair
-	(*KVLoad)(nil),       // 18: dc.command.v1.KVLoad
-	(*KVDrop)(nil),       // 19: dc.command.v1.KVDrop
-	(*KVSweep)(nil),      // 20: dc.command.v1.KVSweep
-	(*KVSplit)(nil),      // 21: dc.command.v1.KVSplit
-	(*KVMerge)(nil),      // 22: dc.command.v1.KVMerge
-	(*KVAdvance)(nil),    // 23: dc.command.v1.KVAdvance
-	(*KVJoin)(nil),       // 24: dc.command.v1.KVJoin
-	(*KVTell)(nil),       // 25: dc.command.v1.KVTell
-	(*KVTold)(nil),       // 26: dc.command.v1.KVTold
-	(*KVMove)(nil),       // 27: dc.command.v1.KVMove
-	(*KVMoveStep)(nil),   // 28: dc.command.v1.KVMoveStep
-	(*KVRecord)(nil),     // 29: dc.command.v1.KVRecord
-	(*KVFence)(nil),      // 30: dc.command.v1.KVFence
-	(*KVPurge)(nil),      // 31: dc.command.v1.KVPurge
-	(*KVLend)(nil),       // 32: dc.command.v1.KVLend
-	(*KVLand)(nil),       // 33: dc.command.v1.KVLand
-	(*KVReceipt)(nil),    // 34: dc.command.v1.KVReceipt
-	(*KVSettle)(nil),     // 35: dc.command.v1.KVSettle
-	(*KVResult)(nil),     // 36: dc.command.v1.KVResult
-	(*KVRow)(nil),        // 37: dc.command.v1.KVRow
-	(*KVTable)(nil),      // 38: dc.command.v1.KVTable
-	(*KVRange)(nil),      // 39: dc.command.v1.KVRange
-	(*KVState)(nil),      // 40: dc.command.v1.KVState
+	(*KVTxns)(nil),       // 17: dc.command.v1.KVTxns
+	(*KVRead)(nil),       // 18: dc.command.v1.KVRead
+	(*KVPair)(nil),       // 19: dc.command.v1.KVPair
+	(*KVLoad)(nil),       // 20: dc.command.v1.KVLoad
+	(*KVDrop)(nil),       // 21: dc.command.v1.KVDrop
+	(*KVSweep)(nil),      // 22: dc.command.v1.KVSweep
+	(*KVSplit)(nil),      // 23: dc.command.v1.KVSplit
+	(*KVMerge)(nil),      // 24: dc.command.v1.KVMerge
+	(*KVAdvance)(nil),    // 25: dc.command.v1.KVAdvance
+	(*KVHolders)(nil),    // 26: dc.command.v1.KVHolders
+	(*KVJoin)(nil),       // 27: dc.command.v1.KVJoin
+	(*KVTell)(nil),       // 28: dc.command.v1.KVTell
+	(*KVTold)(nil),       // 29: dc.command.v1.KVTold
+	(*KVMove)(nil),       // 30: dc.command.v1.KVMove
+	(*KVMoveStep)(nil),   // 31: dc.command.v1.KVMoveStep
+	(*KVRecord)(nil),     // 32: dc.command.v1.KVRecord
+	(*KVFence)(nil),      // 33: dc.command.v1.KVFence
+	(*KVPurge)(nil),      // 34: dc.command.v1.KVPurge
+	(*KVLend)(nil),       // 35: dc.command.v1.KVLend
+	(*KVLand)(nil),       // 36: dc.command.v1.KVLand
+	(*KVReceipt)(nil),    // 37: dc.command.v1.KVReceipt
+	(*KVSettle)(nil),     // 38: dc.command.v1.KVSettle
+	(*KVResult)(nil),     // 39: dc.command.v1.KVResult
+	(*KVRow)(nil),        // 40: dc.command.v1.KVRow
+	(*KVTable)(nil),      // 41: dc.command.v1.KVTable
+	(*KVRange)(nil),      // 42: dc.command.v1.KVRange
+	(*KVState)(nil),      // 43: dc.command.v1.KVState
+	(*Refusal)(nil),      // 44: dc.command.v1.Refusal
 }
 var file_kv_proto_depIdxs = []int32{
 	6,  // 0: dc.command.v1.KVCommand.put:type_name -> dc.command.v1.KVPut
@@ -4008,57 +4295,66 @@ var file_kv_proto_depIdxs = []int32{
 	10, // 3: dc.command.v1.KVCommand.rename:type_name -> dc.command.v1.KVRename
 	11, // 4: dc.command.v1.KVCommand.set_attr:type_name -> dc.command.v1.KVSetAttr
 	16, // 5: dc.command.v1.KVCommand.txn:type_name -> dc.command.v1.KVTxn
-	18, // 6: dc.command.v1.KVCommand.load:type_name -> dc.command.v1.KVLoad
-	19, // 7: dc.command.v1.KVCommand.drop:type_name -> dc.command.v1.KVDrop
-	20, // 8: dc.command.v1.KVCommand.sweep:type_name -> dc.command.v1.KVSweep
+	20, // 6: dc.command.v1.KVCommand.load:type_name -> dc.command.v1.KVLoad
+	21, // 7: dc.command.v1.KVCommand.drop:type_name -> dc.command.v1.KVDrop
+	22, // 8: dc.command.v1.KVCommand.sweep:type_name -> dc.command.v1.KVSweep
 	12, // 9: dc.command.v1.KVCommand.set_table:type_name -> dc.command.v1.KVSetTable
 	13, // 10: dc.command.v1.KVCommand.expire:type_name -> dc.command.v1.KVExpire
-	21, // 11: dc.command.v1.KVCommand.split:type_name -> dc.command.v1.KVSplit
-	22, // 12: dc.command.v1.KVCommand.merge:type_name -> dc.command.v1.KVMerge
+	23, // 11: dc.command.v1.KVCommand.split:type_name -> dc.command.v1.KVSplit
+	24, // 12: dc.command.v1.KVCommand.merge:type_name -> dc.command.v1.KVMerge
 	7,  // 13: dc.command.v1.KVCommand.puts:type_name -> dc.command.v1.KVPuts
-	23, // 14: dc.command.v1.KVCommand.advance:type_name -> dc.command.v1.KVAdvance
-	24, // 15: dc.command.v1.KVCommand.join:type_name -> dc.command.v1.KVJoin
-	25, // 16: dc.command.v1.KVCommand.tell:type_name -> dc.command.v1.KVTell
-	26, // 17: dc.command.v1.KVCommand.told:type_name -> dc.command.v1.KVTold
-	28, // 18: dc.command.v1.KVCommand.move_step:type_name -> dc.command.v1.KVMoveStep
-	31, // 19: dc.command.v1.KVCommand.purge:type_name -> dc.command.v1.KVPurge
-	32, // 20: dc.command.v1.KVCommand.lend:type_name -> dc.command.v1.KVLend
-	33, // 21: dc.command.v1.KVCommand.land:type_name -> dc.command.v1.KVLand
-	35, // 22: dc.command.v1.KVCommand.settle:type_name -> dc.command.v1.KVSettle
-	4,  // 23: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
-	0,  // 24: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
-	4,  // 25: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
-	6,  // 26: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
-	4,  // 27: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
-	14, // 28: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
-	15, // 29: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
-	15, // 30: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
-	4,  // 31: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 32: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
-	17, // 33: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
-	4,  // 34: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
-	5,  // 35: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
-	12, // 36: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
-	39, // 37: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
-	1,  // 38: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
-	27, // 39: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
-	29, // 40: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
-	30, // 41: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
-	10, // 42: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
-	32, // 43: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
-	17, // 44: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
-	37, // 45: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
-	17, // 46: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
-	37, // 47: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
-	27, // 48: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
-	32, // 49: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
-	34, // 50: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
-	2,  // 51: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
-	52, // [52:52] is the sub-list for method output_type
-	52, // [52:52] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	25, // 14: dc.command.v1.KVCommand.advance:type_name -> dc.command.v1.KVAdvance
+	27, // 15: dc.command.v1.KVCommand.join:type_name -> dc.command.v1.KVJoin
+	28, // 16: dc.command.v1.KVCommand.tell:type_name -> dc.command.v1.KVTell
+	29, // 17: dc.command.v1.KVCommand.told:type_name -> dc.command.v1.KVTold
+	31, // 18: dc.command.v1.KVCommand.move_step:type_name -> dc.command.v1.KVMoveStep
+	34, // 19: dc.command.v1.KVCommand.purge:type_name -> dc.command.v1.KVPurge
+	35, // 20: dc.command.v1.KVCommand.lend:type_name -> dc.command.v1.KVLend
+	36, // 21: dc.command.v1.KVCommand.land:type_name -> dc.command.v1.KVLand
+	38, // 22: dc.command.v1.KVCommand.settle:type_name -> dc.command.v1.KVSettle
+	17, // 23: dc.command.v1.KVCommand.txns:type_name -> dc.command.v1.KVTxns
+	26, // 24: dc.command.v1.KVCommand.holders:type_name -> dc.command.v1.KVHolders
+	4,  // 25: dc.command.v1.KVCaller.table:type_name -> dc.command.v1.KVOwner
+	0,  // 26: dc.command.v1.KVPut.how:type_name -> dc.command.v1.KVHow
+	4,  // 27: dc.command.v1.KVPut.owner:type_name -> dc.command.v1.KVOwner
+	6,  // 28: dc.command.v1.KVPuts.puts:type_name -> dc.command.v1.KVPut
+	4,  // 29: dc.command.v1.KVMkdir.owner:type_name -> dc.command.v1.KVOwner
+	14, // 30: dc.command.v1.KVTxn.conditions:type_name -> dc.command.v1.KVCondition
+	15, // 31: dc.command.v1.KVTxn.then:type_name -> dc.command.v1.KVAction
+	15, // 32: dc.command.v1.KVTxn.otherwise:type_name -> dc.command.v1.KVAction
+	4,  // 33: dc.command.v1.KVTxn.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 34: dc.command.v1.KVTxn.caller:type_name -> dc.command.v1.KVCaller
+	44, // 35: dc.command.v1.KVTxn.refusal:type_name -> dc.command.v1.Refusal
+	16, // 36: dc.command.v1.KVTxns.txns:type_name -> dc.command.v1.KVTxn
+	4,  // 37: dc.command.v1.KVTxns.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 38: dc.command.v1.KVTxns.caller:type_name -> dc.command.v1.KVCaller
+	19, // 39: dc.command.v1.KVLoad.rows:type_name -> dc.command.v1.KVPair
+	4,  // 40: dc.command.v1.KVLoad.owner:type_name -> dc.command.v1.KVOwner
+	5,  // 41: dc.command.v1.KVLoad.caller:type_name -> dc.command.v1.KVCaller
+	12, // 42: dc.command.v1.KVTell.settings:type_name -> dc.command.v1.KVSetTable
+	42, // 43: dc.command.v1.KVMove.range:type_name -> dc.command.v1.KVRange
+	1,  // 44: dc.command.v1.KVMoveStep.step:type_name -> dc.command.v1.KVMoveStep.Step
+	30, // 45: dc.command.v1.KVMoveStep.move:type_name -> dc.command.v1.KVMove
+	32, // 46: dc.command.v1.KVMoveStep.records:type_name -> dc.command.v1.KVRecord
+	33, // 47: dc.command.v1.KVMoveStep.fences:type_name -> dc.command.v1.KVFence
+	10, // 48: dc.command.v1.KVLend.rename:type_name -> dc.command.v1.KVRename
+	35, // 49: dc.command.v1.KVLand.intent:type_name -> dc.command.v1.KVLend
+	19, // 50: dc.command.v1.KVLand.rows:type_name -> dc.command.v1.KVPair
+	40, // 51: dc.command.v1.KVResult.row:type_name -> dc.command.v1.KVRow
+	19, // 52: dc.command.v1.KVResult.values:type_name -> dc.command.v1.KVPair
+	40, // 53: dc.command.v1.KVResult.rows:type_name -> dc.command.v1.KVRow
+	30, // 54: dc.command.v1.KVResult.move:type_name -> dc.command.v1.KVMove
+	35, // 55: dc.command.v1.KVResult.intent:type_name -> dc.command.v1.KVLend
+	37, // 56: dc.command.v1.KVResult.receipt:type_name -> dc.command.v1.KVReceipt
+	39, // 57: dc.command.v1.KVResult.txns:type_name -> dc.command.v1.KVResult
+	18, // 58: dc.command.v1.KVResult.reads:type_name -> dc.command.v1.KVRead
+	44, // 59: dc.command.v1.KVResult.refusal:type_name -> dc.command.v1.Refusal
+	2,  // 60: dc.command.v1.KVRange.state:type_name -> dc.command.v1.KVRange.State
+	61, // [61:61] is the sub-list for method output_type
+	61, // [61:61] is the sub-list for method input_type
+	61, // [61:61] is the sub-list for extension type_name
+	61, // [61:61] is the sub-list for extension extendee
+	0,  // [0:61] is the sub-list for field type_name
 }
 
 func init() { file_kv_proto_init() }
@@ -4066,6 +4362,7 @@ func file_kv_proto_init() {
 	if File_kv_proto != nil {
 		return
 	}
+	file_common_proto_init()
 	file_kv_proto_msgTypes[0].OneofWrappers = []any{
 		(*KVCommand_Put)(nil),
 		(*KVCommand_Remove)(nil),
@@ -4090,6 +4387,8 @@ func file_kv_proto_init() {
 		(*KVCommand_Lend)(nil),
 		(*KVCommand_Land)(nil),
 		(*KVCommand_Settle)(nil),
+		(*KVCommand_Txns)(nil),
+		(*KVCommand_Holders)(nil),
 	}
 	file_kv_proto_msgTypes[8].OneofWrappers = []any{}
 	file_kv_proto_msgTypes[9].OneofWrappers = []any{}
@@ -4099,6 +4398,7 @@ func file_kv_proto_init() {
 		(*KVAction_Append)(nil),
 		(*KVAction_Add)(nil),
 		(*KVAction_Delete)(nil),
+		(*KVAction_Get)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -4106,7 +4406,7 @@ func file_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kv_proto_rawDesc), len(file_kv_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   38,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -81,7 +81,7 @@ func (x LockTxnOp_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LockTxnOp_Kind.Descriptor instead.
 func (LockTxnOp_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{13, 0}
+	return file_lock_proto_rawDescGZIP(), []int{14, 0}
 }
 
 type LockEvent_Kind int32
@@ -145,7 +145,7 @@ func (x LockEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LockEvent_Kind.Descriptor instead.
 func (LockEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{32, 0}
+	return file_lock_proto_rawDescGZIP(), []int{33, 0}
 }
 
 // LockCommand is one replicated command. Paths are relative to /dc/lock, without slashes at either end; "" is its root.
@@ -170,6 +170,7 @@ type LockCommand struct {
 	//	*LockCommand_Compact
 	//	*LockCommand_Settings
 	//	*LockCommand_Batch
+	//	*LockCommand_Txns
 	Op            isLockCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -363,6 +364,15 @@ func (x *LockCommand) GetBatch() *LockBatch {
 	return nil
 }
 
+func (x *LockCommand) GetTxns() *LockTxns {
+	if x != nil {
+		if x, ok := x.Op.(*LockCommand_Txns); ok {
+			return x.Txns
+		}
+	}
+	return nil
+}
+
 type isLockCommand_Op interface {
 	isLockCommand_Op()
 }
@@ -431,6 +441,10 @@ type LockCommand_Batch struct {
 	Batch *LockBatch `protobuf:"bytes,17,opt,name=batch,proto3,oneof"` // since 0.8.0
 }
 
+type LockCommand_Txns struct {
+	Txns *LockTxns `protobuf:"bytes,40,opt,name=txns,proto3,oneof"` // format 0.12
+}
+
 func (*LockCommand_Create) isLockCommand_Op() {}
 
 func (*LockCommand_Put) isLockCommand_Op() {}
@@ -463,6 +477,53 @@ func (*LockCommand_Settings) isLockCommand_Op() {}
 
 func (*LockCommand_Batch) isLockCommand_Op() {}
 
+func (*LockCommand_Txns) isLockCommand_Op() {}
+
+// LockTxns is transactions that run in order, each with its own revision and result.
+type LockTxns struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Txns          []*LockTxn             `protobuf:"bytes,1,rep,name=txns,proto3" json:"txns,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockTxns) Reset() {
+	*x = LockTxns{}
+	mi := &file_lock_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockTxns) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockTxns) ProtoMessage() {}
+
+func (x *LockTxns) ProtoReflect() protoreflect.Message {
+	mi := &file_lock_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockTxns.ProtoReflect.Descriptor instead.
+func (*LockTxns) Descriptor() ([]byte, []int) {
+	return file_lock_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *LockTxns) GetTxns() []*LockTxn {
+	if x != nil {
+		return x.Txns
+	}
+	return nil
+}
+
 // LockBatch is changes of several callers, each with an outcome of its own.
 type LockBatch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -473,7 +534,7 @@ type LockBatch struct {
 
 func (x *LockBatch) Reset() {
 	*x = LockBatch{}
-	mi := &file_lock_proto_msgTypes[1]
+	mi := &file_lock_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -485,7 +546,7 @@ func (x *LockBatch) String() string {
 func (*LockBatch) ProtoMessage() {}
 
 func (x *LockBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[1]
+	mi := &file_lock_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -498,7 +559,7 @@ func (x *LockBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockBatch.ProtoReflect.Descriptor instead.
 func (*LockBatch) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{1}
+	return file_lock_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *LockBatch) GetChanges() []*LockChange {
@@ -520,7 +581,7 @@ type LockChange struct {
 
 func (x *LockChange) Reset() {
 	*x = LockChange{}
-	mi := &file_lock_proto_msgTypes[2]
+	mi := &file_lock_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -532,7 +593,7 @@ func (x *LockChange) String() string {
 func (*LockChange) ProtoMessage() {}
 
 func (x *LockChange) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[2]
+	mi := &file_lock_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -545,7 +606,7 @@ func (x *LockChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockChange.ProtoReflect.Descriptor instead.
 func (*LockChange) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{2}
+	return file_lock_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *LockChange) GetPut() *LockPut {
@@ -583,7 +644,7 @@ type LockOutcome struct {
 
 func (x *LockOutcome) Reset() {
 	*x = LockOutcome{}
-	mi := &file_lock_proto_msgTypes[3]
+	mi := &file_lock_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -595,7 +656,7 @@ func (x *LockOutcome) String() string {
 func (*LockOutcome) ProtoMessage() {}
 
 func (x *LockOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[3]
+	mi := &file_lock_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -608,7 +669,7 @@ func (x *LockOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockOutcome.ProtoReflect.Descriptor instead.
 func (*LockOutcome) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{3}
+	return file_lock_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *LockOutcome) GetDone() bool {
@@ -664,7 +725,7 @@ type LockCreate struct {
 
 func (x *LockCreate) Reset() {
 	*x = LockCreate{}
-	mi := &file_lock_proto_msgTypes[4]
+	mi := &file_lock_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -676,7 +737,7 @@ func (x *LockCreate) String() string {
 func (*LockCreate) ProtoMessage() {}
 
 func (x *LockCreate) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[4]
+	mi := &file_lock_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -689,7 +750,7 @@ func (x *LockCreate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCreate.ProtoReflect.Descriptor instead.
 func (*LockCreate) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{4}
+	return file_lock_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *LockCreate) GetPath() string {
@@ -760,7 +821,7 @@ type LockGuard struct {
 
 func (x *LockGuard) Reset() {
 	*x = LockGuard{}
-	mi := &file_lock_proto_msgTypes[5]
+	mi := &file_lock_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -772,7 +833,7 @@ func (x *LockGuard) String() string {
 func (*LockGuard) ProtoMessage() {}
 
 func (x *LockGuard) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[5]
+	mi := &file_lock_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -785,7 +846,7 @@ func (x *LockGuard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockGuard.ProtoReflect.Descriptor instead.
 func (*LockGuard) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{5}
+	return file_lock_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *LockGuard) GetPath() string {
@@ -828,7 +889,7 @@ type LockPut struct {
 
 func (x *LockPut) Reset() {
 	*x = LockPut{}
-	mi := &file_lock_proto_msgTypes[6]
+	mi := &file_lock_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -840,7 +901,7 @@ func (x *LockPut) String() string {
 func (*LockPut) ProtoMessage() {}
 
 func (x *LockPut) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[6]
+	mi := &file_lock_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -853,7 +914,7 @@ func (x *LockPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockPut.ProtoReflect.Descriptor instead.
 func (*LockPut) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{6}
+	return file_lock_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *LockPut) GetPath() string {
@@ -938,7 +999,7 @@ type LockRemove struct {
 
 func (x *LockRemove) Reset() {
 	*x = LockRemove{}
-	mi := &file_lock_proto_msgTypes[7]
+	mi := &file_lock_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -950,7 +1011,7 @@ func (x *LockRemove) String() string {
 func (*LockRemove) ProtoMessage() {}
 
 func (x *LockRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[7]
+	mi := &file_lock_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -963,7 +1024,7 @@ func (x *LockRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRemove.ProtoReflect.Descriptor instead.
 func (*LockRemove) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{7}
+	return file_lock_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *LockRemove) GetPath() string {
@@ -1006,7 +1067,7 @@ type LockRename struct {
 
 func (x *LockRename) Reset() {
 	*x = LockRename{}
-	mi := &file_lock_proto_msgTypes[8]
+	mi := &file_lock_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1018,7 +1079,7 @@ func (x *LockRename) String() string {
 func (*LockRename) ProtoMessage() {}
 
 func (x *LockRename) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[8]
+	mi := &file_lock_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1031,7 +1092,7 @@ func (x *LockRename) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRename.ProtoReflect.Descriptor instead.
 func (*LockRename) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{8}
+	return file_lock_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *LockRename) GetFrom() string {
@@ -1070,7 +1131,7 @@ type LockSetAttr struct {
 
 func (x *LockSetAttr) Reset() {
 	*x = LockSetAttr{}
-	mi := &file_lock_proto_msgTypes[9]
+	mi := &file_lock_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1082,7 +1143,7 @@ func (x *LockSetAttr) String() string {
 func (*LockSetAttr) ProtoMessage() {}
 
 func (x *LockSetAttr) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[9]
+	mi := &file_lock_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1095,7 +1156,7 @@ func (x *LockSetAttr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSetAttr.ProtoReflect.Descriptor instead.
 func (*LockSetAttr) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{9}
+	return file_lock_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *LockSetAttr) GetPath() string {
@@ -1159,7 +1220,7 @@ type LockCaller struct {
 
 func (x *LockCaller) Reset() {
 	*x = LockCaller{}
-	mi := &file_lock_proto_msgTypes[10]
+	mi := &file_lock_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1171,7 +1232,7 @@ func (x *LockCaller) String() string {
 func (*LockCaller) ProtoMessage() {}
 
 func (x *LockCaller) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[10]
+	mi := &file_lock_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1184,7 +1245,7 @@ func (x *LockCaller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCaller.ProtoReflect.Descriptor instead.
 func (*LockCaller) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{10}
+	return file_lock_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *LockCaller) GetUid() uint32 {
@@ -1217,13 +1278,14 @@ type LockTxn struct {
 	Uid           uint32                 `protobuf:"varint,4,opt,name=uid,proto3" json:"uid,omitempty"`
 	Gid           uint32                 `protobuf:"varint,5,opt,name=gid,proto3" json:"gid,omitempty"`
 	Caller        *LockCaller            `protobuf:"bytes,6,opt,name=caller,proto3" json:"caller,omitempty"`
+	Refusal       *Refusal               `protobuf:"bytes,40,opt,name=refusal,proto3" json:"refusal,omitempty"` // only in LockTxns: the policy has refused the transaction, and this is its result
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LockTxn) Reset() {
 	*x = LockTxn{}
-	mi := &file_lock_proto_msgTypes[11]
+	mi := &file_lock_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1235,7 +1297,7 @@ func (x *LockTxn) String() string {
 func (*LockTxn) ProtoMessage() {}
 
 func (x *LockTxn) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[11]
+	mi := &file_lock_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1248,7 +1310,7 @@ func (x *LockTxn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxn.ProtoReflect.Descriptor instead.
 func (*LockTxn) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{11}
+	return file_lock_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *LockTxn) GetConditions() []*LockCondition {
@@ -1293,6 +1355,13 @@ func (x *LockTxn) GetCaller() *LockCaller {
 	return nil
 }
 
+func (x *LockTxn) GetRefusal() *Refusal {
+	if x != nil {
+		return x.Refusal
+	}
+	return nil
+}
+
 type LockCondition struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
@@ -1308,7 +1377,7 @@ type LockCondition struct {
 
 func (x *LockCondition) Reset() {
 	*x = LockCondition{}
-	mi := &file_lock_proto_msgTypes[12]
+	mi := &file_lock_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1320,7 +1389,7 @@ func (x *LockCondition) String() string {
 func (*LockCondition) ProtoMessage() {}
 
 func (x *LockCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[12]
+	mi := &file_lock_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1333,7 +1402,7 @@ func (x *LockCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCondition.ProtoReflect.Descriptor instead.
 func (*LockCondition) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{12}
+	return file_lock_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *LockCondition) GetPath() string {
@@ -1398,7 +1467,7 @@ type LockTxnOp struct {
 
 func (x *LockTxnOp) Reset() {
 	*x = LockTxnOp{}
-	mi := &file_lock_proto_msgTypes[13]
+	mi := &file_lock_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1410,7 +1479,7 @@ func (x *LockTxnOp) String() string {
 func (*LockTxnOp) ProtoMessage() {}
 
 func (x *LockTxnOp) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[13]
+	mi := &file_lock_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1423,7 +1492,7 @@ func (x *LockTxnOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTxnOp.ProtoReflect.Descriptor instead.
 func (*LockTxnOp) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{13}
+	return file_lock_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *LockTxnOp) GetKind() LockTxnOp_Kind {
@@ -1478,7 +1547,7 @@ type LockAcquire struct {
 
 func (x *LockAcquire) Reset() {
 	*x = LockAcquire{}
-	mi := &file_lock_proto_msgTypes[14]
+	mi := &file_lock_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1490,7 +1559,7 @@ func (x *LockAcquire) String() string {
 func (*LockAcquire) ProtoMessage() {}
 
 func (x *LockAcquire) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[14]
+	mi := &file_lock_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1503,7 +1572,7 @@ func (x *LockAcquire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAcquire.ProtoReflect.Descriptor instead.
 func (*LockAcquire) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{14}
+	return file_lock_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *LockAcquire) GetPath() string {
@@ -1575,7 +1644,7 @@ type LockRelease struct {
 
 func (x *LockRelease) Reset() {
 	*x = LockRelease{}
-	mi := &file_lock_proto_msgTypes[15]
+	mi := &file_lock_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1587,7 +1656,7 @@ func (x *LockRelease) String() string {
 func (*LockRelease) ProtoMessage() {}
 
 func (x *LockRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[15]
+	mi := &file_lock_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1600,7 +1669,7 @@ func (x *LockRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockRelease.ProtoReflect.Descriptor instead.
 func (*LockRelease) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{15}
+	return file_lock_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *LockRelease) GetPath() string {
@@ -1641,7 +1710,7 @@ type LockAdvance struct {
 
 func (x *LockAdvance) Reset() {
 	*x = LockAdvance{}
-	mi := &file_lock_proto_msgTypes[16]
+	mi := &file_lock_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1653,7 +1722,7 @@ func (x *LockAdvance) String() string {
 func (*LockAdvance) ProtoMessage() {}
 
 func (x *LockAdvance) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[16]
+	mi := &file_lock_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1666,7 +1735,7 @@ func (x *LockAdvance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAdvance.ProtoReflect.Descriptor instead.
 func (*LockAdvance) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{16}
+	return file_lock_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *LockAdvance) GetPath() string {
@@ -1689,7 +1758,7 @@ type LockOpenSession struct {
 
 func (x *LockOpenSession) Reset() {
 	*x = LockOpenSession{}
-	mi := &file_lock_proto_msgTypes[17]
+	mi := &file_lock_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1701,7 +1770,7 @@ func (x *LockOpenSession) String() string {
 func (*LockOpenSession) ProtoMessage() {}
 
 func (x *LockOpenSession) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[17]
+	mi := &file_lock_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1714,7 +1783,7 @@ func (x *LockOpenSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockOpenSession.ProtoReflect.Descriptor instead.
 func (*LockOpenSession) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{17}
+	return file_lock_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *LockOpenSession) GetNode() uint64 {
@@ -1750,7 +1819,7 @@ type LockEndSession struct {
 
 func (x *LockEndSession) Reset() {
 	*x = LockEndSession{}
-	mi := &file_lock_proto_msgTypes[18]
+	mi := &file_lock_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1762,7 +1831,7 @@ func (x *LockEndSession) String() string {
 func (*LockEndSession) ProtoMessage() {}
 
 func (x *LockEndSession) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[18]
+	mi := &file_lock_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1775,7 +1844,7 @@ func (x *LockEndSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockEndSession.ProtoReflect.Descriptor instead.
 func (*LockEndSession) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{18}
+	return file_lock_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *LockEndSession) GetSession() uint64 {
@@ -1809,7 +1878,7 @@ type LockReap struct {
 
 func (x *LockReap) Reset() {
 	*x = LockReap{}
-	mi := &file_lock_proto_msgTypes[19]
+	mi := &file_lock_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1821,7 +1890,7 @@ func (x *LockReap) String() string {
 func (*LockReap) ProtoMessage() {}
 
 func (x *LockReap) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[19]
+	mi := &file_lock_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1834,7 +1903,7 @@ func (x *LockReap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockReap.ProtoReflect.Descriptor instead.
 func (*LockReap) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{19}
+	return file_lock_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *LockReap) GetSession() uint64 {
@@ -1853,7 +1922,7 @@ type LockTakeOver struct {
 
 func (x *LockTakeOver) Reset() {
 	*x = LockTakeOver{}
-	mi := &file_lock_proto_msgTypes[20]
+	mi := &file_lock_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1865,7 +1934,7 @@ func (x *LockTakeOver) String() string {
 func (*LockTakeOver) ProtoMessage() {}
 
 func (x *LockTakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[20]
+	mi := &file_lock_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1878,7 +1947,7 @@ func (x *LockTakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockTakeOver.ProtoReflect.Descriptor instead.
 func (*LockTakeOver) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{20}
+	return file_lock_proto_rawDescGZIP(), []int{21}
 }
 
 // LockCompact forgets history up to and including through, and removes a bounded part of it.
@@ -1891,7 +1960,7 @@ type LockCompact struct {
 
 func (x *LockCompact) Reset() {
 	*x = LockCompact{}
-	mi := &file_lock_proto_msgTypes[21]
+	mi := &file_lock_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1903,7 +1972,7 @@ func (x *LockCompact) String() string {
 func (*LockCompact) ProtoMessage() {}
 
 func (x *LockCompact) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[21]
+	mi := &file_lock_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1916,7 +1985,7 @@ func (x *LockCompact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockCompact.ProtoReflect.Descriptor instead.
 func (*LockCompact) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{21}
+	return file_lock_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *LockCompact) GetThrough() uint64 {
@@ -1939,7 +2008,7 @@ type LockSettings struct {
 
 func (x *LockSettings) Reset() {
 	*x = LockSettings{}
-	mi := &file_lock_proto_msgTypes[22]
+	mi := &file_lock_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1951,7 +2020,7 @@ func (x *LockSettings) String() string {
 func (*LockSettings) ProtoMessage() {}
 
 func (x *LockSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[22]
+	mi := &file_lock_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1964,7 +2033,7 @@ func (x *LockSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSettings.ProtoReflect.Descriptor instead.
 func (*LockSettings) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{22}
+	return file_lock_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LockSettings) GetLockDelayMs() uint32 {
@@ -2009,13 +2078,15 @@ type LockResult struct {
 	More          bool                   `protobuf:"varint,9,opt,name=more,proto3" json:"more,omitempty"`         // work is left: send the command again
 	File          *LockFile              `protobuf:"bytes,10,opt,name=file,proto3" json:"file,omitempty"`         // created or opened
 	Outcomes      []*LockOutcome         `protobuf:"bytes,11,rep,name=outcomes,proto3" json:"outcomes,omitempty"` // of a batch, in order
+	Txns          []*LockResult          `protobuf:"bytes,40,rep,name=txns,proto3" json:"txns,omitempty"`         // of LockTxns: the results of the first transactions; the others have not run
+	Refusal       *Refusal               `protobuf:"bytes,41,opt,name=refusal,proto3" json:"refusal,omitempty"`   // of one of those
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LockResult) Reset() {
 	*x = LockResult{}
-	mi := &file_lock_proto_msgTypes[23]
+	mi := &file_lock_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2027,7 +2098,7 @@ func (x *LockResult) String() string {
 func (*LockResult) ProtoMessage() {}
 
 func (x *LockResult) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[23]
+	mi := &file_lock_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2040,7 +2111,7 @@ func (x *LockResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockResult.ProtoReflect.Descriptor instead.
 func (*LockResult) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{23}
+	return file_lock_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LockResult) GetRevision() uint64 {
@@ -2120,6 +2191,20 @@ func (x *LockResult) GetOutcomes() []*LockOutcome {
 	return nil
 }
 
+func (x *LockResult) GetTxns() []*LockResult {
+	if x != nil {
+		return x.Txns
+	}
+	return nil
+}
+
+func (x *LockResult) GetRefusal() *Refusal {
+	if x != nil {
+		return x.Refusal
+	}
+	return nil
+}
+
 // LockFile is a file or directory. As a stored record path and value are empty: the key and a row of its own have them.
 type LockFile struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2145,7 +2230,7 @@ type LockFile struct {
 
 func (x *LockFile) Reset() {
 	*x = LockFile{}
-	mi := &file_lock_proto_msgTypes[24]
+	mi := &file_lock_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2157,7 +2242,7 @@ func (x *LockFile) String() string {
 func (*LockFile) ProtoMessage() {}
 
 func (x *LockFile) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[24]
+	mi := &file_lock_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2170,7 +2255,7 @@ func (x *LockFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockFile.ProtoReflect.Descriptor instead.
 func (*LockFile) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{24}
+	return file_lock_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LockFile) GetPath() string {
@@ -2310,7 +2395,7 @@ type LockState struct {
 
 func (x *LockState) Reset() {
 	*x = LockState{}
-	mi := &file_lock_proto_msgTypes[25]
+	mi := &file_lock_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2322,7 +2407,7 @@ func (x *LockState) String() string {
 func (*LockState) ProtoMessage() {}
 
 func (x *LockState) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[25]
+	mi := &file_lock_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2335,7 +2420,7 @@ func (x *LockState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockState.ProtoReflect.Descriptor instead.
 func (*LockState) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{25}
+	return file_lock_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LockState) GetRevision() uint64 {
@@ -2465,7 +2550,7 @@ type LockFiled struct {
 
 func (x *LockFiled) Reset() {
 	*x = LockFiled{}
-	mi := &file_lock_proto_msgTypes[26]
+	mi := &file_lock_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2477,7 +2562,7 @@ func (x *LockFiled) String() string {
 func (*LockFiled) ProtoMessage() {}
 
 func (x *LockFiled) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[26]
+	mi := &file_lock_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2490,7 +2575,7 @@ func (x *LockFiled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockFiled.ProtoReflect.Descriptor instead.
 func (*LockFiled) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{26}
+	return file_lock_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LockFiled) GetSegment() uint64 {
@@ -2549,7 +2634,7 @@ type LockQueue struct {
 
 func (x *LockQueue) Reset() {
 	*x = LockQueue{}
-	mi := &file_lock_proto_msgTypes[27]
+	mi := &file_lock_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2561,7 +2646,7 @@ func (x *LockQueue) String() string {
 func (*LockQueue) ProtoMessage() {}
 
 func (x *LockQueue) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[27]
+	mi := &file_lock_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2574,7 +2659,7 @@ func (x *LockQueue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockQueue.ProtoReflect.Descriptor instead.
 func (*LockQueue) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{27}
+	return file_lock_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *LockQueue) GetHolders() uint32 {
@@ -2631,7 +2716,7 @@ type LockHold struct {
 
 func (x *LockHold) Reset() {
 	*x = LockHold{}
-	mi := &file_lock_proto_msgTypes[28]
+	mi := &file_lock_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2643,7 +2728,7 @@ func (x *LockHold) String() string {
 func (*LockHold) ProtoMessage() {}
 
 func (x *LockHold) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[28]
+	mi := &file_lock_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2656,7 +2741,7 @@ func (x *LockHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHold.ProtoReflect.Descriptor instead.
 func (*LockHold) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{28}
+	return file_lock_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LockHold) GetPath() string {
@@ -2745,7 +2830,7 @@ type LockSession struct {
 
 func (x *LockSession) Reset() {
 	*x = LockSession{}
-	mi := &file_lock_proto_msgTypes[29]
+	mi := &file_lock_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2757,7 +2842,7 @@ func (x *LockSession) String() string {
 func (*LockSession) ProtoMessage() {}
 
 func (x *LockSession) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[29]
+	mi := &file_lock_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2770,7 +2855,7 @@ func (x *LockSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockSession.ProtoReflect.Descriptor instead.
 func (*LockSession) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{29}
+	return file_lock_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *LockSession) GetSession() uint64 {
@@ -2833,7 +2918,7 @@ type LockNode struct {
 
 func (x *LockNode) Reset() {
 	*x = LockNode{}
-	mi := &file_lock_proto_msgTypes[30]
+	mi := &file_lock_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2845,7 +2930,7 @@ func (x *LockNode) String() string {
 func (*LockNode) ProtoMessage() {}
 
 func (x *LockNode) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[30]
+	mi := &file_lock_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2858,7 +2943,7 @@ func (x *LockNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockNode.ProtoReflect.Descriptor instead.
 func (*LockNode) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{30}
+	return file_lock_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *LockNode) GetGeneration() uint64 {
@@ -2887,7 +2972,7 @@ type LockHistory struct {
 
 func (x *LockHistory) Reset() {
 	*x = LockHistory{}
-	mi := &file_lock_proto_msgTypes[31]
+	mi := &file_lock_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2899,7 +2984,7 @@ func (x *LockHistory) String() string {
 func (*LockHistory) ProtoMessage() {}
 
 func (x *LockHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[31]
+	mi := &file_lock_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2912,7 +2997,7 @@ func (x *LockHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockHistory.ProtoReflect.Descriptor instead.
 func (*LockHistory) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{31}
+	return file_lock_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LockHistory) GetRevision() uint64 {
@@ -2951,7 +3036,7 @@ type LockEvent struct {
 
 func (x *LockEvent) Reset() {
 	*x = LockEvent{}
-	mi := &file_lock_proto_msgTypes[32]
+	mi := &file_lock_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2963,7 +3048,7 @@ func (x *LockEvent) String() string {
 func (*LockEvent) ProtoMessage() {}
 
 func (x *LockEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_lock_proto_msgTypes[32]
+	mi := &file_lock_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2976,7 +3061,7 @@ func (x *LockEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockEvent.ProtoReflect.Descriptor instead.
 func (*LockEvent) Descriptor() ([]byte, []int) {
-	return file_lock_proto_rawDescGZIP(), []int{32}
+	return file_lock_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *LockEvent) GetKind() LockEvent_Kind {
@@ -3033,7 +3118,7 @@ var File_lock_proto protoreflect.FileDescriptor
 const file_lock_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"lock.proto\x12\rdc.command.v1\"\x9c\a\n" +
+	"lock.proto\x12\rdc.command.v1\x1a\fcommon.proto\"\xcb\a\n" +
 	"\vLockCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x123\n" +
 	"\x06create\x18\x02 \x01(\v2\x19.dc.command.v1.LockCreateH\x00R\x06create\x12*\n" +
@@ -3053,8 +3138,11 @@ const file_lock_proto_rawDesc = "" +
 	"\ttake_over\x18\x0e \x01(\v2\x1b.dc.command.v1.LockTakeOverH\x00R\btakeOver\x126\n" +
 	"\acompact\x18\x0f \x01(\v2\x1a.dc.command.v1.LockCompactH\x00R\acompact\x129\n" +
 	"\bsettings\x18\x10 \x01(\v2\x1b.dc.command.v1.LockSettingsH\x00R\bsettings\x120\n" +
-	"\x05batch\x18\x11 \x01(\v2\x18.dc.command.v1.LockBatchH\x00R\x05batchB\x04\n" +
-	"\x02op\"@\n" +
+	"\x05batch\x18\x11 \x01(\v2\x18.dc.command.v1.LockBatchH\x00R\x05batch\x12-\n" +
+	"\x04txns\x18( \x01(\v2\x17.dc.command.v1.LockTxnsH\x00R\x04txnsB\x04\n" +
+	"\x02op\"6\n" +
+	"\bLockTxns\x12*\n" +
+	"\x04txns\x18\x01 \x03(\v2\x16.dc.command.v1.LockTxnR\x04txns\"@\n" +
 	"\tLockBatch\x123\n" +
 	"\achanges\x18\x01 \x03(\v2\x19.dc.command.v1.LockChangeR\achanges\"\xa2\x01\n" +
 	"\n" +
@@ -3128,7 +3216,7 @@ const file_lock_proto_rawDesc = "" +
 	"LockCaller\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x02 \x01(\rR\x03gid\x12\x16\n" +
-	"\x06groups\x18\x03 \x03(\rR\x06groups\"\x84\x02\n" +
+	"\x06groups\x18\x03 \x03(\rR\x06groups\"\xb6\x02\n" +
 	"\aLockTxn\x12<\n" +
 	"\n" +
 	"conditions\x18\x01 \x03(\v2\x1c.dc.command.v1.LockConditionR\n" +
@@ -3137,7 +3225,8 @@ const file_lock_proto_rawDesc = "" +
 	"\totherwise\x18\x03 \x03(\v2\x18.dc.command.v1.LockTxnOpR\totherwise\x12\x10\n" +
 	"\x03uid\x18\x04 \x01(\rR\x03uid\x12\x10\n" +
 	"\x03gid\x18\x05 \x01(\rR\x03gid\x121\n" +
-	"\x06caller\x18\x06 \x01(\v2\x19.dc.command.v1.LockCallerR\x06caller\"\xf5\x01\n" +
+	"\x06caller\x18\x06 \x01(\v2\x19.dc.command.v1.LockCallerR\x06caller\x120\n" +
+	"\arefusal\x18( \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\"\xf5\x01\n" +
 	"\rLockCondition\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x00R\aversion\x88\x01\x01\x12\x16\n" +
@@ -3206,7 +3295,7 @@ const file_lock_proto_rawDesc = "" +
 	"\x0e_lock_delay_msB\x11\n" +
 	"\x0f_history_age_msB\x10\n" +
 	"\x0e_history_bytesB\x14\n" +
-	"\x12_history_revisions\"\xdc\x02\n" +
+	"\x12_history_revisions\"\xbd\x03\n" +
 	"\n" +
 	"LockResult\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x18\n" +
@@ -3220,7 +3309,9 @@ const file_lock_proto_rawDesc = "" +
 	"\x04more\x18\t \x01(\bR\x04more\x12+\n" +
 	"\x04file\x18\n" +
 	" \x01(\v2\x17.dc.command.v1.LockFileR\x04file\x126\n" +
-	"\boutcomes\x18\v \x03(\v2\x1a.dc.command.v1.LockOutcomeR\boutcomes\"\xf5\x02\n" +
+	"\boutcomes\x18\v \x03(\v2\x1a.dc.command.v1.LockOutcomeR\boutcomes\x12-\n" +
+	"\x04txns\x18( \x03(\v2\x19.dc.command.v1.LockResultR\x04txns\x120\n" +
+	"\arefusal\x18) \x01(\v2\x16.dc.command.v1.RefusalR\arefusal\"\xf5\x02\n" +
 	"\bLockFile\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\bR\x03dir\x12\x18\n" +
@@ -3335,86 +3426,93 @@ func file_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_lock_proto_goTypes = []any{
 	(LockTxnOp_Kind)(0),     // 0: dc.command.v1.LockTxnOp.Kind
 	(LockEvent_Kind)(0),     // 1: dc.command.v1.LockEvent.Kind
 	(*LockCommand)(nil),     // 2: dc.command.v1.LockCommand
-	(*LockBatch)(nil),       // 3: dc.command.v1.LockBatch
-	(*LockChange)(nil),      // 4: dc.command.v1.LockChange
-	(*LockOutcome)(nil),     // 5: dc.command.v1.LockOutcome
-	(*LockCreate)(nil),      // 6: dc.command.v1.LockCreate
-	(*LockGuard)(nil),       // 7: dc.command.v1.LockGuard
-	(*LockPut)(nil),         // 8: dc.command.v1.LockPut
-	(*LockRemove)(nil),      // 9: dc.command.v1.LockRemove
-	(*LockRename)(nil),      // 10: dc.command.v1.LockRename
-	(*LockSetAttr)(nil),     // 11: dc.command.v1.LockSetAttr
-	(*LockCaller)(nil),      // 12: dc.command.v1.LockCaller
-	(*LockTxn)(nil),         // 13: dc.command.v1.LockTxn
-	(*LockCondition)(nil),   // 14: dc.command.v1.LockCondition
-	(*LockTxnOp)(nil),       // 15: dc.command.v1.LockTxnOp
-	(*LockAcquire)(nil),     // 16: dc.command.v1.LockAcquire
-	(*LockRelease)(nil),     // 17: dc.command.v1.LockRelease
-	(*LockAdvance)(nil),     // 18: dc.command.v1.LockAdvance
-	(*LockOpenSession)(nil), // 19: dc.command.v1.LockOpenSession
-	(*LockEndSession)(nil),  // 20: dc.command.v1.LockEndSession
-	(*LockReap)(nil),        // 21: dc.command.v1.LockReap
-	(*LockTakeOver)(nil),    // 22: dc.command.v1.LockTakeOver
-	(*LockCompact)(nil),     // 23: dc.command.v1.LockCompact
-	(*LockSettings)(nil),    // 24: dc.command.v1.LockSettings
-	(*LockResult)(nil),      // 25: dc.command.v1.LockResult
-	(*LockFile)(nil),        // 26: dc.command.v1.LockFile
-	(*LockState)(nil),       // 27: dc.command.v1.LockState
-	(*LockFiled)(nil),       // 28: dc.command.v1.LockFiled
-	(*LockQueue)(nil),       // 29: dc.command.v1.LockQueue
-	(*LockHold)(nil),        // 30: dc.command.v1.LockHold
-	(*LockSession)(nil),     // 31: dc.command.v1.LockSession
-	(*LockNode)(nil),        // 32: dc.command.v1.LockNode
-	(*LockHistory)(nil),     // 33: dc.command.v1.LockHistory
-	(*LockEvent)(nil),       // 34: dc.command.v1.LockEvent
+	(*LockTxns)(nil),        // 3: dc.command.v1.LockTxns
+	(*LockBatch)(nil),       // 4: dc.command.v1.LockBatch
+	(*LockChange)(nil),      // 5: dc.command.v1.LockChange
+	(*LockOutcome)(nil),     // 6: dc.command.v1.LockOutcome
+	(*LockCreate)(nil),      // 7: dc.command.v1.LockCreate
+	(*LockGuard)(nil),       // 8: dc.command.v1.LockGuard
+	(*LockPut)(nil),         // 9: dc.command.v1.LockPut
+	(*LockRemove)(nil),      // 10: dc.command.v1.LockRemove
+	(*LockRename)(nil),      // 11: dc.command.v1.LockRename
+	(*LockSetAttr)(nil),     // 12: dc.command.v1.LockSetAttr
+	(*LockCaller)(nil),      // 13: dc.command.v1.LockCaller
+	(*LockTxn)(nil),         // 14: dc.command.v1.LockTxn
+	(*LockCondition)(nil),   // 15: dc.command.v1.LockCondition
+	(*LockTxnOp)(nil),       // 16: dc.command.v1.LockTxnOp
+	(*LockAcquire)(nil),     // 17: dc.command.v1.LockAcquire
+	(*LockRelease)(nil),     // 18: dc.command.v1.LockRelease
+	(*LockAdvance)(nil),     // 19: dc.command.v1.LockAdvance
+	(*LockOpenSession)(nil), // 20: dc.command.v1.LockOpenSession
+	(*LockEndSession)(nil),  // 21: dc.command.v1.LockEndSession
+	(*LockReap)(nil),        // 22: dc.command.v1.LockReap
+	(*LockTakeOver)(nil),    // 23: dc.command.v1.LockTakeOver
+	(*LockCompact)(nil),     // 24: dc.command.v1.LockCompact
+	(*LockSettings)(nil),    // 25: dc.command.v1.LockSettings
+	(*LockResult)(nil),      // 26: dc.command.v1.LockResult
+	(*LockFile)(nil),        // 27: dc.command.v1.LockFile
+	(*LockState)(nil),       // 28: dc.command.v1.LockState
+	(*LockFiled)(nil),       // 29: dc.command.v1.LockFiled
+	(*LockQueue)(nil),       // 30: dc.command.v1.LockQueue
+	(*LockHold)(nil),        // 31: dc.command.v1.LockHold
+	(*LockSession)(nil),     // 32: dc.command.v1.LockSession
+	(*LockNode)(nil),        // 33: dc.command.v1.LockNode
+	(*LockHistory)(nil),     // 34: dc.command.v1.LockHistory
+	(*LockEvent)(nil),       // 35: dc.command.v1.LockEvent
+	(*Refusal)(nil),         // 36: dc.command.v1.Refusal
 }
 var file_lock_proto_depIdxs = []int32{
-	6,  // 0: dc.command.v1.LockCommand.create:type_name -> dc.command.v1.LockCreate
-	8,  // 1: dc.command.v1.LockCommand.put:type_name -> dc.command.v1.LockPut
-	9,  // 2: dc.command.v1.LockCommand.remove:type_name -> dc.command.v1.LockRemove
-	10, // 3: dc.command.v1.LockCommand.rename:type_name -> dc.command.v1.LockRename
-	11, // 4: dc.command.v1.LockCommand.set_attr:type_name -> dc.command.v1.LockSetAttr
-	13, // 5: dc.command.v1.LockCommand.txn:type_name -> dc.command.v1.LockTxn
-	16, // 6: dc.command.v1.LockCommand.acquire:type_name -> dc.command.v1.LockAcquire
-	17, // 7: dc.command.v1.LockCommand.release:type_name -> dc.command.v1.LockRelease
-	18, // 8: dc.command.v1.LockCommand.advance:type_name -> dc.command.v1.LockAdvance
-	19, // 9: dc.command.v1.LockCommand.open_session:type_name -> dc.command.v1.LockOpenSession
-	20, // 10: dc.command.v1.LockCommand.end_session:type_name -> dc.command.v1.LockEndSession
-	21, // 11: dc.command.v1.LockCommand.reap:type_name -> dc.command.v1.LockReap
-	22, // 12: dc.command.v1.LockCommand.take_over:type_name -> dc.command.v1.LockTakeOver
-	23, // 13: dc.command.v1.LockCommand.compact:type_name -> dc.command.v1.LockCompact
-	24, // 14: dc.command.v1.LockCommand.settings:type_name -> dc.command.v1.LockSettings
-	3,  // 15: dc.command.v1.LockCommand.batch:type_name -> dc.command.v1.LockBatch
-	4,  // 16: dc.command.v1.LockBatch.changes:type_name -> dc.command.v1.LockChange
-	8,  // 17: dc.command.v1.LockChange.put:type_name -> dc.command.v1.LockPut
-	16, // 18: dc.command.v1.LockChange.acquire:type_name -> dc.command.v1.LockAcquire
-	17, // 19: dc.command.v1.LockChange.release:type_name -> dc.command.v1.LockRelease
-	7,  // 20: dc.command.v1.LockPut.guard:type_name -> dc.command.v1.LockGuard
-	7,  // 21: dc.command.v1.LockRemove.guard:type_name -> dc.command.v1.LockGuard
-	12, // 22: dc.command.v1.LockSetAttr.caller:type_name -> dc.command.v1.LockCaller
-	14, // 23: dc.command.v1.LockTxn.conditions:type_name -> dc.command.v1.LockCondition
-	15, // 24: dc.command.v1.LockTxn.then:type_name -> dc.command.v1.LockTxnOp
-	15, // 25: dc.command.v1.LockTxn.otherwise:type_name -> dc.command.v1.LockTxnOp
-	12, // 26: dc.command.v1.LockTxn.caller:type_name -> dc.command.v1.LockCaller
-	0,  // 27: dc.command.v1.LockTxnOp.kind:type_name -> dc.command.v1.LockTxnOp.Kind
-	26, // 28: dc.command.v1.LockResult.reads:type_name -> dc.command.v1.LockFile
-	26, // 29: dc.command.v1.LockResult.file:type_name -> dc.command.v1.LockFile
-	5,  // 30: dc.command.v1.LockResult.outcomes:type_name -> dc.command.v1.LockOutcome
-	34, // 31: dc.command.v1.LockHistory.events:type_name -> dc.command.v1.LockEvent
-	1,  // 32: dc.command.v1.LockEvent.kind:type_name -> dc.command.v1.LockEvent.Kind
-	26, // 33: dc.command.v1.LockEvent.file:type_name -> dc.command.v1.LockFile
-	30, // 34: dc.command.v1.LockEvent.hold:type_name -> dc.command.v1.LockHold
-	26, // 35: dc.command.v1.LockEvent.before:type_name -> dc.command.v1.LockFile
-	36, // [36:36] is the sub-list for method output_type
-	36, // [36:36] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	7,  // 0: dc.command.v1.LockCommand.create:type_name -> dc.command.v1.LockCreate
+	9,  // 1: dc.command.v1.LockCommand.put:type_name -> dc.command.v1.LockPut
+	10, // 2: dc.command.v1.LockCommand.remove:type_name -> dc.command.v1.LockRemove
+	11, // 3: dc.command.v1.LockCommand.rename:type_name -> dc.command.v1.LockRename
+	12, // 4: dc.command.v1.LockCommand.set_attr:type_name -> dc.command.v1.LockSetAttr
+	14, // 5: dc.command.v1.LockCommand.txn:type_name -> dc.command.v1.LockTxn
+	17, // 6: dc.command.v1.LockCommand.acquire:type_name -> dc.command.v1.LockAcquire
+	18, // 7: dc.command.v1.LockCommand.release:type_name -> dc.command.v1.LockRelease
+	19, // 8: dc.command.v1.LockCommand.advance:type_name -> dc.command.v1.LockAdvance
+	20, // 9: dc.command.v1.LockCommand.open_session:type_name -> dc.command.v1.LockOpenSession
+	21, // 10: dc.command.v1.LockCommand.end_session:type_name -> dc.command.v1.LockEndSession
+	22, // 11: dc.command.v1.LockCommand.reap:type_name -> dc.command.v1.LockReap
+	23, // 12: dc.command.v1.LockCommand.take_over:type_name -> dc.command.v1.LockTakeOver
+	24, // 13: dc.command.v1.LockCommand.compact:type_name -> dc.command.v1.LockCompact
+	25, // 14: dc.command.v1.LockCommand.settings:type_name -> dc.command.v1.LockSettings
+	4,  // 15: dc.command.v1.LockCommand.batch:type_name -> dc.command.v1.LockBatch
+	3,  // 16: dc.command.v1.LockCommand.txns:type_name -> dc.command.v1.LockTxns
+	14, // 17: dc.command.v1.LockTxns.txns:type_name -> dc.command.v1.LockTxn
+	5,  // 18: dc.command.v1.LockBatch.changes:type_name -> dc.command.v1.LockChange
+	9,  // 19: dc.command.v1.LockChange.put:type_name -> dc.command.v1.LockPut
+	17, // 20: dc.command.v1.LockChange.acquire:type_name -> dc.command.v1.LockAcquire
+	18, // 21: dc.command.v1.LockChange.release:type_name -> dc.command.v1.LockRelease
+	8,  // 22: dc.command.v1.LockPut.guard:type_name -> dc.command.v1.LockGuard
+	8,  // 23: dc.command.v1.LockRemove.guard:type_name -> dc.command.v1.LockGuard
+	13, // 24: dc.command.v1.LockSetAttr.caller:type_name -> dc.command.v1.LockCaller
+	15, // 25: dc.command.v1.LockTxn.conditions:type_name -> dc.command.v1.LockCondition
+	16, // 26: dc.command.v1.LockTxn.then:type_name -> dc.command.v1.LockTxnOp
+	16, // 27: dc.command.v1.LockTxn.otherwise:type_name -> dc.command.v1.LockTxnOp
+	13, // 28: dc.command.v1.LockTxn.caller:type_name -> dc.command.v1.LockCaller
+	36, // 29: dc.command.v1.LockTxn.refusal:type_name -> dc.command.v1.Refusal
+	0,  // 30: dc.command.v1.LockTxnOp.kind:type_name -> dc.command.v1.LockTxnOp.Kind
+	27, // 31: dc.command.v1.LockResult.reads:type_name -> dc.command.v1.LockFile
+	27, // 32: dc.command.v1.LockResult.file:type_name -> dc.command.v1.LockFile
+	6,  // 33: dc.command.v1.LockResult.outcomes:type_name -> dc.command.v1.LockOutcome
+	26, // 34: dc.command.v1.LockResult.txns:type_name -> dc.command.v1.LockResult
+	36, // 35: dc.command.v1.LockResult.refusal:type_name -> dc.command.v1.Refusal
+	35, // 36: dc.command.v1.LockHistory.events:type_name -> dc.command.v1.LockEvent
+	1,  // 37: dc.command.v1.LockEvent.kind:type_name -> dc.command.v1.LockEvent.Kind
+	27, // 38: dc.command.v1.LockEvent.file:type_name -> dc.command.v1.LockFile
+	31, // 39: dc.command.v1.LockEvent.hold:type_name -> dc.command.v1.LockHold
+	27, // 40: dc.command.v1.LockEvent.before:type_name -> dc.command.v1.LockFile
+	41, // [41:41] is the sub-list for method output_type
+	41, // [41:41] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_lock_proto_init() }
@@ -3422,6 +3520,7 @@ func file_lock_proto_init() {
 	if File_lock_proto != nil {
 		return
 	}
+	file_common_proto_init()
 	file_lock_proto_msgTypes[0].OneofWrappers = []any{
 		(*LockCommand_Create)(nil),
 		(*LockCommand_Put)(nil),
@@ -3439,17 +3538,18 @@ func file_lock_proto_init() {
 		(*LockCommand_Compact)(nil),
 		(*LockCommand_Settings)(nil),
 		(*LockCommand_Batch)(nil),
+		(*LockCommand_Txns)(nil),
 	}
-	file_lock_proto_msgTypes[9].OneofWrappers = []any{}
-	file_lock_proto_msgTypes[12].OneofWrappers = []any{}
-	file_lock_proto_msgTypes[22].OneofWrappers = []any{}
+	file_lock_proto_msgTypes[10].OneofWrappers = []any{}
+	file_lock_proto_msgTypes[13].OneofWrappers = []any{}
+	file_lock_proto_msgTypes[23].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_lock_proto_rawDesc), len(file_lock_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   33,
+			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

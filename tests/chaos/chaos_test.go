@@ -21,6 +21,16 @@ import (
 )
 
 func TestEveryAcknowledgedWriteSurvives(t *testing.T) {
+	trees := []string{"kv", "lock", "topics", "data"}
+	if s := os.Getenv("DC_CHAOS_TREES"); s != "" {
+		trees = strings.Fields(s)
+	}
+	c := newCluster(t)
+	prepare(t, c, trees)
+	writeAmongFaults(t, c, trees, 2*time.Minute)
+}
+
+func writeAmongFaults(t *testing.T, c *cluster, trees []string, length time.Duration) {
 	seed := uint64(time.Now().UnixNano())
 	if s := os.Getenv("DC_CHAOS_SEED"); s != "" {
 		var err error
@@ -28,19 +38,13 @@ func TestEveryAcknowledgedWriteSurvives(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	length, trees := 2*time.Minute, []string{"kv", "lock", "topics", "data"}
 	if s := os.Getenv("DC_CHAOS_TIME"); s != "" {
 		var err error
 		if length, err = time.ParseDuration(s); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if s := os.Getenv("DC_CHAOS_TREES"); s != "" {
-		trees = strings.Fields(s)
-	}
 	t.Logf("DC_CHAOS_SEED=%d", seed)
-	c := newCluster(t)
-	prepare(t, c, trees)
 
 	stop := startWriters(t, c, trees)
 	ctx, cancel := context.WithTimeout(t.Context(), length)
@@ -142,6 +146,7 @@ func nemesis(ctx context.Context, t *testing.T, c *cluster, r *rand.Rand) {
 			victims = r.Perm(nodes)[:2]
 		}
 		verbs := make([]string, len(victims))
+		c.countDeferred(t)
 		for i, v := range victims {
 			verbs[i] = []string{"kill", "kill", "pause", "stop"}[r.IntN(4)]
 			do(verbs[i], v+1)

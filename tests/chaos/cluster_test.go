@@ -17,7 +17,11 @@ import (
 const nodes = 3
 
 // cluster is three daemons made by `dcctl local up`.
-type cluster struct{ bin, dir string }
+type cluster struct {
+	bin, dir  string
+	writeBack bool // data/chaos has it
+	deferred  int  // the most changes that one daemon was seen to have answered from memory
+}
 
 // newCluster builds the binaries and starts the cluster; all of it is gone after the test. DC_CHAOS_DIR names the directory of a cluster
 // of `dcctl local up` to use instead, with the binaries in PATH.

@@ -8,6 +8,8 @@
 //
 // Another test cuts the power of all three nodes at once while files are written; it takes root, for a loop device and a mount namespace.
 //
+// Both also run with `writeback on`, beside tests that a node's crash then leaves a prefix of its changes.
+//
 // Build tag long (`make test-long`). DC_CHAOS_TIME says for how long (default 2m), DC_CHAOS_SEED repeats a schedule of faults (not the
 // interleaving), DC_CHAOS_TREES names the trees (default all: kv lock topics data).
 package chaos

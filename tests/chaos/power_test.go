@@ -20,6 +20,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"missingos/fs/datafs/crashtest"
 )
 
 const (
@@ -30,15 +32,22 @@ const (
 
 // All nodes have their directories on one ext4 in a file, which is shut down under them without its journal or its page cache being written.
 func TestWhatWasSyncedOutlivesAPowerCutOfAllNodes(t *testing.T) {
-	if !inOwnMounts(t) {
-		return
+	if inOwnMounts(t) {
+		c, d := newClusterOnDisk(t)
+		writeAmongPowerCuts(t, c, d, powerCuts)
 	}
+}
+
+func newClusterOnDisk(t *testing.T) (*cluster, *disk) {
 	d := newDisk(t)
 	t.Setenv("TMPDIR", d.dir)
-	c := newCluster(t)
+	return newCluster(t), d
+}
+
+func writeAmongPowerCuts(t *testing.T, c *cluster, d *disk, cuts int) {
 	var users []*user
 	for n := 1; n <= nodes; n++ {
-		u := &user{name: fmt.Sprint("data/chaos/", n), logs: map[string]int{}}
+		u := &user{name: fmt.Sprint("data/chaos/", n), logs: map[string]int{}, writeBack: c.writeBack}
 		dir := filepath.Join(c.mount(n), u.name)
 		must(t, os.MkdirAll(dir, 0o755))
 		must(t, write(dir+"/db", os.O_CREATE, true, func(f *os.File) error { _, err := f.Write(bytes.Repeat(stamped(0, pageBytes), dbPages)); return err }))
@@ -46,7 +55,7 @@ func TestWhatWasSyncedOutlivesAPowerCutOfAllNodes(t *testing.T) {
 		users = append(users, u)
 	}
 	d.sync(t) // the programs are there too
-	for cut := range powerCuts {
+	for cut := range cuts {
 		for i, u := range users {
 			must(t, u.beginLogs(filepath.Join(c.mount(i+1), u.name)))
 		}
@@ -72,6 +81,7 @@ func TestWhatWasSyncedOutlivesAPowerCutOfAllNodes(t *testing.T) {
 			time.Sleep(10 * time.Millisecond)
 		}
 		time.Sleep(rand.N(1500 * time.Millisecond))
+		c.countDeferred(t)
 		c.cutPower(t, d, func() { off.Store(true); writing.Wait() })
 		t.Logf("cut %d, after %d changes", cut, done.Load())
 		c.healed(t, []string{"data"})
@@ -93,14 +103,19 @@ func must(t *testing.T, err error) {
 	}
 }
 
+func (c *cluster) pid(t *testing.T, node int) (pid int) {
+	text, err := os.ReadFile(filepath.Join(c.dir, fmt.Sprint("n", node), "dcd.pid"))
+	must(t, err)
+	_, err = fmt.Sscan(string(text), &pid)
+	must(t, err)
+	return pid
+}
+
 // cutPower ends the disk and the daemons, calls ended, and boots.
 func (c *cluster) cutPower(t *testing.T, d *disk, ended func()) {
 	var pids [nodes]int
 	for i := range pids {
-		text, err := os.ReadFile(filepath.Join(c.dir, fmt.Sprint("n", i+1), "dcd.pid"))
-		must(t, err)
-		_, err = fmt.Sscan(string(text), &pids[i])
-		must(t, err)
+		pids[i] = c.pid(t, i+1)
 	}
 	d.shutDown(t)
 	for _, pid := range pids {
@@ -127,8 +142,9 @@ func lengthOf(number uint64) int { return []int{20_000, 100, 60_000, 9_000, 1 <<
 
 // A user has three habits, and knows of each what must be left: what was synced, or something later.
 type user struct {
-	name   string
-	number atomic.Uint64 // of the last write
+	name      string
+	number    atomic.Uint64 // of the last write
+	writeBack bool
 
 	pages    [dbPages]uint64
 	replaced uint64
@@ -164,7 +180,7 @@ func (u *user) overwrite(dir string) error {
 	return err
 }
 
-// replace never syncs.
+// replace never syncs the file. With write-back the rename counts only once the directory is synced.
 func (u *user) replace(dir string) error {
 	number := u.number.Add(1)
 	temp := fmt.Sprint(dir, "/temp", number)
@@ -172,7 +188,7 @@ func (u *user) replace(dir string) error {
 	if err == nil {
 		err = os.Rename(temp, dir+"/current")
 	}
-	if err == nil {
+	if err == nil && (!u.writeBack || rand.N(8) == 0 && crashtest.Sync(dir) == nil) {
 		u.replaced = number
 	}
 	return err

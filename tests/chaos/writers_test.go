@@ -65,6 +65,9 @@ func TestMain(m *testing.M) {
 		name := fmt.Sprintf("n%d", i+1)
 		for tree := range strings.SplitSeq(trees, ":") {
 			w := writer{tree: tree, name: name, mount: mount, ledger: l}
+			if _, err := os.Stat(filepath.Join(mount, tree, "chaos", name)); err == nil && tree == "data" {
+				w.own = name
+			}
 			wg.Go(func() { w.run(ctx) })
 			if tree == "lock" {
 				wg.Go(func() { l.count(ctx, mount, name) })
@@ -123,6 +126,7 @@ func (l *ledger) failed(tree string, err error) {
 // A writer writes one line after the other to one tree through one mount until ctx ends.
 type writer struct {
 	tree, name, mount string
+	own               string // the directory for its lines, if the test has made one
 	ledger            *ledger
 }
 
@@ -153,7 +157,7 @@ func (w writer) write(n int, id string) (outcome, error) {
 	if n%10 == 9 && w.tree != "topics" {
 		return put(filepath.Join(w.mount, w.tree, "chaos", "one", id), os.O_EXCL, id, w.tree == "data")
 	}
-	path := filepath.Join(w.mount, w.tree, "chaos", fmt.Sprintf("%s.%d", w.name, n/linesPerFile))
+	path := filepath.Join(w.mount, w.tree, "chaos", w.own, fmt.Sprintf("%s.%d", w.name, n/linesPerFile))
 	if w.tree == "topics" {
 		path = filepath.Join(w.mount, "topics", "chaos", "log")
 	}
@@ -244,21 +248,21 @@ func found(mount, tree string) (map[string]int, error) {
 		return lines(ids, text), err
 	}
 	dir := filepath.Join(mount, tree, "chaos")
-	entries, err := os.ReadDir(dir)
+	err := filepath.WalkDir(dir, func(path string, e os.DirEntry, err error) error {
+		switch {
+		case err == nil && e.Name() == "one":
+			return filepath.SkipDir
+		case err != nil || e.IsDir() || e.Name() == "counter":
+			return err
+		}
+		text, err := os.ReadFile(path)
+		lines(ids, text)
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
-	for _, e := range entries {
-		if e.IsDir() || e.Name() == "counter" {
-			continue
-		}
-		text, err := os.ReadFile(filepath.Join(dir, e.Name()))
-		if err != nil {
-			return nil, err
-		}
-		lines(ids, text)
-	}
-	entries, err = os.ReadDir(filepath.Join(dir, "one"))
+	entries, err := os.ReadDir(filepath.Join(dir, "one"))
 	if err != nil {
 		return nil, err
 	}

@@ -15,7 +15,9 @@ func init() {
 	rows := map[string]workerAccess{dcpb.KV_Carry_FullMethodName: closed}
 	everyMethod(rows, asUser, "dc.v1.KV", "Get", "Gets", "Versions", "List", "Scan", "Changes", "Stat", "Advance",
 		"Put", "Puts", "Remove", "Mkdir", "Rename", "SetAttr", "Replace", "Txn", "Load", "Split", "Merge", "Move",
+		"Txns",
 		"SetHistory", "SetTable", "Configure", "Drop")
+	rows[dcpb.KVLeases_Connect_FullMethodName], rows[dcpb.KVLeases_Get_FullMethodName] = asNode, asUser
 	workerSuites["kv"] = workerSuite{rows: rows, run: func(t *testing.T, w *workerWorld) {
 		f := newWorkerTables(t, w)
 		f.reads(t)
@@ -100,6 +102,9 @@ func (f *workerTables) reads(t *testing.T) {
 			"a false mode", alice, get, &dcpb.KVGetRequest{Table: private.ID, Key: []byte("x"), TablePerm: openTable},
 			refused,
 		},
+		{"its own", f.daemon, dcpb.KVLeases_Connect_FullMethodName, &dcpb.DataLeasesRequest{}, succeeds},
+		{"public", alice, dcpb.KVLeases_Get_FullMethodName, kvGet(shared, "public", true), succeeds},
+		{"private", alice, dcpb.KVLeases_Get_FullMethodName, kvGet(shared, "secret", true), refused},
 		{"public", alice, dcpb.KV_Versions_FullMethodName, kvGet(shared, "public", false), succeeds},
 		{"closed", alice, dcpb.KV_Versions_FullMethodName, kvGet(shared, "closed/x", false), refused},
 		{"public", alice, list, &dcpb.KVListRequest{Table: shared.ID, Dir: []byte("listed")}, succeeds},
@@ -198,6 +203,24 @@ func (f *workerTables) batch(t *testing.T, table client.Descriptor, forbidden, a
 	if got.Rows[0].Row != nil || got.Rows[0].Value != nil || string(got.Rows[1].Value) != "new" {
 		t.Errorf("a batch of gets gives %v, want only %s", got.Rows, allowed)
 	}
+	gets.Values, gets.ShortLease = false, &dcpb.ShortLeaseRequest{}
+	got = made(f.call(t, f.alice, table.Group, dcpb.KV_Gets_FullMethodName, gets))(t).(*dcpb.KVGetsReply)
+	if got.Rows[0].Value != nil {
+		t.Errorf("a lookup with a short lease gives the value of %s", forbidden)
+	}
+	get := func(key string) *command.KVTxn {
+		action := &command.KVAction{Key: []byte(key), Act: &command.KVAction_Get{Get: true}}
+		return &command.KVTxn{Then: []*command.KVAction{action}}
+	}
+	for _, readOnly := range []bool{false, true} {
+		txns := &dcpb.KVTxnsRequest{
+			Table: table.ID, Txns: []*command.KVTxn{get(forbidden), get(allowed)}, ReadOnly: readOnly,
+		}
+		res := made(f.call(t, f.alice, table.Group, dcpb.KV_Txns_FullMethodName, txns))(t).(*command.KVResult)
+		if !errors.Is(res.Txns[0].Refusal.Err(), dc.Denied) || string(res.Txns[1].Reads[0].Value) != "new" {
+			t.Errorf("a batch of transactions gives %v, want only %s", res.Txns, allowed)
+		}
+	}
 }
 
 func (f *workerTables) wholeTables(t *testing.T) {
@@ -224,6 +247,7 @@ func (f *workerTables) policy(t *testing.T) {
 	alice, own, scan := f.alice, f.own, dcpb.KV_Scan_FullMethodName
 	f.check(t, own.Group, []rpcCase{
 		{"denied", alice, dcpb.KV_Get_FullMethodName, kvGet(own, "pay/x", true), refused},
+		{"denied", alice, dcpb.KVLeases_Get_FullMethodName, kvGet(own, "pay/x", true), refused},
 		{"denied to her job", f.job, dcpb.KV_Get_FullMethodName, kvGet(own, "pay/x", true), refused},
 		{"stat", alice, dcpb.KV_Get_FullMethodName, kvGet(own, "pay/x", false), succeeds},
 		{"denied", alice, dcpb.KV_List_FullMethodName, &dcpb.KVListRequest{Table: own.ID, Dir: []byte("pay")}, refused},

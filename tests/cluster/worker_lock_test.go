@@ -12,7 +12,7 @@ import (
 func init() {
 	rows := map[string]workerAccess{}
 	everyMethod(rows, asUser, "dc.v1.Lock", "Stat", "Stats", "List", "Create", "Put", "Remove", "Rename", "SetAttr",
-		"Batch", "Replace", "Txn", "Acquire", "Await", "Watch", "Holds", "Sessions", "Totals")
+		"Batch", "Replace", "Txn", "Txns", "Acquire", "Await", "Watch", "Holds", "Sessions", "Totals")
 	everyMethod(rows, asNode, "dc.v1.Lock", "Generation", "OpenSession", "KeepAlive", "EndSession", "Release")
 	everyMethod(rows, closed, "dc.v1.Lock", "Compact", "Settings")
 	workerSuites["lock"] = workerSuite{rows: rows, run: func(t *testing.T, w *workerWorld) {
@@ -133,6 +133,21 @@ func (f *workerLocks) batch(t *testing.T, forbidden string) {
 	got := made(f.call(t, f.alice, f.group, dcpb.Lock_Stats_FullMethodName, stats))(t).(*dcpb.LockStatsReply)
 	if got.Files[0].File != nil || string(got.Files[1].File.GetValue()) != "new" {
 		t.Errorf("a batch of reads gives %v", got.Files)
+	}
+	stats.Values, stats.ShortLease = false, &dcpb.ShortLeaseRequest{}
+	got = made(f.call(t, f.alice, f.group, dcpb.Lock_Stats_FullMethodName, stats))(t).(*dcpb.LockStatsReply)
+	if got.Files[0].File.GetValue() != nil {
+		t.Errorf("a lookup with a short lease gives the value of %s", forbidden)
+	}
+	for _, readOnly := range []bool{false, true} {
+		const read = dcpb.LockTxnOperation_KIND_READ
+		txns := &dcpb.LockTxnsRequest{
+			Txns: []*dcpb.LockTxnRequest{lockTxn(read, forbidden), lockTxn(read, "lk/batched")}, ReadOnly: readOnly,
+		}
+		got := made(f.call(t, f.alice, f.group, dcpb.Lock_Txns_FullMethodName, txns))(t).(*dcpb.LockTxnsReply).Txns
+		if dc.Kind(got[0].Refusal.GetKind()) != dc.Denied || string(got[1].Reads[0].Value) != "new" {
+			t.Errorf("a batch of transactions gives %v", got)
+		}
 	}
 }
 

@@ -8,6 +8,8 @@
 // The histories run twice: through srv/client on an in-process cluster whose leaders are killed, cut off and stalled, and with open,
 // read, write, flock and getxattr on the mounts of three real daemons that are killed with SIGKILL. DC_LONG=1 makes them minutes long.
 //
+// Another load through the mounts changes rows so seldom that they are read under leases, and checks that they are.
+//
 // A topic with a consumer group has a checker of its own, [QueueHistory], whose histories run in the same two ways.
 //
 // Not covered: transactions over several rows, and /dc/data.

@@ -108,6 +108,11 @@ func TestHistoriesThroughMounts(t *testing.T) {
 		t.Skip("runs real daemons")
 	}
 	d := startDaemons(t)
+	t.Run("changes", d.checkChanges)
+	t.Run("leases", d.checkLeasedReads)
+}
+
+func (d *daemons) checkChanges(t *testing.T) {
 	name := fmt.Sprint("linear", os.Getpid())
 	dir := func(n int, tree string) string { return filepath.Join(d.mount(n%len(d.up)+1), tree, name) }
 	for _, tree := range []string{"kv", "lock"} {

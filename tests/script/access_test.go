@@ -86,6 +86,8 @@ var controlFiles = []controlFile{
 
 	{"data/.dc/ctl", everybody, everybody, "# each command is checked as rm -r would be"},
 	{"data/.dc/locks", everybody, nobody, ""},
+	{"data/.dc/writeback", everybody, nobody, ""},
+	{"data/.dc/writeback.json", everybody, nobody, ""},
 	{"data/.dc/stat", everybody, nobody, ""},
 	{"data/.dc/stat.json", everybody, nobody, ""},
 	{"data/NAME/.dc/ctl", everybody, owner, "remove-tree UID"},

@@ -23,6 +23,7 @@ import (
 
 	"missingos/srv/client"
 	"missingos/srv/data"
+	"missingos/srv/data/writeback"
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
@@ -72,6 +73,7 @@ type node struct {
 	store  *block.Store
 	blocks *data.Blocks
 	client *client.Data
+	files  *writeback.Cache
 	slept  atomic.Int64 // a time.Duration
 }
 
@@ -172,6 +174,7 @@ func New(t testing.TB, n int, opts ...Option) *Cluster {
 	for _, x := range c.nodes {
 		clock := func() time.Duration { return time.Hour + time.Since(began) + time.Duration(x.slept.Load()) }
 		x.client = client.NewData(client.New(client.Config{Node: x.id, Nodes: caller{c, x.id}, Directory: c, Format012: o.format012}), client.DataConfig{Store: x.store, Nodes: c.Nodes, Clock: clock})
+		x.files = writeback.New(x.client, writeback.Config{Node: x.id, Format012: o.format012, Clock: clock})
 		x.blocks.SetPeers(x.client)
 	}
 	c.Service.SetDeleter(c.nodes[0].client)
@@ -228,6 +231,9 @@ func (m meta) DataGroups(context.Context, *dcpb.MetaGroupsRequest) (*dcpb.MetaGr
 
 func (c *Cluster) close() {
 	for _, x := range c.nodes {
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		_ = x.files.Stop(ctx) // the node may be cut off
+		cancel()
 		x.client.Close() // first, as a node does: it takes leave of the leader
 	}
 	for _, g := range c.Groups {
@@ -242,6 +248,9 @@ func (c *Cluster) close() {
 
 // Client is node n's client.
 func (c *Cluster) Client(n dc.NodeID) *client.Data { return c.nodes[n-1].client }
+
+// Files is node n's client with write-back, as a mount has it.
+func (c *Cluster) Files(n dc.NodeID) *writeback.Cache { return c.nodes[n-1].files }
 
 // Store is node n's block store.
 func (c *Cluster) Store(n dc.NodeID) *block.Store { return c.nodes[n-1].store }

@@ -139,7 +139,7 @@ func (c *Conn) Grant(since uint64, inos ...file.Ino) (refused []uint64) {
 	defer t.mu.Unlock()
 	late := !t.leading || !time.Now().Before(c.until)
 	for _, ino := range inos {
-		if c.ended || late || t.changed.after(ino, since) || len(t.pending[ino]) > 0 {
+		if c.ended || late || t.changed.after(ino, since) || len(t.pending[ino]) > 0 || t.excluded[ino] > 0 {
 			refused = append(refused, uint64(ino))
 			continue
 		}

@@ -8,5 +8,8 @@
 // The table also keeps claims (claims.go): which nodes have a file open for writing, run it, hold unpublished writes
 // to it or cache its pages. A claim belongs to a connection and lapses with it.
 //
+// The leaders of kv groups use a table too, with ids of rows in the place of inodes. They revoke before they propose a
+// change ([Table.Exclude]).
+//
 // There is one lock, the table's; nothing under it blocks.
 package lease

@@ -31,6 +31,7 @@ type Table struct {
 	changed  recent
 	applying []*change // foretold, in order, not yet applied
 	pending  map[file.Ino][]*change
+	excluded map[file.Ino]int // see Exclude
 	requests map[uint64]*Request
 	heir     *Conn // holds everything that an earlier leader may have granted; nil once that has ended
 	claims   map[file.Ino]*fileClaims
@@ -65,6 +66,7 @@ func New(ttl time.Duration) *Table {
 	return &Table{
 		ttl: ttl, conns: map[uint64]*Conn{}, held: map[file.Ino][]*Conn{}, changed: newRecent(2 * ttl),
 		pending: map[file.Ino][]*change{}, requests: map[uint64]*Request{}, claims: map[file.Ino]*fileClaims{},
+		excluded: map[file.Ino]int{},
 	}
 }
 

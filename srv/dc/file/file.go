@@ -86,6 +86,8 @@ type Attr struct {
 	Version             uint64 // grows with every change of content or size
 	ACL                 bool   // it has an access control list, or a default one
 	Xattrs              bool   // it has extended attributes
+
+	Settings Settings // a directory's own
 }
 
 // IsDir tells a directory.
@@ -174,6 +176,8 @@ type Location struct {
 	// WrittenMs is when writing it began, by the cluster's time; only its writer knows.
 	WrittenMs int64
 	Durable   bool // its writer has seen to it that it is on disk
+	// Unstored is the content of a block that is on no node yet. Whoever commits it stores it first, on disk.
+	Unstored []byte
 }
 
 // Timely says dc.Again if a command that is issued at a time must not name the block for the first time: it may be collected before that is applied.

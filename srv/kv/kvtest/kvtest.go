@@ -34,7 +34,10 @@ type World struct {
 	Trouble atomic.Int32
 	// Latency is how long calls and proposals take, at most. It is set before anything is asked.
 	Latency time.Duration
+	// Abandon makes the next proposal fail as if its caller had given up. It is applied just before the one after it.
+	Abandon atomic.Bool
 
+	queued atomic.Pointer[func()]
 	local  *rpc.Local
 	tables atomic.Uint64
 	late   sync.WaitGroup
@@ -44,7 +47,7 @@ type World struct {
 func New(groups int) *World {
 	w := &World{local: rpc.NewLocal()}
 	peers := w.Client()
-	kind := kv.New(kv.Config{Replicas: w, Peers: peers, Descriptors: peers}).Kind()
+	kind := kv.New(kv.Config{Replicas: w, Peers: peers, Descriptors: peers, Leases: true}).Kind()
 	kind.Register(w.local)
 	dcpb.RegisterMetaServer(w.local, w)
 	lead := kind.Lead
@@ -130,6 +133,13 @@ type shaky struct {
 }
 
 func (s shaky) Propose(ctx context.Context, id dc.RequestID, body []byte) (result []byte, err error) {
+	if queued := s.w.queued.Swap(nil); queued != nil {
+		(*queued)()
+	}
+	if s.w.Abandon.Swap(false) {
+		s.w.queued.Store(new(func() { _, _ = s.Replica.Propose(context.WithoutCancel(ctx), id, body) }))
+		return nil, dc.Interrupted
+	}
 	err = s.w.pass(func(late bool) (err error) {
 		if late {
 			_, _ = s.Replica.Propose(context.WithoutCancel(ctx), id, body)

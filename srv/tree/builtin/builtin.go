@@ -10,6 +10,7 @@ import (
 	"missingos/srv/auth"
 	"missingos/srv/client"
 	"missingos/srv/data"
+	"missingos/srv/data/writeback"
 	"missingos/srv/debug/when"
 	"missingos/srv/logs"
 	logservice "missingos/srv/logs/service"
@@ -62,6 +63,8 @@ type set struct {
 	topics *client.Topics
 	jobs   *client.Jobs
 	tasks  *driver.Driver // nil if this node runs no tasks; Running and Extend can be called all the same
+
+	writeback *writeback.Cache // data, as the mount uses it
 
 	registry *svc.Service // made by the jobs tree, on whose leader it runs
 	services *svc.Cache

@@ -2,6 +2,7 @@ package builtin
 
 import (
 	"context"
+	"errors"
 	"path/filepath"
 
 	"missingos/fs"
@@ -9,6 +10,7 @@ import (
 	"missingos/srv/client"
 	"missingos/srv/data"
 	"missingos/srv/data/maintain"
+	"missingos/srv/data/writeback"
 	"missingos/srv/dc"
 	"missingos/srv/replica"
 	"missingos/srv/tree"
@@ -64,11 +66,14 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 	blocks := data.NewBlocks(store)
 	blocks.SetPeers(b.data)
 	b.store, b.blocks = store, blocks
+	cache := writeback.New(b.data, writeback.Config{
+		Node: env.Node, Format012: env.Format012, Worker: env.Worker, Rules: env.Auth.Rules, Log: env.Log,
+	})
 	files := datafs.New(datafs.Config{
-		Service: b.data, Path: filepath.Join(env.Mountpoint, "data"), Door: env.Door, Node: env.Node, Log: env.Log,
+		Service: cache, Path: filepath.Join(env.Mountpoint, "data"), Door: env.Door, Node: env.Node, Log: env.Log,
 		Auth: env.Auth, Worker: env.Worker,
 	})
-	b.files = files.Files()
+	b.files, b.writeback = files.Files(), cache
 	local := &maintain.Node{
 		ID: env.Node, Store: store, Blocks: blocks, Files: b.data, ScrubEvery: b.core.ScrubEvery, Log: env.Log,
 		Planner: env.Gate(dataPlanner), VersionsKnown: env.VersionsKnown, Worker: env.Worker,
@@ -84,11 +89,11 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 		Close: func(ctx context.Context) error {
 			defer b.data.Close()
 			if env.Ending() != tree.Aborting {
-				return files.Close(ctx)
+				return errors.Join(files.Close(ctx), cache.Stop(ctx))
 			}
 			ctx, cancel := context.WithCancel(ctx)
 			cancel() // what is buffered is lost, as in a crash
-			_ = files.Close(ctx)
+			_, _ = cache.Stop(ctx), files.Close(ctx)
 			return nil
 		},
 		Release: store.Close,

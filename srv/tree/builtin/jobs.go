@@ -123,6 +123,7 @@ func (b *set) tasksTree() tree.Tree {
 func (b *set) startAgent(env *tree.Env) *agent.Agent {
 	machine := agent.NewMachine(env.Name, env.Address, env.Dir, b.core.Labels)
 	return agent.Start(agent.Config{
+		Flush: b.writeback.Flush,
 		Offer: func() *work.Node {
 			self, _ := env.Directory.Member(env.Node)
 			o := machine.Offer(self.Labels, self.Drain)

@@ -21,6 +21,8 @@ type draft struct {
 	lent       map[file.Ino]*command.DataLoan
 	rows       map[string]draftRow // lent or written
 	events     []any
+
+	delegations Delegations
 }
 
 type draftRow struct {
@@ -34,6 +36,8 @@ type Lack struct {
 	Fresh bool
 	Name  []byte // Ino was lent, but not this entry of it
 	Here  bool   // it is this group's, and not free: there is nothing to borrow
+
+	Delegated bool // a node has it; see [Blocker]
 }
 
 // Lacks tries c on a state and tells what it would be refused for lack of; nil if it would succeed, or fail for a reason of its own.
@@ -42,8 +46,10 @@ func Lacks(rd storage.Reader, c *command.DataCommand) *Lack {
 	if o.recalled(c) || slices.ContainsFunc(anchors(c), func(ino uint64) bool { return !o.share.Has(file.Ino(ino).Slot()) }) {
 		return nil
 	}
-	_, lack, _ := o.try(c)
-	return lack
+	if _, lack, _ := o.try(c); lack != nil && !lack.Delegated {
+		return lack
+	}
+	return nil
 }
 
 // readOnly is a Tx of which only a draft makes use.
@@ -118,7 +124,7 @@ func (o *operation) try(c *command.DataCommand) (res *command.DataResult, lack *
 			d.rows[string(r.Key)] = draftRow{value: r.Value}
 		}
 	}
-	o.tx, o.draft = d, d
+	o.tx, o.draft, d.delegations = d, d, o.delegations
 	defer func() {
 		if r := recover(); r != nil {
 			var ok bool
@@ -160,6 +166,9 @@ func (d *draft) Get(k []byte) ([]byte, bool) {
 		return bytes.Clone(r.value), !r.deleted
 	}
 	if l == nil {
+		if k[prefixBytes-1] == kindInode && d.delegations.Of(d.Tx, inoIn(k)) != nil {
+			panic(&Lack{Ino: inoIn(k), Delegated: true})
+		}
 		return d.Tx.Get(k)
 	}
 	if name := k[prefixBytes+8:]; k[prefixBytes-1] == kindDentry && !l.Fresh && !slices.ContainsFunc(l.Names, func(n []byte) bool { return bytes.Equal(n, name) }) {

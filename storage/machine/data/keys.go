@@ -15,6 +15,7 @@ const (
 	kindExtent  = 'C' // inode, offset -> DataExtent
 	kindDentry  = 'D' // directory, name -> DataDentry
 	kindGarbage = 'G' // node, block id -> time of deletion
+	kindHolders = 'H' // -> DataDelegations; only while there are any
 	kindInode   = 'I' // inode -> DataInode
 	kindEpoch   = 'K' // -> DataLocks
 	kindLink    = 'L' // inode, directory, name -> nothing; only while an inode has several names
@@ -47,6 +48,8 @@ func usageKey() []byte               { return key(kindUsage, 0) }
 
 func shareKey() []byte   { return key(kindShare, 0) }
 func plannerKey() []byte { return key(kindPlanner, 0) }
+
+func delegationsKey() []byte { return key(kindHolders, 0) }
 
 func decidedKey(loan uint64) []byte { return binary.BigEndian.AppendUint64(key(kindDecided, 8), loan) }
 

@@ -41,7 +41,7 @@ func (o *operation) lendAround(l *command.DataLoan, ino file.Ino, c *command.Dat
 		room -= len(l.Inos)
 	}
 	add := func(ino file.Ino) bool {
-		if room--; room < 0 || !o.share.Free(ino) {
+		if room--; room < 0 || !o.share.Free(ino) || o.delegations.Of(o.tx, ino) != nil {
 			return false
 		}
 		l.Inos = append(l.Inos, uint64(ino))

@@ -10,7 +10,7 @@ import (
 
 // Commands of [FirstVersion] keep their meaning for ever. [Version] is what commands about files are proposed in; [LockVersion] is for what keeps account of
 // locks, [TreeVersion] for the removal of trees, repairs and purges, [SpreadVersion] for all that is between groups, [PlannerVersion] for the planner's switch and spreading,
-// [CompactVersion] for compaction and commits with times.
+// [CompactVersion] for compaction and commits with times, [WritebackVersion] for settings and delegations.
 const (
 	FirstVersion   = 1
 	Version        = 2
@@ -19,7 +19,9 @@ const (
 	SpreadVersion  = 5
 	PlannerVersion = 6
 	CompactVersion = 7
-	newest         = CompactVersion
+
+	WritebackVersion = 8
+	newest           = WritebackVersion
 )
 
 // Needs is the lowest version that c means the same in.
@@ -31,6 +33,9 @@ func Needs(c *command.DataCommand) uint32 {
 		return SpreadVersion
 	}
 	switch op := c.Op.(type) {
+	case *command.DataCommand_Configure, *command.DataCommand_Delegate, *command.DataCommand_Batch,
+		*command.DataCommand_Undelegate:
+		return WritebackVersion
 	case *command.DataCommand_Spread:
 		if op.Spread.Planned {
 			return PlannerVersion
@@ -90,7 +95,7 @@ func (Machine) Apply(tx storage.Tx, body []byte) ([]byte, error) {
 	}
 	o := newOperation(tx, c)
 	run := o.whole
-	if o.share.Spread() {
+	if o.share.Spread() || len(o.delegations) > 0 {
 		run = o.among
 	}
 	res, err := run(c)
@@ -115,10 +120,17 @@ type operation struct {
 	touched []file.Ino
 	share   Share
 	draft   *draft // tx, if the command may reach into other groups
+
+	delegations Delegations
+	under       uint64              // the delegation whose batch this is
+	holds       func(file.Ino) bool // tells the inodes of that delegation; nil outside a batch and a [Copy]
 }
 
 func newOperation(tx storage.Tx, c *command.DataCommand) *operation {
-	return &operation{tx: tx, version: c.Version, who: c.GetCaller(), now: c.GetNow(), share: LoadShare(tx)}
+	return &operation{
+		tx: tx, version: c.Version, who: c.GetCaller(), now: c.GetNow(), share: LoadShare(tx),
+		delegations: LoadDelegations(tx),
+	}
 }
 
 // whole runs c and writes what was gathered.
@@ -184,6 +196,14 @@ func (o *operation) run(c *command.DataCommand) (*command.DataResult, error) {
 		return o.planner(op.Planner)
 	case *command.DataCommand_Compact:
 		return o.compact(op.Compact)
+	case *command.DataCommand_Configure:
+		return o.configure(op.Configure)
+	case *command.DataCommand_Delegate:
+		return o.delegate(op.Delegate)
+	case *command.DataCommand_Batch:
+		return o.batch(op.Batch)
+	case *command.DataCommand_Undelegate:
+		return o.undelegate(op.Undelegate)
 	}
 	panic(fmt.Sprintf("data: unknown command %T", c.Op))
 }
@@ -225,6 +245,6 @@ func Bare(in *command.DataInode) *command.DataInode {
 	return &command.DataInode{
 		Ino: in.Ino, Mode: in.Mode, Nlink: in.Nlink, Uid: in.Uid, Gid: in.Gid, Rdev: in.Rdev, Size: in.Size, Allocated: in.Allocated,
 		Atime: in.Atime, Mtime: in.Mtime, Ctime: in.Ctime, Btime: in.Btime, Parent: in.Parent, Version: in.Version,
-		XattrBytes: in.XattrBytes, Extents: in.Extents, Listed: HasACL(in),
+		XattrBytes: in.XattrBytes, Extents: in.Extents, Listed: HasACL(in), Settings: in.Settings,
 	}
 }

@@ -127,6 +127,7 @@ func (o *operation) arrive(c *command.DataArrive) (*command.DataResult, error) {
 			return res, nil
 		}
 		o.share.setPlace(&command.DataPlace{Slot: c.Slot, Group: o.share.Number, Epoch: c.Epoch + 1})
+		o.sealDelegations()
 		o.tx.Emit(Arrived{})
 	case command.DataArrive_STEP_DROP:
 		if known > c.Epoch+1 || o.share.Has(slot) {

@@ -59,16 +59,21 @@ func (o *operation) newInode(dir *command.DataInode, c *command.DataMake) *comma
 		slot = uint16(*c.Slot % file.Slots)
 	}
 	var ino file.Ino
-	if o.share.Serves(slot) {
+	switch {
+	case o.holds != nil:
+		ino = file.Ino(uint64(slot)<<file.SeqBits | c.Seq)
+		o.space().Inodes++
+	case o.share.Serves(slot):
 		ino = o.nextIno(slot)
 		o.space().Inodes++
-	} else {
+	default:
 		ino = o.draft.fresh(slot)
 	}
 	in := &command.DataInode{
 		Ino: uint64(ino), Mode: c.Mode & (file.TypeMask | modePerm), Nlink: 1,
 		Uid: o.who.GetUid(), Gid: o.who.GetGid(), Rdev: c.Rdev, Target: c.Target, Size: int64(len(c.Target)),
 		Atime: o.now, Mtime: o.now, Ctime: o.now, Btime: o.now, Parent: dir.Ino, Name: c.Name, Version: 1,
+		Delegation: o.under,
 	}
 	inheritACL(in, dir, c)
 	inherit(in, dir, o.who, o.version)

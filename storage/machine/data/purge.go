@@ -22,6 +22,9 @@ func (o *operation) purge(c *command.DataPurge) (*command.DataResult, error) {
 			o.tx.Delete(orphanKey(ino))
 			continue
 		}
+		if in.Linkable && o.delegations.Find(in.Delegation) != nil { // its node may have given it a name
+			continue
+		}
 		// Earlier versions stored an inode again whose deletion took the step's last row, and so counted it down twice. Their logs must mean what they meant.
 		gone := o.purgeOne(in, &left)
 		if !gone || left <= 0 && o.version < TreeVersion {

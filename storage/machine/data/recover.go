@@ -107,6 +107,7 @@ func Recover(tx storage.Tx, number int, l Layout, floor uint64) (incomplete []ui
 	o := newOperation(tx, &command.DataCommand{})
 	u := o.space()
 	u.Seq += skippedInodes
+	tx.Delete(delegationsKey())
 	tx.Set(epochKey(), encode(&command.DataLocks{Epoch: floor}))
 	if l.share.Spread() {
 		u.Seq = l.seq + skippedSpreadInodes

@@ -134,11 +134,15 @@ func (o *operation) mayLeave(op string, in, from, to *command.DataInode) error {
 	if err := need(op, in, o.who, WantWrite, "move the directory to another parent"); err != nil {
 		return err
 	}
+	above := o.delegatedAbove(from)
 	for at := range climb(o.tx, to) {
 		if at.Ino == in.Ino {
 			return dc.Errorf(dc.Invalid, op, inoOf(in).String(), "a directory cannot move into itself")
 		}
-		// What is known to lie above in need not be borrowed.
+		// What is known to lie above in need not be borrowed, or delegated.
+		if above[at.Ino] || above[at.Parent] {
+			break
+		}
 		if o.share.Spread() && (at.Ino == from.Ino || at.Parent == from.Parent || file.Ino(at.Parent) == file.Root) {
 			break
 		}

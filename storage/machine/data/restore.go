@@ -9,8 +9,8 @@ import (
 )
 
 // Restore prepares the state of a backup for a new cluster. All blocks are now on one node, no old node has garbage to
-// delete, and no mount has locks. It calls check for each block and fails with its first error. Unfinished moves and
-// changes between groups are left to the first leader.
+// delete, and no mount has locks or delegations. It calls check for each block and fails with its first error.
+// Unfinished moves and changes between groups are left to the first leader.
 func Restore(e *edit.Editor, node dc.NodeID, check func(id file.BlockID, sizeBytes int) error) {
 	e.Each(prefix(key(kindBlock, 0)), func(tx storage.Tx, k, value []byte) {
 		row := &command.DataBlock{}
@@ -25,4 +25,5 @@ func Restore(e *edit.Editor, node dc.NodeID, check func(id file.BlockID, sizeByt
 	})
 	e.Delete(prefix(key(kindGarbage, 0)))
 	e.Delete(prefix(key(kindSession, 0)))
+	e.Delete(prefix(delegationsKey()))
 }

@@ -108,19 +108,22 @@ func (o *operation) spread(c *command.DataSpread) (*command.DataResult, error) {
 	return &command.DataResult{}, nil
 }
 
-// among runs c in a group that is one of several.
+// among runs c in a group that is one of several, or has delegated inodes.
 func (o *operation) among(c *command.DataCommand) (*command.DataResult, error) {
 	for _, ino := range anchors(c) {
 		if !o.share.Free(file.Ino(ino)) {
 			return nil, NotFree(file.Ino(ino))
 		}
 	}
-	if l := o.share.Leaving; l.GetStep() == command.DataLeave_STEP_BEGIN || o.share.frozen() {
+	if ino := o.delegatedAnchor(c); ino != 0 {
+		return nil, NotFree(ino)
+	}
+	if l := o.share.GetLeaving(); l.GetStep() == command.DataLeave_STEP_BEGIN || o.share.frozen() {
 		w := &witness{Tx: o.tx, slot: uint16(l.Slot), blocks: c.GetRelocate() != nil}
 		o.tx = w
 		defer w.tell()
 	}
-	if Borrows(c) || c.GetRepair() != nil {
+	if explores(c) {
 		return o.decide(c)
 	}
 	return o.whole(c)
@@ -142,6 +145,8 @@ func anchors(c *command.DataCommand) []uint64 {
 		return []uint64{op.Make.Parent}
 	case *command.DataCommand_SetAttr:
 		return []uint64{op.SetAttr.Ino}
+	case *command.DataCommand_Configure:
+		return []uint64{op.Configure.Ino}
 	case *command.DataCommand_Commit:
 		return []uint64{op.Commit.Ino}
 	case *command.DataCommand_Append:

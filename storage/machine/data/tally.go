@@ -31,12 +31,17 @@ type Tally struct {
 
 	Sum    file.Tally // without Linked
 	Linked []file.Linked
+	// Delegated is an inode that was met and that a node may have changed, or 0.
+	Delegated file.Ino
+
+	delegations Delegations
 }
 
 // Walk counts depth first from the last of stops, for about as many names as it may, and gives what is left in the same order: with the inodes that are not [Share.Free] last.
 // It takes stops over.
 func (t *Tally) Walk(rd storage.Reader, stops []Stop, names int) []Stop {
 	share := LoadShare(rd)
+	t.delegations = LoadDelegations(rd)
 	var elsewhere []Stop
 	var leaves []file.Ino
 	for len(stops) > 0 && (names > 0 || stops[len(stops)-1].Leaf) {
@@ -53,6 +58,7 @@ func (t *Tally) Walk(rd storage.Reader, stops []Stop, names int) []Stop {
 		}
 	}
 	for in := range inodes(rd, leaves) {
+		t.meet(in)
 		t.count(in)
 	}
 	return append(stops, elsewhere...)
@@ -65,6 +71,7 @@ func (t *Tally) enter(rd storage.Reader, at Stop, stops []Stop) []Stop {
 	if !ok || dir.Nlink == 0 || at.In != 0 && file.Ino(dir.Parent) != at.In {
 		return stops // removed or moved since its name was read
 	}
+	t.meet(dir)
 	if len(at.After) == 0 {
 		t.Sum.Add(file.Tally{Files: 1, Dirs: 1})
 	}
@@ -82,6 +89,12 @@ func (t *Tally) enter(rd storage.Reader, at Stop, stops []Stop) []Stop {
 		}
 	}
 	return stops
+}
+
+func (t *Tally) meet(in *command.DataInode) {
+	if t.Delegated == 0 && t.delegations.Find(in.Delegation) != nil {
+		t.Delegated = inoOf(in)
+	}
 }
 
 // count counts one name of a file that is no directory.

@@ -163,6 +163,8 @@ func (g *Guard) CheckCondition(c *command.KVCondition) error {
 // CheckAction returns dc.Denied unless the caller could do the same as a with system calls.
 func (g *Guard) CheckAction(a *command.KVAction) error {
 	switch a.Act.(type) {
+	case *command.KVAction_Get:
+		return g.CheckCondition(&command.KVCondition{Key: a.Key, Value: []byte{}})
 	case *command.KVAction_Add: // its answer is the value
 		return g.checkWrite(a.Key, dc.MayRead|dc.MayWrite)
 	case *command.KVAction_Delete:

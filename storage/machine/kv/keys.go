@@ -18,6 +18,7 @@ import (
 //	g<table><segment>      KVRange; the segment is its start, none that of the first
 //	b<table>               the starts of those: see bounds
 //	s                      KVState
+//	a                      KVHolders
 //	x<ms><table><path>     when a row is to go (empty); without a path, when history is
 //	h<table><segment>...00<revision>   the KVRow that a change replaced; empty if there was none
 //	c<table><revision><segment>...     the mark of that change: its time and kind

@@ -67,6 +67,8 @@ func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
 		return a.staged("kv.setattr", op.SetAttr.Table, func(s *stage) (*command.KVResult, error) { return s.setAttr(op.SetAttr) })
 	case *command.KVCommand_Txn:
 		return a.staged("kv.txn", op.Txn.Table, func(s *stage) (*command.KVResult, error) { return s.txn(op.Txn) })
+	case *command.KVCommand_Txns:
+		return a.txns(op.Txns)
 	case *command.KVCommand_Load:
 		return a.staged("kv.load", op.Load.Table, func(s *stage) (*command.KVResult, error) { return s.load(op.Load) })
 	case *command.KVCommand_SetTable:
@@ -99,6 +101,8 @@ func (a applier) apply(c *command.KVCommand) (*command.KVResult, error) {
 		return a.land(op.Land)
 	case *command.KVCommand_Settle:
 		return a.settle(op.Settle)
+	case *command.KVCommand_Holders:
+		return setHolders(a.tx, op.Holders), nil
 	}
 	panic(fmt.Sprintf("kv: unknown command %T", c.Op))
 }

@@ -14,6 +14,7 @@ func Restore(e *edit.Editor, floor uint64) {
 		floor = max(state.Revision+1, floor)
 		state.Revision = floor
 		tx.Set(stateKey, encode(state))
+		tx.Delete(holdersKey)
 	})
 	e.Each(under([]byte{rowTable}), func(tx storage.Tx, key, value []byte) {
 		t := &command.KVTable{}

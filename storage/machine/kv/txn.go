@@ -58,6 +58,9 @@ func (s *stage) holds(c *command.KVCondition) bool {
 
 func (s *stage) act(a *command.KVAction, owner *command.KVOwner, res *command.KVResult) error {
 	const op = "kv.txn"
+	if a.GetGet() {
+		return s.get(a.Key, res)
+	}
 	old, err := s.place(op, a.Key)
 	if err != nil {
 		return err

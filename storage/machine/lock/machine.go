@@ -80,6 +80,8 @@ func (s *stage) apply(c *command.LockCommand) (*command.LockResult, error) {
 		return s.setAttr(op.SetAttr)
 	case *command.LockCommand_Txn:
 		return s.txn(op.Txn)
+	case *command.LockCommand_Txns:
+		return s.txns(op.Txns), nil
 	case *command.LockCommand_Acquire:
 		return s.acquire(op.Acquire)
 	case *command.LockCommand_Release:
@@ -149,6 +151,8 @@ func Command(op any) *command.LockCommand {
 		c.Op = &command.LockCommand_SetAttr{SetAttr: op}
 	case *command.LockTxn:
 		c.Op = &command.LockCommand_Txn{Txn: op}
+	case *command.LockTxns:
+		c.Op = &command.LockCommand_Txns{Txns: op}
 	case *command.LockAcquire:
 		c.Op = &command.LockCommand_Acquire{Acquire: op}
 	case *command.LockRelease:

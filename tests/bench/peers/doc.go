@@ -10,7 +10,7 @@
 //     machine does meets both.
 //   - Both fsync every write before it is acknowledged. etcd has its data directories beside those of dcd.
 //   - mount: what users get. Each operation opens, reads, writes or locks, and closes a file on one of the three
-//     mounts (mount.go).
+//     mounts (mount.go). Three null FUSE servers, of which the kernel caches only directories, get the same calls.
 //   - In the other sections both are spoken to by their Go client from this process, straight to the leader: dcd with mutual TLS, as it always does, etcd without.
 //   - put: a value of 128 bytes into a file (key) of each caller's own. get: linearizable. lock: etcd's concurrency recipe, a key with the session's
 //     lease and its deletion; dcd's Acquire and Release.
@@ -22,5 +22,6 @@
 //     deliveries and acknowledgements are each on two disks before they count. The ratios are of our client.
 //   - topics-floor: what batches and a lone message cost on this machine without any program (topics_floor.go).
 //   - files: /dc/data beside the disk, a null FUSE server whose answers the kernel keeps for a minute, GlusterFS with replica 3 and, if weed is in PATH,
-//     SeaweedFS with three copies (files.sh). Each cluster is mounted twice. The loads are in files_loads.go; the ratio is to the best of the peers.
+//     SeaweedFS with three copies (files.sh). Each cluster is mounted twice. The loads are in files_loads.go.
+//     /dc/data runs without and with write-back, and both have a ratio to each of the others.
 package main

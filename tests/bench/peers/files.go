@@ -9,13 +9,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"missingos/fs/nullfs"
 )
 
 //go:embed files.sh
@@ -38,23 +35,24 @@ type attempt struct {
 
 // A load gives one figure or several. Of those whose line ends in "ms" less is better.
 type load struct {
-	name  string
-	run   func(t *attempt) error
-	whole bool // it needs more of POSIX than the null server has
+	name string
+	run  func(t *attempt) error
 }
 
 var loads = []load{
-	{"small1", func(t *attempt) error { return t.small(1) }, false},
-	{"small4", func(t *attempt) error { return t.small(4) }, false},
-	{"large", (*attempt).large, false},
-	{"visible", (*attempt).visible, true},
-	{"sqlite", (*attempt).sqlite, true},
-	{"tar", (*attempt).tar, true},
-	{"git", (*attempt).git, true},
-	{"build", (*attempt).build, true},
+	{"small1", func(t *attempt) error { return t.small(1) }},
+	{"small4", func(t *attempt) error { return t.small(4) }},
+	{"large", (*attempt).large},
+	{"visible", (*attempt).visible},
+	{"sqlite", (*attempt).sqlite},
+	{"tar", (*attempt).tar},
+	{"git", (*attempt).git},
+	{"import", (*attempt).pythonImport},
+	{"build", (*attempt).build},
 }
 
-const nullName = "null FUSE"
+// The first filesystems of a comparison are /dc/data without and with write-back.
+const ourFilesystems = 2
 
 // files: /dc/data beside the disk, a FUSE server that does nothing, and the cluster filesystems that are installed.
 func files(ctx context.Context, b *bench) (err error) {
@@ -62,16 +60,25 @@ func files(ctx context.Context, b *bench) (err error) {
 		fmt.Println("files: left out, for want of root")
 		return nil
 	}
-	cluster, disk, null := b.stores[0].(*missing).cluster, filepath.Join(b.tmp, "disk"), filepath.Join(b.tmp, "null")
-	if err := errors.Join(os.Mkdir(disk, 0o755), os.Mkdir(null, 0o755)); err != nil {
+	cluster, disk := b.stores[0].(*missing).cluster, filepath.Join(b.tmp, "disk")
+	here, there := cluster.Mount(1)+"/data", cluster.Mount(2)+"/data"
+	if err := errors.Join(os.Mkdir(disk, 0o755), os.Mkdir(here+"/writeback", 0o755)); err != nil {
 		return err
 	}
-	unmount, err := nullfs.Mount(null, time.Minute)
+	if err := os.WriteFile(here+"/writeback/.dc/ctl", []byte("writeback on\n"), 0); err != nil {
+		return err
+	}
+	null, unmount, err := b.mountNull(cacheAll)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, unmount()) }()
-	all := []filesystem{{"dcd", cluster.Mount(1) + "/data", cluster.Mount(2) + "/data", false}, {"disk", disk, disk, false}, {nullName, null, null, false}}
+	all := []filesystem{
+		{"dcd", here, there, false},
+		{"writeback", here + "/writeback", there + "/writeback", false},
+		{"disk", disk, disk, false},
+		{"null FUSE", null, null, false},
+	}
 	for _, p := range []struct{ name, needs, function string }{{"GlusterFS", "glusterd", "gluster_fs"}, {"SeaweedFS", "weed", "seaweed_fs"}, {"JuiceFS", "juicefs", "juice_fs"}} {
 		if _, err := exec.LookPath(p.needs); err != nil {
 			fmt.Printf("%s: left out, as %s is not in PATH\n", p.name, p.needs)
@@ -88,9 +95,9 @@ func files(ctx context.Context, b *bench) (err error) {
 	for _, f := range all {
 		fmt.Printf(" %10s", f.name)
 	}
-	fmt.Println("  times as good as the best peer")
+	fmt.Println(" | the speed of dcd over each column from disk on | that of writeback")
 	for _, l := range loads {
-		if b.match == "" || slices.ContainsFunc(strings.Split(b.match, ","), func(m string) bool { return strings.Contains(l.name, m) }) {
+		if b.selected(l.name) {
 			if err := b.compareFiles(ctx, l, all); err != nil {
 				return err
 			}
@@ -133,9 +140,6 @@ func (b *bench) compareFiles(ctx context.Context, l load, all []filesystem) erro
 	figures := map[string][][]float64{} // by line, filesystem and round
 	for round := range b.rounds {
 		for i, f := range all {
-			if l.whole && f.name == nullName {
-				continue
-			}
 			dir := fmt.Sprint("/", l.name, "-", round)
 			t := &attempt{ctx: ctx, here: f.here + dir, there: f.there + dir, tmp: b.tmp, note: func(line string, figure float64) {
 				if figures[line] == nil {
@@ -155,33 +159,35 @@ func (b *bench) compareFiles(ctx context.Context, l load, all []filesystem) erro
 		}
 	}
 	for _, line := range lines {
-		printFigures(line, figures[line], all)
+		printFigures(line, figures[line])
 	}
 	return nil
 }
 
-func printFigures(line string, figures [][]float64, all []filesystem) {
+func printFigures(line string, figures [][]float64) {
 	fmt.Printf("%-44s", line)
-	var ratios []float64
-	for i, f := range all {
-		v := middle(figures[i], 0.5)
-		switch {
-		case len(figures[i]) == 0:
+	for _, rounds := range figures {
+		switch v := middle(rounds, 0.5); {
+		case len(rounds) == 0:
 			fmt.Printf(" %10s", "-")
-			continue
 		case v < 100 && v != 0:
 			fmt.Printf(" %10.2f", v)
 		default:
 			fmt.Printf(" %10.0f", v)
 		}
-		if ours := middle(figures[0], 0.5); f.peer && strings.HasSuffix(line, "ms") {
-			ratios = append(ratios, v/ours)
-		} else if f.peer && strings.HasSuffix(line, "/s") {
-			ratios = append(ratios, ours/v)
-		}
 	}
-	if len(ratios) > 0 {
-		fmt.Printf("  %.1f", slices.Min(ratios))
+	for _, ours := range figures[:ourFilesystems] {
+		fmt.Print(" |")
+		for _, other := range figures[ourFilesystems:] {
+			switch ratio := middle(ours, 0.5) / middle(other, 0.5); {
+			case len(other) == 0 || strings.HasSuffix(line, "%"):
+				fmt.Printf(" %5s", "-")
+			case strings.HasSuffix(line, "ms"):
+				fmt.Printf(" %5.2f", 1/ratio)
+			default:
+				fmt.Printf(" %5.2f", ratio)
+			}
+		}
 	}
 	fmt.Println()
 }

@@ -41,6 +41,9 @@ func run() (err error) {
 	if config := os.Getenv(natsConfigVariable); config != "" {
 		return serveNATS(config)
 	}
+	if kind := os.Getenv(nullKindVariable); kind != "" {
+		return serveNull(nullKind(kind), os.Args[1])
+	}
 	b := &bench{}
 	var bin, only, args, counts, profile string
 	flag.DurationVar(&b.time, "time", 1500*time.Millisecond, "how long one round of a measurement takes")
@@ -52,7 +55,8 @@ func run() (err error) {
 	flag.StringVar(&profile, "profile", "", "write a processor profile of this process, the clients, to this file")
 	flag.StringVar(&args, "args", "", "more arguments of dcd run")
 	flag.StringVar(&only, "only", "", "sections, with commas between: "+strings.Join(names(), ","))
-	flag.StringVar(&b.match, "match", "", "of the sections topics and tables, only the lines with this in them; of files, these loads, with commas between")
+	flag.StringVar(&b.match, "match", "", "of the sections topics and tables, only the lines with this in them; "+
+		"of files and mount, these loads, with commas between")
 	flag.Parse()
 	var want []string
 	if only != "" {
@@ -119,6 +123,11 @@ func run() (err error) {
 	return nil
 }
 
+// selected reports whether -match asks for the load with this name.
+func (b *bench) selected(name string) bool {
+	return slices.ContainsFunc(strings.Split(b.match, ","), func(m string) bool { return strings.Contains(name, m) })
+}
+
 const format = "%-34s %14s %14s %8s  %s\n"
 
 // A section is a group of lines.
@@ -130,6 +139,7 @@ type section struct {
 // The last ones hurt: keys stay, leaders are killed.
 var sections = []section{
 	{"mount", throughMounts},
+	{"txn", pipelinedTxns},
 	{"jobs", jobs},
 	{"files", files},
 	{"topics", topics},

@@ -6,8 +6,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
+
+	"golang.org/x/sync/errgroup"
 )
 
 var mountValue = []byte(strings.Repeat("v", 256))
@@ -17,6 +21,7 @@ type mountLoad struct {
 	name, tree string
 	file       func(name string) error
 	etcd       func(c caller, ctx context.Context, key string) error
+	rows       int // that all callers go through in turn; if 0, each caller has one row
 }
 
 func putFile(name string) error { return os.WriteFile(name, mountValue, 0o644) }
@@ -50,60 +55,107 @@ func flock(fd, how int) error {
 func putKey(c caller, ctx context.Context, key string) error { return c.put(ctx, key, mountValue) }
 
 var mountLoads = []mountLoad{
-	{"kv put", "kv", putFile, putKey},
-	{"kv get", "kv", getFile, caller.get},
-	{"lock put", "lock", putFile, putKey},
-	{"lock get", "lock", getFile, caller.get},
-	{"flock", "lock", lockFile, caller.lock},
+	{"kv put", "kv", putFile, putKey, 0},
+	{"kv get", "kv", getFile, caller.get, 20_000},
+	{"kv reread", "kv", getFile, caller.get, 0},
+	{"lock put", "lock", putFile, putKey, 0},
+	{"lock get", "lock", getFile, caller.get, 0},
+	{"flock", "lock", lockFile, caller.lock, 0},
 }
 
-// throughMounts measures what users get: every operation opens, uses and closes a file. The callers are spread over
-// the three mounts, and each caller of etcd has a connection of its own to the leader.
-func throughMounts(ctx context.Context, b *bench) error {
+// mountTargets is what a load runs on: three mounts of dcd, three null FUSE servers, and a connection to etcd's leader
+// for each caller.
+type mountTargets struct {
+	ours, null []string
+	etcd       []caller
+}
+
+// throughMounts measures what users get: every operation opens, uses and closes a file.
+func throughMounts(ctx context.Context, b *bench) (err error) {
+	var targets mountTargets
+	cluster := b.stores[0].(*missing).cluster
+	for n := range cluster.Nodes() {
+		null, unmount, mountErr := b.mountNull(cacheDirectories)
+		if mountErr != nil {
+			return mountErr
+		}
+		defer func() { err = errors.Join(err, unmount()) }()
+		targets.ours, targets.null = append(targets.ours, cluster.Mount(1+n)), append(targets.null, null)
+	}
+	for range slices.Max(b.counts) {
+		c, err := b.stores[1].dial(ctx, false)
+		if err != nil {
+			return err
+		}
+		defer c.close()
+		if err := c.mkdir(ctx, dir); err != nil {
+			return err
+		}
+		targets.etcd = append(targets.etcd, c)
+	}
 	for _, load := range mountLoads {
-		for _, callers := range b.counts {
-			r, err := b.measureMountLoad(ctx, load, callers)
-			if err != nil {
-				return fmt.Errorf("%s: %w", load.name, err)
-			}
-			rate(fmt.Sprintf("mount: %s, %d callers", load.name, callers), r.rate(0), r.rate(1), r.note())
+		if !b.selected(load.name) {
+			continue
+		}
+		if err := b.measureMountLoad(ctx, load, targets); err != nil {
+			return fmt.Errorf("%s: %w", load.name, err)
 		}
 	}
 	return nil
 }
 
-func (b *bench) measureMountLoad(ctx context.Context, load mountLoad, callers int) (*result, error) {
-	cluster := b.stores[0].(*missing).cluster
-	file := func(n, round int) string {
-		return filepath.Join(cluster.Mount(1+(n+round)%cluster.Nodes()), load.tree, path(n))
-	}
-	if err := os.MkdirAll(filepath.Dir(file(0, 0)), 0o755); err != nil {
-		return nil, err
-	}
-	peers := make([]caller, callers)
-	for n := range peers {
-		c, err := b.stores[1].dial(ctx, false)
-		if err != nil {
-			return nil, err
+// fill creates the rows of a load on all targets.
+func (t mountTargets) fill(ctx context.Context, load mountLoad) error {
+	for _, mount := range slices.Concat(t.ours, t.null) {
+		if err := os.MkdirAll(filepath.Join(mount, load.tree, dir), 0o755); err != nil {
+			return err
 		}
-		defer c.close()
-		if err := errors.Join(c.mkdir(ctx, dir), putKey(c, ctx, path(n)), putFile(file(n, 0))); err != nil {
-			return nil, err
-		}
-		peers[n] = c
 	}
-	r := &result{}
-	for round := range b.rounds { // a lone caller uses another mount in each round
-		ops := [2]func(context.Context, int) error{
-			func(_ context.Context, n int) error { return load.file(file(n, round)) },
-			func(ctx context.Context, n int) error { return load.etcd(peers[n], ctx, path(n)) },
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(64)
+	for n := range max(load.rows, len(t.etcd)) {
+		group.Go(func() error {
+			err := putKey(t.etcd[0], ctx, path(n))
+			for _, mount := range append([]string{t.ours[n%len(t.ours)]}, t.null...) {
+				if err == nil {
+					err = putFile(filepath.Join(mount, load.tree, path(n)))
+				}
+			}
+			return err
+		})
+	}
+	return group.Wait()
+}
+
+func (b *bench) measureMountLoad(ctx context.Context, load mountLoad, t mountTargets) error {
+	if err := t.fill(ctx, load); err != nil {
+		return err
+	}
+	var next atomic.Int64
+	key := func(caller int) string {
+		if load.rows == 0 {
+			return path(caller)
 		}
-		for turn := range 2 {
-			s := (round + turn) % 2
-			if err := b.round(ctx, s, callers, r, ops[s]); err != nil {
-				return nil, fmt.Errorf("%s: %w", b.stores[s].name(), err)
+		return path(int(next.Add(1)) % load.rows)
+	}
+	onEtcd := func(ctx context.Context, n int) error { return load.etcd(t.etcd[n], ctx, key(n)) }
+	for _, callers := range b.counts {
+		var r, null result
+		for round := range b.rounds {
+			// The callers are spread over the mounts, and a lone caller uses another one in each round.
+			on := func(mounts []string) func(context.Context, int) error {
+				return func(_ context.Context, n int) error {
+					return load.file(filepath.Join(mounts[(n+round)%len(mounts)], load.tree, key(n)))
+				}
+			}
+			err := errors.Join(b.round(ctx, 0, callers, &r, on(t.ours)), b.round(ctx, 1, callers, &r, onEtcd),
+				b.round(ctx, 0, callers, &null, on(t.null)))
+			if err != nil {
+				return err
 			}
 		}
+		note := fmt.Sprintf("null FUSE %.0f/s %.2fx  %s", null.rate(0), r.rate(0)/null.rate(0), r.note())
+		rate(fmt.Sprintf("mount: %s, %d callers", load.name, callers), r.rate(0), r.rate(1), note)
 	}
-	return r, nil
+	return nil
 }

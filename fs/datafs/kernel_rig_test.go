@@ -1,0 +1,138 @@
+package datafs_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strconv"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+
+	"missingos/fs"
+	"missingos/fs/datafs"
+	"missingos/fs/synth"
+)
+
+// countedFS counts the FUSE requests that the kernel's cache can save.
+type countedFS struct {
+	*datafs.FS
+	requests *atomic.Int64
+}
+
+func (c countedFS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
+	c.requests.Add(1)
+	return c.FS.Lookup(cancel, h, name, out)
+}
+
+func (c countedFS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
+	c.requests.Add(1)
+	return c.FS.GetAttr(cancel, in, out)
+}
+
+func (c countedFS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
+	c.requests.Add(1)
+	return c.FS.ReadDir(cancel, in, out)
+}
+
+// A countedNode is a mount of node 1 that can serve tasks. Its connections share one count.
+type countedNode struct {
+	*fs.Mounted
+	data     string
+	requests atomic.Int64
+}
+
+func mountCounted(t *testing.T, service datafs.Service) *countedNode {
+	t.Helper()
+	needKernelCache(t)
+	if _, err := os.Stat("/dev/fuse"); err != nil || os.Geteuid() != 0 {
+		t.Skip("the mounts of tasks need FUSE and root")
+	}
+	door, dir := synth.NewDoor(1, nil), t.TempDir()
+	n := &countedNode{data: dir + "/data"}
+	data := datafs.New(datafs.Config{Service: service, Path: n.data, Door: door, Node: 1})
+	cfg := fs.Config{Mountpoint: dir, Node: 1, Door: door, Data: countedFS{data, &n.requests}, KillPriv: true}
+	cfg.DataGuest = func(door *synth.Door, left map[uint64]uint32) (fuse.RawFileSystem, func() map[uint64]uint32) {
+		guest, leave := data.Guest(door, left)
+		return countedFS{guest.(*datafs.FS), &n.requests}, leave
+	}
+	var err error
+	n.Mounted, err = fs.Mount(cfg)
+	check(t, err)
+	t.Cleanup(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		defer cancel()
+		check(t, errors.Join(n.Unmount(ctx), data.Close(ctx)))
+	})
+	return n
+}
+
+// costs repeats do until it takes at most so many counted requests.
+func (n *countedNode) costs(t *testing.T, most int64, do func()) {
+	t.Helper()
+	eventually(t, func() error {
+		do()
+		before := n.requests.Load()
+		do()
+		if got := n.requests.Load() - before; got > most {
+			return fmt.Errorf("%d requests, want at most %d", got, most)
+		}
+		return nil
+	})
+}
+
+// A taskMount is a connection as the task driver makes it. Use it through package unix: os would poll its files.
+type taskMount struct {
+	data   string
+	device int
+	guest  *synth.Guest
+	served *fs.Served
+}
+
+func (n *countedNode) task(t *testing.T, grants map[string]bool) *taskMount {
+	t.Helper()
+	m := &taskMount{device: open(t, "/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0), guest: &synth.Guest{Grants: grants}}
+	dir, options := t.TempDir(), "rootmode=40000,user_id=0,group_id=0,allow_other,default_permissions,fd="
+	check(t, unix.Mount("dc", dir, "fuse.dc", 0, options+strconv.Itoa(m.device)))
+	m.data = dir + "/data"
+	m.serve(t, n, nil)
+	t.Cleanup(func() {
+		check(t, unix.Unmount(dir, unix.MNT_FORCE|unix.MNT_DETACH))
+		m.served.Close()
+	})
+	return m
+}
+
+func (m *taskMount) serve(t *testing.T, n *countedNode, left []byte) {
+	t.Helper()
+	served, err := n.Serve(m.device, m.guest, left, func(bool) error { return nil })
+	check(t, err)
+	m.served = served
+}
+
+// listed opens and lists a directory, and gives its names or the error.
+func listed(dir string) string {
+	fd, err := unix.Open(dir, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err.Error()
+	}
+	defer unix.Close(fd)
+	return entries(fd)
+}
+
+func makeEmpty(path string) error {
+	fd, err := unix.Open(path, unix.O_CREAT|unix.O_WRONLY|unix.O_CLOEXEC, 0o644)
+	if err != nil {
+		return err
+	}
+	return unix.Close(fd)
+}
+
+func lstatErr(path string) error { return unix.Lstat(path, new(unix.Stat_t)) }
+
+// backdate gives a directory the same mtime each time, so that the kernel cannot tell a change by it.
+func backdate(dir string) error { return os.Chtimes(dir, time.Unix(5, 0), time.Unix(5, 0)) }

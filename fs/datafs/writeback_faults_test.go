@@ -1,0 +1,265 @@
+package datafs_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/grpc"
+
+	"missingos/fs/datafs/crashtest"
+	"missingos/srv/data/datatest"
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+)
+
+// A holder is node 2 of a cluster of its own, with a tree that has write-back. It can be cut off before any batch.
+type holder struct {
+	c       *datatest.Cluster
+	a, b    string       // the tree on the holder and on another node
+	batches atomic.Int64 // how many more get through
+	lossy   atomic.Bool  // every other batch loses its reply
+	silent  chan struct{}
+	cutOff  func()
+}
+
+func newHolder(t *testing.T, opts ...datatest.Option) *holder {
+	h := &holder{silent: make(chan struct{})}
+	h.batches.Store(math.MaxInt64)
+	h.cutOff = sync.OnceFunc(func() { h.c.Deafen(2, true); close(h.silent) })
+	line := func(from, _ dc.NodeID, cc grpc.ClientConnInterface) grpc.ClientConnInterface {
+		if from != 2 {
+			return cc
+		}
+		return holderConn{cc, h}
+	}
+	h.c = datatest.New(t, 3, append(opts, datatest.Over(line))...)
+	h.a, h.b = mount(t, h.c, 2)+"/tree", mount(t, h.c, 1)+"/tree"
+	crashtest.Prepare(t, h.a)
+	t.Cleanup(crashtest.WantWriteBack(t, h.a))
+	t.Cleanup(h.reconnect)
+	return h
+}
+
+func (h *holder) reconnect() {
+	h.batches.Store(math.MaxInt64)
+	h.c.Deafen(2, false)
+}
+
+// lose makes one change in memory that never reaches the leader, and waits until the holder is cut off.
+func (h *holder) lose(t *testing.T, change func() error) {
+	t.Helper()
+	check(t, crashtest.Sync(h.a))
+	h.batches.Store(0)
+	check(t, change())
+	h.awaitCutOff(t)
+}
+
+func (h *holder) awaitCutOff(t *testing.T) {
+	t.Helper()
+	select {
+	case <-h.silent:
+	case <-time.After(time.Minute):
+		t.Fatal("the holder sent too few batches")
+	}
+}
+
+type holderConn struct {
+	grpc.ClientConnInterface
+	h *holder
+}
+
+func (c holderConn) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+	if method != dcpb.Data_WriteBack_FullMethodName {
+		return c.ClientConnInterface.Invoke(ctx, method, args, reply, opts...)
+	}
+	left := c.h.batches.Add(-1)
+	if left < 0 {
+		c.h.cutOff()
+	}
+	err := c.ClientConnInterface.Invoke(ctx, method, args, reply, opts...)
+	if c.h.lossy.Load() && left%2 == 0 {
+		return dc.Errorf(dc.Unavailable, "call", "", "the reply was lost")
+	}
+	return err
+}
+
+// Each of these waits for a delegation to expire, so they run at once. They do not use t.Parallel, which would let
+// other tests start processes that inherit, and flush, descriptors of a node that is cut off.
+func TestWriteBackOfANodeThatIsCutOff(t *testing.T) {
+	var all sync.WaitGroup
+	defer all.Wait()
+	turns := make(chan struct{}, 16)
+	run := func(name string, groups int, test func(*testing.T, *holder)) {
+		turns <- struct{}{}
+		all.Go(func() {
+			defer func() { <-turns }()
+			t.Run(name, func(t *testing.T) { test(t, newHolder(t, datatest.Groups(groups))) })
+		})
+	}
+	for name, test := range cutOffTests {
+		run(name, 1, test)
+	}
+	run("open files", 3, writesToOpenFilesKeepTheirOrder)
+	for seed := range sized(4, 60) {
+		groups := 1 + seed%2*2
+		run(fmt.Sprintf("prefix %d in %d groups", seed, groups), groups, func(t *testing.T, h *holder) {
+			batches := 2 + seed%7
+			h.wantPrefix(t, crashtest.New(uint64(seed), 250*batches), groups*batches)
+		})
+	}
+}
+
+// wantPrefix cuts the holder off after some batches of w. The tree must be a prefix then, and also after its return.
+func (h *holder) wantPrefix(t *testing.T, w *crashtest.Workload, batches int) {
+	h.batches.Store(int64(batches))
+	ended := make(chan error, 1)
+	go func() { ended <- w.Run(t.Context(), h.a) }()
+	select {
+	case <-h.silent:
+	case err := <-ended:
+		t.Fatalf("the workload ended before the fault: %v", err)
+	}
+	kept, err := w.Check(h.b, w.Synced())
+	t.Logf("%d steps were made, %d synced and %d kept", w.Done(), w.Synced(), kept)
+	h.reconnect()
+	t.Logf("the workload ended with %v", <-ended)
+	check(t, err)
+	for _, dir := range []string{h.b, h.a} {
+		if _, err = w.Check(dir, max(kept, w.Synced())); err != nil {
+			t.Fatalf("after the node's return: %v", err)
+		}
+	}
+}
+
+// A batch has changes of one group only, so the first one ends between two of the files. Each is written once,
+// because alternating writes to open files are not ordered.
+func writesToOpenFilesKeepTheirOrder(t *testing.T, h *holder) {
+	paths := []string{"/a/f", "/b/f", "/c/f", "/d/f"}
+	var fds []int
+	for _, path := range paths {
+		fds = append(fds, open(t, h.a+path, unix.O_CREAT|unix.O_WRONLY, 0o644))
+	}
+	check(t, crashtest.Sync(h.a))
+	h.batches.Store(1)
+	for _, fd := range fds {
+		if _, err := unix.Write(fd, []byte("x")); err != nil {
+			break // it is cut off already
+		}
+	}
+	h.awaitCutOff(t)
+	defer h.reconnect()
+	var sizes []int64
+	for _, path := range slices.Backward(paths) {
+		sizes = append(sizes, stat(t, h.b+path).Size)
+	}
+	if !slices.IsSorted(sizes) {
+		t.Errorf("from the last file to the first the sizes are %v, which no prefix of the writes gives", sizes)
+	}
+}
+
+// keptAfter is a test that nothing is lost if the holder is cut off once commit has returned.
+func keptAfter(commit func(t *testing.T, dir string)) func(*testing.T, *holder) {
+	return func(t *testing.T, h *holder) {
+		write(t, h.a+"/c/old", "unchanged")
+		check(t, crashtest.Sync(h.a))
+		put(t, open(t, h.a+"/a/open", unix.O_CREAT|unix.O_WRONLY, 0o644), "small")
+		write(t, h.a+"/b/closed", pattern(100_000))
+		commit(t, h.a)
+		h.cutOff()
+		defer h.reconnect()
+		h.c.Cut(2, true)
+		wantContent(t, h.b+"/a/open", "small")
+		wantContent(t, h.b+"/b/closed", pattern(100_000))
+	}
+}
+
+var cutOffTests = map[string]func(*testing.T, *holder){
+	"fsync of another file":      keptAfter(func(t *testing.T, dir string) { check(t, crashtest.Sync(dir+"/c/old")) }),
+	"fsync of another directory": keptAfter(func(t *testing.T, dir string) { check(t, crashtest.Sync(dir+"/d")) }),
+	"writeback off":              keptAfter(func(t *testing.T, dir string) { crashtest.SetWriteBack(t, dir, "off") }),
+	"a write with O_SYNC": keptAfter(func(t *testing.T, dir string) {
+		put(t, open(t, dir+"/c/old", unix.O_WRONLY|unix.O_APPEND|unix.O_SYNC, 0), "more")
+	}),
+	"no fsync and no look": keptAfter(func(t *testing.T, dir string) {
+		eventually(t, func() error {
+			if n := crashtest.Count(t, dir).Pending; n > 0 {
+				return fmt.Errorf("%d changes are pending", n)
+			}
+			return nil
+		})
+	}),
+	"lost replies double nothing": func(t *testing.T, h *holder) {
+		h.lossy.Store(true)
+		w := crashtest.New(1, 300)
+		check(t, w.Run(t.Context(), h.a))
+		_, err := w.Check(h.b, w.Done())
+		check(t, err)
+	},
+	"it overwrites nothing and fsync reports the loss": func(t *testing.T, h *holder) {
+		fd := open(t, h.a+"/f", unix.O_CREAT|unix.O_RDWR, 0o644)
+		h.lose(t, func() error { return pwrite(fd, "stale", 0) })
+		write(t, h.b+"/f", "later")
+		h.reconnect()
+		if unix.Fsync(fd) == nil {
+			t.Error("fsync reported no loss")
+		}
+		wantContent(t, h.a+"/f", "later")
+		wantContent(t, h.b+"/f", "later")
+	},
+	"neither time nor an fsync in another tree hides the loss": func(t *testing.T, h *holder) {
+		crashtest.Prepare(t, h.a+"2")
+		h.lose(t, func() error { return os.Mkdir(h.a+"/a/lost", 0o755) })
+		list(t, h.b+"/a")
+		h.reconnect()
+		_ = crashtest.Sync(h.a + "2") // it may report the loss too
+		h.c.Oversleep(2, time.Minute)
+		wantErr(t, crashtest.Sync(h.a), unix.EIO)
+		write(t, h.a+"/a/lost", "the tree works again")
+		check(t, crashtest.Sync(h.a))
+		wantContent(t, h.b+"/a/lost", "the tree works again")
+	},
+	"the original of a lost copy is not removed": func(t *testing.T, h *holder) {
+		write(t, h.a+"/a/old", "precious")
+		h.lose(t, func() error { return os.Link(h.a+"/a/old", h.a+"/a/new") })
+		list(t, h.b+"/a")
+		h.reconnect()
+		wantErr(t, unix.Unlink(h.a+"/a/old"), unix.EIO)
+		wantErr(t, os.WriteFile(h.a+"/a/.dc/ctl", []byte("remove-tree old\n"), 0), unix.EIO)
+		wantContent(t, h.b+"/a/old", "precious")
+	},
+	"a change that waits during the outage does not outlast the loss": func(t *testing.T, h *holder) {
+		write(t, h.a+"/a/old", "precious")
+		dir := open(t, h.a+"/a", unix.O_RDONLY, 0)
+		h.lose(t, func() error { return unix.Mkdirat(dir, "lost", 0o755) })
+		h.c.Oversleep(2, time.Second) // its leases on the directories above end, and its delegation does not
+		removed := make(chan error, 1)
+		go func() { removed <- unix.Unlinkat(dir, "old", 0) }()
+		list(t, h.b+"/a")
+		h.reconnect()
+		wantErr(t, <-removed, unix.EIO)
+		wantErr(t, crashtest.Sync(h.a), unix.EIO)
+		wantContent(t, h.b+"/a/old", "precious")
+	},
+	"a file that lost its content replaces no other": func(t *testing.T, h *holder) {
+		write(t, h.a+"/f", "good")
+		f, err := os.Create(h.a + "/tmp")
+		check(t, err)
+		h.lose(t, func() error { _, err := f.WriteString("better"); return errors.Join(err, f.Close()) })
+		list(t, h.b)
+		h.reconnect()
+		for _, later := range []time.Duration{0, 0, time.Minute} {
+			h.c.Oversleep(2, later)
+			wantErr(t, os.Rename(h.a+"/tmp", h.a+"/f"), unix.EIO)
+		}
+		wantContent(t, h.b+"/f", "good")
+	},
+}

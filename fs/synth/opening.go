@@ -1,0 +1,90 @@
+package synth
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"runtime"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// openOnAMD64 is the number of open(2), which musl uses where it exists.
+	openOnAMD64 = 2
+	// syscallTries is how often a thread's system call is read. The daemon can have a request before its caller sleeps.
+	syscallTries = 4
+	// running is what such a thread shows.
+	running = "running\n"
+)
+
+// seesSyscalls tells whether /proc/TID/syscall can be used. It needs the right to trace the thread. Before Linux 5.7
+// it takes a lock that execve(2) holds while it opens the program, which would deadlock.
+var seesSyscalls = sync.OnceValue(func() bool {
+	var major, minor int
+	release, _ := os.ReadFile("/proc/sys/kernel/osrelease")
+	_, _ = fmt.Sscanf(string(release), "%d.%d", &major, &minor)
+	return os.Geteuid() == 0 && (major > 5 || major == 5 && minor >= 7)
+})
+
+// Opening returns the access mode, such as unix.O_WRONLY, if the caller is known to be in open(2). A [Stater] can tell
+// the permission check of an open from stat(2) by it, for which the kernel sends the same request.
+func Opening(ctx context.Context) (accessMode uint32, ok bool) {
+	v, _ := ctx.Value(visitKey{}).(visit)
+	return parseOpening(syscallOf(v.pid))
+}
+
+// InGetdents tells whether the thread that sent a request is known to be in getdents64(2). It waits up to timeout for
+// the thread to sleep.
+func InGetdents(thread uint32, timeout time.Duration) bool {
+	line := syscallOf(thread)
+	for end := time.Now().Add(timeout); line == running && time.Now().Before(end); line = syscallOf(thread) {
+		time.Sleep(time.Millisecond)
+	}
+	return strings.HasPrefix(line, strconv.Itoa(unix.SYS_GETDENTS64)+" ")
+}
+
+// syscallOf returns the content of /proc/TID/syscall, or "" if it cannot be read.
+func syscallOf(thread uint32) string {
+	if thread == 0 || !seesSyscalls() {
+		return ""
+	}
+	fd, err := unix.Open(procPath(thread, "syscall"), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return ""
+	}
+	defer unix.Close(fd)
+	var buf [256]byte
+	for range syscallTries {
+		n, err := unix.Pread(fd, buf[:], 0)
+		if err != nil {
+			return ""
+		}
+		if line := string(buf[:n]); line != running {
+			return line
+		}
+		_, _, _ = unix.Syscall(unix.SYS_SCHED_YIELD, 0, 0, 0)
+	}
+	return running
+}
+
+// parseOpening reads a system call's number, six arguments, the stack pointer and the program counter.
+func parseOpening(line string) (accessMode uint32, ok bool) {
+	words := strings.Fields(line)
+	if len(words) != 9 || words[8] == "0x0" { // a worker of io_uring shows the call of the thread that made it
+		return 0, false
+	}
+	var argument string
+	switch number, _ := strconv.Atoi(words[0]); {
+	case number == unix.SYS_OPENAT:
+		argument = words[3]
+	case number == openOnAMD64 && runtime.GOARCH == "amd64":
+		argument = words[2]
+	}
+	flags, err := strconv.ParseUint(argument, 0, 64)
+	return uint32(flags & unix.O_ACCMODE), err == nil
+}

@@ -1,0 +1,227 @@
+package data
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"slices"
+
+	"missingos/srv/data/lease"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
+	"missingos/srv/dcpb"
+	"missingos/srv/replica"
+	"missingos/srv/rpc"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/machine/data"
+)
+
+// admitHolder admits a daemon's request about a delegation.
+func (s *Service) admitHolder(h *dcpb.Header) (replica.Replica, *term, error) {
+	r, _, err := s.admitTo(dc.VerbAdmin, "write-back", h)
+	if err == nil {
+		err = s.cfg.Format012.Check()
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	t, err := s.termOf(r)
+	return r, t, err
+}
+
+func (s *Service) termOf(r replica.Replica) (*term, error) {
+	if t := s.leaders.Of(r.Group()); t != nil {
+		return t, nil
+	}
+	return nil, dc.Errorf(dc.Unavailable, "write-back", "", "this node no longer leads the group")
+}
+
+// Delegate gives the calling node the exclusive use of inodes that no other node is using. It recalls nothing.
+func (s *Service) Delegate(ctx context.Context, q *dcpb.DataDelegateRequest) (*dcpb.DataDelegateReply, error) {
+	r, t, err := s.admitHolder(q.Header)
+	if err != nil {
+		return nil, err
+	}
+	if len(q.Inos) == 0 || len(q.Inos) > file.MaxDelegatedAhead || q.Session == 0 {
+		return nil, dc.Errorf(dc.Invalid, "delegate", "", "expected a session and 1 to %d inodes",
+			file.MaxDelegatedAhead)
+	}
+	p := &picker{q: q, holders: &t.holders, leases: s.leases(r.Group())}
+	var refused file.Ino
+	if err := r.Local(func(rd storage.Reader) error { refused = p.pick(rd); return nil }); err != nil {
+		return nil, err
+	}
+	if refused != 0 {
+		retry := t.holders.sharedFor(refused).Milliseconds()
+		return &dcpb.DataDelegateReply{Refused: uint64(refused), RetryMs: uint32(retry)}, nil
+	}
+	if _, err := t.holders.renew(q.Id); err != nil {
+		return nil, err
+	}
+	to := &command.DataDelegation{Id: q.Id, Node: uint64(rpc.Principal(q.Header).Node), Session: q.Session}
+	op := &command.DataCommand_Delegate{Delegate: &command.DataDelegate{To: to, Begin: q.Begin, Inos: p.inos}}
+	// The caller drops its own leases when it has the reply. Revoking them would empty its kernel's cache.
+	own := &dcpb.Header{Hold: &dcpb.Hold{Connection: q.Header.GetHold().GetConnection(), Own: p.inos}}
+	c := &command.DataCommand{Version: data.WritebackVersion, Op: op}
+	res, err := s.settled(ctx, r, own, c, rpc.RequestID(q.Header))
+	if err != nil {
+		return nil, err
+	}
+	for _, ino := range res.Delegated { // the rows show earlier changes too
+		if err := cmp.Or(p.leases.Settle(ctx, file.Ino(ino)), p.leases.Lasts()); err != nil {
+			return nil, err
+		}
+	}
+	out := &dcpb.DataDelegateReply{Inos: res.Delegated, FirstSeq: res.Delegation.GetFirstSeq()}
+	return out, r.Local(func(rd storage.Reader) (err error) { out.Rows, err = p.rows(rd, res.Delegated); return err })
+}
+
+// A picker chooses the inodes for a Delegate request.
+type picker struct {
+	q       *dcpb.DataDelegateRequest
+	holders *holders
+	leases  *lease.Table
+
+	rd          storage.Reader
+	share       data.Share
+	delegations data.Delegations
+	inos        []uint64
+	bytes       int // of their rows
+	ahead       int // how many more names may be looked at
+}
+
+// pick takes the inodes that were asked for, or gives the first that cannot be had. Then it goes on through the tree in
+// the order of `rm -r`, which would otherwise cost a command for each directory.
+func (p *picker) pick(rd storage.Reader) (refused file.Ino) {
+	p.rd, p.share, p.delegations = rd, data.LoadShare(rd), data.LoadDelegations(rd)
+	var at *command.DataInode
+	for _, ino := range p.q.Inos {
+		if at = p.load(ino); at == nil || !p.take(at) {
+			return file.Ino(ino)
+		}
+	}
+	p.ahead = int(min(p.q.Ahead, file.MaxDelegatedAhead))
+	for ; p.ahead > 0 && at.Settings == nil; p.ahead-- {
+		dir := p.load(at.Parent)
+		if dir == nil || dir.Delegation != p.q.Id && !slices.Contains(p.inos, dir.Ino) && !p.takeUnasked(dir) {
+			break
+		}
+		p.descend(dir, string(at.Name))
+		at = dir
+	}
+	return 0
+}
+
+func (p *picker) descend(dir *command.DataInode, after string) {
+	var children []uint64
+	for _, e := range data.Entries(p.rd, file.Ino(dir.Ino), after) {
+		if children = append(children, e.Ino); len(children) >= p.ahead {
+			break
+		}
+	}
+	for _, ino := range children {
+		if p.ahead--; p.ahead < 0 {
+			return
+		}
+		in := p.load(ino)
+		if in != nil && in.Settings == nil && p.takeUnasked(in) && in.Mode&file.TypeMask == file.Dir {
+			p.descend(in, "")
+		}
+	}
+}
+
+// load gives an inode if it may be delegated to the caller.
+func (p *picker) load(n uint64) *command.DataInode {
+	ino := file.Ino(n)
+	if !p.share.Delegable(ino) || p.holders.sharedFor(ino) > 0 || p.leases.ClaimedByOthers(ino, p.q.Session) {
+		return nil
+	}
+	in, err := data.Inode(p.rd, ino)
+	if err != nil || in.Nlink == 0 || data.Fragmented(in) {
+		return nil
+	}
+	if in.Delegation != p.q.Id && p.delegations.Find(in.Delegation) != nil {
+		return nil
+	}
+	return in
+}
+
+func (p *picker) takeUnasked(in *command.DataInode) bool {
+	return in.Delegation != p.q.Id && !p.leases.LeasedToOthers(file.Ino(in.Ino), p.q.Session) && p.take(in)
+}
+
+func (p *picker) take(in *command.DataInode) bool {
+	_, size := data.CopiedRows(p.rd, in, data.MaxCopiedBytes-p.bytes)
+	if p.bytes += size; p.bytes > data.MaxCopiedBytes {
+		p.ahead = 0
+		return false
+	}
+	p.inos = append(p.inos, in.Ino)
+	return true
+}
+
+// rows encodes the inodes once they are delegated. It checks the claims again: one that is granted from now on recalls.
+func (p *picker) rows(rd storage.Reader, inos []uint64) ([]byte, error) {
+	all := &command.DataRows{}
+	for _, n := range inos {
+		in, err := data.Inode(rd, file.Ino(n))
+		if err != nil || data.Fragmented(in) || p.leases.ClaimedByOthers(file.Ino(n), p.q.Session) {
+			return nil, dc.Errorf(dc.Conflict, "delegate", file.Ino(n).String(), "another node has begun to use it")
+		}
+		rows, _ := data.CopiedRows(rd, in, math.MaxInt)
+		all.Rows = append(all.Rows, rows...)
+	}
+	return command.Append(nil, all), nil
+}
+
+// WriteBack commits changes that a node has made under a delegation, or ends that.
+func (s *Service) WriteBack(ctx context.Context, q *dcpb.DataWriteBackRequest) (*dcpb.DataWriteBackReply, error) {
+	r, _, err := s.admitHolder(q.Header)
+	if err != nil {
+		return nil, err
+	}
+	batch := &command.DataBatch{}
+	if err := command.Unmarshal(q.Batch, batch); err != nil {
+		return nil, dc.Errorf(dc.Invalid, "write-back", "", "decode the batch: %w", err)
+	}
+	for _, ino := range q.Open { // noted before they can be purged
+		s.openFiles(r.Group()).opened(q.Session, q.Opened, file.Ino(ino))
+	}
+	if len(batch.Changes) == 0 {
+		return &dcpb.DataWriteBackReply{}, undelegate(ctx, r, batch.Delegation)
+	}
+	c := &command.DataCommand{Version: data.WritebackVersion, Op: &command.DataCommand_Batch{Batch: batch}}
+	res, err := propose(ctx, r, rpc.RequestID(q.Header), c)
+	if err != nil {
+		return nil, err
+	}
+	for _, c := range batch.Changes {
+		s.noteBlocks(r, c)
+	}
+	leases := s.leases(r.Group())
+	for _, dir := range q.MovedDirs {
+		leases.AnnounceMove(file.Ino(dir), leases.Conn(q.Header.GetHold().GetConnection()))
+	}
+	return &dcpb.DataWriteBackReply{Applied: res.Delegation.GetApplied(), Failure: res.Failure}, nil
+}
+
+// noteBlocks tells replication and compaction of the blocks that a change of a batch has brought.
+func (s *Service) noteBlocks(r replica.Replica, c *command.DataCommand) {
+	var blocks []*dcpb.DataLocation
+	for _, l := range data.BlocksOf(c) {
+		blocks = append(blocks, &dcpb.DataLocation{Block: l.Block, Size: l.Size, Nodes: l.Nodes})
+	}
+	if len(blocks) == 0 {
+		return
+	}
+	s.thin(r.Group(), blocks...)
+	ino, _ := orderedWithWrites(c)
+	_ = r.Local(func(rd storage.Reader) error { // a file that is gone needs no compaction
+		in, err := data.Inode(rd, ino)
+		if err == nil {
+			s.wear(r.Group(), attr(in), max(1, len(c.GetCommit().GetPieces())), blocks...)
+		}
+		return err
+	})
+}

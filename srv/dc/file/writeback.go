@@ -1,0 +1,84 @@
+package file
+
+import (
+	"context"
+	"time"
+)
+
+// Settings hold for a directory and the tree below it, down to the next directory that has its own. The zero value of a
+// field means that it is inherited.
+type Settings struct {
+	Writeback Switch
+}
+
+// A Switch is a setting that is on, off or inherited.
+type Switch uint8
+
+// The values of a [Switch].
+const (
+	Inherited Switch = iota
+	Off
+	On
+)
+
+// SwitchOf converts an optional field of a message.
+func SwitchOf(on *bool) Switch {
+	switch {
+	case on == nil:
+		return Inherited
+	case *on:
+		return On
+	}
+	return Off
+}
+
+// Limits of delegations (docs/design/writeback.md).
+const (
+	// DelegationTTL is how long a node may be silent before its delegation is given to others who want it.
+	DelegationTTL = 4 * time.Second
+	// MaxWritebackNodes is how many nodes can have a delegation from one group.
+	MaxWritebackNodes = 256
+	// MaxDelegated is how many inodes a node holds at a time, and how many numbers a delegation reserves.
+	MaxDelegated = 65_536
+	// MaxDelegatedAhead is how many inodes one request gets without naming them.
+	MaxDelegatedAhead = 512
+)
+
+// A Writer is the part of a node that buffers writes to open files before they enter the write-back log.
+type Writer interface {
+	// Publish commits the buffered writes to files with write-back.
+	Publish(ctx context.Context) error
+	// Claim gets the claims that open files among inos need, for which their delegation has stood in.
+	Claim(ctx context.Context, inos []Ino) error
+	// Lost tells that changes of these inodes were dropped, so that their versions go back.
+	Lost(inos []Ino)
+}
+
+// WritebackStats counts a node's write-back since its daemon started.
+type WritebackStats struct {
+	Changes int64 // answered from memory
+	Pending int64 // of those, not committed yet
+	Lost    int64 // of those, dropped
+	Batches int64
+	Recalls int64
+	Inodes  int64 // delegated now
+}
+
+// maxSettingsDepth is how far settings are looked for. It also ends the climb through a loop in damaged metadata.
+const maxSettingsDepth = 4096
+
+// WritebackOrigin climbs from ino to the nearest directory that sets write-back on or off. It returns the zero Attr if
+// there is none.
+func WritebackOrigin(ino Ino, stat func(Ino) (Attr, error)) (Attr, error) {
+	for range maxSettingsDepth {
+		a, err := stat(ino)
+		if err != nil || a.Settings.Writeback != Inherited {
+			return a, err
+		}
+		if ino == Root || a.Parent == 0 {
+			break
+		}
+		ino = a.Parent
+	}
+	return Attr{}, nil
+}

@@ -1,0 +1,203 @@
+package kv
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"missingos/srv/data/lease"
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+	"missingos/srv/replica"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/machine/kv"
+)
+
+// Read leases on rows (docs/design/tables.md#read-leases). The invariant: no command enters the log while a node has a
+// lease on something that it may change, and no such lease is granted until it has been applied.
+
+// LeaseTTL is how long a lease on a row lasts unless it is renewed.
+const LeaseTTL = time.Second
+
+// rowLeases are the leases that one term grants. The session of a connection is the id of its node.
+type rowLeases struct {
+	*lease.Table
+	ended     <-chan struct{} // the term
+	unread    error           // why the stored holders are not known; nothing is granted then
+	abandoned atomic.Int64    // counts proposals of unknown outcome
+
+	turn    chan struct{} // holds a token while the fields below are in use
+	holders []uint64      // the nodes that the stored list certainly has
+	unsure  bool          // it may have more
+	passed  int64         // this many abandoned proposals have been applied, or never will be
+}
+
+// beginLeases makes changes wait until the holders of earlier terms have connected here, or their leases have expired.
+func (t *term) beginLeases(ctx context.Context) {
+	l := &t.leases
+	l.Table, l.ended, l.turn = lease.New(LeaseTTL), ctx.Done(), make(chan struct{}, 1)
+	l.Lead()
+	l.unread = t.r.Local(func(rd storage.Reader) error {
+		l.holders = kv.Holders(rd)
+		return nil
+	})
+	if l.unread == nil {
+		l.Inherit(l.holders, func() bool { return true })
+	}
+	context.AfterFunc(ctx, l.Resign)
+}
+
+func (s *Service) termOf(g dc.GroupID) (*term, error) {
+	if t := s.leaders.Of(g); t != nil {
+		return t, nil
+	}
+	return nil, dc.Errorf(dc.NotLeader, "kv", "", "this node does not lead group %s yet", g)
+}
+
+// withoutLeases runs change while no node has any of the leases.
+func (s *Service) withoutLeases(
+	ctx context.Context, g dc.GroupID, ids []leaseID, change func(context.Context) error,
+) error {
+	if !s.cfg.Leases || len(ids) == 0 {
+		return change(ctx)
+	}
+	t, err := s.termOf(g)
+	if err != nil {
+		return err
+	}
+	defer t.leases.Include(ids)
+	if err := t.leases.Exclude(ctx, ids); err != nil {
+		return err
+	}
+	err = change(replica.Until(ctx, t.leases.ended))
+	if kind := dc.KindOf(err); kind == dc.Unavailable || kind == dc.Interrupted {
+		t.leases.abandoned.Add(1)
+	}
+	return err
+}
+
+// revokeRow sends the readers of a row back to the leader, where they wait for its replacement.
+func (s *Service) revokeRow(ctx context.Context, h *dcpb.Header, table uint64, key []byte) error {
+	nothing := func(context.Context) error { return nil }
+	return s.withoutLeases(ctx, dc.GroupID(h.GetGroup()), []leaseID{keyLease(table, key)}, nothing)
+}
+
+// storeHolders adds a node to the stored list of holders. With node 0 it removes those without a connection instead.
+//
+// A proposal that was abandoned may still be on its way. Commands are applied in the order of their proposal, so to
+// store the list again also waits for those.
+func (t *term) storeHolders(ctx context.Context, node uint64) error {
+	l := &t.leases
+	select {
+	case l.turn <- struct{}{}:
+		defer func() { <-l.turn }()
+	case <-ctx.Done():
+		return dc.Errorf(dc.KindOf(ctx.Err()), "kv.lease", "", "waiting to record a holder: %w", ctx.Err())
+	}
+	nodes, abandoned := l.holders, l.abandoned.Load()
+	switch {
+	case node == 0:
+		if connected, _ := l.Sessions(); connected != nil {
+			nodes = slices.DeleteFunc(slices.Clone(nodes), func(n uint64) bool { return !connected[n] })
+		}
+		if len(nodes) == len(l.holders) && !l.unsure {
+			return nil
+		}
+		l.holders = nodes
+	case !slices.Contains(nodes, node):
+		nodes = append(slices.Clone(nodes), node)
+	case abandoned == l.passed:
+		return nil
+	}
+	_, err := t.do(replica.Until(ctx, l.ended), &command.KVHolders{Nodes: nodes})
+	if l.unsure = err != nil; err == nil {
+		l.holders, l.passed = nodes, abandoned
+	}
+	return err
+}
+
+// pruneHolders keeps the next leader from waiting for nodes whose leases have ended.
+func (t *term) pruneHolders(ctx context.Context, _ uint64) (againMs int64, err error) {
+	if _, lapsing := t.leases.Sessions(); lapsing {
+		againMs = t.in(LeaseTTL)
+	}
+	return againMs, t.storeHolders(ctx, 0)
+}
+
+// leaseService is the KVLeases service.
+type leaseService struct {
+	dcpb.UnimplementedKVLeasesServer
+	kv *Service
+}
+
+// admit returns the term that a request is for, and the session of the caller's node.
+func (s leaseService) admit(h *dcpb.Header) (*term, uint64, error) {
+	const op = "kv.lease"
+	if !s.kv.cfg.Leases {
+		return nil, 0, dc.Errorf(dc.Unsupported, op, "", "this node grants no leases on rows")
+	}
+	r, who, err := s.kv.admit(op, h)
+	if err = cmp.Or(err, s.kv.cfg.Format012.Check()); err != nil {
+		return nil, 0, err
+	}
+	t, err := s.kv.termOf(r.Group())
+	if err != nil {
+		return nil, 0, err
+	}
+	return t, uint64(who.Node), t.leases.unread
+}
+
+// Connect serves a node's connection.
+func (s leaseService) Connect(stream grpc.BidiStreamingServer[dcpb.DataLeasesRequest, dcpb.DataLeasesReply]) error {
+	first, err := stream.Recv()
+	if err != nil {
+		return err
+	}
+	t, node, err := s.admit(first.Header)
+	if err != nil {
+		return err
+	}
+	conn, err := t.leases.Connect(node, first.Replaces, nil)
+	if err != nil {
+		return err
+	}
+	defer t.prunes.add(0, 0)
+	var ended atomic.Bool
+	served := &lease.Stream{RPC: stream, Conn: conn, Replica: t.r, Heard: func(m *dcpb.DataLeasesRequest) {
+		if m.End {
+			ended.Store(true)
+			conn.End()
+		}
+	}}
+	if err := served.Serve(); !ended.Load() {
+		return err
+	}
+	return t.storeHolders(stream.Context(), 0) // now, since a node that stops hands over its groups next
+}
+
+// Get reads a row, and grants the leases that keep the answer current unless it is being changed.
+func (s leaseService) Get(ctx context.Context, r *dcpb.KVGetRequest) (*dcpb.KVLeasedReply, error) {
+	t, node, err := s.admit(r.Header)
+	if err != nil {
+		return nil, err
+	}
+	conn := t.leases.Conn(r.Header.GetHold().GetConnection())
+	since := t.leases.Seq() // before storeHolders: a proposal that is abandoned later counts as a change
+	grant := conn != nil && conn.Session == node && r.At == 0 && !r.Wait && t.storeHolders(ctx, node) == nil
+	answer, err := s.kv.Get(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	reply, ids := &dcpb.KVLeasedReply{Answer: answer}, neededLeases(r.Table, r.Key, answer.Row)
+	if grant && !answer.Unfinished && len(conn.Grant(since, ids...)) == 0 {
+		for _, id := range ids {
+			reply.Leases = append(reply.Leases, uint64(id))
+		}
+	}
+	return reply, nil
+}

@@ -1,0 +1,106 @@
+package kv
+
+import (
+	"context"
+	"slices"
+
+	"missingos/srv/dc"
+	"missingos/srv/dcpb"
+	"missingos/srv/replace"
+	"missingos/srv/rpc"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/machine/kv"
+)
+
+// Txns runs transactions in order, in one command or on one linearizable view. It may run only the first ones.
+func (s *Service) Txns(ctx context.Context, r *dcpb.KVTxnsRequest) (res *command.KVResult, err error) {
+	const op = "kv.txn"
+	rep, who, err := s.admit(op, r.Header)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.cfg.Format012.Check(); err != nil { // the client has seen the gate open, and tries again
+		return nil, dc.Errorf(dc.Unavailable, op, "", "%v", err)
+	}
+	if n := len(r.Txns); n == 0 || n > dc.MaxConvoy {
+		return nil, dc.Errorf(dc.Invalid, op, "", "a batch must have 1 to %d transactions (MaxConvoy)", dc.MaxConvoy)
+	}
+	perm, err := s.tablePerm(ctx, r.Header, r.Table, r.TablePerm)
+	if err != nil {
+		return nil, err
+	}
+	c := &command.KVTxns{Table: r.Table, Txns: r.Txns, Owner: owner(who, 0o644), Caller: callerOf(r.Header, perm)}
+	done, err := s.awaitWriters(ctx, r.Header, s.replacements.Read, readByTxns(c))
+	if err != nil {
+		return nil, err
+	}
+	defer done()
+	// A batch counts as one operation, as a load does. Spreading the table would only cut the batches short.
+	if keys := kv.TxnKeys(c.Txns[0]); len(keys) > 0 {
+		s.note(rep.Group(), c.Table, keys[0])
+	}
+	if !r.ReadOnly {
+		return s.request(ctx, op, r.Header, c)
+	}
+	err = rep.View(ctx, func(rd storage.Reader) (err error) {
+		res, err = kv.ReadTxns(rd, c)
+		return err
+	})
+	return res, err
+}
+
+func readByTxns(c *command.KVTxns) func(replace.Key) bool {
+	names := make(map[string]bool, len(c.Txns))
+	for _, x := range c.Txns {
+		for _, key := range kv.TxnKeys(x) {
+			names[string(key)] = true
+		}
+	}
+	return func(k replace.Key) bool { return k.Table == c.Table && names[k.Name] }
+}
+
+func txnCommand(r *dcpb.KVTxnRequest) *command.KVTxn {
+	c := &command.KVTxn{
+		Table: r.Table, Then: actions(r.Then), Otherwise: actions(r.Otherwise),
+		Owner: owner(rpc.Principal(r.Header), 0o644),
+	}
+	for _, x := range r.Conditions {
+		c.Conditions = append(c.Conditions, &command.KVCondition{
+			Key: x.Key, Version: x.Version, Absent: x.Absent, Present: x.Present, Value: x.Value,
+		})
+	}
+	return c
+}
+
+func (t *tablePolicy) txn(r *dcpb.KVTxnRequest) error { return t.checkTxn(txnCommand(r)) }
+
+// txns replaces each refused transaction by its refusal. That goes through the log, so a retry gets the first
+// attempt's results even if the policy has changed in between.
+func (t *tablePolicy) txns(r *dcpb.KVTxnsRequest) error {
+	r.Txns = slices.Clone(r.Txns)
+	for i, x := range r.Txns[:min(len(r.Txns), dc.MaxConvoy)] {
+		if err := t.checkTxn(x); err != nil {
+			r.Txns[i] = &command.KVTxn{Refusal: command.NewRefusal(err)}
+		}
+	}
+	return nil
+}
+
+// checkTxn judges both branches, since the policy is not part of the state in which one is chosen.
+func (t *tablePolicy) checkTxn(x *command.KVTxn) (err error) {
+	for _, c := range x.Conditions {
+		if err == nil && (c.Version != nil || c.Value != nil) {
+			err = t.at(dc.VerbRead, c.Key)
+		}
+	}
+	for _, a := range slices.Concat(x.Then, x.Otherwise) {
+		if err == nil && !a.GetGet() {
+			err = t.at(dc.VerbWrite, a.Key)
+		}
+		if _, adds := a.Act.(*command.KVAction_Add); err == nil && (adds || a.GetGet()) { // the answer has the value
+			err = t.at(dc.VerbRead, a.Key)
+		}
+	}
+	return err
+}

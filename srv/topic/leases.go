@@ -1,0 +1,72 @@
+package topic
+
+import (
+	"math"
+	"time"
+
+	"missingos/srv/dcpb"
+	"missingos/srv/shortlease"
+	"missingos/storage"
+	"missingos/storage/command"
+	"missingos/storage/machine/topic"
+)
+
+// leaseDir grants the directory lease that r asks for. It needs the gate, because a leader of 0.11 would not wait.
+// A temporary topic gets none, because a timer drops it.
+func (t *term) leaseDir(r *dcpb.TopicStatRequest) time.Duration {
+	if !r.DirLease || t.cfg.Format012.Check() != nil {
+		return 0
+	}
+	temporary := false
+	err := t.replica.Local(inTopic(r.Topic, func(rd storage.Reader, st *command.TopicState) (err error) {
+		if temporary = st.Settings.TemporaryMs > 0; r.Group != "" {
+			_, err = topic.Group(rd, r.Topic, r.Group)
+		}
+		return err
+	}))
+	if err != nil || temporary {
+		return 0
+	}
+	return t.dirs.Grant(shortlease.Key{Table: r.Topic, Name: r.Group})
+}
+
+// changedDirs lists the directories that a command changes or removes.
+func changedDirs(c *command.TopicCommand) []shortlease.Key {
+	switch op := c.Op.(type) {
+	case *command.TopicCommand_Set, *command.TopicCommand_Drop:
+		return []shortlease.Key{{Table: c.Topic}}
+	case *command.TopicCommand_DropGroup:
+		return []shortlease.Key{{Table: c.Topic, Name: op.DropGroup}}
+	case *command.TopicCommand_PutGroup:
+		if !op.PutGroup.Create {
+			return []shortlease.Key{{Table: c.Topic, Name: op.PutGroup.Name}}
+		}
+	}
+	return nil
+}
+
+// leaseEnds grants the short lease that r asks for, on the ends of the partitions that were read since asked.
+func (t *term) leaseEnds(r *dcpb.TopicStatRequest, asked time.Time) bool {
+	holder := &dcpb.ShortLeaseRequest{Seq: math.MaxUint64} // no request gives it up, not even one of the reader's node
+	return r.ShortLease && t.cfg.Format012.Check() == nil &&
+		t.ends.Grant(t.replica.Group(), holder, shortlease.Key{Table: r.Topic}, asked)
+}
+
+// changedEnds lists the topics that a command may append to, add partitions to, or drop.
+func changedEnds(c *command.TopicCommand) (keys []shortlease.Key) {
+	var parts []*command.TopicPart
+	switch op := c.Op.(type) {
+	case *command.TopicCommand_Publish:
+		parts = op.Publish.GetParts()
+	case *command.TopicCommand_Deal:
+		parts = op.Deal.GetDeadLetters()
+	default:
+		return []shortlease.Key{{Table: c.Topic}} // all topics, if the command names none
+	}
+	for _, p := range parts {
+		if key := (shortlease.Key{Table: p.GetTopic()}); len(keys) == 0 || keys[len(keys)-1] != key {
+			keys = append(keys, key)
+		}
+	}
+	return keys
+}
