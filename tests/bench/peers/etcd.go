@@ -213,7 +213,7 @@ func (e *etcdCaller) watch(ctx context.Context, dir string, ready chan<- struct{
 
 func (e *etcdCaller) close() {
 	if e.session != nil {
-		_ = e.session.Close()
+		e.session.Orphan() // Close would wait for a cluster that may be gone
 	}
 	_ = e.c.Close()
 }

@@ -54,10 +54,12 @@ func flock(fd, how int) error {
 
 func putKey(c caller, ctx context.Context, key string) error { return c.put(ctx, key, mountValue) }
 
+const reread = "kv reread"
+
 var mountLoads = []mountLoad{
 	{"kv put", "kv", putFile, putKey, 0},
 	{"kv get", "kv", getFile, caller.get, 20_000},
-	{"kv reread", "kv", getFile, caller.get, 0},
+	{reread, "kv", getFile, caller.get, 0},
 	{"lock put", "lock", putFile, putKey, 0},
 	{"lock get", "lock", getFile, caller.get, 0},
 	{"flock", "lock", lockFile, caller.lock, 0},
@@ -146,6 +148,11 @@ func (b *bench) measureMountLoad(ctx context.Context, load mountLoad, t mountTar
 			on := func(mounts []string) func(context.Context, int) error {
 				return func(_ context.Context, n int) error {
 					return load.file(filepath.Join(mounts[(n+round)%len(mounts)], load.tree, key(n)))
+				}
+			}
+			if load.name == reread { // a mount leases only rows that it reads often
+				if err := b.round(ctx, 0, callers, &result{}, on(t.ours)); err != nil {
+					return err
 				}
 			}
 			err := errors.Join(b.round(ctx, 0, callers, &r, on(t.ours)), b.round(ctx, 1, callers, &r, onEtcd),
