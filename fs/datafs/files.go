@@ -40,7 +40,7 @@ func (f Files) walk(ctx context.Context, name string, follow bool) (a file.Attr,
 		return f.fs.cfg.Service.Stat(ctx, file.Root, 0)
 	}
 	for dir, links := file.Root, 0; len(rest) > 0; {
-		if err := f.fs.permitSearch(ctx, dir); err != nil {
+		if err := f.checkMode(ctx, dir, fuse.X_OK); err != nil {
 			return a, err
 		}
 		if a, err = f.fs.cfg.Service.Lookup(ctx, dir, rest[0]); errors.Is(err, dc.NotFound) {
@@ -69,6 +69,23 @@ func (f Files) walk(ctx context.Context, name string, follow bool) (a file.Attr,
 	return a, nil
 }
 
+// checkMode stands in for the kernel, whose check the service assumes when it answers from its cache. It asks the
+// leader unless the mode plainly grants the access.
+func (f Files) checkMode(ctx context.Context, ino file.Ino, access uint32) error {
+	who, _ := dc.PrincipalOf(ctx)
+	if who.UID == 0 {
+		return nil
+	}
+	a, err := f.fs.cfg.Service.Stat(ctx, ino, 0)
+	switch {
+	case err != nil:
+	case access == fuse.X_OK && !a.IsDir(): // the lookup that follows reports ENOTDIR
+	case a.ACL || !who.May(dc.Perm{UID: a.UID, GID: a.GID, Mode: a.Mode}, dc.Right(access)):
+		_, err = f.fs.cfg.Service.Stat(ctx, ino, access)
+	}
+	return err
+}
+
 // ensure makes a name, and the directories above it, for their owner alone, unless it is there.
 func (f Files) ensure(ctx context.Context, name string, mode uint32) (file.Attr, error) {
 	a, err := f.Stat(ctx, name)
@@ -87,6 +104,9 @@ func (f Files) ensure(ctx context.Context, name string, mode uint32) (file.Attr,
 // use runs fn on an open file.
 func (f Files) use(ctx context.Context, ino file.Ino, access uint32, fn func(*handle) error) error {
 	if err := f.fs.permit(ctx, file.Access{Ino: ino, Want: file.Rights(access)}); err != nil {
+		return err
+	}
+	if err := f.checkMode(ctx, ino, access); err != nil {
 		return err
 	}
 	c, err := f.fs.cfg.Service.Open(ctx, ino, access)
@@ -108,9 +128,12 @@ func (f Files) ReadAt(ctx context.Context, name string, p []byte, off int64) (in
 	return f.readAt(ctx, a.Ino, p, off)
 }
 
-// readable finds a name that the policy lets the caller read.
+// readable finds a name that its mode and the policy let the caller read.
 func (f Files) readable(ctx context.Context, name string, follow bool) (file.Attr, error) {
 	a, err := f.walk(ctx, name, follow)
+	if err == nil {
+		err = f.checkMode(ctx, a.Ino, fuse.R_OK)
+	}
 	if err == nil {
 		err = f.fs.permit(ctx, file.Access{Ino: a.Ino, Want: file.MayRead})
 	}

@@ -7,8 +7,6 @@ import (
 	"path"
 	"time"
 
-	"github.com/hanwen/go-fuse/v2/fuse"
-
 	"missingos/srv/dc/file"
 )
 
@@ -50,9 +48,6 @@ func (f ioFS) ReadLink(name string) (string, error) {
 func (f ioFS) ReadDir(name string) (all []fs.DirEntry, err error) {
 	names := f.files.fs.cfg.Service
 	a, err := f.files.readable(f.ctx, name, true)
-	if err == nil {
-		_, err = names.Stat(f.ctx, a.Ino, fuse.R_OK)
-	}
 	for after, more := "", true; more && err == nil; {
 		var page []file.Entry
 		page, err = names.List(f.ctx, a.Ino, after, dirPage)
