@@ -121,6 +121,8 @@ func (g *grants) learn(writable bool, out *fuse.EntryOut, st fuse.Status) fuse.S
 	g.mu.Unlock()
 	if data, ok := g.data.(kernelCacher); ok && moved { // what is below becomes writable by its next lookup
 		data.AwaitExpiry()
+		out.SetEntryTimeout(0) // the kernel counts them from now, and the daemon from before the wait
+		out.SetAttrTimeout(0)
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		delete(g.readDirs, id)
