@@ -19,11 +19,12 @@ import (
 type legacy struct {
 	Handles  map[uint64]uint32
 	Writable map[uint64]uint64
+	Crashed  bool // some daemon has served the connection and left nothing
 }
 
 // A kernelCacher lets the kernel cache its answers on a task's connection. datafs.FS is one, and describes the methods.
 type kernelCacher interface {
-	Attach(settings *fuse.InitIn, notify func(node uint64, off, length int64) fuse.Status, inherited bool)
+	Attach(settings *fuse.InitIn, notify func(node uint64, off, length int64) fuse.Status, inherited, crashed bool)
 	AwaitExpiry()
 }
 
@@ -32,7 +33,7 @@ type kernelCacher interface {
 func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) error) (*Served, error) {
 	var state legacy
 	if json.Unmarshal(left, &state) != nil {
-		state = legacy{Writable: map[uint64]uint64{}}
+		state = legacy{Writable: map[uint64]uint64{}, Crashed: true}
 	}
 	door := synth.NewGuestDoor(m.cfg.Node, m.log, g)
 	door.SetAuth(synth.AuthConfig{Auth: m.cfg.Auth, Worker: m.cfg.Worker})
@@ -63,12 +64,14 @@ func (m *Mounted) Serve(device int, g *synth.Guest, left []byte, tie func(bool) 
 	if err != nil {
 		return nil, dc.Errorf(dc.Internal, "mount", g.Job, "%v", err)
 	}
+	s := &Served{c, door, timers, d.synth, leave, state, traced, m.views.add(d, traced)}
 	c.start(func(inherited bool) {
+		s.state.Crashed = inherited && state.Crashed
 		if data, ok := d.data.(kernelCacher); ok {
-			data.Attach(m.server.KernelSettings(), c.invalidate, inherited)
+			data.Attach(m.server.KernelSettings(), c.invalidate, inherited, s.state.Crashed)
 		}
 	})
-	return &Served{c, door, timers, d.synth, leave, state, traced, m.views.add(d, traced)}, nil
+	return s, nil
 }
 
 // Served is the tree of a task.

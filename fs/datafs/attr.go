@@ -24,11 +24,11 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 		return fuse.OK
 	}
 	a, st := f.stat(cancel, in)
-	if st == fuse.OK && a.IsDir() {
-		st = f.kernel.checkListing(in.Pid, a)
-	}
 	if st != fuse.OK {
 		return st
+	}
+	if keeps && a.IsDir() {
+		a.Mtime = f.kernel.checkListing(a)
 	}
 	fillAttr(&out.Attr, &a)
 	switch {

@@ -44,9 +44,10 @@ func (f *FS) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 	}
 	d := &dirHandle{ino: c.Attr.Ino, parent: c.Attr.Parent, by: by}
 	out.OpenFlags = fuse.FOPEN_KEEP_CACHE
-	// The kernel would go on listing from its cache after a logout.
-	if who, _ := dc.PrincipalOf(ctx); !f.restricted(who) && (who.Via == nil || who.Via.Login == 0) {
-		out.OpenFlags = f.kernel.openListing(d, c.Attr)
+	who, _ := dc.PrincipalOf(ctx)
+	checked := f.restricted(who) || who.Via != nil && who.Via.Login != 0 // at each READDIR
+	if !checked && f.kernel.openListing(d, c.Attr) {
+		out.OpenFlags |= fuse.FOPEN_CACHE_DIR
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -84,11 +85,10 @@ func (f *FS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntry
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	st := f.status(ctx, d.read(ctx, f.cfg.Service, in.Offset, out))
-	if st != fuse.OK || d.listing == nil || out.Offset != in.Offset {
-		return st
+	if st == fuse.OK && d.listing != nil && len(out.Bytes()) == 0 && !f.kernel.completeListing(d) {
+		endUncached(out)
 	}
-	a, _ := f.cfg.Service.Stat(ctx, d.ino, 0) // no entry was added; after an error, a matches no listing
-	return f.kernel.endListing(d, a)
+	return st
 }
 
 // read fills out from an offset on. The lock is held while pages are fetched: one listing has one reader.

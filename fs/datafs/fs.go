@@ -135,7 +135,7 @@ func (f *FS) Close(ctx context.Context) error {
 // Init implements fuse.RawFileSystem.
 func (f *FS) Init(s *fuse.Server) {
 	f.mapsDirect.Store(s.KernelSettings().Flags64()&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0)
-	f.Attach(s.KernelSettings(), s.InodeNotify, false)
+	f.Attach(s.KernelSettings(), s.InodeNotify, false, false)
 }
 
 func (f *FS) String() string { return "datafs" }

@@ -20,7 +20,7 @@ const writeBit = 1
 // leave closes what the connection has open, when it serves no more.
 func (f *FS) Guest(door *synth.Door, left map[uint64]uint32) (_ fuse.RawFileSystem, leave func() (left map[uint64]uint32)) {
 	g := f.view(door)
-	g.guest, g.inherited = true, left
+	g.guest, g.inherited, g.kernel.limit = true, left, maxGuest
 	return g, g.leave
 }
 

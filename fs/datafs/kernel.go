@@ -22,6 +22,7 @@ const (
 	knownFor = 10 * time.Minute // what the kernel has of an inode is remembered so long, while there is room
 	shutLook = 2 * time.Millisecond
 	maxKept  = 131_072 // inodes; beyond it nothing new is promised
+	maxGuest = 16_384  // the same for a task, of which a node may have hundreds
 
 	keptPagesFrom = 128 * dc.KiB // a smaller file is read again in one request, and is not worth remembering
 	notifyMinor   = 32           // of the protocol (Linux 5.10): from here on a notification makes the kernel discard attributes that are in flight
@@ -35,8 +36,10 @@ type notifier = func(node uint64, off, length int64) fuse.Status
 type kernelCache struct {
 	leases Leases
 	// Set before the first request.
+	limit     int       // of inodes; the listings may have twice as many names
 	inherited bool      // an earlier daemon has served the connection
-	openAt    time.Time // when the names that it let the kernel keep have expired
+	crashed   bool      // and one of those has not stopped cleanly
+	openAt    time.Time // when the names that they let the kernel keep have expired
 
 	sending sync.Mutex // held while the queue is sent, and taken before mu
 
@@ -45,9 +48,9 @@ type kernelCache struct {
 	inodes  map[file.Ino]*keptInode
 	answers map[uint32]answer // by thread, the last, unless the kernel is known to have taken it in
 	swept   time.Time
-	queue   []file.Ino // whose attributes are being taken back
-	drops   []*listing // whose pages are
-	listed  int        // names in all listings
+	queue   []file.Ino      // whose attributes are being taken back
+	drops   []chan struct{} // of listings, see dropLocked
+	listed  int             // names in all listings
 }
 
 // A keptInode is an inode that the kernel was told of lately.
@@ -88,14 +91,14 @@ type answer struct {
 }
 
 func newKernelCache(leases Leases) *kernelCache {
-	return &kernelCache{leases: leases, inodes: map[file.Ino]*keptInode{}, answers: map[uint32]answer{}}
+	return &kernelCache{leases: leases, limit: maxKept, inodes: map[file.Ino]*keptInode{}, answers: map[uint32]answer{}}
 }
 
 // inodeLocked gives what is known of ino; nil if too many are known.
 func (k *kernelCache) inodeLocked(ino file.Ino, now time.Time) *keptInode {
 	n := k.inodes[ino]
 	if n == nil {
-		if len(k.inodes) >= maxKept {
+		if len(k.inodes) >= k.limit {
 			return nil
 		}
 		n = &keptInode{}
@@ -112,14 +115,14 @@ func (k *kernelCache) sweepLocked(now time.Time) {
 	}
 	k.swept = now
 	maps.DeleteFunc(k.answers, func(_ uint32, a answer) bool { return now.Sub(a.at) > keptMost })
-	room := len(k.inodes) < maxKept/2
+	room := len(k.inodes) < k.limit/2
 	for ino, n := range k.inodes {
 		idle := now.Sub(n.used)
 		if idle > shutRest {
 			n.absent = nil
 		}
-		if idle > n.rememberedFor(room) && (n.listing == nil || n.listing.handles == 0) {
-			k.outdateLocked(n)
+		if idle > n.rememberedFor(room) && (n.listing == nil || n.listing.expiry == nil) {
+			k.endListingLocked(n)
 			delete(k.inodes, ino)
 		}
 	}
@@ -243,11 +246,16 @@ func standsFor(has, a file.Attr) bool {
 	return has == a || a.IsDir() && has.Mode == a.Mode && has.UID == a.UID && has.GID == a.GID
 }
 
+// mayDiscard tells whether a notification, which discards answers in flight, leaves the kernel with what stands for a.
+func (n *keptInode) mayDiscard(a file.Attr, now time.Time) bool {
+	return n != nil && standsFor(n.has, a) && now.Sub(n.disturbed) >= keptFor
+}
+
 func (k *kernelCache) promiseLocked(n *keptInode, a file.Attr, still func(file.Ino) bool, now time.Time) time.Duration {
-	if n == nil || !standsFor(n.has, a) || now.Sub(n.disturbed) < keptFor || !still(a.Ino) {
+	if !n.mayDiscard(a, now) || !still(a.Ino) {
 		return 0
 	}
-	if a.IsDir() && (n.shut || n.absent.inDoubt() || now.Before(k.openAt) || k.staleListingLocked(n, a) != nil) {
+	if a.IsDir() && (n.shut || n.absent.inDoubt() || now.Before(k.openAt) || k.compareListingLocked(n, a).isStale()) {
 		return 0 // the next call must send a GETATTR
 	}
 	if leased, left := k.leases.Leased(a.Ino); leased != a || left < keptMost {
@@ -377,6 +385,6 @@ func (k *kernelCache) shutLocked(dir file.Ino, d *keptInode, now time.Time) {
 // disturbLocked notes that an inode may change.
 func (k *kernelCache) disturbLocked(ino file.Ino, n *keptInode, now time.Time) {
 	k.invalidateLocked(ino, n, now)
-	k.revokeListingLocked(n)
+	k.endListingLocked(n)
 	n.has, n.disturbed, n.misses = file.Attr{}, now, 0
 }

@@ -1,187 +1,172 @@
 package datafs
 
 import (
+	"encoding/binary"
 	"slices"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"missingos/fs/synth"
-	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 )
 
 const (
-	maxListing = 16_384  // names of a directory whose listing the kernel may keep
-	maxListed  = 262_144 // names in all listings of one connection
+	maxListing      = 16_384 // names of a directory whose listing the kernel may keep
+	direntNameLenAt = 16     // the offset of namelen in struct fuse_dirent
 )
 
-// A listing describes the entries of a directory in the kernel's pages. All handles that use those pages were opened
-// on one version of the directory, so they agree on the offsets. Its fields are guarded by kernelCache.mu.
+// A listing describes the entries of one version of a directory in the kernel's pages. One handle at a time uses those
+// pages, for keptFor at most. Its fields are guarded by kernelCache.mu. See docs/design/mount.md#listings.
 type listing struct {
-	attr     file.Attr
-	names    []string // by offset, as in positions; nil until the first handle has read to the end
-	handles  int
-	outdated bool          // the directory may have changed
-	dropped  bool          // the pages were dropped after that
-	chmodded bool          // the owner or mode may have differed from attr
-	dropping chan struct{} // holds a token during a drop
+	attr  file.Attr
+	names []string // by offset, as in positions; nil until a handle has read to the end
+
+	expiry *time.Timer // of the handle that uses the pages; nil if there is none
+	leased time.Time   // until then, no change returns before this node has heard of it
+
+	ended    bool          // the handle must not use the pages again
+	stale    bool          // the kernel may have pages that nobody must read
+	chmodded bool          // the kernel may have been told another owner or mode than that of attr
+	dropped  chan struct{} // closed when the drop is over; nil until it begins
 }
 
-func newListing(a file.Attr) *listing { return &listing{attr: a, dropping: make(chan struct{}, 1)} }
-
-// mayDrop tells whether the pages of d's listing can be dropped while the directory has the attributes a. A drop makes
-// the kernel discard the attributes that are in flight, and those calls check permissions with the ones that it had.
-func (d *keptInode) mayDrop(a file.Attr) bool {
-	return !d.listing.chmodded || a.IsDir() && standsFor(d.has, a)
+// openListing lets a new handle of the directory a use the kernel's pages if it can, and tells whether it does.
+func (k *kernelCache) openListing(h *dirHandle, a file.Attr) bool {
+	uses, dropping := k.tryListing(h, a)
+	if dropping {
+		k.flush()
+		uses, _ = k.tryListing(h, a)
+	}
+	return uses
 }
 
-// openListing lets a new handle of the directory a use the kernel's cache if it can, and gives the flags for OPENDIR.
-func (k *kernelCache) openListing(h *dirHandle, a file.Attr) (flags uint32) {
+func (k *kernelCache) tryListing(h *dirHandle, a file.Attr) (uses, dropping bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	d := k.inodeLocked(a.Ino, time.Now())
-	if d == nil || k.notify == nil || k.inherited || !k.leasedAs(a) {
-		return fuse.FOPEN_KEEP_CACHE
-	}
-	k.staleListingLocked(d, a)
-	switch l := d.listing; {
-	case l == nil:
-		d.listing = newListing(a) // without FOPEN_KEEP_CACHE, the open drops the old pages
-	case l.names == nil:
-		return fuse.FOPEN_KEEP_CACHE
-	default:
-		flags, h.positions.names = fuse.FOPEN_KEEP_CACHE, slices.Clip(l.names)
-	}
-	h.listing = d.listing
-	h.listing.handles++
-	return flags | fuse.FOPEN_CACHE_DIR
-}
-
-func (k *kernelCache) leasedAs(a file.Attr) bool {
+	d, now := k.inodes[a.Ino], time.Now()
 	leased, left := k.leases.Leased(a.Ino)
-	return left >= keptMost && leased == a
+	if k.inherited || !d.mayDiscard(a, now) || leased != a || left < keptMost {
+		return false, false
+	}
+	l := k.compareListingLocked(d, a)
+	if l == nil { // not every kernel drops the old pages at an open without FOPEN_KEEP_CACHE
+		d.listing = &listing{attr: a, stale: true}
+		k.dropLocked(d.listing)
+		return false, true
+	}
+	if l.stale || l.expiry != nil {
+		return false, false
+	}
+	l.leased, l.dropped = now.Add(left), nil
+	l.expiry = time.AfterFunc(keptFor, func() { k.withdraw(func(time.Time) { k.endListingLocked(d) }) })
+	h.listing, h.positions.names = l, slices.Clip(l.names)
+	return true, false
 }
 
-// endListing comes before the empty answer to a READDIR, with which the kernel takes its pages to be complete. If they
-// are outdated they are dropped, and the next reader finds them missing. a is the directory now.
-// The caller holds h.mu.
-func (k *kernelCache) endListing(h *dirHandle, a file.Attr) fuse.Status {
+// completeListing tells whether the kernel may keep what a handle has read up to the end. The caller holds h.mu.
+func (k *kernelCache) completeListing(h *dirHandle) bool {
 	k.mu.Lock()
-	d, l, names := k.inodes[h.ino], h.listing, h.positions.names
-	k.staleListingLocked(d, a)
-	if !k.leasedAs(l.attr) || l.names == nil && (len(names) > maxListing || k.listed+len(names) > maxListed) {
-		k.outdateLocked(d)
+	defer k.mu.Unlock()
+	l, names := h.listing, h.positions.names
+	if a, left := k.leases.Leased(h.ino); l.ended || a != l.attr || left <= 0 {
+		return false
 	}
-	drop := l.outdated && d.mayDrop(a)
-	if l.outdated && !drop { // the attributes are not cached then, so checkListing comes next
-		l.dropped = false
-	}
-	if !l.outdated && l.names == nil {
+	if l.names == nil && len(names) <= min(maxListing, 2*k.limit-k.listed) {
 		l.names = slices.Clone(names)
 		k.listed += len(names)
 	}
-	k.mu.Unlock()
-	if drop {
-		return k.dropListing(l, dc.OpTimeout)
+	return l.names != nil
+}
+
+// endUncached answers a READDIR at the end of a directory with a truncated entry, which the kernel skips. After an
+// empty answer it would take its pages to be complete, and list from them.
+func endUncached(out *fuse.DirEntryList) {
+	if out.AddDirEntry(fuse.DirEntry{Name: "."}) {
+		binary.NativeEndian.PutUint32(out.Bytes()[direntNameLenAt:], nameMax)
 	}
-	return fuse.OK
 }
 
 func (k *kernelCache) closeListing(h *dirHandle) {
+	l := h.listing
+	if l == nil {
+		return
+	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if l := h.listing; l != nil {
-		if l.handles--; l.names == nil {
-			k.outdateLocked(k.inodes[h.ino])
-		}
+	l.expiry.Stop()
+	if l.expiry = nil; l.ended {
+		k.inodes[h.ino].listing = nil
 	}
 }
 
-// revokeListingLocked is outdateLocked before a change returns. It has withdraw drop the pages of open handles, which
-// the kernel reads without a GETATTR after seekdir(3). If the leases have expired, a chmod may have returned already,
-// so the drop is left to checkListing.
-func (k *kernelCache) revokeListingLocked(d *keptInode) {
-	if l := d.listing; l != nil && l.names != nil && l.handles > 0 {
-		clock, ok := k.leases.(interface{ LeaseLeft(file.Ino) time.Duration })
-		if ok && clock.LeaseLeft(l.attr.Ino) > 0 {
-			k.drops = append(k.drops, l)
-		}
-	}
-	k.outdateLocked(d)
-}
-
-// outdateLocked gives up the listing of d, if it has one. The next one can begin when its handles are closed.
-func (k *kernelCache) outdateLocked(d *keptInode) {
+// endListingLocked gives up the listing of d, if it has one. The next one can begin when its handle is closed.
+func (k *kernelCache) endListingLocked(d *keptInode) {
 	l := d.listing
-	if l == nil || k.inherited {
+	if l == nil || l.ended {
 		return
 	}
 	k.listed -= len(l.names)
-	l.names, l.outdated = nil, true
-	if l.handles == 0 {
+	l.ended, l.stale, l.names = true, l.names != nil, nil
+	switch {
+	case l.expiry == nil:
 		d.listing = nil
+	case l.stale && time.Now().Before(l.leased): // otherwise the daemon was paused, and checkListing takes over
+		k.dropLocked(l)
 	}
 }
 
-// staleListingLocked compares the listing of d with the directory's attributes, and gives it if an open handle could
-// read outdated pages.
-func (k *kernelCache) staleListingLocked(d *keptInode, a file.Attr) *listing {
-	if d.listing == nil && k.inherited { // the handles that an earlier daemon gave out are not known
-		d.listing = newListing(a)
-		d.listing.outdated, d.listing.chmodded = true, true
+// compareListingLocked ends the listing of d unless it is of the attributes a, and gives the listing that d has then.
+func (k *kernelCache) compareListingLocked(d *keptInode, a file.Attr) *listing {
+	if d.listing == nil && k.crashed { // any directory may have had a handle that used the pages
+		d.listing = &listing{attr: file.Attr{Ino: a.Ino}, ended: true, stale: true}
 	}
 	if l := d.listing; l != nil && l.attr != a {
 		l.chmodded = l.chmodded || !standsFor(l.attr, a)
-		k.outdateLocked(d)
+		k.endListingLocked(d)
 	}
-	if l := d.listing; l != nil && l.outdated && !l.dropped {
-		return l
-	}
-	return nil
+	return d.listing
 }
 
-// checkListing comes before the answer to a GETATTR, which the kernel sends before it lists a changed directory from
-// the start. The kernel itself compares only the mtime, which users can set.
-func (k *kernelCache) checkListing(thread uint32, a file.Attr) fuse.Status {
+func (l *listing) isStale() bool { return l != nil && l.stale }
+
+// checkListing deals with pages that a paused or killed daemon could not drop in time. It gives the mtime for the
+// answer to a GETATTR, which the kernel sends before it lists the directory from the start.
+func (k *kernelCache) checkListing(a file.Attr) (mtime int64) {
 	k.mu.Lock()
+	defer k.mu.Unlock()
 	d := k.inodeLocked(a.Ino, time.Now())
 	if d == nil {
 		d = &keptInode{}
 	}
-	stale := k.staleListingLocked(d, a)
-	harmless := stale != nil && d.mayDrop(a)
-	k.mu.Unlock()
-	if stale == nil || !harmless && !synth.InGetdents(thread, wakeLag) { // that call checks no permission
-		return fuse.OK
+	l := k.compareListingLocked(d, a)
+	if l.isStale() && (!l.chmodded || standsFor(d.has, a)) {
+		k.dropLocked(l)
+		k.mu.Unlock()
+		k.flush()
+		k.mu.Lock()
 	}
-	return k.dropListing(stale, dc.OpTimeout)
+	// Until the kernel has the new mode, only another mtime makes it give the pages up, and users can set the old one.
+	setBack := l != nil && a.Version != l.attr.Version && (a.Mtime == l.attr.Mtime || k.crashed && a.Mtime != a.Ctime)
+	if l.isStale() && setBack {
+		return a.Mtime ^ 1
+	}
+	return a.Mtime
 }
 
-// dropListing drops the pages of an outdated listing. The kernel holds none of them during a READDIR. It does while it
-// copies entries to a reader, whose page fault can take any time, so the wait has a timeout.
-func (k *kernelCache) dropListing(l *listing, timeout time.Duration) fuse.Status {
-	deadline := time.After(timeout)
-	select {
-	case l.dropping <- struct{}{}:
-	case <-deadline:
-		return fuse.EIO
+// dropLocked begins to drop stale pages, and flush waits for that. The kernel must have the directory's owner and
+// mode, because it discards the attributes that are in flight. It locks a page while it copies entries to a reader,
+// whose page fault can take any time, so the drop has a goroutine of its own.
+func (k *kernelCache) dropLocked(l *listing) {
+	if l.dropped != nil {
+		return
 	}
-	done := make(chan fuse.Status, 1)
+	dropped := make(chan struct{})
+	l.dropped, k.drops = dropped, append(k.drops, dropped)
 	go func() {
-		done <- k.notify(uint64(l.attr.Ino), 0, 0)
-		<-l.dropping
+		defer close(dropped)
+		st := k.notify(uint64(l.attr.Ino), 0, 0)
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		l.stale = st != fuse.OK && st != fuse.ENOENT
 	}()
-	select {
-	case st := <-done:
-		if st != fuse.OK && st != fuse.ENOENT {
-			return fuse.EIO
-		}
-	case <-deadline:
-		return fuse.EIO
-	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	l.dropped = true
-	return fuse.OK
 }

@@ -159,7 +159,7 @@ func (k *kernelCache) changeName(ctx context.Context, dir file.Ino, name string)
 // sendingLocked is called before the change is sent. d is its directory.
 func (c *nameChange) sendingLocked(d *keptInode, now time.Time) {
 	k := c.kernel
-	k.revokeListingLocked(d)
+	k.endListingLocked(d)
 	d.misses = 0
 	if s := d.absent; s != nil { // other nodes can see the name before this kernel does
 		if at := s.leased[c.name]; now.Sub(at) < keptMost {

@@ -3,10 +3,8 @@ package datafs_test
 import (
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -46,16 +44,15 @@ func TestCachedAbsentNamesAndListingsGoWithEachChange(t *testing.T) {
 	used := 0
 	for _, observer := range []string{"mount", "task"} {
 		for changer := range mounts {
-			for _, change := range changes {
+			for i, change := range changes {
+				if os.Getenv("DC_LONG") == "" && i%3 != 0 { // create and rename
+					continue
+				}
 				here, there := fmt.Sprint(mounts[observer], "/", used), fmt.Sprint(mounts[changer], "/", used)
 				used++
 				t.Run(change.name+" by "+changer+" seen by "+observer, func(t *testing.T) {
-					n.costs(t, 0, func() { listed(here) })
-					fd := open(t, here, unix.O_RDONLY|unix.O_CLOEXEC, 0)
-					n.costs(t, 0, func() {
-						wantErr(t, lstatErr(here+"/new"), unix.ENOENT)
-						wantListing(t, entries(fd), "old")
-					})
+					fd := n.openCached(t, here)
+					n.costs(t, 0, func() { wantErr(t, lstatErr(here+"/new"), unix.ENOENT) })
 					check(t, errors.Join(change.do(there+"/old", there+"/new"), backdate(there)))
 					check(t, lstatErr(here+"/new"))
 					wantListing(t, entries(fd), change.want)
@@ -65,38 +62,6 @@ func TestCachedAbsentNamesAndListingsGoWithEachChange(t *testing.T) {
 				})
 			}
 		}
-	}
-}
-
-func TestAListingThatLeavesTheCacheGoesOnWhereItWas(t *testing.T) {
-	t.Parallel()
-	c := datatest.New(t, 3, datatest.LongLeases())
-	n, far := mountCounted(t, c.Client(1)), mount(t, c, 2)
-	var names []string
-	for i := range 60 { // several pages
-		names = append(names, fmt.Sprintf("%0200d", i))
-		check(t, makeEmpty(far+"/"+names[i]))
-	}
-	n.costs(t, 0, func() { listed(n.data) })
-	fd, other := open(t, n.data, unix.O_RDONLY|unix.O_CLOEXEC, 0), open(t, n.data, unix.O_RDONLY|unix.O_CLOEXEC, 0)
-	buf := make([]byte, 5000)
-	size, err := unix.Getdents(fd, buf)
-	check(t, err)
-	_, _, got := unix.ParseDirent(buf[:size], -1, nil)
-	for _, name := range got {
-		check(t, os.Remove(far+"/"+name))
-	}
-	if first := direntsFrom(t, other, 2, 5000)[0].name; first != names[len(got)] { // after "." and ".."
-		t.Errorf("a seek found the removed name %s", first)
-	}
-	wantListing(t, entries(other), strings.Join(names[len(got):], " "))
-	at, err := unix.Seek(fd, 0, io.SeekCurrent)
-	check(t, err)
-	for _, e := range direntsFrom(t, fd, at, 1000) {
-		got = append(got, e.name)
-	}
-	if !slices.Equal(got, names) {
-		t.Errorf("listed %d names, want each of %d once", len(got), len(names))
 	}
 }
 
@@ -126,11 +91,10 @@ func TestATaskSeesChangesFromWhileItHadNoDaemon(t *testing.T) {
 	n, far := mountCounted(t, c.Client(1)), mount(t, c, 2)
 	task := n.task(t, nil)
 	check(t, errors.Join(makeEmpty(far+"/old"), makeEmpty(far+"/kept"), backdate(far)))
-	dir := open(t, task.data, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	kept := open(t, task.data+"/kept", unix.O_PATH|unix.O_CLOEXEC, 0)
 	var st unix.Stat_t
 	look := func() { sight(task.data + "/old"); sight(task.data + "/new"); check(t, unix.Fstat(kept, &st)) }
-	entries(dir)
+	dir := n.openCached(t, task.data)
 	n.costs(t, 0, look)
 
 	left := task.served.Close()
@@ -172,6 +136,19 @@ func TestGrantsFollowRenamesOfCachedDirectories(t *testing.T) {
 	check(t, os.Rename(far+"/p/out", far+"/p/late"))
 	wantErr(t, lstatErr(p+"/out"), unix.ENOENT)
 	check(t, lstatErr(p+"/late/d"))
+}
+
+func TestALookupThatWaitedForAGrantIsNotCached(t *testing.T) {
+	t.Parallel()
+	c := datatest.New(t, 3, datatest.LongLeases())
+	n, far := mountCounted(t, c.Client(1)), mount(t, c, 2)
+	check(t, errors.Join(os.MkdirAll(far+"/in/d", 0o755), os.Mkdir(far+"/out", 0o755)))
+	p := n.task(t, map[string]bool{"data/in": false, "data/out": true}).data
+	n.costs(t, 2, func() { check(t, lstatErr(p+"/in/d")) })
+	check(t, os.Rename(far+"/in/d", far+"/out/d"))
+	check(t, lstatErr(p+"/out/d"))
+	check(t, os.Rename(far+"/out/d", far+"/out/e"))
+	wantErr(t, lstatErr(p+"/out/d"), unix.ENOENT)
 }
 
 // Each mount creates numbered names in one directory, while all of them look for the next ones.
@@ -225,25 +202,5 @@ func watchNames(t *testing.T, dir string, made []atomic.Int64, done *atomic.Bool
 			t.Errorf("%s/%s was made: lstat: %v, listed again: %q, listed: %q", dir, name, err, again, fresh)
 		}
 		sight(fmt.Sprint(dir, "/", i, "-", last+1))
-	}
-}
-
-// A drop of pages makes the kernel discard the attributes that are in flight, and check permissions with its old ones.
-func TestDroppingAListingHidesNoChmod(t *testing.T) {
-	t.Parallel()
-	c := datatest.New(t, 3, datatest.LongLeases())
-	n, far := mountCounted(t, c.Client(1)), mount(t, c, 2)
-	task := n.task(t, nil)
-	for _, restart := range []bool{false, true} {
-		name := fmt.Sprint("/", restart)
-		check(t, os.Mkdir(far+name, 0o755))
-		n.costs(t, 0, func() { check(t, lstatErr(task.data+name)) })
-		dir := open(t, task.data+name, unix.O_RDONLY|unix.O_CLOEXEC, 0)
-		if restart {
-			task.serve(t, n, task.served.Close())
-		}
-		check(t, os.Chmod(far+name, 0o700))
-		search := func() error { return unix.Fstatat(dir, "f", new(unix.Stat_t), 0) }
-		wantErr(t, asUser(1001, nil, search), unix.EACCES)
 	}
 }

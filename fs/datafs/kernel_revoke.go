@@ -23,8 +23,9 @@ var _ file.Keeper = (*kernelCaches)(nil)
 type byKernel struct{}
 
 // Attach lets the kernel cache answers, if it is recent enough. It must be called before the first request; Init does
-// that. notify is fuse.Server.InodeNotify, and inherited says that an earlier daemon has served the connection.
-func (f *FS) Attach(settings *fuse.InitIn, notify notifier, inherited bool) {
+// that. notify is fuse.Server.InodeNotify, inherited says that earlier daemons have served the connection, and crashed
+// that one of them has not stopped cleanly.
+func (f *FS) Attach(settings *fuse.InitIn, notify notifier, inherited, crashed bool) {
 	k := f.kernel
 	f.kernels.add(k)
 	if settings.Minor < notifyMinor {
@@ -32,7 +33,7 @@ func (f *FS) Attach(settings *fuse.InitIn, notify notifier, inherited bool) {
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.notify, k.inherited = notify, inherited; inherited {
+	if k.notify, k.inherited, k.crashed = notify, inherited, crashed; inherited {
 		k.openAt = f.started.Add(keptMost)
 	}
 	f.keeps.Store(true)
@@ -121,9 +122,13 @@ func (k *kernelCache) withdraw(fn func(now time.Time)) {
 	fn(time.Now())
 	queued := len(k.queue)+len(k.drops) > 0
 	k.mu.Unlock()
-	if !queued {
-		return
+	if queued {
+		k.flush()
 	}
+}
+
+// flush is the blocking part of withdraw.
+func (k *kernelCache) flush() {
 	k.sending.Lock()
 	defer k.sending.Unlock()
 	k.mu.Lock()
@@ -135,8 +140,11 @@ func (k *kernelCache) withdraw(fn func(now time.Time)) {
 			time.Sleep(shutLook)
 		}
 	}
-	for _, l := range drops {
-		k.dropListing(l, time.Until(expiry)) // if this fails, checkListing tries again
+	for _, dropped := range drops {
+		select {
+		case <-dropped:
+		case <-time.After(time.Until(expiry)): // checkListing takes over
+		}
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -21,8 +21,10 @@ import (
 // countedFS counts the FUSE requests that the kernel's cache can save.
 type countedFS struct {
 	*datafs.FS
-	requests *atomic.Int64
+	*requestCounts
 }
+
+type requestCounts struct{ requests, readDirs atomic.Int64 }
 
 func (c countedFS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
 	c.requests.Add(1)
@@ -36,14 +38,15 @@ func (c countedFS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse
 
 func (c countedFS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
 	c.requests.Add(1)
+	c.readDirs.Add(1)
 	return c.FS.ReadDir(cancel, in, out)
 }
 
 // A countedNode is a mount of node 1 that can serve tasks. Its connections share one count.
 type countedNode struct {
 	*fs.Mounted
-	data     string
-	requests atomic.Int64
+	requestCounts
+	data string
 }
 
 func mountCounted(t *testing.T, service datafs.Service) *countedNode {
@@ -55,10 +58,10 @@ func mountCounted(t *testing.T, service datafs.Service) *countedNode {
 	door, dir := synth.NewDoor(1, nil), t.TempDir()
 	n := &countedNode{data: dir + "/data"}
 	data := datafs.New(datafs.Config{Service: service, Path: n.data, Door: door, Node: 1})
-	cfg := fs.Config{Mountpoint: dir, Node: 1, Door: door, Data: countedFS{data, &n.requests}, KillPriv: true}
+	cfg := fs.Config{Mountpoint: dir, Node: 1, Door: door, Data: countedFS{data, &n.requestCounts}, KillPriv: true}
 	cfg.DataGuest = func(door *synth.Door, left map[uint64]uint32) (fuse.RawFileSystem, func() map[uint64]uint32) {
 		guest, leave := data.Guest(door, left)
-		return countedFS{guest.(*datafs.FS), &n.requests}, leave
+		return countedFS{guest.(*datafs.FS), &n.requestCounts}, leave
 	}
 	var err error
 	n.Mounted, err = fs.Mount(cfg)

@@ -196,7 +196,7 @@ func (w bufferWriter) Claim(ctx context.Context, inos []file.Ino) error {
 // Lost makes the handles of these files stale, as a lost lock does.
 func (w bufferWriter) Lost(inos []file.Ino) {
 	for _, ino := range inos {
-		w.fs.kernel.stir(ino)
+		w.fs.kernels.stir(ino)
 		if n := w.fs.open(ino); n != nil {
 			n.locked.Store(true)
 			n.mu.Lock()

@@ -37,9 +37,6 @@ func (d *Data) LeasedName(dir file.Ino, name string) (file.Ino, time.Duration) {
 	return a.Ino, left
 }
 
-// LeaseLeft is how long this node's leases from the group of ino last, whether or not it holds one on ino.
-func (d *Data) LeaseLeft(ino file.Ino) time.Duration { return d.cacheOf(ino).left() }
-
 // left is for how long the cache may still answer.
 func (c *fileCache) left() time.Duration { return time.Duration(c.until.Load()) - c.now() }
 
