@@ -121,10 +121,12 @@ func (f *FS) setAttr(ctx context.Context, in *fuse.SetAttrIn, set file.SetAttr, 
 			return f.status(ctx, err)
 		}
 	}
+	var next *inode
 	if set.Mtime != nil { // it goes with the commit of the file's own writes
-		f.keepOrder(ctx, n)
-	} else {
-		f.keepOrder(ctx, nil)
+		next = n
+	}
+	if err := f.keepOrder(ctx, next); err != nil {
+		return f.status(ctx, err)
 	}
 	if same, ok := f.justSo(ctx, ino, set); ok {
 		a = same

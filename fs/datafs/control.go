@@ -89,7 +89,9 @@ func (f *FS) removeTree(ctx context.Context, dir file.Ino, args []string) error 
 	if err != nil {
 		return dc.Errorf(dc.Invalid, "", "", "%w; write a %% in a name as %%25", err)
 	}
-	f.keepOrder(ctx, nil)
+	if err := f.keepOrder(ctx, nil); err != nil {
+		return err
+	}
 	gone, err := f.cfg.Service.RemoveTree(ctx, dir, name)
 	f.lostName(gone)
 	return err

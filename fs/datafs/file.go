@@ -140,7 +140,9 @@ func (f *FS) makeOpen(
 	if err != nil {
 		return nil, a, false, err
 	}
-	f.keepOrder(ctx, nil)
+	if err := f.keepOrder(ctx, nil); err != nil {
+		return nil, a, false, err
+	}
 	a, existed, err = f.cfg.Service.Make(ctx, m)
 	by.opened(a.Ino)
 	return by, a, existed, err
@@ -384,7 +386,6 @@ func (f *FS) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	defer stop()
 	var err error
 	if h.writable {
-		f.keepOrder(ctx, h.inode)
 		err = h.told(ctx, h.inode.flush(ctx))
 	}
 	return f.status(ctx, cmp.Or(err, h.inode.unlockProcess(ctx, in.LockOwner)))
@@ -419,6 +420,9 @@ func (f *FS) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 		err = n.told(h.condition(), n.flush(ctx))
 	}
 	if err != nil {
+		if h.writable && n.dirtySince(0) {
+			n.failTree(err)
+		}
 		synth.Report(ctx, err)
 		f.cfg.Log.Error("written data was lost: it could not be published by the time its file was closed", "inode", uint64(n.ino), "err", err)
 	}

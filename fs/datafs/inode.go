@@ -40,9 +40,9 @@ type inode struct {
 	// noCapabilities and noSetID are privilegeChanges+1 as of when the file was last found without those.
 	privilegeChanges, noCapabilities, noSetID atomic.Uint64
 
-	bypassed  atomic.Bool // a task has opened it for writing, of which the pages of the node's own mount know nothing
-	stirred   atomic.Bool // see stir
-	deferring atomic.Bool // its writes go to a tree with write-back
+	bypassed  atomic.Bool   // a task has opened it for writing, of which the pages of the node's own mount know nothing
+	stirred   atomic.Bool   // see stir
+	tree      atomic.Uint64 // see Writeback.ExpectWrite
 	stirring  sync.Once
 	locked    atomic.Bool           // a lock has been asked for
 	locking   chan struct{}         // holds a token while somebody uses owners
@@ -290,7 +290,9 @@ func (n *inode) writeFrom(
 		if err != nil {
 			return err
 		}
-		n.expectWrite(guarded, fence)
+		if err := n.expectWrite(guarded, fence); err != nil {
+			return err
+		}
 		if err := n.takeLost(fence); err != nil {
 			return err
 		}

@@ -83,12 +83,11 @@ func (f *FS) Symlink(cancel <-chan struct{}, h *fuse.InHeader, target, name stri
 }
 
 func (f *FS) make(cancel <-chan struct{}, h *fuse.InHeader, m file.Make, out *fuse.EntryOut) (st fuse.Status) {
-	ctx, stop, err := f.begin(cancel, h)
+	ctx, stop, err := f.beginChange(cancel, h)
 	defer stop()
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	f.keepOrder(ctx, nil)
 	m.Dir, m.Exclusive = file.Ino(h.NodeId), true
 	ctx, change := f.kernel.changeName(ctx, m.Dir, m.Name)
 	defer change.end(&st)
@@ -104,12 +103,11 @@ func (f *FS) make(cancel <-chan struct{}, h *fuse.InHeader, m file.Make, out *fu
 
 // Link implements fuse.RawFileSystem. As with Rename, what was written is published before the name is.
 func (f *FS) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) (st fuse.Status) {
-	ctx, stop, err := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.beginChange(cancel, &in.InHeader)
 	defer stop()
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	f.keepOrder(ctx, nil)
 	if n := f.open(file.Ino(in.Oldnodeid)); n != nil && n.dirtySince(0) {
 		if err := n.flush(ctx); err != nil {
 			return f.status(ctx, err)
@@ -150,12 +148,11 @@ func (f *FS) Rmdir(cancel <-chan struct{}, h *fuse.InHeader, name string) fuse.S
 }
 
 func (f *FS) remove(cancel <-chan struct{}, h *fuse.InHeader, name string, rmdir bool) (st fuse.Status) {
-	ctx, stop, err := f.begin(cancel, h)
+	ctx, stop, err := f.beginChange(cancel, h)
 	defer stop()
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	f.keepOrder(ctx, nil)
 	ctx, change := f.kernel.changeName(ctx, file.Ino(h.NodeId), name)
 	defer change.end(&st)
 	gone, err := f.cfg.Service.Unlink(ctx, file.Ino(h.NodeId), name, rmdir)
@@ -178,12 +175,11 @@ func (f *FS) lostName(gone file.Ino) {
 // Rename implements fuse.RawFileSystem. What was written to a file is published before its new name is: the habit of writing
 // a temporary file and renaming it over the old one never shows an empty file, nor after a power cut one that is lost.
 func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName string) (st fuse.Status) {
-	ctx, stop, err := f.begin(cancel, &in.InHeader)
+	ctx, stop, err := f.beginChange(cancel, &in.InHeader)
 	defer stop()
 	if err != nil {
 		return f.status(ctx, err)
 	}
-	f.keepOrder(ctx, nil)
 	dir := file.Ino(in.NodeId)
 	if f.dirtyBytes.Load() > 0 {
 		a, err := f.cfg.Service.Lookup(ctx, dir, name)

@@ -105,7 +105,9 @@ func (n *inode) forgetPrivileges() { n.privilegeChanges.Add(1) }
 // beforeChange prepares for a change through h other than a write: other nodes publish their writes, and the file
 // loses its privileges.
 func (h *handle) beforeChange(ctx context.Context, in *fuse.InHeader) error {
-	h.view.keepOrder(ctx, h.inode)
+	if err := h.view.keepOrder(ctx, h.inode); err != nil {
+		return err
+	}
 	keepsSetID := !h.view.guest && hasFSETID(in)
 	return h.inode.underClaim(ctx, func(uint64) error { return h.inode.dropPrivileges(ctx, keepsSetID) })
 }

@@ -303,6 +303,7 @@ func (n *inode) appended(commit *file.Commit, attr file.Attr, err error) error {
 	if err != nil {
 		switch dc.KindOf(err) {
 		case dc.Unavailable, dc.Interrupted, dc.Internal:
+			n.failTree(err)
 			n.flushingTail = nil
 			n.accountLocked()
 			n.loseLocked(dc.Errorf(dc.Unavailable, "append", n.ino.String(), "it is unknown whether %d bytes were appended: %w", len(commit.Inline)+appendedBytes(commit), err))

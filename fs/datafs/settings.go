@@ -22,11 +22,13 @@ func (f *FS) setWriteback(ctx context.Context, dir file.Ino, args []string) erro
 	if !ok {
 		return dc.Errorf(dc.Unsupported, "writeback", "", "the service has no settings")
 	}
-	f.keepOrder(ctx, nil)
+	if err := f.keepOrder(ctx, nil); err != nil {
+		return err
+	}
 	return service.Configure(ctx, dir, file.Settings{Writeback: file.SwitchOf(new(args[0] == "on"))})
 }
 
-// showSettings gives the content of a directory's ctl file, which changes nothing when it is written back.
+// showSettings gives the content of a directory's ctl file, which changes no setting when it is written back.
 func (f *FS) showSettings(ctx context.Context, dir file.Ino, commands []synth.Command) (text []byte, _ error) {
 	for _, c := range commands {
 		text = fmt.Appendf(text, "# %s %s\n", c.Name, c.Usage)
@@ -43,6 +45,11 @@ func (f *FS) showSettings(ctx context.Context, dir file.Ino, commands []synth.Co
 		text = append(text, "writeback off\n"...)
 	case on:
 		text = append(text, "# inherited: writeback on\n"...)
+	}
+	if f.writeback != nil {
+		if err := f.writeback.CheckTree(ctx, dir); err != nil {
+			text = fmt.Appendf(text, "# %s\n", oneColumn.Replace(err.Error()))
+		}
 	}
 	return text, nil
 }

@@ -21,15 +21,22 @@ const deferredFor = 30 * time.Millisecond
 // Writeback is a [Service] that answers changes from memory and commits them later. writeback.Cache is one.
 type Writeback interface {
 	Claims
-	// ExpectWrite tells whether a file has write-back, and then tries to have it delegated.
-	ExpectWrite(ctx context.Context, ino file.Ino) bool
-	// Sync waits until all changes so far are durable, and reports a loss that concerns ino.
+	// Ordered tells whether an inode may have write-back.
+	Ordered(ctx context.Context, ino file.Ino) bool
+	// ExpectWrite gives the tree of such a file or 0, and tries to have it delegated.
+	ExpectWrite(ctx context.Context, ino file.Ino) (tree file.Ino, _ error)
+	// Sync waits until all changes so far are durable, and then does as CheckTree.
 	Sync(ctx context.Context, ino file.Ino) error
+	// Fail makes a tree refuse changes until the loss is acknowledged. CheckTree returns that refusal for an inode.
+	Fail(tree file.Ino, cause error)
+	CheckTree(ctx context.Context, ino file.Ino) error
+	FailedTrees(ctx context.Context) []string
 	SetWriter(w file.Writer)
 	Stats() file.WritebackStats
 }
 
-// deferredFiles are the files with write-back that have buffered writes, oldest first. Its lock is taken last.
+// deferredFiles are the files with write-back that have buffered writes. A write first publishes the others, so
+// there are several only after concurrent writes, which have no order. Its lock is taken last.
 type deferredFiles struct {
 	kick chan struct{}
 
@@ -43,7 +50,7 @@ func (d *deferredFiles) note(n *inode, dirty bool) {
 	defer d.mu.Unlock()
 	if !dirty {
 		d.files = slices.DeleteFunc(d.files, func(o *inode) bool { return o == n })
-	} else if n.deferring.Load() {
+	} else if n.tree.Load() != 0 {
 		d.files = append(d.files, n)
 		select {
 		case d.kick <- struct{}{}:
@@ -52,14 +59,11 @@ func (d *deferredFiles) note(n *inode, dirty bool) {
 	}
 }
 
-// before lists the files that were written before n, or all if n is not among them.
-func (d *deferredFiles) before(n *inode) []*inode {
+// except lists the files other than n.
+func (d *deferredFiles) except(n *inode) []*inode {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if i := slices.Index(d.files, n); i >= 0 {
-		return slices.Clone(d.files[:i])
-	}
-	return slices.Clone(d.files)
+	return slices.DeleteFunc(slices.Clone(d.files), func(o *inode) bool { return o == n })
 }
 
 func (f *FS) startWriteback(ctx context.Context) {
@@ -79,7 +83,7 @@ func (f *FS) publishSoon(ctx context.Context) {
 			return
 		case <-f.deferred.kick:
 		}
-		for wait := deferredFor; len(f.deferred.before(nil)) > 0; {
+		for wait := deferredFor; len(f.deferred.except(nil)) > 0; {
 			select {
 			case <-ctx.Done():
 				return
@@ -92,10 +96,10 @@ func (f *FS) publishSoon(ctx context.Context) {
 	}
 }
 
-// publishDeferred publishes the files with write-back that were written before n. Those may be other processes'
-// writes, so the end of ctx ends only the wait.
+// publishDeferred publishes the files with write-back other than n. Those may be other processes' writes, so the end
+// of ctx ends only the wait.
 func (f *FS) publishDeferred(ctx context.Context, n *inode) error {
-	files := f.deferred.before(n)
+	files := f.deferred.except(n)
 	if len(files) == 0 {
 		return nil
 	}
@@ -117,20 +121,53 @@ func (f *FS) publishDeferred(ctx context.Context, n *inode) error {
 
 // keepOrder comes before a change, so that a crash cannot keep it and lose an earlier write to an open file. next is
 // the file that the change itself publishes, if any. The caller has no inode's turn.
-func (f *FS) keepOrder(ctx context.Context, next *inode) {
-	_ = f.publishDeferred(ctx, next) // a failure is for their writers to hear; on a full disk, unlink must still work
+func (f *FS) keepOrder(ctx context.Context, next *inode) error {
+	err := f.publishDeferred(ctx, next)
+	if kind := dc.KindOf(err); kind == dc.Unavailable || kind == dc.Interrupted {
+		return err
+	}
+	return nil // a refusal is for their writers to hear; on a full disk, unlink must still work
+}
+
+// beginChange is begin with keepOrder.
+func (f *FS) beginChange(cancel <-chan struct{}, h *fuse.InHeader) (context.Context, context.CancelFunc, error) {
+	ctx, stop, err := f.begin(cancel, h)
+	if err == nil {
+		err = f.keepOrder(ctx, nil)
+	}
+	return ctx, stop, err
 }
 
 // expectWrite comes before a write is buffered.
-func (n *inode) expectWrite(ctx context.Context, fence dc.Fence) {
+func (n *inode) expectWrite(ctx context.Context, fence dc.Fence) error {
 	if w := n.fs.writeback; w != nil && !n.dirtySince(0) {
-		n.deferring.Store(w.ExpectWrite(dc.WithFence(ctx, fence), n.ino))
+		tree, err := w.ExpectWrite(dc.WithFence(ctx, fence), n.ino)
+		if err != nil {
+			return err
+		}
+		n.tree.Store(uint64(tree))
+	}
+	if n.tree.Load() == 0 {
+		return nil
+	}
+	n.mu.Lock()
+	next := n
+	if len(n.dirty.runs)+len(n.flushing.runs) >= piecesCommit/2 { // several commits would go by offset, not by age
+		next = nil
+	}
+	n.mu.Unlock()
+	return n.fs.keepOrder(ctx, next)
+}
+
+// failTree comes before buffered writes are given up because of err. If that is an outage, they count as lost changes.
+func (n *inode) failTree(err error) {
+	if tree := n.tree.Load(); tree != 0 && dc.KindOf(err) == dc.Unavailable {
+		n.fs.writeback.Fail(file.Ino(tree), err)
 	}
 }
 
 // sync makes the file durable, and with write-back all that this node has changed before.
 func (n *inode) sync(ctx context.Context) error {
-	n.fs.keepOrder(ctx, n)
 	err := n.syncOwn(ctx)
 	if err != nil && dc.KindOf(err) != dc.Stale {
 		return err
@@ -142,7 +179,7 @@ func (f *FS) syncDeferred(ctx context.Context, ino file.Ino) error {
 	if f.writeback == nil {
 		return nil
 	}
-	if err := f.publishDeferred(ctx, nil); err != nil {
+	if err := f.publishDeferred(ctx, nil); err != nil && f.writeback.Ordered(ctx, ino) {
 		return err
 	}
 	return f.writeback.Sync(ctx, ino)
@@ -155,10 +192,11 @@ func (f *FS) FsyncDir(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	return f.status(ctx, f.syncDeferred(ctx, file.Ino(in.NodeId)))
 }
 
-func (f *FS) writebackStats(context.Context) ([]synth.Pair, error) {
+func (f *FS) writebackStats(ctx context.Context) ([]synth.Pair, error) {
 	var s file.WritebackStats
+	var failed []string
 	if f.writeback != nil {
-		s = f.writeback.Stats()
+		s, failed = f.writeback.Stats(), f.writeback.FailedTrees(dc.WithPrincipal(ctx, f.caller(ctx)))
 	}
 	return []synth.Pair{
 		{Key: "changes", Value: s.Changes},
@@ -167,13 +205,14 @@ func (f *FS) writebackStats(context.Context) ([]synth.Pair, error) {
 		{Key: "batches", Value: s.Batches},
 		{Key: "recalls", Value: s.Recalls},
 		{Key: "inodes", Value: s.Inodes},
+		{Key: "failed", Value: failed},
 	}, nil
 }
 
 // bufferWriter is the file.Writer of a node.
 type bufferWriter struct{ fs *FS }
 
-func (w bufferWriter) Publish(ctx context.Context) error { return w.fs.publishDeferred(ctx, nil) }
+func (w bufferWriter) Publish(ctx context.Context) error { return w.fs.keepOrder(ctx, nil) }
 
 // Claim includes file.ClaimBuffer for a file that may be mapped. Its pages have no twins, so they must be written back
 // before another node writes.

@@ -140,8 +140,7 @@ func (h *holder) wantPrefix(t *testing.T, w *crashtest.Workload, batches int) {
 	}
 }
 
-// A batch has changes of one group only, so the first one ends between two of the files. Each is written once,
-// because alternating writes to open files are not ordered.
+// A batch has changes of one group only, so the first one ends between two of the files.
 func writesToOpenFilesKeepTheirOrder(t *testing.T, h *holder) {
 	paths := []string{"/a/f", "/b/f", "/c/f", "/d/f"}
 	var fds []int
@@ -150,7 +149,7 @@ func writesToOpenFilesKeepTheirOrder(t *testing.T, h *holder) {
 	}
 	check(t, crashtest.Sync(h.a))
 	h.batches.Store(1)
-	for _, fd := range fds {
+	for _, fd := range slices.Repeat(fds, 3) {
 		if _, err := unix.Write(fd, []byte("x")); err != nil {
 			break // it is cut off already
 		}
@@ -161,7 +160,7 @@ func writesToOpenFilesKeepTheirOrder(t *testing.T, h *holder) {
 	for _, path := range slices.Backward(paths) {
 		sizes = append(sizes, stat(t, h.b+path).Size)
 	}
-	if !slices.IsSorted(sizes) {
+	if !slices.IsSorted(sizes) || slices.Max(sizes) > sizes[0]+1 {
 		t.Errorf("from the last file to the first the sizes are %v, which no prefix of the writes gives", sizes)
 	}
 }
@@ -189,6 +188,9 @@ var cutOffTests = map[string]func(*testing.T, *holder){
 	"a write with O_SYNC": keptAfter(func(t *testing.T, dir string) {
 		put(t, open(t, dir+"/c/old", unix.O_WRONLY|unix.O_APPEND|unix.O_SYNC, 0), "more")
 	}),
+	"the flush for a backup or a task": func(t *testing.T, h *holder) {
+		keptAfter(func(t *testing.T, _ string) { check(t, h.c.Files(2).Flush(t.Context())) })(t, h)
+	},
 	"no fsync and no look": keptAfter(func(t *testing.T, dir string) {
 		eventually(t, func() error {
 			if n := crashtest.Count(t, dir).Pending; n > 0 {
@@ -215,14 +217,31 @@ var cutOffTests = map[string]func(*testing.T, *holder){
 		wantContent(t, h.a+"/f", "later")
 		wantContent(t, h.b+"/f", "later")
 	},
-	"neither time nor an fsync in another tree hides the loss": func(t *testing.T, h *holder) {
+	"a tree refuses changes until the loss is acknowledged": func(t *testing.T, h *holder) {
 		crashtest.Prepare(t, h.a+"2")
+		fd := open(t, h.a+"/b/old", unix.O_CREAT|unix.O_WRONLY, 0o644)
 		h.lose(t, func() error { return os.Mkdir(h.a+"/a/lost", 0o755) })
 		list(t, h.b+"/a")
 		h.reconnect()
-		_ = crashtest.Sync(h.a + "2") // it may report the loss too
-		h.c.Oversleep(2, time.Minute)
-		wantErr(t, crashtest.Sync(h.a), unix.EIO)
+		check(t, crashtest.Sync(h.a+"2"))
+		write(t, h.a+"2/f", "another tree works")
+		for _, setting := range []string{"on", "off"} {
+			h.c.Oversleep(2, time.Minute)
+			crashtest.SetWriteBack(t, h.b, setting)
+			wantErr(t, crashtest.Sync(h.a), unix.EIO)
+			wantErr(t, unix.Unlink(h.a+"/b/old"), unix.EIO)
+			wantErr(t, pwrite(fd, "later", 0), unix.EIO)
+			wantErr(t, unix.Rename(h.a+"2/f", h.a+"/f"), unix.EIO)
+			wantErr(t, unix.Rename(h.a, h.a+"-done"), unix.EIO)
+			wantErr(t, os.WriteFile(h.a+"/b/.dc/ctl", []byte("writeback on\n"), 0), unix.EIO)
+		}
+		eventually(t, func() error {
+			if got := crashtest.Count(t, h.a).Failed; !slices.Equal(got, []string{"data/tree"}) {
+				return fmt.Errorf("the failed trees are %q", got)
+			}
+			return nil
+		})
+		crashtest.SetWriteBack(t, h.a, "on")
 		write(t, h.a+"/a/lost", "the tree works again")
 		check(t, crashtest.Sync(h.a))
 		wantContent(t, h.b+"/a/lost", "the tree works again")
@@ -256,7 +275,7 @@ var cutOffTests = map[string]func(*testing.T, *holder){
 		h.lose(t, func() error { _, err := f.WriteString("better"); return errors.Join(err, f.Close()) })
 		list(t, h.b)
 		h.reconnect()
-		for _, later := range []time.Duration{0, 0, time.Minute} {
+		for _, later := range []time.Duration{0, time.Minute, 0} {
 			h.c.Oversleep(2, later)
 			wantErr(t, os.Rename(h.a+"/tmp", h.a+"/f"), unix.EIO)
 		}

@@ -95,7 +95,9 @@ func (f *FS) SetXAttr(cancel <-chan struct{}, in *fuse.SetXAttrIn, name string, 
 	if name == synth.FenceXattr {
 		return f.status(ctx, f.setFence(&in.InHeader, value))
 	}
-	f.keepOrder(ctx, nil)
+	if err := f.keepOrder(ctx, nil); err != nil {
+		return f.status(ctx, err)
+	}
 	if name == capabilities {
 		return f.status(ctx, f.setCapabilities(ctx, file.Ino(in.NodeId), value, in.Flags))
 	}
@@ -112,7 +114,9 @@ func (f *FS) RemoveXAttr(cancel <-chan struct{}, h *fuse.InHeader, name string) 
 	if name == synth.FenceXattr {
 		return f.status(ctx, f.setFence(h, nil))
 	}
-	f.keepOrder(ctx, nil)
+	if err := f.keepOrder(ctx, nil); err != nil {
+		return f.status(ctx, err)
+	}
 	if name == capabilities { // who may is the kernel's to say, as on a disk: it removes them in the name of whoever writes to the file or calls chown(2)
 		return f.status(ctx, f.removeCapabilities(ctx, file.Ino(h.NodeId)))
 	}

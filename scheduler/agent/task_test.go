@@ -2,7 +2,9 @@ package agent
 
 import (
 	"context"
+	"log/slog"
 	"testing"
+	"testing/synctest"
 
 	"missingos/scheduler/driver"
 	"missingos/scheduler/driver/shim"
@@ -44,4 +46,20 @@ func TestATaskWithoutARecordIsReportedLost(t *testing.T) {
 	if len(a.outcomes) != 1 || a.outcomes[0].What != work.Outcome_LOST || a.outcomes[0].Reason != "no record" {
 		t.Errorf("outcomes: %v", a.outcomes)
 	}
+}
+
+func TestTheEndOfATaskWaitsForWriteBackButNotForEver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := &Agent{cfg: Config{Runner: findsUnrecorded{}, Archive: emptyArchive{}}, tasks: map[string]*task{}}
+		early := -1
+		a.cfg.Log = slog.New(slog.DiscardHandler)
+		a.cfg.Flush = func(ctx context.Context) error {
+			<-ctx.Done()
+			early = len(a.outcomes)
+			return ctx.Err()
+		}
+		if a.add(&work.Attempt{Job: 1}, 1).run(t.Context()); early != 0 || len(a.outcomes) != 1 {
+			t.Errorf("%d outcomes before the flush ended and %d after, want 0 and 1", early, len(a.outcomes))
+		}
+	})
 }

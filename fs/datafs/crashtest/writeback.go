@@ -9,7 +9,10 @@ import (
 
 // Counters are a node's numbers of changes that were answered from memory: all, those not committed yet, and those
 // that never will be.
-type Counters struct{ Changes, Pending, Lost int }
+type Counters struct {
+	Changes, Pending, Lost int
+	Failed                 []string // trees
+}
 
 // SetWriteBack turns write-back "on" or "off" for the tree below dir.
 func SetWriteBack(t testing.TB, dir, setting string) {

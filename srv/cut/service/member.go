@@ -37,7 +37,7 @@ type Store interface {
 	Size(file.BlockID) (bytes int, here bool)
 }
 
-// MemberConfig is what a Member needs of its node. All fields are required.
+// MemberConfig is what a Member needs of its node. All fields but Flush are required.
 type MemberConfig struct {
 	Dir      string // is made when it is first needed
 	Replicas tree.Replicas
@@ -45,7 +45,9 @@ type MemberConfig struct {
 	Disk     func() tree.Disk
 	// Delete deletes those of the blocks that the node should not have, and asks [Member.Retain] about each.
 	Delete func(context.Context, []file.BlockID) error
-	Log    *slog.Logger
+	// Flush commits the node's changes to files with write-back.
+	Flush func(context.Context) error
+	Log   *slog.Logger
 }
 
 // A Member is one node's part in all cuts. Only daemons and root may call its service.
@@ -120,9 +122,14 @@ func (m *Member) local(g dc.GroupID) (replica.Cuttable, bool) {
 }
 
 // Open implements cutpb.MemberServer. It drops what an earlier attempt has left.
-func (m *Member) Open(_ context.Context, req *cutpb.CutRequest) (*cutpb.OpenReply, error) {
+func (m *Member) Open(ctx context.Context, req *cutpb.CutRequest) (*cutpb.OpenReply, error) {
 	if err := authorize(req.Header); err != nil {
 		return nil, err
+	}
+	if m.cfg.Flush != nil {
+		if err := m.cfg.Flush(ctx); err != nil {
+			return nil, err
+		}
 	}
 	reply := &cutpb.OpenReply{}
 	var leads []dc.GroupID

@@ -260,3 +260,16 @@ func TestEveryMethodRefusesAnOrdinaryUser(t *testing.T) {
 		}
 	}
 }
+
+func TestANodeWithUncommittedChangesDoesNotJoinACut(t *testing.T) {
+	for _, flushed := range []error{dc.Unavailable, nil} {
+		m := NewMember(MemberConfig{
+			Dir: t.TempDir(), Replicas: noReplicas{}, Log: slog.New(slog.DiscardHandler),
+			Disk:  func() tree.Disk { return tree.Disk{Free: 1000} },
+			Flush: func(context.Context) error { return flushed },
+		})
+		if _, err := m.Open(t.Context(), &cutpb.CutRequest{Header: root, Cut: 1}); !errors.Is(err, flushed) {
+			t.Errorf("got %v, want %v", err, flushed)
+		}
+	}
+}

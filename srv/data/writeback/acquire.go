@@ -19,7 +19,7 @@ import (
 const (
 	askAgainAfter  = time.Second     // about an inode that has no write-back, or was refused
 	settingTimeout = time.Second     // of the question for a setting
-	unansweredFor  = 5 * time.Second // how long a setting counts as off after that
+	unansweredFor  = 5 * time.Second // how long a setting counts as unknown after that
 	acquireTimeout = 4 * time.Second // a new leader takes 2 s
 	maxMarks       = 16_384
 	firstAhead     = 32
@@ -56,10 +56,16 @@ func (m *marks) clear() {
 	m.until = nil
 }
 
-func (c *Cache) enabled(ctx context.Context, ino file.Ino) bool { return c.treeOf(ctx, ino) != 0 }
+// unknownTree stands for a setting that could not be read. Changes there keep their order, but are not deferred.
+const unknownTree = ^file.Ino(0)
 
-// treeOf gives the directory that turns write-back on for ino, or 0. The directories on the way are leased as a rule.
-// A directory is always a current answer, and 0 can be a moment old.
+func isTree(tree file.Ino) bool { return tree != 0 && tree != unknownTree }
+
+// Ordered tells whether ino has write-back, or may have.
+func (c *Cache) Ordered(ctx context.Context, ino file.Ino) bool { return c.treeOf(ctx, ino) != 0 }
+
+// treeOf gives the directory that turns write-back on for ino, unknownTree, or 0. The directories on the way are leased
+// as a rule. A directory is always a current answer, and the others can be a moment old.
 func (c *Cache) treeOf(ctx context.Context, ino file.Ino) file.Ino {
 	if c.cfg.Worker || c.cfg.Format012.Check() != nil {
 		return 0
@@ -70,11 +76,13 @@ func (c *Cache) treeOf(ctx context.Context, ino file.Ino) file.Ino {
 	}
 	var asked []file.Ino
 	from, err := file.WritebackOrigin(ino, func(ino file.Ino) (file.Attr, error) {
-		if a, left := c.Leased(ino); left > 0 {
+		switch a, left := c.Leased(ino); {
+		case left > 0:
 			return a, nil
-		}
-		if c.disabled.has(ino) {
+		case c.disabled.has(ino):
 			return file.Attr{}, nil
+		case c.unknown.has(ino):
+			return file.Attr{}, dc.Unavailable
 		}
 		asked = append(asked, ino)
 		ctx, cancel := context.WithTimeout(c.asNode(ctx), settingTimeout)
@@ -83,14 +91,18 @@ func (c *Cache) treeOf(ctx context.Context, ino file.Ino) file.Ino {
 	})
 	switch {
 	case from.Settings.Writeback == file.On:
+		c.inUse.Store(true)
 		return from.Ino
-	case len(asked) == 0 || ctx.Err() != nil:
-	case err != nil:
-		c.disabled.set(unansweredFor, asked...)
-	default:
+	case err == nil || dc.KindOf(err) == dc.Stale:
 		c.disabled.set(askAgainAfter, asked...)
+		return 0
+	case ctx.Err() == nil:
+		c.unknown.set(unansweredFor, asked...)
 	}
-	return 0
+	if !c.inUse.Load() {
+		return 0
+	}
+	return unknownTree
 }
 
 // climbHeld is the part of that climb that leads through delegated inodes. It does not read the clock, which is a
@@ -111,8 +123,12 @@ func (c *Cache) climbHeld(ino file.Ino) (reached file.Ino, on bool) {
 // mayDefer tells whether the caller's changes depend on nothing but the inodes. The daemon's own are never deferred,
 // because it relies on their being durable.
 func (c *Cache) mayDefer(ctx context.Context) bool {
+	return !byDaemon(ctx) && !client.Conditional(ctx) && c.unrestricted(ctx)
+}
+
+func byDaemon(ctx context.Context) bool {
 	who, _ := dc.PrincipalOf(ctx)
-	return !(who.Daemon() && who.PID == 0) && !client.Conditional(ctx) && c.unrestricted(ctx)
+	return who.Daemon() && who.PID == 0
 }
 
 // unrestricted tells that the leader would check nothing for the caller that the state machine does not.
@@ -121,16 +137,16 @@ func (c *Cache) unrestricted(ctx context.Context) bool {
 	return !who.NeedsModes() && (c.cfg.Rules == nil || c.cfg.Rules().Free(who, dc.KindData))
 }
 
-// ExpectWrite tells whether a file has write-back. If so it tries to have it delegated, so that another node's look
-// at the file brings the write out.
-func (c *Cache) ExpectWrite(ctx context.Context, ino file.Ino) bool {
-	if !c.enabled(ctx, ino) {
-		return false
+// ExpectWrite gives the tree of a file that is [Cache.Ordered], or 0. It tries to have the file delegated, so that
+// another node's look at it brings the write out. It returns an error if the tree has failed.
+func (c *Cache) ExpectWrite(ctx context.Context, ino file.Ino) (tree file.Ino, _ error) {
+	if err := c.CheckTree(ctx, ino); err != nil {
+		return 0, err
 	}
-	if !c.holds(ino) && c.mayDefer(ctx) {
+	if tree = c.treeOf(ctx, ino); isTree(tree) && !c.holds(ino) && c.mayDefer(ctx) {
 		c.acquire(ctx, ino, false)
 	}
-	return true
+	return tree, nil
 }
 
 // acquire asks for an inode, and with ahead for some that follow it. It tells whether a change is worth another try.

@@ -2,6 +2,7 @@ package writeback
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"missingos/srv/dc"
@@ -12,7 +13,7 @@ import (
 
 // WriteBlock stores a block. With write-back it only names it, and the commit stores it.
 func (c *Cache) WriteBlock(ctx context.Context, ino file.Ino, content []byte) (file.Location, error) {
-	if !c.enabled(ctx, ino) {
+	if !c.Ordered(ctx, ino) {
 		return c.Data.WriteBlock(ctx, ino, content)
 	}
 	return c.NameBlock(content), nil
@@ -20,7 +21,7 @@ func (c *Cache) WriteBlock(ctx context.Context, ino file.Ino, content []byte) (f
 
 // WriteDurable is WriteBlock for a block that must be on disk before its commit, as all are with write-back.
 func (c *Cache) WriteDurable(ctx context.Context, ino file.Ino, content []byte) (file.Location, error) {
-	if !c.enabled(ctx, ino) {
+	if !c.Ordered(ctx, ino) {
 		return c.Data.WriteDurable(ctx, ino, content)
 	}
 	return c.NameBlock(content), nil
@@ -43,7 +44,10 @@ func (c *Cache) DiscardBlocks(ctx context.Context, blocks []file.Location) {
 // write is change for an entry that names blocks. If that goes to the leader, it stores them and updates them in place.
 func (c *Cache) write(ctx context.Context, e *entry, blocks []file.Location) (answered bool, err error) {
 	e.blocks = slices.Clone(blocks)
-	if answered, err := c.change(ctx, e); answered {
+	switch answered, err := c.change(ctx, e); {
+	case errors.Is(err, errLost): // dc.Stale keeps the mount from trying again
+		return true, dc.Errorf(dc.Stale, "", "", "%v", err)
+	case answered:
 		return true, err
 	}
 	var unstored []*file.Location

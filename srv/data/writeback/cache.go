@@ -30,22 +30,28 @@ type Cache struct {
 	*client.Data
 	cfg Config
 
+	recordPath, boot string // see Recover
+
 	keeper atomic.Pointer[file.Keeper]
 	writer atomic.Pointer[file.Writer]
 
 	turn     chan struct{} // holds a token while inodes are acquired or given back
 	active   atomic.Bool   // there is a session
 	sessions sync.WaitGroup
-	disabled marks // inodes that were not leased, and have no write-back
-	refused  marks // inodes that cannot be delegated
+	disabled marks        // inodes that were not leased, and have no write-back
+	unknown  marks        // inodes whose setting could not be read
+	inUse    atomic.Bool  // a tree with write-back has been met
+	failures atomic.Int64 // how often a tree has failed
+	refused  marks        // inodes that cannot be delegated
 
 	mu          sync.Mutex
 	session     *session
 	stopped     bool
 	progress    chan struct{} // closed when anything that calls wait for has happened; nil while none waits
 	stats       file.WritebackStats
-	loss        loss
-	free, spent int64 // the cluster's free bytes, and how many this node has written since it heard that
+	pending     map[file.Ino]int   // by tree, how often it is in the log
+	failed      map[file.Ino]error // trees, with the cause
+	free, spent int64              // the cluster's free bytes, and how many this node has written since it heard that
 }
 
 // New makes the cache of a client, which needs a block store unless it is a worker's. Call Stop before its Close.
@@ -57,6 +63,7 @@ func New(d *client.Data, cfg Config) *Cache {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
 	c := &Cache{Data: d, cfg: cfg, turn: make(chan struct{}, 1)}
+	c.pending, c.failed = map[file.Ino]int{}, map[file.Ino]error{}
 	d.SetOverlay(overlay{c})
 	return c
 }

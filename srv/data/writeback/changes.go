@@ -22,20 +22,21 @@ const (
 // change answers e from memory if it can. If not, the caller sends it to the leader; everything before it has then
 // been committed.
 func (c *Cache) change(ctx context.Context, e *entry) (answered bool, err error) {
-	if e.tree = c.treeOf(ctx, e.inos[0]); e.tree != 0 && c.deferrable(ctx, e) {
+	if c.deferrable(ctx, e) {
+		if err := c.checkEntry(ctx, e); err != nil {
+			return true, err
+		}
 		e.change.Caller = caller(ctx)
 		for range maxAcquires {
-			if err := c.apply(ctx, e); err != nil {
+			answered, err := c.apply(ctx, e)
+			if k := c.keeper.Load(); k != nil && answered && err == nil {
+				(*k).Changing(ctx, e.Touched)
+			}
+			if answered {
 				return true, err
 			}
-			if e.Lacks == 0 {
-				if k := c.keeper.Load(); k != nil {
-					(*k).Changing(ctx, e.Touched)
-				}
-				return true, nil
-			}
-			near := c.GroupOf(e.Lacks.Slot()) == c.GroupOf(e.inos[0].Slot())
-			if !near || !c.enabled(ctx, e.Lacks) || !c.acquire(ctx, e.Lacks, e.change.GetMake() == nil) {
+			near := e.Lacks != 0 && c.GroupOf(e.Lacks.Slot()) == c.GroupOf(e.inos[0].Slot())
+			if !near || !isTree(c.treeOf(ctx, e.Lacks)) || !c.acquire(ctx, e.Lacks, e.change.GetMake() == nil) {
 				break
 			}
 		}
@@ -44,24 +45,25 @@ func (c *Cache) change(ctx context.Context, e *entry) (answered bool, err error)
 	return err != nil, err
 }
 
-// passOn prepares for sending e to the leader, unless a loss forbids it.
-func (c *Cache) passOn(ctx context.Context, e *entry) (err error) {
+// passOn prepares for sending e to the leader, unless its tree has failed.
+func (c *Cache) passOn(ctx context.Context, e *entry) error {
 	if err := c.yield(ctx, e.inos...); err != nil {
 		return err
 	}
-	if e.tree == 0 && c.justLost() {
-		if e.tree, err = c.exactTreeOf(ctx, e.inos[0]); err != nil {
-			return err
-		}
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.checkLossLocked(e)
+	return c.checkEntry(ctx, e)
 }
 
+// deferrable sets e.trees and e.failures.
 func (c *Cache) deferrable(ctx context.Context, e *entry) bool {
-	return !slices.ContainsFunc(e.inos[1:], func(ino file.Ino) bool { return !c.enabled(ctx, ino) }) &&
-		!slices.ContainsFunc(e.blocks, func(l file.Location) bool { return l.Unstored == nil }) &&
+	e.failures = c.failures.Load()
+	for _, ino := range e.inos {
+		tree := c.treeOf(ctx, ino)
+		if !isTree(tree) {
+			return false
+		}
+		e.trees = append(e.trees, tree)
+	}
+	return !slices.ContainsFunc(e.blocks, func(l file.Location) bool { return l.Unstored == nil }) &&
 		data.Deferrable(e.change) && c.mayDefer(ctx)
 }
 
@@ -104,7 +106,6 @@ func (c *Cache) Make(ctx context.Context, m file.Make) (a file.Attr, existed boo
 // Link gives a file another name.
 func (c *Cache) Link(ctx context.Context, ino, dir file.Ino, name string) (file.Attr, error) {
 	e := newEntry(dir, ino)
-	e.renames = ino
 	e.change.Op = &command.DataCommand_Link{Link: &command.DataLink{
 		Ino: uint64(ino), Parent: uint64(dir), Name: []byte(name),
 	}}
@@ -131,13 +132,6 @@ func (c *Cache) Rename(
 	ctx context.Context, dir file.Ino, name string, newDir file.Ino, newName string, flags uint32,
 ) (gone file.Ino, err error) {
 	e := newEntry(dir, newDir)
-	if c.active.Load() || c.Stats().Lost > 0 {
-		a, err := c.Lookup(ctx, dir, name)
-		if err != nil {
-			return 0, err
-		}
-		e.renames = a.Ino
-	}
 	e.change.Op = &command.DataCommand_Rename{Rename: &command.DataRename{
 		Parent: uint64(dir), Name: []byte(name), NewParent: uint64(newDir), NewName: []byte(newName),
 		Flags: flags, Whiteout: flags&data.RenameWhiteout != 0,
@@ -255,7 +249,7 @@ func (c *Cache) Clone(ctx context.Context, w file.Clone) (n int64, to file.Attr,
 			return 0, to, dc.Errorf(dc.Unsupported, "clone", w.To.String(), "with write-back small files are copied")
 		}
 	}
-	if err := c.passOn(ctx, newEntry(w.To, w.From)); err != nil {
+	if err := cmp.Or(c.yield(ctx, w.To, w.From), c.CheckTree(ctx, w.To)); err != nil {
 		return 0, to, err
 	}
 	return c.Data.Clone(ctx, w)
@@ -269,12 +263,21 @@ func (c *Cache) RemoveTree(ctx context.Context, dir file.Ino, name string) (gone
 	return c.Data.RemoveTree(ctx, dir, name)
 }
 
-// Configure changes the settings of a tree. It is never deferred.
+// Configure changes the settings of a tree, and acknowledges a loss that it had before the call. It is never deferred.
 func (c *Cache) Configure(ctx context.Context, dir file.Ino, s file.Settings) error {
-	if err := c.yield(ctx, dir); err != nil {
+	acknowledges := s.Writeback != file.Inherited && c.failure(dir) != nil
+	err := c.yield(ctx, dir)
+	if err == nil && !acknowledges {
+		err = c.CheckTree(ctx, dir)
+	}
+	if err != nil {
 		return err
 	}
-	defer c.disabled.clear()
-	defer c.refused.clear()
-	return c.Data.Configure(ctx, dir, s)
+	if err = c.Data.Configure(ctx, dir, s); err == nil && acknowledges {
+		c.acknowledge(dir)
+	}
+	c.disabled.clear()
+	c.unknown.clear()
+	c.refused.clear()
+	return err
 }

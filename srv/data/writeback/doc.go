@@ -7,9 +7,11 @@
 //   - The log holds those changes until they are committed, in order and in batches. There is one for all groups.
 //   - A session lasts from the first delegation until all are given back together: at a recall, at a limit, after a
 //     pause, or when the daemon stops. Without a session nothing runs.
+//   - A tree has failed on this node if changes in it were lost. Unlike a power cut, that leaves programs running
+//     which rely on them, so it refuses changes until somebody acknowledges the loss.
 //
 // A change that cannot be deferred waits until the log is committed, and then goes to the leader.
 //
 // Lock order: Cache.turn, any lock of the mount or of the client's cache, Cache.mu, and the client's lock on open
-// files. Nothing blocks under Cache.mu.
+// files. Nothing waits for another node or for a sync under Cache.mu.
 package writeback

@@ -25,12 +25,12 @@ const (
 
 // An entry is a change in the log.
 type entry struct {
-	change  *command.DataCommand
-	inos    []file.Ino      // those that it names; the first decides the group
-	blocks  []file.Location // in the order of data.BlocksOf
-	open    bool            // the inode that it makes is open
-	renames file.Ino        // the file that it gives a new name, if any
-	tree    file.Ino        // see Cache.treeOf
+	change   *command.DataCommand
+	inos     []file.Ino      // those that it names; the first decides the group
+	blocks   []file.Location // in the order of data.BlocksOf
+	open     bool            // the inode that it makes is open
+	trees    []file.Ino      // of inos
+	failures int64           // Cache.failures before its trees were checked
 
 	// Set when it is applied.
 	data.Outcome
@@ -40,29 +40,38 @@ type entry struct {
 	bytes  int // with its blocks
 }
 
-// apply makes a change in memory and logs it, unless it sets e.Lacks. It blocks while the log is too far behind.
-func (c *Cache) apply(ctx context.Context, e *entry) (err error) {
+// apply makes a change in memory and logs it, or refuses it. If it has no answer, e.Lacks may say what is missing. It
+// blocks while the log is too far behind.
+func (c *Cache) apply(ctx context.Context, e *entry) (answered bool, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for c.mustWaitLocked(e) {
 		nudge(c.session.hurry)
 		if err := c.waitLocked(ctx); err != nil {
-			return err
+			return true, err
 		}
 	}
-	if err := c.checkLossLocked(e); err != nil {
-		return err
+	if e.Lacks = 0; e.failures != c.failures.Load() {
+		return false, nil
 	}
 	d := c.session.holding(e.inos[0])
 	if d == nil {
 		e.Lacks = e.inos[0]
-		return nil
+		return false, nil
+	}
+	defer func() {
+		if e.under == nil {
+			c.addPendingLocked(e.trees, -1)
+		}
+	}()
+	if !c.addPendingLocked(e.trees, 1) {
+		return false, nil
 	}
 	if m := e.change.GetMake(); m != nil {
 		m.Seq = d.nextSeq
 	}
 	if e.Outcome, err = d.rows.Apply(e.change); err != nil || e.Lacks != 0 {
-		return err
+		return err != nil, err
 	}
 	if e.open {
 		c.Opened(file.Ino(e.Result.Inode.Ino))
@@ -70,7 +79,7 @@ func (c *Cache) apply(ctx context.Context, e *entry) (err error) {
 	if e.Rows > 0 {
 		c.appendLocked(d, e)
 	}
-	return nil
+	return true, nil
 }
 
 func (c *Cache) mustWaitLocked(e *entry) bool {
@@ -118,11 +127,14 @@ func (c *Cache) drainLocked(ctx context.Context) error {
 	return nil
 }
 
-// Flush waits until the changes so far have left the log. Unlike [Cache.Sync] it reports no loss.
+// Flush waits until the changes so far, with the writes to open files, are committed or lost.
 func (c *Cache) Flush(ctx context.Context) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.drainLocked(ctx)
+	if w := c.writer.Load(); w != nil {
+		if err := (*w).Publish(ctx); err != nil {
+			return err
+		}
+	}
+	return c.yield(ctx)
 }
 
 // commitLog commits batches until the session ends with an empty log, or one fails for good.
@@ -180,6 +192,7 @@ func (c *Cache) committedLocked(s *session, batch []*entry) {
 			e.under.rows.Placed(l)
 		}
 		e.under.committed++
+		c.addPendingLocked(e.trees, -1)
 		s.logBytes -= e.bytes
 	}
 	if s.log = slices.Delete(s.log, 0, len(batch)); len(batch) > 0 {

@@ -2,10 +2,11 @@ package writeback
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
+	"path"
 	"slices"
-	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
@@ -13,98 +14,133 @@ import (
 	"missingos/storage/machine/data"
 )
 
-const (
-	namedLosses = 32 // changes that the daemon's log names
-	// failFor is how long a tree refuses changes after a loss. Unlike a crash, a loss leaves the programs running, and
-	// `cp old new && rm old` must not go on.
-	failFor = 10 * time.Second
-)
+const namedLosses = 32 // changes that the daemon's log names
 
-// A loss is what callers have yet to be told about dropped changes.
-type loss struct {
-	err   error
-	at    time.Duration     // of Config.Clock
-	trees map[file.Ino]bool // in which they were made; true until an fsync has reported that
-	inos  map[file.Ino]bool // that they touched; true if they wrote its content
-}
+var errLost = errors.New("this node may have lost its last changes")
 
-// Sync waits until all changes so far are durable. After a loss it fails as long as changes do, and at least once for
-// each tree and each inode that was concerned.
+// Sync waits until all changes so far are durable. It fails if the tree of ino has.
 func (c *Cache) Sync(ctx context.Context, ino file.Ino) error {
-	if err := c.Flush(ctx); err != nil || c.Stats().Lost == 0 {
+	if err := c.yield(ctx); err != nil {
 		return err
 	}
-	tree, err := c.exactTreeOf(ctx, ino)
+	return c.CheckTree(ctx, ino)
+}
+
+// CheckTree returns an error if ino is in a failed tree. It asks the leaders only while there is such a tree.
+func (c *Cache) CheckTree(ctx context.Context, ino file.Ino) error {
+	if !c.anyFailed() || byDaemon(ctx) {
+		return nil
+	}
+	// Unlike treeOf this does not give up early, and finds a tree for which another node has turned write-back off.
+	node := c.asNode(ctx)
+	top, err := file.WritebackOrigin(ino, func(ino file.Ino) (file.Attr, error) { return c.Stat(node, ino, 0) })
+	if err != nil && dc.KindOf(err) != dc.Stale {
+		return err
+	}
+	cause := c.failure(top.Ino)
+	if cause == nil {
+		return nil
+	}
+	return dc.Errorf(dc.Internal, "write-back", c.nameOf(ctx, top.Ino), `%w in this tree (%v); check its files, `+
+		`then write "writeback on" to its .dc/ctl on this node`, errLost, cause)
+}
+
+// checkEntry is CheckTree for all that e uses. The source of a rename may be the top of a tree.
+func (c *Cache) checkEntry(ctx context.Context, e *entry) error {
+	if !c.anyFailed() {
+		return nil
+	}
+	for _, ino := range e.inos {
+		if err := c.CheckTree(ctx, ino); err != nil {
+			return err
+		}
+	}
+	r := e.change.GetRename()
+	if r == nil {
+		return nil
+	}
+	a, err := c.Lookup(ctx, file.Ino(r.Parent), string(r.Name))
 	if err != nil {
 		return err
 	}
+	return c.CheckTree(ctx, a.Ino)
+}
+
+// FailedTrees names the failed trees, and forgets those that have been removed.
+func (c *Cache) FailedTrees(ctx context.Context) []string {
+	ctx, cancel := context.WithTimeout(ctx, settingTimeout)
+	defer cancel()
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	if _, touched := c.loss.inos[ino]; !touched && !c.loss.trees[tree] && !c.failingLocked(tree) {
-		return nil
-	}
-	if delete(c.loss.inos, ino); c.loss.trees[tree] {
-		c.loss.trees[tree] = false
-	}
-	return dc.Wrap(c.loss.err, "fsync", ino.String())
-}
-
-// exactTreeOf is treeOf for use after a loss. treeOf takes a setting for off if the outage kept it from being read.
-func (c *Cache) exactTreeOf(ctx context.Context, ino file.Ino) (file.Ino, error) {
-	ctx = c.asNode(ctx)
-	from, err := file.WritebackOrigin(ino, func(ino file.Ino) (file.Attr, error) { return c.Stat(ctx, ino, 0) })
-	if dc.KindOf(err) == dc.Stale || err == nil && from.Settings.Writeback != file.On {
-		return 0, nil
-	}
-	return from.Ino, err
-}
-
-func (c *Cache) justLost() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.loss.err != nil && c.cfg.Clock() < c.loss.at+failFor
-}
-
-func (c *Cache) failingLocked(tree file.Ino) bool {
-	_, concerned := c.loss.trees[tree]
-	return concerned && c.cfg.Clock() < c.loss.at+failFor
-}
-
-// checkLossLocked refuses changes just after a loss. Later it refuses once more to give a new name to a file whose
-// writes were dropped, since that may replace a good one.
-func (c *Cache) checkLossLocked(e *entry) error {
-	switch {
-	case c.failingLocked(e.tree):
-	case c.loss.inos[e.renames]:
-		c.loss.inos[e.renames] = false
-	default:
-		return nil
-	}
-	return c.loss.err
-}
-
-// loseLocked notes that changes have been dropped, and gives the inodes that they touched.
-func (c *Cache) loseLocked(dropped []*entry, cause error) (inos []file.Ino) {
-	if len(dropped) == 0 {
-		return nil
-	}
-	kind := dc.Unavailable
-	if dc.KindOf(cause) == dc.NoSpace {
-		kind = dc.NoSpace
-	}
-	c.stats.Lost += int64(len(dropped))
-	c.loss.at = c.cfg.Clock()
-	maps.DeleteFunc(c.loss.trees, func(_ file.Ino, untold bool) bool { return !untold })
-	c.loss.err = dc.Errorf(kind, "", "", "up to %d changes with write-back were lost (the node's log names them): %v",
-		len(dropped), cause)
-	if c.loss.inos == nil || len(c.loss.inos) > file.MaxDelegated {
-		c.loss.inos, c.loss.trees = map[file.Ino]bool{}, map[file.Ino]bool{}
-	}
-	for _, e := range dropped {
-		for _, ino := range e.Touched {
-			c.loss.inos[ino] = c.loss.inos[ino] || e.change.GetCommit() != nil || e.change.GetAppend() != nil
+	trees := slices.Sorted(maps.Keys(c.failed))
+	c.mu.Unlock()
+	names := []string{}
+	for _, tree := range trees {
+		if a, err := c.Stat(c.asNode(ctx), tree, 0); dc.KindOf(err) == dc.Stale || err == nil && a.Nlink == 0 {
+			c.acknowledge(tree)
+		} else {
+			names = append(names, c.nameOf(ctx, tree))
 		}
-		c.loss.trees[e.tree], inos = true, append(inos, e.Touched...)
+	}
+	return names
+}
+
+// nameOf gives the path of a directory below /dc, or its inode if the caller cannot find that out.
+func (c *Cache) nameOf(ctx context.Context, dir file.Ino) string {
+	if below := c.Path(ctx, dir); below != "" || dir == file.Root {
+		return path.Join(dc.KindData, below)
+	}
+	return dir.String()
+}
+
+func (c *Cache) anyFailed() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.failed) > 0
+}
+
+func (c *Cache) failure(tree file.Ino) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.failed[tree]
+}
+
+// Fail fails a tree of [Cache.ExpectWrite], because writes were dropped before they reached the log.
+func (c *Cache) Fail(tree file.Ino, cause error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if tree != unknownTree {
+		c.failLocked(tree, cause)
+		c.recordLocked()
+	}
+}
+
+func (c *Cache) failLocked(tree file.Ino, cause error) {
+	if c.failed[tree] != nil {
+		return
+	}
+	c.failed[tree] = cause
+	c.failures.Add(1)
+	c.cfg.Log.Error(`changes may be lost, so this node refuses more in their tree until "writeback on" is written to `+
+		`its .dc/ctl here; data/.dc/writeback has its path`, "inode", uint64(tree), "err", cause)
+}
+
+func (c *Cache) acknowledge(tree file.Ino) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.failed, tree)
+	c.recordLocked()
+	c.cfg.Log.Info("a loss of changes with write-back was acknowledged", "inode", uint64(tree))
+}
+
+// loseLocked fails the trees of changes that have been dropped, and gives the inodes that they touched.
+func (c *Cache) loseLocked(dropped []*entry, cause error) (inos []file.Ino) {
+	c.stats.Lost += int64(len(dropped))
+	for _, e := range dropped {
+		for _, tree := range e.trees {
+			c.failLocked(tree, cause)
+		}
+		c.addPendingLocked(e.trees, -1)
+		inos = append(inos, e.Touched...)
 	}
 	slices.Sort(inos)
 	return slices.Compact(inos)

@@ -197,7 +197,7 @@ func (c *Cache) Xattrs(ctx context.Context, ino file.Ino) (names []string, err e
 
 // Permit asks the leader whether the caller may use an inode, once it knows the inode's present path.
 func (c *Cache) Permit(ctx context.Context, a file.Access) (path string, err error) {
-	if err := c.Flush(ctx); err != nil {
+	if err := c.yield(ctx); err != nil {
 		return "", err
 	}
 	return c.Data.Permit(ctx, a)

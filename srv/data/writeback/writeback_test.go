@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -225,4 +226,52 @@ func TestStopCommitsTheLog(t *testing.T) {
 	x.check(x.files.Stop(x.ctx))
 	x.Deafen(2, true)
 	x.wantEntries(x.top, made)
+}
+
+// restart gives the failed trees of a daemon that starts with a copy of a record.
+func (x *tree) restart(record string) []string {
+	text, err := os.ReadFile(record)
+	x.check(errors.Join(err, os.WriteFile(record+".copy", text, 0o600)))
+	next := writeback.New(x.Client(3), writeback.Config{Node: 3})
+	x.check(next.Recover(record + ".copy"))
+	ctx, cancel := context.WithCancel(x.ctx)
+	cancel() // so that it recalls nothing
+	return next.FailedTrees(ctx)
+}
+
+func TestTheNextDaemonKnowsOfUncommittedChanges(t *testing.T) {
+	var stalled atomic.Bool
+	x := newTree(t, datatest.Through(func(ctx context.Context, q any, deliver func(context.Context) error) error {
+		if _, ok := q.(*dcpb.DataWriteBackRequest); ok && stalled.Load() {
+			return dc.Errorf(dc.Unavailable, "", "", "stalled")
+		}
+		return deliver(ctx)
+	}))
+	record := t.TempDir() + "/record"
+	x.check(x.files.Recover(record))
+	want := func(when string, failed int) {
+		if got := x.restart(record); len(got) != failed {
+			t.Errorf("%s: the failed trees are %q, want %d", when, got, failed)
+		}
+	}
+	stalled.Store(true)
+	x.hold(x.top)
+	want("before the commit", 1)
+	stalled.Store(false)
+	x.check(x.files.Sync(x.ctx, x.top))
+	want("after fsync", 0)
+	x.files.Fail(x.top, dc.Unavailable)
+	if err := x.files.Configure(as(t, 2, 1001), x.top, file.Settings{Writeback: file.On}); err == nil {
+		t.Error("another user acknowledged the loss")
+	}
+	want("after a loss", 1)
+	x.set(x.top, file.On)
+	want("after its acknowledgement", 0)
+}
+
+func TestNothingIsDeferredWithoutARecord(t *testing.T) {
+	x := newTree(t)
+	if x.check(x.files.Recover(t.TempDir() + "/missing/record")); x.deferred(x.top) {
+		t.Error("a change was deferred")
+	}
 }

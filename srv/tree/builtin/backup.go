@@ -15,6 +15,7 @@ func (b *set) backupTree() tree.Tree {
 	return tree.Tree{Name: "backup", Open: func(env *tree.Env) (tree.Parts, error) {
 		member := service.NewMember(service.MemberConfig{
 			Dir: filepath.Join(env.Dir, "backup"), Replicas: env.Replicas, Store: b.store, Disk: env.Disk, Log: env.Log,
+			Flush: b.writeback.Flush,
 			Delete: func(ctx context.Context, ids []file.BlockID) error {
 				req := &dcpb.BlockDeleteRequest{}
 				for _, id := range ids {

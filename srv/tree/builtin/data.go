@@ -69,6 +69,10 @@ func (b *set) openData(env *tree.Env) (tree.Parts, error) {
 	cache := writeback.New(b.data, writeback.Config{
 		Node: env.Node, Format012: env.Format012, Worker: env.Worker, Rules: env.Auth.Rules, Log: env.Log,
 	})
+	if err := cache.Recover(filepath.Join(env.Dir, "writeback")); err != nil {
+		b.data.Close()
+		return tree.Parts{}, errors.Join(err, store.Close())
+	}
 	files := datafs.New(datafs.Config{
 		Service: cache, Path: filepath.Join(env.Mountpoint, "data"), Door: env.Door, Node: env.Node, Log: env.Log,
 		Auth: env.Auth, Worker: env.Worker,
