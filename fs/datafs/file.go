@@ -257,6 +257,10 @@ func (f *FS) reopen(ctx context.Context, in *fuse.CreateIn, a file.Attr, out *fu
 	if a.IsDir() {
 		return a, dc.Errorf(dc.IsDir, "open", a.Ino.String(), "")
 	}
+	// The kernel has not checked the mode, and an open that is answered from memory does not.
+	if _, err := f.cfg.Service.Stat(ctx, a.Ino, access(in.Flags)); err != nil {
+		return a, err
+	}
 	by, c, err := f.openAs(ctx, &in.InHeader, a.Ino, access(in.Flags))
 	if err != nil {
 		return a, err

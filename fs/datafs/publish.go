@@ -300,6 +300,9 @@ func (n *inode) publishTail(ctx context.Context) error {
 func (n *inode) appended(commit *file.Commit, attr file.Attr, err error) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	if _, ok := errors.AsType[unsentError](err); ok {
+		return err
+	}
 	if err != nil {
 		switch dc.KindOf(err) {
 		case dc.Unavailable, dc.Interrupted, dc.Internal:

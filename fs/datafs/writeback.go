@@ -35,6 +35,12 @@ type Writeback interface {
 	Stats() file.WritebackStats
 }
 
+// An unsentError is that of a change which has certainly not been made.
+type unsentError interface {
+	error
+	Unsent()
+}
+
 // deferredFiles are the files with write-back that have buffered writes. A write first publishes the others, so
 // there are several only after concurrent writes, which have no order. Its lock is taken last.
 type deferredFiles struct {

@@ -17,18 +17,21 @@ import (
 
 	"missingos/fs/datafs/crashtest"
 	"missingos/srv/data/datatest"
+	"missingos/srv/data/writeback"
 	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
 )
 
 // A holder is node 2 of a cluster of its own, with a tree that has write-back. It can be cut off before any batch.
 type holder struct {
-	c       *datatest.Cluster
-	a, b    string       // the tree on the holder and on another node
-	batches atomic.Int64 // how many more get through
-	lossy   atomic.Bool  // every other batch loses its reply
-	silent  chan struct{}
-	cutOff  func()
+	c         *datatest.Cluster
+	a, b      string       // the tree on the holder and on another node
+	batches   atomic.Int64 // how many more get through
+	lossy     atomic.Bool  // every other batch loses its reply
+	impatient atomic.Bool
+	silent    chan struct{}
+	cutOff    func()
 }
 
 func newHolder(t *testing.T, opts ...datatest.Option) *holder {
@@ -42,7 +45,7 @@ func newHolder(t *testing.T, opts ...datatest.Option) *holder {
 		return holderConn{cc, h}
 	}
 	h.c = datatest.New(t, 3, append(opts, datatest.Over(line))...)
-	h.a, h.b = mount(t, h.c, 2)+"/tree", mount(t, h.c, 1)+"/tree"
+	h.a, h.b = mountOf(t, impatient{h.c.Files(2), h}, 2)+"/tree", mount(t, h.c, 1)+"/tree"
 	crashtest.Prepare(t, h.a)
 	t.Cleanup(crashtest.WantWriteBack(t, h.a))
 	t.Cleanup(h.reconnect)
@@ -281,4 +284,33 @@ var cutOffTests = map[string]func(*testing.T, *holder){
 		}
 		wantContent(t, h.b+"/f", "good")
 	},
+}
+
+// impatient gives up on appends at once while the holder is cut off, as it would after dc.OpTimeout.
+type impatient struct {
+	*writeback.Cache
+	h *holder
+}
+
+func (s impatient) Append(ctx context.Context, a file.Append) (file.Attr, int64, error) {
+	if s.h.impatient.Load() && s.h.batches.Load() < 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, 0)
+		defer cancel()
+	}
+	return s.Cache.Append(ctx, a)
+}
+
+func TestAnAppendThatWaitedForWriteBackInVainIsKept(t *testing.T) {
+	h := newHolder(t)
+	h.impatient.Store(true)
+	fd := open(t, h.a+"-plain", unix.O_CREAT|unix.O_WRONLY|unix.O_APPEND, 0o644)
+	put(t, fd, "kept")
+	h.lose(t, func() error { return os.Mkdir(h.a+"/a/late", 0o755) })
+	reconnect := time.AfterFunc(time.Second, h.reconnect) // if the append was published earlier, fsync waits
+	defer reconnect.Stop()
+	_ = unix.Fsync(fd)
+	h.reconnect()
+	check(t, unix.Fsync(fd))
+	wantContent(t, h.b+"-plain", "kept")
 }

@@ -1,6 +1,7 @@
 package datafs_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -11,6 +12,9 @@ import (
 
 	"missingos/fs/datafs/crashtest"
 	"missingos/srv/data/datatest"
+	"missingos/srv/data/writeback"
+	"missingos/srv/dc"
+	"missingos/srv/dc/file"
 )
 
 func TestWriteBackPromises(t *testing.T) { inWriteBackTrees(t, writeBackTests) }
@@ -177,4 +181,27 @@ func TestWriteBackAcknowledgesNothingThatCannotBeStored(t *testing.T) {
 	crashtest.SetWriteBack(t, a, "on")
 	wantErr(t, os.WriteFile(a+"/f", []byte(pattern(100_000)), 0o644), unix.ENOSPC)
 	check(t, os.Remove(a+"/f"))
+}
+
+// rootIsFirst lets root make each file between the kernel's lookup and its creation.
+type rootIsFirst struct{ *writeback.Cache }
+
+func (s rootIsFirst) Make(ctx context.Context, m file.Make) (file.Attr, bool, error) {
+	root := dc.WithPrincipal(ctx, dc.Principal{Node: 2, PID: 1})
+	if a, _, err := s.Cache.Make(root, file.Make{Dir: m.Dir, Name: m.Name, Mode: file.Regular | 0o600}); err != nil {
+		return a, false, err
+	}
+	return s.Cache.Make(ctx, m)
+}
+
+func TestACreationThatFindsAFileChecksItsMode(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs another user")
+	}
+	a := mountOf(t, rootIsFirst{datatest.New(t, 3).Files(2)}, 2)
+	for _, setting := range []string{"off", "on"} {
+		crashtest.SetWriteBack(t, a, setting)
+		create := func() error { return tryOpen(a+"/"+setting, unix.O_CREAT|unix.O_RDWR) }
+		wantErr(t, asUser(1001, nil, create), unix.EACCES)
+	}
 }

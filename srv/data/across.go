@@ -1,6 +1,7 @@
 package data
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -124,6 +125,12 @@ func (x *crossing) attempt(ctx context.Context) (*command.DataResult, error) {
 	if err != nil {
 		x.settle(ctx, nil)
 		return nil, err
+	}
+	var delegated file.Ino
+	err = x.r.Local(func(rd storage.Reader) error { delegated = data.Blocker(rd, x.c); return nil })
+	if err != nil || delegated != 0 {
+		x.settle(ctx, nil)
+		return nil, cmp.Or(err, x.s.recallInode(ctx, x.r, delegated, 0), errTaken)
 	}
 	res, err := x.s.settled(ctx, x.r, x.h, x.c, x.id)
 	if err == nil || !unknown(err) {

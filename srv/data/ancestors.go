@@ -31,6 +31,9 @@ func (s *Service) Ancestors(ctx context.Context, q *dcpb.DataStatRequest) (*dcpb
 		return nil, err
 	}
 	out, dir := &dcpb.DataAncestorsReply{}, file.Ino(q.Ino)
+	if err := s.recallAncestors(ctx, r, dir); err != nil {
+		return nil, err
+	}
 	return out, r.View(ctx, func(rd storage.Reader) error {
 		if !data.LoadShare(rd).Has(dir.Slot()) {
 			return data.NotFree(dir)
@@ -83,6 +86,9 @@ func (c *accessCheck) climb(ctx context.Context, link data.Link) (at location, _
 
 // ancestors returns dir and some directories above it, or none if dir is gone. They must not be changed.
 func (c *accessCheck) ancestors(ctx context.Context, dir file.Ino) (above []*command.DataInode, _ error) {
+	if err := c.s.recallAncestors(ctx, c.replica, dir); err != nil {
+		return nil, err
+	}
 	here := false
 	err := c.replica.Local(func(rd storage.Reader) error {
 		if here = data.LoadShare(rd).Has(dir.Slot()); here {

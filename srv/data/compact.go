@@ -131,6 +131,9 @@ func (s *Service) compact(ctx context.Context, r replica.Replica, ino file.Ino, 
 	if err != nil {
 		return err
 	}
+	if s.holderIsSilent(r, ino) {
+		return dc.Errorf(dc.Unavailable, "compact", ino.String(), "it is delegated to a node that does not answer")
+	}
 	if err := s.recallInode(ctx, r, ino, 0); err != nil {
 		return err
 	}

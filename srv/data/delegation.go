@@ -48,6 +48,9 @@ func (s *Service) Delegate(ctx context.Context, q *dcpb.DataDelegateRequest) (*d
 			file.MaxDelegatedAhead)
 	}
 	p := &picker{q: q, holders: &t.holders, leases: s.leases(r.Group())}
+	if err := p.leases.AwaitReclaims(ctx); err != nil {
+		return nil, err
+	}
 	var refused file.Ino
 	if err := r.Local(func(rd storage.Reader) error { refused = p.pick(rd); return nil }); err != nil {
 		return nil, err

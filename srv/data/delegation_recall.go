@@ -168,8 +168,7 @@ func (s *Service) KeepDelegation(
 
 // recallInode waits until the delegation that has ino has ended, unless there is none or it is of the session except.
 func (s *Service) recallInode(ctx context.Context, r replica.Replica, ino file.Ino, except uint64) error {
-	var d *command.DataDelegation
-	err := r.Local(func(rd storage.Reader) error { d = data.LoadDelegations(rd).Of(rd, ino); return nil })
+	d, err := delegationOf(r, ino)
 	if err != nil || d == nil || d.Session == except {
 		return err
 	}
@@ -178,9 +177,30 @@ func (s *Service) recallInode(ctx context.Context, r replica.Replica, ino file.I
 
 // recallFor recalls the delegations for which the machine would refuse c.
 func (s *Service) recallFor(ctx context.Context, r replica.Replica, c *command.DataCommand) error {
+	return s.recallEach(ctx, r, func(rd storage.Reader) file.Ino { return data.Blocker(rd, c) })
+}
+
+// recallAncestors recalls a page of directories from dir upwards, whose modes and names a permission depends on.
+func (s *Service) recallAncestors(ctx context.Context, r replica.Replica, dir file.Ino) error {
+	return s.recallEach(ctx, r, func(rd storage.Reader) file.Ino {
+		all := data.LoadDelegations(rd)
+		if len(all) == 0 {
+			return 0
+		}
+		for _, in := range data.Ancestors(rd, dir, ancestorsPage) {
+			if all.Of(rd, file.Ino(in.Ino)) != nil {
+				return file.Ino(in.Ino)
+			}
+		}
+		return 0
+	})
+}
+
+// recallEach recalls the delegated inodes that next finds, until it gives 0.
+func (s *Service) recallEach(ctx context.Context, r replica.Replica, next func(storage.Reader) file.Ino) error {
 	for {
 		var ino file.Ino
-		err := r.Local(func(rd storage.Reader) error { ino = data.Blocker(rd, c); return nil })
+		err := r.Local(func(rd storage.Reader) error { ino = next(rd); return nil })
 		if err != nil || ino == 0 {
 			return err
 		}
@@ -188,6 +208,19 @@ func (s *Service) recallFor(ctx context.Context, r replica.Replica, c *command.D
 			return err
 		}
 	}
+}
+
+// holderIsSilent tells whether ino is delegated to a node that has missed its renewals. Background work leaves such an
+// inode alone, so that the node can still commit its log when it is back.
+func (s *Service) holderIsSilent(r replica.Replica, ino file.Ino) bool {
+	t := s.leaders.Of(r.Group())
+	if t == nil || t.holders.idle() {
+		return false
+	}
+	d, _ := delegationOf(r, ino) // the caller's next use of r fails too
+	t.holders.mu.Lock()
+	defer t.holders.mu.Unlock()
+	return d != nil && time.Since(t.holders.holderLocked(d.Id).heard) > 2*recallPoll
 }
 
 // recallAll waits until the delegations that exist now have ended.
@@ -230,6 +263,11 @@ func undelegate(ctx context.Context, r replica.Replica, id uint64) error {
 	op := &command.DataCommand_Undelegate{Undelegate: &command.DataUndelegate{Id: id}}
 	_, err := propose(ctx, r, r.NewID(), &command.DataCommand{Version: data.WritebackVersion, Op: op})
 	return err
+}
+
+func delegationOf(r replica.Replica, ino file.Ino) (d *command.DataDelegation, _ error) {
+	err := r.Local(func(rd storage.Reader) error { d = data.LoadDelegations(rd).Of(rd, ino); return nil })
+	return d, err
 }
 
 func delegationsOf(r replica.Replica) (all data.Delegations, err error) {

@@ -227,7 +227,7 @@ func (s *Service) purge(ctx context.Context, r replica.Replica, t *term) (clean 
 		from = page[len(page)-1]
 		var inos []uint64
 		for _, ino := range page {
-			if !t.rested(ino) || s.leases(r.Group()).Pending(ino) || !open.startPurge(ino) {
+			if !t.rested(ino) || s.leases(r.Group()).Pending(ino) || s.holderIsSilent(r, ino) || !open.startPurge(ino) {
 				clean = false
 				continue
 			}

@@ -74,6 +74,9 @@ func (s *Service) permit(ctx context.Context, g dc.GroupID, p dc.Principal, a fi
 		return "", err
 	}
 	c := accessCheck{s: s, replica: r, p: p, who: who, access: a, modes: p.NeedsModes()}
+	if err := s.recallInode(ctx, r, a.Ino, 0); err != nil {
+		return "", err
+	}
 	err = r.Local(c.load)
 	if err == nil {
 		var name string

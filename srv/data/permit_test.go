@@ -232,3 +232,15 @@ func TestTheGuardAsksTheGroupThatHasAFile(t *testing.T) {
 		}
 	}
 }
+
+func TestPermitSeesModesThatAreNotWrittenBackYet(t *testing.T) {
+	for _, closed := range []string{"d/f", "d"} {
+		g := newGuardedTree(t)
+		dir, f := g.make("d", file.Dir|0o755), g.make("d/f", file.Regular|0o644)
+		files, ctx := g.c.Files(1), dc.WithPrincipal(t.Context(), dc.Principal{Node: 1, PID: 1})
+		g.must(files.Configure(ctx, dir, file.Settings{Writeback: file.On}))
+		_, err := files.SetAttr(ctx, g.inos[closed], file.SetAttr{Mode: new(uint32(0o700))})
+		g.must(err)
+		g.expect("after chmod of "+closed, onWorker(), f, file.MayRead, "", dc.Denied)
+	}
+}

@@ -56,7 +56,7 @@ func (c *Conn) Claim(ctx context.Context, node dc.NodeID, ino file.Ino, want fil
 	if reclaim { // it does not queue: the request that has the turn may be waiting for this node to publish
 		conflicts &= file.ClaimBuffer
 	} else if conflicts != 0 {
-		if err := t.awaitReclaims(ctx); err != nil {
+		if err := t.AwaitReclaims(ctx); err != nil {
 			return 0, err
 		}
 		done, err := t.takeTurn(ctx, ino)
@@ -96,7 +96,7 @@ func (t *Table) BeforeChange(ctx context.Context, node dc.NodeID, ino file.Ino, 
 	})
 	t.mu.Unlock()
 	if !buffers {
-		if err := t.awaitReclaims(ctx); err != nil {
+		if err := t.AwaitReclaims(ctx); err != nil {
 			return err
 		}
 	}
@@ -153,8 +153,8 @@ func (t *Table) recall(ctx context.Context, node dc.NodeID, ino file.Ino, modes 
 	return t.Lasts()
 }
 
-// awaitReclaims waits until the claims that an earlier leader granted have been reclaimed or have lapsed.
-func (t *Table) awaitReclaims(ctx context.Context) error {
+// AwaitReclaims waits until the claims that an earlier leader granted have been reclaimed or have lapsed.
+func (t *Table) AwaitReclaims(ctx context.Context) error {
 	t.mu.Lock()
 	heir := t.heir
 	t.mu.Unlock()

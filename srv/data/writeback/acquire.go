@@ -44,10 +44,13 @@ func (m *marks) set(lasts time.Duration, inos ...file.Ino) {
 	}
 }
 
-func (m *marks) has(ino file.Ino) bool {
+func (m *marks) has(ino file.Ino) bool { return m.had(ino, 0) }
+
+// had tells whether ino is marked, or was within some time.
+func (m *marks) had(ino file.Ino, within time.Duration) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return time.Now().Before(m.until[ino])
+	return time.Since(m.until[ino]) < within
 }
 
 func (m *marks) clear() {
@@ -85,7 +88,11 @@ func (c *Cache) treeOf(ctx context.Context, ino file.Ino) file.Ino {
 			return file.Attr{}, dc.Unavailable
 		}
 		asked = append(asked, ino)
-		ctx, cancel := context.WithTimeout(c.asNode(ctx), settingTimeout)
+		timeout := settingTimeout
+		if c.unknown.had(ino, unansweredFor) { // a group without a leader must not keep stalling the trees below it
+			timeout /= 10
+		}
+		ctx, cancel := context.WithTimeout(c.asNode(ctx), timeout)
 		defer cancel()
 		return c.Stat(ctx, ino, 0)
 	})

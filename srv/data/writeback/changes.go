@@ -223,6 +223,12 @@ func commitEntry(w file.Commit) *entry {
 	return e
 }
 
+// An unsentError tells the mount that an append has not happened, even if it timed out, and can be tried again.
+type unsentError struct{ error }
+
+func (e unsentError) Unwrap() error { return e.error }
+func (unsentError) Unsent()         {}
+
 // Append adds data at the end of a file.
 func (c *Cache) Append(ctx context.Context, a file.Append) (at file.Attr, off int64, err error) {
 	m := &command.DataAppend{Ino: uint64(a.Ino), Inline: bytes.Clone(a.Inline), Fold: a.Fold, FoldLen: a.FoldLen}
@@ -233,6 +239,9 @@ func (c *Cache) Append(ctx context.Context, a file.Append) (at file.Attr, off in
 	e := newEntry(a.Ino)
 	e.change.Now, e.change.Op = a.Mtime, &command.DataCommand_Append{Append: m}
 	if answered, err := c.write(ctx, e, blocks); answered {
+		if err != nil {
+			err = unsentError{err}
+		}
 		return attrOf(e.Result.GetInode()), e.Result.GetOffset(), err
 	}
 	if blocks != nil {

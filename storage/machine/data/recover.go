@@ -14,8 +14,9 @@ import (
 
 // Inode numbers that lost entries may have given out are skipped, since another group's entry or a running mount may
 // still name them. With one group the numbers stay within 32 bits; with several, the slot is above that anyway.
+// Each delegation takes file.MaxDelegated numbers.
 const (
-	skippedInodes       = 1 << 24
+	skippedInodes       = 1 << 30
 	skippedSpreadInodes = 1 << 36
 )
 
