@@ -118,12 +118,17 @@ func (t *tree) change(ctx context.Context, c account.Change) error {
 	if err := t.Service.Change(ctx, c); err != nil || c.DryRun {
 		return dc.Wrap(err, "change", "auth/"+c.Path)
 	}
+	var wait time.Duration
 	// The change is made, whether or not this node hears of it now.
 	if err := t.Cache.Refresh(ctx); err != nil || t.Cache.Rules() != before && !t.Alone() {
-		select {
-		case <-time.After(spreadWait):
-		case <-ctx.Done():
-		}
+		wait = spreadWait
+	}
+	if !before.Enforce() && t.Cache.Rules().Enforce() {
+		wait += synth.KernelExpiry // of the names that everybody could look up until now
+	}
+	select {
+	case <-time.After(wait):
+	case <-ctx.Done():
 	}
 	return nil
 }

@@ -15,6 +15,8 @@ const (
 	kernelTTL = 100 * time.Millisecond
 	// kernelMargin is by how much a lease must outlast the kernel's copy. The kernel counts from when the caller wakes.
 	kernelMargin = 400 * time.Millisecond
+	// KernelExpiry is how long after an answer the kernel has stopped using it.
+	KernelExpiry = kernelTTL + kernelMargin
 )
 
 // Forever is the [Attr.Until] of a directory that never changes.
