@@ -28,12 +28,14 @@ var seesSyscalls = sync.OnceValue(func() bool {
 	var major, minor int
 	release, _ := os.ReadFile("/proc/sys/kernel/osrelease")
 	_, _ = fmt.Sscanf(string(release), "%d.%d", &major, &minor)
-	return os.Geteuid() == 0 && (major > 5 || major == 5 && minor >= 7)
+	self, _ := os.Readlink("/proc/self") // another number, if /proc is that of another pid namespace
+	return os.Geteuid() == 0 && self == strconv.Itoa(os.Getpid()) && (major > 5 || major == 5 && minor >= 7)
 })
 
-// Opening returns the access mode, such as unix.O_WRONLY, if the caller is known to be in open(2). A [Stater] can tell
-// the permission check of an open from stat(2) by it, for which the kernel sends the same request.
-func Opening(ctx context.Context) (accessMode uint32, ok bool) {
+// Opening returns the flags of open(2), if the caller is known to be in that call. A [Stater] can tell the permission
+// check of an open from stat(2) by it, for which the kernel sends the same request. The kernel keeps the size from both
+// answers, so it may be left out only if the open truncates and nobody else has the inode (see [Parallel]).
+func Opening(ctx context.Context) (flags uint32, ok bool) {
 	v, _ := ctx.Value(visitKey{}).(visit)
 	return parseOpening(syscallOf(v.pid))
 }
@@ -73,7 +75,7 @@ func syscallOf(thread uint32) string {
 }
 
 // parseOpening reads a system call's number, six arguments, the stack pointer and the program counter.
-func parseOpening(line string) (accessMode uint32, ok bool) {
+func parseOpening(line string) (flags uint32, ok bool) {
 	words := strings.Fields(line)
 	if len(words) != 9 || words[8] == "0x0" { // a worker of io_uring shows the call of the thread that made it
 		return 0, false
@@ -85,6 +87,6 @@ func parseOpening(line string) (accessMode uint32, ok bool) {
 	case number == openOnAMD64 && runtime.GOARCH == "amd64":
 		argument = words[2]
 	}
-	flags, err := strconv.ParseUint(argument, 0, 64)
-	return uint32(flags & unix.O_ACCMODE), err == nil
+	value, err := strconv.ParseUint(argument, 0, 64)
+	return uint32(value), err == nil
 }

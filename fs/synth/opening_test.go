@@ -2,6 +2,7 @@ package synth
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -12,8 +13,9 @@ func syscallLine(number, flags, counter uint64) string {
 }
 
 func TestOnlyAnOpenIsTakenForOne(t *testing.T) {
-	if mode, ok := parseOpening(syscallLine(unix.SYS_OPENAT, unix.O_WRONLY|unix.O_APPEND, 1)); !ok || mode != 1 {
-		t.Errorf("an open for appending gives %d, %v", mode, ok)
+	const want = unix.O_WRONLY | unix.O_APPEND
+	if flags, ok := parseOpening(syscallLine(unix.SYS_OPENAT, want, 1)); !ok || flags != want {
+		t.Errorf("an open for appending gives %#x, %v", flags, ok)
 	}
 	for _, line := range []string{
 		"", "running\n", "-1 0x7ffc0000 0x4000\n", syscallLine(unix.SYS_STATX, 1, 1), syscallLine(unix.SYS_OPENAT, 1, 0),
@@ -27,8 +29,8 @@ func TestOnlyAnOpenIsTakenForOne(t *testing.T) {
 func FuzzOpening(f *testing.F) {
 	f.Add(syscallLine(unix.SYS_OPENAT, unix.O_RDWR, 1))
 	f.Fuzz(func(t *testing.T, line string) {
-		if mode, _ := parseOpening(line); mode&^unix.O_ACCMODE != 0 {
-			t.Errorf("%q gives the access mode %#x", line, mode)
+		if _, ok := parseOpening(line); ok && len(strings.Fields(line)) != 9 {
+			t.Errorf("%q is taken for an open", line)
 		}
 	})
 }

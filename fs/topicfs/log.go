@@ -80,15 +80,16 @@ func (f *logFile) Attr(context.Context) (synth.Attr, error) {
 	return a, nil
 }
 
-// Stat has the present size, except in the permission check of an open for writing, which needs none.
+// Stat has the present size, except in the permission check of an open for writing with O_TRUNC, after which the
+// kernel takes the size to be 0 anyway. Other writers need it, because the kernel derives an append's offset from it.
 func (f *logFile) Stat(ctx context.Context) (synth.Attr, error) {
 	reads := f.toRead.Load()
 	if !f.opened.Load() {
-		mode, opening := synth.Opening(ctx)
-		if opening && mode == syscall.O_WRONLY {
+		flags, opening := synth.Opening(ctx)
+		if opening && flags&(syscall.O_ACCMODE|syscall.O_TRUNC) == syscall.O_WRONLY|syscall.O_TRUNC {
 			return f.Attr(ctx)
 		}
-		reads = opening && mode == syscall.O_RDONLY
+		reads = opening && flags&syscall.O_ACCMODE == syscall.O_RDONLY
 	}
 	if err := f.refresh(ctx, reads); err != nil {
 		return synth.Attr{}, err
@@ -99,7 +100,8 @@ func (f *logFile) Stat(ctx context.Context) (synth.Attr, error) {
 // refresh brings the size up to date. A reader asks for a short lease, which answers its next few calls too.
 func (f *logFile) refresh(ctx context.Context, lease bool) error {
 	f.mu.Lock()
-	fresh := time.Now().Before(f.leased)
+	now := time.Now()
+	fresh := now.Before(f.leased) && now.Round(0).Before(f.leased) // the monotonic clock stops during a suspend
 	f.mu.Unlock()
 	if fresh {
 		return nil

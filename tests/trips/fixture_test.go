@@ -42,15 +42,21 @@ type world struct {
 }
 
 func start(t testing.TB, options ...cluster.Option) *world {
+	w := startNodes(t, 3, "n2", options...)
+	t.Cleanup(func() { w.Stop(2) }) // it needs a majority to end its session
+	return w
+}
+
+func startNodes(t testing.TB, nodes int, counted string, options ...cluster.Option) *world {
 	if _, err := os.Stat("/dev/fuse"); err != nil || os.Geteuid() != root {
 		t.Skip("needs FUSE and root")
 	}
 	dir := t.TempDir()
 	check(t, os.Chmod(filepath.Dir(dir), 0o755))
 	w := &world{here: dir + "/here", there: dir + "/there"}
-	w.Cluster = cluster.Start(t, 3, append(options, cluster.Configure(func(cfg *node.Config) {
+	w.Cluster = cluster.Start(t, nodes, append(options, cluster.Configure(func(cfg *node.Config) {
 		switch filepath.Base(cfg.Dir) {
-		case "n2":
+		case counted:
 			cfg.NoMount, cfg.Mount = false, w.here
 			cfg.WrapNodes = func(n client.Nodes) client.Nodes { return countedNodes{n, w} }
 			cfg.ExtraTrees = []tree.Tree{{Name: "trips", Open: func(env *tree.Env) (tree.Parts, error) {
@@ -61,7 +67,6 @@ func start(t testing.TB, options ...cluster.Option) *world {
 			cfg.NoMount, cfg.Mount = false, w.there
 		}
 	}))...)
-	t.Cleanup(func() { w.Stop(2) }) // it needs a majority to end its session
 	return w
 }
 

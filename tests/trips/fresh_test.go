@@ -3,6 +3,7 @@ package trips
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"strings"
 	"sync"
@@ -91,6 +92,22 @@ func TestAnOpenLogShowsEachMessageThatWasPublished(t *testing.T) {
 	}
 }
 
+func TestTheOffsetAfterAnAppendIsTheEndOfTheLog(t *testing.T) {
+	t.Parallel()
+	w := start(t)
+	check(t, os.Mkdir(w.there+"/topics/t", 0o755))
+	for n := range int64(10) {
+		f, err := os.OpenFile([]string{w.here, w.there}[n%2]+"/topics/t/log", os.O_WRONLY|os.O_APPEND, 0)
+		check(t, err)
+		size, writeErr := f.WriteString("value\n")
+		at, err := f.Seek(0, io.SeekCurrent)
+		check(t, errors.Join(writeErr, err, f.Close()))
+		if want := (n + 1) * int64(size); at != want {
+			t.Fatalf("the offset is %d, want %d", at, want)
+		}
+	}
+}
+
 func TestOneUsersNamesInTheKernelDoNotHelpAnother(t *testing.T) {
 	t.Parallel()
 	w := start(t)
@@ -116,6 +133,19 @@ func TestOneUsersNamesInTheKernelDoNotHelpAnother(t *testing.T) {
 	w.Enforce()
 	w.Login(2, owner, "owner")
 	refused(user, "/kv/t")
+}
+
+// A single node has no other to wait for.
+func TestModeEnforceHoldsForKeptNamesWhenItsWriteReturns(t *testing.T) {
+	t.Parallel()
+	w := startNodes(t, 1, "n1")
+	w.AddAdmin(cluster.AdminName, cluster.AdminUID)
+	check(t, os.Mkdir(w.here+"/lock/d", 0o755))
+	w.awaitKept(t, "lock/d")
+	_ = os.WriteFile(w.here+"/auth/ctl", []byte("mode enforce\n"), 0) // its close can be refused already
+	if err := stat(user, w.here+"/lock/d"); !errors.Is(err, os.ErrPermission) {
+		t.Fatalf("stat without a login: %v", err)
+	}
 }
 
 func TestNoDirectoryIsLeasedBeforeTheUpgradeIsFinalized(t *testing.T) {
