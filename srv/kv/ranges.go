@@ -180,16 +180,7 @@ func (s *Service) Configure(ctx context.Context, r *dcpb.KVConfigureRequest) (*d
 }
 
 // Drop ends a table.
-func (s *Service) Drop(ctx context.Context, r *dcpb.KVDropRequest) (_ *dcpb.KVChangeReply, err error) {
-	t := s.leaders.Of(dc.GroupID(r.Header.GetGroup()))
-	if t == nil {
-		return nil, dc.Errorf(dc.NotLeader, "kv.drop", "", "this node does not lead the table's home")
-	}
-	done, err := t.dirs.Change(ctx, []shortlease.Key{{Table: r.Table}})
-	if err != nil {
-		return nil, err
-	}
-	defer func() { done(err) }()
+func (s *Service) Drop(ctx context.Context, r *dcpb.KVDropRequest) (*dcpb.KVChangeReply, error) {
 	return s.changeTable(ctx, "kv.drop", r.Header, r.Table, &command.KVDrop{Table: r.Table, OnlyIfEmpty: r.OnlyIfEmpty})
 }
 

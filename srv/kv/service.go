@@ -212,6 +212,11 @@ func (s *Service) propose(ctx context.Context, r replica.Replica, id dc.RequestI
 	var out []byte
 	changed := changedBy(op)
 	err := s.withoutLeases(ctx, r.Group(), changed.leases(), func(ctx context.Context) (err error) {
+		dirDone, err := s.awaitDirLeases(ctx, r.Group(), op)
+		if err != nil {
+			return err
+		}
+		defer func() { dirDone(err) }()
 		done := s.shortLeases.Change(r.Group(), id, changed.keys)
 		out, err = r.Propose(ctx, id, command.Append(nil, c))
 		done(err)
