@@ -17,6 +17,7 @@ type leasingStore interface {
 
 var _ leasingStore = (*client.Topics)(nil)
 
+// topicSettings has at least Partitions, Framing and HoldUnterminated.
 func (t topic) topicSettings(ctx context.Context) (client.TopicSettings, error) {
 	if s, ok := t.store.(leasingStore); ok {
 		return s.LeasedSettings(ctx, t.d)

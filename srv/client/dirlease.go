@@ -115,6 +115,11 @@ func (l *Lock) HasDir(path string) bool {
 // before until, which may be zero. The caller must have checked search permission on the path.
 func (l *Lock) StatDir(ctx context.Context, path string) (f LockFile, until time.Time, err error) {
 	return l.dirs.get(path, func() (LockFile, time.Duration, error) {
+		if _, busy := l.leasing.LoadOrStore(path, true); busy { // plain stats travel in batches
+			f, err := l.Stat(ctx, path)
+			return f, 0, err
+		}
+		defer l.leasing.Delete(path)
 		ask := func(ctx context.Context, c dcpb.LockClient, h *dcpb.Header) (*dcpb.LockStatReply, error) {
 			return c.Stat(ctx, &dcpb.LockStatRequest{Header: h, Path: path, DirLease: true})
 		}

@@ -35,7 +35,8 @@ type Lock struct {
 	stats   convoys[[]byte, dcpb.LockStatReply]
 	changes convoys[step[command.LockChange], command.LockOutcome]
 
-	dirs dirCache[string, LockFile]
+	dirs    dirCache[string, LockFile]
+	leasing sync.Map // has the paths for which a directory lease is being asked
 
 	opening chan struct{} // holds a token while nobody opens a session
 

@@ -13,15 +13,18 @@ type groupName struct {
 	name  string
 }
 
-// LeasedSettings is [Topics.Settings] under a directory lease, which it takes or renews if need be. The caller must
-// check search permission on the topic before it shows them.
+// LeasedSettings returns Partitions, Framing and HoldUnterminated under a directory lease, which it takes or renews if
+// need be. The other settings are zero, because their changes do not wait for leases. The caller must check search
+// permission on the topic before it shows them.
 func (t *Topics) LeasedSettings(ctx context.Context, d Descriptor) (TopicSettings, error) {
 	s, _, err := t.leasedTopics.get(d.ID, func() (TopicSettings, time.Duration, error) {
 		reply, err := t.stat(ctx, d, d.Group, statOptions{dirLease: true})
 		if err != nil {
 			return TopicSettings{}, 0, err
 		}
-		return t.learnLayout(d, reply.State.Settings).settings(), usablePart(time.Duration(reply.DirLeaseNs)), nil
+		s := t.learnLayout(d, reply.State.Settings).settings()
+		s = TopicSettings{Partitions: s.Partitions, Framing: s.Framing, HoldUnterminated: s.HoldUnterminated}
+		return s, usablePart(time.Duration(reply.DirLeaseNs)), nil
 	})
 	return s, wrap(err, "topic.lookup", d.Name)
 }

@@ -156,6 +156,9 @@ func (t *term) do(ctx context.Context, id dc.RequestID, op any) (*command.LockRe
 	if err != nil {
 		return nil, dc.Errorf(dc.Internal, "lock", "", "encode %T: %w", op, err)
 	}
+	if r := c.GetRemove(); r != nil {
+		t.dirs.Shorten(shortlease.Key{Name: r.Path})
+	}
 	changed := changedBy(c)
 	dirsDone, err := t.dirs.Change(ctx, changed.dirs)
 	if err != nil {

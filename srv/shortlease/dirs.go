@@ -19,6 +19,8 @@ const (
 	MaxDirs = 4096
 	// idleAfter is how long after the end of its last lease a directory counts as no longer in use.
 	idleAfter = 250 * time.Millisecond
+	// briefUse is for how long a directory counts as used after [Dirs.Shorten].
+	briefUse = 40 * time.Millisecond
 )
 
 // State is the state of a group, as a replica.Replica gives it inside Kind.Lead.
@@ -41,16 +43,19 @@ type Dirs struct {
 	pruned   time.Time
 }
 
-// A use is an unbroken run of leases on a directory or below it.
-type use struct{ since, until time.Time }
+// A use is what the leader knows of a directory.
+type use struct {
+	since, idle time.Time // the start and the end of an unbroken run of leases on the directory itself
+	until       time.Time // when all leases on it and below it have expired
+}
 
-func (u use) over(now time.Time) bool { return now.After(u.until.Add(idleAfter)) }
-
-// earned is the length of the next lease. It grows slowly at first, because a directory that has been used only
-// briefly is often removed next, as by `rm -r`.
+// earned is the length of the next lease. It is short at first, because a directory that has been used only briefly is
+// often changed or removed next.
 func (u use) earned(now time.Time) time.Duration {
-	used := min(now.Sub(u.since), MaxDirLease)
-	return max(used/8, used*used/MaxDirLease)
+	if used := now.Sub(u.since); used < MaxDirLease {
+		return used / 8
+	}
+	return MaxDirLease
 }
 
 // NewDirs makes the table at the start of a term. isDir tells which keys can be leased; nil means all.
@@ -83,37 +88,62 @@ func (t *Dirs) Grant(key Key) time.Duration {
 		return 0
 	}
 	keys := []Key{key}
-	for key.Name != "" {
-		key.Name = key.Name[:max(0, strings.LastIndexByte(key.Name, '/'))]
-		keys = append(keys, key)
+	for k := key; k.Name != ""; keys = append(keys, k) {
+		k = k.parent()
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now, length := time.Now(), MaxDirLease
+	now := time.Now()
 	if now.Sub(t.pruned) > MaxDirLease {
 		t.pruned = now
-		maps.DeleteFunc(t.dirs, func(_ Key, u use) bool { return u.over(now) })
+		maps.DeleteFunc(t.dirs, func(_ Key, u use) bool { return now.After(later(u.idle, u.until)) })
 	}
 	for _, k := range keys {
-		u, known := t.dirs[k]
+		_, known := t.dirs[k]
 		if t.changing[k] > 0 || now.Before(t.resume) || !known && len(t.dirs) >= MaxDirs {
 			return 0
 		}
-		if u.over(now) {
-			u = use{now, now}
-			t.dirs[k] = u
-		}
-		length = min(length, u.earned(now))
 	}
+	u := t.dirs[key]
+	if now.After(u.idle) {
+		u.since = now
+	}
+	length := u.earned(now)
+	u.idle = now.Add(length + idleAfter)
+	t.dirs[key] = u
 	for _, k := range keys {
-		t.dirs[k] = use{t.dirs[k].since, later(t.dirs[k].until, now.Add(length))}
+		u := t.dirs[k]
+		u.until = later(u.until, now.Add(length))
+		t.dirs[k] = u
 	}
 	return length
+}
+
+func (k Key) parent() Key {
+	k.Name = k.Name[:max(0, strings.LastIndexByte(k.Name, '/'))]
+	return k
+}
+
+// Shorten makes the next leases short on the directory from which a name is removed. `rm -r` removes that next.
+func (t *Dirs) Shorten(removed Key) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	dir := removed.parent()
+	if u, ok := t.dirs[dir]; ok && dir != (Key{}) {
+		u.since = later(u.since, time.Now().Add(-briefUse))
+		t.dirs[dir] = u
+	}
 }
 
 // Change stops new leases on keys and below, and blocks until the others have expired. The caller then proposes its
 // command, in this term only (replica.Until), and calls done with the error of that.
 func (t *Dirs) Change(ctx context.Context, keys []Key) (done func(error), err error) {
+	return t.ChangeUnless(ctx, keys, func() bool { return false })
+}
+
+// ChangeUnless is [Dirs.Change], but does not wait if harmless finds in the present state that the command would leave
+// all that is leased as it is. Another command can alter that state first, but only once the leases have expired.
+func (t *Dirs) ChangeUnless(ctx context.Context, keys []Key, harmless func() bool) (done func(error), err error) {
 	if len(keys) == 0 {
 		return func(error) {}, nil
 	}
@@ -127,7 +157,7 @@ func (t *Dirs) Change(ctx context.Context, keys []Key) (done func(error), err er
 		free = later(free, t.dirs[k].until)
 	}
 	t.mu.Unlock()
-	if wait := time.Until(free); wait > 0 {
+	if wait := time.Until(free); wait > 0 && !harmless() {
 		select {
 		case <-time.After(wait):
 		case <-t.ended:
@@ -149,8 +179,8 @@ func (t *Dirs) end(keys []Key, err error) {
 		if t.changing[k]--; t.changing[k] == 0 {
 			delete(t.changing, k)
 		}
-		if !t.dirs[k].until.After(now) { // otherwise the change has given up, and the next must wait too
-			delete(t.dirs, k)
+		if u, ok := t.dirs[k]; ok && !u.until.After(now) { // otherwise this change has not waited, and the next must
+			maps.DeleteFunc(t.dirs, func(dir Key, u use) bool { return k.covers(dir) && !u.until.After(now) })
 		}
 	}
 	if err != nil && (dc.KindOf(err) == dc.Unavailable || dc.KindOf(err) == dc.Interrupted) {

@@ -39,7 +39,7 @@ func changeDir(ctx context.Context, d *Dirs, name string, outcome error) time.Du
 
 func TestDirectoryLeases(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const short, earned = 300 * time.Millisecond, 90 * time.Millisecond
+		const short, earned = 400 * time.Millisecond, 50 * time.Millisecond
 		ctx := t.Context()
 		expect := func(what string, got, want time.Duration) {
 			t.Helper()
@@ -68,6 +68,12 @@ func TestDirectoryLeases(t *testing.T) {
 		}()
 		expect("change of the parent", changeDir(ctx, d, "a", nil), MaxDirLease-short)
 		expect("lease after a change", useDir(d, "a/b", short), earned)
+		useDir(d, "a/b", time.Minute)
+		expect("lease of a parent that was not used itself", useDir(d, "a", 0), 0)
+		d.Shorten(Key{Name: "a/b/file"})
+		expect("lease after a removal", useDir(d, "a/b", 0), briefUse/8)
+		expect("change after a long lease and a short one", changeDir(ctx, d, "a/b", nil), MaxDirLease)
+		useDir(d, "a/b", short)
 		time.Sleep(time.Second)
 		expect("lease after a pause", useDir(d, "a/b", 0), 0)
 

@@ -4,6 +4,8 @@ import (
 	"math"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"missingos/srv/dcpb"
 	"missingos/srv/shortlease"
 	"missingos/storage"
@@ -30,7 +32,7 @@ func (t *term) leaseDir(r *dcpb.TopicStatRequest) time.Duration {
 	return t.dirs.Grant(shortlease.Key{Table: r.Topic, Name: r.Group})
 }
 
-// changedDirs lists the directories that a command changes or removes.
+// changedDirs lists the directories that a command may change or remove.
 func changedDirs(c *command.TopicCommand) []shortlease.Key {
 	switch op := c.Op.(type) {
 	case *command.TopicCommand_Set, *command.TopicCommand_Drop:
@@ -43,6 +45,28 @@ func changedDirs(c *command.TopicCommand) []shortlease.Key {
 		}
 	}
 	return nil
+}
+
+// keepsLeased tells whether a command leaves the settings as they are that nodes keep under directory leases: those of
+// client.Topics.LeasedSettings, and all of a consumer group's.
+func (t *term) keepsLeased(c *command.TopicCommand) (keeps bool) {
+	err := t.replica.Local(inTopic(c.Topic, func(rd storage.Reader, st *command.TopicState) error {
+		if old, set := st.Settings, c.GetSet().GetSettings(); set != nil {
+			keeps = set.Framing == old.Framing && set.HoldUnterminated == old.HoldUnterminated &&
+				len(set.Groups) == len(old.Groups) && set.TemporaryMs == 0
+		} else if put := c.GetPutGroup(); put != nil {
+			g, err := topic.Group(rd, c.Topic, put.Name)
+			if err != nil {
+				return err
+			}
+			merged := proto.CloneOf(g.Settings)
+			proto.Merge(merged, put.Settings)
+			merged.TopicName = g.Settings.TopicName // every change carries it, and no node keeps it
+			keeps = proto.Equal(merged, g.Settings)
+		}
+		return nil
+	}))
+	return keeps && err == nil
 }
 
 // leaseEnds grants the short lease that r asks for, on the ends of the partitions that were read since asked.
@@ -60,6 +84,8 @@ func changedEnds(c *command.TopicCommand) (keys []shortlease.Key) {
 		parts = op.Publish.GetParts()
 	case *command.TopicCommand_Deal:
 		parts = op.Deal.GetDeadLetters()
+	case *command.TopicCommand_Seek, *command.TopicCommand_PutGroup, *command.TopicCommand_DropGroup,
+		*command.TopicCommand_Delivered, *command.TopicCommand_Sweep:
 	default:
 		return []shortlease.Key{{Table: c.Topic}} // all topics, if the command names none
 	}

@@ -211,7 +211,7 @@ func (t *term) propose(ctx context.Context, id dc.RequestID, c *command.TopicCom
 	if err != nil {
 		return nil, dc.Errorf(dc.Invalid, "", "", "encode: %w", err)
 	}
-	dirsDone, err := t.dirs.Change(ctx, changedDirs(c))
+	dirsDone, err := t.dirs.ChangeUnless(ctx, changedDirs(c), func() bool { return t.keepsLeased(c) })
 	if err != nil {
 		return nil, err
 	}
