@@ -57,6 +57,7 @@ type shim struct {
 
 // Main is the whole life of a shim, and gives its exit status.
 func Main() int {
+	catchIgnoredSignals()
 	switch os.Args[len(os.Args)-1] {
 	case enterArgument:
 		return enter()
