@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -40,16 +39,6 @@ func Opening(ctx context.Context) (flags uint32, ok bool) {
 	return parseOpening(syscallOf(v.pid))
 }
 
-// InGetdents tells whether the thread that sent a request is known to be in getdents64(2). It waits up to timeout for
-// the thread to sleep.
-func InGetdents(thread uint32, timeout time.Duration) bool {
-	line := syscallOf(thread)
-	for end := time.Now().Add(timeout); line == running && time.Now().Before(end); line = syscallOf(thread) {
-		time.Sleep(time.Millisecond)
-	}
-	return strings.HasPrefix(line, strconv.Itoa(unix.SYS_GETDENTS64)+" ")
-}
-
 // syscallOf returns the content of /proc/TID/syscall, or "" if it cannot be read.
 func syscallOf(thread uint32) string {
 	if thread == 0 || !seesSyscalls() {
@@ -71,7 +60,7 @@ func syscallOf(thread uint32) string {
 		}
 		_, _, _ = unix.Syscall(unix.SYS_SCHED_YIELD, 0, 0, 0)
 	}
-	return running
+	return ""
 }
 
 // parseOpening reads a system call's number, six arguments, the stack pointer and the program counter.
