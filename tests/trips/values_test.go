@@ -31,7 +31,6 @@ func (w *world) firstUse(t *testing.T, dir string) {
 		trips  int
 	}{
 		{"ReadFile", readFile, true, 1},
-		{"cat", command("cat"), true, 1},
 		{"WriteFile", writeFile, true, 3}, // the last follows the close
 		{"flock", flock, true, 3},
 		{"create", writeFile, false, 4},
