@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"runtime"
 
 	"missingos/srv/dc"
 	"missingos/srv/dc/strict"
@@ -16,8 +15,6 @@ import (
 
 // callTxn is call for a txn file. It prints the answers while it reads the input, which can therefore be endless.
 func callTxn(env *Env, path string) error {
-	runtime.LockOSThread() // a read from another thread than the writer's would wait for more requests
-	defer runtime.UnlockOSThread()
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err

@@ -36,7 +36,8 @@ var _ txnBatcher = (*client.Lock)(nil)
 
 func txnFile(s Store, k string) synth.File {
 	return synth.Pipeline(k, synth.PipelineSpec[client.LockTxn]{
-		Attr: synth.Attr{Mode: 0o666}, Usage: txnUsage, Max: dc.MaxSpecBytes, SelfGuarded: true, Parse: parseTxn,
+		Attr: synth.Attr{Mode: 0o666}, Usage: txnUsage, Max: dc.MaxSpecBytes, SelfGuarded: true, InParts: true,
+		Parse: parseTxn,
 		Run: func(ctx context.Context, txns []client.LockTxn) (answers []synth.Answer) {
 			for _, o := range runTxns(ctx, s, txns) {
 				answers = append(answers, synth.Answer{Line: answer(o.Result), Err: o.Err})

@@ -19,7 +19,9 @@ type PipelineSpec[R any] struct {
 	Max   int    // the size of the largest request
 	// SelfGuarded says that the service judges each path of a request, so the policy is not asked at the open.
 	SelfGuarded bool
-	Parse       func(request []byte) (R, error)
+	// InParts lets a process close a descriptor in the middle of a request without an error, if a read can report it.
+	InParts bool
+	Parse   func(request []byte) (R, error)
 	// Run runs the first of some requests in order, and returns at least one answer. It is called again with the rest.
 	Run func(ctx context.Context, requests []R) []Answer
 }
@@ -111,24 +113,25 @@ func writeTimeout(h Handle) time.Duration {
 }
 
 // Write takes all of data or nothing.
-func (h *pipeline[R]) Write(ctx context.Context, data []byte, off int64) (int, error) {
+func (h *pipeline[R]) Write(ctx context.Context, data []byte, off int64) (_ int, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	defer func() { h.threads.returned(err) }()
 	h.caller, h.fence, h.threads.writer = context.WithoutCancel(ctx), dc.FenceOf(ctx), threadOf(ctx)
+	if h.threads.yielded > 0 { // another thread is in the middle of a read
+		h.pipelined = true
+	}
 	if h.asked && !h.pipelined {
-		if h.pipelined = h.answers.unread() > 0 && h.threads.dedicated(); !h.pipelined {
-			h.restartLocked()
-		}
+		h.restartLocked()
 	}
 	if h.flags&unix.O_APPEND == 0 {
 		h.answers.seek(off)
 	}
-	err := h.awaitRoomLocked(ctx)
+	err = h.awaitRoomLocked(ctx)
 	if h.interrupted = errors.Is(err, context.Canceled); err != nil {
 		return 0, err
 	}
 	h.answers.forgetRead()
-	h.threads.wrote = true
 	requests := h.input.Split(data)
 	h.enqueueLocked(requests)
 	if h.pipelined {
@@ -155,19 +158,14 @@ func (h *pipeline[R]) awaitRoomLocked(ctx context.Context) error {
 	}
 	defer beginChange(ctx)()
 	for h.unanswered >= dc.MaxTxnsInFlight || h.queueBytes >= dc.MaxCommandBytes {
-		if !h.answers.full() {
-			if err := h.awaitRunnerLocked(ctx); err != nil {
-				return err
-			}
-			continue
-		}
-		if h.threads.reader != h.threads.writer {
-			if err := h.awaitThreadLocked(ctx, dc.TxnThreadWait); err != nil {
-				return err
-			}
-		}
 		if h.answers.full() {
+			if h.threads.yielded < dc.TxnThreadWait && h.sharedLocked(ctx) {
+				return h.yieldLocked(ctx)
+			}
 			return h.answersFull(ctx)
+		}
+		if err := h.awaitRunnerLocked(ctx); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -179,9 +177,10 @@ func (h *pipeline[R]) answersFull(ctx context.Context) error {
 }
 
 // Read returns the answers that there are, and waits for the next if there is none. It returns 0 if none is due.
-func (h *pipeline[R]) Read(ctx context.Context, dst []byte, off int64) (int, error) {
+func (h *pipeline[R]) Read(ctx context.Context, dst []byte, off int64) (_ int, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	defer func() { h.threads.returned(err) }()
 	h.threads.reader = threadOf(ctx)
 	if h.seekable() && !h.answers.seek(off) {
 		return 0, dc.Errorf(dc.Invalid, "read", PathOf(ctx, h.f.key),
@@ -190,10 +189,8 @@ func (h *pipeline[R]) Read(ctx context.Context, dst []byte, off int64) (int, err
 	if h.idleLocked() {
 		h.enqueueLocked(h.input.Complete())
 	}
-	if h.idleLocked() {
-		if err := h.awaitWriterLocked(ctx); err != nil {
-			return 0, err
-		}
+	if h.idleLocked() && h.expectsWriteLocked(ctx) {
+		return 0, h.yieldLocked(ctx)
 	}
 	if h.idleLocked() && !(h.pipelined && h.input.InLine()) {
 		h.enqueueLocked(h.input.End())
@@ -205,11 +202,13 @@ func (h *pipeline[R]) Read(ctx context.Context, dst []byte, off int64) (int, err
 	if err := h.awaitAnswerLocked(ctx); err != nil {
 		return 0, err
 	}
-	if h.failure != nil && !h.pipelined {
-		if err := h.awaitWriterLocked(ctx); err != nil { // a writing thread makes the descriptor pipelined
-			return 0, err
+	if !h.pipelined {
+		// An errno, or a part of an answer whose rest the next write drops, would be wrong beside a writing thread.
+		partial := h.answers.next == 0 && h.answers.unread() > len(dst)
+		if (h.failure != nil || partial) && h.expectsWriteLocked(ctx) {
+			return 0, h.yieldLocked(ctx)
 		}
-		if err := h.failure; err != nil && !h.pipelined {
+		if err := h.failure; err != nil {
 			h.restartLocked()
 			return 0, err
 		}
@@ -227,11 +226,13 @@ func (h *pipeline[R]) idleLocked() bool {
 func (h *pipeline[R]) awaitAnswerLocked(ctx context.Context) (err error) {
 	defer beginChange(ctx)() // few programs expect EINTR from a stray signal here
 	for err == nil && h.answers.unread() == 0 && !h.idleLocked() {
-		if h.pipelined && h.threads.reader != h.threads.writer {
-			err = h.awaitRunnerOrWriterLocked(ctx)
-		} else {
-			err = h.awaitRunnerLocked(ctx)
+		if h.pipelined && h.sharedLocked(ctx) { // or the threads would take turns, with one request in each batch
+			if h.threads.yielded > minYieldPause { // the writer has let two chances pass
+				h.startLocked()
+			}
+			return h.yieldLocked(ctx)
 		}
+		err = h.awaitRunnerLocked(ctx)
 	}
 	return err
 }
@@ -254,7 +255,7 @@ func (h *pipeline[R]) Flush(ctx context.Context) (err error) {
 	case len(h.queue) > 0:
 		_, err = h.parse(ctx, h.queue[0].text)
 	}
-	if err == nil && h.input.Len() > 0 {
+	if err == nil && h.input.Len() > 0 && (h.noReader || !h.f.s.InParts) {
 		_, err = h.parse(ctx, h.input.Pending())
 	}
 	return err
@@ -301,11 +302,14 @@ func (h *pipeline[R]) Settling() <-chan struct{} {
 }
 
 // Close runs the complete requests that are left.
-func (h *pipeline[R]) Close(ctx context.Context) error {
+func (h *pipeline[R]) Close(ctx context.Context) (err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.finishLocked(ctx)
-	return nil
+	unreported := h.f.s.InParts && !h.noReader && h.input.Len() > 0
+	if h.finishLocked(ctx); unreported {
+		_, err = h.parse(ctx, h.input.Pending())
+	}
+	return err
 }
 
 // Release drops the requests that are left. There are some only if the daemon ends, or the opener is refused by now.

@@ -161,16 +161,14 @@ func (h *pipeline[R]) tooLarge(ctx context.Context) error {
 	return dc.Errorf(dc.TooLarge, "write", PathOf(ctx, h.f.key), "the request exceeds the limit of %d bytes", h.f.s.Max)
 }
 
-// awaitRunnerLocked starts the runner and waits for news. If that takes long it yields to a blocked thread, which may
+// awaitRunnerLocked starts the runner and waits for news. If that takes long it yields to the other thread, which may
 // have a signal to handle.
 func (h *pipeline[R]) awaitRunnerLocked(ctx context.Context) error {
 	h.startLocked()
 	if h.waitLocked(ctx.Done(), time.After(InterruptGrace)) {
 		dc.Progress(ctx)
-	} else if h.pipelined && h.seekable() {
-		if _, blocked := otherThreads(threadOf(ctx)); blocked {
-			return dc.Interrupted
-		}
+	} else if h.pipelined && ctx.Err() == nil && h.sharedLocked(ctx) {
+		return dc.Interrupted
 	}
 	return ctx.Err()
 }

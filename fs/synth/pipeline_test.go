@@ -113,3 +113,19 @@ func TestAWriterWaitsForRoomAndItsCloseForAllRequests(t *testing.T) {
 		}
 	})
 }
+
+func TestAWriterThatNeverReadsIsRefusedAndLosesNothing(t *testing.T) {
+	withEchoPipeline(t, os.O_RDWR, func(t *testing.T, e *echoPipeline) {
+		e.answers.add(make([]byte, dc.MaxTxnAnswerBytes-1))
+		requests := strings.Repeat("1\n", dc.MaxTxnsInFlight+1)
+		e.send(requests)
+		if _, err := e.Write(t.Context(), []byte("2\n"), e.off); !errors.Is(err, dc.TooLarge) {
+			t.Fatalf("one more write gives %v", err)
+		}
+		n, _ := e.Read(t.Context(), make([]byte, dc.MaxTxnAnswerBytes-1), e.off)
+		e.off += int64(n)
+		if got, err := e.drain(time.Hour); got != requests || err != nil {
+			t.Errorf("got %d bytes of answers and %v, want %d", len(got), err, len(requests))
+		}
+	})
+}

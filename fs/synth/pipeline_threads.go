@@ -1,122 +1,108 @@
 package synth
 
 import (
-	"bytes"
 	"context"
+	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
+	"regexp"
+	"slices"
 	"strings"
 	"time"
 
 	"missingos/srv/dc"
 )
 
-// One thread may write requests while another reads answers. A reader that gets ahead must then not see the end of
-// the file, but it cannot simply block: the kernel holds the lock of the file offset during a read, and the writer
-// needs it. So the read waits until another thread is blocked in the kernel, and then returns EINTR, which Python, Go
-// and Java repeat.
+// A Python script may write requests in one thread and read answers in another. A reader that gets ahead must not see
+// the end of the file, but it cannot block either: the kernel holds the lock of the file offset during a read, and the
+// writer needs it. So the read yields: it returns EINTR after a pause, and Python repeats it.
+//
+// No other program gets this. Node and C do not repeat the call, and Go and Node make the calls of a sequential
+// program from different threads.
 
 const (
-	// firstThreadWait replaces dc.TxnThreadWait until the descriptor is pipelined. It delays the end of the file for a
-	// program that reads each single answer in a helper thread.
+	// firstThreadWait replaces dc.TxnThreadWait while the descriptor has had one request at a time.
 	firstThreadWait = 250 * time.Millisecond
-	minThreadPoll   = 100 * time.Microsecond
-	maxThreadPoll   = 20 * time.Millisecond
+	minYieldPause   = 100 * time.Microsecond
+	maxYieldPause   = 20 * time.Millisecond
 )
 
-// A threadPair has the threads that last read and wrote a descriptor, or 0.
+// awaitsThread matches the kernel functions in which a thread sleeps in join, in a queue and in asyncio.
+var awaitsThread = regexp.MustCompile(`futex|ep_poll|epoll`)
+
+// A threadPair has the threads that opened, last read and last wrote a descriptor, or 0.
 type threadPair struct {
 	opener, reader, writer uint32
 
-	yielded uint32 // the thread whose read last gave way to a blocked one
-	wrote   bool   // there was a write since then
+	// yielded is the sum of the pauses since a read or write last ended. It is not measured, so that the other thread
+	// gets as many chances on a busy machine.
+	yielded time.Duration
 }
 
-// separate tells whether the reader can expect writes from another thread of its process.
-func (t threadPair) separate() bool {
-	if t.reader == t.writer {
+// returned notes the result of a read or write.
+func (t *threadPair) returned(err error) {
+	if !errors.Is(err, dc.Interrupted) {
+		t.yielded = 0
+	}
+}
+
+// sharedLocked tells whether the caller is a thread of Python, and another thread reads what it writes, or the reverse.
+func (h *pipeline[R]) sharedLocked(ctx context.Context) bool {
+	t, caller := &h.threads, threadOf(ctx)
+	if t.reader == t.writer || !h.seekable() || NonBlocking(ctx) {
 		return false
 	}
-	reading, _, ok := processOf(t.reader)
-	writing, _, alive := processOf(t.writer)
-	return ok && (!alive || reading == writing)
-}
-
-// dedicated is separate for a descriptor that has had one request at a time. Go, Node and thread pools make the calls
-// of a sequential program from different threads, so only Python counts, with a file that its main thread has opened.
-func (t threadPair) dedicated() bool {
-	if t.reader == t.writer {
+	if program, _ := os.Readlink(procPath(caller, "exe")); !strings.HasPrefix(filepath.Base(program), "python") {
 		return false
 	}
-	program, _ := os.Readlink(procPath(t.reader, "exe"))
-	if !strings.HasPrefix(filepath.Base(program), "python") {
-		return false
+	other := t.writer
+	if other == caller {
+		other = t.reader
 	}
-	process, _, _ := processOf(t.reader)
-	return process == t.opener && t.separate()
+	if other == 0 {
+		return string(statusLine(caller, "Threads")) != "1"
+	}
+	_, err := os.Stat(procPath(caller, fmt.Sprint("task/", other)))
+	return err == nil
 }
 
-// awaitWriterLocked lets a read wait if another thread is likely to write.
-func (h *pipeline[R]) awaitWriterLocked(ctx context.Context) error {
-	switch {
-	case !h.seekable():
-	case (h.pipelined || h.caller == nil) && h.threads.separate():
-		return h.awaitThreadLocked(ctx, dc.TxnThreadWait)
-	case h.threads.dedicated():
-		return h.awaitThreadLocked(ctx, firstThreadWait)
+// yieldLocked pauses, each time for longer, and returns dc.Interrupted.
+func (h *pipeline[R]) yieldLocked(ctx context.Context) error {
+	pause := min(h.threads.yielded/2, maxYieldPause)
+	if h.threads.yielded += max(pause, minYieldPause); pause > minYieldPause {
+		h.waitLocked(ctx.Done(), time.After(pause))
 	}
-	return nil
+	return dc.Interrupted
 }
 
-// awaitRunnerOrWriterLocked is awaitRunnerLocked for a reader that gives way to a writing thread. Otherwise the two
-// would take turns, and every batch would have one request.
-func (h *pipeline[R]) awaitRunnerOrWriterLocked(ctx context.Context) error {
+// expectsWriteLocked tells whether a read should yield to a thread that is likely to write. A wrong yes costs only
+// time, since nothing changes unless that thread does write.
+func (h *pipeline[R]) expectsWriteLocked(ctx context.Context) bool {
 	t := &h.threads
-	for poll := minThreadPoll; ; poll = min(2*poll, maxThreadPoll) {
-		exist, blocked := true, t.wrote && t.yielded == t.reader // a busy writer need not be looked for
-		if !blocked {
-			exist, blocked = otherThreads(t.reader)
-		}
-		if blocked {
-			t.yielded, t.wrote = t.reader, false
-			return dc.Interrupted
-		}
-		if !exist {
-			return h.awaitRunnerLocked(ctx)
-		}
-		h.startLocked()
-		if h.waitLocked(ctx.Done(), time.After(poll)) || ctx.Err() != nil {
-			return ctx.Err()
-		}
+	if !h.sharedLocked(ctx) {
+		return false
 	}
+	if h.pipelined || h.caller == nil {
+		return t.yielded < dc.TxnThreadWait
+	}
+	if main, _, _ := processOf(t.reader); main != t.opener { // a pool of threads makes all calls
+		return false
+	}
+	return t.yielded < firstThreadWait && !t.writerAwaitsReader()
 }
 
-// awaitThreadLocked returns dc.Interrupted once another thread of the caller's process seems to wait for the
-// descriptor, or has used it. It returns nil after the limit, or if there is no other thread.
-func (h *pipeline[R]) awaitThreadLocked(ctx context.Context, limit time.Duration) error {
-	end := time.Now().Add(limit)
-	for poll := minThreadPoll; time.Now().Before(end) && ctx.Err() == nil; poll = min(2*poll, maxThreadPoll) {
-		exist, blocked := otherThreads(threadOf(ctx))
-		if !exist || NonBlocking(ctx) {
-			break
-		}
-		if blocked || h.waitLocked(ctx.Done(), time.After(poll)) {
-			h.pipelined = true
-			return dc.Interrupted
+// writerAwaitsReader recognizes a program that reads each answer in a helper thread: the writer waits for a lock or an
+// event, and no thread runs that could wake it. The threads are not seen at one moment, so it looks twice.
+func (t *threadPair) writerAwaitsReader() bool {
+	threads, _ := os.ReadDir(procPath(t.reader, "task"))
+	for _, thread := range slices.Repeat(threads, 2) {
+		// The kernel function in which the thread sleeps; "0" if it runs, or if the kernel does not tell.
+		in, _ := os.ReadFile(procPath(t.reader, "task/"+thread.Name()+"/wchan"))
+		runs := len(in) <= 1 && thread.Name() != fmt.Sprint(t.reader)
+		if runs || thread.Name() == fmt.Sprint(t.writer) && !awaitsThread.Match(in) {
+			return false
 		}
 	}
-	return ctx.Err()
-}
-
-// otherThreads tells whether a thread's process has others, and whether one of them is in uninterruptible sleep.
-func otherThreads(thread uint32) (exist, blocked bool) {
-	tasks, _ := os.ReadDir(procPath(thread, "task"))
-	for _, task := range tasks {
-		id, _ := strconv.ParseUint(task.Name(), 10, 32)
-		if uint32(id) != thread && bytes.HasPrefix(statusLine(uint32(id), "State"), []byte("D")) {
-			return true, true
-		}
-	}
-	return len(tasks) > 1, false
+	return true
 }
