@@ -95,8 +95,10 @@ func (s leased) anyChange(r *rand.Rand) (name string, err error) {
 		all.Wait()
 		return "batch", nil
 	case 2:
-		_, err = s.Txn(s.ctx, s.table, client.KVTxn{Then: []client.KVAction{{Key: key, Append: value}}})
-		return "txn", err
+		return "txns", s.Txns(s.ctx, s.table, []client.KVTxn{
+			{Then: []client.KVAction{{Key: key, Append: value}, {Key: key, Get: true}}},
+			{Then: []client.KVAction{{Key: to, Put: value}}},
+		})[0].Err
 	case 3:
 		_, err = s.Txn(s.ctx, s.table, client.KVTxn{
 			If: []client.KVCondition{{Key: key, Absent: true}}, Else: []client.KVAction{{Key: key, Delete: true}},

@@ -26,6 +26,9 @@ type leasedLoad struct {
 	rows  *History
 }
 
+// busyRow changes too often for read leases, so it is read under short leases.
+const busyRow = "busy"
+
 var (
 	leasedRows  = []string{"a", "b", "c/x", "c/y", "x", "y", "z/x", "z/y"}
 	leasedReads = regexp.MustCompile(`(?m)^dc_kv_leased_reads_total\S* (\S+)`)
@@ -57,6 +60,8 @@ func (l *leasedLoad) run(faults ...func()) {
 			})
 		}
 	}
+	l.do(1, 4*len(leasedRows), RowCall{Verb: Put, Key: busyRow, Value: "0"})
+	clients.Go(func() { l.readAroundWrites(work, 4*len(leasedRows)) })
 	for _, fault := range faults {
 		l.awaitLeasedReads()
 		fault()
@@ -74,6 +79,16 @@ func (l *leasedLoad) write(work context.Context, client int, key string) {
 	for i := 1; pause(work, time.Second+rand.N(2*time.Second)); i++ {
 		verb := []Verb{Put, Put, Put, Add}[rand.N(4)]
 		l.do(1+rand.N(3), client, RowCall{Verb: verb, Key: key, Value: strconv.Itoa(1000 * i)})
+	}
+}
+
+// readAroundWrites reads just before and just after another node's write. Only that fits into one short lease.
+func (l *leasedLoad) readAroundWrites(work context.Context, client int) {
+	for i := 0; pause(work, 50*time.Millisecond); i++ {
+		reader, writer := 1+i%3, 1+(i+1)%3
+		l.do(reader, client, RowCall{Verb: Get, Key: busyRow})
+		l.do(writer, client, RowCall{Verb: []Verb{Put, Add}[i%2], Key: busyRow, Value: strconv.Itoa(1000 * i)})
+		l.do(reader, client, RowCall{Verb: Get, Key: busyRow})
 	}
 }
 
@@ -132,7 +147,7 @@ func (d *daemons) signal(node int, sig syscall.Signal) {
 	}
 }
 
-// checkLeasedReads pauses a holder and kills the leader. The long form does both to every node, and moves a range.
+// checkLeasedReads pauses a holder. The long form pauses and kills every node, and moves a range.
 func (d *daemons) checkLeasedReads(t *testing.T) {
 	l := &leasedLoad{t: t, mount: d.mount, name: "n", up: func(node int) bool { return d.up[node-1].Load() }}
 	hurt := func(afterLeader int, how func(node int)) func() {
@@ -153,9 +168,9 @@ func (d *daemons) checkLeasedReads(t *testing.T) {
 	kv := func(verb string, args ...string) func() {
 		return func() { d.dcctl(append([]string{"kv", verb, filepath.Base(l.table(1))}, args...)...) }
 	}
-	faults := []func(){hurt(1, stop), hurt(0, kill)}
+	faults := []func(){hurt(1, stop)}
 	if long() {
-		faults = append(faults, kv("split", "m"), kv("spread"))
+		faults = append(faults, hurt(0, kill), kv("split", "m"), kv("spread"))
 		for i := range 3 {
 			faults = append(faults, kv("move", "m", fmt.Sprint("kv/", 1-i%2)), hurt(i, stop), hurt(i, kill))
 		}
