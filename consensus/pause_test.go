@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"testing"
@@ -94,5 +95,23 @@ func TestAHeldBackCommandIsRefusedOnceItsLeaderStateHasEnded(t *testing.T) {
 	c.propose("after")
 	if got := m.machine.commands(); !slices.Equal(got, []string{"after"}) {
 		t.Errorf("applied: %q", got)
+	}
+}
+
+func TestANewLeaderServesNothingDuringLeadAfter(t *testing.T) {
+	host := NewHost(HostConfig{Node: 1, LogDir: t.TempDir(), Timing: fast, Fatal: func(err error) { t.Error(err) }})
+	defer host.Close(t.Context())
+	g, err := host.Open(GroupConfig{
+		ID: 1, Dir: t.TempDir(), Machine: &journal{}, Bootstrap: []dc.NodeID{1}, LeadAfter: time.Hour,
+		Lead: func(context.Context) { t.Error("Lead has begun") },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, func() bool { return g.raft.Barrier(0).Error() == nil })
+	_ = g.raft.Barrier(0).Error() // the group's own would be done by now
+	_, err = g.Propose(t.Context(), []byte("x"))
+	if read := g.ReadBarrier(t.Context()); !errors.Is(err, dc.NotLeader) || !errors.Is(read, dc.NotLeader) {
+		t.Errorf("a command: %v; a read: %v", err, read)
 	}
 }

@@ -51,7 +51,10 @@ func (n *node) Invoke(ctx context.Context, method string, in, out any, _ ...grpc
 // start returns two nodes of a cluster in which the row and the lock file called name have the value "old".
 func start(t *testing.T, gate dc.Gate) (a, b *node) {
 	local, leader := rpc.NewLocal(), &struct{ *replica.Memory }{}
-	rows := kv.New(kv.Config{Replicas: leader, Format012: gate}).Kind()
+	describe := func(context.Context, string, uint64) (string, dc.Perm, dc.GroupID, error) {
+		return table.Name, table.Perm(), kvGroup, nil
+	}
+	rows := kv.New(kv.Config{Replicas: leader, Format012: gate, Describe: describe}).Kind()
 	files := lock.New(lock.Config{Format012: gate}).Kind()
 	rows.Register(local)
 	files.Register(local)
@@ -110,10 +113,28 @@ func TestALookupBringsTheValue(t *testing.T) {
 	}
 }
 
+func TestALeaseGivesNoValueThatTheLeaderWouldRefuse(t *testing.T) {
+	for mode, want := range map[uint32]string{0o644: "old old 0", 0o600: "  0"} {
+		synctest.Test(t, func(t *testing.T) {
+			a, _ := start(t, nil)
+			ctx := t.Context()
+			must(t, a.rows.SetAttr(ctx, table, name, &mode, nil, nil, nil))
+			must(t, a.files.SetAttr(ctx, name, &mode, nil, nil, nil))
+			time.Sleep(time.Second)
+			a.read(ctx, name)
+			user := dc.Principal{UID: 7, GID: 7, Node: 1, Via: &dc.Delegation{Unchecked: true}}
+			if got := a.read(dc.WithPrincipal(ctx, user), name); got != want {
+				t.Errorf("mode %o: read %q, want %q", mode, got, want)
+			}
+		})
+	}
+}
+
 func TestAReadSeesEveryChangeThatHasReturned(t *testing.T) {
 	ctx, value, uid := context.Background(), []byte("new"), new(uint32(7))
 	txn := client.KVTxn{Then: []client.KVAction{{Key: name, Put: value}}}
 	load := []client.KVPair{{Key: name, Value: value}}
+	lockTxn := client.LockTxn{Then: []client.LockOp{{Verb: client.LockPutOp, Path: name, Value: value}}}
 	for i, c := range []struct {
 		want   string
 		change func(*node) error
@@ -121,6 +142,8 @@ func TestAReadSeesEveryChangeThatHasReturned(t *testing.T) {
 		{"new old 0", func(n *node) error { return failure(n.rows.Put(ctx, table, name, client.KVPut{Data: value})) }},
 		{"new old 0", func(n *node) error { return failure(n.rows.Txn(ctx, table, txn)) }},
 		{"new old 0", func(n *node) error { return failure(n.rows.Load(ctx, table, load)) }},
+		{"new old 0", func(n *node) error { return n.rows.Txns(ctx, table, []client.KVTxn{txn, txn})[0].Err }},
+		{"old new 0", func(n *node) error { return failure(n.files.Txn(ctx, lockTxn)) }},
 		{" old 0", func(n *node) error { return n.rows.Remove(ctx, table, name, false) }},
 		{" old 0", func(n *node) error { return n.rows.Rename(ctx, table, "dir", "moved", false) }},
 		{"old old 7", func(n *node) error { return n.rows.SetAttr(ctx, table, name, nil, uid, nil, nil) }},
@@ -143,6 +166,44 @@ func TestAReadSeesEveryChangeThatHasReturned(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+func TestARowExpiresOnAllNodesAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, b := start(t, nil)
+		ctx := t.Context()
+		must(t, b.rows.SetTTL(ctx, table, name, 100*time.Millisecond))
+		for range 10_000 {
+			a.read(ctx, name)
+			time.Sleep(300 * time.Microsecond)
+			if failure(b.rows.Stat(ctx, table, name)) != nil {
+				break
+			}
+		}
+		if got := a.read(ctx, name); got != " old 0" {
+			t.Errorf("read %q", got)
+		}
+	})
+}
+
+func TestAnEphemeralFileGoesOnAllNodesAtOnce(t *testing.T) {
+	for _, withSession := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			a, b := start(t, nil)
+			ctx := client.WithShortLease(t.Context())
+			must(t, failure(b.files.Mkdir(ctx, "e", 0o755)), b.files.SetEphemeral(ctx, "e", true))
+			_, kept, err := b.files.Keep(ctx, "e/f", true, 0o644)
+			time.Sleep(time.Millisecond)
+			if must(t, err, failure(a.files.Stat(ctx, "e/f"))); withSession {
+				must(t, b.files.Close(ctx))
+			} else {
+				must(t, kept.Release(ctx))
+			}
+			if _, err := a.files.Stat(ctx, "e/f"); dc.KindOf(err) != dc.NotFound {
+				t.Errorf("with its session %t: %v", withSession, err)
+			}
+		})
 	}
 }
 
