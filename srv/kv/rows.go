@@ -77,7 +77,7 @@ func (s *Service) viewKey(ctx context.Context, op string, r *dcpb.KVGetRequest, 
 		return err
 	}
 	s.note(dc.GroupID(r.Header.GetGroup()), r.Table, r.Key)
-	return s.view(ctx, op, r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
+	return s.viewFor(ctx, op, r, func(rd kv.Rows, t *kv.Table) error {
 		if err := t.Readable(op, r.Key); err != nil {
 			return err
 		}
@@ -96,7 +96,7 @@ func (s *Service) Gets(ctx context.Context, r *dcpb.KVGetsRequest) (*dcpb.KVGets
 	}
 	reply, since := &dcpb.KVGetsReply{}, s.replacements.Now()
 	s.note(dc.GroupID(r.Header.GetGroup()), r.Table, r.Keys...)
-	return reply, s.view(ctx, op, r.Header, r.Table, func(rd kv.Rows, t *kv.Table) error {
+	return reply, s.viewFor(ctx, op, r, func(rd kv.Rows, t *kv.Table) error {
 		viewer := viewerOf(op, r.Header, rd, r.Table, perm)
 		for size, i := 0, 0; size < dc.MaxValueBytes && i < min(len(r.Keys), dc.MaxConvoy); i++ {
 			one := &dcpb.KVGetReply{}

@@ -99,7 +99,7 @@ func (s *Service) Kind() replica.Kind {
 		Load:       s.load,
 		CacheBytes: cacheBytes,
 		WriteAfter: replica.WriteSoon,
-		LeadAfter:  dc.ShortLease,
+		LeadAfter:  shortlease.LeadAfter,
 		Register: func(r grpc.ServiceRegistrar) {
 			dcpb.RegisterKVServer(r, s)
 			dcpb.RegisterKVLeasesServer(r, leaseService{kv: s})
@@ -245,13 +245,17 @@ func (s *Service) view(ctx context.Context, name string, h *dcpb.Header, table u
 	if err != nil {
 		return err
 	}
-	return r.View(ctx, func(rd storage.Reader) error {
-		t, err := kv.Open(rd, name, table)
+	return r.View(ctx, withTable(name, table, fn))
+}
+
+func withTable(op string, table uint64, fn func(kv.Rows, *kv.Table) error) func(storage.Reader) error {
+	return func(rd storage.Reader) error {
+		t, err := kv.Open(rd, op, table)
 		if err != nil {
 			return err
 		}
 		return fn(kv.Unpacked(rd), t)
-	})
+	}
 }
 
 // partOf gives the rows that a request's spans name; dc.WrongEpoch unless the group serves them.

@@ -1,6 +1,7 @@
 package kv
 
 import (
+	"context"
 	"time"
 
 	"missingos/srv/dc"
@@ -17,12 +18,28 @@ type getRequest interface {
 	GetShortLease() *dcpb.ShortLeaseRequest
 }
 
+// mayLease needs the gate, because a successor that runs 0.11 would not wait for a lease.
+func (s *Service) mayLease(r getRequest) bool {
+	return r.GetShortLease() != nil && s.cfg.Format012.Check() == nil
+}
+
+// viewFor is view. It relies on clocks only for a caller that does so itself.
+func (s *Service) viewFor(ctx context.Context, op string, r getRequest, fn func(kv.Rows, *kv.Table) error) error {
+	if !s.mayLease(r) {
+		return s.view(ctx, op, r.GetHeader(), r.GetTable(), fn)
+	}
+	leader, _, err := s.admit(op, r.GetHeader())
+	if err != nil {
+		return err
+	}
+	return s.shortLeases.View(ctx, leader, withTable(op, r.GetTable(), fn))
+}
+
 // grantShort adds a short lease to the reply about a row if it can, and with it the value if that is small.
 func (s *Service) grantShort(
 	reply *dcpb.KVGetReply, r getRequest, viewer *kv.Viewer, key []byte, row *command.KVRow, asked time.Time,
 ) {
-	if r.GetShortLease() == nil || row.Dir || reply.Unfinished || viewer.CheckNow(key, row, dc.MayRead) != nil ||
-		s.cfg.Format012.Check() != nil { // a successor that runs 0.11 would not wait for the lease
+	if !s.mayLease(r) || row.Dir || reply.Unfinished || viewer.CheckNow(key, row, dc.MayRead) != nil {
 		return
 	}
 	leased := shortlease.Key{Table: r.GetTable(), Name: string(key), Expires: row.ExpiresMs != 0}

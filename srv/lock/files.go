@@ -32,7 +32,7 @@ func (s *Service) Stat(ctx context.Context, r *dcpb.LockStatRequest) (*dcpb.Lock
 	}
 	dirLease := s.leaseDir(r)
 	var out *dcpb.LockStatReply
-	err := s.look(ctx, op, r.Header, r.At, r.Stale, func(rd storage.Reader) error {
+	err := s.lookFor(ctx, op, r, func(rd storage.Reader) error {
 		// A stale file may have been replaced since it was opened.
 		if untrusted(r.Header) || r.At != 0 || r.Stale && r.Value {
 			if err := checkView(rd, op, rpc.Principal(r.Header), r.Path, r.At, toRead(r.Value)); err != nil {
@@ -63,7 +63,7 @@ func (s *Service) Stats(ctx context.Context, r *dcpb.LockStatsRequest) (*dcpb.Lo
 	s.replacements.EndAll(r.Ends)
 	asked := time.Now()
 	out, since := &dcpb.LockStatsReply{}, s.replacements.Now()
-	return out, s.view(ctx, op, r.Header, func(rd storage.Reader) error {
+	return out, s.viewFor(ctx, op, r, func(rd storage.Reader) error {
 		revision := lock.Totals(rd).Revision
 		refused := func(path string) bool {
 			return untrusted(r.Header) && checkView(rd, op, rpc.Principal(r.Header), path, 0, toRead(r.Values)) != nil

@@ -90,7 +90,7 @@ func (s *Service) Kind() replica.Kind {
 		Machine:      lock.New,
 		CacheBytes:   cacheBytes,
 		WriteAfter:   replica.WriteSoon,
-		LeadAfter:    dc.ShortLease,
+		LeadAfter:    shortlease.LeadAfter,
 		FollowWithin: staleLag,
 		Opened:       s.opened,
 		Lead:         s.lead,

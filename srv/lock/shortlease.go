@@ -1,6 +1,7 @@
 package lock
 
 import (
+	"context"
 	"time"
 
 	"missingos/srv/dc"
@@ -17,12 +18,38 @@ type statRequest interface {
 	GetShortLease() *dcpb.ShortLeaseRequest
 }
 
+// mayLease needs the gate, because a successor that runs 0.11 would not wait for a lease.
+func (s *Service) mayLease(r statRequest) bool {
+	return r.GetShortLease() != nil && s.format012.Check() == nil
+}
+
+// viewFor is view. It relies on clocks only for a caller that does so itself.
+func (s *Service) viewFor(ctx context.Context, op string, r statRequest, fn func(storage.Reader) error) error {
+	if !s.mayLease(r) {
+		return s.view(ctx, op, r.GetHeader(), fn)
+	}
+	t, _, err := s.admit(op, r.GetHeader())
+	if err != nil {
+		return err
+	}
+	return s.shortLeases.View(ctx, t.replica, fn)
+}
+
+// lookFor is look for a Stat. A directory lease outlasts what viewFor vouches for.
+func (s *Service) lookFor(
+	ctx context.Context, op string, r *dcpb.LockStatRequest, fn func(storage.Reader) error,
+) error {
+	if r.At != 0 || r.Stale || r.DirLease {
+		return s.look(ctx, op, r.Header, r.At, r.Stale, fn)
+	}
+	return s.viewFor(ctx, op, r, fn)
+}
+
 // grantShort adds a short lease to the reply about a file if it can, and with it the value if that is small. The lease
 // does not cover the file's lock.
 func (s *Service) grantShort(out *dcpb.LockStatReply, r statRequest, rd storage.Reader, path string, asked time.Time) {
 	h, f := r.GetHeader(), out.File
-	if r.GetShortLease() == nil || f == nil || f.Dir || out.Unfinished ||
-		s.format012.Check() != nil || // a successor that runs 0.11 would not wait for the lease
+	if !s.mayLease(r) || f == nil || f.Dir || out.Unfinished ||
 		untrusted(h) && checkView(rd, "lock.stat", rpc.Principal(h), path, 0, dc.MayRead) != nil {
 		return
 	}

@@ -5,7 +5,7 @@
 // answer to the lookup serves them all. A short lease is never renewed or revoked, and costs no message.
 //
 // A [Table] is the leader's side, and srv/client/shortlease.go the node's. A new leader knows nothing of earlier
-// leases, so its group must set replica.Kind.LeadAfter to dc.ShortLease.
+// leases, so its group must set replica.Kind.LeadAfter to at least dc.ShortLease.
 //
 // [Dirs] has the longer leases on directories.
 //

@@ -45,6 +45,8 @@ type group struct {
 	// unknown, if not zero, is when a change last ended that may still be applied. Commands are applied in the order
 	// of their proposal, so the success of a later one settles it.
 	unknown time.Time
+
+	confirmedUntil time.Time // see Table.View
 }
 
 type lease struct {

@@ -1,12 +1,15 @@
 package shortlease
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"missingos/srv/dc"
 	"missingos/srv/dcpb"
+	"missingos/srv/replica"
+	"missingos/storage"
 )
 
 var (
@@ -81,4 +84,47 @@ func TestWhenNothingIsGranted(t *testing.T) {
 		time.Sleep(backoff * dc.ShortLease)
 		expect("after the backoff", tick(), true)
 	})
+}
+
+// A slowLeader takes a millisecond to hear from a majority, or that it has none.
+type slowLeader struct {
+	replica.Replica
+	cutOff bool
+}
+
+func (*slowLeader) Group() dc.GroupID                         { return 1 }
+func (*slowLeader) Local(fn func(storage.Reader) error) error { return fn(nil) }
+
+func (l *slowLeader) View(_ context.Context, fn func(storage.Reader) error) error {
+	if time.Sleep(time.Millisecond); l.cutOff {
+		return dc.Unavailable
+	}
+	return fn(nil)
+}
+
+func TestWhenALeaderThatIsCutOffStillAnswers(t *testing.T) {
+	for name, c := range map[string]struct {
+		meanwhile func(*Table)
+		answers   bool
+	}{
+		"after a change":           {func(t *Table) { t.Change(1, other, nil)(nil) }, true},
+		"during a change":          {func(t *Table) { t.Change(1, other, nil) }, false},
+		"after an unknown outcome": {func(t *Table) { t.Change(1, other, nil)(dc.Unavailable) }, false},
+		"at the last moment":       {func(*Table) { time.Sleep(confirmedFor - time.Millisecond - 1) }, true},
+		"too long after it asked":  {func(*Table) { time.Sleep(confirmedFor - time.Millisecond) }, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			table, leader, read := &Table{}, &slowLeader{}, func(storage.Reader) error { return nil }
+			if err := table.View(t.Context(), leader, read); err != nil {
+				t.Fatal(err)
+			}
+			leader.cutOff = true
+			c.meanwhile(table)
+			for range 2 { // a failure confirms nothing
+				if err := table.View(t.Context(), leader, read); (err == nil) != c.answers {
+					t.Errorf("%s: %v", name, err)
+				}
+			}
+		})
+	}
 }
