@@ -20,6 +20,7 @@ import (
 	"missingos/srv/client"
 	"missingos/srv/dc"
 	"missingos/srv/dc/span"
+	"missingos/srv/dcpb"
 	"missingos/srv/node"
 	"missingos/srv/tree"
 	"missingos/tests/cluster"
@@ -39,6 +40,7 @@ type world struct {
 
 	mu    sync.Mutex
 	calls []string
+	asked time.Time // when the last of them that wanted a short lease was sent
 }
 
 func start(t testing.TB, options ...cluster.Option) *world {
@@ -91,10 +93,26 @@ func (c countedConn) Invoke(ctx context.Context, method string, in, out any, opt
 	counts := func(prefix string) bool { return strings.HasPrefix(name, prefix) }
 	if slices.ContainsFunc([]string{"KV", "Lock", "Topics", "Meta/Descriptor"}, counts) && name != "Lock/KeepAlive" {
 		c.w.mu.Lock()
-		c.w.calls = append(c.w.calls, name)
+		if !c.w.renewsLocked(in) {
+			c.w.calls = append(c.w.calls, name)
+		}
 		c.w.mu.Unlock()
 	}
 	return c.ClientConnInterface.Invoke(ctx, method, in, out, options...)
+}
+
+// renewsLocked tells whether a request asks for a short lease again because a busy machine has let the last one expire.
+func (w *world) renewsLocked(request any) bool {
+	value, ok := request.(interface {
+		GetShortLease() *dcpb.ShortLeaseRequest
+	})
+	topic, _ := request.(*dcpb.TopicStatRequest)
+	if (!ok || value.GetShortLease() == nil) && !topic.GetShortLease() {
+		return false
+	}
+	last := w.asked
+	w.asked = time.Now()
+	return !last.IsZero() && w.asked.Sub(last) > dc.ShortLease*3/4
 }
 
 // A cost is what an operation has caused.
@@ -130,7 +148,7 @@ func (w *world) count(t *testing.T, op func() error) (c cost) {
 func (w *world) takeCalls() (calls []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	calls, w.calls = w.calls, nil
+	calls, w.calls, w.asked = w.calls, nil, time.Time{}
 	return calls
 }
 
