@@ -21,6 +21,7 @@ import (
 	"missingos/srv/dc"
 	"missingos/srv/dc/file"
 	"missingos/srv/dcpb"
+	"missingos/storage/command"
 )
 
 // A holder is node 2 of a cluster of its own, with a tree that has write-back. It can be cut off before any batch.
@@ -81,7 +82,9 @@ type holderConn struct {
 }
 
 func (c holderConn) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
-	if method != dcpb.Data_WriteBack_FullMethodName {
+	var batch command.DataBatch // one without changes ends a session, which can happen at any time
+	q, _ := args.(*dcpb.DataWriteBackRequest)
+	if command.Unmarshal(q.GetBatch(), &batch) != nil || len(batch.Changes) == 0 {
 		return c.ClientConnInterface.Invoke(ctx, method, args, reply, opts...)
 	}
 	left := c.h.batches.Add(-1)
