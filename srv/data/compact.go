@@ -43,6 +43,7 @@ const (
 	compactRest    = 3   // times as long as a turn took, unless a writer is ahead
 	compactTimeout = 30 * time.Second
 	compactBackoff = 5 * time.Second
+	delegatedRest  = 10 * time.Millisecond // the turn of a file that is delegated
 
 	// A writer that overwrites the whole file, and at least aheadBytes, during one pass is slowed down to aheadRate bytes a second.
 	aheadBytes = 256 * dc.MiB
@@ -94,6 +95,10 @@ func (s *Service) tendExtents(ctx context.Context, r replica.Replica, t *term) {
 
 // compactTurn goes on through a file until it has copied a stretch.
 func (s *Service) compactTurn(ctx context.Context, r replica.Replica, p *pass) error {
+	if d, _ := delegationOf(r, p.ino); d != nil { // a recall would end its node's session, or drop a silent node's log
+		pause(ctx, delegatedRest)
+		return nil
+	}
 	for range turnStretches {
 		var stretch data.Stretch
 		err := r.Local(func(rd storage.Reader) error {
@@ -130,9 +135,6 @@ func (s *Service) compact(ctx context.Context, r replica.Replica, ino file.Ino, 
 	l, err := s.cfg.Compact.Blocks.WriteDurable(ctx, ino, bytes)
 	if err != nil {
 		return err
-	}
-	if s.holderIsSilent(r, ino) {
-		return dc.Errorf(dc.Unavailable, "compact", ino.String(), "it is delegated to a node that does not answer")
 	}
 	if err := s.recallInode(ctx, r, ino, 0); err != nil {
 		return err

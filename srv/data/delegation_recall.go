@@ -210,8 +210,8 @@ func (s *Service) recallEach(ctx context.Context, r replica.Replica, next func(s
 	}
 }
 
-// holderIsSilent tells whether ino is delegated to a node that has missed its renewals. Background work leaves such an
-// inode alone, so that the node can still commit its log when it is back.
+// holderIsSilent tells whether ino is delegated to a node that has missed its renewals. That node may still have it
+// open, and commit writes to it when it is back.
 func (s *Service) holderIsSilent(r replica.Replica, ino file.Ino) bool {
 	t := s.leaders.Of(r.Group())
 	if t == nil || t.holders.idle() {
