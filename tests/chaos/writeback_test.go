@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strconv"
 	"testing"
 	"time"
@@ -140,10 +141,15 @@ func (c *cluster) useWriteBack(t *testing.T) {
 	})
 }
 
-// countDeferred is called before a fault, while all nodes are up, because a daemon's counters end with it.
+// countDeferred is called before a fault, while all nodes are up, because a daemon's counters end with it. It also
+// acknowledges the losses of earlier faults, so that the writers go on.
 func (c *cluster) countDeferred(t *testing.T) {
 	for n := 1; c.writeBack && n <= nodes; n++ {
-		c.deferred = max(c.deferred, crashtest.Count(t, c.mount(n)+"/data").Changes)
+		counters := crashtest.Count(t, c.mount(n)+"/data")
+		if c.deferred = max(c.deferred, counters.Changes); slices.Contains(counters.Failed, "data/chaos") {
+			err := os.WriteFile(c.mount(n)+"/data/chaos/.dc/ctl", []byte("writeback on\n"), 0)
+			t.Logf("n%d acknowledges a loss: %v", n, err)
+		}
 	}
 }
 

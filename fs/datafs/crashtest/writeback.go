@@ -42,7 +42,7 @@ func makeFirstDirs(t testing.TB, dir string) {
 	}
 }
 
-// Count reads the counters of the node whose mount has path. It looks at nothing below dc/data, and so recalls nothing.
+// Count reads the counters of the node whose mount has path. It recalls nothing, unless a tree has failed.
 func Count(t testing.TB, path string) (c Counters) {
 	t.Helper()
 	for filepath.Base(path) != "data" && path != filepath.Dir(path) {
