@@ -37,12 +37,12 @@ func TestAListingThatLeavesTheCacheGoesOnWhereItWas(t *testing.T) {
 	c := datatest.New(t, 3, datatest.LongLeases())
 	n, far := mountCounted(t, c.Client(1)), mount(t, c, 2)
 	var names []string
-	for i := range 60 { // several pages
-		names = append(names, fmt.Sprintf("%0200d", i))
+	for i := range 30 { // one READDIR, so that no drop interrupts the filling of the cache
+		names = append(names, fmt.Sprintf("%02d", i))
 		check(t, makeEmpty(far+"/"+names[i]))
 	}
 	fd, other := n.openCached(t, n.data), open(t, n.data, unix.O_RDONLY|unix.O_CLOEXEC, 0)
-	buf := make([]byte, 5000)
+	buf := make([]byte, 300)
 	size, err := unix.Getdents(fd, buf)
 	check(t, err)
 	_, _, got := unix.ParseDirent(buf[:size], -1, nil)
@@ -55,7 +55,7 @@ func TestAListingThatLeavesTheCacheGoesOnWhereItWas(t *testing.T) {
 	wantListing(t, entries(other), strings.Join(names[len(got):], " "))
 	at, err := unix.Seek(fd, 0, io.SeekCurrent)
 	check(t, err)
-	for _, e := range direntsFrom(t, fd, at, 1000) {
+	for _, e := range direntsFrom(t, fd, at, 100) {
 		got = append(got, e.name)
 	}
 	if !slices.Equal(got, names) {
