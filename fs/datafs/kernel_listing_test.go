@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -82,6 +83,29 @@ func TestADescriptorThatStaysOpenLeavesTheCacheForGood(t *testing.T) {
 	for range 3 {
 		check(t, asks())
 	}
+}
+
+func TestATaskListsNothingThatAKilledDaemonLeftInTheCache(t *testing.T) {
+	t.Parallel()
+	c := datatest.New(t, 3, datatest.LongLeases())
+	n, far := mountCounted(t, c.Client(1)), mount(t, c, 2)
+	task := n.task(t, nil)
+	check(t, errors.Join(makeEmpty(far+"/old"), backdate(far)))
+	dir := n.openCached(t, task.data)
+	n.dead.Store(true)
+	task.served.Close()
+	time.Sleep(200 * time.Millisecond) // its leases would outlast the cached attributes
+	task.serve(t, mountCounted(t, c.Client(3)), nil)
+	check(t, errors.Join(os.Remove(far+"/old"), backdate(far)))
+	wantListing(t, entries(dir), unix.EBADF.Error())
+	eventually(t, func() error {
+		var st unix.Stat_t
+		if err := unix.Fstat(dir, &st); err != nil || st.Mtim.Nsec != 0 {
+			return fmt.Errorf("mtime %v (%v)", st.Mtim, err)
+		}
+		return nil
+	})
+	wantListing(t, entries(dir), unix.EBADF.Error())
 }
 
 // A drop of pages makes the kernel discard the attributes that are in flight, and check permissions with its old ones.

@@ -21,10 +21,22 @@ import (
 // countedFS counts the FUSE requests that the kernel's cache can save.
 type countedFS struct {
 	*datafs.FS
-	*requestCounts
+	*probe
 }
 
-type requestCounts struct{ requests, readDirs atomic.Int64 }
+type probe struct {
+	requests, readDirs atomic.Int64
+	dead               atomic.Bool // tasks get no notifications
+}
+
+func (c countedFS) Attach(in *fuse.InitIn, notify func(uint64, int64, int64) fuse.Status, inherited, crashed bool) {
+	c.FS.Attach(in, func(node uint64, off, length int64) fuse.Status {
+		if c.dead.Load() {
+			return fuse.OK
+		}
+		return notify(node, off, length)
+	}, inherited, crashed)
+}
 
 func (c countedFS) Lookup(cancel <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
 	c.requests.Add(1)
@@ -45,7 +57,7 @@ func (c countedFS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.Di
 // A countedNode is a mount of node 1 that can serve tasks. Its connections share one count.
 type countedNode struct {
 	*fs.Mounted
-	requestCounts
+	probe
 	data string
 }
 
@@ -58,10 +70,10 @@ func mountCounted(t *testing.T, service datafs.Service) *countedNode {
 	door, dir := synth.NewDoor(1, nil), t.TempDir()
 	n := &countedNode{data: dir + "/data"}
 	data := datafs.New(datafs.Config{Service: service, Path: n.data, Door: door, Node: 1})
-	cfg := fs.Config{Mountpoint: dir, Node: 1, Door: door, Data: countedFS{data, &n.requestCounts}, KillPriv: true}
+	cfg := fs.Config{Mountpoint: dir, Node: 1, Door: door, Data: countedFS{data, &n.probe}, KillPriv: true}
 	cfg.DataGuest = func(door *synth.Door, left map[uint64]uint32) (fuse.RawFileSystem, func() map[uint64]uint32) {
 		guest, leave := data.Guest(door, left)
-		return countedFS{guest.(*datafs.FS), &n.requestCounts}, leave
+		return countedFS{guest.(*datafs.FS), &n.probe}, leave
 	}
 	var err error
 	n.Mounted, err = fs.Mount(cfg)
