@@ -54,12 +54,10 @@ func flock(fd, how int) error {
 
 func putKey(c caller, ctx context.Context, key string) error { return c.put(ctx, key, mountValue) }
 
-const reread = "kv reread"
-
 var mountLoads = []mountLoad{
 	{"kv put", "kv", putFile, putKey, 0},
 	{"kv get", "kv", getFile, caller.get, 20_000},
-	{reread, "kv", getFile, caller.get, 0},
+	{"kv reread", "kv", getFile, caller.get, 0},
 	{"lock put", "lock", putFile, putKey, 0},
 	{"lock get", "lock", getFile, caller.get, 0},
 	{"flock", "lock", lockFile, caller.lock, 0},
@@ -150,7 +148,7 @@ func (b *bench) measureMountLoad(ctx context.Context, load mountLoad, t mountTar
 					return load.file(filepath.Join(mounts[(n+round)%len(mounts)], load.tree, key(n)))
 				}
 			}
-			if load.name == reread { // a mount leases only rows that it reads often
+			if load.rows == 0 { // a warm-up, because the callers have just moved to other mounts
 				if err := b.round(ctx, 0, callers, &result{}, on(t.ours)); err != nil {
 					return err
 				}
