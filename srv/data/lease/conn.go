@@ -1,6 +1,7 @@
 package lease
 
 import (
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -38,7 +39,7 @@ type unacked struct {
 }
 
 // Connect makes a connection, which holds nothing. replaces, if not 0, is an earlier one of the same node, which has given up all that it held. unheard, which must not block or
-// use the table, is called with what was to be revoked from the connection, if its time ends before it says that it has given that up.
+// use the table, is called with all that the connection has not given up when it expires or is replaced.
 func (t *Table) Connect(session, replaces uint64, unheard func(c *Conn, inos []file.Ino)) (*Conn, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -51,6 +52,7 @@ func (t *Table) Connect(session, replaces uint64, unheard func(c *Conn, inos []f
 	}
 	if old := t.conns[replaces]; old != nil && old.Session == session {
 		c.inheritClaimsLocked(old)
+		old.reportUnheardLocked()
 		old.endLocked()
 	}
 	t.conns[c.ID] = c
@@ -222,13 +224,7 @@ func (c *Conn) expired() {
 		c.watchLocked()
 		return
 	}
-	if c.unheard != nil && len(c.unacked) > 0 {
-		var inos []file.Ino
-		for _, u := range c.unacked {
-			inos = append(inos, u.change.inos...)
-		}
-		c.unheard(c, inos)
-	}
+	c.reportUnheardLocked()
 	for ino := range c.held {
 		c.dropLocked(ino)
 	}
@@ -240,6 +236,20 @@ func (c *Conn) expired() {
 	c.unacked = nil
 	if c.stopped || c == t.heir {
 		c.endLocked()
+	}
+}
+
+// reportUnheardLocked names the inodes whose leases are about to end without an acknowledgement.
+func (c *Conn) reportUnheardLocked() {
+	if c.unheard == nil {
+		return
+	}
+	inos := slices.Collect(maps.Keys(c.held))
+	for _, u := range c.unacked {
+		inos = append(inos, u.change.inos...)
+	}
+	if len(inos) > 0 {
+		c.unheard(c, inos)
 	}
 }
 
