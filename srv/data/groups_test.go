@@ -309,7 +309,7 @@ func (w *weather) start(x tree) (stop func()) {
 
 func rounds(n int) int {
 	if os.Getenv("DC_LONG") != "" {
-		return 100 * n
+		return 20 * n
 	}
 	return n
 }

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"missingos/srv/client"
+	"missingos/srv/dc"
 	"missingos/srv/dc/message"
 	"missingos/srv/dcpb"
 )
@@ -68,7 +69,11 @@ func TestManyTopicsAndConsumers(t *testing.T) {
 	}
 	each("line formed", 1, func(int) error {
 		for ; ; time.Sleep(100 * time.Millisecond) {
-			if members, err := fronts[0].Members(ctx, all[0], "g"); err != nil || len(members) > consumers/2 {
+			members, err := fronts[0].Members(ctx, all[0], "g")
+			if dc.KindOf(err) == dc.Unavailable && ctx.Err() == nil { // it queues behind the arriving consumers
+				continue
+			}
+			if err != nil || len(members) > consumers/2 {
 				return err
 			}
 		}

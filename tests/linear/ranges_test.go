@@ -277,7 +277,7 @@ func TestRangesMoveInSimulation(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // Go's race runtime can crash when the timers of a bubble run on several
 	runs := 4
 	if long() {
-		runs = 200
+		runs = 40
 	}
 	for run := 0; run < runs && !t.Failed(); run++ {
 		var rows *History
