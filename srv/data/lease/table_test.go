@@ -2,6 +2,7 @@ package lease_test
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -94,7 +95,7 @@ func TestAChangeWaitsNoLongerThanTheLeaseLasts(t *testing.T) {
 		if d := change(x, 2); d != 3*ttl/4 {
 			t.Errorf("waited %s, the lease had %s left", d, 3*ttl/4)
 		}
-		if len(lost) != 1 || lost[0] != 2 {
+		if slices.Sort(lost); !slices.Equal(lost, []file.Ino{2, 3}) {
 			t.Errorf("nobody hears of what was not acknowledged: %v", lost)
 		}
 		if d := change(x, 3); d != 0 {
