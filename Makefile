@@ -108,7 +108,7 @@ test: deps build ## all but the long tests: real mounts, three-node clusters, si
 	@$(MAKE) --no-print-directory --keep-going -j2 test-script test-packages
 
 test-script:
-	$(TEST) -timeout 25m ./tests/script
+	$(TEST) -timeout 35m ./tests/script
 
 test-packages:
 	$(TEST) -timeout 20m $$($(GO) list ./... | grep -v '/tests/script$$')

@@ -101,15 +101,18 @@ func (c *Cluster) status(t *testing.T) *dcpb.MetaStatusReply {
 	return found
 }
 
-func (c *Cluster) group(t *testing.T, name string) *dcpb.AdminGroup {
+// group gives the status of a group at a moment when it has a leader, which it lacks during a handover.
+func (c *Cluster) group(t *testing.T, name string) (g *dcpb.AdminGroup) {
 	t.Helper()
-	for _, g := range c.status(t).Groups {
-		if g.Name == name {
-			return g
+	c.Wait("a leader of "+name, func(st *dcpb.MetaStatusReply) string {
+		for _, g = range st.Groups {
+			if g.Name == name && g.Leader != 0 {
+				return ""
+			}
 		}
-	}
-	t.Fatalf("there is no group %s", name)
-	return nil
+		return "there is none"
+	})
+	return g
 }
 
 // even waits until nothing moves, what the nodes that are up hold differs by one at most, and what they lead by two: then nothing will move by itself.
