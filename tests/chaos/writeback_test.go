@@ -11,6 +11,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -26,6 +27,12 @@ func TestEverySyncedWriteSurvivesWithWriteBack(t *testing.T) {
 		must(t, os.Mkdir(fmt.Sprint(c.mount(n), "/data/chaos/n", n), 0o755))
 	}
 	writeAmongFaults(t, c, []string{"data"}, time.Minute)
+	// Blocks that were written while a node was down have two copies until the leader has repaired them.
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(time.Second) {
+		if out, _ := c.dcctl("data", "check"); !strings.Contains(out, "few\tblock") {
+			break
+		}
+	}
 	c.run(t, "data", "check")
 }
 
