@@ -11,7 +11,6 @@ import (
 	"os"
 	"slices"
 	"strconv"
-	"strings"
 	"testing"
 	"time"
 
@@ -29,8 +28,8 @@ func TestEverySyncedWriteSurvivesWithWriteBack(t *testing.T) {
 	writeAmongFaults(t, c, []string{"data"}, time.Minute)
 	// Blocks that were written while a node was down have two copies until the leader has repaired them.
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(time.Second) {
-		if out, _ := c.dcctl("data", "check"); !strings.Contains(out, "few\tblock") {
-			break
+		if _, err := c.dcctl("data", "check"); err == nil {
+			return
 		}
 	}
 	c.run(t, "data", "check")
@@ -132,7 +131,12 @@ func TestACleanShutdownLosesNoDeferredChange(t *testing.T) {
 		}
 		_ = l.stop() // its mount is gone
 		c.run(t, "local", "up")
-		l.check(t, next(holder), l.Done())
+		least := l.Done()
+		// When all nodes stop at once, the majority can be gone before the last batch. The node must then say so.
+		if round == 2 && len(crashtest.Count(t, c.mount(holder)+"/data").Failed) > 0 {
+			least = l.Synced()
+		}
+		l.check(t, next(holder), least)
 	})
 }
 
