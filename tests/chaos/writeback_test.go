@@ -26,13 +26,7 @@ func TestEverySyncedWriteSurvivesWithWriteBack(t *testing.T) {
 		must(t, os.Mkdir(fmt.Sprint(c.mount(n), "/data/chaos/n", n), 0o755))
 	}
 	writeAmongFaults(t, c, []string{"data"}, time.Minute)
-	// Blocks that were written while a node was down have two copies until the leader has repaired them.
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(time.Second) {
-		if _, err := c.dcctl("data", "check"); err == nil {
-			return
-		}
-	}
-	c.run(t, "data", "check")
+	c.checkData(t)
 }
 
 func TestPowerCutsWithWriteBack(t *testing.T) {
@@ -171,6 +165,16 @@ func (c *cluster) inOneAndThreeGroups(t *testing.T, rounds int, do func(round in
 			c.run(t, "data", "spread", "--groups", "3", "--dirs", "all")
 		}
 		do(i % rounds)
+	}
+	c.checkData(t)
+}
+
+// checkData waits for a clean check. A block that was written while a node was down has two copies until its repair.
+func (c *cluster) checkData(t *testing.T) {
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(time.Second) {
+		if _, err := c.dcctl("data", "check"); err == nil {
+			return
+		}
 	}
 	c.run(t, "data", "check")
 }
