@@ -218,7 +218,7 @@ func settlement(s *command.DataSettle) *command.DataCommand {
 func unknown(err error) bool {
 	switch dc.KindOf(err) {
 	case dc.Invalid, dc.NotFound, dc.Exists, dc.NotEmpty, dc.NotDir, dc.IsDir, dc.Denied, dc.NotOwner, dc.TooLarge, dc.NameTooLong, dc.NoSpace, dc.Stale,
-		dc.Unsupported, dc.TooManyLinks, dc.WrongEpoch:
+		dc.Unsupported, dc.TooManyLinks, dc.WrongEpoch, dc.OverQuota:
 		return false
 	}
 	return true
