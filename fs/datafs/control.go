@@ -61,22 +61,31 @@ func (c ctlFile) Open(ctx context.Context, flags uint32) (synth.Handle, error) {
 	return c.fs.ctl(c.Key(), c.dir, who).Open(ctx, flags)
 }
 
-var unbuilt = []string{"clone", "compress", "quota", "replicas", "snapshot"}
+// An action is a command of a directory's ctl file that is not a setting. Its ctx names the user who opened the file.
+type action struct {
+	name, usage string
+	do          func(f *FS, ctx context.Context, dir file.Ino, args []string) error
+}
+
+func actions() []action {
+	return []action{
+		{"remove-tree", "NAME", (*FS).removeTree},
+	}
+}
 
 func (f *FS) ctl(key string, dir file.Ino, who dc.Principal) synth.File {
-	commands := []synth.Command{{
-		Name: "remove-tree", Usage: "NAME",
-		Do: func(ctx context.Context, args []string) error {
-			return f.removeTree(dc.WithPrincipal(ctx, who), dir, args)
-		},
-	}, {
-		Name: "writeback", Usage: "on|off",
-		Do: func(ctx context.Context, args []string) error {
-			return f.setWriteback(dc.WithPrincipal(ctx, who), dir, args)
-		},
-	}}
+	all := actions()
+	for _, s := range settings {
+		all = append(all, action{s.name, s.usage, s.set})
+	}
+	commands := make([]synth.Command, len(all))
+	for i, a := range all {
+		commands[i] = synth.Command{Name: a.name, Usage: a.usage, Do: func(ctx context.Context, args []string) error {
+			return a.do(f, dc.WithPrincipal(ctx, who), dir, args)
+		}}
+	}
 	return synth.Ctl(key, synth.CtlSpec{
-		Path: ".dc/ctl", WholeLines: true, Unbuilt: unbuilt, Commands: commands,
+		Path: ".dc/ctl", WholeLines: true, Commands: commands,
 		Settings: func(ctx context.Context) ([]byte, error) { return f.showSettings(ctx, dir, commands) },
 	})
 }

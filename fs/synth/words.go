@@ -42,3 +42,28 @@ func Size(word string) (uint64, error) {
 	}
 	return n << shift, nil
 }
+
+// DurationText writes a positive duration as [Duration] reads it, in the largest unit that divides it.
+func DurationText(d time.Duration) string {
+	for i, unit := range []time.Duration{24 * time.Hour, time.Hour, time.Minute, time.Second} {
+		if d%unit == 0 {
+			return strconv.FormatInt(int64(d/unit), 10) + "dhms"[i:i+1]
+		}
+	}
+	return d.String()
+}
+
+// SizeText writes a size as [Size] reads it.
+func SizeText(bytes int64) string {
+	if bytes == 0 {
+		return "unlimited"
+	}
+	unit := ""
+	for _, larger := range []string{"K", "M", "G", "T"} {
+		if bytes%1024 != 0 {
+			break
+		}
+		bytes, unit = bytes/1024, larger
+	}
+	return strconv.FormatInt(bytes, 10) + unit
+}

@@ -72,10 +72,7 @@ func (d *Data) Configure(ctx context.Context, dir file.Ino, s file.Settings) err
 	if err := d.c.cfg.Format012.Check(); err != nil {
 		return err
 	}
-	q := &dcpb.DataConfigureRequest{Ino: uint64(dir), Settings: &dcpb.DataSettings{}, Now: d.now()}
-	if s.Writeback != file.Inherited {
-		q.Settings.Writeback = new(s.Writeback == file.On)
-	}
+	q := &dcpb.DataConfigureRequest{Ino: uint64(dir), Settings: dcpb.NewDataSettings(s), Now: d.now()}
 	call := func(ctx context.Context, s dcpb.DataClient, h *dcpb.Header) (*dcpb.DataAttrReply, error) {
 		q.Header = h
 		return s.Configure(ctx, q)
@@ -83,13 +80,6 @@ func (d *Data) Configure(ctx context.Context, dir file.Ino, s file.Settings) err
 	own, out, err := d.change(ctx, []file.Ino{dir}, call)
 	own.end(out, err, nil)
 	return err
-}
-
-func settingsOf(m *dcpb.DataSettings) file.Settings {
-	if m == nil {
-		return file.Settings{}
-	}
-	return file.Settings{Writeback: file.SwitchOf(m.Writeback)}
 }
 
 // mutate runs a mutation on the group's leader, with this node's lease connection.

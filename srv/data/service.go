@@ -318,6 +318,6 @@ func attr(in *command.DataInode) *dcpb.DataAttr {
 	return &dcpb.DataAttr{
 		Ino: in.Ino, Mode: in.Mode, Nlink: in.Nlink, Uid: in.Uid, Gid: in.Gid, Rdev: in.Rdev, Size: in.Size, Allocated: in.Allocated,
 		Atime: in.Atime, Mtime: in.Mtime, Ctime: in.Ctime, Btime: in.Btime, Parent: in.Parent, Version: in.Version,
-		Acl: data.HasACL(in), Xattrs: in.XattrBytes > 0, Settings: settingsOf(in),
+		Acl: data.HasACL(in), Xattrs: in.XattrBytes > 0, Settings: dcpb.NewDataSettings(data.SettingsOf(in)),
 	}
 }

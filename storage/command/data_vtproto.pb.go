@@ -921,6 +921,46 @@ func (m *DataSettings) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.SnapshotKeep != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64((uint32(m.SnapshotKeep)<<1)^uint32((m.SnapshotKeep>>31))))
+		i--
+		dAtA[i] = 0x40
+	}
+	if m.SnapshotEveryNs != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64((uint64(m.SnapshotEveryNs)<<1)^uint64((m.SnapshotEveryNs>>63))))
+		i--
+		dAtA[i] = 0x38
+	}
+	if m.QuotaFiles != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64((uint64(m.QuotaFiles)<<1)^uint64((m.QuotaFiles>>63))))
+		i--
+		dAtA[i] = 0x30
+	}
+	if m.QuotaBytes != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64((uint64(m.QuotaBytes)<<1)^uint64((m.QuotaBytes>>63))))
+		i--
+		dAtA[i] = 0x28
+	}
+	if m.TrashNs != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64((uint64(m.TrashNs)<<1)^uint64((m.TrashNs>>63))))
+		i--
+		dAtA[i] = 0x20
+	}
+	if m.Replicas != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64((uint32(m.Replicas)<<1)^uint32((m.Replicas>>31))))
+		i--
+		dAtA[i] = 0x18
+	}
+	if m.Compress != nil {
+		i--
+		if *m.Compress {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x10
+	}
 	if m.Writeback != nil {
 		i--
 		if *m.Writeback {
@@ -5018,6 +5058,27 @@ func (m *DataSettings) SizeVT() (n int) {
 	if m.Writeback != nil {
 		n += 2
 	}
+	if m.Compress != nil {
+		n += 2
+	}
+	if m.Replicas != 0 {
+		n += 1 + protohelpers.SizeOfZigzag(uint64(m.Replicas))
+	}
+	if m.TrashNs != 0 {
+		n += 1 + protohelpers.SizeOfZigzag(uint64(m.TrashNs))
+	}
+	if m.QuotaBytes != 0 {
+		n += 1 + protohelpers.SizeOfZigzag(uint64(m.QuotaBytes))
+	}
+	if m.QuotaFiles != 0 {
+		n += 1 + protohelpers.SizeOfZigzag(uint64(m.QuotaFiles))
+	}
+	if m.SnapshotEveryNs != 0 {
+		n += 1 + protohelpers.SizeOfZigzag(uint64(m.SnapshotEveryNs))
+	}
+	if m.SnapshotKeep != 0 {
+		n += 1 + protohelpers.SizeOfZigzag(uint64(m.SnapshotKeep))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -7885,6 +7946,153 @@ func (m *DataSettings) UnmarshalVT(dAtA []byte) error {
 			}
 			b := bool(v != 0)
 			m.Writeback = &b
+		case 2:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Compress", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			b := bool(v != 0)
+			m.Compress = &b
+		case 3:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Replicas", wireType)
+			}
+			var v int32
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			v = int32((uint32(v) >> 1) ^ uint32(((v&1)<<31)>>31))
+			m.Replicas = v
+		case 4:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field TrashNs", wireType)
+			}
+			var v uint64
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			v = (v >> 1) ^ uint64((int64(v&1)<<63)>>63)
+			m.TrashNs = int64(v)
+		case 5:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field QuotaBytes", wireType)
+			}
+			var v uint64
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			v = (v >> 1) ^ uint64((int64(v&1)<<63)>>63)
+			m.QuotaBytes = int64(v)
+		case 6:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field QuotaFiles", wireType)
+			}
+			var v uint64
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			v = (v >> 1) ^ uint64((int64(v&1)<<63)>>63)
+			m.QuotaFiles = int64(v)
+		case 7:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field SnapshotEveryNs", wireType)
+			}
+			var v uint64
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			v = (v >> 1) ^ uint64((int64(v&1)<<63)>>63)
+			m.SnapshotEveryNs = int64(v)
+		case 8:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field SnapshotKeep", wireType)
+			}
+			var v int32
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			v = int32((uint32(v) >> 1) ^ uint32(((v&1)<<31)>>31))
+			m.SnapshotKeep = v
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
